@@ -13,6 +13,7 @@ import httpx
 import pytest
 
 from mortarmq import AsyncClient, AsyncWorker, Client, Worker
+from mortarmq.tasks import App, TaskWorker
 from mortarmq.testing import Broker
 
 _names = itertools.count()
@@ -27,6 +28,12 @@ class Blocking:
     def __getattr__(self, name):
         method = getattr(self.client, name)
         return lambda *args, **kwargs: asyncio.run_coroutine_threadsafe(method(*args, **kwargs), self.loop).result()
+
+    def list_jobs(self, *args, **kwargs):
+        async def collect():
+            return [job async for job in self.client.list_jobs(*args, **kwargs)]
+
+        return iter(asyncio.run_coroutine_threadsafe(collect(), self.loop).result())
 
     def close(self):
         self.aclose()
@@ -114,6 +121,31 @@ def start(client, loop):
 def drain(start):
     """Runs a worker until its group is empty."""
     return lambda *args, **options: start(*args, until_empty=True, **options).result()
+
+
+@pytest.fixture
+def app(mortarmq_broker):
+    """An app with an empty broker of its own, so that tests can give their tasks the same names."""
+    app = App()
+    yield app
+    app.close()
+
+
+@pytest.fixture
+def serve(app):
+    """Starts a task worker in the background, and returns the future of its `run`, with the worker's `stop`."""
+    runs = []
+
+    def serve(app=app, **options):
+        worker = TaskWorker(app, **options)
+        runs.append(run := threads.submit(worker.run))
+        run.stop = worker.stop
+        return run
+
+    with ThreadPoolExecutor() as threads:
+        yield serve
+        for run in runs:
+            run.stop()
 
 
 @pytest.fixture

@@ -1,5 +1,7 @@
 """Client for the MortarMQ message broker.
 
+`mortarmq.tasks` runs functions in the background, and `mortarmq.django` does so for Django's tasks.
+
 `Client` publishes and manages topics, and `Worker` runs a handler for each message. `AsyncClient` and `AsyncWorker`
 do the same with asyncio. `mortarmq.sqlite` and `mortarmq.postgres` make a handler idempotent, `mortarmq.otel` records
 spans, and `mortarmq.testing` starts a broker for tests.

@@ -160,10 +160,12 @@ class Consumer:
 
     async def _shut_down(self) -> None:
         leases, wait = self.leases, self._runtime.wait
-        await wait(lambda: self._poll not in self._loops, self._poll_wait + _POLL_WAIT)
+        await wait(lambda: self._poll not in self._loops, 2 * _POLL_WAIT)
         await wait(lambda: not leases.unfinished, self._options.grace)
         self._lose_unfinished(leases.ending_before(math.inf), "their handlers outlasted the grace period")
         await wait(lambda: not leases.unfinished, _CANCELLATION)
+        # The rest of a longer poll comes last, so that it does not add to the grace period.
+        await wait(lambda: self._poll not in self._loops, self._poll_wait - _POLL_WAIT)
         await wait(
             lambda: self._settle not in self._loops or not (leases.committing or leases.has_settlements()),
             self._options.timeout,

@@ -1,0 +1,8 @@
+"""`python -m mortarmq worker MODULE:app`."""
+
+import sys
+
+from ._command import main
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,33 @@
+"""Runs functions in the background.
+
+    app = App()
+
+    @app.task(timeout=60)
+    def resize(image: UUID, width: int) -> str: ...
+
+    print(resize.enqueue(image, width=200).result(timeout=30))
+
+`python -m mortarmq worker MODULE:app` runs the jobs. Each task has a topic of its name, and all state is in the broker.
+"""
+
+from ..errors import Postpone, Reject, Retry
+from ._runner import current_job
+from .app import App
+from .job import Job, JobFailedError, ResultUnavailableError
+from .task import AsyncTask, Enqueuer, Task
+from .worker import TaskWorker
+
+__all__ = [
+    "App",
+    "AsyncTask",
+    "Enqueuer",
+    "Job",
+    "JobFailedError",
+    "Postpone",
+    "Reject",
+    "ResultUnavailableError",
+    "Retry",
+    "Task",
+    "TaskWorker",
+    "current_job",
+]

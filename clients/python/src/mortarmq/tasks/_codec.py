@@ -1,0 +1,112 @@
+"""Converts the arguments and the result of a function to JSON values and back, by its annotations."""
+
+import functools
+import inspect
+import operator
+import typing
+from collections.abc import Callable, Mapping
+from types import NoneType, UnionType
+from typing import Any, NamedTuple, NoReturn
+
+from ..message import Publish
+from ._plain import Convert, plain_converter
+
+MAY_SKIP = "_mortarmq_may_skip"
+"""An attribute of a wrapper that may return `None`, whatever the annotation of its function says."""
+
+
+class _Converter(NamedTuple):
+    encode: Convert
+    decode: Convert
+
+
+class Codec:
+    """Its methods raise `TypeError` for a value that does not match its annotation."""
+
+    def __init__(self, name: str, function: Callable[..., object]) -> None:
+        self._name = name
+        self._signature = inspect.signature(function)
+        try:
+            hints = typing.get_type_hints(function, include_extras=True)
+        except NameError as error:
+            raise TypeError(f"{name}: its annotations must be defined at run time, but {error}") from None
+
+        self._parameters: dict[str, _Converter] = {}
+        self._other_keywords: _Converter | None = None
+        for parameter in self._signature.parameters.values():
+            converter = _converter(hints.get(parameter.name, Any), f"{name}: the argument {parameter.name}")
+            if parameter.kind is parameter.VAR_KEYWORD:
+                self._other_keywords = converter
+            else:
+                self._parameters[parameter.name] = converter
+
+        returns = _stored_type(hints.get("return", Any))
+        self._result = _converter(returns | None if hasattr(function, MAY_SKIP) else returns, f"{name}: the result")
+
+    def encode_arguments(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, object]:
+        """Leaves out the defaults, so that those of the worker's version apply."""
+        self._check_call(args, kwargs)
+        named = dict(zip(self._parameters, args, strict=False), **kwargs)
+        return {name: self._convert(name, self._converter_of(name).encode, value) for name, value in named.items()}
+
+    def decode_arguments(self, payload: object) -> dict[str, object]:
+        if not isinstance(payload, dict):
+            raise TypeError(f"{self._name}: the message must be a JSON object of named arguments")
+
+        self._check_call((), payload)
+        return {name: self._convert(name, self._converter_of(name).decode, value) for name, value in payload.items()}
+
+    def encode_result(self, result: object) -> object:
+        return self._convert(None, self._result.encode, result)
+
+    def decode_result(self, result: object) -> object:
+        return self._convert(None, self._result.decode, result)
+
+    def _check_call(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> None:
+        # `bind` takes longer than the conversion, and the usual job has exactly the parameters.
+        if not args and kwargs.keys() == self._parameters.keys():
+            return
+        try:
+            self._signature.bind(*args, **kwargs)
+        except TypeError as error:
+            raise TypeError(f"{self._name}: {error}") from None
+
+    def _converter_of(self, name: str) -> _Converter:
+        converter = self._parameters.get(name, self._other_keywords)
+        assert converter is not None, "the signature has accepted an unknown argument"
+        return converter
+
+    def _convert(self, argument: str | None, convert: Convert, value: object) -> object:
+        try:
+            return convert(value)
+        except (ValueError, OverflowError, RecursionError) as error:
+            subject = "the result" if argument is None else f"the argument {argument}"
+            raise TypeError(f"{self._name}: {subject} is invalid: {error}") from None
+
+
+def _converter(annotation: Any, subject: str) -> _Converter:
+    """Plain JSON types never go through pydantic, so that installing it does not change what they accept."""
+    if convert := plain_converter(annotation):
+        return _Converter(convert, convert)
+
+    name = inspect.formatannotation(annotation)
+    try:
+        from ._pydantic import Adapter
+    except ImportError as error:
+        remedy = "install the extra `mortarmq[pydantic]`"
+        raise TypeError(f"{subject} has the type {name}, which is not plain JSON; {remedy}") from error
+
+    try:
+        adapter = Adapter(annotation)
+    except ValueError as error:
+        raise TypeError(f"{subject} has the type {name}, which has no JSON form; pass an id instead") from error
+    return _Converter(adapter.encode, adapter.decode)
+
+
+def _stored_type(returns: Any) -> Any:
+    """A job that returns `Publish` has the result `None`."""
+    is_union = typing.get_origin(returns) in (typing.Union, UnionType)
+    members = typing.get_args(returns) if is_union else (returns,)
+    return functools.reduce(
+        operator.or_, (NoneType if it in (Publish, NoReturn, typing.Never) else it for it in members)
+    )

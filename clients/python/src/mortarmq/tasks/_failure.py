@@ -1,0 +1,39 @@
+"""The error text of a failed attempt."""
+
+import traceback
+
+TEXT_BYTES_MAX = 4096
+"""The broker's limit on an error text."""
+_SUMMARY_BYTES_MAX = 500
+"""The header of a dead letter keeps little more."""
+_FRAME_LIMITS = (None, -20, -10, -5, -2, -1)
+_PART_BYTES_MAX = 1000
+_CUT = "[...]\n"
+
+
+def describe(error: BaseException) -> str:
+    """The line `ErrorType: message`, then the stack trace with its causes. A long one loses its outer frames first."""
+    summary = summarize(error)
+    budget = TEXT_BYTES_MAX - len(f"{summary}\n{_CUT}".encode())
+
+    for limit in _FRAME_LIMITS:
+        parts = traceback.format_exception(error, limit=limit)
+        trace = "".join(_start_of(part, _PART_BYTES_MAX).rstrip("\n") + "\n" for part in parts).rstrip().encode()
+        if len(trace) <= budget:
+            break
+    return f"{summary}\n{_CUT if limit else ''}{trace[-budget:].decode(errors='ignore')}"
+
+
+def summarize(error: BaseException) -> str:
+    """One line, in which the type has its module unless it is built in."""
+    kind = type(error)
+    name = f"{kind.__module__}.{kind.__qualname__}".removeprefix("builtins.")
+    try:
+        text = " ".join(str(error).splitlines())
+    except Exception:
+        text = "(the exception cannot be printed)"
+    return _start_of(f"{name}: {text}" if text else name, _SUMMARY_BYTES_MAX)
+
+
+def _start_of(text: str, size: int) -> str:
+    return text[:size].encode(errors="replace")[:size].decode(errors="ignore")

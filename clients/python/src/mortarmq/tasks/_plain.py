@@ -1,0 +1,98 @@
+"""Checks values against the annotations that describe plain JSON, without pydantic."""
+
+import functools
+import math
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from types import NoneType, UnionType
+from typing import Any, Literal, Union, get_args, get_origin
+
+Convert = Callable[[Any], Any]
+"""Returns a copy that shares no container with its argument, or raises `ValueError`."""
+
+
+def plain_converter(annotation: Any) -> Convert | None:
+    """`None` unless the annotation consists only of JSON types. Their values need the same check in both directions."""
+    origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
+    if origin is Any or origin is object:
+        return _any
+    if origin is None or origin is NoneType:
+        return functools.partial(_literal, (None,))
+    if origin is float:
+        return _float
+    if origin in (bool, int, str):
+        return functools.partial(_scalar, origin)
+    if origin is Literal:
+        is_plain = all(type(it) in (NoneType, bool, int, str) for it in arguments)
+        return functools.partial(_literal, arguments) if is_plain else None
+
+    if origin in (Union, UnionType):
+        members = [convert for it in arguments if (convert := plain_converter(it))]
+        return functools.partial(_union, annotation, members) if len(members) == len(arguments) else None
+    if origin in (list, Sequence):
+        item = plain_converter(arguments[0] if arguments else Any)
+        return item and functools.partial(_list, item)
+    if origin in (dict, Mapping):
+        key, value = arguments or (str, Any)
+        item = plain_converter(value) if key in (str, Any) else None
+        return item and functools.partial(_dict, item)
+    return None
+
+
+def _any(value: object) -> object:
+    if value is None or isinstance(value, str | int):
+        return value
+    if isinstance(value, float):
+        return _float(value)
+    if isinstance(value, list | tuple):
+        return _list(_any, value)
+    if isinstance(value, Mapping):
+        return _dict(_any, value)
+    raise ValueError(f"{type(value).__name__} is not a JSON type, so it needs an annotation")
+
+
+def _scalar(kind: type, value: object) -> object:
+    if not isinstance(value, kind) or (kind is int and isinstance(value, bool)):
+        raise _mismatch(kind.__name__, value)
+    return value
+
+
+def _float(value: object) -> float:
+    """Leaves an `int` as it is, as Python's type checkers do."""
+    if isinstance(value, bool) or not isinstance(value, int | float):
+        raise _mismatch("float", value)
+    if not math.isfinite(value):
+        raise ValueError(f"JSON cannot represent {value}")
+    return value
+
+
+def _literal(allowed: tuple[object, ...], value: object) -> object:
+    if not any(type(value) is type(it) and value == it for it in allowed):
+        raise _mismatch(" or ".join(map(repr, allowed)), value)
+    return value
+
+
+def _union(annotation: object, members: list[Convert], value: object) -> object:
+    for convert in members:
+        with suppress(ValueError):
+            return convert(value)
+    raise _mismatch(str(annotation), value)
+
+
+def _list(convert: Convert, value: object) -> list[object]:
+    if not isinstance(value, Sequence) or isinstance(value, str | bytes | bytearray):
+        raise _mismatch("list", value)
+    return [convert(item) for item in value]
+
+
+def _dict(convert: Convert, value: object) -> dict[str, object]:
+    if not isinstance(value, Mapping):
+        raise _mismatch("dict", value)
+    if not all(isinstance(key, str) for key in value):
+        raise ValueError("JSON has only str keys, so other keys need an annotation")
+    return {key: convert(item) for key, item in value.items()}
+
+
+def _mismatch(expected: str, value: object) -> ValueError:
+    """Names only the type, because the text may be logged and stored."""
+    return ValueError(f"expected {expected}, not this {type(value).__name__}")

@@ -1,0 +1,118 @@
+"""The handle of an enqueued job, and the errors of its result."""
+
+import math
+from typing import Generic, TypeVar, cast
+
+from .. import views
+from .._durations import Duration
+from .._operations.jobs import ENDED
+from ..errors import ForbiddenError
+from ._registry import Registry
+from ._topic import GROUP
+
+R = TypeVar("R", covariant=True)
+
+
+class _ResultError(Exception):
+    def __init__(self, text: str, job: views.Job) -> None:
+        super().__init__(text, job)
+        self.job = job
+
+    def __str__(self) -> str:
+        return str(self.args[0])
+
+
+class JobFailedError(_ResultError):
+    """The job is dead, canceled or dropped. `job` is its status, with `state` and `last_error`."""
+
+
+class ResultUnavailableError(_ResultError):
+    """The job has ended, but its result could not be stored or is no longer retained. `job` is its status."""
+
+
+class Job(Generic[R]):
+    """One call of a task, with all its attempts. The methods whose names start with `a` are for asyncio."""
+
+    def __init__(self, job_id: str, registry: Registry) -> None:
+        self.id = job_id
+        """Store this, and pass it to `App.job` in any process."""
+        self._registry = registry
+
+    def __repr__(self) -> str:
+        return f"Job({self.id!r})"
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Job) and other.id == self.id
+
+    def __hash__(self) -> int:
+        return hash(self.id)
+
+    def status(self) -> views.Job:
+        """Its state, due time, attempts and last error."""
+        return self._registry.client.job(self.id, group=GROUP)
+
+    def result(self, timeout: Duration | None = None) -> R:
+        """Waits until the job has ended, and returns what its function returned. It waits through retries.
+
+        Raises:
+            TimeoutError: The job has not ended after `timeout` seconds. It continues.
+            JobFailedError: The job is dead, canceled or dropped.
+            ResultUnavailableError: The result could not be stored, or is no longer retained.
+        """
+        wait = math.inf if timeout is None else timeout
+        return self._result_of(self._registry.client.job(self.id, group=GROUP, wait=wait))
+
+    def cancel(self) -> views.Job:
+        """Keeps a waiting job from running. Raises `JobConflictError` if it is running or has ended otherwise."""
+        return self._registry.client.cancel(self.id, group=GROUP)
+
+    def run_now(self) -> views.Job:
+        """Ends its delay or backoff. Raises `JobConflictError` if it is running or has ended."""
+        return self._registry.client.run_now(self.id, group=GROUP)
+
+    def retry(self) -> views.Job:
+        """Runs a dead job again, under the same id. Raises `JobConflictError` if it is not dead."""
+        return self._registry.client.retry(self.id, group=GROUP)
+
+    async def astatus(self) -> views.Job:
+        return await self._registry.async_client.job(self.id, group=GROUP)
+
+    async def aresult(self, timeout: Duration | None = None) -> R:
+        wait = math.inf if timeout is None else timeout
+        return self._result_of(await self._registry.async_client.job(self.id, group=GROUP, wait=wait))
+
+    async def acancel(self) -> views.Job:
+        return await self._registry.async_client.cancel(self.id, group=GROUP)
+
+    async def arun_now(self) -> views.Job:
+        return await self._registry.async_client.run_now(self.id, group=GROUP)
+
+    async def aretry(self) -> views.Job:
+        return await self._registry.async_client.retry(self.id, group=GROUP)
+
+    def _result_of(self, job: views.Job) -> R:
+        result = stored_result(job)
+        task = self._registry.definitions.get(job["topic"])
+        return cast(R, task.codec.decode_result(result) if task else result)
+
+
+def stored_result(job: views.Job) -> object:
+    """The JSON value of a job's result. Raises as `Job.result` does."""
+    state, subject = job["state"], f"the job {job['id']} of {job['topic']}"
+    if state not in ENDED:
+        reason = f" ({job['reason']})" if job["reason"] else ""
+        raise TimeoutError(f"{subject} is still {state}{reason}")
+    if state == "settled":
+        raise ResultUnavailableError(f"{subject} has ended, but retention has removed its outcome", job)
+    if state != "acked":
+        cause = f" ({job['cause']})" if job["cause"] not in (None, state) else ""
+        last_error = f": {job['last_error']}" if job["last_error"] else ""
+        raise JobFailedError(f"{subject} is {state}{cause}{last_error}", job)
+
+    if "result" not in job:
+        error = ForbiddenError(f"{subject} has succeeded, but these credentials may not read its result")
+        error.remedy = "Use credentials with the `produce` or `consume` grant."
+        raise error
+    if problem := job.get("result_error"):
+        raise ResultUnavailableError(f"{subject} has succeeded, but its result was not stored: {problem}", job)
+    return job["result"]

@@ -1,0 +1,144 @@
+"""Tasks, which enqueue jobs."""
+
+import functools
+import time
+from collections.abc import Callable, Coroutine, Mapping
+from datetime import datetime
+from typing import Any, Generic, ParamSpec, TypeVar, cast
+
+from .. import _operations as operations
+from .._durations import Duration
+from .._operations import Operation
+from ..errors import NotFoundError
+from ..message import log
+from ._definition import Definition
+from ._registry import Registry
+from ._topic import ensure_topic
+from .job import Job
+
+P = ParamSpec("P")
+R = TypeVar("R", covariant=True)
+
+
+class Enqueuer(Generic[P, R]):
+    """Enqueues jobs of one task with the same options."""
+
+    def __init__(self, registry: Registry, definition: Definition, options: Mapping[str, Any]) -> None:
+        self._registry = registry
+        self._definition = definition
+        self._options = options
+
+    @property
+    def name(self) -> str:
+        """The name of the task, and of its topic."""
+        return self._definition.name
+
+    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
+        """Stores a job with these arguments, and returns when a majority of the nodes has fsynced it.
+
+        Raises:
+            TypeError: An argument does not match the function's signature or annotations.
+            RefusedError: The job was not stored.
+            OutcomeUnknownError: It may be stored. Enqueue it again with the error's `idempotency_key`.
+        """
+        return self._registry.client._run(self._enqueue(args, kwargs))
+
+    async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
+        """As `enqueue`, for asyncio."""
+        return await self._registry.async_client._run(self._enqueue(args, kwargs))
+
+    def options(
+        self,
+        *,
+        run_at: datetime | None = None,
+        delay: Duration | None = None,
+        key: str | None = None,
+        priority: int | None = None,
+        ttl: Duration | None = None,
+        idempotency_key: str | None = None,
+    ) -> "Enqueuer[P, R]":
+        """Returns an enqueuer that adds these options. The task itself does not change.
+
+        Args:
+            run_at: When the job is due, as an aware `datetime`. The past means now.
+            delay: Seconds until the job is due, in place of `run_at`.
+            key: If the task is `ordered`, jobs with the same key run one at a time, in order.
+            priority: From 0 to the task's `max_priority`. Higher ones run first among the jobs of this task.
+            ttl: Seconds from the enqueue after which the job is dropped if it has not started.
+            idempotency_key: A repeat of this key returns the first job, by default for 5 minutes.
+        """
+        given = {
+            "run_at": run_at,
+            "delay": delay,
+            "key": key,
+            "priority": priority,
+            "ttl": ttl,
+            "idempotency_key": idempotency_key,
+        }
+        options = {**self._options, **{name: value for name, value in given.items() if value is not None}}
+        _check_options(self._definition, options)
+        return Enqueuer(self._registry, self._definition, options)
+
+    def _enqueue(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> Operation[Job[R]]:
+        task = self._definition
+        payload = task.codec.encode_arguments(args, kwargs)
+        if not task.has_topic:
+            yield from ensure_topic(task)
+
+        try:
+            published = yield from operations.publish(task.name, payload, **self._publish_options())
+        except NotFoundError:
+            yield from ensure_topic(task)
+            published = yield from operations.publish(task.name, payload, **self._publish_options())
+
+        if published.id is None:
+            raise RuntimeError(f"{task.name}: the job is stored, but has no id; tasks need MortarMQ 0.4.0 or later")
+        return Job(published.id, self._registry)
+
+    def _publish_options(self) -> dict[str, Any]:
+        options = dict(self._options)
+        if run_at := options.pop("run_at", None):
+            options["delay"] = max(run_at.timestamp() - time.time(), 0)
+        return options
+
+
+class _BaseTask(Enqueuer[P, R]):
+    def __init__(self, registry: Registry, definition: Definition) -> None:
+        super().__init__(registry, definition, {})
+        functools.update_wrapper(cast(Callable[..., object], self), definition.function, updated=())
+
+    def __repr__(self) -> str:
+        return f"<task {self.name}>"
+
+
+class Task(_BaseTask[P, R]):
+    """A function that `App.task` has decorated. Calling it runs the function here, without the broker."""
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        return cast(R, self._definition.function(*args, **kwargs))
+
+
+class AsyncTask(_BaseTask[P, R]):
+    """As `Task`, for an `async def` function."""
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
+        return cast(Coroutine[Any, Any, R], self._definition.function(*args, **kwargs))
+
+
+def _check_options(task: Definition, options: Mapping[str, Any]) -> None:
+    if "run_at" in options:
+        if not isinstance(run_at := options["run_at"], datetime):
+            raise TypeError(f"run_at must be a datetime, not {type(run_at).__name__}")
+        if run_at.utcoffset() is None:
+            raise ValueError("run_at must have a time zone, as in `datetime.now(UTC)`")
+        if "delay" in options:
+            raise TypeError("pass run_at or delay, not both")
+
+    # The broker would lower a higher priority without saying so.
+    highest = task.settings.get("max_priority", 0)
+    if not 0 <= options.get("priority", 0) <= highest:
+        raise ValueError(f"{task.name}: priority must be from 0 to the task's max_priority, which is {highest}")
+
+    if "key" in options and not task.options.get("ordered") and not task.has_warned_of_key:
+        task.has_warned_of_key = True
+        log.warning("%s: jobs of one key run in parallel, because the task does not have ordered=True", task.name)

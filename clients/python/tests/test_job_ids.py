@@ -1,0 +1,163 @@
+"""Job ids, waiting for a job, lists, batches of changes, and the controls of a schedule."""
+
+import copy
+import json
+import math
+import pickle
+import time
+from collections import namedtuple
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import mortarmq.message
+from mortarmq import InvalidRequestError, JobConflictError, NotFoundError, Outgoing, Published, Reject
+
+
+def reject(message):
+    raise Reject("no")
+
+
+def test_published_stays_a_tuple_of_three(client, topic):
+    published = client.publish(topic, 1)
+    partition, sequence, deduplicated = published
+    assert published == Published(partition, sequence, deduplicated) == (0, 1, False)
+    assert json.dumps(published) == "[0, 1, false]"
+    assert repr(published) == "Published(partition=0, sequence=1, deduplicated=False)"
+
+    for clone in (copy.copy(published), pickle.loads(pickle.dumps(published))):
+        assert (clone, clone.id, clone.topic) == (published, published.id, topic)
+    assert published._replace(sequence=2).id is None
+
+
+def test_pickles_pass_between_releases(client, topic, monkeypatch):
+    new = pickle.dumps(client.publish(topic, 1))
+    with monkeypatch.context() as patch:
+        released = namedtuple("Published", "partition sequence deduplicated", module="mortarmq.message")
+        patch.setattr(mortarmq.message, "Published", released)
+        old = pickle.dumps(pickle.loads(new))
+
+    loaded = pickle.loads(old)
+    assert (loaded, loaded.id) == (Published(0, 1, False), None)
+    assert client.job(topic, loaded)["state"] == "pending"
+
+
+def test_one_id_everywhere(client, topic, drain):
+    published = client.publish(topic, 1)
+    seen = []
+    drain(topic, lambda message: reject(seen.append(message.id)))
+
+    (dead,) = client.list_dead_letters(topic)
+    views = [client.job(published.id), client.job(published), client.job(topic, published)]
+    assert {published.id} == {*seen, client.peek(topic)[0].id, dead.job_id, *(job["id"] for job in views)}
+
+
+def test_changes_by_id(client, topic):
+    job_id = client.publish(topic, 1, delay=60).id
+    assert client.reschedule(job_id, 3600)["due_in_ms"] > 60_000
+    assert client.reschedule(job_id, delay=7200)["due_in_ms"] > 3_600_000
+    assert client.run_now(job_id)["state"] == "pending"
+    assert client.cancel(job_id)["state"] == client.cancel(job_id)["state"] == "canceled"
+
+
+def test_no_other_job_is_selected(client, topic):
+    published = client.publish(topic, 1)
+    with pytest.raises(ValueError, match=f"is in the topic '{topic}', not in 'other'"):
+        client.cancel("other", published)
+    with pytest.raises(InvalidRequestError):
+        client.cancel("0:1")
+    with pytest.raises(TypeError, match="pass an id without a topic"):
+        client.cancel(topic, published.id)
+    with pytest.raises(TypeError, match="needs a delay"):
+        client.reschedule(topic, published)
+
+    client.delete_topic(topic)
+    client.create_topic(topic, partitions=1)
+    assert client.publish(topic, 2) == published
+    with pytest.raises(NotFoundError):
+        client.cancel(published.id)
+
+
+def test_retry_selects_exactly_its_job(client, topic, drain):
+    jobs = client.publish_batch(topic, range(4))
+    drain(topic, lambda message: message.json() % 2 and reject(message))
+    with pytest.raises(JobConflictError, match="only a dead one"):
+        client.retry(jobs[0].id)
+
+    client.retry(topic, jobs[1])
+    seen = []
+    drain(topic, seen.append)
+    assert [(it.id, it.attempt) for it in seen] == [(jobs[1].id, 1)]
+
+
+def test_waiting_for_the_end(client, topic, drain):
+    published = client.publish(topic, 1)
+    started = time.monotonic()
+    assert client.job(published, wait=0.2)["state"] == "pending"
+    assert time.monotonic() - started >= 0.2
+
+    with ThreadPoolExecutor() as threads:
+        waiter = threads.submit(client.job, published, wait=math.inf)
+        drain(topic, lambda message: None)
+        assert waiter.result()["state"] == "acked"
+
+
+def test_waiting_does_not_spin(connect, stub):
+    stub.responses = [(200, {}, '{"state":"pending"}')]
+    assert connect(stub.url).job("id", wait=0.5)["state"] == "pending"
+    assert len(stub.requests) <= 4
+
+
+def test_lists_have_pages(client, topic):
+    delayed = [job.id for _ in range(2) for job in client.publish_batch(topic, [Outgoing(1, delay=3600)] * 600)]
+    client.publish(topic, 1)
+    assert [job["id"] for job in client.list_jobs(topic, "delayed")] == delayed
+    assert list(client.list_jobs(topic, "dead")) == []
+
+
+def test_batches_report_each_job(client, topic, drain):
+    first, second = (job.id for job in client.publish_batch(topic, [Outgoing(1, delay=3600)] * 2))
+    assert [it["status"] for it in client.cancel_batch([first, "malformed", first])] == [200, 400, 200]
+    assert [it["status"] for it in client.run_now_batch([first, second])] == [409, 200]
+
+    drain(topic, reject)
+    assert [it["status"] for it in client.retry_batch([first, second])] == [409, 200]
+    assert client.retry_batch([]) == []
+    with pytest.raises(TypeError, match="list of job ids"):
+        client.cancel_batch(first)
+
+
+def test_replacing_a_canceled_job_warns(client, topic, caplog):
+    client.cancel(first := client.publish(topic, 1, idempotency_key="k"), group="default")
+    assert not caplog.messages
+    assert client.publish(topic, 2, idempotency_key="k").id == first.id
+    assert f"canceled job {first.id}" in caplog.text
+
+
+def test_timestamp_as_a_delay_warns(client, topic, caplog):
+    client.publish(topic, 1, delay=10 * 365 * 86_400)
+    assert not caplog.messages
+    client.reschedule(client.publish(topic, 1, delay=time.time() + 60), time.time())
+    assert caplog.text.count("looks like a timestamp") == 2
+
+
+def test_schedule_controls(client, topic):
+    client.set_schedule(topic, "yearly", "report", cron="@yearly")
+    assert client.pause_schedule(topic, "yearly")["paused"]
+    assert not client.resume_schedule(topic, "yearly")["paused"]
+
+    first, second = (client.run_schedule(topic, "yearly", idempotency_key="é") for _ in range(2))
+    assert (first, second) == ((0, 1, False), (0, 1, True))
+    assert [(it.id, it.text) for it in client.peek(topic)] == [(first.id, "report")]
+
+
+def test_broker_without_ids(connect, stub):
+    stub.responses = [(202, {}, '{"messages":[{"partition":0,"offset":0}]}'), (200, {}, "{}"), (404, {}, "not found")]
+    client = connect(stub.url)
+    published = client.publish("t", 1)
+    assert published.id is None
+
+    client.job(published)
+    assert stub.requests[-1][0] == "/v1/topics/t/jobs/0/0"
+    with pytest.raises(NotFoundError, match="needs MortarMQ 0.4.0"):
+        client.job("id")

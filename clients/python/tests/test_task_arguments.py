@@ -1,0 +1,158 @@
+"""The conversion of arguments and results, and the checks of a declaration."""
+
+import dataclasses
+import math
+import socket
+import subprocess
+import sys
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Annotated, Any, Literal
+from uuid import UUID, uuid4
+
+import pytest
+from pydantic import BaseModel, ConfigDict, Field, SecretStr
+
+from mortarmq import Client
+from mortarmq.tasks import App, JobFailedError, TaskWorker
+
+
+@dataclasses.dataclass
+class Line:
+    price: Decimal
+    count: int
+
+
+class Order(BaseModel):
+    model_config = ConfigDict(strict=True)
+    order_id: UUID = Field(alias="id")
+    lines: list[Line]
+
+
+def identity_task(app, annotation):
+    def echo(value):
+        return value
+
+    echo.__annotations__ = {"value": annotation, "return": annotation}
+    return app.task(echo, name=f"echo{uuid4().hex}")
+
+
+def test_values_keep_their_types(app):
+    line = Line(Decimal("0.10"), 2)
+    cases = [
+        (UUID, uuid4()),
+        (datetime, datetime.now(UTC)),
+        (Decimal, Decimal("1.10")),
+        (Line, line),
+        (Order, Order(id=uuid4(), lines=[line])),
+        (dict[int, set[UUID]] | None, {1: {uuid4()}}),
+        (tuple[int, str], (1, "a")),
+        (dict[str, list[float | None]], {"é": [0.1, None, 1e300]}),
+        (int, 2**80 + 1),
+        (str, "text"),
+        (bool, False),
+        (Any, {"a": [0, ""]}),
+    ]
+    jobs = [identity_task(app, annotation).enqueue(value) for annotation, value in cases]
+    app.drain()
+
+    for job, (_, value) in zip(jobs, cases, strict=True):
+        assert (job.result(), type(job.result())) == (value, type(value))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "text"),
+    [
+        (int, "1", "expected int"),
+        (int, True, "expected int"),
+        (float, math.nan, "cannot represent"),
+        (list[str], "ab", "expected list"),
+        (list[str], ["a", 1], "expected str"),
+        (Literal["a"] | None, "b", "expected"),
+        (Any, uuid4(), "needs an annotation"),
+        (dict, {1: 2}, "only str keys"),
+        (UUID, "nonsense", "valid UUID"),
+        (Annotated[int, Field(gt=0)], 0, "greater than 0"),
+        (Line, Line(Decimal(1), "many"), "count|int"),
+        (SecretStr, SecretStr("password"), "mask a secret"),
+    ],
+    ids=lambda it: it if isinstance(it, str) else "",
+)
+def test_bad_argument_fails_before_any_request(annotation, value, text, stub):
+    with pytest.raises(TypeError, match=f"(?s)the argument value is invalid.*({text})"):
+        identity_task(App(Client(stub.url)), annotation).enqueue(value)
+    assert stub.requests == []
+
+
+def test_payload_is_an_object_of_the_given_arguments(app):
+    @app.task
+    def resize(image: UUID, width: int = 100, *, crop: bool = False, **tags: str) -> list[Any]:
+        return [width, tags]
+
+    resize.enqueue(image := uuid4(), crop=True, self="x")
+    assert [it.json() for it in app.client.peek("resize")] == [{"image": str(image), "crop": True, "self": "x"}]
+    with pytest.raises(TypeError, match="resize: missing a required argument: 'image'"):
+        resize.enqueue(width=1)
+
+    published = app.client.publish("resize", {"image": str(image), "color": "red"})
+    app.drain()
+    assert app.job(published.id).result() == [100, {"color": "red"}]
+
+
+@pytest.mark.parametrize("payload", [{"number": "1"}, {"number": 1, "new": 2}, {}, [1], b"\xff"])
+def test_bad_argument_at_the_worker_is_a_failed_attempt(app, payload):
+    @app.task(max_attempts=2)
+    def double(number: int) -> None: ...
+
+    app.drain()
+    job = app.job(app.client.publish("double", payload).id)
+    assert app.drain(skip_delays=True) == 2
+    with pytest.raises(JobFailedError, match="TypeError: double|UnicodeDecodeError"):
+        job.result()
+
+
+def test_only_other_types_need_pydantic():
+    program = """
+import sys, uuid
+sys.modules["pydantic"] = None
+from mortarmq.tasks import App, TaskWorker
+app = App()
+
+@app.task
+def plain(a: dict[str, list[int | None]], b) -> str: ...
+TaskWorker(app)
+
+@app.task
+def rich(image: uuid.UUID): ...
+rich.enqueue(uuid.uuid4())
+"""
+    output = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True).stderr
+    assert output.endswith(
+        "image has the type uuid.UUID, which is not plain JSON; install the extra `mortarmq[pydantic]`\n"
+    )
+
+
+@pytest.mark.parametrize(("annotation", "text"), [(socket.socket, "has no JSON form"), ("Missing", "at run time")])
+def test_unusable_annotation_keeps_the_worker_from_starting(annotation, text):
+    identity_task(app := App(), annotation)
+    with pytest.raises(TypeError, match=text):
+        TaskWorker(app)
+
+
+def test_bad_declarations():
+    app = App()
+    app.task(lambda: None, name="taken")
+    for function, options, text in [
+        (lambda: None, {"name": "taken"}, "already has a task"),
+        (lambda: None, {"name": "a b"}, "cannot name a topic"),
+        (lambda: None, {"retries": 3}, "unknown option 'retries'.*max_attempts"),
+        (lambda: None, {"timeout": 0}, "above 0"),
+        (lambda: None, {"rate_interval": 60}, "no effect without rate_limit"),
+        (lambda: None, {"time_zone": "UTC"}, "no effect without cron"),
+        (lambda day: None, {"cron": "@daily"}, "cron_arguments: missing.*day"),
+        (lambda *numbers: None, {}, "by name"),
+        (lambda: (yield), {}, "generator"),
+        ("name", {}, "keywords"),
+    ]:
+        with pytest.raises((TypeError, ValueError), match=text):
+            app.task(function, **{"name": "task"} | options)

@@ -1,0 +1,236 @@
+"""How a worker shares its slots among tasks, and how it stops jobs."""
+
+import asyncio
+import threading
+import time
+from collections import Counter
+
+import pytest
+
+from harness import until
+from mortarmq import Client, UnreachableError
+from mortarmq.tasks import App, JobFailedError, TaskWorker, current_job
+from mortarmq.tasks._slots import Demand, Share, Slots
+
+
+@pytest.fixture
+def gate():
+    """Holds jobs until it is set, at the latest when the test ends."""
+    yield (event := threading.Event())
+    event.set()
+
+
+def flood(app, task, count):
+    task.enqueue()
+    app.client.publish_batch(task.name, [{}] * (count - 1))
+
+
+def leases_of(app, job):
+    status = job.status()
+    events = app.client.trace(status["topic"], status["partition"], status["sequence"])["events"]
+    return sum(event["stage"] == "leased" for event in events)
+
+
+def test_all_tasks_share_the_concurrency(app, serve):
+    running, peaks = set(), []
+
+    def enter():
+        running.add(current_job().id)
+        peaks.append(len(running))
+
+    @app.task
+    def blocking():
+        enter()
+        time.sleep(0.02)
+        running.remove(current_job().id)
+
+    @app.task
+    async def awaiting():
+        enter()
+        await asyncio.sleep(0.02)
+        running.remove(current_job().id)
+
+    jobs = [task.enqueue() for task in (blocking, awaiting) * 40]
+    serve(concurrency=3)
+    for job in jobs:
+        job.result(30)
+    assert (max(peaks), len(peaks)) == (3, 80)
+
+
+def test_one_task_can_use_every_slot(app, serve):
+    barrier = threading.Barrier(4, timeout=30)
+    meet = app.task(lambda: barrier.wait(), name="meet")
+    app.task(lambda: None, name="idle")
+
+    serve(concurrency=4)
+    jobs = [meet.enqueue() for _ in range(4)]
+    assert {job.result(30) for job in jobs} == {0, 1, 2, 3}
+
+
+@pytest.mark.parametrize("concurrency", [1, 4])
+def test_flooded_task_does_not_starve_another(app, serve, concurrency):
+    flooded = app.task(lambda: time.sleep(0.5), name="flooded")
+    rare = app.task(lambda: "ran", name="rare")
+    flood(app, flooded, 1000)
+
+    serve(concurrency=concurrency)
+    until(lambda: app.client.get_group("flooded")["delivered"] >= 3 * concurrency)
+    assert rare.enqueue().result(30) == "ran"
+
+
+def test_backlogs_take_turns(app, serve):
+    order = []
+    for name in "abc":
+        flood(app, app.task(lambda: order.append(current_job().topic), name=name), 300)
+
+    serve(concurrency=1)
+    until(lambda: len(order) == 900)
+    all_started = max(map(order.index, "abc"))
+    assert set(Counter(order[all_started + 30 : all_started + 60]).values()) <= {9, 10, 11}
+
+
+def test_busy_worker_keeps_no_job_from_an_idle_one(app, serve, gate):
+    slow = app.task(lambda: gate.wait(), name="slow")
+    quick = app.task(lambda: current_job().attempt, name="quick")
+
+    serve(concurrency=1)
+    assert quick.enqueue().result(30) == 1
+    held = slow.enqueue()
+    until(lambda: held.status()["state"] == "leased")
+
+    # The busy worker's poll is the oldest, so it gets this job.
+    job = quick.enqueue()
+    serve(tasks=["quick"])
+    assert job.result(20) == 1
+    assert leases_of(app, job) <= 2
+    assert held.status()["state"] == "leased"
+
+
+def test_busy_worker_does_not_use_up_a_rate_limit(app, serve):
+    flood(app, app.task(lambda: time.sleep(0.4), name="flooded"), 1000)
+    limited = app.task(lambda: None, name="limited", rate_limit=1, rate_interval=1)
+
+    serve(concurrency=1)
+    # By then, the polls from before the worker was busy have ended.
+    until(lambda: app.client.get_group("flooded")["delivered"] >= 4)
+    jobs = [limited.enqueue() for _ in range(3)]
+    for job in jobs:
+        job.result(30)
+    assert [leases_of(app, job) for job in jobs] == [1, 1, 1]
+
+
+def test_ordered_keys(app, serve):
+    seen = {key: [] for key in "abc"}
+
+    @app.task(ordered=True, backoff=0.01)
+    def step(number: int) -> None:
+        assert number % 5 or current_job().attempt > 1
+        time.sleep(0.002 * (number % 3))
+        seen[current_job().key].append(number)
+
+    jobs = [step.options(key=key).enqueue(number) for number in range(15) for key in seen]
+    serve()
+    for job in jobs:
+        job.result(30)
+    assert list(seen.values()) == [list(range(15))] * 3
+
+
+def test_lease_is_renewed(app, serve):
+    job = app.task(lambda: time.sleep(2.5), name="long", lease=1).enqueue()
+    serve()
+    job.result(30)
+    assert leases_of(app, job) == 1
+
+
+def test_timeouts_free_their_slots(app, serve, gate):
+    @app.task(timeout=0.1, max_attempts=1)
+    def checking():
+        while True:
+            current_job().check_lease()
+            time.sleep(0.01)
+
+    @app.task(timeout=0.1, max_attempts=1)
+    async def awaiting():
+        await asyncio.Event().wait()
+
+    stuck = app.task(lambda: gate.wait(), name="stuck", timeout=0.1, max_attempts=1)
+    untimed = app.task(lambda: time.sleep(0.3), name="untimed")
+
+    serve(concurrency=1)
+    for task in (checking, awaiting, stuck):
+        with pytest.raises(JobFailedError, match="exceeded its timeout of 0.1 s"):
+            task.enqueue().result(30)
+    assert untimed.enqueue().result(30) is None
+
+
+def test_job_that_outlasts_the_grace_period_is_released(app, serve):
+    started = threading.Event()
+
+    @app.task
+    async def endless():
+        started.set()
+        await asyncio.Event().wait()
+
+    job = endless.enqueue()
+    run = serve(grace=0)
+    started.wait()
+    run.stop()
+    run.result()
+    assert (job.status()["state"], job.status()["attempts"]) == ("pending", 0)
+
+
+def test_worker_outlasts_an_outage_but_not_a_wrong_address(app, serve, mortarmq_broker):
+    task = app.task(lambda: "ran", name="task")
+    serve()
+    task.enqueue().result(30)
+
+    mortarmq_broker.kill()
+    unreachable = App(Client(mortarmq_broker.url, timeout=1.5))
+    unreachable.task(lambda: None, name="task")
+    with pytest.raises(UnreachableError):
+        TaskWorker(unreachable).run()
+
+    mortarmq_broker.restart()
+    assert task.enqueue().result(30) == "ran"
+
+
+def new_shares(count):
+    return [Share(start=lambda lease: None, wake=lambda: None, is_blocked=lambda: False) for _ in range(count)]
+
+
+def test_long_jobs_do_not_take_the_slots_of_short_ones():
+    slots, (long, short) = Slots(4, 2), new_shares(2)
+    slots.report(long, has_backlog=True)
+    slots.report(short, has_backlog=True)
+    for lease in range(4):
+        slots.add(long, lease)
+
+    for lease in range(3):
+        slots.free(long, lease)
+    assert (long.size(), short.size()) == (2, 2)
+
+    for lease in range(10):
+        slots.add(short, lease)
+        slots.free(short, lease)
+    assert (long.size(), short.size()) == (2, 2)
+
+
+def test_hanging_request_loses_its_slots():
+    slots, (hanging, other) = Slots(2, 2), new_shares(2)
+    slots.report(hanging, has_backlog=True)
+    slots.report(other, has_backlog=True)
+    assert (hanging.granted, other.granted) == (2, 0)
+
+    hanging.since -= 60
+    slots.tick()
+    assert (hanging.granted, other.granted) == (0, 2)
+
+
+def test_polls_start_only_while_a_slot_is_free():
+    slots, (busy, idle) = Slots(1, 2), new_shares(2)
+    slots.add(busy, "job")
+    slots.report(idle, has_backlog=False)
+    assert idle.demand is Demand.RESTING
+
+    slots.free(busy, "job")
+    assert idle.demand is Demand.WATCHING
