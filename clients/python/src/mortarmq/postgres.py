@@ -17,32 +17,13 @@ from psycopg_pool import AsyncConnectionPool, ConnectionPool, NullConnectionPool
 from ._consumer.handler import InheritedPoolError, check_callable, mark_outage
 from ._database import BusinessKey, check_finished, record_of
 from ._database.sql import find_transaction_control
+from ._database.table import CREATE_IN_POSTGRES, MAKE_DURABLE_IN_POSTGRES, RECORD
 from ._fork import ExitInChild
 from .message import Delivery
 
-# `IF NOT EXISTS` alone fails in concurrent transactions, and for a role that may use the table but not create one.
-_CREATE = """
-DO $$ BEGIN
-    IF to_regclass('_mortarmq_handled') IS NULL THEN
-        PERFORM pg_advisory_xact_lock(hashtext('_mortarmq_handled'));
-        CREATE TABLE IF NOT EXISTS _mortarmq_handled (
-            scope text NOT NULL,
-            key text NOT NULL,
-            handled_at timestamptz NOT NULL DEFAULT now(),
-            PRIMARY KEY (scope, key)
-        );
-    END IF;
-END $$
-"""
-# If a concurrent transaction has inserted the key, this waits for its result.
-_RECORD = "INSERT INTO _mortarmq_handled (scope, key) VALUES (%s, %s) ON CONFLICT DO NOTHING"
 # A commit evaluates this cursor and fails, and a rollback removes it. That covers what bypasses `_CheckedCursor`.
 _GUARD = "DECLARE _mortarmq_guard CURSOR WITH HOLD FOR SELECT concat('an idempotent function must not commit')::int"
-# The ack is durable, so the commit before it must be too.
-_FINISH = """
-CLOSE _mortarmq_guard;
-SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'
-"""
+_FINISH = f"CLOSE _mortarmq_guard; {MAKE_DURABLE_IN_POSTGRES}"
 
 _AnyConnection = Connection[Any] | AsyncConnection[Any]
 _AnyPool = ConnectionPool[Any] | AsyncConnectionPool[Any]
@@ -83,12 +64,12 @@ def idempotent(
                     with pool.connection() as db:
                         checkout.db = db
                         if not has_table:
-                            db.execute(_CREATE)
+                            db.execute(CREATE_IN_POSTGRES)
                             db.commit()
                             has_table = True
 
                         with db.transaction():
-                            if db.execute(_RECORD, record).rowcount:
+                            if db.execute(RECORD, record).rowcount:
                                 db.execute(_GUARD)
                                 checkout.has_started = True
                                 with _confined_to_transaction(db), ExitInChild():
@@ -124,12 +105,12 @@ def async_idempotent(
                     async with pool.connection() as db:
                         checkout.db = db
                         if not has_table:
-                            await db.execute(_CREATE)
+                            await db.execute(CREATE_IN_POSTGRES)
                             await db.commit()
                             has_table = True
 
                         async with db.transaction():
-                            if (await db.execute(_RECORD, record)).rowcount:
+                            if (await db.execute(RECORD, record)).rowcount:
                                 await db.execute(_GUARD)
                                 checkout.has_started = True
                                 with _confined_to_transaction(db), ExitInChild():

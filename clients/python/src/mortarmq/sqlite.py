@@ -8,17 +8,10 @@ from contextlib import closing, contextmanager
 
 from ._consumer.handler import check_callable, mark_outage
 from ._database import BusinessKey, check_finished, record_of
+from ._database.table import CREATE_IN_SQLITE
 from ._fork import ExitInChild
 from .message import Delivery, log
 
-_CREATE = """
-CREATE TABLE IF NOT EXISTS _mortarmq_handled (
-    scope TEXT NOT NULL,
-    key TEXT NOT NULL,
-    handled_at TEXT NOT NULL DEFAULT CURRENT_TIMESTAMP,
-    PRIMARY KEY (scope, key)
-) WITHOUT ROWID
-"""
 _RECORD = "INSERT INTO _mortarmq_handled (scope, key) VALUES (?, ?) ON CONFLICT DO NOTHING"
 _BUSY_TIMEOUT = 30
 _NO_COMMIT = "an idempotent handler must not commit or roll back, which `with db:` and `executescript` also do"
@@ -55,7 +48,7 @@ def idempotent(
             # Closing a connection rolls its transaction back.
             with closing(connect()) as db:
                 _begin(db)
-                db.execute(_CREATE)
+                db.execute(CREATE_IN_SQLITE)
                 if db.execute(_RECORD, record).rowcount:
                     with _confined_to_transaction(db), ExitInChild():
                         check_finished(message, apply(message, db))

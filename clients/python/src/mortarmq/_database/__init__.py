@@ -12,11 +12,14 @@ BusinessKey = Callable[[Delivery], str | int | UUID]
 
 def record_of(message: Delivery, key: BusinessKey, scope: str | None) -> tuple[str, str]:
     """The row of `_mortarmq_handled` that stands for a message."""
-    value = key(message)
+    return f"{message.topic}/{message.group}" if scope is None else scope, key_text(key(message))
+
+
+def key_text(value: object) -> str:
     # Messages without a key would all count as repeats of the first, and be acked without their effect.
     if isinstance(value, bool) or not isinstance(value, str | int | UUID) or value == "":
         raise TypeError(f"the business key must be a non-empty str, an int or a UUID, not {value!r}")
-    return f"{message.topic}/{message.group}" if scope is None else scope, str(value)
+    return str(value)
 
 
 def check_finished(message: Delivery, result: object) -> None:

@@ -1,0 +1,1 @@
+"""Django support. `mortarmq.django.tasks` is a backend for its tasks, and `mortarmq.django.db` has `idempotent`."""

@@ -1,0 +1,128 @@
+"""Applies the effect of a function once, on the connection of Django's ORM. Supports SQLite and PostgreSQL."""
+
+import functools
+import inspect
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from typing import Any, ParamSpec, TypeVar
+from uuid import UUID
+
+from django.db import DEFAULT_DB_ALIAS, InterfaceError, NotSupportedError, OperationalError, connections, transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from .._consumer.handler import mark_outage
+from .._database import check_finished, key_text
+from .._database.sql import find_transaction_control
+from .._database.table import CREATE_IN_POSTGRES, CREATE_IN_SQLITE, MAKE_DURABLE_IN_POSTGRES, RECORD
+from .._fork import ExitInChild
+from ..tasks import current_job
+from ..tasks._codec import MAY_SKIP
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_CREATE = {"sqlite": CREATE_IN_SQLITE, "postgresql": CREATE_IN_POSTGRES}
+
+
+def idempotent(
+    *, key: Callable[..., str | int | UUID], scope: str | None = None, using: str = DEFAULT_DB_ALIAS
+) -> Callable[[Callable[P, R]], Callable[P, R | None]]:
+    """Decorates a task or a handler, so that its writes through the ORM take effect once per business key.
+
+    The function runs inside `transaction.atomic`, which also records the key in the table `_mortarmq_handled`. If the
+    key is already there, the function is skipped, and the call returns `None`.
+
+    Args:
+        key: Gets the arguments of the function, and returns the business key, such as a payment id.
+        scope: Functions with the same scope share their keys. Defaults to the function's module and name.
+        using: The alias of the database.
+    """
+
+    def decorate(function: Callable[P, R]) -> Callable[P, R | None]:
+        if inspect.iscoroutinefunction(function):
+            raise TypeError("idempotent needs a plain function, because Django has no asynchronous transactions")
+        signature = inspect.signature(function)
+        own_scope = f"{function.__module__}.{function.__qualname__}" if scope is None else scope
+
+        @functools.wraps(function)
+        def apply_once(*args: P.args, **kwargs: P.kwargs) -> R | None:
+            # A task is called with keywords, and `key` may name its parameters differently.
+            call = signature.bind(*args, **kwargs)
+            call.apply_defaults()
+            record = (own_scope, key_text(key(*call.args, **call.kwargs)))
+
+            connection = connections[using]
+            with ExitStack() as stack:
+                if not _begin(stack, connection, record):
+                    return None
+                with _confined_to_transaction(connection), ExitInChild():
+                    check_finished(current_job(), result := function(*args, **kwargs))
+                return result
+
+        setattr(apply_once, MAY_SKIP, True)
+        return apply_once
+
+    return decorate
+
+
+def _begin(stack: ExitStack, connection: BaseDatabaseWrapper, record: tuple[str, str]) -> bool:
+    """Begins a transaction that ends with `stack`, and records the key in it. Returns false if the key was there."""
+    if connection.vendor not in _CREATE:
+        raise NotSupportedError(f"idempotent supports SQLite and PostgreSQL, not {connection.display_name}")
+
+    try:
+        # SQLite waits for its write lock only if the first statement of the transaction writes.
+        _execute(connection, _CREATE[connection.vendor])
+        if connection.vendor == "sqlite" and not connection.in_atomic_block:
+            stack.enter_context(_fully_synchronous(connection))
+
+        stack.enter_context(transaction.atomic(connection.alias))
+        with connection.cursor() as cursor:
+            cursor.execute(RECORD, record)
+            return bool(cursor.rowcount)
+    except (OperationalError, InterfaceError) as error:
+        mark_outage(error)
+        if not connection.in_atomic_block:
+            connection.close_if_unusable_or_obsolete()
+        raise
+
+
+@contextmanager
+def _fully_synchronous(connection: BaseDatabaseWrapper) -> Iterator[None]:
+    """Makes a commit of SQLite survive a power loss, as the ack after it does."""
+    with connection.cursor() as cursor:
+        cursor.execute("PRAGMA synchronous")
+        (previous,) = cursor.fetchone()
+
+    _execute(connection, "PRAGMA synchronous = EXTRA")
+    try:
+        yield
+    finally:
+        _execute(connection, f"PRAGMA synchronous = {previous}")
+
+
+@contextmanager
+def _confined_to_transaction(connection: BaseDatabaseWrapper) -> Iterator[None]:
+    """Fails unless all of the function's writes can commit with the key, so that the job is not acked."""
+
+    def check(execute: Callable[..., Any], sql: str, *more: object) -> Any:
+        # Django rejects its own calls for this, but not raw SQL.
+        if statement := find_transaction_control(str(sql)):
+            connection.needs_rollback = True
+            raise transaction.TransactionManagementError(f"an idempotent function must not run {statement}")
+        return execute(sql, *more)
+
+    with connection.execute_wrapper(check):
+        yield
+
+    # `atomic` would roll back without an error.
+    if connection.needs_rollback or (connection.vendor == "sqlite" and not connection.connection.in_transaction):
+        raise transaction.TransactionManagementError("the transaction has failed; did the function catch an SQL error?")
+    if connection.vendor == "postgresql":
+        # This also fails if an error in raw SQL has aborted the transaction.
+        _execute(connection, MAKE_DURABLE_IN_POSTGRES)
+
+
+def _execute(connection: BaseDatabaseWrapper, sql: str) -> None:
+    with connection.cursor() as cursor:
+        cursor.execute(sql)
