@@ -3,18 +3,13 @@
 from flask import Flask, request, url_for
 from flask.typing import ResponseReturnValue
 
-from mortarmq import Client, InvalidRequestError, JobConflictError, MortarMQError, NotFoundError
-from worker import TOPIC, result_file
+from mortarmq import InvalidRequestError, JobConflictError, MortarMQError, NotFoundError
+from tasks import count_words, queue
 
-JOB_ROUTE = "/jobs/<int:partition>/<int(min=1):sequence>"
 DELAY_MAX_S = 86_400
 
 app = Flask(__name__)
 app.config["MAX_CONTENT_LENGTH"] = 100_000
-
-# One client serves all threads and forked processes. The short timeout bounds a request during an outage.
-client = Client(timeout=6)
-client.create_topic(TOPIC, exist_ok=True)
 
 
 @app.post("/jobs")
@@ -28,33 +23,31 @@ def submit() -> ResponseReturnValue:
         return {"error": f"delay must be from 0 to {DELAY_MAX_S} seconds"}, 400
 
     # A caller that repeats its key, as after a double click or a timeout, gets the same job.
-    key = request.headers.get("Idempotency-Key")
-    job = client.publish(TOPIC, {"text": body["text"]}, delay=delay, idempotency_key=key)
-    return {"url": url_for("status", partition=job.partition, sequence=job.sequence)}, 202
+    job = count_words.options(delay=delay, idempotency_key=request.headers.get("Idempotency-Key")).enqueue(body["text"])
+    return {"url": url_for("status", job_id=job.id)}, 202
 
 
-@app.get(JOB_ROUTE)
-def status(partition: int, sequence: int) -> ResponseReturnValue:
-    job = client.job(TOPIC, (partition, sequence))
-    words = int(result_file(partition, sequence).read_text()) if job["state"] == "acked" else None
-    return {"state": job["state"], "attempts": job["attempts"], "error": job["last_error"], "words": words}
+@app.get("/jobs/<job_id>")
+def status(job_id: str) -> ResponseReturnValue:
+    job = queue.job(job_id).status()
+    # The first line names the error, and the others are its stack trace.
+    error = job["last_error"] and job["last_error"].partition("\n")[0]
+    return {"state": job["state"], "attempts": job["attempts"], "error": error, "words": job.get("result")}
 
 
-@app.delete(JOB_ROUTE)
-def cancel(partition: int, sequence: int) -> ResponseReturnValue:
-    try:
-        job = client.cancel(TOPIC, (partition, sequence))
-    except JobConflictError as error:
-        return {"error": "the job is running or has ended", "state": error.state}, 409
-    return {"state": job["state"]}
+@app.delete("/jobs/<job_id>")
+def cancel(job_id: str) -> ResponseReturnValue:
+    return {"state": queue.job(job_id).cancel()["state"]}
 
 
 @app.errorhandler(MortarMQError)
-@app.errorhandler(UnicodeEncodeError)
+@app.errorhandler(ValueError)
 def report_error(error: Exception) -> ResponseReturnValue:
+    if isinstance(error, JobConflictError):
+        return {"error": "the job is running or has ended", "state": error.state}, 409
     if isinstance(error, NotFoundError):
         return {"error": "no such job"}, 404
-    if isinstance(error, InvalidRequestError | UnicodeEncodeError):
+    if isinstance(error, InvalidRequestError | ValueError):
         return {"error": str(error)}, 400
 
     app.logger.error("the broker failed: %s", error)

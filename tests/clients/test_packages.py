@@ -27,6 +27,7 @@ def run(tmp_path):
     with Broker() as broker:
         variables = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
         variables["MORTARMQ_URL"] = run.url = broker.url
+        run.variables = variables
         yield run
 
 
@@ -41,7 +42,7 @@ def install_python(run, directory, *requirements):
     run(sys.executable, "-m", "venv", "--without-pip", "venv")
     python = directory / "venv/bin/python"
     run("pip", "--python", python, "install", "--no-compile", *requirements)
-    save_examples("python", directory, ["hello.py", "parcels.py", "pay.py", "test_signup.py"], run.url)
+    save_examples("python", directory, ["shop.py", "hello.py", "parcels.py", "pay.py", "test_signup.py"], run.url)
     return python
 
 
@@ -49,6 +50,11 @@ def test_python_installs_from_a_wheel(run, tmp_path):
     run("pip", "wheel", "--no-deps", CLIENTS / "python")
     python = install_python(run, tmp_path, *tmp_path.glob("mortarmq-*.whl"), "pytest")
     assert run(python, "hello.py") == "hello, Ada\n"
+    with subprocess.Popen([python, "-m", "mortarmq", "worker", "shop:app"], cwd=tmp_path, env=run.variables) as worker:
+        try:
+            assert run(python, "shop.py") == "42\n"
+        finally:
+            worker.terminate()
     assert run(python, "parcels.py") == "parcel-7 packed\nparcel-7 sent\n"
     assert run(python, "pay.py") == "paid 100\n"
     assert "1 passed" in run(python, "-m", "pytest", "test_signup.py")

@@ -3,26 +3,31 @@
 import runpy
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from harness import until
+from mortarmq import Client
 from mortarmq.testing import Broker
 
 EXAMPLE = Path(__file__).parents[2] / "examples/web-app"
+WORKER = [sys.executable, "-m", "mortarmq", "worker", "tasks:queue"]
 
 
 @pytest.fixture
-def web(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def web(monkeypatch):
+    monkeypatch.chdir(EXAMPLE)
     monkeypatch.syspath_prepend(EXAMPLE)
     monkeypatch.delenv("MORTARMQ_TOKEN", raising=False)
 
     with Broker() as broker:
         monkeypatch.setenv("MORTARMQ_URL", broker.url)
         module = runpy.run_path(str(EXAMPLE / "app.py"))
-        with module["client"], subprocess.Popen([sys.executable, EXAMPLE / "worker.py"]) as worker:
+        # The module holds the address of this broker.
+        del sys.modules["tasks"]
+        with closing(module["queue"]), subprocess.Popen(WORKER) as worker:
             yield module["app"].test_client()
             worker.terminate()
 
@@ -46,11 +51,16 @@ def test_submit_status_cancel(web):
 
     failed = submit(web, text=" ")
     until(lambda: web.get(failed).json["state"] == "dead")
-    assert web.get(failed).json["error"] == "the text is empty"
+    assert web.get(failed).json["error"] == "mortarmq.errors.Reject: the text is empty"
 
 
 def test_bad_requests(web):
     for body in [[], {"text": 1}, {"text": "\ud800"}, {"text": "a", "delay": "1h"}, {"text": "a", "dealy": 1}]:
         assert web.post("/jobs", json=body).status_code == 400, body
-    for url in ["/jobs/0/0", "/jobs/0/1", "/jobs/99/1"]:
-        assert web.get(url).status_code == 404, url
+    assert web.get("/jobs/1").status_code == 400
+
+    with Broker() as other, Client(other.url) as client:
+        client.create_topic("count_words")
+        foreign = client.publish("count_words", {"text": "a"})
+    submit(web, text="a")
+    assert web.get(f"/jobs/{foreign.id}").status_code == 404
