@@ -25,6 +25,15 @@ export function warnOfOptions(surplus: unknown): void {
   if (problem) warn(problem);
 }
 
+/** Whether a value is an object literal or an instance of an ordinary class. */
+export function isObject(value: unknown): value is Record<string, unknown> {
+  return kindOf(value) === "Object";
+}
+
+export function isIntegerIn(value: number, least: number, most = Infinity): boolean {
+  return Number.isInteger(value) && value >= least && value <= most;
+}
+
 export function warn(text: string): void {
   process.emitWarning(text, "MortarMQWarning");
 }
@@ -58,7 +67,7 @@ function lossy(what: string, name: string): TypeError {
 }
 
 /** The built-in type, such as `Map`. An instance of an ordinary class is an `Object`. */
-function kindOf(value: unknown): string {
+export function kindOf(value: unknown): string {
   // The general way takes a tenth of the time of a publish.
   if (value && Object.getPrototypeOf(value) === Object.prototype) return "Object";
   return Object.prototype.toString.call(value).slice("[object ".length, -1);

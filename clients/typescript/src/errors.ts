@@ -82,9 +82,10 @@ export class ConflictError extends RefusedError {
     "Use another name, or change what exists. `ensureTopic` accepts an existing topic.";
 }
 
-/** A job cannot be changed, because it is running or has ended. */
+/** A job cannot be changed, because it is running or has ended, or cannot be retried, because it is not dead. */
 export class JobConflictError extends ConflictError {
-  protected static override remedy = "Only a job that waits can be canceled or rescheduled.";
+  protected static override remedy =
+    "Only a job that waits can be canceled or rescheduled, and only a dead one retried.";
   readonly job: Job;
   readonly state: JobState;
 

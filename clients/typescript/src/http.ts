@@ -13,7 +13,8 @@ export interface HttpRequest {
 
 export interface HttpResponse {
   status: number;
-  retryAfter: string | undefined;
+  /** Looks up a header by its name in lower case. */
+  header: (name: string) => string | undefined;
   text: string;
 }
 
@@ -80,7 +81,7 @@ function dispatch(dispatcher: Dispatcher, url: string, request: HttpRequest): Ex
   const response = new Promise<HttpResponse>((resolve, reject) => {
     const chunks: Buffer[] = [];
     let status = 0;
-    let retryAfter: string | undefined;
+    let headers: Buffer[] = [];
     fail = reject;
 
     dispatcher.dispatch(
@@ -92,12 +93,12 @@ function dispatch(dispatcher: Dispatcher, url: string, request: HttpRequest): Ex
         },
         onHeaders(code, namesAndValues) {
           status = code;
-          if (status === 429) retryAfter = findHeader(namesAndValues, "retry-after");
+          headers = namesAndValues;
           return true;
         },
         onData: (chunk) => chunks.push(chunk) > 0,
         onComplete() {
-          resolve({ status, retryAfter, text: Buffer.concat(chunks).toString() });
+          resolve({ status, header: (name) => findHeader(headers, name), text: Buffer.concat(chunks).toString() });
         },
         onError: reject,
       },
@@ -121,8 +122,11 @@ function startFetch(url: string, request: HttpRequest): Exchange {
   const controller = new AbortController();
   const read = async (): Promise<HttpResponse> => {
     const response = await fetch(url, { ...request, redirect: "manual", signal: controller.signal });
-    const retryAfter = response.headers.get("retry-after") ?? undefined;
-    return { status: response.status, retryAfter, text: await response.text() };
+    return {
+      status: response.status,
+      header: (name) => response.headers.get(name) ?? undefined,
+      text: await response.text(),
+    };
   };
   return { response: read(), abort: controller.abort.bind(controller) };
 }

@@ -1,16 +1,22 @@
 /**
  * Client for the MortarMQ message broker.
  *
- * `Client` publishes and manages topics, and `Worker` runs a handler for each message. `mortarmq/postgres` makes a
- * handler idempotent, `mortarmq/otel` records spans, and `mortarmq/testing` starts a broker for tests.
+ * `mortarmq/tasks` runs functions as background jobs. Below it, `Client` publishes and manages topics, and `Worker` runs
+ * a handler for each message. `mortarmq/postgres` makes a handler idempotent, `mortarmq/otel` records spans, and
+ * `mortarmq/testing` starts a broker for tests.
  *
  * @module
  */
 
-export { Client, type BatchOptions, type PeekOptions, type Selection, type Settings } from "./client.js";
+export type { Selection } from "./client/dead-letters.js";
+export type { ExchangeOptions, Routed, RouteOptions } from "./client/exchanges.js";
+export { Client } from "./client/index.js";
+export type { JobChange, JobFilter, JobId, JobOptions, Position, WaitOptions } from "./client/jobs.js";
+export type { PeekOptions } from "./client/pages.js";
+export type { BatchOptions } from "./client/publish.js";
+export type { ScheduleOptions } from "./client/schedules.js";
+export type { Settings } from "./client/settings.js";
 export * from "./errors.js";
-export type { ExchangeOptions, Routed, RouteOptions } from "./exchanges.js";
-export type { JobOptions, Position, ScheduleOptions } from "./jobs.js";
 export {
   Delivery,
   Message,

@@ -39,8 +39,11 @@ export class Publish {
   }
 }
 
-/** The location of a stored message. */
+/** The location of a stored message. `id` and `topic` are not enumerable, so a copy or its JSON lacks them. */
 export interface Published {
+  /** Names the job in any call. A 0.3.0 broker sends none. */
+  readonly id?: string;
+  readonly topic?: string;
   partition: number;
   sequence: number;
   /** Whether an earlier request had stored it, possibly an earlier attempt of the same call. */
@@ -49,6 +52,7 @@ export interface Published {
 
 /** A message in a response with Base64 payloads. */
 export interface MessageFields {
+  id?: string;
   topic: string;
   partition: number;
   sequence: number;
@@ -73,6 +77,8 @@ export interface DeliveryFields extends MessageFields {
 
 /** A stored message. A key or header that is not UTF-8 is decoded as Latin-1. */
 export class Message {
+  /** Names the job in any call. A 0.3.0 broker sends none. */
+  readonly id: string | undefined;
   readonly topic: string;
   readonly partition: number;
   readonly sequence: number;
@@ -87,6 +93,7 @@ export class Message {
   readonly #producerSeq: number | string;
 
   constructor(fields: MessageFields) {
+    this.id = fields.id;
     this.topic = fields.topic;
     this.partition = fields.partition;
     this.sequence = fields.sequence;
@@ -176,6 +183,8 @@ export function checkNotPostponed(message: Delivery): void {
 
 /** A message that failed. */
 export interface DeadLetter {
+  /** The id of the job that failed, for `retry`, if the broker knows it. */
+  jobId?: string;
   /** Its copy in the dead-letter topic. A redrive selects it by this partition and sequence. */
   message: Message;
   /** The group in which it failed. */
@@ -244,8 +253,16 @@ export function wholeMs(name: string, ms: number): number {
   return Math.ceil(ms);
 }
 
+/** Whether a delay is so long, over 30 years, that it is probably `Date.now()` plus the delay. */
+export function isTimestamp(delayMs: number): boolean {
+  return delayMs >= 1e12;
+}
+
+export const TIMESTAMP_WARNING = "a delayMs of over 30 years looks like a timestamp; it counts from now";
+
 /** Describes a valid message that its sender is unlikely to have meant. */
 function warningFor({ headers, delay_ms = 0, ttl_ms = 0 }: Encoded): string | undefined {
+  if (isTimestamp(delay_ms)) return TIMESTAMP_WARNING;
   if (ttl_ms > 0 && ttl_ms <= delay_ms) {
     return "a message will be dropped before it is due: its ttlMs counts from the publish, so it must exceed its delayMs";
   }

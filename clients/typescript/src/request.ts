@@ -2,8 +2,8 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { checkJson, warn } from "./checks.js";
-import type { Combiner, Sent } from "./combine.js";
+import { checkJson, isObject, warn } from "./checks.js";
+import type { Combiner, Sent } from "./client/combine.js";
 import {
   AuthenticationError,
   ConflictError,
@@ -31,6 +31,8 @@ export interface Request {
   headers?: Record<string, string>;
   /** False if it must not be sent again after an attempt that may have taken effect. */
   isRepeatable?: boolean;
+  /** Set if the caller does the retries. */
+  isSingleAttempt?: boolean;
   /** The time that the broker may take on purpose, in addition to the timeout. */
   waitMs?: number;
   /** Replaces the client's. */
@@ -40,8 +42,10 @@ export interface Request {
   sizeMax?: number;
   /** An error code that is usually retried, but not for this request. */
   finalCode?: string;
-  /** Whether a 0.2.0 broker lacks the route. */
-  isNewRoute?: boolean;
+  /** The first release that has the route, if 0.2.0 lacks it. */
+  since?: string;
+  /** For a route that responds in headers: builds the result of a success, or nothing if they are missing. */
+  readHeaders?: (header: HttpResponse["header"]) => object | undefined;
   /** Set if its body has only `messages`, with one message, which may share a request with others. */
   combiner?: Combiner;
   /** Describes the request for tracing. With `topic`, it publishes the `messages` or the `message` of its body. */
@@ -79,7 +83,7 @@ async function sendWithRetries<T>(nodes: Nodes, request: Request): Promise<T> {
     const limitMs = timeoutMs / 3 + (request.waitMs ?? 0);
     // A dispatcher may write this node's host into the headers.
     const headers = Object.assign({}, nodes.headers, request.headers);
-    return { url, sentAt, result: await attempt(url, target, { method, headers, body }, limitMs, signal) };
+    return { url, sentAt, result: await attempt(url, target, { method, headers, body }, limitMs, request) };
   };
 
   const failures = new Map<string, MortarMQError>();
@@ -90,8 +94,8 @@ async function sendWithRetries<T>(nodes: Nodes, request: Request): Promise<T> {
     const { url, sentAt, result } = shared ?? (await sendOnce(body));
     if ("body" in result) return result.body as T;
     let { error } = result;
-    if (request.isNewRoute && error.status === 404 && !error.code) {
-      const remedy = `${UPGRADE_REMEDY} If the broker has that, check the URL.`;
+    if (request.since && error.status === 404 && !error.code) {
+      const remedy = `${upgradeRemedy(request.since)} If the broker has that, check the URL.`;
       error = new NotFoundError(error.problem, { status: 404, remedy });
     }
     if (unknown && error instanceof StaleLeaseError && error.acked) {
@@ -119,7 +123,7 @@ async function sendWithRetries<T>(nodes: Nodes, request: Request): Promise<T> {
 
     const pauseMs = Math.max(backoffMs(count / nodes.urls.length, timeoutMs), retryAfterMs);
     const isHopeless = errors.length === nodes.urls.length && errors.every(({ remedy }) => remedy === TLS_REMEDY);
-    if (isHopeless || performance.now() + pauseMs >= deadline) {
+    if (isHopeless || request.isSingleAttempt || performance.now() + pauseMs >= deadline) {
       // A response says more about the cluster than a node that is down.
       throw final(errors.find(({ status }) => status) ?? error, unknown);
     }
@@ -132,6 +136,10 @@ export function isTransient(error: unknown): error is MortarMQError {
   return error instanceof OutcomeUnknownError || error instanceof UnavailableError || error instanceof UnreachableError;
 }
 
+export function upgradeRemedy(release: string): string {
+  return `This needs MortarMQ ${release} or later on every node.`;
+}
+
 /** The path of a topic, or of something in it. */
 export function path(...names: string[]): string {
   return `/topics${segments(names, "a topic, group or schedule")}`;
@@ -140,8 +148,8 @@ export function path(...names: string[]): string {
 export function segments(names: string[], subject: string): string {
   for (const name of names) {
     // URL parsers remove such a segment, so the request would go to another route.
-    if (!name || name === "." || name === "..") {
-      throw new TypeError(`${JSON.stringify(name)} is not the name of ${subject}`);
+    if (!name || isObject(name) || name === "." || name === "..") {
+      throw new TypeError(`${isObject(name) ? "an object" : JSON.stringify(name)} is not the name of ${subject}`);
     }
   }
   return names.map((name) => `/${encodeURIComponent(name)}`).join("");
@@ -171,7 +179,7 @@ async function attempt(
   target: string,
   request: HttpRequest,
   limitMs: number,
-  signal: AbortSignal | undefined,
+  { signal, readHeaders }: Request,
 ): Promise<Attempt> {
   signal?.throwIfAborted();
   let response: HttpResponse;
@@ -188,8 +196,10 @@ async function attempt(
   }
   const body = parseJson(target.includes("_encoding=base64") ? quoteLongIds(text) : text);
   for (const warning of body?.warnings ?? []) warn(warning);
+  const fields = status < 300 && readHeaders?.(response.header);
+  if (fields) return { body: fields };
   if (status === 204 || (status < 300 && body)) return { body };
-  const retryAfterMs = status === 429 ? 1000 * Number(response.retryAfter) || 0 : 0;
+  const retryAfterMs = status === 429 ? 1000 * Number(response.header("retry-after")) || 0 : 0;
   return { error: errorOfResponse(url, status, body, text), isStale: body?.stale, retryAfterMs };
 }
 
@@ -217,7 +227,7 @@ function errorWithoutResponse(url: string, cause: SystemError): MortarMQError {
     : new OutcomeUnknownError(`no response from ${url}: ${message}`, { cause });
 }
 
-interface Body {
+export interface Body {
   warnings?: string[];
   error?: string;
   code?: string;
@@ -228,7 +238,7 @@ interface Body {
   job?: Job;
 }
 
-function errorOfResponse(url: string, status: number, body: Body | undefined, text: string): MortarMQError {
+export function errorOfResponse(url: string, status: number, body: Body | undefined, text: string): MortarMQError {
   const Refusal = BY_STATUS[status] ?? (status >= 500 ? UnavailableError : InvalidRequestError);
   if (Refusal === StaleLeaseError && body?.error && body.acked) {
     const { code, committed } = body;
@@ -294,7 +304,6 @@ const TRANSACTION_BYTES_MAX = 16 * 2 ** 20;
 const FIRST_PAUSE_MS = 20;
 const TLS_REMEDY =
   "Start Node.js with the broker's CA certificate in NODE_EXTRA_CA_CERTS, and use a host name that it covers.";
-export const UPGRADE_REMEDY = "This needs MortarMQ 0.3.0 or later on every node.";
 const PROXY_LIMIT_REMEDY =
   "The request is too large, probably for a proxy: raise its limit, such as nginx's `client_max_body_size`. " +
   "Bytes and text grow by a third in Base64.";
@@ -302,7 +311,7 @@ const REMEDY_BY_CODE: Record<string, string> = {
   EXCHANGE_EXISTS_MISMATCH: "An exchange cannot change: use another name, or delete it first.",
   NO_ROUTE: "Check the routing key and `listBindings`, or pass `mandatory: false` to discard such messages.",
   UNKNOWN_EXCHANGE: "Check the name. `createExchange` creates an exchange.",
-  UNKNOWN_JOB: "Check the topic and the position. A group has no jobs from before its start.",
+  UNKNOWN_JOB: "Check the id, or the topic and the position. A group has no jobs from before its start.",
   UNKNOWN_SCHEDULE: "Check the name. `schedules` lists them.",
   QUEUE_FULL: "Add consumers, or raise the topic's `max_ready` or `max_ready_bytes`.",
   UPGRADE_REQUIRED: "Finish upgrading every node.",

@@ -11,7 +11,7 @@ import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 
 import { checkNames } from "./checks.js";
-import { Client } from "./client.js";
+import { Client } from "./client/index.js";
 import type { ClientOptions } from "./nodes.js";
 import { Timeout } from "./timeout.js";
 

@@ -1,6 +1,6 @@
 /** The main fields of the broker's responses, under the names that the HTTP API gives them. */
 
-export type Preset = "standard" | "simple" | "amqp";
+export type Preset = "standard" | "simple" | "jobs" | "amqp";
 
 /** Where a setting's value comes from. A broker from before `apply_version` 3 reports no sources or preset. */
 export type Source = "group" | "topic" | "cluster" | "preset" | "stored";
@@ -66,6 +66,8 @@ export type JobState =
 
 /** One message in one group. */
 export interface Job {
+  /** A 0.3.0 broker sends none. */
+  id?: string;
   topic: string;
   group: string;
   partition: number;
@@ -79,6 +81,10 @@ export interface Job {
   cause: string | null;
   /** Why it waits. */
   reason: string | null;
+  /** The value of its ack, or `null`. Present only if it is `acked` and the caller may produce or consume. */
+  result?: unknown;
+  /** Why the worker could not store its result. Present whenever `result` is. */
+  result_error?: string | null;
   waiting?: Wait;
 }
 
@@ -90,6 +96,10 @@ export interface Schedule {
   interval_ms: number | null;
   next_at_ms: number;
   last_at_ms: number | null;
+  /** The id of the job that it published last. */
+  last_id?: string | null;
+  /** While it is paused, `next_at_ms` has no meaning. */
+  paused?: boolean;
   published: number;
   missed: number;
   /** Why it cannot publish now. */
@@ -146,6 +156,8 @@ export interface TraceEvent {
 }
 
 export interface Trace {
+  /** The job's id. */
+  message_id?: string;
   events: TraceEvent[];
   /** The state of the message in each group. */
   standing: { path: string; standing: string; waiting?: Wait }[];

@@ -1,16 +1,14 @@
 /** The worker, which runs a handler for each message. */
 
-import { AsyncResource } from "node:async_hooks";
-import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 
-import { checkNames } from "./checks.js";
-import { nodesOf, type Client } from "./client.js";
-import { Consumer, type Options } from "./consumer/index.js";
-import { Postpone, Reject, Retry } from "./errors.js";
-import { findMistake, isOutage, suspiciousResultCheck } from "./consumer/handler.js";
-import { ACK, LEASE_MIN_MS, RELEASE, type Lease, type Settlement } from "./consumer/leases.js";
-import { checkNotPostponed, Publish, traced, type Delivery } from "./message.js";
+import { checkNames, isIntegerIn } from "./checks.js";
+import { nodesOf, type Client } from "./client/index.js";
+import { failureSettlement, isVerdict, suspiciousResultCheck, truncate } from "./consumer/handler.js";
+import type { Consumer, Options } from "./consumer/index.js";
+import { ACK, LEASE_MIN_MS, type Settlement } from "./consumer/leases.js";
+import { Runner, type Work } from "./consumer/runner.js";
+import type { Delivery } from "./message.js";
 
 /** Its return acks the message, and an exception nacks it. See also `Publish`, `Reject`, `Retry` and `Postpone`. */
 export type Handler = (message: Delivery) => unknown;
@@ -46,15 +44,11 @@ export interface RunOptions {
 
 export class Worker {
   readonly #client: Client;
-  readonly #handler: Handler;
+  readonly #work: Work;
   readonly #options: Options;
-  readonly #duplicates: number;
-  readonly #warnIfSuspicious: (result: unknown) => void;
   #current: { consumer: Consumer; done: Promise<void> } | undefined;
   /** Whether `stop` was called while the worker was not running. */
   #isStopped = false;
-  /** When the event loop last had a turn, if handlers have started since. */
-  #busySince: number | undefined;
 
   /** Configures the worker. `run` starts it. */
   constructor(client: Client, topic: string, handler: Handler, options: WorkerOptions = {}) {
@@ -83,12 +77,20 @@ export class Worker {
     }
 
     this.#client = client;
-    this.#handler = handler;
-    this.#warnIfSuspicious = suspiciousResultCheck((text) => {
+    this.#options = { topic, group, concurrency, prefetch, leaseMs, graceMs, handlerTimeoutMs, logger };
+
+    const warnIfSuspicious = suspiciousResultCheck((text) => {
       logger.warn(`mortarmq ${topic}/${group}: ${text}`);
     });
-    this.#options = { topic, group, concurrency, prefetch, leaseMs, graceMs, handlerTimeoutMs, logger };
-    this.#duplicates = duplicates;
+    this.#work = {
+      handler,
+      duplicates,
+      settleResult(_lease, result) {
+        warnIfSuspicious(result);
+        return ACK;
+      },
+      settleError: (message, error) => this.#settleError(message, error),
+    };
   }
 
   /**
@@ -103,10 +105,7 @@ export class Worker {
     const isStopped = this.#isStopped || signal?.aborted;
     this.#isStopped = false;
     if (isStopped) return;
-    const context = new AsyncResource("mortarmq");
-    const consumer = new Consumer(nodesOf(this.#client), this.#options, () => {
-      this.#startHandlers(consumer, context);
-    });
+    const { consumer } = new Runner(nodesOf(this.#client), this.#options, this.#work);
     const stop = (): void => {
       consumer.stop();
     };
@@ -131,96 +130,14 @@ export class Worker {
     await this.#current?.done.catch(() => undefined);
   }
 
-  #startHandlers(consumer: Consumer, context: AsyncResource): void {
-    for (;;) {
-      const now = performance.now();
-      // Handlers that never wait for I/O would keep the event loop from renewing leases.
-      if (now - (this.#busySince ?? now) > BUSY_MAX_MS) return;
-      const lease = consumer.leases.start(now);
-      if (!lease) return;
-      if (this.#busySince === undefined) {
-        this.#busySince = now;
-        setImmediate(() => {
-          this.#busySince = undefined;
-          this.#startHandlers(consumer, context);
-          consumer.changed();
-        });
-      }
-      // Each handler gets a copy of the context, because `AsyncLocalStorage.enterWith` changes the current one.
-      const copy = context.runInAsyncScope(() => new AsyncResource("mortarmq"));
-      const handled = copy.runInAsyncScope(() => this.#handle(consumer, lease));
-      void handled.then((settlement) => {
-        consumer.leases.finish(lease, settlement);
-        this.#startHandlers(consumer, context);
-        consumer.changed();
-      });
-    }
-  }
+  #settleError({ topic, partition, sequence, attempt }: Delivery, error: unknown): Settlement {
+    if (isVerdict(error)) return failureSettlement(error, { reason: truncate(error.message, REASON_MAX) });
 
-  async #handle(consumer: Consumer, lease: Lease): Promise<Settlement> {
-    const { message } = lease;
-    // Storage slows down every promise of the process, so it stays off until a message has a trace context.
-    const context = message.traceparent === undefined ? undefined : message;
-    const run = (): Promise<Settlement> => traced.run(context, () => this.#process(consumer, lease));
-    const { tracing, current } = nodesOf(this.#client);
-
-    try {
-      return await (tracing ? tracing.process(message, current, run) : run());
-    } catch (error) {
-      if (isOutage(error)) {
-        const text = `mortarmq ${message.topic}/${message.group}: cannot use the database, and will keep trying`;
-        this.#options.logger.error(text, error);
-        await sleep(OUTAGE_PAUSE_MS);
-        return RELEASE;
-      }
-      return lease.isLost && !lease.timeout ? RELEASE : this.#settlementOf(message, error);
-    }
-  }
-
-  async #process(consumer: Consumer, lease: Lease): Promise<Settlement> {
-    let result = await this.#call(consumer, lease);
-    checkNotPostponed(lease.message);
-    const mistake = findMistake(result);
-    if (mistake) {
-      consumer.stop({ error: mistake });
-      return RELEASE;
-    }
-    this.#warnIfSuspicious(result);
-
-    if (Math.random() < this.#duplicates && !lease.isLost) {
-      result = await this.#call(consumer, lease);
-      checkNotPostponed(lease.message);
-    }
-    return result instanceof Publish ? consumer.commit(lease, result) : ACK;
-  }
-
-  #call(consumer: Consumer, lease: Lease): unknown {
-    const handler = this.#handler;
-    const { handlerTimeoutMs } = this.#options;
-    if (handlerTimeoutMs === undefined) return handler(lease.message);
-    return consumer.callWithTimeout(lease, handlerTimeoutMs, () => handler(lease.message));
-  }
-
-  #settlementOf({ topic, partition, sequence, attempt }: Delivery, error: unknown): Settlement {
-    if (error instanceof Postpone) return { settle: "postpone", delay_ms: Math.ceil(error.delayMs) };
-    if (error instanceof Reject) return { settle: "dead", reason: cut(error.message) };
-    if (error instanceof Retry) {
-      // A delay of 0 would select the group's backoff.
-      return { settle: "nack", reason: cut(error.message), delay_ms: Math.max(Math.ceil(error.delayMs), 1) };
-    }
     const text = `mortarmq: the handler failed for ${topic} ${partition}:${sequence}, attempt ${attempt}`;
     this.#options.logger.error(text, error);
     const reason = error instanceof Error ? `${error.name}: ${error.message}` : error;
-    return { settle: "nack", reason: cut(typeof reason === "string" ? reason : inspect(reason)) };
+    return { settle: "nack", reason: truncate(typeof reason === "string" ? reason : inspect(reason), REASON_MAX) };
   }
-}
-
-function isIntegerIn(value: number, least: number, most = Infinity): boolean {
-  return Number.isInteger(value) && value >= least && value <= most;
-}
-
-function cut(reason: string): string {
-  return reason.slice(0, new TextEncoder().encodeInto(reason, new Uint8Array(REASON_MAX)).read);
 }
 
 const WORKER_OPTIONS = [
@@ -233,8 +150,5 @@ const WORKER_OPTIONS = [
   "duplicates",
   "logger",
 ] as const;
-/** In bytes. The broker keeps no more, and a proxy may refuse a longer URL. */
+/** In bytes. A 0.3.0 broker keeps no more, and a proxy may refuse a longer URL. */
 const REASON_MAX = 1024;
-const BUSY_MAX_MS = 10;
-/** A released message returns at once, so the worker holds it this long while the database is unavailable. */
-const OUTAGE_PAUSE_MS = 1000;

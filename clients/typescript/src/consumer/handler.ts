@@ -4,12 +4,31 @@ import { types } from "node:util";
 
 import { Postpone, Reject, Retry } from "../errors.js";
 import { Publish } from "../message.js";
+import type { Settlement } from "./leases.js";
+
+/** Whether a handler has thrown the error to choose its settlement. */
+export function isVerdict(error: unknown): error is Postpone | Reject | Retry {
+  return error instanceof Postpone || error instanceof Reject || error instanceof Retry;
+}
+
+/** The settlement of a message whose handler has thrown. `text` carries the error's description. */
+export function failureSettlement(error: unknown, text: Pick<Settlement, "reason" | "body">): Settlement {
+  if (error instanceof Postpone) return { settle: "postpone", delay_ms: Math.ceil(error.delayMs) };
+  if (error instanceof Reject) return { settle: "dead", ...text };
+  // A delay of 0 would select the group's backoff.
+  if (error instanceof Retry) return { settle: "nack", ...text, delay_ms: Math.max(Math.ceil(error.delayMs), 1) };
+  return { settle: "nack", ...text };
+}
+
+/** The whole characters at the start of a text that fit into `bytes` of UTF-8. */
+export function truncate(text: string, bytes: number): string {
+  return text.slice(0, new TextEncoder().encodeInto(text, new Uint8Array(bytes)).read);
+}
 
 /** An error if a handler's result shows that it did not mean a plain ack. */
 export function findMistake(result: unknown): TypeError | undefined {
   if (result === undefined) return undefined;
-  if (result instanceof Postpone || result instanceof Reject || result instanceof Retry)
-    return new TypeError(`the handler returned ${result.name} instead of throwing it`);
+  if (isVerdict(result)) return new TypeError(`the handler returned ${result.name} instead of throwing it`);
   if (result === Postpone || result === Reject || result === Retry)
     return new TypeError("the handler returned an error class instead of throwing an instance");
   if (types.isGeneratorObject(result))

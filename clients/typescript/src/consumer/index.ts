@@ -8,22 +8,15 @@ import { setMaxListeners } from "node:events";
 import { hostname } from "node:os";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
-import {
-  ForbiddenError,
-  HandlerTimeoutError,
-  NotFoundError,
-  RefusedError,
-  StaleLeaseError,
-  UnreachableError,
-  type MortarMQError,
-} from "../errors.js";
+import { RefusedError, StaleLeaseError, UnreachableError, type MortarMQError } from "../errors.js";
+import { GroupSettings } from "./group.js";
 import { ACK, BATCH_MAX, COMMITTED, Lease, LEASE_MIN_MS, Leases, RELEASE, type Settlement } from "./leases.js";
 import { encodeBatch, type Publish } from "../message.js";
 import type { Nodes } from "../nodes.js";
-import { isTransient, path, send, transaction, UPGRADE_REMEDY, type Request } from "../request.js";
-import { Standby, type Received, type ResponseBody } from "../standby/index.js";
+import { isTransient, path, send, transaction, upgradeRemedy, type Request } from "../request.js";
+import { Standby, type ResponseBody } from "../standby/index.js";
 import { Timeout } from "../timeout.js";
-import type { Group, Topic } from "../views.js";
+import { Share, TURN_WAIT_MS, type Slots, type Turn } from "./slots.js";
 
 export interface Options {
   topic: string;
@@ -34,6 +27,16 @@ export interface Options {
   graceMs: number;
   handlerTimeoutMs: number | undefined;
   logger: { warn(message: string): void; error(message: string, error: unknown): void };
+  /** Set if consumers of other topics share the concurrency. */
+  slots?: Slots;
+}
+
+/** The result of a request that receives messages. */
+interface Fetched {
+  body: ResponseBody;
+  leases: Lease[];
+  /** Whether more messages may be ready. */
+  hasBacklog: boolean;
 }
 
 /** Feeds `leases` until it is stopped. Call `changed` after you change them. */
@@ -42,6 +45,8 @@ export class Consumer {
   readonly #nodes: Nodes;
   readonly #options: Options;
   readonly #standby: Standby;
+  readonly #group: GroupSettings;
+  readonly #share: Share | undefined;
   readonly #onReceived: () => void;
   readonly #waiters = new Map<() => boolean, () => void>();
   readonly #polling = new AbortController();
@@ -49,16 +54,11 @@ export class Consumer {
   /** The broker shows this name to the operator. */
   readonly #headers = { "x-narad-client": `mortarmq-js ${encodeURIComponent(hostname()).slice(0, 96)}:${process.pid}` };
   #leaseMs: number;
-  #order: string | undefined;
-  #settings: Group["settings"] | undefined;
-  #limitsReadAt = -Infinity;
   #pollOnlyUntil = -Infinity;
   /** Whether a request asks for messages. No two may fill the same free slots. */
   #isReceiving = false;
   /** Whether any message has had a key. `undefined` until the first message. */
   #hasKeys: boolean | undefined;
-  /** The handlers that are still running although their messages were nacked. */
-  #abandoned = 0;
   #isStopping = false;
   #isSettling = true;
   #failure: { error: unknown } | undefined;
@@ -70,7 +70,14 @@ export class Consumer {
     this.#standby = new Standby(nodes, options);
     this.#onReceived = onReceived;
     this.#leaseMs = options.leaseMs ?? LEASE_MIN_MS;
+    this.#group = new GroupSettings(nodes, options, this.#polling.signal, this.#warn.bind(this));
     setMaxListeners(0, this.#running.signal);
+
+    if (!options.slots) return;
+    this.#share = new Share(options.slots, this.leases, () => {
+      onReceived();
+      this.changed();
+    });
   }
 
   /** Begins the shutdown. `run` then rejects with the first failure. */
@@ -78,11 +85,13 @@ export class Consumer {
     this.#failure ??= failure;
     this.#isStopping = true;
     this.leases.close();
+    this.#share?.close();
     this.changed();
   }
 
   changed(): void {
     this.#standby.recordProgress();
+    this.#share?.update();
     for (const [condition, wake] of this.#waiters) if (condition()) wake();
   }
 
@@ -106,25 +115,8 @@ export class Consumer {
     if (this.#failure) throw this.#failure.error;
   }
 
-  /** Calls a handler. After the timeout, this tells it to stop, and rejects whether or not it does. */
-  async callWithTimeout(lease: Lease, timeoutMs: number, handler: () => unknown): Promise<unknown> {
-    const deadline = performance.now() + timeoutMs;
-    const running = Promise.resolve(handler());
-    if (await endsWithin(running, deadline - performance.now())) return running;
-
-    const error = new HandlerTimeoutError(`the handler exceeded its timeout of ${timeoutMs} ms`);
-    lease.timeOut(error);
-    if (await endsWithin(running, CANCELLATION_MS)) throw error;
-
-    this.#warnOfHandler(lease, "has not stopped; its message is nacked while it keeps running");
-    this.#abandoned++;
-    void endsWithin(running, Infinity).then(() => this.#abandoned--);
-
-    if (this.#abandoned >= this.#options.concurrency + ABANDONED_MAX) {
-      const problem = `${this.#abandoned} handlers have not stopped after their timeout; restart the process`;
-      this.stop({ error: new Error(problem) });
-    }
-    throw error;
+  warnOfHandler({ message }: Lease, text: string): void {
+    this.#warn(`the handler of ${message.partition}:${message.sequence} ${text}`);
   }
 
   /** Acks a message with its handler's output. Throws a refusal, unless the lease has ended. */
@@ -194,8 +186,8 @@ export class Consumer {
         const received = await this.#receive(hasConnected ? (untilEmpty ? TICK_MS : POLL_WAIT_MS) : 0);
         hasConnected = true;
         await this.#accept(received);
-        if (untilEmpty && received.length === 0 && this.leases.held.size === 0) {
-          const { depth, stale } = await this.#group();
+        if (untilEmpty && received.leases.length === 0 && this.leases.held.size === 0) {
+          const { depth, stale } = await this.#group.read();
           if (depth === 0 && !stale) this.stop();
         }
       } catch (error) {
@@ -218,105 +210,88 @@ export class Consumer {
   }
 
   #canReceive(): boolean {
-    return !this.#isReceiving && this.leases.wanted() > 0;
+    return !this.#isReceiving && this.leases.wanted() > 0 && (this.#share?.mayPoll ?? true);
   }
 
   #canSettleAndReceive(): boolean {
     const isPollOnly = this.#standby.isPolling || this.#mustReadLimits() || performance.now() < this.#pollOnlyUntil;
-    return !isPollOnly && !this.#isStopping && this.#canReceive();
+    return !isPollOnly && !this.#isStopping && this.#canReceive() && (this.#share?.hasTurn ?? true);
   }
 
   #mustReadLimits(): boolean {
     const holdsSeveral = this.#options.concurrency + this.#options.prefetch > 1;
-    return holdsSeveral && performance.now() > this.#limitsReadAt + LIMITS_INTERVAL_MS;
+    // The long poll of a share asks for one message under any limit.
+    return (this.#share?.hasTurn ?? holdsSeveral) && this.#group.areLimitsStale;
   }
 
   /** Comes before the poll, because releasing a surplus would not return its share of a rate limit. */
   async #readLimits(): Promise<void> {
-    const { topic, prefetch } = this.#options;
-    const request: Request = {
-      method: "GET",
-      path: path(topic),
-      query: { partition: 0 },
-      signal: this.#polling.signal,
-    };
-    try {
-      this.#settings ??= (await send<Topic>(this.#nodes, request)).settings;
-      Object.assign(this.#settings, (await this.#group()).settings);
-    } catch (error) {
-      // The poll reports these errors, or creates the group with the settings of its topic.
-      if (!(error instanceof ForbiddenError || error instanceof NotFoundError)) throw error;
-    }
-    this.#limitsReadAt = performance.now();
+    await this.#group.readLimits();
 
-    const limit = LIMITS.find((name) => this.#settings?.[name]);
-    if (limit && this.leases.mayWait && prefetch > 0) this.#warn(`prefetch is off, because it would defeat ${limit}`);
-    this.leases.mayWait = !limit;
+    const { limit } = this.#group;
+    if (limit && this.leases.mayWait && this.#options.prefetch > 0) {
+      this.#warn(`prefetch is off, because it would defeat ${limit}`);
+    }
+    this.leases.mayWait = !limit && !this.#share;
   }
 
   #batchSize(): number {
     // Under key order, a response can hold several messages of one key, and only the first could start.
-    if (!this.leases.mayWait && this.#settings?.order !== "none" && this.#hasKeys !== false) return 1;
+    if (!this.leases.mayWait && this.#group.mayOrderKeys && this.#hasKeys !== false) return 1;
     return Math.max(this.leases.wanted(), 1);
   }
 
-  async #receive(waitMs: number): Promise<Lease[]> {
+  #receive(waitMs: number): Promise<Fetched> {
     const { topic, group, leaseMs } = this.#options;
-    const max = this.#batchSize();
-    const received = await this.#standby.receive({
+    return this.#fetch(waitMs, ({ max, waitMs, signal = this.#polling.signal }) => ({
       method: "GET",
       path: path(topic, "consume"),
       query: { group, max, wait: `${waitMs}ms`, lease_ms: leaseMs, payload_encoding: "base64" },
       headers: this.#headers,
       waitMs,
-      signal: this.#polling.signal,
-    });
-    return this.#toLeases(received);
+      signal,
+    }));
   }
 
-  #toLeases({ body: { messages = [] }, leaseMs, shared, first }: Received): Lease[] {
-    if (messages.length > 0) this.#leaseMs = leaseMs;
-    return messages.map((fields, index) => new Lease(fields, shared, first + index));
+  /** Sends a request that receives messages. A share of slots overrides `waitMs`. Pass the result to `#accept`. */
+  async #fetch(waitMs: number, requestOf: (turn: Turn) => Request): Promise<Fetched> {
+    const turn = this.#share?.begin(this.#batchSize()) ?? { max: this.#batchSize(), waitMs };
+    try {
+      const received = await this.#standby.receive(requestOf(turn), turn.signal && TURN_WAIT_MS);
+      const { body, leaseMs, shared, first, isReleased = false } = received;
+
+      const leases = (body.messages ?? []).map((fields, index) => new Lease(fields, shared, first + index));
+      if (leases.length > 0) this.#leaseMs = leaseMs;
+      return { body, leases, hasBacklog: isReleased || leases.length === turn.max };
+    } catch (error) {
+      if (turn.signal?.aborted) return { body: {}, leases: [], hasBacklog: false };
+      this.#endTurn({ hasBacklog: false });
+      throw error;
+    }
   }
 
-  async #accept(received: Lease[]): Promise<void> {
-    const keys = received.map(({ key }) => key).filter((key) => key !== undefined);
-    if (received.length > 0) this.#hasKeys ||= keys.length > 0;
+  async #accept(received: Fetched): Promise<void> {
+    const { leases } = received;
+    const keys = leases.map(({ key }) => key).filter((key) => key !== undefined);
+    if (leases.length > 0) this.#hasKeys ||= keys.length > 0;
 
     // If the order cannot be read, keeping it is the safe choice.
     let isOrdered = true;
     try {
-      if (this.#mustReadOrder(keys)) await this.#readOrder();
-      isOrdered = this.#order !== "none";
+      if (this.#group.mustReadOrder(keys, this.leases)) await this.#group.readOrder();
+      isOrdered = this.#group.isOrdered;
     } finally {
-      this.leases.add(received, { isOrdered });
+      // Nothing records the turns of the event loop while no lease is held, and that pause is no block.
+      if (this.leases.held.size === 0) this.#recordTurn();
+      this.leases.add(leases, { isOrdered });
+      this.#endTurn(received);
       this.#onReceived();
       this.changed();
     }
   }
 
-  /** The group's order can change while the worker runs. */
-  #mustReadOrder(keys: string[]): boolean {
-    // Under key order, the leased messages of a key all come in one response.
-    if (this.#order === "key") return keys.some((key) => this.leases.isKeyBusy(key));
-    if (this.#order === "none") return new Set(keys).size < keys.length;
-    return keys.length > 0;
-  }
-
-  async #readOrder(): Promise<void> {
-    const { group, settings } = await this.#group();
-
-    if (settings.order === "none" && this.#order !== "none") {
-      const remedy = `mortarmq groups set ${this.#options.topic}/${group} order=key`;
-      this.#warn(`the group has order=none, so messages of one key run in parallel; see \`${remedy}\``);
-    }
-    this.#order = String(settings.order);
-  }
-
-  #group(): Promise<Group & { stale?: true }> {
-    const { topic, group } = this.#options;
-    const target = path(topic, "groups", group || "default");
-    return send(this.#nodes, { method: "GET", path: target, signal: this.#polling.signal });
+  #endTurn({ hasBacklog }: { hasBacklog: boolean }): void {
+    this.#share?.end({ hasBacklog, isRateLimited: this.#group.isRateLimited });
   }
 
   async #settle(): Promise<void> {
@@ -353,13 +328,13 @@ export class Consumer {
     const settlement = batch[0]?.settlement;
     const { body, received } = await this.#sendSettlement(batch, settlement, receives);
 
-    if (settlement === ACK)
+    if (settlement?.settle === "ack")
       this.#lose(ended(batch, body), "they ended before their acks, so they may be handled again");
     if (receives && !body.messages) this.#pollOnlyUntil = performance.now() + POLL_ONLY_MS;
 
     try {
       // This comes first, or a stopping worker would not wait to release these messages.
-      if (received.length > 0) await this.#accept(received);
+      if (received) await this.#accept(received);
     } catch (error) {
       if (isTransient(error))
         this.#warn(`cannot read the order of the group, and keeps that of each key: ${error.problem}`);
@@ -372,20 +347,23 @@ export class Consumer {
     batch: Lease[],
     settlement: Settlement | undefined,
     receives: boolean,
-  ): Promise<{ body: ResponseBody; received: Lease[] }> {
+  ): Promise<{ body: ResponseBody; received?: Fetched }> {
     try {
-      if (!receives) return { body: await send(this.#nodes, this.#ackRequest(batch, settlement)), received: [] };
+      const request = this.#settleRequest(batch, settlement);
+      if (!receives) return { body: await send(this.#nodes, request) };
 
-      const terms = { receive: this.#batchSize(), receive_lease_ms: this.#options.leaseMs, receive_encoding: "base64" };
-      const response = await this.#standby.receive(this.#ackRequest(batch, { ...settlement, ...terms }));
-      return { body: response.body, received: this.#toLeases(response) };
+      const received = await this.#fetch(0, ({ max }) => {
+        const terms = { receive: max, receive_lease_ms: this.#options.leaseMs, receive_encoding: "base64" };
+        return { ...request, query: { ...request.query, ...terms } };
+      });
+      return { body: received.body, received };
     } catch (error) {
       if (settlement?.settle !== "postpone" || !(error instanceof RefusedError)) throw error;
       const { problem, code, status } = error;
       if (status !== 400 && code !== "UPGRADE_REQUIRED") throw error;
 
       // A nack would cost the attempt, and a released message would return to this worker at once.
-      const details = { code, status, remedy: UPGRADE_REMEDY };
+      const details = { code, status, remedy: upgradeRemedy("0.3.0") };
       this.stop({ error: new RefusedError(`cannot postpone a message: ${problem}`, details) });
     }
     return this.#sendSettlement(batch, RELEASE, false);
@@ -393,7 +371,7 @@ export class Consumer {
 
   async #renew(): Promise<void> {
     for (;;) {
-      await sleep(TICK_MS, undefined, { signal: this.#running.signal });
+      await this.#tick();
       const due = this.leases.endingBefore(performance.now() + (this.#leaseMs * 2) / 3);
       const requests = [];
       while (due.length > 0) requests.push(this.#extend(due.splice(0, BATCH_MAX), this.#leaseMs));
@@ -418,11 +396,18 @@ export class Consumer {
   /** Stops handlers whose leases may have ended. A worker cannot tell a network partition from an outage. */
   async #expire(): Promise<void> {
     for (;;) {
-      await sleep(TICK_MS, undefined, { signal: this.#running.signal });
+      await this.#tick();
       this.#recordTurn();
       this.#lose(this.leases.endingBefore(performance.now()).filter(isUnfinished), "they were not renewed in time");
       if (this.#options.handlerTimeoutMs === undefined) this.#reportSlowHandlers();
     }
+  }
+
+  /** Runs no timer without leases, so that an idle consumer costs no CPU. */
+  async #tick(): Promise<void> {
+    const { signal } = this.#running;
+    await this.#until(() => signal.aborted || this.leases.held.size > 0);
+    await sleep(TICK_MS, undefined, { signal });
   }
 
   #reportSlowHandlers(): void {
@@ -432,12 +417,9 @@ export class Consumer {
       if (lease.isDecided || lease.isReportedSlow || (lease.startedAt ?? Infinity) > cutoff) continue;
 
       lease.isReportedSlow = true;
-      this.#warnOfHandler(lease, `has run for ${Math.round(limitMs / 1000)} s; set handlerTimeoutMs to limit that`);
+      const option = this.#share ? "the task's timeoutMs" : "handlerTimeoutMs";
+      this.warnOfHandler(lease, `has run for ${Math.round(limitMs / 1000)} s; set ${option} to limit that`);
     }
-  }
-
-  #warnOfHandler({ message }: Lease, text: string): void {
-    this.#warn(`the handler of ${message.partition}:${message.sequence} ${text}`);
   }
 
   #recordTurn(): void {
@@ -451,14 +433,20 @@ export class Consumer {
     this.changed();
   }
 
+  #settleRequest(batch: Lease[], settlement: Settlement | undefined): Request {
+    const { body, ...query } = { ...settlement };
+    const hasResults = settlement === ACK && batch.some(({ result }) => result !== undefined);
+    return this.#ackRequest(batch, query, hasResults ? { results: batch.map(({ result }) => result ?? null) } : body);
+  }
+
   /** The request that settles or extends leases. */
-  #ackRequest(batch: Lease[], action: Request["query"]): Request {
+  #ackRequest(batch: Lease[], action: Request["query"], fields?: object): Request {
     const messages = batch.map(({ message }) => message);
     return {
       method: "POST",
       path: path(this.#options.topic, "ack"),
       query: { group: this.#options.group, ...action },
-      body: { receipt_handles: messages.map((message) => message.receiptHandle) },
+      body: { receipt_handles: messages.map((message) => message.receiptHandle), ...fields },
       span: action?.settle ? { action: String(action.settle), messages } : undefined,
       finalCode: action?.settle === "postpone" ? "UPGRADE_REQUIRED" : undefined,
       headers: this.#headers,
@@ -496,18 +484,6 @@ export class Consumer {
   }
 }
 
-/** Its timer does not keep the process alive after the worker has stopped. */
-function endsWithin(running: Promise<unknown>, limitMs: number): Promise<boolean> {
-  return new Promise((resolve) => {
-    const timeout = new Timeout(limitMs, resolve.bind(null, false)).unref();
-    const end = (): void => {
-      timeout.clear();
-      resolve(true);
-    };
-    running.then(end, end);
-  });
-}
-
 /** The leases that had ended before an ack request. */
 function ended(batch: Lease[], { results = [] }: ResponseBody): Lease[] {
   return batch.filter((_, index) => results[index]?.status !== 204 && !results[index]?.acked);
@@ -524,13 +500,8 @@ const TICK_MS = 50;
 /** How long a settlement waits for others to share its request. */
 const LINGER_MS = 2;
 /** How long handlers get to end after the grace period or their timeout. */
-const CANCELLATION_MS = 1000;
-/** Beyond `concurrency`. Each may hold memory and sockets, which only the end of the process frees. */
-const ABANDONED_MAX = 100;
+export const CANCELLATION_MS = 1000;
 /** How long a worker only polls after a settlement has failed to receive: in an outage, or on a 0.3.0 broker. */
 const POLL_ONLY_MS = 10_000;
 /** Without a timeout, a handler is reported after this many lease lengths. */
 const SLOW_LEASES = 10;
-/** Messages that wait in a worker would start in a burst, keep leases from idle workers, or overtake urgent ones. */
-const LIMITS = ["rate_limit", "max_leases", "max_priority"];
-const LIMITS_INTERVAL_MS = 5000;

@@ -2,6 +2,8 @@
  * Keeps leases alive while handlers block the event loop. One turn of the loop resumes every ready handler, so many
  * short ones can together outlast a lease. A thread, which all workers share, then sends the overdue renewals.
  * After such a block it also polls, because the leases in a response that nobody reads would expire too.
+ *
+ * The long polls of a task worker always go through the thread, so that it can release a job that arrives during a block.
  */
 
 import { once } from "node:events";
@@ -36,6 +38,22 @@ export interface Received extends Slots {
   body: ResponseBody;
   /** The length for which the leases are renewed. */
   leaseMs: number;
+  /** Set if the thread has released the messages, because the event loop did not read them in time. */
+  isReleased?: boolean;
+}
+
+/** A poll for the thread to send. The message "hang up" ends it. */
+export interface Delegation {
+  request: Request;
+  /** How long the event loop has to claim the messages. Without it, the thread renews their leases. */
+  claimMs: number | undefined;
+  /** One element, for `claim`. */
+  claimed: Int32Array;
+}
+
+/** Whether the caller is the first of the two threads to take the messages of a poll. */
+export function claim({ claimed }: Delegation): boolean {
+  return Atomics.exchange(claimed, 0, 1) === 0;
 }
 
 export class Standby {
@@ -43,6 +61,7 @@ export class Standby {
   #turnAt = performance.now();
   /** Until when the thread polls. */
   #delegatedUntil = 0;
+  #threadFailedAt = -Infinity;
   readonly #channel = new MessageChannel();
   readonly #pages = new Pages((page) => {
     if (thread) this.#channel.port1.postMessage(page);
@@ -72,14 +91,21 @@ export class Standby {
     return Boolean(thread) && performance.now() < this.#delegatedUntil;
   }
 
-  /** Sends a request that receives messages, and shares their leases with the thread. */
-  async receive(request: Request): Promise<Received> {
-    if (this.isPolling) {
-      const received = await this.#delegate(request);
+  /**
+   * Sends a request that receives messages, and shares their leases with the thread.
+   *
+   * With `claimMs`, the messages are released if the event loop is blocked for that long when they arrive.
+   */
+  async receive(request: Request, claimMs?: number): Promise<Received> {
+    const canDelegate = Boolean(thread) && performance.now() > this.#threadFailedAt + DELEGATION_MS;
+    if (this.isPolling || (claimMs !== undefined && canDelegate)) {
+      const received = await this.#delegate(request, claimMs);
       if (received) return received;
+      request.signal?.throwIfAborted();
 
       // Repeating it here reports the error, or succeeds with the application's own `fetch` configuration.
       this.#delegatedUntil = 0;
+      this.#threadFailedAt = performance.now();
     }
 
     const sentAt = performance.now();
@@ -105,10 +131,21 @@ export class Standby {
   }
 
   /** Returns nothing if the thread's request has failed. */
-  async #delegate({ signal, ...request }: Request): Promise<Received | undefined> {
-    this.#channel.port1.postMessage(request);
-    const [received] = (await once(this.#channel.port1, "message", { signal })) as [Received | undefined];
-    return received;
+  async #delegate({ signal, ...request }: Request, claimMs: number | undefined): Promise<Received | undefined> {
+    signal?.throwIfAborted();
+    const port = this.#channel.port1;
+    const delegation: Delegation = { request, claimMs, claimed: new Int32Array(new SharedArrayBuffer(4)) };
+    port.postMessage(delegation);
+
+    // The thread's reply is awaited even after an abort, because it may already have messages.
+    const hangUp = (): void => {
+      port.postMessage("hang up");
+    };
+    signal?.addEventListener("abort", hangUp);
+    const [received] = (await once(port, "message")) as [Received | undefined];
+    signal?.removeEventListener("abort", hangUp);
+
+    return !received || claim(delegation) ? received : { ...received, body: {}, isReleased: true };
   }
 }
 

@@ -6,8 +6,8 @@ import { parentPort } from "node:worker_threads";
 import { MortarMQError } from "../errors.js";
 import { BATCH_MAX } from "../consumer/leases.js";
 import { Nodes } from "../nodes.js";
-import { path, send, type Request } from "../request.js";
-import { clockOrigin, poll, type Registration } from "./index.js";
+import { path, send } from "../request.js";
+import { claim, clockOrigin, poll, type Delegation, type Received, type Registration } from "./index.js";
 import { handleAt, Pages, type SharedLeases } from "./pages.js";
 
 interface Slot {
@@ -20,43 +20,78 @@ class Renewer {
   readonly #worker: Registration;
   readonly #nodes: Nodes;
   readonly #clockOffset: number;
-  readonly #running = new AbortController();
-  readonly #pages = new Pages((page) => this.#held.push(page));
+  readonly #pages = new Pages((page) => {
+    this.#hold(page);
+  });
   #held: SharedLeases[] = [];
+  #polling: AbortController | undefined;
+  #isRenewing = false;
 
   constructor(worker: Registration) {
     this.#worker = worker;
     this.#nodes = Object.assign(new Nodes({ urls: worker.nodes.urls, token: "" }), worker.nodes);
     this.#clockOffset = clockOrigin() - worker.origin;
 
-    worker.port.on("message", (message: SharedLeases | Request) => {
-      if ("handles" in message) this.#held.push(message);
+    worker.port.on("message", (message: SharedLeases | Delegation | "hang up") => {
+      if (message === "hang up") this.#polling?.abort();
+      else if ("handles" in message) this.#hold(message);
       else void this.#poll(message);
     });
     worker.port.on("close", () => {
-      this.#running.abort();
+      this.#polling?.abort();
+      renewers.delete(this);
     });
   }
 
-  async run(): Promise<void> {
-    while (!this.#running.signal.aborted) {
-      this.#held = this.#held.filter(({ ended }) => ended.includes(0));
-
-      const due = this.#held.flatMap((shared) => this.#overdue(shared));
-      const requests = [];
-      while (due.length > 0) requests.push(this.#extend(due.splice(0, BATCH_MAX)));
-      await Promise.all([...requests, sleep(TICK_MS)]);
-    }
+  /** Most workers of an app are idle, so this check allocates nothing. */
+  get mayRenew(): boolean {
+    return !this.#isRenewing && this.#held.some(hasLease);
   }
 
-  async #poll(request: Request): Promise<void> {
+  async renew(): Promise<void> {
+    const due = this.#held.flatMap((shared) => this.#overdue(shared));
+    if (due.length === 0) return;
+
+    this.#isRenewing = true;
+    const requests = [];
+    while (due.length > 0) requests.push(this.#extend(due.splice(0, BATCH_MAX)));
+    await Promise.all(requests);
+    this.#isRenewing = false;
+  }
+
+  /** Adds a page, and frees those whose leases have all ended. */
+  #hold(page: SharedLeases): void {
+    this.#held = [...this.#held.filter(({ ended }) => ended.includes(0)), page];
+  }
+
+  async #poll(delegation: Delegation): Promise<void> {
+    this.#polling = new AbortController();
     const limited = {
-      ...request,
+      ...delegation.request,
       timeoutMs: Math.min(this.#nodes.timeoutMs, POLL_TIMEOUT_MS),
-      signal: this.#running.signal,
+      signal: this.#polling.signal,
     };
     const received = await poll(this.#nodes, limited, this.#pages, () => this.#now()).catch(() => undefined);
     this.#worker.port.postMessage(received);
+
+    if (delegation.claimMs === undefined || !received?.body.messages?.length) return;
+    await sleep(delegation.claimMs);
+    if (claim(delegation)) await this.#release(received);
+  }
+
+  async #release({ body: { messages = [] }, shared, first }: Received): Promise<void> {
+    shared.ended.fill(1, first, first + messages.length);
+    try {
+      await send(this.#nodes, {
+        method: "POST",
+        path: path(this.#worker.topic, "ack"),
+        query: { group: this.#worker.group, settle: "release" },
+        body: { receipt_handles: messages.map((message) => message.receipt_handle) },
+      });
+    } catch (error) {
+      // The messages return when their leases end.
+      if (!(error instanceof MortarMQError)) throw error;
+    }
   }
 
   #overdue(shared: SharedLeases): Slot[] {
@@ -64,9 +99,11 @@ class Renewer {
     const blockedMs = now - (this.#worker.progressAt[0] ?? 0);
 
     const slots = [];
-    for (const [index, deadline] of shared.deadlines.entries()) {
+    // The slots from the first one without a deadline are unused.
+    for (let index = shared.ended.indexOf(0); shared.deadlines[index]; index = shared.ended.indexOf(0, index + 1)) {
+      const deadline = shared.deadlines[index] ?? 0;
       const leaseMs = shared.lengthsMs[index] ?? 0;
-      const isDue = !shared.ended[index] && now < deadline && deadline < now + leaseMs / 2;
+      const isDue = now < deadline && deadline < now + leaseMs / 2;
       if (isDue && blockedMs <= BLOCKED_LEASES_MAX * leaseMs) slots.push({ shared, index });
     }
     return slots;
@@ -100,10 +137,19 @@ class Renewer {
   }
 }
 
+function hasLease({ deadlines, ended }: SharedLeases): boolean {
+  return Boolean(deadlines[ended.indexOf(0)]);
+}
+
 const TICK_MS = 100;
 /** After this long, the worker polls for itself again. */
 const POLL_TIMEOUT_MS = 9000;
 /** An event loop that is blocked for this many lease lengths counts as hung, and its leases are left to expire. */
 const BLOCKED_LEASES_MAX = 5;
 
-parentPort?.on("message", (worker: Registration) => void new Renewer(worker).run());
+const renewers = new Set<Renewer>();
+
+parentPort?.on("message", (worker: Registration) => renewers.add(new Renewer(worker)));
+setInterval(() => {
+  for (const renewer of renewers) if (renewer.mayRenew) void renewer.renew();
+}, TICK_MS).unref();

@@ -2,77 +2,26 @@
 
 import { randomUUID } from "node:crypto";
 
-import { checkJson, checkNames, checkNoOptions, warn, warnOfOptions } from "./checks.js";
+import { checkNames, checkNoOptions, isObject, warnOfOptions } from "../checks.js";
+import { checkIdempotencyKey, encodeBatch, PUBLISH_OPTIONS } from "../message.js";
+import type { DeadLetter, Message, Outgoing, Published, PublishOptions } from "../message.js";
+import { Nodes, type ClientOptions } from "../nodes.js";
+import { path, send, transaction, type Request } from "../request.js";
+import type { Balance, Binding, DeadLetterCounts, Dropped, Exchange, ExchangeType, Group } from "../views.js";
+import type { Job, Moved, Schedule, Topic, TopicSummary, Trace } from "../views.js";
 import { Combiner } from "./combine.js";
-import { ConflictError, InvalidRequestError, JobConflictError, OutcomeUnknownError } from "./errors.js";
+import { listDeadLetters, settleRequest, type Selection } from "./dead-letters.js";
 import { bindingRequest, createRequest, exchangeRequest, routeRequest } from "./exchanges.js";
 import type { ExchangeOptions, Routed, RouteOptions } from "./exchanges.js";
-import { jobRequest, scheduleRequest, type JobOptions, type Position, type ScheduleOptions } from "./jobs.js";
-import { checkIdempotencyKey, encodeBatch, Message, PUBLISH_OPTIONS, wholeMs } from "./message.js";
-import type { DeadLetter, MessageFields, Outgoing, Published, PublishOptions } from "./message.js";
-import { Nodes, type ClientOptions } from "./nodes.js";
-import { path, send, transaction, type Request } from "./request.js";
-import { checkExisting } from "./settings.js";
-import type {
-  Balance,
-  Binding,
-  DeadLetterCounts,
-  Dropped,
-  Exchange,
-  ExchangeType,
-  Group,
-  Job,
-  Moved,
-  Schedule,
-  Topic,
-  TopicSummary,
-  Trace,
-} from "./views.js";
+import { cancelJob, changeJobs, checkTopicOf, listJobs, readJob, rescheduleRequest, retryRequest } from "./jobs.js";
+import type { JobChange, JobFilter, JobId, JobOptions, Position, WaitOptions } from "./jobs.js";
+import { allPages, peek, type PeekOptions } from "./pages.js";
+import { locations, produce, storeOnce, type BatchOptions, type StoredFields } from "./publish.js";
+import { runSchedule, scheduleRequest, type ScheduleOptions } from "./schedules.js";
+import { withoutUnset, type Settings } from "./settings.js";
+import { createTopic, ensureTopic } from "./topics.js";
 
-/** Topic or group settings under the broker's names, such as `{ partitions: 1, lease_ms: "2m" }`. */
-export type Settings = Record<string, unknown>;
-
-export interface BatchOptions {
-  /** As for one message. It applies to each message without its own, by its index. */
-  idempotencyKey?: string;
-}
-
-export interface PeekOptions {
-  /** By default, one partition after another. */
-  partition?: number;
-  /** The first sequence. */
-  start?: number;
-  /** 100 by default. */
-  limit?: number;
-}
-
-/** Selects dead letters. Without any field, it selects all. */
-export interface Selection {
-  partition?: number;
-  sequences?: number[];
-  reason?: "nacked" | "lease_expired" | "consumer_lost" | "rejected" | "ttl" | "overflow";
-  limit?: number;
-  /** Dead letters per second. */
-  rate?: number;
-  /** How long to wait for a group that is full. */
-  waitMs?: number;
-  dryRun?: boolean;
-}
-
-interface StoredFields {
-  messages: { partition: number; offset: number; deduplicated?: true }[];
-}
-
-interface DeadLetterFields extends Pick<DeadLetter, "reason" | "error" | "attempts"> {
-  message: MessageFields;
-  origin: { path: string; partition: number; sequence: number };
-  standing: string;
-}
-
-interface DeadLetterPage {
-  dead_letters: DeadLetterFields[];
-  dead_letter_queue?: string;
-}
+type SeekTarget = "earliest" | "latest" | Date;
 
 /** Gives the worker access to a client's nodes. */
 export let nodesOf: (client: Client) => Nodes;
@@ -103,7 +52,7 @@ export class Client {
     checkNames(options, PUBLISH_OPTIONS);
     const idempotencyKey = options.idempotencyKey ?? randomUUID();
     const message = { ...options, value, idempotencyKey };
-    const [published] = await this.#produce(topic, [message], idempotencyKey, { combiner: this.#combiner });
+    const [published] = await produce(this.#nodes, topic, [message], idempotencyKey, { combiner: this.#combiner });
     return published as Published;
   }
 
@@ -113,7 +62,7 @@ export class Client {
     checkIdempotencyKey(options.idempotencyKey);
     if (messages.length === 0) return [];
     const identity = options.idempotencyKey ?? randomUUID();
-    return this.#produce(topic, messages, identity, { headers: { "idempotency-key": encodeURI(identity) } });
+    return produce(this.#nodes, topic, messages, identity, { headers: { "idempotency-key": encodeURI(identity) } });
   }
 
   /**
@@ -134,42 +83,25 @@ export class Client {
     if (!Array.isArray(receiptHandles)) throw new TypeError("receiptHandles must be an array of handles");
     const request = transaction(source, options.group ?? "default", receiptHandles, target, encodeBatch(messages));
     const stored = await this.#send<StoredFields | undefined>(request);
-    return stored && locations(stored);
+    return stored && locations(target, stored);
   }
 
   /** Reads messages without leasing them. */
   async peek(topic: string, options: PeekOptions = {}): Promise<Message[]> {
-    return this.#read(topic, "peek", options, ({ messages }: { messages: MessageFields[] }) => ({
-      items: messages.map((fields) => new Message(fields)),
-      last: messages.at(-1),
-    }));
+    return peek(this.#nodes, topic, options);
   }
 
   /**
    * Creates a topic. Beside the broker's settings, it takes:
    *
    * - `preset`, which supplies the settings that nobody sets. `standard`, the default, keeps key order, backs off, and
-   *   dead-letters a message after five attempts. `simple` has no order, backoff or attempt limit.
+   *   dead-letters a message after five attempts. `simple` has no order, backoff or attempt limit. `jobs` has no order,
+   *   and retries for about a day.
    * - `default_group: false`, which omits the group `default`. If nobody reads that, its backlog only grows.
    */
   async createTopic(name: string, settings: Settings = {}): Promise<Topic> {
     warnOfOptions(arguments[2]);
-    const { preset = "standard", ...others } = withoutUnset(settings);
-    if (others.default_group === true) delete others.default_group;
-
-    try {
-      return await this.#send({ method: "POST", path: "/topics", body: { preset, ...others, name } });
-    } catch (error) {
-      const fallback = PRESET_SETTINGS.get(preset);
-      if (!(fallback && error instanceof InvalidRequestError && error.problem.includes('"preset"'))) throw error;
-
-      // Under such a broker's own default, one slow message would stop its partition.
-      return this.#send({
-        method: "POST",
-        path: "/topics",
-        body: { max_acked_ahead: 0, ...fallback, ...others, name },
-      });
-    }
+    return createTopic(this.#nodes, name, settings);
   }
 
   /**
@@ -179,16 +111,7 @@ export class Client {
    */
   async ensureTopic(name: string, settings: Settings = {}): Promise<Topic> {
     warnOfOptions(arguments[2]);
-    try {
-      return await this.createTopic(name, settings);
-    } catch (error) {
-      const last = error instanceof OutcomeUnknownError ? error.cause : error;
-      if (!(last instanceof ConflictError && last.code === "TOPIC_EXISTS_MISMATCH")) throw error;
-    }
-
-    const topic = await this.getTopic(name);
-    checkExisting(topic, withoutUnset(settings));
-    return topic;
+    return ensureTopic(this.#nodes, name, settings);
   }
 
   /** A topic with its settings and partitions. */
@@ -198,7 +121,7 @@ export class Client {
 
   /** All topics on which the credentials have a grant. */
   async listTopics(): Promise<TopicSummary[]> {
-    return this.#allPages({ method: "GET", path: "/topics" }, "topics");
+    return allPages(this.#nodes, { method: "GET", path: "/topics" }, "topics");
   }
 
   /**
@@ -218,11 +141,14 @@ export class Client {
   }
 
   /**
-   * Creates a group with settings. Its `start` is "earliest" (the default), "latest", or sequences by partition.
+   * Creates a group, or else `default`. Its `start` is "earliest" (the default), "latest", or sequences by partition.
    *
    * @throws {ConflictError} It exists, and differs in a given setting. Otherwise an existing group keeps its position.
    */
-  async createGroup(topic: string, group: string, settings: Settings = {}): Promise<Group> {
+  createGroup(topic: string, group: string, settings?: Settings): Promise<Group>;
+  createGroup(topic: string, settings: Settings): Promise<Group>;
+  async createGroup(topic: string, group: string | Settings, settings: Settings = {}): Promise<Group> {
+    if (isObject(group)) return this.createGroup(topic, "default", lastArgument(group, settings));
     warnOfOptions(arguments[3]);
     return this.#send({ method: "PUT", path: path(topic, "groups", group), body: withoutUnset(settings) });
   }
@@ -237,8 +163,11 @@ export class Client {
     return (await this.#send<{ groups: Group[] }>({ method: "GET", path: path(topic, "groups") })).groups;
   }
 
-  /** Changes settings of a group, all or none. `null` unsets one, so that it follows the topic. */
-  async updateGroup(topic: string, group: string, settings: Settings): Promise<Group> {
+  /** Changes settings of a group, or else of `default`, all or none. `null` unsets one, so that it follows the topic. */
+  updateGroup(topic: string, group: string, settings: Settings): Promise<Group>;
+  updateGroup(topic: string, settings: Settings): Promise<Group>;
+  async updateGroup(topic: string, group: string | Settings, settings?: Settings): Promise<Group> {
+    if (isObject(group)) return this.updateGroup(topic, "default", lastArgument(group, settings));
     warnOfOptions(arguments[3]);
     return this.#send({ method: "PATCH", path: path(topic, "groups", group), body: settings });
   }
@@ -249,9 +178,12 @@ export class Client {
     return this.#send({ method: "DELETE", path: path(topic, "groups", group), isRepeatable: false });
   }
 
-  /** Moves a group. Moving back delivers settled messages again, and moving forward drops messages. */
-  async seek(topic: string, group: string, to: "earliest" | "latest" | Date): Promise<Moved> {
+  /** Moves a group, or else `default`. Moving back delivers settled messages again, and forward drops messages. */
+  seek(topic: string, group: string, to: SeekTarget): Promise<Moved>;
+  seek(topic: string, to: SeekTarget): Promise<Moved>;
+  async seek(topic: string, ...rest: [string, SeekTarget] | [SeekTarget]): Promise<Moved> {
     checkNoOptions(arguments[3]);
+    const [group, to] = rest.length === 1 ? ["default", ...rest] : rest;
     const body = to instanceof Date ? { time_ms: to.getTime() } : { to };
     return this.#send({ method: "POST", path: path(topic, "groups", group, "seek"), body, isRepeatable: false });
   }
@@ -264,34 +196,25 @@ export class Client {
 
   /** The dead letters that nobody has redriven, purged or acked. */
   async listDeadLetters(topic: string, options: PeekOptions = {}): Promise<DeadLetter[]> {
-    let target: string | undefined;
-    const found = await this.#read(topic, "dlq", options, (body: DeadLetterPage) => {
-      target = body.dead_letter_queue;
-      const unsettled = body.dead_letters.filter(({ standing }) =>
-        ["pending", "leased", "scheduled"].includes(standing),
-      );
-      return { items: unsettled.map(deadLetter), last: body.dead_letters.at(-1)?.message };
-    });
-
-    if (target)
-      warn(`${topic}/default: a redrive policy moves its dead letters to the topic ${target}; read them there`);
-    return found;
+    return listDeadLetters(this.#nodes, topic, options);
   }
 
   /** Returns dead letters to the groups in which they failed. Resolves when all are processed. */
   async redrive(topic: string, selection: Selection = {}): Promise<DeadLetterCounts> {
     warnOfOptions(arguments[2]);
-    return this.#settleDeadLetters(topic, "redrive", selection);
+    return this.#send(settleRequest(topic, "redrive", selection));
   }
 
   /** Drops dead letters. */
   async purgeDeadLetters(topic: string, selection: Selection = {}): Promise<DeadLetterCounts> {
     checkNoOptions(arguments[2]);
-    return this.#settleDeadLetters(topic, "purge", selection);
+    return this.#send(settleRequest(topic, "purge", selection));
   }
 
   /** The history of a message, with the cause of every delivery. */
-  async trace(topic: string, { partition, sequence }: { partition: number; sequence: number }): Promise<Trace> {
+  async trace(topic: string, position: Position): Promise<Trace> {
+    const { partition, sequence } = position;
+    if ("deduplicated" in position) checkTopicOf(position, topic);
     return this.#send({ method: "GET", path: path(topic, "trace"), query: { partition, sequence } });
   }
 
@@ -300,9 +223,11 @@ export class Client {
     return this.#send({ method: "GET", path: "/balance", query: { topic } });
   }
 
-  /** The state of a job, with its due time, attempts and last error. */
-  async job(topic: string, position: Position, options: JobOptions = {}): Promise<Job> {
-    return this.#send(jobRequest(topic, position, options));
+  /** The state of a job, with its due time, attempts, last error and result. It can wait for the job's end. */
+  job(id: JobId, options?: WaitOptions): Promise<Job>;
+  job(topic: string, position: Position, options?: WaitOptions): Promise<Job>;
+  async job(...args: unknown[]): Promise<Job> {
+    return readJob(this.#nodes, args);
   }
 
   /**
@@ -310,14 +235,10 @@ export class Client {
    *
    * @throws {JobConflictError} The job is running or has ended.
    */
-  async cancel(topic: string, position: Position, options: JobOptions = {}): Promise<Job> {
-    try {
-      return await this.#send(jobRequest(topic, position, options, "cancel"));
-    } catch (error) {
-      const last = error instanceof OutcomeUnknownError ? error.cause : error;
-      if (last instanceof JobConflictError && last.state === "canceled") return last.job;
-      throw error;
-    }
+  cancel(id: JobId, options?: JobOptions): Promise<Job>;
+  cancel(topic: string, position: Position, options?: JobOptions): Promise<Job>;
+  async cancel(...args: unknown[]): Promise<Job> {
+    return cancelJob(this.#nodes, args);
   }
 
   /**
@@ -325,26 +246,62 @@ export class Client {
    *
    * @throws {JobConflictError} The job is running or has ended.
    */
-  async reschedule(topic: string, position: Position, delayMs: number, options: JobOptions = {}): Promise<Job> {
-    const request = jobRequest(topic, position, options, "reschedule");
-    return this.#send({ ...request, query: { ...request.query, delay_ms: wholeMs("delayMs", delayMs) } });
+  reschedule(id: JobId, delayMs: number, options?: JobOptions): Promise<Job>;
+  reschedule(topic: string, position: Position, delayMs: number, options?: JobOptions): Promise<Job>;
+  async reschedule(...args: unknown[]): Promise<Job> {
+    const isById = typeof args[1] === "number" && typeof args[2] !== "number";
+    const [delayMs] = args.splice(isById ? 1 : 2, 1);
+    return this.#send(rescheduleRequest(args, delayMs as number));
   }
 
   /** Ends the delay or backoff of a job. It still waits for its turn. Otherwise like `reschedule`. */
-  async runNow(topic: string, position: Position, options: JobOptions = {}): Promise<Job> {
-    return this.reschedule(topic, position, 0, options);
+  runNow(id: JobId, options?: JobOptions): Promise<Job>;
+  runNow(topic: string, position: Position, options?: JobOptions): Promise<Job>;
+  async runNow(...args: unknown[]): Promise<Job> {
+    return this.#send(rescheduleRequest(args, 0));
+  }
+
+  /**
+   * Redrives a dead job. It keeps its id, and its attempts start again.
+   *
+   * @throws {JobConflictError} The job is not dead.
+   */
+  retry(id: JobId, options?: JobOptions): Promise<Job>;
+  retry(topic: string, position: Position, options?: JobOptions): Promise<Job>;
+  async retry(...args: unknown[]): Promise<Job> {
+    return this.#send(retryRequest(args));
+  }
+
+  /** The jobs of a group in one state, by position. It requests each page when the loop reaches it. */
+  listJobs(topic: string, state: JobFilter, options: JobOptions = {}): AsyncGenerator<Job, void> {
+    return listJobs(this.#nodes, topic, state, options);
+  }
+
+  /** Like `cancel`, for up to 1,000 jobs. It returns the outcome of each, and does not throw if some fail. */
+  async cancelBatch(ids: readonly JobId[], options: JobOptions = {}): Promise<JobChange[]> {
+    return changeJobs(this.#nodes, "cancel", ids, options);
+  }
+
+  /** Like `runNow`, for up to 1,000 jobs. It returns the outcome of each, and does not throw if some fail. */
+  async runNowBatch(ids: readonly JobId[], options: JobOptions = {}): Promise<JobChange[]> {
+    return changeJobs(this.#nodes, "reschedule", ids, options);
+  }
+
+  /** Like `retry`, for up to 1,000 jobs. It returns the outcome of each, and does not throw if some fail. */
+  async retryBatch(ids: readonly JobId[], options: JobOptions = {}): Promise<JobChange[]> {
+    return changeJobs(this.#nodes, "retry", ids, options);
   }
 
   /** Stops deliveries to a group. Publishing continues, and workers finish the messages that they hold. */
   async pause(topic: string, group = "default"): Promise<Group> {
     checkNoOptions(arguments[2]);
-    return this.#send({ method: "POST", path: path(topic, "groups", group, "pause"), isNewRoute: true });
+    return this.#send({ method: "POST", path: path(topic, "groups", group, "pause"), since: "0.3.0" });
   }
 
   /** Ends a pause. */
   async resume(topic: string, group = "default"): Promise<Group> {
     checkNoOptions(arguments[2]);
-    return this.#send({ method: "POST", path: path(topic, "groups", group, "resume"), isNewRoute: true });
+    return this.#send({ method: "POST", path: path(topic, "groups", group, "resume"), since: "0.3.0" });
   }
 
   /** Creates or replaces a schedule, which publishes `value` once per occurrence. A repeat changes nothing. */
@@ -355,19 +312,36 @@ export class Client {
 
   /** A schedule with its next occurrence and counters. */
   async getSchedule(topic: string, name: string): Promise<Schedule> {
-    return this.#send({ method: "GET", path: path(topic, "schedules", name), isNewRoute: true });
+    return this.#send({ method: "GET", path: path(topic, "schedules", name), since: "0.3.0" });
   }
 
   /** The schedules of a topic, or of all topics on which the credentials have a grant. */
   async schedules(topic?: string): Promise<Schedule[]> {
     const route = topic === undefined ? "/schedules" : path(topic, "schedules");
-    return this.#allPages({ method: "GET", path: route, isNewRoute: true }, "schedules");
+    return allPages(this.#nodes, { method: "GET", path: route, since: "0.3.0" }, "schedules");
+  }
+
+  /** Stops a schedule from publishing. `setSchedule` leaves it paused. */
+  async pauseSchedule(topic: string, name: string): Promise<Schedule> {
+    checkNoOptions(arguments[2]);
+    return this.#send({ method: "POST", path: path(topic, "schedules", name, "pause"), since: "0.4.0" });
+  }
+
+  /** Ends the pause of a schedule. */
+  async resumeSchedule(topic: string, name: string): Promise<Schedule> {
+    checkNoOptions(arguments[2]);
+    return this.#send({ method: "POST", path: path(topic, "schedules", name, "resume"), since: "0.4.0" });
+  }
+
+  /** Publishes the message of a schedule now. Otherwise like `publish`. */
+  async runSchedule(topic: string, name: string, options: { idempotencyKey?: string } = {}): Promise<Published> {
+    return runSchedule(this.#nodes, topic, name, options);
   }
 
   /** Deletes a schedule. The messages that it has published stay. */
   async deleteSchedule(topic: string, name: string): Promise<void> {
     checkNoOptions(arguments[2]);
-    await this.#send({ method: "DELETE", path: path(topic, "schedules", name), isRepeatable: false, isNewRoute: true });
+    await this.#send({ method: "DELETE", path: path(topic, "schedules", name), isRepeatable: false, since: "0.3.0" });
   }
 
   /**
@@ -379,7 +353,7 @@ export class Client {
     checkNoOptions(arguments[3]);
     checkNames(options, ["routingKey", "mandatory", ...PUBLISH_OPTIONS]);
     const idempotencyKey = options.idempotencyKey ?? randomUUID();
-    return this.#storeOnce(routeRequest(exchange, value, { ...options, idempotencyKey }), idempotencyKey);
+    return storeOnce(this.#nodes, routeRequest(exchange, value, { ...options, idempotencyKey }), idempotencyKey);
   }
 
   /**
@@ -398,7 +372,7 @@ export class Client {
 
   /** All exchanges on which the credentials have a grant. */
   async listExchanges(): Promise<Exchange[]> {
-    return this.#allPages(exchangeRequest("GET"), "exchanges");
+    return allPages(this.#nodes, exchangeRequest("GET"), "exchanges");
   }
 
   /** Deletes an exchange, and the bindings that lead from or to it. The messages that it has routed stay. */
@@ -421,108 +395,17 @@ export class Client {
 
   /** The bindings that lead from an exchange. */
   async listBindings(source: string): Promise<Binding[]> {
-    return this.#allPages(exchangeRequest("GET", source, "bindings"), "bindings");
+    return allPages(this.#nodes, exchangeRequest("GET", source, "bindings"), "bindings");
   }
 
   #send<T>(request: Request): Promise<T> {
     return send(this.#nodes, request);
   }
-
-  async #allPages<T>(request: Request, field: string): Promise<T[]> {
-    const items: T[] = [];
-    for (let token: string | undefined; token !== "";) {
-      const query = { limit: PAGE_MAX, page_token: token };
-      const page = await this.#send<Record<string, T[]> & { next_page_token: string }>({ ...request, query });
-      items.push(...(page[field] as T[]));
-      token = page.next_page_token;
-    }
-    return items;
-  }
-
-  async #produce(
-    topic: string,
-    messages: readonly Outgoing[],
-    identity: string,
-    options: Pick<Request, "headers" | "combiner">,
-  ): Promise<Published[]> {
-    const body = { messages: encodeBatch(messages) };
-    const request: Request = {
-      method: "POST",
-      path: path(topic, "produce", "batch"),
-      body,
-      span: { topic },
-      ...options,
-    };
-    return locations(await this.#storeOnce(request, identity));
-  }
-
-  /** Sends a publish. If its outcome is unknown, the error names its idempotency key. */
-  async #storeOnce<T>(request: Request, identity: string): Promise<T> {
-    try {
-      return await this.#send(request);
-    } catch (error) {
-      if (!(error instanceof OutcomeUnknownError)) throw error;
-      const { problem, code, status, cause } = error;
-      const remedy = `It may be stored: publish it again with idempotencyKey ${JSON.stringify(identity)} to store it only once.`;
-      const unknown = new OutcomeUnknownError(problem, { code, status, cause, remedy });
-      unknown.idempotencyKey = identity;
-      throw unknown;
-    }
-  }
-
-  async #read<T>(
-    topic: string,
-    route: string,
-    options: PeekOptions,
-    parse: (page: never) => { items: T[]; last: MessageFields | undefined },
-  ): Promise<T[]> {
-    checkNames(options, ["partition", "start", "limit"]);
-    const { partition: only, start = 1, limit = 100 } = options;
-    if (!(limit >= 0)) throw new RangeError(`limit must be at least 0, not ${limit}`);
-    const partitions = only === undefined ? Array((await this.getTopic(topic)).partitions).keys() : [only];
-    const found: T[] = [];
-    for (const partition of partitions) {
-      for (let from = start; found.length < limit;) {
-        const query = { partition, from, max: Math.min(Math.max(limit, 100), PAGE_MAX), payload_encoding: "base64" };
-        const { items, last } = parse(await this.#send<never>({ method: "GET", path: path(topic, route), query }));
-        if (!last) break;
-        found.push(...items);
-        from = last.sequence + 1;
-      }
-    }
-    return found.slice(0, limit);
-  }
-
-  #settleDeadLetters(topic: string, action: string, selection: Selection): Promise<DeadLetterCounts> {
-    checkNames(selection, ["partition", "sequences", "reason", "limit", "rate", "waitMs", "dryRun"], "the selection");
-    const { waitMs, dryRun, ...others } = selection;
-    const body = { wait_ms: waitMs, dry_run: dryRun, ...others, action };
-    return this.#send({ method: "POST", path: path(topic, "dlq"), body, isRepeatable: false, waitMs: Infinity });
-  }
 }
 
-function locations({ messages }: StoredFields): Published[] {
-  return messages.map(({ partition, offset, deduplicated = false }) => {
-    return { partition, sequence: offset + 1, deduplicated };
-  });
+/** Returns the settings of a call that names no group, and warns of any that follow them. */
+function lastArgument(settings: Settings, surplus: unknown): Settings {
+  if (typeof surplus === "string") throw new TypeError("the group must come before the settings");
+  warnOfOptions(surplus);
+  return settings;
 }
-
-function deadLetter({ message, origin, reason, error, attempts }: DeadLetterFields): DeadLetter {
-  const { partition, sequence } = origin;
-  const group = origin.path.slice(origin.path.indexOf("/") + 1);
-  return { message: new Message(message), group, partition, sequence, reason, error, attempts };
-}
-
-function withoutUnset(settings: Settings): Settings {
-  checkJson(settings, "settings");
-  return Object.fromEntries(
-    Object.entries({ ...settings }).filter(([, value]) => value !== undefined && value !== null),
-  );
-}
-
-/** The presets, for a broker from before `apply_version` 3. */
-const PRESET_SETTINGS = new Map<unknown, Settings>([
-  ["standard", { order: "key", max_attempts: 5, retry_backoff_base_ms: 1000, retry_backoff_max_ms: 30_000 }],
-  ["simple", {}],
-]);
-const PAGE_MAX = 1000;

@@ -11,8 +11,8 @@
 // The import keeps working when a test fakes the timers.
 import { nextTick } from "node:process";
 
-import { OutcomeUnknownError } from "./errors.js";
-import type { Attempt } from "./request.js";
+import { OutcomeUnknownError } from "../errors.js";
+import type { Attempt } from "../request.js";
 
 /** An attempt that has ended. */
 export interface Sent {

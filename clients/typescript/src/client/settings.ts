@@ -2,12 +2,22 @@
 
 import { inspect, isDeepStrictEqual } from "node:util";
 
-import { warn } from "./checks.js";
-import { ConflictError } from "./errors.js";
-import type { Topic } from "./views.js";
+import { checkJson, warn } from "../checks.js";
+import { ConflictError } from "../errors.js";
+import type { Topic } from "../views.js";
+
+/** Topic or group settings under the broker's names, such as `{ partitions: 1, lease_ms: "2m" }`. */
+export type Settings = Record<string, unknown>;
+
+export function withoutUnset(settings: Settings): Settings {
+  checkJson(settings, "settings");
+  return Object.fromEntries(
+    Object.entries({ ...settings }).filter(([, value]) => value !== undefined && value !== null),
+  );
+}
 
 /** Throws if a topic has another preset or other priorities, and warns of other differences. */
-export function checkExisting(topic: Topic, wanted: Record<string, unknown>): void {
+export function checkExisting(topic: Topic, wanted: Settings): void {
   const actual: Record<string, unknown> = { ...UNLISTED, ...topic, ...topic.settings };
 
   for (const [name, value] of Object.entries(wanted)) {

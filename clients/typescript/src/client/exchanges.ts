@@ -1,9 +1,9 @@
 /** The arguments and requests of the calls on exchanges. */
 
-import { checkNames } from "./checks.js";
-import { encode, type PublishOptions } from "./message.js";
-import { segments, type Request } from "./request.js";
-import type { Binding, ExchangeType } from "./views.js";
+import { checkNames, warn } from "../checks.js";
+import { encode, isTimestamp, TIMESTAMP_WARNING, type PublishOptions } from "../message.js";
+import { segments, type Request } from "../request.js";
+import type { Binding, ExchangeType } from "../views.js";
 
 export interface ExchangeOptions {
   /** The exchange for messages that match no binding. */
@@ -34,7 +34,7 @@ export interface Routed {
 }
 
 export function exchangeRequest(method: Request["method"], ...names: string[]): Request {
-  return { method, path: `/exchanges${segments(names, "an exchange")}`, isNewRoute: true };
+  return { method, path: `/exchanges${segments(names, "an exchange")}`, since: "0.3.0" };
 }
 
 export function createRequest(name: string, type: ExchangeType, options: ExchangeOptions): Request {
@@ -57,6 +57,8 @@ export function bindingRequest(source: string, action: "bind" | "unbind", bindin
 
 export function routeRequest(exchange: string, value: unknown, options: RouteOptions): Request {
   const { routingKey, mandatory, ...others } = options;
+  if (isTimestamp(options.delayMs ?? 0)) warn(TIMESTAMP_WARNING);
+
   const body = { routing_key: routingKey, mandatory, message: encode({ ...others, value }) };
   return { ...exchangeRequest("POST", exchange, "route"), body, span: { topic: exchange } };
 }

@@ -1,0 +1,192 @@
+/** The calls on jobs. The arguments of a call on one job are its id, or its topic and position, and then options. */
+
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { checkNames, checkNoOptions, isObject, warn } from "../checks.js";
+import { JobConflictError, OutcomeUnknownError, type MortarMQError } from "../errors.js";
+import { isTimestamp, TIMESTAMP_WARNING, wholeMs } from "../message.js";
+import type { Nodes } from "../nodes.js";
+import { errorOfResponse, isTransient, path, segments, send, type Body, type Request } from "../request.js";
+import type { Job, JobState } from "../views.js";
+import { paged } from "./pages.js";
+
+/** A job's id, or something that has it: the result of `publish` or `enqueue`, a message, or a listed job. */
+export type JobId = string | { readonly id?: string };
+
+/** Names a job within its topic. The result of `publish` is one, and so is a message. */
+export interface Position {
+  partition: number;
+  sequence: number;
+}
+
+export interface JobOptions {
+  /** Defaults to the topic's only group, or else to `default`. */
+  group?: string;
+}
+
+export interface WaitOptions extends JobOptions {
+  /** How long to wait for the job's end, up to `Infinity`. After that, the call returns its current state. */
+  waitMs?: number;
+  /** Aborting it rejects the call. */
+  signal?: AbortSignal;
+}
+
+export type JobFilter = "delayed" | "retrying" | "running" | "dead";
+
+/** The outcome for one job of a call on many. */
+export interface JobChange {
+  id: string;
+  /** Absent if the job was not found, or may not be changed by the caller. */
+  job?: Job;
+  /** What the call on this job alone would have thrown. Absent if it succeeded. */
+  error?: MortarMQError;
+}
+
+export async function readJob(nodes: Nodes, args: unknown[]): Promise<Job> {
+  const { request, options } = parse(args, ["group", "waitMs", "signal"]);
+  const { waitMs = 0, signal } = options;
+  if (!(waitMs >= 0)) throw new RangeError(`the time to wait must be at least 0, not ${waitMs}`);
+  if (waitMs === 0) return send(nodes, { ...request, signal });
+
+  const deadline = performance.now() + waitMs;
+  for (;;) {
+    const sentAt = performance.now();
+    const leftMs = Math.ceil(Math.min(Math.max(deadline - sentAt, 0), WAIT_MAX_MS));
+    const job = await waitOnce(nodes, { ...request, signal }, leftMs);
+    if (hasEnded(job) || performance.now() >= deadline) return job;
+
+    // A broker that does not wait, such as 0.3.0, must not get a flood of requests.
+    await sleep(Math.max(sentAt + Math.min(leftMs, WAIT_MIN_MS) - performance.now(), 0), undefined, { signal });
+  }
+}
+
+/** A repeat would begin the wait again and outlast the caller's deadline, so after a failure it only reads the job. */
+async function waitOnce(nodes: Nodes, request: Request, waitMs: number): Promise<Job> {
+  try {
+    const query = { ...request.query, wait: `${waitMs}ms` };
+    return await send(nodes, { ...request, query, waitMs, isSingleAttempt: true });
+  } catch (error) {
+    if (!isTransient(error)) throw error;
+    return send(nodes, request);
+  }
+}
+
+export function hasEnded({ state }: Job): boolean {
+  return END_STATES.includes(state);
+}
+
+export async function cancelJob(nodes: Nodes, args: unknown[]): Promise<Job> {
+  try {
+    return await send(nodes, changeRequest(args, "cancel"));
+  } catch (error) {
+    const last = error instanceof OutcomeUnknownError ? error.cause : error;
+    if (last instanceof JobConflictError && last.state === "canceled") return last.job;
+    throw error;
+  }
+}
+
+export function rescheduleRequest(args: unknown[], delayMs: number): Request {
+  const request = changeRequest(args, "reschedule");
+  if (isTimestamp(delayMs)) warn(TIMESTAMP_WARNING);
+  return { ...request, query: { ...request.query, delay_ms: wholeMs("delayMs", delayMs) } };
+}
+
+/** A repeated retry could redrive a job that has died again since the first. */
+export function retryRequest(args: unknown[]): Request {
+  return { ...changeRequest(args, "retry"), isRepeatable: false, since: "0.4.0" };
+}
+
+export function listJobs(
+  nodes: Nodes,
+  topic: string,
+  state: JobFilter,
+  options: JobOptions,
+): AsyncGenerator<Job, void> {
+  checkNames(options, ["group"]);
+  if (typeof state !== "string") throw new TypeError("state must be delayed, retrying, running or dead");
+  const query = { state, group: options.group ?? undefined };
+  return paged(nodes, { method: "GET", path: path(topic, "jobs"), query, since: "0.4.0" }, "jobs");
+}
+
+export async function changeJobs(
+  nodes: Nodes,
+  action: "cancel" | "reschedule" | "retry",
+  jobs: readonly JobId[],
+  options: JobOptions,
+): Promise<JobChange[]> {
+  checkNames(options, ["group"]);
+  if (!Array.isArray(jobs)) throw new TypeError("ids must be an array of job ids");
+  if (jobs.length > CHANGES_MAX) throw new RangeError(`a call takes up to ${CHANGES_MAX} ids, not ${jobs.length}`);
+  if (jobs.length === 0) return [];
+
+  const { results } = await send<{ results: (Body & { id: string; status: number })[] }>(nodes, {
+    method: "POST",
+    path: `/jobs/${action}`,
+    body: { ids: jobs.map(idOf), group: options.group ?? undefined, delay_ms: action === "reschedule" ? 0 : undefined },
+    isRepeatable: action !== "retry",
+    since: "0.4.0",
+  });
+
+  return results.map((result) => {
+    const { id, status, job } = result;
+    if (status === 200 || (action === "cancel" && job?.state === "canceled")) return { id, job };
+    return { id, job, error: errorOfResponse(nodes.current, status, result, JSON.stringify(result)) };
+  });
+}
+
+/** The same position in another topic is another job. */
+export function checkTopicOf(position: Position, topic: string): void {
+  if ("topic" in position && position.topic !== topic) {
+    throw new RangeError(`the message is in the topic ${String(position.topic)}, not in ${topic}`);
+  }
+}
+
+export function idOf(job: unknown): string {
+  const id = isObject(job) ? job.id : job;
+  if (typeof id === "string") return id;
+  throw new TypeError("expected a job's id, or its topic and position; a 0.3.0 broker sends no ids");
+}
+
+function changeRequest(args: unknown[], action: string): Request {
+  const { request } = parse(args, ["group"]);
+  return { ...request, method: "POST", path: `${request.path}/${action}` };
+}
+
+/** Returns the request that reads the job. */
+function parse(args: unknown[], names: (keyof WaitOptions)[]): { request: Request; options: WaitOptions } {
+  const [first, second] = args;
+  const isById = second === undefined || (isObject(second) && !POSITION_FIELDS.some((name) => name in second));
+  const route = isById ? routeOfId(idOf(first)) : routeOfPosition(first as string, second as Position);
+
+  const [options = {}, surplus] = args.slice(isById ? 1 : 2) as [WaitOptions?, unknown?];
+  checkNames(options, names);
+  if (isById) checkNoOptions(surplus);
+  return { request: { method: "GET", ...route, query: { group: options.group ?? undefined } }, options };
+}
+
+function routeOfId(id: string): Pick<Request, "path" | "since"> {
+  return { path: `/jobs${segments([id], "a job")}`, since: "0.4.0" };
+}
+
+function routeOfPosition(topic: string, position: Position): Pick<Request, "path" | "since"> {
+  const { partition, sequence } = { ...position };
+  if (!Number.isSafeInteger(partition) || !Number.isSafeInteger(sequence)) {
+    throw new TypeError(
+      "position must be the result of `publish`, a message, or { partition, sequence } as integers; " +
+        "pass an id without a topic",
+    );
+  }
+  if (partition < 0 || sequence < 1) {
+    throw new RangeError(`${partition}:${sequence} is no position: partitions start at 0, and sequences at 1`);
+  }
+  checkTopicOf(position, topic);
+  return { path: path(topic, "jobs", String(partition), String(sequence - 1)), since: "0.3.0" };
+}
+
+/** An object with any of these is meant as a position, and not as options. */
+const POSITION_FIELDS = ["partition", "sequence", "offset", "id"];
+const END_STATES: JobState[] = ["acked", "dead", "canceled", "dropped", "settled"];
+const CHANGES_MAX = 1000;
+/** The broker's default limit. A longer wait would also take longer to notice a node that hangs. */
+const WAIT_MAX_MS = 10_000;
+const WAIT_MIN_MS = 200;

@@ -1,0 +1,60 @@
+/** Sends publishes, and reads where their messages are stored. */
+
+import { warn } from "../checks.js";
+import { OutcomeUnknownError } from "../errors.js";
+import { encodeBatch, type Outgoing, type Published } from "../message.js";
+import type { Nodes } from "../nodes.js";
+import { path, send, type Request } from "../request.js";
+
+export interface BatchOptions {
+  /** As for one message. It applies to each message without its own, by its index. */
+  idempotencyKey?: string;
+}
+
+export interface StoredFields {
+  messages: { id?: string; partition: number; offset: number; deduplicated?: boolean; canceled?: boolean }[];
+}
+
+export async function produce(
+  nodes: Nodes,
+  topic: string,
+  messages: readonly Outgoing[],
+  identity: string,
+  options: Pick<Request, "headers" | "combiner">,
+): Promise<Published[]> {
+  const body = { messages: encodeBatch(messages) };
+  const request: Request = { method: "POST", path: path(topic, "produce", "batch"), body, span: { topic }, ...options };
+  return locations(topic, await storeOnce(nodes, request, identity));
+}
+
+/** Sends a publish. If its outcome is unknown, the error names its idempotency key. */
+export async function storeOnce<T>(nodes: Nodes, request: Request, identity: string): Promise<T> {
+  try {
+    return await send(nodes, request);
+  } catch (error) {
+    if (!(error instanceof OutcomeUnknownError)) throw error;
+    const { problem, code, status, cause } = error;
+    const remedy = `It may be stored: publish it again with idempotencyKey ${JSON.stringify(identity)} to store it only once.`;
+    const unknown = new OutcomeUnknownError(problem, { code, status, cause, remedy });
+    unknown.idempotencyKey = identity;
+    throw unknown;
+  }
+}
+
+/** Converts the response to a publish, and warns if it repeats a canceled job. */
+export function locations(topic: string, { messages }: StoredFields): Published[] {
+  const canceled = messages.find((message) => message.canceled);
+  if (canceled) {
+    warn(
+      `a publish to ${topic} repeats the idempotency key of the canceled job ${String(canceled.id)}, ` +
+        "so nothing is stored or will run; give the replacement another key",
+    );
+  }
+
+  return messages.map(({ id, partition, offset, deduplicated = false }) => {
+    const published = { partition, sequence: offset + 1, deduplicated };
+    // Programs compare and serialize the three fields above, so the others are not enumerable.
+    Object.defineProperty(published, "id", { value: id });
+    return Object.defineProperty(published, "topic", { value: topic });
+  });
+}

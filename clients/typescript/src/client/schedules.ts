@@ -1,0 +1,64 @@
+/** The arguments and requests of the calls on schedules. */
+
+import { randomUUID } from "node:crypto";
+
+import { checkNames } from "../checks.js";
+import { checkIdempotencyKey, encodeBatch, traced, wholeMs, type Published, type PublishOptions } from "../message.js";
+import type { Nodes } from "../nodes.js";
+import { path, type Request } from "../request.js";
+import { locations, storeOnce, type StoredFields } from "./publish.js";
+
+export interface ScheduleOptions extends Pick<PublishOptions, "key" | "headers" | "ttlMs" | "priority"> {
+  /** An expression such as "0 9 * * MON-FRI". */
+  cron?: string;
+  /** The zone of `cron`, such as "Europe/Berlin"; UTC by default. */
+  timeZone?: string;
+  /** The time between occurrences, in place of `cron`. */
+  intervalMs?: number;
+}
+
+export function scheduleRequest(topic: string, name: string, value: unknown, options: ScheduleOptions): Request {
+  checkNames(options, ["cron", "timeZone", "intervalMs", "key", "headers", "ttlMs", "priority"]);
+  const { cron, timeZone, intervalMs, ...others } = options;
+
+  // An empty context keeps the trace of a calling handler out of all future messages.
+  const [message] = traced.run(undefined, encodeBatch, [{ ...others, value }]);
+  const interval = intervalMs === undefined ? undefined : wholeMs("intervalMs", intervalMs);
+
+  const body = { cron, time_zone: timeZone, interval_ms: interval, message };
+  return { method: "PUT", path: path(topic, "schedules", name), body, since: "0.3.0", finalCode: "QUOTA_EXCEEDED" };
+}
+
+export async function runSchedule(
+  nodes: Nodes,
+  topic: string,
+  name: string,
+  options: { idempotencyKey?: string },
+): Promise<Published> {
+  checkNames(options, ["idempotencyKey"]);
+  checkIdempotencyKey(options.idempotencyKey);
+  const identity = options.idempotencyKey ?? randomUUID();
+
+  const request: Request = {
+    method: "POST",
+    path: path(topic, "schedules", name, "run"),
+    headers: { "idempotency-key": encodeURI(identity) },
+    since: "0.4.0",
+    readHeaders: storedFields,
+  };
+  return locations(topic, await storeOnce(nodes, request, identity))[0] as Published;
+}
+
+function storedFields(header: (name: string) => string | undefined): StoredFields | undefined {
+  const id = header("mortar-id");
+  if (id === undefined) return undefined;
+
+  const message = {
+    id,
+    partition: Number(header("mortar-partition")),
+    offset: Number(header("mortar-offset")),
+    deduplicated: header("mortar-deduplicated") === "true",
+    canceled: header("mortar-canceled") === "true",
+  };
+  return { messages: [message] };
+}

@@ -1,0 +1,93 @@
+/** The settings of a consumer's group, which can change while it runs. */
+
+import { ForbiddenError, NotFoundError } from "../errors.js";
+import type { Nodes } from "../nodes.js";
+import { path, send, type Request } from "../request.js";
+import type { Group, Topic } from "../views.js";
+import type { Leases } from "./leases.js";
+
+export class GroupSettings {
+  readonly #nodes: Nodes;
+  readonly #topic: string;
+  readonly #group: string;
+  readonly #signal: AbortSignal;
+  readonly #warn: (text: string) => void;
+  #order: string | undefined;
+  #settings: Group["settings"] | undefined;
+  #limitsReadAt = -Infinity;
+
+  constructor(
+    nodes: Nodes,
+    { topic, group }: { topic: string; group: string },
+    signal: AbortSignal,
+    warn: (text: string) => void,
+  ) {
+    this.#nodes = nodes;
+    this.#topic = topic;
+    this.#group = group;
+    this.#signal = signal;
+    this.#warn = warn;
+  }
+
+  get areLimitsStale(): boolean {
+    return performance.now() > this.#limitsReadAt + LIMITS_INTERVAL_MS;
+  }
+
+  /** The name of a setting under which no message may wait in a worker. */
+  get limit(): string | undefined {
+    return LIMITS.find((name) => this.#settings?.[name]);
+  }
+
+  get isRateLimited(): boolean {
+    return Boolean(this.#settings?.rate_limit);
+  }
+
+  /** Whether one response can hold several messages that must run in order. */
+  get mayOrderKeys(): boolean {
+    return this.#settings?.order !== "none";
+  }
+
+  async readLimits(): Promise<void> {
+    const request: Request = { method: "GET", path: path(this.#topic), query: { partition: 0 }, signal: this.#signal };
+    try {
+      this.#settings ??= (await send<Topic>(this.#nodes, request)).settings;
+      Object.assign(this.#settings, (await this.read()).settings);
+    } catch (error) {
+      // The poll reports these errors, or creates the group with the settings of its topic.
+      if (!(error instanceof ForbiddenError || error instanceof NotFoundError)) throw error;
+    }
+    this.#limitsReadAt = performance.now();
+  }
+
+  /** The order when it was last read. */
+  get isOrdered(): boolean {
+    return this.#order !== "none";
+  }
+
+  /** Whether the keys of a response suggest that the order is unknown or has changed. */
+  mustReadOrder(keys: string[], leases: Leases): boolean {
+    // Under key order, the leased messages of a key all come in one response.
+    if (this.#order === "key") return keys.some((key) => leases.isKeyBusy(key));
+    if (this.#order === "none") return new Set(keys).size < keys.length;
+    return keys.length > 0;
+  }
+
+  async readOrder(): Promise<void> {
+    const { group, settings } = await this.read();
+
+    if (settings.order === "none" && this.#order !== "none") {
+      const remedy = `mortarmq groups set ${this.#topic}/${group} order=key`;
+      this.#warn(`the group has order=none, so messages of one key run in parallel; see \`${remedy}\``);
+    }
+    this.#order = String(settings.order);
+  }
+
+  read(): Promise<Group & { stale?: true }> {
+    const target = path(this.#topic, "groups", this.#group || "default");
+    return send(this.#nodes, { method: "GET", path: target, signal: this.#signal });
+  }
+}
+
+/** Messages that wait in a worker would start in a burst, keep leases from idle workers, or overtake urgent ones. */
+const LIMITS = ["rate_limit", "max_leases", "max_priority"];
+const LIMITS_INTERVAL_MS = 5000;

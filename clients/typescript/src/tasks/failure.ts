@@ -1,0 +1,56 @@
+/** Describes a failed attempt for the broker: the stack traces of an error and its causes. */
+
+import { inspect, types } from "node:util";
+
+import { truncate } from "../consumer/handler.js";
+
+/** The most that the broker keeps of a result or an error, in bytes. */
+export const STORED_MAX = 4096;
+
+/**
+ * The text begins with the line `ErrorType: message`. If it is too long, each error keeps its innermost frames.
+ *
+ * Other properties are left out, because those of HTTP and database errors often hold credentials.
+ */
+export function describeFailure(error: unknown): string {
+  const chain = [...causesOf(error)];
+  const kept = chain.length > ERRORS_MAX ? [error, ...chain.slice(1 - ERRORS_MAX)] : chain;
+  const traces = kept.map((link, index) => ({ ...traceOf(link), prefix: index > 0 ? "\nCaused by: " : "" }));
+
+  const whole = traces.map(({ prefix, title, frames }) => prefix + title + frames).join("");
+  if (Buffer.byteLength(whole) <= STORED_MAX) return whole.toWellFormed();
+
+  const share = Math.floor(STORED_MAX / traces.length);
+  const parts = traces.map(({ prefix, title, frames }) => {
+    const titleMax = Math.max(share - Buffer.byteLength(frames), share / 2);
+    return truncate(truncate(prefix + title, Math.floor(titleMax)) + frames, share);
+  });
+  return parts.join("").toWellFormed();
+}
+
+/** The error itself, its causes, and the parts of an `AggregateError`. A set visits what is added during the loop. */
+function causesOf(error: unknown): Set<unknown> {
+  const found = new Set([error]);
+  for (const link of found) {
+    if (!isError(link) || found.size > VISITS_MAX) continue;
+    if (link.cause !== undefined) found.add(link.cause);
+    if (link instanceof AggregateError) for (const part of link.errors) found.add(part);
+  }
+  return found;
+}
+
+function traceOf(error: unknown): { title: string; frames: string } {
+  if (!isError(error)) return { title: typeof error === "string" ? error : inspect(error, { depth: 0 }), frames: "" };
+
+  // The first line of `stack` can be older than the error's name and message.
+  const frames = /(\n +at .*)+$/.exec(String(error.stack).trimEnd())?.[0] ?? "";
+  return { title: `${error.name}: ${error.message}`, frames };
+}
+
+function isError(value: unknown): value is Error {
+  return value instanceof Error || types.isNativeError(value);
+}
+
+const ERRORS_MAX = 8;
+/** A getter can produce a new cause at every step. */
+const VISITS_MAX = 1000;

@@ -1,0 +1,94 @@
+/** Copies values as JSON does, but refuses those that would arrive as something else. */
+
+import { kindOf } from "../checks.js";
+
+export type Path = readonly PropertyKey[];
+
+/** Decides on a value that has `toJSON`, such as a `Date`. It returns what to send in its place. */
+type Convert = (value: { toJSON(): unknown }, path: Path) => unknown;
+
+/**
+ * Returns what `JSON.parse(JSON.stringify(value))` would. A property that is `undefined` is left out.
+ *
+ * @param subject Names the value in an error.
+ * @throws {TypeError} The copy would differ in any other way.
+ */
+export function copyAsJson(value: unknown, subject: string, convert?: Convert): unknown {
+  return new Copier(subject, convert).copy(value);
+}
+
+export function formatPath(subject: string, path: Path): string {
+  return [subject, ...path.map(String)].join(".");
+}
+
+class Copier {
+  readonly #subject: string;
+  readonly #convert: Convert | undefined;
+  readonly #path: PropertyKey[] = [];
+
+  constructor(subject: string, convert: Convert | undefined) {
+    this.#subject = subject;
+    this.#convert = convert;
+  }
+
+  copy(value: unknown): unknown {
+    if (typeof value === "string") return this.#checkText(value);
+    if (value === null || typeof value === "boolean" || Number.isFinite(value)) return value;
+    if (typeof value !== "object") throw this.#lossy(value);
+    if (this.#path.length === DEPTH_MAX) {
+      throw new TypeError(`the ${this.#subject} is circular, or nested more than ${DEPTH_MAX} deep`);
+    }
+
+    if (Array.isArray(value)) return Array.from(value, (item, index) => this.#copyAt(index, item));
+    if (isPlain(value)) return this.#copyObject(value);
+
+    const converted = hasToJson(value) ? this.#convert?.(value, [...this.#path]) : undefined;
+    // An invalid `Date` converts to `null`.
+    if (converted === undefined || converted === null) throw this.#lossy(value);
+    return this.copy(converted);
+  }
+
+  #copyObject(value: Record<string, unknown>): object {
+    const copy = { ...value };
+    for (const key of Object.keys(copy)) {
+      if (copy[key] === undefined) Reflect.deleteProperty(copy, key);
+      else copy[key] = this.#copyAt(this.#checkText(key), copy[key]);
+    }
+    return copy;
+  }
+
+  #copyAt(key: PropertyKey, value: unknown): unknown {
+    this.#path.push(key);
+    const copy = this.copy(value);
+    this.#path.pop();
+    return copy;
+  }
+
+  /** Strict parsers reject half of a surrogate pair, and with it a whole batch. */
+  #checkText(text: string): string {
+    if (text.isWellFormed()) return text;
+    throw new TypeError(`${formatPath(this.#subject, this.#path)} has half of a surrogate pair`);
+  }
+
+  #lossy(value: unknown): TypeError {
+    return new TypeError(`JSON cannot represent the ${describe(value)} in ${formatPath(this.#subject, this.#path)}`);
+  }
+}
+
+/** It also accepts the literals of another realm, which some test runners create. */
+function isPlain(value: object): value is Record<string, unknown> {
+  const prototype = Object.getPrototypeOf(value) as object | null;
+  return prototype === Object.prototype || prototype === null || Object.getPrototypeOf(prototype) === null;
+}
+
+function hasToJson(value: object): value is { toJSON(): unknown } {
+  return "toJSON" in value && typeof value.toJSON === "function";
+}
+
+function describe(value: unknown): string {
+  if (typeof value === "number" || value === undefined) return `value ${String(value)}`;
+  return (value as { constructor?: { name?: string } }).constructor?.name || kindOf(value);
+}
+
+/** The broker reads deeper JSON as text. */
+const DEPTH_MAX = 90;

@@ -1,0 +1,151 @@
+/** A task: a function that can be called, or enqueued as a job. */
+
+import { checkNames, checkNoOptions, isIntegerIn, warn } from "../checks.js";
+import type { Client } from "../client/index.js";
+import { upgradeRemedy } from "../request.js";
+import type { Publish, Published, PublishOptions } from "../message.js";
+import type { Topic } from "../views.js";
+import { encodeInput, type StandardSchema } from "./input.js";
+import { JobHandle } from "./job.js";
+import type { TaskOptions } from "./options.js";
+import { asMessage, isTopicMissing, openTopic, presetWarning, priorityConflict } from "./topic.js";
+
+/** The second argument of a task's function. */
+export interface Context {
+  /** The job's id, which is the same in every attempt. It is empty if the task is called directly. */
+  readonly id: string;
+  /** 1 in the first attempt. */
+  readonly attempt: number;
+  /** Aborts after `timeoutMs`, when the lease is lost, or when a stopping worker's grace period ends. */
+  readonly signal: AbortSignal;
+}
+
+export interface EnqueueOptions extends Omit<PublishOptions, "headers"> {
+  /** When the job is due, in place of `delayMs`. A time in the past means now. */
+  runAt?: Date;
+  /** If the task is `ordered`, the jobs of one key run one at a time, in order. */
+  key?: string;
+  /** Higher ones run first; from 0, the default, to the task's `maxPriority`. */
+  priority?: number;
+}
+
+export interface Task<Input, Result> {
+  /** Validates the input and runs the function, without a broker. */
+  (input: Input): Promise<Result>;
+  /** Also the name of its topic. */
+  readonly name: string;
+  /**
+   * Stores a job, and creates the task's topic if needed.
+   *
+   * @throws {TypeError} JSON would change the input, or it is an `InvalidInputError` from the schema.
+   * @throws {OutcomeUnknownError} The job may be stored. Enqueue it again with the error's `idempotencyKey`.
+   */
+  enqueue(input: Input, options?: EnqueueOptions): Promise<JobHandle<Stored<Result>>>;
+}
+
+/** A function that returns nothing, or a `Publish`, has the result `null`. */
+// eslint-disable-next-line @typescript-eslint/no-invalid-void-type -- It is the type of such a function's result.
+type Stored<Result> = Result extends void | Publish ? null : Result;
+
+export interface Definition {
+  name: string;
+  schema: StandardSchema | undefined;
+  options: TaskOptions;
+  handler: (input: unknown, context: Context) => unknown;
+}
+
+export function createTask(definition: Definition, app: { readonly client: Client }): Task<unknown, unknown> {
+  const { name, schema, handler } = definition;
+  const producer = new Producer(definition);
+
+  async function call(input: unknown): Promise<unknown> {
+    checkNoOptions(arguments[1]);
+    const { output } = await encodeInput(name, schema, input);
+    return handler(output, { id: "", attempt: 1, signal: new AbortController().signal });
+  }
+
+  async function enqueue(input: unknown, options: EnqueueOptions = {}): Promise<JobHandle> {
+    checkNoOptions(arguments[2]);
+    return producer.enqueue(app.client, input, options);
+  }
+
+  return Object.assign(Object.defineProperty(call, "name", { value: name }), { enqueue });
+}
+
+class Producer {
+  readonly #task: Definition;
+  /** Concurrent first enqueues share one lookup or creation. */
+  readonly #topics = new WeakMap<Client, Promise<Topic>>();
+
+  constructor(task: Definition) {
+    this.#task = task;
+  }
+
+  async enqueue(client: Client, input: unknown, options: EnqueueOptions): Promise<JobHandle> {
+    const { name, schema } = this.#task;
+    this.#check(options);
+    const { payload } = await encodeInput(name, schema, input);
+
+    const { id } = await this.#publish(client, asMessage(payload), options, { mayRecreate: true });
+    if (id === undefined) throw new Error(`the job is stored, but has no id. ${upgradeRemedy("0.4.0")}`);
+    return new JobHandle(client, id);
+  }
+
+  #check(options: EnqueueOptions): void {
+    checkNames(options, ENQUEUE_OPTIONS);
+    const { runAt, delayMs, priority } = options;
+    const { maxPriority = 0 } = this.#task.options;
+
+    if (runAt !== undefined && !(runAt instanceof Date && Number.isFinite(runAt.getTime()))) {
+      throw new TypeError("runAt must be a valid Date");
+    }
+    if (runAt !== undefined && delayMs !== undefined) throw new TypeError("pass runAt or delayMs, not both");
+    if (priority !== undefined && !isIntegerIn(priority, 0, maxPriority)) {
+      throw new RangeError(`priority must be from 0 to the maxPriority of ${this.#task.name}, which is ${maxPriority}`);
+    }
+  }
+
+  async #publish(
+    client: Client,
+    value: unknown,
+    options: EnqueueOptions,
+    { mayRecreate }: { mayRecreate: boolean },
+  ): Promise<Published> {
+    const opening = this.#topics.get(client) ?? this.#open(client);
+    const topic = await opening;
+    if ((options.priority ?? 0) > (topic.max_priority ?? 0)) {
+      this.#topics.delete(client);
+      throw priorityConflict(topic, this.#task.options.maxPriority ?? 0);
+    }
+
+    try {
+      return await client.publish(this.#task.name, value, publishOptions(options));
+    } catch (error) {
+      if (!mayRecreate || !isTopicMissing(error)) throw error;
+    }
+    if (this.#topics.get(client) === opening) this.#topics.delete(client);
+    return this.#publish(client, value, options, { mayRecreate: false });
+  }
+
+  #open(client: Client): Promise<Topic> {
+    const opening = openTopic(client, this.#task);
+    this.#topics.set(client, opening);
+
+    opening.then(
+      (topic) => {
+        const warning = presetWarning(topic);
+        if (warning) warn(`the task ${topic.name}: ${warning}`);
+      },
+      () => this.#topics.delete(client),
+    );
+    return opening;
+  }
+}
+
+function publishOptions(options: EnqueueOptions): PublishOptions {
+  if (!("runAt" in options)) return options;
+  const { runAt, ...others } = options;
+  return runAt ? { ...others, delayMs: Math.max(runAt.getTime() - Date.now(), 0) } : others;
+}
+
+const ENQUEUE_OPTIONS = ["runAt", "delayMs", "key", "priority", "ttlMs", "idempotencyKey"] as const;

@@ -1,0 +1,119 @@
+import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+
+import { App } from "mortarmq/tasks";
+
+import { COMMAND, newName, polls, startNode, work, writeFiles } from "./support-tasks.js";
+import { client, until } from "./support.js";
+
+/** An application whose task `hold` runs until the file `go` exists, and blocks the event loop if its input says so. */
+function application(t) {
+  const hold = newName();
+  const pid = newName();
+  const source = `
+    import { existsSync } from "node:fs";
+    import { setTimeout as sleep } from "node:timers/promises";
+    import { App } from "mortarmq/tasks";
+
+    export const app = new App();
+    app.task("${pid}", () => process.pid);
+    app.task("${hold}", async ({ blocks }) => {
+      console.log("holding");
+      while (!existsSync("go")) {
+        if (blocks) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 10);
+        else await sleep(10);
+      }
+      return process.pid;
+    });
+    setInterval(() => {}, 1000);`;
+  const directory = writeFiles(t, { "tasks.js": source });
+
+  const producer = new App(client);
+  return {
+    hold: producer.task(hold, () => {}),
+    pid: producer.task(pid, () => process.pid),
+    producer,
+    start: (...flags) => startNode(t, directory, COMMAND, "tasks.js", ...flags),
+    go: () => writeFileSync(join(directory, "go"), ""),
+  };
+}
+
+function count(worker, text) {
+  return worker.output.split(text).length - 1;
+}
+
+test("SIGTERM finishes the running job", async (t) => {
+  const { hold, pid, start, go } = application(t);
+  const job = await hold.enqueue();
+  const worker = start("--task", hold.name, "--concurrency", "2");
+  await until(() => count(worker, "holding"));
+  assert.match(worker.output, new RegExp(`serves ${hold.name} with concurrency 2`));
+  await assert.rejects(client.getTopic(pid.name), { code: "UNKNOWN_TOPIC" });
+
+  worker.child.kill("SIGTERM");
+  await until(() => count(worker, "is stopping"));
+  go();
+  assert.equal(await worker.exited, 0);
+  assert.equal(await job.result(), worker.child.pid);
+});
+
+test("a blocked worker leaves jobs to an idle one", async (t) => {
+  const { hold, pid, producer, start, go } = application(t);
+  const worker = start("--concurrency", "1");
+  await until(async () => count(worker, "serves") && polls(pid.name));
+  await hold.enqueue({ blocks: true });
+  await until(() => count(worker, "holding"));
+
+  const job = await pid.enqueue();
+  await work(t, producer, { tasks: [pid.name] });
+  assert.equal(await job.result(), process.pid);
+  assert.equal((await job.status()).attempts, 1);
+  go();
+});
+
+test("processes run blocking jobs in parallel", async (t) => {
+  const { hold, start, go } = application(t);
+  const jobs = [await hold.enqueue({ blocks: true }), await hold.enqueue({ blocks: true })];
+  const worker = start("--processes", "2");
+  await until(() => count(worker, "holding") === 2);
+
+  worker.child.kill("SIGTERM");
+  go();
+  assert.equal(await worker.exited, 0);
+  assert.notEqual(await jobs[0].result(), await jobs[1].result());
+});
+
+test("no process is left behind", async (t) => {
+  for (const victim of ["parent", "child"]) {
+    const worker = application(t).start("--processes", "2");
+    await until(() => count(worker, "serves") === 2);
+
+    const child = Number(/worker (\d+) serves/.exec(worker.output)[1]);
+    process.kill(victim === "parent" ? worker.child.pid : child, "SIGKILL");
+    assert.equal(await worker.exited, victim === "parent" ? null : 1);
+    assert.equal(count(worker, "has stopped"), victim === "parent" ? 2 : 1);
+  }
+});
+
+test("mistakes are explained", async (t) => {
+  const one = 'import { App } from "mortarmq/tasks"; export const app = new App(); app.task("only", () => {});';
+  const two = `${one} export default new App();`;
+  const directory = writeFiles(t, { "none.js": "", "one.js": one, "two.js": two, "enum.ts": "enum A {}" });
+
+  for (const [args, message] of [
+    [[], /expected one FILE/],
+    [["missing.js"], /does not exist/],
+    [["none.js"], /exports no App/],
+    [["two.js"], /exports 2 apps/],
+    [["enum.ts"], /NODE_OPTIONS="--import tsx" npx mortarmq-worker enum.ts/],
+    [["one.js", "--concurrency", "0"], /--concurrency must be/],
+    [["one.js", "--queue", "a"], /Unknown option/],
+    [["one.js", "--task", "typo"], /unknown task "typo"; expected one of only/],
+  ]) {
+    const worker = startNode(t, directory, COMMAND, ...args);
+    assert.notEqual(await worker.exited, 0);
+    assert.match(worker.output, message);
+  }
+});

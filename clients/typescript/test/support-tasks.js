@@ -1,0 +1,79 @@
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { fileURLToPath } from "node:url";
+
+import { broker, client, until } from "./support.js";
+
+export const PACKAGE = fileURLToPath(new URL("..", import.meta.url));
+export const COMMAND = join(PACKAGE, "dist/command/main.js");
+
+let names = 0;
+
+export function newName() {
+  return `task${names++}`;
+}
+
+/** A logger whose `lines` collects all levels. */
+export function newLogger() {
+  const lines = [];
+  const record = (text) => lines.push(text);
+  return { lines, info: record, warn: record, error: record };
+}
+
+/** Starts a worker that ends with the test, and waits until its topics exist. */
+export async function work(t, app, options) {
+  const controller = new AbortController();
+  const logger = newLogger();
+  const done = app.run({ logger, signal: controller.signal, concurrency: 1, graceMs: 0, ...options });
+  const stop = () => {
+    controller.abort();
+    return done;
+  };
+
+  t.after(() => stop().catch(() => {}));
+  await Promise.race([done, until(() => logger.lines.some((line) => line.includes(" serves ")))]);
+  return { log: logger.lines, done, stop };
+}
+
+/** A promise with its `open`, for a job that must wait for the test. */
+export function gate() {
+  let open;
+  const opened = new Promise((resolve) => (open = resolve));
+  return Object.assign(opened, { open });
+}
+
+/** The number of long polls that wait for a topic. */
+export async function polls(topic) {
+  const { workers = [] } = await client.getGroup(topic);
+  return workers.reduce((sum, { waiting }) => sum + waiting, 0);
+}
+
+/** Collects the warnings of the process during a test. */
+export function warnings(t) {
+  const texts = [];
+  t.mock.method(process, "emitWarning", (text) => texts.push(text));
+  return texts;
+}
+
+/** Writes files into a directory inside the package, where they can import it and its development dependencies. */
+export function writeFiles(t, files) {
+  mkdirSync(join(PACKAGE, "build"), { recursive: true });
+  const directory = mkdtempSync(join(PACKAGE, "build/test-"));
+  t.after(() => rmSync(directory, { recursive: true }));
+
+  for (const [name, text] of Object.entries(files)) writeFileSync(join(directory, name), text);
+  return directory;
+}
+
+/** Starts Node.js beside the test's broker. `output` collects both streams, and `exited` resolves to the exit code. */
+export function startNode(t, cwd, ...args) {
+  const env = { ...process.env, MORTARMQ_URL: broker.url, MORTARMQ_TOKEN: "", PORT: "0" };
+  const child = spawn(process.execPath, args, { cwd, env });
+  const started = { child, output: "", exited: once(child, "close").then(([code]) => code) };
+
+  for (const stream of [child.stdout, child.stderr]) stream.on("data", (data) => (started.output += data));
+  t.after(() => child.kill("SIGKILL"));
+  return started;
+}

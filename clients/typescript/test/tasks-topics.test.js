@@ -1,0 +1,146 @@
+import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
+import { test } from "node:test";
+
+import { App } from "mortarmq/tasks";
+import { Broker } from "mortarmq/testing";
+
+import { newName, polls, warnings, work } from "./support-tasks.js";
+import { client, until } from "./support.js";
+
+/** A release of an application that has one task. */
+function release(name, options = {}, own = client) {
+  const app = new App(own);
+  return { app, task: app.task(name, options, (input) => input) };
+}
+
+/** Starts and stops a worker, and returns what it logged about the task. */
+async function deploy(t, name, options, own) {
+  const { log, stop } = await work(t, release(name, options, own).app);
+  await stop();
+  return log.filter((line) => line.startsWith(`mortarmq ${name}: `)).map((line) => line.split(": ")[1]);
+}
+
+test("the first enqueue creates the topic", async (t) => {
+  const name = newName();
+  const options = { maxPriority: 2, rateLimit: 5, cron: "@yearly" };
+  await Promise.all([1, 2, 3].map((n) => release(name, options).task.enqueue(n)));
+
+  const { preset, max_priority, settings } = await client.getTopic(name);
+  assert.deepEqual([preset, max_priority, settings.rate_limit, settings.order], ["jobs", 2, 5, "none"]);
+  assert.deepEqual(await client.schedules(name), []);
+  assert.deepEqual(await deploy(t, name, options), ['set its schedule to "@yearly" in UTC']);
+});
+
+test("only a worker changes settings", async (t) => {
+  const name = newName();
+  await release(name, { rateLimit: 5, maxAttempts: 3 }).task.enqueue();
+  await client.updateGroup(name, { max_leases: 9, lease_ms: 5000 });
+  const options = { rateLimit: 7, maxLeases: 2, ordered: true };
+
+  await release(name, options).task.enqueue();
+  assert.equal((await client.getGroup(name)).settings.rate_limit, 5);
+
+  assert.deepEqual(await deploy(t, name, options), [
+    "changed rate_limit from 5 to 7",
+    "changed max_leases from 9 to 2",
+    "changed order from none to key",
+  ]);
+  const { rate_limit, max_leases, max_attempts, lease_ms } = (await client.getGroup(name)).settings;
+  assert.deepEqual([rate_limit, max_leases, max_attempts, lease_ms], [7, 2, 3, 5000]);
+  assert.deepEqual(await deploy(t, name, options), []);
+});
+
+test("a schedule follows cron", async (t) => {
+  const name = newName();
+  const app = new App(client);
+  const seen = [];
+  app.task(name, { cron: "* * * * * *" }, (input) => void seen.push(input));
+  const { stop } = await work(t, app);
+  await until(() => seen.length > 0);
+  await stop();
+  assert.deepEqual(seen[0], {});
+
+  for (const cronInput of ["text", { n: 1 }]) {
+    const options = { cron: "0 9 * * MON", timeZone: "Asia/Tokyo", cronInput };
+    assert.deepEqual(await deploy(t, name, options), ['set its schedule to "0 9 * * MON" in Asia/Tokyo']);
+    assert.deepEqual(await deploy(t, name, options), []);
+  }
+  assert.deepEqual(await deploy(t, name, {}), ["deleted its schedule, because the task has no cron"]);
+  assert.deepEqual(await client.schedules(name), []);
+});
+
+test("another preset warns", async (t) => {
+  const { name } = await client.createTopic(newName(), { preset: "simple" });
+  const texts = warnings(t);
+  await release(name).task.enqueue();
+  assert.match(texts.join(), /does not have the preset jobs/);
+  assert.match((await deploy(t, name)).join(), /does not have the preset jobs/);
+});
+
+test("other priorities fail", async () => {
+  const name = newName();
+  await release(name, { maxPriority: 1 }).task.enqueue();
+
+  const { app, task } = release(name, { maxPriority: 3 });
+  await task.enqueue({}, { priority: 1 });
+  await assert.rejects(task.enqueue({}, { priority: 2 }), /max_priority=1, not 3/);
+  await assert.rejects(app.run(), /max_priority=1, not 3/);
+});
+
+test("a deleted topic is created again", async (t) => {
+  const { app, task } = release(newName(), { rateLimit: 5 });
+  const old = await task.enqueue(1);
+  await client.deleteTopic(task.name);
+  await task.enqueue(2);
+  await assert.rejects(old.result(), { code: "UNKNOWN_JOB" });
+
+  const { log } = await work(t, app);
+  await until(() => polls(task.name));
+  await client.deleteTopic(task.name);
+  await until(() => log.some((line) => line.endsWith("created its topic")));
+  assert.equal(await (await task.enqueue(3)).result(), 3);
+  assert.equal((await client.getGroup(task.name)).settings.rate_limit, 5);
+});
+
+test("a topic is deleted under a running job", async (t) => {
+  const app = new App(client);
+  const task = app.task(newName(), async ({ deletes }) => {
+    if (deletes) await client.deleteTopic(task.name);
+    return "done";
+  });
+  await task.enqueue({ deletes: true });
+
+  const { log } = await work(t, app);
+  await until(() => log.some((line) => line.endsWith("created its topic")));
+  assert.equal(await (await task.enqueue({})).result(), "done");
+});
+
+test("grants", async (t) => {
+  const actions = { owner: ["create"], web: ["produce"], worker: ["consume"] };
+  const tokens = Object.entries(actions).map(([name, granted]) => ({
+    name,
+    sha256: createHash("sha256").update(`test-token-of-the-${name}`).digest("hex"),
+    grants: granted.map((action) => ({ action, patterns: ["*"] })),
+  }));
+  const broker = await Broker.start({ config: { tokens } });
+  const [owner, web, worker] = Object.keys(actions).map((name) =>
+    broker.client({ token: `test-token-of-the-${name}` }),
+  );
+
+  try {
+    const { task } = release("mail", { rateLimit: 5 }, web);
+    await assert.rejects(task.enqueue(1), { name: "ForbiddenError", message: /cannot create the topic .*`create`/ });
+    await owner.createTopic("mail", { preset: "jobs", rate_limit: 5 });
+    const job = await task.enqueue(1);
+
+    assert.deepEqual(await deploy(t, "mail", { rateLimit: 5 }, worker), []);
+    const { log, stop } = await work(t, release("mail", { rateLimit: 6, cron: "@daily" }, worker).app);
+    assert.match(log.join(), /runs without its settings.*rate_limit=6.*its schedule differs/);
+    assert.equal(await job.result(), 1);
+    await assert.rejects(new App(owner).job(job.id).result(), { name: "ForbiddenError" });
+    await stop();
+  } finally {
+    await broker.stop();
+  }
+});

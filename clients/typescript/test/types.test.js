@@ -1,0 +1,68 @@
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { test } from "node:test";
+
+import { PACKAGE, startNode, writeFiles } from "./support-tasks.js";
+
+// The compiler reports an `@ts-expect-error` that has no error after it.
+const PROGRAM = `
+  import { Client, Publish } from "mortarmq";
+  import { App } from "mortarmq/tasks";
+  import { z } from "zod";
+
+  type Same<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false;
+  declare function typeOf<A>(value: A): { is<B>(...proof: Same<A, B> extends true ? [] : [never]): void };
+
+  const app = new App();
+  const resize = app.task("resize", { rateLimit: 1 }, async (input: { width: number }) => String(input.width));
+  typeOf(await (await resize.enqueue({ width: 1 }, { runAt: new Date() })).result()).is<string>();
+  typeOf(await resize({ width: 1 })).is<string>();
+  // @ts-expect-error
+  await resize.enqueue({ width: "1" });
+  // @ts-expect-error
+  await resize.enqueue();
+  // @ts-expect-error
+  await resize.enqueue({ width: 1 }, { delay: 1 });
+
+  const schema = z.object({ tags: z.string().transform((text) => text.split(",")), limit: z.number().default(1) });
+  const split = app.task("split", { schema, cron: "@daily", cronInput: { tags: "a" } }, (input, { attempt }) => {
+    typeOf(input).is<{ tags: string[]; limit: number }>();
+    return input.tags.length + attempt;
+  });
+  typeOf(await (await split.enqueue({ tags: "a,b" })).result()).is<number>();
+  // @ts-expect-error
+  await split.enqueue({ tags: ["a"] });
+  // @ts-expect-error
+  app.task("mismatch", { schema }, (input: { tags: string }) => input.tags);
+  // @ts-expect-error
+  app.task("input", { schema, cron: "@daily", cronInput: { tags: 1 } }, () => {});
+  // @ts-expect-error
+  app.task("setting", { rate_limit: 1 }, () => {});
+
+  const sweep = app.task("sweep", () => {});
+  typeOf(await (await sweep.enqueue()).result()).is<null>();
+  await sweep.enqueue(undefined, { delayMs: 1 });
+  // @ts-expect-error
+  await sweep.enqueue({ delayMs: 1 });
+  const chain = app.task("chain", (value: number) => new Publish("next", [{ value }]));
+  typeOf(await (await chain.enqueue(1)).result()).is<null>();
+
+  const client = new Client();
+  const published = await client.publish("t", 1);
+  await Promise.all([client.job("t", published), client.job(published), client.reschedule("id", 1)]);
+  await client.updateGroup("t", { rate_limit: 10 });
+`;
+
+test("the compiler checks inputs and results", async (t) => {
+  const directory = writeFiles(t, { "program.ts": PROGRAM });
+  const flags = "--ignoreConfig --noEmit --strict --skipLibCheck --target es2022 --module nodenext --types node";
+
+  const tsc = startNode(
+    t,
+    directory,
+    join(PACKAGE, "node_modules/typescript/bin/tsc"),
+    ...flags.split(" "),
+    "program.ts",
+  );
+  assert.equal(await tsc.exited, 0, tsc.output);
+});

@@ -1,0 +1,70 @@
+/**
+ * A web application that submits jobs, reports their status and cancels them.
+ *
+ * Build the client with `npm ci && npm run build` in clients/typescript. Then run `npm install` and `npm run server` here.
+ */
+
+import { createServer, type IncomingMessage } from "node:http";
+import type { AddressInfo } from "node:net";
+import { json } from "node:stream/consumers";
+
+import { InvalidRequestError, JobConflictError, NotFoundError } from "mortarmq";
+import { z } from "zod";
+
+import { app, countWords, Text } from "./tasks.js";
+
+type Reply = [status: number, body: object];
+
+const BODY_MAX_BYTES = 100_000;
+const Submission = Text.extend({ delayMs: z.number().min(0).max(86_400_000).optional() });
+
+async function submit(request: IncomingMessage): Promise<Reply> {
+  if (!(Number(request.headers["content-length"]) <= BODY_MAX_BYTES)) {
+    return [413, { error: `expected a Content-Length of at most ${BODY_MAX_BYTES}` }];
+  }
+  const { text, delayMs } = Submission.parse(await json(request));
+
+  // A caller that repeats its key, as after a double click or a timeout, gets the same job.
+  const idempotencyKey = request.headersDistinct["idempotency-key"]?.[0];
+  const job = await countWords.enqueue({ text: text.toWellFormed() }, { delayMs, idempotencyKey });
+  return [202, { url: `/jobs/${job.id}` }];
+}
+
+async function route(request: IncomingMessage): Promise<Reply> {
+  if (request.method === "POST" && request.url === "/jobs") return submit(request);
+
+  // An id is no secret, and can name a job of any task. A real application also checks whose job it is.
+  const id = /^\/jobs\/([\w-]+)$/.exec(request.url ?? "")?.[1];
+  if (id === undefined) return [404, { error: "no such page" }];
+  const job = app.job(id);
+  const { topic, state, attempts, last_error, result = null } = await job.status();
+  if (topic !== countWords.name) return [404, { error: "no such job" }];
+
+  // The lines after the first are the stack trace.
+  const error = last_error?.split("\n")[0] ?? null;
+  if (request.method === "GET") return [200, { state, attempts, error, words: result }];
+  if (request.method === "DELETE") return [200, { state: (await job.cancel()).state }];
+  return [405, { error: "expected GET or DELETE" }];
+}
+
+function replyTo(error: unknown): Reply {
+  if (error instanceof z.ZodError) return [400, { error: z.prettifyError(error) }];
+  if (error instanceof SyntaxError || error instanceof InvalidRequestError) return [400, { error: error.message }];
+  if (error instanceof NotFoundError) return [404, { error: "no such job" }];
+  if (error instanceof JobConflictError) return [409, { error: "the job is running or has ended", state: error.state }];
+
+  console.error(error);
+  return [503, { error: "try again, with the same Idempotency-Key" }];
+}
+
+const server = createServer((request, response) => {
+  void route(request)
+    .catch(replyTo)
+    .then(([status, body]) => {
+      response.writeHead(status, { "content-type": "application/json" }).end(JSON.stringify(body));
+    });
+});
+
+server.listen(Number(process.env.PORT ?? 8000), "127.0.0.1", () => {
+  console.log(`http://127.0.0.1:${(server.address() as AddressInfo).port}`);
+});
