@@ -3,6 +3,7 @@
 import { createRequire } from "node:module";
 
 import { Client, Worker } from "../../clients/typescript/dist/index.js";
+import { App } from "../../clients/typescript/dist/tasks/index.js";
 
 const [queue, port, action] = process.argv.slice(2, 5);
 const [concurrency, jobs] = process.argv.slice(5).map(Number);
@@ -23,6 +24,17 @@ async function openMortarMQ() {
   };
 }
 
+function openTasks() {
+  const app = new App(`http://127.0.0.1:${port}`);
+  const task = app.task("jobs", async ({ text }) => {
+    count();
+    return text.length;
+  });
+  // The driver takes each line of the output for a mark.
+  const logger = { ...console, info: () => {} };
+  return { enqueue: () => task.enqueue(JOB), work: () => app.run({ concurrency, logger }) };
+}
+
 function openBullMQ() {
   // Only `require` looks in NODE_PATH.
   const bullmq = createRequire(import.meta.url)("bullmq");
@@ -34,7 +46,8 @@ function openBullMQ() {
   };
 }
 
-const { enqueue, work } = queue === "MortarMQ" ? await openMortarMQ() : openBullMQ();
+const QUEUES = { MortarMQ: openMortarMQ, "MortarMQ tasks": openTasks, BullMQ: openBullMQ };
+const { enqueue, work } = await QUEUES[queue]();
 if (action === "enqueue") {
   await Promise.all(
     Array.from({ length: concurrency }, async () => {
