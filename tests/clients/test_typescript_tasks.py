@@ -25,7 +25,8 @@ def test_readme_tasks(tmp_path):
         for name, example in zip(["tasks.mjs", "enqueue.mjs"], examples, strict=True):
             (tmp_path / name).write_text(example.replace("http://127.0.0.1:7191", broker.url))
 
-        with subprocess.Popen(["node_modules/.bin/mortarmq-worker", "tasks.mjs"], cwd=tmp_path, env=variables) as worker:
+        command = ["node_modules/.bin/mortarmq-worker", "tasks.mjs"]
+        with subprocess.Popen(command, cwd=tmp_path, env=variables) as worker:
             try:
                 assert run("node", "enqueue.mjs") == "5\n"
                 assert client.job(client.publish("add", {"a": 20, "b": 22}), wait=60)["result"] == 42

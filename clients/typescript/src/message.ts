@@ -183,8 +183,8 @@ export function checkNotPostponed(message: Delivery): void {
 
 /** A message that failed. */
 export interface DeadLetter {
-  /** The id of the job that failed, for `retry`, if the broker knows it. */
-  jobId?: string;
+  /** The id of the job that failed, for `retry`, if the broker knows it. It is not enumerable. */
+  readonly jobId?: string;
   /** Its copy in the dead-letter topic. A redrive selects it by this partition and sequence. */
   message: Message;
   /** The group in which it failed. */

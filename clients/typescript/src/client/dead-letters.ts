@@ -55,5 +55,6 @@ function deadLetter({ job_id, message, origin, reason, error, attempts }: DeadLe
   const { partition, sequence } = origin;
   const group = origin.path.slice(origin.path.indexOf("/") + 1);
   const fields = { message: new Message(message), group, partition, sequence, reason, error, attempts };
-  return job_id ? { jobId: job_id, ...fields } : fields;
+  // Programs compare the fields above, so the id is not enumerable.
+  return Object.defineProperty(fields, "jobId", { value: job_id ?? undefined });
 }
