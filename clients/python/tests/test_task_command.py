@@ -91,7 +91,7 @@ def test_only_named_tasks(app, launch):
 
 
 def test_processes_are_replaced_and_finish_their_jobs(app, launch, tmp_path):
-    parent = launch("shop:app", "--processes", "2", "--concurrency", "1")
+    parent = launch("shop:app", "--processes", "2")
     jobs = [enqueue(app, "wait", file="done") for _ in range(2)]
     until(lambda: len(running_pids(tmp_path)) == 2)
 

@@ -274,3 +274,13 @@ def test_app_follows_the_broker_of_each_test(app, add, monkeypatch):
         monkeypatch.setenv("MORTARMQ_URL", second.url)
         job = add.enqueue(2)
         assert (app.drain(), job.result()) == (1, 2)
+
+
+def test_drain_leaves_jobs_that_wait_for_their_key(app):
+    @app.task(ordered=True, backoff=3600)
+    def fail() -> None:
+        raise RuntimeError
+
+    for _ in range(2):
+        fail.options(key="k").enqueue()
+    assert app.drain() == 1

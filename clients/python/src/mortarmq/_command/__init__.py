@@ -36,7 +36,7 @@ def _parser() -> argparse.ArgumentParser:
 
     add("app", metavar="MODULE:NAME", help="an App, or a function that returns one; NAME defaults to `app`")
     add("--task", action="append", metavar="NAME", help="serve only this task; can be repeated")
-    add("--concurrency", type=_count, default=CONCURRENCY, metavar="N", help="jobs at once per process (%(default)s)")
+    add("--concurrency", type=_count, metavar="N", help=f"jobs at once per process ({CONCURRENCY}, or 1 with several)")
     add("--processes", type=_count, default=1, metavar="N", help="processes, for CPU-bound tasks (%(default)s)")
     add("--grace", type=float, default=GRACE, metavar="SECONDS", help="time for jobs to finish at a stop (%(default)s)")
     return parser
@@ -69,8 +69,10 @@ def _stop_after(worker: TaskWorker, wait: Callable[[], object]) -> None:
 
 def _load_worker(arguments: argparse.Namespace) -> TaskWorker:
     app = _load_app(arguments.app)
+    # Computing threads share one core, so one process must not lease the jobs that another could run.
+    concurrency = arguments.concurrency or (CONCURRENCY if arguments.processes == 1 else 1)
     try:
-        return TaskWorker(app, tasks=arguments.task, concurrency=arguments.concurrency, grace=arguments.grace)
+        return TaskWorker(app, tasks=arguments.task, concurrency=concurrency, grace=arguments.grace)
     except (TypeError, ValueError) as error:
         raise _UsageError(error) from error
 

@@ -110,7 +110,6 @@ class SharingConsumer(TaskConsumer):
         self._slots = slots
         self._poll_wait = poll_wait
         self._requested = 0
-        self._is_settling = False
 
     def configure(self) -> None:
         """Also sets or deletes the schedule."""
@@ -167,9 +166,7 @@ class SharingConsumer(TaskConsumer):
     def _must_poll(self) -> bool:
         if self.share.demand is Demand.WATCHING:
             return not self._receiving.locked()
-
-        is_settlement_next = self.leases.has_settlements() and not self._is_settling and self._can_settle_and_receive()
-        return self._can_receive() and not is_settlement_next
+        return super()._must_poll()
 
     def _can_receive(self) -> bool:
         return self.share.granted > 0 and not self._receiving.locked()
@@ -184,10 +181,3 @@ class SharingConsumer(TaskConsumer):
         await super()._accept(received)
         is_full = len(received) == self._requested
         self._slots.report(self.share, has_backlog=is_full and not self.leases.is_blocked())
-
-    async def _settle_batch(self, batch: list[Lease], *, receives: bool) -> None:
-        self._is_settling = True
-        try:
-            await super()._settle_batch(batch, receives=receives)
-        finally:
-            self._is_settling = False
