@@ -51,7 +51,7 @@ def running_broker() -> Iterator[int]:
 
 
 def measure(load: Load, queue: str) -> float:
-    with running_broker() if queue == "MortarMQ" else running_redis() as port:
+    with running_broker() if queue.startswith("MortarMQ") else running_redis() as port:
         command = [*PROGRAMS[load.language], queue, str(port), load.action, str(load.concurrency), str(load.jobs)]
         with subprocess.Popen(command, stdout=subprocess.PIPE) as program:
             assert program.stdout

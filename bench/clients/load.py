@@ -1,4 +1,4 @@
-"""One Python load of `job_queues.py`, which describes the arguments."""
+"""One Python load of `job_queues.py`, which describes the arguments, or of `task_layer.py`."""
 
 import itertools
 import os
@@ -11,6 +11,7 @@ import dramatiq
 from dramatiq.brokers.redis import RedisBroker
 
 from mortarmq import Client, Worker
+from mortarmq.tasks import App, TaskWorker
 
 queue, port, action = sys.argv[1:4]
 concurrency, jobs = map(int, sys.argv[4:])
@@ -32,6 +33,17 @@ def open_mortarmq() -> tuple[Callable[[], object], Callable[[], object]]:
     return lambda: client.publish("jobs", JOB), worker.run
 
 
+def open_tasks() -> tuple[Callable[[], object], Callable[[], object]]:
+    app = App(Client(f"http://127.0.0.1:{port}"))
+
+    @app.task
+    def measure(text: str) -> int:
+        count(text)
+        return len(text)
+
+    return lambda: measure.enqueue(JOB["text"]), TaskWorker(app, concurrency=concurrency).run
+
+
 def open_dramatiq() -> tuple[Callable[[], object], Callable[[], object]]:
     broker = RedisBroker(host="127.0.0.1", port=int(port))  # type: ignore[no-untyped-call]
     actor = dramatiq.actor(broker=broker)(count)
@@ -43,7 +55,7 @@ def keep_enqueuing() -> None:
         count(enqueue())
 
 
-enqueue, work = open_mortarmq() if queue == "MortarMQ" else open_dramatiq()
+enqueue, work = {"MortarMQ": open_mortarmq, "MortarMQ tasks": open_tasks, "Dramatiq": open_dramatiq}[queue]()
 if action == "enqueue":
     for _ in range(concurrency):
         threading.Thread(target=keep_enqueuing).start()
