@@ -79,6 +79,10 @@ impl State {
                 None => self.check_not_moving(|image| image.catalog.exchanges.get(name).is_some())?,
             }
         }
+        if apply_version >= 4 {
+            // The message never fails for the topics that it reaches, but the rest of its command has fewer steps.
+            *walk.steps = walk.steps.saturating_sub(u32::try_from(walk.topics.len()).unwrap_or(u32::MAX));
+        }
         Ok(walk.topics)
     }
 }
@@ -107,18 +111,28 @@ impl<'a> Walk<'a> {
                 }
             }
             ExchangeType::Fanout => self.reach_all(exchange, NodeId::ROOT)?,
-            ExchangeType::Topic => {
-                for key in route.keys() {
-                    for end in exchange.index.matching_patterns(key, self.apply_version, self.steps)? {
-                        self.reach_all(exchange, end)?;
-                    }
-                }
-            }
+            ExchangeType::Topic => self.match_patterns(exchange)?,
             ExchangeType::Headers => self.match_headers(exchange)?,
         }
 
         if self.topics.len() + self.pending.len() == reached {
             self.pending.extend(settings.alternate.as_deref());
+        }
+        Ok(())
+    }
+
+    /// From apply version 4 on, a pattern that several keys match reaches its targets once.
+    fn match_patterns(&mut self, exchange: &'a Exchange) -> Result<(), ExchangeError> {
+        let route = self.route;
+        let skips_repeats = self.apply_version >= 4 && route.keys().nth(1).is_some();
+
+        let mut matched = BTreeSet::new();
+        for key in route.keys() {
+            for end in exchange.index.matching_patterns(key, self.apply_version, self.steps)? {
+                if !skips_repeats || matched.insert(end) {
+                    self.reach_all(exchange, end)?;
+                }
+            }
         }
         Ok(())
     }
@@ -140,13 +154,14 @@ impl<'a> Walk<'a> {
     }
 
     fn reach_all(&mut self, exchange: &'a Exchange, end: NodeId) -> Result<(), ExchangeError> {
+        let topic_steps = usize::from(self.apply_version < 4);
         if let Some(topic) = exchange.index.only_topic(end) {
             self.topics.push(topic);
-            return spend(self.steps, 1);
+            return spend(self.steps, topic_steps);
         }
 
         for target in exchange.index.targets(end) {
-            spend(self.steps, 1)?;
+            spend(self.steps, if matches!(target, Entity::Topic(_)) { topic_steps } else { 1 })?;
             self.reach(target);
         }
         Ok(())

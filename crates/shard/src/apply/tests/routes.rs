@@ -273,6 +273,29 @@ fn one_message_has_any_width() {
 }
 
 #[test]
+fn many_keys_have_any_width() {
+    let names: Vec<_> = (0..2000).map(|index| index.to_string()).collect();
+    let keys: Vec<_> = names[..64].iter().map(String::as_bytes).collect();
+
+    let mut bench = Bench::with_exchange(ExchangeType::Topic, Defaults::BUILD).at_version_4();
+    bench.run(&names.iter().flat_map(|name| [topic(name, &[]), bind(name, "#")]).collect::<Vec<_>>());
+    assert_eq!(
+        bench.send_route(NewRoute { keys: &keys, ..message(0, 0) }),
+        first(RouteResult::Stored { copies: 2000 })
+    );
+
+    let mut bench = Bench::with_exchange(ExchangeType::Direct, Defaults::BUILD).at_version_4();
+    bench.run(&names.iter().map(|name| topic(name, &[])).collect::<Vec<_>>());
+    for key in &names[..40] {
+        bench.run(&names.iter().map(|name| bind(name, key)).collect::<Vec<_>>());
+    }
+    assert_eq!(
+        bench.send_route(NewRoute { keys: &keys, ..message(0, 0) }),
+        first(RouteResult::Stored { copies: 2000 })
+    );
+}
+
+#[test]
 fn unused_priorities_leave_room_for_others() {
     let mut bench = Bench::fanout(Defaults::BUILD).at_version_4();
     let queue = |name: String, max_priority| {
