@@ -1,6 +1,7 @@
 //! Reads the ledger: the history of one sequence, or all entries page by page.
 
 use std::ops::Range;
+use std::sync::PoisonError;
 
 use bytes::Bytes;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
@@ -21,10 +22,32 @@ pub(crate) fn read(
     let mut found = Vec::new();
     for extent in files.unwrap_or_default() {
         let identity = shared.identity((topic, partition), Kind::Ledger, extent.number);
-        let all = FILE_HEADER_BYTES as u64..extent.bytes;
-        scan(shared, identity, extent.bytes, all, |header| header.holds(seq), &mut found)?;
+        read_file(shared, identity, extent.bytes, seq, &mut found)?;
     }
     Ok(found.into_iter().map(|record| record.payload).collect())
+}
+
+/// Scans the blocks that may cover `seq`, and indexes the entries after the last block.
+fn read_file(
+    shared: &Shared,
+    identity: FileIdentity,
+    file_bytes: u64,
+    seq: Seq,
+    found: &mut Vec<LedgerRecord>,
+) -> Result<(), ReadError> {
+    let blocks = shared.ledger_blocks(identity)?;
+    let mut blocks = blocks.lock().unwrap_or_else(PoisonError::into_inner);
+    for offsets in blocks.covering(seq) {
+        scan(shared, identity, offsets.end, offsets, |header, _| header.holds(seq), found)?;
+    }
+
+    let rest = blocks.end()..file_bytes;
+    let mut open = blocks.begin();
+    let index = |header: &EntryHeader, end| {
+        blocks.add(&mut open, header, end);
+        header.holds(seq)
+    };
+    scan(shared, identity, file_bytes, rest, index, found).map(drop)
 }
 
 /// Reads the entries that start within `max_bytes` of a position, which is a file's number and an offset.
@@ -42,7 +65,7 @@ pub(crate) fn read_page(
         if max_bytes > 0 {
             let identity = shared.identity(key, Kind::Ledger, extent.number);
             let starts = offset..extent.bytes.min(offset + max_bytes);
-            let end = scan(shared, identity, extent.bytes, starts, |_| true, &mut page.records)?;
+            let end = scan(shared, identity, extent.bytes, starts, |_, _| true, &mut page.records)?;
 
             max_bytes = max_bytes.saturating_sub(end - offset);
             offset = end;
@@ -53,13 +76,14 @@ pub(crate) fn read_page(
     Ok(page)
 }
 
-/// Collects the wanted entries among those that start in a range, and returns the end of the last of those.
+/// Collects the wanted entries among those that start in a range, and returns the end of the last of those. `is_wanted` sees
+/// each entry with the offset of its end.
 fn scan(
     shared: &Shared,
     identity: FileIdentity,
     file_bytes: u64,
     starts: Range<u64>,
-    is_wanted: impl Fn(&EntryHeader) -> bool,
+    mut is_wanted: impl FnMut(&EntryHeader, u64) -> bool,
     found: &mut Vec<LedgerRecord>,
 ) -> Result<u64, ReadError> {
     let FileIdentity { topic, partition, .. } = identity;
@@ -78,7 +102,7 @@ fn scan(
         if end > file_bytes {
             return corrupt(offset, "the entry is longer than the file");
         }
-        if is_wanted(&header) {
+        if is_wanted(&header, end) {
             let bytes = header.payload_bytes as usize;
             let payload = window.read(payload_at, bytes).map_err(|source| read_error(&path, payload_at, source))?;
             if crc32c::crc32c(payload) != header.payload_crc {

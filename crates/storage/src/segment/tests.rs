@@ -271,6 +271,25 @@ fn the_ledger_finds_a_sequence_s_history_in_order() {
 }
 
 #[test]
+fn indexed_ledger_finds_old_and_new_entries() {
+    let options = SegmentOptions { segment_bytes: 1 << 20, ..options() };
+    let mut writer = SegmentWriter::open(Arc::new(MemoryDisk::new()), Path::new(DATA_DIR), options).expect("opened");
+    let mut histories = vec![Vec::new(); 301];
+
+    // Every message also gets a late event, in another block than its first.
+    for (step, seq) in (2..=300_u64).flat_map(|seq| [seq, seq / 2]).enumerate() {
+        let payload = Bytes::from(format!("{step:3000}"));
+        histories[seq as usize].push(payload.clone());
+        let record = LedgerRecord { topic: TOPIC, partition: PARTITION, first_seq: Seq::new(seq), count: 1, payload };
+        writer.append_ledger(&[record]).expect("appended");
+        writer.flush().expect("flushed");
+
+        let found = writer.reader().read_ledger(TOPIC, PARTITION, Seq::new(seq)).expect("read");
+        assert!(found == histories[seq as usize], "sequence {seq} at step {step}");
+    }
+}
+
+#[test]
 fn p11_a_damaged_ledger_entry_is_named_and_not_served() {
     let disk = MemoryDisk::new();
     let mut writer = open(&disk);
