@@ -19,6 +19,7 @@ pytestmark = pytest.mark.skipif("AMQP_URL" in os.environ, reason="specific to Mo
 SECRET = "salary"
 MESSAGE = {"payload": SECRET}
 T = "/v1/topics/{topic}"
+JOB_CHANGES = {"cancel": "", "reschedule": "delay_ms=60000", "retry": ""}
 
 # The routes that read or change a queue's messages, or where they go, each with a query and a body. `{topic}` is the
 # queue, `{other}` is a topic of the intruder, and `{name}` is an exchange and a schedule.
@@ -30,7 +31,12 @@ GUARDED: dict[str, list[tuple[str, Any]]] = {
     f"GET {T}/trace": [("partition=0&sequence=1", None)],
     f"GET {T}/dlq": [("", None)],
     f"POST {T}/dlq": [("", {"action": "redrive"}), ("", {"action": "purge"})],
-    f"GET {T}/jobs/{{partition}}/{{offset}}": [("", None)],
+    f"GET {T}/jobs": [("state=running", None), ("state=dead", None)],
+    f"GET {T}/jobs/{{partition}}/{{offset}}": [("", None), ("wait=10ms", None)],
+    f"POST {T}/jobs/{{partition}}/{{offset}}/retry": [("", {})],
+    "GET /v1/jobs/{id}": [("", None), ("wait=10ms", None)],
+    **{f"POST /v1/jobs/{{id}}/{verb}": [(query, {})] for verb, query in JOB_CHANGES.items()},
+    **{f"POST /v1/jobs/{verb}": [(query, {"ids": ["{id}"]})] for verb, query in JOB_CHANGES.items()},
     f"POST {T}/jobs/{{partition}}/{{offset}}/cancel": [("", {})],
     f"POST {T}/jobs/{{partition}}/{{offset}}/reschedule": [("", {"delay_ms": 60_000})],
     f"POST {T}/purge": [("", {})],
@@ -45,7 +51,7 @@ GUARDED: dict[str, list[tuple[str, Any]]] = {
     f"POST {T}/groups/{{group}}/resume": [("", None)],
     f"POST {T}/children": [("", {"child": "{other}"})],
     f"PUT {T}/schedules/{{name}}": [("", {"interval_ms": 3_600_000, "message": MESSAGE})],
-    f"POST {T}/schedules/{{name}}/reset": [("", None)],
+    **{f"POST {T}/schedules/{{name}}/{verb}": [("", None)] for verb in ("reset", "pause", "resume", "run")},
     f"DELETE {T}/schedules/{{name}}": [("", None)],
     "POST /v1/topics": [("", {"name": "{other}-child", "parent": "{topic}"})],
     "POST /v1/exchanges/{name}/bind": [("", {"topic": "{topic}", "key": "more"})],
@@ -100,6 +106,9 @@ def call(secured: Node, name: str) -> Callable[..., Response]:
     def call(user: str, route: str, query: str = "", body: Any = None, topic: str = name) -> Response:
         values = {"topic": topic, "name": name, "other": f"{name}-other", "group": "default"}
         text = json.dumps([f"{route}?{query}", body])
+        if "{id}" in text:
+            trace = call("admin", f"GET {T}/trace", "partition=0&sequence=1", topic=topic)
+            values["id"] = trace.json()["message_id"]
         for key, value in (values | {"partition": "0", "offset": "1"}).items():
             text = text.replace(f"{{{key}}}", value)
 
@@ -144,8 +153,9 @@ def test_http_refuses_others(call: Callable[..., Response], channel: Any, locked
     cases = [(query, body, topic) for query, body in GUARDED[route] for topic in (f"$dlq.{locked}", locked)]
     for case in cases:
         response = call("intruder", route, *case)
-        assert response.status in (403, 409), (case, response.body)
-        assert response.json()["code"] in ("FORBIDDEN", "QUEUE_LOCKED"), case
+        [result] = response.json().get("results") or [{"status": response.status, **response.json()}]
+        assert result["status"] in (403, 409), (case, response.body)
+        assert result["code"] in ("FORBIDDEN", "QUEUE_LOCKED"), case
     assert ready(channel, locked) == 1
 
     # Some operations still conflict with the connection that holds the lock, with another error.

@@ -1,13 +1,16 @@
-//! `/v1/topics/{topic}/jobs/{partition}/{offset}`: one message in one consumer group.
+//! `/v1/jobs` and `/v1/topics/{topic}/jobs`: jobs, each of which is one message in one consumer group.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::{MessageLocation, TraceStanding, WaitView};
+use crate::{ErrorBody, MessageLocation, TraceStanding, WaitView};
 
 /// The status of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct JobView {
+    /// The id that its publish returned. Release 0.3.0 has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
     /// The topic's name.
     pub topic: String,
     /// The group that the other fields describe.
@@ -42,4 +45,46 @@ pub struct JobView {
     /// Up to ten other groups in which the message is unsettled, and links that copy it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<TraceStanding>,
+}
+
+impl JobView {
+    /// Whether the job is acked, dead, canceled or dropped.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        matches!(self.state.as_str(), "acked" | "dead" | "canceled" | "dropped" | "settled")
+    }
+}
+
+/// One page of a group's jobs in one state.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct JobPage {
+    /// The jobs, ordered by partition and sequence. A page before the last can be short or empty.
+    pub jobs: Vec<JobView>,
+    /// The `page_token` of the next page; empty after the last.
+    pub next_page_token: String,
+}
+
+/// The results of a change of many jobs.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct JobChanges {
+    /// One result for each id, in the order of the request.
+    pub results: Vec<JobChanged>,
+}
+
+/// The response that a request with only one id would get.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct JobChanged {
+    /// The id, as in the request.
+    pub id: String,
+    /// The HTTP status.
+    pub status: u16,
+    /// The job, with the statuses 200 and 409.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<JobView>,
+    /// The error, with any status but 200.
+    #[serde(flatten)]
+    pub error: Option<ErrorBody>,
+    /// Signs that the job will not do what the caller expects.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }

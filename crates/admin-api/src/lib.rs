@@ -50,7 +50,7 @@ pub use groups::{
     AssignmentView, Dropped, GroupView, GroupsView, MemberView, Moved, OwnerView, PurgeRequest, SeekRequest,
     WorkerName, WorkerView, group_command, group_set_command,
 };
-pub use jobs::JobView;
+pub use jobs::{JobChanged, JobChanges, JobPage, JobView};
 pub use links::{AttachRequest, ChildView, ChildrenView, DROPPED_HEADER, LinkBalance, link_name};
 pub use message_id::MessageId;
 pub use messages::{

@@ -1,4 +1,4 @@
-//! The `MessageId` of the SQS API. It is shaped as a UUID but holds the message's location, so it needs no index.
+//! The id of a job, which is also the `MessageId` of the SQS API. It is shaped as a UUID but holds the message's location, so it needs no index.
 
 use std::fmt;
 
@@ -47,6 +47,12 @@ impl MessageId {
     #[must_use]
     pub const fn is_in_topic(self, incarnation: u64) -> bool {
         incarnation & INCARNATION_MASK == self.incarnation
+    }
+
+    /// The part of the topic's incarnation that the id holds.
+    #[must_use]
+    pub const fn topic(self) -> u64 {
+        self.incarnation
     }
 }
 

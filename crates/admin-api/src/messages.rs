@@ -19,6 +19,8 @@ pub struct Message {
     pub partition: u16,
     /// The sequence.
     pub sequence: u64,
+    /// The job id. Release 0.3.0 has none.
+    pub id: Option<String>,
     /// The key; empty for none.
     #[serde(default)]
     pub key: String,
@@ -70,6 +72,9 @@ pub struct DeadLetterInfo {
     pub attempts: u32,
     /// The original message.
     pub origin: Origin,
+    /// The id of the job that failed. Release 0.3.0 has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job_id: Option<String>,
     /// The consumer's error text; empty if there was none.
     pub error: String,
     /// Its state in the dead-letter topic: as in a trace, but `settled` for every settled one.

@@ -40,10 +40,15 @@ pub struct ScheduleView {
     pub last_partition: Option<u16>,
     /// The offset of its last message.
     pub last_offset: Option<u64>,
+    /// The job id of its last message.
+    pub last_id: Option<String>,
     /// The number of its messages.
     pub published: u64,
     /// The number of occurrences that a later one's message covered.
     pub missed: u64,
+    /// Whether it is paused. `next_at_ms` then has no meaning.
+    #[serde(default)]
+    pub paused: bool,
     /// The reason that it cannot publish now.
     pub blocked: Option<String>,
     /// Its message; absent without the `consume` grant.

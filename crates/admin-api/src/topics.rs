@@ -84,7 +84,7 @@ pub struct TopicView {
     /// The source of each setting: `topic`, `cluster`, `preset` or `stored`. Absent until every node is newer than 0.2.0.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sources: BTreeMap<String, String>,
-    /// `standard`, `simple` or `amqp`. Absent whenever `sources` is.
+    /// `standard`, `jobs`, `simple` or `amqp`. Absent whenever `sources` is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preset: Option<String>,
     /// The most that a failing message waits in all backoffs before it becomes a dead letter, by `settings`. Absent if attempts are unlimited.

@@ -13,7 +13,7 @@ pub struct TraceView {
     /// Its current state in each group, and in each link to a child.
     #[serde(default)]
     pub standing: Vec<TraceStanding>,
-    /// The SQS `MessageId` that names this location; absent before `apply_version` 3.
+    /// The job id, which is also the SQS `MessageId`; absent before `apply_version` 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message_id: Option<String>,
     /// When the message is due, in milliseconds since 1970, if it is delayed and the topic has no group yet.

@@ -168,32 +168,29 @@ impl Call {
             Self::Query(query) => query.apply_version(),
             Self::Admin(operation) => operation.apply_version(),
             Self::Publish(run) if run.is_routes() => 3,
-            Self::Settle { items, .. } if items.iter().any(|(_, kind)| matches!(kind, SettleKind::Postpone { .. })) => {
-                3
-            }
-            Self::Publish(_)
-            | Self::Receive(_)
-            | Self::Settle { .. }
-            | Self::Transaction { .. }
-            | Self::Sync
-            | Self::SyncTopic(_) => 1,
+            Self::Settle { items, .. } => items.iter().map(|(_, kind)| version_of(kind)).max().unwrap_or(1),
+            Self::Publish(_) | Self::Receive(_) | Self::Transaction { .. } | Self::Sync | Self::SyncTopic(_) => 1,
         }
     }
 
     /// Its approximate memory footprint in bytes.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
-        let text = |kind: &SettleKind| match kind {
-            SettleKind::Nack { error, .. } | SettleKind::DeadLetter { error } => error.len(),
-            _ => 0,
-        };
         let variable = match self {
             Self::Publish(run) => run.commands.len(),
-            Self::Settle { items, .. } => items.iter().map(|item| size_of_val(item) + text(&item.1)).sum(),
+            Self::Settle { items, .. } => items.iter().map(|item| size_of_val(item) + item.1.text().len()).sum(),
             Self::Transaction { acks, run, .. } => size_of_val(&acks[..]) + run.commands.len(),
             Self::Receive(_) | Self::Query(_) | Self::Admin(_) | Self::Sync | Self::SyncTopic(_) => 0,
         };
         variable + size_of::<Self>()
+    }
+}
+
+const fn version_of(kind: &SettleKind) -> u32 {
+    match kind {
+        SettleKind::AckWith { .. } => 4,
+        SettleKind::Postpone { .. } => 3,
+        _ => 1,
     }
 }
 

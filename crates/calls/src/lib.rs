@@ -22,7 +22,7 @@ mod stream;
 
 pub use admin::backups::{BackupId, BackupOperation, PinnedBackup, ShardBackup};
 pub use admin::catalog::{CatalogChange, Settings};
-pub use admin::jobs::{JobAddress, JobChange, JobResponse, JobSummary};
+pub use admin::jobs::{JobAddress, JobChange, JobFilter, JobPositions, JobResponse, JobSummary};
 pub use admin::moves::{MoveCall, MoveResponse};
 pub use admin::nodes::{NewShards, NodeChange, NodeEdit, PEERS_MAX, SizeRule};
 pub use admin::operations::{self, AdminOperation, DeadLetterOperation, Operation, OrObjections};

@@ -96,6 +96,7 @@ responses! {
         Trace(api::TraceView),
         Job(Box<crate::JobResponse>),
         Jobs(Vec<crate::JobSummary>),
+        JobPositions(crate::JobPositions),
         Leader(api::LeaderView),
         #[serde(rename = "Members")]
         Nodes(api::ClusterView),

@@ -21,6 +21,7 @@ mod response;
 mod router;
 mod routes;
 mod unknown_input;
+mod wait;
 
 pub use api::{Api, Listener, Options, Process, Readiness};
 pub use body::{drain_body, finish_response, read_body};

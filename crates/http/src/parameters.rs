@@ -180,6 +180,18 @@ pub(crate) fn bad_integer(problem: &str, range: &RangeInclusive<u64>) -> Refusal
     Refusal::parameter(format!("{problem}: expected an integer from {} to {}", range.start(), range.end()))
 }
 
+/// An option that may be in the query or in the body.
+pub(crate) fn either<T: PartialEq>(name: &str, in_query: Option<T>, in_body: Option<T>) -> Result<Option<T>, Refusal> {
+    if in_query.is_some() && in_body.is_some() && in_query != in_body {
+        return Err(given_twice(name));
+    }
+    Ok(in_query.or(in_body))
+}
+
+pub(crate) fn given_twice(name: &str) -> Refusal {
+    Refusal::parameter(format!("{name} is given twice, with different values"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::{Parameters, decode};

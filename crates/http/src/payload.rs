@@ -74,6 +74,9 @@ impl Preview {
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Message<'a> {
     topic: &'a str,
+    /// The job id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<String>,
     partition: u16,
     /// Absent if the topic has no priorities.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -173,7 +176,8 @@ impl<'a> Message<'a> {
     fn with_contents(topic: &'a str, message: &'a PeekedMessage, contents: Contents<'a>, encoding: Encoding) -> Self {
         let position = Position { epoch: message.epoch.into(), commit_index: message.commit_index.into() };
         let at = (message.partition, message.sequence.into());
-        Self::new(topic, at, message.published_at_ms, position, &message.record, contents, encoding)
+        let stored = Self::new(topic, at, message.published_at_ms, position, &message.record, contents, encoding);
+        Self { id: message.id.clone(), ..stored }
     }
 
     /// As [`Self::stored`], with the exact bytes of the value or of its beginning.
@@ -205,6 +209,11 @@ impl<'a> Message<'a> {
         Self { lease, ..Self::new(topic, at, published_at.get(), position, record, Contents::of(record), encoding) }
     }
 
+    /// Adds the job id.
+    pub(crate) fn with_id(self, id: String) -> Self {
+        Self { id: Some(id), ..self }
+    }
+
     /// Adds the priority, if the topic has them.
     pub(crate) fn with_priority(self, has_priorities: bool) -> Self {
         Self { priority: has_priorities.then_some(self.partition), ..self }
@@ -223,6 +232,7 @@ impl<'a> Message<'a> {
         let (payload, payload_encoding) = encoding.encode(contents.value);
         Self {
             topic,
+            id: None,
             partition,
             priority: None,
             offset: seq.get().saturating_sub(1),

@@ -63,10 +63,8 @@ impl Refusal {
         Self { reasons, ..Self::new(ErrorCode::MutationFenced, text) }
     }
 
-    /// A change of a job that is leased or settled.
-    pub(crate) fn job_conflict(job: JobView) -> Self {
-        let text =
-            format!("the job is already {} in group {:?}; only a waiting job can be changed", job.state, job.group);
+    /// A change of a job whose state does not allow it.
+    pub(crate) fn job_conflict(job: JobView, text: String) -> Self {
         Self { job: Some(Box::new(job)), ..Self::new(ErrorCode::JobConflict, text) }
     }
 

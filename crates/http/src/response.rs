@@ -39,7 +39,7 @@ pub(crate) struct Partial {
     partial: Option<bool>,
 }
 
-fn marked<R>(reply: QueryReply<R>) -> Result<(Mark, R), Refusal> {
+pub(crate) fn marked<R>(reply: QueryReply<R>) -> Result<(Mark, R), Refusal> {
     let mark = Mark { position: reply.position, is_stale: reply.is_stale };
     let response = reply.result.map_err(|failure| mark.refuse(failure.into()))?;
     Ok((mark, response))

@@ -10,7 +10,7 @@ use utoipa_axum::routes;
 
 use crate::api::{Api, Listener};
 use crate::response::json_line;
-use crate::routes::{self as to, exchanges, queue, users};
+use crate::routes::{self as to, exchanges, jobs, queue, users};
 use crate::unknown_input::KnownInputs;
 use crate::{intake, openapi};
 
@@ -46,6 +46,9 @@ fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(to::schedules::list_topic_schedules))
         .routes(routes!(to::schedules::describe_schedule, to::schedules::set_schedule, to::schedules::delete_schedule))
         .routes(routes!(to::schedules::reset_schedule))
+        .routes(routes!(to::schedules::pause_schedule))
+        .routes(routes!(to::schedules::resume_schedule))
+        .routes(routes!(to::schedules::run_schedule))
         .routes(routes!(exchanges::list_exchanges, exchanges::create_exchange))
         .routes(routes!(exchanges::describe_exchange, exchanges::delete_exchange))
         .routes(routes!(exchanges::bind))
@@ -71,9 +74,6 @@ fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(to::dlq::answer, to::settle_dlq::answer))
         .routes(routes!(to::dlq_progress::answer))
         .routes(routes!(to::trace::answer))
-        .routes(routes!(to::jobs::status))
-        .routes(routes!(to::jobs::cancel))
-        .routes(routes!(to::jobs::reschedule))
         .routes(routes!(users::list_users, users::create_user))
         .routes(routes!(users::describe_user, users::delete_user))
         .routes(routes!(users::set_grants))
@@ -87,7 +87,24 @@ fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(to::balance::answer))
         .routes(routes!(to::defaults::answer, to::change_defaults::answer))
         .routes(routes!(to::broker::answer))
+        .merge(jobs_table())
         .merge(cluster_table(listener))
+}
+
+fn jobs_table() -> OpenApiRouter<Arc<Api>> {
+    OpenApiRouter::new()
+        .routes(routes!(jobs::by_id::status))
+        .routes(routes!(jobs::by_id::cancel))
+        .routes(routes!(jobs::by_id::reschedule))
+        .routes(routes!(jobs::by_id::retry))
+        .routes(routes!(jobs::by_position::status))
+        .routes(routes!(jobs::by_position::cancel))
+        .routes(routes!(jobs::by_position::reschedule))
+        .routes(routes!(jobs::by_position::retry))
+        .routes(routes!(jobs::bulk::cancel_jobs))
+        .routes(routes!(jobs::bulk::reschedule_jobs))
+        .routes(routes!(jobs::bulk::retry_jobs))
+        .routes(routes!(jobs::list::list_jobs))
 }
 
 fn cluster_table(listener: Listener) -> OpenApiRouter<Arc<Api>> {

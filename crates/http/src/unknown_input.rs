@@ -115,8 +115,8 @@ impl RouteInputs {
         }
 
         let id = operation.operation_id.unwrap_or_default();
-        let is_strict =
-            method != Method::GET || matches!(id.as_str(), "consume" | "job" | "peek" | "list_dead_letters");
+        let is_strict = method != Method::GET
+            || matches!(id.as_str(), "consume" | "job" | "job_by_id" | "list_jobs" | "peek" | "list_dead_letters");
         Self { method, parameters, headers, has_body: operation.request_body.is_some(), is_ack: id == "ack", is_strict }
     }
 
@@ -168,9 +168,10 @@ impl RouteInputs {
     }
 }
 
-/// Checks the body of an ack whose handle is in the query. It has no effect, so it must not ask for one.
-pub(crate) fn check_ack_body(body: &[u8]) -> Result<(), Refusal> {
+/// Checks the body of an ack whose handle is in the query. Only the keys in `read` have an effect, so no other may ask for one.
+pub(crate) fn check_ack_body(body: &[u8], read: &[&str]) -> Result<(), Refusal> {
     let mut names = names_in(body);
+    names.retain(|name| !read.contains(&name.as_str()));
     // A consumer may send back the message that it received.
     if names.iter().any(|name| name == "delivery_id") {
         names.retain(|name| name != "lease_ms");
@@ -180,6 +181,11 @@ pub(crate) fn check_ack_body(body: &[u8]) -> Result<(), Refusal> {
         if name == "receipt_handles" {
             return Err(Refusal::parameter(
                 "send receipt_handle in the query or receipt_handles in the body, not both",
+            ));
+        }
+        if resembles(&name, "result") || resembles(&name, "result_error") {
+            return Err(Refusal::parameter(
+                r#"send a result as a JSON object in the body: {"result": VALUE} or {"result_error": TEXT}"#,
             ));
         }
         if SETTLE_OPTIONS.iter().any(|option| resembles(&name, option)) && name != "ack" {
@@ -265,6 +271,7 @@ const SETTLE_OPTIONS: &[&str] = &[
     "reason",
     "release",
     "requeue",
+    "result",
     "settle",
 ];
 /// The parameters for which taking the first of two values would route, settle or remove the wrong thing.

@@ -154,8 +154,18 @@ impl Admin {
         method: Method<'_>,
         name: &str,
     ) -> Result<T, Failure> {
+        self.parse(&self.send_for_header_text(route, method, name)?)
+    }
+
+    /// As [`Admin::send_for_header`], for a header that is not JSON.
+    pub(crate) fn send_for_header_text(
+        &self,
+        route: Route<'_>,
+        method: Method<'_>,
+        name: &str,
+    ) -> Result<String, Failure> {
         let response = self.ask(route, method)?.map_err(|refusal| self.failure(refusal))?;
-        self.parse(response.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default())
+        Ok(response.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned())
     }
 
     /// Sends a PATCH with a JSON body.

@@ -7,7 +7,7 @@
 
 mod addresses;
 mod defaults;
-mod probe;
+pub(crate) mod probe;
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write};

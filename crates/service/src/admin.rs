@@ -1,7 +1,5 @@
 //! Queries and admin operations: the grant that each needs, and the limits on how many run at once.
 
-mod jobs;
-
 use mortarmq_admin_api::{LinkBalance, TraceEvent};
 use mortarmq_calls::refusal::unexpected_response;
 use mortarmq_calls::{
@@ -15,6 +13,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use crate::access::Action;
 use crate::access::audit::Audit;
 use crate::access::login::{Caller, forbidden};
+use crate::jobs::hide_texts;
 use crate::queue::Queue;
 use crate::schedules::hide_messages;
 
@@ -26,7 +25,7 @@ pub(crate) struct Slots {
     queries: Semaphore,
     operations: Semaphore,
     /// The share of `operations` that slow redrives of owners and changes of jobs can occupy, so that an admin can always act.
-    owners: Semaphore,
+    pub(crate) owners: Semaphore,
 }
 
 impl Slots {
@@ -109,7 +108,7 @@ impl Queue {
                 }
             }
             Ok(QueryResponse::Trace(view)) if !may_consume => view.events.iter_mut().for_each(remove_error_text),
-            Ok(QueryResponse::Job(job)) if !may_consume => job.view.last_error = None,
+            Ok(QueryResponse::Job(job)) => hide_texts(caller, job),
             Ok(_) | Err(_) => {}
         }
         reply
@@ -239,7 +238,7 @@ fn remove_error_text(event: &mut TraceEvent) {
     }
 }
 
-fn as_query_reply(CallReply { position, is_stale, result }: CallReply) -> QueryReply {
+pub(crate) fn as_query_reply(CallReply { position, is_stale, result }: CallReply) -> QueryReply {
     let result = result.and_then(|response| match response {
         CallResponse::Query(response) => Ok(*response),
         _ => Err(unexpected_response()),

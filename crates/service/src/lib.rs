@@ -4,7 +4,7 @@
 //! grants, ownership, per-identity limits and schemas, and turns each request into a [`mortarmq_calls::Call`], which the node routes
 //! to the leader. A protocol with connections uses a [`Pipeline`] instead, under the same rules.
 //!
-//! Start with [`Queue`] in `queue.rs`. Its operations are in `messages`, `transactions`, `admin`, `topics`, `profiles`, `links`,
+//! Start with [`Queue`] in `queue.rs`. Its operations are in `messages`, `transactions`, `jobs`, `admin`, `topics`, `profiles`, `links`,
 //! `exchanges` and `users`. `access::ownership` decides who may manage a topic.
 
 pub mod access;
@@ -14,6 +14,7 @@ mod backups;
 pub mod connection;
 pub mod contents;
 mod exchanges;
+mod jobs;
 mod limits;
 mod links;
 mod messages;
@@ -34,9 +35,10 @@ pub use backend::{Backend, Responder};
 pub use backups::BackupScope;
 pub use contents::Contents;
 pub use exchanges::{CreatedExchange, DefinedExchange, Page, RouteEntry, check_binding, check_exchange};
+pub use jobs::{JOBS_AT_ONCE, JobList};
 pub use limits::{Limits, Permit};
 pub use links::Parent;
-pub use messages::{Message, Messages, Publish, Receive, Visibility, random_id};
+pub use messages::{Message, Messages, Publish, Receive, Stored, Visibility, random_id};
 pub use mortarmq_schema as schema;
 pub use pipeline::Pipeline;
 pub use profiles::QueueEdit;

@@ -19,7 +19,7 @@ use mortarmq_shard::{
     SettleKind, Times,
 };
 use mortarmq_types::priority::partition_for;
-use mortarmq_types::{MemberId, MonotonicTime, Partition, Position, ProducerId, ProducerSeq, Seq};
+use mortarmq_types::{MemberId, MonotonicTime, Partition, Position, ProducerId, ProducerSeq, Seq, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, Outcome, RecordBody, write_body};
 
 use crate::access::login::Caller;
@@ -73,6 +73,16 @@ impl Message {
     }
 }
 
+/// The result of a publish.
+#[derive(Clone, Debug)]
+pub struct Stored {
+    pub position: Position,
+    pub topic: TopicIncarnation,
+    pub topic_name: String,
+    /// The location of each message.
+    pub messages: Vec<Published>,
+}
+
 /// The terms of a receive.
 #[derive(Clone, Copy, Debug)]
 pub struct Receive<'a> {
@@ -115,16 +125,11 @@ pub struct Messages {
 }
 
 impl Queue {
-    /// Stores messages, and returns the log position and their locations once a majority has fsynced them (P1).
+    /// Stores messages, and returns once a majority has fsynced them (P1).
     ///
     /// # Errors
     /// With the outcome `refused`, none is stored. With `unknown`, all or none are (P2).
-    pub async fn publish(
-        &self,
-        caller: &Caller,
-        topic: &str,
-        publish: &Publish,
-    ) -> Result<(Position, Vec<Published>), Failure> {
+    pub async fn publish(&self, caller: &Caller, topic: &str, publish: &Publish) -> Result<Stored, Failure> {
         let topic = &*resolve_reply_address(topic);
         caller.require(Action::Produce, topic)?;
         self.refuse_if_stopping()?;
@@ -133,8 +138,8 @@ impl Queue {
         let attempt = |listing: Arc<Listing>| async move {
             let call = Call::Publish(self.validated_run(topic, &listing, publish, bodies).await?);
             let reply = self.call(call, Outcome::Unknown).await;
-            let CallResponse::Published(published) = reply.result? else { return Err(unexpected_response()) };
-            Ok((reply.position, published))
+            let CallResponse::Published(messages) = reply.result? else { return Err(unexpected_response()) };
+            Ok(Stored { position: reply.position, topic: listing.id, topic_name: topic.to_owned(), messages })
         };
         match self.with_listing(topic, attempt).await {
             Err(failure) if publish.is_batch => Err(Box::pin(self.blame_message(topic, publish, failure)).await),

@@ -27,6 +27,10 @@ pub struct Queue {
     pub(crate) schemas: Schemas,
     pub(crate) produces: InFlight,
     pub(crate) consumes: InFlight,
+    /// The requests that wait for the end of a job.
+    pub(crate) job_waits: InFlight,
+    /// The names of the topics that job ids have recently named. An entry may be outdated.
+    pub(crate) topics_of_ids: Mutex<HashMap<u64, String>>,
     /// The reply queues that are being created.
     pub(crate) new_reply_queues: InFlight,
     pub(crate) slots: Slots,
@@ -54,6 +58,8 @@ impl Queue {
             schemas: Schemas::new(),
             produces: InFlight::new("produce", limits.produces_per_identity),
             consumes: InFlight::new("consume", limits.consumes_per_identity),
+            job_waits: InFlight::new("job wait", limits.consumes_per_identity),
+            topics_of_ids: Mutex::default(),
             new_reply_queues: InFlight::new("reply queue", REPLY_QUEUES_MAX),
             slots: Slots::new(),
             receive_budget: Arc::new(ReceiveBudget::new(limits.receive_budget_bytes)),

@@ -5,15 +5,15 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
 use mortarmq_calendar::{Calendar, DEFAULT_ZONE};
-use mortarmq_calls::refusal::unexpected_response;
+use mortarmq_calls::refusal::{failure, unexpected_response};
 use mortarmq_calls::{
     AdminOperation, Call, CatalogChange, Failure, FromResponse as _, Query, QueryResponse, ScheduleChange,
-    ScheduleList, ScheduleSelection, ScheduleStatus,
+    ScheduleList, ScheduleSelection, ScheduleStatus, queries,
 };
 use mortarmq_shard::command::Editor;
 use mortarmq_shard::names::check_name;
-use mortarmq_shard::recurring::{Definition, Recurring, Timing, Validation};
-use mortarmq_shard::{Catalog, Listing};
+use mortarmq_shard::recurring::{Definition, Recurring, RecurringError, Timing, Validation};
+use mortarmq_shard::{Catalog, Listing, Times};
 use mortarmq_wire::{ErrorCode, Outcome};
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use crate::access::Action;
 use crate::access::audit::Audit;
 use crate::access::login::Caller;
+use crate::jobs::confirmed;
 use crate::messages::Message;
 use crate::queue::Queue;
 
@@ -77,11 +78,65 @@ impl Queue {
     /// # Errors
     /// `UNKNOWN_SCHEDULE` if it does not exist.
     pub async fn reset_schedule(&self, caller: &Caller, topic: &str, name: String) -> Result<ScheduleStatus, Failure> {
-        let response = self.edit_schedule(caller, topic, name, "reset schedule", ScheduleChange::Reset).await?;
-        let QueryResponse::ScheduleSet { mut status, .. } = response else { return Err(unexpected_response()) };
+        shown(
+            self.edit_schedule(caller, topic, name, "reset schedule", ScheduleChange::Reset).await?,
+            caller,
+            &self.catalog(),
+        )
+    }
 
-        hide_messages(caller, &self.catalog(), std::slice::from_mut(&mut status));
-        Ok(status)
+    /// Pauses a schedule, and returns it. It needs the same rights as [`Self::delete_schedule`].
+    ///
+    /// # Errors
+    /// `UNKNOWN_SCHEDULE` if it does not exist.
+    pub async fn pause_schedule(&self, caller: &Caller, topic: &str, name: String) -> Result<ScheduleStatus, Failure> {
+        shown(
+            self.edit_schedule(caller, topic, name, "pause schedule", ScheduleChange::Pause).await?,
+            caller,
+            &self.catalog(),
+        )
+    }
+
+    /// Continues a paused schedule from now, and returns it. It needs the same rights as [`Self::delete_schedule`].
+    ///
+    /// # Errors
+    /// `UNKNOWN_SCHEDULE` if it does not exist.
+    pub async fn resume_schedule(&self, caller: &Caller, topic: &str, name: String) -> Result<ScheduleStatus, Failure> {
+        shown(
+            self.edit_schedule(caller, topic, name, "resume schedule", ScheduleChange::Resume).await?,
+            caller,
+            &self.catalog(),
+        )
+    }
+
+    /// The message of a schedule, for a caller that publishes it at once. It needs the same rights as [`Self::delete_schedule`].
+    ///
+    /// # Errors
+    /// `UNKNOWN_SCHEDULE` if it does not exist.
+    pub async fn scheduled_message(&self, caller: &Caller, topic: &str, name: &str) -> Result<Message, Failure> {
+        caller.require(Action::Produce, topic)?;
+        let editor = self.editor(caller, topic).await?;
+
+        let start = (topic.to_owned(), name.to_owned());
+        let selection = ScheduleSelection { topic: Some(topic.to_owned()), start, limit: 1, ..Default::default() };
+        let list = confirmed(self.run_query(queries::Schedules { selection }).await)?;
+
+        let refused = |error: RecurringError| failure(&error.into());
+        let status = list.schedules.into_iter().find(|status| status.stored.name == name);
+        let stored = status.ok_or_else(|| refused(RecurringError::Unknown(name.to_owned())))?.stored;
+        stored.check_editor(&editor).map_err(refused)?;
+
+        let Definition { key, value, headers, partition, priority, ttl_ms, .. } = Definition::clone(&stored.definition);
+        let headers = headers.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+        Ok(Message {
+            key,
+            value,
+            headers,
+            partition,
+            priority,
+            times: Times { delay_ms: 0, ttl_ms },
+            ..Message::default()
+        })
     }
 
     async fn edit_schedule(
@@ -168,6 +223,14 @@ impl Queue {
         let change = ScheduleChange::Validate(stored.turn.revision, validation);
         Ok(CatalogChange::Schedule { topic: listing.id, name: stored.name.clone(), change })
     }
+}
+
+/// The schedule in the response to a change, as the caller may see it.
+fn shown(response: QueryResponse, caller: &Caller, catalog: &Catalog) -> Result<ScheduleStatus, Failure> {
+    let QueryResponse::ScheduleSet { mut status, .. } = response else { return Err(unexpected_response()) };
+
+    hide_messages(caller, catalog, std::slice::from_mut(&mut status));
+    Ok(status)
 }
 
 /// Empties the messages that the caller could not consume. A stored message is never empty.

@@ -4,13 +4,12 @@ use std::sync::Arc;
 
 use mortarmq_calls::refusal::unexpected_response;
 use mortarmq_calls::{Call, CallResponse, Failure, GroupName, Receipt, Settlement};
+use mortarmq_shard::Listing;
 use mortarmq_shard::command::ITEMS_MAX;
-use mortarmq_shard::{Listing, Published};
-use mortarmq_types::Position;
 use mortarmq_wire::{ErrorCode, Outcome};
 
 use crate::access::login::Caller;
-use crate::messages::{Publish, check_group, encode_bodies};
+use crate::messages::{Publish, Stored, check_group, encode_bodies};
 use crate::queue::Queue;
 use crate::replies::resolve_reply_address;
 
@@ -26,8 +25,8 @@ pub struct Acks<'a> {
 /// The result of a transaction.
 #[derive(Clone, Debug)]
 pub enum Transacted {
-    /// This request committed it: the log position, and the location of each message.
-    Stored(Position, Vec<Published>),
+    /// This request committed it.
+    Stored(Stored),
     /// Nothing changed, because all the leases were acked before.
     AlreadyAcked {
         /// Whether each was acked by a transaction; `None` for leases from before apply version 3.
@@ -66,7 +65,12 @@ impl Queue {
             let reply =
                 self.call(Call::Transaction { group, acks: acks.receipts.to_vec(), run }, Outcome::Unknown).await;
             match reply.result? {
-                CallResponse::Published(published) => Ok(Transacted::Stored(reply.position, published)),
+                CallResponse::Published(messages) => Ok(Transacted::Stored(Stored {
+                    position: reply.position,
+                    topic: listing.id,
+                    topic_name: target.to_owned(),
+                    messages,
+                })),
                 CallResponse::AlreadyAcked { is_committed } => {
                     Ok(Transacted::AlreadyAcked { is_committed: Some(is_committed) })
                 }

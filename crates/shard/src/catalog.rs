@@ -6,6 +6,7 @@
 //! # Invariants
 //! 1. Every topic has exactly one listing, under its name. The topic's `schema_version` is the number of its schemas.
 //! 2. `schema_bytes` and `profile_bytes` are the total sizes of all schemas and profiles, and their limits hold.
+//! 3. `rewound` has exactly the listings with a rewind.
 
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -13,8 +14,9 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use mortarmq_types::{TopicIncarnation, WallTime};
 
+use crate::effect::MessageLocation;
 use crate::exchange::Exchanges;
-use crate::lineage::Lineage;
+use crate::lineage::{Lineage, Rewind};
 use crate::names::source_name;
 use crate::outcome::Refusal;
 use crate::profile::{PROFILES_BYTES_MAX, Profile};
@@ -27,6 +29,7 @@ pub struct Catalog {
     /// The exchanges and their bindings.
     pub exchanges: Exchanges,
     pub(crate) topics: OrdMap<String, Arc<Listing>>,
+    rewound: OrdMap<TopicIncarnation, Arc<Listing>>,
     pub(crate) users: OrdMap<String, Arc<StoredUser>>,
     pub(crate) schema_bytes: usize,
     pub(crate) profile_bytes: usize,
@@ -47,6 +50,9 @@ pub struct Listing {
     /// Whether it is an exclusive queue, which it then is for its whole incarnation. Release 0.3.0 does not send this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_locked: bool,
+    /// The restores of its shard alone, oldest first, from apply version 4 on.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rewinds: Vec<Rewind>,
     /// Whether it has only the incarnation, because the node has yet to reach the topic's shard. No shard stores such a listing.
     #[serde(skip)]
     pub is_placeholder: bool,
@@ -84,6 +90,18 @@ impl Catalog {
         self.topic(source_name(name).unwrap_or(name)).is_some_and(|listing| listing.max_priority != 0)
     }
 
+    /// The cluster id in a message's job id; `None` before apply version 3.
+    #[must_use]
+    pub fn issuer_of(&self, message: MessageLocation) -> Option<[u8; 16]> {
+        self.issuers_of(message).next()
+    }
+
+    /// The same, and then the ids of the clusters that the message was restored into, which also name no other message.
+    pub fn issuers_of(&self, message: MessageLocation) -> impl Iterator<Item = [u8; 16]> {
+        let rewinds = self.rewound.get(&message.topic).map_or(&[][..], |listing| &listing.rewinds);
+        self.lineage.holders_of(message).map(move |cluster_id| Rewind::salted(rewinds, message, cluster_id))
+    }
+
     /// The user with exactly this name.
     #[must_use]
     pub fn user(&self, name: &str) -> Option<&Arc<StoredUser>> {
@@ -117,6 +135,7 @@ impl Catalog {
     pub fn with_topics_of(&self, other: &Self) -> Self {
         Self {
             topics: other.topics.clone(),
+            rewound: other.rewound.clone(),
             schema_bytes: other.schema_bytes,
             profile_bytes: other.profile_bytes,
             ..self.clone()
@@ -130,6 +149,9 @@ impl Catalog {
         if let Some(listing) = listing {
             self.schema_bytes += listing.schema_bytes();
             self.profile_bytes += listing.profile.bytes();
+            if !listing.rewinds.is_empty() {
+                self.rewound.insert(listing.id, Arc::clone(&listing));
+            }
             self.topics.insert(name, listing);
         }
     }
@@ -140,6 +162,7 @@ impl Catalog {
 
     pub(crate) fn unlist(&mut self, name: &str) {
         let Some(listing) = self.topics.remove(name) else { return };
+        self.rewound.remove(&listing.id);
         self.schema_bytes -= listing.schema_bytes();
         self.profile_bytes -= listing.profile.bytes();
     }
@@ -152,8 +175,11 @@ impl Catalog {
         };
     }
 
-    /// Asserts invariant 2.
+    /// Asserts invariants 2 and 3.
     pub(crate) fn check(&self) {
+        let rewound = self.topics.values().filter(|listing| !listing.rewinds.is_empty());
+        assert_eq!(self.rewound.len(), rewound.count(), "catalog invariant 3");
+
         let bytes: usize = self.topics.values().map(|listing| listing.schema_bytes()).sum();
         assert_eq!(self.schema_bytes, bytes, "catalog invariant 2");
         assert!(bytes <= SCHEMA_BYTES_MAX && self.users.len() <= USERS_MAX, "catalog invariant 2: {bytes} bytes");

@@ -18,7 +18,7 @@
 //! | commit_index, epoch | 8, 8 | log position of the command |
 //! | detail | n | UTF-8. Nack: the error text. Dead message: the location of its dead letter, and the error text. |
 //! | | | Redriven message: the dead letter it came from. Redriven dead letter: the message it became. |
-//! | | | Rescheduled or postponed message: its delay. |
+//! | | | Rescheduled or postponed message: its delay. Acked message: its [`JobResult`], if it has one. |
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_delivery::{Death, DropReason};
@@ -26,8 +26,46 @@ use mortarmq_types::{Attempt, Cause, CommitIndex, DeliveryId, Epoch, MemberId, P
 
 /// The version of the event layout.
 pub const LEDGER_VERSION: u8 = 1;
-/// The longest detail kept, in bytes.
-pub const DETAIL_MAX_BYTES: usize = 1024;
+/// The longest result or error text of a settle, in bytes.
+pub const TEXT_BYTES_MAX: usize = 4096;
+
+/// The longest detail kept, in bytes. From apply version 4 on, it holds a settle's whole text after the location of a dead letter.
+pub(crate) const fn detail_bytes_max(apply_version: u32) -> usize {
+    if apply_version < 4 { 1024 } else { TEXT_BYTES_MAX + 512 }
+}
+
+/// The result that an ack has stored with a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobResult<'a> {
+    /// A value, as JSON text.
+    Value(&'a str),
+    /// The reason why the worker could not store its value.
+    Error(&'a str),
+}
+
+impl<'a> JobResult<'a> {
+    /// No JSON text starts like this.
+    const ERROR_PREFIX: &'static str = "error: ";
+
+    /// The detail of the ack's event.
+    #[must_use]
+    pub fn encode(self) -> String {
+        match self {
+            Self::Value(json) => json.to_owned(),
+            Self::Error(text) => [Self::ERROR_PREFIX, text].concat(),
+        }
+    }
+
+    /// Reads the detail of an ack's event. An ack without a result has the value `null`.
+    #[must_use]
+    pub fn decode(detail: &'a str) -> Self {
+        match detail.strip_prefix(Self::ERROR_PREFIX) {
+            Some(text) => Self::Error(text),
+            None if detail.is_empty() => Self::Value("null"),
+            None => Self::Value(detail),
+        }
+    }
+}
 
 /// The kind of a delivery event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +90,14 @@ pub enum LedgerKind {
     Rescheduled,
     /// The consumer that has just released the message gave it a new due time.
     Postponed,
+}
+
+impl LedgerKind {
+    /// Whether the event settles its messages.
+    #[must_use]
+    pub const fn is_end(self) -> bool {
+        matches!(self, Self::Acked | Self::Dead(_) | Self::Dropped(_))
+    }
 }
 
 /// One event.
@@ -81,7 +127,7 @@ pub struct LedgerEvent {
     pub commit_index: CommitIndex,
     /// The leader's epoch.
     pub epoch: Epoch,
-    /// For a nack, the error text. For a dead-lettered message, its dead letter's location and the error text. For a redriven
+    /// For an ack, its result. For a nack, the error text. For a dead-lettered message, its dead letter's location and the error text. For a redriven
     /// message, the dead letter that it came from; for that dead letter, the message that it became.
     pub detail: String,
 }

@@ -32,6 +32,26 @@ pub(crate) struct Generation {
     pub(crate) last_deliveries: BTreeMap<TopicIncarnation, DeliveryId>,
 }
 
+/// A restore of one shard in a running cluster, which gives the sequences of a topic's lost messages to new ones.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Rewind {
+    /// A random number that sets the ids of the new messages apart.
+    pub(crate) salt: u32,
+    /// The last sequence that each partition kept.
+    pub(crate) last_seqs: Vec<Seq>,
+}
+
+impl Rewind {
+    /// Changes a cluster id to the one in the id of a message, given all rewinds of its topic, oldest first.
+    pub(crate) fn salted(rewinds: &[Self], message: MessageLocation, cluster_id: [u8; 16]) -> [u8; 16] {
+        let latest = rewinds
+            .iter()
+            .rfind(|rewind| rewind.last_seqs.get(message.partition.index()).is_none_or(|last| *last < message.seq));
+        let salt = latest.map_or(0, |rewind| u128::from(rewind.salt) << 96);
+        (u128::from_be_bytes(cluster_id) ^ salt).to_be_bytes()
+    }
+}
+
 impl Lineage {
     /// This cluster's id. It is set together with apply version 3.
     #[must_use]
@@ -56,6 +76,12 @@ impl Lineage {
     pub fn cluster_of(&self, message: MessageLocation) -> Option<[u8; 16]> {
         let found = self.0.iter().skip(1).take_while(|generation| generation.precedes(message)).last();
         found.or(self.0.first()).map(|generation| generation.cluster_id)
+    }
+
+    /// The ids of the cluster that stored a message, and of those that it was restored into.
+    pub(crate) fn holders_of(&self, message: MessageLocation) -> impl Iterator<Item = [u8; 16]> {
+        let first = self.cluster_of(message);
+        self.0.iter().map(|generation| generation.cluster_id).skip_while(move |id| Some(*id) != first)
     }
 
     /// The 63 bits that a receipt XORs into this delivery id; 0 if the delivery is older than the lineage.

@@ -3,7 +3,7 @@
 //! Apply treats a timing as opaque: the leader computes the occurrences and puts them into its commands.
 //!
 //! # Invariants
-//! 1. Every recurring message belongs to an existing topic, and has one entry in the index of due times.
+//! 1. Every recurring message belongs to an existing topic, and has one entry in the index of due times unless it is paused.
 //! 2. Its next occurrence is after that of its last message, so that no occurrence is published twice.
 //! 3. `bytes` is the total size of all definitions.
 
@@ -15,6 +15,7 @@ use imbl::OrdMap;
 use mortarmq_types::{CommitIndex, Partition, Seq, WallTime};
 use serde::{Deserialize, Serialize};
 
+use crate::command::Editor;
 use crate::outcome::{LinkError, Refusal};
 use crate::settings::Setting;
 use crate::state::quota::Quota;
@@ -54,6 +55,9 @@ pub struct Recurring {
     /// The overdue occurrences of earlier timings, which its next message must report as missed.
     #[serde(skip)]
     pub unreported: u64,
+    /// Whether it is paused, and so has no occurrences. Release 0.3.0 does not send this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_paused: bool,
 }
 
 /// Identifies one occurrence of one definition in the shard.
@@ -168,7 +172,9 @@ impl RecurringMessages {
 
         let recurring = Arc::new(recurring);
         self.bytes += recurring.definition.bytes();
-        self.by_turn.insert(recurring.turn, Arc::clone(&recurring));
+        if !recurring.is_paused {
+            self.by_turn.insert(recurring.turn, Arc::clone(&recurring));
+        }
         self.by_name.insert((recurring.topic.clone(), recurring.name.clone()), recurring);
     }
 
@@ -187,9 +193,10 @@ impl RecurringMessages {
 
     /// Asserts the invariants.
     pub(crate) fn check(&self, is_topic: impl Fn(&str) -> bool) {
-        assert_eq!(self.by_turn.len(), self.by_name.len(), "recurring invariant 1");
+        assert_eq!(self.by_turn.len(), self.all().filter(|found| !found.is_paused).count(), "recurring invariant 1");
         for found in self.all() {
-            assert!(is_topic(&found.topic) && self.by_turn.get(&found.turn) == Some(found), "recurring invariant 1");
+            let indexed = (!found.is_paused).then_some(found);
+            assert!(is_topic(&found.topic) && self.by_turn.get(&found.turn) == indexed, "recurring invariant 1");
             assert!(found.last.is_none_or(|last| last.at < found.turn.at), "recurring invariant 2: {:?}", found.turn);
         }
 
@@ -222,6 +229,14 @@ impl State {
 }
 
 impl Recurring {
+    /// Checks that a caller may change it.
+    ///
+    /// # Errors
+    /// Unless the caller has created it or manages its topic.
+    pub fn check_editor(&self, editor: &Editor) -> Result<(), RecurringError> {
+        if editor.is_manager || editor.name == self.owner { Ok(()) } else { Err(RecurringError::NotOwner) }
+    }
+
     /// How far its last message or change lies in the future, if that is more than clocks normally differ.
     #[must_use]
     pub fn seconds_ahead(&self, now: WallTime) -> Option<u64> {

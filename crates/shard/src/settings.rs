@@ -130,7 +130,7 @@ settings! {
         "Limit on the group's leased messages, across all consumers and partitions; 0 = no limit.";
     SingleActive = 48, "single_active", Group, Range::Bool, 0,
         "If true, only the group's oldest consumer receives messages.";
-    Preset = 64, "preset", Topic, Range::Words(&["standard", "simple", "amqp"]), 0,
+    Preset = 64, "preset", Topic, Range::Words(&["standard", "simple", "amqp", "jobs"]), 0,
         "The values of the settings that nobody sets. Fixed at creation.";
     MaxPriority = 65, "max_priority", Topic, Range::Between(0, 255), 0,
         "The highest [priority](../guides/priorities.md); 0 = none. The topic has one partition for each priority. \
@@ -428,11 +428,22 @@ pub fn canonical_key(name: &str) -> &str {
 
 /// The known key most similar to `text`, if any is similar enough.
 pub(crate) fn nearest_of(known: &[&'static str], text: &str) -> Option<&'static str> {
+    let synonym = SYNONYMS.iter().find(|(names, _)| names.iter().any(|name| text.contains(name)));
+    if let Some((_, setting)) = synonym.filter(|(_, setting)| known.contains(&setting.key())) {
+        return Some(setting.key());
+    }
+
     let likeness = |key: &str| strsim::jaro_winkler(key, text);
     let best = known.iter().copied().max_by(|left, right| likeness(left).total_cmp(&likeness(right)))?;
     (likeness(best) >= NEAR_ENOUGH).then_some(best)
 }
 
+/// Parts of the names that other queues give to a setting.
+const SYNONYMS: [(&[&str], Setting); 3] = [
+    (&["retries", "retry_limit", "attempts", "max_receive"], Setting::MaxAttempts),
+    (&["visibility", "lock_duration", "ack_wait"], Setting::LeaseMs),
+    (&["concurrency"], Setting::MaxLeases),
+];
 /// Below this, a suggestion confuses more than it helps.
 const NEAR_ENOUGH: f64 = 0.8;
 

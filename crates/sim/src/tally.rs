@@ -187,6 +187,7 @@ pub const RARE_STATES: &[&str] = &[
     "resumed with deliveries to resend",
     "job canceled",
     "job rescheduled",
+    "result returned",
     "job postponed",
     "start from a checkpoint",
     "recovery interrupted",

@@ -72,7 +72,7 @@ impl Api {
 
     pub(crate) fn message_id(&self, message: MessageLocation) -> String {
         let MessageLocation { topic, partition, seq } = message;
-        let cluster_id = self.queue.catalog().lineage.cluster_of(message).unwrap_or_else(|| self.process.cluster_id());
+        let cluster_id = self.queue.catalog().issuer_of(message).unwrap_or_else(|| self.process.cluster_id());
         MessageId::new(cluster_id, topic.get(), partition.get(), seq.get()).to_string()
     }
 }

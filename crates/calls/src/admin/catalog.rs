@@ -4,6 +4,8 @@ use mortarmq_shard::command::ExchangeCommand;
 use mortarmq_shard::{ChangeUser, EndMove, NewLink, NextSchema, Profile, StartMove};
 use mortarmq_types::TopicIncarnation;
 use serde::{Deserialize, Serialize};
+
+use crate::ScheduleChange;
 use serde_json::{Map, Value};
 
 /// A change of topics, groups, links, move tasks or users. It names a topic by incarnation, because the caller was authorized for that one.
@@ -85,7 +87,7 @@ pub enum CatalogChange {
         topic: TopicIncarnation,
         /// The schedule's name.
         name: String,
-        change: crate::ScheduleChange,
+        change: ScheduleChange,
     },
     /// Starts a move task. Its id is the commit index of the response.
     StartMove(StartMove),
@@ -98,7 +100,10 @@ impl CatalogChange {
     pub(super) const fn apply_version(&self) -> u32 {
         match self {
             Self::Exchange(command) if matches!(**command, ExchangeCommand::Variant { .. }) => 4,
-            Self::Schedule { change: crate::ScheduleChange::Reset(_), .. } => 4,
+            Self::Schedule {
+                change: ScheduleChange::Reset(_) | ScheduleChange::Pause(_) | ScheduleChange::Resume(_),
+                ..
+            } => 4,
             Self::CreateTopic { omits_queue: false, .. }
             | Self::ChangeTopic { .. }
             | Self::DeleteTopic { .. }

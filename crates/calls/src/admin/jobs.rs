@@ -1,8 +1,8 @@
-//! The calls about one job: a message in one consumer group.
+//! The calls about jobs. A job is a message in one consumer group.
 
 use mortarmq_admin_api::JobView;
 use mortarmq_shard::command::JobAction;
-use mortarmq_types::{Partition, Seq};
+use mortarmq_types::{Partition, Seq, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
 /// Identifies a job.
@@ -14,6 +14,39 @@ pub struct JobAddress {
     pub partition: Partition,
     /// The message.
     pub seq: Seq,
+    /// The incarnation that the topic must have. It needs apply version 4, because earlier leaders would ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub incarnation: Option<TopicIncarnation>,
+}
+
+impl JobAddress {
+    pub(super) const fn apply_version(&self) -> u32 {
+        if self.incarnation.is_some() { 4 } else { 3 }
+    }
+}
+
+/// The jobs that a list holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum JobFilter {
+    /// Those that were delayed, rescheduled or postponed, and are not due yet.
+    Delayed,
+    /// Those that wait for their next attempt.
+    Retrying,
+    /// Those that a consumer holds.
+    Running,
+    /// Those with an unsettled dead letter.
+    Dead,
+}
+
+/// A part of a list of jobs.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct JobPositions {
+    pub topic: TopicIncarnation,
+    pub group: String,
+    /// The jobs, ascending. For [`JobFilter::Dead`], these are the dead letters of all groups.
+    pub found: Vec<(Partition, Seq)>,
+    /// The position at which the list continues, if it does.
+    pub next: Option<(Partition, Seq)>,
 }
 
 /// A cancel or reschedule.
@@ -35,6 +68,9 @@ pub struct JobResponse {
     pub is_conflict: bool,
     /// Signs that the job will not do what the caller expects.
     pub warnings: Vec<String>,
+    /// The encoded [`JobResult`](mortarmq_shard::ledger::JobResult) of an acked job, unless the caller may not read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<String>,
 }
 
 /// The part of a job's status that needs no disk read.

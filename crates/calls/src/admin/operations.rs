@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 
 use super::table::{Target, table};
 use crate::{
-    BackupId, BackupOperation, CatalogChange, JobChange, JobResponse, MoveCall, MoveResponse, NewPlan, NewShards,
-    NodeChange, NodeEdit, PinnedBackup, QueryResponse, Settings,
+    BackupId, BackupOperation, CatalogChange, JobAddress, JobChange, JobResponse, MoveCall, MoveResponse, NewPlan,
+    NewShards, NodeChange, NodeEdit, PinnedBackup, QueryResponse, Settings,
 };
 
 table! {
@@ -62,9 +62,16 @@ table! {
 
     /// Cancels or reschedules one job.
     Job(change: JobChange) -> Box<JobResponse> {
-        apply_version: 3,
+        apply_version: change.job.apply_version(),
         target: Target::Topic(&change.job.topic),
         audit: change.audit(),
+    }
+
+    /// Redrives the dead letter of one job, without waiting for room or for another redrive.
+    RetryJob { job: JobAddress, dead_letter: Seq } -> DeadLetterCounts {
+        apply_version: 4,
+        target: Target::Topic(&job.topic),
+        audit: logged("retry job", json!({"group": job.group, "partition": job.partition, "sequence": job.seq})),
     }
 
     /// Changes a topic's settings or adds partitions. The settings are those in the options of a DECLARE.

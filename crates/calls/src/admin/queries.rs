@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use super::table::{Target, table};
 use crate::{
-    DeadLettersView, FamilyLoad, JobAddress, JobResponse, JobSummary, MetadataView, MoveResponse, PeekView, QueueView,
-    ScheduleList, ScheduleSelection, TopicsView,
+    DeadLettersView, FamilyLoad, JobAddress, JobFilter, JobPositions, JobResponse, JobSummary, MetadataView,
+    MoveResponse, PeekView, QueueView, ScheduleList, ScheduleSelection, TopicsView,
 };
 
 table! {
@@ -92,7 +92,17 @@ table! {
 
     /// The status of one job.
     Job(job: JobAddress) -> Box<JobResponse> {
-        apply_version: 3, target: Target::Topic(&job.topic), audience: Audience::AnyGrant
+        apply_version: job.apply_version(), target: Target::Topic(&job.topic), audience: Audience::AnyGrant
+    }
+
+    /// The status of one job, once it has ended. A stale response comes at once, whatever the job's state.
+    JobEnd(job: JobAddress) -> Box<JobResponse> {
+        apply_version: 4, target: Target::Topic(&job.topic), audience: Audience::AnyGrant
+    }
+
+    /// Up to `limit` jobs of a group, from the position of `first` on. The search stops after a bounded number of steps.
+    JobList { first: JobAddress, filter: JobFilter, limit: usize } -> JobPositions {
+        apply_version: 4, target: Target::Topic(&first.topic), audience: Audience::AnyGrant
     }
 
     /// The states of consecutive jobs. Their number is capped as in a peek.

@@ -26,6 +26,10 @@ pub enum ScheduleChange {
     Validate(CommitIndex, Validation),
     /// Restarts it from now, if it is ahead of the clock. It needs apply version 4.
     Reset(Editor),
+    /// Pauses it. It needs apply version 4.
+    Pause(Editor),
+    /// Continues it with its first occurrence from now. It needs apply version 4.
+    Resume(Editor),
 }
 
 /// A page of schedules to list.
@@ -58,4 +62,7 @@ pub struct ScheduleStatus {
     pub stored: Arc<Recurring>,
     /// The reason that it cannot publish now.
     pub blocked: Option<String>,
+    /// The job id of its last message. Release 0.3.0 does not send this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_id: Option<String>,
 }

@@ -102,6 +102,13 @@ impl PathPartition {
         JobStatus { state, due, attempts, expires_at }
     }
 
+    /// The first message from `from` on that is offered and unsettled, or has a new due time.
+    #[must_use]
+    pub fn next_tracked(&self, from: Seq) -> Option<Seq> {
+        let deferred = self.jobs.as_ref().and_then(|jobs| Some(*jobs.deferrals.range(from..).next()?.0));
+        self.first_passed(from..Seq::MAX).into_iter().chain(deferred).min()
+    }
+
     /// The delay time until which an unsettled message is [delayed](JobState::Delayed). `scheduled` is its due time in the
     /// partition's schedule.
     #[must_use]

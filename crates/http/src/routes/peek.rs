@@ -44,7 +44,7 @@ pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, par
     let start = view.messages.first().map_or(from.get(), |message| message.sequence);
     let mut jobs = Vec::new();
     if group.is_some() {
-        let first = JobAddress { topic: view.topic.clone(), group, partition, seq: Seq::new(start) };
+        let first = JobAddress { topic: view.topic.clone(), group, partition, seq: Seq::new(start), incarnation: None };
         let (later, found) = ask(&node, queries::Jobs { first, count: max }).await?;
         mark = mark.or(later);
         jobs = found;

@@ -4,7 +4,8 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use mortarmq_admin_api::{ScheduleMessage, SchedulePage, ScheduleView};
 use mortarmq_calls::{ErrorCode, ScheduleList, ScheduleSelection, ScheduleStatus, queries};
-use mortarmq_service::timing_warning;
+use mortarmq_service::{Publish, timing_warning};
+use mortarmq_shard::IdempotencyKey;
 use mortarmq_shard::recurring::{Definition, PER_TOPIC_MAX, RecurringError, Timing};
 use mortarmq_types::Partition;
 use serde::Deserialize;
@@ -12,10 +13,11 @@ use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 use super::queue::batch::parse_item;
+use super::queue::options::{check_idempotency_key, publish};
 use crate::body::{self, RawBody};
 use crate::intake::Context;
 use crate::page::Paging;
-use crate::parameters::{Parameters, Segments};
+use crate::parameters::{Headers, Parameters, Segments};
 use crate::payload::{Encoding, text_or_base64};
 use crate::refusal::Refusal;
 use crate::response::{Mark, Partial, RouteResult, ask, json_with_status, survey};
@@ -131,6 +133,63 @@ pub(crate) async fn reset_schedule(
     json_with_status(StatusCode::OK, &view(status, encoding))
 }
 
+/// Pause a schedule
+///
+/// It has no occurrences until it is resumed, also if it is replaced in the meantime.
+#[utoipa::path(post, path = "/v1/topics/{topic}/schedules/{name}/pause", tag = "schedules", params(Encoding),
+    responses((status = 200, description = "The schedule.", body = ScheduleView)),
+)]
+pub(crate) async fn pause_schedule(
+    node: Context,
+    Segments((topic, name)): Segments<(String, String)>,
+    parameters: Parameters,
+) -> RouteResult {
+    let encoding = Encoding::of(&parameters)?;
+    let status = node.queue().pause_schedule(&node.caller, &topic, name).await?;
+    json_with_status(StatusCode::OK, &view(status, encoding))
+}
+
+/// Resume a schedule
+///
+/// It continues with its first occurrence from now.
+#[utoipa::path(post, path = "/v1/topics/{topic}/schedules/{name}/resume", tag = "schedules", params(Encoding),
+    responses((status = 200, description = "The schedule.", body = ScheduleView)),
+)]
+pub(crate) async fn resume_schedule(
+    node: Context,
+    Segments((topic, name)): Segments<(String, String)>,
+    parameters: Parameters,
+) -> RouteResult {
+    let encoding = Encoding::of(&parameters)?;
+    let status = node.queue().resume_schedule(&node.caller, &topic, name).await?;
+    json_with_status(StatusCode::OK, &view(status, encoding))
+}
+
+/// Publish a schedule's message now
+///
+/// This is an ordinary publish, which changes neither the timing nor the counters of the schedule.
+#[utoipa::path(post, path = "/v1/topics/{topic}/schedules/{name}/run", tag = "schedules",
+    params(("Idempotency-Key" = Option<String>, Header, description = "As for a produce.")),
+    responses((status = 202, description = "The message is stored. The headers are those of a produce.")),
+)]
+pub(crate) async fn run_schedule(
+    node: Context,
+    Segments((topic, name)): Segments<(String, String)>,
+    Headers(headers): Headers,
+) -> RouteResult {
+    if let Some(name) = headers.keys().find(|name| name.as_str().starts_with("mortar-")) {
+        return Err(Refusal::parameter(format!(
+            "this route does not take the header {name}; the schedule defines its message"
+        )));
+    }
+
+    let key = headers.get("idempotency-key").map(|key| check_idempotency_key(key.as_bytes())).transpose()?;
+    let mut message = node.queue().scheduled_message(&node.caller, &topic, &name).await?;
+    message.idempotency_key = key.map(IdempotencyKey::of);
+
+    publish(&node, &topic, Publish { messages: vec![message], ..Publish::default() }).await?.into_headers()
+}
+
 async fn list(node: &Context, topic: Option<String>, parameters: &Parameters) -> RouteResult {
     let encoding = Encoding::of(parameters)?;
     let paging = Paging::of(parameters)?;
@@ -160,7 +219,7 @@ fn parse_interval(json: &RawValue) -> Result<u64, Refusal> {
     mortarmq_text::units::milliseconds(text).map_err(|cause| Refusal::parameter(format!("interval_ms: {cause}")))
 }
 
-fn view(ScheduleStatus { stored, blocked }: ScheduleStatus, encoding: Encoding) -> ScheduleView {
+fn view(ScheduleStatus { stored, blocked, last_id }: ScheduleStatus, encoding: Encoding) -> ScheduleView {
     let Timing { cron, time_zone, interval_ms } = stored.definition.timing.clone();
     ScheduleView {
         topic: stored.topic.clone(),
@@ -174,8 +233,10 @@ fn view(ScheduleStatus { stored, blocked }: ScheduleStatus, encoding: Encoding) 
         last_at_ms: stored.last.map(|last| last.at.get()),
         last_partition: stored.last.map(|last| last.partition.get()),
         last_offset: stored.last.map(|last| last.seq.get() - 1),
+        last_id,
         published: stored.published,
         missed: stored.missed,
+        paused: stored.is_paused,
         blocked,
         message: message(&stored.definition, encoding),
         warnings: Vec::new(),

@@ -1,32 +1,56 @@
-//! `jobs`: status, cancel, reschedule and run.
+//! `jobs`: status, result, list, cancel, reschedule, run and retry.
 
-use mortarmq_admin_api::{Committed, JobView, MessageLocation};
+mod list;
+mod target;
+
+use std::io::Write as _;
+use std::time::{Duration, Instant};
+
+use mortarmq_admin_api::{Committed, JobView};
 use mortarmq_text::units;
-use mortarmq_wire::ErrorCode;
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::json;
+use serde_json::value::RawValue;
 
-use super::trace;
-use crate::admin::{Admin, AdminArgs, Route};
+use self::target::{Args, Change, Target};
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows, note, note_wait, one_line, utc, warn};
+use crate::output::{Cell, RowArgs, Rows, json_for_terminal, note, note_wait, one_line, utc, warn};
+use crate::values::period;
 
-/// Inspect, cancel or reschedule one job
+/// Inspect, list, cancel, reschedule or retry jobs
 ///
-/// A job is one message in one consumer group. Columns: group, state (pending, scheduled, leased, unreadable, acked,
-/// dead, canceled, dropped or settled), due, attempts, reason (why it waits, or why it was dropped or dead-lettered),
-/// last_error. Advice follows on stderr.
+/// A job is one message in one consumer group. Name it by its id, or by its topic, partition and sequence. Columns: group,
+/// state (pending, scheduled, leased, unreadable, acked, dead, canceled, dropped or settled), due, attempts, reason (why it
+/// waits, or why it was dropped or dead-lettered), last_error, and on a terminal or in JSON, id. Advice follows on stderr.
 #[derive(Debug, clap::Subcommand)]
-#[command(after_help = "Examples:\n  mortarmq jobs status orders 0 41\n  mortarmq jobs cancel orders 0 --offset 40")]
+#[command(after_help = "Examples:\n  \
+    mortarmq jobs list orders --state dead\n  \
+    mortarmq jobs status 5f0c9a1e-0000-8003-8000-000000000029\n  \
+    mortarmq jobs cancel orders 0 --offset 40")]
 pub(crate) enum Command {
     /// Show a job's state, and why it has not run
     #[command(after_help = "Examples:\n  mortarmq jobs status orders 0 41 --group billing")]
     Status(Args),
+    /// Wait for a job to end, and print its result as JSON
+    ///
+    /// Fails with the job's last error unless it is acked.
+    #[command(after_help = "Examples:\n  mortarmq jobs result 5f0c9a1e-0000-8003-8000-000000000029 --timeout 30s")]
+    Result {
+        /// Fail if the job has not ended after this long
+        #[arg(long, value_name = "DURATION", value_parser = period)]
+        timeout: Option<Duration>,
+        #[command(flatten)]
+        args: Args,
+    },
+    List(list::Args),
     /// Drop a waiting job, so that its group never delivers it
     ///
-    /// Fails if the job is leased or settled, unless it is already canceled.
+    /// Fails if the job is leased or settled, unless it is already canceled. Takes up to 1,000 ids.
     #[command(after_help = "Examples:\n  mortarmq jobs cancel orders 0 41")]
     Cancel(Args),
     /// Give a waiting job a new delay
+    ///
+    /// Takes up to 1,000 ids.
     #[command(after_help = "Examples:\n  mortarmq jobs reschedule orders 0 41 --delay 2h")]
     Reschedule {
         /// The new delay, counted from now, such as 30s
@@ -36,136 +60,154 @@ pub(crate) enum Command {
         args: Args,
     },
     /// End a job's delay or backoff now
+    ///
+    /// Takes up to 1,000 ids.
     #[command(after_help = "Examples:\n  mortarmq jobs run orders 0 41")]
     Run(Args),
+    /// Run a dead job again, with new attempts
+    ///
+    /// Takes up to 1,000 ids.
+    #[command(after_help = "Examples:\n  mortarmq jobs retry 5f0c9a1e-0000-8003-8000-000000000029")]
+    Retry(Args),
 }
 
-#[derive(Debug, clap::Args)]
-pub(crate) struct Args {
-    /// Topic name, or an SQS MessageId without further arguments
-    topic: String,
-    /// Partition number
-    #[arg(requires = "position")]
-    partition: Option<u16>,
-    /// Sequence in the partition, as printed by `pub` and returned by the clients
-    #[arg(value_name = "SEQ", group = "position", value_parser = parse_sequence)]
-    sequence: Option<u64>,
-    /// Offset instead of SEQ, as returned over HTTP; it is SEQ minus 1
-    #[arg(long, value_name = "N", group = "position", requires = "partition")]
-    offset: Option<u64>,
-    /// Consumer group; without it, the topic's only group or `default`
-    #[arg(long, value_name = "NAME")]
-    group: Option<String>,
-    #[command(flatten)]
-    admin: AdminArgs,
-    #[command(flatten)]
-    rows: RowArgs,
+/// The fields of a job that only its status has.
+#[derive(Deserialize)]
+struct Outcome {
+    #[serde(default, deserialize_with = "including_null")]
+    result: Option<Box<RawValue>>,
+    result_error: Option<String>,
 }
 
-/// Runs the subcommand, and prints the job.
+/// Runs the subcommand.
 pub(crate) fn run(command: &Command) -> Result<(), Failure> {
-    let (Command::Status(args) | Command::Cancel(args) | Command::Reschedule { args, .. } | Command::Run(args)) =
-        command;
-    let job = Job::locate(args)?;
-
-    let response = match command {
-        Command::Status(_) => job.request(None),
-        Command::Cancel(_) => job.cancel(),
-        Command::Reschedule { delay, .. } => job.request(Some(("reschedule", json!({"delay_ms": delay})))),
-        Command::Run(_) => job.request(Some(("reschedule", json!({"delay_ms": 0})))),
-    }?;
-
-    print(&response.view, args.rows)?;
-    for warning in &response.warnings {
-        warn(one_line(warning));
+    let reschedule = |delay_ms: u64| Change { verb: "reschedule", body: json!({"delay_ms": delay_ms}) };
+    match command {
+        Command::Status(args) => print_one(&Target::new(args)?.status(Duration::ZERO)?, args.rows),
+        Command::Result { timeout, args } => print_result(&Target::new(args)?, *timeout),
+        Command::List(args) => list::run(args),
+        Command::Cancel(args) => change(args, Change { verb: "cancel", body: json!({}) }),
+        Command::Reschedule { delay, args } => change(args, reschedule(*delay)),
+        Command::Run(args) => change(args, reschedule(0)),
+        Command::Retry(args) => change(args, Change { verb: "retry", body: json!({}) }),
     }
-    Ok(())
 }
 
-/// The routes of one job.
-struct Job<'a> {
-    admin: Admin,
-    location: MessageLocation,
-    group: &'a str,
-}
+fn change(args: &Args, change: Change) -> Result<(), Failure> {
+    let Some(results) = target::change_many(args, &change)? else {
+        return print_one(&Target::new(args)?.change(&change)?, args.rows);
+    };
 
-impl<'a> Job<'a> {
-    fn locate(args: &'a Args) -> Result<Self, Failure> {
-        let admin = Admin::new(&args.admin)?;
-        let sequence = args.sequence.or(args.offset.map(|offset| offset.saturating_add(1)));
-        let location = match args.partition.zip(sequence) {
-            Some((partition, sequence)) => MessageLocation { topic: args.topic.clone(), partition, sequence },
-            None => trace::locate(&admin, &args.topic, "jobs status")?,
-        };
-
-        Ok(Self { admin, location, group: args.group.as_deref().unwrap_or_default() })
-    }
-
-    /// Cancels the job. A repeat succeeds too, because the first response may have been lost.
-    fn cancel(&self) -> Result<Committed<JobView>, Failure> {
-        match self.request(Some(("cancel", json!({})))) {
-            Err(conflict) if conflict.code() == Some(ErrorCode::JobConflict) => {
-                self.request(None).ok().filter(|status| status.view.state == "canceled").ok_or(conflict)
+    let mut rows = table(args.rows);
+    let mut failed = 0;
+    for result in &results {
+        match (&result.job, &result.error) {
+            (Some(job), error) if error.is_none() || change.is_done(job) => rows.push(row(job, &rows))?,
+            (_, error) => {
+                failed += 1;
+                warn(format_args!("{}: {}", result.id, error.as_ref().map_or("failed", |body| &body.error)));
             }
-            result => result,
         }
+        result.warnings.iter().for_each(|warning| warn(format_args!("{}: {warning}", result.id)));
     }
-
-    /// Posts a body to one of the job's actions, or gets its status.
-    fn request(&self, change: Option<(&str, Value)>) -> Result<Committed<JobView>, Failure> {
-        let topic = self.location.topic.as_str();
-        let partition = self.location.partition.to_string();
-        let offset = (self.location.sequence - 1).to_string();
-
-        let mut path = vec!["v1", "topics", topic, "jobs", &partition, &offset];
-        let query = &[("group", self.group)];
-        let result = if let Some((action, body)) = change {
-            path.push(action);
-            self.admin.post_of_topic(topic, Route { path: &path, query }, &body)
-        } else {
-            self.admin.get_of_topic(topic, Route { path: &path, query })
-        };
-
-        result.map_err(|failure| {
-            if failure.cause().contains("group required") {
-                return failure.with_remedy("run the command with --group NAME for each group".to_owned());
-            }
-            failure
-        })
-    }
-}
-
-fn parse_sequence(text: &str) -> Result<u64, &'static str> {
-    match text.parse() {
-        Ok(sequence @ 1..) => Ok(sequence),
-        _ => Err("expected a number from 1; pass an offset, which counts from 0, as --offset N"),
-    }
-}
-
-fn print(job: &JobView, args: RowArgs) -> Result<(), Failure> {
-    let mut rows = Rows::listed(COLUMNS, args);
-    rows.push(vec![
-        Cell::Text(job.group.clone()),
-        Cell::Text(job.state.clone()),
-        Cell::text(job.due_at_ms.map(utc).as_deref()),
-        Cell::Number(job.attempts.into()),
-        Cell::text(job.reason.as_deref().or(job.cause.as_deref())),
-        Cell::text(job.last_error.as_deref()),
-    ])?;
     rows.finish()?;
 
+    if failed == 0 {
+        return Ok(());
+    }
+    let what = format!("the change failed for {failed} of {} jobs", results.len());
+    let remedy = "see each of them: mortarmq jobs status ID";
+    let is_unknown = results.iter().any(|result| result.error.as_ref().is_some_and(|body| body.outcome == "unknown"));
+    Err(if is_unknown { Failure::unreachable(what, remedy) } else { Failure::refused(what, remedy) })
+}
+
+fn print_result(target: &Target<'_>, timeout: Option<Duration>) -> Result<(), Failure> {
+    let started = Instant::now();
+    let (job, outcome) = loop {
+        let left = timeout.map_or(POLL, |timeout| timeout.saturating_sub(started.elapsed()));
+        let body: Box<RawValue> = target.status(left.min(POLL))?;
+        let job: JobView = parse(&body)?;
+
+        if job.has_ended() {
+            break (job, parse::<Outcome>(&body)?);
+        }
+        if left.is_zero() {
+            let what = format!("the job is still {}", job.state);
+            return Err(Failure::local(what, "see why: mortarmq jobs status, with the same arguments"));
+        }
+    };
+
+    let cause = match (job.state.as_str(), outcome) {
+        (_, Outcome { result_error: Some(error), .. }) => {
+            format!("the job has run, but its result was not stored: {error}")
+        }
+        (_, Outcome { result: Some(json), .. }) => {
+            let line = json_for_terminal(json.get().to_owned());
+            return writeln!(std::io::stdout(), "{line}").map_err(Failure::from_stdout);
+        }
+        ("acked", _) => "reading a result needs the produce or consume grant on the topic".to_owned(),
+        ("settled", _) => "the job has ended, and retention has removed its result".to_owned(),
+        (state, _) => format!("the job is {state}: {}", job.last_error.or(job.cause).unwrap_or_default()),
+    };
+    Err(Failure::refused(cause, "see its history: mortarmq trace, with the same id or position"))
+}
+
+fn print_one(response: &Committed<JobView>, args: RowArgs) -> Result<(), Failure> {
+    let job = &response.view;
+    let mut rows = table(args);
+    let stack_trace = job.last_error.as_ref().filter(|error| rows.is_table() && error.contains('\n'));
+    rows.push(row(job, &rows))?;
+    rows.finish()?;
+
+    stack_trace.into_iter().for_each(note);
     if let Some(wait) = &job.waiting {
         note_wait(wait);
     } else if job.state == "pending" {
         note("  the job is ready, and waits for its turn");
     }
-    if let Some(MessageLocation { partition, sequence, .. }) = &job.dead_letter {
-        let topic = one_line(&job.topic);
-        note(format_args!(
-            "  run it again: mortarmq dlq redrive {topic} --partition {partition} --sequence {sequence}"
-        ));
+    if let Some(command) = retry_command(job) {
+        note(format_args!("  run it again: mortarmq {}", one_line(&command)));
     }
+    response.warnings.iter().for_each(warn);
     Ok(())
 }
 
-const COLUMNS: &[&str] = &["group", "state", "due", "attempts", "reason", "last_error"];
+/// A broker without job ids cannot retry a job either.
+fn retry_command(job: &JobView) -> Option<String> {
+    let at = job.dead_letter.as_ref()?;
+    Some(match &job.id {
+        Some(id) => format!("jobs retry {id} --group={}", job.group),
+        None => format!("dlq redrive {} --partition {} --sequence {}", job.topic, at.partition, at.sequence),
+    })
+}
+
+fn table(args: RowArgs) -> Rows {
+    Rows::listed(&["group", "state", "due", "attempts", "reason", "last_error", "id"], args).with_tsv_columns(6)
+}
+
+/// A table has only the first line of an error.
+fn row(job: &JobView, rows: &Rows) -> Vec<Cell> {
+    let error =
+        job.last_error.as_deref().and_then(|error| if rows.is_table() { error.lines().next() } else { Some(error) });
+    vec![
+        Cell::Text(job.group.clone()),
+        Cell::Text(job.state.clone()),
+        Cell::text(job.due_at_ms.map(utc).as_deref()),
+        Cell::Number(job.attempts.into()),
+        Cell::text(job.reason.as_deref().or(job.cause.as_deref())),
+        Cell::text(error),
+        Cell::text(job.id.as_deref()),
+    ]
+}
+
+fn parse<'a, T: Deserialize<'a>>(body: &'a RawValue) -> Result<T, Failure> {
+    serde_json::from_str(body.get())
+        .map_err(|error| Failure::local(format!("cannot read the job's status: {error}"), "check the broker's version"))
+}
+
+fn including_null<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Box<RawValue>>, D::Error> {
+    Box::deserialize(deserializer).map(Some)
+}
+
+/// The wait of one request, well within the timeout of a response.
+const POLL: Duration = Duration::from_secs(5);

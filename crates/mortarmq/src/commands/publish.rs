@@ -1,8 +1,10 @@
 //! `pub TOPIC VALUE`: publishes in order, pipelined, and retries each message under its sequence number.
 
 mod exchange;
+mod ids;
 mod source;
 
+use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,6 +13,7 @@ use mortarmq_text::units;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
 
+use self::ids::JobIds;
 use self::source::{Item, Source};
 use crate::admin::DEFAULT_ADMIN;
 use crate::errors::Failure;
@@ -20,7 +23,8 @@ use crate::values::{period, within};
 
 /// Publish messages to a topic or an exchange
 ///
-/// Prints the partition and sequence of each stored message, and goes on if nobody reads them. After a lost connection,
+/// Prints the partition and sequence of each stored message, and goes on if nobody reads them. The job id follows on a
+/// terminal, in JSON, or with --show-id. After a lost connection,
 /// retries until the broker responds, without storing duplicates. If a message fails, those already in flight may still
 /// be stored; the error says how many were.
 ///
@@ -96,6 +100,9 @@ pub(crate) struct Args {
     /// Exit with 3 if the broker confirms nothing for this long
     #[arg(long, value_name = "DURATION", value_parser = period)]
     timeout: Option<Duration>,
+    /// Print the job id also into a pipe or file
+    #[arg(long, conflicts_with = "exchange")]
+    show_id: bool,
     /// Print one JSON object per row
     #[arg(long, short)]
     json: bool,
@@ -163,6 +170,12 @@ pub(crate) fn run(args: Args) -> Result<(), Failure> {
 
 async fn publish(args: &Args, source: Source) -> Result<(), Failure> {
     let client = patiently(args.timeout, args.server.connect()).await??;
+    let shows_id = args.show_id || args.json || std::io::stdout().is_terminal();
+    let ids = match shows_id {
+        true => patiently(args.timeout, JobIds::fetch(&client, &args.server, args.topic())).await?,
+        false => None,
+    };
+
     let options = ProducerOptions { max_outstanding: MAX_OUTSTANDING, partition: args.partition, producer_id: None };
     let opened = match args.priority {
         Some(priority) => patiently(args.timeout, client.priority_producer(args.topic(), priority, options)).await?,
@@ -177,15 +190,28 @@ async fn publish(args: &Args, source: Source) -> Result<(), Failure> {
             let remedy = format!("see the topic's max_priority: mortarmq topics describe {}", args.topic());
             return Err(Failure::refused(format!("{} (nothing was sent)", refusal.message), remedy));
         }
-        Err(error) => return Err(session::failure_of_topic(&client, args.topic(), &error).await),
+        Err(error) => {
+            let failure = session::failure_of_topic(&client, args.topic(), &error).await;
+            let is_missing = error.code() == Some(ErrorCode::UnknownTopic);
+            return Err(if is_missing {
+                failure.with_cause(|cause| format!("{cause}; an exchange needs --exchange"))
+            } else {
+                failure
+            });
+        }
     };
+    if args.show_id && ids.is_none() {
+        warn("the broker did not report its cluster id, so the job ids are missing");
+    }
+
     let (receipts, in_flight) = mpsc::channel(MAX_OUTSTANDING);
-    let mut rows =
-        Rows::streamed(&["partition", "sequence"], RowArgs { json: args.json, header: false }).even_if_unread();
+    let mut rows = Rows::streamed(&["partition", "sequence", "id"], RowArgs { json: args.json, header: false })
+        .with_tsv_columns(if shows_id { 3 } else { 2 })
+        .even_if_unread();
     let mut tally = Tally::default();
     // A failure of the sender must not cancel the wait for the messages in flight.
     let sending = async { Ok(send_all(&producer, args, source.start(), receipts).await) };
-    let ended = tokio::try_join!(sending, confirm_all(&client, args, in_flight, &mut rows, &mut tally));
+    let ended = tokio::try_join!(sending, confirm_all(&client, args, ids, in_flight, &mut rows, &mut tally));
     tally.finish(args, rows, ended.and_then(|(sent, ())| sent))
 }
 
@@ -194,6 +220,7 @@ async fn publish(args: &Args, source: Source) -> Result<(), Failure> {
 async fn confirm_all(
     client: &Client,
     args: &Args,
+    ids: Option<JobIds>,
     mut in_flight: mpsc::Receiver<InFlight>,
     rows: &mut Rows,
     tally: &mut Tally,
@@ -205,7 +232,8 @@ async fn confirm_all(
             Ok(published) => {
                 tally.count(args, published.deduplicated);
                 progress.bar().inc(1);
-                rows.push(vec![Cell::Number(published.partition.get().into()), Cell::Number(published.seq.get())])?;
+                let id = Cell::text(ids.map(|ids| ids.of(&published)).as_deref());
+                rows.push(vec![Cell::Number(published.partition.get().into()), Cell::Number(published.seq.get()), id])?;
             }
             Err(error) => {
                 in_flight.close();

@@ -10,7 +10,7 @@ use mortarmq_text::units;
 use mortarmq_wire::names::{NameKind, check_name};
 
 pub(crate) use self::spec::Spec;
-use crate::admin::{Admin, AdminArgs, Route};
+use crate::admin::{Admin, AdminArgs, Method, Route};
 use crate::confirm::ConfirmArgs;
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, note, utc, warn};
@@ -30,7 +30,7 @@ pub(crate) enum Command {
     Set(Box<SetArgs>),
     /// List schedules
     ///
-    /// Columns: topic, name, timing, time_zone, state (`active` or `blocked`), next, last, published, missed. Times are in UTC.
+    /// Columns: topic, name, timing, time_zone, state (`active`, `paused` or `blocked`), next, last, published, missed. Times are in UTC.
     #[command(after_help = "Examples:\n  mortarmq schedules list\n  mortarmq schedules list orders")]
     List {
         /// Only the schedules of this topic
@@ -45,6 +45,17 @@ pub(crate) enum Command {
     /// Columns: field, value. The message needs the consume grant.
     #[command(after_help = "Examples:\n  mortarmq schedules describe orders report")]
     Describe(ScheduleArgs),
+    /// Stop a schedule until it is resumed
+    ///
+    /// Setting the schedule again leaves it paused. Prints its row, as `list` does.
+    #[command(after_help = "Examples:\n  mortarmq schedules pause orders report")]
+    Pause(ScheduleArgs),
+    /// Continue a paused schedule with its next occurrence
+    #[command(after_help = "Examples:\n  mortarmq schedules resume orders report")]
+    Resume(ScheduleArgs),
+    /// Publish a schedule's message now, and print its job id
+    #[command(after_help = "Examples:\n  mortarmq schedules run orders report")]
+    Run(ScheduleArgs),
     /// Delete a schedule
     ///
     /// The messages that it has published stay. Prints `deleted`.
@@ -146,6 +157,9 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
         Command::List { topic, admin, rows } => print(&list(&Admin::new(admin)?, topic.as_deref())?, *rows),
         Command::Reset { topic, admin, rows } => print(&reset(&Admin::new(admin)?, topic.as_deref())?, *rows),
         Command::Describe(args) => describe(args),
+        Command::Pause(args) => change(args, "pause"),
+        Command::Resume(args) => change(args, "resume"),
+        Command::Run(args) => run_now(args),
         Command::Delete { schedule: ScheduleArgs { topic, name, admin, rows }, confirm } => {
             confirm.ask(&format!("Delete schedule {name} of topic {topic}"), &admin.admin)?;
             let route = Route { path: &["v1", "topics", topic, "schedules", name], query: &[] };
@@ -156,6 +170,20 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
             rows.finish()
         }
     }
+}
+
+fn change(args: &ScheduleArgs, verb: &str) -> Result<(), Failure> {
+    let route = Route { path: &["v1", "topics", &args.topic, "schedules", &args.name, verb], query: &[] };
+    print(&[Admin::new(&args.admin)?.post_of_topic(&args.topic, route, &serde_json::json!({}))?], args.rows)
+}
+
+fn run_now(args: &ScheduleArgs) -> Result<(), Failure> {
+    let route = Route { path: &["v1", "topics", &args.topic, "schedules", &args.name, "run"], query: &[] };
+    let id = Admin::new(&args.admin)?.send_for_header_text(route, Method::Post("{}"), "mortar-id")?;
+
+    let mut rows = Rows::listed(&["id"], args.rows);
+    rows.push(vec![Cell::Text(id)])?;
+    rows.finish()
 }
 
 fn list(admin: &Admin, topic: Option<&str>) -> Result<Vec<ScheduleView>, Failure> {
@@ -271,13 +299,19 @@ fn print(schedules: &[ScheduleView], args: RowArgs) -> Result<(), Failure> {
 
 fn row(view: &ScheduleView) -> Vec<Cell> {
     let every = |ms| format!("every {}", humantime::format_duration(std::time::Duration::from_millis(ms)));
+    let state = match (view.paused, &view.blocked) {
+        (true, _) => "paused",
+        (false, Some(_)) => "blocked",
+        (false, None) => "active",
+    };
+
     vec![
         Cell::Text(view.topic.clone()),
         Cell::Text(view.name.clone()),
         Cell::text(view.cron.clone().or(view.interval_ms.map(every)).as_deref()),
         Cell::text(view.time_zone.as_deref()),
-        Cell::Text(if view.blocked.is_some() { "blocked" } else { "active" }.to_owned()),
-        Cell::Text(utc(view.next_at_ms)),
+        Cell::Text(state.to_owned()),
+        if view.paused { Cell::Absent } else { Cell::Text(utc(view.next_at_ms)) },
         Cell::text(view.last_at_ms.map(utc).as_deref()),
         Cell::Number(view.published),
         Cell::Number(view.missed),

@@ -17,13 +17,13 @@ use crate::output::{Cell, RowArgs, Rows, note, note_wait, one_line, utc};
 /// The trace follows links (path `PARENT->CHILD`) to the message's copy in each child, or to its original in the parent.
 /// The `stored` row of such a message has its topic as the path.
 ///
-/// An SQS MessageId identifies a message by itself. For a dead letter, it names the original in the source queue.
+/// A job id or an SQS MessageId identifies a message by itself. For a dead letter, a MessageId names the original in the source queue.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Examples:\n  mortarmq trace orders 0 41\n  mortarmq trace 5f0c9a1e-0000-8003-8000-000000000029"
 )]
 pub(crate) struct Args {
-    /// Topic name, or an SQS MessageId without further arguments
+    /// Topic name, or a job id or SQS MessageId without further arguments
     topic: String,
     /// Partition number
     #[arg(requires = "sequence")]
@@ -72,13 +72,16 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     }
     print(&trace, args.rows)?;
     gaps.iter().for_each(|gap| note(one_line(gap)));
+    if let Some(id) = trace.message_id {
+        note(format_args!("job id: {}", one_line(&id)));
+    }
     Ok(())
 }
 
 /// Finds the message that has an SQS `MessageId`. `command` is named in the remedy for anything else.
 pub(super) fn locate(admin: &Admin, text: &str, command: &str) -> Result<MessageLocation, Failure> {
     let Some(id) = MessageId::parse(text) else {
-        let what = format!("{text:?} is not an SQS MessageId from MortarMQ");
+        let what = format!("{text:?} is not a job id or an SQS MessageId from MortarMQ");
         return Err(Failure::arguments(
             what,
             format!("to name a topic, add the partition and the sequence: {command} TOPIC PARTITION SEQ"),

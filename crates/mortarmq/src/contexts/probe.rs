@@ -23,12 +23,14 @@ pub(super) fn admin(address: &str, tls: &TlsArgs) -> Result<Option<u128>, Failur
 
 /// The cluster id at a client address; `None` if it reports none.
 pub(super) fn server(address: &str, tls: &TlsArgs) -> Result<Option<u128>, Failure> {
-    let tls = tls.options()?;
-    session::block_on(async {
-        let result = tokio::time::timeout(TIMEOUT, identify(address, tls)).await;
-        result.unwrap_or_else(|_| Err("timed out".into())).map_err(|error| {
-            Failure::unreachable(format!("cannot reach a broker at {address}: {error}"), "check the address")
-        })
+    session::block_on(identify_server(address, tls))
+}
+
+/// As [`server`], within a runtime.
+pub(crate) async fn identify_server(address: &str, tls: &TlsArgs) -> Result<Option<u128>, Failure> {
+    let result = tokio::time::timeout(TIMEOUT, identify(address, tls.options()?)).await;
+    result.unwrap_or_else(|_| Err("timed out".into())).map_err(|error| {
+        Failure::unreachable(format!("cannot reach a broker at {address}: {error}"), "check the address")
     })
 }
 

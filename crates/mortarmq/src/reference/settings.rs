@@ -25,17 +25,18 @@ A setting is either set or unset. The first source that sets it decides:
 | `group` | `groups set`, or the options with which the group was created |
 | `topic` | `topics create --set` or `topics set`; existing groups follow a change |
 | `cluster` | `defaults set` or the configuration, as they were when the topic was created or the setting was unset |
-| `preset` | the topic's preset, `standard`, `simple` or `amqp`, which is fixed at creation |
+| `preset` | the topic's preset, `standard`, `jobs`, `simple` or `amqp`, which is fixed at creation |
 
 `topics describe`, `groups describe` and the HTTP API show each value with its source. A value from version 0.2.0 or earlier has the
 source `stored`, and counts as set on its topic or group.
 
 The command line, topology files, the wire protocol, the console and the clients create `standard` topics. `POST /v1/topics` and
-[SQS](sqs.md#queues) create `simple` ones, and AMQP clients `amqp` ones. To choose, pass `--preset` or the key `preset`.
+[SQS](sqs.md#queues) create `simple` ones, AMQP clients `amqp` ones, and [tasks](../guides/tasks.md) `jobs` ones.
+To choose, pass `--preset` or the key `preset`.
 A consumer's protocol changes no setting. The presets differ only here:
 
-| key | `standard` | `simple` | `amqp` |
-|---|---|---|---|
+| key | `standard` | `jobs` | `simple` | `amqp` |
+|---|---|---|---|---|
 ";
 
 const EXCEPTIONS: &str = "
@@ -93,7 +94,7 @@ fn preset_rows() -> String {
 
     let mut rows = String::new();
     for &setting in Setting::ALL.iter().chain(Setting::OF_QUEUE) {
-        let cells = [Preset::Standard, Preset::Simple, Preset::Amqp].map(|preset| cell(preset, setting));
+        let cells = [Preset::Standard, Preset::Jobs, Preset::Simple, Preset::Amqp].map(|preset| cell(preset, setting));
         if cells.iter().any(|cell| *cell != cells[0]) {
             let _ = writeln!(rows, "| `{}` | {} |", setting.key(), cells.join(" | "));
         }

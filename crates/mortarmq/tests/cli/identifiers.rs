@@ -94,6 +94,11 @@ fn compare_message_ids(create: Create) {
     assert_eq!(kept.iter().chain(&undone).collect::<BTreeSet<_>>().len(), 5, "{kept:?} {undone:?}");
     broker.rows(&["trace", &kept[0]]);
     assert!(broker.run(&["trace", &undone[0]]).stderr.contains("a restore undid"));
+    for (ids, status) in [(&kept, 200), (&undone, 404)] {
+        for id in ids {
+            assert_eq!(broker.get(&format!("/v1/jobs/{id}")).unwrap().0, status, "{id}");
+        }
+    }
     assert_eq!(column(&receive(&broker, "jobs", 0), "MessageId"), json!(kept));
 
     // That receive dead-lettered them. They keep their ids without their source, also in a restore of a node's directory.

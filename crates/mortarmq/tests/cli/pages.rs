@@ -60,7 +60,7 @@ fn normalize(line: &str) -> String {
     let mut words: Vec<&str> = Vec::new();
     for word in line.split_whitespace() {
         let is_time = word.len() == 24 && word.ends_with('Z') && word.as_bytes()[10] == b'T';
-        let is_id = word.len() == 16 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let is_id = matches!(word.len(), 16 | 36) && word.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
         let is_number = word.bytes().all(|byte| byte.is_ascii_digit());
         words.push(match words.last().copied().unwrap_or_default() {
             _ if is_time => "TIME",

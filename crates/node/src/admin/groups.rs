@@ -5,7 +5,7 @@ use mortarmq_calls::{Failure, QueryResponse, Settings};
 use mortarmq_shard::command::{ChangeGroup, SetPaused};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::settings::Scope;
-use mortarmq_shard::{Command, CreateGroup, Outcome, Refusal, SettingsPatch, StartPolicy, State};
+use mortarmq_shard::{ChangeQueue, Command, CreateGroup, Outcome, Refusal, SettingsPatch, StartPolicy, State, Topic};
 use mortarmq_types::{PathId, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
@@ -29,6 +29,16 @@ impl Admin {
         let found = state.paths.get(&path).ok_or_else(|| failure(&Refusal::UnknownGroup))?;
         let diagnosis = Diagnosis::for_topic(engine, consumers, &state.topics[&found.topic]);
         Ok(QueryResponse::Group(group_view::group(path, &self.ages, &diagnosis)))
+    }
+
+    pub(crate) fn describe_queue(
+        &self,
+        engine: &Engine,
+        consumers: &Consumers,
+        topic: TopicIncarnation,
+    ) -> Result<QueryResponse, Failure> {
+        let path = engine.base.state().topics.get(&topic).and_then(|topic| topic.paths.get(QUEUE_GROUP));
+        self.describe_group(engine, consumers, path.copied().unwrap_or_default())
     }
 
     /// The response to a creation that apply has accepted.
@@ -82,6 +92,15 @@ pub(crate) fn group_change(
     settings: &Settings,
 ) -> Result<(Command, Change), Failure> {
     let settings = options::change(settings, Scope::Group)?;
+    if let Some((topic, found)) = state.topic_by_name(topic)
+        && implies_queue(found, group)
+        && !settings.values.is_empty()
+    {
+        let change =
+            ChangeQueue { topic, settings: SettingsPatch::default(), queue: settings, schema: None, profile: None };
+        return Ok((Command::ChangeQueue(change), Change::NewQueue { topic }));
+    }
+
     let path = find_group(state, topic, group)?;
     Ok((Command::ChangeGroup(ChangeGroup { path, settings }), Change::Group { path }))
 }
@@ -93,11 +112,15 @@ pub(crate) fn pause_change(
     is_paused: bool,
 ) -> Result<(Command, Change), Failure> {
     let (topic, found) = state.topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
-    // Beside other groups, a new queue would look like a pause while their workers continue.
-    let creates_queue = is_paused && group == QUEUE_GROUP && found.paths.is_empty();
+    let creates_queue = is_paused && implies_queue(found, group);
     if !creates_queue && !found.paths.contains_key(group) {
         return Err(unknown_group(name, group));
     }
 
     Ok((Command::SetPaused(SetPaused { topic, group: group.to_owned(), is_paused }), Change::Pause))
+}
+
+/// Whether a change creates its group. Beside other groups, a new queue would look like a success while their workers are unaffected.
+fn implies_queue(topic: &Topic, group: &str) -> bool {
+    group == QUEUE_GROUP && topic.paths.is_empty()
 }

@@ -29,5 +29,6 @@ pub(crate) struct Admin {
     jobs: BTreeMap<u64, jobs::PendingJob>,
     /// Seeks by time that wait for a disk read: the query and the group, by read ticket.
     seeking: BTreeMap<u64, (u64, PathId)>,
+    pub(crate) waiters: jobs::JobWaiters,
     pub(crate) ages: Ages,
 }

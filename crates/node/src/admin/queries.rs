@@ -14,7 +14,7 @@ use crate::admin::Admin;
 use crate::admin::traces::trace_response;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::api::views::shards;
-use crate::api::views::{dead_letters, exchanges, links, stats};
+use crate::api::views::{dead_letters, exchanges, links, stats, trace};
 use crate::base::Freshness;
 use crate::cluster::peers::quorum_state;
 use crate::consume::Consumers;
@@ -167,7 +167,11 @@ impl Admin {
     }
 }
 
-fn messages_response(state: &State, reading: &PendingRead, messages: Vec<PeekedMessage>) -> QueryResponse {
+fn messages_response(state: &State, reading: &PendingRead, mut messages: Vec<PeekedMessage>) -> QueryResponse {
+    for message in &mut messages {
+        message.id = trace::message_id(state, reading.topic, reading.partition, Seq::new(message.sequence));
+    }
+
     let name = reading.name.clone();
     match reading.kind {
         ResponseKind::DeadLetters => {
@@ -211,6 +215,7 @@ fn peeked(partition: Partition, stored: &Stored) -> Option<PeekedMessage> {
     Some(PeekedMessage {
         partition: partition.get(),
         sequence: stored.seq.get(),
+        id: None,
         published_at_ms: stored.published_at.get(),
         commit_index: stored.position.commit_index.get(),
         epoch: stored.position.epoch.get(),

@@ -1,9 +1,9 @@
 //! Traces: the history of one message, read from its record and the ledger.
 
-use mortarmq_admin_api::{MessageId, MessageLocation, TraceEvent, TraceView, link_name};
+use mortarmq_admin_api::{MessageLocation, TraceEvent, TraceView, link_name};
 use mortarmq_calls::{Failure, QueryResponse};
 use mortarmq_shard::State;
-use mortarmq_shard::ledger::{LedgerEvent, LedgerKind};
+use mortarmq_shard::ledger::{JobResult, LedgerEvent, LedgerKind};
 use mortarmq_shard::link_event::{LinkEvent, LinkEventKind};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::record::open_record;
@@ -84,8 +84,7 @@ pub(super) fn trace_response(
 
     let PendingRead { topic, partition, .. } = *reading;
     let location = mortarmq_shard::MessageLocation { topic, partition, seq };
-    let cluster_id = engine.base.state().catalog.lineage.cluster_of(location);
-    let message_id = cluster_id.map(|id| MessageId::new(id, topic.get(), partition.get(), seq.get()).to_string());
+    let message_id = trace::message_id(engine.base.state(), topic, partition, seq);
 
     let mut view = TraceView { events, standing: status, message_id, due_at_ms: None };
     add_due_times(&engine.base, &mut view, location);
@@ -164,6 +163,11 @@ fn ledger_event(state: &State, topic: &str, event: &LedgerEvent) -> TraceEvent {
         LedgerKind::Postponed => ("postponed", None),
     };
     let detail = match (event.previous.get(), event.detail.as_str()) {
+        // A result has its own grant and lifetime, so only the job's status shows it.
+        (_, detail) if event.kind == LedgerKind::Acked && !detail.is_empty() => match JobResult::decode(detail) {
+            JobResult::Value(json) => format!("result of {} bytes", json.len()),
+            JobResult::Error(_) => "the worker could not store its result".to_owned(),
+        },
         (0, detail) => detail.to_owned(),
         (previous, "") => format!("follows delivery {previous}"),
         (previous, detail) => format!("follows delivery {previous}, {detail}"),

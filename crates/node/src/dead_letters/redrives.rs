@@ -2,7 +2,8 @@
 //! page and proposes commands for them at the requested rate.
 //!
 //! A run can be long and may be interrupted at any point. Finished work stays done and the rest remain dead letters, so the same
-//! request can be retried. A topic has one run at a time, and a run has one command in the log at a time. Apply revalidates each
+//! request can be retried. A topic has one run at a time, apart from retries of single jobs, and a run has one command in the log at
+//! a time. Apply revalidates each
 //! dead letter, which may have changed between the read and the command.
 //!
 //! # Invariants
@@ -11,14 +12,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use mortarmq_admin_api::{DeadLetterCounts, DeadLetterProgress};
+use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts, DeadLetterProgress};
 use mortarmq_calls::refusal::{back_pressure, check_partition, failure, unknown, unknown_topic};
-use mortarmq_calls::{DeadLetterOperation, Failure, QueryResponse};
+use mortarmq_calls::{DeadLetterOperation, Failure, JobAddress, QueryResponse};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::exchange::MATCH_STEPS_MAX;
 use mortarmq_shard::state::ready::Volume;
 use mortarmq_shard::{DeadLetterCode, Outcome, State};
-use mortarmq_types::{MonotonicTime, Partition, Position, TopicIncarnation};
+use mortarmq_types::{MonotonicTime, Partition, Position, Seq, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::config::Now;
@@ -26,7 +27,7 @@ use crate::api::envelope::parse_dead_letter;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::base::Base;
 use crate::dead_letters::downstream::Downstream;
-use crate::dead_letters::run::{DEAD_LETTERS_PER_COMMAND, Run, SeqRange, count, refuse};
+use crate::dead_letters::run::{DEAD_LETTERS_PER_COMMAND, Purpose, Run, SeqRange, count, refuse};
 use crate::engine::Engine;
 use crate::write::waiter::WaiterKind;
 
@@ -52,9 +53,29 @@ impl Redrives {
         self.reads.contains_key(&ticket)
     }
 
-    /// Starts a run.
+    /// Starts a run that an operator has requested.
     pub(crate) fn begin_run(&mut self, base: &mut Base, query: u64, operation: &DeadLetterOperation) {
-        match self.new_run(base.state(), operation) {
+        self.begin(base, query, operation, Purpose::Operator);
+    }
+
+    /// Starts the redrive of one job's dead letter.
+    pub(crate) fn begin_retry(&mut self, base: &mut Base, query: u64, job: JobAddress, dead_letter: Seq) {
+        let operation = DeadLetterOperation {
+            topic: job.topic,
+            action: DeadLetterAction::Redrive,
+            partition: Some(job.partition),
+            sequences: vec![dead_letter],
+            reason: None,
+            limit: None,
+            rate: None,
+            wait_ms: Some(0),
+            dry_run: false,
+        };
+        self.begin(base, query, &operation, Purpose::Retry);
+    }
+
+    fn begin(&mut self, base: &mut Base, query: u64, operation: &DeadLetterOperation, purpose: Purpose) {
+        match self.new_run(base.state(), operation, purpose) {
             Ok(Some(run)) => _ = self.runs.insert(query, run),
             Ok(None) => {
                 let mut view = DeadLetterCounts::default();
@@ -66,7 +87,12 @@ impl Redrives {
     }
 
     /// Validates the request and plans the run; `None` if the topic has no dead letters.
-    fn new_run(&self, state: &State, operation: &DeadLetterOperation) -> Result<Option<Run>, Failure> {
+    fn new_run(
+        &self,
+        state: &State,
+        operation: &DeadLetterOperation,
+        purpose: Purpose,
+    ) -> Result<Option<Run>, Failure> {
         let (topic, found) = state.topic_by_name(&operation.topic).ok_or_else(|| unknown_topic(&operation.topic))?;
         if let Some(partition) = operation.partition {
             check_partition(found, partition)?;
@@ -77,21 +103,14 @@ impl Redrives {
                 format!("topic {:?} has {count} partitions: specify the partition of the sequences", operation.topic);
             return Err(Failure::new(ErrorCode::UnknownPartition, text));
         }
-        if self.is_running(topic) {
-            let text = "a redrive or purge of this topic's dead letters is in progress; nothing was changed: retry \
-                 when it finishes";
-            return Err(Failure { retry_after_ms: BUSY_RETRY_AFTER_MS, ..back_pressure(text) });
+        if purpose == Purpose::Operator {
+            self.check_turn(topic)?;
         }
-        if self.runs.len() >= RUNS_MAX {
-            let text = format!(
-                "{RUNS_MAX} dead-letter redrives or purges are in progress; nothing was changed: retry when one \
-                 finishes"
-            );
-            return Err(Failure { retry_after_ms: BUSY_RETRY_AFTER_MS, ..back_pressure(&text) });
-        }
+
         let Some(dead_letters) = state.dead_letters_of(topic) else { return Ok(None) };
         let mut run = Run {
             operation: operation.clone(),
+            purpose,
             topic,
             dead_letters,
             ranges: VecDeque::new(),
@@ -122,6 +141,25 @@ impl Redrives {
             run.select_sequences(partition, topic.partitions[partition.index()].last_seq);
         }
         Ok(Some(run))
+    }
+
+    /// Checks the limits on the runs of operators. A retry is brief, and its origin limits how many it sends.
+    fn check_turn(&self, topic: TopicIncarnation) -> Result<(), Failure> {
+        let text = if self.operator_runs().any(|run| run.topic == topic) {
+            "a redrive or purge of this topic's dead letters is in progress; nothing was changed: retry when it finishes"
+                .to_owned()
+        } else if self.operator_runs().count() >= RUNS_MAX {
+            format!(
+                "{RUNS_MAX} dead-letter redrives or purges are in progress; nothing was changed: retry when one finishes"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Failure { retry_after_ms: BUSY_RETRY_AFTER_MS, ..back_pressure(&text) })
+    }
+
+    fn operator_runs(&self) -> impl Iterator<Item = &Run> {
+        self.runs.values().filter(|run| run.purpose == Purpose::Operator)
     }
 
     /// The messages that wait for room in a queue.
@@ -247,7 +285,7 @@ impl Redrives {
 
     /// The progress of a topic's run.
     pub(crate) fn progress(&self, state: &State, topic: TopicIncarnation) -> DeadLetterProgress {
-        let run = self.runs.values().find(|run| run.topic == topic);
+        let run = self.operator_runs().find(|run| run.topic == topic);
         DeadLetterProgress { running: run.map(|run| run.progress(state)) }
     }
 

@@ -16,6 +16,7 @@ use crate::api::envelope::ParsedDeadLetter;
 #[derive(Debug)]
 pub(super) struct Run {
     pub(super) operation: DeadLetterOperation,
+    pub(super) purpose: Purpose,
     /// The source topic and its dead-letter topic.
     pub(super) topic: TopicIncarnation,
     pub(super) dead_letters: TopicIncarnation,
@@ -35,6 +36,15 @@ pub(super) struct Run {
     /// The time up to which the rate limit is used up, in microseconds of this node's clock.
     pub(super) paced_until_us: u64,
     pub(super) position: Option<Position>,
+}
+
+/// The request behind a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// An operator's redrive or purge, which can be long.
+    Operator,
+    /// The retry of one job.
+    Retry,
 }
 
 /// A contiguous range of dead letters.

@@ -34,7 +34,7 @@ impl Engine {
                 let wanted = item.first_delivery.get() + offset;
                 entry.and_then(|entry| entry.lease()).is_some_and(|lease| lease.delivery_id.get() == wanted)
             };
-            item.kind == SettleKind::Ack && (0..u64::from(item.count)).all(is_live)
+            item.kind.is_ack() && (0..u64::from(item.count)).all(is_live)
         })
     }
 

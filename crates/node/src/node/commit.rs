@@ -143,21 +143,25 @@ impl Node {
                     self.forwarder.wake(&self.engine.base, (copy.to.topic, copy.to.partition));
                 }
                 Effect::Feed(ref feed) => self.wake_topic(feed.child),
-                Effect::Link(_)
-                | Effect::Ledger(_)
-                | Effect::SegmentBytes(_)
-                | Effect::Arriving(..)
-                | Effect::Import(_) => {}
+                Effect::Ledger(ref event) => self.admin.waiters.note_event(event),
+                Effect::Link(_) | Effect::SegmentBytes(_) | Effect::Arriving(..) | Effect::Import(_) => {}
                 Effect::Exported(ref image) => self.family_exported(image),
                 Effect::Adopted(ref image) => self.family_adopted(now, image),
                 Effect::Jumped(at, to) => positions.jumps.push_back((at, to)),
                 Effect::TopicDeleted(topic) => {
                     self.tasks.evictions.wake_topic(&self.engine.base, topic);
+                    self.admin.waiters.wake_topic(topic);
                     self.engine.reads.forget_topic(topic);
                     self.tasks.checkpoints.note_topic_deleted(&self.engine.base);
                 }
-                Effect::Trim { .. } => self.tasks.retention.note_trim(),
-                Effect::PathDeleted(path) => self.path_deleted(path),
+                Effect::Trim { topic, .. } => {
+                    self.tasks.retention.note_trim();
+                    self.admin.waiters.wake_topic(topic);
+                }
+                Effect::PathDeleted(path) => {
+                    self.admin.waiters.wake_path(path);
+                    self.path_deleted(path);
+                }
                 Effect::MemberEnded { path, member } => self.consumers.forget_member(&mut self.engine, (path, member)),
                 // Only the leader reports it.
                 Effect::GroupExpired { .. } if !self.is_leader() => {}

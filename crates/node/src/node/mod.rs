@@ -223,6 +223,7 @@ impl Node {
                     self.count_applied(log_index, term, bytes);
                 }
                 self.overviews.notify(&mut self.engine.base);
+                self.admin.serve_woken(&mut self.engine, &self.consumers);
             }
             ReplicaOutput::ReadReady { token, log_index } => {
                 let applied = self.engine.base.replica.applied_log_index();

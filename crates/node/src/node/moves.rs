@@ -89,6 +89,7 @@ impl Node {
         }
         for topic in image.topics.keys() {
             self.tasks.evictions.wake_topic(&self.engine.base, *topic);
+            self.admin.waiters.wake_topic(*topic);
         }
     }
 

@@ -24,7 +24,7 @@ use crate::cluster::shards;
 use crate::moves::{table, target};
 use crate::node::Node;
 use crate::read::read_index::PendingQuery;
-use crate::write::waiter::Change;
+use crate::write::waiter::{Change, Job};
 
 impl Node {
     /// Handles an admin operation. It is answered like a query and shares the sequence of query numbers.
@@ -98,6 +98,10 @@ impl Node {
                 propose_change(engine, id, pause_change(state, &topic, &group, is_paused)?)?;
             }
             Op::DeadLetters(selection) => self.redrives.begin_run(&mut engine.base, id, &selection),
+            Op::RetryJob { job, dead_letter } => {
+                Job::resolve(state, &job)?;
+                self.redrives.begin_retry(&mut engine.base, id, job, dead_letter);
+            }
             Op::Job(change) => propose_change(engine, id, job_change(base, &change)?)?,
 
             Op::ChangeTopic { topic, settings } => propose_change(engine, id, topic_change(state, &topic, &settings)?)?,
@@ -180,6 +184,7 @@ impl Node {
             (Outcome::GroupDeclared { path, .. }, Change::Pause) | (_, Change::Group { path }) => {
                 self.admin.describe_group(&self.engine, &self.consumers, path)
             }
+            (_, Change::NewQueue { topic }) => self.admin.describe_queue(&self.engine, &self.consumers, topic),
             (outcome, Change::Pause) => unreachable!("a pause ends in GroupDeclared or Refused, not {outcome:?}"),
         };
         self.engine.base.reply_at(query, position, response);

@@ -5,7 +5,7 @@ use mortarmq_calls::refusal::unknown_topic;
 use mortarmq_calls::{Failure, MoveResponse, Query, QueryResponse};
 use mortarmq_types::{Mutant, NodeId};
 
-use crate::admin::jobs::job_summaries;
+use crate::admin::jobs::{Timing, job_summaries, list_jobs};
 use crate::admin::queries::{PendingRead, Requester, ResponseKind};
 use crate::admin::{group_view, summary};
 use crate::api::config::Now;
@@ -57,6 +57,7 @@ impl Node {
         self.redrives.forget(query_id);
         self.backups.forget(query_id);
         self.overviews.forget(query_id);
+        self.admin.waiters.forget(query_id);
     }
 
     /// Serves the queries whose read index is confirmed from the current state.
@@ -81,6 +82,9 @@ impl Node {
 
     /// Responds to the queries of a leadership that has ended.
     pub(super) fn fail_queries(&mut self, failure: &Failure) {
+        for query_id in self.admin.waiters.take_all() {
+            self.engine.base.reply(query_id, Err(failure.clone()));
+        }
         for asked in self.engine.reads.take_queries() {
             match asked {
                 PendingQuery::Metadata { to, .. } | PendingQuery::Heartbeat(to) => {
@@ -170,9 +174,11 @@ impl Node {
                 let reading = reading(*partition, ResponseKind::DeadLetters);
                 return admin.peek(engine, reading, *from, *max);
             }
-            Query::Job(job) => {
-                return admin.query_job(engine, consumers, requester, job).map(|()| None);
+            Query::Job(job) => return admin.query_job(engine, consumers, requester, job, Timing::Now).map(|()| None),
+            Query::JobEnd(job) => {
+                return admin.query_job(engine, consumers, requester, job, Timing::AtEnd).map(|()| None);
             }
+            Query::JobList { first, filter, limit } => list_jobs(base, first, *filter, *limit)?,
             Query::Jobs { first, count } => job_summaries(base, first, *count)?,
             Query::Trace { partition, seq, .. } => {
                 let reading = reading(*partition, ResponseKind::Trace(*seq));

@@ -14,12 +14,13 @@ use mortarmq_wire::ErrorCode;
 
 use super::publisher::obstacle;
 use super::{calendar, message};
+use crate::api::views::trace::message_id;
 use crate::base::Base;
 use crate::schedules::publisher::Publisher;
 use crate::write::waiter::Change;
 
 impl Publisher {
-    /// The response to a [`ScheduleChange::Set`] or [`ScheduleChange::Reset`] that apply has accepted.
+    /// The response to a change that apply has accepted, and that leaves the schedule in place.
     pub(crate) fn schedule_set(
         &self,
         base: &Base,
@@ -73,10 +74,17 @@ impl Publisher {
     }
 
     fn schedule_status(&self, base: &Base, stored: &Arc<Recurring>) -> ScheduleStatus {
-        ScheduleStatus { stored: Arc::clone(stored), blocked: self.blocked_reason(base, stored) }
+        let state = base.state();
+        let last = stored.last.zip(state.topic_by_name(&stored.topic));
+        let last_id = last.and_then(|(last, (topic, _))| message_id(state, topic, last.partition, last.seq));
+
+        ScheduleStatus { stored: Arc::clone(stored), blocked: self.blocked_reason(base, stored), last_id }
     }
 
     fn blocked_reason(&self, base: &Base, stored: &Recurring) -> Option<String> {
+        if stored.is_paused {
+            return None;
+        }
         if let Some(behind_s) = stored.seconds_ahead(base.wall) {
             return Some(format!(
                 "the leader's clock is {behind_s} s behind this schedule's last message or change; correct the clock, \
@@ -97,24 +105,30 @@ pub(crate) fn schedule_change(
     change: ScheduleChange,
 ) -> Result<(Command, Change), Failure> {
     let found = base.state().topics.get(&topic).ok_or_else(|| failure(&Refusal::UnknownTopic))?;
+    let stored = base.state().recurring.get(&found.name, &name);
+    let stored = stored.ok_or_else(|| failure(&RecurringError::Unknown(name.clone()).into()));
+    let described = Change::Schedule { topic: found.name.clone(), name: name.clone() };
+
     let (action, change) = match change {
         ScheduleChange::Set { editor, definition, schema_version } => {
             let first_at = first_occurrence(base, found, &name, &definition)?;
-            let change = Change::Schedule { topic: found.name.clone(), name: name.clone() };
             let action = match overdue(base, found, &name, &definition) {
                 Some(overdue) => RecurringAction::Retime { editor, definition, schema_version, first_at, overdue },
                 None => RecurringAction::Set { editor, definition, schema_version, first_at },
             };
-            (action, change)
+            (action, described)
         }
         ScheduleChange::Reset(editor) => {
-            base.require_version(4)?;
-            let stored = base.state().recurring.get(&found.name, &name);
-            let stored = stored.ok_or_else(|| failure(&RecurringError::Unknown(name.clone()).into()))?;
-
+            let stored = stored?;
             let first_at = first_after(&stored.definition, base.wall)?;
-            let change = Change::Schedule { topic: found.name.clone(), name: name.clone() };
-            (RecurringAction::Reset { editor, revision: stored.turn.revision, first_at }, change)
+            (RecurringAction::Reset { editor, revision: stored.turn.revision, first_at }, described)
+        }
+        ScheduleChange::Pause(editor) => (RecurringAction::Pause(editor), described),
+        ScheduleChange::Resume(editor) => {
+            let stored = stored?;
+            let start = stored.last.map(|last| last.at).unwrap_or_default().max(base.wall);
+            let first_at = first_after(&stored.definition, start)?;
+            (RecurringAction::Resume { editor, revision: stored.turn.revision, first_at }, described)
         }
         ScheduleChange::Delete(editor) => (RecurringAction::Delete(editor), Change::Other),
         ScheduleChange::Validate(revision, result) => (RecurringAction::Validate(revision, result), Change::Other),

@@ -63,7 +63,7 @@ impl OpenBatch {
         let mut is_ack = false;
         if let Command::Settle(settle) = command {
             self.count_settles(settle);
-            is_ack = settle.items.iter().all(|item: &SettleItem| item.kind == SettleKind::Ack);
+            is_ack = settle.items.iter().all(|item: &SettleItem| item.kind.is_ack());
         }
         self.builder.add(command);
         self.has_others |= !is_ack;

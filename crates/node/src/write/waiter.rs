@@ -67,6 +67,8 @@ pub(crate) enum Change {
     Topic { topic: TopicIncarnation },
     /// Changes a group's settings.
     Group { path: PathId },
+    /// Changes the settings of a topic's group `default`, which did not exist.
+    NewQueue { topic: TopicIncarnation },
     /// Pauses or resumes a group.
     Pause,
     /// Creates a group, or compares its settings with these.

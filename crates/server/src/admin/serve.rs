@@ -85,13 +85,19 @@ impl HttpServer {
     }
 }
 
-/// Whether a request is exempt from the request timeout: a consume waits, a redrive runs at the requested rate, and a backup
+/// Whether a request is exempt from the request timeout: a consume or the status of a job waits, a redrive runs at the requested rate, and a backup
 /// waits for a checkpoint. The headers are already read and the body has its own timeout, so a slow sender cannot hold the
 /// connection open.
 pub(crate) fn is_long_running<B>(request: &Request<B>) -> bool {
     let path = request.uri().path();
     path.ends_with("/consume")
+        || (request.method() == Method::GET && is_job(path))
         || (request.method() == Method::POST && (path.ends_with("/dlq") || path == "/v1/backups"))
+}
+
+fn is_job(path: &str) -> bool {
+    let by_position = path.strip_prefix("/v1/topics/").and_then(|rest| rest.split_once('/'));
+    path.starts_with("/v1/jobs/") || by_position.is_some_and(|(_, rest)| rest.starts_with("jobs/"))
 }
 
 /// Bounds a connection's read buffer. It leaves room for headers beyond the router's limit, so that the router reports those.

@@ -9,7 +9,7 @@ use mortarmq_delivery::{Death, DropReason, End, Ended, Grant};
 use mortarmq_types::{Attempt, Cause, DeliveryId, MemberId, Mutant, Partition, PathId, mutant};
 use std::borrow::Cow;
 
-/// Records the deliveries of one group and partition that ended in one step. `detail` is the error text, if any.
+/// Records the deliveries of one group and partition that ended in one step. `detail` is the error text or the result, if any.
 ///
 /// # Panics
 /// If the group does not exist.
@@ -81,12 +81,13 @@ fn happened<'a>(end: &Ended, detail: &'a str) -> impl Iterator<Item = Happened<'
     std::iter::once(ended).chain(dropped)
 }
 
-/// The error text for this end. It applies only to the delivery that was nacked, rejected or held, not to other deliveries of
+/// The text for this end. It applies only to the delivery that was acked, nacked, rejected or held, not to other deliveries of
 /// the same key that end with it.
 fn text_of<'a>(end: &Ended, detail: &'a str) -> &'a str {
     match end.end {
         End::Ended(Cause::Nacked) | End::Trimmed(Cause::Nacked) | End::Held => detail,
         End::Dead(Death::Rejected | Death::Exhausted(Cause::Nacked)) => detail,
-        End::Acked | End::Ended(_) | End::Trimmed(_) | End::Dead(_) => "",
+        End::Acked => detail,
+        End::Ended(_) | End::Trimmed(_) | End::Dead(_) => "",
     }
 }

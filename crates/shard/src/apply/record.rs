@@ -1,7 +1,7 @@
 //! Records deliveries in the ledger, merging consecutive similar ones into one event.
 
 use crate::effect::{Effect, LedgerEffect};
-use crate::ledger::{DETAIL_MAX_BYTES, LedgerEvent, LedgerKind, longest_start};
+use crate::ledger::{LedgerEvent, LedgerKind, detail_bytes_max, longest_start};
 use crate::state::State;
 use mortarmq_types::{Attempt, DeliveryId, MemberId, Mutant, Partition, PathId, Seq, TopicTime};
 
@@ -61,7 +61,7 @@ fn event(state: &State, path: PathId, time: TopicTime, happened: &Happened<'_>) 
         // Most events have no detail, and copying even an empty one is a call.
         detail: match happened.detail {
             "" => String::new(),
-            detail => longest_start(detail, DETAIL_MAX_BYTES).to_owned(),
+            detail => longest_start(detail, detail_bytes_max(state.defaults().apply_version)).to_owned(),
         },
     }
 }

@@ -9,7 +9,7 @@ use super::restored::{disown_consumers, rehome};
 use super::{placement_moves, plan};
 use crate::command::Rejoin;
 use crate::effect::Effect;
-use crate::lineage::SKIPPED_IDS_MAX;
+use crate::lineage::{Rewind, SKIPPED_IDS_MAX};
 use crate::outcome::Refusal;
 use crate::placement::{AppliedPlacement, PlacementError, ShardRow};
 use crate::state::State;
@@ -71,7 +71,19 @@ pub(super) fn rejoin(state: &mut State, command: Rejoin, effects: &mut Vec<Effec
     state.last_path = state.last_path.max(first_path);
     state.last_delivery = state.last_delivery.plus(command.random % SKIPPED_IDS_MAX);
     disown_consumers(state, effects);
+
+    if state.defaults().apply_version >= 4 {
+        record_rewinds(state, (command.random >> 32) as u32 | 1);
+    }
     Ok(())
+}
+
+/// Keeps the job ids of the messages that the lost replicas stored from naming new messages.
+fn record_rewinds(state: &mut State, salt: u32) {
+    for id in state.topics.keys().copied().collect::<Vec<_>>() {
+        let last_seqs = state.topics[&id].partitions.iter().map(|partition| partition.last_seq).collect();
+        state.relist(id, |listing| listing.rewinds.push(Rewind { salt, last_seqs }));
+    }
 }
 
 const PATH_IDS_PER_RECOVERY: u64 = 1 << 38;

@@ -1,4 +1,4 @@
-//! `Recurring`: sets or deletes a schedule, or publishes its message.
+//! `Recurring`: sets, pauses or deletes a schedule, or publishes its message.
 //!
 //! A publish names the occurrence that it expects to be next, and replaces it. So however often it is proposed, and by whichever
 //! leader, it stores one message.
@@ -50,19 +50,29 @@ pub(super) fn apply(
         }
         (_, None) => Err(RecurringError::Unknown(name).into()),
         (RecurringAction::Delete(editor), Some(stored)) => {
-            check_editor(&editor, &stored)?;
+            stored.check_editor(&editor)?;
 
             state.recurring.remove(&stored.topic, &name);
             Ok(Outcome::Changed)
         }
         (RecurringAction::Reset { editor, revision, first_at }, Some(stored)) => {
-            check_editor(&editor, &stored)?;
+            stored.check_editor(&editor)?;
 
             if revision == stored.turn.revision && stored.seconds_ahead(state.wall).is_some() {
                 let turn = Turn { at: first_at, revision: state.commit_index };
                 state.recurring.insert(Recurring { turn, last: None, updated_at: state.wall, ..stored });
             }
             Ok(Outcome::RecurringSet { existed: true })
+        }
+        (RecurringAction::Pause(editor), Some(stored)) => {
+            stored.check_editor(&editor)?;
+
+            state.recurring.insert(Recurring { is_paused: true, ..stored });
+            Ok(Outcome::RecurringSet { existed: true })
+        }
+        (RecurringAction::Resume { editor, revision, first_at }, Some(stored)) => {
+            stored.check_editor(&editor)?;
+            resume(state, stored, Turn { at: first_at, revision })
         }
         (RecurringAction::Validate(revision, validation), Some(stored)) => {
             if revision != stored.turn.revision || validation.schema_version != topic.schema_version {
@@ -87,20 +97,21 @@ fn set(
     if let Some(old) = old {
         // Otherwise the response would tell anybody whether they have guessed the message.
         if state.defaults().apply_version >= 4 {
-            check_editor(editor, &old)?;
+            old.check_editor(editor)?;
         }
         if old.definition == new.definition {
             state.recurring.insert(Recurring { validation: new.validation, ..old });
             return Ok(Outcome::RecurringSet { existed });
         }
-        check_editor(editor, &old)?;
+        old.check_editor(editor)?;
 
         new.unreported = old.unreported;
+        new.is_paused = old.is_paused;
         if old.definition.timing == new.definition.timing {
             new.turn.at = old.turn.at;
         } else if old.last.is_some_and(|last| new.turn.at <= last.at) {
             return Err(RecurringError::Outdated.into());
-        } else if overdue.first == old.turn {
+        } else if overdue.first == old.turn && !old.is_paused {
             new.unreported = new.unreported.saturating_add(overdue.count);
         }
         new = Recurring { owner: old.owner, last: old.last, published: old.published, missed: old.missed, ..new };
@@ -111,8 +122,14 @@ fn set(
     Ok(Outcome::RecurringSet { existed })
 }
 
-fn check_editor(editor: &Editor, stored: &Recurring) -> Result<(), RecurringError> {
-    if editor.is_manager || editor.name == stored.owner { Ok(()) } else { Err(RecurringError::NotOwner) }
+fn resume(state: &mut State, stored: Recurring, first: Turn) -> Result<Outcome, Refusal> {
+    if stored.is_paused {
+        if first.revision != stored.turn.revision || stored.last.is_some_and(|last| first.at <= last.at) {
+            return Err(RecurringError::Outdated.into());
+        }
+        state.recurring.insert(Recurring { turn: first, is_paused: false, ..stored });
+    }
+    Ok(Outcome::RecurringSet { existed: true })
 }
 
 fn publish_once(
@@ -123,7 +140,8 @@ fn publish_once(
 ) -> Result<Outcome, Refusal> {
     let Occurrence { expected, at, missed, next_at, .. } = *occurrence;
     mutant!(OccurrenceRepeated, stored.turn = expected);
-    if expected != stored.turn || !(expected.at..next_at).contains(&at) || !stored.validation.is_valid {
+    let is_next = expected == stored.turn && (expected.at..next_at).contains(&at);
+    if !is_next || !stored.validation.is_valid || stored.is_paused {
         return Err(RecurringError::Outdated.into());
     }
 

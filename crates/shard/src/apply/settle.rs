@@ -74,14 +74,8 @@ fn apply_item(
             Err(SettleError::Unknown) => SettleCode::Unknown,
         });
     }
-    let detail = match &item.kind {
-        SettleKind::Nack { error, .. } | SettleKind::DeadLetter { error } | SettleKind::Hold { error } => {
-            error.as_str()
-        }
-        _ => "",
-    };
     state.retime(id, item.partition);
-    ends::book(state, id, item.partition, &ended, detail, effects);
+    ends::book(state, id, item.partition, &ended, item.kind.text(), effects);
     if !extended.is_empty() {
         record_extended(state, id, item.partition, extended, effects);
     }
@@ -126,7 +120,7 @@ pub(super) fn record_extended(
 
 fn action(kind: &SettleKind, ack: Action, is_dead_letter: bool, deferrals_max: u64) -> Action {
     match kind {
-        SettleKind::Ack => ack,
+        SettleKind::Ack | SettleKind::AckWith { .. } => ack,
         SettleKind::Nack { delay_ms, .. } => Action::Nack { delay_ms: *delay_ms },
         SettleKind::ExtendFor { lease_ms: 0 } => Action::Nack { delay_ms: 0 },
         // A message of a dead-letter topic is not dead-lettered again: it is nacked and redelivered.

@@ -46,6 +46,10 @@ pub enum RecurringAction {
     /// Restarts this revision at an occurrence, if it is [ahead of the clock](crate::recurring::Recurring::seconds_ahead). It needs
     /// apply version 4.
     Reset { editor: Editor, revision: CommitIndex, first_at: WallTime },
+    /// Ends the occurrences until a resume. It needs apply version 4.
+    Pause(Editor),
+    /// Continues this revision at an occurrence, if it is paused. It needs apply version 4.
+    Resume { editor: Editor, revision: CommitIndex, first_at: WallTime },
 }
 
 /// The occurrences of a schedule that are due and have no message.
@@ -151,6 +155,8 @@ variants!(RecurringAction {
     3 => Publish(occurrence),
     4 => Retime { editor, definition, schema_version, first_at, overdue },
     5 => Reset { editor, revision, first_at },
+    6 => Pause(editor),
+    7 => Resume { editor, revision, first_at },
 });
 fields!(Overdue { first, count });
 fields!(Editor { name, is_manager });
@@ -188,7 +194,12 @@ mod tests {
         let expected = Turn { at: WallTime::new(1), revision: CommitIndex::new(2) };
         let occurrence =
             Occurrence { expected, at: WallTime::new(3), missed: 4, next_at: WallTime::new(5), command: "p".into() };
-        let cases: [(_, &[u8]); 4] = [
+        let cases: [(_, &[u8]); 6] = [
+            (RecurringAction::Pause(editor.clone()), b"\x06\0\x01e\x01"),
+            (
+                RecurringAction::Resume { editor: editor.clone(), revision: expected.revision, first_at: expected.at },
+                b"\x07\0\x01e\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x01",
+            ),
             (RecurringAction::Delete(editor.clone()), b"\x01\0\x01e\x01"),
             (
                 RecurringAction::Set { editor, definition, schema_version: 5, first_at: WallTime::new(6) },

@@ -76,9 +76,30 @@ pub enum SettleKind {
         /// The delay; 0 is a plain release.
         delay_ms: u64,
     },
+    /// As [`Self::Ack`], and keeps a result in the message's history. Needs apply version 4.
+    AckWith {
+        /// An encoded [`JobResult`](crate::ledger::JobResult).
+        result: String,
+    },
 }
 
 impl SettleKind {
+    /// Whether it acks exactly the delivery that it names.
+    #[must_use]
+    pub const fn is_ack(&self) -> bool {
+        matches!(self, Self::Ack | Self::AckWith { .. })
+    }
+
+    /// The error text or result that the ledger keeps; empty for none.
+    #[must_use]
+    pub fn text(&self) -> &str {
+        match self {
+            Self::Nack { error, .. } | Self::DeadLetter { error } | Self::Hold { error } => error,
+            Self::AckWith { result } => result,
+            _ => "",
+        }
+    }
+
     pub(super) const fn is_of_version_2(&self) -> bool {
         matches!(self, Self::ExtendFor { .. } | Self::AckMessage | Self::AckHidden | Self::Hide { .. })
     }
@@ -125,6 +146,10 @@ impl Field for Settle {
                     out.put_u8(11);
                     out.put_u64(*delay_ms);
                 }
+                SettleKind::AckWith { result } => {
+                    out.put_u8(12);
+                    put_text(out, result);
+                }
             }
         }
     }
@@ -153,6 +178,7 @@ impl Field for Settle {
                     9 => SettleKind::AckHidden,
                     10 => SettleKind::Hide { for_ms: fields.lease_ms()? },
                     11 => SettleKind::Postpone { delay_ms: fields.u64()? },
+                    12 => SettleKind::AckWith { result: fields.text()? },
                     found => return Err(CommandError::Field { field: "kind", found: u64::from(found) }),
                 },
             };
@@ -163,5 +189,25 @@ impl Field for Settle {
             items.push(item);
         }
         Ok(Self { path, items })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{Command, codec};
+
+    #[test]
+    fn ack_with_a_result_keeps_its_bytes() {
+        let kind = SettleKind::AckWith { result: "[]".to_owned() };
+        let item = SettleItem { partition: 2.into(), first_seq: 3.into(), first_delivery: 4.into(), count: 1, kind };
+        let command = Command::Settle(Settle { path: 1.into(), items: vec![item] });
+        let mut encoded = BytesMut::new();
+        codec::encode(&mut encoded, &command);
+
+        let golden = b"\0\0\0\0\0\0\0\x01\0\x01\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x04\0\x01\x0c\0\x02[]";
+        assert_eq!(encoded[5..], golden[..]);
+        assert_eq!(command.apply_version(), 4);
+        assert_eq!(codec::decode(encoded.freeze().slice(4..)), Ok(command));
     }
 }

@@ -42,8 +42,14 @@ impl Command {
             Self::Route(route) => route.is_partial,
             Self::Exchange(command) => matches!(**command, ExchangeCommand::Variant { .. }),
             Self::Recurring(command) => {
-                matches!(command.action, RecurringAction::Retime { .. } | RecurringAction::Reset { .. })
+                use RecurringAction::{Pause, Reset, Resume, Retime};
+                matches!(command.action, Retime { .. } | Reset { .. } | Pause(_) | Resume { .. })
             }
+            Self::Settle(settle) => settle.items.iter().any(|item| matches!(item.kind, SettleKind::AckWith { .. })),
+            Self::CreateTopic(CreateTopic { settings, .. })
+            | Self::ChangeTopic(ChangeTopic { settings, .. })
+            | Self::CreateQueue(CreateQueue { settings, .. })
+            | Self::ChangeQueue(ChangeQueue { settings, .. }) => settings.is_of_version_4(),
             _ => false,
         }
     }

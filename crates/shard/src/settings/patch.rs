@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use super::{Scope, Setting, SettingError, TEXT, UNSET, nearest_of};
+use super::{Preset, Scope, Setting, SettingError, TEXT, UNSET, nearest_of};
 
 /// The settings that a request specifies. Only these are compared and changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -91,6 +91,11 @@ impl SettingsPatch {
     /// Whether it unsets a setting, or names one that older apply versions lack.
     pub(crate) fn is_of_version_3(&self) -> bool {
         self.values.iter().any(|(setting, value)| setting.is_of_version_3() || *value == UNSET)
+    }
+
+    /// Whether it has a value that needs apply version 4.
+    pub(crate) fn is_of_version_4(&self) -> bool {
+        self.get(Setting::Preset) == Some(Preset::Jobs as u64)
     }
 
     /// Whether it asks for an exclusive group.

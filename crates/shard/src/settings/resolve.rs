@@ -83,7 +83,7 @@ impl Defaults {
             }
         }
 
-        if topic.preset() != Preset::Standard {
+        if topic.preset().is_simple() {
             // Without a backoff, a default attempt limit would dead-letter every message during the briefest outage.
             if values.source(Setting::MaxAttempts) == Source::Cluster
                 && values.get(Setting::MaxAttempts) != 0
@@ -144,7 +144,7 @@ fn resolve_group(
         values.set(setting, value, source);
     }
 
-    if topic.preset() != Preset::Standard {
+    if topic.preset().is_simple() {
         fill_simple(&mut values, traits.is_ordered);
     }
     GroupSettings(values, traits)

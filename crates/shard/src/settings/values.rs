@@ -16,22 +16,29 @@ pub enum Preset {
     Simple = 1,
     /// As a queue of RabbitMQ: like `Simple`, with one partition that keeps each message exactly until it is settled.
     Amqp = 2,
+    /// For background jobs: no order, and retries for about a day. It needs apply version 4.
+    Jobs = 3,
 }
 
 impl Preset {
-    /// The value of an unset setting, except for the order, attempts and backoff, which `resolve` fills in together.
+    /// The value of an unset setting. If the preset [is simple](Self::is_simple), `resolve` replaces the order, attempts and backoff.
     pub(super) const fn value_of(self, setting: Setting) -> u64 {
-        if !matches!(self, Self::Amqp) {
-            return setting.default_value();
-        }
-
-        match (setting, setting.range()) {
-            (Setting::Partitions | Setting::Overflow, _) => 1,
-            (Setting::RetentionMs | Setting::KeepSettled, _) => 0,
-            (Setting::MaxMessageBytes | Setting::MaxPassedOver, Range::Between(_, most)) => most,
-            (Setting::DeadLetterRetentionMs, _) => 86_400_000,
+        match (self, setting, setting.range()) {
+            (Self::Amqp, Setting::Partitions | Setting::Overflow, _) => 1,
+            (Self::Amqp, Setting::RetentionMs | Setting::KeepSettled, _) => 0,
+            (Self::Amqp, Setting::MaxMessageBytes | Setting::MaxPassedOver, Range::Between(_, most)) => most,
+            (Self::Amqp, Setting::DeadLetterRetentionMs, _) => 86_400_000,
+            (Self::Jobs, Setting::Order, _) => 0,
+            (Self::Jobs, Setting::MaxAttempts, _) => 40,
+            (Self::Jobs, Setting::RetryBackoffBaseMs, _) => 2000,
+            (Self::Jobs, Setting::RetryBackoffMaxMs, _) => 3_600_000,
             _ => setting.default_value(),
         }
+    }
+
+    /// Whether it has no attempt limit and no backoff.
+    pub(super) const fn is_simple(self) -> bool {
+        matches!(self, Self::Simple | Self::Amqp)
     }
 }
 
@@ -126,7 +133,8 @@ impl TopicSettings {
         match self.0.get(Setting::Preset) {
             0 => Preset::Standard,
             1 => Preset::Simple,
-            _ => Preset::Amqp,
+            2 => Preset::Amqp,
+            _ => Preset::Jobs,
         }
     }
 

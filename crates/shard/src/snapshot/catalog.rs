@@ -8,13 +8,21 @@
 //! | user count | 8 | number of users, which follow in order of their names | a duplicate user |
 //! | name, hash, grants | 3 × (2 + n) | see [`StoredUser`] | |
 //! | created_at, updated_at | 8, 8 | wall clock, ms since 1970, for display | |
+//!
+//! Only if a topic has a [`Rewind`], these follow for each listing:
+//!
+//! | field | bytes | meaning | guards against |
+//! |---|---|---|---|
+//! | count | 8 | number of rewinds, which follow oldest first | |
+//! | salt, partition count, last sequences | 4, 8, n × 8 | | a job id that is used again |
 
 use super::SnapshotError;
 use super::section::{Body, put_text};
 use crate::catalog::{Catalog, Listing, StoredUser, USERS_MAX};
+use crate::lineage::Rewind;
 use crate::state::quota::Quota;
 use bytes::{BufMut, BytesMut};
-use mortarmq_types::WallTime;
+use mortarmq_types::{Seq, WallTime};
 
 pub(super) fn put(out: &mut BytesMut, catalog: &Catalog) {
     for (_, listing) in catalog.topics() {
@@ -30,6 +38,19 @@ pub(super) fn put(out: &mut BytesMut, catalog: &Catalog) {
         [name, &user.hash, &user.grants].into_iter().for_each(|text| put_text(out, text));
         out.put_u64(user.created_at.get());
         out.put_u64(user.updated_at.get());
+    }
+
+    if catalog.topics().any(|(_, listing)| !listing.rewinds.is_empty()) {
+        catalog.topics().for_each(|(_, listing)| put_rewinds(out, &listing.rewinds));
+    }
+}
+
+fn put_rewinds(out: &mut BytesMut, rewinds: &[Rewind]) {
+    out.put_u64(rewinds.len() as u64);
+    for Rewind { salt, last_seqs } in rewinds {
+        out.put_u32(*salt);
+        out.put_u64(last_seqs.len() as u64);
+        last_seqs.iter().for_each(|seq| out.put_u64(seq.get()));
     }
 }
 
@@ -60,5 +81,20 @@ pub(super) fn take(body: &mut Body, catalog: &mut Catalog) -> Result<(), Snapsho
         let (created_at, updated_at) = (WallTime::new(body.u64()?), WallTime::new(body.u64()?));
         catalog.set_user(name, Some(StoredUser { hash, grants, created_at, updated_at }));
     }
-    Ok(())
+    if body.is_empty() { Ok(()) } else { take_rewinds(body, catalog) }
+}
+
+fn take_rewinds(body: &mut Body, catalog: &mut Catalog) -> Result<(), SnapshotError> {
+    let mut total = 0;
+    for (name, bare) in catalog.clone().topics() {
+        let mut listing = Listing::clone(bare);
+        for _ in 0..body.count("rewinds", 12)? {
+            let salt = body.u32()?;
+            let last_seqs = (0..body.count("partitions", 8)?).map(|_| body.u64().map(Seq::new));
+            listing.rewinds.push(Rewind { salt, last_seqs: last_seqs.collect::<Result<_, _>>()? });
+        }
+        total += listing.rewinds.len();
+        catalog.list(name.clone(), listing);
+    }
+    if total == 0 { Err(body.wrong("rewinds", 0)) } else { Ok(()) }
 }

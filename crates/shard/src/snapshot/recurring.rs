@@ -9,6 +9,7 @@
 //! | schema_version, is_valid | 4, 1 | its last validation | |
 //! | published, missed | 8, 8 | | |
 //! | unreported | 8 | from version 4 on | an occurrence that is skipped without a report |
+//! | is_paused | 1 | from version 4 on | |
 //! | occurrence, partition, seq | 8, 2, 8 | its last message, unless `published` is 0 | an occurrence that is published twice |
 
 use std::collections::BTreeSet;
@@ -52,6 +53,7 @@ fn put_one(out: &mut BytesMut, found: &Recurring, version: u8) {
     out.put_u64(found.missed);
     if version >= 4 {
         out.put_u64(found.unreported);
+        out.put_u8(found.is_paused.into());
     }
 
     if let Some(last) = found.last {
@@ -92,16 +94,11 @@ fn take_one(body: &mut Body, state: &State) -> Result<Recurring, SnapshotError> 
             at: WallTime::new(body.u64()?),
             revision: CommitIndex::new(body.u64_in("revision", 1, state.commit_index.get())?),
         },
-        validation: Validation {
-            schema_version: body.u32()?,
-            is_valid: match body.u8()? {
-                flag @ 0..=1 => flag == 1,
-                flag => return Err(body.wrong("is_valid", flag.into())),
-            },
-        },
+        validation: Validation { schema_version: body.u32()?, is_valid: take_flag(body, "is_valid")? },
         published: body.u64()?,
         missed: body.u64()?,
         unreported: if state.defaults().apply_version >= 4 { body.u64()? } else { 0 },
+        is_paused: state.defaults().apply_version >= 4 && take_flag(body, "is_paused")?,
         last: None,
     };
 
@@ -115,6 +112,13 @@ fn take_one(body: &mut Body, state: &State) -> Result<Recurring, SnapshotError> 
         found.last = Some(LastMessage { at, partition, seq: Seq::new(body.u64_in("seq", 1, u64::MAX)?) });
     }
     Ok(found)
+}
+
+fn take_flag(body: &mut Body, field: &'static str) -> Result<bool, SnapshotError> {
+    match body.u8()? {
+        flag @ 0..=1 => Ok(flag == 1),
+        flag => Err(body.wrong(field, flag.into())),
+    }
 }
 
 #[cfg(test)]
@@ -134,6 +138,7 @@ mod tests {
             published: 5,
             missed: 6,
             unreported: 0,
+            is_paused: false,
             last: Some(LastMessage { at: WallTime::new(7), partition: Partition::new(8), seq: Seq::new(9) }),
         };
         let mut encoded = BytesMut::new();

@@ -100,7 +100,8 @@ impl World {
         }
 
         let group = Some(plan.groups[job.group].name.clone());
-        let address = JobAddress { topic: plan.name.clone(), group, partition: job.partition, seq: job.seq };
+        let address =
+            JobAddress { topic: plan.name.clone(), group, partition: job.partition, seq: job.seq, incarnation: None };
         self.jobs.changes[index].call_ns = self.now_ns();
         if action != JobAction::Cancel {
             self.jobs.changes[index].replaced = self.jobs.rescheduled.insert(job, index);

@@ -8,6 +8,7 @@ pub(crate) mod jobs;
 pub(crate) mod mover;
 pub(crate) mod operator;
 pub(crate) mod producer;
+pub(crate) mod results;
 pub(crate) mod router;
 pub(crate) mod schedules;
 mod stored;

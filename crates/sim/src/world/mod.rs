@@ -48,6 +48,7 @@ use crate::clients::jobs::Jobs;
 use crate::clients::mover::Mover;
 use crate::clients::operator::Operator;
 use crate::clients::producer::Producer;
+use crate::clients::results::Results;
 use crate::clients::router::Router;
 use crate::history::Histories;
 use crate::plan::Settings;
@@ -74,6 +75,7 @@ pub(crate) struct World {
     pub(crate) producers: Vec<Producer>,
     pub(crate) consumers: Vec<Consumer>,
     pub(crate) jobs: Jobs,
+    pub(crate) results: Results,
     pub(crate) amqp: Amqp,
     pub(crate) operator: Operator,
     pub(crate) mover: Mover,

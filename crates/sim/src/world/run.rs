@@ -22,6 +22,7 @@ use crate::clients::jobs::Jobs;
 use crate::clients::mover::Mover;
 use crate::clients::operator::Operator;
 use crate::clients::producer::Producer;
+use crate::clients::results::Results;
 use crate::clients::router::Router;
 use crate::history::Histories;
 use crate::plan::{Anchor, Fault, FaultKind, Plan, Settings, Way};
@@ -65,6 +66,7 @@ impl World {
             producers,
             consumers,
             jobs: Jobs::new(plan, topics.len()),
+            results: Results::default(),
             amqp: Amqp::new(Rng::stream(seed, 205)),
             operator: Operator::default(),
             mover: Mover::new(Rng::stream(seed, 81)),

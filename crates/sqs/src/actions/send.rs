@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use mortarmq_calls::{ErrorCode, Failure, Outcome};
 use mortarmq_service::access::Action;
-use mortarmq_service::{Message, Publish};
+use mortarmq_service::{Message, Publish, Stored};
 use mortarmq_shard::{IdempotencyKey, Listing, MessageLocation, Published};
 
 use super::batch::{self, Entry};
@@ -133,16 +133,14 @@ impl<'a> Target<'a> {
     /// Stores messages atomically, and returns their locations.
     async fn publish(&self, publish: &Publish) -> Result<Vec<MessageLocation>, Failure> {
         let Request { api, caller, .. } = self.request;
-        let (_, published) = match api.queue.publish(caller, self.name, publish).await {
-            Ok(published) => published,
+        let Stored { topic, messages: published, .. } = match api.queue.publish(caller, self.name, publish).await {
+            Ok(stored) => stored,
             Err(failure) => return Err(Box::pin(self.reword_size_limit(publish, failure)).await),
         };
 
         let deduplicated = published.iter().filter(|message| message.deduplicated).count();
         let plain = publish.messages.iter().filter(|message| message.idempotency_key.is_none()).count();
         api.process.count_publish(deduplicated as u64, plain as u64);
-        // The listing may have been that of a deleted queue of the same name. The catalog is now as new as the publish.
-        let topic = api.queue.catalog().topic(self.name).map_or(self.listing.id, |listing| listing.id);
         Ok(published
             .into_iter()
             .map(|Published { partition, seq, .. }| MessageLocation { topic, partition, seq })

@@ -8,28 +8,21 @@ use mortarmq_admin_api::ErrorBody;
 use mortarmq_calls::{ErrorCode, Failure, Outcome, Settlement};
 use mortarmq_service::Receive;
 use mortarmq_shard::SettleKind;
+use mortarmq_shard::ledger::{TEXT_BYTES_MAX, longest_start};
 use mortarmq_shard::settings::{AGE_MAX_MS, LEASE_MAX_MS};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::ack_body::AckBody;
 use super::leased::{self, MESSAGES_MAX, PAYLOAD_BYTES_MAX, to_line};
 use super::worker::{ClientPort, identify_worker};
 use super::{group_of, handle, lease_of, with_position};
-use crate::body::{self, Bounded, RawBody};
+use crate::body::RawBody;
 use crate::intake::Context;
-use crate::parameters::{Headers, Parameters, Segments};
+use crate::parameters::{Headers, Parameters, Segments, either};
 use crate::payload::{Encoding, Message};
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, json};
-use crate::unknown_input::check_ack_body;
-
-/// The leases to settle, if the query names none.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct AckBatch {
-    #[schema(value_type = Vec<String>, required = true, min_items = 1, max_items = 100)]
-    receipt_handles: Option<Bounded<String, 100>>,
-}
 
 /// The results of a batch, in the order of its handles.
 #[derive(Default, Serialize, ToSchema)]
@@ -63,7 +56,7 @@ struct AckResult {
 
 /// Ack, nack or extend
 ///
-/// Without `extend` or `settle`, acks the message, which is then never delivered again. The status 410 means that the handle
+/// Without `extend` or `settle`, acks the message, which is then never delivered again. Its body can hold a result. The status 410 means that the handle
 /// names no live lease.
 #[utoipa::path(post, path = "/v1/topics/{topic}/ack", operation_id = "ack", tag = "queue",
     params(
@@ -75,13 +68,13 @@ struct AckResult {
         ("lease_ms" = Option<u32>, Query, maximum = 43_200_000, description = "The new duration of an extended lease."),
         ("delivery_lease_ms" = Option<u32>, Query, maximum = 43_200_000, description = "Another name of `lease_ms`."),
         ("delay_ms" = Option<u64>, Query, description = "The delay of a postponement, or of a nack (at most 12 hours)."),
-        ("reason" = Option<String>, Query, description = "The error text of a nack or dead letter."),
+        ("reason" = Option<String>, Query, description = "The error text of a nack or dead letter; 4096 bytes are kept."),
         ("receive" = Option<u32>, Query, minimum = 1, maximum = 100,
             description = "With a batch: also leases up to this many messages of the group, in the same commit and without waiting."),
         ("receive_lease_ms" = Option<u32>, Query, maximum = 43_200_000, description = "The `lease_ms` of those messages."),
         ("receive_encoding" = Option<String>, Query, pattern = "^base64$", description = "Their `payload_encoding`."),
     ),
-    request_body = Option<AckBatch>,
+    request_body = Option<AckBody>,
     responses(
         (status = 204, description = "The action is committed.", headers(
             ("Mortar-Commit-Index" = u64), ("Mortar-Epoch" = u64),
@@ -98,31 +91,27 @@ pub(crate) async fn answer(
     body: RawBody,
     Headers(headers): Headers,
 ) -> RouteResult {
-    let (kind, group, single) = (kind_of(&parameters)?, group_of(&parameters)?, parameters.text("receipt_handle")?);
+    let group = group_of(&parameters)?;
+    let single = parameters.text("receipt_handle")?;
     let is_single = single.is_some();
     let next = next_of(&parameters, is_single)?;
-    let handles = match single {
-        Some(handle) => Vec::from_iter((!handle.is_empty()).then_some(handle)),
-        None if body.bytes()?.len() > body::SMALL_BYTES => {
-            return Err(body::too_large(ErrorCode::TooLarge, body::SMALL_BYTES));
-        }
-        None => body::parse::<AckBatch>(body.bytes()?)?.receipt_handles.map(|handles| handles.0).unwrap_or_default(),
+
+    let mut body = match single {
+        Some(handle) => AckBody::of_single(body.bytes()?, handle)?,
+        None => AckBody::of_batch(body.bytes()?)?,
     };
-    if handles.is_empty() {
-        return Err(Refusal::parameter(
-            "receipt_handle required: send it in the query, or receipt_handles in the body",
-        ));
+    let kind = kind_of(&parameters, reason_of(&parameters, body.reason.take())?)?;
+    if kind != SettleKind::Ack || !has_results(&node) {
+        body.ignore_result();
     }
-    if is_single {
-        check_ack_body(body.bytes()?)?;
-    }
+    let (handles, kinds): (Vec<_>, Vec<_>) = body.into_items(&kind)?.into_iter().unzip();
 
     let receipts: Vec<_> = handles.iter().map(|text| handle::parse(text)).collect();
     let malformed = || Refusal::parameter("receipt handle is malformed");
     if is_single && receipts[0].is_none() {
         return Err(malformed());
     }
-    let items: Vec<_> = receipts.iter().flatten().map(|receipt| (*receipt, kind.clone())).collect();
+    let items: Vec<_> = receipts.iter().zip(kinds).filter_map(|(receipt, kind)| Some(((*receipt)?, kind))).collect();
     let (position, settlements, received) = if let Some(Next { max_messages, lease_ms, encoding }) = next {
         let terms = Receive {
             group: &group,
@@ -182,18 +171,27 @@ fn next_of(parameters: &Parameters, is_single: bool) -> Result<Option<Next>, Ref
     }
 }
 
+/// Whether the cluster stores results. The first test spares the usual request the second.
+fn has_results(node: &Context) -> bool {
+    node.queue().is_fully_upgraded() || node.api.process.broker().apply_version >= Some(4)
+}
+
+/// The error text, from the query or the body. A longer one is truncated.
+fn reason_of(parameters: &Parameters, in_body: Option<String>) -> Result<Option<String>, Refusal> {
+    let reason = either("reason", parameters.text("reason")?, in_body)?.filter(|reason| !reason.is_empty());
+    Ok(reason.map(|reason| longest_start(&reason, TEXT_BYTES_MAX).to_owned()))
+}
+
 /// The action that the query asks for. A parameter that the action would ignore is an error, because it suggests a mistake.
-fn kind_of(parameters: &Parameters) -> Result<SettleKind, Refusal> {
+fn kind_of(parameters: &Parameters, reason: Option<String>) -> Result<SettleKind, Refusal> {
     let (extend, settle) =
         (parameters.text("extend")?.unwrap_or_default(), parameters.text("settle")?.unwrap_or_default());
     if settle == "postpone" {
-        return postponement(parameters, &extend);
+        return postponement(parameters, &extend, reason.as_deref());
     }
 
     let delay_ms = parameters.number_unless_empty("delay_ms", 0..=LEASE_MAX_MS)?;
     let delay_ms = delay_ms.map(|delay_ms| u32::try_from(delay_ms).expect("the range fits in 32 bits"));
-    let mut reason = parameters.text("reason")?.filter(|reason| !reason.is_empty());
-    reason.iter_mut().for_each(|reason| reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX)));
     let extend = match extend.as_str() {
         "" | "false" => None,
         "true" | "1" => Some(true),
@@ -225,9 +223,8 @@ fn kind_of(parameters: &Parameters) -> Result<SettleKind, Refusal> {
     })
 }
 
-fn postponement(parameters: &Parameters, extend: &str) -> Result<SettleKind, Refusal> {
-    let has_reason = parameters.text("reason")?.is_some_and(|reason| !reason.is_empty());
-    if has_reason || !matches!(extend, "" | "false") || lease_of(parameters)?.is_some() {
+fn postponement(parameters: &Parameters, extend: &str, reason: Option<&str>) -> Result<SettleKind, Refusal> {
+    if reason.is_some() || !matches!(extend, "" | "false") || lease_of(parameters)?.is_some() {
         return Err(Refusal::parameter("conflicting parameters: settle=postpone takes no extend, lease_ms or reason"));
     }
 
@@ -268,6 +265,3 @@ fn batch_result(result: Result<(), Refusal>) -> AckResult {
         Err((status, body)) => AckResult { status: status.as_u16(), error: Some(body.error), acked: body.acked },
     }
 }
-
-/// A longer error text is truncated. It is stored once for each lease of the request.
-const REASON_BYTES_MAX: usize = 1024;

@@ -1,26 +1,24 @@
-//! The messages in the body of a batch or a transaction, and the response that reports where they are stored.
+//! The messages in the body of a batch or a transaction.
 
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::HeaderMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use mortarmq_calls::ErrorCode;
 use mortarmq_service::{Message, Publish};
 use mortarmq_shard::settings::AGE_MAX_MS;
-use mortarmq_shard::{IdempotencyKey, Published, Times};
-use mortarmq_types::{Partition, Position};
-use serde::{Deserialize, Deserializer, Serialize};
+use mortarmq_shard::{IdempotencyKey, Times};
+use mortarmq_types::Partition;
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 use super::options::{ProduceOptions, check_idempotency_key, parse_priority, stored_headers};
-use super::with_position;
 use crate::body::{BATCH_BYTES, Bounded, Fields, MESSAGE_BYTES, RawBody, SMALL_BYTES};
 use crate::coding::Compression;
 use crate::intake::Context;
 use crate::parameters::{bad_integer, is_integer};
 use crate::refusal::Refusal;
-use crate::response::{RouteResult, json_with_status};
 
 /// Shared headers up to this size, such as a trace context, need no share of the memory budget.
 const QUICK_HEADER_BYTES: usize = 256;
@@ -63,25 +61,6 @@ pub(super) struct BatchMessage<'a> {
     headers: Option<Fields<'a>>,
 }
 
-/// The result of a batch.
-#[derive(Serialize, ToSchema)]
-pub(super) struct BatchAccepted {
-    /// The number of messages in the request.
-    accepted: usize,
-    /// The location of each message, in the order of the request.
-    messages: Vec<Stored>,
-}
-
-/// The location of a stored message.
-#[derive(Serialize, ToSchema)]
-struct Stored {
-    partition: u16,
-    offset: u64,
-    /// Set if an earlier request had stored it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    deduplicated: bool,
-}
-
 /// Decompresses and parses a batch within the memory budgets. `split` finds its messages and any other fields. The permit covers
 /// the messages' memory.
 pub(super) async fn read<T: Send + 'static>(
@@ -116,17 +95,6 @@ pub(super) async fn read<T: Send + 'static>(
 /// Parses one message that takes no options from the request's headers.
 pub(crate) fn parse_item(body: &Bytes, text: &RawValue) -> Result<Message, Refusal> {
     parse_message(body, text, Times::default())
-}
-
-/// The response to a batch that is stored.
-pub(super) fn accepted((position, published): (Position, Vec<Published>)) -> RouteResult {
-    let stored = published.iter().map(|at| Stored {
-        partition: at.partition.get(),
-        offset: at.seq.get() - 1,
-        deduplicated: at.deduplicated,
-    });
-    let accepted = BatchAccepted { accepted: published.len(), messages: stored.collect() };
-    Ok(with_position(json_with_status(StatusCode::ACCEPTED, &accepted)?, position))
 }
 
 fn parse_batch<T>(

@@ -14,12 +14,12 @@ use super::leased::{self, MESSAGES_MAX, PAYLOAD_BYTES_MAX, to_line};
 use super::worker::{ClientPort, identify_worker};
 use super::{group_of, lease_of, partition_of};
 use crate::cross_site::{is_cross_site, is_prefetch, names_its_client};
-use crate::duration;
 use crate::intake::{Context, wrong_method};
 use crate::parameters::{Headers, Parameters, Segments};
 use crate::payload::{Encoding, Message};
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, json};
+use crate::wait::Wait;
 
 /// One message, or a list of them if the request has `max`.
 #[derive(Serialize, ToSchema)]
@@ -65,11 +65,7 @@ pub(crate) async fn answer(
     if method == Method::HEAD {
         return Ok(([(ALLOW, "GET")], wrong_method(method).await).into_response());
     }
-    let wait_ms = match parameters.text("wait")?.filter(|text| !text.is_empty()) {
-        Some(text) => duration::parse_ms(&text)
-            .ok_or_else(|| Refusal::parameter("invalid wait: expected a duration such as 500ms or 10s"))?,
-        None => 0,
-    };
+    let wait = Wait::of(&node, &parameters)?;
     let encoding = Encoding::of(&parameters)?;
     if let Some(offset) = parameters.number_unless_empty("offset", 0..=i64::MAX.unsigned_abs())? {
         return match (partition, max) {
@@ -87,13 +83,13 @@ pub(crate) async fn answer(
         return Err(Refusal::new(ErrorCode::Forbidden, text));
     }
 
-    let (group, max_wait_ms) = (group_of(&parameters)?, node.api.options.max_wait_ms);
+    let group = group_of(&parameters)?;
     let worker = identify_worker("http", &node.caller, &headers, port.as_deref());
     let terms = Receive {
         group: &group,
         max_messages: max.map_or(1, |max| u32::try_from(max).expect("at most 100")),
         max_bytes: PAYLOAD_BYTES_MAX,
-        wait_ms: wait_ms.min(max_wait_ms),
+        wait_ms: wait.ms,
         lease_ms: lease_of(&parameters)?,
         partition,
         visibility: None,
@@ -102,7 +98,7 @@ pub(crate) async fn answer(
     // Both share the connection's read buffer, which a waiting consumer should not keep.
     drop((headers, parameters));
     let messages = node.queue().receive(&node.caller, &topic, terms).await?;
-    let mut response = if messages.received.messages.is_empty() {
+    let response = if messages.received.messages.is_empty() {
         StatusCode::NO_CONTENT.into_response()
     } else {
         leased::respond(&node, &topic, messages, encoding, |mut messages, line| match max {
@@ -110,11 +106,7 @@ pub(crate) async fn answer(
             None => to_line(&Consumed::One(Box::new(messages.remove(0))), line),
         })
     };
-    if wait_ms > max_wait_ms {
-        let used = duration::format_ms(max_wait_ms).try_into().expect("digits and letters are a valid header");
-        response.headers_mut().insert("x-narad-wait-clamped", used);
-    }
-    Ok(response)
+    Ok(wait.report(response))
 }
 
 async fn replay(node: &Context, topic: &str, partition: Partition, seq: Seq, encoding: Encoding) -> RouteResult {

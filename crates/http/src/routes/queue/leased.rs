@@ -30,10 +30,14 @@ pub(super) fn respond(
 ) -> Response {
     let Received { group, mut messages, .. } = received;
     let has_priorities = node.queue().catalog().has_priorities(topic);
+    let job_id = node.job_ids(group.topic);
     let render = |deliveries: &[Delivery]| {
-        let bytes = deliveries.iter().map(|delivery| delivery.record.body().len() + 512).sum();
-        let message = |delivery| leased(topic, &group, delivery, now, encoding).with_priority(has_priorities);
-        write(deliveries.iter().map(message).collect(), Vec::with_capacity(bytes))
+        let bytes = deliveries.iter().map(|delivery| delivery.record.body().len() + 576).sum();
+        let messages = deliveries.iter().map(|delivery| {
+            let id = job_id(delivery.partition, delivery.seq);
+            leased(topic, &group, delivery, now, encoding).with_id(id).with_priority(has_priorities)
+        });
+        write(messages.collect(), Vec::with_capacity(bytes))
     };
 
     // Escapes can make a payload six times as long. Messages that do not fit are released, the newest first.

@@ -1,11 +1,13 @@
 //! The routes of the work queue: produce, route, consume, ack and transaction.
 
+pub(super) mod accepted;
 pub(crate) mod ack;
+mod ack_body;
 pub(super) mod batch;
 pub(crate) mod consume;
 mod handle;
 mod leased;
-mod options;
+pub(super) mod options;
 pub(crate) mod produce;
 pub(crate) mod produce_batch;
 pub(crate) mod route;

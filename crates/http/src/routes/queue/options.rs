@@ -3,10 +3,11 @@
 use axum::http::HeaderMap;
 use bytes::Bytes;
 use mortarmq_service::Publish;
-use mortarmq_shard::{Published, Times};
-use mortarmq_types::{Position, ProducerId, ProducerSeq};
+use mortarmq_shard::Times;
+use mortarmq_types::{ProducerId, ProducerSeq};
 use utoipa::IntoParams;
 
+use super::accepted::Accepted;
 use crate::intake::Context;
 use crate::refusal::Refusal;
 
@@ -80,7 +81,7 @@ pub(super) fn parse_priority(text: &[u8]) -> Result<u8, Refusal> {
     parsed.ok_or_else(|| Refusal::parameter("priority is out of range: expected an integer from 0 to 255"))
 }
 
-pub(super) fn check_idempotency_key(key: &[u8]) -> Result<&[u8], Refusal> {
+pub(crate) fn check_idempotency_key(key: &[u8]) -> Result<&[u8], Refusal> {
     if (1..=255).contains(&key.len()) {
         Ok(key)
     } else {
@@ -111,16 +112,13 @@ pub(super) fn refuse_if_draining(node: &Context) -> Result<(), Refusal> {
 }
 
 /// Publishes, and counts the result.
-pub(super) async fn publish(
-    node: &Context,
-    topic: &str,
-    publish: Publish,
-) -> Result<(Position, Vec<Published>), Refusal> {
+pub(crate) async fn publish(node: &Context, topic: &str, publish: Publish) -> Result<Accepted, Refusal> {
     refuse_if_draining(node)?;
-    let (position, published) = node.queue().publish(&node.caller, topic, &publish).await?;
-    let deduplicated = published.iter().filter(|message| message.deduplicated).count();
+    let stored = node.queue().publish(&node.caller, topic, &publish).await?;
+    let deduplicated = stored.messages.iter().filter(|message| message.deduplicated).count();
     let plain =
         publish.messages.iter().filter(|message| publish.producer.is_none() && message.idempotency_key.is_none());
     node.api.process.count_publish(deduplicated as u64, plain.count() as u64);
-    Ok((position, published))
+
+    Ok(Accepted::new(node, stored).await)
 }

@@ -1,13 +1,11 @@
 //! `POST /v1/topics/{topic}/produce`: stores one message.
 
-use axum::http::{HeaderMap, HeaderValue, StatusCode};
-use axum::response::IntoResponse as _;
-use mortarmq_calls::refusal::unexpected_response;
+use axum::http::HeaderMap;
 use mortarmq_service::{Message, Publish};
 use mortarmq_shard::IdempotencyKey;
 
 use super::options::{ProduceOptions, parse_priority, publish, stored_headers};
-use super::{partition_of, with_position};
+use super::partition_of;
 use crate::body::RawBody;
 use crate::intake::Context;
 use crate::parameters::{Headers, Parameters, Segments};
@@ -26,6 +24,7 @@ use crate::response::RouteResult;
     ),
     request_body(content((String = "application/octet-stream"), (serde_json::Value = "application/json"))),
     responses((status = 202, description = "A majority of the nodes has fsynced the message.", headers(
+        ("Mortar-Id" = String), ("Mortar-Canceled" = bool, description = "Set if it was deduplicated to a canceled job."),
         ("Mortar-Partition" = u16), ("Mortar-Sequence" = u64), ("Mortar-Offset" = u64), ("Mortar-Deduplicated" = bool),
         ("Mortar-Commit-Index" = u64), ("Mortar-Epoch" = u64),
     ))),
@@ -39,16 +38,7 @@ pub(crate) async fn answer(
 ) -> RouteResult {
     let (message, options) = read_message(&parameters, &body, &headers)?;
     let one = Publish { messages: vec![message], producer: options.producer()?, is_batch: false };
-    let (position, published) = publish(&node, &topic, one).await?;
-    let [stored] = published[..] else { return Err(unexpected_response().into()) };
-
-    let mut response = with_position(StatusCode::ACCEPTED.into_response(), position);
-    let headers = response.headers_mut();
-    headers.insert("mortar-partition", stored.partition.get().into());
-    headers.insert("mortar-sequence", stored.seq.get().into());
-    headers.insert("mortar-offset", (stored.seq.get() - 1).into());
-    headers.insert("mortar-deduplicated", boolean(stored.deduplicated));
-    Ok(response)
+    publish(&node, &topic, one).await?.into_headers()
 }
 
 /// The message of a request whose body is its value.
@@ -81,8 +71,4 @@ pub(super) fn read_message(
         return Err(Refusal::parameter("message required: send it as the request body"));
     }
     Ok((message, options))
-}
-
-pub(super) const fn boolean(value: bool) -> HeaderValue {
-    HeaderValue::from_static(if value { "true" } else { "false" })
 }

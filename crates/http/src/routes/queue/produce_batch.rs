@@ -3,7 +3,8 @@
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use super::batch::{self, BatchAccepted, BatchMessage, Texts};
+use super::accepted::Accepted;
+use super::batch::{self, BatchMessage, Texts};
 use super::options::{ProduceOptions, publish};
 use crate::body::{self, RawBody};
 use crate::intake::Context;
@@ -25,7 +26,7 @@ struct ProduceBatch<'a> {
 #[utoipa::path(post, path = "/v1/topics/{topic}/produce/batch", operation_id = "produce_batch", tag = "queue",
     params(ProduceOptions),
     request_body = ProduceBatch,
-    responses((status = 202, description = "A majority of the nodes has fsynced all messages.", body = BatchAccepted)),
+    responses((status = 202, description = "A majority of the nodes has fsynced all messages.", body = Accepted)),
 )]
 pub(crate) async fn answer(
     node: Context,
@@ -35,5 +36,5 @@ pub(crate) async fn answer(
 ) -> RouteResult {
     let ((), messages, _permit) =
         batch::read(&node, headers, &body, |body| Ok(((), body::parse::<ProduceBatch>(body)?.messages))).await?;
-    batch::accepted(publish(&node, &topic, messages).await?)
+    publish(&node, &topic, messages).await?.into_body()
 }

@@ -11,9 +11,10 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
+use super::accepted::boolean;
 use super::batch::{BatchMessage, parse_message};
 use super::options::{ProduceOptions, refuse_if_draining, stored_headers};
-use super::produce::{boolean, read_message};
+use super::produce::read_message;
 use super::with_position;
 use crate::body::{self, RawBody};
 use crate::intake::Context;

@@ -6,7 +6,8 @@ use mortarmq_service::{Acks, Transacted};
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use super::batch::{self, BatchAccepted, BatchMessage, Texts};
+use super::accepted::Accepted;
+use super::batch::{self, BatchMessage, Texts};
 use super::options::{ProduceOptions, refuse_if_draining};
 use super::{group_of, handle};
 use crate::body::{self, Bounded, RawBody};
@@ -39,7 +40,7 @@ struct Transaction<'a> {
         ProduceOptions,
     ),
     request_body = Transaction,
-    responses((status = 202, description = "A majority of the nodes has fsynced the acks and the messages.", body = BatchAccepted)),
+    responses((status = 202, description = "A majority of the nodes has fsynced the acks and the messages.", body = Accepted)),
 )]
 pub(crate) async fn answer(
     node: Context,
@@ -53,7 +54,7 @@ pub(crate) async fn answer(
     refuse_if_draining(&node)?;
     let acks = Acks { topic: &topic, group: &group, receipts: &receipts };
     match node.queue().transact(&node.caller, acks, &target, &messages).await? {
-        Transacted::Stored(position, published) => batch::accepted((position, published)),
+        Transacted::Stored(stored) => Accepted::new(&node, stored).await.into_body(),
         Transacted::AlreadyAcked { is_committed } => {
             let text = "these handles have already acked their messages; this request changed nothing";
             Err(Refusal::new(ErrorCode::StaleOwner, text).acked().committed(is_committed))

@@ -27,10 +27,10 @@ pub(super) struct DeadLetterArgs {
 }
 
 /// The columns of `dlq list`.
-pub(super) const COLUMNS: [&str; 6] = ["partition", "sequence", "reason", "attempts", "origin", "error_text"];
-/// [`COLUMNS`], plus key and value.
-pub(super) const COLUMNS_WITH_BYTES: [&str; 8] =
-    ["partition", "sequence", "reason", "attempts", "origin", "error_text", "key", "value"];
+pub(super) const COLUMNS: [&str; 7] = ["partition", "sequence", "reason", "attempts", "origin", "error_text", "job_id"];
+/// The columns of `dlq peek`.
+pub(super) const COLUMNS_WITH_BYTES: [&str; 9] =
+    ["partition", "sequence", "reason", "attempts", "origin", "error_text", "key", "value", "job_id"];
 
 impl DeadLetterArgs {
     /// Calls `take` for every unsettled dead letter, partition by partition.
@@ -64,7 +64,7 @@ impl DeadLetterArgs {
     }
 }
 
-/// The cells of [`COLUMNS`]. The origin has the form `TOPIC/GROUP PARTITION:SEQ`.
+/// The cells up to `error_text`. The origin has the form `TOPIC/GROUP PARTITION:SEQ`.
 pub(super) fn cells(letter: &DeadLetter) -> Vec<Cell> {
     let origin =
         format!("{} {}:{}", letter.info.origin.path, letter.info.origin.partition, letter.info.origin.sequence);

@@ -11,6 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::Args;
 use crate::errors::Failure;
+use crate::output::warn;
 
 /// A message to send.
 pub(super) struct Item {
@@ -120,8 +121,13 @@ fn input(args: &Args) -> Result<Box<dyn BufRead + Send>, Failure> {
 fn lines(args: &Args) -> Result<Source, Failure> {
     let separator = args.key_separator.as_ref().map(|text| text.replace("\\t", "\t"));
     let lines = Lines::new(input(args)?, if args.raw { Form::Raw } else { Form::Text }, MAX_VALUE_LEN);
-    Ok(Source(Box::new(lines.map(move |line| {
+    let mut warns_of_empty = !args.raw;
+    Ok(Source(Box::new(lines.zip(1_u64..).map(move |(line, number)| {
         let line = Bytes::from(line.map_err(|error| unreadable(&error))?);
+        if line.is_empty() && separator.is_none() && std::mem::take(&mut warns_of_empty) {
+            warn(format_args!("line {number} is empty; each such line is published as an empty message"));
+        }
+
         let Some(separator) = &separator else { return Ok((None, line)) };
         match line.windows(separator.len()).position(|part| part == separator.as_bytes()) {
             Some(at) => Ok((Some(line.slice(..at)), line.slice(at + separator.len()..))),

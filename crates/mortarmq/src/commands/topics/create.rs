@@ -26,7 +26,7 @@ pub(crate) struct Args {
     #[arg(long, short, value_name = "N", default_value_t = 0, hide_default_value = true)]
     partitions: u16,
     /// Values of unset settings: `standard` (the default) has key order, five attempts and a backoff; `simple` has none of them;
-    /// `amqp` is like a queue of RabbitMQ
+    /// `jobs` has no order, and retries for about a day; `amqp` is like a queue of RabbitMQ
     #[arg(long, value_name = "NAME", value_parser = preset)]
     preset: Option<Setting>,
     /// Deliver by priority, from this one (at most 255) down to 0; each priority is one partition

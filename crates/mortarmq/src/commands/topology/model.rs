@@ -175,8 +175,10 @@ impl Topic {
 
         if let Some(preset) = &mut self.preset {
             preset.make_ascii_lowercase();
-            if !matches!(preset.as_str(), "standard" | "simple" | "amqp") {
-                return Err(format!("unknown preset {preset:?}: expected \"standard\", \"simple\" or \"amqp\""));
+            if !matches!(preset.as_str(), "standard" | "jobs" | "simple" | "amqp") {
+                return Err(format!(
+                    "unknown preset {preset:?}: expected \"standard\", \"jobs\", \"simple\" or \"amqp\""
+                ));
             }
         }
         self.groups.values_mut().chain([&mut self.settings]).try_for_each(replace_aliases)?;

@@ -157,3 +157,35 @@ fn list_is_paged() {
         json!([["a1", "a2", "b1"], ["b2"], ["a1", "a2"]])
     );
 }
+
+#[test]
+fn paused_schedule_publishes_only_on_request() {
+    let (mut node, api) = Cluster::single();
+    let jobs = api.create("jobs", json!({"partitions": 1}));
+    let clock = api.create("clock", json!({"partitions": 1}));
+    api.put(PATH, every_second(json!({"payload": 1}))).expect(201);
+    api.put("/v1/topics/clock/schedules/tick", every_second(json!({"payload": 1}))).expect(201);
+
+    assert!(node.rows(&["schedules", "pause", "jobs", "tick"]).contains("\tpaused\t-\t"));
+    let published = jobs.drain("").len();
+    assert_eq!(api.put(PATH, every_second(json!({"payload": 2, "key": "k"}))).expect(200).json()["paused"], true);
+
+    node.nodes[0].stop();
+    node.serve(&[0]);
+    clock.drain("");
+    for _ in 0..2 {
+        clock.settle(&clock.take("wait=5s"), "").expect(204);
+    }
+    assert_eq!(api.get(PATH).json()["published"], published);
+
+    let id = node.rows(&["schedules", "run", "jobs", "tick"]);
+    let manual = jobs.drain("");
+    assert_eq!((manual.len(), &manual[0]["id"], &manual[0]["key"]), (1, &json!(id.trim()), &json!("k")));
+
+    let resumed = api.post(&format!("{PATH}/resume"), json!({})).expect(200).json();
+    let message = jobs.take("wait=5s");
+    assert_no_gap(&resumed, std::slice::from_ref(&message));
+    assert_eq!(api.post(&format!("{PATH}/pause"), json!({})).json()["last_id"].as_str().map(str::len), Some(36));
+    api.with("mortar-delay-ms", "1").post(&format!("{PATH}/run"), json!({})).expect(400);
+    api.post("/v1/topics/jobs/schedules/other/run", json!({})).expect(404);
+}

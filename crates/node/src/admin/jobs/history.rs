@@ -1,7 +1,8 @@
-//! The part of a job's status that only the ledger has: its last error, and how it was settled.
+//! The part of a job's status that only the ledger has: its last error, how it was settled, and its result.
 
 use bytes::Bytes;
 use mortarmq_admin_api::{JobView, MessageLocation};
+use mortarmq_calls::JobResponse;
 use mortarmq_delivery::DropReason;
 use mortarmq_shard::ledger::{LedgerError, LedgerEvent, LedgerKind};
 use mortarmq_shard::link_event::LinkEvent;
@@ -10,11 +11,12 @@ use mortarmq_types::{CommitIndex, PathId, Seq};
 
 /// Adds a group's events up to a commit index to the view of that moment.
 pub(super) fn add(
-    view: &mut JobView,
+    response: &mut JobResponse,
     ledger: Vec<Bytes>,
     path: Option<PathId>,
     through: CommitIndex,
 ) -> Result<(), LedgerError> {
+    let view = &mut response.view;
     let mut attempts = 0;
     let mut end = None;
 
@@ -48,6 +50,7 @@ pub(super) fn add(
     {
         view.attempts = attempts;
         set_end(view, &end);
+        response.result = (end.kind == LedgerKind::Acked).then_some(end.detail);
     }
     Ok(())
 }

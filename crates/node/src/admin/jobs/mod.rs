@@ -1,10 +1,12 @@
-//! The status of one job, and its cancel and reschedule.
+//! The status of one job, the wait for its end, and its cancel and reschedule.
 //!
 //! A response describes the job at one log position: that of the read index, or of the change. The ledger is read only for what the
 //! state does not know, so a job that has never run costs no disk read.
 
 mod history;
+mod list;
 mod view;
+mod waiters;
 
 use mortarmq_calls::refusal::{failure, unknown_topic};
 use mortarmq_calls::{Failure, JobAddress, JobChange, JobResponse, JobSummary, QueryResponse};
@@ -14,13 +16,15 @@ use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, S
 use mortarmq_types::{ClusterTime, KeyHash, PathId, Seq};
 use mortarmq_wire::ErrorCode;
 
+pub(crate) use self::list::list_jobs;
 pub(crate) use self::view::due_at_ms;
+pub(crate) use self::waiters::JobWaiters;
 use crate::admin::Admin;
 use crate::admin::operations::unknown_group;
 use crate::admin::queries::{PEEK_MAX, Requester, check_message};
 use crate::api::envelope::key_and_size;
 use crate::api::output::{ReadJob, ReadResult};
-use crate::base::Base;
+use crate::base::{Base, Freshness};
 use crate::consume::Consumers;
 use crate::engine::Engine;
 use crate::write::waiter::{Change, Job, ProposedChange};
@@ -31,13 +35,30 @@ pub(crate) struct PendingJob {
     requester: Requester,
     job: Job,
     response: JobResponse,
+    /// Whether retention had removed the message when the query arrived. Its result is then no longer shown.
+    is_trimmed: bool,
+}
+
+/// When a query about a job is answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Timing {
+    /// At once.
+    Now,
+    /// Once the job has ended.
+    AtEnd,
+    /// The same, for a query that has already waited.
+    Woken,
 }
 
 impl Job {
     /// Chooses the group. Only a topic without groups stands in for its queue: on any other, creating one would change nothing
     /// for the consumers.
-    fn resolve(state: &State, address: &JobAddress) -> Result<Self, Failure> {
+    pub(crate) fn resolve(state: &State, address: &JobAddress) -> Result<Self, Failure> {
         let (id, topic) = state.topic_by_name(&address.topic).ok_or_else(|| unknown_topic(&address.topic))?;
+        if address.incarnation.is_some_and(|expected| expected != id) {
+            return Err(Failure::new(ErrorCode::UnknownJob, "the topic of this job has been deleted"));
+        }
+
         let group = match (&address.group, topic.paths.keys().next()) {
             (Some(named), _) => named.as_str(),
             (None, Some(only)) if topic.paths.len() == 1 => only.as_str(),
@@ -113,17 +134,34 @@ impl Admin {
         consumers: &Consumers,
         requester: Requester,
         address: &JobAddress,
+        timing: Timing,
     ) -> Result<(), Failure> {
         let state = engine.base.state();
         let job = Job::resolve(state, address)?;
         let status = job.status(state, engine.base.time())?;
+        if timing != Timing::Now && status.state != JobState::Settled && requester.freshness == Freshness::Confirmed {
+            self.waiters.add(requester.query_id, address, &job, job.path(state));
+            return Ok(());
+        }
 
         let mut response = view::describe(engine, consumers, &job, status);
         response.warnings.extend(view::group_warning(state, &job));
 
+        let first_retained = state.topics[&job.topic].partitions[job.partition.index()].kept.first_seq;
+        let is_trimmed = job.seq < first_retained && timing != Timing::Woken;
         let needs_read = has_history(status) || view::needs_key(state, &job, status);
-        self.finish_job(engine, PendingJob { requester, job, response }, needs_read);
+        self.finish_job(engine, PendingJob { requester, job, response, is_trimmed }, needs_read);
         Ok(())
+    }
+
+    /// Runs the queries again whose jobs may have ended. Call it once the ledger events of the applied batches are queued.
+    pub(crate) fn serve_woken(&mut self, engine: &mut Engine, consumers: &Consumers) {
+        while let Some((query_id, address)) = self.waiters.poll_woken() {
+            let requester = Requester { query_id, position: engine.base.position(), freshness: Freshness::Confirmed };
+            if let Err(failure) = self.query_job(engine, consumers, requester, &address, Timing::Woken) {
+                engine.base.reply(query_id, Err(failure));
+            }
+        }
     }
 
     /// Responds to a change that apply has not refused.
@@ -149,7 +187,7 @@ impl Admin {
             history::set_dropped(&mut response.view, DropReason::Canceled);
             needs_read = attempts > 0;
         }
-        self.finish_job(engine, PendingJob { requester, job, response }, needs_read);
+        self.finish_job(engine, PendingJob { requester, job, response, is_trimmed: false }, needs_read);
     }
 
     fn finish_job(&mut self, engine: &mut Engine, pending: PendingJob, needs_read: bool) {
@@ -172,13 +210,15 @@ impl Admin {
         mut pending: PendingJob,
         result: ReadResult,
     ) {
-        let PendingJob { job, response, requester } = &mut pending;
+        let PendingJob { job, response, requester, is_trimmed } = &mut pending;
         let state = engine.base.state();
 
         let mut is_complete = false;
         if let ReadResult::Trace { record, ledger } = result {
-            is_complete =
-                history::add(&mut response.view, ledger, job.path(state), requester.position.commit_index).is_ok();
+            is_complete = history::add(response, ledger, job.path(state), requester.position.commit_index).is_ok();
+            if *is_trimmed && response.result.take_if(|result| !result.is_empty()).is_some() {
+                view::name(JobState::Settled).clone_into(&mut response.view.state);
+            }
 
             let stored = record.ok().flatten().and_then(|stored| key_and_size(&stored.record));
             if let Ok(status) = job.status(state, engine.base.time()) {

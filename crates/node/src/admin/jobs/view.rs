@@ -20,6 +20,7 @@ pub(super) fn describe(engine: &Engine, consumers: &Consumers, job: &Job, status
     let due = clock.timer(status.due);
 
     let mut view = JobView {
+        id: trace::message_id(state, job.topic, job.partition, job.seq),
         topic: job.topic_name.clone(),
         group: job.group.clone(),
         partition: job.partition.get(),
@@ -41,7 +42,7 @@ pub(super) fn describe(engine: &Engine, consumers: &Consumers, job: &Job, status
     if is_waiting && clock.timer(status.expires_at).is_some_and(|end| end <= due.unwrap_or(now)) {
         warnings.push("the job's TTL ends before it can run, so it will be dropped".to_owned());
     }
-    JobResponse { view, is_conflict: false, warnings }
+    JobResponse { view, is_conflict: false, warnings, result: None }
 }
 
 /// Sets the reason why a job waits, unless its `current` state is no longer that of the view.

@@ -3,10 +3,11 @@
 use mortarmq_admin_api::{DeadLetterInfo, Origin};
 use mortarmq_calls::{DeadLetterView, DeadLettersView, PeekedMessage};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
+use mortarmq_shard::names::source_name;
 use mortarmq_shard::{Path, State};
-use mortarmq_types::{Seq, TopicIncarnation};
+use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
-use super::trace::group_status;
+use super::trace::{group_status, message_id};
 
 /// Builds the view of the dead letters that were read, with their current status.
 pub(crate) fn view(
@@ -17,10 +18,15 @@ pub(crate) fn view(
 ) -> DeadLettersView {
     let topic = state.topics.get(&topic);
     let path = topic.and_then(|topic| state.paths.get(topic.paths.get(DEAD_LETTER_GROUP)?));
-    DeadLettersView {
-        topic: name,
-        dead_letters: messages.into_iter().map(|message| dead_letter(path, message)).collect(),
+    let source = topic.and_then(|topic| state.topic_by_name(source_name(&topic.name)?));
+
+    let mut dead_letters: Vec<_> = messages.into_iter().map(|message| dead_letter(path, message)).collect();
+    for DeadLetterView { info, .. } in &mut dead_letters {
+        let Origin { partition, sequence, .. } = info.origin;
+        let source = source.filter(|_| sequence != 0);
+        info.job_id = source.and_then(|(id, _)| message_id(state, id, Partition::new(partition), Seq::new(sequence)));
     }
+    DeadLettersView { topic: name, dead_letters }
 }
 
 fn dead_letter(path: Option<&Path>, message: PeekedMessage) -> DeadLetterView {
@@ -37,6 +43,7 @@ fn dead_letter(path: Option<&Path>, message: PeekedMessage) -> DeadLetterView {
             partition: header("mortarmq-dlq-partition").parse().unwrap_or_default(),
             sequence: header("mortarmq-dlq-sequence").parse().unwrap_or_default(),
         },
+        job_id: None,
         attempts: header("mortarmq-dlq-attempts").parse().unwrap_or_default(),
         reason: header("mortarmq-dlq-reason"),
         error: header("mortarmq-dlq-error"),

@@ -5,6 +5,12 @@ use mortarmq_delivery::{PathPartition, State as Standing};
 use mortarmq_shard::{Link, State};
 use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation, TopicTime, mutant};
 
+/// The job id of a message; `None` before apply version 3.
+pub(crate) fn message_id(state: &State, topic: TopicIncarnation, partition: Partition, seq: Seq) -> Option<String> {
+    let cluster_id = state.catalog.issuer_of(mortarmq_shard::MessageLocation { topic, partition, seq })?;
+    Some(mortarmq_admin_api::MessageId::new(cluster_id, topic.get(), partition.get(), seq.get()).to_string())
+}
+
 /// The state only knows that a message is settled; this looks up how in its history.
 pub(crate) fn resolve_settled(row: &mut TraceStanding, events: &[TraceEvent], is_kept: bool) {
     if row.standing != "acked" {

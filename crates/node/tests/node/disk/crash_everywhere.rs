@@ -149,6 +149,7 @@ fn handle(rig: &mut Rig, record: &mut Record, salt: u64) -> Result<(), Crashed> 
             | SettleKind::AckMessage
             | SettleKind::AckHidden
             | SettleKind::Postpone { .. }
+            | SettleKind::AckWith { .. }
             | SettleKind::Hide { .. } => {
                 unreachable!("a wire client never sends this")
             }

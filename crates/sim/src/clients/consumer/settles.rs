@@ -94,6 +94,7 @@ impl World {
             self.reach_across("first delivery after a restart", "first delivery after a failover");
         }
         self.consumers[number].held.insert(id, held);
+        self.consider_wait(number, delivery);
         if !self.decide_timeout(number, delivery, lease_ms) {
             self.decide(number, id, lease_ms);
         }
@@ -224,7 +225,11 @@ impl World {
         }
         self.tally.operations += said.len() as u64;
         let Some(said) = self.try_transaction(number, said) else { return };
-        let singles = said.iter().map(PendingSettle::single).collect::<Vec<_>>();
+        let mut singles = said.iter().map(PendingSettle::single).collect::<Vec<_>>();
+        for (single, settle) in singles.iter_mut().zip(&said) {
+            self.add_result(number, settle.held.topic, single);
+        }
+
         let consumer = &mut self.consumers[number];
         let Some(connection) = consumer.connection else { return self.call_settle(number, said, singles) };
         consumer.expects.push_back(Expect::Settled(said));
@@ -248,6 +253,9 @@ impl World {
                         self.keep_settle(number, &said);
                         self.note_acked(number, &said, position);
                         self.end_lease_of_later_extends(number, &said);
+                        if said.what == What::Ack && said.txn.is_none() && !said.held.was_retried {
+                            self.confirm_result(number, said.held.topic, &said.single());
+                        }
                     }
                     self.check_handle(&said, outcome);
                     let is_extended =

@@ -44,6 +44,10 @@ pub(crate) enum Caller {
     Job {
         change: usize,
     },
+    /// A wait for the end of a job, with its number.
+    Result {
+        wait: usize,
+    },
     /// An attach or detach, with its number in the history.
     Link {
         change: usize,
@@ -275,6 +279,7 @@ impl World {
             }
             Caller::Change { reached } => self.changed(reached, &replied.reply),
             Caller::Inspector(inspection) => self.inspected(inspection, &replied.reply),
+            Caller::Result { wait } => self.wait_ended(wait, &replied),
             Caller::Job { change } => self.job_changed(change, &replied),
             Caller::Link { change } => self.link_changed(change, &replied.reply),
             Caller::Pause(call) => self.pause_replied(call, &replied.reply),

@@ -1,7 +1,7 @@
 //! RabbitMQ's definitions file, as `rabbitmqctl` and the management plugin export it.
 
 use serde::{Deserialize, Deserializer};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 /// Arguments, or the keys of a policy.
 pub(super) type Table = Map<String, Value>;
@@ -30,7 +30,8 @@ impl Definitions {
     /// Parses a file, and rejects JSON that is about something else.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let file: Self = serde_json::from_str(text).map_err(|error| {
-            let kind = if error.is_data() { "" } else { "invalid JSON: " };
+            let kind =
+                if error.is_data() { invalid_policy(text).unwrap_or_default() } else { "invalid JSON: ".to_owned() };
             format!("{kind}{error}{}", mortarmq_text::lookalike_hint(text, error.line()))
         })?;
 
@@ -41,6 +42,20 @@ impl Definitions {
         }
         Ok(file)
     }
+}
+
+/// Names the first policy that cannot be read, with the key at fault. An export is one line, so a column helps nobody.
+fn invalid_policy(text: &str) -> Option<String> {
+    let file: Value = serde_json::from_str(text).ok()?;
+    let policy = file["policies"].as_array()?.iter().find(|policy| Policy::deserialize(*policy).is_err())?;
+
+    let is_invalid = |(key, value): &(&String, &Value)| {
+        let mut trial = json!({"pattern": "", "definition": {}});
+        trial[key.as_str()] = (*value).clone();
+        Policy::deserialize(trial).is_err()
+    };
+    let key = policy.as_object()?.iter().find(is_invalid).map(|(key, _)| format!(", key {key:?}"));
+    Some(format!("policy {}{}: ", policy["name"], key.unwrap_or_default()))
 }
 
 #[derive(Deserialize)]

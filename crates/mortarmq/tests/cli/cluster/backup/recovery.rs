@@ -90,6 +90,14 @@ fn p1_old_backup_of_a_shard_yields_to_the_table() {
     first.rows(&["topics", "delete", "deleted"]);
     create_in_shard_1(first, "later");
     let http = machines.http(0);
+    let partition = first.rows(&["peek", "kept"])[..1].to_owned();
+    let enqueue = || {
+        let stored = http.topic("kept").produce(&format!("partition={partition}"), "1").expect(202);
+        assert_eq!(stored.header("mortar-offset"), Some("1"));
+        stored.header("mortar-id").unwrap().to_owned()
+    };
+    let kept_job = http.topic("kept").get(&format!("/jobs/{partition}/0")).json()["id"].as_str().unwrap().to_owned();
+    let lost_job = enqueue();
     (0..200).for_each(|_| http.topic("kept").fill(1));
     first.rows(&["backup", &machines.path("newer")]);
 
@@ -120,6 +128,20 @@ fn p1_old_backup_of_a_shard_yields_to_the_table() {
         assert_eq!(eventually(node, &["peek", "kept"]).lines().count(), 1);
         assert_eq!(eventually(node, &["topics", "list"]).lines().count(), 3);
     }
+
+    // A new message gets the position of a lost one, but not its id, also after a move and a restart.
+    let new_job = enqueue();
+    machines.nodes[0].rows(&["topics", "move", "kept", "--shard", "0"]);
+    machines.nodes[0].stop();
+    machines.nodes[0].restart();
+    for (job, status) in [(kept_job, 200), (lost_job, 404), (new_job, 200)] {
+        assert_eq!(
+            wait_for(LONG, || Some(http.get(&format!("/v1/jobs/{job}")).status).filter(|status| *status != 503)),
+            status,
+            "{job}"
+        );
+    }
+
     create_in_shard_1(&machines.nodes[0], "later");
     machines.nodes[0].rows(&["topics", "move", "moved", "--shard", "1"]);
     assert!(machines.nodes[0].rows(&["peek", "moved"]).contains("early"));

@@ -1,12 +1,16 @@
 //! The status, cancel, reschedule and postponement of one job.
 
+mod commands;
 mod failover;
+mod ids;
+mod lists;
+mod results;
 
 use std::time::{Instant, SystemTime};
 
 use serde_json::{Value, json};
 
-use super::client::{Topic, assert_fields, column, sorted_payloads};
+use super::client::{Response, Topic, assert_fields, column, handle, sorted_payloads};
 use super::{LONG, assert_elapsed_at_least};
 use crate::support::{Cluster, wait_for};
 
@@ -23,6 +27,16 @@ fn queue(mut settings: Value) -> (Cluster, Topic) {
 fn schedule(topic: &Topic) -> String {
     let response = topic.with("mortar-delay-ms", &HOUR_MS.to_string()).produce("", "7").expect(202);
     format!("/jobs/{}/{}", response.header("mortar-partition").unwrap(), response.header("mortar-offset").unwrap())
+}
+
+/// Publishes a job, and returns its route by id.
+fn enqueue(topic: &Topic) -> String {
+    format!("/v1/jobs/{}", topic.produce("", "7").expect(202).header("mortar-id").unwrap())
+}
+
+/// Acks a message with a JSON body.
+fn ack_with(topic: &Topic, message: &Value, body: &str) -> Response {
+    topic.post(&format!("/ack?receipt_handle={}", handle(message)), body)
 }
 
 #[track_caller]

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_delivery::{Death, DropReason, JobState};
 use mortarmq_shard::command::{CreateTopic, Deliver, Evict, Forward, Settle};
-use mortarmq_shard::ledger::LedgerKind;
+use mortarmq_shard::ledger::{LedgerKind, TEXT_BYTES_MAX};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
     Applied, BatchBuilder, ChangeJob, ChangeTopic, Command, DeadLetterCode, Defaults, Effect, Grant, JobAction,
-    NewRoute, Outcome, RecordSizes, Route, RouteResult, Setting, SettingsPatch, SettleItem, SettleKind, Take, Times,
+    NewRoute, Outcome, RecordSizes, Route, RouteResult, Setting, SettingsPatch, SettleCode, SettleItem, SettleKind,
+    Take, Times,
 };
 use mortarmq_types::{MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq};
 
@@ -29,6 +30,8 @@ enum Property {
     EmptyQueue,
     /// Whatever waits progresses once its reason has gone.
     Progress,
+    /// A job's history keeps the result of the ack that settled it, and of no other.
+    Result,
 }
 
 /// The topic `jobs` with random settings, a `neighbor` that gets the same messages, and a `target` for dead letters.
@@ -55,7 +58,7 @@ fn properties_hold_for_all_queue_settings() {
 #[test]
 fn version_3_breaks_each_property() {
     let broken: BTreeSet<_> = (0..100).flat_map(|seed| World::play(seed, 3)).collect();
-    assert_eq!(broken.len(), 5, "only {broken:?}");
+    assert_eq!(broken.len(), 6, "only {broken:?}");
 }
 
 impl World {
@@ -151,9 +154,28 @@ impl World {
             if kind == SettleKind::Ack {
                 self.acked.entry(path).or_default().insert((partition, first_seq));
             }
-            let items = vec![SettleItem { partition, first_seq, first_delivery, count: 1, kind }];
-            self.run(&Command::Settle(Settle { path, items }));
+            self.settle(path, SettleItem { partition, first_seq, first_delivery, count: 1, kind });
         }
+    }
+
+    /// Settles a delivery, with a result if that is an ack, and then tries to ack it with another result.
+    fn settle(&mut self, path: PathId, mut item: SettleItem) {
+        let result = "r".repeat(*self.history.rng.pick(&[1, TEXT_BYTES_MAX]));
+        let rival = SettleItem { kind: SettleKind::AckWith { result: "rival".to_owned() }, ..item.clone() };
+        let is_ack = item.kind == SettleKind::Ack;
+        if is_ack && self.history.shard.state().defaults().apply_version >= 4 {
+            item.kind = SettleKind::AckWith { result: result.clone() };
+        }
+
+        let first = self.run(&Command::Settle(Settle { path, items: vec![item] }));
+        let is_done = first.outcomes == [Outcome::Settled(vec![SettleCode::Done])];
+        let second = self.run(&Command::Settle(Settle { path, items: vec![rival] }));
+
+        let kept = first.effects.iter().chain(&second.effects).filter_map(|effect| match effect {
+            Effect::Ledger(it) if it.event.kind == LedgerKind::Acked => Some(&it.event.detail),
+            _ => None,
+        });
+        self.expect(Property::Result, kept.eq((is_ack && is_done).then_some(&result)));
     }
 
     fn redrive(&mut self) {

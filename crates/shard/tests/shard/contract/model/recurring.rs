@@ -21,7 +21,13 @@ impl Model {
         let current_version = topic.schema_version();
         let (case, outcome) = match (&command.action, topic.schedules.get_mut(&command.name)) {
             (RecurringAction::Set { .. }, _) => return self.set_schedule(command, seen),
-            (RecurringAction::Retime { .. } | RecurringAction::Reset { .. }, _) => {
+            (
+                RecurringAction::Retime { .. }
+                | RecurringAction::Reset { .. }
+                | RecurringAction::Pause(_)
+                | RecurringAction::Resume { .. },
+                _,
+            ) => {
                 unreachable!("these histories end at apply version 3")
             }
             (_, None) => ("unknown schedule", refused(RecurringError::Unknown(command.name.clone()))),

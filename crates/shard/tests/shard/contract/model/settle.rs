@@ -75,7 +75,7 @@ impl Model {
             self.reach("settle of what lost its worth while leased");
         }
         match &item.kind {
-            SettleKind::Ack => {
+            SettleKind::Ack | SettleKind::AckWith { .. } => {
                 self.end_life(id, number, seq, Fate::Acked);
                 self.tell_end(id, number, seq, lease, attempt, LedgerKind::Acked);
             }
@@ -119,7 +119,9 @@ impl Model {
 /// How a settle is remembered, if it ends a delivery.
 fn verb(kind: &SettleKind, nothing_dies: bool) -> Option<SettleVerb> {
     match kind {
-        SettleKind::Ack | SettleKind::AckMessage | SettleKind::AckHidden => Some(SettleVerb::Ack),
+        SettleKind::Ack | SettleKind::AckWith { .. } | SettleKind::AckMessage | SettleKind::AckHidden => {
+            Some(SettleVerb::Ack)
+        }
         SettleKind::DeadLetter { .. } if !nothing_dies => Some(SettleVerb::DeadLetter),
         SettleKind::Nack { .. } | SettleKind::DeadLetter { .. } | SettleKind::ExtendFor { lease_ms: 0 } => {
             Some(SettleVerb::Nack)

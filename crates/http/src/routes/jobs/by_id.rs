@@ -1,0 +1,82 @@
+//! `/v1/jobs/{id}`: one job, named by its id.
+
+use mortarmq_admin_api::{Committed, JobView, MessageId};
+use mortarmq_calls::JobAddress;
+
+use super::{
+    Change, GroupOption, JobStatus, RescheduleRequest, apply, group_of, only_group, rescheduling, respond_with_status,
+};
+use crate::body::RawBody;
+use crate::intake::Context;
+use crate::parameters::{Parameters, Segments};
+use crate::refusal::Refusal;
+use crate::response::{RouteResult, json};
+
+/// Show a job's status
+#[utoipa::path(get, path = "/v1/jobs/{id}", operation_id = "job_by_id", tag = "jobs",
+    params(GroupOption, ("wait" = Option<String>, Query, example = "10s", description = "How long to wait for the job's end.")),
+    responses((status = 200, description = "The job's state, why it waits, and its result.", body = Committed<JobStatus>)),
+)]
+pub(crate) async fn status(node: Context, Segments(id): Segments<String>, parameters: Parameters) -> RouteResult {
+    let job = address(&node, &id, group_of(&parameters, None)?).await?;
+    respond_with_status(&node, job, parameters).await
+}
+
+/// Cancel a job
+///
+/// The status 409 means that the job is leased or settled. Its `state` is `canceled` if an earlier request has canceled it.
+#[utoipa::path(post, path = "/v1/jobs/{id}/cancel", operation_id = "cancel_job_by_id", tag = "jobs",
+    params(GroupOption), request_body = Option<GroupOption>,
+    responses((status = 200, description = "The group will not deliver the job.", body = Committed<JobView>)),
+)]
+pub(crate) async fn cancel(
+    node: Context,
+    Segments(id): Segments<String>,
+    parameters: Parameters,
+    body: RawBody,
+) -> RouteResult {
+    let job = address(&node, &id, only_group(&parameters, &body)?).await?;
+    json(&apply(&node, job, Change::Cancel).await?)
+}
+
+/// Reschedule a job, or run it now
+///
+/// The status 409 means that the job is leased or settled.
+#[utoipa::path(post, path = "/v1/jobs/{id}/reschedule", operation_id = "reschedule_job_by_id",
+    tag = "jobs", params(RescheduleRequest), request_body = Option<RescheduleRequest>,
+    responses((status = 200, description = "The job, with its new due time.", body = Committed<JobView>)),
+)]
+pub(crate) async fn reschedule(
+    node: Context,
+    Segments(id): Segments<String>,
+    parameters: Parameters,
+    body: RawBody,
+) -> RouteResult {
+    let (group, change) = rescheduling(&parameters, &body)?;
+    let job = address(&node, &id, group).await?;
+    json(&apply(&node, job, change).await?)
+}
+
+/// Retry a dead job
+///
+/// Redrives its dead letter. The status 409 means that the job is not dead, or that its dead letter is gone.
+#[utoipa::path(post, path = "/v1/jobs/{id}/retry", operation_id = "retry_job_by_id", tag = "jobs",
+    params(GroupOption), request_body = Option<GroupOption>,
+    responses((status = 200, description = "The job, whose attempts start again.", body = Committed<JobView>)),
+)]
+pub(crate) async fn retry(
+    node: Context,
+    Segments(id): Segments<String>,
+    parameters: Parameters,
+    body: RawBody,
+) -> RouteResult {
+    let job = address(&node, &id, only_group(&parameters, &body)?).await?;
+    json(&apply(&node, job, Change::Retry).await?)
+}
+
+pub(super) async fn address(node: &Context, id: &str, group: Option<String>) -> Result<JobAddress, Refusal> {
+    let id = MessageId::parse(id).ok_or_else(|| {
+        Refusal::parameter(format!("invalid job id: expected the id that a publish returned, not {id:?}"))
+    })?;
+    Ok(node.queue().find_job(id, group).await?)
+}

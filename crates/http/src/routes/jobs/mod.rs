@@ -1,0 +1,154 @@
+//! The routes of jobs. A job is named by its id or by its position, and both forms share the steps in this file.
+
+pub(crate) mod bulk;
+pub(crate) mod by_id;
+pub(crate) mod by_position;
+pub(crate) mod list;
+
+use std::time::Duration;
+
+use mortarmq_admin_api::{Committed, JobView};
+use mortarmq_calls::{JobAddress, JobResponse, queries};
+use mortarmq_shard::command::JobAction;
+use mortarmq_shard::ledger::JobResult;
+use mortarmq_shard::settings::AGE_MAX_MS;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use serde_json::value::RawValue;
+use utoipa::{IntoParams, ToSchema};
+
+use super::topic_fields::parse_number;
+use crate::body::{self, RawBody};
+use crate::intake::Context;
+use crate::parameters::{Parameters, either, given_twice};
+use crate::refusal::Refusal;
+use crate::response::{RouteResult, ask, committed, marked};
+use crate::wait::Wait;
+
+/// The change that a route makes.
+#[derive(Clone, Copy, Debug)]
+enum Change {
+    Cancel,
+    Reschedule { delay_ms: u64 },
+    Retry,
+}
+
+/// The group of a job.
+#[derive(Deserialize, IntoParams, ToSchema)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+#[schema(as = CancelRequest)]
+struct GroupOption {
+    /// Defaults to the topic's only group, or else to `default`. A change applies to no other group.
+    group: Option<String>,
+}
+
+/// The options of a reschedule.
+#[derive(Deserialize, IntoParams, ToSchema)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+struct RescheduleRequest {
+    /// Defaults to the topic's only group, or else to `default`. A change applies to no other group.
+    group: Option<String>,
+    /// The new delay, from now. It is required in the query or in the body.
+    #[param(value_type = Option<u64>)]
+    #[schema(value_type = Option<u64>)]
+    delay_ms: Option<Value>,
+}
+
+/// A job with its result.
+#[derive(Serialize, ToSchema)]
+struct JobStatus<'a> {
+    #[serde(flatten)]
+    view: JobView,
+    /// The value that its ack stored, or `null`. Absent unless the job is acked and the caller may produce or consume.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Value>)]
+    result: Option<&'a RawValue>,
+    /// Why the worker could not store its result, or `null`. Absent whenever `result` is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    result_error: Option<Option<&'a str>>,
+}
+
+/// Responds with a job's status, after the wait that the request asks for.
+async fn respond_with_status(node: &Context, job: JobAddress, parameters: Parameters) -> RouteResult {
+    let wait = Wait::of(node, &parameters)?;
+    // The parameters share the connection's read buffer, which a waiting request should not keep.
+    drop(parameters);
+
+    let (mark, response) = match wait.ms {
+        0 => ask(node, queries::Job { job }).await?,
+        ms => marked(node.queue().await_job(&node.caller, job, Duration::from_millis(ms)).await?)?,
+    };
+    let JobResponse { view, warnings, result, .. } = *response;
+
+    let (result, result_error) = match result.as_deref().map(JobResult::decode) {
+        None => (None, None),
+        Some(JobResult::Error(text)) => (Some(RawValue::NULL), Some(Some(text))),
+        Some(JobResult::Value(json)) => {
+            let value = serde_json::from_str(json).map_err(|_| Refusal::internal("the stored result is not JSON"))?;
+            (Some(value), Some(None))
+        }
+    };
+    let status = Committed { warnings, ..committed(mark.position, JobStatus { view, result, result_error }) };
+    Ok(wait.report(mark.json(&status)?))
+}
+
+/// Changes a job, and returns it.
+async fn apply(node: &Context, job: JobAddress, change: Change) -> Result<Committed<JobView>, Refusal> {
+    let Context { caller, .. } = node;
+    let (position, JobResponse { view, is_conflict, warnings, .. }) = match change {
+        Change::Cancel => node.queue().change_job(caller, job, JobAction::Cancel).await?,
+        Change::Reschedule { delay_ms } => {
+            node.queue().change_job(caller, job, JobAction::Reschedule { delay_ms }).await?
+        }
+        Change::Retry => node.queue().retry_job(caller, job).await?,
+    };
+
+    if is_conflict {
+        let text = conflict_text(&view, change);
+        return Err(Refusal::job_conflict(view, text));
+    }
+    Ok(Committed { warnings, ..committed(position, view) })
+}
+
+fn conflict_text(JobView { state, group, .. }: &JobView, change: Change) -> String {
+    match (change, state.as_str()) {
+        (Change::Cancel | Change::Reschedule { .. }, _) => {
+            format!("the job is already {state} in group {group:?}; only a waiting job can be changed")
+        }
+        (Change::Retry, "dead") => {
+            "the job is dead, but its dead letter was purged, forwarded or consumed, or is unreadable".to_owned()
+        }
+        (Change::Retry, "settled") => {
+            "retention has removed the job's history; if its dead letter remains, use: mortarmq dlq redrive".to_owned()
+        }
+        (Change::Retry, _) => format!("the job is {state} in group {group:?}; only a dead job can be retried"),
+    }
+}
+
+/// The `group` of a request that has no other option.
+fn only_group(parameters: &Parameters, body: &RawBody) -> Result<Option<String>, Refusal> {
+    group_of(parameters, body::parse::<GroupOption>(body.bytes()?)?.group)
+}
+
+/// The `group` and the change of a reschedule.
+fn rescheduling(parameters: &Parameters, body: &RawBody) -> Result<(Option<String>, Change), Refusal> {
+    let RescheduleRequest { group, delay_ms } = body::parse(body.bytes()?)?;
+    Ok((group_of(parameters, group)?, Change::Reschedule { delay_ms: delay_of(parameters, delay_ms)? }))
+}
+
+fn group_of(parameters: &Parameters, in_body: Option<String>) -> Result<Option<String>, Refusal> {
+    Ok(either("group", parameters.text("group")?, in_body)?.filter(|group| !group.is_empty()))
+}
+
+fn delay_of(parameters: &Parameters, in_body: Option<Value>) -> Result<u64, Refusal> {
+    if parameters.is_ambiguous("delay_ms") {
+        return Err(given_twice("delay_ms"));
+    }
+
+    let in_body = in_body.map(|value| parse_number("delay_ms", &value.to_string())).transpose()?.flatten();
+    either("delay_ms", parameters.number("delay_ms", 0..=AGE_MAX_MS)?, in_body)?
+        .ok_or_else(|| Refusal::parameter("delay_ms required: the new delay from now, or 0 to run the job now"))
+}

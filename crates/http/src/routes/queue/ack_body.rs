@@ -1,0 +1,128 @@
+//! The body of an ack: the handles of a batch, and the results or the error text that the job's history keeps.
+
+use mortarmq_calls::ErrorCode;
+use mortarmq_shard::SettleKind;
+use mortarmq_shard::ledger::{JobResult, TEXT_BYTES_MAX, longest_start};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use utoipa::ToSchema;
+
+use crate::body::{self, Bounded, Fields};
+use crate::refusal::Refusal;
+use crate::unknown_input::check_ack_body;
+
+/// The leases to settle, if the query names none, and what to record.
+#[derive(Default, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = AckBatch)]
+pub(super) struct AckBody<'a> {
+    #[schema(value_type = Option<Vec<String>>, min_items = 1, max_items = 100)]
+    receipt_handles: Option<Bounded<String, 100>>,
+    /// The result of a single ack: any JSON value of up to 4096 bytes.
+    #[serde(borrow)]
+    #[schema(value_type = Option<Value>)]
+    result: Option<&'a RawValue>,
+    /// The result for each handle of a batch, or `null`.
+    #[serde(borrow)]
+    #[schema(value_type = Option<Vec<Value>>)]
+    results: Option<Bounded<&'a RawValue, 100>>,
+    /// Why the acked jobs have no result, although they should.
+    result_error: Option<String>,
+    /// The error text of a nack or dead letter, as in the query.
+    pub(super) reason: Option<String>,
+}
+
+impl<'a> AckBody<'a> {
+    /// The body of a request without a handle in its query.
+    pub(super) fn of_batch(bytes: &'a [u8]) -> Result<Self, Refusal> {
+        let parsed = body::parse::<Self>(bytes);
+        if bytes.len() > body::SMALL_BYTES && !parsed.as_ref().is_ok_and(|body| body.results.is_some()) {
+            return Err(body::too_large(ErrorCode::TooLarge, body::SMALL_BYTES));
+        }
+
+        let body = parsed?;
+        if body.result.is_some() {
+            return Err(Refusal::parameter("a batch takes results, with one value for each of its receipt_handles"));
+        }
+        Ok(body)
+    }
+
+    /// The body of a request with a handle in its query. It may be anything, such as the message that the consumer received.
+    pub(super) fn of_single(bytes: &'a [u8], handle: String) -> Result<Self, Refusal> {
+        let mut body = Self {
+            receipt_handles: Some(Bounded(Vec::from_iter((!handle.is_empty()).then_some(handle)))),
+            ..Self::default()
+        };
+        let Ok(Fields(fields)) = body::parse(bytes) else {
+            check_ack_body(bytes, &[])?;
+            return Ok(body);
+        };
+
+        for (name, value) in fields {
+            match name.as_str() {
+                "result" => body.result = Some(value).filter(|value| !is_null(value)),
+                "result_error" => body.result_error = text(&name, value)?,
+                "reason" => body.reason = text(&name, value)?,
+                _ => {}
+            }
+        }
+        check_ack_body(bytes, &["result", "result_error", "reason"])?;
+        Ok(body)
+    }
+
+    /// Ignores the result of a single settle, as release 0.3.0 does.
+    pub(super) const fn ignore_result(&mut self) {
+        self.result = None;
+    }
+
+    /// Each handle with its action, which is `kind` unless the body adds a result to an ack.
+    pub(super) fn into_items(self, kind: &SettleKind) -> Result<Vec<(String, SettleKind)>, Refusal> {
+        let handles = self.receipt_handles.map(|handles| handles.0).unwrap_or_default();
+        if handles.is_empty() {
+            return Err(Refusal::parameter(
+                "receipt_handle required: send it in the query, or receipt_handles in the body",
+            ));
+        }
+
+        let values = self.results.map(|results| results.0).or_else(|| self.result.map(|result| vec![result]));
+        let kinds = match (values, self.result_error) {
+            (None, None) => vec![kind.clone(); handles.len()],
+            _ if *kind != SettleKind::Ack => return Err(Refusal::parameter("only an ack can have a result")),
+            (Some(_), Some(_)) => return Err(Refusal::parameter("send a result or a result_error, not both")),
+            (Some(values), None) if values.len() != handles.len() => {
+                return Err(Refusal::parameter("results needs one value for each of the receipt_handles"));
+            }
+            (Some(values), None) => values.into_iter().map(ack_with).collect::<Result<_, _>>()?,
+            (None, Some(error)) => {
+                let result = JobResult::Error(longest_start(&error, TEXT_BYTES_MAX)).encode();
+                vec![SettleKind::AckWith { result }; handles.len()]
+            }
+        };
+        Ok(handles.into_iter().zip(kinds).collect())
+    }
+}
+
+fn ack_with(value: &RawValue) -> Result<SettleKind, Refusal> {
+    let bytes = value.get().len();
+    if bytes > TEXT_BYTES_MAX {
+        let text = format!(
+            "a result has {bytes} bytes, and the limit is {TEXT_BYTES_MAX}; nothing was settled: store it elsewhere and send \
+             a reference, or ack with a result_error"
+        );
+        return Err(Refusal::new(ErrorCode::TooLarge, text));
+    }
+
+    Ok(if is_null(value) {
+        SettleKind::Ack
+    } else {
+        SettleKind::AckWith { result: JobResult::Value(value.get()).encode() }
+    })
+}
+
+fn text(name: &str, value: &RawValue) -> Result<Option<String>, Refusal> {
+    serde_json::from_str(value.get()).map_err(|_| Refusal::parameter(format!("{name} must be a string")))
+}
+
+fn is_null(value: &RawValue) -> bool {
+    value.get() == "null"
+}

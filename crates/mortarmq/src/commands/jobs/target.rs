@@ -1,0 +1,159 @@
+//! The jobs that a command names, by their ids or by a position, and the requests about them.
+
+use std::time::Duration;
+
+use mortarmq_admin_api::{Committed, JobChanged, JobChanges, JobView, MessageId, MessageLocation};
+use mortarmq_wire::ErrorCode;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::admin::{Admin, AdminArgs, Method, Route};
+use crate::commands::trace;
+use crate::errors::Failure;
+use crate::output::RowArgs;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The job's id or SQS MessageId; or else its topic, partition and sequence, as printed by `pub`
+    #[arg(value_name = "ID | TOPIC PARTITION SEQ", required = true)]
+    words: Vec<String>,
+    /// Offset instead of SEQ, as returned over HTTP; it is SEQ minus 1
+    #[arg(long, value_name = "N")]
+    offset: Option<u64>,
+    /// Consumer group; without it, the topic's only group or `default`
+    #[arg(long, value_name = "NAME")]
+    group: Option<String>,
+    #[command(flatten)]
+    admin: AdminArgs,
+    #[command(flatten)]
+    pub(super) rows: RowArgs,
+}
+
+/// The last segment of a change's route, and its body.
+pub(super) struct Change {
+    pub(super) verb: &'static str,
+    pub(super) body: Value,
+}
+
+impl Change {
+    /// Whether a conflict shows that the change is made. A repeated cancel succeeds, because the first response may have been lost.
+    pub(super) fn is_done(&self, job: &JobView) -> bool {
+        self.verb == "cancel" && job.state == "canceled"
+    }
+}
+
+/// One job.
+pub(super) struct Target<'a> {
+    admin: Admin,
+    path: Vec<String>,
+    /// The topic, if the path names it.
+    topic: Option<String>,
+    group: &'a str,
+}
+
+impl<'a> Target<'a> {
+    pub(super) fn new(args: &'a Args) -> Result<Self, Failure> {
+        let position = args.position()?;
+        let admin = Admin::new(&args.admin)?;
+        let group = args.group.as_deref().unwrap_or_default();
+
+        let MessageLocation { topic, partition, sequence } = match position {
+            Some(position) => position,
+            None if has_job_ids(&admin) => {
+                return Ok(Self { admin, path: vec!["jobs".to_owned(), args.words[0].clone()], topic: None, group });
+            }
+            None => trace::locate(&admin, &args.words[0], "jobs status")?,
+        };
+        let path = ["topics", &topic, "jobs", &partition.to_string(), &(sequence - 1).to_string()].map(str::to_owned);
+        Ok(Self { admin, path: path.into(), topic: Some(topic), group })
+    }
+
+    /// The job's status, as soon as it has ended or else after `wait`.
+    pub(super) fn status<T: DeserializeOwned>(&self, wait: Duration) -> Result<T, Failure> {
+        let wait_text = format!("{}ms", wait.as_millis());
+        let query = [("group", self.group), ("wait", wait_text.as_str())];
+        let route = Route { path: &self.path(None), query: &query[..if wait.is_zero() { 1 } else { 2 }] };
+
+        match &self.topic {
+            Some(topic) => self.admin.get_of_topic(topic, route),
+            None => self.admin.get(route),
+        }
+        .map_err(with_group_remedy)
+    }
+
+    pub(super) fn change(&self, change: &Change) -> Result<Committed<JobView>, Failure> {
+        let route = Route { path: &self.path(Some(change.verb)), query: &[("group", self.group)] };
+        let result = match &self.topic {
+            Some(topic) => self.admin.post_of_topic(topic, route, &change.body),
+            None => self.admin.send(route, Method::Post(&change.body.to_string())),
+        };
+
+        match result.map_err(with_group_remedy) {
+            Err(conflict) if conflict.code() == Some(ErrorCode::JobConflict) => {
+                let status = self.status::<Committed<JobView>>(Duration::ZERO);
+                status.ok().filter(|status| change.is_done(&status.view)).ok_or(conflict)
+            }
+            result => result,
+        }
+    }
+
+    fn path(&self, verb: Option<&'static str>) -> Vec<&str> {
+        ["v1"].into_iter().chain(self.path.iter().map(String::as_str)).chain(verb).collect()
+    }
+}
+
+impl Args {
+    /// The position that the arguments give; `None` for one id.
+    fn position(&self) -> Result<Option<MessageLocation>, Failure> {
+        let invalid = |what: &str| Failure::arguments(what, "name a job by its id, or as TOPIC PARTITION SEQ");
+        let (topic, partition, sequence) = match (&self.words[..], self.offset) {
+            ([id], None) if MessageId::parse(id).is_some() => return Ok(None),
+            ([text], None) => {
+                return Err(invalid(&format!("{text:?} is not a job id or an SQS MessageId from MortarMQ")));
+            }
+            ([topic, partition], Some(offset)) => (topic, partition, offset.saturating_add(1)),
+            ([topic, partition, sequence], None) => match sequence.parse() {
+                Ok(sequence @ 1..) => (topic, partition, sequence),
+                _ => {
+                    return Err(invalid(
+                        "SEQ must be a number from 1; pass an offset, which counts from 0, as --offset N",
+                    ));
+                }
+            },
+            _ => return Err(invalid("expected one id, TOPIC PARTITION SEQ, or TOPIC PARTITION --offset N")),
+        };
+
+        let partition = partition.parse().map_err(|_| invalid("PARTITION must be a number"))?;
+        Ok(Some(MessageLocation { topic: topic.clone(), partition, sequence }))
+    }
+}
+
+/// Changes the jobs if the arguments are several ids, and returns one result for each.
+pub(super) fn change_many(args: &Args, change: &Change) -> Result<Option<Vec<JobChanged>>, Failure> {
+    // A topic can have a name that looks like an id, but a partition cannot.
+    let is_many = args.offset.is_none() && args.words.get(1).is_some_and(|second| MessageId::parse(second).is_some());
+    if !is_many {
+        return Ok(None);
+    }
+
+    let mut body = change.body.clone();
+    body["ids"] = args.words.clone().into();
+    let route =
+        Route { path: &["v1", "jobs", change.verb], query: &[("group", args.group.as_deref().unwrap_or_default())] };
+
+    let changes: JobChanges = Admin::new(&args.admin)?.send(route, Method::Post(&body.to_string()))?;
+    Ok(Some(changes.results))
+}
+
+/// Whether the cluster finds jobs by their ids. Release 0.3.0 has only the ids of SQS, which the command resolves itself.
+fn has_job_ids(admin: &Admin) -> bool {
+    let broker = admin.get::<Value>(Route { path: &["v1", "broker"], query: &[] });
+    broker.is_ok_and(|broker| broker["apply_version"].as_u64() >= Some(4))
+}
+
+fn with_group_remedy(failure: Failure) -> Failure {
+    if failure.cause().contains("group required") {
+        return failure.with_remedy("run the command with --group NAME for each group".to_owned());
+    }
+    failure
+}

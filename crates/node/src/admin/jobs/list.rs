@@ -1,0 +1,75 @@
+//! Finds the jobs of a group that are in one state, without reading the disk.
+
+use mortarmq_calls::{Failure, JobAddress, JobFilter, JobPositions, QueryResponse};
+use mortarmq_delivery::{JobState, PathPartition};
+use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
+use mortarmq_shard::state::PartitionState;
+use mortarmq_types::{Partition, Seq};
+
+use crate::base::Base;
+use crate::write::waiter::Job;
+
+/// The positions of up to `limit` jobs, from that of `first` on.
+pub(crate) fn list_jobs(
+    base: &Base,
+    first: &JobAddress,
+    filter: JobFilter,
+    limit: usize,
+) -> Result<QueryResponse, Failure> {
+    let state = base.state();
+    let job = Job::resolve(state, first)?;
+    let mut list = JobPositions { topic: job.topic, group: job.group.clone(), found: Vec::new(), next: None };
+
+    let (id, group) = match (filter, state.dead_letters_of(job.topic)) {
+        (JobFilter::Dead, Some(dead_letters)) => (dead_letters, DEAD_LETTER_GROUP),
+        (JobFilter::Dead, None) => return Ok(QueryResponse::JobPositions(list)),
+        (JobFilter::Delayed | JobFilter::Retrying | JobFilter::Running, _) => (job.topic, job.group.as_str()),
+    };
+    let topic = &state.topics[&id];
+    let path = topic.paths.get(group).map(|path| &state.paths[path]);
+
+    let mut steps = 0;
+    'search: for (index, stored) in topic.partitions.iter().enumerate().skip(job.partition.index()) {
+        let partition = Partition::from_index(index);
+        let own = path.map(|path| &path.partitions[index]);
+
+        let mut from = if partition == job.partition { job.seq } else { Seq::FIRST };
+        while let Some(seq) = next_candidate(stored, own, filter, from) {
+            if list.found.len() >= limit || steps == STEPS_MAX {
+                list.next = Some((partition, seq));
+                break 'search;
+            }
+            steps += 1;
+
+            if state.job(id, group, partition, seq, base.time()).is_ok_and(|job| is_listed(filter, job.state)) {
+                list.found.push((partition, seq));
+            }
+            from = seq.next();
+        }
+    }
+    Ok(QueryResponse::JobPositions(list))
+}
+
+/// The first message from `from` on that may be in the list. A backlog is never visited, except that of dead letters.
+fn next_candidate(stored: &PartitionState, own: Option<&PathPartition>, filter: JobFilter, from: Seq) -> Option<Seq> {
+    let tracked = own.and_then(|own| own.next_tracked(from));
+    let untracked = match filter {
+        JobFilter::Running => return tracked.filter(|_| own.is_some_and(|own| own.in_flight() > 0)),
+        JobFilter::Retrying => return tracked.filter(|_| own.is_some_and(|own| own.scheduled() > 0)),
+        JobFilter::Delayed => stored.schedule.from_seq(from).next().map(|at| at.seq),
+        JobFilter::Dead => own.map(|own| own.position().max(from)).filter(|seq| *seq <= stored.last_seq),
+    };
+    tracked.into_iter().chain(untracked).min()
+}
+
+fn is_listed(filter: JobFilter, state: JobState) -> bool {
+    match filter {
+        JobFilter::Delayed => state == JobState::Delayed,
+        JobFilter::Retrying => state == JobState::Retrying,
+        JobFilter::Running => state == JobState::Leased,
+        JobFilter::Dead => state != JobState::Settled,
+    }
+}
+
+/// The messages that one query examines, which bounds how long it holds the event loop.
+const STEPS_MAX: usize = 2048;

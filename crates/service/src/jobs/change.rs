@@ -1,0 +1,110 @@
+//! Cancels, reschedules and retries one job.
+//!
+//! The caller must be able to consume the topic, or manage it. `produce` is not enough: positions are consecutive, so one producer
+//! could drop the jobs of all others.
+
+use mortarmq_admin_api::DeadLetterCounts;
+use mortarmq_calls::refusal::back_pressure;
+use mortarmq_calls::{AdminOperation, Failure, JobAddress, JobChange, JobResponse, queries};
+use mortarmq_shard::DeadLetterCode;
+use mortarmq_shard::command::JobAction;
+use mortarmq_shard::settings::AGE_MAX_MS;
+use mortarmq_types::{Position, Seq};
+use mortarmq_wire::{ErrorCode, Outcome};
+use tokio::sync::SemaphorePermit;
+
+use super::{confirmed, hide_texts};
+use crate::access::Action;
+use crate::access::audit::Audit;
+use crate::access::login::{Caller, forbidden};
+use crate::admin::typed;
+use crate::messages::random_id;
+use crate::queue::Queue;
+
+impl Queue {
+    /// Changes a job, unless the response reports a conflict.
+    ///
+    /// # Errors
+    /// With the outcome `unknown`, the change may have been applied.
+    pub async fn change_job(
+        &self,
+        caller: &Caller,
+        job: JobAddress,
+        action: JobAction,
+    ) -> Result<(Position, JobResponse), Failure> {
+        if matches!(action, JobAction::Reschedule { delay_ms } if delay_ms > AGE_MAX_MS) {
+            let text = format!("a delay may be at most {AGE_MAX_MS} ms (100 years)");
+            return Err(Failure::new(ErrorCode::MalformedPayload, text));
+        }
+        let _slot = self.authorize_job_change(caller, &job.topic).await?;
+
+        let operation = AdminOperation::Job(JobChange { job, action, request_id: random_id()? });
+        let audit = Audit::from_operation(&caller.rights, &operation);
+        let (position, mut response) = typed::<Box<JobResponse>>(self.run_operation(operation, audit).await?)?;
+
+        hide_texts(caller, &mut response);
+        Ok((position, *response))
+    }
+
+    /// Redrives the dead letter of a job. The response reports a conflict if the job is not dead, or its dead letter is gone.
+    ///
+    /// # Errors
+    /// With the outcome `unknown`, the job may have been redriven.
+    pub async fn retry_job(&self, caller: &Caller, mut job: JobAddress) -> Result<(Position, JobResponse), Failure> {
+        let _slot = self.authorize_job_change(caller, &job.topic).await?;
+        // The dead letter's sequence must not reach a later topic of the same name.
+        if job.incarnation.is_none() {
+            job.incarnation = Some(self.current_listing(&job.topic).await?.id);
+        }
+
+        let (position, before) = self.current_job(caller, &job).await?;
+        let Some(dead_letter) = before.view.dead_letter.as_ref().map(|at| Seq::new(at.sequence)) else {
+            return Ok((position, JobResponse { is_conflict: true, ..before }));
+        };
+
+        job.group = Some(before.view.group);
+        let operation = AdminOperation::RetryJob { job: job.clone(), dead_letter };
+        let audit = Audit::from_operation(&caller.rights, &operation);
+        let (_, counts) = typed::<DeadLetterCounts>(self.run_operation(operation, audit).await?)?;
+
+        let was_refused = |code: DeadLetterCode| counts.refused.contains_key(code.word());
+        if was_refused(DeadLetterCode::Full) || was_refused(DeadLetterCode::Moving) {
+            return Err(back_pressure("the group is full, or being purged or moved; nothing was changed: retry later"));
+        }
+
+        match self.current_job(caller, &job).await {
+            Ok((position, after)) => Ok((position, JobResponse { is_conflict: counts.done == 0, ..after })),
+            Err(failure) if counts.done > 0 => {
+                let message = format!("the job was retried, but its status is unavailable: {}", failure.message);
+                Err(Failure { outcome: Outcome::Unknown, message, ..failure })
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    async fn current_job(&self, caller: &Caller, job: &JobAddress) -> Result<(Position, JobResponse), Failure> {
+        let reply = self.query(caller, queries::Job { job: job.clone() }).await;
+        Ok((reply.position, *confirmed(reply)?))
+    }
+
+    /// Checks the caller's rights, and returns its share of the operations.
+    async fn authorize_job_change(&self, caller: &Caller, topic: &str) -> Result<Option<SemaphorePermit<'_>>, Failure> {
+        caller.require_visible(topic)?;
+        let slot = self.slots.owners.acquire().await.ok();
+
+        if !caller.rights.may(Action::Consume, topic) {
+            self.managed_listing(caller, topic).await.map_err(|failure| match failure.code {
+                ErrorCode::Forbidden => forbidden(FORBIDDEN),
+                _ => failure,
+            })?;
+        }
+
+        if !caller.rights.is_admin() {
+            caller.check_lock(&*self.current_catalog().await?, topic)?;
+        }
+        Ok(slot)
+    }
+}
+
+const FORBIDDEN: &str = "changing a job needs the consume grant on this topic, or its ownership, which an admin gives with: \
+    mortarmq topics set TOPIC owner=NAME";
