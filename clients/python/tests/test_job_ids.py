@@ -11,7 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import mortarmq.message
-from mortarmq import InvalidRequestError, JobConflictError, NotFoundError, Outgoing, Published, Reject
+from mortarmq import InvalidRequestError, JobConflictError, NotFoundError, Outgoing, Published, Reject, UnavailableError
+
+STALE_PENDING = (200, {}, '{"stale":true,"state":"pending"}')
+STALE_UNKNOWN = (404, {}, '{"stale":true,"error":"no such job","code":"UNKNOWN_JOB","outcome":"refused"}')
 
 
 def reject(message):
@@ -106,6 +109,22 @@ def test_waiting_does_not_spin(connect, stub):
     stub.responses = [(200, {}, '{"state":"pending"}')]
     assert connect(stub.url).job("id", wait=0.5)["state"] == "pending"
     assert len(stub.requests) <= 4
+
+
+@pytest.mark.parametrize("response", [STALE_PENDING, STALE_UNKNOWN], ids=["pending", "unknown"])
+@pytest.mark.parametrize("wait", [1e-6, 1])
+def test_waiting_leaves_a_stale_node(client, connect, broker, stub, topic, response, wait):
+    client.cancel(published := client.publish(topic, 1))
+    stub.responses = [response]
+    assert connect([stub.url, broker.url]).job(published, wait=wait)["state"] == "canceled"
+
+
+def test_waiting_outlasts_stale_nodes(connect, stub):
+    stub.responses = [STALE_UNKNOWN]
+    started = time.monotonic()
+    with pytest.raises(UnavailableError):
+        connect(stub.url, timeout=0.3).job("id", wait=0.8)
+    assert time.monotonic() - started >= 0.75
 
 
 def test_lists_have_pages(client, topic):

@@ -1,6 +1,7 @@
 """The conversion of arguments and results, and the checks of a declaration."""
 
 import dataclasses
+import enum
 import math
 import socket
 import subprocess
@@ -9,12 +10,13 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Annotated, Any, Literal
 from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
 
 import pytest
-from pydantic import BaseModel, ConfigDict, Field, SecretStr
+from pydantic import BaseModel, ConfigDict, Field, PlainSerializer, PlainValidator, SecretStr
 
 from mortarmq import Client
-from mortarmq.tasks import App, JobFailedError, TaskWorker
+from mortarmq.tasks import App, JobFailedError, ResultUnavailableError, TaskWorker
 
 
 @dataclasses.dataclass
@@ -27,6 +29,33 @@ class Order(BaseModel):
     model_config = ConfigDict(strict=True)
     order_id: UUID = Field(alias="id")
     lines: list[Line]
+
+
+@dataclasses.dataclass(eq=False)
+class Charge:
+    amount: int
+
+
+@dataclasses.dataclass(eq=False)
+class Refund:
+    amount: int
+
+
+class Account(BaseModel):
+    note: str = Field("", exclude=True)
+    details: Any = None
+
+
+class Savings(Account):
+    rate: int = 1
+
+
+class Opaque:
+    pass
+
+
+Size = enum.IntEnum("Size", "SMALL")
+Speed = enum.IntEnum("Speed", "SLOW")
 
 
 def identity_task(app, annotation):
@@ -75,6 +104,14 @@ def test_values_keep_their_types(app):
         (Annotated[int, Field(gt=0)], 0, "greater than 0"),
         (Line, Line(Decimal(1), "many"), "count|int"),
         (SecretStr, SecretStr("password"), "mask a secret"),
+        (Charge | Refund, Refund(5), "Refund would arrive as a different Charge"),
+        (Size | Speed, Speed.SLOW, "would arrive"),
+        (tuple[float | None], (math.inf,), "would arrive"),
+        (dict[str, Any] | Line, {"a": [Decimal(1)]}, "Decimal would arrive as a different str"),
+        (Account, Account(details={"at": datetime.now(UTC)}), "would arrive"),
+        (Account, Account(details={1: 2}), "would arrive"),
+        (list[Account], [Savings()], "would arrive"),
+        (Account, Account(note="private"), "would arrive"),
     ],
     ids=lambda it: it if isinstance(it, str) else "",
 )
@@ -82,6 +119,27 @@ def test_bad_argument_fails_before_any_request(annotation, value, text, stub):
     with pytest.raises(TypeError, match=f"(?s)the argument value is invalid.*({text})"):
         identity_task(App(Client(stub.url)), annotation).enqueue(value)
     assert stub.requests == []
+
+
+def test_equivalent_values_are_accepted(app):
+    opaque = Annotated[Opaque, PlainValidator(lambda _: Opaque()), PlainSerializer(lambda _: 0)]
+    repeated_hour = datetime(2026, 10, 25, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))
+    cases = [(Charge, Charge(5)), (opaque, Opaque()), (Account, Account(details=(1, (2,)))), (datetime, repeated_hour)]
+
+    jobs = [identity_task(app, annotation).enqueue(value) for annotation, value in cases]
+    app.drain()
+    assert [type(job.result()) for job in jobs] == [type(value) for _, value in cases]
+
+
+def test_result_that_would_change_is_not_stored(app):
+    @app.task
+    def refund() -> Charge | Refund:
+        return Refund(5)
+
+    job = refund.enqueue()
+    app.drain()
+    with pytest.raises(ResultUnavailableError, match="would arrive"):
+        job.result()
 
 
 def test_payload_is_an_object_of_the_given_arguments(app):

@@ -11,7 +11,7 @@ import pytest
 from harness import until
 
 PROGRAM = """
-import os, pathlib, time
+import asyncio, os, pathlib, time
 from mortarmq.tasks import App
 
 app = App()
@@ -26,6 +26,13 @@ def wait(file: str) -> int:
 @app.task(max_attempts=1)
 async def fail() -> None:
     raise KeyError("user")
+
+stuck = App()
+
+@stuck.task
+async def sleep() -> None:
+    pathlib.Path(f"running-{os.getpid()}").touch()
+    await asyncio.to_thread(time.sleep, 600)
 """
 
 
@@ -83,6 +90,17 @@ def test_logs_and_sigterm(app, launch, tmp_path):
     assert (waiting.status()["state"], waiting.status()["attempts"]) == ("pending", 0)
     for text in ("wait: created its topic", "concurrency 1, for wait, fail", f"{failed.id} failed", "KeyError: 'user'"):
         assert text in log
+
+
+@pytest.mark.parametrize("processes", ["1", "2"])
+def test_thread_of_a_job_does_not_outlast_the_grace_period(app, launch, tmp_path, processes):
+    worker = launch("shop:stuck", "--grace", "0.1", "--processes", processes)
+    job = enqueue(app, "sleep")
+    until(lambda: running_pids(tmp_path))
+
+    worker.terminate()
+    assert worker.wait(10) == 0
+    assert (job.status()["state"], job.status()["attempts"]) == ("pending", 0)
 
 
 def test_only_named_tasks(app, launch):

@@ -91,9 +91,21 @@ def test_existing_topic_that_differs(mortarmq_client, caplog):
     assert "has the preset standard, not jobs" in caplog.text
 
     app, mail = declare(mortarmq_client, max_priority=2)
-    for use in (mail.enqueue, TaskWorker(app).run):
+    mail.enqueue()
+    for use in (mail.options(priority=1).enqueue, TaskWorker(app).run):
         with pytest.raises(ConflictError, match="max_priority=0, not 2"):
             use()
+
+
+def test_enqueue_accepts_the_priorities_of_the_topic(mortarmq_client):
+    declare(mortarmq_client, max_priority=1)[1].enqueue()
+    mail = declare(mortarmq_client, max_priority=2)[1]
+    mail.options(priority=1).enqueue()
+    with pytest.raises(ConflictError, match="max_priority=1, not 2"):
+        mail.options(priority=2).enqueue()
+
+    mortarmq_client.delete_topic("mail")
+    mail.options(priority=2).enqueue()
 
 
 def test_invalid_setting_names_its_task(mortarmq_client):

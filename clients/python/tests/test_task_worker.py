@@ -163,6 +163,46 @@ def test_timeouts_free_their_slots(app, serve, gate):
     assert untimed.enqueue().result(30) is None
 
 
+def test_blocked_loop_keeps_no_job_that_it_cannot_start(app, serve, gate):
+    is_blocked = threading.Event()
+
+    @app.task
+    async def block():
+        is_blocked.set()
+        gate.wait()
+
+    @app.task
+    async def awaiting(): ...
+
+    blocking = app.task(lambda: "ran", name="blocking")
+    serve(concurrency=3)
+    block.enqueue()
+    is_blocked.wait()
+    jobs = [awaiting.enqueue() for _ in range(3)]
+
+    assert blocking.enqueue().result(5) == "ran"
+    time.sleep(1.5)
+    until(lambda: all(job.status()["state"] == "pending" for job in jobs))
+    leases = [leases_of(app, job) for job in jobs]
+    time.sleep(0.5)
+    assert [leases_of(app, job) for job in jobs] == leases
+
+    gate.set()
+    assert [(job.result(30), job.status()["attempts"]) for job in jobs] == [(None, 1)] * 3
+
+
+@pytest.mark.parametrize("limit", [{"lease": 1}, {"timeout": 0.1}], ids=["lease", "timeout"])
+def test_job_that_blocks_the_loop_fails(app, serve, gate, limit):
+    @app.task(max_attempts=1, **limit)
+    async def block():
+        gate.wait()
+
+    serve()
+    with pytest.raises(JobFailedError):
+        block.enqueue().result(12)
+    gate.set()
+
+
 def test_job_that_outlasts_the_grace_period_is_released(app, serve):
     started = threading.Event()
 

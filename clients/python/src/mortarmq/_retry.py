@@ -129,9 +129,12 @@ class Attempts:
             self.body = result.body
             if self._request.is_answered_in_headers and b"mortar-offset" in result.headers:
                 self.body = _mortar_headers(result)
+            is_stale = self.body is not None and "stale" in self.body
             if result.status == 204 or (200 <= result.status < 300 and self.body is not None):
                 for warning in (self.body or {}).get("warnings", ()):
                     log.warning("%s", warning)
+                if is_stale:
+                    self._nodes.fail_over(self._url)
                 return True
             error = _error_of_response(self._url, result, self.body or {})
             if self._request.since and error.status == 404 and error.code is None:
@@ -143,7 +146,7 @@ class Attempts:
 
                 # The attempt with the unknown outcome has committed the transaction.
                 return True
-            is_stale = self.body is not None and "stale" in self.body
+            error._is_stale = is_stale
             is_transient = is_stale or isinstance(error, errors.OutcomeUnknownError | errors.UnavailableError)
             if result.status == 429 and result.retry_after.isdecimal():
                 self._retry_after = float(result.retry_after)

@@ -16,6 +16,8 @@ class MortarMQError(Exception):
     """The broker's error code, such as `UNKNOWN_TOPIC`, if it sent one. `mortarmq explain CODE` describes it."""
     status: int | None = None
     """The HTTP status, if there was a response."""
+    _is_stale = False
+    """Whether a node without a leader has answered from its own state."""
 
     def __str__(self) -> str:
         return f"{super().__str__()}. {self.remedy}"

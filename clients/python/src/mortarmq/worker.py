@@ -24,7 +24,7 @@ from ._consumer.handler import (
     warn_if_suspicious,
 )
 from ._consumer.leases import ACK, RELEASE, Lease, Settlement
-from ._consumer.runtime import Tasks, Threads
+from ._consumer.runtime import Tasks, Threads, is_current
 from ._consumer.signals import remove_event_loop_handlers, reset_in_children, stop_on_signals
 from ._durations import Duration, milliseconds, seconds
 from ._fork import ProcessId, process_id
@@ -261,7 +261,7 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
             # A task that is canceled before its first step never gets here, so only now may it be canceled.
             lease.cancel = functools.partial(runtime.call_soon, tasks[lease].cancel)
             lease.replace = replace
-            lease.holds_loop = functools.partial(_is_current, tasks[lease])
+            lease.holds_loop = functools.partial(is_current, tasks[lease])
             runtime.record_progress()
             consumer.leases.finish(lease, RELEASE if lease.message.lease_lost else await self._handle(consumer, lease))
 
@@ -315,11 +315,6 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
                 result = await self._handler(message)
 
         return await consumer.commit(lease, result) if isinstance(result, Publish) else ACK
-
-
-def _is_current(task: asyncio.Task[None]) -> bool:
-    """Any thread may call it."""
-    return asyncio.current_task(task.get_loop()) is task
 
 
 def _reason(error: BaseException) -> str:

@@ -4,9 +4,12 @@ import argparse
 import functools
 import importlib
 import logging
+import os
 import sys
 import threading
+import time
 from collections.abc import Callable
+from contextlib import suppress
 from types import FunctionType
 
 from ..errors import MortarMQError
@@ -14,6 +17,9 @@ from ..message import log
 from ..tasks import App, TaskWorker
 from ..tasks.worker import CONCURRENCY, GRACE
 from .processes import supervise
+
+_EXIT_TIME_MIN = 1.0
+"""The time for a normal exit, even if the grace period is over."""
 
 
 class _UsageError(Exception):
@@ -55,11 +61,31 @@ def _serve(arguments: argparse.Namespace, wait_for_stop: Callable[[], object] | 
         _configure_logging()
         if wait_for_stop:
             threading.Thread(target=_stop_after, args=(worker, wait_for_stop), daemon=True).start()
-        worker.run()
+        _run(worker)
     except (_UsageError, MortarMQError) as error:
         print(f"error: {error}", file=sys.stderr)
         return 2 if isinstance(error, _UsageError) else 1
     return 0
+
+
+def _run(worker: TaskWorker) -> None:
+    """Also limits the exit, at which Python waits for every thread that a job has started, as with `to_thread`."""
+    status = 1
+    try:
+        worker.run()
+        status = 0
+    finally:
+        delay = max(worker._grace_ends_at - time.monotonic(), _EXIT_TIME_MIN)
+        timer = threading.Timer(min(delay, threading.TIMEOUT_MAX), _exit_now, (status,))
+        timer.daemon = True
+        timer.start()
+
+
+def _exit_now(status: int) -> None:
+    log.warning("worker %d exits without waiting for its threads, because the grace period is over", os.getpid())
+    with suppress(Exception):
+        sys.stdout.flush()
+    os._exit(status)
 
 
 def _stop_after(worker: TaskWorker, wait: Callable[[], object]) -> None:

@@ -210,7 +210,10 @@ class Consumer:
         return self._can_receive() and not (self.leases.has_settlements() and self._can_settle_and_receive())
 
     def _can_receive(self) -> bool:
-        return not self._receiving.locked() and self.leases.wanted() > 0 and self._runtime.blocked_for() < _POLL_WAIT
+        return not self._receiving.locked() and self.leases.wanted() > 0 and not self._is_loop_blocked()
+
+    def _is_loop_blocked(self) -> bool:
+        return self._runtime.blocked_for() >= _POLL_WAIT
 
     def _can_settle_and_receive(self) -> bool:
         is_allowed = not self._is_stopping and not self._must_read_limits() and time.monotonic() > self._poll_only_until

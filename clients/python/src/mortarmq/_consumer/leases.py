@@ -225,6 +225,11 @@ class Leases:
         """Releases the leases that have not started, and any that arrive later."""
         with self._lock:
             self._is_closed = True
+        self.release_waiting()
+
+    def release_waiting(self) -> None:
+        """Releases the leases that have not started."""
+        with self._lock:
             for lease in self._held:
                 if not lease.is_started and lease.settlement is None:
                     self._decide(lease, RELEASE)

@@ -24,9 +24,39 @@ _CATCH_UP_BEATS = 3
 """After a block, handlers get this many heartbeats to read what has arrived."""
 
 
+class Heartbeat:
+    """Notices when handlers block an event loop."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, on_beat: Callable[[], None] = lambda: None) -> None:
+        self._loop, self._on_beat = loop, on_beat
+        self._beats: tuple[float, ...] = ()
+        self._beat()
+
+    def record_progress(self) -> None:
+        self._progress_at = time.monotonic()
+
+    def blocked_for(self) -> float:
+        """Seconds since the event loop was last seen to make progress."""
+        return time.monotonic() - self._progress_at
+
+    def caught_up_to(self) -> float:
+        """The time up to which waiting handlers could read what has arrived. It lags during and after a block."""
+        times = (*self._beats, time.monotonic())
+        was_blocked = any(later - earlier > 2 * _HEARTBEAT for earlier, later in itertools.pairwise(times))
+        return times[0] if was_blocked else times[-1]
+
+    def _beat(self) -> None:
+        self.record_progress()
+        self._beats = (*self._beats[-_CATCH_UP_BEATS:], time.monotonic())
+        self._on_beat()
+        self._timer = self._loop.call_later(_HEARTBEAT, self._beat)
+
+
 class Threads:
-    def __init__(self, client: Client) -> None:
-        self._client = client
+    """`heartbeat` is that of the handlers' event loop, if they have one. A handler on a thread blocks no other."""
+
+    def __init__(self, client: Client, heartbeat: Heartbeat | None = None) -> None:
+        self._client, self._heartbeat = client, heartbeat
         self._waiters: dict[Callable[[], None], Condition] = {}
 
     @staticmethod
@@ -74,23 +104,20 @@ class Threads:
                 wake()
 
     def blocked_for(self) -> float:
-        """A handler on a thread blocks no other."""
-        return 0
+        return self._heartbeat.blocked_for() if self._heartbeat else 0
 
     def caught_up_to(self) -> float:
-        return time.monotonic()
+        return self._heartbeat.caught_up_to() if self._heartbeat else time.monotonic()
 
 
-class Tasks:
+class Tasks(Heartbeat):
     """The running event loop, with `threads` for the work that must continue while handlers block it."""
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
         self._blocking_client = client._to_blocking()
-        self._loop = asyncio.get_running_loop()
         self.threads = Threads(self._blocking_client)
-        self._beats: tuple[float, ...] = ()
-        self._beat()
+        super().__init__(asyncio.get_running_loop(), self.threads.notify)
 
     def call_soon(self, callback: Callable[..., object], *arguments: object) -> None:
         """Any thread may call it."""
@@ -111,25 +138,11 @@ class Tasks:
                 async with asyncio.timeout(timeout):
                     await event.wait()
 
-    def record_progress(self) -> None:
-        self._progress_at = time.monotonic()
-
-    def blocked_for(self) -> float:
-        """Seconds since the event loop was last seen to make progress."""
-        return time.monotonic() - self._progress_at
-
-    def caught_up_to(self) -> float:
-        """The time up to which waiting handlers could read what has arrived. It lags during and after a block."""
-        times = (*self._beats, time.monotonic())
-        was_blocked = any(later - earlier > 2 * _HEARTBEAT for earlier, later in itertools.pairwise(times))
-        return times[0] if was_blocked else times[-1]
-
     def close(self) -> None:
-        self._heartbeat.cancel()
+        self._timer.cancel()
         self._blocking_client.close()
 
-    def _beat(self) -> None:
-        self.record_progress()
-        self._beats = (*self._beats[-_CATCH_UP_BEATS:], time.monotonic())
-        self.threads.notify()
-        self._heartbeat = self._loop.call_later(_HEARTBEAT, self._beat)
+
+def is_current(task: asyncio.Task[None]) -> bool:
+    """Any thread may call it."""
+    return asyncio.current_task(task.get_loop()) is task

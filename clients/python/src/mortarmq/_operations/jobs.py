@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from enum import Enum
@@ -10,7 +11,7 @@ from typing import Any, cast
 from .. import views
 from .._durations import Duration, milliseconds, seconds
 from .._retry import Request
-from ..errors import JobConflictError, OutcomeUnknownError, UnavailableError, UnreachableError
+from ..errors import JobConflictError, NotFoundError, OutcomeUnknownError, UnavailableError, UnreachableError
 from ..message import DeadLetter, Message, Published, log, warning_for_delay
 from . import Operation, path, segments
 
@@ -142,21 +143,40 @@ def page_of_jobs(topic: str, state: views.JobFilter, group: str | None, token: s
 
 def _wait_for_end(request: Request, timeout: float) -> Operation[Any]:
     deadline = time.monotonic() + timeout
+    without_wait = replace(request, is_abandoned=lambda: time.monotonic() >= deadline)
     delay = 0.0
     while True:
         sent_at = time.monotonic() + delay
         wait = min(max(deadline - sent_at, 0), _WAIT_MAX)
         query = {**request.query, "wait": f"{milliseconds('wait', wait)}ms"}
-        try:
+        found = None
+        with suppress(UnavailableError, UnreachableError):
             # A repeat of this request would begin its wait again, and so outlast the deadline.
-            found = yield replace(request, query=query, wait=wait, delay=delay, is_abandoned=lambda: True)
-        except (UnavailableError, UnreachableError):
-            found = yield replace(request, is_abandoned=lambda: time.monotonic() >= deadline)
+            found = yield from _read(replace(request, query=query, wait=wait, delay=delay, is_abandoned=lambda: True))
+        if not found or ("stale" in found and found["state"] not in ENDED):
+            # The client has moved on to the next node.
+            try:
+                found = (yield from _read(without_wait)) or found
+            except (UnavailableError, UnreachableError):
+                if not found:
+                    raise
 
         now = time.monotonic()
-        if found["state"] in ENDED or now >= deadline:
+        if found and (found["state"] in ENDED or now >= deadline):
             return found
+        if now >= deadline:
+            raise UnavailableError("the state of the job is unknown, because the node that answered has no leader")
         delay = max(min(sent_at + _WAIT_INTERVAL_MIN, deadline) - now, 0)
+
+
+def _read(request: Request) -> Operation[Any]:
+    """Returns `None` for the refusal of a node without a leader, which may not have heard of the job yet."""
+    try:
+        return (yield request)
+    except NotFoundError as error:
+        if not error._is_stale:
+            raise
+        return None
 
 
 def _change_batch(action: str, ids: Iterable[str], fields: dict[str, object]) -> Operation[list[views.JobChange]]:

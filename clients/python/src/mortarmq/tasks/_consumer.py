@@ -7,7 +7,7 @@ from typing import Any
 
 from .._consumer import TRANSIENT, Consumer, Options
 from .._consumer.leases import BATCH_MAX, Lease, Settlement
-from .._consumer.runtime import Threads
+from .._consumer.runtime import Heartbeat, Threads
 from .._retry import Request
 from ..client import Client
 from ..errors import NotFoundError
@@ -24,10 +24,16 @@ class TaskConsumer(Consumer):
     _timeout_option = "timeout"
 
     def __init__(
-        self, client: Client, task: Definition, concurrency: int, grace: float, on_ready: Callable[[Lease], None]
+        self,
+        client: Client,
+        task: Definition,
+        concurrency: int,
+        grace: float,
+        on_ready: Callable[[Lease], None],
+        heartbeat: Heartbeat | None = None,
     ) -> None:
         options = Options(task.name, GROUP, concurrency, 0, None, grace, client._nodes.timeout, task.timeout)
-        super().__init__(Threads(client), options, on_ready)
+        super().__init__(Threads(client, heartbeat if task.is_async else None), options, on_ready)
         self.client = client
         self.task = task
         self.leases.may_wait = False
@@ -104,9 +110,10 @@ class SharingConsumer(TaskConsumer):
         concurrency: int,
         grace: float,
         poll_wait: float,
+        heartbeat: Heartbeat,
     ) -> None:
-        super().__init__(client, task, concurrency, grace, lambda lease: slots.add(self.share, lease))
-        self.share: Share = Share(functools.partial(start, self), self._threads.notify, self.leases.is_blocked)
+        super().__init__(client, task, concurrency, grace, lambda lease: slots.add(self.share, lease), heartbeat)
+        self.share: Share = Share(functools.partial(start, self), self._threads.notify, self._is_blocked)
         self._slots = slots
         self._poll_wait = poll_wait
         self._requested = 0
@@ -134,6 +141,17 @@ class SharingConsumer(TaskConsumer):
         """Returns a job that has found no slot to the broker."""
         self.leases.lose([lease])
         self.leases.start(lease, time.monotonic())
+
+    def release_if_loop_is_blocked(self) -> None:
+        """Gives the jobs that wait for a blocked event loop to other workers, and their slots to other tasks."""
+        if self._is_loop_blocked():
+            self.leases.release_waiting()
+            for lease in self.share.held.copy():
+                if lease.settlement and not lease.is_started:
+                    self.free_slot(lease)
+
+    def _is_blocked(self) -> bool:
+        return self.leases.is_blocked() or self._is_loop_blocked()
 
     async def _poll(self) -> None:
         is_configured = True
@@ -180,4 +198,4 @@ class SharingConsumer(TaskConsumer):
     async def _accept(self, received: list[Lease]) -> None:
         await super()._accept(received)
         is_full = len(received) == self._requested
-        self._slots.report(self.share, has_backlog=is_full and not self.leases.is_blocked())
+        self._slots.report(self.share, has_backlog=is_full and not self._is_blocked())

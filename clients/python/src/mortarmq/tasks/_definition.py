@@ -50,8 +50,8 @@ class Definition:
         self.timeout = seconds("timeout", options["timeout"]) if "timeout" in options else None
         self.settings = _topic_settings(options)
         """The settings of its topic that the options name."""
-        self.has_topic = False
-        """Whether this process has seen the topic. Only saves requests, since a topic can be deleted at any time."""
+        self.topic_max_priority: int | None = None
+        """`None` until this process has seen the topic. Only saves requests, since a topic can be deleted."""
         self.has_warned_of_key = False
 
         if not _TOPIC_NAME.fullmatch(self.name):

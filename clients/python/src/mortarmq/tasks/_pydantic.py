@@ -1,12 +1,16 @@
 """Converts the types that are not plain JSON. Needs the extra `mortarmq[pydantic]`."""
 
+import dataclasses
+import inspect
 import json
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from datetime import datetime
+from enum import Enum
 from typing import Any
 
-from pydantic import PydanticUserError, TypeAdapter, ValidationError
-
-_MASKED_SECRET = b'"**********"'
+from pydantic import BaseModel, PydanticUserError, Secret, SecretBytes, SecretStr, TypeAdapter, ValidationError
 
 
 class Adapter:
@@ -23,9 +27,7 @@ class Adapter:
         text = self._adapter.dump_json(valid, by_alias=True, round_trip=True, warnings="error")
 
         # Pydantic does not validate the fields of an instance again, and it writes some values in a lossy form.
-        decoded = _validate(self._adapter.validate_json, text)
-        if _MASKED_SECRET in text and decoded != valid:
-            raise ValueError("pydantic would mask a secret; pass its id, or its value as a str")
+        _check_unchanged(valid, _validate(self._adapter.validate_json, text))
         return json.loads(text)
 
     def decode(self, value: object) -> object:
@@ -39,3 +41,51 @@ def _validate(validate: Callable[[Any], object], value: object) -> object:
     except ValidationError as error:
         problems = (": ".join([*map(str, it["loc"]), it["msg"]]) for it in error.errors())
         raise ValueError("; ".join(problems)) from None
+
+
+def _check_unchanged(sent: Any, decoded: Any) -> None:
+    """Compares part by part, because `==` of a class may be missing or ignore fields. A tuple may become a list."""
+    is_same_type = type(sent) is type(decoded) or (isinstance(sent, tuple) and type(decoded) is list)
+    parts, decoded_parts = _parts(sent), _parts(decoded)
+
+    if parts is None or decoded_parts is None:
+        if _is_equal(sent, decoded):
+            return
+    elif (
+        is_same_type or (isinstance(sent, Mapping) and type(decoded) is dict)
+    ) and parts.keys() == decoded_parts.keys():
+        for key, part in parts.items():
+            _check_unchanged(part, decoded_parts[key])
+        return
+
+    if isinstance(sent, Secret | SecretBytes | SecretStr):
+        raise ValueError("pydantic would mask a secret; pass its id, or its value as a str")
+    raise ValueError(
+        f"this {type(sent).__name__} would arrive as a different {type(decoded).__name__}; "
+        "use a type that survives JSON, with an exact annotation"
+    )
+
+
+def _parts(value: Any) -> Mapping[Any, object] | None:
+    if isinstance(value, BaseModel):
+        fields = {name: getattr(value, name) for name in type(value).model_fields}
+        return fields | (value.model_extra or {}) | (value.__pydantic_private__ or {})
+    if dataclasses.is_dataclass(type(value)):
+        return {it.name: getattr(value, it.name, None) for it in dataclasses.fields(value) if it.compare}
+    if isinstance(value, list | tuple | deque):
+        return dict(enumerate(value))
+    return value if isinstance(value, Mapping) else None
+
+
+def _is_equal(sent: Any, decoded: Any) -> bool:
+    """Of values without a usable `==`, such as arrays, only the types are compared."""
+    if isinstance(sent, Enum) and isinstance(decoded, Enum):
+        return sent is decoded
+    # A time that a change of the clocks repeats equals none of another zone, and JSON keeps only the offset.
+    if isinstance(sent, datetime) and isinstance(decoded, datetime) and sent.isoformat() == decoded.isoformat():
+        return True
+
+    if inspect.getattr_static(type(sent), "__eq__") is not object.__eq__:
+        with suppress(TypeError, ValueError):
+            return bool(sent == decoded)
+    return type(sent) is type(decoded)

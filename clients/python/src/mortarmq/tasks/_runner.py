@@ -11,7 +11,7 @@ from contextvars import Context
 
 from .._consumer.handler import OUTAGE_PAUSE, HandlerCall, InheritedPoolError, find_mistake, is_outage
 from .._consumer.leases import ACK, RELEASE, Lease, Settlement
-from .._consumer.runtime import Threads
+from .._consumer.runtime import Heartbeat, Threads, is_current
 from .._durations import milliseconds
 from .._retry import encode_json
 from ..errors import Postpone, Reject, Retry
@@ -57,6 +57,7 @@ class EventLoop:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._loop = asyncio.new_event_loop()
+        self.heartbeat = Heartbeat(self._loop)
         self._closed = asyncio.Event()
         self._jobs: set[asyncio.Task[None]] = set()
         self._thread = threading.Thread(target=self._run, name="mortarmq", daemon=True)
@@ -89,9 +90,12 @@ class EventLoop:
         job = asyncio.current_task()
         assert job is not None
         lease.cancel = functools.partial(self._call_soon, job.cancel)
+        lease.holds_loop = functools.partial(is_current, job)
+        self.heartbeat.record_progress()
 
         if consumer.leases.start(lease, time.monotonic()):
             consumer.finish(lease, await _run_async(consumer, lease))
+            self.heartbeat.record_progress()
         else:
             on_skipped()
 

@@ -18,15 +18,16 @@ _PRESET: views.Preset = "jobs"
 _SCHEDULE = "task"
 
 
-def ensure_topic(task: Definition) -> Operation[views.Topic]:
+def ensure_topic(task: Definition, priority: int = 0) -> Operation[views.Topic]:
     """Changes no existing topic. It reads before it creates, so that an existing one needs no `create` grant."""
     try:
         topic = yield from operations.get_topic(task.name)
     except NotFoundError:
         topic = yield from _create(task)
 
-    check_existing(topic, {"max_priority": task.settings.get("max_priority")})
-    if (preset := topic.get("preset")) != _PRESET and not task.has_topic:
+    if priority > (highest := topic.get("max_priority", 0)):
+        _check_priorities(task, topic)
+    if (preset := topic.get("preset")) != _PRESET and task.topic_max_priority is None:
         log.warning(
             "%s: the topic has the preset %s, not %s, so its order, retries and retention may differ; "
             "if it belongs to something else, give the task another name",
@@ -35,13 +36,14 @@ def ensure_topic(task: Definition) -> Operation[views.Topic]:
             _PRESET,
         )
 
-    task.has_topic = True
+    task.topic_max_priority = highest
     return topic
 
 
 def configure_topic(task: Definition) -> Operation[Mapping[str, Any]]:
     """Applies the settings of the decorator, and returns those that are in force afterwards."""
     topic = yield from ensure_topic(task)
+    _check_priorities(task, topic)
     current: views.Topic | views.Group = topic
     # The first consume creates a missing group with the settings of its topic.
     with suppress(NotFoundError):
@@ -84,6 +86,10 @@ def configure_schedule(task: Definition) -> Operation[None]:
                 log.info("%s: deleted its schedule, because the task has no cron", task.name)
     except (ForbiddenError, OutcomeUnknownError) as error:
         log.error("%s: its schedule differs from its cron option, and cannot be changed: %s", task.name, error)
+
+
+def _check_priorities(task: Definition, topic: views.Topic) -> None:
+    check_existing(topic, {"max_priority": task.settings.get("max_priority")})
 
 
 def _create(task: Definition) -> Operation[views.Topic]:

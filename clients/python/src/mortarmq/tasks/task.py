@@ -82,13 +82,14 @@ class Enqueuer(Generic[P, R]):
     def _enqueue(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> Operation[Job[R]]:
         task = self._definition
         payload = task.codec.encode_arguments(args, kwargs)
-        if not task.has_topic:
-            yield from ensure_topic(task)
+        priority = self._options.get("priority", 0)
+        if task.topic_max_priority is None or priority > task.topic_max_priority:
+            yield from ensure_topic(task, priority)
 
         try:
             published = yield from operations.publish(task.name, payload, **self._publish_options())
         except NotFoundError:
-            yield from ensure_topic(task)
+            yield from ensure_topic(task, priority)
             published = yield from operations.publish(task.name, payload, **self._publish_options())
 
         if published.id is None:

@@ -47,6 +47,7 @@ class TaskWorker:
         self._concurrency = concurrency
         self._grace = seconds("grace", grace)
         self._is_stopped = False
+        self._grace_ends_at = 0.0
 
         if concurrency < 1:
             raise ValueError("concurrency must be at least 1")
@@ -69,6 +70,7 @@ class TaskWorker:
                     time.sleep(_TICK)
                     run.tick()
             finally:
+                self._grace_ends_at = time.monotonic() + self._grace
                 run.close()
                 self._is_stopped = False
 
@@ -98,7 +100,14 @@ class _Run:
         poll_wait = min(max(len(tasks) / _POLLS_PER_SECOND, _POLL_WAIT_MIN), _POLL_WAIT_MAX)
         self._consumers = [
             SharingConsumer(
-                client, task, self._slots, self._start_job, concurrency=concurrency, grace=grace, poll_wait=poll_wait
+                client,
+                task,
+                self._slots,
+                self._start_job,
+                concurrency=concurrency,
+                grace=grace,
+                poll_wait=poll_wait,
+                heartbeat=self._loop.heartbeat,
             )
             for task in tasks
         ]
@@ -119,6 +128,8 @@ class _Run:
             consumer.start()
 
     def tick(self) -> None:
+        for consumer in self._consumers:
+            consumer.release_if_loop_is_blocked()
         for share, lease in self._slots.tick():
             next(it for it in self._consumers if it.share is share).release(lease)
 
