@@ -4,6 +4,7 @@ from flask import Flask, request, url_for
 from flask.typing import ResponseReturnValue
 
 from mortarmq import InvalidRequestError, JobConflictError, MortarMQError, NotFoundError
+from mortarmq.views import Job
 from tasks import count_words, queue
 
 DELAY_MAX_S = 86_400
@@ -29,7 +30,7 @@ def submit() -> ResponseReturnValue:
 
 @app.get("/jobs/<job_id>")
 def status(job_id: str) -> ResponseReturnValue:
-    job = queue.job(job_id).status()
+    job = find(job_id)
     # The first line names the error, and the others are its stack trace.
     error = job["last_error"] and job["last_error"].partition("\n")[0]
     return {"state": job["state"], "attempts": job["attempts"], "error": error, "words": job.get("result")}
@@ -37,7 +38,16 @@ def status(job_id: str) -> ResponseReturnValue:
 
 @app.delete("/jobs/<job_id>")
 def cancel(job_id: str) -> ResponseReturnValue:
+    find(job_id)
     return {"state": queue.job(job_id).cancel()["state"]}
+
+
+def find(job_id: str) -> Job:
+    # An id is no secret, and can name a job of any task. A real application also checks whose job it is.
+    job = queue.job(job_id).status()
+    if job["topic"] != count_words.name:
+        raise NotFoundError("the job belongs to another task")
+    return job
 
 
 @app.errorhandler(MortarMQError)

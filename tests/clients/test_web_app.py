@@ -64,3 +64,11 @@ def test_bad_requests(web):
         foreign = client.publish("count_words", {"text": "a"})
     submit(web, text="a")
     assert web.get(f"/jobs/{foreign.id}").status_code == 404
+
+
+def test_jobs_of_other_topics_are_hidden(web):
+    with Client() as client:
+        client.create_topic("payroll")
+        job = client.publish("payroll", {})
+        assert [send(f"/jobs/{job.id}").status_code for send in (web.get, web.delete)] == [404, 404]
+        assert client.job(job)["state"] == "pending"
