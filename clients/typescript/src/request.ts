@@ -33,6 +33,8 @@ export interface Request {
   isRepeatable?: boolean;
   /** Set if the caller does the retries. */
   isSingleAttempt?: boolean;
+  /** Set if a stale response must cause a failover. A stale refusal is then an `UnavailableError`. */
+  needsLeader?: boolean;
   /** The time that the broker may take on purpose, in addition to the timeout. */
   waitMs?: number;
   /** Replaces the client's. */
@@ -92,8 +94,15 @@ async function sendWithRetries<T>(nodes: Nodes, request: Request): Promise<T> {
   for (let count = 1; ; count++) {
     const shared = count === 1 && body ? await request.combiner?.attempt(target, body, sendOnce) : undefined;
     const { url, sentAt, result } = shared ?? (await sendOnce(body));
-    if ("body" in result) return result.body as T;
+    if ("body" in result) {
+      if (request.needsLeader && (result.body as Body | undefined)?.stale) nodes.failOver(url);
+      return result.body as T;
+    }
     let { error } = result;
+    if (request.needsLeader && result.isStale) {
+      const { problem, code, status } = error;
+      error = new UnavailableError(`${url} has no leader, and may be out of date: ${problem}`, { code, status });
+    }
     if (request.since && error.status === 404 && !error.code) {
       const remedy = `${upgradeRemedy(request.since)} If the broker has that, check the URL.`;
       error = new NotFoundError(error.problem, { status: 404, remedy });

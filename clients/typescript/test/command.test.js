@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
 import { App } from "mortarmq/tasks";
 
@@ -86,15 +87,61 @@ test("processes run blocking jobs in parallel", async (t) => {
 });
 
 test("no process is left behind", async (t) => {
-  for (const victim of ["parent", "child"]) {
-    const worker = application(t).start("--processes", "2");
-    await until(() => count(worker, "serves") === 2);
+  const worker = application(t).start("--processes", "2");
+  await until(() => count(worker, "serves") === 2);
 
-    const child = Number(/worker (\d+) serves/.exec(worker.output)[1]);
-    process.kill(victim === "parent" ? worker.child.pid : child, "SIGKILL");
-    assert.equal(await worker.exited, victim === "parent" ? null : 1);
-    assert.equal(count(worker, "has stopped"), victim === "parent" ? 2 : 1);
-  }
+  worker.child.kill("SIGKILL");
+  assert.equal(await worker.exited, null);
+  assert.equal(count(worker, "has stopped"), 2);
+});
+
+test("a killed process is replaced", async (t) => {
+  const worker = application(t).start("--processes", "2");
+  await until(() => count(worker, "serves") === 2);
+
+  process.kill(Number(/worker (\d+) serves/.exec(worker.output)[1]), "SIGKILL");
+  await until(() => count(worker, "serves") === 3 || worker.child.exitCode !== null);
+  worker.child.kill("SIGTERM");
+  assert.equal(await worker.exited, 0);
+  assert.equal(count(worker, "has stopped"), 2);
+});
+
+for (const processes of ["1", "2"]) {
+  test(`a second signal ends a worker with --processes ${processes}`, async (t) => {
+    const { hold, start } = application(t);
+    await hold.enqueue();
+    const worker = start("--processes", processes, "--grace-ms", "4000");
+    await until(() => count(worker, "holding"));
+
+    // The signal that `npx` forwards does not count.
+    worker.child.kill("SIGINT");
+    await until(() => count(worker, "is stopping"));
+    worker.child.kill("SIGINT");
+    await sleep(1100);
+    worker.child.kill("SIGTERM");
+    assert.equal(await worker.exited, 143);
+    assert.doesNotMatch(worker.output, /grace period/);
+  });
+}
+
+test("timeoutMs lets a job block for more than five leases", async (t) => {
+  const run = async (timeoutMs) => {
+    const name = newName();
+    const source = `
+      import { App } from "mortarmq/tasks";
+      export const app = new App();
+      app.task("${name}", { leaseMs: 1000, maxAttempts: 1, timeoutMs: ${timeoutMs} }, () =>
+        Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 7000));`;
+    const worker = startNode(t, writeFiles(t, { "tasks.js": source }), COMMAND, "tasks.js");
+    // A long poll shows that the standby thread has started, which can take a whole lease on a busy machine.
+    await until(async () => count(worker, "serves") && polls(name));
+    return { worker, job: await new App(client).task(name, () => {}).enqueue() };
+  };
+  const [patient, plain] = await Promise.all([run(20_000), run(undefined)]);
+
+  assert.equal(await patient.job.result(), "timed-out");
+  await until(() => count(plain.worker, "lost 1 leases"));
+  assert.match(plain.worker.output, /lost 1 leases.*timeoutMs/);
 });
 
 test("mistakes are explained", async (t) => {

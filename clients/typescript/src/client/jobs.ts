@@ -3,7 +3,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { checkNames, checkNoOptions, isObject, warn } from "../checks.js";
-import { JobConflictError, OutcomeUnknownError, type MortarMQError } from "../errors.js";
+import { JobConflictError, OutcomeUnknownError, UnavailableError, type MortarMQError } from "../errors.js";
 import { isTimestamp, TIMESTAMP_WARNING, wholeMs } from "../message.js";
 import type { Nodes } from "../nodes.js";
 import { errorOfResponse, isTransient, path, segments, send, type Body, type Request } from "../request.js";
@@ -52,8 +52,13 @@ export async function readJob(nodes: Nodes, args: unknown[]): Promise<Job> {
   for (;;) {
     const sentAt = performance.now();
     const leftMs = Math.ceil(Math.min(Math.max(deadline - sentAt, 0), WAIT_MAX_MS));
-    const job = await waitOnce(nodes, { ...request, signal }, leftMs);
-    if (hasEnded(job) || performance.now() >= deadline) return job;
+    try {
+      const job = await waitOnce(nodes, { ...request, signal, needsLeader: true }, leftMs);
+      if (hasEnded(job) || performance.now() >= deadline) return job;
+    } catch (error) {
+      const isStaleMiss = error instanceof UnavailableError && error.status === 404;
+      if (!isStaleMiss || performance.now() >= deadline) throw error;
+    }
 
     // A broker that does not wait, such as 0.3.0, must not get a flood of requests.
     await sleep(Math.max(sentAt + Math.min(leftMs, WAIT_MIN_MS) - performance.now(), 0), undefined, { signal });

@@ -5,6 +5,7 @@ import { parseArgs } from "node:util";
 export const USAGE = `Usage: mortarmq-worker FILE [OPTIONS]
 
 Runs the jobs of the App that FILE exports. On SIGTERM or SIGINT, it finishes the running jobs and exits.
+A second signal ends it at once.
 
   --concurrency N   Jobs that run at once in each process (default: 8, or 1 with several processes)
   --task NAME       Serve only this task; can be repeated (default: all)

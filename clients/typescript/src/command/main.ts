@@ -1,10 +1,15 @@
 #!/usr/bin/env node
 /** The command `mortarmq-worker`. */
 
+import { constants } from "node:os";
+
 import { MortarMQError } from "../errors.js";
 import { parseArguments, USAGE, UsageError } from "./arguments.js";
 import { loadApp } from "./load.js";
 import { isChild, runProcesses } from "./processes.js";
+
+/** `npx` forwards the signal that a terminal sends to the whole group, so a repeat within this time does not count. */
+const SIGNAL_ECHO_MS = 1000;
 
 async function main(): Promise<number> {
   const parsed = parseArguments(process.argv.slice(2));
@@ -21,14 +26,21 @@ async function main(): Promise<number> {
   return 0;
 }
 
-/** A second signal changes nothing, because `npx` forwards the one that a terminal sends to the whole group. */
+/** The first signal aborts it, and the second ends the process. */
 function stopSignal(): AbortSignal {
   const controller = new AbortController();
   const stop = (): void => {
     controller.abort();
   };
 
-  process.on("SIGTERM", stop).on("SIGINT", stop);
+  let firstAt: number | undefined;
+  const onSignal = (name: NodeJS.Signals): void => {
+    firstAt ??= performance.now();
+    if (performance.now() - firstAt > SIGNAL_ECHO_MS) process.exit(128 + constants.signals[name]);
+    stop();
+  };
+
+  process.on("SIGTERM", onSignal).on("SIGINT", onSignal);
   if (isChild) process.on("disconnect", stop);
   if (isChild && !process.connected) stop();
   return controller.signal;

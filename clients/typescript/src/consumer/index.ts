@@ -67,7 +67,7 @@ export class Consumer {
     this.leases = new Leases(options.concurrency, options.prefetch);
     this.#nodes = nodes;
     this.#options = options;
-    this.#standby = new Standby(nodes, options);
+    this.#standby = new Standby(nodes, options, options.slots && options.handlerTimeoutMs);
     this.#onReceived = onReceived;
     this.#leaseMs = options.leaseMs ?? LEASE_MIN_MS;
     this.#group = new GroupSettings(nodes, options, this.#polling.signal, this.#warn.bind(this));
@@ -99,12 +99,14 @@ export class Consumer {
     const poll = this.#stopOnFailure(this.#poll(untilEmpty), this.#polling);
     const others = [this.#settle(), this.#renew(), this.#expire()].map((it) => this.#stopOnFailure(it, this.#running));
     await this.#until(() => this.#isStopping);
-    const lastPoll = new Timeout(2 * POLL_WAIT_MS, () => {
+    const lastPoll = new Timeout((this.#options.slots?.pollWaitMs ?? 0) + 2 * POLL_WAIT_MS, () => {
       this.#polling.abort();
     });
+    // The last poll of a share can take seconds, which must not prolong the grace period.
+    const finishing = this.#share && this.#finishHandlers();
     await poll;
     lastPoll.clear();
-    await this.#finishHandlers();
+    await (finishing ?? this.#finishHandlers());
     const isSettled = (): boolean => this.leases.committing === 0 && this.leases.settlements.length === 0;
     await this.#until(() => !this.#isSettling || isSettled(), this.#nodes.timeoutMs);
     if (this.leases.held.size > 0) this.#warn("some messages are not settled; they return when their leases end");
@@ -170,7 +172,8 @@ export class Consumer {
 
   async #poll(untilEmpty: boolean): Promise<void> {
     // The first poll does not wait, so that a mistake in the configuration shows at once.
-    for (let hasConnected = false; ;) {
+    // A task worker has connected before it starts its consumers.
+    for (let hasConnected = Boolean(this.#share); ;) {
       await this.#until(() => this.#isStopping || this.#mustPoll());
       await this.#awaitQuietTurn();
       if (this.#isStopping) return;
@@ -243,13 +246,13 @@ export class Consumer {
 
   #receive(waitMs: number): Promise<Fetched> {
     const { topic, group, leaseMs } = this.#options;
-    return this.#fetch(waitMs, ({ max, waitMs, signal = this.#polling.signal }) => ({
+    return this.#fetch(waitMs, ({ max, waitMs }) => ({
       method: "GET",
       path: path(topic, "consume"),
       query: { group, max, wait: `${waitMs}ms`, lease_ms: leaseMs, payload_encoding: "base64" },
       headers: this.#headers,
       waitMs,
-      signal,
+      signal: this.#polling.signal,
     }));
   }
 
@@ -257,14 +260,14 @@ export class Consumer {
   async #fetch(waitMs: number, requestOf: (turn: Turn) => Request): Promise<Fetched> {
     const turn = this.#share?.begin(this.#batchSize()) ?? { max: this.#batchSize(), waitMs };
     try {
-      const received = await this.#standby.receive(requestOf(turn), turn.signal && TURN_WAIT_MS);
+      const claimMs = this.#share && turn.waitMs > 0 ? TURN_WAIT_MS : undefined;
+      const received = await this.#standby.receive(requestOf(turn), claimMs);
       const { body, leaseMs, shared, first, isReleased = false } = received;
 
       const leases = (body.messages ?? []).map((fields, index) => new Lease(fields, shared, first + index));
       if (leases.length > 0) this.#leaseMs = leaseMs;
       return { body, leases, hasBacklog: isReleased || leases.length === turn.max };
     } catch (error) {
-      if (turn.signal?.aborted) return { body: {}, leases: [], hasBacklog: false };
       this.#endTurn({ hasBacklog: false });
       throw error;
     }
@@ -428,7 +431,9 @@ export class Consumer {
 
   #lose(leases: Lease[], cause: string): void {
     if (leases.length === 0) return;
-    this.#warn(`lost ${leases.length} leases: ${cause}`);
+    const wasTaskBlocked = this.#share && this.#standby.isPolling;
+    const remedy = wasTaskBlocked ? "; to let a job block the event loop for longer, raise the task's timeoutMs" : "";
+    this.#warn(`lost ${leases.length} leases: ${cause}${remedy}`);
     for (const lease of leases) this.leases.lose(lease);
     this.changed();
   }

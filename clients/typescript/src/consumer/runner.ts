@@ -16,6 +16,8 @@ export interface Work {
   handler: (message: Delivery) => unknown;
   /** The share of messages that the handler is given twice. */
   duplicates: number;
+  /** Set if a result that is a mistake fails only its attempt. Otherwise it stops the worker. */
+  survivesMistakes?: boolean;
   /** Not called for a `Publish`. */
   settleResult(lease: Lease, result: unknown): Settlement;
   settleError(message: Delivery, error: unknown): Settlement;
@@ -93,6 +95,7 @@ export class Runner {
     checkNotPostponed(lease.message);
     const mistake = findMistake(result);
     if (mistake) {
+      if (this.#work.survivesMistakes) throw mistake;
       this.consumer.stop({ error: mistake });
       return RELEASE;
     }

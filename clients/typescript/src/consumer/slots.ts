@@ -4,6 +4,7 @@
  * A consumer that may have a backlog queues for a turn. It gets free slots reserved, and asks for that many messages
  * without waiting. If it receives fewer, it is idle, and waits in a long poll for one message with no slot reserved.
  * That message takes the next free slot, or is released for another worker if there is none in time.
+ * A poll always runs to its end, because hanging up would strand a message that the broker has just leased to it.
  */
 
 import { Timeout } from "../timeout.js";
@@ -16,8 +17,6 @@ export const TURN_WAIT_MS = 100;
 export interface Turn {
   max: number;
   waitMs: number;
-  /** Ends a long poll. */
-  signal?: AbortSignal;
 }
 
 export class Slots {
@@ -25,18 +24,11 @@ export class Slots {
   /** The slots that hold a message. */
   taken = 0;
   reserved = 0;
-  /** Whether no slot has been free for `TURN_WAIT_MS`. */
-  staysBusy = false;
   /** The shares that want a turn, longest wait first. */
   readonly queue = new Set<Share>();
   /** The shares that hold a message without a slot. */
   readonly overflowing = new Set<Share>();
-  /** The shares that are in a long poll. */
-  readonly polling = new Set<Share>();
-  /** The shares that hold a message that is suspected of crashing its consumers. */
-  readonly isolating = new Set<Share>();
   readonly #concurrency: number;
-  #busyTimeout: Timeout | undefined;
 
   constructor(concurrency: number, pollWaitMs: number) {
     this.#concurrency = concurrency;
@@ -48,40 +40,25 @@ export class Slots {
   }
 
   get isBusy(): boolean {
-    return this.taken >= this.#concurrency || this.isolating.size > 0;
+    return this.taken >= this.#concurrency;
+  }
+
+  /** The queued shares that can use a turn. */
+  get contenders(): Share[] {
+    return [...this.queue].filter((share) => !share.isPaused);
   }
 
   /** Gives free slots to the messages that wait for one, and then to the queued shares that have the fewest. */
   distribute(): void {
-    if (this.isolating.size === 0) {
-      for (const share of this.overflowing) if (this.free > 0) share.admit(this.free);
-      while (this.free > 0 && this.queue.size > 0) {
-        const next = [...this.queue].reduce((least, share) => (share.size < least.size ? share : least));
-        next.reserve(Math.ceil(this.free / this.queue.size));
-      }
-    }
-    this.#watchBusy();
-  }
+    for (const share of this.overflowing) if (this.free > 0) share.admit(this.free);
+    while (this.free > 0 && this.queue.size > 0) {
+      const { contenders } = this;
+      if (contenders.length === 0) return;
 
-  #watchBusy(): void {
-    if (this.isBusy && this.polling.size > 0) {
-      this.#busyTimeout ??= new Timeout(TURN_WAIT_MS, () => {
-        this.staysBusy = true;
-        for (const share of this.polling) share.endUnwantedPoll();
-      });
-    } else {
-      this.#busyTimeout?.clear();
-      this.#busyTimeout = undefined;
-      this.staysBusy = false;
+      const next = contenders.reduce((least, share) => (share.size < least.size ? share : least));
+      next.reserve(Math.ceil(this.free / contenders.length));
     }
   }
-}
-
-interface LongPoll {
-  controller: AbortController;
-  timeout: Timeout;
-  /** Whether it has waited for `QUIET_MS`. */
-  isQuiet: boolean;
 }
 
 /** The slots of one consumer. Call `update` after each change of its leases, and pair `begin` with `end`. */
@@ -94,7 +71,6 @@ export class Share {
   /** Whether its last response was full. */
   #hasBacklog = false;
   #isClosed = false;
-  #poll: LongPoll | undefined;
   /** Ends its reservation or its rest. */
   #turnTimer: NodeJS.Timeout | undefined;
   #overflowTimeout: Timeout | undefined;
@@ -122,13 +98,20 @@ export class Share {
     return this.#state === "queued" && this.#reserved > 0;
   }
 
+  /** Whether it holds a message that is suspected of crashing its consumers. */
+  get isPaused(): boolean {
+    return this.#leases.hasIsolated;
+  }
+
   get mayPoll(): boolean {
     return this.hasTurn || this.#state === "idle";
   }
 
   /** Begins a request for at most `max` messages. */
   begin(max: number): Turn {
-    const turn = this.hasTurn ? { max: Math.min(max, this.#reserved), waitMs: 0 } : this.#beginLongPoll();
+    const turn = this.hasTurn
+      ? { max: Math.min(max, this.#reserved), waitMs: 0 }
+      : { max: 1, waitMs: this.#slots.pollWaitMs };
     this.#state = "receiving";
     this.#slots.queue.delete(this);
     this.#setReserved(Math.min(this.#reserved, turn.max));
@@ -138,9 +121,6 @@ export class Share {
 
   /** Ends a request, after its messages were added to the leases. */
   end({ hasBacklog, isRateLimited }: { hasBacklog: boolean; isRateLimited: boolean }): void {
-    this.#poll?.timeout.clear();
-    this.#poll = undefined;
-    this.#slots.polling.delete(this);
     this.#hasBacklog = hasBacklog;
 
     const reserved = this.#reserved;
@@ -149,7 +129,7 @@ export class Share {
 
     if (hasBacklog || this.#slots.isBusy) {
       this.#enqueue();
-    } else if (isRateLimited && [...this.#slots.queue].some((share) => share.#hasBacklog)) {
+    } else if (isRateLimited && this.#slots.contenders.some((share) => share.#hasBacklog)) {
       // The other backlog will take the slots, so a long poll would spend the rate limit on releases.
       this.#rest();
     } else {
@@ -160,12 +140,9 @@ export class Share {
 
   /** Frees the slots of finished messages, and finds slots for new ones. */
   update(): void {
-    const { unfinished, slots, hasIsolated } = this.#leases;
+    const { unfinished, slots } = this.#leases;
     if (slots > unfinished) this.#take(unfinished - slots);
-    if (slots < unfinished && this.#slots.isolating.size === 0) this.admit(this.#slots.free);
-
-    if (hasIsolated && this.#leases.slots > 0) this.#slots.isolating.add(this);
-    else this.#slots.isolating.delete(this);
+    if (slots < unfinished) this.admit(this.#slots.free);
 
     this.#watchOverflow();
     this.#slots.distribute();
@@ -195,31 +172,11 @@ export class Share {
     this.#wake();
   }
 
-  /** A response that is on its way when the client hangs up loses its lease, which is unlikely only for a quiet poll. */
-  endUnwantedPoll(): void {
-    if (this.#poll?.isQuiet && (this.#isClosed || this.#slots.staysBusy)) this.#poll.controller.abort();
-  }
-
   /** Takes no more turns. */
   close(): void {
     this.#isClosed = true;
     this.#slots.queue.delete(this);
     this.#endReservation();
-    this.endUnwantedPoll();
-  }
-
-  #beginLongPoll(): Turn {
-    const poll: LongPoll = {
-      controller: new AbortController(),
-      isQuiet: false,
-      timeout: new Timeout(QUIET_MS, () => {
-        poll.isQuiet = true;
-        this.endUnwantedPoll();
-      }),
-    };
-    this.#poll = poll;
-    this.#slots.polling.add(this);
-    return { max: 1, waitMs: this.#slots.pollWaitMs, signal: poll.controller.signal };
   }
 
   #enqueue(): void {
@@ -270,6 +227,5 @@ export class Share {
 
 /** A topic whose shard has no leader must not keep slots from the others. */
 const RESERVATION_MS = 1000;
-const QUIET_MS = 1000;
 /** The pause between the turns of a rate-limited topic that had no message. */
 const REST_MS = 250;

@@ -26,6 +26,8 @@ export interface Registration {
   progressAt: Float64Array;
   /** The worker's `clockOrigin`. All shared times are by its `performance.now`. */
   origin: number;
+  /** Leases are renewed during a block of this length, even if the event loop would otherwise count as hung. */
+  allowedBlockMs: number;
 }
 
 /** The response to a consume or an ack. */
@@ -68,7 +70,7 @@ export class Standby {
   });
   readonly #progressAt = new Float64Array(new SharedArrayBuffer(8));
 
-  constructor(nodes: Nodes, { topic, group }: { topic: string; group: string }) {
+  constructor(nodes: Nodes, { topic, group }: { topic: string; group: string }, allowedBlockMs = 0) {
     this.#nodes = nodes;
     const port = this.#channel.port2;
     const registration: Registration = {
@@ -78,6 +80,7 @@ export class Standby {
       port,
       progressAt: this.#progressAt,
       origin: clockOrigin(),
+      allowedBlockMs,
     };
 
     if (thread === undefined) startThread();

@@ -104,7 +104,8 @@ class Renewer {
       const deadline = shared.deadlines[index] ?? 0;
       const leaseMs = shared.lengthsMs[index] ?? 0;
       const isDue = now < deadline && deadline < now + leaseMs / 2;
-      if (isDue && blockedMs <= BLOCKED_LEASES_MAX * leaseMs) slots.push({ shared, index });
+      const isHung = blockedMs > Math.max(BLOCKED_LEASES_MAX * leaseMs, this.#worker.allowedBlockMs);
+      if (isDue && !isHung) slots.push({ shared, index });
     }
     return slots;
   }

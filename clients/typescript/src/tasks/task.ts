@@ -76,6 +76,7 @@ class Producer {
   readonly #task: Definition;
   /** Concurrent first enqueues share one lookup or creation. */
   readonly #topics = new WeakMap<Client, Promise<Topic>>();
+  #hasWarnedOfKey = false;
 
   constructor(task: Definition) {
     this.#task = task;
@@ -93,8 +94,8 @@ class Producer {
 
   #check(options: EnqueueOptions): void {
     checkNames(options, ENQUEUE_OPTIONS);
-    const { runAt, delayMs, priority } = options;
-    const { maxPriority = 0 } = this.#task.options;
+    const { runAt, delayMs, priority, key } = options;
+    const { maxPriority = 0, ordered } = this.#task.options;
 
     if (runAt !== undefined && !(runAt instanceof Date && Number.isFinite(runAt.getTime()))) {
       throw new TypeError("runAt must be a valid Date");
@@ -102,6 +103,11 @@ class Producer {
     if (runAt !== undefined && delayMs !== undefined) throw new TypeError("pass runAt or delayMs, not both");
     if (priority !== undefined && !isIntegerIn(priority, 0, maxPriority)) {
       throw new RangeError(`priority must be from 0 to the maxPriority of ${this.#task.name}, which is ${maxPriority}`);
+    }
+
+    if (key !== undefined && !ordered && !this.#hasWarnedOfKey) {
+      this.#hasWarnedOfKey = true;
+      warn(`the task ${this.#task.name}: jobs of one key run in parallel, because it does not have ordered: true`);
     }
   }
 

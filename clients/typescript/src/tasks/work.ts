@@ -13,6 +13,7 @@ import type { Logger } from "./worker.js";
 
 export class TaskWork implements Work {
   readonly duplicates = 0;
+  readonly survivesMistakes = true;
   attempts = 0;
   readonly #task: Definition;
   readonly #logger: Logger;

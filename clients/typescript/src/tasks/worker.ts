@@ -60,7 +60,7 @@ export class TaskWorker {
     this.#graceMs = graceMs;
     this.#logger = logger;
     this.#isDrain = isDrain;
-    this.#slots = new Slots(concurrency, isDrain ? DRAIN_POLL_WAIT_MS : POLL_WAIT_MS);
+    this.#slots = new Slots(concurrency, isDrain ? DRAIN_POLL_WAIT_MS : pollWaitMs(this.tasks.length));
     setMaxListeners(0, this.#stopping.signal);
   }
 
@@ -176,8 +176,11 @@ function select(tasks: Map<string, Definition>, names: readonly string[]): Defin
   });
 }
 
-/** The broker's default limit. An idle task costs about two requests in this time. */
-const POLL_WAIT_MS = 10_000;
+/** A stopping worker waits for its last polls, so they are short. Up to 100 idle tasks send at most 20 a second. */
+function pollWaitMs(taskCount: number): number {
+  return Math.min(Math.max(taskCount * 50, 1000), 5000);
+}
+
 const DRAIN_POLL_WAIT_MS = 50;
 /** The broker may need a moment to finish deleting a topic. */
 const RECREATION_PAUSE_MS = 500;

@@ -1,0 +1,152 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { Client, Reject } from "mortarmq";
+import { App } from "mortarmq/tasks";
+
+import { gate, newName, warnings, work } from "./support-tasks.js";
+import { broker, client, failure, serve, stub, until } from "./support.js";
+
+/** A client whose requests pass a proxy. `intercept` can delay or destroy each response of the broker. */
+async function proxied(t, intercept, options) {
+  const { url } = await serve(t, async (request, body, response) => {
+    const { method, headers } = request;
+    const init = { method, body: body.length > 0 ? body : undefined, headers: { ...headers, host: "127.0.0.1" } };
+    const reply = await fetch(broker.url + request.url, init).catch(() => Response.error());
+    const text = await reply.text();
+    await intercept(request.url, text, response);
+    response.writeHead(reply.status || 502).end(text);
+  });
+  return new Client({ urls: url, token: "", ...options });
+}
+
+for (const state of ["stopping", "busy"]) {
+  test(`a ${state} worker releases a job that is on its way`, async (t) => {
+    const [polled, leased, finish] = [gate(), gate(), gate()];
+    const own = await proxied(t, async (url, text) => {
+      if (!url.includes(`/${task.name}/consume`)) return;
+      polled.open();
+      if (!text.includes("receipt_handle")) return;
+      leased.open();
+      await sleep(1300);
+    });
+    const app = new App(own);
+    const slow = app.task(newName(), () => finish);
+    const task = app.task(newName(), { maxAttempts: 1 }, () => {});
+    const { stop } = await work(t, app);
+    await polled;
+
+    const job = await task.enqueue();
+    await leased;
+    await (state === "busy" ? slow.enqueue() : stop());
+    await until(async () => (await job.status()).state === "pending", 4000).finally(finish.open);
+    assert.equal((await job.status()).attempts, 0);
+  });
+}
+
+test("a worker with many tasks waits for its longer polls", async (t) => {
+  const waits = new Set();
+  const [leased, polled] = [gate(), gate()];
+  const own = await proxied(t, async (url, text) => {
+    if (!url.includes(`/${tasks[0].name}/consume`)) return;
+    waits.add(/wait=(\d+)/.exec(url)[1]);
+    polled.open();
+    if (!text.includes("receipt_handle")) return;
+    leased.open();
+    await sleep(2300);
+  });
+  const app = new App(own);
+  const tasks = Array.from({ length: 50 }, () => app.task(newName(), () => {}));
+  const { stop } = await work(t, app, { concurrency: 50 });
+  await polled;
+
+  const job = await tasks[0].enqueue();
+  await leased;
+  await stop();
+  assert.deepEqual([...waits], ["0", "2500"]);
+  assert.equal((await job.status()).state, "pending");
+});
+
+const ACKED = [200, JSON.stringify({ state: "acked", result: "done" })];
+const STALE = {
+  404: failure(404, "UNKNOWN_JOB", "refused", { stale: true }),
+  200: [200, JSON.stringify({ state: "pending", stale: true })],
+};
+
+for (const [status, stale] of Object.entries(STALE)) {
+  test(`a wait leaves a node after a stale ${status}`, async (t) => {
+    const urls = [(await stub(t, stale)).url, (await stub(t, ACKED)).url];
+    assert.equal(await new App({ urls, token: "" }).job("id").result({ timeoutMs: 1000 }), "done");
+  });
+}
+
+test("a stale 404 never means that a job is missing", async (t) => {
+  let reply = STALE[404];
+  const { url } = await serve(t, (_request, _body, response) => response.writeHead(reply[0]).end(reply[1]));
+  const job = new App({ urls: url, token: "", timeoutMs: 300 }).job("id");
+  await assert.rejects(job.result({ timeoutMs: 50 }), { name: "UnavailableError" });
+
+  setTimeout(() => (reply = ACKED), 600);
+  assert.equal(await job.result(), "done");
+  reply = failure(404, "UNKNOWN_JOB", "refused");
+  await assert.rejects(job.result(), { name: "NotFoundError" });
+});
+
+test("a mistaken result fails only its attempt", async (t) => {
+  const app = new App(client);
+  const results = [new Reject("x"), Reject, (function* () {})(), "fine"];
+  const task = app.task(newName(), { maxAttempts: 1 }, (index) => results[index]);
+  const { done } = await work(t, app);
+  const run = async (index) => Promise.race([done, (await task.enqueue(index)).result({ timeoutMs: 5000 })]);
+
+  for (const index of [0, 1, 2]) await assert.rejects(run(index), { name: "JobFailedError", message: /returned/ });
+  assert.equal(await run(3), "fine");
+});
+
+test("a suspected job pauses only its task", async (t) => {
+  const suspect = (text) =>
+    text.replace(/"attempt":1/, '"attempt":3').replace(/"cause":"\w+"/, '"cause":"lease_expired"');
+  const own = await proxied(t, (url, text, response) => {
+    const end = response.end.bind(response);
+    if (url.includes(`/${crashing.name}/consume`)) response.end = () => end(suspect(text));
+  });
+  const app = new App(own);
+  const finish = gate();
+  const attempts = [];
+  const crashing = app.task(newName(), (_input, { attempt }) => (attempts.push(attempt), finish));
+  const other = app.task(newName(), () => "ran");
+  await work(t, app, { concurrency: 2 });
+  await crashing.enqueue();
+  await until(() => attempts.length > 0);
+  const next = await crashing.enqueue();
+
+  try {
+    assert.equal(await (await other.enqueue()).result({ timeoutMs: 5000 }), "ran");
+    assert.deepEqual(attempts, [3]);
+  } finally {
+    finish.open();
+  }
+  await next.result();
+});
+
+test("a worker outlasts an outage before its first poll", async (t) => {
+  let isDown = true;
+  const cut = (url, _text, response) => isDown && url.includes("/consume") && response.destroy();
+  const app = new App(await proxied(t, cut, { timeoutMs: 1000 }));
+  const task = app.task(newName(), () => "ran");
+  const { done, log } = await work(t, app);
+  await Promise.race([done, until(() => log.some((line) => line.includes("will keep trying")), 5000)]);
+
+  isDown = false;
+  assert.equal(await (await task.enqueue()).result(), "ran");
+});
+
+test("a key without ordered warns once", async (t) => {
+  const texts = warnings(t);
+  const app = new App(client);
+  const tasks = [app.task(newName(), () => {}), app.task(newName(), { ordered: true }, () => {})];
+  for (const task of [...tasks, ...tasks]) await task.enqueue({}, { key: "a" });
+  assert.equal(texts.length, 1);
+  assert.match(texts[0], new RegExp(`${tasks[0].name}.*ordered: true`));
+});
