@@ -239,10 +239,13 @@ pub(crate) async fn failure_of_topic(client: &Client, topic: &str, error: &Clien
     if error.code() != Some(ErrorCode::UnknownTopic) {
         return failure(error);
     }
-    // The list is only used to suggest a name, so a failure to fetch it is ignored.
-    let known = client.metadata(&[]).await.map(|metadata| metadata.topics).unwrap_or_default();
-    let known: Vec<String> = known.into_iter().map(|topic| topic.name).collect();
-    Failure::unknown_topic(topic, &known)
+    Failure::unknown_topic(topic, &topic_names(client).await)
+}
+
+/// The names to suggest in place of a mistyped one; none if they cannot be fetched.
+pub(crate) async fn topic_names(client: &Client) -> Vec<String> {
+    let topics = client.metadata(&[]).await.map(|metadata| metadata.topics).unwrap_or_default();
+    topics.into_iter().map(|topic| topic.name).collect()
 }
 
 fn by_outcome(outcome: Outcome, what: String, remedy: &str) -> Failure {

@@ -83,7 +83,7 @@ struct Outcome {
 pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     let reschedule = |delay_ms: u64| Change { verb: "reschedule", body: json!({"delay_ms": delay_ms}) };
     match command {
-        Command::Status(args) => print_one(&Target::new(args)?.status(Duration::ZERO)?, args.rows),
+        Command::Status(args) => print_status(&Target::new(args)?, args.rows),
         Command::Result { timeout, args } => print_result(&Target::new(args)?, *timeout),
         Command::List(args) => list::run(args),
         Command::Cancel(args) => change(args, Change { verb: "cancel", body: json!({}) }),
@@ -101,11 +101,11 @@ fn change(args: &Args, change: Change) -> Result<(), Failure> {
     let mut rows = table(args.rows);
     let mut failed = 0;
     for result in &results {
-        match (&result.job, &result.error) {
-            (Some(job), error) if error.is_none() || change.is_done(job) => rows.push(row(job, &rows))?,
-            (_, error) => {
+        match &result.job {
+            Some(job) if result.status == 200 || change.is_done(job) => rows.push(row(job, &rows))?,
+            _ => {
                 failed += 1;
-                warn(format_args!("{}: {}", result.id, error.as_ref().map_or("failed", |body| &body.error)));
+                warn(format_args!("{}: {}", result.id, result.error.as_ref().map_or("failed", |body| &body.error)));
             }
         }
         result.warnings.iter().for_each(|warning| warn(format_args!("{}: {warning}", result.id)));
@@ -119,6 +119,16 @@ fn change(args: &Args, change: Change) -> Result<(), Failure> {
     let remedy = "see each of them: mortarmq jobs status ID";
     let is_unknown = results.iter().any(|result| result.error.as_ref().is_some_and(|body| body.outcome == "unknown"));
     Err(if is_unknown { Failure::unreachable(what, remedy) } else { Failure::refused(what, remedy) })
+}
+
+fn print_status(target: &Target<'_>, args: RowArgs) -> Result<(), Failure> {
+    let body: Box<RawValue> = target.status(Duration::ZERO)?;
+    print_one(&parse(&body)?, args)?;
+
+    if let Some(error) = parse::<Outcome>(&body)?.result_error {
+        warn(format_args!("the result was not stored: {error}"));
+    }
+    Ok(())
 }
 
 fn print_result(target: &Target<'_>, timeout: Option<Duration>) -> Result<(), Failure> {
@@ -147,9 +157,12 @@ fn print_result(target: &Target<'_>, timeout: Option<Duration>) -> Result<(), Fa
         }
         ("acked", _) => "reading a result needs the produce or consume grant on the topic".to_owned(),
         ("settled", _) => "the job has ended, and retention has removed its result".to_owned(),
-        (state, _) => format!("the job is {state}: {}", job.last_error.or(job.cause).unwrap_or_default()),
+        (state, _) => match job.last_error.or(job.cause).filter(|why| why != state) {
+            Some(why) => format!("the job is {state}: {}", why.lines().next().unwrap_or_default()),
+            None => format!("the job is {state}"),
+        },
     };
-    Err(Failure::refused(cause, "see its history: mortarmq trace, with the same id or position"))
+    Err(Failure::refused(cause, "see more: mortarmq jobs status, with the same arguments"))
 }
 
 fn print_one(response: &Committed<JobView>, args: RowArgs) -> Result<(), Failure> {

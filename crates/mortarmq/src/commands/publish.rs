@@ -190,15 +190,13 @@ async fn publish(args: &Args, source: Source) -> Result<(), Failure> {
             let remedy = format!("see the topic's max_priority: mortarmq topics describe {}", args.topic());
             return Err(Failure::refused(format!("{} (nothing was sent)", refusal.message), remedy));
         }
-        Err(error) => {
-            let failure = session::failure_of_topic(&client, args.topic(), &error).await;
-            let is_missing = error.code() == Some(ErrorCode::UnknownTopic);
-            return Err(if is_missing {
-                failure.with_cause(|cause| format!("{cause}; an exchange needs --exchange"))
-            } else {
-                failure
-            });
+        Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => {
+            let known = session::topic_names(&client).await;
+            let is_typo = crate::errors::nearest(args.topic(), &known).is_some();
+            let hint = if is_typo { "" } else { "; an exchange needs --exchange" };
+            return Err(Failure::unknown_topic(args.topic(), &known).with_cause(|cause| format!("{cause}{hint}")));
         }
+        Err(error) => return Err(session::failure(&error)),
     };
     if args.show_id && ids.is_none() {
         warn("the broker did not report its cluster id, so the job ids are missing");

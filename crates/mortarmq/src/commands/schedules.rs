@@ -262,6 +262,7 @@ fn describe(args: &ScheduleArgs) -> Result<(), Failure> {
         ("owner", Cell::text(view.owner.as_deref())),
         ("updated", Cell::Text(utc(view.updated_at_ms))),
     ]);
+    fields.extend(view.last_id.as_deref().map(|id| ("last_id", Cell::text(Some(id)))));
 
     if let Some(spec) = Spec::from_view(&view) {
         let message = spec.fields();

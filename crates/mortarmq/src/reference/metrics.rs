@@ -169,7 +169,9 @@ fn ops_files_and_docs_name_only_metrics_that_exist() {
         let text = super::read(&path);
         let is_ops = path.starts_with("ops/");
         let words = text.split(|character: char| !(character.is_ascii_alphanumeric() || character == '_'));
-        let named: BTreeSet<&str> = words.filter(|word| word.starts_with("mortarmq_")).collect();
+        let pytest_fixture = "mortarmq_broker";
+        let named: BTreeSet<&str> =
+            words.filter(|word| word.starts_with("mortarmq_") && *word != pytest_fixture).collect();
         for &name in &named {
             let stem = ["_bucket", "_sum", "_count"].iter().find_map(|suffix| name.strip_suffix(suffix));
             let is_histogram = |name: &str| known.get(name).is_some_and(|(kind, ..)| kind == "histogram");

@@ -58,8 +58,13 @@ impl Queue {
 
 /// Whether a change of leader or a move has interrupted the query.
 fn is_temporary(failure: &Failure) -> bool {
-    use ErrorCode::{Backpressure, InSyncReplicasNotEnough, QuorumLost, ReadOnlyDegraded};
-    matches!(failure.code, Backpressure | InSyncReplicasNotEnough | QuorumLost | ReadOnlyDegraded)
+    matches!(
+        failure.code,
+        ErrorCode::Backpressure
+            | ErrorCode::InSyncReplicasNotEnough
+            | ErrorCode::QuorumLost
+            | ErrorCode::ReadOnlyDegraded
+    )
 }
 
 /// The time between two attempts while no leader serves the topic.

@@ -4,7 +4,7 @@ use mortarmq_admin_api::{JobPage, JobView};
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows, utc};
+use crate::output::{Cell, RowArgs, Rows, note, one_line, utc};
 
 /// List a group's running, retrying, delayed and dead jobs
 ///
@@ -31,6 +31,7 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
     let admin = Admin::new(&args.admin)?;
     let group = args.group.as_deref().unwrap_or_default();
     let mut rows = Rows::streamed(&["id", "state", "due", "attempts", "last_error"], args.rows);
+    let mut is_empty = true;
 
     for state in &args.state {
         let mut token = String::new();
@@ -39,12 +40,18 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
             let page: JobPage =
                 admin.get_of_topic(&args.topic, Route { path: &["v1", "topics", &args.topic, "jobs"], query })?;
             page.jobs.iter().try_for_each(|job| rows.push(row(job, state)))?;
+            is_empty &= page.jobs.is_empty();
 
             token = page.next_page_token;
             if token.is_empty() {
                 break;
             }
         }
+    }
+
+    if is_empty && rows.is_table() {
+        let topic = one_line(&args.topic);
+        note(format_args!("jobs that only wait for a worker are not listed; count them: mortarmq groups list {topic}"));
     }
     rows.finish()
 }

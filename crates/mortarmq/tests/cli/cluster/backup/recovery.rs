@@ -133,7 +133,8 @@ fn p1_old_backup_of_a_shard_yields_to_the_table() {
     let new_job = enqueue();
     machines.nodes[0].rows(&["topics", "move", "kept", "--shard", "0"]);
     machines.nodes[0].stop();
-    machines.nodes[0].restart();
+    machines.nodes[0].spawn();
+    eventually(&machines.nodes[0], &["peek", "kept"]);
     for (job, status) in [(kept_job, 200), (lost_job, 404), (new_job, 200)] {
         assert_eq!(
             wait_for(LONG, || Some(http.get(&format!("/v1/jobs/{job}")).status).filter(|status| *status != 503)),

@@ -21,7 +21,7 @@ fn commands_take_the_id_that_pub_prints() {
     for message in &taken[1..] {
         mail.settle(message, "settle=dead&reason=Boom%0Aat+line+1").expect(204);
     }
-    assert!(node.run(&["jobs", "result", ids[1]]).stderr.contains("the job is dead: Boom"));
+    assert!(node.run(&["jobs", "result", ids[1]]).stderr.contains("the job is dead: Boom\n"));
     let dead = node.rows(&["jobs", "list", "mail", "--state", "dead"]);
     assert_eq!(dead, format!("{}\tdead\t-\t1\tBoom\n{}\tdead\t-\t1\tBoom\n", ids[1], ids[2]));
     assert_eq!(node.rows(&["jobs", "list", "mail"]).lines().count(), 3);
