@@ -24,6 +24,7 @@ mod resize;
 mod run;
 mod samples;
 pub mod script;
+mod setup;
 mod stop;
 mod turn;
 
@@ -39,8 +40,8 @@ pub(crate) use expected::windows::{Retry, Window};
 pub(crate) use faults::damage::NEWEST;
 pub(crate) use link::Link;
 pub(crate) use node::{Machine, MachineClock};
-pub(crate) use run::NODES_MAX;
 pub(crate) use samples::Samples;
+pub(crate) use setup::NODES_MAX;
 
 use crate::clients::amqp::Amqp;
 use crate::clients::consumer::Consumer;
