@@ -1,5 +1,6 @@
 """The backend for Django's tasks, and `idempotent` on the ORM. Before Django 6, they run with the backport."""
 
+import logging
 import subprocess
 import sys
 from collections import Counter
@@ -86,6 +87,16 @@ def test_failure(tasks, queues):
     (error,) = result.errors
     assert (result.status, result.attempts, error.exception_class) == ("FAILED", 2, ZeroDivisionError)
     assert "return a / b" in error.traceback
+
+
+@pytest.mark.parametrize("propagates", [True, False])
+def test_failure_logs_one_traceback(tasks, queues, framework, caplog, monkeypatch, propagates):
+    monkeypatch.setattr(logging.getLogger(framework.signals.__package__), "propagate", propagates)
+    result = tasks.divide.enqueue(1, 0)
+    queues.drain()
+
+    assert caplog.text.count("Traceback") == 1
+    assert f"the job {result.id} failed in attempt 1" in caplog.text
 
 
 def test_ends_without_a_result(tasks, queues):

@@ -163,3 +163,8 @@ def test_worker_reports_what_it_may_not_change(clients, caplog):
     settings, schedule = (it.message for it in caplog.records if it.levelname == "ERROR")
     assert "mortarmq groups set mail/default rate_limit=5" in settings
     assert "its schedule differs" in schedule
+
+
+def test_invalid_cron_names_its_task(mortarmq_client):
+    with pytest.raises(InvalidRequestError, match="the schedule of the task mail: "):
+        start_and_stop(declare(mortarmq_client, cron="61 * * * *")[0])

@@ -274,3 +274,24 @@ def test_polls_start_only_while_a_slot_is_free():
 
     slots.free(busy, "job")
     assert idle.demand is Demand.WATCHING
+
+
+def test_worker_logs_each_outage_once(app, serve, mortarmq_broker, caplog):
+    def lines():
+        return [
+            it.levelname for it in caplog.records if "the broker is" in it.msg and mortarmq_broker.url in it.message
+        ]
+
+    caplog.set_level("INFO", "mortarmq")
+    tasks = [app.task(lambda: None, name=name) for name in ("first", "second")]
+    mortarmq_broker.kill()
+    serve()
+
+    for outage in range(2):
+        until(lambda count=2 * outage: len(lines()) > count)
+        mortarmq_broker.restart()
+        for task in tasks:
+            task.enqueue().result(30)
+        assert lines() == ["WARNING", "INFO"] * (outage + 1)
+        if not outage:
+            mortarmq_broker.kill()

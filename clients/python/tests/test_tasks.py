@@ -284,3 +284,17 @@ def test_drain_leaves_jobs_that_wait_for_their_key(app):
     for _ in range(2):
         fail.options(key="k").enqueue()
     assert app.drain() == 1
+
+
+def test_timeout_without_a_worker_says_to_start_one(app):
+    task = app.task(lambda: None, name="task")
+    with pytest.raises(TimeoutError, match="no worker runs this task, so start one"):
+        task.enqueue().result(0)
+    with pytest.raises(TimeoutError, match=r"\(delayed\)$"):
+        task.options(delay=60).enqueue().result(0)
+
+
+@pytest.mark.parametrize("name", ["delay", "ttl"])
+def test_negative_duration_names_its_option(app, name):
+    with pytest.raises(ValueError, match=f"task: {name} must be at least 0 seconds, not -1"):
+        app.task(lambda: None, name="task").options(**{name: -1})

@@ -21,6 +21,7 @@ import {
 import { exchange, type HttpRequest, type HttpResponse } from "./http.js";
 import type { Delivery } from "./message.js";
 import type { Nodes } from "./nodes.js";
+import { outageLogOf } from "./outage.js";
 import type { Job } from "./views.js";
 
 export interface Request {
@@ -94,6 +95,7 @@ async function sendWithRetries<T>(nodes: Nodes, request: Request): Promise<T> {
   for (let count = 1; ; count++) {
     const shared = count === 1 && body ? await request.combiner?.attempt(target, body, sendOnce) : undefined;
     const { url, sentAt, result } = shared ?? (await sendOnce(body));
+    recordReachability(nodes, url, result);
     if ("body" in result) {
       if (request.needsLeader && (result.body as Body | undefined)?.stale) nodes.failOver(url);
       return result.body as T;
@@ -137,6 +139,17 @@ async function sendWithRetries<T>(nodes: Nodes, request: Request): Promise<T> {
       throw final(errors.find(({ status }) => status) ?? error, unknown);
     }
     await sleep(pauseMs, undefined, { signal });
+  }
+}
+
+function recordReachability(nodes: Nodes, url: string, result: Attempt): void {
+  const log = outageLogOf(nodes);
+  if (!log) return;
+
+  if ("body" in result || result.error.status) {
+    log.recordResponse(url);
+  } else if (result.error instanceof UnreachableError && result.error.remedy !== TLS_REMEDY) {
+    log.recordFailure(url, result.error.problem);
   }
 }
 

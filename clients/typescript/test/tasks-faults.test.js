@@ -4,8 +4,9 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client, Reject } from "mortarmq";
 import { App } from "mortarmq/tasks";
+import { Broker } from "mortarmq/testing";
 
-import { gate, newName, warnings, work } from "./support-tasks.js";
+import { gate, newLogger, newName, warnings, work } from "./support-tasks.js";
 import { broker, client, failure, serve, stub, until } from "./support.js";
 
 /** A client whose requests pass a proxy. `intercept` can delay or destroy each response of the broker. */
@@ -149,4 +150,29 @@ test("a key without ordered warns once", async (t) => {
   for (const task of [...tasks, ...tasks]) await task.enqueue({}, { key: "a" });
   assert.equal(texts.length, 1);
   assert.match(texts[0], new RegExp(`${tasks[0].name}.*ordered: true`));
+});
+
+test("a worker logs each outage once", async (t) => {
+  const own = await Broker.start();
+  const app = new App(own.client());
+  const tasks = [newName(), newName()].map((name) => app.task(name, () => {}));
+  const logger = newLogger();
+  const lines = () => logger.lines.filter((line) => line.includes("the broker is") && line.includes(own.url));
+  const controller = new AbortController();
+
+  await own.kill();
+  const done = app.run({ logger, signal: controller.signal });
+  t.after(() => (controller.abort(), done.finally(() => own.stop())));
+
+  for (const count of [0, 2]) {
+    if (count > 0) await own.kill();
+    await until(() => lines().length > count, 10_000);
+    await own.restart();
+    await until(() => lines().length > count + 1, 10_000);
+    for (const task of tasks) await (await task.enqueue()).result();
+
+    assert.equal(lines().length, count + 2);
+    assert.match(lines()[count], /unreachable, and the worker is still trying/);
+    assert.match(lines()[count + 1], /is reachable/);
+  }
 });

@@ -144,3 +144,8 @@ test("grants", async (t) => {
     await broker.stop();
   }
 });
+
+test("an invalid cron names its task", async (t) => {
+  const name = newName();
+  await assert.rejects(deploy(t, name, { cron: "61 * * * *" }), new RegExp(`the schedule of the task ${name}: `));
+});

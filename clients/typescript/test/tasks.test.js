@@ -235,3 +235,15 @@ test("a drain leaves jobs that cannot run", async () => {
   await drain({ skipDelays: true });
   assert.equal((await paused.status()).attempts, 0);
 });
+
+test("a timeout without a worker says to start one", async () => {
+  const job = await new App(client).task(newName(), () => {}).enqueue();
+  await assert.rejects(job.result({ timeoutMs: 0 }), /no worker runs this task, so start one/);
+});
+
+test("a negative duration names its option", async () => {
+  const task = new App(client).task(newName(), () => {});
+  for (const name of ["delayMs", "ttlMs"]) {
+    await assert.rejects(task.enqueue({}, { [name]: -1 }), { message: `${name} must be at least 0, not -1` });
+  }
+});

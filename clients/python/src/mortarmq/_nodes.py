@@ -7,6 +7,7 @@ from base64 import b64encode
 from collections.abc import Sequence
 
 from ._http import parse_url
+from ._outage import OutageLog
 
 
 class Nodes:
@@ -30,6 +31,7 @@ class Nodes:
             raise ValueError(f"timeout must be a positive number of seconds, not {timeout}")
         self.timeout = timeout
         self.current = self.urls[0]
+        self.outage = OutageLog(len(self.urls))
         # The broker takes `X-Narad-Client` as proof that no web page sent the request.
         self.headers = {"X-Narad-Client": "mortarmq-python", "Content-Type": "application/json"}
         self.headers |= _authorization(token, auth)

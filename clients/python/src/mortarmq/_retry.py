@@ -125,7 +125,10 @@ class Attempts:
         is_transient, self._retry_after = True, 0.0
         if isinstance(result, TransportError):
             error = _error_without_response(self._url, result)
+            if isinstance(result, ConnectError) and error.remedy != _TLS_REMEDY:
+                self._nodes.outage.record_failure(self._url, error.args[0])
         else:
+            self._nodes.outage.record_response(self._url)
             self.body = result.body
             if self._request.is_answered_in_headers and b"mortar-offset" in result.headers:
                 self.body = _mortar_headers(result)

@@ -13,6 +13,7 @@ import { GroupSettings } from "./group.js";
 import { ACK, BATCH_MAX, COMMITTED, Lease, LEASE_MIN_MS, Leases, RELEASE, type Settlement } from "./leases.js";
 import { encodeBatch, type Publish } from "../message.js";
 import type { Nodes } from "../nodes.js";
+import { outageLogOf } from "../outage.js";
 import { isTransient, path, send, transaction, upgradeRemedy, type Request } from "../request.js";
 import { Standby, type ResponseBody } from "../standby/index.js";
 import { Timeout } from "../timeout.js";
@@ -460,7 +461,7 @@ export class Consumer {
   }
 
   async #backOff(action: string, error: MortarMQError, { signal }: AbortController): Promise<void> {
-    this.#warn(`cannot ${action}, and will keep trying: ${error.problem}`);
+    if (!outageLogOf(this.#nodes)?.isDown) this.#warn(`cannot ${action}, and will keep trying: ${error.problem}`);
     await sleep(Math.min(this.#nodes.timeoutMs / 20, 1000), undefined, { signal });
   }
 

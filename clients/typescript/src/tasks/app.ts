@@ -76,10 +76,12 @@ export class App {
 
     signal?.addEventListener("abort", worker.stop);
     if (!tasks) this.#workers.add(worker);
+    const stopLoggingOutages = worker.logOutages();
     try {
       await worker.prepare();
       await worker.run();
     } finally {
+      stopLoggingOutages();
       signal?.removeEventListener("abort", worker.stop);
       this.#workers.delete(worker);
     }

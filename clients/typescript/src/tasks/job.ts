@@ -105,7 +105,10 @@ export class JobHandle<Result = unknown> {
 
 function resultOf(job: Job): unknown {
   const { state, reason, cause, last_error, result_error } = job;
-  if (!hasEnded(job)) throw new ResultTimeoutError(job, `is still ${state}${reason ? ` (${reason})` : ""}`);
+  if (!hasEnded(job)) {
+    const remedy = reason === "no_consumer" ? ": no worker runs this task, so start one" : "";
+    throw new ResultTimeoutError(job, `is still ${state}${reason ? ` (${reason})` : ""}${remedy}`);
+  }
   if (state === "settled") throw new ResultUnavailableError(job, "has ended, but retention has removed its outcome");
   if (state !== "acked") {
     const why = cause && cause !== state ? ` (${cause})` : "";

@@ -101,6 +101,10 @@ class Producer {
       throw new TypeError("runAt must be a valid Date");
     }
     if (runAt !== undefined && delayMs !== undefined) throw new TypeError("pass runAt or delayMs, not both");
+    for (const name of ["delayMs", "ttlMs"] as const) {
+      const value = options[name] ?? 0;
+      if (value < 0) throw new RangeError(`${name} must be at least 0, not ${value}`);
+    }
     if (priority !== undefined && !isIntegerIn(priority, 0, maxPriority)) {
       throw new RangeError(`priority must be from 0 to the maxPriority of ${this.#task.name}, which is ${maxPriority}`);
     }

@@ -88,6 +88,12 @@ export async function applySchedule(client: Client, task: Definition, log: Log):
       log.info("deleted its schedule, because the task has no cron");
     }
   } catch (error) {
+    if (error instanceof InvalidRequestError) {
+      const { code, status } = error;
+      const problem = `cannot set the schedule of the task ${task.name}: ${error.problem}`;
+      const remedy = "Correct the task's cron, timeZone or cronInput.";
+      throw new InvalidRequestError(problem, { code, status, remedy });
+    }
     if (!(error instanceof ForbiddenError)) throw error;
     log.warn(`its schedule differs from its cron option, and cannot be changed: ${error.problem}`);
   }

@@ -7,6 +7,7 @@ import { checkNames, isIntegerIn } from "../checks.js";
 import { nodesOf, type Client } from "../client/index.js";
 import { Runner } from "../consumer/runner.js";
 import { Slots } from "../consumer/slots.js";
+import { logOutages } from "../outage.js";
 import { isTransient } from "../request.js";
 import { GROUP } from "./options.js";
 import type { Definition } from "./task.js";
@@ -62,6 +63,11 @@ export class TaskWorker {
     this.#isDrain = isDrain;
     this.#slots = new Slots(concurrency, isDrain ? DRAIN_POLL_WAIT_MS : pollWaitMs(this.tasks.length));
     setMaxListeners(0, this.#stopping.signal);
+  }
+
+  /** Logs when the broker is lost and when it is back, until the returned function is called. */
+  logOutages(): () => void {
+    return logOutages(nodesOf(this.#client), this.#logger);
   }
 
   /** Creates the topics, and applies the settings of the tasks. */

@@ -452,8 +452,12 @@ class Consumer:
         return request
 
     async def _back_off(self, runtime: Threads | Tasks, action: str, error: MortarMQError) -> None:
-        self._warn(f"cannot {action}, and will keep trying: {error.args[0]}")
+        if not self._has_logged_outage():
+            self._warn(f"cannot {action}, and will keep trying: {error.args[0]}")
         await runtime.sleep(min(self._options.timeout / 20, 1))
+
+    def _has_logged_outage(self) -> bool:
+        return False
 
     def _start(self, *loops: Callable[[], Awaitable[None]]) -> None:
         for loop in loops:

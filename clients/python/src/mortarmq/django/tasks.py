@@ -8,6 +8,7 @@ priorities order the jobs of different tasks.
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
 import time
@@ -21,9 +22,10 @@ from django.db import connections
 
 from ..client import Client
 from ..errors import InvalidRequestError, NotFoundError, Postpone
-from ..message import Message
+from ..message import Message, log
 from ..tasks import App, Task, current_job
 from ..tasks._failure import describe
+from ..tasks._runner import logged_error
 from ..tasks._topic import GROUP
 from . import _declared, _results
 from ._framework import BaseTaskBackend, base, exceptions, signals, task_backends
@@ -171,6 +173,8 @@ class Backend(BaseTaskBackend):
         except Exception as error:
             result.errors.append(_results.to_error(describe(error)))
             self._finish(result, base.TaskResultStatus.FAILED)
+            if _framework_logs_failures():
+                logged_error.set(error)
             raise
 
         # The worker reports a value that is not JSON, and does not run the task again.
@@ -183,6 +187,17 @@ class Backend(BaseTaskBackend):
     def _finish(self, result: base.TaskResult[..., Any], status: base.TaskResultStatus) -> None:
         _results.update(result, status=status, finished_at=_results.to_datetime(time.time()))
         signals.task_finished.send_robust(type(self), task_result=result)
+
+
+def _framework_logs_failures() -> bool:
+    """Whether the traceback that Django logs on `task_finished` goes everywhere that the worker's would."""
+    logger = logging.getLogger(signals.__package__)
+    return logger.isEnabledFor(logging.ERROR) and _handlers(log) <= _handlers(logger)
+
+
+def _handlers(logger: logging.Logger) -> set[logging.Handler]:
+    inherited = _handlers(logger.parent) if logger.propagate and logger.parent else set()
+    return {*logger.handlers, *inherited}
 
 
 def _close_old_connections() -> None:

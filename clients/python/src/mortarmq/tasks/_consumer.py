@@ -93,6 +93,9 @@ class TaskConsumer(Consumer):
             request.body["results"] = [lease.result for lease in batch]
         return request
 
+    def _has_logged_outage(self) -> bool:
+        return self.client._nodes.outage.is_down
+
     def _warn_of_handler(self, lease: Lease, text: str) -> None:
         self._warn(f"the job {lease.message.id} {text}")
 

@@ -7,7 +7,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
-from contextvars import Context
+from contextvars import Context, ContextVar
 
 from .._consumer.handler import OUTAGE_PAUSE, HandlerCall, InheritedPoolError, find_mistake, is_outage
 from .._consumer.leases import ACK, RELEASE, Lease, Settlement
@@ -22,6 +22,9 @@ from ._failure import describe, summarize
 _RESULT_BYTES_MAX = 4096
 """The broker's limit. It would refuse a whole batch of acks for one larger result."""
 _LOOP_STOP_TIMEOUT = 1.0
+
+logged_error: ContextVar[BaseException | None] = ContextVar("mortarmq_logged_error", default=None)
+"""The error of this attempt, if a framework has already logged its traceback."""
 
 
 def current_job() -> Delivery:
@@ -168,5 +171,8 @@ def _failure(consumer: TaskConsumer, message: Delivery, error: BaseException) ->
         # A delay of 0 would select the group's backoff.
         return Settlement("nack", describe(error), max(milliseconds("delay", error.delay), 1))
 
-    log.error("%s: the job %s failed in attempt %d", *job, exc_info=error)
+    if logged_error.get() is error:
+        log.error("%s: the job %s failed in attempt %d: %s", *job, summarize(error))
+    else:
+        log.error("%s: the job %s failed in attempt %d", *job, exc_info=error)
     return Settlement("nack", describe(error))

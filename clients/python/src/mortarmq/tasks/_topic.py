@@ -84,6 +84,10 @@ def configure_schedule(task: Definition) -> Operation[None]:
             with suppress(NotFoundError):
                 yield from schedules.delete_schedule(task.name, _SCHEDULE)
                 log.info("%s: deleted its schedule, because the task has no cron", task.name)
+    except InvalidRequestError as error:
+        error.args = (f"cannot set the schedule of the task {task.name}: {error.args[0]}",)
+        error.remedy = "Correct the task's cron, time_zone or cron_arguments."
+        raise
     except (ForbiddenError, OutcomeUnknownError) as error:
         log.error("%s: its schedule differs from its cron option, and cannot be changed: %s", task.name, error)
 

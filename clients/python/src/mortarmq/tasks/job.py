@@ -101,7 +101,8 @@ def stored_result(job: views.Job) -> object:
     state, subject = job["state"], f"the job {job['id']} of {job['topic']}"
     if state not in ENDED:
         reason = f" ({job['reason']})" if job["reason"] else ""
-        raise TimeoutError(f"{subject} is still {state}{reason}")
+        remedy = ": no worker runs this task, so start one" if job["reason"] == "no_consumer" else ""
+        raise TimeoutError(f"{subject} is still {state}{reason}{remedy}")
     if state == "settled":
         raise ResultUnavailableError(f"{subject} has ended, but retention has removed its outcome", job)
     if state != "acked":

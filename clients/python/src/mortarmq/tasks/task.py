@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any, Generic, ParamSpec, TypeVar, cast
 
 from .. import _operations as operations
-from .._durations import Duration
+from .._durations import Duration, seconds
 from .._operations import Operation
 from ..errors import NotFoundError
 from ..message import log
@@ -134,6 +134,10 @@ def _check_options(task: Definition, options: Mapping[str, Any]) -> None:
             raise ValueError("run_at must have a time zone, as in `datetime.now(UTC)`")
         if "delay" in options:
             raise TypeError("pass run_at or delay, not both")
+
+    for name in ("delay", "ttl"):
+        if name in options and (value := seconds(name, options[name])) < 0:
+            raise ValueError(f"{task.name}: {name} must be at least 0 seconds, not {value:g}")
 
     # The broker would lower a higher priority without saying so.
     highest = task.settings.get("max_priority", 0)

@@ -62,8 +62,9 @@ class TaskWorker:
         Raises:
             RefusedError: The broker is unreachable at the start, or it rejects the credentials or an option.
         """
-        with stop_on_signals(self.stop):
-            run = _Run(self._app.client, self._tasks, self._concurrency, self._grace)
+        client = self._app.client
+        with stop_on_signals(self.stop), client._nodes.outage.enabled():
+            run = _Run(client, self._tasks, self._concurrency, self._grace)
             try:
                 run.start()
                 while not self._is_stopped and not run.failure():

@@ -1,0 +1,61 @@
+/** Logs when a worker loses the broker, which the retries of its requests would otherwise hide. */
+
+import type { Nodes } from "./nodes.js";
+
+interface Logger {
+  info(message: string): void;
+  warn(message: string): void;
+}
+
+/** Logs one line when no node takes a connection, and one when a node responds again. */
+class OutageLog {
+  /** One for each worker. Workers can share a logger. */
+  readonly loggers: Logger[] = [];
+  readonly #nodeCount: number;
+  /** By URL, since the last response. */
+  readonly #problems = new Map<string, string>();
+
+  constructor(nodeCount: number) {
+    this.#nodeCount = nodeCount;
+  }
+
+  get isDown(): boolean {
+    return this.#problems.size === this.#nodeCount;
+  }
+
+  recordFailure(url: string, problem: string): void {
+    if (this.#problems.has(url)) return;
+    this.#problems.set(url, problem);
+    if (!this.isDown) return;
+
+    const problems = [...this.#problems.values()].join("; ");
+    for (const logger of new Set(this.loggers)) {
+      logger.warn(`mortarmq: the broker is unreachable, and the worker is still trying: ${problems}`);
+    }
+  }
+
+  recordResponse(url: string): void {
+    const wasDown = this.isDown;
+    this.#problems.clear();
+    if (wasDown) for (const logger of new Set(this.loggers)) logger.info(`mortarmq: the broker is reachable at ${url}`);
+  }
+}
+
+/** A client has one only while a task worker uses it, because other callers get an error. */
+export function outageLogOf(nodes: Nodes): OutageLog | undefined {
+  return logs.get(nodes);
+}
+
+/** Logs the outages of these nodes until the returned function is called. */
+export function logOutages(nodes: Nodes, logger: Logger): () => void {
+  const log = logs.get(nodes) ?? new OutageLog(nodes.urls.length);
+  logs.set(nodes, log);
+  log.loggers.push(logger);
+
+  return () => {
+    log.loggers.splice(log.loggers.indexOf(logger), 1);
+    if (log.loggers.length === 0) logs.delete(nodes);
+  };
+}
+
+const logs = new WeakMap<Nodes, OutageLog>();
