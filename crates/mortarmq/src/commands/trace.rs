@@ -1,5 +1,7 @@
 //! `trace`: prints the history of one message, with the cause of every delivery (P7).
 
+use std::io::IsTerminal as _;
+
 use mortarmq_admin_api::{MessageId, MessageLocation, TraceEvent, TraceView};
 use mortarmq_wire::ErrorCode;
 
@@ -72,7 +74,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     }
     print(&trace, args.rows)?;
     gaps.iter().for_each(|gap| note(one_line(gap)));
-    if let Some(id) = trace.message_id {
+    // Scripts compare the lines of a trace, so only a person gets another one.
+    if let Some(id) = trace.message_id.filter(|_| std::io::stdout().is_terminal()) {
         note(format_args!("job id: {}", one_line(&id)));
     }
     Ok(())

@@ -396,7 +396,9 @@ fn terminal_shows_a_table_whose_heading_comes_with_its_rows() {
     let (_folder, broker) = broker();
     broker.rows(&["topics", "create", "orders", "--partitions", "1"]);
     let published = broker.run_on_terminal(&["pub", "orders", "a\tb", "--count", "2"]);
-    assert_eq!(published.stdout, "partition  sequence\n        0         1\n        0         2\n");
+    let salt = &published.stdout.split_whitespace().nth(5).expect("an id")[..8];
+    let row = |seq| format!("        0         {seq}  {salt}-0000-8001-8000-00000000000{seq}\n");
+    assert_eq!(published.stdout, format!("partition  sequence  id\n{}{}", row(1), row(2)));
     let peeked = broker.run_on_terminal(&["peek", "orders", "--from", "2"]);
     assert_eq!(peeked.stdout, "partition  sequence  key  value\n        0         2       a\\tb\n");
     let empty = broker.run_on_terminal(&["peek", "orders", "--from", "3"]);
