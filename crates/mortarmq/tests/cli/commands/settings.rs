@@ -102,7 +102,7 @@ fn invalid_changes_are_refused() {
 
     for (line, cause) in [
         ("topics create orders --preset simple", "preset is"),
-        ("topics create new --preset fast", "\"standard\", \"simple\" or \"amqp\""),
+        ("topics create new --preset fast", "\"standard\", \"simple\", \"amqp\" or \"jobs\""),
         ("topics set orders preset=simple", "fixed at creation"),
         ("topics set orders partitions=unset", "partitions"),
         ("topics set orders retention_ms=unset", "retention"),
