@@ -3,6 +3,8 @@
 import json
 import os
 import signal
+import socket
+import struct
 from base64 import b64encode
 from collections.abc import Callable, Iterator
 from itertools import product
@@ -234,6 +236,28 @@ def test_reply_address_is_secret(secured: Node, log_in: LogIn, confirming: Any, 
     secured.http("POST", f"/v1/topics/{address}/produce", b"http")
     assert secured.cli(*publish, address, "wire").returncode == 0
     assert [body for _, _, body in replies.take(3)] == [b"amqp", b"http", b"wire"]
+
+
+def test_listed_reply_queue_takes_no_publish(secured: Node, log_in: LogIn, confirming: Any, orders: None) -> None:
+    _, address = request_reply(log_in, confirming)
+    connect, publish, error, metadata = 0x01, 0x03, 0x08, 0x12
+    secret = token("admin").encode()
+
+    with socket.create_connection(("127.0.0.1", secured.ports["client"])) as wire, wire.makefile("rb") as frames:
+
+        def call(op: int, payload: bytes) -> bytes:
+            wire.sendall(struct.pack(">IB", len(payload) + 1, op) + payload)
+            return frames.read(int.from_bytes(frames.read(4)))
+
+        call(connect, struct.pack(">BHH", 1, 0, len(secret)) + secret + bytes(5))
+        listing = call(metadata, bytes(2))
+        # A topic's handle, its incarnation and the length of its name precede the name.
+        handle = listing[listing.rindex(f"{REPLY_TO}.@".encode()) - 12 :][:2]
+        response = call(publish, handle + struct.pack(">HQQHHI", 0xFFFF, 0, 0, 0, 0, 0))
+
+    assert response[0] == error
+    assert b"produce" in response
+    assert ready(confirming, address) == 0
 
 
 def test_unread_replies_are_limited(log_in: LogIn, confirming: Any, orders: None) -> None:
