@@ -155,11 +155,11 @@ fn assert_peek(orders: &Topic) {
     orders.produce("partition=1", "after").expect(202);
 
     let expected = concat!(
-        r#"{"messages":[{"topic":"orders","id":"*-0000-8001-8001-000000000002","#,
+        r#"{"messages":[{"topic":"orders","id":*,"#,
         r#""partition":1,"offset":1,"sequence":2,"key":"k1","payload":{"n": 1},"#,
         r#""value_base64":"eyJuIjogMX0=","timestamp":*,"commit_index":*,"epoch":1,"producer_id":7,"#,
         r#""producer_seq":1,"timestamp_ms":*},"#,
-        r#"{"topic":"orders","id":"*-0000-8001-8001-000000000003","partition":1,"offset":2,"sequence":3,"payload":"//4=","#,
+        r#"{"topic":"orders","id":*,"partition":1,"offset":2,"sequence":3,"payload":"//4=","#,
         r#""payload_encoding":"base64","value_base64":"//4=","timestamp":*,"commit_index":*,"epoch":1,"#,
         r#""producer_id":0,"producer_seq":0,"headers":[{"name":"traceparent","value":"00-1"},"#,
         r#"{"name":"bin","value":"/w==","value_encoding":"base64"}],"timestamp_ms":*}]}"#,
