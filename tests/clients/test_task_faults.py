@@ -107,6 +107,8 @@ def test_each_result_is_that_of_the_committed_ack(tmp_path, monkeypatch):
         for future in calls:
             future.result()
         for worker in workers:
+            # The newest worker may still be importing its modules, and handles no signal before it has started.
+            until(lambda worker=worker: f"worker {worker.pid} started" in Path(log.name).read_text())
             worker.terminate()
         assert [worker.wait() for worker in workers] == [0] * WORKERS
 
