@@ -30,7 +30,43 @@ pub(super) const ALL: &[Scenario] = &[
         steps: |run| resize(run, NODES),
         ..Scenario::plan(Class::Shards, Ground { starts_old: true, ..GROUND })
     },
+    Scenario {
+        name: "shards-upgrade",
+        what: "a cluster of `--old-binary` with two shards is upgraded under load, each node during a move",
+        holds: "every move ends, and handles and keys stay valid",
+        steps: upgrade_during_moves,
+        ..Scenario::plan(Class::Shards, Ground { starts_old: true, ..GROUND })
+    },
 ];
+
+fn upgrade_during_moves(run: &mut Run) -> Outcome {
+    let held = HeldMessages::take(run.parts().0.network().of(0))?;
+    run.bulk(4 * BULK_MESSAGES)?;
+    run.parts().0.until_shards("the cluster lists its shard", |_| true)?;
+    run.parts().0.operate("shards add")?;
+    let round_trips = run.parts().1.begin_round_trips(PATIENCE);
+    tie_to_topic(run)?;
+
+    for node in 0..NODES {
+        let target = 1 - shard_of_topic(run)?;
+        move_topic(run, target, " --no-wait")?;
+        run.parts().0.until_shards("a move runs", is_moving)?;
+        run.restart_as(node, Release::Current)?;
+        run.parts().0.until_shards("the move ends", |view| !is_moving(view))?;
+    }
+
+    let target = 1 - shard_of_topic(run)?;
+    move_topic(run, target, "")?;
+    held.settle(run.parts().0.network().of(1))?;
+    run.parts().1.end_round_trips(round_trips)
+}
+
+/// Makes one family of all topics that the load uses.
+fn tie_to_topic(run: &mut Run) -> Outcome {
+    let round_trip_topics = ["http", "sqs"].map(|protocol| format!("{TOPIC_PREFIX}{protocol}"));
+    let mut topics = round_trip_topics.iter().map(String::as_str).chain(HeldMessages::TOPICS);
+    topics.try_for_each(|topic| run.parts().0.operate(&format!("topics move {topic} --beside {TOPIC}")))
+}
 
 /// The first `old_nodes` nodes need an upgrade.
 fn resize(run: &mut Run, old_nodes: usize) -> Outcome {
@@ -43,10 +79,7 @@ fn resize(run: &mut Run, old_nodes: usize) -> Outcome {
     let round_trips = run.parts().1.begin_round_trips(PATIENCE);
     run.parts().0.grow()?;
     run.add_clients(Protocol::Amqp)?;
-    let round_trip_topics = ["http", "sqs"].map(|protocol| format!("{TOPIC_PREFIX}{protocol}"));
-    for topic in round_trip_topics.iter().map(String::as_str).chain(HeldMessages::TOPICS) {
-        run.parts().0.operate(&format!("topics move {topic} --beside {TOPIC}"))?;
-    }
+    tie_to_topic(run)?;
 
     // The leader of shard 0 also directs the moves.
     for phase in [MovePhase::Finishing, MovePhase::Paused, MovePhase::Copying] {
