@@ -115,6 +115,9 @@ pub struct MembersRequest {
     /// Whether the new nodes join without a replica of shard 0. They serve all clients, and do not vote.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub no_replica: bool,
+    /// Whether the new nodes vote in shard 0, even in a cluster with several shards.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub voter: bool,
 }
 
 /// A node to add. Each address is `HOST:PORT`, and defaults to the one in the `peers` of the node that receives the request.

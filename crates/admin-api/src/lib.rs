@@ -57,7 +57,7 @@ pub use messages::{
     DeadLetter, DeadLetterAction, DeadLetterCounts, DeadLetterInfo, DeadLetterPage, DeadLetterProgress,
     DeadLetterRequest, DeadLetterRun, Header, Message, MessagePage, Origin,
 };
-pub use plans::{PlanSteps, PlanView, RebalanceRequest, StepView};
+pub use plans::{LargeFamily, PlanSteps, PlanView, RebalanceRequest, StepView};
 pub use retries::total_backoff_ms;
 pub use schedules::{ScheduleMessage, SchedulePage, ScheduleStats, ScheduleView};
 pub use schemas::{JsonText, SchemaHistory, SchemaVersion};

@@ -18,6 +18,33 @@ pub struct PlanSteps {
     pub id: Option<u64>,
     /// The steps, in order.
     pub steps: Vec<StepView>,
+    /// The families of several topics that outweigh a shard's share. A rebalance cannot split them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub large_families: Vec<LargeFamily>,
+}
+
+/// A family that prevents an even balance.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct LargeFamily {
+    /// The name of its oldest topic.
+    pub name: String,
+    /// The number of its topics, without dead-letter topics.
+    pub topics: u64,
+    /// Its share of the cluster's stored bytes and traffic.
+    pub percent: u64,
+    /// What keeps its topics together.
+    pub ties: Vec<String>,
+}
+
+impl std::fmt::Display for LargeFamily {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { name, topics, percent, ties } = self;
+        let ties = ties.join(" and ");
+        write!(
+            formatter,
+            "the family of {name} has {percent}% of the load in one shard: its {topics} topics are tied by {ties}"
+        )
+    }
 }
 
 /// The move of one replica between nodes, or of one family between shards.

@@ -78,7 +78,7 @@ pub enum MovePhase {
 }
 
 /// One shard.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct ShardView {
     /// Its id.
     pub id: u32,
@@ -101,6 +101,26 @@ pub struct ShardView {
     pub bytes: Option<u64>,
     /// 0 healthy, 1 degraded, 2 read-only.
     pub quorum_state: u8,
+    /// The nodes in `replicas` whose copies do not work: they are silent, or are being rebuilt.
+    #[serde(default)]
+    pub down: Vec<u16>,
+    /// The number of replicas that it is to have; 0 without a leader.
+    #[serde(default)]
+    pub wanted_replicas: u16,
+    /// How many working replicas it lacks; 0 without a leader.
+    #[serde(default)]
+    pub missing_replicas: u16,
+}
+
+impl ShardView {
+    /// Raises `wanted_replicas` to this number, and updates the fields that follow from it.
+    pub fn want_replicas(&mut self, count: usize) {
+        self.wanted_replicas = self.wanted_replicas.max(u16::try_from(count).unwrap_or(u16::MAX));
+        let working = self.replicas.iter().filter(|node| !self.down.contains(node)).count();
+
+        self.missing_replicas = self.wanted_replicas.saturating_sub(u16::try_from(working).unwrap_or(u16::MAX));
+        self.quorum_state = self.quorum_state.max((self.missing_replicas > 0).into());
+    }
 }
 
 /// A request to add shards.

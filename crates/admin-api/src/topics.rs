@@ -15,6 +15,9 @@ pub struct TopicPage {
     pub topics: Vec<TopicSummary>,
     /// The last name of the page; empty on the last page.
     pub next_page_token: String,
+    /// With `partial`, the shards whose topics are left out because they have no leader.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_shards: Vec<u32>,
 }
 
 /// The fields that every response about a topic has.

@@ -67,7 +67,10 @@ impl Exception {
 }
 
 impl From<Failure> for Exception {
-    fn from(Failure { code, outcome, message, .. }: Failure) -> Self {
+    fn from(failure: Failure) -> Self {
+        let is_temporary = failure.is_temporary();
+        let Failure { code, outcome, message, .. } = failure;
+
         // P2: a client takes a channel error for a refusal.
         if outcome == Outcome::Unknown {
             return Self::connection_forced(format_args!("unconfirmed requests may have taken effect: {message}"));
@@ -77,14 +80,10 @@ impl From<Failure> for Exception {
             ErrorCode::Forbidden | ErrorCode::ConsumerConflict => Self::access_refused(message),
             ErrorCode::UnknownTopic | ErrorCode::UnknownGroup | ErrorCode::UnknownExchange => Self::not_found(message),
             ErrorCode::QueueLocked => Self::resource_locked(message),
-            ErrorCode::NotAuthenticated
-            | ErrorCode::AuthFailed
-            | ErrorCode::UpgradeRequired
-            | ErrorCode::UnknownMember
-            | ErrorCode::SlowConsumer
-            | ErrorCode::ReadOnlyDegraded
-            | ErrorCode::InSyncReplicasNotEnough
-            | ErrorCode::DivergentCommitted => Self::connection_forced(message),
+            ErrorCode::NotAuthenticated | ErrorCode::AuthFailed | ErrorCode::UnknownMember => {
+                Self::connection_forced(message)
+            }
+            _ if is_temporary => Self::connection_forced(message),
             _ => Self::precondition_failed(message),
         }
     }
@@ -111,6 +110,15 @@ mod tests {
         assert_eq!(Exception::from(refused.clone()).text, "NOT_FOUND - no such topic");
         assert!(!Exception::from(refused).closes_connection());
         assert!(Exception::from(unknown).closes_connection());
+    }
+
+    #[test]
+    fn temporary_failure_makes_the_client_reconnect() {
+        let refusals =
+            ErrorCode::ALL.iter().map(|code| Failure { outcome: Outcome::Refused, ..Failure::new(*code, "") });
+        for failure in refusals.filter(Failure::is_temporary) {
+            assert_eq!(Exception::from(failure.clone()).code, Exception::CONNECTION_FORCED, "{failure:?}");
+        }
     }
 
     #[test]

@@ -30,6 +30,10 @@ pub struct Needs {
     pub related: Vec<Key>,
     /// The shard, if no key decides it.
     pub shard: Option<ShardId>,
+    /// Whether the new topic is likely to be bound to an exchange next.
+    pub is_routed: bool,
+    /// The exchange that the request declares or adds a binding to.
+    pub prepared_exchange: Option<String>,
 }
 
 impl Scope {
@@ -68,7 +72,7 @@ impl Needs {
             }
             Request::Delete { name } | Request::DeleteOwned { name, .. } => Self::name(name),
             Request::Member(request) if matches!(request.action, MemberAction::Lock(_)) => {
-                Self::creation(&request.topic).routed_if(true)
+                Self { is_routed: true, ..Self::creation(&request.topic) }
             }
             Request::Member(request) => Self::name(&request.topic),
             Request::Subscribe(subscribe) => Self::id(subscribe.topic),
@@ -111,8 +115,8 @@ impl Needs {
         Some(match change {
             CatalogChange::CreateTopic { name, settings, link, profile, is_routed, .. } => {
                 let parent = link.iter().map(|link| Key::Id(link.parent)).collect();
-                let needs = Self { keys: parent, ..Self::creation(name) };
-                needs.with_settings(settings).with_profile(profile.as_deref()).routed_if(*is_routed)
+                let needs = Self { keys: parent, is_routed: *is_routed, ..Self::creation(name) };
+                needs.with_settings(settings).with_profile(profile.as_deref())
             }
             CatalogChange::ChangeTopic { topic, settings, profile, .. } => {
                 Self::id(*topic).with_settings(settings).with_profile(profile.as_deref())
@@ -136,13 +140,13 @@ impl Needs {
 
     fn of_exchange(command: &ExchangeCommand) -> Self {
         match command {
-            ExchangeCommand::Create(definition) => Self::exchange(&definition.name),
+            ExchangeCommand::Create(definition) => Self::preparing(&definition.name),
             ExchangeCommand::Delete { name, .. }
             | ExchangeCommand::Unbind { source: name, .. }
             | ExchangeCommand::Variant { source: name, is_bound: false, .. } => Self::exchange(name),
             ExchangeCommand::Bind { source, binding, .. }
             | ExchangeCommand::Variant { source, binding, is_bound: true, .. } => {
-                Self::exchange(source).with(Some(match &binding.destination {
+                Self::preparing(source).with(Some(match &binding.destination {
                     Destination::Topic(name) => Key::Name(name.clone()),
                     Destination::Exchange(name) => Key::Exchange(name.clone()),
                 }))
@@ -156,6 +160,10 @@ impl Needs {
 
     fn exchange(name: &str) -> Self {
         Self::default().with(Some(Key::Exchange(name.to_owned())))
+    }
+
+    fn preparing(exchange: &str) -> Self {
+        Self { prepared_exchange: Some(exchange.to_owned()), ..Self::exchange(exchange) }
     }
 
     fn creation(topic: &str) -> Self {
@@ -191,11 +199,6 @@ impl Needs {
 
         self.related.extend(Key::of_forward(exchange, routing_key));
         self
-    }
-
-    /// A queue that is likely to be bound starts in shard 0, as exchanges do.
-    fn routed_if(self, is_routed: bool) -> Self {
-        Self { shard: is_routed.then_some(ShardId::ZERO), ..self }
     }
 }
 

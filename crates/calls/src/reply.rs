@@ -28,6 +28,28 @@ impl Failure {
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self { code, outcome: code.outcome(), message: message.into(), retry_after_ms: 0 }
     }
+
+    /// Whether it comes from a change of leader or a missing majority.
+    #[must_use]
+    pub const fn lacks_leader(&self) -> bool {
+        matches!(self.code, ErrorCode::ReadOnlyDegraded | ErrorCode::InSyncReplicasNotEnough | ErrorCode::QuorumLost)
+    }
+
+    /// Whether the cause is a state of the cluster that passes, and not the request. Every protocol reports such a failure in the way
+    /// that makes its clients try again.
+    #[must_use]
+    pub const fn is_temporary(&self) -> bool {
+        self.lacks_leader()
+            || matches!(
+                self.code,
+                ErrorCode::Backpressure
+                    | ErrorCode::RateLimited
+                    | ErrorCode::SlowConsumer
+                    | ErrorCode::StorageHighWatermark
+                    | ErrorCode::UpgradeRequired
+                    | ErrorCode::DivergentCommitted
+            )
+    }
 }
 
 /// The reply to one query.

@@ -268,6 +268,13 @@ mod tests {
     use mortarmq_calls::ErrorCode;
 
     #[test]
+    fn temporary_failure_has_a_status_that_clients_retry() {
+        for code in ErrorCode::ALL.iter().filter(|code| mortarmq_calls::Failure::new(**code, "").is_temporary()) {
+            assert!(matches!(status(*code, Outcome::Refused).as_u16(), 429 | 503), "{code}");
+        }
+    }
+
+    #[test]
     fn p2_an_unknown_outcome_never_has_a_status_that_promises_a_refusal() {
         // A client must never mistake "may be stored" for "was not stored". The two codes with an inherently unknown outcome use
         // 409 and 410, which only say that a retry is pointless.

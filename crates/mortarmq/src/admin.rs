@@ -290,13 +290,19 @@ impl Admin {
 
     /// Fetches the summaries of all topics that the caller may see.
     pub(crate) fn topics(&self) -> Result<Vec<TopicSummary>, Failure> {
+        Ok(self.topic_pages(false)?.topics)
+    }
+
+    /// Fetches all pages of the list of topics as one. With `is_partial`, a shard without a leader is left out.
+    pub(crate) fn topic_pages(&self, is_partial: bool) -> Result<TopicPage, Failure> {
         let (mut topics, mut token) = (Vec::new(), String::new());
         loop {
-            let query = &[("limit", "1000"), ("page_token", &token)];
-            let page: TopicPage = self.get(Route { path: &["v1", "topics"], query })?;
+            let mut query = vec![("limit", "1000"), ("page_token", &token)];
+            query.extend(is_partial.then_some(("partial", "true")));
+            let page: TopicPage = self.get(Route { path: &["v1", "topics"], query: &query })?;
             topics.extend(page.topics);
             if page.next_page_token.is_empty() {
-                return Ok(topics);
+                return Ok(TopicPage { topics, ..page });
             }
             token = page.next_page_token;
         }

@@ -4,7 +4,7 @@
 use std::future::Future;
 use std::time::Duration;
 
-use mortarmq_client::{Client, ClientError, ClientOptions, ErrorCode, Outcome, SettleError};
+use mortarmq_client::{Client, ClientError, ClientOptions, ErrorCode, Outcome, ReconnectOptions, SettleError};
 use mortarmq_testbed::workload;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -51,7 +51,28 @@ impl ServerArgs {
     /// # Errors
     /// Unreachable if no server responds or the TLS handshake fails; rejected if the token is not accepted.
     pub(crate) async fn connect(&self) -> Result<Client, Failure> {
+        self.connect_with(ReconnectOptions::default()).await
+    }
+
+    /// Sends a request, and repeats it unless a shard has had no leader for as long as the broker waits.
+    ///
+    /// # Errors
+    /// As [`Self::connect`], or the request's failure.
+    pub(crate) async fn ask<T>(&self, request: impl AsyncFn(&Client) -> Result<T, ClientError>) -> Result<T, Failure> {
+        let once = ReconnectOptions { give_up_after: Some(Duration::ZERO), ..ReconnectOptions::default() };
+        let blames_shard =
+            |error: &ClientError| error.code() == Some(ErrorCode::QuorumLost) && error.outcome() == Outcome::Refused;
+
+        let result = match request(&self.connect_with(once).await?).await {
+            Err(error) if error.retry_helps() && !blames_shard(&error) => request(&self.connect().await?).await,
+            result => result,
+        };
+        result.map_err(|error| failure(&error))
+    }
+
+    async fn connect_with(&self, reconnect: ReconnectOptions) -> Result<Client, Failure> {
         let options = ClientOptions {
+            reconnect,
             servers: self.server.clone(),
             token: self.token.clone().unwrap_or_default().into_bytes(),
             tls: self.tls.options()?,

@@ -59,7 +59,7 @@ pub use api::peer_frame::{PeerFrame, PeerFrameError};
 pub use api::reply::{CreditGranted, QueryReply, Reply, Response};
 pub use api::views;
 pub use base::disk::DiskState;
-pub use base::fence::{ForeignPeer, PeerFindings};
+pub use base::fence::{ForeignPeer, NodeDisk, PeerFindings};
 pub use calls::CallCounts;
 pub use cluster::peers::{PeerState, PeerView};
 pub use cluster::shards::REPLICAS_PER_NODE_MAX;

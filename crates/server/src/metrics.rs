@@ -18,7 +18,7 @@ mod tests;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use mortarmq_admin_api::{BrokerStatus, PeerStatus, StatsView, TopicMoveView};
+use mortarmq_admin_api::{BrokerStatus, PeerStatus, ShardView, StatsView, TopicMoveView};
 use mortarmq_node::ErrorCode;
 use mortarmq_types::{NodeId, ShardId};
 use mortarmq_wire::Op;
@@ -51,6 +51,8 @@ pub struct Scrape<'a> {
     pub stats: Vec<StatsView>,
     /// The moves out of those shards.
     pub moves: &'a [TopicMoveView],
+    /// The shards that the node leads, in a cluster with several.
+    pub led_shards: &'a [ShardView],
     /// Each shard with the leader that this node hears from.
     pub shard_leaders: &'a [(ShardId, Option<NodeId>)],
     /// The peers, as this node's replicas of shards other than 0 see them.

@@ -329,6 +329,7 @@ fn watch_disk(
     peers: &Peers,
 ) -> Result<(std_mpsc::Sender<()>, JoinHandle<()>), StartError> {
     let health = HealthSampler {
+        node: machine.config.node_id,
         data_dir: machine.config.data_dir.clone(),
         disk_space: Arc::clone(&machine.space),
         metrics: Arc::clone(&machine.metrics),

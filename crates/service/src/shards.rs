@@ -5,11 +5,12 @@ mod spread;
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-use mortarmq_admin_api::{PlanSteps, ShardsView};
+use mortarmq_admin_api::{PlanSteps, ShardView, ShardsView};
 use mortarmq_calls::{Failure, FamilyLoad, NewPlan, OrObjections, operations, queries};
-use mortarmq_shard::placement::plan::{Goal, SHARDS_WITH_TOPICS_IN_ZERO_MAX, Step};
+use mortarmq_shard::placement::plan::{Goal, SHARDS_WITH_TOPICS_IN_ZERO_MAX};
 use mortarmq_types::ShardId;
 use mortarmq_wire::ErrorCode;
+use tokio::time::Instant;
 
 use self::spread::Spread;
 use crate::{Caller, Queue};
@@ -21,13 +22,34 @@ impl Queue {
     /// If the caller is no admin, or a shard has no leader.
     pub async fn plan(&self, caller: &Caller, mut plan: NewPlan) -> Result<OrObjections<PlanSteps>, Failure> {
         caller.require_admin()?;
-        plan.steps = self.family_steps(caller, plan.goal).await?;
+        let view = self.settled_shards(caller).await?;
+        let spread = self.spread(caller, &view, plan.goal).await?;
+        plan.steps = spread.steps;
+        plan.shards = view.shards;
+
         let (_, response) = self.admin(caller, operations::StartPlan { plan }).await?;
-        Ok(response)
+        Ok(response.map(|steps| PlanSteps { large_families: spread.large_families, ..steps }))
     }
 
-    async fn family_steps(&self, caller: &Caller, goal: Goal) -> Result<Vec<Step>, Failure> {
-        let view = self.query(caller, queries::Shards {}).await.result?;
+    /// The shards, for a request whose checks need their sizes and leaders. None if they cannot be listed.
+    pub async fn shards_for_checks(&self, caller: &Caller) -> Vec<ShardView> {
+        self.settled_shards(caller).await.map(|view| view.shards).unwrap_or_default()
+    }
+
+    /// Lists the shards. One that then has no leader has lost its majority, and is not merely holding an election.
+    async fn settled_shards(&self, caller: &Caller) -> Result<ShardsView, Failure> {
+        let deadline = Instant::now() + ELECTION_TIME;
+        loop {
+            let view = self.query(caller, queries::Shards {}).await.result?;
+            let is_electing = |shard: &ShardView| shard.open && !shard.awaits_restore && shard.leader_id.is_none();
+            if view.shards.len() < 2 || !view.shards.iter().any(is_electing) || Instant::now() >= deadline {
+                return Ok(view);
+            }
+            tokio::time::sleep(ELECTION_TIME / 20).await;
+        }
+    }
+
+    async fn spread(&self, caller: &Caller, view: &ShardsView, goal: Goal) -> Result<Spread, Failure> {
         let open = view.shards.iter().filter(|shard| shard.open);
         let mut targets: BTreeSet<ShardId> = open.map(|shard| ShardId::new(shard.id)).collect();
 
@@ -38,8 +60,8 @@ impl Queue {
                 shard != ShardId::ZERO && view.shards.iter().any(|found| found.id == shard.get() && found.topics > 0)
             }
         };
-        if !has_work || view.plan.is_some_and(|plan| plan.running) {
-            return Ok(Vec::new());
+        if !has_work || view.plan.as_ref().is_some_and(|plan| plan.running) {
+            return Ok(Spread::default());
         }
 
         let spares_zero = targets.len() > SHARDS_WITH_TOPICS_IN_ZERO_MAX;
@@ -54,10 +76,11 @@ impl Queue {
                 if spares_zero {
                     spread.empty(ShardId::ZERO);
                 }
+                spread.find_large_families();
                 spread.level();
             }
         }
-        Ok(spread.steps)
+        Ok(spread)
     }
 
     /// The families with their traffic between two samples.
@@ -100,3 +123,5 @@ fn unmeasured() -> Failure {
 
 /// Spans many batches, and is short enough for an operator to wait for.
 const SAMPLE_TIME: Duration = Duration::from_secs(2);
+/// Longer than a failover (P12).
+const ELECTION_TIME: Duration = Duration::from_secs(3);

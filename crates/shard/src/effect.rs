@@ -2,6 +2,7 @@
 
 use crate::command::{Chunk, Grant};
 use crate::dead_letter::Envelope;
+use crate::family::Chore;
 use crate::ledger::LedgerEvent;
 use crate::link_event::LinkEvent;
 use crate::state::State;
@@ -68,6 +69,8 @@ pub enum Effect {
     Exported(Arc<State>),
     /// The family with this state has become live.
     Adopted(Arc<State>),
+    /// Run this on another thread.
+    Chore(Box<Chore>),
     /// The command with this index has raised the shard's position, from which the next command continues.
     Jumped(CommitIndex, Position),
 }

@@ -1,10 +1,12 @@
 //! Families: the topics and exchanges that one command can change together, and that must therefore share a shard.
 //!
 //! Most ties follow from the state, such as a link or a binding. `ties` records those that do not. `moves` holds a shard's part in
-//! moving a family, and `transfer` copies one between two states.
+//! moving a family, whose `tables` travel ahead of its `image`. `transfer` copies one between two states.
 
+mod image;
 pub(crate) mod moves;
 mod progress;
+mod tables;
 pub(crate) mod ties;
 mod transfer;
 
@@ -17,8 +19,10 @@ use mortarmq_types::TopicIncarnation;
 use crate::names::source_name;
 use crate::state::{State, Topic};
 
-pub use moves::{IMAGE_BYTES_MAX, Image, MOVES_MAX, Move, MoveError};
+pub use image::{Arrival, Chore, Image};
+pub use moves::{IMAGE_BYTES_MAX, MOVES_MAX, Move, MoveError};
 pub use progress::{Cursor, LedgerOffset, Progress};
+pub use tables::{LastRows, Tables};
 
 /// A topic or an exchange.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
@@ -118,6 +122,29 @@ impl State {
         self.entities().filter_map(|entity| graph.take_family(entity)).collect()
     }
 
+    /// Describes what keeps the topics of a family together, apart from their dead letters.
+    #[must_use]
+    pub fn describe_ties(&self, family: &Family) -> Vec<String> {
+        let mut ties: Vec<_> =
+            family.exchanges().take(NAMED_MAX).map(|name| format!("the exchange {name:?}")).collect();
+        if let Some(others) = family.exchanges().count().checked_sub(NAMED_MAX).filter(|others| *others > 0) {
+            ties.push(format!("{others} more exchanges"));
+        }
+
+        let targets = family.topics().flat_map(|id| self.named_by(id, &self.topics[&id]));
+        let targets: BTreeSet<_> = targets.filter(|key| self.entity_of(key).is_some()).collect();
+        let names = targets.iter().filter_map(|key| if let Key::Name(name) = key { Some(name) } else { None });
+        ties.extend(names.take(NAMED_MAX).map(|name| format!("messages that are moved to {name:?}")));
+
+        if family.topics().any(|id| self.topics[&id].parent.is_some()) {
+            ties.push("links".to_owned());
+        }
+        if family.topics().any(|id| self.ties.label(id).is_some()) {
+            ties.push("past transactions or moves, which topics move --untie forgets".to_owned());
+        }
+        ties
+    }
+
     /// All topics and exchanges, ascending.
     pub(crate) fn entities(&self) -> impl Iterator<Item = Entity> {
         let exchanges =
@@ -192,3 +219,6 @@ impl Graph {
         (!family.is_empty()).then_some(Family(family))
     }
 }
+
+/// The most exchanges or topics that a description names.
+const NAMED_MAX: usize = 3;

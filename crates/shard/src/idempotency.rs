@@ -4,6 +4,8 @@
 //! content. A key is kept for at least a minute, and up to `idempotency_window_ms` while capacity allows. A topic's
 //! [profile](crate::profile) can make its keys strict instead.
 
+use std::ops::Bound;
+
 use imbl::OrdMap;
 use mortarmq_types::{CommitIndex, Partition, Seq, TopicTime, mutant};
 
@@ -53,6 +55,22 @@ pub struct FirstUse {
     pub(crate) place: u16,
 }
 
+/// The place of a key in the order of first uses.
+pub type KeyPosition = (CommitIndex, u16);
+
+impl FirstUse {
+    pub(crate) const fn position(&self) -> KeyPosition {
+        (self.commit_index, self.place)
+    }
+
+    /// Whether a state with these last sequences, this commit index and this time can have stored it.
+    pub(crate) fn is_past(&self, last_seqs: &[Seq], commit_index: CommitIndex, now: TopicTime) -> bool {
+        last_seqs.get(self.partition.index()).is_some_and(|last| (Seq::FIRST..=*last).contains(&self.seq))
+            && (CommitIndex::new(1)..=commit_index).contains(&self.commit_index)
+            && self.at <= now
+    }
+}
+
 /// The idempotency keys of one topic. The maps are persistent, so a snapshot shares them.
 ///
 /// # Invariants
@@ -60,7 +78,7 @@ pub struct FirstUse {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keys {
     uses: OrdMap<IdempotencyKey, FirstUse>,
-    order: OrdMap<(CommitIndex, u16), IdempotencyKey>,
+    order: OrdMap<KeyPosition, IdempotencyKey>,
     /// A copy of the profile's `has_strict_keys`.
     pub(crate) is_strict: bool,
     /// The last purge that cleared the keys. Earlier ones no longer count, and are evicted as they age.
@@ -83,9 +101,9 @@ impl Keys {
     /// Records the first use of a key, replacing an expired one.
     pub(crate) fn remember(&mut self, key: IdempotencyKey, first: FirstUse) {
         if let Some(over) = self.uses.insert(key, first) {
-            self.order.remove(&(over.commit_index, over.place));
+            self.order.remove(&over.position());
         }
-        self.order.insert((first.commit_index, first.place), key);
+        self.order.insert(first.position(), key);
     }
 
     /// Evicts up to `limit` keys that are at least `age_ms` old, oldest first. Strict keys go when their window ends.
@@ -104,6 +122,45 @@ impl Keys {
             gone += 1;
         }
         gone
+    }
+
+    /// Evicts up to `limit` keys before a position, and returns their number.
+    pub(crate) fn forget_before(&mut self, end: KeyPosition, limit: usize) -> usize {
+        let mut gone = 0;
+        while gone < limit
+            && let Some((position, key)) = self.order.get_min().copied().filter(|(position, _)| *position < end)
+        {
+            self.order.remove(&position);
+            self.uses.remove(&key);
+            gone += 1;
+        }
+        gone
+    }
+
+    /// Replaces the keys with those of another table, in constant time.
+    pub(crate) fn share(&mut self, other: &Self) {
+        self.uses = other.uses.clone();
+        self.order = other.order.clone();
+    }
+
+    /// The position of the oldest key; zero without one.
+    pub(crate) fn first_position(&self) -> KeyPosition {
+        self.order.get_min().map(|(position, _)| *position).unwrap_or_default()
+    }
+
+    /// The first use of the newest key.
+    pub(crate) fn last(&self) -> Option<FirstUse> {
+        self.order.get_max().map(|(_, key)| self.uses[key])
+    }
+
+    /// The keys after a position, oldest first.
+    pub(crate) fn after(&self, position: KeyPosition) -> impl Iterator<Item = (IdempotencyKey, FirstUse)> {
+        self.order.range((Bound::Excluded(position), Bound::Unbounded)).map(|(_, key)| (*key, self.uses[key]))
+    }
+
+    /// All first uses, by the hashes of their keys.
+    pub(crate) fn uses(&self) -> impl Iterator<Item = &FirstUse> {
+        self.uses.values()
     }
 
     /// The number of keys.

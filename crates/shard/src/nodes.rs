@@ -9,7 +9,7 @@
 //! |---|---|---|
 //! | version | 8 | the commit index of the last change |
 //! | count | 4 | the number of rows, which follow by ascending id |
-//! | id, status, incarnation | 2, 1, 4 | status 0 is wanted, 1 leaving, 2 removed, 3 invited, 4 without a replica |
+//! | id, status, incarnation | 2, 1, 4 | status 0 is wanted, 1 leaving, 2 removed, 3 invited, 4 without a replica, 5 leaving after 4 |
 //! | peer, client, http | 3 × (1 + n) | `HOST:PORT` in UTF-8; empty for none |
 
 use std::collections::BTreeMap;
@@ -20,6 +20,8 @@ use serde::{Deserialize, Serialize};
 
 /// The longest address, in bytes.
 pub const ADDRESS_BYTES_MAX: usize = 255;
+
+const LEAVING_WITHOUT_REPLICA: u8 = 5;
 
 /// Every node that the cluster has, is to get, or had.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -40,6 +42,17 @@ pub struct NodeRow {
     pub incarnation: u32,
     /// Its addresses, which are empty once it is removed.
     pub addresses: NodeAddresses,
+    /// Whether it is leaving, and had no replica of shard 0 before. Needs apply version 4.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub had_no_replica: bool,
+}
+
+impl NodeRow {
+    /// The row of a node, unless it is leaving without a replica.
+    #[must_use]
+    pub const fn new(status: NodeStatus, incarnation: u32, addresses: NodeAddresses) -> Self {
+        Self { status, incarnation, addresses, had_no_replica: false }
+    }
 }
 
 /// What the operator wants of a node.
@@ -140,9 +153,9 @@ impl NodeTable {
     pub fn encode(&self, out: &mut impl BufMut) {
         out.put_u64(self.version);
         out.put_u32(u32::try_from(self.rows.len()).expect("node ids have 16 bits"));
-        for (node, NodeRow { status, incarnation, addresses }) in &self.rows {
+        for (node, NodeRow { status, incarnation, addresses, had_no_replica }) in &self.rows {
             out.put_u16(node.get());
-            out.put_u8(*status as u8);
+            out.put_u8(if *had_no_replica { LEAVING_WITHOUT_REPLICA } else { *status as u8 });
             out.put_u32(*incarnation);
             for address in [&addresses.peer, &addresses.client, addresses.http.as_deref().unwrap_or_default()] {
                 out.put_u8(u8::try_from(address.len()).expect("an address is validated before it enters the table"));
@@ -163,15 +176,17 @@ impl NodeTable {
                 NodeStatus::Removed,
                 NodeStatus::Invited,
                 NodeStatus::NoReplica,
+                NodeStatus::Leaving,
             ];
-            let status = *statuses.get(usize::from(bytes.try_get_u8().ok()?))?;
+            let number = bytes.try_get_u8().ok()?;
+            let (status, had_no_replica) = (*statuses.get(usize::from(number))?, number == LEAVING_WITHOUT_REPLICA);
             let incarnation = bytes.try_get_u32().ok()?;
             let (peer, client, http) = (take_text(&mut bytes)?, take_text(&mut bytes)?, take_text(&mut bytes)?);
             if table.rows.last_key_value().is_some_and(|(last, _)| *last >= node) {
                 return None;
             }
             let addresses = NodeAddresses { peer, client, http: Some(http).filter(|http| !http.is_empty()) };
-            table.rows.insert(node, NodeRow { status, incarnation, addresses });
+            table.rows.insert(node, NodeRow { status, incarnation, addresses, had_no_replica });
         }
         bytes.is_empty().then_some(table)
     }
@@ -189,8 +204,8 @@ mod tests {
     fn table() -> NodeTable {
         let addresses = NodeAddresses { peer: "a:1".to_owned(), client: "a:2".to_owned(), http: None };
         let rows = [
-            (NodeId::new(1), NodeRow { status: NodeStatus::Leaving, incarnation: 7, addresses }),
-            (NodeId::new(2), NodeRow { status: NodeStatus::Removed, incarnation: 9, addresses: Default::default() }),
+            (NodeId::new(1), NodeRow::new(NodeStatus::Leaving, 7, addresses)),
+            (NodeId::new(2), NodeRow::new(NodeStatus::Removed, 9, Default::default())),
         ];
         NodeTable { version: 5, rows: rows.into() }
     }
@@ -205,7 +220,7 @@ mod tests {
         assert!((0..bytes.len()).all(|length| NodeTable::decode(&bytes[..length]).is_none()));
         assert_eq!(NodeTable::decode(&[&bytes[..], &[0]].concat()), None);
         // The second id, then the first status.
-        for (offset, value) in [(29, 1), (14, 5)] {
+        for (offset, value) in [(29, 1), (14, 6)] {
             let mut changed = bytes.clone();
             changed[offset] = value;
             assert_eq!(NodeTable::decode(&changed), None, "offset {offset}");

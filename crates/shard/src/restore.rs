@@ -130,6 +130,12 @@ pub fn batch_after(state: &State, commands: &[Command]) -> Bytes {
     batch.close(BatchTime { time: state.time, gap_ms: 0, wall: state.wall })
 }
 
+/// Applies a command in a batch of its own; `None` if it is invalid.
+fn apply_alone(shard: &mut Shard, command: &Command) -> Option<Outcome> {
+    let batch = batch_after(shard.state(), std::slice::from_ref(command));
+    shard.apply(batch, shard.state().epoch).ok()?.outcomes.pop()
+}
+
 /// The commands so far, and the states after them.
 struct Closing {
     shards: BTreeMap<ShardId, Shard>,
@@ -205,8 +211,7 @@ impl Closing {
 
     fn run(&mut self, id: ShardId, command: Command) -> Result<(), Mismatch> {
         let shard = self.shards.get_mut(&id).ok_or(Mismatch::Missing(id))?;
-        let batch = batch_after(shard.state(), std::slice::from_ref(&command));
-        if !shard.apply(batch, shard.state().epoch).is_ok_and(|applied| applied.outcomes == [Outcome::Done]) {
+        if apply_alone(shard, &command) != Some(Outcome::Done) {
             return Err(Mismatch::OutOfStep(id));
         }
 

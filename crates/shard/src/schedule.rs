@@ -82,13 +82,23 @@ impl Schedule {
 
     /// The messages from `first` on with their index entries, in sequence order.
     pub(crate) fn messages_from(&self, first: Seq) -> impl Iterator<Item = Delayed> {
-        self.from_seq(first).map(|at| self.delayed(at))
+        self.messages.range(first..).map(|(&seq, &(due, fact))| Delayed { at: DuePosition { due, seq }, fact })
     }
 
     /// The message with the lowest sequence.
     #[must_use]
     pub fn lowest(&self) -> Option<Seq> {
         self.messages.first().map(|(seq, _)| *seq)
+    }
+
+    /// The message with the highest sequence.
+    pub(crate) fn highest(&self) -> Option<Seq> {
+        self.messages.last().map(|(seq, _)| *seq)
+    }
+
+    /// Replaces the messages with those of another schedule, in constant time.
+    pub(crate) fn share(&mut self, other: &Self) {
+        *self = Self { told: self.told, ..other.clone() };
     }
 
     /// The due time of the message that is due last.
@@ -199,7 +209,7 @@ impl Schedule {
         self.messages.check();
         assert_eq!(self.order.len(), self.messages.len(), "invariant 1: delayed messages by due time and by sequence");
         assert!(self.places().all(|at| self.due_of(at.seq) == Some(at.due)), "invariant 1: due times differ");
-        let highest = self.messages.last().map(|(seq, _)| *seq);
+        let highest = self.highest();
         assert!(highest <= Some(last_seq), "invariant 1: {highest:?} is delayed, the last message is {last_seq}");
     }
 }

@@ -37,6 +37,7 @@ pub mod exchanges;
 pub mod families;
 pub mod forwarding;
 pub mod head;
+pub mod image;
 pub mod limits;
 pub mod lineage;
 pub mod links;
@@ -54,8 +55,8 @@ use crate::apply::empty_partition;
 use crate::catalog::{Catalog, Listing};
 use crate::exchange::ExchangeId;
 use crate::exchange::traffic::{Routing, Traffic};
-use crate::family::Move;
 use crate::family::ties::Ties;
+use crate::family::{Move, Tables};
 use crate::forwarding::Forwarding;
 use crate::move_task::MoveTasks;
 use crate::names::name_key;
@@ -115,6 +116,30 @@ struct PathSnapshot {
 const ENTRY_BYTES_ESTIMATE: usize = 24;
 
 impl StateSnapshot {
+    fn of(state: &State) -> Self {
+        let path = |(id, path): (&PathId, &Path)| {
+            let snapshot = |(number, it): (usize, &PathPartition)| (Partition::from_index(number), it.snapshot());
+            let partitions = path.partitions.made().map(snapshot).collect();
+            (*id, PathSnapshot { path: path.without_partitions(), partitions })
+        };
+        Self {
+            head: Head::of(state),
+            topics: state.topics.clone(),
+            paths: state.paths.iter().map(path).collect(),
+            catalog: Arc::clone(&state.catalog),
+            traffic: state.routing.traffic.clone(),
+            links: state.links.clone(),
+            forwarding: state.forwarding.clone(),
+            move_tasks: state.move_tasks.clone(),
+            recurring: state.recurring.clone(),
+            ties: state.ties.clone(),
+            moves: state.moves.clone(),
+            placement: Arc::clone(&state.placement),
+            applied_placement: Arc::clone(&state.applied_placement),
+            dead_letter_ids: state.dead_letter_ids.clone(),
+        }
+    }
+
     /// The last command that the snapshot includes.
     #[must_use]
     pub fn commit_index(&self) -> CommitIndex {
@@ -169,7 +194,7 @@ impl StateSnapshot {
             families::put_reserved(out, &self.dead_letter_ids);
             section::put(out, Section::Lineage, |out| lineage::put(out, &self.catalog.lineage));
             placement::put(out, self);
-            families::put_moves(out, &self.moves);
+            families::put_moves(out, &self.moves, version);
         }
     }
 }
@@ -179,28 +204,7 @@ impl Shard {
     /// and a few numbers per group, but no entries.
     #[must_use]
     pub fn snapshot(&self) -> StateSnapshot {
-        let state = self.state();
-        let path = |(id, path): (&PathId, &Path)| {
-            let snapshot = |(number, it): (usize, &PathPartition)| (Partition::from_index(number), it.snapshot());
-            let partitions = path.partitions.made().map(snapshot).collect();
-            (*id, PathSnapshot { path: path.without_partitions(), partitions })
-        };
-        StateSnapshot {
-            head: Head::of(state),
-            topics: state.topics.clone(),
-            paths: state.paths.iter().map(path).collect(),
-            catalog: Arc::clone(&state.catalog),
-            traffic: state.routing.traffic.clone(),
-            links: state.links.clone(),
-            forwarding: state.forwarding.clone(),
-            move_tasks: state.move_tasks.clone(),
-            recurring: state.recurring.clone(),
-            ties: state.ties.clone(),
-            moves: state.moves.clone(),
-            placement: Arc::clone(&state.placement),
-            applied_placement: Arc::clone(&state.applied_placement),
-            dead_letter_ids: state.dead_letter_ids.clone(),
-        }
+        StateSnapshot::of(self.state())
     }
 
     /// Restores a shard from an encoded snapshot.
@@ -209,7 +213,7 @@ impl Shard {
     /// If the bytes are corrupt or not a snapshot of a known version. The error names the section, offset and field (P11).
     pub fn from_snapshot(bytes: Bytes) -> Result<Self, SnapshotError> {
         let mut reader = Reader::open(bytes)?;
-        let mut state = take_state(&mut reader)?;
+        let mut state = take_state(&mut reader, &mut Tables::default())?;
         if reader.version >= 3 {
             placement::take(&mut reader, &mut state)?;
             families::take_moves(&mut reader, &mut state)?;
@@ -220,8 +224,8 @@ impl Shard {
     }
 }
 
-/// Decodes every section but those of the moves and the placement.
-fn take_state(reader: &mut Reader) -> Result<State, SnapshotError> {
+/// Decodes every section but those of the moves and the placement. The partitions take their delayed messages out of `tables`.
+fn take_state(reader: &mut Reader, tables: &mut Tables) -> Result<State, SnapshotError> {
     let mut body = reader.section(Section::Shard)?;
     let (head, topic_ids, path_ids) = head::take(&mut body)?;
     if reader.version != head.layout_version() {
@@ -230,7 +234,7 @@ fn take_state(reader: &mut Reader) -> Result<State, SnapshotError> {
     body.finish()?;
     let mut loading = Loading { head, ..Loading::default() };
     for id in topic_ids {
-        loading.take_topic(reader, id)?;
+        loading.take_topic(reader, id, tables)?;
     }
     for id in path_ids {
         loading.take_path(reader, id)?;
@@ -284,7 +288,12 @@ struct Loading {
 }
 
 impl Loading {
-    fn take_topic(&mut self, reader: &mut Reader, id: TopicIncarnation) -> Result<(), SnapshotError> {
+    fn take_topic(
+        &mut self,
+        reader: &mut Reader,
+        id: TopicIncarnation,
+        tables: &mut Tables,
+    ) -> Result<(), SnapshotError> {
         let mut body = reader.section(Section::Topic(id))?;
         let mut found = topic::take(&mut body, &self.head)?;
         let partitions = topic::partitions_of(&found.settings);
@@ -310,7 +319,8 @@ impl Loading {
                 continue;
             }
             let mut body = reader.section(Section::Partition(id, Partition::new(number)))?;
-            found.partitions.push(Arc::new(topic::take_partition(&mut body, &self.head, now)?));
+            let copied = tables.delayed.remove(&(id, Partition::new(number)));
+            found.partitions.push(Arc::new(topic::take_partition(&mut body, &self.head, now, copied)?));
             body.finish()?;
         }
         let mut body = reader.section(Section::Producers(id))?;

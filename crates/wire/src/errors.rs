@@ -408,7 +408,7 @@ registry! {
     QuorumLost = 0x6001
         [StaysOpen, Unknown, RetryHelps, Client] QUORUM_LOST:
         "a majority did not respond in time; unless it was refused, a write may still commit",
-        "retry; a publish with the same sequence number is stored at most once";
+        "retry, and run mortarmq doctor if it persists; a write with the same sequence number or key is stored at most once";
     ReadOnlyDegraded = 0x6002
         [StaysOpen, Refused, RetryHelps, Client] READ_ONLY_DEGRADED:
         "this node is not the leader, no leader is elected, or the node is stalled, stopping, removed or split from its peers",

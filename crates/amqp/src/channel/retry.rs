@@ -29,10 +29,9 @@ impl Retry {
                 true
             }
             // After `UNKNOWN_MEMBER`, the pipeline reports whether the queue was deleted or the session lost.
-            ErrorCode::ReadOnlyDegraded | ErrorCode::InSyncReplicasNotEnough | ErrorCode::UnknownMember => has_time,
-            // A shard of several may have no leader, or lack the previous publish because that went to another.
-            ErrorCode::QuorumLost | ErrorCode::SeqGap => has_time,
-            _ => failure.outcome == Outcome::Unknown && has_time,
+            // A shard of several may lack the previous publish, because that went to another.
+            ErrorCode::UnknownMember | ErrorCode::SeqGap => has_time,
+            _ => (failure.lacks_leader() || failure.outcome == Outcome::Unknown) && has_time,
         }
     }
 }

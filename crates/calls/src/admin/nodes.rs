@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mortarmq_admin_api::AddressRequest;
+use mortarmq_admin_api::{AddressRequest, ShardView};
 use mortarmq_shard::NodeAddresses;
 use mortarmq_types::NodeId;
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,9 @@ pub struct NodeChange {
     pub configured: Vec<(NodeId, NodeAddresses)>,
     /// Whether to only report the objections.
     pub dry_run: bool,
+    /// The shards as the node that received the request sees them. The leader of shard 0 knows neither their sizes nor their leaders.
+    #[serde(default)]
+    pub shards: Vec<ShardView>,
 }
 
 /// What to change in the node table.
@@ -29,6 +32,9 @@ pub enum NodeEdit {
         remove: Vec<NodeId>,
         /// The numbers of nodes that the change may end with.
         sizes: SizeRule,
+        /// Whether the new nodes get a replica of shard 0 even in a cluster with several shards.
+        #[serde(default)]
+        are_voters: bool,
     },
     /// Adds nodes without a replica of shard 0. Needs apply version 3.
     Invite(Vec<(NodeId, NodeAddresses)>),

@@ -2,7 +2,7 @@
 
 use mortarmq_admin_api::{
     ClusterView, DeadLetterAction, DeadLetterCounts, DefaultsView, GroupView, LeaderView, Moved, Objection, PlanSteps,
-    ShardsView, TopicMoveView, TopicView,
+    ShardView, ShardsView, TopicMoveView, TopicView,
 };
 use mortarmq_shard::SeekTarget;
 use mortarmq_shard::command::{JobAction, PlacementCommand};
@@ -168,7 +168,8 @@ table! {
     }
 
     /// Moves a replica of a shard other than 0 between nodes. The response is sent once the placement table says so.
-    MoveReplica { shard: ShardId, from: NodeId, to: NodeId } -> OrObjections<()> {
+    /// `shards` is as in [`NodeChange`].
+    MoveReplica { shard: ShardId, from: NodeId, to: NodeId, shards: Option<Vec<ShardView>> } -> OrObjections<()> {
         apply_version: 3,
         target: Target::Cluster,
         audit: logged("move replica", json!({"shard": shard, "from": from, "to": to})),
@@ -223,6 +224,13 @@ table! {
         apply_version: 3,
         target: Target::Cluster,
         audit: logged("stop plan", json!({})),
+    }
+
+    /// Tells a shard that the targets of its dead letters were in no shard at a moment after one of its commands.
+    AbsentTargets { keys: Vec<mortarmq_shard::family::Key>, after: mortarmq_types::CommitIndex } -> () {
+        apply_version: 4,
+        target: Target::Cluster,
+        audit: None,
     }
 
     /// Takes a step of a move for a node's host.

@@ -1,5 +1,6 @@
 //! The inputs of a rebalance or of the removal of a shard.
 
+use mortarmq_admin_api::ShardView;
 use mortarmq_shard::placement::plan::{Goal, Step};
 use mortarmq_types::ShardId;
 use serde::{Deserialize, Serialize};
@@ -14,6 +15,12 @@ pub struct FamilyLoad {
     pub bytes: u64,
     /// The number of messages that its topics have stored, plus those that its groups have acked.
     pub traffic: u64,
+    /// The number of its topics, without dead-letter topics.
+    #[serde(default)]
+    pub topics: u64,
+    /// What keeps those together, if there are several.
+    #[serde(default)]
+    pub ties: Vec<String>,
 }
 
 /// A request to start a plan.
@@ -24,4 +31,15 @@ pub struct NewPlan {
     pub steps: Vec<Step>,
     /// Whether to only describe it.
     pub dry_run: bool,
+    /// As in [`NodeChange`](crate::NodeChange).
+    #[serde(default)]
+    pub shards: Vec<ShardView>,
+}
+
+impl NewPlan {
+    /// A request that has no steps yet.
+    #[must_use]
+    pub const fn new(goal: Goal, dry_run: bool) -> Self {
+        Self { goal, steps: Vec::new(), dry_run, shards: Vec::new() }
+    }
 }

@@ -15,6 +15,9 @@ use serde::{Deserialize, Serialize};
 pub struct TopicsView {
     /// The topics, in creation order.
     pub topics: Vec<TopicSummary>,
+    /// The shards that a partial list leaves out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_shards: Vec<u32>,
 }
 
 /// A topic's queue. If the group does not exist yet, this is how its first receive will find it.

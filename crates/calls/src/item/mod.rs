@@ -51,6 +51,8 @@ pub enum ToLeader {
     },
     /// A reading of the follower's clock, to which the leader converts lease times.
     Clock(MonotonicTime),
+    /// Answers [`ToFollower::Hold`]: none of the host's writes is in flight.
+    Drained,
 }
 
 /// An item that the leader sends.
@@ -67,6 +69,8 @@ pub enum ToFollower {
     },
     /// The leader has closed a stream that needs another shard. Its unanswered requests had no effect.
     Cut(ConnectionId),
+    /// Has a host hold its new writes for the next leader, or send them after a failed transfer. Needs apply version 4.
+    Hold(bool),
     /// The id of a call, and its reply. It is encoded as a bare pair.
     #[serde(skip)]
     Reply(u64, CallReply),
@@ -91,7 +95,7 @@ impl Item for ToLeader {
     fn encode(&self, output: &mut BytesMut) {
         let written = match self {
             Self::Call { .. } | Self::Abandon { .. } => rmp_serde::encode::write_named(&mut output.writer(), self),
-            Self::Stream(..) | Self::Shed { .. } | Self::Taken { .. } | Self::Clock(_) => {
+            Self::Stream(..) | Self::Shed { .. } | Self::Taken { .. } | Self::Clock(_) | Self::Drained => {
                 rmp_serde::encode::write(&mut output.writer(), self)
             }
         };
@@ -108,7 +112,7 @@ impl Item for ToFollower {
         let written = match self {
             Self::Reply(id, reply) => rmp_serde::encode::write_named(&mut output.writer(), &(id, reply)),
             Self::Stream(connection, item) if packed::encode(*connection, item, output) => Ok(()),
-            Self::Stream(..) | Self::Closed { .. } | Self::Cut(_) => {
+            Self::Stream(..) | Self::Closed { .. } | Self::Cut(_) | Self::Hold(_) => {
                 rmp_serde::encode::write(&mut output.writer(), self)
             }
         };

@@ -25,6 +25,9 @@ pub(crate) async fn resize(node: Context, JsonBody(request): JsonBody<MembersReq
     if !(1..=NODES_MAX).contains(&(request.add.len() + request.remove.len())) {
         return Err(Refusal::parameter(format!("add and remove must name from 1 to {NODES_MAX} nodes in total")));
     }
+    if request.no_replica && request.voter {
+        return Err(Refusal::parameter("a voter has a replica; set either voter or no_replica"));
+    }
     if request.no_replica && !request.remove.is_empty() {
         return Err(Refusal::parameter(
             "a node without a replica replaces none; remove nodes in a request of their own",
@@ -47,7 +50,7 @@ pub(crate) async fn resize(node: Context, JsonBody(request): JsonBody<MembersReq
 
     let remove = request.remove.into_iter().map(NodeId::new).collect();
     let sizes = if request.force { SizeRule::Any } else { SizeRule::Odd };
-    json(&edit(&node, NodeEdit::Resize { add, remove, sizes }).await?)
+    json(&edit(&node, NodeEdit::Resize { add, remove, sizes, are_voters: request.voter }).await?)
 }
 
 /// Change a node's addresses
@@ -70,18 +73,24 @@ pub(super) fn node_id(text: &str) -> Result<NodeId, Refusal> {
 
 /// Changes the node table.
 pub(super) async fn edit(node: &Context, edit: NodeEdit) -> Result<Committed<ClusterView>, Refusal> {
-    let (position, response) = change(node, operation(node, edit, false)).await?;
+    let (position, response) = change(node, operation(node, edit, false).await).await?;
     Ok(committed(position, response.map_err(Refusal::objections)?))
 }
 
 /// The reasons for which [`edit`] would fail.
 pub(super) async fn objections(node: &Context, edit: NodeEdit) -> Result<Vec<Objection>, Refusal> {
-    let (_, response) = change(node, operation(node, edit, true)).await?;
+    let (_, response) = change(node, operation(node, edit, true).await).await?;
     response.err().ok_or_else(|| unexpected_response().into())
 }
 
-fn operation(node: &Context, edit: NodeEdit, dry_run: bool) -> operations::Nodes {
-    operations::Nodes { change: NodeChange { edit, configured: node.api.process.addresses(), dry_run } }
+async fn operation(node: &Context, edit: NodeEdit, dry_run: bool) -> operations::Nodes {
+    let moves_replicas = match &edit {
+        NodeEdit::Resize { remove, .. } => !remove.is_empty(),
+        NodeEdit::Forget { .. } | NodeEdit::Keep { .. } => true,
+        NodeEdit::Invite(_) | NodeEdit::Address { .. } => false,
+    };
+    let shards = if moves_replicas { node.queue().shards_for_checks(&node.caller).await } else { Vec::new() };
+    operations::Nodes { change: NodeChange { edit, configured: node.api.process.addresses(), dry_run, shards } }
 }
 
 /// Fills in the addresses that a request omits.

@@ -55,7 +55,8 @@ struct Moves {
 )]
 pub(crate) async fn start(node: Context, Segments(id): Segments<String>, parameters: Parameters) -> RouteResult {
     let removed = node_id(&id)?;
-    let removal = NodeEdit::Resize { add: Vec::new(), remove: vec![removed], sizes: sizes(&parameters)? };
+    let removal =
+        NodeEdit::Resize { add: Vec::new(), remove: vec![removed], sizes: sizes(&parameters)?, are_voters: false };
     if !parameters.flag("dry_run")? {
         return edit(&node, removal).await.map(|_| StatusCode::NO_CONTENT.into_response());
     }

@@ -22,7 +22,7 @@ use crate::response::{RouteResult, change, json_with_status};
     ),
 )]
 pub(crate) async fn rebalance(node: Context, JsonBody(request): JsonBody<RebalanceRequest>) -> RouteResult {
-    start(&node, NewPlan { goal: Goal::Balance, steps: Vec::new(), dry_run: request.dry_run }).await
+    start(&node, NewPlan::new(Goal::Balance, request.dry_run)).await
 }
 
 /// Move all topics out of a shard, and remove it
@@ -30,7 +30,7 @@ pub(crate) async fn rebalance(node: Context, JsonBody(request): JsonBody<Rebalan
     responses((status = 202, description = "The plan is recorded, and ends later.", body = PlanSteps)),
 )]
 pub(crate) async fn remove(node: Context, Segments(id): Segments<String>) -> RouteResult {
-    start(&node, NewPlan { goal: Goal::Remove(shard_id(&id)?), steps: Vec::new(), dry_run: false }).await
+    start(&node, NewPlan::new(Goal::Remove(shard_id(&id)?), false)).await
 }
 
 /// Stop the running rebalance or removal

@@ -48,7 +48,9 @@ pub(crate) async fn move_replica(
     JsonBody(MoveReplicaRequest { from, to }): JsonBody<MoveReplicaRequest>,
 ) -> RouteResult {
     let shard = shard_id(&id)?;
-    change_replicas(&node, operations::MoveReplica { shard, from: NodeId::new(from), to: NodeId::new(to) }).await
+    let shards = Some(node.queue().shards_for_checks(&node.caller).await);
+    change_replicas(&node, operations::MoveReplica { shard, from: NodeId::new(from), to: NodeId::new(to), shards })
+        .await
 }
 
 /// Abandon the replicas of a shard that has lost its majority for good

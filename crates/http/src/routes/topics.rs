@@ -17,7 +17,8 @@ use crate::response::{Partial, RouteResult, survey};
 pub(crate) async fn answer(node: Context, parameters: Parameters) -> RouteResult {
     let Page { token, size } = Paging::of(&parameters)?.into();
     let (mark, view) = survey(&node, &parameters, queries::Topics {}).await?;
-    mark.json(&page(view.topics, &token, size, |name| node.caller.rights.may_see(name)))
+    let page = page(view.topics, &token, size, |name| node.caller.rights.may_see(name));
+    mark.json(&TopicPage { missing_shards: view.missing_shards, ..page })
 }
 
 fn page(mut topics: Vec<TopicSummary>, after: &str, limit: usize, may_see: impl Fn(&str) -> bool) -> TopicPage {
@@ -28,5 +29,5 @@ fn page(mut topics: Vec<TopicSummary>, after: &str, limit: usize, may_see: impl 
     let next_page_token = topics.last().filter(|_| has_more).map_or_else(String::new, |last| last.name.clone());
     // Filter after truncating, so that a client with few grants cannot make the node check every topic for one page.
     topics.retain(|topic| may_see(&topic.name));
-    TopicPage { topics, next_page_token }
+    TopicPage { topics, next_page_token, missing_shards: Vec::new() }
 }

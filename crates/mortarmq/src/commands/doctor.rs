@@ -10,6 +10,7 @@ mod queues;
 mod retention;
 mod schedules;
 mod settings;
+mod shards;
 mod waiting;
 mod zones;
 

@@ -63,7 +63,7 @@ fn row(code: ErrorCode) -> Vec<Cell> {
 fn prose(code: ErrorCode) -> String {
     let outcome = match code.outcome() {
         Outcome::Refused => "refused: nothing was stored or changed, and nothing will be",
-        Outcome::Unknown => "unknown: the request may have taken effect",
+        Outcome::Unknown => "unknown: the request may have taken effect, unless the response says refused",
     };
     let standing = match code.standing() {
         Standing::Retired => {

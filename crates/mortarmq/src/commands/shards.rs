@@ -17,8 +17,8 @@ use crate::output::{Cell, RowArgs, Rows, note};
 pub(crate) enum Command {
     /// List the shards
     ///
-    /// Columns: id, leader_id, replicas, joining, leaving, open, topics, bytes, quorum_state (as in `broker status`).
-    /// Running moves and an unfinished plan are noted on stderr.
+    /// Columns: id, leader_id, replicas, joining, leaving, open, topics, bytes, quorum_state (as in `broker status`),
+    /// down (replicas that do not work), missing_replicas. Running moves and an unfinished plan are noted on stderr.
     #[command(after_help = "Examples:\n  mortarmq shards list")]
     List(ListArgs),
     /// Add shards, which take new topics
@@ -239,7 +239,19 @@ fn objected(error: &ErrorBody) -> Option<&'static str> {
 fn print(view: &ShardsView, rows: RowArgs) -> Result<(), Failure> {
     let ids = |nodes: &[u16]| Cell::Text(nodes.iter().map(u16::to_string).collect::<Vec<_>>().join(","));
     let mut rows = Rows::listed(
-        &["id", "leader_id", "replicas", "joining", "leaving", "open", "topics", "bytes", "quorum_state"],
+        &[
+            "id",
+            "leader_id",
+            "replicas",
+            "joining",
+            "leaving",
+            "open",
+            "topics",
+            "bytes",
+            "quorum_state",
+            "down",
+            "missing_replicas",
+        ],
         rows,
     );
     for shard in &view.shards {
@@ -253,6 +265,8 @@ fn print(view: &ShardsView, rows: RowArgs) -> Result<(), Failure> {
             Cell::Number(shard.topics),
             Cell::number(shard.bytes),
             Cell::Number(shard.quorum_state.into()),
+            ids(&shard.down),
+            Cell::Number(shard.missing_replicas.into()),
         ])?;
     }
     rows.finish()

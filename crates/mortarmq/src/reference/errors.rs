@@ -28,7 +28,7 @@ const NOTES: &str = "
 
 - `AUTH_FAILED` is sent after a 100 ms delay, with the same message for every cause.
 - `READ_ONLY_DEGRADED` and `IN_SYNC_REPLICAS_NOT_ENOUGH` reject a write before it is appended to the log. A timeout
-  after the append is `QUORUM_LOST`.
+  after the append is `QUORUM_LOST`. A shard without a leader gives that code too, with the outcome `refused`.
 - Error messages add specifics: both versions for `UNSUPPORTED_VERSION`, the violated rule for `INVALID_TOPIC`, the
   missing grant for `FORBIDDEN`, the conflicting settings for the two `_MISMATCH` codes, and the leader, if known, for
   `READ_ONLY_DEGRADED`.

@@ -51,6 +51,7 @@ fn scrape() -> String {
         shard_peers: &[],
         stats: vec![stats()],
         moves: &[Default::default()],
+        led_shards: &[Default::default()],
         shard_leaders: &[(0.into(), None), (1.into(), None)],
         broker: &broker,
         pending_bytes: 0,

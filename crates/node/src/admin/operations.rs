@@ -48,6 +48,7 @@ impl Admin {
             | ReadResult::Trace { .. }
             | ReadResult::File(_)
             | ReadResult::Piece(_)
+            | ReadResult::Done
             | ReadResult::Range(_) => {
                 engine.base.reply(query_id, Err(unreadable("unexpected kind of read result")));
             }

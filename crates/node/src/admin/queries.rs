@@ -76,6 +76,7 @@ impl Admin {
             | ReadResult::Since(_)
             | ReadResult::File(_)
             | ReadResult::Piece(_)
+            | ReadResult::Done
             | ReadResult::Range(_) => Err(Failure::new(ErrorCode::Internal, "unexpected kind of read result")),
         };
         let Requester { query_id, position, freshness } = reading.requester;

@@ -6,6 +6,7 @@ use mortarmq_calls::{Call, CallReply, Delivery, Failure, StreamEnd, StreamOutput
 use mortarmq_replica::{CatchUpMessage, PeerMessage};
 use mortarmq_shard::StateSnapshot;
 use mortarmq_shard::command::Chunk;
+use mortarmq_shard::family::{Chore, Image};
 use mortarmq_storage::{CheckpointMeta, DamagedRange, JournalBatch, LedgerRecord, SegmentRecord};
 use mortarmq_types::{
     ConnectionId, Epoch, MonotonicTime, MoveId, NodeId, Partition, Position, Seq, TopicIncarnation, WallTime,
@@ -310,7 +311,11 @@ pub enum ReadJob {
         chunks: Vec<Chunk>,
         /// Stop after about that many bytes.
         max_bytes: u64,
+        /// The family's image, which is then encoded too.
+        image: Option<Image>,
     },
+    /// Work that needs no disk, but would hold up the event loop.
+    Chore(Box<Chore>),
     /// Raw bytes of a file, for another node or a backup.
     File {
         /// Its path in the data directory.
@@ -357,6 +362,8 @@ pub enum ReadResult {
     Range(Option<bytes::Bytes>),
     /// The result of [`ReadJob::Piece`]: the chunks and the size of what follows them, or a range that cannot be read and why.
     Piece(Result<(Vec<Chunk>, u64), (DamagedRange, String)>),
+    /// The result of [`ReadJob::Chore`].
+    Done,
     /// The bytes are corrupt or could not be read. They are never served (P11).
     Failed(String),
 }

@@ -1,9 +1,12 @@
 //! Free disk space, and the refusal of publishes while it is low (failure rule 8).
 
 use mortarmq_calls::Failure;
+use mortarmq_replica::NodeRole;
 use mortarmq_shard::exchange::COPY_BYTES_MAX;
+use mortarmq_types::{NodeId, ShardId};
 use mortarmq_wire::ErrorCode;
 
+use crate::base::fence::NodeDisk;
 use crate::base::{Base, NO_MAJORITY_TICKS};
 
 /// The driver's measurement of free disk space.
@@ -18,6 +21,8 @@ pub struct DiskState {
     pub free_bytes: u64,
     /// While space is low, the bytes that must be freed to end that.
     pub missing_bytes: u64,
+    /// The free space below which it becomes low.
+    pub low_bytes: u64,
 }
 
 impl DiskState {
@@ -29,7 +34,45 @@ impl DiskState {
     }
 }
 
+/// The disk space that a copy of this many bytes of messages takes, with their indexes and history.
+pub(crate) const fn space_for_copy(bytes: u64) -> u64 {
+    bytes.saturating_add(bytes / 4)
+}
+
 impl Base {
+    /// The disk of this node or of a peer, if that is known.
+    pub(crate) fn disk_of(&self, node: NodeId) -> Option<NodeDisk> {
+        let reported = self.findings.disks.get(&node).copied();
+        reported
+            .map(|disk| NodeDisk { is_low: disk.is_low || (node == self.config.node_id && self.disk.is_low), ..disk })
+    }
+
+    /// The space that copies of replicas and families may take on a node, if that is known. They leave twice the amount below which
+    /// publishes are refused, as far as this node's configuration tells.
+    pub(crate) fn spare_space(&self, node: NodeId) -> Option<u64> {
+        let disk = self.disk_of(node)?;
+        Some(if disk.is_low { 0 } else { disk.free_bytes.saturating_sub(2 * self.disk.low_bytes) })
+    }
+
+    /// Checks that a copy of this size fits on a node. The error says why not.
+    pub(crate) fn check_spare_space(&self, node: NodeId, bytes: u64) -> Result<(), String> {
+        match self.spare_space(node) {
+            Some(spare) if spare <= bytes => {
+                let (needed_mib, spare_mib) = (bytes.div_ceil(1 << 20), spare >> 20);
+                Err(format!("the copy needs {needed_mib} MiB on node {node}, which can spare {spare_mib} MiB"))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Whether this is a new replica of a further shard that must stop copying, because the node's other shards need the disk. It has
+    /// written this many bytes since the last measurement.
+    pub(crate) fn must_stop_joining(&self, unmeasured_bytes: u64) -> bool {
+        self.config.shard != ShardId::ZERO
+            && self.replica.members().role(self.replica.id()) != Some(NodeRole::Voter)
+            && self.spare_space(self.config.node_id).is_some_and(|spare| spare <= unmeasured_bytes)
+    }
+
     /// The error for a publish while disk space is low; nothing of the publish is stored.
     pub(crate) fn refusal_for_space(&self) -> Option<Failure> {
         let text = if self.disk.is_low {

@@ -24,6 +24,17 @@ pub struct PeerFindings {
     pub foreign: BTreeMap<NodeId, ForeignPeer>,
     /// The failure zone, if any, of this node and of each peer that has reported since this process started.
     pub zones: Arc<BTreeMap<NodeId, Option<String>>>,
+    /// The disk of this node and of each peer, as last reported. Reports come once a second.
+    pub disks: Arc<BTreeMap<NodeId, NodeDisk>>,
+}
+
+/// A node's report on its disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NodeDisk {
+    /// The free space, excluding the reserve.
+    pub free_bytes: u64,
+    /// Whether the node refuses publishes for lack of space.
+    pub is_low: bool,
 }
 
 /// A peer with another cluster's data.

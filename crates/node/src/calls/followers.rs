@@ -16,6 +16,7 @@ use super::serve::Caller;
 use super::{Effect, overloaded};
 use crate::api::address::Address;
 use crate::api::call_frame::{CallFrame, ChannelId, FrameKind, Segment};
+use crate::api::config::is_host;
 use crate::connections::Connections;
 
 /// The links of this leadership. After each input, its owner executes [`Self::effects`].
@@ -58,6 +59,9 @@ struct Link {
     is_congested: bool,
     /// Whether the follower may not have read a [`ToFollower::Closed`] yet.
     has_unread_close: bool,
+    /// Whether a host was told to hold its writes, and whether it has answered.
+    is_held: bool,
+    is_drained: bool,
 }
 
 #[derive(Debug, Default)]
@@ -116,6 +120,7 @@ impl Followers {
                 link.clock.record(now, reading);
                 link.channel.keep_alive();
             }
+            ToLeader::Drained => link.is_drained = true,
             ToLeader::Stream(connection, StreamInput::Open) => self.open_stream(process, connection),
             // The follower may not know yet that the leader has closed a stream.
             ToLeader::Stream(connection, input) => {
@@ -271,6 +276,19 @@ impl Followers {
         self.fill_channel(process);
     }
 
+    /// Has the hosts hold their writes during a planned transfer, and send them again after one has failed.
+    pub(crate) fn hold_hosts(&mut self, is_held: bool) {
+        for (_, link) in self.links.iter_mut().filter(|((from, _), link)| is_host(*from) && link.is_held != is_held) {
+            (link.is_held, link.is_drained) = (is_held, false);
+            link.channel.send(&ToFollower::Hold(is_held));
+        }
+    }
+
+    /// Whether a host that is to hold its writes may still have one in flight. One that has gone silent does not count.
+    pub(crate) fn has_busy_hosts(&self) -> bool {
+        self.links.values().any(|link| link.is_held && !link.is_drained && link.silent_ticks < HELD_SILENT_TICKS_MAX)
+    }
+
     /// Whether every stream is closed, and its follower knows that.
     pub(crate) fn are_streams_closed(&self) -> bool {
         self.streams.is_empty() && !self.links.values().any(|link| link.has_unread_close)
@@ -368,6 +386,8 @@ impl Link {
             silent_ticks: 0,
             is_congested: false,
             has_unread_close: false,
+            is_held: false,
+            is_drained: false,
         }
     }
 }
@@ -392,6 +412,8 @@ fn is_well_formed(item: &ToLeader) -> bool {
 const SHED_SLOTS_MAX: u32 = 4096;
 /// One second. A follower with open calls or streams sends a frame on every tick.
 const SILENT_TICKS_MAX: u32 = 20;
+/// Half a second, so that a transfer does not wait long for a node that has just stopped.
+const HELD_SILENT_TICKS_MAX: u32 = 10;
 /// The deliveries that may be on their way to one client.
 const STREAM_BYTES_MAX: u64 = 4 << 20;
 /// The unacknowledged output of streams at which a link is full.

@@ -196,7 +196,7 @@ impl Router {
             _ if open.awaits_upgrade(view) => None,
             (_, Leader::Unknown) => None,
             (_, Leader::Local { is_ready }) => is_ready.then_some(false),
-            (_, Leader::Remote { .. }) => (!view.holds_writes || open.is_read_only()).then_some(true),
+            (_, Leader::Remote { .. }) => (!self.holds_writes(view) || open.is_read_only()).then_some(true),
         };
         let Some(is_remote) = is_remote else { return self.retry_later(id) };
         self.origin.open.get_mut(&id).expect("looked up above").attempt = Some((is_remote, view.now));
@@ -226,7 +226,7 @@ impl Router {
         let Some(open) = self.origin.open.get_mut(&id) else { return self.discard(view, reply) };
         let Some((_, began_at)) = open.attempt.take() else { return };
         match &mut reply.result {
-            Err(failure) if is_transient(failure) => {
+            Err(failure) if failure.lacks_leader() => {
                 open.is_uncertain |= failure.outcome == Outcome::Unknown && !open.is_read_only();
                 let is_wanted = match open.call {
                     _ if open.is_awaited => true,
@@ -312,7 +312,7 @@ impl Router {
             Err(failure) if open.is_uncertain && failure.outcome == Outcome::Refused => {
                 *failure = after_uncertain_attempt(failure);
             }
-            Err(failure) if open.is_read_only() && is_transient(failure) && failure.outcome == Outcome::Unknown => {
+            Err(failure) if open.is_read_only() && failure.lacks_leader() && failure.outcome == Outcome::Unknown => {
                 *failure = not_leader(None);
             }
             Err(_) | Ok(_) => {}
@@ -399,13 +399,8 @@ impl Router {
 
 /// The error for a call whose retry has failed, although an earlier attempt may have taken effect (invariant 2).
 pub(crate) fn after_uncertain_attempt(failure: &Failure) -> Failure {
-    let code = if is_transient(failure) { ErrorCode::QuorumLost } else { failure.code };
+    let code = if failure.lacks_leader() { ErrorCode::QuorumLost } else { failure.code };
     unknown(code, &format!("{INTERRUPTED} (a retry failed with {})", failure.code))
-}
-
-/// Whether a failure comes from a change of leader or a missing quorum, so that another attempt may succeed.
-const fn is_transient(failure: &Failure) -> bool {
-    matches!(failure.code, ErrorCode::ReadOnlyDegraded | ErrorCode::InSyncReplicasNotEnough | ErrorCode::QuorumLost)
 }
 
 /// Another holder, as unlikely to be in use as a random one.

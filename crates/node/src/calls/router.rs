@@ -68,6 +68,16 @@ pub(super) struct LeaderLink {
     pub(super) silent_ticks: u32,
     /// No stream opens before this time, because the leader has closed one for a transfer.
     pub(super) paused_until: MonotonicTime,
+    hold: Hold,
+}
+
+/// A host's part in a planned transfer. A replica learns of one through Raft's links instead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Hold {
+    None,
+    /// New writes wait, and the leader waits for [`ToLeader::Drained`].
+    Draining,
+    Drained,
 }
 
 impl View {
@@ -111,9 +121,22 @@ impl Router {
                 Ok(ToFollower::Stream(connection, output)) => self.handle_output(view, connection, output),
                 Ok(ToFollower::Closed { connection, admitted }) => self.handle_closed(view, connection, admitted),
                 Ok(ToFollower::Cut(connection)) => self.handle_cut(connection),
+                Ok(ToFollower::Hold(is_held)) => self.handle_hold(is_held),
                 Err(_) => self.close_link(view),
             }
         }
+    }
+
+    fn handle_hold(&mut self, is_held: bool) {
+        if let Some(link) = &mut self.link {
+            link.hold = if is_held { Hold::Draining } else { Hold::None };
+        }
+        self.retry();
+    }
+
+    /// Whether a planned transfer holds new writes for the next leader.
+    pub(super) fn holds_writes(&self, view: &View) -> bool {
+        view.holds_writes || self.link.as_ref().is_some_and(|link| link.hold != Hold::None)
     }
 
     /// The leader or the epoch has changed.
@@ -157,7 +180,14 @@ impl Router {
 
     /// The next frame for the leader.
     pub(crate) fn poll_frame(&mut self) -> Option<CallFrame> {
+        let is_drained =
+            self.link.as_ref()?.hold == Hold::Draining && !self.has_writing_calls() && !self.awaits_replies();
         let link = self.link.as_mut()?;
+        if is_drained {
+            link.hold = Hold::Drained;
+            link.channel.send(&ToLeader::Drained);
+        }
+
         let segment = link.channel.poll()?;
         Some(CallFrame { from: self.raft_id, to: link.to, kind: FrameKind::Calls, channel_id: link.id, segment })
     }
@@ -175,6 +205,7 @@ impl Router {
                 is_confirmed: false,
                 silent_ticks: 0,
                 paused_until: MonotonicTime::ZERO,
+                hold: Hold::None,
             });
         }
 

@@ -86,11 +86,12 @@ impl Router {
             return;
         }
 
+        let holds_writes = self.holds_writes(view);
         let Some(stream) = self.streams.all.get_mut(&connection) else { return };
         match stream.route {
             _ if matches!(input, StreamInput::Close) => self.close_stream(view, connection),
             Route::Broken => {}
-            Route::Local | Route::Remote if stream.queue.is_empty() && !view.holds_writes => {
+            Route::Local | Route::Remote if stream.queue.is_empty() && !holds_writes => {
                 self.pass_on(view, connection, input);
             }
             Route::Unbound
@@ -150,7 +151,7 @@ impl Router {
     /// Passes on a stream's queue, if a leader can take it.
     fn flush(&mut self, view: &View, connection: ConnectionId) {
         let is_bound = self.streams.stream(connection).route != Route::Unbound;
-        if view.holds_writes || !(is_bound || self.bind(view, connection)) {
+        if self.holds_writes(view) || !(is_bound || self.bind(view, connection)) {
             return;
         }
 
@@ -339,7 +340,7 @@ impl Router {
             self.refuse_waiting(view, 0, fence);
         } else if self.streams.queued_bytes() as u64 > self.max_pending_bytes {
             self.refuse_waiting(view, 0, &overloaded());
-        } else if view.holds_writes || view.awaits_transferee {
+        } else if self.holds_writes(view) || view.awaits_transferee {
             self.refuse_waiting(view, self.timeout_ms, &not_leader(None));
         } else {
             self.refuse_waiting(view, self.timeout_ms.min(LEADERLESS_MS), &not_leader(None));

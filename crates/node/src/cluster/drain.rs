@@ -3,6 +3,8 @@
 //! A write that is on its way to the leader when the epoch ends has an unknown outcome. The leader therefore sends `Drain` on every
 //! tick of a transfer, and keeps serving. A follower then holds new writes for the next leader, and answers `Drained` once it has
 //! the replies to those that it has sent. Safety depends on neither message: without them, a write is reported as `unknown`.
+//!
+//! The hosts of a cluster with several shards do the same over their links for calls: see `calls/router.rs`.
 
 use mortarmq_replica::{CatchUpBody, Snapshot};
 use mortarmq_shard::State;

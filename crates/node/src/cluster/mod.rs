@@ -12,6 +12,7 @@ pub(crate) mod transfer;
 
 use std::collections::BTreeMap;
 
+use mortarmq_admin_api::ShardView;
 use mortarmq_types::{MonotonicTime, NodeId};
 
 use crate::base::clock::Ticks;
@@ -36,6 +37,10 @@ pub(crate) struct Cluster {
     pub(crate) repairs: Repairs,
     /// When the host of each node last called this leader.
     pub(crate) hosts: BTreeMap<NodeId, MonotonicTime>,
+    /// When this node last became a ready leader.
+    pub(crate) ready_since: MonotonicTime,
+    /// The shards as of the last change of the nodes, by whose sizes the replicas of leaving nodes are placed.
+    seen_shards: Vec<ShardView>,
     /// Since when the next action of the placement table's plan has been due.
     plan_due_since: Option<MonotonicTime>,
 }

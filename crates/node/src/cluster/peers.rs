@@ -68,7 +68,7 @@ impl Cluster {
             return self.catch_up.handle_conflict(base, conflict);
         }
         // Backpressure: applied entries stay in memory until written, so drop new ones. The leader resends them.
-        let is_behind = base.is_segment_writer_behind() || base.expects_too_many_copies();
+        let is_behind = base.is_segment_writer_behind() || base.expects_too_many_copies() || base.must_stop_joining(0);
         if message.has_entries() && (is_behind || self.repairs.waits_for_checkpoint(base, now, message.commit())) {
             return self.repairs.report_if_stuck(base);
         }

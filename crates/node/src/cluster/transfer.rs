@@ -91,9 +91,14 @@ impl Transfers {
         self.outgoing = Some(OutgoingTransfer { to, stage, since: now.monotonic, drained: BTreeSet::new() });
     }
 
+    /// Whether this leader has begun a planned transfer.
+    pub(crate) const fn is_planned(&self) -> bool {
+        self.outgoing.is_some()
+    }
+
     /// Whether this leader has begun a planned transfer that can still succeed.
     pub(crate) fn has_planned_transfer(&self, base: &Base) -> bool {
-        self.outgoing.is_some() && base.has_majority()
+        self.is_planned() && base.has_majority()
     }
 
     /// Whether this leader is transferring leadership, and leaves new requests to the next leader.
@@ -178,12 +183,12 @@ impl Cluster {
     }
 
     /// Moves the outgoing transfer to its next stage, if the current one is over. Returns whether it did.
-    pub(crate) fn poll_transfer(&mut self, engine: &mut Engine, now: Now, has_busy_streams: bool) -> bool {
+    pub(crate) fn poll_transfer(&mut self, engine: &mut Engine, now: Now, are_origins_busy: bool) -> bool {
         if !self
             .transfers
             .outgoing
             .as_ref()
-            .is_some_and(|transfer| self.is_stage_over(engine, now, transfer, has_busy_streams))
+            .is_some_and(|transfer| self.is_stage_over(engine, now, transfer, are_origins_busy))
         {
             return false;
         }
@@ -204,17 +209,18 @@ impl Cluster {
         true
     }
 
-    fn is_stage_over(&self, engine: &Engine, now: Now, transfer: &OutgoingTransfer, has_busy_streams: bool) -> bool {
+    fn is_stage_over(&self, engine: &Engine, now: Now, transfer: &OutgoingTransfer, are_origins_busy: bool) -> bool {
         let elapsed_ms = now.monotonic.since_ms(transfer.since);
         match transfer.stage {
             Stage::DrainingFollowers => {
                 let is_drained =
                     |peer: &PeerView| peer.state == PeerState::Silent || transfer.drained.contains(&peer.node_id);
-                elapsed_ms >= DRAIN_FOLLOWERS_MS || self.peers(&engine.base).iter().all(is_drained)
+                elapsed_ms >= DRAIN_FOLLOWERS_MS
+                    || (!are_origins_busy && self.peers(&engine.base).iter().all(is_drained))
             }
             Stage::DrainingLeader => {
                 let is_applied = engine.writes.batch().is_empty() && !engine.writes.proposer().has_proposed();
-                elapsed_ms >= DRAIN_MS || (is_applied && !has_busy_streams)
+                elapsed_ms >= DRAIN_MS || (is_applied && !are_origins_busy)
             }
             Stage::Started => false,
         }

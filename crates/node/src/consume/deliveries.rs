@@ -180,6 +180,7 @@ impl Consumers {
             | ReadResult::Since(_)
             | ReadResult::File(_)
             | ReadResult::Piece(_)
+            | ReadResult::Done
             | ReadResult::Range(_) => {
                 unreachable!("a record read returns records or an error")
             }

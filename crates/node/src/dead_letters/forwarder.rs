@@ -12,14 +12,16 @@ use std::ops::Range;
 use mortarmq_shard::apply::COPY_OVERHEAD_BYTES;
 use mortarmq_shard::command::{Forward, Hop};
 use mortarmq_shard::exchange::MATCH_STEPS_MAX;
+use mortarmq_shard::family::{Entity, Key};
 use mortarmq_shard::forwarding::ForwardKey;
 use mortarmq_shard::record::open_record;
 use mortarmq_shard::{Command, State};
 use mortarmq_storage::DamagedRange;
-use mortarmq_types::{MonotonicTime, Seq};
+use mortarmq_types::{CommitIndex, MonotonicTime, Seq};
 use mortarmq_wire::frame::MAX_FRAME_LEN;
 
 use super::hop;
+use super::missing::Absent;
 use super::page::Page;
 use crate::api::output::ReadResult;
 use crate::base::Base;
@@ -38,6 +40,7 @@ pub(crate) struct Forwarder {
     read: VecDeque<(ForwardKey, Page)>,
     /// The sum over all lanes.
     reserved_bytes: u64,
+    absent: Absent,
 }
 
 /// The progress in one partition.
@@ -53,6 +56,8 @@ struct Lane {
     pause_ms: u64,
     /// When the next dead letter was first found to be corrupt.
     corrupt_since: Option<MonotonicTime>,
+    /// The targets that this shard lacks, of the last page that had to wait for any.
+    missing: BTreeSet<Key>,
 }
 
 impl Forwarder {
@@ -69,6 +74,18 @@ impl Forwarder {
             self.lanes.insert(key, Lane { page_records: PAGE_RECORDS_MAX, ..Lane::default() });
             self.waiting.insert((base.clock.last_turn(), key));
         }
+    }
+
+    /// The [loose ties](State::loose_ties) of the settings, and the targets that dead letters wait for.
+    pub(crate) fn loose_ties(&self, state: &State) -> Vec<(Entity, Key)> {
+        let lanes = self.lanes.iter();
+        let all =
+            lanes.flat_map(|((topic, _), lane)| lane.missing.iter().map(|key| (Entity::Topic(*topic), key.clone())));
+        state.loose_ties().into_iter().chain(all.take(MISSING_TARGETS_MAX)).collect()
+    }
+
+    pub(crate) fn note_absent(&mut self, keys: Vec<Key>, after: CommitIndex) {
+        self.absent = Absent { keys: keys.into_iter().collect(), after };
     }
 
     /// When the next pause ends. A turn that is already due waits for an input.
@@ -88,7 +105,7 @@ impl Forwarder {
             && let Some((key, page)) = self.read.pop_front_if(|(_, page)| page.fits(engine, HOP_OVERHEAD_BYTES))
         {
             let lane = self.lanes.get_mut(&key).expect("invariant 1");
-            if !lane.propose(engine, key, &page, &mut budget, &mut damaged) {
+            if !lane.propose(engine, key, &page, &self.absent, &mut budget, &mut damaged) {
                 self.end_turn(&engine.base, key);
             }
         }
@@ -153,10 +170,12 @@ impl Lane {
         engine: &mut Engine,
         key @ (topic, partition): ForwardKey,
         page: &Page,
+        absent: &Absent,
         budget: &mut Budget,
         damaged: &mut Vec<DamagedRange>,
     ) -> bool {
         let mut last: Option<Forward> = None;
+        self.missing.clear();
 
         for seq in (page.range.start.get()..page.range.end.get()).map(Seq::new) {
             let state = engine.base.state();
@@ -164,12 +183,22 @@ impl Lane {
             let found = page.records.get(&seq).and_then(|it| Some((open_record(&it.record).ok()?, it.published_at)));
             if found.is_none() {
                 damaged.push(DamagedRange::Records { topic, partition, seq });
-                if last.is_some() || self.awaits_repair(&engine.base) {
+                if last.is_some() || !self.missing.is_empty() || self.awaits_repair(&engine.base) {
                     break;
                 }
             }
 
             let hop = found.and_then(|(record, died_at)| hop::build(state, source, partition, &record, died_at));
+            if let Some(hop) = &hop {
+                self.missing.extend(absent.awaited_by(&engine.base, &hop.route, page.records[&seq].commit_index));
+            }
+            // The rest of the page only adds its targets, so that one report covers them all.
+            match self.missing.len() {
+                0 => {}
+                1..MISSING_TARGETS_MAX => continue,
+                _ => break,
+            }
+
             let hop = hop.filter(|hop| engine.base.check_space_for_copies(budget.charge(state, hop)).is_ok());
 
             let next = Forward { topic, partition, range: seq..seq.next(), hop };
@@ -232,4 +261,5 @@ const BATCH_COPY_BYTES: u64 = 4 << 20;
 const HOP_OVERHEAD_BYTES: usize = 256;
 /// The longest time between two checks of a target that is moving.
 const PAUSE_MAX_MS: u64 = 250;
+const MISSING_TARGETS_MAX: usize = 1024;
 const REPAIR_WAIT_MS: u64 = 10_000;

@@ -4,6 +4,7 @@ mod capacity;
 mod downstream;
 pub(crate) mod forwarder;
 mod hop;
+mod missing;
 pub(crate) mod moves;
 mod page;
 pub(crate) mod redrives;

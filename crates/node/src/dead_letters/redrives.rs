@@ -247,6 +247,7 @@ impl Redrives {
             | ReadResult::Since(_)
             | ReadResult::File(_)
             | ReadResult::Piece(_)
+            | ReadResult::Done
             | ReadResult::Range(_) => {
                 return self.end_run(base, query, Failure::new(ErrorCode::Internal, "unexpected kind of read result"));
             }

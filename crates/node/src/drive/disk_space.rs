@@ -159,7 +159,7 @@ impl DiskSpace {
         let is_low = free_bytes < enough_bytes || !self.reserve.is_whole();
         let wanted_bytes = low_bytes * 2 + self.reserve.options().bytes - self.reserve.held_bytes();
         let missing_bytes = if is_low { wanted_bytes.saturating_sub(free_bytes) } else { 0 };
-        let state = DiskState { is_low, free_bytes, missing_bytes };
+        let state = DiskState { is_low, free_bytes, missing_bytes, low_bytes };
         let has_changed = |reported: DiskState| reported.free_bytes.abs_diff(free_bytes) >= REPORTED_CHANGE_BYTES;
         let has_news = is_low || reported.is_none_or(|reported| reported.is_low || has_changed(reported));
         if has_news && *reported != Some(state) {

@@ -1,5 +1,6 @@
 //! Executes read jobs, such as payloads for deliveries, peeks and traces.
 
+use mortarmq_shard::family::Image;
 use mortarmq_storage::{ReadError, SegmentReader};
 use mortarmq_types::{Partition, Seq};
 use mortarmq_util::error_chain;
@@ -27,7 +28,12 @@ fn try_read(reader: &SegmentReader, job: &ReadJob) -> Result<ReadResult, ReadErr
             };
             ends.iter().enumerate().map(since).collect::<Result<_, _>>().map(ReadResult::Since)
         }
-        ReadJob::Piece { ref chunks, max_bytes } => {
+        ReadJob::Chore(ref chore) => {
+            chore.run();
+            Ok(ReadResult::Done)
+        }
+        ReadJob::Piece { ref chunks, max_bytes, ref image } => {
+            _ = image.as_ref().map(Image::encoded);
             Ok(ReadResult::Piece(super::piece::read(reader, chunks.clone(), max_bytes)))
         }
         ReadJob::File { ref file, offset, bytes } => reader.read_file(file, offset, bytes).map(ReadResult::File),

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, Query, QueryResponse};
+use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, MoveCall, MoveResponse, Query, QueryResponse};
 use mortarmq_shard::command::PlacementCommand;
 use mortarmq_shard::family::Key;
 use mortarmq_shard::placement::{AppliedPlacement, ShardRow};
@@ -32,6 +32,8 @@ pub(super) struct Controller {
     permits: BTreeMap<TopicIncarnation, MonotonicTime>,
     /// The time at which each stall of a move was first seen.
     stalled_since: BTreeMap<(MoveId, Stall), MonotonicTime>,
+    /// The number of pieces that the target of each paused move had at its last reply.
+    pieces: BTreeMap<MoveId, u64>,
 }
 
 /// A step that the controller takes. Each task has at most one call in flight.
@@ -47,6 +49,8 @@ pub(super) enum ControllerTask {
     Forget,
     ForgetExchanges,
     Abort(MoveId),
+    /// Asks the target of a paused move whether the copy advances.
+    CountPieces(MoveId, ShardId),
 }
 
 /// The call that a [`ControllerTask`] makes.
@@ -55,12 +59,13 @@ enum TaskCall {
     Command(PlacementCommand),
     /// Lists the voters of the shard that receives the call.
     QueryShards,
+    MoveStatus(MoveId),
 }
 
 /// A state in which a move may stay only for a limited time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Stall {
-    /// The source has exported the family, which serves no requests.
+    /// The source has exported the family, which serves no requests, and the target gets no further piece.
     Paused,
     /// The family is not paused, but the source or the target has no leader.
     Leaderless,
@@ -71,6 +76,7 @@ impl TaskCall {
         match self {
             Self::Command(command) => Call::Admin(AdminOperation::Placement(command)),
             Self::QueryShards => Call::Query(Query::Shards),
+            Self::MoveStatus(id) => Call::Admin(AdminOperation::Move(id, MoveCall::Status)),
         }
     }
 }
@@ -89,7 +95,7 @@ impl ControllerTask {
     /// The shard that serves the task's call.
     const fn recipient(self) -> ShardId {
         match self {
-            Self::Follow(shard) | Self::CountVoters(shard) | Self::Revoke(shard) => shard,
+            Self::Follow(shard) | Self::CountVoters(shard) | Self::Revoke(shard) | Self::CountPieces(_, shard) => shard,
             Self::Register(_)
             | Self::Confirm(_)
             | Self::Open(_)
@@ -111,6 +117,7 @@ impl Controller {
             voters: BTreeMap::new(),
             permits: BTreeMap::new(),
             stalled_since: BTreeMap::new(),
+            pieces: BTreeMap::new(),
         }
     }
 
@@ -123,13 +130,20 @@ impl Controller {
         self.recent.clear();
     }
 
-    pub(super) fn handle_reply(&mut self, task: ControllerTask, reply: &CallReply) {
+    pub(super) fn handle_reply(&mut self, now: MonotonicTime, task: ControllerTask, reply: &CallReply) {
         self.running.remove(&task);
+        let Ok(CallResponse::Query(response)) = &reply.result else { return };
 
-        if let (ControllerTask::CountVoters(shard), Ok(CallResponse::Query(response))) = (task, &reply.result)
-            && let QueryResponse::Shards(view) = &**response
-        {
-            self.voters.insert(shard, view.shards.iter().flat_map(|shard| &shard.replicas).copied().collect());
+        match (task, &**response) {
+            (ControllerTask::CountVoters(shard), QueryResponse::Shards(view)) => {
+                self.voters.insert(shard, view.shards.iter().flat_map(|shard| &shard.replicas).copied().collect());
+            }
+            (ControllerTask::CountPieces(id, _), QueryResponse::Move(MoveResponse::Receiving(progress)))
+                if self.pieces.insert(id, progress.pieces).is_some_and(|before| before < progress.pieces) =>
+            {
+                self.stalled_since.entry((id, Stall::Paused)).and_modify(|since| *since = now);
+            }
+            _ => {}
         }
     }
 
@@ -212,13 +226,14 @@ impl Controller {
 
     fn add_aborts(&mut self, mirrors: &Mirrors, routers: &Routers<Purpose>, tasks: &mut TaskList) {
         let seen = std::mem::take(&mut self.stalled_since);
+        self.pieces.retain(|id, _| seen.contains_key(&(*id, Stall::Paused)));
 
         for (id, row) in mirrors.placement().undecided() {
             let is_paused = mirrors.applied_placement(row.from).exported.contains_key(&id);
             let reason = match [row.from, row.to].into_iter().find(|shard| routers.leader(*shard).is_none()) {
                 Some(shard) => format!("shard {shard} has no leader"),
                 None if is_paused => {
-                    format!("shard {} did not take the paused family within {} s", row.to, PAUSE_MS / 1000)
+                    format!("shard {} took nothing of the paused family for {} s", row.to, PAUSE_MS / 1000)
                 }
                 None => continue,
             };
@@ -226,8 +241,11 @@ impl Controller {
             let stall = if is_paused { Stall::Paused } else { Stall::Leaderless };
             let since = seen.get(&(id, stall)).copied().unwrap_or(routers.now);
             self.stalled_since.insert((id, stall), since);
-            if routers.now.since_ms(since) >= stall.limit_ms() {
+            let stalled_ms = routers.now.since_ms(since);
+            if stalled_ms >= stall.limit_ms() {
                 tasks.push((ControllerTask::Abort(id), TaskCall::Command(PlacementCommand::AbortMove(id, reason))));
+            } else if is_paused && stalled_ms >= LONG_PAUSE_MS {
+                tasks.push((ControllerTask::CountPieces(id, row.to), TaskCall::MoveStatus(id)));
             }
         }
     }
@@ -280,8 +298,11 @@ impl Controller {
 /// The tasks that are due, each with its call.
 type TaskList = Vec<(ControllerTask, TaskCall)>;
 
-/// A move aborts once its family has been paused for this long.
+/// A move aborts once its family has been paused for this long without progress.
 pub(super) const PAUSE_MS: u64 = 5000;
+
+/// Most pauses end sooner, and are not watched for progress.
+const LONG_PAUSE_MS: u64 = 1000;
 
 /// The time after which an unused permit is revoked. A creation takes a few commits, and a slower one is placed again.
 const PERMIT_MS: u64 = 2000;

@@ -36,8 +36,9 @@ struct FamilyCopy {
     not_before: MonotonicTime,
     /// The call that replaces the next read, once the target has imported the current piece.
     after_piece: Option<MoveCall>,
-    /// The number of pieces that the target had at its last reply.
+    /// The number of pieces that the target had at its last reply, and its bytes of the image.
     pieces: u64,
+    image_bytes: u64,
     /// Whether the rate limit applies, because much is left and the family is live.
     is_paced: bool,
     /// The time at which the copy was first ready for the export.
@@ -169,6 +170,7 @@ impl FamilyCopy {
             not_before: MonotonicTime::ZERO,
             after_piece: None,
             pieces: 0,
+            image_bytes: 0,
             is_paced: false,
             ready_since: None,
             failing_since: None,
@@ -187,7 +189,8 @@ impl FamilyCopy {
 
     fn continue_from(&mut self, progress: Progress, piece_bytes: u64) -> MoveCall {
         let has_advanced = std::mem::replace(&mut self.pieces, progress.pieces) < progress.pieces;
-        if has_advanced && self.is_paced {
+        let has_more_image = std::mem::replace(&mut self.image_bytes, progress.image_bytes) < progress.image_bytes;
+        if (has_advanced && self.is_paced) || has_more_image {
             self.failing_since = None;
         }
 

@@ -12,6 +12,8 @@ pub(super) struct LeaderBalancer {
     /// When each node last failed to take over, because it is down or behind.
     failed_at: BTreeMap<NodeId, MonotonicTime>,
     not_before: MonotonicTime,
+    /// The earliest time for the transfer of a shard that has topics.
+    next_disturbance: MonotonicTime,
 }
 
 /// The last known leader of a shard.
@@ -38,18 +40,25 @@ impl LeaderBalancer {
         if now < self.not_before {
             return None;
         }
-        self.not_before = now.after_ms(INTERVAL_MS);
-        self.seen.retain(|shard, _| !table.removed().contains_key(shard));
+        self.not_before = now.after_ms(EMPTY_INTERVAL_MS);
+        let may_disturb = now >= self.next_disturbance;
+        self.seen.retain(|shard, _| !table.is_removed(*shard));
         self.failed_at.retain(|_, at| now.since_ms(*at) < COOLDOWN_MS);
 
         let candidates = table.shards().iter().filter(|(_, row)| row.is_open).filter_map(|(shard, row)| {
-            let leader = self.seen.get(shard).filter(|seen| now.since_ms(seen.since) >= COOLDOWN_MS)?.node?;
+            // The first replica that starts founds a new shard, which is often on the same node. No client notices its transfer.
+            let is_due = |seen: &&SeenLeader| match now.since_ms(seen.since) {
+                led_ms if table.topic_count(*shard) == 0 => led_ms >= EMPTY_INTERVAL_MS,
+                led_ms => led_ms >= COOLDOWN_MS && may_disturb,
+            };
+            let leader = self.seen.get(shard).filter(is_due)?.node?;
             let eligible = row.staying().filter(|node| !self.failed_at.contains_key(node));
             let to = eligible.min_by_key(|node| self.led_shards(*node))?;
             Some((self.led_shards(leader).saturating_sub(self.led_shards(to)), *shard, to))
         });
 
         let (_, shard, to) = candidates.filter(|(excess, ..)| *excess >= 2).max()?;
+        self.next_disturbance = now.after_ms(INTERVAL_MS);
         Some((shard, to))
     }
 
@@ -59,6 +68,9 @@ impl LeaderBalancer {
 }
 
 const INTERVAL_MS: u64 = 10_000;
+
+/// The interval for shards without topics, in which a transfer ends.
+const EMPTY_INTERVAL_MS: u64 = 500;
 
 /// How long a new leader is left alone, and a node that could not take over is passed over.
 const COOLDOWN_MS: u64 = 60_000;

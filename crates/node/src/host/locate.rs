@@ -86,7 +86,8 @@ fn locate_keys(mirrors: &Mirrors, needs: &Needs, is_synced: bool) -> Location {
         }
     }
 
-    let alternates: Vec<Key> = needs.keys.iter().filter_map(|key| alternate_of(mirrors, key)).collect();
+    let alternates = needs.keys.iter().filter_map(|key| alternate_of(mirrors, key));
+    let alternates: Vec<Key> = alternates.chain(users_as_alternate(mirrors, needs)).collect();
     let mut found = Vec::new();
     let mut absent = Vec::new();
     for key in needs.keys.iter().chain(&needs.related).chain(&alternates) {
@@ -113,7 +114,7 @@ fn locate_keys(mirrors: &Mirrors, needs: &Needs, is_synced: bool) -> Location {
     if needs.new_topic.is_none() {
         return Location::Found { shard: beside.or(needs.shard).unwrap_or_default(), absent };
     }
-    let Some(shard) = placed_in else { return Location::Unplaced(beside.or(needs.shard)) };
+    let Some(shard) = placed_in else { return Location::Unplaced(beside) };
 
     // Another request has placed the name in a different shard, and will either use the permit or let it expire.
     if beside.is_some_and(|beside| beside != shard) {
@@ -127,4 +128,12 @@ fn locate_keys(mirrors: &Mirrors, needs: &Needs, is_synced: bool) -> Location {
 fn alternate_of(mirrors: &Mirrors, key: &Key) -> Option<Key> {
     let Key::Exchange(name) = key else { return None };
     mirrors.catalog().exchanges.get(name)?.definition.settings.alternate.clone().map(Key::Exchange)
+}
+
+/// The exchanges whose alternate gets a binding. Their messages must reach its target as soon as the bind is confirmed.
+fn users_as_alternate(mirrors: &Mirrors, needs: &Needs) -> Vec<Key> {
+    let Some(bound) = needs.prepared_exchange.as_ref().filter(|_| needs.keys.len() > 1) else { return Vec::new() };
+    let definitions = mirrors.catalog().exchanges.iter().map(|exchange| &exchange.definition);
+    let users = definitions.filter(|definition| definition.settings.alternate.as_ref() == Some(bound));
+    users.map(|definition| Key::Exchange(definition.name.clone())).collect()
 }

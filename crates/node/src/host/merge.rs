@@ -44,6 +44,10 @@ pub(super) fn merge(query: &Query, parts: BTreeMap<ShardId, CallReply>, table: &
         }
     };
 
+    let is_missing =
+        |shard: &&ShardId| concerns(query, **shard, table) && parts.get(shard).is_none_or(|it| it.result.is_err());
+    let missing_shards = table.shards().keys().filter(is_missing).map(|shard| shard.get()).collect();
+
     let mut merged: Option<CallReply> = None;
     for part in parts.into_values() {
         match (merged.as_mut().map(|merged| &mut merged.result), part.result) {
@@ -58,6 +62,9 @@ pub(super) fn merge(query: &Query, parts: BTreeMap<ShardId, CallReply>, table: &
     };
     if let Ok(CallResponse::Query(response)) = &mut merged.result {
         arrange(query, response, table, is_stale);
+        if let QueryResponse::Topics(view) = &mut **response {
+            view.missing_shards = missing_shards;
+        }
     }
     CallReply { is_stale, ..merged }
 }
@@ -156,8 +163,14 @@ fn complete_shards(view: &mut ShardsView, table: &Placement) {
         }
     }
 
+    // Every shard is to have at least as many replicas as shard 0.
+    let wanted = view.shards.iter().find(|shard| shard.id == 0).map_or(0, |shard| shard.wanted_replicas);
+    for shard in view.shards.iter_mut().filter(|shard| shard.leader_id.is_some()) {
+        shard.want_replicas(wanted.into());
+    }
+
     view.plan = plans::progress(table.plan());
-    view.shards.retain(|shard| !table.removed().contains_key(&shard.id.into()));
+    view.shards.retain(|shard| !table.is_removed(shard.id.into()));
     view.shards.sort_by_key(|shard| shard.id);
 }
 

@@ -125,7 +125,7 @@ impl Mirrors {
     }
 
     pub(super) fn shards(&self) -> impl Iterator<Item = ShardId> {
-        self.shards.keys().copied().filter(|shard| !self.placement().removed().contains_key(shard))
+        self.shards.keys().copied().filter(|shard| !self.placement().is_removed(*shard))
     }
 
     /// The result of the instructions that a shard of the table is known to have applied.
@@ -195,7 +195,7 @@ impl Mirrors {
 
     /// Whether a shard is known to have applied the latest instruction of a move.
     pub(super) fn has_applied_move(&self, shard: ShardId, row: &MoveRow) -> bool {
-        self.placement().removed().contains_key(&shard)
+        self.placement().is_removed(shard)
             || self
                 .shards
                 .get(&shard)
@@ -235,7 +235,7 @@ impl Mirrors {
         let mirror = self.shards.entry(shard).or_default();
         self.is_due |= mirror.wanted < sync;
         mirror.wanted = mirror.wanted.max(sync);
-        mirror.synced >= sync || self.placement().removed().contains_key(&shard)
+        mirror.synced >= sync || self.placement().is_removed(shard)
     }
 
     pub(super) fn tick(&mut self) {

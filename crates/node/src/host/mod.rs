@@ -85,6 +85,8 @@ enum Purpose {
     Tie(u64),
     /// Lists the shard's settings that name a topic or exchange which the shard lacks.
     Search,
+    /// Tells the shard which of those exist nowhere.
+    Report,
     /// Transfers the shard's leadership to the given node.
     Transfer(NodeId),
 }
@@ -272,7 +274,7 @@ impl Host {
             Purpose::Watch => self.is_retry_due |= self.mirrors.handle_changes(shard, None, reply),
             Purpose::Refresh(sync) => self.is_retry_due |= self.mirrors.handle_changes(shard, Some(sync), reply),
             Purpose::Caller(caller) => self.handle_call_reply(caller, shard, reply),
-            Purpose::Controller(task) => self.controller.handle_reply(task, &reply),
+            Purpose::Controller(task) => self.controller.handle_reply(self.routers.now, task, &reply),
             Purpose::Copy(id) => {
                 self.copier.handle_reply(self.routers.now, id, reply);
                 self.is_retry_due = true;
@@ -281,9 +283,9 @@ impl Host {
                 self.ties.handle_reply(self.routers.now, number, reply);
                 self.is_retry_due = true;
             }
-            Purpose::Search => self.ties.handle_search_reply(self.routers.now, &self.mirrors, reply),
+            Purpose::Search => self.ties.handle_search_reply(self.routers.now, &mut self.mirrors, shard, reply),
             Purpose::Transfer(to) if reply.result.is_err() => self.balancer.note_failure(self.routers.now, to),
-            Purpose::Transfer(_) => {}
+            Purpose::Transfer(_) | Purpose::Report => {}
         }
     }
 
@@ -310,6 +312,7 @@ impl Host {
         if self.controller.is_active(&self.routers) {
             self.ties.search(&self.mirrors, &mut self.routers);
         }
+        self.ties.report_absent(&mut self.mirrors, &mut self.routers);
         self.ties.advance(&self.mirrors, &mut self.routers);
     }
 }

@@ -35,6 +35,8 @@ pub(super) struct PendingCalls {
     /// The callers whose calls are retried when a mirror or a leader changes, and at each tick.
     parked: BTreeSet<Caller>,
     last_detached: u64,
+    /// The exchange that a client of this node last declared or bound, and when.
+    last_exchange: Option<(Key, MonotonicTime)>,
 }
 
 /// Identifies a pending call by the recipient of its reply.
@@ -86,7 +88,7 @@ enum Progress {
 
 impl PendingCalls {
     pub(super) const fn new(timeout_ms: u64) -> Self {
-        Self { timeout_ms, open: BTreeMap::new(), parked: BTreeSet::new(), last_detached: 0 }
+        Self { timeout_ms, open: BTreeMap::new(), parked: BTreeSet::new(), last_detached: 0, last_exchange: None }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -285,6 +287,9 @@ impl Host {
     fn advance_locate(&mut self, caller: Caller, pending: &mut PendingCall) -> Progress {
         let Work::Locate(needs, call) = &mut pending.work else { unreachable!("the caller has matched the work") };
         let is_synced = pending.sync.is_some_and(|sync| self.mirrors.require(ShardId::ZERO, sync));
+        if let Some(name) = &needs.prepared_exchange {
+            self.pending_calls.last_exchange = Some((Key::Exchange(name.clone()), self.routers.now));
+        }
 
         match locate(&self.mirrors, needs, is_synced) {
             // Only shard 0 could confirm that something is absent.
@@ -302,11 +307,17 @@ impl Host {
                 if (is_synced || pending.sync.is_none()) && self.routers.now < pending.deadline =>
             {
                 let reachable = self.leaders().filter_map(|(shard, leader)| leader.and(Some(shard)));
-                let among: Vec<ShardId> = reachable
+                let mut among: Vec<ShardId> = reachable
                     .filter(|shard| beside.is_none_or(|only| only == *shard) && self.mirrors.takes_permits(*shard))
                     .collect();
                 if among.is_empty() {
                     return Progress::Parked(beside.unwrap_or_default());
+                }
+
+                if let Some(likely) =
+                    self.likely_exchange_shard().filter(|shard| needs.is_routed && among.contains(shard))
+                {
+                    among = vec![likely];
                 }
 
                 let place = PlacementCommand::Place(needs.new_topic.clone().unwrap_or_default(), among);
@@ -326,6 +337,15 @@ impl Host {
             Location::AwaitingMirror(shard) => Progress::Parked(shard),
             Location::Refused(failure) => Progress::Done(pending.failed(failure)),
         }
+    }
+
+    /// The shard in which a new queue will probably get its first binding, and then needs no move. Clients declare an exchange just before
+    /// its queue, and many subscribers of one exchange arrive together.
+    fn likely_exchange_shard(&self) -> Option<ShardId> {
+        let (key, at) = self.pending_calls.last_exchange.as_ref()?;
+        let shard = self.mirrors.placement().shard_for(key);
+        (self.routers.now.since_ms(*at) < LIKELY_EXCHANGE_MS && !self.mirrors.placement().plan().removes(shard))
+            .then_some(shard)
     }
 
     fn advance_scatter(&mut self, caller: Caller, pending: &mut PendingCall) -> Progress {
@@ -421,3 +441,6 @@ fn not_found(key: &Key) -> Failure {
         Key::Exchange(name) => ExchangeError::Unknown { name: name.clone() }.into(),
     })
 }
+
+/// After this time without a declare or bind, a new queue is placed like any other topic.
+const LIKELY_EXCHANGE_MS: u64 = 10_000;

@@ -1,12 +1,12 @@
 //! Brings families into one shard when a request or a setting ties them. The largest family stays, unless another cannot move.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_calls::refusal::{back_pressure, cannot_move};
 use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, Failure, MoveResponse, Query, QueryResponse};
 use mortarmq_shard::family::Key;
 use mortarmq_shard::placement::{Decision, MoveTarget, NewMove};
-use mortarmq_types::{MonotonicTime, MoveId, ShardId};
+use mortarmq_types::{CommitIndex, MonotonicTime, MoveId, ShardId};
 
 use super::Purpose;
 use super::locate::{KeyLocation, locate_key};
@@ -22,6 +22,16 @@ pub(super) struct Ties {
     next_search: MonotonicTime,
     /// The number of shards that have yet to respond to the current search for loose ties.
     searching: usize,
+    /// The loose ties that seem to lead nowhere, by their shard.
+    unconfirmed: BTreeMap<ShardId, Unconfirmed>,
+}
+
+/// Keys that the mirrors lack. They are reported absent once the mirror of shard 0 is newer than the shard's response.
+#[derive(Debug)]
+struct Unconfirmed {
+    keys: BTreeSet<Key>,
+    after: CommitIndex,
+    sync: u64,
 }
 
 #[derive(Debug)]
@@ -111,14 +121,40 @@ impl Ties {
         }
     }
 
-    pub(super) fn handle_search_reply(&mut self, now: MonotonicTime, mirrors: &Mirrors, reply: CallReply) {
+    pub(super) fn handle_search_reply(
+        &mut self,
+        now: MonotonicTime,
+        mirrors: &mut Mirrors,
+        shard: ShardId,
+        reply: CallReply,
+    ) {
         self.searching -= 1;
+        let after = reply.position.commit_index;
         let Some(QueryResponse::Move(MoveResponse::LooseTies(found))) = response_of(reply) else { return };
 
+        let mut keys = BTreeSet::new();
         for (entity, key) in found {
-            if matches!(locate_key(mirrors, &key), KeyLocation::In(_)) {
-                _ = self.request(now, vec![entity.into(), key]);
+            match locate_key(mirrors, &key) {
+                KeyLocation::In(_) => _ = self.request(now, vec![entity.into(), key]),
+                KeyLocation::Absent => _ = keys.insert(key),
+                KeyLocation::AwaitingMirror(_) => {}
             }
+        }
+
+        if !keys.is_empty() && shard != ShardId::ZERO && mirrors.tables().apply_version.is_some() {
+            let sync = mirrors.begin_sync();
+            mirrors.require(ShardId::ZERO, sync);
+            self.unconfirmed.insert(shard, Unconfirmed { keys, after, sync });
+        }
+    }
+
+    /// Lets the dead letters go on whose targets exist in no shard.
+    pub(super) fn report_absent(&mut self, mirrors: &mut Mirrors, routers: &mut Routers<Purpose>) {
+        let confirmed: Vec<_> =
+            self.unconfirmed.extract_if(.., |_, it| mirrors.require(ShardId::ZERO, it.sync)).collect();
+        for (shard, Unconfirmed { keys, after, .. }) in confirmed {
+            let keys = keys.into_iter().filter(|key| locate_key(mirrors, key) == KeyLocation::Absent).collect();
+            routers.call(shard, Purpose::Report, Call::Admin(AdminOperation::AbsentTargets { keys, after }));
         }
     }
 }

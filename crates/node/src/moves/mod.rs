@@ -13,8 +13,8 @@ use mortarmq_types::MoveId;
 use crate::engine::Engine;
 use crate::write::waiter::{Change, WaiterKind};
 
-fn propose(engine: &mut Engine, query: u64, id: MoveId, step: MoveStep) {
-    engine.writes.add_command(&command(id, step), WaiterKind::Change { query, change: Box::new(Change::MoveStep(id)) });
+fn propose(engine: &mut Engine, query: u64, id: MoveId, step: &Command) {
+    engine.writes.add_command(step, WaiterKind::Change { query, change: Box::new(Change::MoveStep(id)) });
 }
 
 fn command(id: MoveId, step: MoveStep) -> Command {

@@ -1,8 +1,7 @@
 //! The planted bugs of moves that need a state of their own.
 
-use bytes::Bytes;
 use mortarmq_shard::command::MoveStep;
-use mortarmq_shard::family::Move;
+use mortarmq_shard::family::{Image, Move};
 use mortarmq_shard::{BatchBuilder, BatchTime};
 use mortarmq_types::{MonotonicTime, MoveId, Mutant};
 
@@ -13,16 +12,16 @@ use crate::write::waiter::WaiterKind;
 
 #[derive(Debug, Default)]
 pub(crate) struct Planted {
-    first_image: Option<Bytes>,
+    first_image: Option<Image>,
     paused_since: Option<MonotonicTime>,
 }
 
 impl Planted {
     /// Replaces the image with the one that an export would have made at the first read.
-    pub(super) fn outdate(&mut self, base: &Base, id: MoveId, image: &mut Bytes) -> Option<()> {
+    pub(super) fn outdate(&mut self, base: &Base, id: MoveId, image: &mut Option<Image>) -> Option<()> {
         let state = base.state();
         let Move::Sending(entity) = state.moves.get(&id)? else {
-            *image = self.first_image.clone()?;
+            *image = Some(self.first_image.clone()?);
             return None;
         };
 
@@ -31,7 +30,7 @@ impl Planted {
         let mut trial = base.shard.clone();
         trial.apply(batch.close(BatchTime { time: state.time, gap_ms: 0, wall: state.wall }), state.epoch).ok()?;
 
-        self.first_image.get_or_insert(trial.state().moves[&id].image()?.bytes.clone());
+        self.first_image.get_or_insert(trial.state().moves[&id].image()?.clone());
         Some(())
     }
 

@@ -5,17 +5,17 @@
 
 use std::collections::BTreeMap;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use mortarmq_admin_api::{MovePhase, TopicMoveView};
 use mortarmq_calls::refusal::{back_pressure, cannot_move};
 use mortarmq_calls::{Failure, MoveResponse, Needs, QueryResponse, Request};
 use mortarmq_shard::State;
-use mortarmq_shard::command::{Chunk, Import, MoveStep};
-use mortarmq_shard::family::{Family, Key, Move, Progress};
+use mortarmq_shard::command::{Chunk, Import, MoveStep, Rows, StatePiece};
+use mortarmq_shard::family::{Family, IMAGE_BYTES_MAX, Image, Key, Move, MoveError, Progress, Tables};
 use mortarmq_storage::DamagedRange;
 use mortarmq_types::{MonotonicTime, MoveId, Partition};
 
-use super::propose;
+use super::{command, propose};
 use crate::api::output::ReadJob;
 use crate::base::Base;
 use crate::engine::Engine;
@@ -38,8 +38,10 @@ struct Read {
     id: MoveId,
     progress: Progress,
     live: Option<Family>,
-    /// The part of the image that the target lacks.
-    image: Bytes,
+    /// The image, once the target has all rows of the tables.
+    image: Option<Image>,
+    /// The next rows of the tables, and the size of the later ones; `None` before apply version 4.
+    rows: Option<(Rows, u64)>,
 }
 
 /// The progress of a copy when its last piece was read.
@@ -83,9 +85,10 @@ impl OutgoingMoves {
         let state = engine.base.state();
         let (holder, family) = outgoing(state, id).ok_or_else(|| cannot_move(NOT_SENT))?;
         let chunks = empty_chunks(holder, &family, &progress);
+        let rows = next_rows(&engine.base, holder, &family, &progress)?;
 
         #[cfg_attr(not(feature = "mutants"), expect(unused_mut))]
-        let mut image = state.moves[&id].image().map(|image| image.bytes.clone()).unwrap_or_default();
+        let mut image = state.moves[&id].image().cloned();
         #[cfg(feature = "mutants")]
         mortarmq_types::mutant!(ImageBeforeExport, self.planted.outdate(&engine.base, id, &mut image));
 
@@ -96,11 +99,11 @@ impl OutgoingMoves {
                 .insert(id, Allowance { family: family.clone(), bytes: debt.saturating_add_unsigned(bytes), until });
         }
 
-        let live = image.is_empty().then_some(family);
-        let image = image.slice(image.len().min(progress.image_bytes as usize)..);
-        let job = ReadJob::Piece { chunks, max_bytes: engine.base.config.move_piece_bytes };
+        let live = image.is_none().then_some(family);
+        let image = image.filter(|_| rows.as_ref().is_none_or(|(_, later_bytes)| *later_bytes == 0));
+        let job = ReadJob::Piece { chunks, max_bytes: engine.base.config.move_piece_bytes, image: image.clone() };
         let ticket = engine.read(engine.base.segments.last_ticket(), job);
-        self.reads.insert(ticket, Read { query, id, progress, live, image });
+        self.reads.insert(ticket, Read { query, id, progress, live, image, rows });
         Ok(())
     }
 
@@ -111,7 +114,7 @@ impl OutgoingMoves {
         ticket: u64,
         result: Result<(Vec<Chunk>, u64), (DamagedRange, String)>,
     ) -> Option<DamagedRange> {
-        let Read { query, id, progress, live, mut image } = self.reads.remove(&ticket)?;
+        let Read { query, id, progress, live, image, rows } = self.reads.remove(&ticket)?;
         let (mut chunks, remaining_bytes) = match result {
             Ok(piece) => piece,
             Err((range, reason)) => {
@@ -125,15 +128,19 @@ impl OutgoingMoves {
             let begins_topic = chunk.partition == Partition::ZERO && !progress.has_topic(chunk.topic);
             begins_topic || chunk.end() != progress.cursor(chunk.key())
         });
+        let mut image = image.map(|image| image.encoded()).unwrap_or_default();
+        let mut image = image.split_off(image.len().min(progress.image_bytes as usize));
+        let rest = image.split_off(image.len().min(base.config.move_piece_bytes as usize));
+        let remaining_bytes = remaining_bytes + rest.len() as u64 + rows.as_ref().map_or(0, |(_, later)| *later);
+
         let piece_bytes: u64 = chunks.iter().map(Chunk::bytes).sum();
         let sizes = CopySizes { copied_bytes: progress.copied_bytes, remaining_bytes: remaining_bytes + piece_bytes };
         self.sizes.insert(id, sizes);
 
-        let rest = image.split_off(image.len().min(base.config.move_piece_bytes as usize));
+        let ends_image = !image.is_empty() && rest.is_empty();
+        let state = rows.map(|(rows, _)| StatePiece { rows, remaining_bytes, ends_image });
         let mut import = BytesMut::new();
-        Import { after: progress.pieces, as_of: base.state().commit_index, image, chunks }.encode(&mut import);
-
-        let remaining_bytes = remaining_bytes + rest.len() as u64;
+        Import { after: progress.pieces, as_of: base.state().commit_index, image, chunks, state }.encode(&mut import);
         base.reply(
             query,
             Ok(QueryResponse::Move(MoveResponse::Piece { import: import.freeze(), remaining_bytes, live })),
@@ -187,7 +194,7 @@ impl OutgoingMoves {
 
             match *export {
                 Export::Waiting(query) => {
-                    propose(engine, query, *id, MoveStep::Export(engine.base.exporting[id].clone()));
+                    propose(engine, query, *id, &command(*id, MoveStep::Export(engine.base.exporting[id].clone())));
                     *export = Export::InOpenBatch;
                 }
                 Export::InOpenBatch => *export = Export::Proposed(engine.base.replica.last_log_index()),
@@ -263,6 +270,29 @@ fn outgoing(state: &State, id: MoveId) -> Option<(&State, Family)> {
     }
 }
 
+/// The rows of the tables for the next piece, and the size of the later ones. That exceeds a piece unless it is 0, so that the pause
+/// does not begin before the rows have caught up.
+fn next_rows(
+    base: &Base,
+    holder: &State,
+    family: &Family,
+    progress: &Progress,
+) -> Result<Option<(Rows, u64)>, Failure> {
+    let tables = Tables::of(holder, family);
+    if !holder.copies_tables() {
+        let bytes = tables.bytes() as usize;
+        return if bytes > IMAGE_BYTES_MAX {
+            Err(cannot_move(MoveError::TooLarge(bytes).to_string()))
+        } else {
+            Ok(None)
+        };
+    }
+
+    let piece_bytes = base.config.move_piece_bytes;
+    let (rows, later_bytes) = tables.rows_after(&progress.last_rows, piece_bytes.div_ceil(ROW_COST_BYTES) as usize);
+    Ok(Some((rows, if later_bytes == 0 { 0 } else { later_bytes.max(piece_bytes + 1) })))
+}
+
 /// A chunk for each partition that starts at its next entries, apart from the messages that retention has dropped.
 fn empty_chunks(state: &State, family: &Family, progress: &Progress) -> Vec<Chunk> {
     let mut chunks = Vec::new();
@@ -289,5 +319,7 @@ fn empty_chunks(state: &State, family: &Family, progress: &Progress) -> Vec<Chun
 const NOT_SENT: &str = "the topic was deleted, or another move has taken its family";
 /// The lifetime of an allowance, which exceeds the time between two pieces at any useful rate.
 const ALLOWANCE_MS: u64 = 2000;
+/// A row takes the target longer than its bytes suggest, and a piece must not hold up its other topics.
+const ROW_COST_BYTES: u64 = 128;
 const ENTITY_BYTES: u64 = 4096;
 const LISTED_TOPICS_MAX: usize = 100;

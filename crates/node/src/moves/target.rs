@@ -4,11 +4,15 @@ use bytes::Bytes;
 use mortarmq_calls::refusal::{back_pressure, cannot_move, failure};
 use mortarmq_calls::{Failure, MoveResponse, QueryResponse};
 use mortarmq_shard::command::{Import, MoveStep};
-use mortarmq_shard::family::{Move, MoveError};
+use mortarmq_shard::family::{Chore, Move, MoveError, Progress};
 use mortarmq_shard::{Outcome, Refusal, State};
 use mortarmq_types::MoveId;
 
-use super::propose;
+use super::{command, propose};
+use crate::api::config::node_of;
+use crate::api::output::ReadJob;
+use crate::base::Base;
+use crate::base::disk::space_for_copy;
 use crate::engine::Engine;
 use crate::links::feeds::may_copy;
 
@@ -22,21 +26,49 @@ pub(crate) fn import(engine: &mut Engine, query: u64, id: MoveId, piece: Bytes) 
         return Err(back_pressure(&format!("the disk of shard {shard} does not keep up")));
     }
 
+    let piece_bytes = piece.len() as u64;
     let piece = Import::decode(piece).map_err(|error| cannot_move(format!("a piece is malformed: {error}")))?;
-    propose(engine, query, id, MoveStep::Import(piece));
+    let remaining_bytes = piece.state.as_ref().map_or(0, |state| state.remaining_bytes);
+    check_space(&engine.base, space_for_copy(remaining_bytes.saturating_add(piece_bytes)))?;
+
+    let command = command(id, MoveStep::Import(piece));
+    engine.base.check_apply_version(&command)?;
+    propose(engine, query, id, &command);
     Ok(())
 }
 
-pub(crate) fn prepare(engine: &mut Engine, query: u64, id: MoveId) {
-    propose(engine, query, id, MoveStep::Prepare);
+/// Checks that every replica can store the rest of the copy. The first piece thus ends a move that would not fit.
+fn check_space(base: &Base, bytes: u64) -> Result<(), Failure> {
+    let checked = base.replica.members().ids().try_for_each(|id| base.check_spare_space(node_of(id), bytes));
+    checked.map_err(|text| cannot_move(format!("shard {} has no room for it: {text}", base.config.shard)))
+}
+
+/// Proposes the verification, once that will not hold up the event loop.
+pub(crate) fn prepare(engine: &mut Engine, query: u64, id: MoveId) -> Result<(), Failure> {
+    if let Some(Move::Receiving(_, arrival)) = engine.base.state().moves.get(&id)
+        && arrival.has_undecoded(engine.base.config.move_piece_bytes)
+    {
+        if let Some(chore) = arrival.take_chore() {
+            start_chore(engine, chore.into());
+        }
+        return Err(back_pressure("the image is being decoded"));
+    }
+
+    propose(engine, query, id, &command(id, MoveStep::Prepare));
+    Ok(())
+}
+
+pub(crate) fn start_chore(engine: &mut Engine, chore: Box<Chore>) {
+    engine.read(0, ReadJob::Chore(chore));
 }
 
 /// The response to a step of the source or the target, once its command is applied.
 pub(crate) fn step_applied(state: &State, id: MoveId, outcome: &Outcome) -> Result<QueryResponse, Failure> {
     match outcome {
-        // Another attempt was faster, or the family has changed.
+        // Another attempt was faster, the family has changed, or the shard has yet to follow an upgrade.
         Outcome::Refused(
-            refusal @ Refusal::Move(MoveError::OutOfOrder | MoveError::WrongPhase | MoveError::FamilyChanged),
+            refusal @ (Refusal::Move(MoveError::OutOfOrder | MoveError::WrongPhase | MoveError::FamilyChanged)
+            | Refusal::ApplyVersion { .. }),
         ) => Err(failure(refusal)),
         Outcome::Refused(refusal) => Err(cannot_move(format!("shard {} refused: {refusal}", state.shard_id()))),
         _ => status(state, id),
@@ -45,7 +77,10 @@ pub(crate) fn step_applied(state: &State, id: MoveId, outcome: &Outcome) -> Resu
 
 pub(crate) fn status(state: &State, id: MoveId) -> Result<QueryResponse, Failure> {
     match state.moves.get(&id) {
-        Some(Move::Receiving(progress, _)) => Ok(QueryResponse::Move(MoveResponse::Receiving(progress.clone()))),
+        Some(Move::Receiving(progress, arrival)) => {
+            let progress = Progress { last_rows: arrival.last_rows(), ..progress.clone() };
+            Ok(QueryResponse::Move(MoveResponse::Receiving(progress)))
+        }
         Some(Move::Prepared(image)) => Ok(QueryResponse::Move(MoveResponse::Prepared(image.family()))),
         Some(Move::Sending(_) | Move::Exported(_)) => Ok(QueryResponse::Done),
         None => Err(cannot_move(MoveError::WrongPhase.to_string())),

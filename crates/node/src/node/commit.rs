@@ -132,6 +132,10 @@ impl Node {
                     self.consumers.send(&mut self.engine, deliver, epoch);
                     continue;
                 }
+                Effect::Chore(chore) => {
+                    crate::moves::target::start_chore(&mut self.engine, chore);
+                    continue;
+                }
                 Effect::Append(AppendEffect { topic, .. }) => {
                     if last_topic.replace(topic) != Some(topic) {
                         self.consumers.wake_consumers(&self.engine.base, topic);

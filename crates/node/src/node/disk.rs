@@ -30,6 +30,9 @@ impl Node {
     /// Takes the result of a read, and passes it to the subsystem that started it.
     pub fn handle_read(&mut self, now: Now, ticket: u64, result: ReadResult) {
         self.turn(now);
+        if matches!(result, ReadResult::Done) {
+            return;
+        }
         if let ReadResult::Piece(piece) = result {
             if let Some(range) = self.outgoing_moves.handle_read(&mut self.engine.base, ticket, piece) {
                 self.cluster.repairs.request_repair(&self.engine.base, range, None);

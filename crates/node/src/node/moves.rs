@@ -19,7 +19,7 @@ impl Node {
         let Self { engine, outgoing_moves, redrives, .. } = self;
         let result = match call {
             MoveCall::Status => return engine.base.reply(query, target::status(engine.base.state(), id)),
-            MoveCall::Prepare => return target::prepare(engine, query, id),
+            MoveCall::Prepare => target::prepare(engine, query, id),
             MoveCall::Import(piece) => target::import(engine, query, id, piece),
             MoveCall::Read { progress, allowance_bytes } => {
                 outgoing_moves.read(engine, query, id, progress, allowance_bytes)

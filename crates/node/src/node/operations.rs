@@ -21,6 +21,7 @@ use crate::api::views::queue::queue_status;
 use crate::api::views::{defaults, plans};
 use crate::base::Freshness;
 use crate::cluster::shards;
+use crate::cluster::shards::room::{Seen, prefer_with_space};
 use crate::moves::{table, target};
 use crate::node::Node;
 use crate::read::read_index::PendingQuery;
@@ -122,8 +123,10 @@ impl Node {
                 self.backups.handle_operation(engine, &mut self.tasks.checkpoints, id, backup, step);
             }
 
-            Op::AddShards(request) => shards::add_shards(engine, id, &request)?,
-            Op::MoveReplica { shard, from, to } => shards::move_replica(engine, id, shard, from, to),
+            Op::AddShards(request) => self.cluster.add_shards(engine, id, &request)?,
+            Op::MoveReplica { shard, from, to, shards } => {
+                self.cluster.move_replica(engine, id, Seen(&shards.unwrap_or_default()), shard, from, to)
+            }
             Op::RecoverShard { shard, node } => self.cluster.recover_shard(engine, id, shard, node),
             Op::StartPlan(request) => self.cluster.start_plan(engine, id, &request),
             Op::StopPlan => shards::plans::stop_plan(engine, id),
@@ -135,6 +138,14 @@ impl Node {
             Op::Move(moving, step) => self.take_move_step(id, moving, step),
             Op::Placement(PlacementCommand::Follow(..)) if self.backups.is_holding(base) => {
                 return Err(back_pressure("a backup is starting: retry shortly"));
+            }
+            Op::Placement(PlacementCommand::Place(name, mut among)) => {
+                prefer_with_space(base, &mut among);
+                propose_change(engine, id, placement_change(PlacementCommand::Place(name, among))?)?;
+            }
+            Op::AbsentTargets { keys, after } => {
+                self.forwarder.note_absent(keys, after);
+                engine.base.reply(id, Ok(QueryResponse::Done));
             }
             Op::Placement(command) => propose_change(engine, id, placement_change(command)?)?,
         }

@@ -119,7 +119,9 @@ impl Node {
 
     /// Builds the response from the state, or starts a read and returns `None` to respond later.
     fn look_up(&mut self, requester: Requester, query: &Query) -> Result<Option<QueryResponse>, Failure> {
-        let Self { engine, consumers, admin, publisher, redrives, cluster, overviews, outgoing_moves, .. } = self;
+        let Self {
+            engine, consumers, admin, publisher, redrives, cluster, overviews, outgoing_moves, forwarder, ..
+        } = self;
         let base = &engine.base;
         let state = base.state();
         let leader = base.leader().map(NodeId::get);
@@ -152,13 +154,14 @@ impl Node {
             Query::Defaults => QueryResponse::Defaults(defaults::view(state)),
             Query::Leader => QueryResponse::Leader(leader_view(engine)),
             Query::Nodes => QueryResponse::Nodes(cluster.cluster_view(base)),
-            Query::Shards => {
-                QueryResponse::Shards(ShardsView { moves: outgoing_moves.views(state), ..shards::view(engine) })
-            }
+            Query::Shards => QueryResponse::Shards(ShardsView {
+                moves: outgoing_moves.views(state),
+                ..shards::view(engine, cluster)
+            }),
             Query::Loads => QueryResponse::Loads(plans::loads(state)),
             Query::Family(_) => QueryResponse::Family(topics::family(state, named().0)),
             Query::FamilySize(key) => QueryResponse::Move(MoveResponse::Size(family_size(state, key))),
-            Query::LooseTies => QueryResponse::Move(MoveResponse::LooseTies(state.loose_ties())),
+            Query::LooseTies => QueryResponse::Move(MoveResponse::LooseTies(forwarder.loose_ties(state))),
             Query::Metadata { names } => {
                 QueryResponse::Metadata(metadata::view(state, base.config.node_id, base.reported_epoch(), names))
             }

@@ -54,6 +54,7 @@ impl Node {
     /// The first batch of this leadership is applied, and with it the end of the previous leader's log.
     pub(super) fn become_ready(&mut self, now: Now) {
         self.engine.base.role = Role::Ready;
+        self.cluster.ready_since = now.monotonic;
         self.consumers.begin_sessions(&self.engine.base, now);
         self.forwarder.wake_all(&self.engine.base);
         self.consumers.begin_retries(&self.engine.base);

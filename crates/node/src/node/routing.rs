@@ -130,11 +130,18 @@ impl Node {
         frame.map(Output::from)
     }
 
-    /// Advances a planned transfer, which waits for the streams whose requests would otherwise have an unknown outcome.
+    /// Advances a planned transfer, which waits for the hosts and streams whose requests would otherwise have an unknown outcome.
     pub(super) fn poll_transfer(&mut self, now: Now) -> bool {
-        let has_busy_streams = self.cluster.transfers.is_transferring()
-            && !(self.calls.followers.are_streams_closed() && self.engine.connections.are_clients_answered());
-        self.cluster.poll_transfer(&mut self.engine, now, has_busy_streams)
+        let followers = &mut self.calls.followers;
+        let transfers = &self.cluster.transfers;
+        followers.hold_hosts(transfers.is_planned() && self.engine.base.state().defaults().apply_version >= 4);
+
+        let are_origins_busy = if transfers.is_transferring() {
+            !(followers.are_streams_closed() && self.engine.connections.are_clients_answered())
+        } else {
+            transfers.is_planned() && followers.has_busy_hosts()
+        };
+        self.cluster.poll_transfer(&mut self.engine, now, are_origins_busy)
     }
 
     /// Breaks all streams at a change of leader, before their requests fail. Their pipelines then repeat what is safe to repeat.

@@ -82,6 +82,7 @@ impl BatchWork {
             Effect::Deliver(_)
             | Effect::Exported(_)
             | Effect::Adopted(_)
+            | Effect::Chore(_)
             | Effect::PathDeleted(_)
             | Effect::MemberEnded { .. }
             | Effect::PathMoved(_)

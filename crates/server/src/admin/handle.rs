@@ -6,13 +6,13 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use mortarmq_admin_api::{BrokerStatus, PeerStatus, SqsConfig, StatsView, TopicMoveView};
+use mortarmq_admin_api::{BrokerStatus, PeerStatus, ShardsView, SqsConfig, StatsView, TopicMoveView};
 use mortarmq_http::{Process, Readiness};
 use mortarmq_node::drive::DiskSpace;
 use mortarmq_node::drive::replica_dir;
 use mortarmq_node::{Gauges, NodeAddresses, Query, QueryResponse};
 use mortarmq_service::QueueEdit;
-use mortarmq_shard::APPLY_VERSION_MAX;
+use mortarmq_shard::{APPLY_VERSION_MAX, NodeStatus};
 use mortarmq_types::{NodeId, ShardId};
 use tokio::sync::{Semaphore, oneshot, watch};
 
@@ -146,7 +146,7 @@ impl AdminHandle {
         let _slot = self.scrapes.acquire().await;
         let gauges = self.gauges().await;
         let stats = self.stats().await;
-        let moves = self.moves().await;
+        let led = self.led_shards().await;
         let file_system = file_system(&self.data_dir).ok();
         let sent_to_peers = self.peers.statuses.sent_bytes();
 
@@ -154,7 +154,8 @@ impl AdminHandle {
         let mut replicas = self.further_replicas().map(|(_, status)| status).chain([Arc::clone(&self.shared.status)]);
         self.shared.metrics.render(Scrape {
             stats,
-            moves: &moves,
+            moves: &led.moves,
+            led_shards: &led.shards,
             shard_leaders: &self.shared.status.shard_leaders(),
             shard_peers: &self.shard_peers(),
             broker: &self.broker(),
@@ -206,18 +207,22 @@ impl AdminHandle {
         all
     }
 
-    /// The moves out of the shards that this node leads.
-    async fn moves(&self) -> Vec<TopicMoveView> {
+    /// The shards that this node leads, and the moves out of them.
+    async fn led_shards(&self) -> ShardsView {
+        let mut all = ShardsView::default();
         if !self.shared.status.is_sharded.load(Ordering::Relaxed) {
-            return Vec::new();
+            return all;
         }
 
-        let mut all = Vec::new();
         for shard in self.shared.inboxes.shards() {
             if let Some(QueryResponse::Shards(view)) = self.ask_replica(shard, Query::Shards).await {
-                all.extend(view.moves.into_iter().map(|found| TopicMoveView { from: shard.get(), ..found }));
+                all.moves.extend(view.moves.into_iter().map(|found| TopicMoveView { from: shard.get(), ..found }));
+                all.shards.extend(view.shards.into_iter().filter(|found| found.wanted_replicas > 0));
             }
         }
+
+        let voters = self.peers.directory.table().with_status(NodeStatus::Wanted).count();
+        all.shards.iter_mut().for_each(|shard| shard.want_replicas(voters));
         all
     }
 

@@ -16,6 +16,7 @@ use crate::runtime::shared::{LeadershipStatus, ReplicaStatus, Status};
 
 /// Samples the state of this node's storage, so that neither a request nor a heartbeat waits for the disk.
 pub(crate) struct HealthSampler {
+    pub(crate) node: NodeId,
     pub(crate) data_dir: PathBuf,
     pub(crate) disk_space: Arc<DiskSpace>,
     pub(crate) metrics: Arc<Metrics>,
@@ -33,7 +34,7 @@ impl HealthSampler {
             corrupt_ranges: u32::try_from(self.metrics.scrub_damaged()).unwrap_or(u32::MAX),
         });
         *self.status.health.lock().unwrap_or_else(PoisonError::into_inner) = health;
-        self.peer_statuses.set_own_health(health);
+        self.peer_statuses.set_own_health(self.node, health);
     }
 }
 

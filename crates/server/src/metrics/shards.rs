@@ -15,6 +15,12 @@ pub(super) fn series(scrape: &Scrape<'_>) -> Vec<Series> {
         has_leader.add(&[("shard", &shard.to_string())], leader.is_some().into());
     }
 
+    let help = "Working replicas that the shard lacks; its leader exports it in a cluster with several shards";
+    let mut missing = Series::gauge("mortarmq_shard_missing_replicas", help);
+    for shard in scrape.led_shards {
+        missing.add(&[("shard", &shard.id.to_string())], shard.missing_replicas.into());
+    }
+
     let mut copied =
         Series::gauge("mortarmq_move_copied_bytes", "Bytes that a running move has copied out of the shard");
     let mut size = Series::gauge("mortarmq_move_size_bytes", "Estimate of all bytes that a running move must copy");
@@ -23,5 +29,5 @@ pub(super) fn series(scrape: &Scrape<'_>) -> Vec<Series> {
         copied.add(&labels, found.copied_bytes);
         size.add(&labels, found.total_bytes);
     }
-    vec![has_leader, copied, size]
+    vec![has_leader, missing, copied, size]
 }

@@ -90,6 +90,7 @@ fn render(metrics: &Metrics, stats: Option<&StatsView>, per_partition: bool) -> 
     metrics.render(Scrape {
         stats: stats.cloned().into_iter().collect(),
         moves: &[],
+        led_shards: &[],
         shard_leaders: &[],
         shard_peers: &[],
         broker: &broker,

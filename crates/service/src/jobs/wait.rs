@@ -48,7 +48,7 @@ impl Queue {
         loop {
             let call = Call::Query(Query::JobEnd(job.clone()));
             let reply: QueryReply<Box<JobResponse>> = as_query_reply(self.call(call, Outcome::Refused).await).typed();
-            if !reply.is_stale && !reply.result.as_ref().is_err_and(is_temporary) {
+            if !reply.is_stale && !reply.result.as_ref().is_err_and(is_interruption) {
                 return reply;
             }
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -57,14 +57,8 @@ impl Queue {
 }
 
 /// Whether a change of leader or a move has interrupted the query.
-fn is_temporary(failure: &Failure) -> bool {
-    matches!(
-        failure.code,
-        ErrorCode::Backpressure
-            | ErrorCode::InSyncReplicasNotEnough
-            | ErrorCode::QuorumLost
-            | ErrorCode::ReadOnlyDegraded
-    )
+fn is_interruption(failure: &Failure) -> bool {
+    failure.lacks_leader() || failure.code == ErrorCode::Backpressure
 }
 
 /// The time between two attempts while no leader serves the topic.

@@ -3,30 +3,34 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use mortarmq_admin_api::LargeFamily;
 use mortarmq_calls::FamilyLoad;
 use mortarmq_shard::family::Key;
 use mortarmq_shard::placement::plan::{STEPS_MAX, Step};
 use mortarmq_types::ShardId;
 
 /// A plan in the making, in which each family moves at most once.
+#[derive(Default)]
 pub(super) struct Spread {
     /// The weight of each shard that takes topics.
     weights: BTreeMap<ShardId, u64>,
     /// The families that have not moved, each with its weight, heaviest first.
     families: BTreeMap<ShardId, Vec<(u64, FamilyLoad)>>,
     pub(super) steps: Vec<Step>,
+    pub(super) large_families: Vec<LargeFamily>,
 }
 
 impl Spread {
     pub(super) fn new(targets: BTreeSet<ShardId>, loads: Vec<FamilyLoad>) -> Self {
-        let bytes: u64 = loads.iter().map(|load| load.bytes + EMPTY_BYTES).sum();
+        let size = |load: &FamilyLoad| load.bytes + load.topics.max(1) * EMPTY_BYTES;
+        let bytes: u64 = loads.iter().map(size).sum();
         let traffic = loads.iter().map(|load| load.traffic).sum::<u64>().max(TRAFFIC_MIN);
         let share = |part: u64, whole: u64| ((u128::from(part) << 32) / u128::from(whole)) as u64;
 
         let mut weights: BTreeMap<_, _> = targets.into_iter().map(|shard| (shard, 0)).collect();
         let mut families: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for load in loads {
-            let weight = share(load.bytes + EMPTY_BYTES, bytes) + share(load.traffic, traffic);
+            let weight = share(size(&load), bytes) + share(load.traffic, traffic);
             weights.entry(load.shard).and_modify(|sum| *sum += weight);
             families.entry(load.shard).or_default().push((weight, load));
         }
@@ -34,7 +38,22 @@ impl Spread {
         for list in families.values_mut() {
             list.sort_by_key(|(weight, _)| Reverse(*weight));
         }
-        Self { weights, families, steps: Vec::new() }
+        Self { weights, families, ..Self::default() }
+    }
+
+    /// Lists the families of several topics that outweigh a shard's even share by more than a quarter.
+    pub(super) fn find_large_families(&mut self) {
+        let all = self.families.values().flatten();
+        let total: u64 = all.clone().map(|(weight, _)| weight).sum();
+        let large = all.filter(|(weight, load)| load.topics > 1 && 4 * weight * self.weights.len() as u64 > 5 * total);
+
+        let describe = |(weight, load): &(u64, FamilyLoad)| LargeFamily {
+            name: load.topic.clone(),
+            topics: load.topics,
+            percent: (100 * weight + total / 2) / total,
+            ties: load.ties.clone(),
+        };
+        self.large_families = large.map(describe).collect();
     }
 
     /// Moves the families out of a shard that is not a target.
@@ -78,7 +97,7 @@ impl Spread {
     }
 }
 
-/// Added to each family's size, so that new topics spread too.
+/// Added to each topic's size, so that new topics spread too.
 const EMPTY_BYTES: u64 = 64 << 10;
 /// Keeps a few messages in an idle cluster from outweighing all stored bytes.
 const TRAFFIC_MIN: u64 = 200;
@@ -94,6 +113,8 @@ mod tests {
             shard: ShardId::new(shard),
             bytes: mib << 20,
             traffic,
+            topics: 1,
+            ties: Vec::new(),
         };
         Spread::new((0..shards).map(ShardId::new).collect(), families.iter().enumerate().map(load).collect())
     }

@@ -68,11 +68,11 @@ fn check_quota(state: &State, topic: &Topic) -> Result<(), Refusal> {
     let per_topic = PATHS_MAX.min(PATH_PARTITIONS_MAX / partitions) / 4;
     let limits = [
         (topic.paths.len() + 1, per_topic, "groups on this topic"),
-        (state.used(Quota::Groups) + 1, PATHS_MAX / 16 * 15, "groups in the cluster"),
+        (state.used(Quota::Groups) + 1, PATHS_MAX / 16 * 15, "groups in the shard"),
         (
             state.used(Quota::GroupPartitions) + partitions,
             PATH_PARTITIONS_MAX / 16 * 15,
-            "group partitions in the cluster",
+            "group partitions in the shard",
         ),
     ];
 

@@ -4,14 +4,16 @@
 
 use std::sync::Arc;
 
-use bytes::BytesMut;
-use mortarmq_types::{MoveId, Mutant, Partition, PathId, ShardId, TopicIncarnation, mutant};
+use mortarmq_types::{ClusterTime, MoveId, Mutant, Partition, PathId, ShardId, TopicIncarnation, mutant};
 
-use super::{Shard, finish_batch, import, trim};
+use super::{finish_batch, import, trim};
 use crate::command::{FamilyCommand, MoveStep};
 use crate::effect::Effect;
-use crate::family::{Entity, Family, IMAGE_BYTES_MAX, Image, MOVES_MAX, Move, MoveError, Progress};
+use crate::family::{
+    Arrival, Chore, Entity, Family, IMAGE_BYTES_MAX, Image, MOVES_MAX, Move, MoveError, Progress, Tables,
+};
 use crate::outcome::{Outcome, Refusal};
+use crate::snapshot;
 use crate::state::State;
 use crate::state::path::ids::before_first;
 
@@ -60,7 +62,7 @@ fn take_step(state: &mut State, id: MoveId, step: MoveStep, effects: &mut Vec<Ef
             check_at_rest(state, &entity)?;
             Move::Sending(entity)
         }
-        (None, MoveStep::Receive) => Move::Receiving(Progress::default(), Vec::new()),
+        (None, MoveStep::Receive) => Move::Receiving(Progress::default(), Arrival::default()),
         (Some(Move::Sending(first)), MoveStep::Export(family)) => {
             // The entity that opened the move may have been deleted since.
             if !family.0.contains(first) && state.entity_of(&first.clone().into()).is_some() {
@@ -76,8 +78,8 @@ fn take_step(state: &mut State, id: MoveId, step: MoveStep, effects: &mut Vec<Ef
             return Ok(());
         }
         (_, MoveStep::Import(piece)) => return Ok(import::store(state, id, piece, effects)?),
-        (Some(Move::Receiving(progress, parts)), MoveStep::Prepare) => {
-            let image = import::verify(state, progress, parts)?;
+        (Some(Move::Receiving(progress, arrival)), MoveStep::Prepare) => {
+            let image = hold(state, import::verify(state, progress, arrival)?);
             let have_left = progress.topics().into_iter().filter(|topic| !image.state.topics.contains_key(topic));
             effects.extend(have_left.map(Effect::TopicDeleted));
 
@@ -86,9 +88,9 @@ fn take_step(state: &mut State, id: MoveId, step: MoveStep, effects: &mut Vec<Ef
             Move::Prepared(image)
         }
         (Some(Move::Exported(image) | Move::Prepared(image)), MoveStep::Adopt) => {
-            let image = Arc::clone(&image.state);
+            let image = image.clone();
             set_phase(state, id, None);
-            adopt(state, image, effects);
+            adopt(state, &image, effects);
             return Ok(());
         }
         (Some(Move::Sending(_)), MoveStep::Adopt | MoveStep::Close) => {
@@ -97,7 +99,7 @@ fn take_step(state: &mut State, id: MoveId, step: MoveStep, effects: &mut Vec<Ef
         }
         (Some(found), MoveStep::Close) => {
             effects.extend(found.stored_topics().into_iter().map(Effect::TopicDeleted));
-            set_phase(state, id, None);
+            effects.extend(set_phase(state, id, None).map(|closed| Effect::Chore(Chore::Free(closed).into())));
             return Ok(());
         }
         _ => return Err(MoveError::WrongPhase.into()),
@@ -107,12 +109,19 @@ fn take_step(state: &mut State, id: MoveId, step: MoveStep, effects: &mut Vec<Ef
     Ok(())
 }
 
-fn set_phase(state: &mut State, id: MoveId, phase: Option<Move>) {
-    match phase {
+/// Returns the previous phase.
+fn set_phase(state: &mut State, id: MoveId, phase: Option<Move>) -> Option<Move> {
+    let previous = match phase {
         Some(phase) => state.moves.insert(id, phase),
         None => state.moves.remove(&id),
     };
     state.list_exports();
+    previous
+}
+
+/// The image of a family that this shard gets now.
+fn hold(state: &State, family: Arc<State>) -> Image {
+    Image::new(family, if state.copies_tables() { state.time } else { ClusterTime::ZERO })
 }
 
 /// Checks that an entity exists, and that no open move sends its family.
@@ -130,24 +139,25 @@ fn export(state: &mut State, copied: &Family, effects: &mut Vec<Effect>) -> Resu
     }
 
     finish_batch(state, effects);
-    let image = Shard::of(state.extract(copied));
-    let mut bytes = BytesMut::new();
-    image.snapshot().encode(&mut bytes);
-    if bytes.len() > IMAGE_BYTES_MAX {
-        return Err(MoveError::TooLarge(bytes.len()));
+    let mut image = hold(state, Arc::new(state.extract(copied)));
+    if !state.copies_tables() {
+        let bytes = image.encoded();
+        if bytes.len() > IMAGE_BYTES_MAX {
+            return Err(MoveError::TooLarge(bytes.len()));
+        }
+        image.state = snapshot::image::decode(bytes, Tables::default())?;
     }
 
-    // The source decodes what the target will, so that both hold the same state.
-    let image = Image::decode(bytes.freeze())?;
     state.remove_family(copied);
     effects.push(Effect::Exported(Arc::clone(&image.state)));
     Ok(image)
 }
 
-/// Makes an image live. Its clocks continue from the export.
-fn adopt(state: &mut State, image: Arc<State>, effects: &mut Vec<Effect>) {
+/// Makes an image live.
+fn adopt(state: &mut State, image: &Image, effects: &mut Vec<Effect>) {
     let last_delivery = state.last_delivery;
-    state.absorb(&image);
+    state.absorb(image);
+    let image = &image.state;
     mutant!(AdoptKeepsCounters, state.last_delivery = last_delivery);
 
     // Retention went on during the copy.
@@ -156,7 +166,7 @@ fn adopt(state: &mut State, image: Arc<State>, effects: &mut Vec<Effect>) {
             trim::let_go(state, *id, Partition::from_index(number), effects);
         }
     }
-    effects.push(Effect::Adopted(Arc::clone(&image)));
+    effects.push(Effect::Adopted(Arc::clone(image)));
 
     // The family may have left its shard before an upgrade was finished.
     if image.defaults().apply_version < 4 && state.defaults().apply_version >= 4 {

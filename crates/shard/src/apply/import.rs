@@ -1,11 +1,12 @@
 //! The target's steps of a move: imports the family piece by piece, and verifies the whole.
 
-use bytes::Bytes;
+use std::sync::Arc;
+
 use mortarmq_types::{MoveId, Partition};
 
-use crate::command::Import;
+use crate::command::{Import, StatePiece};
 use crate::effect::Effect;
-use crate::family::{IMAGE_BYTES_MAX, Image, Move, MoveError, Progress};
+use crate::family::{Arrival, IMAGE_BYTES_MAX, Move, MoveError, Progress};
 use crate::outcome::Refusal;
 use crate::state::State;
 
@@ -15,11 +16,21 @@ pub(super) fn store(state: &mut State, id: MoveId, import: Import, effects: &mut
     // Recovery takes a stored commit index as proof that the journal has reached it.
     state.commit_index = state.commit_index.max(import.as_of);
 
-    let Some(Move::Receiving(progress, image)) = state.moves.get_mut(&id) else { unreachable!("checked above") };
+    let Some(Move::Receiving(progress, arrival)) = state.moves.get_mut(&id) else { unreachable!("checked above") };
+    let StatePiece { rows, ends_image, .. } = import.state.unwrap_or_default();
     progress.pieces += 1;
+    if !rows.is_empty() {
+        progress.copied_bytes = progress.copied_bytes.saturating_add(rows.bytes());
+        arrival.tables.add(rows);
+        arrival.forget_decoded();
+    }
     if !import.image.is_empty() {
         progress.image_bytes += import.image.len() as u64;
-        image.push(import.image);
+        arrival.parts.push(import.image);
+        arrival.forget_decoded();
+    }
+    if ends_image {
+        effects.extend(arrival.take_chore().map(|chore| Effect::Chore(chore.into())));
     }
 
     for chunk in import.chunks {
@@ -34,15 +45,16 @@ pub(super) fn store(state: &mut State, id: MoveId, import: Import, effects: &mut
 }
 
 fn check(state: &State, id: MoveId, import: &Import) -> Result<(), MoveError> {
-    let Some(Move::Receiving(progress, _)) = state.moves.get(&id) else { return Err(MoveError::WrongPhase) };
+    let Some(Move::Receiving(progress, arrival)) = state.moves.get(&id) else { return Err(MoveError::WrongPhase) };
 
     let goes_back = import.chunks.iter().any(|chunk| chunk.first_seq < progress.cursor(chunk.key()).seq);
-    if import.after != progress.pieces || goes_back {
+    let rows_follow = import.state.as_ref().is_none_or(|piece| arrival.tables.are_continued_by(&piece.rows));
+    if import.after != progress.pieces || goes_back || !rows_follow {
         return Err(MoveError::OutOfOrder);
     }
 
     let image_bytes = progress.image_bytes as usize + import.image.len();
-    if image_bytes > IMAGE_BYTES_MAX {
+    if image_bytes > IMAGE_BYTES_MAX && !state.copies_tables() {
         return Err(MoveError::TooLarge(image_bytes));
     }
 
@@ -53,11 +65,11 @@ fn check(state: &State, id: MoveId, import: &Import) -> Result<(), MoveError> {
 }
 
 /// Returns the image if it can be adopted, and has all its messages.
-pub(super) fn verify(state: &State, progress: &Progress, parts: &[Bytes]) -> Result<Image, Refusal> {
-    let image = Image::decode(parts.concat().into())?;
-    state.check_adoptable(&image.state)?;
+pub(super) fn verify(state: &State, progress: &Progress, arrival: &Arrival) -> Result<Arc<State>, Refusal> {
+    let image = arrival.decoded()?;
+    state.check_adoptable(&image)?;
 
-    for (id, topic) in &image.state.topics {
+    for (id, topic) in &image.topics {
         let copied = (0..).map(|number| progress.cursor((*id, Partition::new(number))).seq);
         let is_whole = topic.partitions.iter().zip(copied).all(|(partition, end)| partition.last_seq.next() == end);
 

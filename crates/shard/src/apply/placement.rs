@@ -184,7 +184,7 @@ fn place(state: &mut State, name: String, among: &[ShardId]) -> Result<(), Refus
         .iter()
         .copied()
         .filter(|id| table.shards.get(id).is_some_and(|row| row.is_open && row.instructions.len() < UNCONFIRMED_MAX));
-    let emptiest = candidates.min_by_key(|id| table.rank(*id));
+    let emptiest = candidates.min_by_key(|id| table.rank(*id, 0));
     let shard = emptiest.ok_or(PlacementError::NoShard)?;
 
     let permit = Permit { name, id: state.next_incarnation(), dead_letters: state.next_incarnation() };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mortarmq_types::ShardId;
+use mortarmq_types::{MoveId, ShardId};
 
 use super::placement::move_replica;
 use super::placement_moves;
@@ -45,31 +45,46 @@ pub(super) fn stop(state: &mut State, failure: String) {
     plan.failure = Some(failure);
 }
 
+/// Takes the next action. From apply version 4 on, also takes those after it that need no delay.
 fn advance(state: &mut State) {
-    let Some(action) = state.placement.next_action() else { return };
+    let version = state.defaults().apply_version;
+    let Some(action) = state.placement.next_action(version) else { return };
     plan_of(state).actions += 1;
 
+    let mut goes_on = take(state, action) && version >= 4;
+    while goes_on && let Some(action) = state.placement.next_action(version) {
+        goes_on = !state.placement.plan().delays(&action) && take(state, action);
+    }
+}
+
+/// Returns whether the action has changed anything.
+fn take(state: &mut State, action: Action) -> bool {
     match action {
         Action::Begin => begin(state),
+        Action::BeginAhead(index) => return begin_step(state, index).is_ok(),
         Action::EndStep => end_step(plan_of(state)),
         Action::GiveUp => give_up(state, &last_abort(state)),
-        Action::Add(step) => plan_of(state).steps.push(step),
+        Action::Add(steps) => plan_of(state).steps.extend(steps),
         Action::Finish => finish(state),
     }
+    true
 }
 
 fn begin(state: &mut State) {
     plan_of(state).attempts += 1;
 
-    let begun = match state.placement.plan.steps[0].clone() {
-        Step::Replica { shard, from, to } => move_replica(state, shard, from, to).map(|()| None).map_err(Refusal::from),
+    match begin_step(state, 0) {
+        Ok(id) => plan_of(state).last_move = id,
+        Err(error) => give_up(state, &error.to_string()),
+    }
+}
+
+fn begin_step(state: &mut State, index: usize) -> Result<Option<MoveId>, Refusal> {
+    match state.placement.plan.steps[index].clone() {
+        Step::Replica { shard, from, to } => Ok(move_replica(state, shard, from, to).map(|()| None)?),
         Step::Family { key, to, .. } => {
             placement_moves::begin(state, &NewMove { key, to: MoveTarget::Shard(to), unties: false }).map(Some)
         }
-    };
-    match begun {
-        Ok(id) => plan_of(state).last_move = id,
-        Err(error) => give_up(state, &error.to_string()),
     }
 }
 

@@ -21,6 +21,7 @@ mod changes;
 mod dead_letters;
 mod families;
 mod idempotency;
+mod large_moves;
 mod links;
 mod placement;
 mod pulls;

@@ -98,9 +98,14 @@ impl Field for Family {
 
 #[cfg(test)]
 mod tests {
+    use mortarmq_delivery::{Delayed, DuePosition, MessageMeta};
+
     use super::*;
-    use crate::command::{Chunk, Command, ImportedEvent, ImportedRecord, codec};
+    use crate::command::{
+        Chunk, Command, DelayedRows, ImportedEvent, ImportedRecord, KeyRows, Rows, StatePiece, codec,
+    };
     use crate::family::LedgerOffset;
+    use crate::idempotency::{FirstUse, IdempotencyKey};
 
     #[test]
     fn golden_bytes() {
@@ -126,7 +131,22 @@ mod tests {
             records: vec![record],
             events: vec![ImportedEvent { first_seq: 16.into(), count: 17, payload: "E".into() }],
         };
-        let import = Import { after: 1, as_of: 2.into(), image: "I".into(), chunks: vec![chunk] };
+        let import = Import { after: 1, as_of: 2.into(), image: "I".into(), chunks: vec![chunk], state: None };
+
+        let used = FirstUse { partition: 3.into(), seq: 4.into(), commit_index: 5.into(), place: 6, at: 8.into() };
+        let at = DuePosition { due: 10.into(), seq: 11.into() };
+        let fact = MessageMeta { key_hash: mortarmq_types::KeyHash::new(12), size_bytes: 13, expires_at_ms: 14 };
+        let keys = vec![(IdempotencyKey::new(1), used)];
+        let rows = Rows {
+            keys: vec![KeyRows { owner: Entity::Topic(topic), oldest: used.position(), keys }],
+            delayed: vec![DelayedRows {
+                topic,
+                partition: 3.into(),
+                earliest: at,
+                messages: vec![Delayed { at, fact }],
+            }],
+        };
+        let state = Some(StatePiece { rows, remaining_bytes: 15, ends_image: true });
 
         for (command, golden) in [
             (FamilyCommand::SetShardId(ShardId::new(2)), "00 00000002"),
@@ -142,6 +162,15 @@ mod tests {
                  0000000000000007 0003 0000000000000004 0000000000000005 0000000000000006 0000000000000008 \
                  00000001 000000000000000a 000000000000000b 000000000000000c 000000000000000d 000000000000000e \
                  0000000f 00000001 52 00000001 0000000000000010 00000011 00000001 45",
+            ),
+            (
+                step(MoveStep::Import(Import { state, ..Import::default() })),
+                "03 0000000000000009 06 8000000000000000 0000000000000000 00000000 \
+                 00000001 00 0000000000000007 0000000000000005 0006 \
+                 00000001 00000000000000000000000000000001 0003 0000000000000004 0000000000000005 0006 0000000000000008 \
+                 00000001 0000000000000007 0003 000000000000000a 000000000000000b \
+                 00000001 000000000000000a 000000000000000b 000000000000000c 0000000d 000000000000000e \
+                 000000000000000f 01",
             ),
             (step(MoveStep::Adopt), "03 0000000000000009 04"),
             (step(MoveStep::Close), "03 0000000000000009 05"),

@@ -20,7 +20,8 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use mortarmq_types::{
-    CommitIndex, DeliveryId, Epoch, KeyHash, MemberId, MoveId, Partition, PathId, Seq, TopicIncarnation, WallTime,
+    CommitIndex, DeliveryId, Epoch, KeyHash, MemberId, MoveId, Partition, PathId, Seq, TopicIncarnation, TopicTime,
+    WallTime,
 };
 
 use super::ITEMS_MAX;
@@ -144,6 +145,7 @@ newtypes!(
     PathId,
     Seq,
     TopicIncarnation,
+    TopicTime,
     WallTime
 );
 

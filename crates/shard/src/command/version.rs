@@ -2,7 +2,7 @@
 
 use super::{
     ChangeGroup, ChangeQueue, ChangeTopic, Command, CreateGroup, CreateQueue, CreateTopic, Deliver, ExchangeCommand,
-    Grant, JoinGroup, PublishRecord, RecurringAction, SettleKind,
+    FamilyCommand, Grant, Import, JoinGroup, MoveStep, PublishRecord, RecurringAction, SettleKind,
 };
 
 impl Command {
@@ -40,6 +40,10 @@ impl Command {
     fn has_fields_of_version_4(&self) -> bool {
         match self {
             Self::Route(route) => route.is_partial,
+            Self::Family(command) => {
+                matches!(**command, FamilyCommand::Move(_, MoveStep::Import(Import { state: Some(_), .. })))
+            }
+            Self::SetNodes(table) => table.rows.values().any(|row| row.had_no_replica),
             Self::Exchange(command) => matches!(**command, ExchangeCommand::Variant { .. }),
             Self::Recurring(command) => {
                 use RecurringAction::{Pause, Reset, Resume, Retime};

@@ -8,12 +8,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use mortarmq_types::TopicIncarnation;
 use strum::VariantArray;
 
-use super::{Entity, Family, Key, Progress};
-use crate::command::{Chunk, Import};
+use super::{Arrival, Entity, Family, Image, Key, Progress};
 use crate::outcome::Refusal;
 use crate::state::State;
 use crate::state::quota::Quota;
@@ -25,19 +23,10 @@ pub enum Move {
     Sending(Entity),
     /// The source has taken the family out of its live state.
     Exported(Image),
-    /// The target imports the files. These are the parts of the image that it has.
-    Receiving(Progress, Vec<Bytes>),
+    /// The target imports the files and the state.
+    Receiving(Progress, Arrival),
     /// The target has verified the image.
     Prepared(Image),
-}
-
-/// A family that is live in no shard: a snapshot of a state that holds nothing else.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Image {
-    /// Its encoding.
-    pub bytes: Bytes,
-    /// Its contents.
-    pub state: Arc<State>,
 }
 
 /// The reason that a step of a move is rejected.
@@ -55,8 +44,10 @@ pub enum MoveError {
     /// Something has joined or left the family.
     #[error("the family has changed since its copy began")]
     FamilyChanged,
-    /// The image would have this many bytes.
-    #[error("the family's state has {0} bytes, but a move carries at most {IMAGE_BYTES_MAX}")]
+    /// Before apply version 4, the image would have this many bytes.
+    #[error(
+        "the family's state has {0} bytes, but a move carries at most {IMAGE_BYTES_MAX} until every node is upgraded"
+    )]
     TooLarge(usize),
     /// The bytes are not an image.
     #[error("the image is invalid: {0}")]
@@ -89,28 +80,6 @@ impl Move {
             Self::Exported(image) | Self::Prepared(image) => Some(image),
             Self::Sending(_) | Self::Receiving(..) => None,
         }
-    }
-}
-
-impl Image {
-    /// An import of the whole image that skips all messages, for tests without files.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn without_messages(&self) -> Import {
-        let mut import = Import { image: self.bytes.clone(), ..Import::default() };
-        for (&topic, found) in &self.state.topics {
-            for (number, stored) in (0..).zip(&found.partitions) {
-                let first_seq = stored.last_seq.next();
-                import.chunks.push(Chunk { topic, partition: number.into(), first_seq, ..Chunk::default() });
-            }
-        }
-        import
-    }
-
-    /// Its topics and exchanges.
-    #[must_use]
-    pub fn family(&self) -> Family {
-        Family(self.state.entities().collect())
     }
 }
 
@@ -205,7 +174,7 @@ impl State {
     }
 }
 
-/// The most bytes of an image. Encoding and decoding it block the event loop.
+/// The most bytes of an image before apply version 4, in which `apply` encodes and decodes it.
 pub const IMAGE_BYTES_MAX: usize = 32 << 20;
 /// The most open moves of a shard, which bounds the memory of their images.
 pub const MOVES_MAX: usize = 8;

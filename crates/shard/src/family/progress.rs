@@ -5,17 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
+use super::LastRows;
+
 /// The state of a copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Progress {
     /// The number of pieces.
     pub pieces: u64,
-    /// The size of their chunks.
+    /// The size of their chunks and rows.
     pub copied_bytes: u64,
     /// The size of their parts of the image.
     pub image_bytes: u64,
     /// The partitions that have had a chunk.
     pub cursors: BTreeMap<(TopicIncarnation, Partition), Cursor>,
+    /// The last rows of the tables. They follow from the target's copy, so only its reports have them.
+    #[serde(default, skip_serializing_if = "LastRows::is_empty")]
+    pub last_rows: LastRows,
 }
 
 /// The next entries that a partition needs.

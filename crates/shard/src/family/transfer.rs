@@ -3,15 +3,40 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use mortarmq_types::{CommitIndex, TopicIncarnation, mutant};
+use mortarmq_delivery::Now;
+use mortarmq_types::{ClusterTime, CommitIndex, TopicIncarnation, mutant};
 
-use super::Family;
+use super::{Family, Image};
 use crate::catalog::Listing;
 use crate::exchange::traffic::Traffic;
 use crate::exchange::{Exchange, ExchangeId};
-use crate::idempotency::Keys;
 use crate::recurring::Recurring;
 use crate::state::{State, Topic};
+
+/// The time for which a family was paused. Its lease time stands still, because no consumer could settle or renew (P5).
+#[derive(Clone, Copy, Default)]
+struct Pause {
+    cluster_ms: u64,
+    delay_ms: u64,
+}
+
+impl Pause {
+    /// The pause of an image that a shard adopts now. As in any outage, only delays count what the shard's own clock has missed.
+    fn of(image: &Image, shard: &State) -> Self {
+        if !shard.copies_tables() {
+            return Self::default();
+        }
+
+        let cluster_ms = if image.since == ClusterTime::ZERO { 0 } else { shard.time.since_ms(image.since) };
+        let wall_ms = shard.wall.get().saturating_sub(image.state.wall.get());
+        let has_missed = wall_ms.saturating_sub(cluster_ms) >= State::MISSED_MIN_MS;
+        Self { cluster_ms, delay_ms: if has_missed { wall_ms } else { cluster_ms } }
+    }
+
+    const fn after(self, now: Now) -> Now {
+        Now { cluster: now.cluster.after_ms(self.cluster_ms), delay: now.delay.after_ms(self.delay_ms), ..now }
+    }
+}
 
 impl State {
     /// A state that has this one's clocks, counters and defaults, and only this family.
@@ -25,7 +50,7 @@ impl State {
             last_path: self.last_path,
             ..Self::default()
         };
-        image.copy_family(self, family);
+        image.copy_family(self, family, Pause::default());
         if self.is_sharded() {
             image.copy_sessions(self);
         }
@@ -33,16 +58,16 @@ impl State {
         mutant!(
             ImageOmitsKeys,
             for topic in image.topics.values_mut() {
-                Arc::make_mut(topic).keys = Keys::default();
+                image.entries.keys -= std::mem::take(&mut Arc::make_mut(topic).keys).len();
             }
         );
         image
     }
 
     /// Adds everything in an image that has passed [`Self::check_adoptable`].
-    pub(crate) fn absorb(&mut self, image: &Self) {
-        self.copy_family(image, &Family(image.entities().collect()));
-        self.copy_sessions(image);
+    pub(crate) fn absorb(&mut self, image: &Image) {
+        self.copy_family(&image.state, &image.family(), Pause::of(image, self));
+        self.copy_sessions(&image.state);
     }
 
     /// Removes a family. Unlike a deletion, this frees its memory at once, because the same ids may return.
@@ -65,11 +90,11 @@ impl State {
         }
     }
 
-    fn copy_family(&mut self, from: &Self, family: &Family) {
+    fn copy_family(&mut self, from: &Self, family: &Family, pause: Pause) {
         self.raise_counters(from);
 
         for id in family.topics() {
-            self.copy_topic(from, id);
+            self.copy_topic(from, id, pause);
         }
         for id in family.topics() {
             self.copy_link(from, id);
@@ -79,7 +104,7 @@ impl State {
 
         self.copy_ending(from, family);
         self.copy_schedules(from, family);
-        self.copy_exchanges(from, family);
+        self.copy_exchanges(from, family, pause);
     }
 
     /// Keeps every position of the family in the past (P10).
@@ -91,9 +116,9 @@ impl State {
     }
 
     /// Copies a topic with its groups, but without links and cached index entries.
-    fn copy_topic(&mut self, from: &Self, id: TopicIncarnation) {
+    fn copy_topic(&mut self, from: &Self, id: TopicIncarnation, pause: Pause) {
         let original = &from.topics[&id];
-        let mut clock = self.offsets_to(from.now(original));
+        let mut clock = self.offsets_to(pause.after(from.now(original)));
         mutant!(AdoptKeepsClock, clock = original.clock);
 
         let mut topic = Topic { clock, children: Vec::new(), parent: None, facts: 0, ..Topic::clone(original) };
@@ -146,7 +171,7 @@ impl State {
         }
     }
 
-    fn copy_exchanges(&mut self, from: &Self, family: &Family) {
+    fn copy_exchanges(&mut self, from: &Self, family: &Family, pause: Pause) {
         let taken = self.exchange_ids();
 
         for name in family.exchanges() {
@@ -157,7 +182,7 @@ impl State {
             }
 
             if let Some(traffic) = from.routing.traffic.get(&original.id) {
-                let clock = self.offsets_to(from.read_clock(traffic.clock));
+                let clock = self.offsets_to(pause.after(from.read_clock(traffic.clock)));
                 self.insert_traffic(exchange.id, Traffic { clock, ..Traffic::clone(traffic) });
             }
             self.exchanges_mut().insert(exchange);

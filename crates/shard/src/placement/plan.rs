@@ -1,4 +1,5 @@
-//! The plan of a rebalance or of the removal of a shard: a list of moves that begin one after another.
+//! The plan of a rebalance or of the removal of a shard: a list of moves that begin in order. From apply version 4 on, the
+//! moves of families run together.
 //!
 //! A plan is computed once and recorded, so it ends even if the load keeps changing, and a new leader continues it.
 
@@ -7,8 +8,8 @@ use std::collections::BTreeMap;
 use mortarmq_types::{MoveId, NodeId, ShardId};
 use serde::{Deserialize, Serialize};
 
-use super::{NUMBER_MAX, Placement, ShardRow};
-use crate::family::Key;
+use super::{MoveRow, NUMBER_MAX, Placement, ShardRow};
+use crate::family::{Entity, Key, MOVES_MAX};
 
 /// The latest plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -82,12 +83,14 @@ pub enum PlanCommand {
 pub enum Action {
     /// Begin the move of the first step.
     Begin,
+    /// Begin the move of the step with this index. If that is aborted, the step has its attempts once it is the first.
+    BeginAhead(usize),
     /// Drop the first step, which is complete or obsolete.
     EndStep,
     /// Drop the first step, whose moves were all aborted.
     GiveUp,
-    /// Add a step for something that is still in the shard to remove.
-    Add(Step),
+    /// Add steps for what is still in the shard to remove.
+    Add(Vec<Step>),
     /// End the plan, and remove its shard if it has one.
     Finish,
 }
@@ -97,6 +100,16 @@ impl Plan {
     #[must_use]
     pub fn removes(&self, shard: ShardId) -> bool {
         self.is_running && self.goal == Goal::Remove(shard)
+    }
+
+    /// Whether the leader lets time pass before an action: the repeat of a move, or the removal of a shard.
+    #[must_use]
+    pub fn delays(&self, action: &Action) -> bool {
+        match action {
+            Action::Begin => self.attempts > 0,
+            Action::Finish => self.goal != Goal::Balance,
+            Action::BeginAhead(_) | Action::EndStep | Action::GiveUp | Action::Add(_) => false,
+        }
     }
 
     pub(super) fn is_valid(&self) -> bool {
@@ -117,6 +130,12 @@ impl Placement {
         &self.removed
     }
 
+    /// Whether a shard has been removed.
+    #[must_use]
+    pub fn is_removed(&self, shard: ShardId) -> bool {
+        self.removed.contains_key(&shard)
+    }
+
     /// The number of shards, including the removed ones.
     #[must_use]
     pub fn used_ids(&self) -> usize {
@@ -125,20 +144,36 @@ impl Placement {
 
     /// The next action of the plan; `None` if the plan has ended, or waits for a move.
     #[must_use]
-    pub fn next_action(&self) -> Option<Action> {
+    pub fn next_action(&self, apply_version: u32) -> Option<Action> {
         if !self.plan.is_running {
             return None;
         }
 
+        let run_together = apply_version >= 4;
         let is_due = match (self.plan.steps.first(), self.plan.goal) {
             (None, Goal::Balance) => return Some(Action::Finish),
-            (None, Goal::Remove(shard)) if self.has_move(shard) => return None,
-            (None, Goal::Remove(shard)) => return Some(self.leftover(shard).map_or(Action::Finish, Action::Add)),
+            (None, Goal::Remove(shard)) if self.moves_of(shard) > 0 => return None,
+            (None, Goal::Remove(shard)) => {
+                let steps = self.leftovers(shard, if run_together { LEFTOVERS_MAX } else { 1 });
+                return Some(if steps.is_empty() { Action::Finish } else { Action::Add(steps) });
+            }
             (Some(Step::Replica { shard, from, .. }), _) => match self.shards.get(shard) {
                 Some(row) if !row.leaving.is_empty() => return None,
                 row => self.plan.attempts == 0 && row.is_some_and(|row| row.replicas.contains_key(from)),
             },
-            (Some(Step::Family { from, to, .. }), _) if self.has_move(*from) || self.has_move(*to) => return None,
+            (Some(Step::Family { key, from, to, .. }), _) if run_together => {
+                let is_moving = self.moves_involving(key).any(|row| !self.is_finished(row));
+                let is_due = self.has_row_in(key, *from);
+                // A repeat waits for the other moves, which may have caused its abort.
+                let most = if self.plan.attempts == 0 { STEPS_PER_SHARD_MAX } else { 1 };
+
+                if is_moving || (is_due && self.moves_of(*from).max(self.moves_of(*to)) >= most) {
+                    let is_repeat = self.plan.attempts > is_moving.into();
+                    return self.step_to_begin_ahead().filter(|_| !is_repeat).map(Action::BeginAhead);
+                }
+                is_due
+            }
+            (Some(Step::Family { from, to, .. }), _) if self.moves_of(*from) + self.moves_of(*to) > 0 => return None,
             (Some(Step::Family { key, from, .. }), _) => self.has_row_in(key, *from),
         };
 
@@ -148,28 +183,80 @@ impl Placement {
         Some(if self.plan.attempts < ATTEMPTS_MAX { Action::Begin } else { Action::GiveUp })
     }
 
-    /// Orders the shards by their fitness for another topic, the best first.
-    pub(crate) fn rank(&self, shard: ShardId) -> impl Ord + use<> {
-        let is_spared = shard == ShardId::ZERO && self.shards.len() > SHARDS_WITH_TOPICS_IN_ZERO_MAX;
-        (self.plan.removes(shard), is_spared, self.topic_count(shard))
+    /// Whether a move carries out a step of the running plan.
+    #[must_use]
+    pub fn is_planned(&self, row: &MoveRow) -> bool {
+        let is_it = |step: &Step| match step {
+            Step::Family { key, from, to, .. } => {
+                (*from, *to) == (row.from, row.to) && self.entity_of(key).as_ref() == Some(&row.entity)
+            }
+            Step::Replica { .. } => false,
+        };
+        self.plan.is_running && self.plan.steps.iter().any(is_it)
     }
 
-    fn has_move(&self, shard: ShardId) -> bool {
-        self.moves.values().any(|row| [row.from, row.to].contains(&shard) && !self.is_finished(row))
+    /// The index of a step that has had no move yet, and whose shards can take one more.
+    fn step_to_begin_ahead(&self) -> Option<usize> {
+        let takes_move = |shard: &ShardId| {
+            self.shards.get(shard).is_some_and(|row| row.is_open) && self.moves_of(*shard) < STEPS_PER_SHARD_MAX
+        };
+        let was_tried =
+            |key: &Key| self.moves_involving(key).any(|row| row.holder() == row.from || !self.is_finished(row));
+
+        self.plan.steps.iter().take(LOOKAHEAD_STEPS).position(|step| match step {
+            Step::Family { key, from, to, .. } if from != to && !self.plan.removes(*to) => {
+                self.topic_by_key(key).is_some_and(|row| row.shard == *from)
+                    && [from, to].into_iter().all(takes_move)
+                    && !was_tried(key)
+            }
+            Step::Family { .. } | Step::Replica { .. } => false,
+        })
+    }
+
+    /// Orders the shards by their fitness for another topic, the best first. This many are `arriving` in the shard.
+    pub(crate) fn rank(&self, shard: ShardId, arriving: usize) -> impl Ord + use<> {
+        let is_spared = shard == ShardId::ZERO && self.shards.len() > SHARDS_WITH_TOPICS_IN_ZERO_MAX;
+        (self.plan.removes(shard), is_spared, self.topic_count(shard) + arriving)
+    }
+
+    /// The number of unfinished moves from or to a shard.
+    fn moves_of(&self, shard: ShardId) -> usize {
+        self.moves.values().filter(|row| [row.from, row.to].contains(&shard) && !self.is_finished(row)).count()
+    }
+
+    /// The moves of a topic or exchange, and those that are to join it.
+    fn moves_involving(&self, key: &Key) -> impl Iterator<Item = &MoveRow> {
+        let entity = self.entity_of(key);
+        self.moves
+            .values()
+            .filter(move |row| entity.as_ref() == Some(&row.entity) || (entity.is_some() && entity == row.beside))
+    }
+
+    fn entity_of(&self, key: &Key) -> Option<Entity> {
+        match key {
+            Key::Exchange(name) => Some(Entity::Exchange(name.as_str().into())),
+            Key::Id(_) | Key::Name(_) => self.topic_by_key(key).map(|row| Entity::Topic(row.permit.id)),
+        }
     }
 
     fn has_row_in(&self, key: &Key, shard: ShardId) -> bool {
         self.shard_for(key) == shard && (shard != ShardId::ZERO || self.topic_by_key(key).is_some())
     }
 
-    /// The step for anything that the plan has left in a shard, such as a newer topic or an exchange without topics.
-    fn leftover(&self, from: ShardId) -> Option<Step> {
-        let topic = self.topics().find(|row| row.shard == from).map(|row| Key::Name(row.permit.name.clone()));
-        let exchange = self.exchanges().find(|(_, row)| row.shard == from).map(|(name, _)| Key::Exchange(name.clone()));
-        let key = topic.or(exchange)?;
+    /// Up to `count` steps for what the plan has left in a shard, such as newer topics or exchanges without topics.
+    fn leftovers(&self, from: ShardId, count: usize) -> Vec<Step> {
+        let topics = self.topics().filter(|row| row.shard == from).map(|row| Key::Name(row.permit.name.clone()));
+        let exchanges = self.exchanges().filter(|(_, row)| row.shard == from);
+        let keys = topics.chain(exchanges.map(|(name, _)| Key::Exchange(name.clone())));
 
-        let open = self.shards.iter().filter(|(_, row)| row.is_open).map(|(id, _)| *id);
-        Some(Step::Family { key, from, to: open.min_by_key(|id| self.rank(*id)).unwrap_or_default(), bytes: 0 })
+        let mut added: BTreeMap<ShardId, usize> = BTreeMap::new();
+        let step = |key| {
+            let open = self.shards.iter().filter(|(_, row)| row.is_open).map(|(id, _)| *id);
+            let to = open.min_by_key(|id| self.rank(*id, added.get(id).copied().unwrap_or(0))).unwrap_or_default();
+            *added.entry(to).or_default() += 1;
+            Step::Family { key, from, to, bytes: 0 }
+        };
+        keys.take(count).map(step).collect()
     }
 }
 
@@ -179,3 +266,8 @@ pub const STEPS_MAX: usize = 512;
 pub const SHARDS_WITH_TOPICS_IN_ZERO_MAX: usize = 8;
 /// The most moves for one step. A crash can abort a move, but a step that fails this often has a lasting cause.
 const ATTEMPTS_MAX: u8 = 3;
+/// The most moves from or to a shard beside which a plan begins another. The rest are left for the ties that clients wait for.
+const STEPS_PER_SHARD_MAX: usize = MOVES_MAX - 2;
+/// The steps among which a plan looks for one to begin.
+const LOOKAHEAD_STEPS: usize = 64;
+const LEFTOVERS_MAX: usize = 64;

@@ -2,7 +2,7 @@
 
 use mortarmq_types::ShardId;
 
-use super::batch_after;
+use super::apply_alone;
 use crate::command::{Command, ExchangeCommand, FamilyCommand, MoveStep, PlacementCommand, Rejoin};
 use crate::family::Entity;
 use crate::{APPLY_VERSION_MAX, Defaults, Overview, Placement, Shard, State};
@@ -10,7 +10,7 @@ use crate::{APPLY_VERSION_MAX, Defaults, Overview, Placement, Shard, State};
 /// The end of a restored shard's log, and how its data differs from the table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rejoining {
-    /// The commands, each alone in its [batch](batch_after).
+    /// The commands, each alone in its [batch](super::batch_after).
     pub commands: Vec<Command>,
     /// The topics and exchanges that the commands remove, because they were deleted or live in another shard.
     pub left_out: Vec<String>,
@@ -51,8 +51,7 @@ struct Draft {
 
 impl Draft {
     fn run(&mut self, command: Command) {
-        let batch = batch_after(self.shard.state(), std::slice::from_ref(&command));
-        self.shard.apply(batch, self.shard.state().epoch).expect("the command is valid");
+        apply_alone(&mut self.shard, &command).expect("the command is valid");
         self.commands.push(command);
     }
 

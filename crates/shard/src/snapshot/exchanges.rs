@@ -23,7 +23,7 @@ use bytes::{BufMut, BytesMut};
 use mortarmq_types::{CommitIndex, WallTime};
 
 use super::head::Head;
-use super::section::{self, Body, NUMBER_MAX, Reader, Section};
+use super::section::{self, Body, NUMBER_MAX, Reader, Section, put_sized};
 use super::{SnapshotError, StateSnapshot, families, topic};
 use crate::exchange::traffic::Traffic;
 use crate::exchange::{Binding, Exchange, ExchangeDefinition, ExchangeId, RouteCounters, RouteResult, VARIANTS_MAX};
@@ -69,15 +69,6 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
             topic::put_keys(out, &traffic.keys);
         }
     });
-}
-
-fn put_sized(out: &mut BytesMut, fill: impl FnOnce(&mut BytesMut)) {
-    out.put_u64(0);
-    let start = out.len();
-    fill(out);
-
-    let length = (out.len() - start) as u64;
-    out[start - size_of::<u64>()..start].copy_from_slice(&length.to_be_bytes());
 }
 
 pub(super) fn take(reader: &mut Reader, state: &mut State) -> Result<(), SnapshotError> {

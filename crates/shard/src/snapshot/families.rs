@@ -1,4 +1,4 @@
-//! The parts of a snapshot that exist only once [families](crate::family) are tied or moved, and the decoding of images.
+//! The parts of a snapshot that exist only once [families](crate::family) are tied or moved.
 //!
 //! # Clocks
 //! It ends the section of a topic that has moved.
@@ -22,60 +22,24 @@
 //! | phase | 1 | 0 sending, 1 exported, 2 receiving, 3 prepared | a family that is live twice |
 //! | entity | 1 + n | only if sending: as in its command | two moves of one family |
 //! | copy | 8 + n | only if receiving: its progress and the parts of the image, as MessagePack | a piece that is stored twice |
+//! | rows | n × (8 + n), 8 | likewise, from version 4 on: its tables in pieces as in their command, and a length of 0 | a forgotten key (P3) |
 //! | image | 8 + n | only if exported or prepared: a snapshot | a family that is lost (P1) |
+//! | since | 8 | likewise, from version 4 on: when the shard got the image, cluster time, ms | a pause that stops all clocks |
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use imbl::OrdMap;
-use mortarmq_types::{MoveId, TopicIncarnation};
+use mortarmq_types::{ClusterTime, MoveId, TopicIncarnation};
 
-use super::section::{self, Body, Reader, Section};
-use super::{SnapshotError, take_state};
+use super::section::{self, Body, Reader, Section, put_sized};
+use super::{SnapshotError, StateSnapshot, image};
+use crate::command::Rows;
 use crate::family::ties::Ties;
-use crate::family::{Entity, IMAGE_BYTES_MAX, Image, MOVES_MAX, Move, MoveError, Progress};
+use crate::family::{Arrival, Entity, Image, MOVES_MAX, Move, Progress, Tables};
 use crate::message_pack::{pack, unpack};
 use crate::state::clock::ClockOffsets;
 use crate::state::{State, Topic};
-
-impl Image {
-    /// Decodes and validates an image.
-    pub(crate) fn decode(bytes: Bytes) -> Result<Self, MoveError> {
-        if bytes.len() > IMAGE_BYTES_MAX {
-            return Err(MoveError::TooLarge(bytes.len()));
-        }
-
-        // An image has no section of moves, so images cannot nest.
-        let decode = || {
-            let mut reader = Reader::open(bytes.clone())?;
-            let state = take_state(&mut reader)?;
-            reader.finish().map(|()| state)
-        };
-        let state = decode().map_err(|error: SnapshotError| MoveError::Invalid(error.to_string()))?;
-
-        match image_fault(&state) {
-            Some(fault) => Err(MoveError::Invalid(fault.to_owned())),
-            None => Ok(Self { bytes, state: Arc::new(state) }),
-        }
-    }
-}
-
-/// The reason why a state cannot be adopted whole, if there is one.
-fn image_fault(state: &State) -> Option<&'static str> {
-    let has_more =
-        state.catalog.users().len() > 0 || state.catalog.lineage.cluster_id().is_some() || state.nodes.is_in_use();
-    let clocks = state.topics.values().map(|topic| topic.clock);
-    let mut clocks = clocks.chain(state.routing.traffic.values().map(|traffic| traffic.clock));
-
-    if state.defaults().apply_version < 3 {
-        Some("its apply version is too old")
-    } else if has_more {
-        Some("it holds more than a family")
-    } else {
-        clocks.any(|clock| !ClockOffsets::can_reach(state.read_clock(clock))).then_some("a clock is out of range")
-    }
-}
 
 pub(super) fn take_topic_clock(body: &mut Body, topic: &mut Topic) -> Result<(), SnapshotError> {
     if body.is_empty() {
@@ -154,7 +118,7 @@ pub(super) fn take_reserved(reader: &mut Reader, state: &mut State) -> Result<()
     }
 }
 
-pub(super) fn put_moves(out: &mut BytesMut, moves: &BTreeMap<MoveId, Move>) {
+pub(super) fn put_moves(out: &mut BytesMut, moves: &BTreeMap<MoveId, Move>, version: u8) {
     if moves.is_empty() {
         return;
     }
@@ -169,23 +133,31 @@ pub(super) fn put_moves(out: &mut BytesMut, moves: &BTreeMap<MoveId, Move>) {
                     entity.encode(out);
                 }
                 Move::Exported(_) => out.put_u8(1),
-                Move::Receiving(progress, parts) => {
-                    let mut packed = BytesMut::new();
-                    pack(&mut packed, &(progress, parts));
-
+                Move::Receiving(progress, arrival) => {
                     out.put_u8(2);
-                    out.put_u64(packed.len() as u64);
-                    out.put_slice(&packed);
+                    put_sized(out, |out| pack(out, &(progress, &arrival.parts)));
+                    if version >= 4 {
+                        put_tables(out, &arrival.tables);
+                    }
                 }
                 Move::Prepared(_) => out.put_u8(3),
             }
 
             if let Some(image) = found.image() {
-                out.put_u64(image.bytes.len() as u64);
-                out.put_slice(&image.bytes);
+                put_sized(out, |out| StateSnapshot::of(&image.state).encode(out));
+                if version >= 4 {
+                    out.put_u64(image.since.get());
+                }
             }
         }
     });
+}
+
+fn put_tables(out: &mut BytesMut, tables: &Tables) {
+    for rows in tables.pieces() {
+        put_sized(out, |out| rows.encode(out));
+    }
+    out.put_u64(0);
 }
 
 pub(super) fn take_moves(reader: &mut Reader, state: &mut State) -> Result<(), SnapshotError> {
@@ -200,7 +172,7 @@ pub(super) fn take_moves(reader: &mut Reader, state: &mut State) -> Result<(), S
         let found = match body.u8()? {
             0 => Move::Sending(take_entity(&mut body)?),
             1 => Move::Exported(take_image(&mut body, state, id)?),
-            2 => take_copy(&mut body, id)?,
+            2 => take_copy(&mut body, state, id)?,
             3 => Move::Prepared(take_image(&mut body, state, id)?),
             found => return Err(body.wrong("phase", found.into())),
         };
@@ -211,13 +183,20 @@ pub(super) fn take_moves(reader: &mut Reader, state: &mut State) -> Result<(), S
     body.finish()
 }
 
-fn take_copy(body: &mut Body, id: MoveId) -> Result<Move, SnapshotError> {
-    match unpack::<(Progress, Vec<Bytes>)>(&body.long_bytes("copy")?) {
-        Some((progress, parts)) if progress.image_bytes == parts.iter().map(|part| part.len() as u64).sum::<u64>() => {
-            Ok(Move::Receiving(progress, parts))
-        }
-        _ => Err(body.wrong("copy", id.get())),
+fn take_copy(body: &mut Body, state: &State, id: MoveId) -> Result<Move, SnapshotError> {
+    let copy = unpack::<(Progress, Vec<Bytes>)>(&body.long_bytes("copy")?).filter(|(progress, parts)| {
+        progress.image_bytes == parts.iter().map(|part| part.len() as u64).sum::<u64>() && progress.last_rows.is_empty()
+    });
+    let (progress, parts) = copy.ok_or_else(|| body.wrong("copy", id.get()))?;
+
+    let mut tables = Tables::default();
+    while state.copies_tables()
+        && let Some(piece) = Some(body.long_bytes("rows")?).filter(|piece| !piece.is_empty())
+    {
+        let rows = Rows::decode(piece).filter(|rows| tables.are_continued_by(rows));
+        tables.add(rows.ok_or_else(|| body.wrong("rows", id.get()))?);
     }
+    Ok(Move::Receiving(progress, Arrival::new(parts, tables)))
 }
 
 fn take_entity(body: &mut Body) -> Result<Entity, SnapshotError> {
@@ -232,10 +211,10 @@ fn take_image(body: &mut Body, state: &State, id: MoveId) -> Result<Image, Snaps
     // A slice would keep the whole checkpoint in memory.
     let bytes = Bytes::copy_from_slice(&body.long_bytes("image")?);
 
-    match Image::decode(bytes) {
-        Ok(image) if image.state.last_topic <= state.last_topic && state.check_adoptable(&image.state).is_ok() => {
-            Ok(image)
-        }
-        _ => Err(body.wrong("image", id.get())),
-    }
+    let image = image::decode(bytes, Tables::default()).ok();
+    let image = image.filter(|image| image.last_topic <= state.last_topic && state.check_adoptable(image).is_ok());
+    let image = image.ok_or_else(|| body.wrong("image", id.get()))?;
+
+    let since = if state.copies_tables() { body.u64_in("since", 0, state.time.get())? } else { 0 };
+    Ok(Image::new(image, ClusterTime::new(since)))
 }

@@ -399,6 +399,16 @@ impl Body {
     }
 }
 
+/// Appends what `fill` writes, after its length (8).
+pub(super) fn put_sized(out: &mut BytesMut, fill: impl FnOnce(&mut BytesMut)) {
+    out.put_u64(0);
+    let start = out.len();
+    fill(out);
+
+    let length = (out.len() - start) as u64;
+    out[start - size_of::<u64>()..start].copy_from_slice(&length.to_be_bytes());
+}
+
 /// Writes text of at most 65,535 bytes with a length prefix. It is only used for names, which are much shorter.
 pub(super) fn put_text(out: &mut BytesMut, text: &str) {
     out.put_u16(u16::try_from(text.len()).expect("the text came from a command, with a 16-bit length"));

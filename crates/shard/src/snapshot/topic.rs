@@ -241,7 +241,13 @@ fn take_schedule(body: &mut Body, last_seq: Seq, now: Now) -> Result<Schedule, S
     Schedule::restore(told, messages).ok_or_else(|| body.wrong("delayed", count as u64))
 }
 
-pub(super) fn take_partition(body: &mut Body, head: &Head, now: Now) -> Result<PartitionState, SnapshotError> {
+/// Decodes a partition. The delayed messages of an image were `copied` ahead of it.
+pub(super) fn take_partition(
+    body: &mut Body,
+    head: &Head,
+    now: Now,
+    copied: Option<Schedule>,
+) -> Result<PartitionState, SnapshotError> {
     let last_seq = Seq::new(body.u64_in("last_seq", 0, NUMBER_MAX)?);
     let bytes = body.u64_in("bytes", 0, NUMBER_MAX)?;
     let limit = body.u64_in("index entry limit", 1, u64::from(u32::MAX))?;
@@ -253,7 +259,12 @@ pub(super) fn take_partition(body: &mut Body, head: &Head, now: Now) -> Result<P
     let limit = usize::try_from(limit).map_err(|_| body.wrong("index entry limit", limit))?;
     let facts =
         IndexWindow::restore(last_seq, limit, facts).ok_or_else(|| body.wrong("index entries", count as u64))?;
-    let schedule = take_schedule(body, last_seq, now)?;
+    let mut schedule = take_schedule(body, last_seq, now)?;
+    match copied {
+        Some(copied) if schedule.is_empty() && copied.highest() <= Some(last_seq) => schedule.share(&copied),
+        Some(copied) => return Err(body.wrong("delayed", copied.len() as u64)),
+        None => {}
+    }
     let kept = take_kept(body, last_seq, bytes, head, now)?;
     if let Some(gone) = schedule.first_among(Seq::ZERO..kept.first_seq) {
         return Err(body.wrong("first_seq", gone.seq.get()));

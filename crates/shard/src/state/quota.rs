@@ -34,7 +34,7 @@ impl Quota {
             Self::Priorities => (PRIORITIES_MAX, "priorities of all topics together"),
             Self::Groups => (PATHS_MAX, "groups"),
             Self::GroupPartitions => (PATH_PARTITIONS_MAX, "group partitions"),
-            Self::SchemaBytes => (SCHEMA_BYTES_MAX, "bytes of schemas in the cluster"),
+            Self::SchemaBytes => (SCHEMA_BYTES_MAX, "bytes of schemas in the shard"),
             Self::ProfileBytes => (PROFILES_BYTES_MAX, "bytes of attributes and tags"),
             Self::Exchanges => (EXCHANGES_MAX, "exchanges"),
             Self::Bindings => (BINDINGS_MAX, "bindings"),

@@ -84,7 +84,7 @@ impl World {
         self.trace.note(self.now_us, "resize", &[leader as u64]);
         self.trace.explain(|| format!("{edit:?}"));
         let configured = (0..self.nodes.len()).map(with_addresses).collect();
-        let act = AdminOperation::Nodes(NodeChange { edit, configured, dry_run: false });
+        let act = AdminOperation::Nodes(NodeChange { edit, configured, dry_run: false, shards: Vec::new() });
         self.give(leader, Input::Act { query: RESIZE, act });
     }
 
@@ -229,7 +229,7 @@ impl World {
 fn resize(add: &[usize], remove: &[usize]) -> NodeEdit {
     let (add, remove) =
         (add.iter().copied().map(with_addresses).collect(), remove.iter().copied().map(node_id).collect());
-    NodeEdit::Resize { add, remove, sizes: SizeRule::Any }
+    NodeEdit::Resize { add, remove, sizes: SizeRule::Any, are_voters: false }
 }
 
 pub(super) fn with_addresses(node: usize) -> (NodeId, NodeAddresses) {

@@ -267,7 +267,13 @@ impl Disk for MemoryDisk {
         let mut state = self.lock();
         match state.node(&from)? {
             Some(node @ Node::File(_)) => state.change_name(&parent, NameChange::Rename(from_name, to_name, node)),
-            Some(Node::Directory) => Err(io::Error::new(io::ErrorKind::InvalidInput, "cannot rename a directory")),
+            Some(Node::Directory) if state.node(&to)?.is_some() => Err(io::ErrorKind::AlreadyExists.into()),
+            Some(Node::Directory) => {
+                state.directories.insert(to.clone(), Directory::default());
+                state.change_name(&parent, NameChange::Put(to_name, Node::Directory))?;
+                state.directory(&parent)?.current.remove(&from_name);
+                state.move_directory(&parent, &from, &to)
+            }
             None => Err(io::ErrorKind::NotFound.into()),
         }
     }
@@ -286,6 +292,20 @@ impl Disk for MemoryDisk {
 }
 
 impl State {
+    /// Gives a renamed directory its contents. These are found by path, so the new name is durable at once.
+    fn move_directory(&mut self, parent: &Path, from: &Path, to: &Path) -> io::Result<()> {
+        let moved: Vec<_> = self.directories.extract_if(.., |path, _| path.starts_with(from)).collect();
+        for (path, directory) in moved {
+            let below = path.strip_prefix(from).expect("it starts with that");
+            self.directories.insert(to.iter().chain(below).collect(), directory);
+        }
+
+        let parent = self.directory(parent)?;
+        parent.synced = parent.current.clone();
+        parent.pending.clear();
+        Ok(())
+    }
+
     fn check_power(&self) -> io::Result<()> {
         if self.power_lost { Err(power_lost()) } else { Ok(()) }
     }

@@ -129,7 +129,7 @@ pub trait Disk: Send + Sync {
     /// `DirectoryNotEmpty` if it is not empty, `NotFound` if it does not exist.
     fn remove_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Atomically renames a file within its directory, replacing any file with the new name. A real disk also renames directories.
+    /// Atomically renames a file or directory within its directory. A file replaces any other with the new name.
     ///
     /// # Errors
     /// `InvalidInput` if the directories differ: then no single `sync_dir` could make it durable.

@@ -1,6 +1,6 @@
 //! Checks of a running broker, through its admin API.
 
-use mortarmq_admin_api::{ErrorBody, Ready, release};
+use mortarmq_admin_api::{ErrorBody, PeerStatus, Ready, release};
 
 use mortarmq_server::known_file_system;
 
@@ -14,7 +14,11 @@ pub(super) fn examine(args: &AdminArgs) -> Result<Vec<Row>, Failure> {
     let admin = Admin::new(args)?;
     let broker = crate::commands::broker::fetch(&admin)?;
     let mut rows = vec![version(release(&broker.version, broker.health)), who_may(args)?, ready(&admin)?];
-    rows.extend(cluster::examine(&broker));
+    let is_cut_off = |peer: &PeerStatus| peer.link.as_ref().is_some_and(|link| !link.up);
+    let without_data =
+        if broker.peers.iter().any(is_cut_off) { super::shards::nodes_without_data(&admin) } else { Vec::new() };
+    rows.extend(cluster::examine(&broker, &without_data));
+    rows.extend(super::shards::examine(&admin, &without_data));
     rows.extend(super::zones::examine(&admin, &broker));
     rows.extend(by_metrics(&Scrape::new(admin.text(METRICS)?.1)));
     rows.extend(super::settings::examine(&admin));

@@ -6,11 +6,11 @@ use super::Row;
 use crate::commands::broker::describe_peer;
 
 /// Returns the results of the cluster checks; empty for a single node.
-pub(super) fn examine(broker: &BrokerStatus) -> Vec<Row> {
+pub(super) fn examine(broker: &BrokerStatus, without_data: &[u16]) -> Vec<Row> {
     if broker.peers.is_empty() {
         return Vec::new();
     }
-    let mut rows: Vec<Row> = broker.peers.iter().map(reached).collect();
+    let mut rows: Vec<Row> = broker.peers.iter().map(|peer| reached(peer, without_data)).collect();
     let known: Vec<(u16, &LinkStatus)> =
         broker.peers.iter().filter_map(|peer| Some((peer.id, peer.link.as_ref()?))).collect();
     rows.push(peer_tables(&known));
@@ -21,7 +21,7 @@ pub(super) fn examine(broker: &BrokerStatus) -> Vec<Row> {
     rows
 }
 
-fn reached(peer: &PeerStatus) -> Row {
+fn reached(peer: &PeerStatus, without_data: &[u16]) -> Row {
     const CHECK: &str = "peer";
     let node = peer.id;
     let Some(link) = &peer.link else {
@@ -29,6 +29,13 @@ fn reached(peer: &PeerStatus) -> Row {
     };
     if link.up {
         return Row::ok(CHECK, format!("node {node} at {}: connected", link.address));
+    }
+    if without_data.contains(&node) {
+        return Row::finding(
+            CHECK,
+            format!("node {node} runs, but has lost its data"),
+            format!("mortarmq members readmit {node}"),
+        );
     }
     let why = link.error.as_deref().unwrap_or("no connection has been attempted yet");
     Row::finding(
@@ -178,14 +185,14 @@ mod tests {
     fn findings(changes: &serde_json::Value, state: &str) -> Vec<(&'static str, String)> {
         let replication = serde_json::json!({"state": state, "lag_entries": 7, "lag_bytes": 2048, "silent_ms": 50});
         let peers = serde_json::json!([{"id": 1, "link": link(changes), "replication": replication}]);
-        let rows = examine(&broker(peers)).into_iter().filter(|row| row.state == State::Finding);
+        let rows = examine(&broker(peers), &[]).into_iter().filter(|row| row.state == State::Finding);
         rows.map(|row| (row.check, format!("{} | {}", row.detail, row.command.expect("each says what to type"))))
             .collect()
     }
 
     #[test]
     fn a_node_that_is_alone_has_no_rows_and_a_cluster_that_is_well_no_findings() {
-        assert_eq!(examine(&broker(serde_json::json!([]))), []);
+        assert_eq!(examine(&broker(serde_json::json!([])), &[]), []);
         assert_eq!(findings(&serde_json::json!({}), "current"), []);
     }
 
@@ -234,7 +241,7 @@ mod tests {
     fn what_nobody_has_said_is_no_all_clear() {
         let nothing =
             serde_json::json!({"version": null, "clock_ahead_ms": null, "same_peers": null, "same_device": null});
-        let rows = examine(&broker(serde_json::json!([{"id": 1, "link": link(&nothing)}])));
+        let rows = examine(&broker(serde_json::json!([{"id": 1, "link": link(&nothing)}])), &[]);
         let unknown: Vec<&str> = rows.iter().filter(|row| row.state == State::Unknown).map(|row| row.check).collect();
         assert_eq!(unknown, ["peer_tables", "clocks", "devices", "versions"]);
     }

@@ -20,6 +20,9 @@ pub(crate) struct AddArgs {
     /// Add the nodes without a vote or a copy of the data; they serve clients, and can hold any shards that you add
     #[arg(long)]
     no_replica: bool,
+    /// Let the nodes vote in shard 0 even if the cluster has several shards, which then get as many replicas
+    #[arg(long, conflicts_with = "no_replica")]
+    voter: bool,
     #[command(flatten)]
     addresses: NewAddresses,
     #[command(flatten)]
@@ -128,7 +131,10 @@ impl NewAddresses {
 
 pub(super) fn add(args: &AddArgs) -> Result<(), Failure> {
     let add = args.addresses.nodes(&args.ids)?;
-    resize(&args.change, MembersRequest { add, no_replica: args.no_replica, ..MembersRequest::default() })
+    resize(
+        &args.change,
+        MembersRequest { add, no_replica: args.no_replica, voter: args.voter, ..MembersRequest::default() },
+    )
 }
 
 pub(super) fn remove(args: &RemoveArgs) -> Result<(), Failure> {
@@ -189,7 +195,13 @@ fn resize(args: &ChangeArgs, request: MembersRequest) -> Result<(), Failure> {
     }
     request.remove.iter().for_each(|id| note(format_args!("node {id} was removed and can be shut down")));
     if !request.no_replica && request.add.iter().any(|new| role(&nodes, new.id) == Some("no_replica")) {
-        note("the cluster has several shards, so the new nodes got no replica of shard 0");
+        if request.voter {
+            return Err(Failure::local(
+                "the leader runs an older release, so the nodes do not vote",
+                "finish the upgrade first",
+            ));
+        }
+        note("the cluster has several shards, so the new nodes got no replica of shard 0; --voter gives them one");
     }
     note("the change is complete; make peers list these nodes in every node's configuration");
     Ok(())
@@ -237,9 +249,12 @@ fn remedy(error: &ErrorBody) -> Option<&'static str> {
 
     let mut codes = error.reasons.iter().map(|reason| reason.code.as_str());
     Some(match codes.find(|code| !matches!(*code, "even_voters" | "below_min_voters")) {
-        None if !error.reasons.is_empty() => "--force allows an even number of nodes, or fewer than three",
+        None if !error.reasons.is_empty() => {
+            "--force allows an even number of nodes, or fewer than three; to add nodes for further shards, pass --no-replica"
+        }
         Some("address_in_use") => "give each node its own address, in peers or with --peer HOST:PORT",
         Some("no_healthy_majority") => "start those nodes, and wait until mortarmq members list shows them as current",
+        Some("no_majority" | "no_room_for_replicas") => "see the shards and their sizes: mortarmq shards list",
         Some("reload_failed" | "address_unknown") => {
             "correct the node's configuration, then send it SIGHUP or restart it"
         }

@@ -43,6 +43,9 @@ pub(super) fn rebalance(RebalanceArgs { dry_run, common }: &RebalanceArgs) -> Re
     let route = Route { path: &["v1", "cluster", "shards", "rebalance"], query: &[] };
     let plan: PlanSteps = admin.post(route, &serde_json::json!(RebalanceRequest { dry_run: *dry_run }), REMEDY)?;
     print(&plan, common.rows)?;
+    for family in &plan.large_families {
+        note(one_line(&format!("{family}, so they cannot be spread; see docs/operating/scaling.md")));
+    }
 
     match plan.id {
         Some(id) if !dry_run && !common.no_wait => wait(&admin, id)?,

@@ -25,8 +25,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     args.confirm.ask(&format!("Delete topic {} with all of its messages", args.name), &args.server.server.join(","))?;
     session::block_on_question(async {
-        let client = args.server.connect().await?;
-        let is_deleted = client.delete_topic(&args.name).await.map_err(|error| session::failure(&error))?;
+        let is_deleted = args.server.ask(async |client| client.delete_topic(&args.name).await).await?;
         let mut rows = Rows::listed(&["result"], args.rows);
         rows.push(vec![Cell::Text(if is_deleted { "deleted" } else { "not_found" }.to_owned())])?;
         rows.finish()

@@ -131,3 +131,54 @@ fn moves_need_an_admin_and_hide_other_topics() {
     admin.post(MOVES, json!({"topic": "secret", "shard": 1, "untie": true})).expect(202);
     wait_for(LONG, || (family(admin) == json!(["own"])).then_some(()));
 }
+
+#[test]
+fn missing_replicas_and_a_leaderless_shard_are_named() {
+    let mut machines = Machines::with_two_shards();
+    machines.nodes[0].rows(&["topics", "create", "new"]);
+    let doctor = |machines: &Machines| machines.nodes[0].run(&["doctor"]).stdout;
+    wait_for(LONG, || doctor(&machines).contains("all 2 shards have their replicas").then_some(()));
+
+    machines.wipe(4);
+    machines.launch(&[4], &[0, 4], true);
+    let finding = "shard 1 has 2 of 3 replicas: node 4 has lost its data";
+    let said = wait_for(LONG, || Some(doctor(&machines)).filter(|said| said.contains(finding)));
+    assert!(said.contains("members readmit 4") && !said.contains("start node 4"), "{said}");
+    assert!(machines.rows(&["shards", "list"]).ends_with("\t1\t4\t1\n"));
+    let leader = &machines.nodes[machines.leader_of(1)];
+    assert_eq!(leader.metric(r#"mortarmq_shard_missing_replicas{shard="1"}"#), Some(1));
+
+    machines.kill(&[3]);
+    let list = wait_for(LONG, || Some(machines.nodes[0].run(&["topics", "list"])).filter(|list| list.code != Some(0)));
+    assert!(list.stdout.starts_with("old\t") && list.stderr.contains("lacks the topics of shard 1"), "{list:?}");
+    let deletion = machines.nodes[0].run(&["topics", "delete", "new", "--yes"]);
+    assert!(deletion.stderr.contains("shard 1 has no leader"), "{deletion:?}");
+    assert_refused(&machines.nodes[0].run(&["members", "remove", "3", "--yes"]), "shard 1 has lost its majority");
+}
+
+#[test]
+fn voters_grow_beside_further_shards() {
+    let mut machines = Machines::founded_by(&[0, 1, 2]);
+    machines.rows(&["shards", "add"]);
+    machines.launch(&[3, 4], &[0, 1, 2, 3, 4], true);
+
+    let addresses =
+        [3, 4].map(|node| &machines.nodes[node].listen).map(|it| ["--peer", &it.peer, "--client", &it.client]);
+    machines.rows(&[&["members", "add", "3", "4", "--voter"], addresses.as_flattened()].concat());
+    machines.wait_for_voters(&[0, 1, 2, 3, 4]);
+}
+
+#[test]
+fn rebalance_and_doctor_name_a_family_that_cannot_be_split() {
+    let folder = tempfile::tempdir().unwrap();
+    let broker = single_with_two_shards(&folder, &[]);
+    broker.rows(&["exchanges", "create", "events", "--type", "fanout"]);
+    for name in ["a", "b", "c", "d"] {
+        broker.rows(&["topics", "create", name]);
+        broker.rows(&["exchanges", "bind", "events", "--topic", name]);
+    }
+
+    let expected = r#"its 4 topics are tied by the exchange "events""#;
+    assert!(broker.run(&["shards", "rebalance", "--dry-run"]).stderr.contains(expected));
+    assert!(broker.run(&["doctor"]).stdout.contains(expected));
+}

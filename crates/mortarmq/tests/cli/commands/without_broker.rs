@@ -69,10 +69,11 @@ fn nobody_there_is_exit_code_3_and_says_how_to_start_a_broker() {
 fn explain_finds_a_code_by_name_and_by_number() {
     let expected = "QUORUM_LOST (0x6001)\n  \
         meaning      a majority did not respond in time; unless it was refused, a write may still commit\n  \
-        outcome      unknown: the request may have taken effect\n  \
+        outcome      unknown: the request may have taken effect, unless the response says refused\n  \
         retry helps  yes\n  \
         connection   stays open\n  \
-        what to do   retry; a publish with the same sequence number is stored at most once\n";
+        what to do   retry, and run mortarmq doctor if it persists; a write with the same sequence number or key is \
+        stored at most once\n";
     for code in ["QUORUM_LOST", "quorum_lost", "0x6001", "24577"] {
         let done = run(&["explain", code]);
         assert_eq!((done.code, done.stdout.as_str()), (Some(0), expected));

@@ -23,7 +23,7 @@ pub(crate) fn remaining(plan: &Plan) -> PlanSteps {
 }
 
 pub(crate) fn draft(steps: &[Step]) -> PlanSteps {
-    PlanSteps { id: None, steps: steps.iter().map(step).collect() }
+    PlanSteps { id: None, steps: steps.iter().map(step).collect(), large_families: Vec::new() }
 }
 
 /// The families that have a topic.
@@ -33,7 +33,10 @@ pub(crate) fn loads(state: &State) -> Vec<FamilyLoad> {
         let topics = || family.topics().map(|id| &state.topics[&id]);
         let Some(oldest) = topics().next() else { continue };
 
+        let count = topics().filter(|topic| !topic.holds_dead_letters()).count() as u64;
         loads.push(FamilyLoad {
+            topics: count,
+            ties: if count > 1 { state.describe_ties(&family) } else { Vec::new() },
             topic: oldest.name.clone(),
             shard: state.shard_id(),
             bytes: state.family_bytes(&family),

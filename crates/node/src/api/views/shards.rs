@@ -27,6 +27,7 @@ pub(crate) fn without_leader(table: &Placement, id: ShardId, row: &ShardRow) -> 
         topics: table.topic_count(id) as u64,
         bytes: None,
         quorum_state: READ_ONLY,
+        ..ShardView::default()
     }
 }
 

@@ -23,7 +23,10 @@ pub(crate) fn unread_messages(topic: &Topic) -> u64 {
 }
 
 pub(crate) fn list(state: &State) -> TopicsView {
-    TopicsView { topics: state.topics.iter().map(|(id, topic)| summary(state, *id, topic)).collect() }
+    TopicsView {
+        topics: state.topics.iter().map(|(id, topic)| summary(state, *id, topic)).collect(),
+        missing_shards: Vec::new(),
+    }
 }
 
 pub(super) fn settings(state: &State, topic: &Topic) -> Settings {

@@ -41,6 +41,8 @@ pub(crate) struct Fetching {
     paced_until_us: u64,
     /// The log index of the snapshot that may have staged files.
     staged: Option<u64>,
+    /// This node's spare space as last measured, and the bytes that were written since.
+    unmeasured: (Option<u64>, u64),
     pub(crate) installed: u64,
 }
 
@@ -159,6 +161,14 @@ impl Fetching {
         if !self.is_busy
             && let Some(data) = self.arrived.remove(&from)
         {
+            let spare_bytes = base.spare_space(base.config.node_id);
+            let written = data.len() as u64 + if self.unmeasured.0 == spare_bytes { self.unmeasured.1 } else { 0 };
+            self.unmeasured = (spare_bytes, written);
+            if base.must_stop_joining(written) {
+                self.not_before = now.monotonic.after_ms(NO_SPARE_SPACE_BACKOFF_MS);
+                return self.abandon_snapshot(base);
+            }
+
             self.submit_to_writer(base, CatchUpWork::Write { offset: from, data });
         }
         let Some(leader) = base.replica.leader() else { return };
@@ -318,3 +328,5 @@ const WINDOW_BYTES: u64 = 1 << 20;
 const RETRY_MS: u64 = 400;
 /// Backoff after running out of disk space, to allow time for some to be freed.
 const NO_SPACE_BACKOFF_MS: u64 = 5000;
+/// A new replica that has given up its copy starts it again from nothing, so it waits longer.
+const NO_SPARE_SPACE_BACKOFF_MS: u64 = 30_000;

@@ -19,7 +19,7 @@ impl Cluster {
         }
 
         short.find_map(|(shard, row)| {
-            let node = self.best_node_beside(base, &row.replicas.keys().copied().collect())?;
+            let node = self.best_node_beside(base, *shard, &row.replicas.keys().copied().collect())?;
             Some(PlacementCommand::AddReplica(*shard, node))
         })
     }

@@ -12,7 +12,7 @@
 //! Failure rule 4; docs/internals/membership.md.
 
 mod growth;
-mod readmission;
+pub(super) mod readmission;
 mod requests;
 pub(crate) mod steps;
 mod view;

@@ -200,7 +200,7 @@ impl Cluster {
 }
 
 /// Whether this leader has recently heard from a follower.
-pub(super) fn is_reachable(base: &Base, id: u64) -> bool {
+pub(crate) fn is_reachable(base: &Base, id: u64) -> bool {
     let is_it =
         |follower: &Follower| follower.id == id && follower.silent_ticks.is_some_and(|ticks| ticks < NO_MAJORITY_TICKS);
     base.replica.followers().iter().any(is_it)
@@ -217,7 +217,7 @@ fn not_requested(node: NodeId) -> Failure {
     ))
 }
 
-const HOST_SILENCE_MS: u64 = 1000;
+pub(crate) const HOST_SILENCE_MS: u64 = 1000;
 
 /// Lifetime of a request. A waiting node repeats it several times a second.
 const REQUEST_TTL_MS: u64 = 3000;

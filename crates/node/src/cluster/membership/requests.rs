@@ -1,8 +1,11 @@
 //! An operator's requests to add, remove or move nodes. Each is validated by the leader and becomes a new node table.
 
+use std::collections::BTreeSet;
+
 use mortarmq_admin_api::{AddressRequest, Objection};
 use mortarmq_calls::{Failure, NodeChange, NodeEdit, PEERS_MAX, QueryResponse, SizeRule};
 use mortarmq_replica::NodeRole;
+use mortarmq_shard::command::PlacementCommand;
 use mortarmq_shard::nodes::ADDRESS_BYTES_MAX;
 use mortarmq_shard::{Command, NodeAddresses, NodeRow, NodeStatus, NodeTable, Placement};
 use mortarmq_types::NodeId;
@@ -16,6 +19,7 @@ use crate::cluster::membership::readmission::is_reachable;
 use crate::cluster::membership::steps::role_of;
 use crate::cluster::peers::{PeerState, PeerView};
 use crate::cluster::shards::REPLICAS_PER_NODE_MAX;
+use crate::cluster::shards::room::Seen;
 use crate::engine::Engine;
 use crate::write::waiter::{Change, WaiterKind};
 
@@ -78,7 +82,7 @@ impl Draft {
             }
             _ => {
                 let incarnation = self.table.retired(node);
-                self.table.rows.insert(node, NodeRow { status, incarnation, addresses: addresses.clone() });
+                self.table.rows.insert(node, NodeRow::new(status, incarnation, addresses.clone()));
             }
         }
     }
@@ -146,6 +150,13 @@ impl Cluster {
             Ok((draft, true)) => {
                 let waiter = WaiterKind::Change { query, change: Box::new(Change::Nodes) };
                 self.membership.propose_table(engine, draft.table, waiter);
+                self.seen_shards.clone_from(&change.shards);
+
+                if let NodeEdit::Keep { node } = change.edit {
+                    for command in moves_back(&engine.base.state().placement, Seen(&change.shards), node) {
+                        engine.writes.add_command(&Command::Placement(Box::new(command)), WaiterKind::Nobody);
+                    }
+                }
             }
         }
     }
@@ -163,9 +174,10 @@ impl Cluster {
         let mut draft = first_table(base, &change.configured);
         let (before, mut sizes) = (draft.table.clone(), SizeRule::Any);
         match &change.edit {
-            NodeEdit::Resize { add, remove, sizes: rule } => {
+            NodeEdit::Resize { add, remove, sizes: rule, are_voters } => {
                 // With several shards, a node that replaces none is meant for the others.
-                let has_replica = !base.state().placement.is_in_use()
+                let has_replica = *are_voters
+                    || base.state().placement.shards().len() < 2
                     || !remove.is_empty()
                     || are_needed_as_voters(&draft.table, add);
 
@@ -191,6 +203,15 @@ impl Cluster {
         if is_changed {
             draft.check_addresses()?;
             draft.check_room(&base.state().placement);
+        }
+        let leaving = draft.table.with_status(NodeStatus::Leaving);
+        let leaving: BTreeSet<_> = leaving.filter(|node| before.status(*node) != Some(NodeStatus::Leaving)).collect();
+        if draft.objections.is_empty() {
+            let has_new_nodes = draft.table.rows.iter().any(|(node, row)| {
+                row.status == NodeStatus::Invited
+                    || (row.status == NodeStatus::Wanted && role_of(base, *node).is_none())
+            });
+            draft.objections.extend(self.check_departure(base, Seen(&change.shards), &leaving, has_new_nodes).err());
         }
         if !draft.table.with_status(NodeStatus::Wanted).eq(before.with_status(NodeStatus::Wanted)) {
             self.check_voters(base, &mut draft, sizes);
@@ -280,7 +301,7 @@ fn first_table(base: &Base, configured: &[(NodeId, NodeAddresses)]) -> Draft {
             );
             draft.add_objection("address_unknown", text);
         }
-        let row = NodeRow { status: NodeStatus::Wanted, incarnation: 0, addresses: addresses.unwrap_or_default() };
+        let row = NodeRow::new(NodeStatus::Wanted, 0, addresses.unwrap_or_default());
         draft.table.rows.insert(node, row);
     }
     draft
@@ -291,6 +312,7 @@ fn mark_leaving(base: &Base, draft: &mut Draft, node: NodeId) -> Result<(), Fail
     if row.status.stays() {
         let member = base.replica.members().life_of(node.get().into());
         row.incarnation = member.map_or(row.incarnation, |id| peer_of(id).data_incarnation);
+        row.had_no_replica = row.status == NodeStatus::NoReplica && base.state().defaults().apply_version >= 4;
         row.status = NodeStatus::Leaving;
     }
     Ok(())
@@ -305,6 +327,7 @@ fn cancel_removal(base: &Base, draft: &mut Draft, node: NodeId) -> Result<(), Fa
         NodeStatus::Leaving if role_of(base, node).is_some() => {
             (row.status, row.incarnation) = (NodeStatus::Wanted, incarnation);
         }
+        NodeStatus::Leaving if row.had_no_replica => (row.status, row.had_no_replica) = (NodeStatus::NoReplica, false),
         NodeStatus::Leaving if base.state().placement.shards_on(node).next().is_some() => {
             let text =
                 format!("node {node} must finish leaving: keep it running with its data until its replicas have moved");
@@ -316,4 +339,14 @@ fn cancel_removal(base: &Base, draft: &mut Draft, node: NodeId) -> Result<(), Fa
         }
     }
     Ok(())
+}
+
+/// Cancels the moves of a node's replicas whose successors do not vote yet.
+fn moves_back(table: &Placement, seen: Seen, node: NodeId) -> Vec<PlacementCommand> {
+    let moving = table.shards().iter().filter(|(_, row)| row.leaving.contains_key(&node));
+    let back = moving.filter_map(|(shard, _)| {
+        let successor = NodeId::new(*seen.get(*shard)?.joining.first()?);
+        Some(PlacementCommand::MoveReplica(*shard, successor, node))
+    });
+    back.collect()
 }

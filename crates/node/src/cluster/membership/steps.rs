@@ -6,7 +6,7 @@
 
 use mortarmq_replica::{Change, Follower, NodeRole};
 use mortarmq_shard::command::PlacementCommand;
-use mortarmq_shard::{Command, NodeAddresses, NodeStatus, NodeTable, State};
+use mortarmq_shard::{Command, NodeAddresses, NodeRow, NodeStatus, NodeTable, State};
 use mortarmq_types::{Mutant, NodeId};
 
 use crate::api::config::{Now, Peer, node_of, peer_of};
@@ -53,7 +53,7 @@ impl Cluster {
             Some(Step::Retire(node)) if engine.writes.log_has_capacity(&engine.base, 0) => {
                 let mut table = NodeTable::clone(&engine.base.state().nodes);
                 let row = table.rows.get_mut(&node).expect("a leaving node is listed");
-                (row.status, row.addresses) = (NodeStatus::Removed, NodeAddresses::default());
+                *row = NodeRow::new(NodeStatus::Removed, row.incarnation, NodeAddresses::default());
                 self.membership.propose_table(engine, table, WaiterKind::Nobody);
             }
             Some(Step::Admit(peer)) if engine.writes.log_has_capacity(&engine.base, 0) => {
@@ -62,6 +62,8 @@ impl Cluster {
                 row.status = NodeStatus::NoReplica;
                 row.incarnation = peer.data_incarnation;
 
+                // It has just asked, and its host calls only once it has started.
+                self.hosts.insert(peer.node_id, now.monotonic);
                 self.membership.propose_table(engine, table, WaiterKind::Nobody);
             }
             Some(Step::Placement(command)) if engine.writes.log_has_capacity(&engine.base, 0) => {

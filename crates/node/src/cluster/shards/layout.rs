@@ -6,6 +6,7 @@ use mortarmq_shard::placement::plan::Step;
 use mortarmq_types::{NodeId, ShardId};
 
 use super::REPLICAS_PER_NODE_MAX;
+use super::room::Seen;
 
 /// The nodes as the planner sees them. Those without a zone count as one zone.
 #[derive(Clone, Debug, Default)]
@@ -13,6 +14,8 @@ pub(super) struct Layout<'a> {
     pub(super) zones: BTreeMap<NodeId, &'a str>,
     /// The number of replicas on each node that may be chosen.
     pub(super) counts: BTreeMap<NodeId, usize>,
+    /// The disk space that each node can spare, if that is known.
+    pub(super) spare_bytes: BTreeMap<NodeId, u64>,
 }
 
 impl Layout<'_> {
@@ -20,46 +23,53 @@ impl Layout<'_> {
     pub(super) fn add_shard(&mut self, replicas: usize) -> Option<BTreeSet<NodeId>> {
         let mut nodes = BTreeSet::new();
         for _ in 0..replicas {
-            let node = self.best_beside(&nodes)?;
-            *self.counts.entry(node).or_default() += 1;
+            let node = self.best_beside(&nodes, 0)?;
+            self.count(node, 0);
             nodes.insert(node);
         }
         Some(nodes)
     }
 
-    /// The best node for one more replica of a shard that has these others.
-    pub(super) fn best_beside(&self, others: &BTreeSet<NodeId>) -> Option<NodeId> {
+    /// Counts a new replica of this size.
+    pub(super) fn count(&mut self, node: NodeId, bytes: u64) {
+        *self.counts.entry(node).or_default() += 1;
+        self.spare_bytes.entry(node).and_modify(|spare| *spare = spare.saturating_sub(bytes));
+    }
+
+    /// The best node for one more replica of this size, for a shard that has these others.
+    pub(super) fn best_beside(&self, others: &BTreeSet<NodeId>, bytes: u64) -> Option<NodeId> {
         let fit = self.counts.iter().filter(|(node, count)| !others.contains(node) && **count < REPLICAS_PER_NODE_MAX);
+        let fit = fit.filter(|(node, _)| self.spare_bytes.get(node).is_none_or(|spare| *spare > bytes));
         fit.min_by_key(|(node, count)| (self.neighbors(**node, others), **count)).map(|(node, _)| *node)
     }
 
     /// The moves that spread these shards over more zones, and even out the counts. A shard with a node that may not be chosen stays.
-    pub(super) fn level(mut self, mut shards: BTreeMap<ShardId, BTreeSet<NodeId>>) -> Vec<Step> {
+    pub(super) fn level(mut self, mut shards: BTreeMap<ShardId, BTreeSet<NodeId>>, seen: Seen) -> Vec<Step> {
         shards.retain(|_, nodes| nodes.iter().all(|node| self.counts.contains_key(node)));
 
         // This ends, because a move leaves fewer pairs of replicas in one zone, or as many and more even counts.
         let mut steps = Vec::new();
-        while let Some((shard, from, to)) = self.next_move(&shards) {
+        while let Some((shard, from, to)) = self.next_move(&shards, seen) {
             let nodes = shards.entry(shard).or_default();
             nodes.remove(&from);
             nodes.insert(to);
 
             self.counts.entry(from).and_modify(|count| *count -= 1);
-            self.counts.entry(to).and_modify(|count| *count += 1);
+            self.count(to, seen.replica_bytes(shard));
             steps.push(Step::Replica { shard, from, to });
         }
         steps
     }
 
     /// The first move that improves the layout, starting from the fullest node.
-    fn next_move(&self, shards: &BTreeMap<ShardId, BTreeSet<NodeId>>) -> Option<(ShardId, NodeId, NodeId)> {
+    fn next_move(&self, shards: &BTreeMap<ShardId, BTreeSet<NodeId>>, seen: Seen) -> Option<(ShardId, NodeId, NodeId)> {
         let mut replicas: Vec<_> =
             shards.iter().flat_map(|(id, nodes)| nodes.iter().map(|node| (*id, *node))).collect();
         replicas.sort_by_key(|(_, node)| std::cmp::Reverse(self.counts[node]));
 
         replicas.into_iter().find_map(|(shard, from)| {
             let others = &shards[&shard] - &BTreeSet::from([from]);
-            let to = self.best_beside(&others)?;
+            let to = self.best_beside(&others, seen.replica_bytes(shard))?;
 
             let before = (self.neighbors(from, &others), self.counts[&from]);
             let after = (self.neighbors(to, &others), self.counts[&to] + 1);
@@ -82,6 +92,7 @@ mod tests {
         Layout {
             zones: ids().zip(zones.split_whitespace()).collect(),
             counts: ids().zip(counts.iter().copied()).collect(),
+            spare_bytes: BTreeMap::new(),
         }
     }
 
@@ -101,7 +112,7 @@ mod tests {
     #[test]
     fn leveling_never_gives_up_a_zone() {
         let shard = ShardId::new(1);
-        let leveled = |zones, counts| layout(zones, counts).level([(shard, nodes([0, 1, 2]))].into());
+        let leveled = |zones, counts| layout(zones, counts).level([(shard, nodes([0, 1, 2]))].into(), Seen(&[]));
         let step = |from, to| Step::Replica { shard, from: NodeId::new(from), to: NodeId::new(to) };
 
         assert_eq!(leveled("", &[2, 2, 2, 0, 0]), [step(0, 3), step(1, 4)]);
@@ -114,7 +125,9 @@ mod tests {
         let mut layout = layout("a b c a", &[0, 11, 11, 0]);
 
         assert_eq!(layout.add_shard(3), Some(nodes([0, 1, 2])));
-        assert_eq!(layout.best_beside(&nodes([0])), Some(NodeId::new(3)));
+        assert_eq!(layout.best_beside(&nodes([0]), 100), Some(NodeId::new(3)));
+        layout.spare_bytes.insert(NodeId::new(3), 100);
+        assert_eq!(layout.best_beside(&nodes([0]), 100), None);
         assert_eq!(layout.add_shard(3), None);
     }
 }

@@ -10,6 +10,7 @@ use mortarmq_shard::placement::PlacementError;
 use mortarmq_shard::placement::plan::{Action, Goal, PlanCommand, STEPS_MAX, Step};
 use mortarmq_types::{MonotonicTime, MoveId, ShardId};
 
+use super::room::{Seen, check_families};
 use super::{object, pending_nodes};
 use crate::api::views::plans;
 use crate::base::Base;
@@ -35,16 +36,18 @@ impl Cluster {
     /// Proposes the next action of the plan, if there is one. Call it on every tick.
     pub(crate) fn advance_plan(&mut self, engine: &mut Engine, now: MonotonicTime) {
         let table = &engine.base.state().placement;
-        let Some(action) = table.next_action().filter(|_| engine.base.is_ready()) else {
+        let Some(action) =
+            table.next_action(engine.base.state().defaults().apply_version).filter(|_| engine.base.is_ready())
+        else {
             self.plan_due_since = None;
             return;
         };
 
         let waited_ms = now.since_ms(*self.plan_due_since.get_or_insert(now));
         let delay_ms = match action {
-            Action::Begin if table.plan().attempts > 0 => RETRY_MS,
-            Action::Finish if table.plan().goal != Goal::Balance => LINGER_MS,
-            Action::Begin | Action::EndStep | Action::GiveUp | Action::Add(_) | Action::Finish => 0,
+            _ if !table.plan().delays(&action) => 0,
+            Action::Finish => LINGER_MS,
+            _ => RETRY_MS,
         };
 
         if waited_ms >= delay_ms && engine.writes.log_has_capacity(&engine.base, 0) {
@@ -69,18 +72,19 @@ impl Cluster {
                     format!("node {node} is joining or leaving: wait until that is done"),
                 );
             }
-            Goal::Balance => self.replica_steps(base),
+            Goal::Balance => self.replica_steps(base, Seen(&request.shards)),
         };
 
         steps.extend_from_slice(&request.steps);
         steps.truncate(STEPS_MAX);
+        check_families(base, Seen(&request.shards), &steps)?;
         Ok(steps)
     }
 
-    fn replica_steps(&self, base: &Base) -> Vec<Step> {
+    fn replica_steps(&self, base: &Base, seen: Seen) -> Vec<Step> {
         let settled = base.state().placement.shards().iter().filter(|(_, row)| row.is_open && row.leaving.is_empty());
         let shards: BTreeMap<_, _> = settled.map(|(shard, row)| (*shard, row.staying().collect())).collect();
-        self.running_layout(base).level(shards)
+        self.running_layout(base).level(shards, seen)
     }
 }
 
@@ -98,7 +102,7 @@ pub(crate) fn stop_plan(engine: &mut Engine, query: u64) {
 /// Stops the plan if a move that is being canceled is one of its steps. It would otherwise begin that move again.
 pub(crate) fn stop_plan_of(engine: &mut Engine, canceled: MoveId) {
     let table = &engine.base.state().placement;
-    if table.plan().last_move == Some(canceled) && table.undecided().any(|(id, _)| id == canceled) {
+    if table.undecided().any(|(id, row)| id == canceled && table.is_planned(row)) {
         engine.writes.add_command(&command(PlanCommand::Stop(table.plan().id)), WaiterKind::Nobody);
     }
 }

@@ -7,8 +7,8 @@ use mortarmq_types::{Cause, ConnectionId, Partition, Seq};
 
 use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, reasons_of, settle, subscribe};
 
-const LOW: DiskState = DiskState { is_low: true, free_bytes: 3 << 20, missing_bytes: 125 << 20 };
-const FINE: DiskState = DiskState { is_low: false, free_bytes: 9 << 30, missing_bytes: 0 };
+const LOW: DiskState = DiskState { is_low: true, free_bytes: 3 << 20, missing_bytes: 125 << 20, low_bytes: 0 };
+const FINE: DiskState = DiskState { is_low: false, free_bytes: 9 << 30, missing_bytes: 0, low_bytes: 0 };
 const TIMEOUT_MS: u64 = 5000;
 
 fn rig_with(options: RigOptions) -> Rig {

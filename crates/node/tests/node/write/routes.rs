@@ -90,7 +90,7 @@ fn old_apply_version_keeps_routes_out_of_the_log() {
 #[test]
 fn rule_8_full_disk_passes_only_settles() {
     let (mut rig, held) = leased();
-    rig.node.handle_disk(rig.now, DiskState { is_low: true, free_bytes: 0, missing_bytes: 0 });
+    rig.node.handle_disk(rig.now, DiskState { is_low: true, free_bytes: 0, missing_bytes: 0, low_bytes: 0 });
     let ack = [(&held[0], SettleKind::Ack)];
 
     for request in [Request::Publish(routes(2..3, 1)), commit(&ack, Some(routes(2..3, 1)))] {
@@ -103,7 +103,7 @@ fn rule_8_full_disk_passes_only_settles() {
 #[test]
 fn rule_8_copies_must_fit_on_the_disk() {
     let (mut rig, topics) = bound(300, RigOptions::DEFAULT);
-    rig.node.handle_disk(rig.now, DiskState { is_low: false, free_bytes: 400 << 20, missing_bytes: 0 });
+    rig.node.handle_disk(rig.now, DiskState { is_low: false, free_bytes: 400 << 20, missing_bytes: 0, low_bytes: 0 });
 
     let mut small_and_large = PublishRunBuilder::default();
     for bytes in [100_000, 1 << 20] {

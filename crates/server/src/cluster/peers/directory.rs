@@ -150,7 +150,7 @@ mod tests {
     fn table(version: u64, rows: &[(u16, NodeStatus, &str)]) -> Arc<NodeTable> {
         let row = |(id, status, peer): &(u16, NodeStatus, &str)| {
             let addresses = NodeAddresses { peer: (*peer).to_owned(), ..NodeAddresses::default() };
-            (NodeId::new(*id), NodeRow { status: *status, incarnation: 5, addresses })
+            (NodeId::new(*id), NodeRow::new(*status, 5, addresses))
         };
         Arc::new(NodeTable { version, rows: rows.iter().map(row).collect() })
     }

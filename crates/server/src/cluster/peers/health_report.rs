@@ -1,4 +1,5 @@
-//! The state of a node's storage, which it sends to every peer so that any node can show it to operators. It affects no decision.
+//! The state of a node's storage, which it sends to every peer so that any node can show it to operators, and leaders
+//! can tell where a copy fits.
 //! It has a timer of its own, because the link between two followers is idle and carries no heartbeats.
 //!
 //! Payload of the MAC-protected frame: kind (u8, 1), disk is low (u8), free and total bytes (u64 each), corrupt ranges (u32).

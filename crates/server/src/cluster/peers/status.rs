@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use mortarmq_admin_api::{LinkStatus, NodeHealth, TOO_OLD_RELEASE};
-use mortarmq_node::{ForeignPeer, PeerFindings};
+use mortarmq_node::{ForeignPeer, NodeDisk, PeerFindings};
 use mortarmq_types::NodeId;
 use tokio::sync::watch;
 
@@ -72,8 +72,14 @@ impl PeerStatuses {
     }
 
     /// Sets the state that this node reports to its peers.
-    pub(crate) fn set_own_health(&self, health: Option<NodeHealth>) {
+    pub(crate) fn set_own_health(&self, own: NodeId, health: Option<NodeHealth>) {
         *self.own_health.lock().unwrap_or_else(PoisonError::into_inner) = health;
+        health.into_iter().for_each(|health| self.set_disk(own, health));
+    }
+
+    fn set_disk(&self, node: NodeId, health: NodeHealth) {
+        let disk = NodeDisk { free_bytes: health.disk_free_bytes, is_low: health.disk_low };
+        Arc::make_mut(&mut self.findings.lock().unwrap_or_else(PoisonError::into_inner).disks).insert(node, disk);
     }
 
     /// Records that a link is up.
@@ -159,6 +165,7 @@ impl PeerStatuses {
     /// Records a peer's health report.
     pub(crate) fn handle_health_report(&self, node: NodeId, health: NodeHealth, arrived: Instant) {
         self.with(node, |peer| peer.health = Some((health, arrived)));
+        self.set_disk(node, health);
     }
 
     /// Counts bytes written to a peer's socket.

@@ -116,7 +116,7 @@ fn groups_leave_capacity_for_new_topics() {
     };
 
     for (partitions, per_topic, what, limit) in
-        [(1, 4096, "groups in the cluster", 15_360), (256, 256, "group partitions in the cluster", 245_760)]
+        [(1, 4096, "groups in the shard", 15_360), (256, 256, "group partitions in the shard", 245_760)]
     {
         let mut bench = Bench::upgraded();
         bench.accepts([Command::RaiseApplyVersion { version: 3 }, Command::DeleteIncarnation { topic: TOPIC }]);
@@ -167,7 +167,7 @@ fn p2_nothing_changes_at_the_schema_limits_and_a_deletion_frees_their_bytes() {
     bench.accepts(["a", "b", "c"].map(|name| create(name, 1, TOPIC_BYTES)));
     bench.accepts([create("d", 1, TOPIC_BYTES - 999)]);
     bench.assert_restores();
-    let of_cluster = || Refusal::SchemaQuota { what: "bytes of schemas in the cluster", limit: 16 << 20 };
+    let of_cluster = || Refusal::SchemaQuota { what: "bytes of schemas in the shard", limit: 16 << 20 };
     bench.rejects(create("jobs", 1, 1), of_cluster());
     bench.rejects(change(2, 999, 1), of_cluster());
     bench.accepts([Command::DeleteIncarnation { topic: TopicIncarnation::new(2) }, change(1, 999, 1)]);

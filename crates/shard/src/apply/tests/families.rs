@@ -42,24 +42,24 @@ impl Bench {
         self.run(&[command]).outcomes.remove(0)
     }
 
-    fn step(&mut self, step: MoveStep) -> Outcome {
+    pub(super) fn step(&mut self, step: MoveStep) -> Outcome {
         self.outcome(family(FamilyCommand::Move(MOVE, step)))
     }
 
-    fn family_of(&self, topic: TopicIncarnation) -> Family {
+    pub(super) fn family_of(&self, topic: TopicIncarnation) -> Family {
         self.shard.state().family_of(&Entity::Topic(topic)).unwrap()
     }
 
     fn export(&mut self, topic: TopicIncarnation) -> Bytes {
         self.step(MoveStep::Send(Entity::Topic(topic)));
         assert_eq!(self.step(MoveStep::Export(self.family_of(topic))), Outcome::Done);
-        self.shard.state().moves[&MOVE].image().unwrap().bytes.clone()
+        self.shard.state().moves[&MOVE].image().unwrap().encoded()
     }
 
     fn prepare(&mut self, image: Bytes) -> Outcome {
         self.step(MoveStep::Receive);
         let unreadable = Import { image: image.clone(), ..Import::default() };
-        let import = Image::decode(image).map_or(unreadable, |image| image.without_messages());
+        let import = decode(image).map_or(unreadable, |image| image.without_messages());
 
         match self.step(MoveStep::Import(import)) {
             Outcome::Done => self.step(MoveStep::Prepare),
@@ -109,6 +109,10 @@ impl Bench {
 
 fn family(command: FamilyCommand) -> Command {
     Command::Family(command.into())
+}
+
+fn decode(bytes: Bytes) -> Result<Image, MoveError> {
+    crate::snapshot::image::decode(bytes, Default::default()).map(|state| Image::new(state, 0.into()))
 }
 
 fn refused(error: MoveError) -> Outcome {
@@ -297,7 +301,7 @@ fn p10_import_reports_where_the_batch_continues() {
 fn p1_target_takes_each_piece_once_and_needs_all() {
     let mut source = Bench::source();
     source.publish_timed(TOPIC, Times::default());
-    let whole = Image::decode(source.export(TOPIC)).unwrap().without_messages();
+    let whole = decode(source.export(TOPIC)).unwrap().without_messages();
     let mut first = whole.clone();
     first.chunks[0].first_seq = Seq::FIRST;
 
@@ -388,7 +392,7 @@ fn p11_damaged_or_nested_image_is_refused() {
 }
 
 #[test]
-fn oversized_family_stays_live() {
+fn oversized_family_stays_live_until_the_upgrade() {
     let mut bench = Bench::source();
     let tags = (0..2).map(|number| (number.to_string(), "v".repeat(PROFILE_BYTES_MAX / 2 - 100))).collect();
     let profile = Profile { tags, dead_letter_topic: Some("a".to_owned()), ..Profile::default() };
@@ -402,6 +406,9 @@ fn oversized_family_stays_live() {
     let outcome = bench.step(MoveStep::Export(bench.family_of(TOPIC)));
     assert!(matches!(outcome, Outcome::Refused(Refusal::Move(MoveError::TooLarge(_)))), "{outcome:?}");
     assert_eq!(bench.shard.state().topics.len(), 258);
+
+    bench.step(MoveStep::Close);
+    bench.at_version_4().move_to(&mut Bench::empty(1, 0).at_version_4(), TOPIC);
 }
 
 #[test]

@@ -170,7 +170,7 @@ fn p2_the_schemas_of_each_child_count_toward_the_cluster_limit() {
     const BYTES: usize = 3 << 20;
     let mut bench = Bench::upgraded();
     bench.accepts([create("other", 1, 0), change(1, 0, BYTES)].into_iter().chain((0..4).map(|it| child(it, 0))));
-    let full = || Refusal::SchemaQuota { what: "bytes of schemas in the cluster", limit: 16 << 20 };
+    let full = || Refusal::SchemaQuota { what: "bytes of schemas in the shard", limit: 16 << 20 };
     bench.rejects(attach(), full());
     bench.rejects(child(4, 0), full());
     // Five topics share the last MiB.

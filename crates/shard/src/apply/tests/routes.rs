@@ -26,7 +26,7 @@ impl Bench {
         bench
     }
 
-    fn at_version_4(mut self) -> Self {
+    pub(super) fn at_version_4(mut self) -> Self {
         self.run(&[Command::RaiseApplyVersion { version: 4 }]);
         self
     }
@@ -292,6 +292,23 @@ fn many_keys_have_any_width() {
     assert_eq!(
         bench.send_route(NewRoute { keys: &keys, ..message(0, 0) }),
         first(RouteResult::Stored { copies: 2000 })
+    );
+}
+
+#[test]
+fn no_accepted_patterns_fail_a_message_with_eight_keys() {
+    let key = ["w"; 128].join(".");
+    let mut bench = Bench::with_exchange(ExchangeType::Topic, Defaults::BUILD).at_version_4();
+    bench.run(&[topic("costly", &[])]);
+
+    // Every word of each pattern stays live until the end of the key.
+    let patterns = (1..).map(|words| format!("#{}", ".*".repeat(words)));
+    let accepted =
+        patterns.take_while(|pattern| !matches!(bench.outcome(bind("costly", pattern)), Outcome::Refused(_)));
+    assert!(accepted.count() > 5);
+    assert_eq!(
+        bench.send_route(NewRoute { keys: &[key.as_bytes(); 8], ..message(0, 0) }),
+        first(RouteResult::Stored { copies: 1 })
     );
 }
 

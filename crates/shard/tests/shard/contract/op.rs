@@ -503,7 +503,7 @@ impl Op {
                 Command::RaiseApplyVersion { version: (model.defaults().apply_version + 1).clamp(2, 3) }
             }
             Self::SetNodes { node, is_stale } => {
-                let row = NodeRow { status: NodeStatus::Leaving, incarnation: 3, addresses: Default::default() };
+                let row = NodeRow::new(NodeStatus::Leaving, 3, Default::default());
                 let version = model.nodes.version + u64::from(*is_stale);
                 Command::SetNodes(NodeTable { version, rows: [(NodeId::new(*node), row)].into() })
             }

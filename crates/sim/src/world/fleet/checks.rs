@@ -42,7 +42,7 @@ impl Fleet {
 
     /// The shards that were not removed.
     pub(super) fn listed_shards(&self) -> impl Iterator<Item = usize> {
-        (0..self.shards.len()).filter(|shard| !self.table().removed().contains_key(&shard_id(*shard)))
+        (0..self.shards.len()).filter(|shard| !self.table().is_removed(shard_id(*shard)))
     }
 
     /// Describes what the controller or the hosts have yet to do, if anything.

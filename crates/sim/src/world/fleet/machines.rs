@@ -1,15 +1,17 @@
 //! Starts and stops a machine's host and replicas as the server does, and injects the faults that hit all of them.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use mortarmq_node::drive::{
-    ReplicaStep, delete_replica, first_tables, is_retired, prepare_replica, read_tables, write_tables,
+    ReplicaStep, ShardRestore, abandoned_as, delete_replica, first_tables, is_retired, prepare_replica, read_tables,
+    restore_shard, set_aside, write_tables,
 };
-use mortarmq_node::{AdminOperation, Host, Node, NodeChange, NodeConfig, NodeEdit, Peer, TICK_MS};
+use mortarmq_node::{AdminOperation, Call, Host, Node, NodeChange, NodeConfig, NodeEdit, Peer, TICK_MS};
 use mortarmq_shard::placement::ShardRow;
-use mortarmq_shard::{NodeStatus, Overview};
+use mortarmq_shard::{NodeStatus, Overview, Placement};
 use mortarmq_storage::disk::create_dir_durable;
-use mortarmq_storage::{Identity, IdentityState, MemoryDisk};
+use mortarmq_storage::{Disk, Identity, IdentityState, MemoryDisk};
 use mortarmq_types::{MonotonicTime, ShardId};
 
 use super::{CONNECTIONS_PER_SHARD, Fleet, shard_id};
@@ -121,7 +123,8 @@ impl Fleet {
         let leader = self.shards[0].wait_for_leader();
         let edit = NodeEdit::Invite(spare.clone().map(with_addresses).collect());
         let configured = self.nodes().map(with_addresses).collect();
-        self.shards[0].admin(leader, AdminOperation::Nodes(NodeChange { edit, configured, dry_run: false }));
+        self.shards[0]
+            .admin(leader, AdminOperation::Nodes(NodeChange { edit, configured, dry_run: false, shards: Vec::new() }));
 
         for node in spare {
             let peer = Peer { node_id: node_id(node), data_incarnation: 2 };
@@ -152,7 +155,7 @@ impl Fleet {
             *saved_version = tables.version;
         }
         for (shard, row) in tables.placement.shards().iter().chain(tables.placement.removed()) {
-            self.delete_if_retired(node, *shard, row);
+            self.remove_if_left(node, *shard, row);
             if row.replicas.contains_key(&node_id(node)) {
                 self.run_replica(node, *shard, row);
             }
@@ -161,7 +164,46 @@ impl Fleet {
 
     /// Adds the world of the next shard, in which no replica runs yet.
     pub(super) fn add_world(&mut self) {
-        let shard = self.shards.len();
+        self.shards.push(self.new_world(self.shards.len()));
+    }
+
+    /// Recovers a shard that has lost its majority from its replica on a node, as an operator does. That node is then down.
+    ///
+    /// The shard gets a new log, so it continues in a new world with the same disks, and without clients.
+    ///
+    /// # Panics
+    /// If the recovery or the restore is refused.
+    pub fn recover_shard(&mut self, shard: usize, node: usize) {
+        let id = shard_id(shard);
+        let awaits_restore = |table: &Placement| table.shards()[&id].awaits_restore;
+        for _ in 0..RECOVERY_ATTEMPTS {
+            _ = self.ask(node, Call::Admin(AdminOperation::RecoverShard { shard: id, node: node_id(node) }));
+            if self.run_until(1000, |fleet| awaits_restore(&fleet.host(node).tables().placement)) {
+                break;
+            }
+        }
+
+        let tables = self.host(node).tables().clone();
+        self.kill(node);
+        let mut script = self.new_world(shard);
+        for (machine, old) in script.world.nodes.iter_mut().zip(&mut self.shards[shard].world.nodes) {
+            std::mem::swap(&mut machine.disk, &mut old.disk);
+        }
+
+        // Each of a machine's shards has a disk of its own here, and the restore needs the node's files beside the replica.
+        let disk: Arc<dyn Disk> = Arc::new(script.disk(node).clone());
+        let data_dir = Path::new(DATA_DIR);
+        owner(node).write(&*disk, data_dir).expect("the disk has no faults");
+        write_tables(&*disk, data_dir, CLUSTER_ID, &tables).expect("the disk has no faults");
+        write_tables(&self.machines[node].disk, data_dir, CLUSTER_ID, &tables).expect("the disk has no faults");
+
+        let options = ShardRestore { shard: id, allows_damage: false, random: script.world.loss.next_u64() };
+        restore_shard(&disk, (data_dir, data_dir), options, &mut |_| {}).expect("the replica is whole");
+        self.shards[shard] = script;
+        self.seen.overviews[shard].version = 0;
+    }
+
+    fn new_world(&self, shard: usize) -> Script {
         let seed = self.settings.seed ^ (shard as u64) << 40;
         let mut script = Script::unstarted(Settings { seed, ..self.settings.clone() });
 
@@ -181,12 +223,16 @@ impl Fleet {
             machine.is_spare = true;
             machine.joins = true;
         }
-        self.shards.push(script);
+        script
     }
 
-    fn delete_if_retired(&mut self, node: usize, shard: ShardId, row: &ShardRow) {
+    fn remove_if_left(&mut self, node: usize, shard: ShardId, row: &ShardRow) {
         let script = &mut self.shards[shard.get() as usize];
-        if is_retired(script.disk(node), Path::new(DATA_DIR), &owner(node), (shard, row)) {
+        if let Some(new_name) = abandoned_as(script.disk(node), Path::new(DATA_DIR), &owner(node), (shard, row)) {
+            script.world.restart(node);
+            set_aside(script.disk(node), Path::new(DATA_DIR), shard, &new_name).expect("the disk has no faults");
+            switch_off(script, node);
+        } else if is_retired(script.disk(node), Path::new(DATA_DIR), &owner(node), (shard, row)) {
             script.world.restart(node);
             delete_replica(script.disk(node), Path::new(DATA_DIR), shard).expect("the disk has no faults");
             switch_off(script, node);
@@ -262,3 +308,6 @@ fn disk_with_data_dir() -> MemoryDisk {
     create_dir_durable(&disk, Path::new(DATA_DIR)).expect("the disk has no faults");
     disk
 }
+
+/// A recovery is refused until its shard has had no leader for ten seconds.
+const RECOVERY_ATTEMPTS: usize = 20;

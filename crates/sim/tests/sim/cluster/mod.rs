@@ -4,12 +4,14 @@
 mod apply_version;
 mod calls;
 mod catch_up;
+mod changes;
 mod copies;
 mod failover;
 mod leases;
 mod links;
 mod moves;
 mod moving_workloads;
+mod placement;
 mod quorum;
 mod random;
 mod readmit;

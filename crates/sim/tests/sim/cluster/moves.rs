@@ -20,13 +20,13 @@ use super::routes::{change, creation};
 use super::shards::{add_clients, assert_catches, publish, two_shards};
 use crate::support::{corrupt_record, message, message_with, set_disk_low};
 
-fn move_to(fleet: &mut Fleet, topic: TopicIncarnation, shard: usize) -> Decision {
+pub(super) fn move_to(fleet: &mut Fleet, topic: TopicIncarnation, shard: usize) -> Decision {
     let id = fleet.begin_move(0, topic, shard);
     fleet.finish_move(id)
 }
 
 /// Stores about one piece of a move for each four messages.
-fn fill(fleet: &mut Fleet, topic: TopicIncarnation, messages: usize) {
+pub(super) fn fill(fleet: &mut Fleet, topic: TopicIncarnation, messages: usize) {
     for _ in 0..messages {
         fleet.ask(0, Call::Publish(message_with(topic, 0, 0, &[7; 1000]))).unwrap();
     }
@@ -58,11 +58,11 @@ fn settle(fleet: &mut Fleet, ack: &Call) -> Settlement {
     results[0]
 }
 
-fn shard_of(fleet: &Fleet, topic: TopicIncarnation) -> usize {
+pub(super) fn shard_of(fleet: &Fleet, topic: TopicIncarnation) -> usize {
     fleet.table().shard_of(topic).unwrap().get() as usize
 }
 
-fn stored(fleet: &Fleet, topic: TopicIncarnation) -> u64 {
+pub(super) fn stored(fleet: &Fleet, topic: TopicIncarnation) -> u64 {
     let shard = &fleet.shards()[shard_of(fleet, topic)];
     let state = shard.node(shard.leader().unwrap()).shard().state();
     state.topics[&topic].partitions.iter().map(|partition| partition.last_seq.get()).sum()
@@ -82,7 +82,7 @@ fn has_files(fleet: &Fleet, shard: usize, topic: TopicIncarnation) -> bool {
     fleet.shards()[shard].files(2, "topics", "").iter().any(|path| path.to_string_lossy().contains(&topic.to_hex()))
 }
 
-fn assert_aborted(decision: &Decision, expected: &str) {
+pub(super) fn assert_aborted(decision: &Decision, expected: &str) {
     assert!(matches!(decision, Decision::Aborted(reason) if reason.contains(expected)), "{decision:?}");
 }
 

@@ -113,7 +113,7 @@ fn run(seed: u64) -> Placement {
 
 /// Requests a rebalance that sends every topic to a random shard, or the removal of the last shard.
 fn start_plan(fleet: &mut Fleet, rng: &mut Rng, node: usize) {
-    let mut plan = NewPlan { goal: Goal::Remove(ShardId::new(2)), steps: Vec::new(), dry_run: false };
+    let mut plan = NewPlan::new(Goal::Remove(ShardId::new(2)), false);
     if !rng.one_in(3) {
         plan.goal = Goal::Balance;
         for row in fleet.table().topics() {
@@ -124,28 +124,21 @@ fn start_plan(fleet: &mut Fleet, rng: &mut Rng, node: usize) {
     fleet.call(node, Call::Admin(AdminOperation::StartPlan(plan)));
 }
 
-/// A seed's producers and consumers. Its operators are left out, because they inspect the state of one shard.
+/// A seed's producers and consumers, and its operator's redrives, purges and seeks. Its scrapes and its changes of the catalog are left
+/// out, because their checks inspect the state of one shard.
 fn workload(seed: u64, rng: &mut Rng) -> Plan {
     let Plan { settings: drawn, mut steps, .. } = draw(seed);
     steps.retain(|step| {
-        use Action::{Die, Leave, Publish, Repeat, ResetConsumer, ResetProducer, Stall};
+        use Action::{Attach, Change, Delete, Detach, Scrape};
         step.at_us < WORK_MS * 1000
-            && matches!(
-                step.what,
-                Publish { .. }
-                    | Repeat { .. }
-                    | ResetProducer { .. }
-                    | ResetConsumer { .. }
-                    | Die { .. }
-                    | Leave { .. }
-                    | Stall { .. }
-            )
+            && !matches!(step.what, Attach { .. } | Change { .. } | Delete { .. } | Detach { .. } | Scrape)
     });
 
     let settings = Settings {
         spare_nodes: 2,
         work_ms: WORK_MS,
         operations: 0,
+        admin_calls: 1,
         move_piece_bytes: *rng.pick(&[4096, 65_536]),
         amqp_clients: *rng.pick(&[0, 0, 1, 2]),
         topics: drawn.topics,

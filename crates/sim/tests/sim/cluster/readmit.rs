@@ -270,8 +270,13 @@ fn p11_old_build_is_not_readmitted() {
 fn p11_old_build_is_not_added() {
     let (mut sim, _, leader) = idle(Script::settings(96), 1);
     let entry = |node| (node_id(node), NodeAddresses { peer: format!("n{node}:1"), client: "c:1".into(), http: None });
-    let edit = NodeEdit::Resize { add: vec![entry(3)], remove: Vec::new(), sizes: SizeRule::Any };
-    let add = AdminOperation::Nodes(NodeChange { edit, configured: (0..3).map(entry).collect(), dry_run: false });
+    let edit = NodeEdit::Resize { add: vec![entry(3)], remove: Vec::new(), sizes: SizeRule::Any, are_voters: false };
+    let add = AdminOperation::Nodes(NodeChange {
+        edit,
+        configured: (0..3).map(entry).collect(),
+        dry_run: false,
+        shards: Vec::new(),
+    });
     sim.admin(leader, add.clone());
     sim.run_for(500);
 

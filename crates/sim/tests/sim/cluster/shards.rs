@@ -17,7 +17,7 @@ use mortarmq_util::testing::Sample;
 
 use crate::support::{message, message_with, node_id};
 
-fn five_nodes(seed: u64) -> Fleet {
+pub(super) fn five_nodes(seed: u64) -> Fleet {
     Fleet::new(Settings { spare_nodes: 2, ..Script::settings(seed) })
 }
 
@@ -48,10 +48,15 @@ fn deletion(name: &str) -> Call {
 }
 
 pub(super) fn replica_move(shard: u32, from: usize, to: usize) -> Call {
-    Call::Admin(AdminOperation::MoveReplica { shard: ShardId::new(shard), from: node_id(from), to: node_id(to) })
+    Call::Admin(AdminOperation::MoveReplica {
+        shard: ShardId::new(shard),
+        from: node_id(from),
+        to: node_id(to),
+        shards: None,
+    })
 }
 
-fn replicas(fleet: &Fleet, shard: u32) -> Vec<u16> {
+pub(super) fn replicas(fleet: &Fleet, shard: u32) -> Vec<u16> {
     fleet.table().shards()[&ShardId::new(shard)].replicas.keys().map(|node| node.get()).collect()
 }
 
@@ -103,7 +108,7 @@ fn p12_calls_outlive_the_removal_of_their_shard() {
     for seed in 1..=10 {
         let (mut fleet, [_, topic]) = two_shards(seed);
         let shard = ShardId::new(1);
-        let plan = NewPlan { goal: Goal::Remove(shard), steps: Vec::new(), dry_run: false };
+        let plan = NewPlan::new(Goal::Remove(shard), false);
         fleet.ask(0, Call::Admin(AdminOperation::StartPlan(plan))).unwrap();
 
         let mut reads = Vec::new();
@@ -186,10 +191,9 @@ fn p12_a_shard_that_is_listed_as_healthy_can_lose_its_leader() {
 #[test]
 fn p12_a_replica_stays_until_its_successor_has_caught_up() {
     let (mut fleet, [_, topic]) = two_shards(9);
-    fleet.kill(0);
-    fleet.run_for(2000);
     fleet.ask(1, replica_move(1, 4, 0)).unwrap();
-    fleet.run_for(3000);
+    fleet.kill(0);
+    fleet.run_for(5000);
 
     fleet.kill(3);
     fleet.run_for(2000);
@@ -206,6 +210,9 @@ fn leaders_spread_after_a_minute_and_pass_over_a_dead_node() {
     let mut fleet = five_nodes(10);
     for shard in 1..=3 {
         fleet.add_shard(&[2, 3, 4]);
+        while fleet.table().topic_count(ShardId::new(shard)) == 0 {
+            fleet.declare(0, &format!("t{}", fleet.table().topics().count()));
+        }
         fleet
             .ask(0, Call::Admin(AdminOperation::TransferShard { shard: ShardId::new(shard), to: node_id(2) }))
             .unwrap();

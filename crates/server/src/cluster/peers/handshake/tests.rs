@@ -145,7 +145,7 @@ fn handshake_follows_node_table() {
     };
     assert_eq!(verdicts(&added), [Ok(()), Ok(()), Err(Refusal::Unknown)]);
 
-    let row = |status, incarnation| NodeRow { status, incarnation, addresses: Default::default() };
+    let row = |status, incarnation| NodeRow::new(status, incarnation, Default::default());
     let rows = [(2, row(NodeStatus::Removed, 1)), (3, row(NodeStatus::Wanted, 0))];
     let rows = rows.map(|(node, row)| (NodeId::new(node), row)).into();
     listener.directory.adopt(NodeTable { version: 1, rows }.into());

@@ -15,7 +15,7 @@ impl Bench {
 
     /// Takes the plan's actions until it waits or ends.
     fn advance_plan(&mut self) {
-        while self.places().next_action().is_some() {
+        while self.places().next_action(3).is_some() {
             self.placement(PlacementCommand::Plan(PlanCommand::Advance(self.places().plan().actions)));
         }
     }
@@ -25,7 +25,7 @@ impl Bench {
         let (id, row) = self.places().undecided().next().expect("a move runs");
         let commit = CommitMove(id, Family([row.entity.clone()].into()));
         self.placement(abort.map_or(commit, |reason| AbortMove(id, reason.to_owned())));
-        assert_eq!(self.places().next_action(), None, "the family is not live yet");
+        assert_eq!(self.places().next_action(3), None, "the family is not live yet");
 
         self.confirm_and_advance();
     }
@@ -69,7 +69,7 @@ fn p1_removal_waits_for_every_topic_and_exchange() {
     first.placement(Register(ONE, NodeId::new(1), 7));
     first.placement(move_a());
     first.placement(start(Goal::Remove(ONE), &[]));
-    assert_eq!(first.places().next_action(), None, "a family is on its way in");
+    assert_eq!(first.places().next_action(3), None, "a family is on its way in");
 
     let family = Family([Entity::Topic(first.id_of("a").unwrap()), Entity::Exchange("events".into())].into());
     first.placement(CommitMove(1.into(), family));

@@ -56,6 +56,7 @@ pub(super) fn of_command(effects: &[Effect], index: u64) -> Vec<&Effect> {
         | Effect::Import(_)
         | Effect::Exported(_)
         | Effect::Adopted(_)
+        | Effect::Chore(_)
         | Effect::Jumped(..)
         | Effect::TopicMoved(_) => None,
     };

@@ -1,0 +1,156 @@
+//! The image of a paused family, and its arrival in the target.
+//!
+//! Encoding and decoding take time in proportion to the family. Both are pure functions whose results are cached, so a node runs
+//! them on another thread ahead of the command that needs them. `apply` gives the same result without that, only later.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use mortarmq_types::ClusterTime;
+
+use super::{Family, LastRows, Move, MoveError, Tables};
+use crate::command::{Chunk, Import, StatePiece};
+use crate::snapshot::image;
+use crate::state::State;
+
+/// A family that is live in no shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Image {
+    /// A state that holds nothing else.
+    pub state: Arc<State>,
+    /// The time of this shard at which it got the image; 0 before apply version 4.
+    pub(crate) since: ClusterTime,
+    encoded: Cache<Bytes>,
+}
+
+/// The state that a target has received, besides the files.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Arrival {
+    /// The parts of the encoded image.
+    pub(crate) parts: Vec<Bytes>,
+    pub(crate) tables: Tables,
+    decoded: Cache<Result<Arc<State>, MoveError>>,
+}
+
+/// Work for a thread other than the event loop.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Chore {
+    /// Decodes an image that has arrived.
+    Decode(Arrival),
+    /// Frees the memory of a closed move.
+    Free(Move),
+}
+
+/// A value that is computed once for all clones. It follows from other fields, so it takes no part in comparisons.
+#[derive(Clone)]
+struct Cache<T>(Arc<(OnceLock<T>, AtomicBool)>);
+
+impl Image {
+    pub(crate) fn new(state: Arc<State>, since: ClusterTime) -> Self {
+        Self { state, since, encoded: Cache::default() }
+    }
+
+    /// Its topics and exchanges.
+    #[must_use]
+    pub fn family(&self) -> Family {
+        Family(self.state.entities().collect())
+    }
+
+    /// The bytes that the target needs. From apply version 4 on, they lack the [`Tables`]. The first call is slow.
+    #[must_use]
+    pub fn encoded(&self) -> Bytes {
+        self.encoded.0.0.get_or_init(|| image::encode(&self.state)).clone()
+    }
+
+    /// An import of the whole image that skips all messages, for tests without files.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_messages(&self) -> Import {
+        let mut import = Import { image: self.encoded(), ..Import::default() };
+        if self.state.copies_tables() {
+            let (rows, _) = Tables::of(&self.state, &self.family()).rows_after(&LastRows::default(), usize::MAX);
+            import.state = Some(StatePiece { rows, ..StatePiece::default() });
+        }
+
+        for (&topic, found) in &self.state.topics {
+            for (number, stored) in (0..).zip(&found.partitions) {
+                let first_seq = stored.last_seq.next();
+                import.chunks.push(Chunk { topic, partition: number.into(), first_seq, ..Chunk::default() });
+            }
+        }
+        import
+    }
+}
+
+impl Arrival {
+    pub(crate) fn new(parts: Vec<Bytes>, tables: Tables) -> Self {
+        Self { parts, tables, decoded: Cache::default() }
+    }
+
+    /// The last rows that it has of the family's tables.
+    #[must_use]
+    pub fn last_rows(&self) -> LastRows {
+        self.tables.last_rows()
+    }
+
+    /// Whether `Prepare` would decode more than this many bytes.
+    #[must_use]
+    pub fn has_undecoded(&self, bytes: u64) -> bool {
+        let image_bytes: usize = self.parts.iter().map(Bytes::len).sum();
+        self.decoded.0.0.get().is_none() && image_bytes as u64 + self.tables.bytes() > bytes
+    }
+
+    /// The chore of decoding it, unless that was handed out before.
+    #[must_use]
+    pub fn take_chore(&self) -> Option<Chore> {
+        (!self.decoded.0.1.swap(true, Ordering::Relaxed)).then(|| Chore::Decode(self.clone()))
+    }
+
+    /// Must be called after every change.
+    pub(crate) fn forget_decoded(&mut self) {
+        self.decoded = Cache::default();
+    }
+
+    pub(crate) fn decoded(&self) -> Result<Arc<State>, MoveError> {
+        self.decoded.0.0.get_or_init(|| image::decode(self.parts.concat().into(), self.tables.clone())).clone()
+    }
+}
+
+impl Chore {
+    /// Does the work. The caller then drops the chore on the same thread.
+    pub fn run(&self) {
+        match self {
+            Self::Decode(arrival) => _ = arrival.decoded(),
+            Self::Free(_) => {}
+        }
+    }
+}
+
+impl State {
+    /// Whether a move copies the [`Tables`] of this state's families apart from their images.
+    #[must_use]
+    pub fn copies_tables(&self) -> bool {
+        self.defaults().apply_version >= 4
+    }
+}
+
+impl<T> Default for Cache<T> {
+    fn default() -> Self {
+        Self(Arc::default())
+    }
+}
+
+impl<T> PartialEq for Cache<T> {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl<T> Eq for Cache<T> {}
+
+impl<T> std::fmt::Debug for Cache<T> {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("Cache")
+    }
+}
