@@ -408,6 +408,20 @@ tests:
           - exp_labels: {shard: "1", severity: page, runbook: RB-9}
             exp_annotations: {summary: "shard 1 has no leader, so its topics are stopped"}
 
+  - name: a shard lacks a replica across a failover, until it is rebuilt
+    interval: 1m
+    input_series:
+      - {series: 'mortarmq_shard_missing_replicas{instance="a", shard="1"}', values: '0x4 1x2 stale'}
+      - {series: 'mortarmq_shard_missing_replicas{instance="b", shard="1"}', values: '_x8 1x4 0x5'}
+    alert_rule_test:
+      - {eval_time: 8m, alertname: MortarMQShardLacksReplicas}
+      - eval_time: 11m
+        alertname: MortarMQShardLacksReplicas
+        exp_alerts:
+          - exp_labels: {shard: "1", severity: ticket, runbook: RB-9}
+            exp_annotations: {summary: "shard 1 lacks 1 of its replicas"}
+      - {eval_time: 15m, alertname: MortarMQShardLacksReplicas}
+
   - name: a move copies, stalls across a failover, and ends
     interval: 1m
     input_series:

@@ -105,6 +105,13 @@ groups:
         labels: {severity: page, runbook: RB-9}
         annotations:
           summary: "shard {{ $labels.shard }} has no leader, so its topics are stopped"
+      # Only the shard's leader exports this, and it may change while the alert is pending.
+      - alert: MortarMQShardLacksReplicas
+        expr: max without(instance, pod, node) (mortarmq_shard_missing_replicas) > 0
+        for: 5m
+        labels: {severity: ticket, runbook: RB-9}
+        annotations:
+          summary: "shard {{ $labels.shard }} lacks {{ $value }} of its replicas"
       - record: mortarmq:move_copied_bytes:max
         expr: max without(instance, pod, node) (mortarmq_move_copied_bytes)
       - alert: MortarMQMoveStuck

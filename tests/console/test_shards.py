@@ -68,9 +68,10 @@ def test_one_shard_goes_unmentioned_and_is_rarely_polled(page, node, status):
 def test_the_table_shows_each_state_and_the_leaving_replicas(page, node):
     shard = {"leader_id": 2, "replicas": [0, 1, 2], "leaving": [], "open": True, "topics": 7, "bytes": 2048}
     leaderless = {"leader_id": None, "bytes": None, "quorum_state": 2}
+    lacking = {"wanted_replicas": 3, "missing_replicas": 1}
     shards = [
         shard | {"id": 0, "quorum_state": 0},
-        shard | {"id": 1, "quorum_state": 1, "leaving": [1, 5]},
+        shard | {"id": 1, "quorum_state": 1, "leaving": [1, 5], "down": [0]} | lacking,
         shard | {"id": 2} | leaderless,
         shard | {"id": 3, "open": False, "topics": 0} | leaderless,
     ]
@@ -78,12 +79,13 @@ def test_the_table_shows_each_state_and_the_leaving_replicas(page, node):
     page.goto(node.console)
     rows = [
         ["0", "healthy", "2", "0, 1, 2", "7", "2 KiB"],
-        ["1", "degraded", "2", "0, 1 (leaving), 2, 5 (leaving)", "7", "2 KiB"],
+        ["1", "degraded", "2", "0 (down), 1 (leaving), 2, 5 (leaving)", "7", "2 KiB"],
         ["2", "no leader", "–", "0, 1, 2", "7", "–"],
         ["3", "opening", "–", "0, 1, 2", "0", "–"],
     ]
     expect(page.get_by_role("group", name="Shards").get_by_role("cell")).to_have_text([c for row in rows for c in row])
-    expect(page.get_by_role("list", name="Problems").get_by_role("listitem")).to_have_text([re.compile("^Shard 2 ")])
+    problems = page.get_by_role("list", name="Problems").get_by_role("listitem")
+    expect(problems).to_have_text([re.compile("^Shard 2 "), re.compile("^Shard 1 lacks 1 of its 3 replicas")])
     expect(page.locator(".banner")).to_be_empty()
     assert not findings(page)
     page.unroute_all(behavior="wait")

@@ -12,10 +12,11 @@ import { isDown, isWorking } from "./shards.js";
 
 /** @typedef {{ text: string, tone: "warn" | "bad", runbook: [string, string] }} Problem */
 
-/** @type {Record<"quorum" | "shard" | "node" | "corrupt" | "disk" | "lost" | "link", [string, string]>} */
+/** @type {Record<"quorum" | "shard" | "replicas" | "node" | "corrupt" | "disk" | "lost" | "link", [string, string]>} */
 const RUNBOOKS = {
   quorum: ["RB-1-quorum-lost", "quorum lost"],
   shard: ["RB-9-shard-stops", "shard has no leader"],
+  replicas: ["RB-9-shard-stops", "shard lacks replicas"],
   node: ["RB-1-quorum-lost", "node down or lagging"],
   corrupt: ["RB-2-quarantine", "corrupt data"],
   disk: ["RB-4-disk-full", "disk full"],
@@ -82,6 +83,10 @@ function nodeProblems(nodes) {
       tone: "warn",
       runbook: RUNBOOKS.lost,
     });
+  }
+  for (const { id, wanted_replicas = 0, missing_replicas = 0 } of nodes.shards) {
+    const text = `Shard ${id} lacks ${missing_replicas} of its ${plural(wanted_replicas, "replica")}.`;
+    if (missing_replicas > 0) found.push({ text, tone: "warn", runbook: RUNBOOKS.replicas });
   }
   return found;
 }

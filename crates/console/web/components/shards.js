@@ -129,6 +129,8 @@ function state(shard) {
 }
 
 /** A leaving replica may have stopped voting already. @type {(shard: ShardView) => Child} */
-const replicaList = ({ replicas, leaving }) =>
-  [...new Set([...replicas, ...leaving])].map((id) => (leaving.includes(id) ? `${id} (leaving)` : id)).join(", ") ||
-  muted("unknown");
+function replicaList({ replicas, leaving, down = [] }) {
+  /** @type {(id: number) => string} */
+  const remark = (id) => (down.includes(id) ? " (down)" : leaving.includes(id) ? " (leaving)" : "");
+  return [...new Set([...replicas, ...leaving])].map((id) => `${id}${remark(id)}`).join(", ") || muted("unknown");
+}
