@@ -71,14 +71,25 @@ impl FirstUse {
     }
 }
 
+/// A key's position, and the partition of its first use, which fits in the padding.
+type Slot = (CommitIndex, u16, Partition);
+/// A key, and the rest of its first use.
+type Row = (IdempotencyKey, Seq, TopicTime);
+
+const fn read((&(commit_index, place, partition), &(key, seq, at)): (&Slot, &Row)) -> (IdempotencyKey, FirstUse) {
+    (key, FirstUse { partition, seq, commit_index, at, place })
+}
+
 /// The idempotency keys of one topic. The maps are persistent, so a snapshot shares them.
+///
+/// Checkpoints and moves read millions of keys in order. That needs no lookup by hash, each of which would miss the CPU's caches.
 ///
 /// # Invariants
 /// 1. `order` holds each key once, indexed by its first use. That order is also chronological.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keys {
-    uses: OrdMap<IdempotencyKey, FirstUse>,
-    order: OrdMap<KeyPosition, IdempotencyKey>,
+    slots: OrdMap<IdempotencyKey, Slot>,
+    order: OrdMap<Slot, Row>,
     /// A copy of the profile's `has_strict_keys`.
     pub(crate) is_strict: bool,
     /// The last purge that cleared the keys. Earlier ones no longer count, and are evicted as they age.
@@ -92,18 +103,17 @@ impl Keys {
         let mut window_ms = if self.is_strict { STRICT_WINDOW_MS } else { window_ms.max(KEEP_LEAST_MS) };
         mutant!(KeyWindowShort, window_ms -= 5000);
 
-        self.uses
-            .get(&key)
-            .copied()
-            .filter(|first| now.since_ms(first.at) < window_ms && first.commit_index > self.cleared_at)
+        let (_, first) = read(self.order.get_key_value(self.slots.get(&key)?)?);
+        (now.since_ms(first.at) < window_ms && first.commit_index > self.cleared_at).then_some(first)
     }
 
     /// Records the first use of a key, replacing an expired one.
     pub(crate) fn remember(&mut self, key: IdempotencyKey, first: FirstUse) {
-        if let Some(over) = self.uses.insert(key, first) {
-            self.order.remove(&over.position());
+        let slot = (first.commit_index, first.place, first.partition);
+        if let Some(over) = self.slots.insert(key, slot) {
+            self.order.remove(&over);
         }
-        self.order.insert(first.position(), key);
+        self.order.insert(slot, (key, first.seq, first.at));
     }
 
     /// Evicts up to `limit` keys that are at least `age_ms` old, oldest first. Strict keys go when their window ends.
@@ -112,26 +122,20 @@ impl Keys {
         let mut kept_ms = if self.is_strict { STRICT_WINDOW_MS } else { age_ms };
         mutant!(StrictKeyEvicted, kept_ms = age_ms);
 
-        let mut gone = 0;
-        while gone < limit
-            && let Some((place, key)) = self.order.get_min().copied()
-            && now.since_ms(self.uses[&key].at) >= kept_ms
-        {
-            self.order.remove(&place);
-            self.uses.remove(&key);
-            gone += 1;
-        }
-        gone
+        self.forget_while(limit as usize, |first| now.since_ms(first.at) >= kept_ms) as u32
     }
 
     /// Evicts up to `limit` keys before a position, and returns their number.
     pub(crate) fn forget_before(&mut self, end: KeyPosition, limit: usize) -> usize {
+        self.forget_while(limit, |first| first.position() < end)
+    }
+
+    fn forget_while(&mut self, limit: usize, is_over: impl Fn(&FirstUse) -> bool) -> usize {
         let mut gone = 0;
         while gone < limit
-            && let Some((position, key)) = self.order.get_min().copied().filter(|(position, _)| *position < end)
+            && let Some((key, _)) = self.first().filter(|(_, first)| is_over(first))
         {
-            self.order.remove(&position);
-            self.uses.remove(&key);
+            self.order.remove(&self.slots.remove(&key).expect("invariant 1: every key has a position"));
             gone += 1;
         }
         gone
@@ -139,51 +143,51 @@ impl Keys {
 
     /// Replaces the keys with those of another table, in constant time.
     pub(crate) fn share(&mut self, other: &Self) {
-        self.uses = other.uses.clone();
+        self.slots = other.slots.clone();
         self.order = other.order.clone();
+    }
+
+    fn first(&self) -> Option<(IdempotencyKey, FirstUse)> {
+        self.order.get_min().map(|(slot, row)| read((slot, row)))
     }
 
     /// The position of the oldest key; zero without one.
     pub(crate) fn first_position(&self) -> KeyPosition {
-        self.order.get_min().map(|(position, _)| *position).unwrap_or_default()
+        self.first().map(|(_, first)| first.position()).unwrap_or_default()
     }
 
     /// The first use of the newest key.
     pub(crate) fn last(&self) -> Option<FirstUse> {
-        self.order.get_max().map(|(_, key)| self.uses[key])
+        self.order.get_max().map(|(slot, row)| read((slot, row)).1)
     }
 
     /// The keys after a position, oldest first.
     pub(crate) fn after(&self, position: KeyPosition) -> impl Iterator<Item = (IdempotencyKey, FirstUse)> {
-        self.order.range((Bound::Excluded(position), Bound::Unbounded)).map(|(_, key)| (*key, self.uses[key]))
-    }
-
-    /// All first uses, by the hashes of their keys.
-    pub(crate) fn uses(&self) -> impl Iterator<Item = &FirstUse> {
-        self.uses.values()
+        let last_slot = (position.0, position.1, Partition::new(u16::MAX));
+        self.order.range((Bound::Excluded(last_slot), Bound::Unbounded)).map(read)
     }
 
     /// The number of keys.
     #[must_use]
     pub fn len(&self) -> u64 {
-        self.uses.len() as u64
+        self.slots.len() as u64
     }
 
     /// Whether there are no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.uses.is_empty()
+        self.slots.is_empty()
     }
 
     /// When the oldest key was first used. A strict key counts as younger, so that times sort by when a key can be evicted.
     pub(crate) fn oldest(&self) -> Option<TopicTime> {
         let extra_ms = if self.is_strict { STRICT_WINDOW_MS - KEEP_LEAST_MS } else { 0 };
-        self.order.get_min().map(|(_, key)| self.uses[key].at.after_ms(extra_ms))
+        self.first().map(|(_, first)| first.at.after_ms(extra_ms))
     }
 
     /// All keys, oldest first.
-    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (IdempotencyKey, &FirstUse)> {
-        self.order.values().map(|key| (*key, &self.uses[key]))
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (IdempotencyKey, FirstUse)> {
+        self.order.iter().map(read)
     }
 
     /// Asserts every numbered invariant.
@@ -191,14 +195,14 @@ impl Keys {
     /// # Panics
     /// If an invariant is violated.
     pub fn check(&self) {
-        assert_eq!(self.uses.len(), self.order.len(), "invariant 1: every key has a position");
-        let mut before = TopicTime::ZERO;
-        for ((commit_index, place), key) in &self.order {
-            let first = self.uses.get(key).expect("invariant 1: every position has a key");
-            assert_eq!((first.commit_index, first.place), (*commit_index, *place), "invariant 1: {key:?}");
-            assert!(before <= first.at, "invariant 1: {key:?} at {} follows {before}", first.at);
-            before = first.at;
+        assert_eq!(self.slots.len(), self.order.len(), "invariant 1: every key has a position");
+        for (slot, (key, ..)) in &self.order {
+            assert_eq!(self.slots.get(key), Some(slot), "invariant 1: {key:?}");
         }
+
+        let uses = self.iter().map(|(_, first)| first);
+        let is_ordered = uses.is_sorted_by(|one, next| one.position() < next.position() && one.at <= next.at);
+        assert!(is_ordered, "invariant 1: positions are unique and chronological");
     }
 }
 

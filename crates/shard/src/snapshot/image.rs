@@ -95,7 +95,8 @@ fn take_outline(bytes: &mut Bytes) -> Option<Bytes> {
 fn add_keys(state: &mut State, owner: &Entity, keys: &Keys) -> Option<()> {
     let head = Head::of(state);
     let fit = |own: &Keys, last_seqs: &[Seq], clock: ClockOffsets| {
-        own.is_empty() && keys.uses().all(|used| used.is_past(last_seqs, head.commit_index, head.now(clock).cluster))
+        own.is_empty()
+            && keys.iter().all(|(_, used)| used.is_past(last_seqs, head.commit_index, head.now(clock).cluster))
     };
 
     match owner {
