@@ -3,7 +3,6 @@
 //! Encoding and decoding take time in proportion to the family. Both are pure functions whose results are cached, so a node runs
 //! them on another thread ahead of the command that needs them. `apply` gives the same result without that, only later.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -31,20 +30,22 @@ pub struct Arrival {
     pub(crate) parts: Vec<Bytes>,
     pub(crate) tables: Tables,
     decoded: Cache<Result<Arc<State>, MoveError>>,
+    /// Each chore that is to fill `decoded` holds a clone of this.
+    claim: Cache<Arc<()>>,
 }
 
 /// Work for a thread other than the event loop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Chore {
-    /// Decodes an image that has arrived.
-    Decode(Arrival),
+    /// Decodes an image that has arrived. While the second field lives, the arrival hands out no other such chore.
+    Decode(Arrival, Arc<()>),
     /// Frees the memory of a closed move.
     Free(Move),
 }
 
 /// A value that is computed once for all clones. It follows from other fields, so it takes no part in comparisons.
 #[derive(Clone)]
-struct Cache<T>(Arc<(OnceLock<T>, AtomicBool)>);
+struct Cache<T>(Arc<OnceLock<T>>);
 
 impl Image {
     pub(crate) fn new(state: Arc<State>, since: ClusterTime) -> Self {
@@ -60,7 +61,7 @@ impl Image {
     /// The bytes that the target needs. From apply version 4 on, they lack the [`Tables`]. The first call is slow.
     #[must_use]
     pub fn encoded(&self) -> Bytes {
-        self.encoded.0.0.get_or_init(|| image::encode(&self.state)).clone()
+        self.encoded.0.get_or_init(|| image::encode(&self.state)).clone()
     }
 
     /// An import of the whole image that skips all messages, for tests without files.
@@ -85,7 +86,7 @@ impl Image {
 
 impl Arrival {
     pub(crate) fn new(parts: Vec<Bytes>, tables: Tables) -> Self {
-        Self { parts, tables, decoded: Cache::default() }
+        Self { parts, tables, ..Self::default() }
     }
 
     /// The last rows that it has of the family's tables.
@@ -98,22 +99,24 @@ impl Arrival {
     #[must_use]
     pub fn has_undecoded(&self, bytes: u64) -> bool {
         let image_bytes: usize = self.parts.iter().map(Bytes::len).sum();
-        self.decoded.0.0.get().is_none() && image_bytes as u64 + self.tables.bytes() > bytes
+        self.decoded.0.get().is_none() && image_bytes as u64 + self.tables.bytes() > bytes
     }
 
-    /// The chore of decoding it, unless that was handed out before.
+    /// The chore of decoding it, unless one exists. A replay drops its chores without running them.
     #[must_use]
     pub fn take_chore(&self) -> Option<Chore> {
-        (!self.decoded.0.1.swap(true, Ordering::Relaxed)).then(|| Chore::Decode(self.clone()))
+        let claim = self.claim.0.get_or_init(Arc::default);
+        (Arc::strong_count(claim) == 1).then(|| Chore::Decode(self.clone(), Arc::clone(claim)))
     }
 
     /// Must be called after every change.
     pub(crate) fn forget_decoded(&mut self) {
         self.decoded = Cache::default();
+        self.claim = Cache::default();
     }
 
     pub(crate) fn decoded(&self) -> Result<Arc<State>, MoveError> {
-        self.decoded.0.0.get_or_init(|| image::decode(self.parts.concat().into(), self.tables.clone())).clone()
+        self.decoded.0.get_or_init(|| image::decode(self.parts.concat().into(), self.tables.clone())).clone()
     }
 }
 
@@ -121,7 +124,7 @@ impl Chore {
     /// Does the work. The caller then drops the chore on the same thread.
     pub fn run(&self) {
         match self {
-            Self::Decode(arrival) => _ = arrival.decoded(),
+            Self::Decode(arrival, _) => _ = arrival.decoded(),
             Self::Free(_) => {}
         }
     }
@@ -152,5 +155,20 @@ impl<T> Eq for Cache<T> {}
 impl<T> std::fmt::Debug for Cache<T> {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str("Cache")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Arrival;
+
+    #[test]
+    fn dropped_chore_is_handed_out_again() {
+        let arrival = Arrival::default();
+        let chore = arrival.take_chore();
+        assert!(chore.is_some() && arrival.take_chore().is_none());
+
+        drop(chore);
+        assert!(arrival.take_chore().is_some());
     }
 }
