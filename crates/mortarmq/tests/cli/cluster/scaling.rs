@@ -150,6 +150,8 @@ fn missing_replicas_and_a_leaderless_shard_are_named() {
 
     machines.kill(&[3]);
     let list = wait_for(LONG, || Some(machines.nodes[0].run(&["topics", "list"])).filter(|list| list.code != Some(0)));
+    assert!(list.stderr.contains("shard 1 has no leader") && list.stderr.contains("--partial"), "{list:?}");
+    let list = machines.nodes[0].run(&["topics", "list", "--partial"]);
     assert!(list.stdout.starts_with("old\t") && list.stderr.contains("lacks the topics of shard 1"), "{list:?}");
     let deletion = machines.nodes[0].run(&["topics", "delete", "new", "--yes"]);
     assert!(deletion.stderr.contains("shard 1 has no leader"), "{deletion:?}");

@@ -116,7 +116,7 @@ fn p1_a_second_shard_survives_kills_and_a_lost_replica_under_load() {
     std::fs::remove_dir_all(machines.data(4).join("shards/1")).unwrap();
     machines.restart(4);
     load.go_on();
-    let is_healthy = |rows: String| rows.lines().all(|row| row.ends_with("\t0"));
+    let is_healthy = |rows: String| rows.lines().all(|row| row.ends_with("\t0\t\t0"));
     wait_for(LONG, || {
         (machines.data(4).join("shards/1/journal").exists() && is_healthy(machines.run(&["shards", "list"]).stdout))
             .then_some(())

@@ -30,7 +30,7 @@ fn recover_on(machines: &mut Machines, node: usize) {
 }
 
 fn wait_for_replicas(machines: &Machines) {
-    let is_whole = |row: &str| row.split('\t').nth(2).unwrap().split(',').count() == 3 && row.ends_with("\t0");
+    let is_whole = |row: &str| row.split('\t').nth(2).unwrap().split(',').count() == 3 && row.ends_with("\t0\t\t0");
     wait_for(LONG, || eventually(&machines.nodes[0], &["shards", "list"]).lines().all(is_whole).then_some(()));
 }
 
@@ -152,10 +152,15 @@ fn p1_old_backup_of_a_shard_yields_to_the_table() {
 fn shard_without_any_data_can_be_given_up() {
     let mut machines = Machines::with_two_shards();
     create_in_shard_1(&machines.nodes[0], "jobs");
-    machines.kill(&[3, 4]);
 
-    // This leaves node 1 with a replica that never gets any data.
+    // This leaves node 1 with a replica that never gets any data: it cannot start until its shard has lost the majority.
+    let obstacle = machines.data(1).join("shards");
+    std::fs::write(&obstacle, "").unwrap();
     machines.nodes[0].rows(&["shards", "move", "1", "3", "1", "--no-wait"]);
+    machines.kill(&[3, 4]);
+    std::fs::remove_file(obstacle).unwrap();
+    wait_for(LONG, || machines.data(1).join("shards/1").exists().then_some(()));
+
     let on_dead_node = ["shards", "recover", "1", "4", "--force"];
     wait_for(LONG, || machines.nodes[0].run(&on_dead_node).stderr.contains("node 4 is not running").then_some(()));
     recover_on(&mut machines, 1);
