@@ -29,8 +29,8 @@ fn clients_cannot_tell_where_their_topics_are() {
 }
 
 #[test]
-fn forgotten_keys_are_visible() {
-    assert_catches(Mutant::ImageOmitsKeys, || (1..=4).for_each(compare), "differs");
+fn moved_topic_that_seems_deleted_is_noticed() {
+    assert_catches(Mutant::MovedMeansGone, || (1..=2).for_each(compare), "differs");
 }
 
 #[test]
