@@ -55,9 +55,15 @@ fn upgrade_during_moves(run: &mut Run) -> Outcome {
         run.parts().0.until_shards("the move ends", |view| !is_moving(view))?;
     }
 
+    run.add_clients(Protocol::Amqp)?;
     let target = 1 - shard_of_topic(run)?;
     move_topic(run, target, "")?;
     held.settle(run.parts().0.network().of(1))?;
+
+    run.attach_children()?;
+    run.add_clients(Protocol::Http)?;
+    run.serves_http()?;
+    run.serves_amqp()?;
     run.parts().1.end_round_trips(round_trips)
 }
 
