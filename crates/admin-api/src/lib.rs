@@ -69,7 +69,7 @@ pub use sqs::{SqsConfig, SqsView};
 pub use stats::{
     ForwardingStats, GroupPartitionStats, GroupStats, PartitionStats, RetentionHold, StatsView, TopicStats,
 };
-pub use summary::{StalledGroup, SummaryView, TopicOrder, TopicRow, TopicTotals};
+pub use summary::{StalledGroup, SummaryView, TopicOrder, TopicRow, TopicTotals, is_zero};
 pub use topics::{DefaultsView, TopicPage, TopicPartitionView, TopicSummary, TopicView};
 pub use trace::{MessageLocation, TraceEvent, TraceStanding, TraceView};
 pub use unique_keys::UniqueKeys;

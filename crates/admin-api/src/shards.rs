@@ -102,13 +102,13 @@ pub struct ShardView {
     /// 0 healthy, 1 degraded, 2 read-only.
     pub quorum_state: u8,
     /// The nodes in `replicas` whose copies do not work: they are silent, or are being rebuilt.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub down: Vec<u16>,
     /// The number of replicas that it is to have; 0 without a leader.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "crate::is_zero")]
     pub wanted_replicas: u16,
     /// How many working replicas it lacks; 0 without a leader.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "crate::is_zero")]
     pub missing_replicas: u16,
 }
 

@@ -116,7 +116,7 @@ pub enum TopicOrder {
     Bytes,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-pub(crate) const fn is_zero(count: &u64) -> bool {
-    *count == 0
+/// Whether a number is left out of an encoding.
+pub fn is_zero<T: Default + PartialEq>(count: &T) -> bool {
+    *count == T::default()
 }

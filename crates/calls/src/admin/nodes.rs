@@ -17,7 +17,7 @@ pub struct NodeChange {
     /// Whether to only report the objections.
     pub dry_run: bool,
     /// The shards as the node that received the request sees them. The leader of shard 0 knows neither their sizes nor their leaders.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shards: Vec<ShardView>,
 }
 
@@ -33,7 +33,7 @@ pub enum NodeEdit {
         /// The numbers of nodes that the change may end with.
         sizes: SizeRule,
         /// Whether the new nodes get a replica of shard 0 even in a cluster with several shards.
-        #[serde(default)]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         are_voters: bool,
     },
     /// Adds nodes without a replica of shard 0. Needs apply version 3.

@@ -169,7 +169,7 @@ table! {
 
     /// Moves a replica of a shard other than 0 between nodes. The response is sent once the placement table says so.
     /// `shards` is as in [`NodeChange`].
-    MoveReplica { shard: ShardId, from: NodeId, to: NodeId, shards: Option<Vec<ShardView>> } -> OrObjections<()> {
+    MoveReplica { shard: ShardId, from: NodeId, to: NodeId, shards: Vec<ShardView> = "Vec::is_empty" } -> OrObjections<()> {
         apply_version: 3,
         target: Target::Cluster,
         audit: logged("move replica", json!({"shard": shard, "from": from, "to": to})),

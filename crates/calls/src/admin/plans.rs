@@ -16,10 +16,10 @@ pub struct FamilyLoad {
     /// The number of messages that its topics have stored, plus those that its groups have acked.
     pub traffic: u64,
     /// The number of its topics, without dead-letter topics.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "mortarmq_admin_api::is_zero")]
     pub topics: u64,
     /// What keeps those together, if there are several.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ties: Vec<String>,
 }
 
@@ -32,7 +32,7 @@ pub struct NewPlan {
     /// Whether to only describe it.
     pub dry_run: bool,
     /// As in [`NodeChange`](crate::NodeChange).
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shards: Vec<ShardView>,
 }
 

@@ -48,6 +48,8 @@ impl<'a> Target<'a> {
 ///
 /// `FIELDS` is `{ name: Type, .. }` to encode them by name, `(name: Type, ..)` to encode them by position, or nothing. The three
 /// expressions see the fields by reference.
+///
+/// A field that older releases lack is followed by `= "PREDICATE"`. It is not encoded while that holds.
 macro_rules! table {
     (
         $(#[$enum_doc:meta])* pub enum $enum:ident;
@@ -56,7 +58,7 @@ macro_rules! table {
         $(
             $(#[$doc:meta])*
             $name:ident $(as $encoded:literal)?
-            $({ $($(#[$field_doc:meta])* $field:ident: $field_type:ty),+ $(,)? })?
+            $({ $($(#[$field_doc:meta])* $field:ident: $field_type:ty $(= $is_omitted:literal)?),+ $(,)? })?
             $(( $($(#[$item_doc:meta])* $item:ident: $item_type:ty),+ $(,)? ))?
             -> $response:ty { apply_version: $version:expr, target: $target:expr, $_column:ident: $value:expr $(,)? }
         )+
@@ -67,7 +69,9 @@ macro_rules! table {
             $(
                 $(#[$doc])*
                 $(#[serde(rename = $encoded)])?
-                $name $({ $($field: $field_type),+ })? $(( $($item_type),+ ))?,
+                $name
+                $({ $($(#[serde(default, skip_serializing_if = $is_omitted)])? $field: $field_type),+ })?
+                $(( $($item_type),+ ))?,
             )+
         }
 

@@ -48,7 +48,7 @@ pub(crate) async fn move_replica(
     JsonBody(MoveReplicaRequest { from, to }): JsonBody<MoveReplicaRequest>,
 ) -> RouteResult {
     let shard = shard_id(&id)?;
-    let shards = Some(node.queue().shards_for_checks(&node.caller).await);
+    let shards = node.queue().shards_for_checks(&node.caller).await;
     change_replicas(&node, operations::MoveReplica { shard, from: NodeId::new(from), to: NodeId::new(to), shards })
         .await
 }

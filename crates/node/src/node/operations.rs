@@ -125,7 +125,7 @@ impl Node {
 
             Op::AddShards(request) => self.cluster.add_shards(engine, id, &request)?,
             Op::MoveReplica { shard, from, to, shards } => {
-                self.cluster.move_replica(engine, id, Seen(&shards.unwrap_or_default()), shard, from, to)
+                self.cluster.move_replica(engine, id, Seen(&shards), shard, from, to)
             }
             Op::RecoverShard { shard, node } => self.cluster.recover_shard(engine, id, shard, node),
             Op::StartPlan(request) => self.cluster.start_plan(engine, id, &request),

@@ -180,7 +180,7 @@ fn change_that_cannot_fit_is_refused_before_it_copies() {
 
     let [zero, one] = [0, 1].map(ShardId::new);
     let seen = shards(&mut fleet);
-    let replica = AdminOperation::MoveReplica { shard: one, from: node_id(4), to: node_id(0), shards: Some(seen) };
+    let replica = AdminOperation::MoveReplica { shard: one, from: node_id(4), to: node_id(0), shards: seen };
     let steps = vec![Step::Family { key: Key::Id(topic), from: one, to: zero, bytes: 100_000 }];
     let plan = AdminOperation::StartPlan(NewPlan { steps, ..NewPlan::new(Goal::Remove(one), false) });
 

@@ -52,7 +52,7 @@ pub(super) fn replica_move(shard: u32, from: usize, to: usize) -> Call {
         shard: ShardId::new(shard),
         from: node_id(from),
         to: node_id(to),
-        shards: None,
+        shards: Vec::new(),
     })
 }
 
