@@ -113,6 +113,12 @@ pub struct ShardView {
 }
 
 impl ShardView {
+    /// Whether it should be serving, but has no leader.
+    #[must_use]
+    pub const fn lacks_leader(&self) -> bool {
+        self.open && !self.awaits_restore && self.leader_id.is_none()
+    }
+
     /// Raises `wanted_replicas` to this number, and updates the fields that follow from it.
     pub fn want_replicas(&mut self, count: usize) {
         self.wanted_replicas = self.wanted_replicas.max(u16::try_from(count).unwrap_or(u16::MAX));

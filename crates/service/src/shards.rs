@@ -41,8 +41,7 @@ impl Queue {
         let deadline = Instant::now() + ELECTION_TIME;
         loop {
             let view = self.query(caller, queries::Shards {}).await.result?;
-            let is_electing = |shard: &ShardView| shard.open && !shard.awaits_restore && shard.leader_id.is_none();
-            if view.shards.len() < 2 || !view.shards.iter().any(is_electing) || Instant::now() >= deadline {
+            if view.shards.len() < 2 || !view.shards.iter().any(ShardView::lacks_leader) || Instant::now() >= deadline {
                 return Ok(view);
             }
             tokio::time::sleep(ELECTION_TIME / 20).await;

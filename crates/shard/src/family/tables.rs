@@ -16,6 +16,7 @@ use super::{Entity, Family};
 use crate::command::{DelayedRows, KeyRows, Rows};
 use crate::idempotency::{KeyPosition, Keys};
 use crate::schedule::Schedule;
+use crate::snapshot::topic;
 use crate::state::State;
 
 /// The tables of a family, or a target's copy of them. They share their rows with their origin.
@@ -242,5 +243,5 @@ fn keep_runs(mut table: Schedule, runs: &[u64]) -> Option<Schedule> {
 /// The rows that a piece may drop. It exceeds the rows that a piece adds, so that a copy keeps up with its source.
 const DROPS_MAX: usize = 16_384;
 const SNAPSHOT_PIECE_ROWS: usize = 65_536;
-const KEY_BYTES: u64 = 44;
-const DELAYED_BYTES: u64 = 36;
+const KEY_BYTES: u64 = topic::KEY_BYTES as u64;
+const DELAYED_BYTES: u64 = topic::DELAYED_BYTES as u64;

@@ -13,7 +13,7 @@ use crate::exchange::{Exchange, ExchangeId};
 use crate::recurring::Recurring;
 use crate::state::{State, Topic};
 
-/// The time for which a family was paused. Its lease time stands still, because no consumer could settle or renew (P5).
+/// The time for which a family was paused. Its lease time excludes that, because no consumer could settle or renew (P5).
 #[derive(Clone, Copy, Default)]
 struct Pause {
     cluster_ms: u64,

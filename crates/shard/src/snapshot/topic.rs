@@ -367,8 +367,8 @@ fn take_line(body: &mut Body, last_seqs: &[Seq], now: Now) -> Result<ProducerStr
     Ok(ProducerStream { last, window, filed })
 }
 
-const KEY_BYTES: usize = 16 + 2 + 8 + 8 + 2 + 8;
+pub(crate) const KEY_BYTES: usize = 16 + 2 + 8 + 8 + 2 + 8;
 const MARK_BYTES: usize = 8 + 8 + 8;
-const DELAYED_BYTES: usize = 8 + 8 + 20;
+pub(crate) const DELAYED_BYTES: usize = 8 + 8 + 20;
 const REMEMBERED_BYTES: usize = 2 + 8 + 8;
 const LINE_LEAST_BYTES: usize = 2 + 8 + 8 + 8 + 8 + REMEMBERED_BYTES;
