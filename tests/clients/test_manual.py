@@ -1,4 +1,8 @@
-"""The tasks of the README and of the guide run as they are written."""
+"""The examples of the README and of the guides run as they are written.
+
+A block that starts with a file's name in a comment is saved under that name. A guide with a `text` block opens with
+one program in each language, and that block is the output of both.
+"""
 
 import os
 import re
@@ -10,9 +14,14 @@ from pathlib import Path
 
 import pytest
 
+from harness import until
+from mortarmq import Client
 from mortarmq.testing import Broker
 
 ROOT = Path(__file__).parents[2]
+GUIDES_WITH_OUTPUT = sorted(page.name for page in ROOT.glob("docs/guides/*.md") if "```text" in page.read_text())
+WORKERS = {"python": "python -m mortarmq worker {}:app", "javascript": "node_modules/.bin/mortarmq-worker {}.mjs"}
+PROGRAMS = {"python": "python {}.py", "javascript": "node {}.mjs"}
 
 
 def blocks(page, language):
@@ -24,10 +33,19 @@ def shell(tmp_path):
     """Saves the examples that start with a file's name, and runs commands beside them and an empty broker."""
 
     class Shell:
-        def save(self, examples):
-            for example in examples:
-                if named := re.match(r"(?:#|//) (\w+\.\w+)\n", example):
-                    (tmp_path / named[1]).write_text(example)
+        def save(self, page, language):
+            """Returns the names of the files without their suffixes. A file that exists is extended."""
+            if language == "javascript":
+                (tmp_path / "package.json").write_text("{}")
+                self.run(f"npm install --silent {shlex.quote(str(ROOT / 'clients/typescript'))}")
+
+            names = []
+            for example in blocks(page, language):
+                if named := re.match(r"(?:#|//) (([\w/]+)\.\w+)\n", example):
+                    with (tmp_path / named[1]).open("a") as file:
+                        file.write(example)
+                    names.append(named[2])
+            return names
 
         def start(self, command, **options):
             words = shlex.split(command, comments=True)
@@ -51,32 +69,64 @@ def shell(tmp_path):
 
     with Broker() as broker:
         variables = {**os.environ, "MORTARMQ_URL": broker.url, "MORTARMQ_TOKEN": ""}
+        Shell.url, Shell.variables = broker.url, variables
         yield Shell()
 
 
 def test_first_screen_of_the_readme(shell):
-    shell.save(blocks("README.md", "python"))
-    worker, enqueue = blocks("README.md", "sh")[0].splitlines()
+    shell.save("README.md", "python")
+    (commands,) = (block for block in blocks("README.md", "sh") if "worker" in block)
+    worker, enqueue = commands.splitlines()
 
     with shell.worker(worker.removesuffix(" &")):
         assert shell.run(enqueue).strip() == enqueue.rpartition("# ")[2] == "42"
 
 
-def test_guide_in_python(shell):
-    shell.save(blocks("docs/guides/tasks.md", "python"))
+@pytest.mark.parametrize("language", PROGRAMS)
+def test_first_task(shell, language):
+    shell.save("docs/guides/tasks.md", language)
 
-    with shell.worker("python -m mortarmq worker shop:app"):
-        assert shell.run("python order.py") == "42\n"
-    assert "1 passed" in shell.run("python -m pytest -p mortarmq.pytest_plugin test_shop.py")
+    with shell.worker(WORKERS[language].format("shop")):
+        assert shell.run(PROGRAMS[language].format("order")) == "42\n"
+    if language == "python":
+        assert "1 passed" in shell.run("python -m pytest -p mortarmq.pytest_plugin test_shop.py")
 
 
-def test_guide_in_typescript(shell, tmp_path):
-    shell.save(blocks("docs/guides/tasks.md", "javascript"))
-    (tmp_path / "package.json").write_text("{}")
-    shell.run(f"npm install --silent {shlex.quote(str(ROOT / 'clients/typescript'))}")
+@pytest.mark.parametrize("language", PROGRAMS)
+@pytest.mark.parametrize("guide", GUIDES_WITH_OUTPUT)
+def test_guide_prints_its_output(shell, guide, language):
+    (program,) = shell.save(f"docs/guides/{guide}", language)
 
-    with shell.worker("node_modules/.bin/mortarmq-worker shop.mjs"):
-        assert shell.run("node order.mjs") == "42\n"
+    assert [shell.run(PROGRAMS[language].format(program))] == blocks(f"docs/guides/{guide}", "text")
+
+
+@pytest.mark.parametrize("language", PROGRAMS)
+def test_schedules(shell, language):
+    shell.save("docs/guides/schedules.md", language)
+
+    with shell.worker(WORKERS[language].format("reports")), Client(shell.url, token="") as client:
+        assert shell.run(PROGRAMS[language].format("later")) == "sent\n"
+        until(client.schedules)
+        assert client.job(client.run_schedule("report", "task"), wait=60)["result"] == "sent"
+
+
+def test_django(shell, tmp_path):
+    page = "docs/clients/django.md"
+    shell.run("python -m django startproject mysite .")
+    shell.run("python -m django startapp shop")
+    shell.save(page, "python")
+
+    # The page's instructions for the backport, which the tests use.
+    with (tmp_path / "mysite/settings.py").open("a") as settings:
+        settings.write('INSTALLED_APPS += ["shop", "django_tasks"]\n')
+    tasks = tmp_path / "shop/tasks.py"
+    tasks.write_text(tasks.read_text().replace("django.tasks", "django_tasks"))
+
+    assignment, worker = blocks(page, "sh")[0].split(maxsplit=1)
+    shell.variables.update([assignment.split("=")])
+    (enqueue,) = (block for block in blocks(page, "python") if "return_value" in block)
+    with shell.worker(worker):
+        assert shell.run(f"python manage.py shell --verbosity 0 --command {shlex.quote(enqueue)}") == "42\n"
 
 
 def test_guide_needs_no_broker_terms():

@@ -1,4 +1,4 @@
-"""Each client installs outside the repository, and the examples of its README run and pass the type checker."""
+"""Each client installs outside the repository, and its examples run and pass the type checker."""
 
 import json
 import os
@@ -32,7 +32,10 @@ def run(tmp_path):
 
 
 def save_examples(client, directory, names, url):
-    examples = re.findall(r"^```(?:python|js|ts)\n(.*?)^```", (CLIENTS / client / "README.md").read_text(), re.M | re.S)
+    """Saves the examples of the client's README, and then that of the guide to duplicates."""
+    pages = (CLIENTS / client / "README.md").read_text() + (CLIENTS.parent / "docs/guides/duplicates.md").read_text()
+    languages = "python" if client == "python" else "js|ts"
+    examples = re.findall(rf"^```(?:{languages})\n(.*?)^```", pages, re.M | re.S)
     assert len(examples[0].splitlines()) <= 15
     for name, example in zip(names, examples, strict=True):
         (directory / name).write_text(example.replace("http://127.0.0.1:7191", url))
@@ -42,7 +45,7 @@ def install_python(run, directory, *requirements):
     run(sys.executable, "-m", "venv", "--without-pip", "venv")
     python = directory / "venv/bin/python"
     run("pip", "--python", python, "install", "--no-compile", *requirements)
-    save_examples("python", directory, ["shop.py", "hello.py", "parcels.py", "pay.py", "test_signup.py"], run.url)
+    save_examples("python", directory, ["shop.py", "hello.py", "parcels.py", "test_signup.py", "pay.py"], run.url)
     return python
 
 
@@ -84,7 +87,7 @@ def test_typescript_installs_from_a_tarball(run, tmp_path):
     tarball = run("npm", "pack", "--silent", "--pack-destination", tmp_path, cwd=source).strip()
     assert tarball in (source / "README.md").read_text()
     (tmp_path / "package.json").write_text('{"type":"module"}')
-    save_examples("typescript", tmp_path, ["hello.mjs", "pay.ts", "signup.ts"], run.url)
+    save_examples("typescript", tmp_path, ["hello.mjs", "signup.ts", "pay.ts"], run.url)
     run("npm", "install", f"./{tarball}")
     assert run("node", "hello.mjs") == "hello, Ada\n"
 
