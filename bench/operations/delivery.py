@@ -1,6 +1,6 @@
 """Measures what idle consumers and blocked messages cost a delivery, and how FIFO workers scale.
 
-docs/performance.md describes the method.
+docs/internals/benchmarking.md describes the method.
 """
 
 import json

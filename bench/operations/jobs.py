@@ -1,6 +1,6 @@
 """Measures the cost of a cancel, and what job control costs the topics that do not use it.
 
-docs/performance.md describes the method.
+docs/internals/benchmarking.md describes the method.
 """
 
 import json
