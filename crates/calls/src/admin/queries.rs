@@ -105,6 +105,11 @@ table! {
         apply_version: 4, target: Target::Topic(&first.topic), audience: Audience::AnyGrant
     }
 
+    /// Those of some jobs that may have been canceled, found without a disk read. `of` names their topic and group.
+    MaybeCanceled { of: JobAddress, jobs: Vec<(Partition, Seq)> } -> JobPositions {
+        apply_version: 4, target: Target::Topic(&of.topic), audience: Audience::AnyGrant
+    }
+
     /// The states of consecutive jobs. Their number is capped as in a peek.
     Jobs { first: JobAddress, count: u32 } -> Vec<JobSummary> {
         apply_version: 3, target: Target::Topic(&first.topic), audience: Audience::AnyGrant

@@ -5,7 +5,7 @@ use mortarmq_calls::refusal::unknown_topic;
 use mortarmq_calls::{Failure, MoveResponse, Query, QueryResponse};
 use mortarmq_types::{Mutant, NodeId};
 
-use crate::admin::jobs::{Timing, job_summaries, list_jobs};
+use crate::admin::jobs::{Timing, job_summaries, list_jobs, maybe_canceled};
 use crate::admin::queries::{PendingRead, Requester, ResponseKind};
 use crate::admin::{group_view, summary};
 use crate::api::config::Now;
@@ -182,6 +182,7 @@ impl Node {
                 return admin.query_job(engine, consumers, requester, job, Timing::AtEnd).map(|()| None);
             }
             Query::JobList { first, filter, limit } => list_jobs(base, first, *filter, *limit)?,
+            Query::MaybeCanceled { of, jobs } => maybe_canceled(base, of, jobs)?,
             Query::Jobs { first, count } => job_summaries(base, first, *count)?,
             Query::Trace { partition, seq, .. } => {
                 let reading = reading(*partition, ResponseKind::Trace(*seq));

@@ -6,8 +6,11 @@ mod ids;
 mod list;
 mod wait;
 
+use std::collections::BTreeSet;
+
 use futures_util::future::join_all;
 use mortarmq_calls::{Failure, JobAddress, JobResponse, QueryReply, queries};
+use mortarmq_types::{Partition, Seq};
 
 pub use self::list::JobList;
 use crate::access::Action;
@@ -22,18 +25,23 @@ impl Queue {
     /// Whether each message of a publish was deduplicated to a canceled job, which will never run. The publish has succeeded, so a
     /// job whose state cannot be read counts as not canceled.
     pub async fn find_canceled(&self, stored: &Stored) -> Vec<bool> {
-        let mut canceled = vec![false; stored.messages.len()];
-        let repeats: Vec<_> = (0..canceled.len()).filter(|index| stored.messages[*index].deduplicated).collect();
+        let repeats = stored.messages.iter().filter(|message| message.deduplicated);
+        let jobs: Vec<_> = repeats.map(|message| (message.partition, message.seq)).collect();
+        let Some(first) = jobs.first() else { return Vec::new() };
 
-        for chunk in repeats.chunks(JOBS_AT_ONCE) {
-            let replies = join_all(chunk.iter().map(|index| self.run_query(job_query(stored, *index)))).await;
-            for (index, reply) in chunk.iter().zip(replies) {
+        let query = queries::MaybeCanceled { of: address(stored, *first), jobs };
+        let candidates = self.run_query(query).await.result.map(|list| list.found).unwrap_or_default();
+
+        let mut canceled = BTreeSet::new();
+        'search: for chunk in candidates.chunks(JOBS_AT_ONCE) {
+            let replies = join_all(chunk.iter().map(|at| self.run_query(queries::Job { job: address(stored, *at) })));
+            for (at, reply) in chunk.iter().zip(replies.await) {
                 // Further queries would wait as long, only to fail too.
-                let Ok(job) = reply.result else { return canceled };
-                canceled[*index] = job.view.state == "canceled";
+                let Ok(job) = reply.result else { break 'search };
+                canceled.extend((job.view.state == "canceled").then_some(*at));
             }
         }
-        canceled
+        stored.messages.iter().map(|message| canceled.contains(&(message.partition, message.seq))).collect()
     }
 }
 
@@ -42,16 +50,8 @@ pub(crate) fn confirmed<R>(reply: QueryReply<R>) -> Result<R, Failure> {
     if reply.is_stale { Err(no_majority()) } else { reply.result }
 }
 
-fn job_query(stored: &Stored, index: usize) -> queries::Job {
-    let message = stored.messages[index];
-    let job = JobAddress {
-        topic: stored.topic_name.clone(),
-        group: None,
-        partition: message.partition,
-        seq: message.seq,
-        incarnation: Some(stored.topic),
-    };
-    queries::Job { job }
+fn address(stored: &Stored, (partition, seq): (Partition, Seq)) -> JobAddress {
+    JobAddress { topic: stored.topic_name.clone(), group: None, partition, seq, incarnation: Some(stored.topic) }
 }
 
 /// Removes the texts of a job that the caller may not read. An error often quotes the message, but a result is meant for its producer.

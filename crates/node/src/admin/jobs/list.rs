@@ -1,7 +1,7 @@
 //! Finds the jobs of a group that are in one state, without reading the disk.
 
 use mortarmq_calls::{Failure, JobAddress, JobFilter, JobPositions, QueryResponse};
-use mortarmq_delivery::{JobState, PathPartition};
+use mortarmq_delivery::{DropReason, JobState, PathPartition};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::state::PartitionState;
 use mortarmq_types::{Partition, Seq};
@@ -48,6 +48,25 @@ pub(crate) fn list_jobs(
         }
     }
     Ok(QueryResponse::JobPositions(list))
+}
+
+/// Those of some jobs that are settled, in a partition in which the group has canceled any. Only the ledger says how each has ended.
+pub(crate) fn maybe_canceled(
+    base: &Base,
+    of: &JobAddress,
+    jobs: &[(Partition, Seq)],
+) -> Result<QueryResponse, Failure> {
+    let state = base.state();
+    let job = Job::resolve(state, of)?;
+    let path = job.path(state).map(|id| &state.paths[&id]);
+
+    let found = jobs.iter().copied().filter(|&(partition, seq)| {
+        let status = state.job(job.topic, &job.group, partition, seq, base.time());
+        status.is_ok_and(|status| status.state == JobState::Settled)
+            && path.is_some_and(|path| path.partitions[partition.index()].dropped_by(DropReason::Canceled) > 0)
+    });
+    let found = found.collect();
+    Ok(QueryResponse::JobPositions(JobPositions { topic: job.topic, group: job.group, found, next: None }))
 }
 
 /// The first message from `from` on that may be in the list. A backlog is never visited, except that of dead letters.

@@ -16,7 +16,7 @@ use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, S
 use mortarmq_types::{ClusterTime, KeyHash, PathId, Seq};
 use mortarmq_wire::ErrorCode;
 
-pub(crate) use self::list::list_jobs;
+pub(crate) use self::list::{list_jobs, maybe_canceled};
 pub(crate) use self::view::due_at_ms;
 pub(crate) use self::waiters::JobWaiters;
 use crate::admin::Admin;

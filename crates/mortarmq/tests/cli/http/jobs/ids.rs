@@ -80,8 +80,14 @@ fn repeat_of_a_canceled_job_says_so() {
     mail.api.post(&format!("{job}/cancel"), json!({})).expect(200);
     assert_eq!(keyed.produce("", "7").expect(202).header("mortar-canceled"), Some("true"));
 
-    let batch = mail.produce_batch(json!([{"payload": 1}, {"payload": 7, "idempotency_key": "order-1"}]));
-    assert_eq!(column(&batch.expect(202).json()["messages"], "canceled"), json!([null, true]));
+    enqueue(&mail.with("idempotency-key", "acked"));
+    assert_eq!(mail.drain("").len(), 1);
+    enqueue(&mail.with("idempotency-key", "waiting"));
+
+    let messages = ["new", "acked", "order-1", "waiting"].map(|key| json!({"payload": 7, "idempotency_key": key}));
+    let stored = mail.produce_batch(json!(messages)).expect(202).json();
+    assert_eq!(column(&stored["messages"], "deduplicated"), json!([null, true, true, true]));
+    assert_eq!(column(&stored["messages"], "canceled"), json!([null, null, true, null]));
 }
 
 #[test]
