@@ -24,7 +24,8 @@ pub struct NodeConfig {
     pub listed_nodes: Option<usize>,
     /// The rate at which a learner fetches a snapshot; 0 for no limit.
     pub catch_up_bytes_per_s: u64,
-    /// The approximate size of each piece in which a family is copied to another shard.
+    /// The approximate size of each piece in which a family is copied to another shard. Pieces travel one at a time, so this
+    /// sets the highest rate of a copy, and also the time for which a piece holds up the target's other topics.
     pub move_piece_bytes: u64,
     /// The cluster's id, if the data directory has an identity.
     pub cluster_id: Option<[u8; 16]>,
@@ -72,7 +73,7 @@ impl NodeConfig {
             was_added: false,
             listed_nodes: None,
             catch_up_bytes_per_s: 0,
-            move_piece_bytes: 1 << 20,
+            move_piece_bytes: 4 << 20,
             cluster_id: None,
             shard: ShardId::ZERO,
             node_incarnation,

@@ -54,9 +54,8 @@ struct GrowthMonitor {
     /// The start of the current interval, and the bytes that remained then.
     start: Option<(MonotonicTime, u64)>,
     copied_bytes: u64,
-    /// The number of intervals in which the remainder shrank by less than a quarter of the copied bytes. Each halves the allowance for
-    /// the family's publishes.
-    slow_intervals: u32,
+    /// How often the allowance for the family's publishes is halved; 0 if they are not throttled.
+    halvings: u32,
 }
 
 impl Copier {
@@ -194,8 +193,7 @@ impl FamilyCopy {
             self.failing_since = None;
         }
 
-        let allowance_bytes =
-            (self.growth.slow_intervals > 0).then(|| piece_bytes.unbounded_shr(self.growth.slow_intervals));
+        let allowance_bytes = (self.growth.halvings > 0).then(|| piece_bytes.unbounded_shr(self.growth.halvings));
         self.after_piece.take().unwrap_or(MoveCall::Read { progress, allowance_bytes })
     }
 
@@ -231,12 +229,16 @@ impl GrowthMonitor {
         let (since, before) = *self.start.get_or_insert((now, remaining_bytes + piece_bytes));
 
         if now.since_ms(since) >= GROWTH_INTERVAL_MS {
-            let is_slow = before.saturating_sub(remaining_bytes) < self.copied_bytes / 4;
-            *self = Self {
-                start: Some((now, remaining_bytes)),
-                copied_bytes: 0,
-                slow_intervals: self.slow_intervals + u32::from(is_slow),
+            // A throttled family stays so until its move ends, because one unthrottled interval could undo many others.
+            let shrunk_bytes = before.saturating_sub(remaining_bytes);
+            let halvings = if shrunk_bytes < self.copied_bytes / 4 {
+                self.halvings + 1
+            } else if shrunk_bytes > self.copied_bytes / 4 * 3 && self.halvings > 1 {
+                self.halvings - 1
+            } else {
+                self.halvings
             };
+            *self = Self { start: Some((now, remaining_bytes)), copied_bytes: 0, halvings };
         }
     }
 }
@@ -250,3 +252,25 @@ const GROWTH_INTERVAL_MS: u64 = 2000;
 const PAUSE_SPACING_MS: u64 = 100;
 /// The longest that an export waits for [`PAUSE_SPACING_MS`].
 const EXPORT_WAIT_MS_MAX: u64 = 2000;
+
+#[cfg(test)]
+mod tests {
+    use mortarmq_types::MonotonicTime;
+
+    use super::{GROWTH_INTERVAL_MS, GrowthMonitor};
+
+    #[test]
+    fn throttle_follows_the_growth_but_never_ends() {
+        let mut monitor = GrowthMonitor::default();
+        let (mut now, mut remaining) = (MonotonicTime::ZERO, 10_000);
+        monitor.record(now, 0, remaining);
+
+        let halvings = [50, 90, 200, 80, 50, 10, 0, 0].map(|published| {
+            now = now.after_ms(GROWTH_INTERVAL_MS);
+            remaining = remaining + published - 100;
+            monitor.record(now, 100, remaining);
+            monitor.halvings
+        });
+        assert_eq!(halvings, [0, 1, 2, 3, 3, 2, 1, 1]);
+    }
+}
