@@ -63,7 +63,7 @@ fn new_cluster(args: &Args, extent: Extent) -> Result<(), Failure> {
 
     print(args, &restored.map_err(|error| not_restored(&error))?)?;
     note(format_args!(
-        "Shut down every node of the original cluster, then start this one:\n\
+        "Shut down every node of the original cluster, then start this one, with your --config if you use one:\n\
          \x20 mortarmq serve --data-dir {} --node-id {node_id}",
         shell_word(&args.data_dir),
     ));
