@@ -29,5 +29,5 @@ impl Drop for Reservation {
     }
 }
 
-/// The most payload bytes that a node keeps for resending. docs/operating/sizing.md states this limit.
+/// The most payload bytes that a node keeps for resending. docs/reference/resources.md states this limit.
 const RESEND_BYTES_MAX: usize = 64 << 20;

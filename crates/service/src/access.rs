@@ -4,7 +4,7 @@
 //! only. Once at least one is configured, every listener requires credentials.
 //!
 //! # Source
-//! docs/operating/security.md.
+//! docs/reference/security.md.
 
 pub mod audit;
 pub mod headers;

@@ -28,7 +28,7 @@ impl BindScope {
 /// Rejects an address that was set and is out of reach. A default address is adapted instead.
 ///
 /// # Source
-/// docs/operating/security.md.
+/// docs/reference/security.md.
 pub(super) fn check(
     key: &'static str,
     address: SocketAddr,

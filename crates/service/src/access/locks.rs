@@ -5,7 +5,7 @@
 //! replies need that. The operations that always need a manager do not check the lock as well.
 //!
 //! # Source
-//! docs/operating/security.md.
+//! docs/reference/security.md.
 
 use mortarmq_calls::Failure;
 use mortarmq_shard::Catalog;

@@ -4,7 +4,7 @@
 //! name. Ownership never replaces `produce` or `consume`.
 //!
 //! # Source
-//! docs/operating/security.md.
+//! docs/reference/security.md.
 
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@
 //! that sends it with every request pays that cost only once.
 //!
 //! # Source
-//! Handling of wrong passwords: docs/operating/security.md.
+//! Handling of wrong passwords: docs/reference/security.md.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock, Mutex};

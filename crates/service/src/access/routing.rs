@@ -1,7 +1,7 @@
 //! The grants for exchanges, bindings and dead-letter routes. A pattern matches the names of topics and exchanges alike.
 //!
 //! # Source
-//! docs/operating/security.md.
+//! docs/reference/security.md.
 
 use mortarmq_calls::{Failure, Settings, queries};
 use mortarmq_shard::Setting;

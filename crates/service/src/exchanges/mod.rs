@@ -2,7 +2,7 @@
 //! answered from a read, and never reaches the log.
 //!
 //! # Source
-//! The grants are in docs/operating/security.md.
+//! The grants are in docs/reference/security.md.
 
 mod bindings;
 mod check;

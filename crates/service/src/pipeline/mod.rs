@@ -321,7 +321,7 @@ impl Drop for Pipeline {
     }
 }
 
-/// These two limits are in docs/operating/sizing.md.
+/// These two limits are in docs/reference/resources.md.
 const OPEN_REQUESTS_MAX: usize = 1024;
 const OPEN_BYTES_MAX: usize = 8 << 20;
 /// Allows for the bookkeeping of a request, and for a refusal with its text.
