@@ -442,7 +442,8 @@ const SEND_BUDGET_BYTES: u64 = 256 << 20;
 const PASSWORD_ALIAS: &str = "NARAD_ADMIN_PASSWORD";
 const ENVIRONMENT_PREFIX: &str = "MORTARMQ_";
 /// Environment variables that belong to the command line or a client library, not to the node.
-const CLIENT_VARIABLES: &[&str] = &["server", "admin", "token", "tls_ca", "context", "config", "url", "binary"];
+const CLIENT_VARIABLES: &[&str] =
+    &["server", "admin", "token", "tls_ca", "context", "config", "url", "binary", "outbox_url"];
 
 #[cfg(test)]
 mod tests;

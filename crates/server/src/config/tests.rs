@@ -43,6 +43,7 @@ fn flags_win_over_environment_and_environment_over_file() {
         ("MORTARMQ_SERVER", "127.0.0.1:1"),
         ("MORTARMQ_URL", "http://127.0.0.1:1"),
         ("MORTARMQ_BINARY", "/bin/mortarmq"),
+        ("MORTARMQ_OUTBOX_URL", "postgres://localhost/shop"),
         ("PATH", "/bin"),
     ]);
     let flags = pairs(&[("--node-id", "3")]);
