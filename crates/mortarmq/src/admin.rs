@@ -3,6 +3,7 @@
 mod args;
 mod download;
 mod pages;
+mod relay;
 mod remedy;
 
 use std::sync::atomic::{AtomicUsize, Ordering};

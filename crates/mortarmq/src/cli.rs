@@ -3,8 +3,8 @@
 use crate::commands::{
     backup, balance, bench, bench_baseline, broker, check, completion, config, context, defaults, demo, dlq, doctor,
     exchanges, explain, groups, hash_password, hash_token, history, init, jobs, leader, local_cluster, man, members,
-    peek, publish, restore, schedules, schemas, serve, shards, sim, soak, sqs_key, subscribe, top, topics, topology,
-    trace, users, verify, version,
+    outbox, peek, publish, restore, schedules, schemas, serve, shards, sim, soak, sqs_key, subscribe, top, topics,
+    topology, trace, users, verify, version,
 };
 use crate::errors::Failure;
 
@@ -49,6 +49,8 @@ enum Command {
     Jobs(jobs::Command),
     #[command(subcommand)]
     Dlq(dlq::Command),
+    #[command(subcommand)]
+    Outbox(outbox::Command),
     Trace(trace::Args),
     Balance(balance::Args),
     Top(top::Args),
@@ -133,6 +135,7 @@ impl Cli {
             Command::Peek(args) => peek::run(&args),
             Command::Dlq(command) => dlq::run(&command),
             Command::Jobs(command) => jobs::run(&command),
+            Command::Outbox(command) => outbox::run(command),
             Command::Trace(args) => trace::run(&args),
             Command::Balance(args) => balance::run(&args),
             Command::Defaults(command) => defaults::run(&command),

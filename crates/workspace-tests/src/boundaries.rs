@@ -34,6 +34,7 @@ pub const ORDER: &[&str] = &[
     "check",
     "sim",
     "testbed",
+    "outbox",
     "mortarmq",
     "torture",
     "workspace-tests",
@@ -108,6 +109,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("testbed", &["util", "admin-api", "client", "history", "check"]),
+    ("outbox", &["util", "text", "wire", "transport"]),
     (
         "mortarmq",
         &[
@@ -125,6 +127,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
             "check",
             "sim",
             "testbed",
+            "outbox",
         ],
     ),
     ("torture", &["util", "types", "admin-api", "wire", "client", "history", "check", "lossyfs", "testbed"]),

@@ -25,6 +25,7 @@ pub(crate) mod leader;
 pub(crate) mod local_cluster;
 pub(crate) mod man;
 pub(crate) mod members;
+pub(crate) mod outbox;
 pub(crate) mod peek;
 pub(crate) mod publish;
 pub(crate) mod restore;

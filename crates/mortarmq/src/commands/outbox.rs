@@ -1,0 +1,177 @@
+//! `outbox`: publishes the rows of a PostgreSQL table.
+
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use mortarmq_outbox::{Database, DatabaseError, Mistake, Relay, StartError, Table, UrlError};
+use mortarmq_transport::Roots;
+
+use crate::admin::{Admin, AdminArgs};
+use crate::errors::{Failure, chain, unless_pipe_closed};
+use crate::output::{Cell, RowArgs, Rows, note};
+use crate::session::{self, Stop};
+use crate::values::period;
+
+/// Publish messages that commit with a PostgreSQL transaction
+#[derive(Debug, clap::Subcommand)]
+#[command(after_help = "Examples:\n  mortarmq outbox schema | psql shop\n  \
+    MORTARMQ_OUTBOX_URL=postgres://relay@localhost/shop mortarmq outbox relay")]
+pub(crate) enum Command {
+    /// Print the SQL that creates the outbox table
+    #[command(
+        after_help = "Examples:\n  mortarmq outbox schema | psql shop\n  mortarmq outbox schema --table shop.outbox"
+    )]
+    Schema(TableArg),
+    /// Publish the table's rows, and delete each once the broker has confirmed it
+    ///
+    /// MORTARMQ_OUTBOX_URL names the database. Several relays may serve one table. A relay outlasts outages of the database and the
+    /// broker, and finishes its batch on SIGTERM. It exits with 1 if the table or a credential is wrong at its start.
+    #[command(after_help = "Examples:\n  MORTARMQ_OUTBOX_URL=postgres://relay@localhost/shop mortarmq outbox relay")]
+    Relay(RelayArgs),
+    /// Show the rows that wait in the table
+    ///
+    /// MORTARMQ_OUTBOX_URL names the database. Columns: topic, waiting, oldest_ms, failed, and the error_id and error of the first
+    /// failed row. Exits with 1 if a row has failed or is too old, or if the table cannot be read.
+    #[command(after_help = "Examples:\n  mortarmq outbox status\n  mortarmq outbox status --max-age 5m --json")]
+    Status(StatusArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct TableArg {
+    /// Name of the table, optionally as SCHEMA.NAME; case-sensitive
+    #[arg(long, default_value = Table::DEFAULT, value_name = "NAME")]
+    table: Table,
+}
+
+#[derive(Debug, clap::Args)]
+struct DatabaseArgs {
+    #[command(flatten)]
+    name: TableArg,
+    /// Use TLS to the database, and trust only the CAs in this PEM file instead of the system's
+    #[arg(long, value_name = "FILE", value_parser = mortarmq_text::path::expand)]
+    postgres_ca: Option<PathBuf>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RelayArgs {
+    #[command(flatten)]
+    database: DatabaseArgs,
+    /// How often an idle relay looks for rows
+    #[arg(long, default_value = "100ms", value_name = "DURATION", value_parser = period)]
+    poll: Duration,
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct StatusArgs {
+    #[command(flatten)]
+    database: DatabaseArgs,
+    /// Fail if a row has waited longer than this
+    #[arg(long, default_value = "60s", value_name = "DURATION", value_parser = period)]
+    max_age: Duration,
+    #[command(flatten)]
+    rows: RowArgs,
+}
+
+/// Runs the subcommand.
+pub(crate) fn run(command: Command) -> Result<(), Failure> {
+    match command {
+        Command::Schema(TableArg { table }) => {
+            std::io::stdout().write_all(table.definition().as_bytes()).map_err(Failure::from_stdout)
+        }
+        Command::Relay(args) => relay(args),
+        Command::Status(args) => status(&args),
+    }
+}
+
+fn relay(args: RelayArgs) -> Result<(), Failure> {
+    let database = args.database.parse()?;
+    let admin = Admin::new(&args.admin)?;
+    tracing_subscriber::fmt().with_writer(std::io::stderr).with_target(false).with_ansi(false).init();
+
+    let result = session::block_on(async {
+        let mut stop = Stop::new()?;
+        let (sender, stopped) = std::sync::mpsc::channel();
+        tokio::spawn(async move {
+            stop.wanted().await;
+            drop(sender);
+        });
+
+        // On a thread of its own, the relay's requests are not interrupted by the signal.
+        let relay = move || Relay::new(&database, &args.database.name.table, &admin, args.poll).run(&stopped);
+        Ok(tokio::task::spawn_blocking(relay).await.expect("the relay does not panic"))
+    })?;
+
+    result.map_err(|error| match error {
+        StartError::Database(error) => database_failure(&error),
+        StartError::Broker(error) => {
+            Failure::local(error.text, "pass a token with the produce grant: --token TOKEN or MORTARMQ_TOKEN")
+        }
+    })
+}
+
+fn status(args: &StatusArgs) -> Result<(), Failure> {
+    let topics = mortarmq_outbox::status(&args.database.parse()?, &args.database.name.table);
+    let topics = topics.map_err(|error| database_failure(&error))?;
+
+    let mut rows = Rows::listed(COLUMNS, args.rows).even_if_unread();
+    for topic in &topics {
+        rows.push(vec![
+            Cell::Text(topic.topic.clone()),
+            Cell::Number(topic.waiting),
+            Cell::Number(u64::try_from(topic.oldest_age.as_millis()).unwrap_or(u64::MAX)),
+            Cell::Number(topic.failed),
+            topic.first_error.as_ref().map_or(Cell::Absent, |(id, _)| Cell::Signed(*id)),
+            Cell::text(topic.first_error.as_ref().map(|(_, error)| error.as_str())),
+        ])?;
+    }
+    unless_pipe_closed(rows.finish())?;
+
+    if topics.iter().any(|topic| topic.failed > 0) {
+        return Err(Failure::local(
+            "some rows have failed",
+            "fix the topic, or correct the row and clear its retry_at",
+        ));
+    }
+    if topics.iter().any(|topic| topic.oldest_age > args.max_age) {
+        let what = format!("a row has waited for more than {}", humantime::format_duration(args.max_age));
+        return Err(Failure::local(what, "check that a relay runs, and read its log"));
+    }
+    if topics.is_empty() {
+        note("the outbox is empty");
+    }
+    Ok(())
+}
+
+impl DatabaseArgs {
+    /// The URL is no flag, because other users can read a command line.
+    fn parse(&self) -> Result<Database, Failure> {
+        let remedy = format!("set {URL_VARIABLE} to postgres://USER:PASSWORD@HOST:PORT/DATABASE");
+        let Ok(url) = std::env::var(URL_VARIABLE) else {
+            return Err(Failure::arguments(format!("{URL_VARIABLE} is not set, or is not UTF-8"), remedy));
+        };
+
+        Database::new(&url, self.postgres_ca.as_deref().map(Roots::from)).map_err(|error| {
+            let is_about_ca = matches!(error, UrlError::Ca(_) | UrlError::RootCertificate | UrlError::UnusedCa);
+            Failure::arguments(chain(&error), if is_about_ca { TLS_REMEDY } else { &remedy })
+        })
+    }
+}
+
+fn database_failure(error: &DatabaseError) -> Failure {
+    let remedy = match error.mistake() {
+        Some(Mistake::Url) => "check the user, the password and the database in MORTARMQ_OUTBOX_URL",
+        Some(Mistake::Tls) => TLS_REMEDY,
+        Some(Mistake::Table) => "create the table as `mortarmq outbox schema` prints it, or name it with --table",
+        Some(Mistake::Privilege) => "grant SELECT, UPDATE and DELETE on the table to the user of MORTARMQ_OUTBOX_URL",
+        None => "check that the database runs at the address in MORTARMQ_OUTBOX_URL",
+    };
+    Failure::local(format!("cannot use the outbox: {error}"), remedy)
+}
+
+const URL_VARIABLE: &str = "MORTARMQ_OUTBOX_URL";
+const TLS_REMEDY: &str =
+    "either pass the database's CA as --postgres-ca FILE, or turn TLS off with sslmode=disable in the URL";
+const COLUMNS: &[&str] = &["topic", "waiting", "oldest_ms", "failed", "error_id", "error"];
