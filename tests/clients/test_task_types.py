@@ -33,6 +33,7 @@ assert_type(resize.options(delay=1).enqueue(uuid4(), 200).result(timeout=30), st
 assert_type(count.enqueue("a").result(), int)
 assert_type(names.enqueue().result(), list[str])
 assert_type(ping.enqueue(), Job[None])
+assert_type(resize.options(connection=object(), delay=1).enqueue(uuid4(), 200), str)
 
 async def main() -> None:
     assert_type(await count("a"), int)
@@ -42,7 +43,9 @@ async def main() -> None:
 resize.enqueue(uuid4(), width="200")  # type: ignore[arg-type]
 resize.enqueue(uuid4())  # type: ignore[call-arg]
 resize.options(delay=1).enqueue("image", 200)  # type: ignore[arg-type]
-resize.options(dealy=1)  # type: ignore[call-arg]
+resize.options(dealy=1)  # type: ignore[call-overload]
+resize.options(connection=object()).enqueue("image", 200)  # type: ignore[arg-type]
+resize.options(connection=object(), ttl=1)  # type: ignore[call-overload]
 ping.enqueue(1)  # type: ignore[call-arg]
 app.task(retries=3)  # type: ignore[call-overload]
 """

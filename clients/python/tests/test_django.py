@@ -1,6 +1,7 @@
 """The backend for Django's tasks, and `idempotent` on the ORM. Before Django 6, they run with the backport."""
 
 import logging
+import os
 import subprocess
 import sys
 from collections import Counter
@@ -14,6 +15,7 @@ import django
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DatabaseError, connections, transaction
+from django.utils.connection import ConnectionProxy
 
 from harness import until
 from mortarmq import Worker
@@ -259,3 +261,27 @@ def test_locked_database_costs_no_attempt(app, payments, serve, caplog, monkeypa
         serve()
         until(lambda: "cannot use the database" in caplog.text)
     assert job.result(30) == 1
+
+
+def test_outbox_job_commits_with_the_atomic_block(app):
+    @app.task
+    def resize(width: int) -> None: ...
+
+    table = "django%outbox"
+    command = [os.environ["MORTARMQ_BINARY"], "outbox", "schema", "--table", table]
+    with connections["postgres"].cursor() as cursor:
+        cursor.execute(subprocess.check_output(command, text=True))
+        enqueuer = resize.options(connection=ConnectionProxy(connections, "postgres"), table=table)
+
+        with pytest.raises(RuntimeError, match=r"transaction\.atomic"):
+            enqueuer.enqueue(1)
+        with pytest.raises(TypeError, match="needs PostgreSQL"):
+            resize.options(connection=connections["default"]).enqueue(2)
+        with suppress(ZeroDivisionError), transaction.atomic("postgres"):
+            enqueuer.enqueue(3)
+            raise ZeroDivisionError
+        with transaction.atomic("postgres"):
+            message_id = enqueuer.enqueue(4)
+
+        cursor.execute(f'SELECT message_id::text, value FROM "{table}"')
+        assert cursor.fetchall() == [(message_id, b'{"width":4}')]

@@ -10,6 +10,7 @@ import type { Attributes, Context, Link, Span, SpanOptions, Tracer, TracerProvid
 import { MortarMQError, Postpone } from "./errors.js";
 import { traced, type Delivery } from "./message.js";
 import type { Tracing } from "./nodes.js";
+import { outboxTracing } from "./outbox.js";
 import type { Request } from "./request.js";
 
 interface Carrier {
@@ -20,12 +21,17 @@ interface Stored {
   messages: { partition: number; offset: number }[];
 }
 
-/** Pass this to a client as `tracing`. It uses the global propagator, and by default the global provider. */
+/**
+ * Pass this to a client as `tracing`. It uses the global propagator, and by default the global provider.
+ *
+ * Once a process has created one, its outbox rows carry the context of the current span.
+ */
 export class OpenTelemetry implements Tracing {
   readonly #tracer: Tracer;
 
   constructor(tracerProvider: TracerProvider = trace.getTracerProvider()) {
     this.#tracer = tracerProvider.getTracer("mortarmq");
+    outboxTracing.addSpanContext = withActiveContext;
   }
 
   process<T>(message: Delivery, url: string, run: () => Promise<T>): Promise<T> {
@@ -137,4 +143,10 @@ function hasOwnContext({ headers }: Carrier): boolean {
 
 function withContext(message: Carrier, injected: Record<string, string>): Carrier {
   return hasOwnContext(message) ? message : { ...message, headers: { ...message.headers, ...injected } };
+}
+
+function withActiveContext(message: Carrier): Carrier {
+  const injected = {};
+  propagation.inject(context.active(), injected);
+  return withContext(message, injected);
 }

@@ -1,5 +1,5 @@
 /**
- * Applies the effect of each message once, in a PostgreSQL database. Works with the package `pg`.
+ * Publishes from a PostgreSQL transaction, and applies the effect of each message once. Works with the package `pg`.
  *
  * @module
  */
@@ -10,10 +10,30 @@ import { inspect, types } from "node:util";
 
 import type { Pool, PoolClient } from "pg";
 
-import { checkNames, warn } from "./checks.js";
+import { checkNames, checkNoOptions, warn } from "./checks.js";
 import { findMistake, markOutage, suspiciousResultCheck } from "./consumer/handler.js";
 import { checkNotPostponed, Publish, type Delivery } from "./message.js";
+import { encodeRow, insert, type Connection, type OutboxOptions } from "./outbox.js";
 import { findTransactionControl } from "./sql.js";
+
+export type { Connection, OutboxOptions };
+
+/**
+ * Inserts a message into the outbox table, and returns its `message_id`. It never commits.
+ *
+ * `mortarmq outbox relay` publishes the message if the transaction commits. The value is encoded as by `publish`.
+ *
+ * @throws If the connection is a pool, or is outside a transaction.
+ */
+export async function enqueue(
+  connection: Connection,
+  topic: string,
+  value: unknown,
+  options: OutboxOptions = {},
+): Promise<string> {
+  checkNoOptions(arguments[4]);
+  return insert(connection, encodeRow(topic, value, options));
+}
 
 export interface IdempotentOptions {
   /** Returns the business key of a message, such as its payment id. */

@@ -23,6 +23,10 @@ const PROGRAM = `
   await resize.enqueue();
   // @ts-expect-error
   await resize.enqueue({ width: 1 }, { delay: 1 });
+  declare const connection: import("pg").PoolClient;
+  typeOf(await resize.enqueue({ width: 1 }, { connection, delayMs: 1 })).is<string>();
+  // @ts-expect-error
+  await resize.enqueue({ width: 1 }, { connection, ttlMs: 1 });
 
   const schema = z.object({ tags: z.string().transform((text) => text.split(",")), limit: z.number().default(1) });
   const split = app.task("split", { schema, cron: "@daily", cronInput: { tags: "a" } }, (input, { attempt }) => {

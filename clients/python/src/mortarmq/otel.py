@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 from opentelemetry import context, propagate, trace
 from opentelemetry.trace import Link, Span, SpanKind, StatusCode, TracerProvider
 
+from ._database import outbox
 from ._retry import Request, Sending, Settling
 from .errors import MortarMQError, Postpone
 from .message import Delivery, handled
@@ -23,10 +24,14 @@ class _Traced:
 
 
 class OpenTelemetry:
-    """Pass this to a client as `tracing`. It uses the global propagator, and by default the global provider."""
+    """Pass this to a client as `tracing`. It uses the global propagator, and by default the global provider.
+
+    Once a process has created one, its outbox rows carry the context of the current span.
+    """
 
     def __init__(self, tracer_provider: TracerProvider | None = None) -> None:
         self._tracer = trace.get_tracer("mortarmq", tracer_provider=tracer_provider)
+        outbox.add_span_context = _with_current_context
 
     @contextmanager
     def _process(self, message: Delivery, url: str) -> Iterator[None]:
@@ -135,3 +140,9 @@ def _with_context(message: dict[str, Any], injected: dict[str, str]) -> dict[str
     if _has_own_context(message):
         return message
     return message | {"headers": message.get("headers", {}) | injected}
+
+
+def _with_current_context(message: dict[str, Any]) -> dict[str, Any]:
+    injected: dict[str, str] = {}
+    propagate.inject(injected)
+    return _with_context(message, injected)

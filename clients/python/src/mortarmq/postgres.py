@@ -1,10 +1,10 @@
-"""Applies the effect of each message once, in a PostgreSQL database. Needs the extra `mortarmq[postgres]`."""
+"""Publishes from a PostgreSQL transaction, and applies each message once. Needs the extra `mortarmq[postgres]`."""
 
 import asyncio
 import functools
 import inspect
 import threading
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
@@ -16,8 +16,10 @@ from psycopg_pool import AsyncConnectionPool, ConnectionPool, NullConnectionPool
 
 from ._consumer.handler import InheritedPoolError, check_callable, mark_outage
 from ._database import BusinessKey, check_finished, record_of
+from ._database.outbox import DEFAULT_TABLE, async_insert, encode_row, insert
 from ._database.sql import find_transaction_control
 from ._database.table import CREATE_IN_POSTGRES, MAKE_DURABLE_IN_POSTGRES, RECORD
+from ._durations import Duration
 from ._fork import ExitInChild
 from .message import Delivery
 
@@ -29,6 +31,49 @@ _AnyConnection = Connection[Any] | AsyncConnection[Any]
 _AnyPool = ConnectionPool[Any] | AsyncConnectionPool[Any]
 _rejections: WeakKeyDictionary[_AnyConnection, list[ProgrammingError]] = WeakKeyDictionary()
 """The connections that a function is using, with the errors of its rejected statements."""
+
+
+def enqueue(
+    connection: object,
+    topic: str,
+    value: object,
+    *,
+    key: str | None = None,
+    headers: Mapping[str, str] | None = None,
+    priority: int | None = None,
+    delay: Duration | None = None,
+    table: str = DEFAULT_TABLE,
+) -> str:
+    """Inserts a message into the outbox table, and returns its `message_id`. It never commits.
+
+    `mortarmq outbox relay` publishes the message if the transaction commits. The options are those of `Client.publish`.
+
+    Args:
+        connection: Holds the transaction: a connection of psycopg or Django, or a session or connection of SQLAlchemy.
+        table: As the relay's `--table`.
+
+    Raises:
+        TypeError: The connection is a pool or an engine.
+        RuntimeError: The connection is outside a transaction.
+    """
+    row = encode_row(topic, value, key=key, headers=headers, priority=priority, delay=delay, table=table)
+    return insert(connection, row)
+
+
+async def async_enqueue(
+    connection: object,
+    topic: str,
+    value: object,
+    *,
+    key: str | None = None,
+    headers: Mapping[str, str] | None = None,
+    priority: int | None = None,
+    delay: Duration | None = None,
+    table: str = DEFAULT_TABLE,
+) -> str:
+    """As `enqueue`, for the asyncio classes of psycopg and SQLAlchemy."""
+    row = encode_row(topic, value, key=key, headers=headers, priority=priority, delay=delay, table=table)
+    return await async_insert(connection, row)
 
 
 def idempotent(

@@ -10,5 +10,5 @@ export type { DrainOptions } from "./drain.js";
 export { InvalidInputError, type StandardSchema } from "./input.js";
 export { JobFailedError, JobHandle, ResultTimeoutError, ResultUnavailableError, type ResultOptions } from "./job.js";
 export type { TaskOptions } from "./options.js";
-export type { Context, EnqueueOptions, Task } from "./task.js";
+export type { Context, EnqueueOptions, OutboxEnqueueOptions, Task } from "./task.js";
 export type { Logger, RunOptions } from "./worker.js";

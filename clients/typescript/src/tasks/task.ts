@@ -4,6 +4,7 @@ import { checkNames, checkNoOptions, isIntegerIn, warn } from "../checks.js";
 import type { Client } from "../client/index.js";
 import { upgradeRemedy } from "../request.js";
 import type { Publish, Published, PublishOptions } from "../message.js";
+import { encodeRow, insert, type Connection } from "../outbox.js";
 import type { Topic } from "../views.js";
 import { encodeInput, type StandardSchema } from "./input.js";
 import { JobHandle } from "./job.js";
@@ -29,11 +30,24 @@ export interface EnqueueOptions extends Omit<PublishOptions, "headers"> {
   priority?: number;
 }
 
+export interface OutboxEnqueueOptions extends Omit<EnqueueOptions, "ttlMs" | "idempotencyKey"> {
+  /** Holds the PostgreSQL transaction with which the job commits. */
+  connection: Connection;
+  /** The outbox table, as the relay's `--table`. */
+  table?: string;
+}
+
 export interface Task<Input, Result> {
   /** Validates the input and runs the function, without a broker. */
   (input: Input): Promise<Result>;
   /** Also the name of its topic. */
   readonly name: string;
+  /**
+   * Inserts a job into the outbox table, and returns its `message_id`. It never commits.
+   *
+   * The first call of a process needs the broker, to find or create the task's topic.
+   */
+  enqueue(input: Input, options: OutboxEnqueueOptions): Promise<string>;
   /**
    * Stores a job, and creates the task's topic if needed.
    *
@@ -64,12 +78,14 @@ export function createTask(definition: Definition, app: { readonly client: Clien
     return handler(output, { id: "", attempt: 1, signal: new AbortController().signal });
   }
 
-  async function enqueue(input: unknown, options: EnqueueOptions = {}): Promise<JobHandle> {
+  async function enqueue(input: unknown, options: EnqueueOptions | OutboxEnqueueOptions = {}): Promise<unknown> {
     checkNoOptions(arguments[2]);
+    // Even an undefined connection counts, so that it fails instead of enqueuing outside the transaction.
+    if ("connection" in Object(options)) return producer.insert(app.client, input, options as OutboxEnqueueOptions);
     return producer.enqueue(app.client, input, options);
   }
 
-  return Object.assign(Object.defineProperty(call, "name", { value: name }), { enqueue });
+  return Object.assign(Object.defineProperty(call, "name", { value: name }), { enqueue }) as Task<unknown, unknown>;
 }
 
 class Producer {
@@ -84,6 +100,7 @@ class Producer {
 
   async enqueue(client: Client, input: unknown, options: EnqueueOptions): Promise<JobHandle> {
     const { name, schema } = this.#task;
+    checkNames(options, ENQUEUE_OPTIONS);
     this.#check(options);
     const { payload } = await encodeInput(name, schema, input);
 
@@ -92,8 +109,19 @@ class Producer {
     return new JobHandle(client, id);
   }
 
+  async insert(client: Client, input: unknown, given: OutboxEnqueueOptions): Promise<string> {
+    const { name, schema } = this.#task;
+    checkNames(given, OUTBOX_OPTIONS, "the options with a connection");
+    const { connection, table, ...options } = given;
+    this.#check(options);
+    const { payload } = await encodeInput(name, schema, input);
+
+    // The relay creates no topic, so the row would be stuck without one.
+    this.#checkPriority(client, await (this.#topics.get(client) ?? this.#open(client)), options);
+    return insert(connection, encodeRow(name, asMessage(payload), { ...publishOptions(options), table }));
+  }
+
   #check(options: EnqueueOptions): void {
-    checkNames(options, ENQUEUE_OPTIONS);
     const { runAt, delayMs, priority, key } = options;
     const { maxPriority = 0, ordered } = this.#task.options;
 
@@ -122,11 +150,7 @@ class Producer {
     { mayRecreate }: { mayRecreate: boolean },
   ): Promise<Published> {
     const opening = this.#topics.get(client) ?? this.#open(client);
-    const topic = await opening;
-    if ((options.priority ?? 0) > (topic.max_priority ?? 0)) {
-      this.#topics.delete(client);
-      throw priorityConflict(topic, this.#task.options.maxPriority ?? 0);
-    }
+    this.#checkPriority(client, await opening, options);
 
     try {
       return await client.publish(this.#task.name, value, publishOptions(options));
@@ -135,6 +159,13 @@ class Producer {
     }
     if (this.#topics.get(client) === opening) this.#topics.delete(client);
     return this.#publish(client, value, options, { mayRecreate: false });
+  }
+
+  #checkPriority(client: Client, topic: Topic, options: EnqueueOptions): void {
+    if ((options.priority ?? 0) > (topic.max_priority ?? 0)) {
+      this.#topics.delete(client);
+      throw priorityConflict(topic, this.#task.options.maxPriority ?? 0);
+    }
   }
 
   #open(client: Client): Promise<Topic> {
@@ -159,3 +190,4 @@ function publishOptions(options: EnqueueOptions): PublishOptions {
 }
 
 const ENQUEUE_OPTIONS = ["runAt", "delayMs", "key", "priority", "ttlMs", "idempotencyKey"] as const;
+const OUTBOX_OPTIONS = ["connection", "table", "runAt", "delayMs", "key", "priority"] as const;

@@ -14,7 +14,7 @@ from ..errors import Postpone, Reject, Retry
 from ._runner import current_job
 from .app import App
 from .job import Job, JobFailedError, ResultUnavailableError
-from .task import AsyncTask, Enqueuer, Task
+from .task import AsyncTask, Enqueuer, OutboxEnqueuer, Task
 from .worker import TaskWorker
 
 __all__ = [
@@ -23,6 +23,7 @@ __all__ = [
     "Enqueuer",
     "Job",
     "JobFailedError",
+    "OutboxEnqueuer",
     "Postpone",
     "Reject",
     "ResultUnavailableError",

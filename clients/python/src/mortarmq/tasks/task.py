@@ -4,9 +4,10 @@ import functools
 import time
 from collections.abc import Callable, Coroutine, Mapping
 from datetime import datetime
-from typing import Any, Generic, ParamSpec, TypeVar, cast
+from typing import Any, Generic, ParamSpec, TypeVar, cast, overload
 
 from .. import _operations as operations
+from .._database import outbox
 from .._durations import Duration, seconds
 from .._operations import Operation
 from ..errors import NotFoundError
@@ -18,6 +19,8 @@ from .job import Job
 
 P = ParamSpec("P")
 R = TypeVar("R", covariant=True)
+_NO_CONNECTION = object()
+"""The default, so that `connection=None` fails instead of enqueuing outside the transaction."""
 
 
 class Enqueuer(Generic[P, R]):
@@ -47,6 +50,7 @@ class Enqueuer(Generic[P, R]):
         """As `enqueue`, for asyncio."""
         return await self._registry.async_client._run(self._enqueue(args, kwargs))
 
+    @overload
     def options(
         self,
         *,
@@ -56,7 +60,32 @@ class Enqueuer(Generic[P, R]):
         priority: int | None = None,
         ttl: Duration | None = None,
         idempotency_key: str | None = None,
-    ) -> "Enqueuer[P, R]":
+    ) -> "Enqueuer[P, R]": ...
+
+    @overload
+    def options(
+        self,
+        *,
+        connection: object,
+        table: str | None = None,
+        run_at: datetime | None = None,
+        delay: Duration | None = None,
+        key: str | None = None,
+        priority: int | None = None,
+    ) -> "OutboxEnqueuer[P]": ...
+
+    def options(
+        self,
+        *,
+        run_at: datetime | None = None,
+        delay: Duration | None = None,
+        key: str | None = None,
+        priority: int | None = None,
+        ttl: Duration | None = None,
+        idempotency_key: str | None = None,
+        connection: object = _NO_CONNECTION,
+        table: str | None = None,
+    ) -> "Enqueuer[P, R] | OutboxEnqueuer[P]":
         """Returns an enqueuer that adds these options. The task itself does not change.
 
         Args:
@@ -66,6 +95,9 @@ class Enqueuer(Generic[P, R]):
             priority: From 0 to the task's `max_priority`. Higher ones run first among the jobs of this task.
             ttl: Seconds from the enqueue after which the job is dropped if it has not started.
             idempotency_key: A repeat of this key returns the first job, by default for 5 minutes.
+            connection: Inserts the job into the outbox table, in this connection's transaction, as `postgres.enqueue`
+                does. The enqueuer then returns a `message_id` instead of a job.
+            table: The outbox table, as the relay's `--table`.
         """
         given = {
             "run_at": run_at,
@@ -77,30 +109,67 @@ class Enqueuer(Generic[P, R]):
         }
         options = {**self._options, **{name: value for name, value in given.items() if value is not None}}
         _check_options(self._definition, options)
+        if connection is not _NO_CONNECTION:
+            return OutboxEnqueuer(self._registry, self._definition, options, connection, table)
+        if table is not None:
+            raise TypeError("table needs a connection")
         return Enqueuer(self._registry, self._definition, options)
 
     def _enqueue(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> Operation[Job[R]]:
         task = self._definition
         payload = task.codec.encode_arguments(args, kwargs)
         priority = self._options.get("priority", 0)
-        if task.topic_max_priority is None or priority > task.topic_max_priority:
-            yield from ensure_topic(task, priority)
+        yield from _ensure_topic_once(task, priority)
 
         try:
-            published = yield from operations.publish(task.name, payload, **self._publish_options())
+            published = yield from operations.publish(task.name, payload, **_publish_options(self._options))
         except NotFoundError:
             yield from ensure_topic(task, priority)
-            published = yield from operations.publish(task.name, payload, **self._publish_options())
+            published = yield from operations.publish(task.name, payload, **_publish_options(self._options))
 
         if published.id is None:
             raise RuntimeError(f"{task.name}: the job is stored, but has no id; tasks need MortarMQ 0.4.0 or later")
         return Job(published.id, self._registry)
 
-    def _publish_options(self) -> dict[str, Any]:
-        options = dict(self._options)
-        if run_at := options.pop("run_at", None):
-            options["delay"] = max(run_at.timestamp() - time.time(), 0)
-        return options
+
+class OutboxEnqueuer(Generic[P]):
+    """Enqueues jobs of one task in a PostgreSQL transaction. They exist only if it commits."""
+
+    def __init__(
+        self,
+        registry: Registry,
+        definition: Definition,
+        options: Mapping[str, Any],
+        connection: object,
+        table: str | None,
+    ) -> None:
+        for name in ("ttl", "idempotency_key"):
+            if name in options:
+                raise TypeError(f"{name} cannot be combined with connection, because the outbox does not store it")
+
+        self._registry = registry
+        self._definition = definition
+        self._options = options if table is None else {**options, "table": table}
+        self._connection = connection
+
+    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> str:
+        """Inserts a job with these arguments into the outbox table, and returns its `message_id`. It never commits.
+
+        The first call of a process needs the broker, to find or create the task's topic.
+        """
+        return outbox.insert(self._connection, self._registry.client._run(self._prepare(args, kwargs)))
+
+    async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> str:
+        """As `enqueue`, for the asyncio classes of psycopg and SQLAlchemy."""
+        row = await self._registry.async_client._run(self._prepare(args, kwargs))
+        return await outbox.async_insert(self._connection, row)
+
+    def _prepare(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> Operation[outbox.Row]:
+        task = self._definition
+        row = outbox.encode_row(task.name, task.codec.encode_arguments(args, kwargs), **_publish_options(self._options))
+        # The relay creates no topic, so the row would be stuck without one.
+        yield from _ensure_topic_once(task, self._options.get("priority", 0))
+        return row
 
 
 class _BaseTask(Enqueuer[P, R]):
@@ -124,6 +193,18 @@ class AsyncTask(_BaseTask[P, R]):
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         return cast(Coroutine[Any, Any, R], self._definition.function(*args, **kwargs))
+
+
+def _ensure_topic_once(task: Definition, priority: int) -> Operation[None]:
+    if task.topic_max_priority is None or priority > task.topic_max_priority:
+        yield from ensure_topic(task, priority)
+
+
+def _publish_options(given: Mapping[str, Any]) -> dict[str, Any]:
+    options = dict(given)
+    if run_at := options.pop("run_at", None):
+        options["delay"] = max(run_at.timestamp() - time.time(), 0)
+    return options
 
 
 def _check_options(task: Definition, options: Mapping[str, Any]) -> None:
