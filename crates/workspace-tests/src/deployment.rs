@@ -15,8 +15,10 @@ const FILES: &[(&str, bool)] = &[
     ("Dockerfile", true),
     ("ops/compose.yaml", true),
     ("ops/mortarmq.service", false),
+    ("ops/mortarmq-outbox.service", false),
     ("ops/helm/mortarmq/values.yaml", false),
     ("ops/helm/mortarmq/templates/configmap.yaml", true),
+    ("ops/helm/mortarmq/templates/outbox.yaml", false),
     ("ops/helm/mortarmq/templates/statefulset.yaml", true),
     ("ops/helm/mortarmq/templates/services.yaml", true),
     ("docs/operating/deploying.md", true),
@@ -27,7 +29,7 @@ const CHART: &str = "ops/helm/mortarmq/Chart.yaml";
 /// The flags of `serve` that are not settings.
 const OTHER_FLAGS: &[&str] = &["config", "dev"];
 /// The environment variables that client commands read, without their prefix.
-const CLIENT_VARIABLES: &[&str] = &["SERVER", "ADMIN", "TOKEN", "TLS_CA", "CONTEXT"];
+const CLIENT_VARIABLES: &[&str] = &["SERVER", "ADMIN", "TOKEN", "TLS_CA", "CONTEXT", "OUTBOX_URL"];
 
 /// Checks all files.
 ///

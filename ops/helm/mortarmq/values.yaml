@@ -50,6 +50,25 @@ sqs:
 amqp:
   enabled: false
 
+# Relays that publish the rows of a PostgreSQL outbox table; see docs/guides/outbox.md.
+outbox:
+  enabled: false
+  # A Secret with the keys url (postgres://USER:PASSWORD@HOST/DATABASE) and token (with the produce grant on the table's topics).
+  existingSecret: ""
+  # One relay works at a time. A second takes over if it fails.
+  replicas: 2
+  table: mortarmq_outbox
+  poll: 100ms
+  # A Secret whose ca.crt issued the database's certificate. Empty trusts the CAs of the image.
+  postgresCaSecret: ""
+  # With tls.existingSecret, that Secret needs a ca.crt, and its certificate must name RELEASE-mortarmq.NAMESPACE.svc.
+  resources:
+    requests:
+      cpu: 100m
+      memory: 64Mi
+    limits:
+      memory: 256Mi
+
 clusterDomain: cluster.local
 
 persistence:

@@ -24,9 +24,11 @@ fn found_with(file: &str, from: &str, to: &str) -> String {
         "docs/reference/settings.md",
         "ops/compose.yaml",
         "ops/mortarmq.service",
+        "ops/mortarmq-outbox.service",
         "ops/helm/mortarmq/Chart.yaml",
         "ops/helm/mortarmq/values.yaml",
         "ops/helm/mortarmq/templates/configmap.yaml",
+        "ops/helm/mortarmq/templates/outbox.yaml",
         "ops/helm/mortarmq/templates/services.yaml",
         "ops/helm/mortarmq/templates/statefulset.yaml",
     ] {

@@ -116,3 +116,9 @@ numbers as floats, and toToml would write 4096 as 4096.0. TOML has no null, so a
   {{- toJson . -}}
 {{- end -}}
 {{- end }}
+
+{{/* The relays have another name than the nodes, so that no Service or disruption budget of the nodes selects them. */}}
+{{- define "mortarmq.outboxSelector" -}}
+app.kubernetes.io/name: {{ .Chart.Name }}-outbox
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}

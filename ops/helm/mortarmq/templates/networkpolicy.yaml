@@ -17,6 +17,12 @@ spec:
       {{- with .Values.networkPolicy.clientsFrom }}
       from: {{- toYaml . | nindent 8 }}
       {{- end }}
+    {{- if (.Values.outbox).enabled }}
+    - ports: [{ port: admin }]
+      from:
+        - podSelector:
+            matchLabels: {{- include "mortarmq.outboxSelector" . | nindent 14 }}
+    {{- end }}
     - ports: [{ port: admin }]
       {{- with .Values.networkPolicy.operatorsFrom }}
       from: {{- toYaml . | nindent 8 }}
