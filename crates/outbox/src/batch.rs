@@ -146,10 +146,10 @@ impl Fault {
 }
 
 fn send(broker: &dyn Broker, topic: &str, rows: &[&Row], deadline: Instant) -> Result<(), BrokerError> {
-    let mut messages = Vec::new();
-    for row in rows {
+    let mut parts = vec![r#"{"messages":["#];
+    for (index, row) in rows.iter().enumerate() {
         match &row.message {
-            Ok(message) => messages.push(message.as_str()),
+            Ok(message) => parts.extend([message.as_str(), if index + 1 < rows.len() { "," } else { "]}" }]),
             Err(error) => return Err(BrokerError { refusal: Some(ErrorCode::MalformedPayload), text: error.clone() }),
         }
     }
@@ -159,7 +159,7 @@ fn send(broker: &dyn Broker, topic: &str, rows: &[&Row], deadline: Instant) -> R
         return Err(BrokerError { refusal: None, text: format!("the round took more than {BROKER_TIMEOUT:?}") });
     }
 
-    let confirmed = broker.publish(topic, &format!(r#"{{"messages":[{}]}}"#, messages.join(",")), deadline)?;
+    let confirmed = broker.publish(topic, &parts.concat(), deadline)?;
     if confirmed != rows.len() {
         return Err(BrokerError {
             refusal: None,

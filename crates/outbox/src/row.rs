@@ -30,9 +30,9 @@ pub(crate) struct Row {
     pub(crate) message: Result<String, String>,
 }
 
+/// The fields of a message besides its payload.
 #[derive(Serialize)]
-struct Message<'a> {
-    payload: String,
+struct Options<'a> {
     payload_encoding: &'static str,
     idempotency_key: &'a str,
     headers: BTreeMap<String, String>,
@@ -60,8 +60,7 @@ fn encode(columns: Columns<'_>) -> Result<String, String> {
         headers.insert(name, value);
     }
 
-    let message = Message {
-        payload: STANDARD.encode(columns.value),
+    let options = Options {
         payload_encoding: "base64",
         idempotency_key: columns.message_id,
         headers,
@@ -69,7 +68,11 @@ fn encode(columns: Columns<'_>) -> Result<String, String> {
         priority: Some(columns.priority).filter(|&priority| priority != 0),
         delay_ms: columns.delay_ms,
     };
-    Ok(serde_json::to_string(&message).expect("strings and numbers always serialize"))
+    let options = serde_json::to_string(&options).expect("strings and numbers always serialize");
+
+    // Base64 needs no escaping. A serializer would scan it, and grow its buffer to twice the size.
+    let fields = options.strip_prefix('{').expect("a struct serializes as an object");
+    Ok([r#"{"payload":""#, &STANDARD.encode(columns.value), r#"","#, fields].concat())
 }
 
 #[cfg(test)]
