@@ -131,3 +131,39 @@ def test_django(shell, tmp_path):
 
 def test_guide_needs_no_broker_terms():
     assert not re.search(r"\b(partition|sequence|lease)", (ROOT / "docs/guides/tasks.md").read_text(), re.I)
+
+
+@pytest.mark.parametrize(
+    ("language", "program", "suffix"), [("python", sys.executable, "py"), ("javascript", "node", "mjs")]
+)
+def test_outbox_guide(outbox, node, tmp_path, language, program, suffix):
+    for example in blocks("docs/guides/outbox.md", language):
+        (tmp_path / example.split()[1]).write_text(example)
+    (tmp_path / "node_modules").mkdir()
+    (tmp_path / "node_modules/mortarmq").symlink_to(ROOT / "clients/typescript")
+    (tmp_path / "node_modules/pg").symlink_to(ROOT / "clients/typescript/node_modules/pg")
+    outbox.db.execute("DROP TABLE mortarmq_outbox; CREATE TABLE orders (id int); CREATE TABLE shipments (id int)")
+
+    # The guide's commands find the binary under test, and psql, by their names.
+    (tmp_path / "mortarmq").symlink_to(os.environ["MORTARMQ_BINARY"])
+    variables = {
+        "PATH": f"{tmp_path}:{os.environ['POSTGRES_BIN']}:{os.environ['PATH']}",
+        "PYTHONPATH": os.environ["PYTHONPATH"],
+        "XDG_CONFIG_HOME": str(node.directory),
+        "DATABASE_URL": outbox.url,
+        "MORTARMQ_URL": node.url,
+        "MORTARMQ_SERVER": node.address("client"),
+        "MORTARMQ_ADMIN": node.address("admin"),
+    }
+
+    def start(*command):
+        process = outbox.stack.enter_context(subprocess.Popen(command, cwd=tmp_path, env=variables))
+        outbox.stack.callback(process.kill)
+        return process
+
+    *setup, relay = blocks("docs/guides/outbox.md", "sh")[0].splitlines()
+    assert start("bash", "-ec", "\n".join(setup)).wait() == 0
+    start("bash", "-c", f"exec env {relay}")
+    start(program, f"ship.{suffix}")
+    assert start(program, f"order.{suffix}").wait() == 0
+    assert until(lambda: outbox.db.execute("SELECT id FROM shipments").fetchall()) == [(17,)]

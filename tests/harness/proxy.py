@@ -1,4 +1,4 @@
-"""A TCP load balancer on loopback that can lose a response."""
+"""A TCP load balancer on loopback that can lose a response, or hold back a POST."""
 
 import select
 import socket
@@ -17,6 +17,10 @@ class Proxy(socketserver.ThreadingTCPServer):
         self.endpoint = f"http://127.0.0.1:{self.server_address[1]}"
         # While this is set, the next response is replaced by a disconnect.
         self.drop_response = threading.Event()
+        # While this is clear, a POST waits, and sets `is_holding`.
+        self.allow_posts = threading.Event()
+        self.allow_posts.set()
+        self.is_holding = threading.Event()
 
 
 class _Connection(socketserver.BaseRequestHandler):
@@ -45,6 +49,9 @@ class _Connection(socketserver.BaseRequestHandler):
                 if source is upstream and self.server.drop_response.is_set():
                     self.server.drop_response.clear()
                     return
+                if source is not upstream and data.startswith(b"POST ") and not self.server.allow_posts.is_set():
+                    self.server.is_holding.set()
+                    self.server.allow_posts.wait()
                 other[source].sendall(data)
 
 
