@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use mortarmq_wire::ErrorCode;
 
+use crate::body::Body;
 use crate::row::Row;
 
 /// The HTTP API of a broker.
@@ -15,11 +16,11 @@ pub trait Broker {
     /// The broker's error, or the reason why it did not respond.
     fn check(&self) -> Result<(), BrokerError>;
 
-    /// Posts the JSON body of a batch, and returns the number of messages that the broker has confirmed.
+    /// Posts a batch, and returns the number of messages that the broker has confirmed.
     ///
     /// # Errors
     /// The broker's error, or the reason why it did not respond by the deadline.
-    fn publish(&self, topic: &str, body: &str, deadline: Instant) -> Result<usize, BrokerError>;
+    fn publish(&self, topic: &str, body: Body<'_>, deadline: Instant) -> Result<usize, BrokerError>;
 }
 
 /// A request that the broker has not confirmed.
@@ -146,10 +147,10 @@ impl Fault {
 }
 
 fn send(broker: &dyn Broker, topic: &str, rows: &[&Row], deadline: Instant) -> Result<(), BrokerError> {
-    let mut parts = vec![r#"{"messages":["#];
-    for (index, row) in rows.iter().enumerate() {
+    let mut messages = Vec::new();
+    for row in rows {
         match &row.message {
-            Ok(message) => parts.extend([message.as_str(), if index + 1 < rows.len() { "," } else { "]}" }]),
+            Ok(message) => messages.push(message.as_str()),
             Err(error) => return Err(BrokerError { refusal: Some(ErrorCode::MalformedPayload), text: error.clone() }),
         }
     }
@@ -159,7 +160,7 @@ fn send(broker: &dyn Broker, topic: &str, rows: &[&Row], deadline: Instant) -> R
         return Err(BrokerError { refusal: None, text: format!("the round took more than {BROKER_TIMEOUT:?}") });
     }
 
-    let confirmed = broker.publish(topic, &parts.concat(), deadline)?;
+    let confirmed = broker.publish(topic, Body::new(&messages), deadline)?;
     if confirmed != rows.len() {
         return Err(BrokerError {
             refusal: None,
@@ -181,7 +182,7 @@ mod tests {
 
     use mortarmq_wire::ErrorCode;
 
-    use super::{Broker, BrokerError, Obstacle, Published, publish};
+    use super::{Body, Broker, BrokerError, Obstacle, Published, publish};
     use crate::row::Row;
 
     /// A broker whose messages are numbers. The function sees those that are stored, and those of the request.
@@ -192,8 +193,8 @@ mod tests {
             Ok(())
         }
 
-        fn publish(&self, _: &str, body: &str, _: Instant) -> Result<usize, BrokerError> {
-            let body: serde_json::Value = serde_json::from_str(body).unwrap();
+        fn publish(&self, _: &str, body: Body<'_>, _: Instant) -> Result<usize, BrokerError> {
+            let body: serde_json::Value = serde_json::from_reader(body).unwrap();
             let batch: Vec<i64> = serde_json::from_value(body["messages"].clone()).unwrap();
             let count =
                 self.1(&self.0.borrow(), &batch).map_err(|refusal| BrokerError { refusal, text: "no".into() })?;

@@ -72,7 +72,11 @@ fn encode(columns: Columns<'_>) -> Result<String, String> {
 
     // Base64 needs no escaping. A serializer would scan it, and grow its buffer to twice the size.
     let fields = options.strip_prefix('{').expect("a struct serializes as an object");
-    Ok([r#"{"payload":""#, &STANDARD.encode(columns.value), r#"","#, fields].concat())
+    let mut message = String::from(r#"{"payload":""#);
+    message.reserve_exact(columns.value.len().div_ceil(3) * 4 + r#"","#.len() + fields.len());
+    STANDARD.encode_string(columns.value, &mut message);
+    message.extend([r#"","#, fields]);
+    Ok(message)
 }
 
 #[cfg(test)]

@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use mortarmq_admin_api::Identity;
-use mortarmq_outbox::{Broker, BrokerError};
+use mortarmq_outbox::{Body, Broker, BrokerError};
 use serde::Deserialize;
+use ureq::SendBody;
 
 use super::{Admin, JSON, Refusal, Route, encoded};
 use crate::errors::Failure;
@@ -20,18 +21,19 @@ impl Broker for Admin {
         identity.map(drop).map_err(|failure| self.relay_error(&failure))
     }
 
-    fn publish(&self, topic: &str, body: &str, deadline: Instant) -> Result<usize, BrokerError> {
+    fn publish(&self, topic: &str, body: Body<'_>, deadline: Instant) -> Result<usize, BrokerError> {
         self.post_batch(topic, body, deadline).map_err(|failure| self.relay_error(&failure))
     }
 }
 
 impl Admin {
-    fn post_batch(&self, topic: &str, body: &str, deadline: Instant) -> Result<usize, Failure> {
+    fn post_batch(&self, topic: &str, mut body: Body<'_>, deadline: Instant) -> Result<usize, Failure> {
         let url = format!("{}/v1/topics/{}/produce/batch", self.base(), encoded(topic));
         let limit = deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
         let request = self.prepared(self.agent.post(url), Route { path: &[], query: &[] }).content_type(JSON);
+        let request = request.header("Content-Length", body.remaining_bytes());
 
-        let response = request.config().timeout_global(Some(limit)).build().send(body);
+        let response = request.config().timeout_global(Some(limit)).build().send(SendBody::from_reader(&mut body));
         let mut response = response.map_err(|error| self.unreachable(&error))?;
         let text = response.body_mut().read_to_string().map_err(|error| self.unreachable(&error))?;
         if !response.status().is_success() {
