@@ -83,7 +83,7 @@ class Postgres:
         return False
 
     def _spawn(self, program: str, *arguments: str) -> subprocess.Popen[bytes]:
-        command = [Path(os.environ["POSTGRES_BIN"], program), "-D", "data", *arguments]
+        command = [str(Path(os.environ["POSTGRES_BIN"], program)), "-D", "data", *arguments]
         with (self.directory / "log").open("ab") as log:
             return subprocess.Popen(command, cwd=self.directory, user=self._user, stdout=log, stderr=log)
 
