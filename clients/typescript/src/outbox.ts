@@ -57,6 +57,25 @@ export function encodeRow(topic: string, value: unknown, options: OutboxOptions)
 
 /** Returns the row's `message_id`. */
 export async function insert(connection: Connection, row: Row): Promise<string> {
+  checkTransaction(connection);
+  await connection.query(row.statement, row.values);
+  return row.messageId;
+}
+
+/** As `insert`, for a row that takes time to prepare. A caller that does not await it may end its transaction meanwhile. */
+export async function insertPrepared(connection: Connection, prepare: () => Promise<Row>): Promise<string> {
+  checkTransaction(connection);
+  const [transaction, row] = await Promise.all([connection.query(`SELECT ${TRANSACTION_ID} AS id`, []), prepare()]);
+  const [{ id }] = (transaction as { rows: [{ id: string }] }).rows;
+
+  const result = await connection.query(`${row.statement} WHERE ${TRANSACTION_ID} = $8`, [...row.values, id]);
+  if ((result as { rowCount: number }).rowCount === 0) {
+    throw new Error("the transaction has ended, so the job was not enqueued; await enqueue before COMMIT or ROLLBACK");
+  }
+  return row.messageId;
+}
+
+function checkTransaction(connection: Connection): void {
   const given = Object(connection) as Partial<Connection> & { getTransactionStatus?: () => string | null };
   // A pool would run the insert on any connection, outside the transaction.
   if (typeof given.query !== "function" || "totalCount" in given) {
@@ -67,9 +86,6 @@ export async function insert(connection: Connection, row: Row): Promise<string> 
   if (status === "I" || status === null) {
     throw new Error("the connection is outside a transaction, so the message would commit alone; await BEGIN first");
   }
-
-  await connection.query(row.statement, row.values);
-  return row.messageId;
 }
 
 function encodeValue({ payload, payload_encoding }: Fields): Buffer {
@@ -115,7 +131,8 @@ function checkText(subject: string, text: unknown): void {
 }
 
 const COLUMNS_AND_VALUES = `(message_id, topic, key, value, headers, priority, run_at)
-VALUES ($1, $2, $3, $4, $5, $6, clock_timestamp() + $7::bigint * interval '1 millisecond')`;
+SELECT $1::uuid, $2, $3, $4::bytea, $5::jsonb, $6::smallint, clock_timestamp() + $7::bigint * interval '1 millisecond'`;
+const TRANSACTION_ID = "pg_current_xact_id()::text";
 const KEY_BYTES_MAX = 255;
 const VALUE_BYTES_MAX = 2 ** 20;
 const DELAY_MAX_MS = 100 * 365 * 86_400_000;

@@ -71,6 +71,17 @@ test("a job commits with the transaction, and its topic exists", async (t) => {
   assert.deepEqual(await client.peek("outbox-resize"), []);
 });
 
+test("a job that is not awaited never outlives its transaction", async (t) => {
+  const { db, rows } = await database(t);
+  const task = new App(client).task("outbox-unawaited", () => {});
+  await task.enqueue(1, { connection: db });
+
+  const rejected = assert.rejects(task.enqueue(2, { connection: db }), /transaction has ended/);
+  await db.query("ROLLBACK");
+  await rejected;
+  assert.deepEqual(await rows(), []);
+});
+
 test("a pool, and a connection outside a transaction, are rejected", async (t) => {
   const { pool, db, rows } = await database(t);
   const task = new App(client).task("outbox-rejected", () => {});

@@ -4,7 +4,7 @@ import { checkNames, checkNoOptions, isIntegerIn, warn } from "../checks.js";
 import type { Client } from "../client/index.js";
 import { upgradeRemedy } from "../request.js";
 import type { Publish, Published, PublishOptions } from "../message.js";
-import { encodeRow, insert, type Connection } from "../outbox.js";
+import { encodeRow, insertPrepared, type Connection } from "../outbox.js";
 import type { Topic } from "../views.js";
 import { encodeInput, type StandardSchema } from "./input.js";
 import { JobHandle } from "./job.js";
@@ -114,11 +114,13 @@ class Producer {
     checkNames(given, OUTBOX_OPTIONS, "the options with a connection");
     const { connection, table, ...options } = given;
     this.#check(options);
-    const { payload } = await encodeInput(name, schema, input);
 
-    // The relay creates no topic, so the row would be stuck without one.
-    this.#checkPriority(client, await (this.#topics.get(client) ?? this.#open(client)), options);
-    return insert(connection, encodeRow(name, asMessage(payload), { ...publishOptions(options), table }));
+    return insertPrepared(connection, async () => {
+      const { payload } = await encodeInput(name, schema, input);
+      // The relay creates no topic, so the row would be stuck without one.
+      this.#checkPriority(client, await (this.#topics.get(client) ?? this.#open(client)), options);
+      return encodeRow(name, asMessage(payload), { ...publishOptions(options), table });
+    });
   }
 
   #check(options: EnqueueOptions): void {
