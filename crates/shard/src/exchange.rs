@@ -1,7 +1,8 @@
 //! Exchanges: replicated routing tables that store no messages.
 //!
 //! `definition` and `binding` hold what users declare, and `table` all of it together, as part of the catalog. `matching` finds a
-//! message's topics, with each exchange's `index`. `cost` bounds that work. `traffic` holds the state that changes with every message.
+//! message's topics, with each exchange's `index` and its `patterns`. `cost` bounds that work. `traffic` holds the state that changes
+//! with every message.
 
 mod binding;
 mod cost;
@@ -9,6 +10,8 @@ mod definition;
 mod error;
 mod index;
 mod matching;
+mod patterns;
+mod patterns_v3;
 mod table;
 pub(crate) mod traffic;
 
@@ -43,7 +46,8 @@ pub const KEY_BYTES_MAX: usize = 255;
 pub const ROUTING_KEYS_MAX: usize = 64;
 /// The most [variants](Exchange::variants) of a binding.
 pub const VARIANTS_MAX: usize = 32;
-/// The most matching steps of one command, which bounds how long it holds the event loop.
+/// The matching steps of one command, which bound how long it holds the event loop. From apply version 4 on, the message that takes
+/// the last of them is still matched.
 pub const MATCH_STEPS_MAX: u32 = 65_536;
 /// The most matching steps that bindings may add up to for one routing key, from apply version 4 on.
 pub const BINDING_STEPS_MAX: u64 = 16_384;

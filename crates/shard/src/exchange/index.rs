@@ -4,7 +4,6 @@
 //! flat: a node's id is the 128-bit hash of its path. A change therefore copies only a few nodes of a persistent map, a lookup
 //! takes constant time, and equal bindings give equal indexes whatever their history.
 
-use std::collections::BTreeSet;
 use std::hash::{BuildHasherDefault, Hasher};
 
 use imbl::shared_ptr::DefaultSharedPtr;
@@ -35,30 +34,13 @@ struct IdHasher(u64);
 
 /// The number of patterns that reach a node, by what follows in them. A match skips the lookups that would find nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Node {
-    literal: i32,
-    one_word: i32,
-    any_words: i32,
-    end: i32,
+pub(super) struct Node {
+    pub(super) literal: i32,
+    pub(super) one_word: i32,
+    pub(super) any_words: i32,
+    pub(super) end: i32,
     /// The target of all bindings that end here, if that is one topic. This common case needs no search in `ends`.
     only_topic: Option<TopicIncarnation>,
-}
-
-/// A node whose path matches the words so far.
-#[derive(Clone, Copy)]
-struct Live {
-    id: NodeId,
-    node: Node,
-    /// Whether the path ends in `#`, so that it also matches after the next word.
-    repeats: bool,
-}
-
-/// The nodes that match the words so far.
-#[derive(Default)]
-struct Found {
-    live: Vec<Live>,
-    /// Those for a last `#`, which match whatever follows.
-    ends: BTreeSet<NodeId>,
 }
 
 impl Index {
@@ -126,60 +108,8 @@ impl Index {
         ends.map_while(move |((end, target), _)| (*end == id).then_some(target))
     }
 
-    /// The ends of the patterns that match a routing key. Each word takes one step per live node, and is read only once.
-    /// Before apply version 4, a pattern that had matched with its last `#` took further steps.
-    pub(super) fn matching_patterns(
-        &self,
-        key: &[u8],
-        apply_version: u32,
-        steps: &mut u32,
-    ) -> Result<Vec<NodeId>, ExchangeError> {
-        let mut found = Found::default();
-        let mut live = Vec::new();
-        self.enter(NodeId::ROOT, &mut found);
-
-        for word in words(key) {
-            let count = found.live.len() + if apply_version < 4 { found.ends.len() } else { 0 };
-            if count == 0 {
-                break;
-            }
-            spend(steps, count)?;
-
-            std::mem::swap(&mut live, &mut found.live);
-            for state in live.drain(..) {
-                if state.repeats {
-                    found.live.push(state);
-                }
-                if state.node.one_word > 0 {
-                    self.enter(state.id.child(ONE_WORD), &mut found);
-                }
-                if state.node.literal > 0 && !matches!(word, ONE_WORD | ANY_WORDS) {
-                    self.enter(state.id.child(word), &mut found);
-                }
-            }
-
-            found.live.sort_unstable_by_key(|state| state.id);
-            found.live.dedup_by_key(|state| state.id);
-        }
-
-        let exact = found.live.iter().filter(|state| state.node.end > 0).map(|state| state.id);
-        Ok(exact.chain(found.ends).collect())
-    }
-
-    /// Adds a node if it exists, and also the `#` after it, which needs no word. The trie never has two of those in a row.
-    fn enter(&self, id: NodeId, found: &mut Found) {
-        let Some(&node) = self.nodes.get(&id) else { return };
-        found.live.push(Live { id, node, repeats: false });
-
-        if node.any_words > 0 {
-            let id = id.child(ANY_WORDS);
-            let node = self.nodes[&id];
-            if node.literal == 0 && node.one_word == 0 {
-                found.ends.insert(id);
-            } else {
-                found.live.push(Live { id, node, repeats: true });
-            }
-        }
+    pub(super) fn node(&self, id: NodeId) -> Option<Node> {
+        self.nodes.get(&id).copied()
     }
 }
 
@@ -187,7 +117,11 @@ impl NodeId {
     pub(super) const ROOT: Self = Self(0);
 
     pub(super) fn child(self, word: &[u8]) -> Self {
-        Self(xxh3_128([self.0.to_le_bytes(), xxh3_128(word).to_le_bytes()].as_flattened()))
+        self.child_by_hash(xxh3_128(word))
+    }
+
+    pub(super) fn child_by_hash(self, word_hash: u128) -> Self {
+        Self(xxh3_128([self.0.to_le_bytes(), word_hash.to_le_bytes()].as_flattened()))
     }
 }
 
@@ -209,7 +143,7 @@ pub(super) fn spend(steps: &mut u32, count: usize) -> Result<(), ExchangeError> 
 }
 
 /// An empty key has no words, but a longer one can have empty words.
-fn words(key: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(super) fn words(key: &[u8]) -> impl Iterator<Item = &[u8]> {
     key.split(|byte| *byte == b'.').skip(usize::from(key.is_empty()))
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use mortarmq_types::TopicIncarnation;
 
 use super::index::{NodeId, spend};
-use super::{Exchange, ExchangeError, ExchangeType, OMITTED_HEADER};
+use super::{BINDING_STEPS_MAX, Exchange, ExchangeError, ExchangeType, MATCH_STEPS_MAX, OMITTED_HEADER};
 use crate::command::Route;
 use crate::family::Entity;
 use crate::outcome::Refusal;
@@ -63,8 +63,23 @@ impl State {
         row.is_some_and(|row| row.shard != self.shard_id())
     }
 
-    /// Visits each exchange that the route reaches once, so that cycles end.
+    /// From apply version 4 on, a message has steps for whatever its keys can cost among accepted bindings, so that no subscriber can
+    /// make it fail. The rest of its command then has fewer.
     fn walk(&self, entry: &Exchange, route: &Route, steps: &mut u32) -> Result<Vec<TopicIncarnation>, Refusal> {
+        if self.defaults().apply_version < 4 {
+            return self.walk_within(entry, route, steps);
+        }
+        spend(steps, 1)?;
+
+        let own_steps = MATCH_STEPS_MAX + route.keys().count() as u32 * BINDING_STEPS_MAX as u32;
+        let mut left = own_steps;
+        let topics = self.walk_within(entry, route, &mut left);
+        *steps = steps.saturating_sub(own_steps - left + topics.as_ref().map_or(0, |topics| topics.len() as u32));
+        topics
+    }
+
+    /// Visits each exchange that the route reaches once, so that cycles end.
+    fn walk_within(&self, entry: &Exchange, route: &Route, steps: &mut u32) -> Result<Vec<TopicIncarnation>, Refusal> {
         let apply_version = self.defaults().apply_version;
         let mut walk = Walk { route, apply_version, steps, topics: Vec::new(), pending: Vec::new() };
         walk.visit(entry)?;
@@ -78,10 +93,6 @@ impl State {
                 None if self.placement.exchange(name).is_some() => return Err(PlacementError::SpansShards.into()),
                 None => self.check_not_moving(|image| image.catalog.exchanges.get(name).is_some())?,
             }
-        }
-        if apply_version >= 4 {
-            // The message never fails for the topics that it reaches, but the rest of its command has fewer steps.
-            *walk.steps = walk.steps.saturating_sub(u32::try_from(walk.topics.len()).unwrap_or(u32::MAX));
         }
         Ok(walk.topics)
     }
@@ -105,13 +116,14 @@ impl<'a> Walk<'a> {
         spend(self.steps, route.keys().count().max(1))?;
 
         match settings.kind {
-            ExchangeType::Direct => {
-                for key in route.keys() {
-                    self.reach_all(exchange, NodeId::ROOT.child(key))?;
-                }
-            }
+            ExchangeType::Direct => self.match_keys(exchange, |key, _| Ok([NodeId::ROOT.child(key)]))?,
             ExchangeType::Fanout => self.reach_all(exchange, NodeId::ROOT)?,
-            ExchangeType::Topic => self.match_patterns(exchange)?,
+            ExchangeType::Topic if self.apply_version < 4 => {
+                self.match_keys(exchange, |key, steps| exchange.index.matching_patterns_v3(key, steps))?;
+            }
+            ExchangeType::Topic => {
+                self.match_keys(exchange, |key, steps| exchange.index.matching_patterns(key, steps))?
+            }
             ExchangeType::Headers => self.match_headers(exchange)?,
         }
 
@@ -121,14 +133,18 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// From apply version 4 on, a pattern that several keys match reaches its targets once.
-    fn match_patterns(&mut self, exchange: &'a Exchange) -> Result<(), ExchangeError> {
+    /// From apply version 4 on, a binding key that several routing keys match reaches its targets once.
+    fn match_keys<Ends: IntoIterator<Item = NodeId>>(
+        &mut self,
+        exchange: &'a Exchange,
+        ends_of: impl Fn(&[u8], &mut u32) -> Result<Ends, ExchangeError>,
+    ) -> Result<(), ExchangeError> {
         let route = self.route;
         let skips_repeats = self.apply_version >= 4 && route.keys().nth(1).is_some();
 
         let mut matched = BTreeSet::new();
         for key in route.keys() {
-            for end in exchange.index.matching_patterns(key, self.apply_version, self.steps)? {
+            for end in ends_of(key, self.steps)? {
                 if !skips_repeats || matched.insert(end) {
                     self.reach_all(exchange, end)?;
                 }

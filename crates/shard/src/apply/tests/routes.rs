@@ -296,20 +296,52 @@ fn many_keys_have_any_width() {
 }
 
 #[test]
-fn no_accepted_patterns_fail_a_message_with_eight_keys() {
-    let key = ["w"; 128].join(".");
-    let mut bench = Bench::with_exchange(ExchangeType::Topic, Defaults::BUILD).at_version_4();
-    bench.run(&[topic("costly", &[])]);
+fn no_accepted_patterns_fail_a_message() {
+    let patterns: [fn(usize) -> String; 3] = [
+        |index| format!("#{}", ".*".repeat(index + 1)),
+        |index| (0..6).map(|bit| ["a.", "*."][index >> bit & 1]).collect::<String>() + "#.a",
+        |index| format!("{}#.a.#", "*.".repeat(index)),
+    ];
+    // Equal words keep every pattern alive, and different ones must each be looked up.
+    let equal = ["a"; 128].join(".").into_bytes();
+    let different: Vec<_> = (0..122_u8).flat_map(|word| [b'.', 128 + word]).collect();
+    let different = [&equal[..11], &different].concat();
 
-    // Every word of each pattern stays live until the end of the key.
-    let patterns = (1..).map(|words| format!("#{}", ".*".repeat(words)));
-    let accepted =
-        patterns.take_while(|pattern| !matches!(bench.outcome(bind("costly", pattern)), Outcome::Refused(_)));
-    assert!(accepted.count() > 5);
-    assert_eq!(
-        bench.send_route(NewRoute { keys: &[key.as_bytes(); 8], ..message(0, 0) }),
-        first(RouteResult::Stored { copies: 1 })
-    );
+    for pattern in patterns {
+        let mut bench = Bench::with_exchange(ExchangeType::Topic, Defaults::BUILD).at_version_4();
+        bench.run(&[bind("a", "#")]);
+        let accepted =
+            (0..).take_while(|index| !matches!(bench.outcome(bind("a", &pattern(*index))), Outcome::Refused(_)));
+        assert!(accepted.count() > 5);
+
+        for key in [&equal, &different] {
+            let outcome = bench.send_route(NewRoute { keys: &[key.as_slice(); 64], ..message(0, 0) });
+            assert_eq!(outcome, first(RouteResult::Stored { copies: 1 }), "{}", pattern(1));
+        }
+    }
+}
+
+#[test]
+fn patterns_match_as_in_version_3() {
+    let join = |words: &[&str], mut number: usize| {
+        let mut text = Vec::new();
+        while number > 0 {
+            text.push(words[(number - 1) % words.len()]);
+            number = (number - 1) / words.len();
+        }
+        text.join(".")
+    };
+    let short = (0..341).map(|number| join(&["a", "b", "", "*"], number));
+    let long = [62, 63, 64, 127].map(|words| "b.".repeat(words) + "a");
+    let keys: Vec<_> = short.chain(long).chain([".".repeat(255)]).collect();
+
+    for pattern in (0..341).map(|number| join(&["a", "", "*", "#"], number)) {
+        let mut bench = Bench::with_exchange(ExchangeType::Topic, Defaults::BUILD);
+        bench.run(&[bind("a", &pattern), bind("b", "#.b.a")]);
+
+        let targets = |bench: &Bench| keys.iter().map(|key| bench.match_cost(key).0).collect::<Vec<_>>();
+        assert_eq!(targets(&bench), targets(&bench.at_version_4()), "{pattern}");
+    }
 }
 
 #[test]
