@@ -50,9 +50,19 @@ impl LastRows {
 
 impl Rows {
     pub(crate) fn bytes(&self) -> u64 {
-        let keys: usize = self.keys.iter().map(|rows| rows.keys.len()).sum();
-        let delayed: usize = self.delayed.iter().map(|rows| rows.messages.len()).sum();
-        keys as u64 * KEY_BYTES + delayed as u64 * DELAYED_BYTES
+        self.key_count() as u64 * KEY_BYTES + self.delayed_count() as u64 * DELAYED_BYTES
+    }
+
+    fn count(&self) -> usize {
+        self.key_count() + self.delayed_count()
+    }
+
+    fn key_count(&self) -> usize {
+        self.keys.iter().map(|rows| rows.keys.len()).sum()
+    }
+
+    fn delayed_count(&self) -> usize {
+        self.delayed.iter().map(|rows| rows.messages.len()).sum()
     }
 }
 
@@ -162,7 +172,8 @@ impl Tables {
 
     /// Adds rows that [continue](Self::are_continued_by) the tables, and drops some of those that their source no longer has.
     pub(crate) fn add(&mut self, rows: Rows) {
-        let mut drops = DROPS_MAX;
+        // More rows may go than come, so that a copy keeps up with its source.
+        let mut drops = rows.count() + EXTRA_DROPS_MAX;
         for KeyRows { owner, oldest, keys } in rows.keys {
             let table = self.keys.entry(owner).or_default();
             drops -= table.forget_before(oldest, drops);
@@ -240,8 +251,8 @@ fn keep_runs(mut table: Schedule, runs: &[u64]) -> Option<Schedule> {
     Some(table)
 }
 
-/// The rows that a piece may drop. It exceeds the rows that a piece adds, so that a copy keeps up with its source.
-const DROPS_MAX: usize = 16_384;
+/// The rows that a piece may drop, beyond as many as it adds.
+const EXTRA_DROPS_MAX: usize = 16_384;
 const SNAPSHOT_PIECE_ROWS: usize = 65_536;
 const KEY_BYTES: u64 = topic::KEY_BYTES as u64;
 const DELAYED_BYTES: u64 = topic::DELAYED_BYTES as u64;

@@ -1,6 +1,6 @@
 //! Moves at apply version 4: the tables travel ahead of the image, and only lease time stops in the pause.
 
-use mortarmq_types::{ClusterTime, Epoch, MoveId, Partition, WallTime};
+use mortarmq_types::{ClusterTime, CommitIndex, Epoch, MoveId, Partition, WallTime};
 
 use super::{Bench, Shard, TOPIC};
 use crate::command::{
@@ -106,6 +106,25 @@ fn p3_tables_that_change_during_their_copy_arrive_exactly() {
             .eq(expected.delayed.values().map(|it| it.iter().collect::<Vec<_>>()))
     );
     assert!((100..800).contains(&keys[&Entity::Topic(TOPIC)].len()));
+}
+
+#[test]
+fn copy_drops_expired_rows_as_fast_as_large_pieces_add_them() {
+    let (mut source, _) = open_move();
+    let mut copy = Tables::default();
+
+    for round in 0..3 {
+        for first in (0..40).map(|run| (40 * round + run) * 1000) {
+            source.publish_keys(first..first + 1000, |_| 0);
+        }
+        let mut tables = source.tables();
+        for keys in tables.keys.values_mut() {
+            keys.forget_before((CommitIndex::new(u64::MAX), 0), keys.len() as usize - 40_000);
+        }
+
+        copy.add(tables.rows_after(&copy.last_rows(), usize::MAX).0);
+        assert_eq!(copy.bytes(), tables.bytes(), "round {round}");
+    }
 }
 
 #[test]
