@@ -24,9 +24,9 @@ pub struct NodeConfig {
     pub listed_nodes: Option<usize>,
     /// The rate at which a learner fetches a snapshot; 0 for no limit.
     pub catch_up_bytes_per_s: u64,
-    /// The approximate size of each piece in which a family is copied to another shard. Pieces travel one at a time, so this
+    /// The approximate size of the largest piece in which a family is copied to another shard. Pieces travel one at a time, so this
     /// sets the highest rate of a copy, and also the time for which a piece holds up the target's other topics.
-    pub move_piece_bytes: u64,
+    pub move_piece_bytes_max: u64,
     /// The cluster's id, if the data directory has an identity.
     pub cluster_id: Option<[u8; 16]>,
     /// The shard it hosts.
@@ -73,7 +73,7 @@ impl NodeConfig {
             was_added: false,
             listed_nodes: None,
             catch_up_bytes_per_s: 0,
-            move_piece_bytes: 4 << 20,
+            move_piece_bytes_max: 4 << 20,
             cluster_id: None,
             shard: ShardId::ZERO,
             node_incarnation,
@@ -90,6 +90,14 @@ impl NodeConfig {
             initial: Defaults::BUILD,
             initial_set: Vec::new(),
             apply_version_max: APPLY_VERSION_MAX,
+        }
+    }
+
+    /// The size of a move's pieces. The rate limit applies only between pieces, so a low one needs small pieces.
+    pub(crate) fn move_piece_bytes(&self) -> u64 {
+        match self.catch_up_bytes_per_s {
+            0 => self.move_piece_bytes_max,
+            bytes_per_s => (bytes_per_s / 16).max(1 << 20).min(self.move_piece_bytes_max),
         }
     }
 

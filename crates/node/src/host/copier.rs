@@ -59,11 +59,11 @@ struct GrowthMonitor {
 }
 
 impl Copier {
-    pub(super) const fn new(config: &NodeConfig) -> Self {
+    pub(super) fn new(config: &NodeConfig) -> Self {
         Self {
             node: config.node_id,
             bytes_per_s: config.catch_up_bytes_per_s,
-            piece_bytes: config.move_piece_bytes,
+            piece_bytes: config.move_piece_bytes(),
             copies: BTreeMap::new(),
             paced_until_us: 0,
             paused_at: MonotonicTime::ZERO,

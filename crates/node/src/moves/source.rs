@@ -101,7 +101,7 @@ impl OutgoingMoves {
 
         let live = image.is_none().then_some(family);
         let image = image.filter(|_| rows.as_ref().is_none_or(|(_, later_bytes)| *later_bytes == 0));
-        let job = ReadJob::Piece { chunks, max_bytes: engine.base.config.move_piece_bytes, image: image.clone() };
+        let job = ReadJob::Piece { chunks, max_bytes: engine.base.config.move_piece_bytes(), image: image.clone() };
         let ticket = engine.read(engine.base.segments.last_ticket(), job);
         self.reads.insert(ticket, Read { query, id, progress, live, image, rows });
         Ok(())
@@ -130,7 +130,7 @@ impl OutgoingMoves {
         });
         let mut image = image.map(|image| image.encoded()).unwrap_or_default();
         let mut image = image.split_off(image.len().min(progress.image_bytes as usize));
-        let rest = image.split_off(image.len().min(base.config.move_piece_bytes as usize));
+        let rest = image.split_off(image.len().min(base.config.move_piece_bytes() as usize));
         let remaining_bytes = remaining_bytes + rest.len() as u64 + rows.as_ref().map_or(0, |(_, later)| *later);
 
         let piece_bytes: u64 = chunks.iter().map(Chunk::bytes).sum();
@@ -288,7 +288,7 @@ fn next_rows(
         };
     }
 
-    let piece_bytes = base.config.move_piece_bytes;
+    let piece_bytes = base.config.move_piece_bytes();
     let (rows, later_bytes) = tables.rows_after(&progress.last_rows, piece_bytes.div_ceil(ROW_COST_BYTES) as usize);
     Ok(Some((rows, if later_bytes == 0 { 0 } else { later_bytes.max(piece_bytes + 1) })))
 }

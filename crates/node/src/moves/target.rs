@@ -46,7 +46,7 @@ fn check_space(base: &Base, bytes: u64) -> Result<(), Failure> {
 /// Proposes the verification, once that will not hold up the event loop.
 pub(crate) fn prepare(engine: &mut Engine, query: u64, id: MoveId) -> Result<(), Failure> {
     if let Some(Move::Receiving(_, arrival)) = engine.base.state().moves.get(&id)
-        && arrival.has_undecoded(engine.base.config.move_piece_bytes)
+        && arrival.has_undecoded(engine.base.config.move_piece_bytes())
     {
         if let Some(chore) = arrival.take_chore() {
             start_chore(engine, chore.into());

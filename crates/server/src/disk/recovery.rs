@@ -129,10 +129,6 @@ pub(crate) fn node_config(config: &Config) -> Result<NodeConfig, StartError> {
     let incarnation = getrandom::u64().map_err(|error| StartError::Random(error.to_string()))?;
     let mut node = NodeConfig::new(config.node_id, boot_id, incarnation);
     node.catch_up_bytes_per_s = config.catch_up_bytes_per_s;
-    if config.catch_up_bytes_per_s > 0 {
-        // The rate applies only between pieces, so a low one needs small pieces.
-        node.move_piece_bytes = (config.catch_up_bytes_per_s / 16).clamp(1 << 20, node.move_piece_bytes);
-    }
     node.max_pending_bytes = config.max_pending_bytes;
     node.publish_timeout_ms = config.publish_timeout_ms;
     node.checkpoint_after_bytes = config.snapshot_journal_bytes;

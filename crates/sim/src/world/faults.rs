@@ -323,7 +323,7 @@ impl World {
         config.unwritten_bytes_max = settings.unwritten_bytes;
         config.checkpoint_after_bytes = settings.checkpoint_after_bytes;
         config.initial.segment_max_bytes = settings.segment_bytes;
-        config.move_piece_bytes = settings.move_piece_bytes;
+        config.move_piece_bytes_max = settings.move_piece_bytes;
         config.max_pending_bytes = settings.max_pending_bytes;
         if self.has_peers() {
             config.journal_keep_bytes = settings.journal_keep_bytes;

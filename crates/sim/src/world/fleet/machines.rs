@@ -56,7 +56,7 @@ impl Fleet {
 
         let mut config = NodeConfig::new(node_id(node), [0; 16], self.shards[0].world.loss.next_u64());
         config.publish_timeout_ms = self.settings.timeout_ms;
-        config.move_piece_bytes = self.settings.move_piece_bytes;
+        config.move_piece_bytes_max = self.settings.move_piece_bytes;
         let mut host = Host::new(config);
 
         self.shards[0].start(node);
