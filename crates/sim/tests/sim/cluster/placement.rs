@@ -39,16 +39,18 @@ fn dead_letters_wait_for_a_target_in_another_shard() {
     for exchange in ["x", ""] {
         let mut client = Client::new(1, 3);
         client.create("a", Some(exchange));
+        client.declare("y", None);
+        client.bind("y", "a");
         let id = client.fleet.begin_move(0, client.topics["a"], 2);
         client.fleet.finish_move(id);
 
-        client.declare("y", None);
-        client.bind("y", "a");
         (0..10).for_each(|_| client.route("y", "b", None));
         client.receive("a", 10);
         client.create("b", None);
         client.declare("x", None);
         client.bind("x", "b");
+        let [source, target] = ["a", "b"].map(|name| client.fleet.table().topic(name).unwrap().shard.get());
+        assert!(source == 2 && (target != 2 || exchange == "x"), "the topics are in shards {source} and {target}");
 
         (0..10).for_each(|_| client.settle(0, SettleKind::DeadLetter { error: String::new() }));
         client.receive("b", 20);
