@@ -196,6 +196,24 @@ def test_idempotent_function_enqueues_once_with_its_trace_context(database, brok
     assert database.select("value, headers") == [(b"7", {"traceparent": TRACEPARENT})]
 
 
+def test_handler_cannot_pass_on_its_message_id(database, broker, topic, drain):
+    with Client(broker.url) as client:
+        client.publish(topic, 7, headers={"message-id": "first"})
+    errors = []
+
+    def forward(message):
+        with database.connect() as db:
+            enqueue(db, "next", 8, headers={"message-id": "own"})
+            try:
+                enqueue(db, "next", 9, headers=message.headers)
+            except ValueError as error:
+                errors.append(str(error))
+
+    drain(topic, forward)
+    assert database.select("value") == [(b"8",)]
+    assert "message-id" in errors[0]
+
+
 def test_row_carries_the_current_span(database):
     provider = TracerProvider(shutdown_on_exit=False)
     OpenTelemetry(provider)

@@ -198,8 +198,8 @@ export interface DeadLetter {
   attempts: number;
 }
 
-/** The message whose handler is running, if it has a trace context. Publishes copy that context. */
-export const traced = new AsyncLocalStorage<Message | undefined>();
+/** The message whose handler is running, if it has a trace context, which publishes copy, or a `message-id`. */
+export const inherited = new AsyncLocalStorage<Message | undefined>();
 
 export const PUBLISH_OPTIONS = ["key", "headers", "delayMs", "ttlMs", "priority", "idempotencyKey"] as const;
 const MESSAGE_FIELDS = ["value", ...PUBLISH_OPTIONS] as const;
@@ -221,12 +221,12 @@ export function encode(message: Outgoing): Encoded {
   const headers = message.headers instanceof Headers ? Object.fromEntries(message.headers) : message.headers;
   checkJson(headers, "headers");
   const bytes = bytesOf(value);
-  const parent = traced.getStore();
+  const parent = inherited.getStore();
   return {
     payload: bytes ? bytes.toString("base64") : value,
     payload_encoding: bytes && "base64",
     key,
-    headers: parent && !headers?.traceparent ? { ...traceContext(parent), ...headers } : headers,
+    headers: parent?.traceparent && !headers?.traceparent ? { ...traceContext(parent), ...headers } : headers,
     delay_ms: delayMs === undefined ? undefined : wholeMs("delayMs", delayMs),
     ttl_ms: ttlMs === undefined ? undefined : wholeMs("ttlMs", ttlMs),
     priority,

@@ -8,7 +8,7 @@ import { context, propagation, ROOT_CONTEXT, SpanKind, SpanStatusCode, trace } f
 import type { Attributes, Context, Link, Span, SpanOptions, Tracer, TracerProvider } from "@opentelemetry/api";
 
 import { MortarMQError, Postpone } from "./errors.js";
-import { traced, type Delivery } from "./message.js";
+import { inherited, type Delivery } from "./message.js";
 import type { Tracing } from "./nodes.js";
 import { outboxTracing } from "./outbox.js";
 import type { Request } from "./request.js";
@@ -138,7 +138,7 @@ function links(carriers: Carrier[]): Link[] {
 
 /** A context that was copied from the handled message does not count. */
 function hasOwnContext({ headers }: Carrier): boolean {
-  return headers?.traceparent !== undefined && headers.traceparent !== traced.getStore()?.traceparent;
+  return headers?.traceparent !== undefined && headers.traceparent !== inherited.getStore()?.traceparent;
 }
 
 function withContext(message: Carrier, injected: Record<string, string>): Carrier {

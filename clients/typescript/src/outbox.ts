@@ -3,7 +3,7 @@
 import { randomUUID } from "node:crypto";
 
 import { checkJson, checkNames, isIntegerIn, isObject } from "./checks.js";
-import { encodeBatch, type PublishOptions } from "./message.js";
+import { encodeBatch, inherited, type PublishOptions } from "./message.js";
 
 /** A `pg.Client`, or a client from `pool.connect()`, after `BEGIN`. */
 export interface Connection {
@@ -104,6 +104,10 @@ function encodeHeaders(fields: Fields): string {
   for (const [name, text] of Object.entries<string | undefined>(headers)) {
     checkText("the name of a header", name);
     if (text !== undefined) checkText(`the header ${JSON.stringify(name)}`, text);
+  }
+  const id = headers["message-id"];
+  if (id !== undefined && id === inherited.getStore()?.headers["message-id"]) {
+    throw new Error("omit the handled message's header message-id, or the new message would pass for a repeat");
   }
   return JSON.stringify(headers);
 }

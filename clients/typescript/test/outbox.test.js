@@ -132,6 +132,24 @@ test("an idempotent function enqueues once, with its trace context", async (t) =
   );
 });
 
+test("a handler cannot pass on its message-id", async (t) => {
+  const { pool, rows } = await database(t);
+  const topic = await newTopic();
+  await client.publish(topic, 7, { headers: { "message-id": "first" } });
+
+  let refusal;
+  const forward = idempotent(pool, { key: (message) => message.json() }, async (message, db) => {
+    await enqueue(db, "next", 8, { headers: { "message-id": "own" } });
+    await enqueue(db, "next", 9, { headers: message.headers }).catch((error) => (refusal = error));
+  });
+  await drain(t, topic, forward);
+  assert.deepEqual(
+    (await rows()).map((row) => row.headers),
+    [{ "message-id": "own" }],
+  );
+  assert.match(refusal.message, /message-id/);
+});
+
 test("a row carries the current span", async (t) => {
   const { db, rows } = await database(t);
   new NodeTracerProvider().register();

@@ -3,7 +3,14 @@
 import { randomUUID } from "node:crypto";
 
 import { checkNames } from "../checks.js";
-import { checkIdempotencyKey, encodeBatch, traced, wholeMs, type Published, type PublishOptions } from "../message.js";
+import {
+  checkIdempotencyKey,
+  encodeBatch,
+  inherited,
+  wholeMs,
+  type Published,
+  type PublishOptions,
+} from "../message.js";
 import type { Nodes } from "../nodes.js";
 import { path, type Request } from "../request.js";
 import { locations, storeOnce, type StoredFields } from "./publish.js";
@@ -22,7 +29,7 @@ export function scheduleRequest(topic: string, name: string, value: unknown, opt
   const { cron, timeZone, intervalMs, ...others } = options;
 
   // An empty context keeps the trace of a calling handler out of all future messages.
-  const [message] = traced.run(undefined, encodeBatch, [{ ...others, value }]);
+  const [message] = inherited.run(undefined, encodeBatch, [{ ...others, value }]);
   const interval = intervalMs === undefined ? undefined : wholeMs("intervalMs", intervalMs);
 
   const body = { cron, time_zone: timeZone, interval_ms: interval, message };

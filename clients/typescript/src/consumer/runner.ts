@@ -4,7 +4,7 @@ import { AsyncResource } from "node:async_hooks";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { HandlerTimeoutError } from "../errors.js";
-import { checkNotPostponed, Publish, traced, type Delivery } from "../message.js";
+import { checkNotPostponed, Publish, inherited, type Delivery } from "../message.js";
 import type { Nodes } from "../nodes.js";
 import { Timeout } from "../timeout.js";
 import { findMistake, isOutage } from "./handler.js";
@@ -72,9 +72,9 @@ export class Runner {
 
   async #handle(lease: Lease): Promise<Settlement> {
     const { message } = lease;
-    // Storage slows down every promise of the process, so it stays off until a message has a trace context.
-    const context = message.traceparent === undefined ? undefined : message;
-    const run = (): Promise<Settlement> => traced.run(context, () => this.#process(lease));
+    // Storage slows down every promise of the process, so it stays off until a message needs it.
+    const context = (message.traceparent ?? message.headers["message-id"]) === undefined ? undefined : message;
+    const run = (): Promise<Settlement> => inherited.run(context, () => this.#process(lease));
     const { tracing, current } = this.#nodes;
 
     try {

@@ -10,7 +10,7 @@ from typing import Any
 
 from .._durations import Duration
 from .._retry import encode_json
-from ..message import Outgoing, check_str, encode_batch
+from ..message import Outgoing, check_str, encode_batch, handled
 
 DEFAULT_TABLE = "mortarmq_outbox"
 
@@ -63,6 +63,8 @@ def encode_row(
     for name, text in fields.get("headers", {}).items():
         _encode_text("the name of a header", name)
         _encode_text(f"the header {name!r}", text)
+        if name == "message-id" and (parent := handled.get()) and parent.headers.get(name) == text:
+            raise ValueError("omit the handled message's header message-id, or the new message would pass for a repeat")
     if not 0 <= fields.get("delay_ms", 0) <= _DELAY_MAX_MS:
         raise ValueError(f"delay must be from 0 seconds to 100 years, not {delay}")
 
