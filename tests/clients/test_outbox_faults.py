@@ -151,8 +151,10 @@ def test_long_outage_repeats_one_batch_with_one_effect(outbox, tmp_path):
 
 
 # A large result does not fit into the socket's buffers, so the database is not idle while it waits for the relay.
-@pytest.mark.parametrize("padding", [0, 1_000_000])
-def test_standby_replaces_a_frozen_relay(outbox, node, padding):
+@pytest.mark.parametrize(("padding", "is_socket"), [(0, False), (1_000_000, False), (1_000_000, True)])
+def test_standby_replaces_a_frozen_relay(outbox, node, padding, is_socket):
+    if is_socket:
+        outbox.url = outbox.server.socket_url()
     for topic in ("early", "jobs"):
         node.http("POST", "/v1/topics", {"name": topic, "partitions": 1})
     frozen = outbox.relay([node])

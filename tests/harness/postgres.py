@@ -19,7 +19,7 @@ PASSWORD = "correct-horse"
 
 
 class Postgres:
-    """Listens on loopback, and requires `PASSWORD`."""
+    """Listens on loopback and on a Unix socket, and requires `PASSWORD`."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -35,6 +35,9 @@ class Postgres:
 
     def url(self, database: str = "postgres", user: str = "postgres") -> str:
         return f"postgresql://{user}:{PASSWORD}@127.0.0.1:{self.port}/{database}"
+
+    def socket_url(self) -> str:
+        return f"postgresql://postgres:{PASSWORD}@/postgres?host={self.directory}&port={self.port}"
 
     def connect(self, **options: Any) -> psycopg.Connection[Any]:
         return psycopg.connect(self.url(), **options)
@@ -77,7 +80,7 @@ class Postgres:
         # A new server exits if a child of the killed one has not ended yet.
         if not self.process or self.process.poll() is not None:
             # -F turns off fsync, which a commit does not need to survive SIGKILL.
-            self.process = self._spawn("postgres", "-F", "-h", "127.0.0.1", "-p", str(self.port), "-k", "")
+            self.process = self._spawn("postgres", "-F", "-h", "127.0.0.1", "-p", str(self.port), "-k", str(self.directory))
         with suppress(psycopg.OperationalError), self.connect():
             return True
         return False

@@ -33,6 +33,8 @@ pub struct Relay<'a> {
     /// Whether a round of this pass has changed a row.
     has_progress: bool,
     paused: HashMap<String, Pause>,
+    /// When this relay last checked whether the one that has the lock is frozen.
+    holder_checked_at: Instant,
     database_outage: Outage,
     broker_outage: Outage,
 }
@@ -72,6 +74,7 @@ impl<'a> Relay<'a> {
             listed_through: String::new(),
             has_progress: false,
             paused: HashMap::new(),
+            holder_checked_at: Instant::now(),
             database_outage: Outage::of("the database"),
             broker_outage: Outage::of("the broker"),
         }
@@ -145,7 +148,7 @@ impl<'a> Relay<'a> {
     fn round(&mut self, connection: &Connection) -> Result<Duration, DatabaseError> {
         let start = Instant::now();
         let transaction = Transaction::begin(connection, self.table)?;
-        let topic = if transaction.try_lock()? { self.next_topic(&transaction)? } else { None };
+        let topic = if self.lock(&transaction)? { self.next_topic(&transaction)? } else { None };
         let Some(topic) = topic else {
             transaction.commit()?;
             return Ok(self.poll);
@@ -174,6 +177,18 @@ impl<'a> Relay<'a> {
         record(&transaction, &topic, &published)?;
         transaction.commit()?;
         Ok(self.schedule(&topic, &published))
+    }
+
+    /// Tries to take the table's lock. If a frozen relay has it, it is free in a later round.
+    fn lock(&mut self, transaction: &Transaction<'_>) -> Result<bool, DatabaseError> {
+        let is_locked = transaction.try_lock()?;
+        if !is_locked && self.holder_checked_at.elapsed() >= HOLDER_CHECK_INTERVAL {
+            self.holder_checked_at = Instant::now();
+            if transaction.end_frozen_holder()? {
+                tracing::warn!("ended the database session of a frozen relay");
+            }
+        }
+        Ok(is_locked)
     }
 
     /// The next topic that has rows and is not paused.
@@ -275,6 +290,8 @@ fn record(transaction: &Transaction<'_>, topic: &str, published: &Published) -> 
 
 /// With the time for the broker, this is the 30 s after which a frozen relay loses the lock.
 const READ_TIME_MAX: Duration = Duration::from_secs(20);
+/// The check lists all locks of the database, which is too costly for every poll.
+const HOLDER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time for which blocked keys delay the other keys of their topic.
 const BLOCKED_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A topic's pause is forgotten this long after its end, because the topic's rows may have been deleted.

@@ -26,6 +26,18 @@ impl<'a> Transaction<'a> {
         Ok(!self.connection.query(statement, &[(&LOCK_CLASS, Type::INT4), (&name, Type::TEXT)])?.is_empty())
     }
 
+    /// Ends the session that has the lock, if it belongs to this user and has sent no statement for 30 s. Returns whether it did.
+    ///
+    /// No timeout ends a session that is blocked while it writes a result to a Unix socket.
+    pub(crate) fn end_frozen_holder(&self) -> Result<bool, DatabaseError> {
+        let statement = "
+            SELECT pg_terminate_backend(pid) FROM pg_locks JOIN pg_stat_activity USING (pid)
+            WHERE locktype = 'advisory' AND granted AND classid = $1::oid AND objid = $2::regclass::oid AND objsubid = 2
+              AND datname = current_database() AND usename = session_user AND query_start < now() - interval '30s'";
+        let name = self.table.to_string();
+        Ok(!self.connection.query(statement, &[(&LOCK_CLASS, Type::INT4), (&name, Type::TEXT)])?.is_empty())
+    }
+
     /// Up to [`TOPICS_MAX`] topics that have rows, in order from the first after `after`. It reads one index entry for each.
     pub(crate) fn topics(&self, after: &str) -> Result<Vec<String>, DatabaseError> {
         let table = self.table;
