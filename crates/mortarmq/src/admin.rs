@@ -314,10 +314,7 @@ impl Admin {
         if is_stale(response.body()) {
             note("stale: this node cannot reach a majority, so its response may be out of date");
         }
-        if response.status().is_success() {
-            return Ok(Ok(response));
-        }
-        Ok(Err(Refusal::read(response.status().as_u16(), response.body())))
+        Ok(unless_refused(response))
     }
 
     /// The address in use.
@@ -357,7 +354,10 @@ impl Admin {
     }
 
     fn exchange_once(&self, route: Route<'_>, method: Method<'_>) -> Result<Response<String>, Failure> {
-        let mut response = self.begin(route, method)?;
+        self.read_text(self.begin(route, method)?)
+    }
+
+    fn read_text(&self, mut response: Response<ureq::Body>) -> Result<Response<String>, Failure> {
         let body = response.body_mut().with_config().limit(MAX_ANSWER_BYTES).read_to_string();
         let text = body.map_err(|error| self.unreachable(&error))?;
         Ok(response.map(|_| text))
@@ -439,6 +439,11 @@ impl Admin {
             Outcome::Unknown => Failure::unreachable(what, remedy),
         }
     }
+}
+
+fn unless_refused(response: Response<String>) -> Result<Response<String>, Refusal> {
+    let status = response.status();
+    if status.is_success() { Ok(response) } else { Err(Refusal::read(status.as_u16(), response.body())) }
 }
 
 /// An error response.

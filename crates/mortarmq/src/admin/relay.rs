@@ -7,7 +7,7 @@ use mortarmq_outbox::{Body, Broker, BrokerError};
 use serde::Deserialize;
 use ureq::SendBody;
 
-use super::{Admin, JSON, Refusal, Route, encoded};
+use super::{Admin, JSON, Route, encoded, unless_refused};
 use crate::errors::Failure;
 
 #[derive(Deserialize)]
@@ -34,12 +34,9 @@ impl Admin {
         let request = request.header("Content-Length", body.remaining_bytes());
 
         let response = request.config().timeout_global(Some(limit)).build().send(SendBody::from_reader(&mut body));
-        let mut response = response.map_err(|error| self.unreachable(&error))?;
-        let text = response.body_mut().read_to_string().map_err(|error| self.unreachable(&error))?;
-        if !response.status().is_success() {
-            return Err(self.failure(Refusal::read(response.status().as_u16(), &text)));
-        }
-        self.parse(&text).map(|Accepted { accepted }| accepted)
+        let response = self.read_text(response.map_err(|error| self.unreachable(&error))?)?;
+        let response = unless_refused(response).map_err(|refusal| self.failure(refusal))?;
+        self.parse(response.body()).map(|Accepted { accepted }| accepted)
     }
 
     /// Also makes the next request look for a ready node, if this one may be at fault.
