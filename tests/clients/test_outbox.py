@@ -254,6 +254,9 @@ def test_wrong_setup_exits_with_its_remedy(outbox, node):
     assert "check the user, the password" in fails(url=outbox.server.url("absent"))
     assert "%40" in fails(url=outbox.url.replace(PASSWORD, f"a@{PASSWORD}"), code=2)
     assert "set MORTARMQ_OUTBOX_URL" in fails(url="", code=2)
+    assert '"schema"' in fails(url=f"{outbox.url}?schema=public", code=2)
+    for arguments in ([outbox.url], ["--poll", outbox.url], [f"--postgres-ca={outbox.url}"], [f"password={PASSWORD}"]):
+        assert "set MORTARMQ_OUTBOX_URL" in fails(*arguments, code=2)
 
     outbox.db.execute(f"CREATE USER reader PASSWORD '{PASSWORD}'; GRANT SELECT, UPDATE ON mortarmq_outbox TO reader")
     assert "grant SELECT, UPDATE and DELETE" in fails(url=outbox.server.url(user="reader"))

@@ -28,6 +28,9 @@ pub enum UrlError {
     /// The driver cannot parse the URL.
     #[error("the URL has an invalid port, or a parameter that is unknown or has an invalid value")]
     Invalid,
+    /// The driver rejects a parameter with this name, which cannot be a part of the password.
+    #[error("the URL's parameter {0:?} is unknown, or has an invalid value")]
+    Parameter(String),
     /// The URL names the CAs as libpq does.
     #[error("the URL has the parameter sslrootcert; pass that file as --postgres-ca instead")]
     RootCertificate,
@@ -98,7 +101,15 @@ fn parse(url: &str) -> Result<Config, UrlError> {
         parameters.push(if is_verifying { "sslmode=require" } else { parameter });
     }
 
-    let config: Config = format!("{base}?{}", parameters.join("&")).parse().map_err(|_| UrlError::Invalid)?;
+    let parse_with = |parameters: &[&str]| format!("{base}?{}", parameters.join("&")).parse::<Config>();
+    let config = parse_with(&parameters).map_err(|_| {
+        // A parameter after `password` may be the rest of a password that has a `&`.
+        let mut harmless = parameters.iter().take_while(|parameter| !parameter.starts_with("password="));
+        match harmless.find(|parameter| parse_with(&[parameter]).is_err()).and_then(|it| it.split('=').next()) {
+            Some(name) if parse_with(&[]).is_ok() => UrlError::Parameter(name.to_owned()),
+            Some(_) | None => UrlError::Invalid,
+        }
+    })?;
     let has_host = config.get_hosts().iter().any(|host| *host != Host::Tcp(String::new()));
     if !has_host && config.get_hostaddrs().is_empty() {
         return Err(UrlError::NoHost);
@@ -159,6 +170,8 @@ mod tests {
             ("postgres://db/shop?user=a@b&password=horse", "ambiguous"),
             ("postgres://u:horse/shop", "invalid port"),
             ("postgres://db/shop?password=a&horse=b", "unknown"),
+            ("postgres://u:a?horse/shop", "invalid port"),
+            ("postgres://u:horse@db/shop?port=1&schema=public", r#""schema" is unknown"#),
             ("postgres://u:horse@db/shop?sslrootcert=ca.pem", "--postgres-ca"),
             ("postgres://u:horse@/shop", "no host"),
             ("postgres://u:horse@:5432/shop", "no host"),

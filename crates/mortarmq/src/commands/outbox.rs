@@ -1,5 +1,6 @@
 //! `outbox`: publishes the rows of a PostgreSQL table.
 
+use std::ffi::OsString;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -75,6 +76,21 @@ pub(crate) struct StatusArgs {
     rows: RowArgs,
 }
 
+/// Refuses an `outbox` command line that has the database's address. This precedes parsing, whose errors would quote the password.
+pub(crate) fn check_arguments(words: &[OsString]) -> Result<(), Failure> {
+    let is_address = |word: &OsString| {
+        let word = word.to_string_lossy();
+        word.contains("password=") || word.split_once("://").is_some_and(|(scheme, _)| scheme.contains("postgres"))
+    };
+    if words.get(1).is_some_and(|word| word == "outbox") && words.iter().any(is_address) {
+        return Err(Failure::arguments(
+            "the database's URL cannot be an argument, which other users can read",
+            URL_REMEDY,
+        ));
+    }
+    Ok(())
+}
+
 /// Runs the subcommand.
 pub(crate) fn run(command: Command) -> Result<(), Failure> {
     match command {
@@ -146,16 +162,14 @@ fn status(args: &StatusArgs) -> Result<(), Failure> {
 }
 
 impl DatabaseArgs {
-    /// The URL is no flag, because other users can read a command line.
     fn parse(&self) -> Result<Database, Failure> {
-        let remedy = format!("set {URL_VARIABLE} to postgres://USER:PASSWORD@HOST:PORT/DATABASE");
         let Ok(url) = std::env::var(URL_VARIABLE) else {
-            return Err(Failure::arguments(format!("{URL_VARIABLE} is not set, or is not UTF-8"), remedy));
+            return Err(Failure::arguments(format!("{URL_VARIABLE} is not set, or is not UTF-8"), URL_REMEDY));
         };
 
         Database::new(&url, self.postgres_ca.as_deref().map(Roots::from)).map_err(|error| {
             let is_about_ca = matches!(error, UrlError::Ca(_) | UrlError::RootCertificate | UrlError::UnusedCa);
-            Failure::arguments(chain(&error), if is_about_ca { TLS_REMEDY } else { &remedy })
+            Failure::arguments(chain(&error), if is_about_ca { TLS_REMEDY } else { URL_REMEDY })
         })
     }
 }
@@ -172,6 +186,7 @@ fn database_failure(error: &DatabaseError) -> Failure {
 }
 
 const URL_VARIABLE: &str = "MORTARMQ_OUTBOX_URL";
+const URL_REMEDY: &str = "set MORTARMQ_OUTBOX_URL to postgres://USER:PASSWORD@HOST:PORT/DATABASE";
 const TLS_REMEDY: &str =
     "either pass the database's CA as --postgres-ca FILE, or turn TLS off with sslmode=disable in the URL";
 const COLUMNS: &[&str] = &["topic", "waiting", "oldest_ms", "failed", "error_id", "error"];

@@ -20,6 +20,7 @@ pub(crate) fn parse() -> Result<Cli, Failure> {
     let declared = help::command();
     let root = with_both_addresses(declared.clone());
     let words = crate::arguments::reorder(&root, std::env::args_os());
+    crate::commands::outbox::check_arguments(&words)?;
     let given = root.clone().get_matches_from(&words);
     let (path, flags) = leaf(&given);
     let command = subcommand(&declared, &path);
