@@ -3,7 +3,8 @@
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use mortarmq_admin_api::{
-    AddShardsRequest, Committed, MoveReplicaRequest, MoveTopicRequest, RecoverShardRequest, ShardsView, TopicMoveView,
+    AddShardsRequest, Committed, MoveReplicaRequest, MoveTopicRequest, Objection, RecoverShardRequest, ShardsView,
+    TopicMoveView,
 };
 use mortarmq_calls::{NewShards, Operation, OrObjections, operations, queries};
 use mortarmq_shard::family::Key;
@@ -80,7 +81,7 @@ async fn change_replicas(node: &Context, operation: impl Operation<Response = Or
 pub(crate) async fn move_topic(node: Context, JsonBody(request): JsonBody<MoveTopicRequest>) -> RouteResult {
     node.caller.require_admin()?;
     let to = match (request.shard, request.beside) {
-        (Some(shard), None) => MoveTarget::Shard(ShardId::new(shard)),
+        (Some(shard), None) => MoveTarget::Shard(working_shard(&node, shard).await?),
         (None, Some(other)) => MoveTarget::Beside(topic_key(&node, other).await?),
         _ => return Err(Refusal::parameter("set exactly one of shard and beside".to_owned())),
     };
@@ -102,7 +103,17 @@ pub(super) fn shard_id(text: &str) -> Result<ShardId, Refusal> {
     text.parse().map(ShardId::new).map_err(|_| Refusal::parameter(format!("{text} is not a valid shard id")))
 }
 
-/// The table ignores case, and would not say which of two names it lacks.
+/// A move to a shard without a majority would only wait, and then abort.
+async fn working_shard(node: &Context, id: u32) -> Result<ShardId, Refusal> {
+    let shards = node.queue().shards_for_checks(&node.caller).await;
+    if shards.iter().any(|shard| shard.id == id && shard.lacks_leader()) {
+        let message = format!("shard {id} has lost its majority: start its nodes, or choose another shard");
+        return Err(Refusal::objections(vec![Objection { code: "no_majority".to_owned(), message }]));
+    }
+    Ok(ShardId::new(id))
+}
+
+/// The table ignores case, and would not say which of two names it lacks. The lookup also needs the topic's shard to work.
 async fn topic_key(node: &Context, name: String) -> Result<Key, Refusal> {
     node.queue().current_listing(&name).await?;
     Ok(Key::Name(name))

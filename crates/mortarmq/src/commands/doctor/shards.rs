@@ -42,10 +42,13 @@ fn replicas(shard: &ShardView, without_data: &[u16]) -> Option<Row> {
         (Some(node), _) if without_data.contains(node) => {
             (format!("node {node} has lost its data"), format!("mortarmq members readmit {node}"))
         }
-        (Some(node), _) => (
-            format!("the one on node {node} does not work"),
-            format!("mortarmq shards move {id} {node} NODE      (unless node {node} is about to return)"),
-        ),
+        (Some(node), _) => {
+            let command = if *id == 0 { "members replace".to_owned() } else { format!("shards move {id}") };
+            (
+                format!("the one on node {node} does not work"),
+                format!("mortarmq {command} {node} NODE      (unless node {node} is about to return)"),
+            )
+        }
         (None, Some(node)) => {
             (format!("the one on node {node} has yet to catch up"), "mortarmq shards list".to_owned())
         }

@@ -156,6 +156,18 @@ fn missing_replicas_and_a_leaderless_shard_are_named() {
     let deletion = machines.nodes[0].run(&["topics", "delete", "new", "--yes"]);
     assert!(deletion.stderr.contains("shard 1 has no leader"), "{deletion:?}");
     assert_refused(&machines.nodes[0].run(&["members", "remove", "3", "--yes"]), "shard 1 has lost its majority");
+    assert_refused(&machines.nodes[0].run(&["topics", "move", "old", "--shard", "1"]), "shard 1 has lost its majority");
+}
+
+#[test]
+fn doctor_replaces_a_node_of_shard_0_with_members_replace() {
+    let mut machines = Machines::founded_by(&[0, 1, 2]);
+    machines.rows(&["shards", "add"]);
+    machines.kill(&[2]);
+
+    let doctor = || Some(machines.nodes[0].run(&["doctor"]).stdout);
+    let said = wait_for(LONG, || doctor().filter(|said| said.contains("shard 0 has 2 of 3 replicas")));
+    assert!(said.contains("members replace 2 NODE") && !said.contains("shards move 0"), "{said}");
 }
 
 #[test]
