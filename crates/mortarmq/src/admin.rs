@@ -312,7 +312,7 @@ impl Admin {
     fn ask(&self, route: Route<'_>, method: Method<'_>) -> Result<Result<Response<String>, Refusal>, Failure> {
         let response = self.exchange(route, method)?;
         if is_stale(response.body()) {
-            note("stale: this node cannot reach a majority, so its response may be out of date");
+            note("stale: no majority has confirmed some of this response, so it may be out of date");
         }
         Ok(unless_refused(response))
     }

@@ -17,8 +17,9 @@ use crate::output::{Cell, RowArgs, Rows, note};
 pub(crate) enum Command {
     /// List the shards
     ///
-    /// Columns: id, leader_id, replicas, joining, leaving, open, topics, bytes, quorum_state (as in `broker status`),
-    /// down (replicas that do not work), missing_replicas. Running moves and an unfinished plan are noted on stderr.
+    /// Columns: id, leader_id, replicas, joining, leaving, open, topics, bytes, quorum_state (0 healthy, 1 if a replica lags or is missing,
+    /// 2 read-only), down (replicas that do not work), missing_replicas. The last two need a leader. Running moves and an unfinished plan
+    /// are noted on stderr.
     #[command(after_help = "Examples:\n  mortarmq shards list")]
     List(ListArgs),
     /// Add shards, which take new topics
