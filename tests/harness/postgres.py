@@ -80,7 +80,8 @@ class Postgres:
         # A new server exits if a child of the killed one has not ended yet.
         if not self.process or self.process.poll() is not None:
             # -F turns off fsync, which a commit does not need to survive SIGKILL.
-            self.process = self._spawn("postgres", "-F", "-h", "127.0.0.1", "-p", str(self.port), "-k", str(self.directory))
+            addresses = ["-h", "127.0.0.1", "-p", str(self.port), "-k", str(self.directory)]
+            self.process = self._spawn("postgres", "-F", *addresses)
         with suppress(psycopg.OperationalError), self.connect():
             return True
         return False

@@ -314,7 +314,7 @@ impl Admin {
         if is_stale(response.body()) {
             note("stale: no majority has confirmed some of this response, so it may be out of date");
         }
-        Ok(unless_refused(response))
+        Ok(refusal_in(&response).map_or(Ok(response), Err))
     }
 
     /// The address in use.
@@ -441,9 +441,9 @@ impl Admin {
     }
 }
 
-fn unless_refused(response: Response<String>) -> Result<Response<String>, Refusal> {
+fn refusal_in(response: &Response<String>) -> Option<Refusal> {
     let status = response.status();
-    if status.is_success() { Ok(response) } else { Err(Refusal::read(status.as_u16(), response.body())) }
+    (!status.is_success()).then(|| Refusal::read(status.as_u16(), response.body()))
 }
 
 /// An error response.

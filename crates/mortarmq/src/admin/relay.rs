@@ -7,7 +7,7 @@ use mortarmq_outbox::{Body, Broker, BrokerError};
 use serde::Deserialize;
 use ureq::SendBody;
 
-use super::{Admin, JSON, Route, encoded, unless_refused};
+use super::{Admin, JSON, Route, encoded, refusal_in};
 use crate::errors::Failure;
 
 #[derive(Deserialize)]
@@ -35,7 +35,9 @@ impl Admin {
 
         let response = request.config().timeout_global(Some(limit)).build().send(SendBody::from_reader(&mut body));
         let response = self.read_text(response.map_err(|error| self.unreachable(&error))?)?;
-        let response = unless_refused(response).map_err(|refusal| self.failure(refusal))?;
+        if let Some(refusal) = refusal_in(&response) {
+            return Err(self.failure(refusal));
+        }
         self.parse(response.body()).map(|Accepted { accepted }| accepted)
     }
 
