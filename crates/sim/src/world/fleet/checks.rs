@@ -1,12 +1,12 @@
 //! Checks that the shards agree with each other, with the placement table and with the hosts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_node::Node;
 use mortarmq_shard::family::Entity;
-use mortarmq_shard::placement::{TopicRow, key_of};
+use mortarmq_shard::placement::{Decision, TopicRow, key_of};
 use mortarmq_shard::{Catalog, Overview};
-use mortarmq_types::TopicIncarnation;
+use mortarmq_types::{MoveId, TopicIncarnation};
 
 use super::{Fleet, shard_id};
 
@@ -17,6 +17,8 @@ pub(super) struct Seen {
     pub(super) overviews: Vec<Overview>,
     /// Every topic that has ever been live.
     topics: BTreeMap<TopicIncarnation, Topic>,
+    /// The moves that gave their family to the target. A source that is removed may never drop its copy.
+    done_moves: BTreeSet<MoveId>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -30,13 +32,24 @@ impl Fleet {
     /// Whether every running host has the latest tables, knows every leader, and lists exactly the live topics.
     #[must_use]
     pub fn are_hosts_current(&self) -> bool {
+        self.outdated_host().is_none()
+    }
+
+    /// Describes the first host that is out of date.
+    fn outdated_host(&self) -> Option<String> {
         let live = self.seen.topics.iter().filter(|(_, topic)| topic.is_live);
         let live: BTreeMap<&str, _> = live.map(|(id, topic)| (topic.name.as_str(), *id)).collect();
 
-        self.machines.iter().filter_map(|machine| machine.host.as_ref()).all(|host| {
-            *host.tables().placement == *self.table()
-                && host.leaders().all(|(_, leader)| leader.is_some())
-                && ids_by_name(host.catalog()) == live
+        self.machines.iter().enumerate().find_map(|(node, machine)| {
+            let host = machine.host.as_ref()?;
+            let listed = ids_by_name(host.catalog());
+            if *host.tables().placement != *self.table() {
+                Some(format!("node {node} has an old placement table"))
+            } else if let Some((shard, _)) = host.leaders().find(|(_, leader)| leader.is_none()) {
+                Some(format!("node {node} knows no leader of shard {shard}"))
+            } else {
+                (listed != live).then(|| format!("node {node} lists {listed:?} instead of {live:?}"))
+            }
         })
     }
 
@@ -74,7 +87,7 @@ impl Fleet {
         } else if let Some(node) = self.nodes().find(has_calls) {
             Some(format!("the host of node {node} has unfinished calls"))
         } else {
-            (!self.are_hosts_current()).then(|| "a host is out of date".to_owned())
+            self.outdated_host()
         }
     }
 
@@ -106,8 +119,9 @@ impl Fleet {
 
     /// Checks that each name and each incarnation stands for one topic in one shard, and that a deleted topic cannot return.
     fn check_topics(&mut self) {
-        let Seen { overviews, topics } = &mut self.seen;
+        let Seen { overviews, topics, done_moves } = &mut self.seen;
         let table = &overviews[0].placement;
+        done_moves.extend(table.moves().iter().filter(|(_, row)| row.decision == Some(Decision::Done)).map(|it| it.0));
         let mut shards = BTreeMap::new();
 
         for (shard, overview) in overviews.iter().enumerate() {
@@ -123,8 +137,9 @@ impl Fleet {
 
         for (id, topic) in topics {
             let holds = |Overview { catalog, applied_placement, .. }: &Overview| {
+                let mut paused = applied_placement.exported.iter().filter(|(id, _)| !done_moves.contains(id));
                 catalog.topic(&topic.name).is_some_and(|listing| listing.id == *id)
-                    || applied_placement.exported.values().any(|family| family.0.contains(&Entity::Topic(*id)))
+                    || paused.any(|(_, family)| family.0.contains(&Entity::Topic(*id)))
             };
             let is_arriving =
                 |row: &TopicRow| overviews[row.shard.get() as usize].applied_placement.applied < row.since;
