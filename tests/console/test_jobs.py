@@ -103,7 +103,7 @@ def test_limited(page, node, limit):
 
     open_job(page, node, 1, limit)
     press(page, "Change limits…")
-    page.get_by_label(limit).fill("0")
+    page.get_by_label(limit, exact=True).fill("0")
     press(page, "Save changes")
     assert run_next(node)["payload"] == "job"
 

@@ -91,7 +91,7 @@ def test_pause_limit_and_resume(page, node):
     page.get_by_role("button", name="Change limits").click()
     dialog = page.get_by_role("dialog")
     for key, text in {"rate_limit": "100", "rate_interval_ms": "1m", "max_leases": "1"}.items():
-        dialog.get_by_label(key).fill(text)
+        dialog.get_by_label(key, exact=True).fill(text)
     page.keyboard.press("Enter")
     expect(fact(page, "Rate limit")).to_have_text("100 per 1 min")
 

@@ -19,6 +19,7 @@ const FILES: &[(&str, &str)] = files![
     "components/form.js",
     "components/group.js",
     "components/header.js",
+    "components/keys.js",
     "components/message.js",
     "components/nodes.js",
     "components/problems.js",

@@ -21,12 +21,16 @@ export function groupFigures(topic, group) {
     ["Oldest lease", age(group.oldest_leased_s ?? 0, in_flight > 0)],
     ["Delayed or backing off", figure(scheduled)],
     ["Consumers", figure(consumerCount(group))],
+    group.demand != null && ["Demand", figure(group.demand)],
     ["Attempts", attempts(group)],
     Boolean(settings.rate_limit) && [
       "Rate limit",
       `${count(Number(settings.rate_limit))} per ${duration(Number(settings.rate_interval_ms))}`,
     ],
     Boolean(settings.max_leases) && ["Lease limit", count(Number(settings.max_leases))],
+    Boolean(settings.fair) && ["Keys", settings.keep_latest ? "take turns, latest only" : "take turns"],
+    Boolean(settings.max_leases_per_key) && ["Lease limit per key", count(Number(settings.max_leases_per_key))],
+    Boolean(settings.key_interval_ms) && ["Interval per key", duration(Number(settings.key_interval_ms))],
   );
   const reasons = facts(
     ["Redeliveries by cause", breakdown(group.retries_by, CAUSES)],

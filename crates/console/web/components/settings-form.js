@@ -2,7 +2,7 @@
 
 import { request } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { duration, readable, size } from "../lib/format.js";
+import { duration, plural, readable, size } from "../lib/format.js";
 import { live, refresh } from "../lib/live.js";
 import { closeButton, form, openDialog, submitButton } from "./form.js";
 import { badge, button, field, muted } from "./widgets.js";
@@ -13,10 +13,11 @@ import { badge, button, field, muted } from "./widgets.js";
 /** @typedef {Record<string, { type: string, description: string, enum?: string[] }>} Schema */
 /** @typedef {{ components: { schemas: Record<"ChangeTopic" | "GroupSettings", { properties: Schema }> } }} OpenApi */
 /** @typedef {number | boolean | string | null} Value `null` unsets a setting. */
-/** @typedef {{ settings: Record<string, unknown>, sources?: TopicView["sources"] }} Configured A topic or a group. */
+/** @typedef {{ settings: Record<string, unknown>, sources?: TopicView["sources"], depth?: number }} Configured A topic or a group. */
 
 /** The settings that are changed most often come first, and the others follow by name. */
-const FIRST = /^(partitions|retention_.*|lease_ms|max_attempts|order|retry_.*|rate_.*|max_leases)$/;
+const FIRST =
+  /^(partitions|retention_.*|lease_ms|max_attempts|order|retry_.*|rate_.*|max_leases.*|fair|key_interval_ms)$/;
 
 /** The queue settings that a topic can gain, but does not list while they are unset. */
 const OPTIONAL = /^(max_ready|dead_letter_.*)$/;
@@ -35,14 +36,22 @@ const SOURCES = {
 /** @type {OpenApi | undefined} */
 let openApi;
 
-/** The descriptions of the settings in each scope. @type {(reader: Reader) => Promise<{ topic: Schema, group: Schema }>} */
+/**
+ * The descriptions of the settings in each scope. `inherited` has the group settings that a topic can also set.
+ * @type {(reader: Reader) => Promise<{ topic: Schema, group: Schema, inherited: Schema }>}
+ */
 export async function loadSchemas(reader) {
   openApi ??= /** @type {OpenApi} */ (await reader.get("v1/openapi.json"));
   const { ChangeTopic, GroupSettings } = openApi.components.schemas;
   const own = Object.entries(ChangeTopic.properties).filter(([key]) => !(key in GroupSettings.properties));
   // A group's type is fixed when it is created.
   const changeable = Object.entries(GroupSettings.properties).filter(([key]) => key !== "type");
-  return { topic: Object.fromEntries(own), group: Object.fromEntries(changeable) };
+  const inherited = changeable.filter(([key]) => key !== "keep_latest");
+  return {
+    topic: Object.fromEntries(own),
+    group: Object.fromEntries(changeable),
+    inherited: Object.fromEntries(inherited),
+  };
 }
 
 /**
@@ -128,7 +137,7 @@ class Row {
 
     this.element = field(key, this.control, [
       this.#meaning,
-      description.replaceAll("`", "").replace(/ Accepts .*/, ""),
+      withoutMarkdown(description).replace(/ Accepts .*/, ""),
       type === "string" && !names && ` Enter ${EMPTY} for an empty one.`,
     ]);
     this.control.after(h("div", { class: "row small source" }, this.#source, this.#unset));
@@ -186,7 +195,7 @@ class Row {
 }
 
 /** What a change does, if it can delete data or cannot be undone. @type {(key: string, to: Value, current: Configured) => string | undefined} */
-function warning(key, to, { settings, sources }) {
+function warning(key, to, { settings, sources, depth = 0 }) {
   const from = Number(settings[key]);
   if (key === "partitions" && Number(to) > from) {
     return `The number of partitions grows from ${from} to ${Number(to)}, and can never be lowered. Keys may move to other partitions, so their order is not kept across the change.`;
@@ -197,6 +206,8 @@ function warning(key, to, { settings, sources }) {
     return "The oldest ready messages beyond the limit will be removed.";
   if (key === "max_ready_bytes" && to === null) return "max_ready_bytes can never be set again on this topic.";
   if (key === "auto_delete" && to) return "The topic and its messages will be deleted when its last consumer ends.";
+  if (key === "keep_latest" && to && !settings.keep_latest)
+    return `Only the latest waiting message of each key will be kept, and the others dropped. This includes the backlog of ${plural(depth, "message")}.`;
 
   const limit = typeof to === "number" ? (key.endsWith("_ms") ? duration : size)(to) : readable(String(to));
   /** @type {Record<string, string>} */
@@ -236,6 +247,9 @@ function isConfirmed(warnings) {
     });
   });
 }
+
+/** @type {(description: string) => string} */
+const withoutMarkdown = (description) => description.replaceAll("`", "").replace(/\[([^\]]+)\]\([^)]+\)/g, "$1");
 
 /** @type {(key: string, value: number) => string} */
 function inUnits(key, value) {

@@ -5,7 +5,7 @@ import { h } from "../lib/dom.js";
 import { count, dateTime, firstLine, plural, preciseClock, words } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { messageUrl, topicUrl } from "../lib/urls.js";
-import { waitReasons } from "./waiting.js";
+import { messageLink, waitReasons } from "./waiting.js";
 import { badge, card, copyableId, muted, userBlock, userText } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
@@ -59,16 +59,17 @@ export function timeline(signal, subject) {
 }
 
 /** @type {(subject: Subject, trace: TraceView) => Child} */
-function view({ topic, partition, sequence, group: shown }, { events, standing = [], message_id }) {
+function view(subject, { events, standing = [], message_id }) {
+  const { topic, partition, sequence, group: shown } = subject;
   const paths = new Set([...standing, ...events].map(({ path }) => path).filter((path) => path !== "-"));
   const stored = events.filter(({ path }) => path === "-");
   const id = () => message_id != null && copyableId(message_id);
-  if (paths.size === 0) return card("Timeline", [id(), list(stored), muted("No group reads this topic yet.")]);
+  if (paths.size === 0) return card("Timeline", [id(), list(subject, stored), muted("No group reads this topic yet.")]);
   return [...paths].map((path, index) => {
     const { standing: state, waiting, due_at_ms } = standing.find((row) => row.path === path) ?? {};
     const group = path.split("/")[1];
     const title = group ? `Group ${group}` : `Link ${path.replace("->", " → ")}`;
-    const history = [index === 0 && id(), list([...stored, ...events.filter((event) => event.path === path)])];
+    const history = [index === 0 && id(), list(subject, [...stored, ...events.filter((event) => event.path === path)])];
     if (!state || (group && group === shown)) return card(title, history, state && stateBadge(state));
 
     const due = due_at_ms != null && h("p", {}, `Due at ${dateTime(due_at_ms)}`);
@@ -81,8 +82,8 @@ function view({ topic, partition, sequence, group: shown }, { events, standing =
   });
 }
 
-/** @type {(events: TraceEvent[]) => Child} */
-function list(events) {
+/** @type {(subject: Subject, events: TraceEvent[]) => Child} */
+function list(subject, events) {
   /** @type {{ event: TraceEvent, times: number }[]} */
   const runs = [];
   for (const event of events) {
@@ -91,18 +92,18 @@ function list(events) {
     else runs.push({ event, times: 1 });
   }
   const hidden = runs.length - EVENTS_MAX;
-  const items = runs.slice(-EVENTS_MAX).map(({ event, times }) => item(event, times));
+  const items = runs.slice(-EVENTS_MAX).map(({ event, times }) => item(subject, event, times));
   return [hidden > 0 && muted(`${plural(hidden, "earlier event")} not shown.`), h("ol", { class: "timeline" }, items)];
 }
 
-/** @type {(event: TraceEvent, times: number) => HTMLElement} */
-function item(event, times) {
+/** @type {(subject: Subject, event: TraceEvent, times: number) => HTMLElement} */
+function item(subject, event, times) {
   const { time_ms, stage, attempt, delivery_id, detail, counterpart: other } = event;
   const [title, tone] = describe(event);
   const delivery = stage === "leased" && `Attempt ${count(attempt ?? 1)}, delivery ${count(delivery_id ?? 0)}`;
   const copy = other && h("a", { href: topicUrl(other.topic, "messages", other.partition, other.sequence) }, detail);
   const isError = !copy && (stage === "lease_ended" || stage === "dead");
-  const note = copy ?? [delivery, detail].filter(Boolean).join(", ");
+  const note = copy ?? successor(subject, event) ?? [delivery, detail].filter(Boolean).join(", ");
   return h(
     "li",
     { class: tone },
@@ -110,6 +111,12 @@ function item(event, times) {
     time_ms > 0 && h("time", { title: dateTime(time_ms) }, when(time_ms)),
     isError ? detail && errorNote(detail) : note && h("p", {}, note),
   );
+}
+
+/** A link to the message that superseded this one, which is in the same partition. @type {(subject: Subject, event: TraceEvent) => Child} */
+function successor({ topic, partition }, { path, cause, detail }) {
+  const sequence = cause === "superseded" && /\bby sequence (\d+)$/.exec(detail ?? "")?.[1];
+  return sequence ? ["Replaced by ", messageLink(topic, partition, Number(sequence), path.split("/")[1])] : undefined;
 }
 
 /** A long error shows its first line until it is opened. @type {(error: string) => HTMLElement} */

@@ -65,5 +65,5 @@ function holdNotice(topic, { reason, group, partition, seq, bytes }) {
 }
 
 /** @type {(topic: string, partition: number, sequence: number, group?: string) => HTMLElement} */
-const messageLink = (topic, partition, sequence, group) =>
+export const messageLink = (topic, partition, sequence, group) =>
   h("a", { href: messageUrl(topic, partition, sequence, group) }, `Message ${position(partition, sequence)}`);

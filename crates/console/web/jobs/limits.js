@@ -11,7 +11,7 @@ import { needsOwner } from "../lib/session.js";
 /** @import { Child } from "../lib/dom.js" */
 /** @import { GroupView } from "#api" */
 
-const LIMITS = ["rate_limit", "rate_interval_ms", "max_leases"];
+const LIMITS = ["rate_limit", "rate_interval_ms", "max_leases", "max_leases_per_key", "key_interval_ms"];
 
 /** @type {(topic: string, group: GroupView) => Child} */
 export const groupButtons = (topic, { group, paused }) => [

@@ -4,7 +4,7 @@ import { closeButton, openDialog } from "../components/form.js";
 import { LINES_MAX } from "../components/message.js";
 import { RECREATED, settleButton } from "../components/settle.js";
 import { stateBadge } from "../components/timeline.js";
-import { waitReasons } from "../components/waiting.js";
+import { messageLink, waitReasons } from "../components/waiting.js";
 import { button, card, code, copyableId, copyButton, facts, muted, userBlock } from "../components/widgets.js";
 import { ApiError, loadTopic } from "../lib/api.js";
 import { indentJson } from "../lib/bytes.js";
@@ -40,6 +40,8 @@ const MEANINGS = {
   dropped: "This job was dropped, and will not run. To run it anyway, publish it again.",
   settled: "This job is settled. Retention has removed the history that says how.",
 };
+const SUPERSEDED =
+  "A later job with the same key has replaced this one. Publishing it again would replace that job, if it still waits.";
 
 /** @type {(signal: AbortSignal, target: Target) => HTMLElement} */
 export function jobStatus(signal, target) {
@@ -60,10 +62,14 @@ export function jobStatus(signal, target) {
 
 /** @type {(job: Status) => Child} */
 function view(job) {
-  const { topic, group, jobId, partition, sequence, state, waiting, due_at_ms, cause, last_error } = job;
+  const { topic, group, jobId, partition, sequence, state, waiting, due_at_ms, cause, last_error, superseded_by } = job;
   const figures = facts(
     ["State", stateBadge(state)],
     cause != null && cause !== state && ["Cause", words(cause)],
+    superseded_by != null && [
+      "Superseded by",
+      messageLink(topic, superseded_by.partition, superseded_by.sequence, group),
+    ],
     due_at_ms != null && ["Due", dateTime(due_at_ms)],
     ["Attempts", count(job.attempts)],
     jobId != null && ["Job id", copyableId(jobId)],
@@ -73,7 +79,7 @@ function view(job) {
   const isOwnWait = waiting?.partition === partition && waiting.sequence === sequence;
   const why = waiting
     ? waitReasons(topic, group, [isOwnWait ? { ...waiting, sequence: undefined } : waiting])
-    : h("p", {}, MEANINGS[state]);
+    : h("p", {}, cause === "superseded" ? SUPERSEDED : MEANINGS[state]);
 
   // A button must not change its meaning while it has the focus.
   const key = String([state, waiting?.reason, waiting?.sequence, waiting?.member]);
@@ -133,6 +139,9 @@ function remedy(job, wait) {
     case "rate_limit":
     case "max_leases":
       return limitsButton(topic, group);
+    case "max_leases_per_key":
+    case "key_interval":
+      return limitsButton(topic, group, ["max_leases_per_key", "key_interval_ms"]);
     case "max_in_flight":
     case "max_acked_ahead":
     case "max_passed_over":

@@ -1,6 +1,7 @@
-// One consumer group: its figures, consumers, backlog by partition, partition owners, and settings.
+// One consumer group: its figures, consumers, backlog by partition and key, partition owners, and settings.
 
 import { consumerCount, groupFigures, groupState } from "../components/group.js";
+import { topKeys } from "../components/keys.js";
 import { loadSchemas, settingsForm } from "../components/settings-form.js";
 import { detailHeading } from "../components/topic-frame.js";
 import { holdNotices, loadHolds } from "../components/waiting.js";
@@ -11,7 +12,7 @@ import { h } from "../lib/dom.js";
 import { count, duration, plural, position, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { whyUnmanaged } from "../lib/session.js";
-import { messageUrl, numberIn, withQuery } from "../lib/urls.js";
+import { isDeadLetterTopic, messageUrl, numberIn, withQuery } from "../lib/urls.js";
 
 /** @import { Column } from "../components/widgets.js" */
 /** @import { Child } from "../lib/dom.js" */
@@ -48,12 +49,15 @@ export function groupPage({ signal, topic, group, query }) {
   );
   const settings = live(
     signal,
-    async (reader) => ({ initial: (await load(reader)).group, schema: (await loadSchemas(reader)).group }),
+    async (reader) => {
+      const { group, inherited } = await loadSchemas(reader);
+      return { initial: (await load(reader)).group, schema: isDeadLetterTopic(topic) ? inherited : group };
+    },
     (found) =>
       card("Settings", settingsForm({ signal, path, level: "group", forbidden: whyUnmanaged(topic), ...found })),
     { once: true },
   );
-  return [detailHeading(`Group ${group}`, topic, "Groups"), figures, settings];
+  return [detailHeading(`Group ${group}`, topic, "Groups"), figures, topKeys(signal, topic, group), settings];
 }
 
 /** @type {(total: number) => Child} */

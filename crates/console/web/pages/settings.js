@@ -27,7 +27,7 @@ export function settingsPage({ signal, topic }) {
         card("Topic", settingsForm({ signal, path, level: "topic", initial: about, schema: schemas.topic, forbidden })),
         card(
           "Defaults for its groups",
-          settingsForm({ signal, path, level: "topic", initial: about, schema: schemas.group, forbidden }),
+          settingsForm({ signal, path, level: "topic", initial: about, schema: schemas.inherited, forbidden }),
           muted("A group follows these unless it sets its own."),
         ),
       ];
