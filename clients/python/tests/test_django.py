@@ -181,7 +181,11 @@ def test_drain_sees_the_transaction_of_a_test(tasks, queues, payments):
 
 def test_bad_settings():
     backend = import_module("mortarmq.django.tasks")
-    for params, text in [({"OPTIONS": {"url": ""}}, "unknown option 'url'"), ({"QUEUES": []}, "must list")]:
+    for params, text in [
+        ({"OPTIONS": {"url": ""}}, "unknown option 'url'"),
+        ({"OPTIONS": {"unique": True}}, "share their queue"),
+        ({"QUEUES": []}, "must list"),
+    ]:
         with pytest.raises(ImproperlyConfigured, match=text):
             backend.Backend("default", params)
     with pytest.raises(ImproperlyConfigured, match="alias other"):

@@ -25,7 +25,7 @@ def hold(start):
     return hold
 
 
-@pytest.mark.parametrize("limit", ["rate_limit", "max_leases", "max_priority"])
+@pytest.mark.parametrize("limit", ["rate_limit", "max_leases", "max_leases_per_key", "key_interval_ms", "max_priority"])
 def test_limit_turns_prefetch_off(client, topic, hold, caplog, limit):
     name = client.create_topic(f"{topic}-limited", **{limit: 9})["name"]
     client.publish_batch(name, range(20))
@@ -34,6 +34,16 @@ def test_limit_turns_prefetch_off(client, topic, hold, caplog, limit):
     until(lambda: len(started) == 3)
     assert client.get_group(name, "new")["in_flight"] == 3
     assert caplog.text.count(f"prefetch is off, because it would defeat {limit}") == 1
+
+
+@pytest.mark.parametrize(("setting", "leases"), [("keep_latest", 3), ("fair", 20)])
+def test_prefetch_in_a_fair_group(client, topic, hold, caplog, setting, leases):
+    client.update_group(topic, order="none", **{setting: True})
+    client.publish_batch(topic, [Outgoing(1, key=str(key)) for key in range(20)])
+
+    started = hold(topic, concurrency=3, prefetch=50)
+    until(lambda: len(started) == 3 and client.get_group(topic)["in_flight"] == leases)
+    assert "order=none" not in caplog.text
 
 
 def test_hot_key_wastes_no_rate(client, topic, hold):

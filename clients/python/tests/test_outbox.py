@@ -102,6 +102,16 @@ def test_job_commits_with_the_transaction(database, app, resize, kind):
     assert app.client.peek("resize") == []
 
 
+def test_debounced_job_has_its_key_and_delay(database, app):
+    reindex = app.task(lambda document: None, name="reindex", debounce=3600)
+    with database.connect() as db:
+        reindex.options(connection=db).enqueue(17)
+    assert app.client.get_group("reindex")["settings"]["keep_latest"]
+
+    reindex.enqueue(17)
+    assert database.select("key, run_at > now() + '59 min'") == [(app.client.peek("reindex")[0].key, True)]
+
+
 @pytest.mark.parametrize("kind", ["psycopg", "connection", "session", "scoped session"])
 def test_asyncio(database, app, resize, kind):
     async def main():

@@ -117,8 +117,9 @@ def test_options_are_never_ignored(add, caplog):
         with pytest.raises((TypeError, ValueError), match=text):
             add.options(**options)
 
-    add.options(key="a")
-    add.options(key="b")
+    unfair = App().task(lambda: None, name="unfair", fair=False)
+    for task in (add, unfair, unfair):
+        task.options(key="a")
     add.options(delay=time.time()).enqueue(1)
     assert caplog.text.count("ordered=True") == caplog.text.count("looks like a timestamp") == 1
 

@@ -79,6 +79,8 @@ export interface Job {
   last_error: string | null;
   /** Why it was dropped or dead-lettered. */
   cause: string | null;
+  /** The later job of its key, if `cause` is "superseded". That job may be superseded too. */
+  superseded_by?: { id: string; partition: number; offset: number; sequence: number } | null;
   /** Why it waits. */
   reason: string | null;
   /** The value of its ack, or `null`. Present only if it is `acked` and the caller may produce or consume. */

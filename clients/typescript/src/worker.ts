@@ -20,7 +20,7 @@ export interface WorkerOptions {
   concurrency?: number;
   /**
    * How many further messages to lease in advance; none by default. Use about 200 for very short handlers.
-   * It is off under `rate_limit`, `max_leases` or `max_priority`.
+   * It is off under `rate_limit`, `max_leases`, a limit per key, `keep_latest` or `max_priority`.
    */
   prefetch?: number;
   /** The time until a message returns if this worker dies. Defaults to the group's `lease_ms`. */

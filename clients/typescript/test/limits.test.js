@@ -16,7 +16,7 @@ function hold(t, topic, options) {
 
 const withKeys = (keys) => batchOf(keys.length, (index) => keys[index]);
 
-for (const limit of ["rate_limit", "max_leases", "max_priority"]) {
+for (const limit of ["rate_limit", "max_leases", "max_leases_per_key", "key_interval_ms", "max_priority"]) {
   test(`${limit} turns prefetch off`, async (t) => {
     const topic = await newTopic({ partitions: null, [limit]: 9 });
     await client.publishBatch(topic, batchOf(20));
@@ -25,6 +25,18 @@ for (const limit of ["rate_limit", "max_leases", "max_priority"]) {
     await until(() => keys.length === 3);
     assert.equal((await client.getGroup(topic, "new")).in_flight, 3);
     assert.deepEqual(log, [`mortarmq ${topic}/new: prefetch is off, because it would defeat ${limit}`]);
+  });
+}
+
+for (const [setting, leases] of Object.entries({ keep_latest: 3, fair: 20 })) {
+  test(`prefetch under ${setting} leases ${leases}`, async (t) => {
+    const topic = await newTopic();
+    await client.updateGroup(topic, { order: "none", [setting]: true });
+    await client.publishBatch(topic, batchOf(20, String));
+
+    const { keys, log } = hold(t, topic, { concurrency: 3, prefetch: 50 });
+    await until(async () => keys.length === 3 && (await client.getGroup(topic)).in_flight === leases);
+    assert.doesNotMatch(log.join(), /order=none/);
   });
 }
 

@@ -71,6 +71,19 @@ test("a job commits with the transaction, and its topic exists", async (t) => {
   assert.deepEqual(await client.peek("outbox-resize"), []);
 });
 
+test("a debounced job has its key and delay", async (t) => {
+  const { db, rows } = await database(t);
+  const task = new App(client).task("outbox-reindex", { debounceMs: 3_600_000 }, () => {});
+  await task.enqueue(17, { connection: db });
+  await db.query("COMMIT");
+  assert.equal((await client.getGroup(task.name)).settings.keep_latest, true);
+
+  await task.enqueue(17);
+  const [{ key, run_at }] = await rows();
+  assert.equal(key, (await client.peek(task.name))[0].key);
+  assert(run_at - Date.now() > 3_500_000);
+});
+
 test("a job that is not awaited never outlives its transaction", async (t) => {
   const { db, rows } = await database(t);
   const task = new App(client).task("outbox-unawaited", () => {});

@@ -143,10 +143,12 @@ test("a worker outlasts an outage before its first poll", async (t) => {
   assert.equal(await (await task.enqueue()).result(), "ran");
 });
 
-test("a key without ordered warns once", async (t) => {
+test("a key without ordered or fair warns once", async (t) => {
   const texts = warnings(t);
   const app = new App(client);
-  const tasks = [app.task(newName(), () => {}), app.task(newName(), { ordered: true }, () => {})];
+  const tasks = [{ fair: false }, { fair: false, ordered: true }, {}].map((options) =>
+    app.task(newName(), options, () => {}),
+  );
   for (const task of [...tasks, ...tasks]) await task.enqueue({}, { key: "a" });
   assert.equal(texts.length, 1);
   assert.match(texts[0], new RegExp(`${tasks[0].name}.*ordered: true`));

@@ -140,6 +140,12 @@ test("grants", async (t) => {
     assert.equal(await job.result(), 1);
     await assert.rejects(new App(owner).job(job.id).result(), { name: "ForbiddenError" });
     await stop();
+
+    const texts = warnings(t);
+    await owner.createTopic("index", { preset: "jobs" });
+    await release("index", { unique: true }, web).task.enqueue(1);
+    assert.match(texts.join(), /no job is superseded until a worker/);
+    await assert.rejects(deploy(t, "index", { unique: true }, worker), /groups set index.default keep_latest=true/);
   } finally {
     await broker.stop();
   }

@@ -76,6 +76,13 @@ class Group(Counters):
 JobState = Literal["pending", "scheduled", "leased", "unreadable", "acked", "dead", "canceled", "dropped", "settled"]
 
 
+class Successor(TypedDict):
+    id: str
+    partition: int
+    offset: int
+    sequence: int
+
+
 class Job(TypedDict):
     """One message in one group."""
 
@@ -92,6 +99,8 @@ class Job(TypedDict):
     last_error: str | None
     cause: str | None
     """Why it was dropped or dead-lettered."""
+    superseded_by: NotRequired[Successor | None]
+    """The later job of its key, if `cause` is "superseded". That job may be superseded too."""
     reason: str | None
     """Why it waits."""
     waiting: NotRequired[Wait]

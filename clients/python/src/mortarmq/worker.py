@@ -62,7 +62,7 @@ class _BaseWorker(Generic[C, R]):
             group: The consumer group, which is created on first use. Its workers share the messages.
             concurrency: How many handlers run at once. With `order=key`, those of one key run one at a time.
             prefetch: How many further messages to lease in advance. Use about 200 for very short handlers.
-                It is off under `rate_limit`, `max_leases` or `max_priority`.
+                It is off under `rate_limit`, `max_leases`, a limit per key, `keep_latest` or `max_priority`.
             lease: Seconds until a message returns if this worker dies. Defaults to the group's `lease_ms`.
             grace: Seconds that running handlers get to finish when the worker stops.
             handler_timeout: Seconds after which a handler is told to stop, and its message is nacked.

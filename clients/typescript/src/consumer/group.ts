@@ -39,7 +39,7 @@ export class GroupSettings {
   }
 
   get isRateLimited(): boolean {
-    return Boolean(this.#settings?.rate_limit);
+    return Boolean(this.#settings?.rate_limit) || Boolean(this.#settings?.key_interval_ms);
   }
 
   /** Whether one response can hold several messages that must run in order. */
@@ -75,7 +75,8 @@ export class GroupSettings {
   async readOrder(): Promise<void> {
     const { group, settings } = await this.read();
 
-    if (settings.order === "none" && this.#order !== "none") {
+    // In a fair group, keys have a purpose without an order.
+    if (settings.order === "none" && this.#order !== "none" && !settings.fair) {
       const remedy = `mortarmq groups set ${this.#topic}/${group} order=key`;
       this.#warn(`the group has order=none, so messages of one key run in parallel; see \`${remedy}\``);
     }
@@ -88,6 +89,9 @@ export class GroupSettings {
   }
 }
 
-/** Messages that wait in a worker would start in a burst, keep leases from idle workers, or overtake urgent ones. */
-const LIMITS = ["rate_limit", "max_leases", "max_priority"];
+/**
+ * Messages that wait in a worker would start in a burst, keep leases from idle workers, escape being superseded,
+ * or overtake urgent ones.
+ */
+const LIMITS = ["rate_limit", "max_leases", "max_leases_per_key", "key_interval_ms", "keep_latest", "max_priority"];
 const LIMITS_INTERVAL_MS = 5000;

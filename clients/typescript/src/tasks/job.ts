@@ -6,6 +6,7 @@ import { hasEnded } from "../client/jobs.js";
 import { ForbiddenError } from "../errors.js";
 import type { Job, JobState } from "../views.js";
 import { GROUP } from "./options.js";
+import { waitForLast } from "./successors.js";
 
 export interface ResultOptions {
   /** How long to wait for the job's end; no limit by default. */
@@ -60,6 +61,7 @@ export class JobHandle<Result = unknown> {
 
   /**
    * Waits for the job's end, through all its attempts, and returns what its function returned.
+   * A superseded job has the outcome of the job that runs in its place.
    *
    * @throws {JobFailedError} It is dead, canceled or dropped.
    * @throws {ResultUnavailableError} Its result was not stored, or is no longer retained.
@@ -69,7 +71,7 @@ export class JobHandle<Result = unknown> {
     checkNames(options, ["timeoutMs", "signal"]);
     const { timeoutMs = Infinity, signal } = options;
 
-    return resultOf(await this.#client.job(this.id, { group: GROUP, waitMs: timeoutMs, signal })) as Result;
+    return resultOf(await waitForLast(this.#client, this.id, timeoutMs, signal)) as Result;
   }
 
   /**
@@ -109,6 +111,7 @@ function resultOf(job: Job): unknown {
     const remedy = reason === "no_consumer" ? ": no worker runs this task, so start one" : "";
     throw new ResultTimeoutError(job, `is still ${state}${reason ? ` (${reason})` : ""}${remedy}`);
   }
+  if (job.superseded_by) throw new ResultTimeoutError(job, "has more successors than could be read");
   if (state === "settled") throw new ResultUnavailableError(job, "has ended, but retention has removed its outcome");
   if (state !== "acked") {
     const why = cause && cause !== state ? ` (${cause})` : "";

@@ -2,7 +2,7 @@
 
 import { checkNames, isIntegerIn } from "../checks.js";
 
-/** A worker applies the settings that are given, and leaves all others as they are. */
+/** A worker applies the settings that are given, and leaves all others but `keep_latest` as they are. */
 export interface TaskOptions<Input = unknown> {
   /** The time after which the context's `signal` aborts, and the attempt fails; no limit by default. */
   timeoutMs?: number;
@@ -18,6 +18,16 @@ export interface TaskOptions<Input = unknown> {
   rateIntervalMs?: number;
   /** How many jobs all workers together may run at once; 0 for no limit. */
   maxLeases?: number;
+  /** Whether the keys of its jobs take turns; true by default. */
+  fair?: boolean;
+  /** How many jobs of one `key` all workers together may run at once; 0 for no limit. */
+  maxLeasesPerKey?: number;
+  /** The least time between the starts of two attempts with the same `key`; 0 for no limit. */
+  keyIntervalMs?: number;
+  /** Whether a job supersedes the waiting ones that have an equal input, or the `key` that it is given. */
+  unique?: boolean;
+  /** As `unique`, and delays each job by this time, so that only the last of a burst runs. */
+  debounceMs?: number;
   /** The time until a job returns if its worker dies; 30 s by default. */
   leaseMs?: number;
   /** Whether the jobs of one `key` run one at a time, in order; false by default. */
@@ -33,16 +43,28 @@ export interface TaskOptions<Input = unknown> {
 }
 
 export function checkOptions(options: TaskOptions & { schema?: unknown }): void {
-  checkNames(options, ["schema", "timeoutMs", ...SETTINGS.keys(), "ordered", "cron", "timeZone", "cronInput"]);
-  const { schema, timeoutMs = 1, ordered = false } = options;
+  checkNames(options, [
+    "schema",
+    "timeoutMs",
+    ...SETTINGS.keys(),
+    ...FLAGS,
+    "debounceMs",
+    "cron",
+    "timeZone",
+    "cronInput",
+  ]);
+  const { schema, timeoutMs = 1, debounceMs = 1 } = options;
 
   if (schema !== undefined && !("~standard" in Object(schema))) {
     throw new TypeError("schema must be a Standard Schema validator, such as one of zod 3.24 or later");
   }
   if (!isIntegerIn(timeoutMs, 1, 2 ** 31 - 1))
     throw new RangeError("timeoutMs must be an integer from 1 to 2147483647");
-  if (typeof ordered !== "boolean") throw new TypeError("ordered must be true or false");
+  if (!isIntegerIn(debounceMs, 1)) throw new RangeError("debounceMs must be an integer of at least 1");
 
+  for (const name of FLAGS) {
+    if (!["boolean", "undefined"].includes(typeof options[name])) throw new TypeError(`${name} must be true or false`);
+  }
   for (const name of SETTINGS.keys()) {
     const value = options[name];
     if (value !== undefined && !isIntegerIn(value, 0)) throw new RangeError(`${name} must be an integer of at least 0`);
@@ -50,16 +72,38 @@ export function checkOptions(options: TaskOptions & { schema?: unknown }): void 
   for (const [name, needed] of DEPENDENCIES) {
     if (options[name] !== undefined && options[needed] === undefined) throw new TypeError(`${name} needs ${needed}`);
   }
+  checkKeyOptions(options);
+}
+
+function checkKeyOptions(options: TaskOptions): void {
+  for (const [name, implied] of IMPLICATIONS) {
+    if (options[name] && options[implied] === false)
+      throw new TypeError(`${name} cannot be combined with ${implied}: false`);
+  }
+  if (keepsLatest(options) && options.maxLeasesPerKey) {
+    throw new TypeError("maxLeasesPerKey has no effect, since unique and debounceMs imply 1");
+  }
+  if (options.debounceMs && options.cron !== undefined) {
+    throw new TypeError("a schedule cannot delay its jobs, so use unique with cron, not debounceMs");
+  }
+}
+
+/** Whether the task's group needs `keep_latest`, which a topic cannot have. */
+export function keepsLatest({ unique = false, debounceMs }: TaskOptions): boolean {
+  return unique || debounceMs !== undefined;
 }
 
 /** The settings that the options give, under the broker's names. */
-export function settingsOf(options: TaskOptions): Record<string, string | number> {
-  const settings: Record<string, string | number> = {};
+export function settingsOf(options: TaskOptions): Record<string, string | number | boolean> {
+  const settings: Record<string, string | number | boolean> = {};
   for (const [name, setting] of SETTINGS) {
     const value = options[name];
     if (value !== undefined) settings[setting] = value;
   }
   if (options.ordered !== undefined) settings.order = options.ordered ? "key" : "none";
+  if (options.fair !== undefined) settings.fair = options.fair;
+  // A limit per key that an earlier version has set would keep the group fair.
+  if (options.fair === false) Object.assign(settings, { max_leases_per_key: 0, key_interval_ms: 0 });
   return settings;
 }
 
@@ -71,9 +115,22 @@ const SETTINGS = new Map([
   ["rateLimit", "rate_limit"],
   ["rateIntervalMs", "rate_interval_ms"],
   ["maxLeases", "max_leases"],
+  ["maxLeasesPerKey", "max_leases_per_key"],
+  ["keyIntervalMs", "key_interval_ms"],
   ["leaseMs", "lease_ms"],
   ["maxPriority", "max_priority"],
 ] as const);
+
+const FLAGS = ["ordered", "fair", "unique"] as const;
+
+/** The first option of each pair turns the second on. */
+const IMPLICATIONS = [
+  ["maxLeasesPerKey", "fair"],
+  ["keyIntervalMs", "fair"],
+  ["unique", "fair"],
+  ["debounceMs", "fair"],
+  ["debounceMs", "unique"],
+] as const;
 
 /** The first option of each pair has no effect without the second. */
 const DEPENDENCIES = [

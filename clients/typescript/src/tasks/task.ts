@@ -8,7 +8,9 @@ import { encodeRow, insertPrepared, type Connection } from "../outbox.js";
 import type { Topic } from "../views.js";
 import { encodeInput, type StandardSchema } from "./input.js";
 import { JobHandle } from "./job.js";
-import type { TaskOptions } from "./options.js";
+import { checkKeepLatest } from "./keep-latest.js";
+import { deriveKey } from "./key.js";
+import { keepsLatest, type TaskOptions } from "./options.js";
 import { asMessage, isTopicMissing, openTopic, presetWarning, priorityConflict } from "./topic.js";
 
 /** The second argument of a task's function. */
@@ -24,7 +26,10 @@ export interface Context {
 export interface EnqueueOptions extends Omit<PublishOptions, "headers"> {
   /** When the job is due, in place of `delayMs`. A time in the past means now. */
   runAt?: Date;
-  /** If the task is `ordered`, the jobs of one key run one at a time, in order. */
+  /**
+   * Usually the tenant: keys take turns, and `ordered` and the limits per key apply to each.
+   * If the task has `unique` or `debounceMs`, the job supersedes those with this key, whatever their input.
+   */
   key?: string;
   /** Higher ones run first; from 0, the default, to the task's `maxPriority`. */
   priority?: number;
@@ -92,6 +97,8 @@ class Producer {
   readonly #task: Definition;
   /** Concurrent first enqueues share one lookup or creation. */
   readonly #topics = new WeakMap<Client, Promise<Topic>>();
+  /** The checks of `keep_latest`, by the lookup of the topic, so that a new topic is checked again. */
+  readonly #groupChecks = new WeakMap<Promise<Topic>, Promise<void>>();
   #hasWarnedOfKey = false;
 
   constructor(task: Definition) {
@@ -104,7 +111,9 @@ class Producer {
     this.#check(options);
     const { payload } = await encodeInput(name, schema, input);
 
-    const { id } = await this.#publish(client, asMessage(payload), options, { mayRecreate: true });
+    const { id } = await this.#publish(client, asMessage(payload), this.#jobOptions(options, payload), {
+      mayRecreate: true,
+    });
     if (id === undefined) throw new Error(`the job is stored, but has no id. ${upgradeRemedy("0.4.0")}`);
     return new JobHandle(client, id);
   }
@@ -117,15 +126,24 @@ class Producer {
 
     return insertPrepared(connection, async () => {
       const { payload } = await encodeInput(name, schema, input);
+      const jobOptions = this.#jobOptions(options, payload);
+
       // The relay creates no topic, so the row would be stuck without one.
-      this.#checkPriority(client, await (this.#topics.get(client) ?? this.#open(client)), options);
-      return encodeRow(name, asMessage(payload), { ...publishOptions(options), table });
+      await this.#prepareTopic(client, this.#topics.get(client) ?? this.#open(client), jobOptions);
+      return encodeRow(name, asMessage(payload), { ...publishOptions(jobOptions), table });
     });
+  }
+
+  /** Adds the key and the delay that the task implies. */
+  #jobOptions(given: EnqueueOptions, payload: unknown): EnqueueOptions {
+    const { name, options } = this.#task;
+    if (!keepsLatest(options)) return given;
+    return { ...given, key: given.key ?? deriveKey(name, payload), delayMs: given.delayMs ?? options.debounceMs };
   }
 
   #check(options: EnqueueOptions): void {
     const { runAt, delayMs, priority, key } = options;
-    const { maxPriority = 0, ordered } = this.#task.options;
+    const { maxPriority = 0, ordered, fair, debounceMs } = this.#task.options;
 
     if (runAt !== undefined && !(runAt instanceof Date && Number.isFinite(runAt.getTime()))) {
       throw new TypeError("runAt must be a valid Date");
@@ -139,7 +157,14 @@ class Producer {
       throw new RangeError(`priority must be from 0 to the maxPriority of ${this.#task.name}, which is ${maxPriority}`);
     }
 
-    if (key !== undefined && !ordered && !this.#hasWarnedOfKey) {
+    if (debounceMs && (runAt ?? delayMs) !== undefined) {
+      throw new TypeError(`the debounceMs of ${this.#task.name} delays each job, so omit delayMs and runAt`);
+    }
+    if (key === "" && keepsLatest(this.#task.options)) {
+      throw new RangeError("an empty key supersedes no job; omit it to derive one from the input");
+    }
+
+    if (key !== undefined && fair === false && !ordered && !this.#hasWarnedOfKey) {
       this.#hasWarnedOfKey = true;
       warn(`the task ${this.#task.name}: jobs of one key run in parallel, because it does not have ordered: true`);
     }
@@ -152,7 +177,7 @@ class Producer {
     { mayRecreate }: { mayRecreate: boolean },
   ): Promise<Published> {
     const opening = this.#topics.get(client) ?? this.#open(client);
-    this.#checkPriority(client, await opening, options);
+    await this.#prepareTopic(client, opening, options);
 
     try {
       return await client.publish(this.#task.name, value, publishOptions(options));
@@ -161,6 +186,21 @@ class Producer {
     }
     if (this.#topics.get(client) === opening) this.#topics.delete(client);
     return this.#publish(client, value, options, { mayRecreate: false });
+  }
+
+  /** Sends requests only for the first job that needs them. */
+  async #prepareTopic(client: Client, opening: Promise<Topic>, options: EnqueueOptions): Promise<void> {
+    this.#checkPriority(client, await opening, options);
+    if (!options.key) return;
+
+    const checking = this.#groupChecks.get(opening) ?? checkKeepLatest(client, this.#task);
+    this.#groupChecks.set(opening, checking);
+    try {
+      await checking;
+    } catch (error) {
+      this.#groupChecks.delete(opening);
+      throw error;
+    }
   }
 
   #checkPriority(client: Client, topic: Topic, options: EnqueueOptions): void {

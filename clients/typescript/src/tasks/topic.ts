@@ -8,7 +8,8 @@ import { ConflictError, ForbiddenError, InvalidRequestError, NotFoundError } fro
 import { upgradeRemedy } from "../request.js";
 import type { Schedule, Topic } from "../views.js";
 import { encodeInput } from "./input.js";
-import { GROUP, settingsOf } from "./options.js";
+import { deriveKey } from "./key.js";
+import { GROUP, keepsLatest, settingsOf } from "./options.js";
 import type { Definition } from "./task.js";
 
 /** Reports on one task. */
@@ -68,7 +69,7 @@ export async function applySettings(client: Client, task: Definition, topic: Top
     log.warn(`runs without its settings, because only the topic's owner or an admin may \`${command}\``);
     return;
   }
-  for (const [name, value] of changes) log.info(`changed ${name} from ${String(actual[name])} to ${value}`);
+  for (const [name, value] of changes) log.info(`changed ${name} from ${String(actual[name])} to ${String(value)}`);
 }
 
 /** Writes only after a change, so that a worker usually needs no further grant. */
@@ -79,9 +80,10 @@ export async function applySchedule(client: Client, task: Definition, log: Log):
   try {
     if (cron !== undefined) {
       const { payload } = await encodeInput(task.name, task.schema, cronInput);
-      if (existing && isSameSchedule(existing, cron, timeZone, payload)) return;
+      const key = keepsLatest(task.options) ? deriveKey(task.name, payload) : undefined;
+      if (existing && isSameSchedule(existing, cron, timeZone, { payload, key })) return;
 
-      await client.setSchedule(task.name, SCHEDULE, asMessage(payload), { cron, timeZone });
+      await client.setSchedule(task.name, SCHEDULE, asMessage(payload), { cron, timeZone, key });
       log.info(`set its schedule to "${cron}" in ${timeZone ?? "UTC"}`);
     } else if (existing) {
       await unlessMissing(client.deleteSchedule(task.name, SCHEDULE));
@@ -108,12 +110,18 @@ export function isTopicMissing(error: unknown): boolean {
   return error instanceof NotFoundError && error.code === "UNKNOWN_TOPIC";
 }
 
-function isSameSchedule(schedule: Schedule, cron: string, timeZone = "UTC", payload: unknown): boolean {
+function isSameSchedule(
+  schedule: Schedule,
+  cron: string,
+  timeZone = "UTC",
+  message: { payload: unknown; key?: string },
+): boolean {
   const hasTiming = schedule.cron === cron && (schedule.time_zone ?? "UTC") === timeZone;
-  return hasTiming && isDeepStrictEqual(schedule.message?.payload, payload);
+  const { payload, key } = schedule.message ?? {};
+  return hasTiming && isDeepStrictEqual({ payload, key: key ?? undefined }, message);
 }
 
-async function unlessMissing<T>(request: Promise<T>): Promise<T | undefined> {
+export async function unlessMissing<T>(request: Promise<T>): Promise<T | undefined> {
   try {
     return await request;
   } catch (error) {

@@ -44,7 +44,7 @@ _CANCELLATION = 1.0
 """How long handlers get to end after the grace period or their timeout."""
 _ABANDONED_MAX = 100
 """Beyond `concurrency`. Each holds a thread or a task, which only the end of the process frees."""
-_LIMITS = ("rate_limit", "max_leases", "max_priority")
+_LIMITS = ("rate_limit", "max_leases", "max_leases_per_key", "key_interval_ms", "keep_latest", "max_priority")
 """Messages that wait in a worker would start in a burst, keep leases from idle workers, or overtake urgent ones."""
 _LIMITS_INTERVAL = 5.0
 _POLL_ONLY_INTERVAL = 10.0
@@ -286,9 +286,11 @@ class Consumer:
 
     async def _read_order(self) -> None:
         group = self._options.group or "default"
-        order = (await self._read("groups", group))["settings"]["order"]
+        settings = (await self._read("groups", group))["settings"]
+        order = settings["order"]
 
-        if order == "none" and self._order != "none":
+        # In a fair group, keys have a purpose without an order.
+        if order == "none" and self._order != "none" and not settings.get("fair"):
             remedy = f"mortarmq groups set {self._options.topic}/{group} order=key"
             self._warn(f"the group has order=none, so messages of one key run in parallel; see `{remedy}`")
         self._order = order

@@ -24,9 +24,9 @@ from ..client import Client
 from ..errors import InvalidRequestError, NotFoundError, Postpone
 from ..message import Message, log
 from ..tasks import App, Task, current_job
+from ..tasks._definition import GROUP
 from ..tasks._failure import describe
 from ..tasks._runner import logged_error
-from ..tasks._topic import GROUP
 from . import _declared, _results
 from ._framework import BaseTaskBackend, base, exceptions, signals, task_backends
 
@@ -44,6 +44,7 @@ _TASK_OPTIONS = (
     "max_leases",
     "lease",
 )
+_KEY_OPTIONS = ("fair", "max_leases_per_key", "key_interval", "unique", "debounce")
 _OPTIONS = (*_CLIENT_OPTIONS, *_TASK_OPTIONS, "topic_prefix", "imports")
 
 _Queue = Task[[str, list[Any], dict[str, Any]], object]
@@ -83,6 +84,9 @@ class Backend(BaseTaskBackend):
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         super().__init__(alias, params)
+        if keyed := self.options.keys() & _KEY_OPTIONS:
+            problem = f"TASKS cannot have {min(keyed)!r}: Django's tasks share their queue, and their jobs have no key"
+            raise ImproperlyConfigured(f"{problem}; declare such a task with mortarmq.tasks")
         if unknown := self.options.keys() - _OPTIONS:
             raise ImproperlyConfigured(f"TASKS has the unknown option {min(unknown)!r}; use {', '.join(_OPTIONS)}")
         if not self.queues:

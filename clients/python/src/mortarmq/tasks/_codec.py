@@ -5,10 +5,12 @@ import inspect
 import operator
 import typing
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from types import NoneType, UnionType
 from typing import Any, NamedTuple, NoReturn
 
 from ..message import Publish
+from ._key import canonical
 from ._plain import Convert, plain_converter
 
 MAY_SKIP = "_mortarmq_may_skip"
@@ -49,6 +51,11 @@ class Codec:
         named = dict(zip(self._parameters, args, strict=False), **kwargs)
         return {name: self._convert(name, self._converter_of(name).encode, value) for name, value in named.items()}
 
+    def without_defaults(self, arguments: Mapping[str, object]) -> dict[str, object]:
+        """Leaves out the encoded arguments that equal their defaults."""
+        defaults = self._defaults
+        return {name: it for name, it in arguments.items() if name not in defaults or canonical(it) != defaults[name]}
+
     def decode_arguments(self, payload: object) -> dict[str, object]:
         if not isinstance(payload, dict):
             raise TypeError(f"{self._name}: the message must be a JSON object of named arguments")
@@ -61,6 +68,16 @@ class Codec:
 
     def decode_result(self, result: object) -> object:
         return self._convert(None, self._result.decode, result)
+
+    @functools.cached_property
+    def _defaults(self) -> dict[str, str]:
+        defaults = {}
+        for name, parameter in self._signature.parameters.items():
+            if parameter.default is not parameter.empty:
+                # No argument can equal a default that has no JSON form, such as a sentinel.
+                with suppress(TypeError):
+                    defaults[name] = canonical(self._convert(name, self._parameters[name].encode, parameter.default))
+        return defaults
 
     def _check_call(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> None:
         # `bind` takes longer than the conversion, and the usual job has exactly the parameters.

@@ -11,9 +11,9 @@ from .._consumer.runtime import Heartbeat, Threads
 from .._retry import Request
 from ..client import Client
 from ..errors import NotFoundError
-from ._definition import Definition
+from ._definition import GROUP, Definition
 from ._slots import Demand, Share, Slots
-from ._topic import GROUP, configure_schedule, configure_topic
+from ._topic import configure_schedule, configure_topic
 
 _LEASE_ENDED = {"status": 410}
 

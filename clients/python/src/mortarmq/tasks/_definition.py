@@ -2,6 +2,7 @@
 
 import functools
 import inspect
+import math
 import re
 from collections.abc import Callable, Mapping
 from typing import Any, TypedDict
@@ -9,6 +10,10 @@ from zoneinfo import ZoneInfo
 
 from .._durations import Duration, milliseconds, seconds
 from ._codec import Codec
+from ._key import derive_key
+
+GROUP = "default"
+"""The consumer group of every task."""
 
 
 class TaskOptions(TypedDict, total=False):
@@ -22,6 +27,11 @@ class TaskOptions(TypedDict, total=False):
     rate_limit: int
     rate_interval: Duration
     max_leases: int
+    fair: bool
+    max_leases_per_key: int
+    key_interval: Duration
+    unique: bool
+    debounce: Duration
     lease: Duration
     ordered: bool
     max_priority: int
@@ -30,14 +40,22 @@ class TaskOptions(TypedDict, total=False):
     cron_arguments: Mapping[str, object]
 
 
-_COUNTS = ("max_attempts", "rate_limit", "max_leases", "max_priority")
+_COUNTS = ("max_attempts", "rate_limit", "max_leases", "max_leases_per_key", "max_priority")
 _DURATIONS = {
     "backoff": "retry_backoff_base_ms",
     "max_backoff": "retry_backoff_max_ms",
     "rate_interval": "rate_interval_ms",
+    "key_interval": "key_interval_ms",
     "lease": "lease_ms",
 }
 _PREREQUISITES = {"rate_interval": "rate_limit", "time_zone": "cron", "cron_arguments": "cron"}
+_IMPLICATIONS = (
+    ("max_leases_per_key", "fair"),
+    ("key_interval", "fair"),
+    ("unique", "fair"),
+    ("debounce", "fair"),
+    ("debounce", "unique"),
+)
 _TOPIC_NAME = re.compile(r"[A-Za-z0-9._@:~-]{1,200}")
 
 
@@ -48,10 +66,13 @@ class Definition:
         self.options = options
         self.is_async = inspect.iscoroutinefunction(function)
         self.timeout = seconds("timeout", options["timeout"]) if "timeout" in options else None
+        self.debounce = seconds("debounce", options["debounce"]) if "debounce" in options else None
+        self.keeps_latest = bool(options.get("unique")) or self.debounce is not None
         self.settings = _topic_settings(options)
         """The settings of its topic that the options name."""
         self.topic_max_priority: int | None = None
         """`None` until this process has seen the topic. Only saves requests, since a topic can be deleted."""
+        self.has_checked_keep_latest = False
         self.has_warned_of_key = False
 
         if not _TOPIC_NAME.fullmatch(self.name):
@@ -59,6 +80,7 @@ class Definition:
         if self.timeout is not None and not self.timeout > 0:
             raise ValueError(f"{self.name}: timeout must be above 0")
         self._check_options()
+        self._check_key_options()
         self._check_function()
 
     @functools.cached_property
@@ -70,6 +92,10 @@ class Definition:
         """Raises now if an annotation cannot be converted, which would fail every job."""
         _ = self.codec
 
+    def derived_key(self, payload: Mapping[str, object]) -> str | None:
+        """The key of a job that is given none."""
+        return derive_key(self.name, self.codec.without_defaults(payload)) if self.keeps_latest else None
+
     def _check_options(self) -> None:
         if unknown := self.options.keys() - TaskOptions.__annotations__.keys():
             known = ", ".join(TaskOptions.__annotations__)
@@ -78,6 +104,24 @@ class Definition:
         for option, prerequisite in _PREREQUISITES.items():
             if option in self.options and prerequisite not in self.options:
                 raise TypeError(f"{self.name}: {option} has no effect without {prerequisite}")
+
+    def _check_key_options(self) -> None:
+        options: Mapping[str, Any] = self.options
+        for option in ("fair", "unique"):
+            if not isinstance(options.get(option, False), bool):
+                raise TypeError(f"{self.name}: {option} must be True or False")
+        if isinstance(options.get("debounce"), bool):
+            raise TypeError(f"{self.name}: debounce must be a number of seconds or a timedelta")
+        if self.debounce is not None and not 0 < self.debounce < math.inf:
+            raise ValueError(f"{self.name}: debounce must be above 0, and finite")
+
+        for option, implied in _IMPLICATIONS:
+            if options.get(option) and options.get(implied) is False:
+                raise TypeError(f"{self.name}: {option} cannot be combined with {implied}=False")
+        if self.keeps_latest and options.get("max_leases_per_key"):
+            raise TypeError(f"{self.name}: max_leases_per_key has no effect, since unique and debounce imply 1")
+        if self.debounce and "cron" in options:
+            raise TypeError(f"{self.name}: a schedule cannot delay its jobs, so use unique with cron, not debounce")
 
     def _check_function(self) -> None:
         if inspect.isgeneratorfunction(self.function) or inspect.isasyncgenfunction(self.function):
@@ -100,4 +144,9 @@ def _topic_settings(options: Mapping[str, Any]) -> dict[str, Any]:
     settings |= {key: milliseconds(name, options[name]) for name, key in _DURATIONS.items() if name in options}
     if "ordered" in options:
         settings["order"] = "key" if options["ordered"] else "none"
+    if "fair" in options:
+        settings["fair"] = options["fair"]
+    if options.get("fair") is False:
+        # A limit per key that an earlier version has set would keep the group fair.
+        settings |= {"max_leases_per_key": 0, "key_interval_ms": 0}
     return settings

@@ -11,9 +11,9 @@ from .._consumer.runtime import Threads
 from ..client import Client
 from ..views import JobFilter
 from ._consumer import TaskConsumer
+from ._definition import GROUP
 from ._registry import Registry
 from ._runner import EventLoop, run_blocking
-from ._topic import GROUP
 
 _SKIPS_MAX = 1000
 """The highest `max_attempts`. A job that is delayed more often probably postpones or enqueues itself forever."""
@@ -88,6 +88,6 @@ def _skip_delays(registry: Registry) -> bool:
 
 
 def _has_due_jobs(client: Client, topic: str) -> bool:
-    """Whether jobs wait only for the rate limit, or have become due since the last round."""
+    """Whether jobs wait only for a rate limit or key interval, or have become due since the last round."""
     waiting = client.get_group(topic, GROUP).get("waiting", [])
-    return any(wait["reason"] in ("rate_limit", "no_consumer", "not_polling") for wait in waiting)
+    return any(wait["reason"] in ("rate_limit", "key_interval", "no_consumer", "not_polling") for wait in waiting)

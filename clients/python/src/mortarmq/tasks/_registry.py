@@ -5,6 +5,7 @@ import threading
 
 from ..client import AsyncClient, Client
 from ._definition import Definition
+from ._successors import Successors
 
 _VARIABLES = ("MORTARMQ_URL", "MORTARMQ_TOKEN", "MORTARMQ_TLS_CA")
 
@@ -12,6 +13,7 @@ _VARIABLES = ("MORTARMQ_URL", "MORTARMQ_TOKEN", "MORTARMQ_TLS_CA")
 class Registry:
     def __init__(self, client: Client | None) -> None:
         self.definitions: dict[str, Definition] = {}
+        self.successors = Successors()
         self._given = client
         self._defaults: dict[tuple[str | None, ...], Client] = {}
         """By the values of the environment variables."""

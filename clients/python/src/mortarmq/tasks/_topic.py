@@ -11,9 +11,9 @@ from .._operations.settings import check_existing
 from .._retry import upgrade_remedy
 from ..errors import ForbiddenError, InvalidRequestError, NotFoundError, OutcomeUnknownError
 from ..message import log
-from ._definition import Definition
+from ._definition import GROUP, Definition
+from ._keep_latest import configure_keep_latest
 
-GROUP = "default"
 _PRESET: views.Preset = "jobs"
 _SCHEDULE = "task"
 
@@ -37,6 +37,7 @@ def ensure_topic(task: Definition, priority: int = 0) -> Operation[views.Topic]:
         )
 
     task.topic_max_priority = highest
+    task.has_checked_keep_latest = False
     return topic
 
 
@@ -44,13 +45,15 @@ def configure_topic(task: Definition) -> Operation[Mapping[str, Any]]:
     """Applies the settings of the decorator, and returns those that are in force afterwards."""
     topic = yield from ensure_topic(task)
     _check_priorities(task, topic)
+    yield from configure_keep_latest(task, topic)
+
     current: views.Topic | views.Group = topic
     # The first consume creates a missing group with the settings of its topic.
     with suppress(NotFoundError):
         current = yield from operations.get_group(task.name, GROUP)
 
     actual = current["settings"]
-    changes = {key: value for key, value in task.settings.items() if key != "max_priority" and value != actual[key]}
+    changes = {key: value for key, value in task.settings.items() if key != "max_priority" and value != actual.get(key)}
     if not changes:
         return actual
 
@@ -66,7 +69,7 @@ def configure_topic(task: Definition) -> Operation[Mapping[str, Any]]:
         return actual
 
     for key, value in changes.items():
-        log.info("%s: changed %s from %s to %s", task.name, key, actual[key], value)
+        log.info("%s: changed %s from %s to %s", task.name, key, actual.get(key), value)
     return actual | changes
 
 
@@ -100,7 +103,7 @@ def _create(task: Definition) -> Operation[views.Topic]:
     try:
         topic = yield from operations.create_topic(task.name, exist_ok=True, preset=_PRESET, **task.settings)
     except ForbiddenError as error:
-        settings = "".join(f" --set {key}={value}" for key, value in task.settings.items())
+        settings = "".join(f" --set {_assignments({key: value})}" for key, value in task.settings.items())
         command = f"mortarmq topics create {task.name} --preset {_PRESET}{settings}"
         error.remedy = f"The task has no topic yet: use credentials with the `create` grant, or run `{command}`."
         raise
@@ -116,14 +119,16 @@ def _create(task: Definition) -> Operation[views.Topic]:
 def _set_schedule(task: Definition, existing: views.Schedule | None) -> Operation[None]:
     cron, zone = task.options["cron"], str(task.options.get("time_zone", "UTC"))
     payload = task.codec.encode_arguments((), task.options.get("cron_arguments", {}))
+    key = task.derived_key(payload)
     if existing:
-        stored = (existing["cron"], existing["time_zone"] or "UTC", existing.get("message", {}).get("payload"))
-        if stored == (cron, zone, payload):
+        message = existing.get("message", {})
+        stored = (existing["cron"], existing["time_zone"] or "UTC", message.get("payload"), message.get("key"))
+        if stored == (cron, zone, payload, key):
             return
 
-    yield from schedules.set_schedule(task.name, _SCHEDULE, payload, cron=cron, time_zone=zone)
+    yield from schedules.set_schedule(task.name, _SCHEDULE, payload, cron=cron, time_zone=zone, key=key)
     log.info("%s: set its schedule to %r in %s", task.name, cron, zone)
 
 
 def _assignments(settings: Mapping[str, object]) -> str:
-    return " ".join(f"{key}={value}" for key, value in settings.items())
+    return " ".join(f"{key}={str(value).lower()}" for key, value in settings.items())

@@ -55,7 +55,8 @@ class App:
     def task(self, function: Callable[..., Any] | None = None, /, **options: Unpack[TaskOptions]) -> Any:
         """Declares a task. Its topic is created at first use, and a worker applies these options when it starts.
 
-        An option that is left out leaves its setting as it is. Durations are seconds or a `timedelta`.
+        An option that is left out leaves its setting as it is, except for `unique`, `debounce` and `cron`.
+        Durations are seconds or a `timedelta`.
 
         Args:
             name: The name of the task and its topic. Defaults to the function's.
@@ -64,6 +65,11 @@ class App:
             backoff: The wait before the first retry, which doubles up to `max_backoff`. A new topic has 2 s and 1 h.
             rate_limit: How many attempts all workers together start per `rate_interval`, by default a second.
             max_leases: How many jobs all workers together run at once.
+            fair: Whether the keys of its jobs take turns, as they do in a new topic.
+            max_leases_per_key: How many jobs with the same `key` all workers together run at once.
+            key_interval: The least time between the starts of two attempts with the same `key`.
+            unique: Whether a job supersedes the waiting ones that have equal arguments, or the `key` that it is given.
+            debounce: As `unique`, and delays each job by this time, so that only the last of a burst runs.
             lease: How long the job of a worker that has died waits for its retry.
             ordered: Whether jobs with the same `key` run one at a time, in order.
             max_priority: The highest `priority` of a job. It is fixed when the topic is created.

@@ -4,11 +4,12 @@ import math
 from typing import Generic, TypeVar, cast
 
 from .. import views
-from .._durations import Duration
+from .._durations import Duration, seconds
+from .._operations import Operation
 from .._operations.jobs import ENDED
 from ..errors import ForbiddenError
+from ._definition import GROUP
 from ._registry import Registry
-from ._topic import GROUP
 
 R = TypeVar("R", covariant=True)
 
@@ -54,13 +55,14 @@ class Job(Generic[R]):
     def result(self, timeout: Duration | None = None) -> R:
         """Waits until the job has ended, and returns what its function returned. It waits through retries.
 
+        A superseded job has the outcome of the job that runs in its place.
+
         Raises:
             TimeoutError: The job has not ended after `timeout` seconds. It continues.
             JobFailedError: The job is dead, canceled or dropped.
             ResultUnavailableError: The result could not be stored, or is no longer retained.
         """
-        wait = math.inf if timeout is None else timeout
-        return self._result_of(self._registry.client.job(self.id, group=GROUP, wait=wait))
+        return self._registry.client._run(self._result(timeout))
 
     def cancel(self) -> views.Job:
         """Keeps a waiting job from running. Raises `JobConflictError` if it is running or has ended otherwise."""
@@ -78,8 +80,7 @@ class Job(Generic[R]):
         return await self._registry.async_client.job(self.id, group=GROUP)
 
     async def aresult(self, timeout: Duration | None = None) -> R:
-        wait = math.inf if timeout is None else timeout
-        return self._result_of(await self._registry.async_client.job(self.id, group=GROUP, wait=wait))
+        return await self._registry.async_client._run(self._result(timeout))
 
     async def acancel(self) -> views.Job:
         return await self._registry.async_client.cancel(self.id, group=GROUP)
@@ -90,7 +91,10 @@ class Job(Generic[R]):
     async def aretry(self) -> views.Job:
         return await self._registry.async_client.retry(self.id, group=GROUP)
 
-    def _result_of(self, job: views.Job) -> R:
+    def _result(self, timeout: Duration | None) -> Operation[R]:
+        wait = math.inf if timeout is None else seconds("timeout", timeout)
+        job = yield from self._registry.successors.wait_for_last(self.id, wait)
+
         result = stored_result(job)
         task = self._registry.definitions.get(job["topic"])
         return cast(R, task.codec.decode_result(result) if task else result)

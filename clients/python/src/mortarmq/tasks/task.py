@@ -13,6 +13,7 @@ from .._operations import Operation
 from ..errors import NotFoundError
 from ..message import log
 from ._definition import Definition
+from ._keep_latest import check_keep_latest
 from ._registry import Registry
 from ._topic import ensure_topic
 from .job import Job
@@ -91,7 +92,8 @@ class Enqueuer(Generic[P, R]):
         Args:
             run_at: When the job is due, as an aware `datetime`. The past means now.
             delay: Seconds until the job is due, in place of `run_at`.
-            key: If the task is `ordered`, jobs with the same key run one at a time, in order.
+            key: Usually the tenant: keys take turns, and `ordered` and the limits per key apply to each. If the task
+                has `unique` or `debounce`, the job supersedes those with this key, whatever their arguments.
             priority: From 0 to the task's `max_priority`. Higher ones run first among the jobs of this task.
             ttl: Seconds from the enqueue after which the job is dropped if it has not started.
             idempotency_key: A repeat of this key returns the first job, by default for 5 minutes.
@@ -118,14 +120,15 @@ class Enqueuer(Generic[P, R]):
     def _enqueue(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> Operation[Job[R]]:
         task = self._definition
         payload = task.codec.encode_arguments(args, kwargs)
-        priority = self._options.get("priority", 0)
-        yield from _ensure_topic_once(task, priority)
+        options = _job_options(task, self._options, payload)
+        yield from _prepare_topic(task, options)
 
         try:
-            published = yield from operations.publish(task.name, payload, **_publish_options(self._options))
+            published = yield from operations.publish(task.name, payload, **_publish_options(options))
         except NotFoundError:
-            yield from ensure_topic(task, priority)
-            published = yield from operations.publish(task.name, payload, **_publish_options(self._options))
+            yield from ensure_topic(task, options.get("priority", 0))
+            yield from _prepare_topic(task, options)
+            published = yield from operations.publish(task.name, payload, **_publish_options(options))
 
         if published.id is None:
             raise RuntimeError(f"{task.name}: the job is stored, but has no id; tasks need MortarMQ 0.4.0 or later")
@@ -166,9 +169,12 @@ class OutboxEnqueuer(Generic[P]):
 
     def _prepare(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> Operation[outbox.Row]:
         task = self._definition
-        row = outbox.encode_row(task.name, task.codec.encode_arguments(args, kwargs), **_publish_options(self._options))
+        payload = task.codec.encode_arguments(args, kwargs)
+        options = _job_options(task, self._options, payload)
+        row = outbox.encode_row(task.name, payload, **_publish_options(options))
+
         # The relay creates no topic, so the row would be stuck without one.
-        yield from _ensure_topic_once(task, self._options.get("priority", 0))
+        yield from _prepare_topic(task, options)
         return row
 
 
@@ -195,9 +201,22 @@ class AsyncTask(_BaseTask[P, R]):
         return cast(Coroutine[Any, Any, R], self._definition.function(*args, **kwargs))
 
 
-def _ensure_topic_once(task: Definition, priority: int) -> Operation[None]:
+def _job_options(task: Definition, given: Mapping[str, Any], payload: Mapping[str, object]) -> Mapping[str, Any]:
+    """Adds the key and the delay that the task implies."""
+    if not task.keeps_latest:
+        return given
+    return {**given, "key": given.get("key") or task.derived_key(payload), "delay": given.get("delay", task.debounce)}
+
+
+def _prepare_topic(task: Definition, options: Mapping[str, Any]) -> Operation[None]:
+    """Sends requests only for the first job that needs them."""
+    priority = options.get("priority", 0)
     if task.topic_max_priority is None or priority > task.topic_max_priority:
         yield from ensure_topic(task, priority)
+
+    if options.get("key") and not task.has_checked_keep_latest:
+        yield from check_keep_latest(task)
+        task.has_checked_keep_latest = True
 
 
 def _publish_options(given: Mapping[str, Any]) -> dict[str, Any]:
@@ -225,6 +244,12 @@ def _check_options(task: Definition, options: Mapping[str, Any]) -> None:
     if not 0 <= options.get("priority", 0) <= highest:
         raise ValueError(f"{task.name}: priority must be from 0 to the task's max_priority, which is {highest}")
 
-    if "key" in options and not task.options.get("ordered") and not task.has_warned_of_key:
+    if task.debounce and ("delay" in options or "run_at" in options):
+        raise TypeError(f"{task.name}: its debounce delays each job, so omit delay and run_at")
+    if task.keeps_latest and options.get("key") == "":
+        raise ValueError(f"{task.name}: an empty key supersedes no job; omit it to derive one from the arguments")
+
+    is_key_unused = task.options.get("fair") is False and not task.options.get("ordered")
+    if "key" in options and is_key_unused and not task.has_warned_of_key:
         task.has_warned_of_key = True
         log.warning("%s: jobs of one key run in parallel, because the task does not have ordered=True", task.name)

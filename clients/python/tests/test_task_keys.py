@@ -1,0 +1,280 @@
+"""The options of a task that concern keys: turns, limits per key, `unique` and `debounce`."""
+
+import asyncio
+import hashlib
+import json
+import random
+import re
+import struct
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from harness import until
+from mortarmq import ConflictError, Outgoing
+from mortarmq.tasks import App, JobFailedError, TaskWorker
+
+
+@pytest.fixture
+def release(mortarmq_client):
+    """Declares one release of a program with the task `index`."""
+
+    def release(**options):
+        app = App(mortarmq_client)
+        return app, app.task(lambda value=None: value, name="index", **options)
+
+    return release
+
+
+def deploy(app):
+    worker = TaskWorker(app)
+    worker.stop()
+    worker.run()
+
+
+def key_of(app, job):
+    status = job.status()
+    return app.client.peek(status["topic"], partition=status["partition"], start=status["sequence"], limit=1)[0].key
+
+
+def test_keys_take_turns(app):
+    runs = []
+    mail = app.task(lambda to: runs.append(to), name="mail")
+    for tenant in "a" * 20 + "b":
+        mail.options(key=tenant).enqueue(tenant)
+
+    assert app.drain() == 21
+    assert "b" in runs[:2]
+
+
+def test_limits_per_key_follow_the_options(release, mortarmq_client):
+    def settings():
+        actual = mortarmq_client.get_group("index")["settings"]
+        return actual["fair"], actual["max_leases_per_key"], actual["key_interval_ms"]
+
+    release(max_leases_per_key=2, key_interval=60)[1].enqueue()
+    assert settings() == (True, 2, 60_000)
+    deploy(release(max_leases_per_key=3)[0])
+    assert settings() == (True, 3, 60_000)
+    deploy(release(fair=False)[0])
+    assert settings() == (False, 0, 0)
+
+
+def test_drain_waits_for_the_key_interval(release):
+    app, index = release(key_interval=0.3)
+    for value in range(3):
+        index.options(key="a").enqueue(value)
+    assert app.drain() == 3
+
+
+def test_unique_runs_the_last_job_of_each_key(release):
+    app, index = release(unique=True)
+    derived = [index.enqueue(value) for value in (1, 2, 1)]
+    given = [index.options(key="k").enqueue(value) for value in (3, 4, 5)]
+
+    # No worker has started yet.
+    until(lambda: app.client.get_group("index")["depth"] == 3)
+    assert derived[0].status()["superseded_by"]["id"] == derived[2].id
+    assert app.drain() == 3
+    assert asyncio.run(result_of(app, given[0])) == 5
+    assert [job.result(0) for job in derived + given] == [1, 2, 1, 5, 5, 5]
+
+
+async def result_of(app, job):
+    try:
+        return await job.aresult(30)
+    finally:
+        await app.aclose()
+
+
+def test_debounce_delays_each_job(release):
+    app, index = release(debounce=3600)
+    jobs = [index.options(key="k").enqueue(value) for value in range(3)]
+    assert jobs[2].status()["due_in_ms"] > 3_500_000
+
+    assert (app.drain(), app.drain(skip_delays=True)) == (0, 1)
+    assert jobs[0].result(0) == 2
+
+
+def test_example_of_the_guide(mortarmq_broker, tmp_path):
+    guide = (Path(__file__).parents[3] / "docs/guides/tasks.md").read_text()
+    for example, name in re.findall(r"^```python\n(# (\S+)\n.*?)^```", guide, re.M | re.S):
+        (tmp_path / name).write_text(example)
+
+    program = (
+        "from search import app, first; app.drain(skip_delays=True); print(first.status()['cause'], first.result())"
+    )
+    assert subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path) == b"superseded indexed 17\n"
+
+
+def test_deleted_topic_keeps_the_latest_again(release):
+    app, index = release(unique=True)
+    index.enqueue()
+    app.client.delete_topic("index")
+    index.enqueue()
+    assert app.client.get_group("index")["settings"]["keep_latest"]
+
+
+def test_equal_calls_have_one_key(app):
+    @app.task(unique=True)
+    def resize(image: object, width: float = 1, log: object = object()) -> None: ...  # noqa: B008
+
+    equal = [
+        resize.enqueue({"a": 1, "b": [0]}),
+        resize.enqueue({"b": (-0.0,), "a": 1.0}, 1),
+        resize.enqueue(width=1.0, image={"a": 1, "b": [0]}),
+    ]
+    assert len({key_of(app, job) for job in equal}) == 1
+
+    values = [1, "1", True, None, [1], {"1": 1}, 2**70, 2**70 + 1, 10**40, 10**40 + 1]
+    different = [resize.enqueue(1, 2), resize.enqueue(1, log=None), *map(resize.enqueue, values)]
+    assert len({key_of(app, job) for job in different}) == len(different)
+
+
+def test_key_is_stable(release):
+    app, index = release(unique=True)
+    text = '["index",{"value":{"a":[1.5e+0,1e+2,null],"b":"é"}}]'
+    job = index.enqueue({"b": "é", "a": [1.5, 100, None]})
+    assert key_of(app, job) == "sha256:" + hashlib.sha256(text.encode()).hexdigest()
+
+
+ENQUEUE_IN_TYPESCRIPT = """
+    import { json } from "node:stream/consumers";
+    import { App } from "mortarmq/tasks";
+
+    const index = new App().task("index", { unique: true }, () => {});
+    for (const value of await json(process.stdin)) console.log((await index.enqueue({ value })).id);
+"""
+
+
+def test_both_clients_derive_the_same_key(release):
+    generator = random.Random(1)
+    floats = [struct.unpack("d", generator.randbytes(8))[0] for _ in range(500)]
+    values = [
+        *(0, -0.0, 1.0, 100, -7, 0.1, 1e-7, 1e21, 5e-324, 2**53, 1152921504606847000, True, [], {}, [None]),
+        '"\\/\b\n\x00\x1f\x7f\u2028é\U0001f600',
+        {"10": 1, "9": 2, "\uffff": 3, "\U0001f600": 4, "": 5, "B": 6, "a": {"__proto__": 7}},
+        [it for it in floats if abs(it) < float("inf")],
+    ]
+    command = ["node", "--input-type=module", "--eval", ENQUEUE_IN_TYPESCRIPT]
+    ids = subprocess.check_output(
+        command, input=json.dumps(values), text=True, cwd=Path(__file__).parents[2] / "typescript"
+    )
+
+    app, index = release(unique=True)
+    for value, job_id in zip(values, ids.split(), strict=True):
+        assert key_of(app, index.enqueue(value)) == key_of(app, app.job(job_id)), value
+
+
+def test_schedule_has_a_key_only_while_unique(release, mortarmq_client):
+    def scheduled_key(**options):
+        app, _ = release(cron="@yearly", cron_arguments={"value": 1}, **options)
+        deploy(app)
+        return key_of(app, app.job(mortarmq_client.run_schedule("index", "task").id))
+
+    assert scheduled_key() is None
+    app, index = release(unique=True)
+    assert scheduled_key(unique=True) == key_of(app, index.enqueue(1))
+    assert scheduled_key() is None
+
+
+def test_removed_option_drops_no_job(release):
+    release(unique=True)[1].enqueue()
+    app, index = release()
+    index.enqueue()
+    with pytest.raises(ConflictError, match="keep_latest=false"):
+        index.options(key="tenant").enqueue()
+
+    deploy(app)
+    for _ in range(2):
+        index.options(key="tenant").enqueue()
+    assert app.drain() == 4
+
+
+def test_added_option_applies_with_its_worker(release, caplog):
+    release()[1].enqueue()
+    app, index = release(unique=True)
+    first, _ = index.enqueue(), index.enqueue()
+    assert caplog.text.count("no job is superseded until a worker") == 1
+
+    deploy(app)
+    until(lambda: first.status()["cause"] == "superseded")
+
+
+def test_added_option_spares_the_jobs_of_tenants(release):
+    old, index = release()
+    for value in range(2):
+        index.options(key="tenant", delay=3600).enqueue(value)
+
+    app, index = release(unique=True)
+    index.enqueue()
+    with pytest.raises(ConflictError, match="earlier jobs with keys"):
+        deploy(app)
+    assert old.drain(skip_delays=True) == 3
+
+
+def test_result_waits_for_successors_within_one_timeout(release, serve):
+    app, index = release(debounce=3600)
+    first = index.enqueue()
+    later = app.task(lambda: index.enqueue().id, name="later")
+    last = later.options(delay=1.5).enqueue()
+    serve(app)
+
+    started_at = time.monotonic()
+    with pytest.raises(TimeoutError, match="still scheduled"):
+        first.result(2)
+    assert 2 <= time.monotonic() - started_at < 3.4
+
+    app.job(last.result(30)).cancel()
+    with pytest.raises(JobFailedError, match="is canceled"):
+        first.result(30)
+
+
+def test_long_chain_is_read_once(release, monkeypatch):
+    app, _ = release(unique=True)
+    deploy(app)
+    batches = [[Outgoing({"value": n}, key="k") for n in range(start, start + 600)] for start in (0, 600)]
+    jobs = [app.job(it.id) for batch in batches for it in app.client.publish_batch("index", batch)]
+    until(lambda: app.client.get_group("index")["depth"] == 1)
+    app.drain()
+
+    with monkeypatch.context() as patch:
+        patch.setattr("mortarmq.tasks._successors._FOLLOW_MIN", 0)
+        with pytest.raises(TimeoutError, match="more successors"):
+            jobs[0].result(0)
+
+    requests = []
+    send = app.client._send
+    monkeypatch.setattr(app.client, "_send", lambda request: requests.append(request) or send(request))
+    for job in jobs:
+        assert job.result(30) == 1199
+        assert len(requests) <= 2 * len(jobs)
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ({"unique": "value"}, "True or False"),
+        ({"debounce": 0}, "above 0"),
+        ({"debounce": True}, "number of seconds"),
+        ({"debounce": 1, "unique": False}, "unique=False"),
+        ({"debounce": 1, "cron": "@daily"}, "cannot delay"),
+        ({"unique": True, "fair": False}, "fair=False"),
+        ({"key_interval": 1, "fair": False}, "fair=False"),
+        ({"unique": True, "max_leases_per_key": 2}, "no effect"),
+    ],
+)
+def test_conflicting_options(options, text):
+    with pytest.raises((TypeError, ValueError), match=text):
+        App().task(lambda: None, name="index", **options)
+
+
+def test_conflicting_options_of_a_job():
+    index = App().task(lambda: None, name="index", debounce=1)
+    with pytest.raises(TypeError, match="omit delay"):
+        index.options(delay=0)
+    with pytest.raises(ValueError, match="empty key"):
+        index.options(key="")

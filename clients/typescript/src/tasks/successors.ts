@@ -1,0 +1,47 @@
+/** Follows a superseded job to the one that runs in its place. */
+
+import type { Client } from "../client/index.js";
+import type { Job } from "../views.js";
+import { GROUP } from "./options.js";
+
+/** Returns the last job of the chain when it has ended. After `timeoutMs`, it returns the job that it has reached. */
+export async function waitForLast(client: Client, id: string, timeoutMs: number, signal?: AbortSignal): Promise<Job> {
+  const known = successors.get(client) ?? new Map<string, string>();
+  successors.set(client, known);
+
+  const startedAt = performance.now();
+  const passed: string[] = [];
+  try {
+    for (let waitMs = timeoutMs; ;) {
+      for (let later = known.get(id); later !== undefined; later = known.get(id)) {
+        if (passed.length < KNOWN_MAX) passed.push(id);
+        id = later;
+      }
+
+      const job = await client.job(id, { group: GROUP, waitMs, signal });
+      if (!job.superseded_by) return job;
+      remember(known, [id], job.superseded_by.id);
+
+      const elapsedMs = performance.now() - startedAt;
+      if (elapsedMs >= Math.max(timeoutMs, FOLLOW_MIN_MS)) return job;
+      waitMs = Math.max(timeoutMs - elapsedMs, 0);
+    }
+  } finally {
+    remember(known, passed, id);
+  }
+}
+
+function remember(known: Map<string, string>, earlier: string[], later: string): void {
+  if (known.size > 2 * KNOWN_MAX) known.clear();
+  for (const id of earlier) known.set(id, later);
+}
+
+/**
+ * The id of a later job of the chain, by the id of a superseded one.
+ * Without it, the results of N jobs of one key would take N²/2 requests.
+ */
+const successors = new WeakMap<Client, Map<string, string>>();
+/** Keeps the ids within a few MiB. */
+const KNOWN_MAX = 10_000;
+/** The time that even a timeout of 0 has for reading the jobs that are already superseded. */
+const FOLLOW_MIN_MS = 1000;

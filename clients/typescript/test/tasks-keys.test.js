@@ -1,0 +1,198 @@
+// The options of a task that concern keys. The Python client's tests compare the keys that both clients derive.
+
+import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { App } from "mortarmq/tasks";
+
+import { newName, warnings, work } from "./support-tasks.js";
+import { batchOf, client, until } from "./support.js";
+
+/** A release of an application that has one task. */
+function release(options, name = newName()) {
+  const app = new App(client);
+  return { app, name, task: app.task(name, options, (input) => input) };
+}
+
+async function deploy(t, options, name) {
+  await (await work(t, release(options, name).app)).stop();
+}
+
+async function keyOf(job) {
+  const { topic, partition, sequence } = await client.job(job);
+  return (await client.peek(topic, { partition, start: sequence, limit: 1 }))[0].key;
+}
+
+test("keys take turns", async () => {
+  const app = new App(client);
+  const runs = [];
+  const mail = app.task(newName(), (to) => void runs.push(to));
+  for (const key of `${"a".repeat(20)}b`) await mail.enqueue(key, { key });
+
+  assert.equal(await app.drain(), 21);
+  assert(runs.indexOf("b") < 2, runs.join(""));
+});
+
+test("limits per key follow the options", async (t) => {
+  const { name, task } = release({ maxLeasesPerKey: 2, keyIntervalMs: 60_000 });
+  async function settings() {
+    const { fair, max_leases_per_key, key_interval_ms } = (await client.getGroup(name)).settings;
+    return [fair, max_leases_per_key, key_interval_ms];
+  }
+
+  await task.enqueue();
+  assert.deepEqual(await settings(), [true, 2, 60_000]);
+  await deploy(t, { maxLeasesPerKey: 3 }, name);
+  assert.deepEqual(await settings(), [true, 3, 60_000]);
+  await deploy(t, { fair: false }, name);
+  assert.deepEqual(await settings(), [false, 0, 0]);
+});
+
+test("drain waits for the key interval", async () => {
+  const { app, task } = release({ keyIntervalMs: 300 });
+  for (const value of [1, 2, 3]) await task.enqueue(value, { key: "a" });
+  assert.equal(await app.drain(), 3);
+});
+
+test("unique runs the last job of each key", async () => {
+  const { app, name, task } = release({ unique: true });
+  const jobs = [];
+  for (const value of [1, 2, 1]) jobs.push(await task.enqueue(value));
+  for (const value of [3, 4, 5]) jobs.push(await task.enqueue(value, { key: "k" }));
+
+  // No worker has started yet.
+  await until(async () => (await client.getGroup(name)).depth === 3);
+  assert.equal((await jobs[0].status()).superseded_by.id, jobs[2].id);
+  assert.equal(await app.drain(), 3);
+  assert.deepEqual(await Promise.all(jobs.map((job) => job.result({ timeoutMs: 0 }))), [1, 2, 1, 5, 5, 5]);
+});
+
+test("debounce delays each job", async () => {
+  const { app, task } = release({ debounceMs: 3_600_000 });
+  const jobs = [];
+  for (const value of [0, 1, 2]) jobs.push(await task.enqueue(value, { key: "k" }));
+  assert((await jobs[2].status()).due_in_ms > 3_500_000);
+
+  assert.deepEqual([await app.drain(), await app.drain({ skipDelays: true })], [0, 1]);
+  assert.equal(await jobs[0].result(), 2);
+});
+
+test("a deleted topic keeps the latest again", async () => {
+  const { name, task } = release({ unique: true });
+  await task.enqueue();
+  await client.deleteTopic(name);
+  await task.enqueue();
+  assert.equal((await client.getGroup(name)).settings.keep_latest, true);
+});
+
+test("the key is stable", async () => {
+  const { task } = release({ unique: true }, "index");
+  const text = '["index",{"value":{"a":[1.5e+0,1e+2,null],"b":"é"}}]';
+  const job = await task.enqueue({ value: { b: "é", c: undefined, a: [1.5, 100, null] } });
+  assert.equal(await keyOf(job), `sha256:${createHash("sha256").update(text).digest("hex")}`);
+});
+
+test("a schedule has a key only while unique", async (t) => {
+  const { name, task } = release({ unique: true });
+  async function scheduledKey(options) {
+    await deploy(t, { cron: "@yearly", cronInput: 1, ...options }, name);
+    return keyOf(await client.runSchedule(name, "task"));
+  }
+
+  assert(!(await scheduledKey()));
+  assert.equal(await scheduledKey({ unique: true }), await keyOf(await task.enqueue(1)));
+  assert(!(await scheduledKey()));
+});
+
+test("a removed option drops no job", async (t) => {
+  const old = release({ unique: true });
+  await old.task.enqueue();
+  const { app, name, task } = release({}, old.name);
+  await task.enqueue();
+  await assert.rejects(task.enqueue(1, { key: "tenant" }), /keep_latest=false/);
+
+  await client.pause(name);
+  await deploy(t, {}, name);
+  for (const value of [1, 2]) await task.enqueue(value, { key: "tenant" });
+  await client.resume(name);
+  assert.equal(await app.drain(), 4);
+});
+
+test("an added option applies with its worker", async (t) => {
+  const old = release({});
+  await old.task.enqueue();
+  const texts = warnings(t);
+  const { name, task } = release({ debounceMs: 3_600_000 }, old.name);
+  const first = await task.enqueue();
+  await task.enqueue();
+  assert.equal(texts.filter((text) => text.includes("no job is superseded until a worker")).length, 1);
+
+  await deploy(t, { debounceMs: 3_600_000 }, name);
+  await until(async () => (await first.status()).cause === "superseded");
+});
+
+test("an added option spares the jobs of tenants", async (t) => {
+  const { app, name, task } = release({});
+  for (const value of [1, 2]) await task.enqueue(value, { key: "tenant", delayMs: 3_600_000 });
+
+  warnings(t);
+  await release({ unique: true }, name).task.enqueue();
+  await assert.rejects(deploy(t, { unique: true }, name), /earlier jobs with keys/);
+  assert.equal(await app.drain({ skipDelays: true }), 3);
+});
+
+test("result waits for successors within one timeout", async () => {
+  const { task } = release({ debounceMs: 3_600_000 });
+  const first = await task.enqueue();
+  const last = sleep(1500).then(() => task.enqueue());
+
+  const startedAt = performance.now();
+  await assert.rejects(first.result({ timeoutMs: 2000 }), { name: "ResultTimeoutError", state: "scheduled" });
+  const elapsedMs = performance.now() - startedAt;
+  assert(elapsedMs >= 2000 && elapsedMs < 3400, `${elapsedMs} ms`);
+
+  await (await last).cancel();
+  await assert.rejects(first.result(), { name: "JobFailedError", state: "canceled" });
+});
+
+test("a long chain is read once", async (t) => {
+  const { app, name } = release({ unique: true });
+  await app.drain();
+  const published = await client.publishBatch(
+    name,
+    batchOf(500, () => "k"),
+  );
+  const jobs = published.map(({ id }) => app.job(id));
+  await until(async () => (await client.getGroup(name)).depth === 1);
+  await app.drain();
+
+  const read = client.job.bind(client);
+  const { mock } = t.mock.method(client, "job", read);
+  mock.mockImplementationOnce((...args) => sleep(1100).then(() => read(...args)));
+  await assert.rejects(jobs[0].result({ timeoutMs: 0 }), { name: "ResultTimeoutError", message: /more successors/ });
+
+  for (const job of jobs) {
+    assert.equal(await job.result(), 499);
+    assert(mock.callCount() <= 2 * jobs.length);
+  }
+});
+
+test("conflicting options", async () => {
+  for (const [options, text] of [
+    [{ unique: "value" }, /true or false/],
+    [{ debounceMs: 0 }, /at least 1/],
+    [{ debounceMs: 1, unique: false }, /unique: false/],
+    [{ debounceMs: 1, cron: "@daily" }, /cannot delay/],
+    [{ unique: true, fair: false }, /fair: false/],
+    [{ keyIntervalMs: 1, fair: false }, /fair: false/],
+    [{ unique: true, maxLeasesPerKey: 2 }, /no effect/],
+  ]) {
+    assert.throws(() => release(options), text);
+  }
+
+  const { task } = release({ debounceMs: 1 });
+  await assert.rejects(task.enqueue(1, { delayMs: 0 }), /omit delayMs/);
+  await assert.rejects(task.enqueue(1, { key: "" }), /empty key/);
+});
