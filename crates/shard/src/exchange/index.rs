@@ -22,6 +22,8 @@ pub(super) struct Index {
     nodes: GenericHashMap<NodeId, Node, BuildHasherDefault<IdHasher>, DefaultSharedPtr>,
     /// The number of bindings that end at a node and lead to a target.
     ends: OrdMap<(NodeId, Entity), i32>,
+    /// The number of patterns in which a literal word, given by its hash, follows a node. Only nodes from a `#` on are listed.
+    floating: OrdMap<(NodeId, u128), i32>,
     pub(super) cost: Cost,
 }
 
@@ -56,11 +58,7 @@ impl Index {
         let width = self.nodes.get(&end).map_or(0, |node| node.end);
         self.cost.change_key(shape, width as u64, (width + change) as u64);
 
-        let key = (end, target.clone());
-        match self.ends.get(&key).copied().unwrap_or(0) + change {
-            0 => self.ends.remove(&key),
-            count => self.ends.insert(key, count),
-        };
+        count_in(&mut self.ends, (end, target.clone()), change);
 
         let only_topic = match self.targets(end).take(2).collect::<Vec<_>>()[..] {
             [Entity::Topic(topic)] => Some(*topic),
@@ -86,7 +84,12 @@ impl Index {
         words.dedup_by(|word, previous| *word == ANY_WORDS && *previous == ANY_WORDS);
 
         let mut id = NodeId::ROOT;
+        let mut is_floating = false;
         for &word in &words {
+            is_floating |= word == ANY_WORDS;
+            if is_floating && !matches!(word, ONE_WORD | ANY_WORDS) {
+                count_in(&mut self.floating, (id, xxh3_128(word)), change);
+            }
             self.update(id, |node| match word {
                 ONE_WORD => node.one_word += change,
                 ANY_WORDS => node.any_words += change,
@@ -106,6 +109,11 @@ impl Index {
     pub(super) fn targets(&self, id: NodeId) -> impl Iterator<Item = &Entity> {
         let ends = self.ends.range((id, Entity::Topic(TopicIncarnation::ZERO))..);
         ends.map_while(move |((end, target), _)| (*end == id).then_some(target))
+    }
+
+    /// The hashes of the literal words that follow a node from a `#` on.
+    pub(super) fn words_after(&self, id: NodeId) -> impl Iterator<Item = u128> {
+        self.floating.range((id, 0)..=(id, u128::MAX)).map(|((_, hash), _)| *hash)
     }
 
     pub(super) fn node(&self, id: NodeId) -> Option<Node> {
@@ -133,6 +141,13 @@ impl Hasher for IdHasher {
     fn finish(&self) -> u64 {
         self.0
     }
+}
+
+fn count_in<K: Ord + Clone>(counts: &mut OrdMap<K, i32>, key: K, change: i32) {
+    match counts.get(&key).copied().unwrap_or(0) + change {
+        0 => counts.remove(&key),
+        count => counts.insert(key, count),
+    };
 }
 
 /// Takes steps from a command's budget.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use mortarmq_types::TopicIncarnation;
 
 use super::index::{NodeId, spend};
+use super::patterns::SplitKey;
 use super::{BINDING_STEPS_MAX, Exchange, ExchangeError, ExchangeType, MATCH_STEPS_MAX, OMITTED_HEADER};
 use crate::command::Route;
 use crate::family::Entity;
@@ -81,7 +82,8 @@ impl State {
     /// Visits each exchange that the route reaches once, so that cycles end.
     fn walk_within(&self, entry: &Exchange, route: &Route, steps: &mut u32) -> Result<Vec<TopicIncarnation>, Refusal> {
         let apply_version = self.defaults().apply_version;
-        let mut walk = Walk { route, apply_version, steps, topics: Vec::new(), pending: Vec::new() };
+        let mut walk =
+            Walk { route, apply_version, steps, split_keys: Vec::new(), topics: Vec::new(), pending: Vec::new() };
         walk.visit(entry)?;
 
         let mut visited = BTreeSet::new();
@@ -103,6 +105,8 @@ struct Walk<'a> {
     route: &'a Route,
     apply_version: u32,
     steps: &'a mut u32,
+    /// The routing keys, once a topic exchange has needed their words.
+    split_keys: Vec<SplitKey>,
     topics: Vec<TopicIncarnation>,
     /// The exchanges that the message has reached, but not visited.
     pending: Vec<&'a str>,
@@ -116,13 +120,16 @@ impl<'a> Walk<'a> {
         spend(self.steps, route.keys().count().max(1))?;
 
         match settings.kind {
-            ExchangeType::Direct => self.match_keys(exchange, |key, _| Ok([NodeId::ROOT.child(key)]))?,
+            ExchangeType::Direct => self.match_keys(exchange, route.keys(), |key, _| Ok([NodeId::ROOT.child(key)]))?,
             ExchangeType::Fanout => self.reach_all(exchange, NodeId::ROOT)?,
             ExchangeType::Topic if self.apply_version < 4 => {
-                self.match_keys(exchange, |key, steps| exchange.index.matching_patterns_v3(key, steps))?;
+                self.match_keys(exchange, route.keys(), |key, steps| exchange.index.matching_patterns_v3(key, steps))?;
             }
             ExchangeType::Topic => {
-                self.match_keys(exchange, |key, steps| exchange.index.matching_patterns(key, steps))?
+                let mut keys = std::mem::take(&mut self.split_keys);
+                keys.extend(route.keys().skip(keys.len()).map(SplitKey::new));
+                self.match_keys(exchange, &keys, |key, steps| exchange.index.matching_patterns(key, steps))?;
+                self.split_keys = keys;
             }
             ExchangeType::Headers => self.match_headers(exchange)?,
         }
@@ -134,16 +141,17 @@ impl<'a> Walk<'a> {
     }
 
     /// From apply version 4 on, a binding key that several routing keys match reaches its targets once.
-    fn match_keys<Ends: IntoIterator<Item = NodeId>>(
+    fn match_keys<Key, Ends: IntoIterator<Item = NodeId>>(
         &mut self,
         exchange: &'a Exchange,
-        ends_of: impl Fn(&[u8], &mut u32) -> Result<Ends, ExchangeError>,
+        keys: impl IntoIterator<Item = Key>,
+        ends_of: impl Fn(Key, &mut u32) -> Result<Ends, ExchangeError>,
     ) -> Result<(), ExchangeError> {
         let route = self.route;
         let skips_repeats = self.apply_version >= 4 && route.keys().nth(1).is_some();
 
         let mut matched = BTreeSet::new();
-        for key in route.keys() {
+        for key in keys {
             for end in ends_of(key, self.steps)? {
                 if !skips_repeats || matched.insert(end) {
                     self.reach_all(exchange, end)?;
