@@ -35,6 +35,10 @@ pub enum Mark {
     Resume,
     /// The priority of a publish or delivery.
     Priority(u8),
+    /// A revoke that ends no lease, but sets the group's limit on the leases of one key; 0 = none.
+    LimitKeys(u32),
+    /// A purge that changes nothing. The broker has reported that a later message of the same key superseded this one.
+    Superseded,
 }
 
 impl Mark {
@@ -66,9 +70,13 @@ impl Mark {
         match self {
             Self::AckMessage | Self::AckHidden => matches!(record, Record::Ack(_)),
             Self::Hide | Self::Repeat => matches!(record, Record::Extend(_)),
-            Self::Cancel => matches!(record, Record::Operate(Operate { kind: Purge, msg: Some(_), .. })),
+            Self::Cancel | Self::Superseded => {
+                matches!(record, Record::Operate(Operate { kind: Purge, msg: Some(_), .. }))
+            }
             Self::Reschedule => matches!(record, Record::Operate(Operate { kind: Revoke, msg: Some(_), .. })),
-            Self::Pause | Self::Resume => matches!(record, Record::Operate(Operate { kind: Revoke, .. })),
+            Self::Pause | Self::Resume | Self::LimitKeys(_) => {
+                matches!(record, Record::Operate(Operate { kind: Revoke, .. }))
+            }
             Self::Priority(_) => matches!(record, Record::Publish(_) | Record::Deliver(_)),
         }
     }
@@ -153,6 +161,8 @@ mod tests {
             ("operate", r#","kind":"purge","action":"cancel""#, Some(Mark::Cancel)),
             ("operate", r#","kind":"revoke","action":"reschedule""#, Some(Mark::Reschedule)),
             ("operate", r#","kind":"revoke","action":"pause""#, Some(Mark::Pause)),
+            ("operate", r#","kind":"revoke","action":{"limit_keys":3}"#, Some(Mark::LimitKeys(3))),
+            ("operate", r#","kind":"purge","action":"superseded""#, Some(Mark::Superseded)),
             ("operate", r#","kind":"replay","action":"cancel""#, None),
             ("deliver", r#","priority":3,"visibility":30"#, Some(Mark::Priority(3))),
             ("deliver", r#","priority":"high""#, None),

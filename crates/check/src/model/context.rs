@@ -260,12 +260,18 @@ impl Context {
         self.affecting(path, msg).filter(move |operate| operate.mark == Some(mark))
     }
 
+    /// All admin operations, whatever their outcome.
+    pub(crate) fn all_operates(&self) -> &[Operate] {
+        &self.operates
+    }
+
     /// All admin operations that name this message.
     pub(crate) fn operates_of(&self, msg: MsgId) -> impl Iterator<Item = &Operate> {
         self.operates_of_msg.get(&msg).into_iter().flatten().map(|index| &self.operates[*index])
     }
 
-    fn affecting(&self, path: Name, msg: MsgId) -> impl Iterator<Item = &Operate> {
+    /// The admin operations that were not rejected and may affect this message in this group.
+    pub(crate) fn affecting(&self, path: Name, msg: MsgId) -> impl Iterator<Item = &Operate> {
         let of_all = self.operates_of_all.iter().map(|index| &self.operates[*index]);
         self.operates_of(msg).chain(of_all).filter(move |operate| {
             operate.outcome != Outcome::Refused && operate.path.is_none_or(|concerned| concerned == path)

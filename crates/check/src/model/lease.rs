@@ -96,7 +96,7 @@ pub(crate) fn certainly_overlap(pair: &Pair<'_>, one: &Delivery, two: &Delivery)
 
 /// The earliest expiry, capped by the first ack or nack call that names the lease, whatever the response. A hide
 /// counts as part of the lease, and an ack of the message ends the lease of any delivery.
-fn earliest_end(pair: &Pair<'_>, delivery: &Delivery) -> Option<u64> {
+pub(crate) fn earliest_end(pair: &Pair<'_>, delivery: &Delivery) -> Option<u64> {
     let settled = pair.settles_of(delivery).filter(|settle| is_end(settle)).map(|settle| settle.span.call);
     let is_deleted = |ack: &&&Settle| ack.is_message_ack() && ack.may_hold() && delivery.span.may_precede(&ack.span);
     let deleted = pair.settles.iter().filter(is_deleted).map(|ack| ack.span.call);

@@ -141,6 +141,18 @@ pub(crate) struct Operate {
     pub at: Location,
 }
 
+impl Operate {
+    /// Whether it may have taken effect after `first` and before `last`.
+    pub(crate) fn may_be_between(&self, first: &Span, last: &Span) -> bool {
+        match self.outcome {
+            Outcome::Ok => first.may_precede(&self.span) && self.span.may_precede(last),
+            // It may take effect at any time after its call, even after its error.
+            Outcome::Unknown => self.span.call <= last.ret,
+            Outcome::Refused => false,
+        }
+    }
+}
+
 /// A record about one message.
 #[derive(Debug, Clone)]
 pub(crate) enum Operation {

@@ -22,6 +22,7 @@ use crate::passes::keys::{Keys, group};
 use crate::passes::second_pass::{Wanted, place_of};
 use crate::rules::commit_order::CommitOrder;
 use crate::rules::going_back::Epochs;
+use crate::rules::key_limit::KeyLeases;
 use crate::rules::no_linearization;
 use crate::rules::priority::Priorities;
 use crate::rules::sequence::{Sequences, TopicPosition};
@@ -47,6 +48,7 @@ pub(crate) struct Checker {
     keeps_all: bool,
     pub keys: Keys,
     pub priorities: Priorities,
+    pub key_leases: KeyLeases,
     pub books: PairCounts,
     pub transactions: Transactions,
     pub wanted: Wanted,
@@ -87,6 +89,7 @@ impl Checker {
             keeps_all,
             keys: Keys::default(),
             priorities: Priorities::default(),
+            key_leases: KeyLeases::default(),
             books: PairCounts::default(),
             transactions: Transactions::default(),
             wanted: Wanted::default(),
@@ -211,6 +214,7 @@ impl Checker {
         }
         self.sink.absorb(judged);
         self.priorities.add(&case);
+        self.key_leases.add(&case);
         self.books.add(&case);
         self.transactions.add(&case);
         let failed = failed_deliveries(&case);

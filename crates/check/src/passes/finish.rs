@@ -7,8 +7,9 @@ use crate::model::operation::{MsgId, Name, Operation};
 use crate::model::pair::Case;
 use crate::passes::checker::{Checker, failed_deliveries, judge_message};
 use crate::passes::keys::groups;
-use crate::passes::second_pass::{Seen, Wanted};
+use crate::passes::second_pass::Seen;
 use crate::rules::order::Member;
+use crate::rules::superseded::Superseded;
 use crate::rules::{Rule, balance, going_back, order, sequence};
 
 /// Rereads the history and passes each record about a message to the callback.
@@ -41,6 +42,8 @@ impl Checker {
         self.judge_keys(&seen);
         let mut sink = std::mem::take(&mut self.sink);
         self.priorities.judge(&self.context, &mut sink);
+        self.key_leases.judge(&self.context, &mut sink);
+        self.judge_superseded(again, &mut sink)?;
         for (_, epochs) in self.logs.values() {
             epochs.judge(&mut sink);
         }
@@ -95,17 +98,31 @@ impl Checker {
 
     fn look_once<E>(&self, again: &mut Again<'_, E>) -> Result<Seen, E> {
         let mut seen = Seen::default();
-        let wanted: &Wanted = &self.wanted;
-        if !self.has_forgotten {
-            for message in self.open.values() {
-                message.operations.iter().for_each(|one| seen.take(wanted, &self.context, message.msg, one));
-            }
-        } else {
-            let context = &self.context;
-            again(&mut |msg, operation| seen.take(wanted, context, msg, operation))?;
+        self.reread(again, &mut |msg, operation| seen.take(&self.wanted, &self.context, msg, operation))?;
+        if self.has_forgotten {
             seen.sort();
         }
         Ok(seen)
+    }
+
+    /// Passes every record about a message to `take`, from memory if none was evicted.
+    fn reread<E>(&self, again: &mut Again<'_, E>, take: &mut dyn FnMut(MsgId, &Operation)) -> Result<(), E> {
+        if self.has_forgotten {
+            return again(take);
+        }
+        for message in self.open.values() {
+            message.operations.iter().for_each(|operation| take(message.msg, operation));
+        }
+        Ok(())
+    }
+
+    fn judge_superseded<E>(&self, again: &mut Again<'_, E>, sink: &mut Sink) -> Result<(), E> {
+        let mut superseded = Superseded::among(&self.open, &self.context);
+        if !superseded.is_empty() {
+            self.reread(again, &mut |msg, operation| superseded.take(&self.context, msg, operation))?;
+            superseded.judge(sink);
+        }
+        Ok(())
     }
 
     fn learn_failed(&mut self, seen: &Seen) {
@@ -138,6 +155,7 @@ impl Checker {
             let case = Case::new(&self.context, msg, operations);
             self.sink.absorb(judge_message(&case));
             self.priorities.add(&case);
+            self.key_leases.add(&case);
             self.books.add(&case);
             self.transactions.add(&case);
         }

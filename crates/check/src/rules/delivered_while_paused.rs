@@ -26,13 +26,7 @@ fn judge_delivery(pair: &Pair<'_>, delivery: &Delivery, sink: &mut Sink) {
     let Some(pause) = latest else { return };
     sink.judged(Rule::DeliveredWhilePaused);
 
-    let may_be_between = |resume: &Operate| match resume.outcome {
-        Outcome::Ok => pause.span.may_precede(&resume.span) && resume.span.may_precede(&delivery.span),
-        // It may take effect at any time after its call, even after its error.
-        Outcome::Unknown => resume.span.call <= delivery.span.ret,
-        Outcome::Refused => false,
-    };
-    if !marked(Mark::Resume).any(may_be_between) {
+    if !marked(Mark::Resume).any(|resume| resume.may_be_between(&pause.span, &delivery.span)) {
         let text = "The message was leased while its group was paused.".to_owned();
         let found = Found::new(Rule::DeliveredWhilePaused, text).of(pair.msg).on(pair.path);
         sink.found(found.by([pause.at, delivery.at]));

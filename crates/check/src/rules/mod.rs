@@ -11,6 +11,7 @@ pub(crate) mod delivery_id;
 pub(crate) mod double_lease;
 pub(crate) mod false_cause;
 pub(crate) mod going_back;
+pub(crate) mod key_limit;
 pub(crate) mod loss;
 pub(crate) mod misroute;
 pub(crate) mod no_linearization;
@@ -22,6 +23,7 @@ pub(crate) mod refused_delivered;
 pub(crate) mod sequence;
 pub(crate) mod stale_ack;
 pub(crate) mod stored_twice;
+pub(crate) mod superseded;
 pub(crate) mod torn_transaction;
 pub(crate) mod unexplained;
 
@@ -76,6 +78,8 @@ pub enum Rule {
     StaleAck,
     /// A message was leased while its group was paused.
     DeliveredWhilePaused,
+    /// A key was leased although it was at its limit on leases.
+    KeyLimit,
     /// Only part of a transaction took effect.
     TornTransaction,
     /// No order of the operations satisfies the contract.
@@ -84,7 +88,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules, in report order.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 25] = [
         Self::Loss,
         Self::Phantom,
         Self::RefusedDelivered,
@@ -107,6 +111,7 @@ impl Rule {
         Self::DeadLetter,
         Self::StaleAck,
         Self::DeliveredWhilePaused,
+        Self::KeyLimit,
         Self::TornTransaction,
         Self::NoLinearization,
     ];

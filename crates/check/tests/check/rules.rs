@@ -90,6 +90,7 @@ rules! {
     dead_letter_is_found_and_near_misses_are_not: DeadLetter,
     stale_ack_is_found_and_near_misses_are_not: StaleAck,
     delivered_while_paused: DeliveredWhilePaused,
+    key_limit: KeyLimit,
     torn_transaction_is_found_and_near_misses_are_not: TornTransaction,
     no_linearization_is_found_and_near_misses_are_not: NoLinearization,
 }
