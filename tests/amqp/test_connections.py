@@ -117,7 +117,6 @@ STRICTER = {
     "nested_arguments": (501, frame(1, 1, b"\0\x32\0\x0a\0\0\0\4" + nested_table(18_000))),
     "nested_headers": (501, PUBLISH + header(1, 0, b"\x20\0" + nested_table(18_000))),
     "high_channel": (504, method(2048, Channel.Open())),
-    "update_secret": (540, method(0, Connection.UpdateSecret("new", "why"))),
 }
 
 
@@ -130,6 +129,20 @@ def test_bad_input_closes_only_its_connection(peer: Peer, channel: Any, case: st
     peer.open().send(data)
     assert peer.expect(Connection.Close).reply_code == code
     channel.basic_qos()
+
+
+def test_update_secret_keeps_the_connection(peer: Peer) -> None:
+    peer.open().call(0, Connection.UpdateSecret("new", "rotation"), Connection.UpdateSecretOk)
+    peer.call(1, Basic.Qos(), Basic.QosOk)
+
+
+def test_the_client_closes_the_socket_first(node: Node, peer: Peer) -> None:
+    peer.open()
+    start = time.monotonic()
+    peer.call(0, CLOSE, Connection.CloseOk)
+
+    assert peer.input.read() == b""
+    assert time.monotonic() - start > 0.99, "the broker did not wait for the client"
 
 
 def test_p6_no_close_ok_after_an_error(node: Node, peer: Peer) -> None:

@@ -108,6 +108,27 @@ def test_a_global_prefetch_applies_to_one_running_consumer(channel, filled):
         Consumer(channel, filled)
 
 
+@pytest.mark.parametrize(("per_consumer", "per_channel", "expected"), [(2, 40, 2), (2, 0, 2), (4, 3, 3)])
+def test_the_lower_prefetch_applies(channel, filled, per_consumer, per_channel, expected):
+    channel.basic_qos(prefetch_count=per_consumer)
+    channel.basic_qos(prefetch_count=per_channel, global_qos=True)
+    Consumer(channel, filled).take(expected)
+    assert ready(channel, filled) == 5 - expected
+
+
+def test_a_global_prefetch_allows_the_consumers_that_fit(channel, filled):
+    channel.basic_qos(prefetch_count=2)
+    channel.basic_qos(prefetch_count=4, global_qos=True)
+    for _ in range(2):
+        Consumer(channel, filled).take(2)
+    assert ready(channel, filled) == 1
+
+
+def test_a_queue_argument_elsewhere_is_ignored(channel, filled, name):
+    channel.exchange_declare(f"{name}-exchange", auto_delete=True, arguments={"x-expires": 1})
+    Consumer(channel, filled, arguments={"x-max-length": 1, "x-message-ttl": 1}).take(5)
+
+
 def test_consumers_take_turns(channel, confirming, queue):
     consumers = [Consumer(channel, queue) for _ in range(3)]
     for number in range(6):
@@ -215,6 +236,18 @@ def test_the_consumer_timeout_closes_the_channel(channel, confirming, of_queue, 
 
     assert time.monotonic() - start > 2.99
     assert drain(confirming, queue) == [b"slow"]
+
+
+@pytest.mark.usefixtures("node")
+@pytest.mark.parametrize("exclusive", [False, True])
+def test_a_redeclare_changes_the_consumer_timeout(channel, confirming, name, exclusive):
+    for arguments in ({}, {"x-consumer-timeout": 600_000}, {"x-consumer-timeout": 1000}, {}):
+        channel.queue_declare(name, exclusive=exclusive, arguments=arguments)
+    confirming.basic_publish("", name, b"slow")
+
+    Consumer(channel, name)
+    with refused(406, "timed out after 1000 ms"):
+        channel.start_consuming()
 
 
 def test_direct_reply_to(connect, channel, queue):

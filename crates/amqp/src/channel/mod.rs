@@ -30,7 +30,7 @@ use mortarmq_types::MonotonicTime;
 
 pub use self::close::Ending;
 use self::close::{Closing, Stage};
-use self::consume::{Deliveries, Members};
+use self::consume::{Deliveries, Members, Prefetch};
 use self::inbox::{Inbox, Input};
 use self::methods::{Lookup, Step};
 pub use self::publish::ProducerPool;
@@ -73,7 +73,7 @@ pub struct Channel<U> {
     publisher: Publisher,
     transaction: Option<Transaction>,
 
-    qos: basic::Qos,
+    prefetch: Prefetch,
     members: Members,
     deliveries: Deliveries,
     closing: Closing,
@@ -172,7 +172,7 @@ impl<U: Upstream> Channel<U> {
             exchanges: Exchanges::default(),
             publisher: Publisher::default(),
             transaction: None,
-            qos: basic::Qos::default(),
+            prefetch: Prefetch::default(),
             members: Members::default(),
             deliveries: Deliveries::default(),
             closing: Closing::default(),

@@ -44,7 +44,7 @@ impl<A: Account> Connection<A> {
 
     /// As [`Self::close`], naming the method that failed.
     pub(super) fn fail(&mut self, exception: &Exception, method: MethodId) {
-        if matches!(self.stage, Stage::AwaitingCloseOk | Stage::Flushing | Stage::Disconnected) {
+        if matches!(self.stage, Stage::AwaitingClient | Stage::Flushing | Stage::Disconnected) {
             return;
         }
         if self.stage != Stage::Stopping {
@@ -53,7 +53,11 @@ impl<A: Account> Connection<A> {
 
         self.end_channels(Ending::Forced);
         self.send(close_method(exception, method));
-        self.stage = Stage::AwaitingCloseOk;
+        self.await_client();
+    }
+
+    fn await_client(&mut self) {
+        self.stage = Stage::AwaitingClient;
         self.stage_deadline = None;
     }
 
@@ -61,7 +65,7 @@ impl<A: Account> Connection<A> {
     /// confirm the acks that were discarded before it.
     pub(super) fn handle_late_frame(&mut self, frame: &Frame<'_>) {
         let is_last = matches!(frame.method_ids(), (CLASS_ID, Close::METHOD_ID | CloseOk::METHOD_ID));
-        if is_last && self.stage == Stage::AwaitingCloseOk {
+        if is_last && self.stage == Stage::AwaitingClient {
             self.flush_and_disconnect();
         }
     }
@@ -73,8 +77,8 @@ impl<A: Account> Connection<A> {
 
     /// Restarts the wait for the client to read the last frames, or to respond to them.
     pub(super) fn extend_closing(&mut self) {
-        if matches!(self.stage, Stage::AwaitingCloseOk | Stage::Flushing) {
-            let wait_ms = if self.writer.unwritten().is_empty() { CLOSE_OK_MS } else { FLUSH_MS };
+        if matches!(self.stage, Stage::AwaitingClient | Stage::Flushing) {
+            let wait_ms = if self.writer.unwritten().is_empty() { CLIENT_MS } else { FLUSH_MS };
             self.stage_deadline = Some(self.now.after_ms(wait_ms));
         }
     }
@@ -83,12 +87,13 @@ impl<A: Account> Connection<A> {
         if self.channels.is_empty() {
             match self.stage {
                 Stage::Draining => {
+                    // Some clients report an error if the socket ends before their caller has seen the reply.
                     self.send(Method::CloseOk(CloseOk {}));
-                    self.flush_and_disconnect();
+                    self.await_client();
                 }
                 Stage::Stopping => self.close(&shutdown()),
                 Stage::Flushing if self.writer.unwritten().is_empty() => self.handle_lost(),
-                Stage::Handshake(_) | Stage::Open | Stage::AwaitingCloseOk | Stage::Flushing | Stage::Disconnected => {}
+                Stage::Handshake(_) | Stage::Open | Stage::AwaitingClient | Stage::Flushing | Stage::Disconnected => {}
             }
         }
 
@@ -135,4 +140,4 @@ fn shutdown() -> Exception {
 /// Enough for a transfer of leadership. With the next two, it fits into the 10 s that a shutdown waits for connections.
 const STOP_MS: u64 = 3000;
 const FLUSH_MS: u64 = 5000;
-const CLOSE_OK_MS: u64 = 1000;
+const CLIENT_MS: u64 = 1000;

@@ -1,6 +1,6 @@
 //! Dispatches received frames.
 
-use amq_protocol::protocol::connection::AMQPMethod as Method;
+use amq_protocol::protocol::connection::{AMQPMethod as Method, UpdateSecretOk};
 use amq_protocol::protocol::{AMQPClass, channel};
 use mortarmq_types::MonotonicTime;
 
@@ -33,7 +33,7 @@ impl<A: Account> Connection<A> {
         match self.stage {
             Stage::Handshake(Step::ProtocolHeader) => self.take_protocol_header(input),
             Stage::Handshake(Step::Login) => false,
-            Stage::Handshake(_) | Stage::Open | Stage::Stopping | Stage::AwaitingCloseOk => self.take_frame(input),
+            Stage::Handshake(_) | Stage::Open | Stage::Stopping | Stage::AwaitingClient => self.take_frame(input),
             Stage::Draining | Stage::Flushing | Stage::Disconnected => {
                 *input = &[];
                 true
@@ -62,7 +62,7 @@ impl<A: Account> Connection<A> {
 
     /// Handles a frame, and may take the content of a publish from the `rest` of the input.
     fn handle_frame(&mut self, frame: &Frame<'_>, rest: &mut &[u8]) -> Result<(), Exception> {
-        if matches!(self.stage, Stage::Stopping | Stage::AwaitingCloseOk) {
+        if matches!(self.stage, Stage::Stopping | Stage::AwaitingClient) {
             self.handle_late_frame(frame);
             return Ok(());
         }
@@ -88,8 +88,10 @@ impl<A: Account> Connection<A> {
                 Ok(())
             }
             (AMQPClass::Connection(method), Stage::Handshake(step)) => self.handle_handshake(step, method),
+            // The method renews a secret that expires, which no password or token does.
             (AMQPClass::Connection(Method::UpdateSecret(_)), _) => {
-                Err(Exception::not_implemented("connection.update-secret; reconnect with the new credentials"))
+                self.send(Method::UpdateSecretOk(UpdateSecretOk {}));
+                Ok(())
             }
             _ => Err(Exception::channel_error("unexpected method on channel 0; open a channel for it")),
         }

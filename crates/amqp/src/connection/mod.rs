@@ -87,8 +87,8 @@ enum Stage {
     Draining,
     /// The node is shutting down, and the channels are finishing.
     Stopping,
-    /// The broker has sent `connection.close`.
-    AwaitingCloseOk,
+    /// The broker has sent `connection.close` or `close-ok`, and the client responds or closes the socket.
+    AwaitingClient,
     /// Only the last output remains to be written.
     Flushing,
     /// The socket is gone, or can be closed.
@@ -207,7 +207,7 @@ impl<A: Account> Connection<A> {
         match self.stage {
             Stage::Open => self.channels.load().held_bytes < HELD_BYTES_MAX && !self.is_overrun(),
             Stage::Handshake(Step::Login) | Stage::Disconnected => false,
-            Stage::Handshake(_) | Stage::Draining | Stage::Stopping | Stage::AwaitingCloseOk | Stage::Flushing => true,
+            Stage::Handshake(_) | Stage::Draining | Stage::Stopping | Stage::AwaitingClient | Stage::Flushing => true,
         }
     }
 

@@ -5,6 +5,7 @@ use std::fmt::Display;
 use amq_protocol::types::{AMQPValue, FieldTable};
 use serde_json::{Map, Value};
 
+use super::settings::is_queue_argument;
 use crate::Exception;
 use crate::message::value_text;
 
@@ -20,7 +21,8 @@ impl Arguments {
             return Err(invalid("x-priority", "consumer priorities are not supported; use 0"));
         }
 
-        self.refuse_unknown(|key| key == "x-priority" || key == CONSUMER_TIMEOUT, ignored)?;
+        // Clients often repeat their queue's arguments, which RabbitMQ ignores here.
+        self.refuse_unknown(|key| key == "x-priority" || is_queue_argument(key), ignored)?;
         self.count(CONSUMER_TIMEOUT)
     }
 

@@ -8,6 +8,7 @@ use mortarmq_service::access::Action;
 use super::Topology;
 use super::arguments::{Arguments, invalid};
 use super::declaration::Declaration;
+use super::settings::is_queue_argument;
 use crate::Exception;
 use crate::channel::FoundExchange;
 use crate::names::{DELAY_HEADER, Vhost, check_unreserved};
@@ -36,7 +37,8 @@ pub fn new_exchange(
         return Err(Exception::precondition_failed(text));
     };
 
-    arguments.refuse_unknown(|key| is_delayed && key == DELAYED_TYPE, ignored)?;
+    // Clients often give an exchange the arguments of its queue, which RabbitMQ ignores.
+    arguments.refuse_unknown(|key| (is_delayed && key == DELAYED_TYPE) || is_queue_argument(key), ignored)?;
     let alternate = match arguments.text(ALTERNATE)? {
         Some("") => return Err(invalid(ALTERNATE, "the default exchange is not supported as an alternate")),
         alternate => alternate.map(|name| vhost.qualify(name)),

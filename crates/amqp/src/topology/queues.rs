@@ -4,9 +4,10 @@ use amq_protocol::protocol::AMQPClass;
 use amq_protocol::protocol::queue::{AMQPMethod, Declare, DeclareOk, Delete, DeleteOk, PurgeOk};
 use amq_protocol::types::ShortString;
 use mortarmq_calls::{Failure, NewQueue, QueueStatus, Settings};
-use mortarmq_service::{NewTopic, random_id};
+use mortarmq_service::{NewTopic, QueueEdit, random_id};
 use mortarmq_shard::{DeleteIf, Profile, Setting};
 use mortarmq_wire::ErrorCode;
+use serde_json::Value;
 
 use super::Topology;
 use super::arguments::{Arguments, CONSUMER_TIMEOUT, QUEUE_TYPE, invalid};
@@ -115,6 +116,7 @@ impl Topology {
         loop {
             if let Some(status) = self.queue_status(&wanted.name).await? {
                 self.check_redeclare(&wanted, &status)?;
+                self.update_consumer_timeout(&wanted, &status).await?;
                 return Ok(declare_ok(&wanted.name, status.ready, status.consumers));
             }
             if wanted.is_exclusive {
@@ -148,19 +150,40 @@ impl Topology {
 
         let difference = match Declaration::stored_in(&current.profile.attributes) {
             Some(mut declaration) => {
-                // As in RabbitMQ, a publisher need not know the timeout of the consumers.
-                if !wanted.arguments.0.contains_key(CONSUMER_TIMEOUT) {
-                    declaration.0.remove(CONSUMER_TIMEOUT);
-                }
+                // As in RabbitMQ, the consumer timeout need not match.
+                declaration.0.remove(CONSUMER_TIMEOUT);
+                declaration
+                    .0
+                    .extend(wanted.consumer_timeout().map(|timeout| (CONSUMER_TIMEOUT.into(), timeout.clone())));
                 wanted.declaration.find_difference(&declaration)
             }
             None => settings::find_difference(&wanted.arguments, &wanted.settings, &current.settings),
         };
         difference.map_or(Ok(()), |difference| Err(difference.into_exception(&queue)))
     }
+
+    /// Stores the timeout of a redeclare, for the consumers that start later.
+    async fn update_consumer_timeout(&self, wanted: &Wanted, current: &QueueStatus) -> Result<(), Failure> {
+        let Some(timeout) = wanted.consumer_timeout() else { return Ok(()) };
+        let stored = Declaration::stored_in(&current.profile.attributes);
+        if stored.is_none_or(|stored| stored.0.get(CONSUMER_TIMEOUT) == Some(timeout)) {
+            return Ok(());
+        }
+
+        let topic = self.config.vhost.qualify(&wanted.name);
+        let edit = |_: &_, edit: &mut QueueEdit| {
+            edit.profile.attributes.extend(wanted.declaration.to_attributes());
+            Ok(())
+        };
+        self.retry(|| self.queue.edit_queue(&self.caller, &topic, edit)).await
+    }
 }
 
 impl Wanted {
+    fn consumer_timeout(&self) -> Option<&Value> {
+        self.arguments.0.get(CONSUMER_TIMEOUT)
+    }
+
     fn profile(&self) -> Profile {
         Profile { attributes: self.declaration.to_attributes(), ..Profile::default() }
     }

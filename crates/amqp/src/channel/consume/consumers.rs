@@ -22,6 +22,15 @@ pub(in crate::channel) struct NewConsumer {
     wants_reply: bool,
 }
 
+/// The limits that `basic.qos` has set; 0 for none.
+#[derive(Clone, Copy, Default)]
+pub(in crate::channel) struct Prefetch {
+    per_consumer: u16,
+    per_channel: u16,
+    /// Whether the channel's limit was set last.
+    is_global: bool,
+}
+
 impl<U: Upstream> Channel<U> {
     pub(in crate::channel) fn consume(&mut self, mut method: basic::Consume) -> Result<(), Exception> {
         self.default_queue(&mut method.queue)?;
@@ -30,7 +39,9 @@ impl<U: Upstream> Channel<U> {
         if tag.is_empty() {
             tag = format!("amq.ctag-{:016x}", self.upstream.random_id()?).into();
         }
-        let consumer = Consumer { tag, is_no_ack: method.no_ack, is_direct_reply: method.queue.as_str() == REPLY_TO };
+        let is_direct_reply = method.queue.as_str() == REPLY_TO;
+        let consumer =
+            Consumer { tag, is_no_ack: method.no_ack, is_direct_reply, prefetch: self.prefetch.per_consumer };
         self.check_consumer(&consumer)?;
 
         let new = NewConsumer {
@@ -58,7 +69,7 @@ impl<U: Upstream> Channel<U> {
         mut queue: FoundQueue,
     ) -> Result<(), Exception> {
         let NewConsumer { consumer, role, timeout_ms, wants_reply } = new;
-        let credit = if consumer.is_no_ack { CREDIT_MAX } else { self.credit() };
+        let credit = if consumer.is_no_ack { CREDIT_MAX } else { self.credit(&consumer) };
         queue.consumer_timeout_ms = timeout_ms.or(queue.consumer_timeout_ms);
         let member = Member::new(self.upstream.random_id()?, name, queue, Purpose::Consumer(consumer));
 
@@ -90,13 +101,15 @@ impl<U: Upstream> Channel<U> {
     }
 
     pub(in crate::channel) fn set_qos(&mut self, qos: basic::Qos) -> Result<(), Exception> {
-        self.qos = qos;
-        let running: Vec<u16> = self.limited_consumers().collect();
-        self.check_global_limit(running.len())?;
+        let limit = if qos.global { &mut self.prefetch.per_channel } else { &mut self.prefetch.per_consumer };
+        *limit = qos.prefetch_count;
+        self.prefetch.is_global = qos.global;
+        self.check_channel_limit(None)?;
 
-        if self.qos.global || self.config.updates_running_consumers {
-            for subscription in running {
-                self.members.request(subscription, Request::Credit(self.credit()));
+        if qos.global || self.config.updates_running_consumers {
+            let credits: Vec<_> = self.credits().collect();
+            for (subscription, credit) in credits {
+                self.members.request(subscription, Request::Credit(credit));
             }
         }
         self.step = Some(Step::Reply(AMQPClass::Basic(AMQPMethod::QosOk(basic::QosOk {}))));
@@ -120,12 +133,17 @@ impl<U: Upstream> Channel<U> {
                 "reply consumer already set; cancel it, or use another channel",
             ));
         }
-        self.check_global_limit(self.limited_consumers().count() + usize::from(!consumer.is_no_ack))
+        self.check_channel_limit((!consumer.is_no_ack).then_some(consumer))
     }
 
-    fn check_global_limit(&self, consumers: usize) -> Result<(), Exception> {
-        if self.qos.global && self.qos.prefetch_count > 0 && consumers > 1 {
-            let text = "a global prefetch limit with several consumers; set global=false, or use a channel for each";
+    /// Each consumer has its own credit, so the channel's limit holds only if their sum is within it. Released programs
+    /// rely on a later limit per consumer to lift this check.
+    fn check_channel_limit(&self, new: Option<&Consumer>) -> Result<(), Exception> {
+        let credits = self.credits().map(|(_, credit)| credit).chain(new.map(|consumer| self.credit(consumer)));
+        let limit = u64::from(self.prefetch.per_channel);
+        if self.prefetch.is_global && limit > 0 && credits.map(u64::from).sum::<u64>() > limit {
+            let text = "a global prefetch limit that several consumers would have to share; \
+                set a limit per consumer whose sum is within it, or use a channel for each";
             return Err(Exception::not_implemented(text));
         }
         Ok(())
@@ -135,13 +153,15 @@ impl<U: Upstream> Channel<U> {
         self.members.consumers().find(|(_, consumer)| consumer.tag == *tag).map(|(subscription, _)| subscription)
     }
 
-    /// The consumers to which a prefetch limit applies.
-    fn limited_consumers(&self) -> impl Iterator<Item = u16> {
-        self.members.consumers().filter(|(_, consumer)| !consumer.is_no_ack).map(|(subscription, _)| subscription)
+    /// The consumers to which a prefetch limit applies, each with its credit.
+    fn credits(&self) -> impl Iterator<Item = (u16, u16)> {
+        let limited = self.members.consumers().filter(|(_, consumer)| !consumer.is_no_ack);
+        limited.map(|(subscription, consumer)| (subscription, self.credit(consumer)))
     }
 
-    fn credit(&self) -> u16 {
-        if self.qos.prefetch_count == 0 { CREDIT_MAX } else { self.qos.prefetch_count.min(CREDIT_MAX) }
+    fn credit(&self, consumer: &Consumer) -> u16 {
+        let own = if self.config.updates_running_consumers { self.prefetch.per_consumer } else { consumer.prefetch };
+        [own, self.prefetch.per_channel].into_iter().filter(|limit| *limit > 0).fold(CREDIT_MAX, u16::min)
     }
 }
 

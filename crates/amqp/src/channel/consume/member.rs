@@ -42,6 +42,8 @@ pub(super) struct Consumer {
     pub(super) tag: ShortString,
     pub(super) is_no_ack: bool,
     pub(super) is_direct_reply: bool,
+    /// The limit per consumer when it started; 0 for none.
+    pub(super) prefetch: u16,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use amq_protocol::types::ShortString;
 use mortarmq_calls::{Delivery, Failure, MemberAction, Response};
 use mortarmq_shard::Role;
 
-pub(super) use self::consumers::NewConsumer;
+pub(super) use self::consumers::{NewConsumer, Prefetch};
 pub(super) use self::deliveries::{Deliveries, Settle, Verdict};
 pub(super) use self::get::Pull;
 use self::member::{Member, Phase, Purpose};
