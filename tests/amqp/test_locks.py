@@ -29,6 +29,7 @@ GUARDED: dict[str, list[tuple[str, Any]]] = {
     f"POST {T}/transaction": [("", {"receipt_handles": ["0:0:1"], "topic": "{other}", "messages": [MESSAGE]})],
     f"GET {T}/peek": [("", None), ("group=default", None)],
     f"GET {T}/trace": [("partition=0&sequence=1", None)],
+    f"GET {T}/groups/{{group}}/keys": [("", None)],
     f"GET {T}/dlq": [("", None)],
     f"POST {T}/dlq": [("", {"action": "redrive"}), ("", {"action": "purge"})],
     f"GET {T}/jobs": [("state=running", None), ("state=dead", None)],
@@ -61,7 +62,7 @@ GUARDED: dict[str, list[tuple[str, Any]]] = {
 # The routes that show a queue's settings or counters, and must show none of its messages.
 DESCRIPTIONS = [
     *(T + path for path in ("", "/schema", "/sqs", "/children", "/groups", "/groups/{group}", "/dlq/progress")),
-    *(T + path for path in ("/schedules", "/schedules/{name}")),
+    *(T + path for path in ("/schedules", "/schedules/{name}", "/groups/{group}/demand")),
     *(f"/v1/{path}" for path in ("topics", "schedules", "summary", "balance", "exchanges/{name}/bindings")),
     "/stats",
     "/metrics",

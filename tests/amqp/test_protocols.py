@@ -4,6 +4,7 @@ import struct
 
 import pytest
 from pika import BasicProperties
+from pika.exceptions import ChannelClosedByBroker
 
 from support import get
 
@@ -54,3 +55,20 @@ def test_amqp_gets_the_messages_of_other_protocols(node, channel, queue):
     method, properties, body = get(channel, queue)
     assert (method.exchange, method.routing_key, body) == ("", queue, b"plain")
     assert (properties.delivery_mode, properties.headers) == (2, {"color": "red"})
+
+
+def test_keys_from_a_header_take_turns(node, confirming, queue):
+    node.http("PATCH", f"/v1/topics/{queue}", {"max_leases_per_key": 1})
+    for key in ["loud"] * 50 + ["quiet"]:
+        confirming.basic_publish("", queue, key, BasicProperties(headers={"x-mortarmq-key": key}))
+
+    received = [confirming.basic_get(queue) for _ in range(3)]
+    assert [body for _, _, body in received] == [b"loud", b"quiet", None]
+    assert received[1][1].headers == {"x-mortarmq-key": "quiet"}
+
+
+@pytest.mark.usefixtures("node")
+@pytest.mark.parametrize("key", [7, "k" * 256])
+def test_invalid_key_is_refused(confirming, queue, key):
+    with pytest.raises(ChannelClosedByBroker, match="x-mortarmq-key must be a string of at most 255 bytes"):
+        confirming.basic_publish("", queue, "body", BasicProperties(headers={"x-mortarmq-key": key}))

@@ -42,6 +42,41 @@ pub struct GroupView {
     pub waiting: Vec<WaitView>,
 }
 
+/// The number of handlers that a group could keep busy now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct DemandView {
+    /// The sum of `in_flight` and `runnable`.
+    pub demand: u64,
+    /// The live leases.
+    pub in_flight: u64,
+    /// The further messages that the group's limits allow to be leased. It can be too high until a consumer has polled.
+    pub runnable: u64,
+    /// Whether the group exists. If not, the demand is 1 while the topic retains a message.
+    pub exists: bool,
+}
+
+/// The keys of a fair group that have the most unsettled messages.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct KeysView {
+    /// The keys, deepest first.
+    pub keys: Vec<KeyView>,
+}
+
+/// One key in one partition of a fair group.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct KeyView {
+    /// The key, with invalid UTF-8 replaced; empty for messages without one, and `null` if its record cannot be read.
+    pub key: Option<String>,
+    /// The partition.
+    pub partition: u16,
+    /// Its unsettled messages that the group has reached.
+    pub depth: u64,
+    /// Those that are leased.
+    pub leases: u64,
+    /// The sequence of one of its messages.
+    pub sequence: u64,
+}
+
 /// The owners of an exclusive group's partitions.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct AssignmentView {

@@ -34,6 +34,9 @@ pub struct JobView {
     pub last_error: Option<String>,
     /// Why the job was dropped or dead-lettered.
     pub cause: Option<String>,
+    /// The later message of its key, if that is why the job was dropped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub superseded_by: Option<Successor>,
     /// The `reason` of `waiting`.
     pub reason: Option<String>,
     /// Why the job is not being delivered. Absent if it is settled, or only has to wait for its turn.
@@ -45,6 +48,19 @@ pub struct JobView {
     /// Up to ten other groups in which the message is unsettled, and links that copy it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<TraceStanding>,
+}
+
+/// The message that has superseded a job.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct Successor {
+    /// The id that its publish returned.
+    pub id: Option<String>,
+    /// The partition, which is that of the job.
+    pub partition: u16,
+    /// The sequence minus 1.
+    pub offset: u64,
+    /// The sequence.
+    pub sequence: u64,
 }
 
 impl JobView {

@@ -47,10 +47,10 @@ pub use exchanges::{
     HeaderMatch, MatchMode, Routed,
 };
 pub use groups::{
-    AssignmentView, Dropped, GroupView, GroupsView, MemberView, Moved, OwnerView, PurgeRequest, SeekRequest,
-    WorkerName, WorkerView, group_command, group_set_command,
+    AssignmentView, DemandView, Dropped, GroupView, GroupsView, KeyView, KeysView, MemberView, Moved, OwnerView,
+    PurgeRequest, SeekRequest, WorkerName, WorkerView, group_command, group_set_command,
 };
-pub use jobs::{JobChanged, JobChanges, JobPage, JobView};
+pub use jobs::{JobChanged, JobChanges, JobPage, JobView, Successor};
 pub use links::{AttachRequest, ChildView, ChildrenView, DROPPED_HEADER, LinkBalance, link_name};
 pub use message_id::MessageId;
 pub use messages::{

@@ -163,6 +163,9 @@ pub struct GroupStats {
     /// Its members, plus the HTTP and SQS workers that wait, hold a lease or polled in the last 30 s. Absent while 0.2.0 leads.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consumers: Option<u64>,
+    /// The handlers that could be busy now. Absent while 0.3.0 or an earlier release leads.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub demand: Option<u64>,
     /// `active` if it has consumers, otherwise `empty`, whatever its depth.
     pub state: String,
     /// Its partitions.

@@ -136,6 +136,8 @@ responses! {
         Loads(Vec<crate::FamilyLoad>),
         Family(Vec<String>),
         Plan(api::PlanSteps),
+        Demand(api::DemandView),
+        Keys(api::KeysView),
     }
     other {
         /// The operation has no result to describe.

@@ -53,6 +53,7 @@ mod tests {
             max_in_flight: 0,
             max_attempts: 0,
             queue_end: None,
+            fair: None,
         }
     }
 

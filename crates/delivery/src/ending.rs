@@ -47,6 +47,8 @@ pub enum End {
     Held,
     /// The delivery ended for this cause after retention had passed the message, so the message is dropped.
     Trimmed(Cause),
+    /// The delivery ended for this cause after the message with this sequence had superseded it, so the message is dropped.
+    Superseded(Cause, Seq),
 }
 
 /// The reason why a message was dead-lettered.
@@ -151,6 +153,7 @@ impl PathPartition {
             *budget -= 1;
         }
         self.end_deferrals(now, budget, rules);
+        self.end_intervals(now, budget);
         self.runs.forget(now.cluster, FORGET_PER_CALL);
     }
 
@@ -238,6 +241,7 @@ impl PathPartition {
             self.keyed.insert((key, seq));
         }
         self.lone_leases.remove(&(member, seq));
+        self.unindex_lease(key, seq);
         if lease.is_repeatable {
             self.end_repeats(member);
         }
@@ -262,6 +266,7 @@ impl PathPartition {
         let end = match death {
             Some(death) => End::Dead(death),
             None if is_trimmed && self.source_of(seq).is_none() => End::Trimmed(failure.cause()),
+            None if let Some(by) = self.successor(seq) => End::Superseded(failure.cause(), by),
             None if failure == Failure::Held => End::Held,
             None => End::Ended(failure.cause()),
         };
@@ -271,6 +276,7 @@ impl PathPartition {
             End::Dead(_) if Mutant::DeadNotSettled.is_on() => None,
             End::Dead(_) => Some(&mut self.dlq),
             End::Trimmed(_) => Some(&mut self.dropped_by[usize::from(DropReason::Retention.number())]),
+            End::Superseded(..) => Some(&mut self.dropped_by[usize::from(DropReason::Superseded.number())]),
             End::Acked | End::Ended(_) | End::Held => None,
         };
         if let Some(counter) = counter {

@@ -1,141 +1,18 @@
 //! Granting leases: selects a member's next messages. Delays and TTLs are evaluated here, lazily, instead of by timers.
 
-use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime, mutant};
+mod request;
 
+use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, Seq, TopicTime, mutant};
+
+pub use self::request::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased};
 use crate::admin::drop_reason::DropReason;
 use crate::entry::{Entry, Lease, State};
+use crate::fair::turns::Rivals;
 use crate::message_index::{MessageIndex, MessageMeta};
 use crate::ordering::ready::ReadySlot;
 use crate::path_partition::PathPartition;
-use crate::rules::{Grant, Now, Order, PathRules};
+use crate::rules::{Order, PathRules};
 use crate::tenure::Granted;
-use crate::visibility::Visibility;
-
-/// A member's request for leases.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaseRequest {
-    /// The member that will hold the leases.
-    pub member: MemberId,
-    /// Whether this is a push or a pull.
-    pub grant: Grant,
-    /// The limits of this call.
-    pub limits: LeaseLimits,
-    /// Whether messages blocked by their key may be passed over. If not, the call stops at the first one.
-    pub may_pass_over: bool,
-    /// The partition's last sequence.
-    pub last_seq: Seq,
-    /// The batch's timestamp.
-    pub now: Now,
-    /// The log position of the requesting command.
-    pub granted_at: Position,
-    /// If set, the call leases one isolated message and nothing else. Otherwise it leases no isolated messages.
-    pub alone: bool,
-    /// See [`Granted::is_exempt`].
-    pub is_exempt: bool,
-    /// Set if the leases are visibility timeouts.
-    pub visibility: Option<Visibility>,
-}
-
-/// The limits of one lease call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaseLimits {
-    /// Maximum number of messages.
-    pub messages: u32,
-    /// Maximum bytes of key, headers and value.
-    pub bytes: u64,
-    /// Maximum messages visited: leased, passed over, skipped, dropped, or made ready because they are due.
-    pub steps: u32,
-    /// Whether the first message may exceed `bytes`, in which case it is the only one. Used when the byte window is empty.
-    pub first_may_exceed_bytes: bool,
-}
-
-/// A lease that was granted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Leased {
-    pub seq: Seq,
-    /// Identifies this delivery.
-    pub delivery_id: DeliveryId,
-    /// The attempt number.
-    pub attempt: Attempt,
-    /// The cause of the delivery (P7).
-    pub cause: Cause,
-    /// The previous delivery, or 0 if there was none (P7).
-    pub previous: DeliveryId,
-    /// The size that counts against a byte window.
-    pub size_bytes: u32,
-    /// When the lease ends.
-    pub deadline: LeaseTime,
-    /// The dead letter that holds its payload, if it was redriven.
-    pub source: Option<Seq>,
-    /// See [`Entry::first_received`].
-    pub first_received: u32,
-}
-
-impl Leased {
-    /// Describes the delivery of the message `seq` under `lease`.
-    #[must_use]
-    pub const fn new(seq: Seq, entry: &Entry, lease: &Lease, source: Option<Seq>) -> Self {
-        let Entry { attempt, cause, previous, size_bytes, first_received, .. } = *entry;
-        let Lease { delivery_id, deadline, .. } = *lease;
-        Self { seq, delivery_id, attempt, cause, previous, size_bytes, deadline, source, first_received }
-    }
-}
-
-/// A message that was dropped instead of delivered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Dropped {
-    pub seq: Seq,
-    /// The reason for the drop.
-    pub reason: DropReason,
-    /// Its last delivery, 0 if it was never delivered.
-    pub previous: DeliveryId,
-    /// The number of its failed attempts.
-    pub attempts: Attempt,
-    /// The hash of its key.
-    pub key_hash: KeyHash,
-    /// Key, headers and value, in bytes.
-    pub size_bytes: u32,
-    /// The dead letter that holds its payload, if it was redriven.
-    pub source: Option<Seq>,
-}
-
-/// The result of a lease call.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LeaseOutcome {
-    /// The leases, in delivery order. Within a key, that is sequence order.
-    pub leased: Vec<Leased>,
-    /// Messages that expired before they could be offered, in the order found.
-    pub dropped: Vec<Dropped>,
-    /// The number of steps used.
-    pub steps: u32,
-}
-
-/// The reason why a lease call stopped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeaseStop {
-    /// Nothing can be leased until a publish, a settle or a message becoming due.
-    NothingReady,
-    /// The message limit is reached.
-    LimitReached,
-    /// The next message does not fit in the remaining bytes.
-    TooLarge {
-        /// The size of that message.
-        size_bytes: u32,
-    },
-    /// The step budget is spent; more messages may be available.
-    StepsSpent,
-    /// More messages exist, but their index entries are not available.
-    FactsMissing {
-        /// The first message without an index entry.
-        seq: Seq,
-    },
-    /// The limit on passed-over or packed messages is reached: only those can be leased.
-    PassedOverFull,
-    /// The group's `max_acked_ahead` is reached: nothing new is offered.
-    AckedAheadFull,
-    /// The group's limit on live leases is reached.
-    InFlightFull,
-}
 
 /// The state of a lease call in progress.
 pub(crate) struct Call<'a> {
@@ -157,7 +34,8 @@ impl PathPartition {
     /// Leases the next messages: due retries, lowest first; then due delayed messages, by due time; then messages never
     /// offered, from the position on. Expired messages are dropped instead. The request gives a consumer and limits,
     /// never sequences, so the choice is made here, identically on every replica. The exceptions to this order are
-    /// [requeued](crate::Requeued) retries and [batches by key](Visibility::batches_by_key).
+    /// [requeued](crate::Requeued) retries and [batches by key](crate::Visibility::batches_by_key). In a fair group, that order applies
+    /// within each key, and the call first looks ahead with the steps that its messages do not need.
     ///
     /// `last_delivery_id` is the id of the shard's latest delivery, or 0 before the first. Every lease raises it.
     ///
@@ -184,11 +62,15 @@ impl PathPartition {
             return LeaseStop::NothingReady;
         }
         let mut call = Call::new(request, rules, *last_delivery_id);
-        self.follow_order(rules.order, &mut call.steps_left);
-        if self.reordering.is_some() {
+        self.follow_rules(rules, &mut call.steps_left);
+        if self.is_moving() {
             handed.steps += request.limits.steps - call.steps_left;
             return LeaseStop::StepsSpent;
         }
+        if let Some(fair) = &mut self.fair {
+            fair.stored.clock = *last_delivery_id;
+        }
+
         let stop = self.serve(&mut call, facts, last_delivery_id, handed);
         // Messages that were unlocked but not leased wait again, for those that this call leased (P8).
         for slot in call.unlocked {
@@ -214,7 +96,7 @@ impl PathPartition {
             call.steps_left -= 1;
             self.retry_is_due(seq, call.rules);
         }
-        if let Err(stop) = self.pass_due(call, facts, handed) {
+        if let Err(stop) = self.prepare_keys(call, facts, handed).and_then(|()| self.pass_due(call, facts, handed)) {
             return stop;
         }
         if call.request.alone {
@@ -223,7 +105,7 @@ impl PathPartition {
 
         let first_position = self.position;
         let is_by_key = call.request.visibility.is_some_and(|visibility| visibility.batches_by_key);
-        if is_by_key && call.request.may_pass_over {
+        if (is_by_key || self.fair.is_some()) && call.request.may_pass_over {
             self.look_ahead(call, facts, handed);
         }
 
@@ -239,13 +121,15 @@ impl PathPartition {
             }
 
             let same_key = if is_by_key { self.next_in_batch(handed) } else { None };
-            let went_on = match same_key.or_else(|| self.next_offered(call.rules, call.request.may_pass_over)) {
-                Some(seq) => self.lease_passed(seq, call, last_delivery_id, handed),
-                None => self.lease_new(call, facts, last_delivery_id, handed).or_else(|stop| {
-                    let seq = self.next_out_of_turn(stop, first_position).ok_or(stop)?;
-                    self.lease_passed(seq, call, last_delivery_id, handed)
-                }),
-            };
+            let went_on =
+                same_key.map_or_else(|| self.next_to_lease(call), |seq| Ok(Some(seq))).and_then(|next| match next {
+                    Some(seq) => self.lease_passed(seq, call, last_delivery_id, handed),
+                    None => self.lease_new(call, facts, last_delivery_id, handed).or_else(|stop| {
+                        let seq = self.next_out_of_turn(stop, first_position, call).ok_or(stop)?;
+                        self.lease_passed(seq, call, last_delivery_id, handed)
+                    }),
+                });
+            self.scan_next(facts, handed);
             if let Err(stop) = went_on {
                 return stop;
             }
@@ -253,10 +137,45 @@ impl PathPartition {
         }
     }
 
+    /// In a fair group, ends the intervals that are over, and completes the scan for superseded messages.
+    fn prepare_keys(
+        &mut self,
+        call: &mut Call<'_>,
+        facts: &dyn MessageIndex,
+        handed: &mut LeaseOutcome,
+    ) -> Result<(), LeaseStop> {
+        self.end_intervals(call.request.now, &mut call.steps_left);
+        while self.has_unscanned() {
+            call.steps_left = call.steps_left.checked_sub(1).ok_or(LeaseStop::StepsSpent)?;
+            self.scan_next(facts, handed);
+        }
+        Ok(())
+    }
+
+    /// The offered message to lease next; `None` if the one at the position precedes it.
+    fn next_to_lease(&self, call: &Call<'_>) -> Result<Option<Seq>, LeaseStop> {
+        if self.fair.is_none() {
+            return Ok(self.next_offered(call.rules, call.request.may_pass_over));
+        }
+
+        let Rivals { bound, keyless } = call.request.rivals;
+        let next = self.next_turn(keyless);
+        if bound.is_some_and(|bound| next.is_none_or(|(rank, _)| rank > bound)) {
+            return Err(LeaseStop::Outranked);
+        }
+        // A message above the position waits for the replay (P8).
+        Ok(next.map(|(_, seq)| seq).filter(|seq| *seq < self.position))
+    }
+
     /// The ready message to lease early, because the messages that it waits for cannot be offered.
-    fn next_out_of_turn(&self, stop: LeaseStop, first_position: Seq) -> Option<Seq> {
+    fn next_out_of_turn(&self, stop: LeaseStop, first_position: Seq, call: &Call<'_>) -> Option<Seq> {
+        let is_at_limit = matches!(stop, LeaseStop::PassedOverFull | LeaseStop::AckedAheadFull);
+        if self.fair.is_some() {
+            return self.next_turn(call.request.rivals.keyless).map(|(_, seq)| seq).filter(|_| is_at_limit);
+        }
+
         let requeued = self.requeued.first().map(|turn| turn.seq);
-        if matches!(stop, LeaseStop::PassedOverFull | LeaseStop::AckedAheadFull) {
+        if is_at_limit {
             // Waiting for a replay would deadlock.
             return self.ready.first().map(|(_, seq)| seq).or(requeued);
         }
@@ -379,7 +298,8 @@ impl PathPartition {
         let Some(entry) = self.entry_at_position(call, facts, handed)? else { return Ok(()) };
         let Entry { key_hash, size_bytes, .. } = entry;
 
-        let must_wait = self.must_wait(key_hash, seq, call.before);
+        let is_held_back = self.holds_back(key_hash);
+        let must_wait = is_held_back || self.must_wait(key_hash, seq, call.before);
         if must_wait && !call.request.may_pass_over {
             return Err(LeaseStop::PassedOverFull);
         }
@@ -389,6 +309,10 @@ impl PathPartition {
 
         let is_replay = seq < self.replay_end;
         self.advance_to(seq.next());
+        if is_held_back {
+            self.enqueue(seq, entry, call.rules);
+            return Ok(());
+        }
         if must_wait {
             self.pass_over(seq, entry, call.rules);
             return Ok(());
@@ -423,7 +347,7 @@ impl PathPartition {
 
     /// Counts a message that was removed instead of being delivered.
     pub(crate) fn count_drop(&mut self, seq: Seq, entry: &Entry, reason: DropReason) -> Dropped {
-        self.forget_deferral(seq);
+        self.forget_settled(seq);
         self.dropped_by[usize::from(reason.number())] += 1;
         mutant!(DropNotCounted, self.dropped_by[usize::from(reason.number())] -= 1);
 
@@ -460,6 +384,7 @@ impl PathPartition {
         }
         self.deadlines.insert((deadline, seq));
         self.holders.insert((member, seq));
+        self.index_lease(key, seq, delivery_id, call.request.now);
         if leased.cause != Cause::First {
             self.retries_by[usize::from(leased.cause.number())] += 1;
         }

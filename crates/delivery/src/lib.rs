@@ -1,8 +1,8 @@
 //! Delivery state of one path (consumer group) in one partition: leases, settles, retries, dead letters, key order and counters.
 //!
 //! [`PathPartition`] is a pure state machine, independent of topics, disks, sockets and clocks. Each call passes in the time, the
-//! group's settings and message metadata, so equal calls produce equal states on every replica. It stores no payloads and no
-//! entry for a message that was never offered, so a backlog costs no memory here. For each applied batch, a driver calls:
+//! group's settings and message metadata, so equal calls produce equal states on every replica. It stores no payloads, and
+//! nothing of a message that was never offered. For each applied batch, a driver calls:
 //!
 //! 1. [`PathPartition::end_due`], to end the leases that have expired at the batch's timestamp;
 //! 2. [`PathPartition::lease`], [`PathPartition::settle`] and [`PathPartition::end_member`], in command order;
@@ -12,12 +12,13 @@
 //!
 //! Start at [`path_partition`] (state and invariants), then [`lease`], [`settle`], [`ending`] and [`visibility`]. Directories:
 //! `admin` (purge, seek, redrive, retention), `ordering` (retries, key order, hot keys, poison messages), `collections` (compact maps and
-//! sets), `eviction` (queue limits), `jobs` (cancel, reschedule, postpone) and `snapshot` (the checkpoint encoding).
+//! sets), `eviction` (queue limits), `fair` (turns and limits of keys), `jobs` (cancel, reschedule, postpone) and `snapshot` (the checkpoint encoding).
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 mod backoff;
 mod entries;
+mod fair;
 mod ordering;
 mod runs;
 mod tenure;
@@ -46,12 +47,14 @@ pub use ending::{Death, End, Ended};
 pub use entry::{Entry, Lease, Requeued, State};
 pub use eviction::sizes::SharedSizes;
 pub use eviction::{Front, Reach};
+pub use fair::latest::Superseded;
+pub use fair::turns::{KeyDepth, Rank, Rivals};
 pub use jobs::{Delay, JobState, JobStatus, Phase};
 pub use lease::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased};
 pub use message_index::{Delayed, DuePosition, MessageIndex, MessageMeta};
 pub use ordering::blockers::{Limit, ReachedLimit};
 pub use path_partition::PathPartition;
-pub use rules::{Grant, Now, Order, PathRules};
+pub use rules::{DOWNTIME_MAX_MS, FairRules, Grant, Now, Order, PathRules};
 pub use settle::{Settle, SettleError, Settled};
 pub use snapshot::{PathPartitionSnapshot, SnapshotError};
 pub use tenure::Granted;

@@ -26,8 +26,8 @@
 //! 14. Every message in `sources` has an entry: it was redriven and is not yet settled.
 //! 15. The retention bound is not above `due_start`, and only leased and redriven messages are unsettled below it.
 //! 16. An isolated message is on its third or a later attempt; `lone_leases` holds exactly the leases of isolated messages.
-//! 17. A packed message has a key and is in that key's queue, after the key's first entry. It has no entry of its own, but is
-//!     counted like a message that has one (P8, P9).
+//! 17. A packed message is in its key's queue, after the key's first entry, unless the group is fair and the key has no queue. It has
+//!     no entry of its own, but is counted like a message that has one (P8, P9).
 //! 18. The sizes of the waiting and packed messages are summed. `backlog_sizes` covers exactly the messages from the position on.
 
 mod check;
@@ -44,6 +44,7 @@ use crate::collections::pair_set::PairSet;
 use crate::entries::Entries;
 use crate::entry::{Entry, Lease};
 use crate::eviction::sizes::BacklogSizes;
+use crate::fair::Fair;
 use crate::jobs::Jobs;
 use crate::message_index::{DuePosition, MessageIndex};
 use crate::ordering::hot_keys::Packed;
@@ -119,6 +120,8 @@ pub struct PathPartition {
     pub(crate) freed: Vec<Seq>,
     /// Cancels, reschedules and postponements.
     pub(crate) jobs: Option<Arc<Jobs>>,
+    /// The turns and limits of the keys, if the group is fair.
+    pub(crate) fair: Option<Box<Fair>>,
     /// The sizes of the messages from the position on, if the group has a byte limit.
     pub(crate) backlog_sizes: Option<Box<BacklogSizes>>,
     /// Recent settles, which a client may repeat.
@@ -176,6 +179,7 @@ impl PathPartition {
             sources: OrdMap::new(),
             freed: Vec::new(),
             jobs: None,
+            fair: None,
             backlog_sizes: None,
             runs: Runs::default(),
             delivered: 0,
@@ -271,7 +275,8 @@ impl PathPartition {
     /// that 16 packed messages count as one because they use no more memory.
     #[must_use]
     pub fn kept_entries(&self) -> u64 {
-        self.passed_over() + self.packed().div_ceil(16) + self.settled_runs() + self.job_entries()
+        let of_keys = self.intervals() + self.latest_entries();
+        self.passed_over() + self.packed().div_ceil(16) + self.settled_runs() + self.job_entries() + of_keys
     }
 
     /// Whether the group's limits allow a new message to be offered.
@@ -338,7 +343,7 @@ impl PathPartition {
         self.runs.forget(now, at_most);
     }
 
-    /// When the next lease expires or retry is due, given the total downtime. Immediately during a move or change of order.
+    /// When the next lease expires, retry is due or interval of a key ends, given the total downtime. Immediately during a move or change of order.
     ///
     /// Old settles are not considered: forgetting them can wait for the next event.
     #[must_use]
@@ -348,10 +353,7 @@ impl PathPartition {
         }
         let lease = self.deadlines.first().map(|(deadline, _)| TopicTime::new(deadline.get()).after_ms(gaps_ms));
         let retry = self.schedule.first().map(|(due, _)| due);
-        match (lease, retry) {
-            (Some(lease), Some(retry)) => Some(lease.min(retry)),
-            (lease, retry) => lease.or(retry),
-        }
+        [lease, retry, self.next_interval_end(gaps_ms)].into_iter().flatten().min()
     }
 
     /// A message's entry; `None` if it is settled, was never offered, is delayed, is packed, or does not exist.
@@ -387,6 +389,7 @@ impl PathPartition {
             && (self.ready_messages() > 0
                 || self.order != rules.order
                 || self.position <= last_seq
+                || self.has_unscanned()
                 || is_something_due())
     }
 
@@ -426,11 +429,18 @@ impl PathPartition {
     pub(crate) fn remove(&mut self, seq: Seq) -> Entry {
         let entry = self.entries.remove(&seq).unwrap_or_else(|| panic!("P6: settled message {seq} has no entry"));
         self.freed.extend(self.sources.remove(&seq));
-        self.forget_deferral(seq);
+        self.forget_settled(seq);
         if seq >= self.position {
             self.settled_ahead.insert(seq);
         }
         entry
+    }
+
+    /// Removes what is kept about a message besides its entry, once it is settled.
+    #[inline]
+    pub(crate) fn forget_settled(&mut self, seq: Seq) {
+        self.forget_deferral(seq);
+        self.forget_latest(seq);
     }
 
     /// Mutable version of [`Self::entry`].

@@ -35,6 +35,27 @@ pub struct PathRules {
     pub max_attempts: u32,
     /// The partition's next sequence, before which a failing message is requeued. With `None`, every retry keeps its place.
     pub queue_end: Option<Seq>,
+    /// Set if keys take turns.
+    pub fair: Option<FairRules>,
+}
+
+/// The rules for each key of a fair group. They do not apply to messages without a key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FairRules {
+    /// Maximum live leases of a key. 0 = no limit.
+    pub max_leases: u32,
+    /// The least time between two leases of a key. 0 = none.
+    pub interval_ms: u32,
+    /// Whether a message supersedes the earlier ones of its key. It needs key order, and `max_leases` of 1.
+    pub keeps_latest: bool,
+}
+
+impl FairRules {
+    /// Whether a key with a ready message can be kept from getting a lease.
+    #[must_use]
+    pub const fn is_limited(self) -> bool {
+        self.max_leases != 0 || self.interval_ms != 0
+    }
 }
 
 impl PathRules {
@@ -63,10 +84,16 @@ impl Now {
         Self { cluster: self.cluster.after_ms(ms), lease: self.lease.after_ms(ms), delay: self.delay.after_ms(ms) }
     }
 
+    /// The total downtime.
+    #[must_use]
+    pub const fn gaps_ms(self) -> u64 {
+        self.cluster.get().saturating_sub(self.lease.get())
+    }
+
     /// The cluster time of a lease time, if there is no more downtime.
     #[must_use]
     pub const fn when_lease(self, time: LeaseTime) -> TopicTime {
-        TopicTime::new(time.get()).after_ms(self.cluster.get().saturating_sub(self.lease.get()))
+        TopicTime::new(time.get()).after_ms(self.gaps_ms())
     }
 
     /// The cluster time of a delay time, if no more time is missed.
@@ -84,3 +111,7 @@ pub enum Grant {
     /// By a pull, which takes no credit and returns none.
     Pull,
 }
+
+/// A rate window or an interval stops for this much downtime, because deliveries from just before a failover may reach their consumers
+/// only after it. It cannot stop for all of it: a restart declares the whole time since the last batch, which may be most of a day.
+pub const DOWNTIME_MAX_MS: u64 = 10_000;

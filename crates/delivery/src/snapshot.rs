@@ -6,7 +6,7 @@
 //!
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|
-//! | version | 1 | 1; from apply version 3 on, 2 once a single message was changed, or 3 with queue limits | a layout that this build would misread (P11) |
+//! | version | 1 | 1; from apply version 3 on, 2 once a single message was changed, or 3 with queue limits; from apply version 4 on, 4 if it is fair or has superseded a message | a layout that this build would misread (P11) |
 //! | order | 1 | 0 none, 1 by key; 2 and 3 likewise, while changing to that order | spurious or missing key queues (P8) |
 //! | start | 8 | first sequence that the path must deliver, at least 1 | counters that start elsewhere (P9) |
 //! | position | 8 | all sequences below were offered, dropped or skipped | messages skipped or offered again as new (P4, P10) |
@@ -35,10 +35,11 @@
 //! | source count | 8 | number of sources | truncated sources |
 //! | sources | n × 16 | redriven entries and their dead letters, by ascending sequence | a payload deleted while unsettled (P4) |
 //! | kept_from | 8 | retention dropped all below, except leases; ≤ `due_start` | a dropped message enqueued again (P6, P10) |
-//! | parts | 1 | version 3 only: bit 0 if jobs follow, bit 1 if sizes do, bit 2 if their limits do |  |
+//! | parts | 1 | from version 3 on: bit 0 if jobs follow, bit 1 if sizes do, bit 2 if their limits do, bit 3 if keys do |  |
 //! | jobs | n | from version 2 on: see `snapshot/jobs.rs` | a lost cancel or due time (P4, P6) |
 //! | sizes | 8 + n × 4 | of the messages from `position` on; bit 31 is set unless it is ready | a byte limit that drifts |
 //! | limits of the sizes | 8, 4 | the messages before the first size; the most bytes that a size leaves out | as above |
+//! | keys | n | from version 4 on: see `snapshot/fair.rs` | a limit per key that a restart resets |
 //!
 //! Balance: delivered + dropped + dlq + entries + packed + delayed = replay_end − start + again − messages still to be replayed.
 //!
@@ -87,6 +88,7 @@
 //! | opened | 8 | cluster time of the oldest settle | a window shorter than a minute |
 
 mod entries;
+mod fair;
 mod jobs;
 mod moves;
 mod packed;
@@ -103,6 +105,7 @@ use crate::admin::drop_reason::DropReason;
 use crate::admin::moves::Moving;
 use crate::entries::Entries;
 use crate::eviction::sizes::BacklogSizes;
+use crate::fair::Stored;
 use crate::jobs::Jobs;
 use crate::message_index::DuePosition;
 use crate::ordering::hot_keys::Packed;
@@ -111,7 +114,7 @@ use crate::rules::Order;
 use crate::runs::{Kind, Run, Runs};
 
 /// The newest version of the layout.
-pub const SNAPSHOT_VERSION: u8 = 3;
+pub const SNAPSHOT_VERSION: u8 = 4;
 
 /// An error from decoding a `PathPartition`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -165,6 +168,7 @@ pub struct PathPartitionSnapshot {
     runs: OrdMap<DeliveryId, Run>,
     jobs: Option<Arc<Jobs>>,
     backlog_sizes: Option<Box<BacklogSizes>>,
+    fair: Option<Box<Stored>>,
 }
 
 impl PathPartitionSnapshot {
@@ -218,7 +222,8 @@ impl PathPartitionSnapshot {
         if version >= 3 {
             let jobs = u8::from(self.jobs.is_some()) * PART_JOBS;
             let sizes = u8::from(self.backlog_sizes.is_some()) * PART_SIZES;
-            out.put_u8(jobs | sizes | (u8::from(inexact.is_some()) * PART_INEXACT));
+            let fair = u8::from(self.fair.is_some()) * PART_FAIR;
+            out.put_u8(jobs | sizes | fair | (u8::from(inexact.is_some()) * PART_INEXACT));
         }
         if let Some(jobs) = &self.jobs {
             jobs::put(out, jobs);
@@ -233,10 +238,16 @@ impl PathPartitionSnapshot {
             out.put_u64(sizes.unknown);
             out.put_u32(sizes.uncounted_max);
         }
+        if let Some(fair) = &self.fair {
+            fair::put(out, fair);
+        }
     }
 
     /// The oldest layout that can hold this state.
     fn version(&self) -> u8 {
+        if self.fair.is_some() || self.dropped_by[usize::from(DropReason::Superseded.number())] > 0 {
+            return 4;
+        }
         if self.backlog_sizes.is_some() || self.dropped_by[usize::from(DropReason::Overflow.number())] > 0 {
             return 3;
         }
@@ -271,6 +282,7 @@ impl PathPartition {
             runs: self.runs.shared(),
             jobs: self.jobs.clone(),
             backlog_sizes: self.backlog_sizes.clone(),
+            fair: self.fair.as_ref().map(|fair| Box::new(fair.stored.clone())),
         }
     }
 
@@ -328,10 +340,11 @@ impl PathPartition {
         path.kept_from = take_kept_from(fields, &path)?;
 
         take_parts(fields, version, &mut path)?;
-        if let Some(seq) = path.deferral_fault() {
-            return Err(SnapshotError::Field { field: "deferral", found: seq.get() });
+        let fault = path.packed_fault().or_else(|| Some(("deferral", path.deferral_fault()?)));
+        match fault.or_else(|| Some(("latest", path.latest_fault()?))) {
+            Some((field, seq)) => Err(SnapshotError::Field { field, found: seq.get() }),
+            None => Ok(path),
         }
-        Ok(path)
     }
 }
 
@@ -347,7 +360,8 @@ fn take_parts(fields: &mut Bytes, version: u8, path: &mut PathPartition) -> Resu
         2 => PART_JOBS,
         _ => fields.try_get_u8()?,
     };
-    if parts > (PART_JOBS | PART_SIZES | PART_INEXACT) || parts & (PART_SIZES | PART_INEXACT) == PART_INEXACT {
+    let known = PART_JOBS | PART_SIZES | PART_INEXACT | if version >= 4 { PART_FAIR } else { 0 };
+    if parts > known || parts & (PART_SIZES | PART_INEXACT) == PART_INEXACT {
         return Err(SnapshotError::Field { field: "parts", found: parts.into() });
     }
 
@@ -363,6 +377,14 @@ fn take_parts(fields: &mut Bytes, version: u8, path: &mut PathPartition) -> Resu
             sizes.unknown = fields.u64_in("unknown sizes", 0, NUMBER_MAX)?;
             sizes.uncounted_max = fields.try_get_u32()?;
         }
+    }
+    if parts & PART_FAIR != 0 {
+        let stored = fair::take(fields)?;
+        if stored.indexed_below.is_some() && path.reordering.is_some() {
+            return Err(SnapshotError::Field { field: "order", found: 2 });
+        }
+        let fair = path.index_keys(stored).map_err(|key| SnapshotError::Field { field: "keys", found: key.get() })?;
+        path.fair = Some(Box::new(fair));
     }
     Ok(())
 }
@@ -450,10 +472,11 @@ const NUMBER_MAX: u64 = 1 << 62;
 const PART_JOBS: u8 = 1;
 const PART_SIZES: u8 = 2;
 const PART_INEXACT: u8 = 4;
+const PART_FAIR: u8 = 8;
 const RUN_BYTES: usize = 8 + 8 + 8 + 1 + 8;
 
-// The layout has seven causes and nine drop reasons. Adding one changes the layout and needs a new version.
-const _: () = assert!(Cause::ALL.len() == 7 && DropReason::ALL.len() == 9);
+// The layout has seven causes and ten drop reasons. Adding one changes the layout and needs a new version.
+const _: () = assert!(Cause::ALL.len() == 7 && DropReason::ALL.len() == 10);
 
 #[cfg(test)]
 mod tests;

@@ -60,6 +60,8 @@ fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(to::children::answer, to::attach::answer))
         .routes(routes!(to::detach::answer))
         .routes(routes!(to::groups::answer))
+        .routes(routes!(to::group_load::demand))
+        .routes(routes!(to::group_load::keys))
         .routes(routes!(to::pause::pause))
         .routes(routes!(to::pause::resume))
         .routes(routes!(

@@ -46,4 +46,4 @@ pub use queue::Queue;
 pub use replies::resolve_reply_address;
 pub use topics::{NewTopic, TopicChange};
 pub use transactions::{Acks, Transacted};
-pub use warnings::{attempts_warning, backoff_warning, timing_warning};
+pub use warnings::{attempts_warning, backoff_warning, fairness_warning, timing_warning};

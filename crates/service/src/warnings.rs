@@ -82,6 +82,22 @@ pub fn attempts_warning(given: &Settings, current: &Settings, sources: &BTreeMap
     })
 }
 
+/// Warns if the `given` settings about keys do less than they seem to. `current` has the values after the change.
+#[must_use]
+pub fn fairness_warning(given: &Settings, current: &Settings, has_priorities: bool) -> Option<String> {
+    let is_on =
+        |settings: &Settings, key: &str| settings.get(key).is_some_and(|it| *it == true || it.as_u64() > Some(0));
+    let limits = [Setting::MaxLeasesPerKey, Setting::KeyIntervalMs, Setting::KeepLatest].map(Setting::key);
+
+    if given.get(Setting::Fair.key()).is_some_and(|fair| *fair == false)
+        && let Some(key) = limits.iter().find(|key| is_on(current, key))
+    {
+        return Some(format!("keys still take turns, because {key} implies fair"));
+    }
+    let key = limits.iter().find(|key| has_priorities && is_on(given, key))?;
+    Some(format!("this topic has priorities, and {key} applies to each priority of a key separately"))
+}
+
 /// Warns if another scheduler would run a schedule on other days.
 #[must_use]
 pub fn timing_warning(timing: &Timing) -> Option<String> {

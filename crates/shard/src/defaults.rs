@@ -119,7 +119,12 @@ impl DefaultKey {
 
     /// Every key.
     pub fn all() -> impl Iterator<Item = Self> {
-        Setting::ALL.iter().copied().map(Self::Setting).chain(Self::OF_THE_SHARD)
+        Setting::ALL
+            .iter()
+            .copied()
+            .filter(|setting| !setting.is_only_of_groups())
+            .map(Self::Setting)
+            .chain(Self::OF_THE_SHARD)
     }
 
     /// The key with this name.
@@ -235,7 +240,8 @@ impl DefaultsPatch {
             _ => UNSET,
         };
 
-        let keys: BTreeSet<DefaultKey> = Setting::ALL.iter().copied().map(DefaultKey::Setting).collect();
+        let is_known = |key: &DefaultKey| matches!(key, DefaultKey::Setting(it) if it.apply_version() < 4 || defaults.supports(*it));
+        let keys: BTreeSet<DefaultKey> = DefaultKey::all().filter(is_known).collect();
         Self { values: keys.into_iter().map(|key| (key, value(key))).collect() }
     }
 
@@ -245,6 +251,11 @@ impl DefaultsPatch {
         self.values.iter().any(|(key, value)| is_new(*key) || matches!(*value, UNSET | PIN))
     }
 
+    /// Whether it names a default that needs apply version 4.
+    pub(crate) fn is_of_version_4(&self) -> bool {
+        self.values.iter().any(|(key, _)| matches!(key, DefaultKey::Setting(setting) if setting.apply_version() >= 4))
+    }
+
     /// Reads a JSON object of cluster defaults, in which `null` unsets one.
     ///
     /// # Errors
@@ -252,6 +263,9 @@ impl DefaultsPatch {
     pub fn from_json(object: &Map<String, Value>) -> Result<Self, SettingError> {
         let mut values = BTreeMap::new();
         for (name, value) in object {
+            if let Some(setting) = Setting::named(name).filter(|setting| setting.is_only_of_groups()) {
+                return Err(SettingError::NotInherited { key: setting.key() });
+            }
             let key = DefaultKey::named(name).ok_or_else(|| {
                 let known: Vec<&str> = DefaultKey::all().map(DefaultKey::key).collect();
                 let nearest = nearest_of(&known, name);

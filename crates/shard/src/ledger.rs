@@ -19,6 +19,7 @@
 //! | detail | n | UTF-8. Nack: the error text. Dead message: the location of its dead letter, and the error text. |
 //! | | | Redriven message: the dead letter it came from. Redriven dead letter: the message it became. |
 //! | | | Rescheduled or postponed message: its delay. Acked message: its [`JobResult`], if it has one. |
+//! | | | Superseded message: `by sequence N`. |
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_delivery::{Death, DropReason};
@@ -26,6 +27,9 @@ use mortarmq_types::{Attempt, Cause, CommitIndex, DeliveryId, Epoch, MemberId, P
 
 /// The version of the event layout.
 pub const LEDGER_VERSION: u8 = 1;
+/// Precedes the sequence of the later message in the detail of a superseded one.
+pub const SUCCESSOR_PREFIX: &str = "by sequence ";
+
 /// The longest result or error text of a settle, in bytes.
 pub const TEXT_BYTES_MAX: usize = 4096;
 
@@ -376,7 +380,7 @@ mod tests {
         let redriven = LedgerEvent { kind: LedgerKind::Redriven, previous: DeliveryId::new(9), ..event(3, 0) };
         assert_eq!((redriven.encode()[1], LedgerEvent::decode(redriven.encode())), (7, Ok(redriven)));
         let mut bytes = event(3, 0).encode().to_vec();
-        for (kind, reason) in [(6, 9), (9, 0), (16, 0)] {
+        for (kind, reason) in [(6, 10), (9, 0), (16, 0)] {
             bytes[1..3].copy_from_slice(&[kind, reason]);
             assert!(LedgerEvent::decode(bytes.clone().into()).is_err(), "kind {kind}, reason {reason}");
         }

@@ -17,6 +17,9 @@ pub enum QueueSettingError {
         /// The setting.
         key: &'static str,
     },
+    /// A dead letter would be dropped in favor of another.
+    #[error("keep_latest cannot be set on a group of a dead-letter topic; set it on a group of the source topic")]
+    LatestDeadLetter,
     /// The routing key would have no effect.
     #[error("dead_letter_routing_key needs a dead_letter_exchange: set or unset both")]
     KeyWithoutExchange,

@@ -130,6 +130,14 @@ settings! {
         "Limit on the group's leased messages, across all consumers and partitions; 0 = no limit.";
     SingleActive = 48, "single_active", Group, Range::Bool, 0,
         "If true, only the group's oldest consumer receives messages.";
+    Fair = 49, "fair", Group, Range::Bool, 0,
+        "If true, [keys take turns](../guides/fairness.md). A limit per key or `keep_latest` implies it.";
+    MaxLeasesPerKey = 50, "max_leases_per_key", Group, Range::Between(0, 1_000_000), 0,
+        "Limit on the leased messages of one key in one partition; 0 = no limit.";
+    KeyIntervalMs = 51, "key_interval_ms", Group, Range::Between(0, 3_600_000), 0,
+        "Least time between two leases of one key in one partition, redeliveries included; 0 = none.";
+    KeepLatest = 52, "keep_latest", Group, Range::Bool, 0,
+        "If true, a message [drops the earlier ones](../guides/keep-latest.md) of its key. Only a group can set it.";
     Preset = 64, "preset", Topic, Range::Words(&["standard", "simple", "amqp", "jobs"]), 0,
         "The values of the settings that nobody sets. Fixed at creation.";
     MaxPriority = 65, "max_priority", Topic, Range::Between(0, 255), 0,
@@ -230,6 +238,14 @@ pub enum SettingError {
         /// The key given.
         key: &'static str,
     },
+    /// A setting that no group inherits, on a topic or as a cluster default.
+    #[error(
+        "{key} drops messages, so no group inherits it; set it on each: mortarmq groups set TOPIC/GROUP {key}=true"
+    )]
+    NotInherited {
+        /// The key given.
+        key: &'static str,
+    },
     /// A value of the wrong kind or outside the range.
     #[error("invalid value {value} for {key}: expected {accepts}")]
     Value {
@@ -275,7 +291,23 @@ impl Setting {
         Self::KEYS.iter().copied().find(|setting| setting.key() == canonical_key(name))
     }
 
-    /// Whether it needs apply version 3. Older builds cannot decode its number.
+    /// The apply version that introduced it.
+    #[must_use]
+    pub const fn apply_version(self) -> u32 {
+        match self {
+            Self::Fair | Self::MaxLeasesPerKey | Self::KeyIntervalMs | Self::KeepLatest => 4,
+            _ if self.is_of_version_3() => 3,
+            _ => 1,
+        }
+    }
+
+    /// Whether neither a topic nor the cluster defaults can set it.
+    #[must_use]
+    pub const fn is_only_of_groups(self) -> bool {
+        matches!(self, Self::KeepLatest)
+    }
+
+    /// Whether it needs apply version 3 or a later one. Older builds cannot decode its number.
     #[must_use]
     pub const fn is_of_version_3(self) -> bool {
         self as u8 >= Self::RateLimit as u8

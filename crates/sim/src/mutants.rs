@@ -3,7 +3,22 @@
 use mortarmq_types::Mutant;
 
 /// The bugs that the released enum [`Mutant`] lacks. Give each a comment that says which rule it breaks.
-const LATER: &[&str] = &[];
+const LATER: &[&str] = &[
+    // A retry is leased although its key is at `max_leases_per_key`.
+    "key-limit-spares-retries",
+    // A snapshot loses the turns of a fair group's keys.
+    "turns-forgotten",
+    // A key is not woken when its interval ends.
+    "key-not-woken",
+    // An earlier message supersedes the latest of its key (P4).
+    "latest-superseded",
+    // A message is superseded while it is leased (P5).
+    "leased-superseded",
+    // A superseded message whose lease ends is retried beside its successor.
+    "superseded-lease-retried",
+    // A group's demand leaves out the messages that were offered before, such as due retries.
+    "demand-omits-retries",
+];
 
 /// The name of every bug that `mortarmq_types::mutants::choose_named` can select.
 pub fn mutant_names() -> impl Iterator<Item = &'static str> {

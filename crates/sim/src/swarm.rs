@@ -39,6 +39,7 @@ pub fn draw(seed: u64) -> Plan {
     schedules::add(&mut plan);
     amqp::add(&mut plan);
     probes::add(&mut plan);
+    limits::add_for_keys(&mut plan);
     plan.steps.sort_by_key(|step| step.at_us);
     plan
 }

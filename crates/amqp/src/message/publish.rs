@@ -46,12 +46,13 @@ impl<'a> Publish<'a> {
     /// Appends a [`mortarmq_wire::RecordBody`] that has headers.
     ///
     /// # Errors
-    /// If `expiration`, `CC` or `BCC` is invalid, or the message is too large. `out` is then unchanged.
+    /// If `expiration`, `CC`, `BCC` or the key is invalid, or the message is too large. `out` is then unchanged.
     pub fn encode(&self, out: &mut BytesMut) -> Result<Encoded<'a>, MessageError> {
         let mut fields = self.properties.fields;
         let priority = self.properties.priority();
         let ttl_ms = fields.get(Property::EXPIRATION).map_or(Ok(0), ttl_ms)?;
 
+        let key = self.key()?;
         let mut more_keys = Vec::new();
         self.add_keys(CC, &mut more_keys)?;
         let cc_keys = more_keys.len();
@@ -66,7 +67,7 @@ impl<'a> Publish<'a> {
         };
         let prefix: &[u8] = if properties.len() > PROPERTY_BYTES_MAX { &properties } else { &[] };
 
-        let mut record = RecordWriter::new(out);
+        let mut record = RecordWriter::new(out, key);
         record.put(EXCHANGE_HEADER, Value::String(self.exchange.as_bytes()));
         record.put(ROUTING_KEY_HEADER, Value::String(self.routing_key.as_bytes()));
         if is_hashed(self.exchange) {
@@ -86,6 +87,17 @@ impl<'a> Publish<'a> {
         record.finish(prefix, self.body)?;
 
         Ok(Encoded { priority, ttl_ms, more_keys, omitted_headers })
+    }
+
+    /// The message's key, which is empty without one.
+    fn key(&self) -> Result<&'a [u8], MessageError> {
+        match self.properties.fields.headers().get(KEY_HEADER) {
+            None => Ok(&[]),
+            Some(Value::String(key)) if key.len() <= SHORT_BYTES_MAX => Ok(key),
+            Some(_) => Err(MessageError::Invalid(format!(
+                "invalid message: the header {KEY_HEADER} must be a string of at most {SHORT_BYTES_MAX} bytes"
+            ))),
+        }
     }
 
     fn add_keys(&self, header: &str, keys: &mut Vec<&'a str>) -> Result<(), MessageError> {
@@ -124,17 +136,21 @@ fn ttl_ms(expiration: &[u8]) -> Result<u64, MessageError> {
 struct RecordWriter<'a> {
     out: &'a mut BytesMut,
     start: usize,
+    /// The offset of the number of headers.
+    count_at: usize,
     headers: usize,
     /// The size of their names and values.
     header_bytes: usize,
 }
 
 impl<'a> RecordWriter<'a> {
-    fn new(out: &'a mut BytesMut) -> Self {
+    fn new(out: &'a mut BytesMut, key: &[u8]) -> Self {
         let start = out.len();
-        // An empty key, and space for the number of headers.
-        out.put_u32(0);
-        Self { out, start, headers: 0, header_bytes: 0 }
+        out.put_u16(key.len().try_into().expect("a key has at most 255 bytes"));
+        out.put_slice(key);
+        let count_at = out.len();
+        out.put_u16(0);
+        Self { out, start, count_at, headers: 0, header_bytes: 0 }
     }
 
     fn put(&mut self, name: impl AsRef<[u8]>, value: Value<'_>) {
@@ -205,7 +221,7 @@ impl<'a> RecordWriter<'a> {
             return Err(MessageError::Invalid(format!("{what} {size} is larger than the limit of {limit} bytes")));
         }
 
-        self.patch(self.start + 2, self.headers);
+        self.patch(self.count_at, self.headers);
         self.out.put_u32(value_bytes.try_into().expect("checked above"));
         self.out.put_slice(prefix);
         self.out.put_slice(body);
@@ -262,3 +278,6 @@ pub(crate) const DIGESTS_MAX: usize = 200;
 
 /// Ten years, as in RabbitMQ.
 const EXPIRATION_MAX_MS: u64 = 315_360_000_000;
+
+/// The header that gives a message its key.
+const KEY_HEADER: &str = "x-mortarmq-key";

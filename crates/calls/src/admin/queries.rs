@@ -65,6 +65,14 @@ table! {
         apply_version: 1, target: Target::Topic(topic), audience: Audience::AnyGrant
     }
 
+    /// The demand of one group, which need not exist. It is never stale.
+    Demand { topic: String, group: String } -> api::DemandView {
+        apply_version: 4, target: Target::Topic(topic), audience: Audience::AnyGrant
+    }
+    /// The deepest keys of a fair group, without their text.
+    Keys { topic: String, group: String } -> api::KeysView {
+        apply_version: 4, target: Target::Topic(topic), audience: Audience::Consumers
+    }
     /// The children of one topic.
     Children { topic: String } -> ChildrenView {
         apply_version: 1, target: Target::Topic(topic), audience: Audience::AnyGrant

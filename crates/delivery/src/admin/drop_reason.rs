@@ -24,6 +24,8 @@ pub enum DropReason {
     Canceled = 7,
     /// The message was evicted from a full queue.
     Overflow = 8,
+    /// A later message of its key took its place.
+    Superseded = 9,
 }
 
 impl DropReason {
@@ -38,6 +40,7 @@ impl DropReason {
         Self::Redriven,
         Self::Canceled,
         Self::Overflow,
+        Self::Superseded,
     ];
 
     /// The number used in files.
@@ -65,6 +68,7 @@ impl DropReason {
             Self::Redriven => "redriven",
             Self::Canceled => "canceled",
             Self::Overflow => "overflow",
+            Self::Superseded => "superseded",
         }
     }
 }

@@ -174,10 +174,10 @@ impl PathPartition {
         Moving { kind: MoveKind::Purge, to: end_of(last_seq).max(self.start), from: Seq::FIRST }
     }
 
-    /// Whether a move or a change of order is in progress. No leases are granted until it completes.
+    /// Whether a move or a change of order or fairness is in progress. No leases are granted until it completes.
     #[must_use]
-    pub const fn is_moving(&self) -> bool {
-        self.moving.is_some() || self.reordering.is_some()
+    pub fn is_moving(&self) -> bool {
+        self.moving.is_some() || self.reordering.is_some() || self.is_indexing()
     }
 
     /// The lowest sequence not yet reached by the position, a move or an individually settled or rescheduled message.
@@ -260,6 +260,7 @@ impl PathPartition {
 
     fn begin(&mut self, moving: Moving, steps: &mut Steps<'_>) {
         self.moving = Some(moving);
+        self.restart_scan();
         self.take_steps(steps);
     }
 
@@ -303,7 +304,7 @@ impl PathPartition {
             moving.from = seq.next();
             let is_leased = self.entries.get(&seq).is_some_and(|entry| entry.lease().is_some());
             if self.packed.take(seq).is_some() {
-                self.forget_deferral(seq);
+                self.forget_settled(seq);
                 self.drop_run(seq, seq.next(), reason, steps);
             } else if moving.kind == MoveKind::Purge || !is_leased {
                 self.drop_offered(seq, reason, steps);
@@ -395,6 +396,7 @@ impl PathPartition {
             if self.is_delayed(due, seq) {
                 self.delayed -= 1;
                 mutant!(DepthKeptOnDrop, self.delayed += 1);
+                self.forget_latest(seq);
                 self.drop_run(seq, seq.next(), reason, steps);
             }
             self.due_start = seq.next();

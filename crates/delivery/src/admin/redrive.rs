@@ -105,7 +105,7 @@ impl PathPartition {
 
     /// Removes an unsettled message that is neither leased nor delayed. Returns its last delivery, or 0. The caller counts it.
     pub(crate) fn remove_single(&mut self, seq: Seq) -> DeliveryId {
-        self.forget_deferral(seq);
+        self.forget_settled(seq);
         if self.packed.take(seq).is_some() {
             if seq >= self.position {
                 // The position skips the mark as it would have skipped the message.

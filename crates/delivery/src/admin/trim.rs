@@ -82,7 +82,7 @@ impl PathPartition {
             *steps.left -= 1;
             from = seq.next();
             if self.packed.take(seq).is_some() {
-                self.forget_deferral(seq);
+                self.forget_settled(seq);
                 self.drop_run(seq, from, reason, &mut steps);
             } else if !self.outlasts_retention(seq) {
                 self.drop_offered(seq, reason, &mut steps);

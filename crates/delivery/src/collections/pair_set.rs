@@ -34,6 +34,12 @@ pub(crate) struct PairSet<A> {
 /// one never reaches it.
 const SEQ_END: u64 = 1 << 62;
 
+impl<A: Copy + Ord> Default for PairSet<A> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl<A: Copy + Ord> PairSet<A> {
     pub(crate) const fn new() -> Self {
         Self { chunks: BTreeMap::new(), len: 0 }

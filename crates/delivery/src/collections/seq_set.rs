@@ -1,4 +1,4 @@
-//! A bitset of sequences that lie close together.
+//! A bitset of sequences that lie close together, with a tag of one byte for each.
 
 use std::ops::Range;
 
@@ -15,8 +15,13 @@ pub(crate) struct SeqSet {
     len: u64,
 }
 
-/// The bits of consecutive sequences.
-type Block = [u64; WORDS];
+/// Consecutive sequences.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Block {
+    words: [u64; WORDS],
+    /// One for each bit that is set, in order.
+    tags: Vec<u8>,
+}
 
 const WORDS: usize = 8;
 const BLOCK_SEQS: u64 = 64 * WORDS as u64;
@@ -28,16 +33,24 @@ impl SeqSet {
 
     pub(crate) fn contains(&self, seq: Seq) -> bool {
         let (number, word, bit) = place(seq.get());
-        self.blocks.get(&number).is_some_and(|block| block[word] & bit != 0)
+        self.blocks.get(&number).is_some_and(|block| block.words[word] & bit != 0)
+    }
+
+    pub(crate) fn tag_of(&self, seq: Seq) -> Option<u8> {
+        let (number, word, bit) = place(seq.get());
+        let block = self.blocks.get(&number).filter(|block| block.words[word] & bit != 0)?;
+        Some(block.tags[block.count_below(word, bit)])
     }
 
     /// Adds a sequence, and returns whether it is new.
-    pub(crate) fn insert(&mut self, seq: Seq) -> bool {
+    pub(crate) fn insert(&mut self, seq: Seq, tag: u8) -> bool {
         if self.contains(seq) {
             return false;
         }
         let (number, word, bit) = place(seq.get());
-        self.blocks.entry(number).or_insert([0; WORDS])[word] |= bit;
+        let block = self.blocks.entry(number).or_default();
+        block.words[word] |= bit;
+        block.tags.insert(block.count_below(word, bit), tag);
         self.len += 1;
         true
     }
@@ -49,8 +62,9 @@ impl SeqSet {
         }
         let (number, word, bit) = place(seq.get());
         let block = self.blocks.get_mut(&number).expect("the block contains the sequence");
-        block[word] &= !bit;
-        if *block == [0; WORDS] {
+        block.words[word] &= !bit;
+        block.tags.remove(block.count_below(word, bit));
+        if block.tags.is_empty() {
             self.blocks.remove(&number);
         }
         self.len -= 1;
@@ -76,9 +90,17 @@ impl SeqSet {
     }
 }
 
+impl Block {
+    fn count_below(&self, word: usize, bit: u64) -> usize {
+        let lower: u32 = self.words[..word].iter().map(|word| word.count_ones()).sum();
+        (lower + (self.words[word] & (bit - 1)).count_ones()) as usize
+    }
+}
+
 /// The sequences of a block that are in the range, lowest first.
 fn bits<'a>(number: u64, block: &'a Block, among: &'a Range<Seq>) -> impl Iterator<Item = Seq> + 'a {
-    let words = block.iter().enumerate().filter(|(_, word)| **word != 0);
+    let skipped = among.start.get().saturating_sub(number * BLOCK_SEQS) / 64;
+    let words = block.words.iter().enumerate().filter(move |(index, word)| **word != 0 && *index as u64 >= skipped);
     let of_word = move |(index, word): (usize, &u64)| {
         let (first, word) = (number * BLOCK_SEQS + index as u64 * 64, *word);
         (0..64).filter(move |bit| word >> bit & 1 == 1).map(move |bit| Seq::new(first + bit))
@@ -110,7 +132,7 @@ mod tests {
                 // Small clusters, separated by gaps of whole blocks.
                 let seq = Seq::new(number / 40 * 40 + number % 3);
                 let is_new = if adds { naive.insert(seq) } else { naive.remove(&seq) };
-                assert_eq!(if adds { real.insert(seq) } else { real.remove(seq) }, is_new);
+                assert_eq!(if adds { real.insert(seq, seq.get() as u8) } else { real.remove(seq) }, is_new);
                 assert_eq!(real.contains(seq), adds);
             }
             let among = Seq::new(ends.0.min(ends.1))..Seq::new(ends.0.max(ends.1));
@@ -119,7 +141,8 @@ mod tests {
             prop_assert_eq!(real.last(among.clone()), naive.range(among.clone()).next_back().copied());
             prop_assert_eq!(real.count(among.clone()), naive.range(among).count() as u64);
             let mut again = SeqSet::default();
-            naive.iter().for_each(|seq| assert!(again.insert(*seq)));
+            naive.iter().for_each(|seq| assert!(again.insert(*seq, seq.get() as u8)));
+            prop_assert!(naive.iter().all(|seq| real.tag_of(*seq) == Some(seq.get() as u8)));
             prop_assert_eq!(again, real);
         }
     }

@@ -85,7 +85,7 @@ impl PathPartition {
     /// Takes one step at a front that is [obstructed](Front::Obstructed). A due message that has expired is dropped.
     pub fn clear_front(&mut self, rules: &PathRules, index: &dyn MessageIndex, now: Now, outcome: &mut LeaseOutcome) {
         // A partition adopts the group's order when it is first used.
-        self.follow_order(rules.order, &mut 0);
+        self.follow_rules(rules, &mut 0);
         if self.is_moving() {
             return;
         }
@@ -176,7 +176,7 @@ impl PathPartition {
         }
 
         if let Reach::AllFrom(from) = reach
-            && self.blocked_by_key() > 0
+            && self.blocked_by_key() + self.packed() > 0
         {
             let entry = self.entries.range(from..Seq::MAX).find(|(_, entry)| entry.is_waiting()).map(|(seq, _)| *seq);
             return entry.into_iter().chain(self.packed.first(from..Seq::MAX)).min();

@@ -92,14 +92,14 @@ impl PathPartition {
         self.jobs.as_ref().map_or(0, |jobs| jobs.deferred_entries)
     }
 
-    /// The number of entries that count toward `max_passed_over`.
+    /// The number of entries that count toward `max_passed_over`. A key counts as one during its interval.
     #[must_use]
     pub fn limited_entries(&self, rules: &PathRules) -> u64 {
         let deferred = self.jobs.as_ref().map_or(0, |jobs| jobs.exempt_entries);
         let retries = self.scheduled().min(rules.exempt_retries.into());
 
         // A retry that has been deferred before is in both numbers.
-        self.passed_over().saturating_sub(deferred + retries)
+        self.passed_over().saturating_sub(deferred + retries) + self.intervals()
     }
 
     /// The delay time until which a message is deferred.

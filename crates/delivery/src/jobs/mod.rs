@@ -136,8 +136,16 @@ impl PathPartition {
         self.jobs.get_or_insert_default();
         self.dropped_by[usize::from(DropReason::Canceled.number())] += 1;
 
-        let was_skipped = self.withdraw(seq, index);
-        Ok(if was_skipped { DeliveryId::ZERO } else { self.remove_single(seq) })
+        Ok(self.remove_job(seq, index))
+    }
+
+    /// Removes an unsettled message that is not leased. Returns its last delivery, or 0. The caller counts it.
+    pub(crate) fn remove_job(&mut self, seq: Seq, index: &dyn MessageIndex) -> DeliveryId {
+        if self.withdraw(seq, index) {
+            self.forget_latest(seq);
+            return DeliveryId::ZERO;
+        }
+        self.remove_single(seq)
     }
 
     /// Makes a published message that is not leased due after a delay. A delay of 0 also ends a backoff or a requeue.

@@ -2,6 +2,7 @@
 
 use mortarmq_types::{KeyHash, Seq};
 
+use crate::fair::turns::Rank;
 use crate::ordering::hot_keys::PACKED_MAX;
 use crate::path_partition::PathPartition;
 use crate::rules::PathRules;
@@ -19,6 +20,10 @@ pub enum Limit {
     Packed,
     /// `max_acked_ahead`.
     AckedAhead,
+    /// `max_leases_per_key`.
+    KeyLeases,
+    /// `key_interval_ms`.
+    KeyInterval,
 }
 
 /// A limit that is reached.
@@ -42,6 +47,9 @@ impl PathPartition {
         let blocker = self.next_expiring();
         if self.entries.tenures().is_full() {
             return Some(ReachedLimit { limit: Limit::Holders, value: 1 << u16::BITS, blocker });
+        }
+        if self.has_only_leases(rules) {
+            return Some(ReachedLimit { limit: Limit::PassedOver, value: rules.max_passed_over.into(), blocker });
         }
         Some(ReachedLimit { limit: Limit::InFlight, value: rules.max_in_flight.into(), blocker })
     }
@@ -70,7 +78,7 @@ impl PathPartition {
     pub fn blocked_by_key(&self) -> u64 {
         let others =
             self.in_flight() + self.scheduled() + self.deferred_entries() + self.unreadable() + self.ready_messages();
-        self.all_passed().saturating_sub(others)
+        self.all_passed().saturating_sub(others + self.packed_outside_queues())
     }
 
     /// The message of the same key that must be settled before `seq` can be leased (P8).
@@ -82,14 +90,18 @@ impl PathPartition {
     /// A message that blocks its key: that of a hot key, or else the first found among `scan_limit` keyed messages.
     #[must_use]
     pub fn first_key_blocker(&self, scan_limit: usize) -> Option<Seq> {
-        let hot = self.packed.keys().next().map(|key| (key, Seq::MAX));
+        let hot = self.packed.keys().take(2).map(|key| (key, Seq::MAX));
         let waiting = self.keyed.iter().take(scan_limit).filter(|(_, seq)| self.entry(*seq).is_waiting());
-        hot.into_iter().chain(waiting).find_map(|(key, seq)| self.key_blocker(key, seq))
+        hot.chain(waiting).find_map(|(key, seq)| self.key_blocker(key, seq))
     }
 
     /// The offered message that is leased next, unless it is isolated or requeued behind new messages.
     #[must_use]
     pub fn next_ready(&self, rules: &PathRules, may_pass_over: bool) -> Option<Seq> {
+        if self.fair.is_some() {
+            return self.next_turn(Rank::default()).map(|(_, seq)| seq);
+        }
+
         let requeued = self.requeued.first().map(|turn| turn.seq).filter(|seq| *seq >= self.position);
         let after_replay = self.ready.first().map(|(_, seq)| seq).or(requeued);
         self.next_offered(rules, may_pass_over).or(after_replay)
@@ -99,6 +111,9 @@ impl PathPartition {
     #[must_use]
     pub fn next_isolated(&self, rules: &PathRules, may_pass_over: bool) -> Option<Seq> {
         let turn = *self.lone.first()?;
+        if let Some(fair) = &self.fair {
+            return self.unlimited_isolated().find(|turn| self.has_fair_turn(fair, *turn)).map(|turn| turn.seq);
+        }
         self.has_turn(turn, rules, may_pass_over).then_some(turn.seq)
     }
 

@@ -28,10 +28,10 @@ impl PathPartition {
         outcome: &mut LeaseOutcome,
     ) -> Option<Seq> {
         let mut lowest = self.next_due_below(end, rules, facts, now)?.at.seq;
-        self.follow_order(rules.order, &mut steps);
+        self.follow_rules(rules, &mut steps);
 
         while steps > 0
-            && self.reordering.is_none()
+            && !self.is_moving()
             && let Some(next) = self.next_due_below(end, rules, facts, now)
         {
             steps -= 1;

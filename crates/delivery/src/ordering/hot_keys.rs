@@ -5,6 +5,9 @@
 //! and have the same state, so they take a few bytes each. When an entry of the key is removed, the next packed message replaces
 //! it, so a key's earliest message is always an entry. Packed messages do not count toward `max_passed_over`.
 //!
+//! A fair group also packs the messages that are in no queue, because they have no key or the group has no order. Such a message
+//! becomes a ready entry when another one of its key is leased for the first time, or dropped.
+//!
 //! In all other respects packed messages are ordinary unsettled messages: they count toward the depth, a purge or a seek forwards
 //! drops them, and a seek backwards leaves them unchanged. Expiry is detected once the message is an entry and about to be
 //! offered.
@@ -17,6 +20,7 @@ use mortarmq_types::{Cause, DeliveryId, KeyHash, Seq, mutant};
 
 use crate::collections::pair_set::PairSet;
 use crate::entry::Entry;
+use crate::fair::WAITING_MAX;
 use crate::message_index::MessageMeta;
 use crate::path_partition::PathPartition;
 use crate::rules::{Order, PathRules};
@@ -43,6 +47,22 @@ impl PathPartition {
         self.packed.contains(seq)
     }
 
+    /// Whether a message is packed, and waits for no other.
+    #[must_use]
+    pub fn is_packed_outside_queues(&self, seq: Seq) -> bool {
+        self.packed.key_of(seq).is_some_and(|key| !self.stands_in_queue(key, seq))
+    }
+
+    /// The number of packed messages that wait for no other message.
+    #[must_use]
+    pub fn packed_outside_queues(&self) -> u64 {
+        match (self.order, self.reordering) {
+            (Order::None, None) => self.packed.len(),
+            (Order::Key, None) => self.packed.keyless(),
+            (_, Some(_)) => 0,
+        }
+    }
+
     /// Whether one more message may be passed over.
     #[must_use]
     pub fn has_room(&self, rules: &PathRules) -> bool {
@@ -63,6 +83,9 @@ impl PathPartition {
     /// Stores a message that waits for its key: as an entry, or packed if the key is hot.
     pub(crate) fn pass_over(&mut self, seq: Seq, entry: Entry, rules: &PathRules) {
         let key = entry.key_hash;
+        if self.is_surplus(seq, &entry, rules) {
+            return self.pack(seq, &entry);
+        }
         if !self.stands_in_queue(key, seq) {
             self.entries.insert(seq, entry);
             return;
@@ -83,6 +106,28 @@ impl PathPartition {
         }
     }
 
+    /// Whether a fair group packs a message that is in no queue, because enough others of its key are ready.
+    pub(crate) fn is_surplus(&self, seq: Seq, entry: &Entry, rules: &PathRules) -> bool {
+        let key = entry.key_hash;
+        let Some(fair) = self.fair.as_ref().filter(|_| !self.stands_in_queue(key, seq)) else { return false };
+
+        let is_exempt = self.deferral(seq).is_some_and(|deferral| deferral.is_exempt);
+        let untouched = fair.key(key).untouched;
+        let is_behind = || untouched > 0 && self.packed.first_of(key).is_some_and(|first| first < seq);
+        entry.is_untouched()
+            && !is_exempt
+            && self.packed.len() < PACKED_MAX
+            && (untouched >= key_entries_max(rules) || is_behind())
+    }
+
+    /// Turns the first packed message of a key without a queue into a ready entry.
+    pub(crate) fn unpack_ready(&mut self, key: KeyHash) {
+        if let Some(waiting) = self.packed.pop_first(key) {
+            self.entries.insert(waiting.seq, waiting.entry());
+            self.make_ready(waiting.seq);
+        }
+    }
+
     /// Turns a key's next packed message into an entry, replacing one that was removed. The caller determines whether it is
     /// ready.
     pub(crate) fn unpack_next(&mut self, key: KeyHash) {
@@ -92,11 +137,14 @@ impl PathPartition {
         }
     }
 
-    /// Turns a message into an entry, if it is packed. It still waits for the packed messages before it.
+    /// Turns a message into an entry, if it is packed. In a queue, it still waits for the packed messages before it.
     pub(crate) fn unpack(&mut self, seq: Seq) {
-        if let Some(waiting) = self.packed.take(seq) {
-            self.entries.insert(seq, waiting.entry());
+        let Some(waiting) = self.packed.take(seq) else { return };
+        self.entries.insert(seq, waiting.entry());
+        if self.stands_in_queue(waiting.fact.key_hash, seq) {
             self.keyed.insert((waiting.fact.key_hash, seq));
+        } else {
+            self.make_ready(seq);
         }
     }
 
@@ -145,7 +193,7 @@ impl PathPartition {
         self.pack(last, &entry);
     }
 
-    fn pack(&mut self, seq: Seq, entry: &Entry) {
+    pub(crate) fn pack(&mut self, seq: Seq, entry: &Entry) {
         assert!(entry.is_untouched(), "invariant 17: message {seq} is packed as {entry:?}");
         let Entry { key_hash, size_bytes, expires_at_ms, cause, .. } = *entry;
         let due = entry.fell_due();
@@ -175,6 +223,16 @@ impl PathPartition {
     pub(crate) fn packed_fault(&self) -> Option<(&'static str, Seq)> {
         for key in self.packed.keys() {
             let first = self.packed.first_of(key)?;
+            if let Some(fair) = &self.fair
+                && self.reordering.is_none()
+                && !self.stands_in_queue(key, first)
+            {
+                let is_valid = fair.stored.indexed_below.is_none_or(|end| fair.key(key).untouched > 0 && first < end);
+                if is_valid {
+                    continue;
+                }
+            }
+
             // Nothing is packed while key order is being turned on, or once it is off.
             let is_made = self.order == Order::Key && self.reordering.is_some();
             if is_made || !self.stands_in_queue(key, first) {
@@ -196,7 +254,7 @@ impl PathPartition {
 
 /// The maximum number of entries per key.
 fn key_entries_max(rules: &PathRules) -> u32 {
-    (rules.max_passed_over / CROWDED_KEYS).clamp(1, KEY_ENTRIES_MAX)
+    (rules.max_passed_over / CROWDED_KEYS).clamp(1, if rules.fair.is_some() { WAITING_MAX } else { KEY_ENTRIES_MAX })
 }
 
 impl Waiting {
@@ -207,7 +265,7 @@ impl Waiting {
 
 impl Entry {
     /// Whether the message is waiting and has no delivery history.
-    fn is_untouched(&self) -> bool {
+    pub(crate) fn is_untouched(&self) -> bool {
         self.is_waiting() && self.previous == DeliveryId::ZERO && matches!(self.cause, Cause::First | Cause::Replayed)
     }
 }
@@ -233,6 +291,7 @@ mod tests {
         max_in_flight: 0,
         max_attempts: 0,
         queue_end: None,
+        fair: None,
     };
     const NOW: Now = Now { cluster: TopicTime::ZERO, lease: LeaseTime::ZERO, delay: TopicTime::ZERO };
 
@@ -258,6 +317,7 @@ mod tests {
             alone: false,
             is_exempt: false,
             visibility: None,
+            rivals: Default::default(),
         };
         let mut handed = LeaseOutcome::default();
         path.lease(&request, &RULES, &OneKey, last_delivery_id, &mut handed);

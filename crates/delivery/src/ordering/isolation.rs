@@ -53,7 +53,12 @@ impl PathPartition {
         mutant!(InFlightLimitExceeded, limit += 1);
 
         let is_limit = rules.max_in_flight != 0 && self.in_flight() >= limit;
-        is_limit || self.entries.tenures().is_full()
+        is_limit || self.entries.tenures().is_full() || self.has_only_leases(rules)
+    }
+
+    /// Whether leases alone reach `max_passed_over` in a fair group, whose packed messages become entries without a check of that limit.
+    pub(crate) fn has_only_leases(&self, rules: &PathRules) -> bool {
+        self.fair.is_some() && self.in_flight() >= u64::from(rules.max_passed_over)
     }
 
     /// Leases the next isolated message.

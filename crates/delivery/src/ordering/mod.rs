@@ -4,6 +4,6 @@ pub(crate) mod blockers;
 mod due;
 pub(crate) mod hot_keys;
 pub(crate) mod isolation;
-mod key_batches;
 pub(crate) mod key_order;
+mod look_ahead;
 pub(crate) mod ready;

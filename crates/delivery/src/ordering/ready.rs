@@ -6,6 +6,7 @@ use std::num::NonZeroU32;
 use mortarmq_types::{DeliveryId, Seq, TopicTime};
 
 use crate::entry::{Entry, Requeued, State};
+use crate::fair::Fair;
 use crate::path_partition::PathPartition;
 use crate::rules::PathRules;
 
@@ -57,6 +58,8 @@ impl PathPartition {
             && !entry.is_waiting()
             && loses_place(entry, rules)
         {
+            let limit = self.fair.as_ref().and_then(|fair| fair.requeue_limit(entry.key_hash));
+            let end = limit.map_or(end, |limit| limit.max(seq.next()).min(end));
             let distance = NonZeroU32::new(u32::try_from(end.above(seq)).unwrap_or(u32::MAX));
             let requeued = distance.map(|distance| Requeued { distance, acks });
             self.entries.set_state(seq, State::Waiting { fell_due: TopicTime::ZERO, requeued });
@@ -67,8 +70,7 @@ impl PathPartition {
 
     /// Whether a requeued or isolated message precedes all others that can be leased.
     pub(crate) fn has_turn(&self, turn: Turn, rules: &PathRules, may_pass_over: bool) -> bool {
-        let Some(requeued) = self.entry(turn.seq).requeued() else { return true };
-        if (self.delivered as u32).wrapping_sub(requeued.acks) >= OVERTAKEN_MAX {
+        if self.has_waited_enough(turn) {
             return true;
         }
         if self.requeued.first().is_some_and(|first| *first < turn && first.seq < self.position) {
@@ -80,6 +82,19 @@ impl PathPartition {
             // At a limit, retries go first, because they need no further entry.
             None => turn.behind <= self.position || !may_pass_over || !self.may_offer(rules),
         }
+    }
+
+    /// As [`Self::has_turn`], for an isolated message of a fair group.
+    pub(crate) fn has_fair_turn(&self, fair: &Fair, turn: Turn) -> bool {
+        self.has_waited_enough(turn)
+            || !fair.has_eligible()
+            || self.next_in_order().is_some_and(|next| turn.behind <= next)
+    }
+
+    /// Whether a message is not requeued, or too many others have overtaken it.
+    fn has_waited_enough(&self, turn: Turn) -> bool {
+        let requeued = self.entry(turn.seq).requeued();
+        requeued.is_none_or(|requeued| (self.delivered as u32).wrapping_sub(requeued.acks) >= OVERTAKEN_MAX)
     }
 
     /// The next offered message to lease, unless the message at the position precedes it.
@@ -107,19 +122,29 @@ impl PathPartition {
 
     /// Fills a slot, and returns whether it was empty.
     pub(crate) fn enter_ready(&mut self, slot: ReadySlot) -> bool {
-        match slot {
-            ReadySlot::InOrder(due, seq) => self.ready.insert((due, seq)),
-            ReadySlot::Requeued(turn) => self.requeued.insert(turn),
-            ReadySlot::Isolated(turn) => self.lone.insert(turn),
+        let (is_new, seq) = match slot {
+            ReadySlot::InOrder(due, seq) => (self.ready.insert((due, seq)), seq),
+            ReadySlot::Requeued(turn) => (self.requeued.insert(turn), turn.seq),
+            ReadySlot::Isolated(turn) => return self.lone.insert(turn),
+        };
+        if is_new && self.fair.is_some() {
+            self.index_ready(seq);
         }
+        is_new
     }
 
     pub(crate) fn leave_ready(&mut self, slot: ReadySlot) {
-        match slot {
-            ReadySlot::InOrder(due, seq) => self.ready.remove(&(due, seq)),
-            ReadySlot::Requeued(turn) => self.requeued.remove(&turn),
-            ReadySlot::Isolated(turn) => self.lone.remove(&turn),
+        let (was_ready, seq) = match slot {
+            ReadySlot::InOrder(due, seq) => (self.ready.remove(&(due, seq)), seq),
+            ReadySlot::Requeued(turn) => (self.requeued.remove(&turn), turn.seq),
+            ReadySlot::Isolated(turn) => {
+                self.lone.remove(&turn);
+                return;
+            }
         };
+        if was_ready && self.fair.is_some() {
+            self.unindex_ready(seq);
+        }
     }
 
     pub(crate) fn is_in_ready_set(&self, seq: Seq) -> bool {
@@ -146,4 +171,4 @@ const TRIES_IN_PLACE: u32 = 2;
 /// The same for a group with `max_attempts`. Under the default limit, a message is dead-lettered without losing its place.
 pub(crate) const TRIES_IN_PLACE_WITH_LIMIT: u32 = 5;
 /// After this many acks in its partition, a requeued message stops waiting, so that a deep backlog does not postpone it for hours.
-const OVERTAKEN_MAX: u32 = 1000;
+pub(crate) const OVERTAKEN_MAX: u32 = 1000;

@@ -21,6 +21,7 @@ impl PathPartition {
         self.check_indexes();
         self.check_key_order();
         self.check_alone();
+        self.check_fair();
         self.check_packed();
         assert_eq!(self.deferral_fault(), None, "jobs invariants 1 to 3");
         self.check_bounds(last_seq);

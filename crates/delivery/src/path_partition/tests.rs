@@ -37,6 +37,7 @@ fn path() -> PathPartition {
         max_in_flight: 0,
         max_attempts: 0,
         queue_end: None,
+        fair: None,
         exempt_retries: 0,
     };
     let now = Now { cluster: TopicTime::ZERO, lease: LeaseTime::ZERO, delay: TopicTime::ZERO };
@@ -52,6 +53,7 @@ fn path() -> PathPartition {
         alone: false,
         is_exempt: false,
         visibility: None,
+        rivals: Default::default(),
     };
     let (mut path, mut last_delivery_id) = (PathPartition::new(Seq::FIRST), DeliveryId::ZERO);
     path.lease(&request, &rules, &Keys, &mut last_delivery_id, &mut LeaseOutcome::default());

@@ -31,7 +31,7 @@ pub(super) fn put(out: &mut BytesMut, packed: &Packed) {
 
 pub(super) fn take(fields: &mut Bytes, range: Range<Seq>, last_due: TopicTime) -> Result<Packed, SnapshotError> {
     let mut packed = Packed::default();
-    let mut lowest_key = 1;
+    let mut lowest_key = 0;
     for _ in 0..fields.count("packed keys", 8 + 8 + WAITING_LEAST_BYTES)? {
         let key_hash = fields.u64_in("packed key", lowest_key, u64::MAX)?;
         // No key can follow the highest hash. Saturating admits only that same hash again.

@@ -54,9 +54,6 @@ impl PathPartition {
         }
         self.ahead = marks.len() as u64 + self.count_passed(self.position..Seq::MAX);
         self.settled_ahead = marks.into_iter().collect();
-        if let Some((field, seq)) = self.packed_fault() {
-            return Err(SnapshotError::Field { field, found: seq.get() });
-        }
         self.check_balance()?;
         self.check_settled()
     }

@@ -36,6 +36,7 @@ const RULES: PathRules = PathRules {
     max_in_flight: 0,
     max_attempts: 0,
     queue_end: None,
+    fair: None,
     exempt_retries: 0,
 };
 const NOW: Now = Now { cluster: TopicTime::new(50), lease: LeaseTime::new(40), delay: TopicTime::new(50) };
@@ -57,6 +58,7 @@ fn path() -> PathPartition {
         alone: false,
         is_exempt: false,
         visibility: None,
+        rivals: Default::default(),
     };
     let (mut path, mut last_delivery_id) = (PathPartition::new(Seq::FIRST), DeliveryId::ZERO);
     path.lease(&request, &RULES, &Keys, &mut last_delivery_id, &mut LeaseOutcome::default());
@@ -95,6 +97,7 @@ fn crowded() -> PathPartition {
             alone: false,
             is_exempt: false,
             visibility: None,
+            rivals: Default::default(),
         };
         path.lease(&request, &RULES, &Keys, &mut last_delivery_id, &mut LeaseOutcome::default());
     }

@@ -75,6 +75,7 @@ const RULES: PathRules = PathRules {
     max_in_flight: 0,
     max_attempts: 3,
     queue_end: None,
+    fair: None,
     exempt_retries: 0,
 };
 
@@ -108,6 +109,7 @@ impl TestRun {
                     alone,
                     is_exempt: false,
                     visibility: None,
+                    rivals: Default::default(),
                 };
                 let mut handed = LeaseOutcome::default();
                 self.path.lease(&request, &RULES, messages, &mut self.last_delivery, &mut handed);

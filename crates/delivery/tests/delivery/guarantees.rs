@@ -79,6 +79,7 @@ impl Bench {
                 max_in_flight: 0,
                 max_attempts: 0,
                 queue_end: None,
+                fair: None,
                 exempt_retries: 0,
             },
             facts: keys.iter().map(fact).collect(),
@@ -136,6 +137,7 @@ impl Bench {
             alone: self.alone,
             is_exempt: false,
             visibility: None,
+            rivals: Default::default(),
         };
         let mut path = self.path.clone();
         let (mut id, mut handed) = (self.last_delivery_id, LeaseOutcome::default());

@@ -31,6 +31,7 @@ const fn rules(order: Order, max_passed_over: u32) -> PathRules {
         max_in_flight: 0,
         max_attempts: 0,
         queue_end: None,
+        fair: None,
         exempt_retries: 0,
     }
 }
@@ -59,6 +60,7 @@ impl TestRun {
             alone: false,
             is_exempt: false,
             visibility: None,
+            rivals: Default::default(),
         };
         let mut handed = LeaseOutcome::default();
         let stop = self.path.lease(&request, &self.rules, &Keys, &mut self.last, &mut handed);

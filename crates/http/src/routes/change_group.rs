@@ -2,7 +2,7 @@
 
 use mortarmq_admin_api::{Committed, GroupView, UniqueKeys};
 use mortarmq_calls::operations;
-use mortarmq_service::{attempts_warning, backoff_warning};
+use mortarmq_service::{attempts_warning, backoff_warning, fairness_warning};
 use mortarmq_shard::settings::Scope;
 
 use super::topic_fields::{documented_body, parse_units, settings_schema};
@@ -26,8 +26,10 @@ pub(crate) async fn answer(
     JsonBody(settings): JsonBody<UniqueKeys>,
 ) -> RouteResult {
     let settings = parse_units(settings)?;
-    let (position, view) = change(&node, operations::ChangeGroup { topic, group, settings: settings.clone() }).await?;
+    let (position, view) =
+        change(&node, operations::ChangeGroup { topic: topic.clone(), group, settings: settings.clone() }).await?;
     let mut warnings = Vec::from_iter(backoff_warning(&settings, &view.settings));
     warnings.extend(attempts_warning(&settings, &view.settings, &view.sources));
+    warnings.extend(fairness_warning(&settings, &view.settings, node.queue().catalog().has_priorities(&topic)));
     json(&Committed { warnings, ..committed(position, view) })
 }

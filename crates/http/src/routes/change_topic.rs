@@ -1,7 +1,7 @@
 //! `PATCH /v1/topics/{topic}`: changes a topic's settings, partitions, queue caps and schema, or its owner.
 
 use mortarmq_admin_api::{Committed, TopicView};
-use mortarmq_service::{TopicChange, attempts_warning, backoff_warning};
+use mortarmq_service::{TopicChange, attempts_warning, backoff_warning, fairness_warning};
 use mortarmq_shard::Setting;
 use mortarmq_shard::queue::QUEUE_IN_FLIGHT;
 use utoipa::openapi::schema::{ObjectBuilder, Type};
@@ -63,6 +63,11 @@ pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, bod
     let mut warnings = node.queue().schema_warnings(change.schema).await;
     warnings.extend(backoff_warning(&change.settings, &view.settings));
     warnings.extend(attempts_warning(&change.settings, &view.settings, &view.sources));
+    warnings.extend(fairness_warning(
+        &change.settings,
+        &view.settings,
+        view.settings.contains_key(Setting::MaxPriority.key()),
+    ));
     warnings.extend(node.queue().override_warnings(&view, &change.settings).await);
     json(&Committed { warnings, ..committed(position, view) })
 }

@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use mortarmq_admin_api::{Committed, GroupView, UniqueKeys};
 use mortarmq_calls::{FromResponse as _, QueryResponse};
-use mortarmq_service::{attempts_warning, backoff_warning};
+use mortarmq_service::{attempts_warning, backoff_warning, fairness_warning};
 use mortarmq_shard::settings::Scope;
 use utoipa::openapi::schema::{ObjectBuilder, SchemaType, Type};
 
@@ -45,6 +45,7 @@ pub(crate) async fn answer(
 
     let mut warnings = Vec::from_iter(backoff_warning(&options, &view.settings));
     warnings.extend(attempts_warning(&options, &view.settings, &view.sources));
+    warnings.extend(fairness_warning(&options, &view.settings, node.queue().catalog().has_priorities(&topic)));
     if status == StatusCode::OK && options.contains_key("start") {
         warnings.push("the group already exists and keeps its position; to move it, use seek".to_owned());
     }

@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use mortarmq_admin_api::{Committed, TopicView};
-use mortarmq_service::{NewTopic, Parent, attempts_warning, backoff_warning};
+use mortarmq_service::{NewTopic, Parent, attempts_warning, backoff_warning, fairness_warning};
 use mortarmq_shard::Setting;
 use mortarmq_shard::settings::LEASE_MAX_MS;
 use mortarmq_shard::state::links::LINK_DELAY_MAX_MS;
@@ -73,6 +73,11 @@ pub(crate) async fn answer(node: Context, body: RawBody) -> RouteResult {
     let mut warnings = node.queue().schema_warnings(topic.schema).await;
     warnings.extend(backoff_warning(&topic.settings, &view.settings));
     warnings.extend(attempts_warning(&topic.settings, &view.settings, &view.sources));
+    warnings.extend(fairness_warning(
+        &topic.settings,
+        &view.settings,
+        view.settings.contains_key(Setting::MaxPriority.key()),
+    ));
     json_with_status(StatusCode::CREATED, &Committed { warnings, ..committed(position, view) })
 }
 

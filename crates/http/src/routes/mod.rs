@@ -21,6 +21,7 @@ pub(crate) mod dlq;
 pub(crate) mod dlq_progress;
 pub(crate) mod exchanges;
 pub(crate) mod group;
+pub(crate) mod group_load;
 pub(crate) mod groups;
 pub(crate) mod healthz;
 pub(crate) mod jobs;

@@ -97,7 +97,7 @@ pub(super) fn settings_schema(scope: Scope) -> ObjectBuilder {
     let settings = Setting::ALL
         .iter()
         .chain(Setting::OF_QUEUE)
-        .filter(|setting| scope == Scope::Topic || setting.scope() == scope);
+        .filter(|setting| if scope == Scope::Topic { !setting.is_only_of_groups() } else { setting.scope() == scope });
     settings.fold(
         ObjectBuilder::new().additional_properties(Some(AdditionalProperties::FreeForm(false))),
         |all, setting| all.property(setting.key(), setting_schema(*setting)),

@@ -1,8 +1,9 @@
-//! `groups`: create, list, describe, seek, set, pause, resume and delete.
+//! `groups`: create, list, describe, keys, seek, set, pause, resume and delete.
 
 mod create;
 mod delete;
 mod describe;
+mod keys;
 mod list;
 mod pause;
 mod seek;
@@ -22,6 +23,7 @@ pub(crate) enum Command {
     Create(create::Args),
     List(list::Args),
     Describe(describe::Args),
+    Keys(keys::Args),
     Seek(seek::Args),
     Set(set::Args),
     /// Stop a consumer group's deliveries until it is resumed
@@ -43,6 +45,7 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
         Command::Create(args) => create::run(args),
         Command::List(args) => list::run(args),
         Command::Describe(args) => describe::run(args),
+        Command::Keys(args) => keys::run(args),
         Command::Seek(args) => seek::run(args),
         Command::Set(args) => set::run(args),
         Command::Pause(args) => pause::run(args, "pause"),

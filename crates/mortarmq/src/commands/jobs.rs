@@ -178,6 +178,10 @@ fn print_one(response: &Committed<JobView>, args: RowArgs) -> Result<(), Failure
     } else if job.state == "pending" {
         note("  the job is ready, and waits for its turn");
     }
+    if let Some(successor) = &job.superseded_by {
+        let id = successor.id.as_ref().map_or_else(String::new, |id| format!(", job {}", one_line(id)));
+        note(format_args!("  superseded by sequence {}{id}", successor.sequence));
+    }
     if let Some(command) = retry_command(job) {
         note(format_args!("  run it again: mortarmq {}", one_line(&command)));
     }

@@ -134,8 +134,10 @@ fn compare(args: &FileArgs, admin: &Admin) -> Result<Comparison, Failure> {
     let invalid = |cause| Failure::arguments(format!("{name}: {cause}"), "see the format: mortarmq topology export");
     let wanted = Topology::parse(&text).map_err(invalid)?;
     let defaults = fetch::defaults(admin)?;
-    let of_topics = [Setting::Partitions, Setting::MaxPriority].iter().chain(Setting::OF_QUEUE);
-    let known: Vec<_> = defaults.keys().cloned().chain(of_topics.map(|setting| setting.key().to_owned())).collect();
+    let without_default =
+        [Setting::Partitions, Setting::MaxPriority, Setting::KeepLatest].iter().chain(Setting::OF_QUEUE);
+    let known: Vec<_> =
+        defaults.keys().cloned().chain(without_default.map(|setting| setting.key().to_owned())).collect();
     wanted.check_keys(&known).map_err(invalid)?;
 
     let mut found = fetch::topology(admin)?;

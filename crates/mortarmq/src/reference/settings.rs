@@ -66,7 +66,7 @@ A change applies all of its keys or none, as soon as it commits. Existing leases
 - `lease_ms` applies to new leases and renewals, `max_attempts` and the backoff at a message's next failure, and the
   limits at the next delivery.
 - A lower `max_ready` or `max_ready_bytes` evicts stored messages at once if `overflow` is `evict`.
-- `order`: delivery in a partition pauses until its unsettled messages are reordered.
+- `order`, and turning fairness on or off: delivery in a partition pauses until its unsettled messages are reordered.
 - `credit_count` and `credit_bytes` apply at once to consumers that have not set their own credit.
 - `session_ms` applies at once, and any change to a group restarts its session timeouts. Do not set it below a value
   that clients requested when they subscribed: the Rust client derives its heartbeat interval from that value.

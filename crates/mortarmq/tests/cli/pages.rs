@@ -186,7 +186,11 @@ fn run_transcript(steps: &[Step]) {
 
 #[test]
 fn the_transcripts_show_what_the_binary_prints() {
-    let pages = [vec!["README.md".to_owned(), "docs/start.md".to_owned()], pages_in("docs/guides")].concat();
+    let pages = [
+        ["README.md", "docs/start.md", "docs/operating/autoscaling.md"].map(str::to_owned).to_vec(),
+        pages_in("docs/guides"),
+    ]
+    .concat();
     let transcripts: Vec<_> = pages.iter().map(|page| steps(page)).filter(|steps| !steps.is_empty()).collect();
     assert!(transcripts.len() >= 7, "only {} pages have a transcript", transcripts.len());
     transcripts.iter().for_each(|steps| run_transcript(steps));

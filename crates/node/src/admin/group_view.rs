@@ -20,14 +20,16 @@ pub(crate) fn group(id: PathId, ages: &Ages, diagnosis: &Diagnosis<'_>) -> Group
     let path = &state.paths[&id];
     let waiting = diagnosis.group_view(id);
 
-    let mut stats = group_stats(state, path);
+    let mut stats = group_stats(state, path, engine.base.time());
     stats.waiting_by = waiting.iter().map(|wait| (wait.reason.clone(), wait.partitions)).collect();
     consumers.fill_consumers(&engine.base, id, &mut stats);
     ages.fill_ages(state, path, lease_scan_limit(std::iter::once(&*state.topics[&path.topic])), &mut stats);
+    let value =
+        |setting| if setting == Setting::Fair { path.settings.is_fair().into() } else { path.settings.get(setting) };
     let settings = Setting::ALL
         .iter()
         .filter(|setting| setting.scope() == Scope::Group && state.defaults().supports(**setting))
-        .map(|setting| (setting.key().to_owned(), setting.show(path.settings.get(*setting))))
+        .map(|setting| (setting.key().to_owned(), setting.show(value(*setting))))
         .collect();
     let sources = defaults::sources(state, &settings, |setting| path.settings.source(setting));
     let members = path

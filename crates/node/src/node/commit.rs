@@ -139,7 +139,7 @@ impl Node {
                 Effect::Append(AppendEffect { topic, .. }) => {
                     if last_topic.replace(topic) != Some(topic) {
                         self.consumers.wake_consumers(&self.engine.base, topic);
-                        self.tasks.evictions.wake_topic(&self.engine.base, topic);
+                        self.tasks.wake_topic(&self.engine.base, topic);
                     }
                 }
                 Effect::Copy(ref copy) => {
@@ -153,7 +153,7 @@ impl Node {
                 Effect::Adopted(ref image) => self.family_adopted(now, image),
                 Effect::Jumped(at, to) => positions.jumps.push_back((at, to)),
                 Effect::TopicDeleted(topic) => {
-                    self.tasks.evictions.wake_topic(&self.engine.base, topic);
+                    self.tasks.wake_topic(&self.engine.base, topic);
                     self.admin.waiters.wake_topic(topic);
                     self.engine.reads.forget_topic(topic);
                     self.tasks.checkpoints.note_topic_deleted(&self.engine.base);
@@ -190,12 +190,12 @@ impl Node {
 
     pub(super) fn wake_topic(&mut self, topic: TopicIncarnation) {
         self.consumers.wake_topic(&self.engine.base, topic);
-        self.tasks.evictions.wake_topic(&self.engine.base, topic);
+        self.tasks.wake_topic(&self.engine.base, topic);
     }
 
     pub(super) fn wake_path(&mut self, path: PathId) {
         self.consumers.wake_path(path);
-        self.tasks.evictions.wake_path(&self.engine.base, path);
+        self.tasks.wake_path(&self.engine.base, path);
     }
 
     /// Forgets members and paths that were deleted with their topic. Until then they are treated like any missing path.

@@ -88,7 +88,7 @@ impl Node {
             self.path_deleted(path);
         }
         for topic in image.topics.keys() {
-            self.tasks.evictions.wake_topic(&self.engine.base, *topic);
+            self.tasks.wake_topic(&self.engine.base, *topic);
             self.admin.waiters.wake_topic(*topic);
         }
     }

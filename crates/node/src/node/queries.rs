@@ -7,7 +7,7 @@ use mortarmq_types::{Mutant, NodeId};
 
 use crate::admin::jobs::{Timing, job_summaries, list_jobs, maybe_canceled};
 use crate::admin::queries::{PendingRead, Requester, ResponseKind};
-use crate::admin::{group_view, summary};
+use crate::admin::{group_load, group_view, summary};
 use crate::api::config::Now;
 use crate::api::output::ReadResult;
 use crate::api::reply::Response;
@@ -148,6 +148,10 @@ impl Node {
                 let diagnosis = Diagnosis::for_topic(engine, consumers, named().1);
                 QueryResponse::Groups(group_view::view(named().1, &admin.ages, &diagnosis))
             }
+            Query::Demand { group, .. } => {
+                QueryResponse::Demand(group_load::demand(base, named().1, group, requester.freshness)?)
+            }
+            Query::Keys { group, .. } => QueryResponse::Keys(group_load::keys(state, named().1, group)?),
             Query::Children { .. } => QueryResponse::Children(links::children(state, named().0, named().1)),
             Query::Queue { .. } => QueryResponse::Queue(queue::view(state, named().0, named().1)),
             Query::DeadLetterProgress { .. } => QueryResponse::DeadLetterProgress(redrives.progress(state, named().0)),
@@ -170,23 +174,20 @@ impl Node {
                 return Ok(overviews.serve(base, requester.query_id, *since, waits));
             }
             Query::Peek { partition, from, max, .. } => {
-                let reading = reading(*partition, ResponseKind::Messages);
-                return admin.peek(engine, reading, *from, *max);
+                return admin.peek(engine, reading(*partition, ResponseKind::Messages), *from, *max);
             }
             Query::DeadLetters { partition, from, max, .. } => {
-                let reading = reading(*partition, ResponseKind::DeadLetters);
-                return admin.peek(engine, reading, *from, *max);
+                return admin.peek(engine, reading(*partition, ResponseKind::DeadLetters), *from, *max);
             }
-            Query::Job(job) => return admin.query_job(engine, consumers, requester, job, Timing::Now).map(|()| None),
-            Query::JobEnd(job) => {
-                return admin.query_job(engine, consumers, requester, job, Timing::AtEnd).map(|()| None);
+            Query::Job(job) | Query::JobEnd(job) => {
+                let timing = if matches!(query, Query::JobEnd(_)) { Timing::AtEnd } else { Timing::Now };
+                return admin.query_job(engine, consumers, requester, job, timing).map(|()| None);
             }
             Query::JobList { first, filter, limit } => list_jobs(base, first, *filter, *limit)?,
             Query::MaybeCanceled { of, jobs } => maybe_canceled(base, of, jobs)?,
             Query::Jobs { first, count } => job_summaries(base, first, *count)?,
             Query::Trace { partition, seq, .. } => {
-                let reading = reading(*partition, ResponseKind::Trace(*seq));
-                return admin.begin_trace(engine, reading, *seq).map(|()| None);
+                return admin.begin_trace(engine, reading(*partition, ResponseKind::Trace(*seq)), *seq).map(|()| None);
             }
         };
         Ok(Some(response))

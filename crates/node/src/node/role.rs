@@ -13,6 +13,7 @@ use crate::links::feeds::Feeds;
 use crate::node::Node;
 use crate::schedules::publisher::Publisher;
 use crate::tasks::eviction::Evictions;
+use crate::tasks::look_ahead::LookAheads;
 
 impl Node {
     /// The replica reports a new epoch, leader or role.
@@ -58,7 +59,9 @@ impl Node {
         self.consumers.begin_sessions(&self.engine.base, now);
         self.forwarder.wake_all(&self.engine.base);
         self.consumers.begin_retries(&self.engine.base);
-        self.tasks.evictions.begin(&self.engine.base);
+        for topic in self.engine.base.state().topics.keys() {
+            self.tasks.wake_topic(&self.engine.base, *topic);
+        }
         self.calls.router.retry();
         self.announce(now);
         if self.engine.base.state().is_sharded() {
@@ -86,6 +89,7 @@ impl Node {
         self.engine.writes.end_leadership();
         self.consumers.end_leadership();
         self.tasks.evictions = Evictions::default();
+        self.tasks.look_aheads = LookAheads::default();
         self.feeds = Feeds::default();
         self.forwarder = Forwarder::default();
         self.movers = Movers::default();

@@ -28,6 +28,7 @@ impl Node {
         }
         self.publisher.add_scheduled_messages(&mut self.engine, now);
         self.feeds.add_feeds(&mut self.engine, now);
+        self.tasks.look_aheads.add_commands(&mut self.engine);
         self.consumers.add_delivers(&mut self.engine);
         self.tasks.evictions.add_evictions(&mut self.engine, now);
     }

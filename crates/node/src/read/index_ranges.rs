@@ -2,6 +2,7 @@
 //! its `Deliver` commands carry the entries that they need, and so do the `Feed` commands of a link.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
 use mortarmq_delivery::{MessageMeta, PathPartition, PathRules};
 use mortarmq_shard::IndexRange;
@@ -277,6 +278,20 @@ impl Reads {
         let ahead = self.ranges.partitions.get(&key).filter(|ahead| recent.is_none() && ahead.first <= first);
         let read = ahead.map(|ahead| ahead.entries.iter().copied().skip(first.above(ahead.first) as usize));
         recent.into_iter().flatten().chain(read.into_iter().flatten())
+    }
+
+    /// The first of these index entries, as far as they are in memory. Starts a read if they run low.
+    pub(crate) fn read_entries<'a>(
+        &'a mut self,
+        base: &mut Base,
+        topic: TopicIncarnation,
+        key: PathPartitionId,
+        among: Range<Seq>,
+    ) -> impl Iterator<Item = MessageMeta> + use<'a> {
+        if let Some(from) = self.next_index_read(topic, key, among.start, among.end) {
+            self.read_index(base, topic, key, from, READ_ENTRIES);
+        }
+        self.index_entries(topic, key, among.start)
     }
 
     /// Returns index ranges for a path that lags beyond the state's entries, and starts reads where the cache runs low.

@@ -18,7 +18,9 @@ pub(crate) fn add_defaults(engine: &mut Engine) {
 /// Also sets those that `SetDefaults` cannot hold.
 pub(super) fn pin_initial_defaults(engine: &mut Engine, version: u32) {
     let mut values = Vec::new();
-    for &setting in Setting::ALL {
+    let active = engine.base.state().defaults().apply_version;
+    let is_new = |setting: &&Setting| (active + 1..=version).contains(&setting.apply_version().max(3));
+    for &setting in Setting::ALL.iter().filter(is_new) {
         let key = DefaultKey::Setting(setting);
         if engine.base.config.initial_set.contains(&key)
             && engine.base.config.initial.get(key) == setting.default_value()
@@ -29,7 +31,7 @@ pub(super) fn pin_initial_defaults(engine: &mut Engine, version: u32) {
         }
     }
 
-    if version >= 3 && !engine.base.state().defaults().has_presets() && !values.is_empty() {
+    if !values.is_empty() {
         engine.writes.add_command(&Command::ChangeDefaults(DefaultsPatch { values }), WaiterKind::Nobody);
     }
 }

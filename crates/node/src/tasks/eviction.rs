@@ -4,14 +4,13 @@
 //! the last one are applied, because only then are its positions known. The node is polled on every tick, which is often enough.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 use mortarmq_delivery::{Front, MessageMeta};
 use mortarmq_shard::command::{Evict, STEPS_MAX};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::state::clock::ClockOffsets;
 use mortarmq_shard::{Command, IndexRange, State, Topic};
-use mortarmq_types::{ClusterTime, Partition, PathId, Seq, TopicIncarnation, TopicTime};
+use mortarmq_types::{ClusterTime, PathId, TopicIncarnation, TopicTime};
 
 use crate::api::config::Now;
 use crate::base::Base;
@@ -45,13 +44,6 @@ struct Work {
 }
 
 impl Evictions {
-    /// Schedules a check of every queue, for a new leader.
-    pub(crate) fn begin(&mut self, base: &Base) {
-        for topic in base.state().topics.keys() {
-            self.wake_topic(base, *topic);
-        }
-    }
-
     /// Schedules a check of a topic that has changed, or forgets one that was deleted.
     pub(crate) fn wake_topic(&mut self, base: &Base, id: TopicIncarnation) {
         if !base.is_ready() {
@@ -264,7 +256,7 @@ fn check_group(engine: &mut Engine, queue: PathId, time: ClusterTime) -> Work {
     let most = (QUEUE_COMMANDS_MAX as usize * STEPS_MAX as usize) / lagging.len().max(1);
     for (partition, uncached, is_unknown) in lagging {
         let first = uncached.start;
-        let facts = read_entries(engine, id, (queue, partition), uncached).take(most);
+        let facts = engine.reads.read_entries(&mut engine.base, id, (queue, partition), uncached).take(most);
         let facts = take_evictable(facts, excess.messages, now);
 
         let state = engine.base.state();
@@ -287,19 +279,6 @@ fn check_group(engine: &mut Engine, queue: PathId, time: ClusterTime) -> Work {
         work.check_by(time.after_ms(RETRY_MS));
     }
     work
-}
-
-/// The first of these index entries, as far as they are in memory. Starts a read if they run low.
-fn read_entries(
-    engine: &mut Engine,
-    topic: TopicIncarnation,
-    key: (PathId, Partition),
-    among: Range<Seq>,
-) -> impl Iterator<Item = MessageMeta> {
-    if let Some(from) = engine.reads.next_index_read(topic, key, among.start, among.end) {
-        engine.reads.read_index(&mut engine.base, topic, key, from, READ_ENTRIES);
-    }
-    engine.reads.index_entries(topic, key, among.start)
 }
 
 /// Takes the expired entries at the front, and enough live ones for an excess of this many messages.

@@ -5,11 +5,16 @@ pub(crate) mod checkpoint;
 pub(crate) mod defaults;
 pub(crate) mod disk_space;
 pub(crate) mod eviction;
+pub(crate) mod look_ahead;
 pub(crate) mod retention;
 
+use mortarmq_types::{PathId, TopicIncarnation};
+
+use crate::base::Base;
 use crate::tasks::apply_version::ApplyVersions;
 use crate::tasks::checkpoint::Checkpoints;
 use crate::tasks::eviction::Evictions;
+use crate::tasks::look_ahead::LookAheads;
 use crate::tasks::retention::RetentionScan;
 
 /// The state of the background tasks.
@@ -17,6 +22,21 @@ use crate::tasks::retention::RetentionScan;
 pub(crate) struct Tasks {
     pub(crate) checkpoints: Checkpoints,
     pub(crate) evictions: Evictions,
+    pub(crate) look_aheads: LookAheads,
     pub(crate) retention: RetentionScan,
     pub(crate) apply_versions: ApplyVersions,
+}
+
+impl Tasks {
+    /// Has the leader check a topic that has changed.
+    pub(crate) fn wake_topic(&mut self, base: &Base, id: TopicIncarnation) {
+        self.evictions.wake_topic(base, id);
+        self.look_aheads.wake_topic(base, id);
+    }
+
+    /// Has the leader check a group that has changed.
+    pub(crate) fn wake_path(&mut self, base: &Base, id: PathId) {
+        self.evictions.wake_path(base, id);
+        self.look_aheads.wake_path(base, id);
+    }
 }

@@ -58,6 +58,7 @@ impl<'a> PartitionDiagnosis<'a> {
         let Some(mut waits) = obstacles.collect::<Option<Vec<Wait>>>() else { return Vec::new() };
 
         let deliveries = self.deliveries;
+        waits.extend(deliveries.key_limits().map(|reached| Wait::at_limit(reached, self.partition)));
         if waits.is_empty() && deliveries.in_flight() > 0 {
             waits.push(self.wait(WaitReason::Leased, deliveries.next_expiring()));
         }
@@ -103,17 +104,24 @@ impl<'a> PartitionDiagnosis<'a> {
         }
 
         let entry = self.deliveries.lease_of(seq);
-        if let Some(blocker) = self.deliveries.key_blocker(entry.map_or(key, |entry| entry.key_hash), seq) {
-            return Some(self.wait(WaitReason::KeyOrder, Some(blocker)));
+        if let Some(wait) = self.key_wait(entry.map_or(key, |entry| entry.key_hash), seq) {
+            return Some(wait);
         }
 
         self.obstacle(match entry {
             Some(entry) if entry.alone => Candidate::Isolated(seq),
             Some(_) => Candidate::Ready,
+            None if self.deliveries.is_packed_outside_queues(seq) => Candidate::Ready,
             None if self.deliveries.is_packed(seq) => return Some(self.wait(WaitReason::KeyOrder, None)),
             None if seq < self.deliveries.position() => Candidate::Due,
             None => Candidate::New(self.next_new().unwrap_or(seq)),
         })
+    }
+
+    /// The reason why a message waits for its key.
+    fn key_wait(&self, key: KeyHash, seq: Seq) -> Option<Wait> {
+        let blocker = self.deliveries.key_blocker(key, seq).map(|seq| self.wait(WaitReason::KeyOrder, Some(seq)));
+        blocker.or_else(|| Some(Wait::at_limit(self.deliveries.key_limit(key)?, self.partition)))
     }
 
     /// The reason that stops the whole partition, whatever its messages and consumers.
@@ -236,9 +244,9 @@ impl<'a> PartitionDiagnosis<'a> {
             return None;
         }
 
-        let blocker = self.deliveries.key_blocker(self.index_entry(seq)?.key_hash, seq)?;
+        let blocker = self.key_wait(self.index_entry(seq)?.key_hash, seq)?.seq;
         let limit = Some(self.state.defaults().state_entries_max);
-        Some(Wait { limit, ..self.wait(WaitReason::StateEntriesMax, Some(blocker)) })
+        Some(Wait { limit, ..self.wait(WaitReason::StateEntriesMax, blocker) })
     }
 
     fn unreadable_index(&self, seq: Seq) -> Option<Wait> {

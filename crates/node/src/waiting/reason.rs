@@ -51,6 +51,10 @@ pub enum WaitReason {
     NoCredit,
     /// The group has consumers, but none has a pull or receive waiting.
     NotPolling,
+    /// A key has as many leases as the setting of this name allows.
+    MaxLeasesPerKey,
+    /// A key has had a lease within `key_interval_ms`.
+    KeyInterval,
     /// Messages wait for another one of their key (P8).
     KeyOrder,
     /// A retry is not due.
@@ -98,6 +102,8 @@ impl Wait {
             Limit::PassedOver => WaitReason::MaxPassedOver,
             Limit::Packed => WaitReason::HotKeyLimit,
             Limit::AckedAhead => WaitReason::MaxAckedAhead,
+            Limit::KeyLeases => WaitReason::MaxLeasesPerKey,
+            Limit::KeyInterval => WaitReason::KeyInterval,
         };
         Self { reason, partition, seq: reached.blocker, limit: Some(reached.value), member: None }
     }

@@ -106,6 +106,11 @@ impl Awaited {
         };
 
         let deliveries = &path.partitions[number];
+        if wait.reason == WaitReason::KeyInterval
+            && let Some(end) = deliveries.lease_of(seq).and_then(|entry| deliveries.interval_end(entry.key_hash, now))
+        {
+            return timed(" can be leased in ", end.max(now.cluster));
+        }
         if let Some(due) = deliveries.deferred_until(seq) {
             return timed(" is due in ", now.when_delay(due).max(now.cluster));
         }
@@ -147,7 +152,7 @@ fn summary(wait: &Wait) -> String {
         WaitReason::RateLimit => limit("the group's deliveries per rate_interval_ms"),
         WaitReason::MaxLeases => limit("the leased messages of the whole group"),
         WaitReason::MaxInFlight => limit("leased messages"),
-        WaitReason::Moving => "a seek, a purge, retention or a change of order is being applied".into(),
+        WaitReason::Moving => "a seek, a purge, retention or a change of order or fairness is being applied".into(),
         WaitReason::Handover => format!("partition {} is moving to another consumer", wait.partition),
         WaitReason::Priority => format!("messages of priority {} go first", wait.limit.unwrap_or_default()),
         WaitReason::Isolation => "a message that may crash its consumer needs a consumer to itself".into(),
@@ -156,6 +161,8 @@ fn summary(wait: &Wait) -> String {
         WaitReason::SlowConsumer => "a consumer is not reading the messages that were sent to it".into(),
         WaitReason::NoCredit => "no consumer has enough credit for the next message".into(),
         WaitReason::NotPolling => "the consumers are not asking for more messages".into(),
+        WaitReason::MaxLeasesPerKey => limit("the leased messages of one key"),
+        WaitReason::KeyInterval => format!("a key has had a lease in the last {} ms", wait.limit.unwrap_or_default()),
         WaitReason::KeyOrder => "another message of the same key must be settled first".into(),
         WaitReason::Backoff => "a retry is not due yet".into(),
         WaitReason::Delayed => "a delay is not over yet".into(),
@@ -181,12 +188,15 @@ fn remedy(wait: &Wait, topic: &str, group: &str) -> Option<String> {
             set("settle messages, or raise the limit", &format!("max_passed_over={PASSED_OVER_MAX}"))
         }
         WaitReason::MaxPassedOver => "settle messages, or add partitions for new ones".into(),
+        WaitReason::HotKeyLimit if wait.seq.is_none() => "add consumers, or add partitions for new messages".into(),
         WaitReason::HotKeyLimit | WaitReason::KeyOrder => "settle the key's first message".into(),
         WaitReason::HolderLimit => "settle messages, or receive more of them with each request".into(),
         WaitReason::Paused => format!("resume it: {}", group_command("resume", topic, group)),
         WaitReason::RateLimit => set("wait, or remove the limit", "rate_limit=0"),
         WaitReason::MaxLeases => set("settle messages, or remove the limit", "max_leases=0"),
         WaitReason::MaxInFlight => set("settle messages, or remove the limit", "max_in_flight=0"),
+        WaitReason::MaxLeasesPerKey => set("settle that message, or remove the limit", "max_leases_per_key=0"),
+        WaitReason::KeyInterval => set("wait, or remove the limit", "key_interval_ms=0"),
         WaitReason::Priority => "add consumers, or cancel the message and publish it with a higher priority".into(),
         WaitReason::NoConsumer => "start a consumer".into(),
         WaitReason::Disconnected | WaitReason::SlowConsumer => "check that consumer and its network".into(),

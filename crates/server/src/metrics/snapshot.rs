@@ -178,7 +178,8 @@ fn path_series(topics: &[TopicStats]) -> Vec<Series> {
             series
         })
         .collect();
-    all.push(consumers_series(topics));
+    all.push(optional_series(topics, Series::gauge("mortarmq_group_consumers", CONSUMERS), |group| group.consumers));
+    all.push(optional_series(topics, Series::gauge("mortarmq_group_demand", DEMAND), |group| group.demand));
     all.push(dropped_series(topics));
     all.push(retries_series(topics));
     all.push(waiting_series(topics));
@@ -195,15 +196,14 @@ fn unread_series(topics: &[TopicStats]) -> Series {
     unread
 }
 
-fn consumers_series(topics: &[TopicStats]) -> Series {
-    let help = "Members, plus HTTP and SQS workers that wait, hold a lease or polled in the last 30 seconds";
-    let mut consumers = Series::gauge("mortarmq_group_consumers", help);
+/// Leaves out the groups whose leader is too old to report the value.
+fn optional_series(topics: &[TopicStats], mut series: Series, value: fn(&GroupStats) -> Option<u64>) -> Series {
     for (topic, group) in paths(topics) {
-        if let Some(count) = group.consumers {
-            consumers.add(&[("topic", &topic.topic), ("group", &group.group)], count);
+        if let Some(value) = value(group) {
+            series.add(&[("topic", &topic.topic), ("group", &group.group)], value);
         }
     }
-    consumers
+    series
 }
 
 fn dropped_series(topics: &[TopicStats]) -> Series {
@@ -322,6 +322,8 @@ fn partition_series(topics: &[TopicStats]) -> Vec<Series> {
 }
 
 const QUORUM_STATE: &str = "0 healthy, 1 degraded (a follower lags), 2 read-only (no leader, no majority, or stalled)";
+const CONSUMERS: &str = "Members, plus HTTP and SQS workers that wait, hold a lease or polled in the last 30 seconds";
+const DEMAND: &str = "Handlers that could be busy now: live leases, plus messages that could be leased";
 const OLDEST_READY: &str = "Age of the oldest message that is ready for delivery; 0 if none";
 const OLDEST_LEASED: &str = "Age of the oldest active lease; 0 if none";
 

@@ -1,7 +1,7 @@
 //! `ChangeGroup`: changes a group's settings from this command on.
 //!
-//! Existing leases are unaffected; attempts, backoff and limits are read when next needed. Changing the order costs one step per
-//! offered, unsettled message and continues in later batches (see `follow_order` in the delivery crate).
+//! Existing leases are unaffected; attempts, backoff and limits are read when next needed. Changing the order or fairness costs one step per
+//! offered, unsettled message and continues in later batches (see `follow_rules` in the delivery crate).
 
 use super::moves;
 use crate::command::ChangeGroup;
@@ -27,6 +27,9 @@ pub(super) fn apply(state: &mut State, change: &ChangeGroup, effects: &mut Vec<E
     if has_limit && state.topics[&path.topic].holds_dead_letters() {
         return Outcome::Refused(Refusal::DeadLetterAttempts);
     }
+    if let Err(error) = state.topics[&path.topic].check_keep_latest(&change.settings) {
+        return Outcome::Refused(error.into());
+    }
     let expires = change.settings.get(Setting::ExpireIdleMs).is_some_and(|after_ms| after_ms != 0);
     if expires && !path.counts(&state.topics[&path.topic]) {
         return Outcome::Refused(Refusal::DeadLetterGroup);
@@ -49,7 +52,7 @@ pub(super) fn follow_topic(state: &mut State, topic: TopicIncarnation, effects: 
 fn store(state: &mut State, changes: Vec<(PathId, GroupSettings)>, effects: &mut Vec<Effect>) {
     let mut left = moves::left_of(changes.iter().map(|(id, _)| state.paths[id].partitions.made().count()).sum());
     for (id, settings) in changes {
-        let order = settings.rules().order;
+        let rules = settings.rules();
         let path = state.path_mut(id).expect("looked up by the caller");
         let has_new_expiry = expiry(&path.settings) != expiry(&settings);
         path.settings = settings;
@@ -57,7 +60,7 @@ fn store(state: &mut State, changes: Vec<(PathId, GroupSettings)>, effects: &mut
         let partitions: Vec<usize> = path.partitions.made().map(|(number, _)| number).collect();
         for number in partitions {
             let path = state.path_mut(id).expect("looked up by the caller");
-            path.partitions.make(number).follow_order(order, &mut left);
+            path.partitions.make(number).follow_rules(&rules, &mut left);
             state.retime(id, Partition::from_index(number));
         }
 

@@ -37,6 +37,7 @@ pub(super) fn add(state: &mut State, create: CreateGroup) -> Result<PathId, Refu
     if topic.holds_dead_letters() && create.settings.get(Setting::MaxAttempts).is_some_and(|attempts| attempts != 0) {
         return Err(Refusal::DeadLetterAttempts);
     }
+    topic.check_keep_latest(&create.settings)?;
     topic.settings.check_group_type(&create.settings)?;
     check_room(state, 1, topic.partitions.len())?;
     if state.defaults().apply_version >= 3 && create.group != QUEUE_GROUP {
@@ -95,12 +96,13 @@ pub(super) fn insert(
     state: &mut State,
     incarnation: TopicIncarnation,
     group: String,
-    settings: GroupSettings,
+    mut settings: GroupSettings,
     partitions: PathPartitions,
 ) -> PathId {
     state.last_path = state.last_path.next();
     let topic = topic_of(&mut state.topics, incarnation).expect("looked up by the caller");
     topic.paths.insert(group.clone(), state.last_path);
+    settings.1.has_keys = topic.has_keys;
     let owners = || Box::new(Assignment { owners: vec![None; topic.partitions.len()], ..Assignment::default() });
     let (assignment, topic) = ((settings.get(Setting::Type) == 1).then(owners), incarnation);
     let is_unread = state.defaults().apply_version >= 3;

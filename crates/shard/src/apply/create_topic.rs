@@ -107,6 +107,7 @@ pub(super) fn insert(
         parent: None,
         is_delay_child: false,
         has_ttl: false,
+        has_keys: false,
         has_read_group: false,
         producers: Producers::default(),
         keys: Keys::default(),

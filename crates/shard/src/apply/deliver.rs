@@ -1,17 +1,16 @@
 //! `Deliver`: leases a group's next messages to a consumer, visiting the partitions round-robin, or from the highest priority down.
+//! In a fair group, the [keys whose turn it is](super::turns) go first.
 
-use super::delayed;
-use super::evict;
 use super::isolation::{self, Share};
-use super::pull_again;
 use super::record::{Happened, record};
+use super::{delayed, ends, evict, pull_again, turns};
 use crate::command::{Deliver, Grant, LeaseStyle, STEPS_MAX, Take};
 use crate::effect::{DeliverEffect, Effect};
 use crate::ledger::LedgerKind;
 use crate::outcome::Outcome;
 use crate::state::index_window::IndexView;
 use crate::state::{GrantKind, Member, MemberTerms, Pulled, State, topic_of};
-use mortarmq_delivery::{LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, Now, Visibility};
+use mortarmq_delivery::{LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, Now, Rivals, Visibility};
 use mortarmq_types::{Partition, Position, Seq, TopicIncarnation, mutant, mutants};
 
 pub(super) fn apply(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effect>) -> Outcome {
@@ -49,42 +48,80 @@ pub(super) fn lease_next(
     mut budget: Budget,
     effects: &mut Vec<Effect>,
 ) -> Outcome {
-    let now = state.path_now(deliver.path);
-    let allowance = state.paths[&deliver.path].allowance(now, 0);
-    budget.messages = budget.messages.min(u32::try_from(allowance).unwrap_or(u32::MAX));
-
     let path = &state.paths[&deliver.path];
     let topic = &state.topics[&path.topic];
-    let partitions = topic.partitions.len();
+    let allowance = path.allowance(state.now(topic), 0);
+    budget.messages = budget.messages.min(u32::try_from(allowance).unwrap_or(u32::MAX));
+
     let pinned = deliver.grant.as_take().and_then(|take| take.partition);
     let candidates = match pinned {
         Some(partition) => std::iter::once(partition.index()).collect(),
         None => path.partitions_to_visit(topic, deliver.member),
     };
-
     let is_by_priority = topic.has_priorities() && pinned.is_none();
+    let is_by_rank = path.settings.takes_turns() && !is_by_priority && !budget.is_isolated && !budget.is_spent();
+    let cursor = path.cursor_of(deliver.member);
+
     let numbers: &mut dyn Iterator<Item = usize> = if is_by_priority {
         let lowest = if budget.is_isolated { state.lowest_isolating(path) } else { 0 };
         &mut candidates.descending().take_while(move |number| *number >= lowest)
     } else {
-        &mut candidates.rotated(path.cursor_of(deliver.member))
+        &mut candidates.rotated(cursor)
     };
 
-    let (granted_at, mut count) = (state.position(), 0);
+    let mut leasing = Leasing::new(state, deliver, budget, effects);
+    if is_by_rank && candidates.numbers().nth(1).is_some() {
+        turns::lease_by_rank(&mut leasing, candidates.rotated(cursor));
+    }
     for number in numbers {
-        if budget.is_spent() || (is_by_priority && budget.has_stopped_early) {
+        if leasing.budget.is_spent() || (is_by_priority && leasing.budget.has_stopped_early) {
             break;
         }
-        let LeaseOutcome { leased, dropped, .. } = lease(state, deliver, number, now, &mut budget);
-        evict::report(state, deliver.path, Partition::from_index(number), &dropped, effects);
+        leasing.visit(number, Rivals::default());
+    }
+    leasing.finish()
+}
+
+/// One `Deliver` on its way through the partitions.
+pub(super) struct Leasing<'a> {
+    pub(super) state: &'a mut State,
+    pub(super) deliver: &'a Deliver,
+    pub(super) budget: Budget,
+    /// The leases so far.
+    pub(super) count: u32,
+    now: Now,
+    effects: &'a mut Vec<Effect>,
+}
+
+impl<'a> Leasing<'a> {
+    pub(super) fn new(
+        state: &'a mut State,
+        deliver: &'a Deliver,
+        budget: Budget,
+        effects: &'a mut Vec<Effect>,
+    ) -> Self {
+        Self { now: state.path_now(deliver.path), state, deliver, budget, count: 0, effects }
+    }
+
+    /// Leases the next messages of one partition.
+    pub(super) fn visit(&mut self, number: usize, rivals: Rivals) {
+        let Self { state, deliver, budget, count, now, effects } = self;
+        let partition = Partition::from_index(number);
+
+        let LeaseOutcome { leased, dropped, superseded, .. } = lease(state, deliver, number, *now, rivals, budget);
+        evict::report(state, deliver.path, partition, &dropped, effects);
+        superseded.into_iter().for_each(|one| ends::record_superseded(state, deliver.path, partition, one, effects));
         if leased.is_empty() {
-            continue;
+            return;
         }
-        count += u32::try_from(leased.len()).expect("at most STEPS_MAX messages");
-        let path = state.path_mut(deliver.path).expect("looked up above; leasing removes no group");
-        path.count_deliveries(now, leased.len() as u64);
+        *count += u32::try_from(leased.len()).expect("at most STEPS_MAX messages");
+
+        let (granted_at, partitions) =
+            (state.position(), state.topics[&state.paths[&deliver.path].topic].partitions.len());
+        let path = state.path_mut(deliver.path).expect("looked up by the caller; leasing removes no group");
+        path.count_deliveries(*now, leased.len() as u64);
         // Pinned takes leave the cursor alone, or they could starve the partitions that it keeps skipping.
-        if pinned.is_none() {
+        if deliver.grant.as_take().is_none_or(|take| take.partition.is_none()) {
             path.set_cursor(deliver.member, (number + 1) % partitions);
         }
         if budget.is_isolated {
@@ -94,13 +131,30 @@ pub(super) fn lease_next(
         if let Some(member) = path.members.get_mut(&deliver.member) {
             hold(member, deliver.grant, granted_at, &leased);
         }
-        report(state, deliver, Partition::from_index(number), leased, effects);
+        report(state, deliver, partition, leased, effects);
     }
-    if budget.steps < STEPS_MAX {
-        // Messages were leased or passed over, so more may be available for this consumer or another.
-        effects.push(Effect::PathMoved(deliver.path));
+
+    /// As [`Self::visit`], with only a part of the budget. Returns the steps that it took.
+    pub(super) fn visit_within(&mut self, number: usize, messages: u32, steps: u32) -> u32 {
+        let kept_messages = self.budget.messages.saturating_sub(messages);
+        let kept_steps = self.budget.steps.saturating_sub(steps);
+        let steps_before = self.budget.steps;
+
+        self.budget.messages -= kept_messages;
+        self.budget.steps -= kept_steps;
+        self.visit(number, Rivals::default());
+        self.budget.messages += kept_messages;
+        self.budget.steps += kept_steps;
+        steps_before - self.budget.steps
     }
-    Outcome::Delivered { count, too_large: budget.too_large.filter(|_| count == 0) }
+
+    pub(super) fn finish(self) -> Outcome {
+        if self.budget.steps < STEPS_MAX {
+            // Messages were leased or passed over, so more may be available for this consumer or another.
+            self.effects.push(Effect::PathMoved(self.deliver.path));
+        }
+        Outcome::Delivered { count: self.count, too_large: self.budget.too_large.filter(|_| self.count == 0) }
+    }
 }
 
 /// The most bytes that one `Deliver` leases, whatever the window, because they are held in memory together. Any message fits.
@@ -108,7 +162,7 @@ const DELIVER_MAX_BYTES: u64 = 16 << 20;
 
 /// The remaining limits of one `Deliver`.
 pub(super) struct Budget {
-    messages: u32,
+    pub(super) messages: u32,
     bytes: u64,
     steps: u32,
     /// Whether the next message may exceed `bytes`. It is then the last one.
@@ -159,7 +213,7 @@ impl Budget {
         (self.is_isolated, self.messages) = (true, self.messages.min(1));
     }
 
-    fn is_spent(&self) -> bool {
+    pub(super) fn is_spent(&self) -> bool {
         self.messages == 0 || self.steps == 0 || (self.bytes == 0 && !self.empty_window)
     }
 
@@ -181,10 +235,17 @@ impl Budget {
     }
 }
 
-fn lease(state: &mut State, deliver: &Deliver, number: usize, now: Now, budget: &mut Budget) -> LeaseOutcome {
+fn lease(
+    state: &mut State,
+    deliver: &Deliver,
+    number: usize,
+    now: Now,
+    rivals: Rivals,
+    budget: &mut Budget,
+) -> LeaseOutcome {
     let may_pass_over = state.has_room();
     let path = &state.paths[&deliver.path];
-    if !path.may_receive(deliver.member, number) {
+    if budget.messages > 0 && !path.may_receive(deliver.member, number) {
         return LeaseOutcome::default();
     }
     let partition = &state.topics[&path.topic].partitions[number];
@@ -215,6 +276,7 @@ fn lease(state: &mut State, deliver: &Deliver, number: usize, now: Now, budget: 
         alone: budget.is_isolated,
         is_exempt: budget.terms.is_exempt,
         visibility: visibility(deliver.grant, state),
+        rivals,
     };
     let topic = path.topic;
     let unread = partition.last_seq.next().above(path.partitions[number].position());
@@ -249,7 +311,7 @@ fn is_early(stop: LeaseStop) -> bool {
             mutant!(UncachedPriorityPassed, return false);
             true
         }
-        LeaseStop::StepsSpent | LeaseStop::TooLarge { .. } | LeaseStop::LimitReached => true,
+        LeaseStop::StepsSpent | LeaseStop::TooLarge { .. } | LeaseStop::LimitReached | LeaseStop::Outranked => true,
         LeaseStop::NothingReady | LeaseStop::PassedOverFull | LeaseStop::AckedAheadFull | LeaseStop::InFlightFull => {
             false
         }

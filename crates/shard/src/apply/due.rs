@@ -53,8 +53,8 @@ pub(super) fn end_due(state: &mut State, effects: &mut Vec<Effect>) {
         let mut steps = Steps { left: budget, ..Steps::default() };
         let partition = path.partitions.make(number.index());
         partition.go_on(&found.facts(), &mut steps.left, &mut steps.moved, &mut steps.ended);
-        // The `order` setting may have changed again since the reordering began.
-        partition.follow_order(rules.order, &mut steps.left);
+        // The settings may have changed again since the last change began.
+        partition.follow_rules(&rules, &mut steps.left);
         budget = steps.left;
         partition.end_due(now, &mut budget, &rules, &mut ended);
         state.retime(id, number);

@@ -1,11 +1,11 @@
 //! Accounting for ended deliveries: returns credit, stores dead letters, records ledger events and notifies the driver.
 
 use super::record::{Happened, record};
-use super::{dead_letter, trim};
+use super::{dead_letter, drop_dead, trim};
 use crate::effect::Effect;
-use crate::ledger::LedgerKind;
+use crate::ledger::{LedgerKind, SUCCESSOR_PREFIX};
 use crate::state::State;
-use mortarmq_delivery::{Death, DropReason, End, Ended, Grant};
+use mortarmq_delivery::{Death, DropReason, End, Ended, Grant, Superseded};
 use mortarmq_types::{Attempt, Cause, DeliveryId, MemberId, Mutant, Partition, PathId, mutant};
 use std::borrow::Cow;
 
@@ -42,21 +42,45 @@ pub(super) fn book(
         .map(|end| match (end.end, text_of(end, detail)) {
             (End::Dead(_), text) if Mutant::DeadNotStored.is_on() => text.into(),
             (End::Dead(death), text) => dead_letter::store(state, id, partition, end, death, text, effects).into(),
-            (End::Acked | End::Ended(_) | End::Held | End::Trimmed(_), text) => text.into(),
+            (End::Acked | End::Ended(_) | End::Held | End::Trimmed(_) | End::Superseded(..), text) => text.into(),
         })
         .collect();
     let happened = ended.iter().zip(&details).flat_map(|(end, detail)| happened(end, detail));
     record(state, id, partition, happened, effects);
+    for end in ended {
+        if let End::Superseded(_, by) = end.end {
+            record_superseded(
+                state,
+                id,
+                partition,
+                Superseded { seq: end.seq, by, previous: end.delivery_id },
+                effects,
+            );
+        }
+    }
     effects.push(Effect::PathMoved(id));
     mutant!(EndWakesNobody, effects.pop());
     trim::lease_ended(state, id, partition, ended, effects);
+}
+
+/// Records the drop of a message in favor of a later one.
+pub(super) fn record_superseded(
+    state: &State,
+    id: PathId,
+    partition: Partition,
+    one: Superseded,
+    effects: &mut Vec<Effect>,
+) {
+    let detail = format!("{SUCCESSOR_PREFIX}{}", one.by);
+    let happened = drop_dead::happened(one.seq, one.previous, DropReason::Superseded, &detail);
+    record(state, id, partition, std::iter::once(happened), effects);
 }
 
 /// The ledger entries for an ended delivery: the end itself, and a drop if retention had already passed the message.
 fn happened<'a>(end: &Ended, detail: &'a str) -> impl Iterator<Item = Happened<'a>> {
     let kind = match end.end {
         End::Acked => LedgerKind::Acked,
-        End::Ended(cause) | End::Trimmed(cause) => LedgerKind::LeaseEnded(cause),
+        End::Ended(cause) | End::Trimmed(cause) | End::Superseded(cause, _) => LedgerKind::LeaseEnded(cause),
         End::Held => LedgerKind::LeaseEnded(Cause::Released),
         End::Dead(death) => LedgerKind::Dead(death),
     };
@@ -85,9 +109,11 @@ fn happened<'a>(end: &Ended, detail: &'a str) -> impl Iterator<Item = Happened<'
 /// the same key that end with it.
 fn text_of<'a>(end: &Ended, detail: &'a str) -> &'a str {
     match end.end {
-        End::Ended(Cause::Nacked) | End::Trimmed(Cause::Nacked) | End::Held => detail,
+        End::Ended(Cause::Nacked) | End::Trimmed(Cause::Nacked) | End::Superseded(Cause::Nacked, _) | End::Held => {
+            detail
+        }
         End::Dead(Death::Rejected | Death::Exhausted(Cause::Nacked)) => detail,
         End::Acked => detail,
-        End::Ended(_) | End::Trimmed(_) | End::Dead(_) => "",
+        End::Ended(_) | End::Trimmed(_) | End::Superseded(..) | End::Dead(_) => "",
     }
 }

@@ -161,6 +161,10 @@ impl<'a> Walk<'a> {
                 _ if self.steps_left == 0 => return front,
                 Front::Obstructed => {
                     let (own, index) = self.step(state, number);
+                    if self.rules.fair.is_some() {
+                        // The topic may just have had its first key.
+                        own.follow_rules(&self.rules, &mut self.steps_left);
+                    }
                     own.clear_front(&self.rules, &index, now, self.changed.entry(number).or_default());
                     if let Reach::AllFrom(from) = &mut reach {
                         // A due message can have any sequence.

@@ -63,6 +63,7 @@ mod take;
 mod temporary;
 mod transaction;
 mod trim;
+mod turns;
 
 use crate::command::{Batch, BatchTime, Command, CommandError, Grant, STEPS_MAX};
 use crate::effect::Effect;
@@ -229,6 +230,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
             Grant::Push { .. } | Grant::Pull { .. } => deliver::apply(state, &deliver, effects),
             Grant::Take(take) => take::apply(state, &deliver, take, effects),
         },
+        Command::LookAhead(command) => turns::look_ahead(state, command, effects),
         Command::Settle(settle) => settle::apply(state, settle, effects),
         Command::PurgePath { path } => purge_path::apply(state, path, effects),
         Command::SeekPath { path, target } => seek_path::apply(state, path, &target, effects),

@@ -27,9 +27,14 @@ pub(super) fn apply(state: &mut State, version: u32, effects: &mut Vec<Effect>) 
     Outcome::Done
 }
 
-/// Under version 3, queue settings governed only the group `default`, and retries counted toward `max_passed_over`.
+/// Under version 3, queue settings governed only the group `default`, retries counted toward `max_passed_over`, and no topic knew
+/// whether it had keys.
 pub(super) fn begin_version_4(state: &mut State, id: TopicIncarnation, effects: &mut Vec<Effect>) {
     state.add_stored_workers(id);
+    let topic = topic_of(&mut state.topics, id).expect("looked up by the caller");
+    if topic.partitions.iter().any(|stored| stored.last_seq > Seq::ZERO) {
+        topic.note_first_key(&mut state.paths);
+    }
 
     for path in state.topics[&id].paths.values() {
         state.paths.get_mut(path).expect("invariant 1: a topic's groups exist").settings.1.exempts_retries = true;

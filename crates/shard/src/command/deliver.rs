@@ -1,8 +1,8 @@
-//! The `Deliver` command and its encoding.
+//! The commands `Deliver` and `LookAhead`, and their encoding.
 
 use super::STEPS_MAX;
 use super::codec::{CommandError, Fields};
-use super::field::Field;
+use super::field::{Field, fields};
 use bytes::{BufMut, BytesMut};
 use mortarmq_delivery::MessageMeta;
 use mortarmq_types::{KeyHash, MemberId, Partition, PathId, Seq};
@@ -21,6 +21,18 @@ pub struct Deliver {
     /// Index entries that the state no longer caches, which the leader has read from the segment index.
     pub range: Option<IndexRange>,
 }
+
+/// Offers the next messages of a fair group in one partition without leasing them, for at most [`STEPS_MAX`] steps.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LookAhead {
+    /// The group.
+    pub path: PathId,
+    pub partition: Partition,
+    /// As in [`Deliver`].
+    pub range: Option<IndexRange>,
+}
+
+fields!(LookAhead { path, partition, range });
 
 /// The terms on which messages are leased.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -46,7 +46,7 @@ pub use batch::{Batch, BatchBuilder, BatchTime};
 pub use catalog::{ChangeQueue, ChangeUser, CreateQueue, NextSchema, UserChange};
 pub use codec::CommandError;
 pub use dead_letters::{DeadLetter, DropDead, Redrive};
-pub use deliver::{Deliver, Grant, IndexRange, LeaseStyle, Take};
+pub use deliver::{Deliver, Grant, IndexRange, LeaseStyle, LookAhead, Take};
 pub use evict::Evict;
 pub use exchange::ExchangeCommand;
 pub use family::{FamilyCommand, MoveStep};
@@ -198,6 +198,8 @@ commands! {
     65 => EvictGroup { path: PathId, evict: Evict }, since 4;
     /// Corrects the room in a topic's queue for the rest of the batch.
     66 => SetRoom { topic: TopicIncarnation, room: Room }, since 4;
+    /// Moves the position of a fair group ahead.
+    67 => LookAhead(LookAhead), since 4;
 }
 
 impl Command {
@@ -230,6 +232,7 @@ impl Command {
             | Self::ChangeQueue(_)
             | Self::Evict(_)
             | Self::EvictGroup { .. }
+            | Self::LookAhead(_)
             | Self::Member(_)
             | Self::Queue(_) => 3 * all + 5,
             Self::Publish(_) | Self::Route(_) | Self::Recurring(_) => OF_A_MESSAGE,

@@ -52,8 +52,14 @@ impl Command {
             Self::Settle(settle) => settle.items.iter().any(|item| matches!(item.kind, SettleKind::AckWith { .. })),
             Self::CreateTopic(CreateTopic { settings, .. })
             | Self::ChangeTopic(ChangeTopic { settings, .. })
-            | Self::CreateQueue(CreateQueue { settings, .. })
-            | Self::ChangeQueue(ChangeQueue { settings, .. }) => settings.is_of_version_4(),
+            | Self::CreateGroup(CreateGroup { settings, .. })
+            | Self::JoinGroup(JoinGroup { settings, .. })
+            | Self::ChangeGroup(ChangeGroup { settings, .. }) => settings.is_of_version_4(),
+            Self::CreateQueue(CreateQueue { settings, queue, .. })
+            | Self::ChangeQueue(ChangeQueue { settings, queue, .. }) => {
+                settings.is_of_version_4() || queue.is_of_version_4()
+            }
+            Self::ChangeDefaults(patch) => patch.is_of_version_4(),
             _ => false,
         }
     }

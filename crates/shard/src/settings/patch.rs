@@ -49,6 +49,9 @@ impl SettingsPatch {
                 return Err(SettingError::NotHere { key: setting.key() });
             }
 
+            if scope == Scope::Topic && setting.is_only_of_groups() {
+                return Err(SettingError::NotInherited { key: setting.key() });
+            }
             let range = if scope == Scope::Topic { setting.inherited_range() } else { setting.range() };
             let number = match range.read(setting.key(), value) {
                 Err(error) if takes_null(setting) => error.unless_unset(value)?,
@@ -96,6 +99,7 @@ impl SettingsPatch {
     /// Whether it has a value that needs apply version 4.
     pub(crate) fn is_of_version_4(&self) -> bool {
         self.get(Setting::Preset) == Some(Preset::Jobs as u64)
+            || self.values.iter().any(|(setting, _)| setting.apply_version() >= 4)
     }
 
     /// Whether it asks for an exclusive group.

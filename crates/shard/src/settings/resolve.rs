@@ -17,7 +17,7 @@ impl Defaults {
     /// Whether the apply version in force has a setting.
     #[must_use]
     pub const fn supports(&self, setting: Setting) -> bool {
-        self.apply_version >= 3 || !setting.is_of_version_3()
+        self.apply_version >= setting.apply_version() || !setting.is_of_version_3()
     }
 
     /// The cluster default of a setting, if the operator has set one.
@@ -106,7 +106,7 @@ impl Defaults {
         // Programs that name a group and no preset were written when every such group had key order.
         let is_ordered = topic.preset() == Preset::Simple && !topic.has_named_preset() && name != QUEUE_GROUP;
         let is_current = self.apply_version >= 4;
-        let traits = GroupTraits { is_ordered: is_current && is_ordered, exempts_retries: is_current };
+        let traits = GroupTraits { is_ordered: is_current && is_ordered, exempts_retries: is_current, has_keys: false };
 
         let blank = GroupSettings(TopicSettings::BUILD.0, traits);
         resolve_group(topic, name, blank, |setting| Some((patch.get(setting)?, Source::Group)))
@@ -153,7 +153,7 @@ fn resolve_group(
 fn inherited(topic: &TopicSettings, group: &str, setting: Setting) -> (u64, Source) {
     let is_queue = group == QUEUE_GROUP;
     match (setting, topic.source(setting)) {
-        (Setting::Type, _) => (0, Source::Preset),
+        (Setting::Type | Setting::KeepLatest, _) => (0, Source::Preset),
         // An expiry that is meant for temporary groups must not delete the topic's backlog.
         (Setting::ExpireIdleMs, _) if is_queue => (0, Source::Preset),
         (Setting::MaxInFlight, Source::Preset) if is_queue && topic.preset() == Preset::Simple => {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mortarmq_delivery::{Order, PathRules};
+use mortarmq_delivery::{FairRules, Order, PathRules};
 use serde_json::Value;
 
 use super::{Range, Setting, SettingsPatch};
@@ -16,7 +16,7 @@ pub enum Preset {
     Simple = 1,
     /// As a queue of RabbitMQ: like `Simple`, with one partition that keeps each message exactly until it is settled.
     Amqp = 2,
-    /// For background jobs: no order, and retries for about a day. It needs apply version 4.
+    /// For background jobs: no order, keys that take turns, and retries for about a day. It needs apply version 4.
     Jobs = 3,
 }
 
@@ -29,6 +29,7 @@ impl Preset {
             (Self::Amqp, Setting::MaxMessageBytes | Setting::MaxPassedOver, Range::Between(_, most)) => most,
             (Self::Amqp, Setting::DeadLetterRetentionMs, _) => 86_400_000,
             (Self::Jobs, Setting::Order, _) => 0,
+            (Self::Jobs, Setting::Fair, _) => 1,
             (Self::Jobs, Setting::MaxAttempts, _) => 40,
             (Self::Jobs, Setting::RetryBackoffBaseMs, _) => 2000,
             (Self::Jobs, Setting::RetryBackoffMaxMs, _) => 3_600_000,
@@ -194,13 +195,15 @@ impl TopicSettings {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupSettings(pub(crate) Values, pub(crate) GroupTraits);
 
-/// The rules of a group that no setting expresses. Both are false before apply version 4.
+/// The rules of a group that no setting expresses. All are false before apply version 4.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GroupTraits {
     /// Whether it has key order and a backoff unless they are set, although its topic's preset has neither.
     pub(crate) is_ordered: bool,
     /// Whether its retries in backoff are exempt from `max_passed_over`.
     pub(crate) exempts_retries: bool,
+    /// A copy of [`Topic::has_keys`](crate::Topic::has_keys).
+    pub(crate) has_keys: bool,
 }
 
 impl GroupSettings {
@@ -230,12 +233,38 @@ impl GroupSettings {
         setting.show(self.get(setting))
     }
 
+    /// Whether `fair` is set, or a setting that implies it.
+    #[must_use]
+    pub fn is_fair(&self) -> bool {
+        self.get(Setting::Fair) != 0 || self.limits_keys()
+    }
+
+    /// Whether a setting can keep a key from getting a lease, apart from `order`.
+    #[must_use]
+    pub fn limits_keys(&self) -> bool {
+        let settings = [Setting::MaxLeasesPerKey, Setting::KeyIntervalMs, Setting::KeepLatest];
+        settings.into_iter().any(|setting| self.get(setting) != 0)
+    }
+
+    /// Whether the group is fair, and its topic has keys. Without any, fairness would cost memory and change nothing.
+    #[must_use]
+    pub fn takes_turns(&self) -> bool {
+        self.1.has_keys && self.is_fair()
+    }
+
     /// The group's delivery rules.
     #[must_use]
     pub fn rules(&self) -> PathRules {
         let small = |setting| u32::try_from(self.get(setting)).expect("the ranges of these settings fit 32 bits");
+        let keeps_latest = self.1.has_keys && self.get(Setting::KeepLatest) != 0;
+        let fair = || FairRules {
+            max_leases: if keeps_latest { 1 } else { small(Setting::MaxLeasesPerKey) },
+            interval_ms: small(Setting::KeyIntervalMs),
+            keeps_latest,
+        };
+
         PathRules {
-            order: if self.get(Setting::Order) == 0 { Order::None } else { Order::Key },
+            order: if self.get(Setting::Order) == 0 && !keeps_latest { Order::None } else { Order::Key },
             lease_ms: self.get(Setting::LeaseMs),
             backoff_base_ms: self.get(Setting::RetryBackoffBaseMs),
             backoff_max_ms: self.get(Setting::RetryBackoffMaxMs),
@@ -245,6 +274,7 @@ impl GroupSettings {
             max_in_flight: small(Setting::MaxInFlight),
             max_attempts: small(Setting::MaxAttempts),
             queue_end: None,
+            fair: self.takes_turns().then(fair),
         }
     }
 }

@@ -92,7 +92,7 @@ pub(super) fn put_version_4(out: &mut BytesMut, path: &Path) {
 
 fn take_version_4(body: &mut Body, topic: &Topic, path: &mut Path) -> Result<(), SnapshotError> {
     let is_ordered = super::retention::take_flag(body, "is_ordered")?;
-    path.settings.1 = GroupTraits { is_ordered, exempts_retries: true };
+    path.settings.1 = GroupTraits { is_ordered, exempts_retries: true, has_keys: false };
 
     for _ in 0..body.count("history", 10)? {
         let partition = Partition::new(body.u16()?);

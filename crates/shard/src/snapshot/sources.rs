@@ -1,6 +1,6 @@
 //! The section of a snapshot that holds the presets and the sources of settings. Versions 1 and 2 lack it.
 //!
-//! A list has one [`Source`] for each setting, by ascending number.
+//! A list has one [`Source`] for each setting, by ascending number: 23 bytes, or 27 from version 4 on.
 //!
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
@@ -10,7 +10,8 @@
 //!
 //! Bits 0 and 1 of the flags are the preset. Bit 2 says that the partitions are priorities, and bit 3 that queue settings follow:
 //! for each of [`Setting::OF_QUEUE`] its value (8; all ones if unset), and then its text if it has one. Bit 4 says that the topic
-//! has stored a message with a TTL. From version 4 on, bit 5 says that its creator named the preset, and bit 6 that one of its groups has had a consumer.
+//! has stored a message with a TTL. From version 4 on, bit 5 says that its creator named the preset, bit 6 that one of its groups has had a consumer,
+//! and bit 7 that it may have stored a message with a key.
 
 use std::sync::Arc;
 
@@ -23,6 +24,9 @@ use crate::settings::{Setting, SettingsPatch, Source, UNSET, Values};
 use crate::state::State;
 
 pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
+    let version = snapshot.head.defaults.as_ref().map_or(0, |defaults| defaults.apply_version);
+    let put_list = |out: &mut BytesMut, values: &Values| out.extend(listed(version).map(|it| values.source(it) as u8));
+
     if let Some(defaults) = &snapshot.head.defaults {
         put_list(out, &defaults.settings.0);
     }
@@ -32,7 +36,8 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
         let ttl = if topic.has_ttl { FLAG_TTL } else { 0 };
         let named = if topic.settings.has_named_preset() { FLAG_NAMED } else { 0 };
         let read = if topic.has_read_group { FLAG_READ } else { 0 };
-        out.put_u8(topic.settings.preset() as u8 | priorities | queue | ttl | named | read);
+        let keys = if topic.has_keys { FLAG_KEYS } else { 0 };
+        out.put_u8(topic.settings.preset() as u8 | priorities | queue | ttl | named | read | keys);
         put_list(out, &topic.settings.0);
         if let Some(queue) = &topic.settings.1 {
             put_queue(out, queue);
@@ -45,11 +50,12 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
 
 /// Adds presets and sources to a state that has its values.
 pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotError> {
+    let version = state.defaults().apply_version;
     if let Some(defaults) = &mut state.defaults {
-        take_list(body, &mut defaults.settings.0, &[Source::Stored, Source::Cluster])?;
+        take_list(body, version, &mut defaults.settings.0, &[Source::Stored, Source::Cluster])?;
     }
 
-    let of_version_4 = if state.defaults().apply_version >= 4 { FLAG_NAMED | FLAG_READ } else { 0 };
+    let of_version_4 = if version >= 4 { FLAG_NAMED | FLAG_READ | FLAG_KEYS } else { 0 };
     for topic in state.topics.values_mut() {
         let flags = body.u8()?;
         let preset = u64::from(flags & !(FLAG_PRIORITIES | FLAG_QUEUE | FLAG_TTL | of_version_4));
@@ -59,9 +65,12 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
 
         Arc::make_mut(topic).has_ttl = flags & FLAG_TTL != 0;
         Arc::make_mut(topic).has_read_group = flags & FLAG_READ != 0;
+        if flags & FLAG_KEYS != 0 {
+            Arc::make_mut(topic).note_first_key(&mut state.paths);
+        }
         let values = &mut Arc::make_mut(topic).settings.0;
         values.set(Setting::Preset, preset, if flags & FLAG_NAMED != 0 { Source::Topic } else { Source::Stored });
-        take_list(body, values, &SOURCES[..Source::Group as usize])?;
+        take_list(body, version, values, &SOURCES[..Source::Group as usize])?;
 
         if flags & FLAG_PRIORITIES != 0 {
             let partitions = values.get(Setting::Partitions);
@@ -91,7 +100,7 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
     }
 
     for id in state.paths.keys().copied().collect::<Vec<_>>() {
-        take_list(body, &mut state.path_mut(id).expect("listed above").settings.0, &SOURCES)?;
+        take_list(body, version, &mut state.path_mut(id).expect("listed above").settings.0, &SOURCES)?;
 
         let path = &state.paths[&id];
         if state.changed_settings(path, &SettingsPatch::default()) != path.settings {
@@ -101,12 +110,18 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
     Ok(())
 }
 
-fn put_list(out: &mut BytesMut, values: &Values) {
-    out.extend(Setting::ALL.iter().map(|setting| values.source(*setting) as u8));
+/// The settings in a list.
+fn listed(apply_version: u32) -> impl Iterator<Item = Setting> {
+    Setting::ALL.iter().copied().filter(move |setting| setting.apply_version() <= apply_version.max(3))
 }
 
-fn take_list(body: &mut Body, values: &mut Values, allowed: &[Source]) -> Result<(), SnapshotError> {
-    for &setting in Setting::ALL {
+fn take_list(
+    body: &mut Body,
+    apply_version: u32,
+    values: &mut Values,
+    allowed: &[Source],
+) -> Result<(), SnapshotError> {
+    for setting in listed(apply_version) {
         let number = body.u8()?;
         let mut sources =
             allowed.iter().map(|source| if *source == Source::Stored { setting.unrecorded_source() } else { *source });
@@ -151,4 +166,5 @@ const FLAG_QUEUE: u8 = 8;
 const FLAG_TTL: u8 = 16;
 const FLAG_NAMED: u8 = 32;
 const FLAG_READ: u8 = 64;
+const FLAG_KEYS: u8 = 128;
 const SOURCES: [Source; 5] = [Source::Stored, Source::Preset, Source::Cluster, Source::Topic, Source::Group];

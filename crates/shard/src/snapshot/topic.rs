@@ -135,6 +135,7 @@ pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError>
         parent: None,
         is_delay_child: false,
         has_ttl: false,
+        has_keys: false,
         has_read_group: false,
         producers: Producers::default(),
         keys: Keys::default(),

@@ -25,10 +25,12 @@
 pub mod assignment;
 mod check;
 pub mod clock;
+pub mod demand;
 mod derive;
 pub mod entries;
 pub mod index_window;
 pub mod links;
+mod look_ahead;
 pub mod marks;
 mod member;
 pub(crate) mod path;
@@ -203,6 +205,8 @@ pub struct Topic {
     pub(crate) is_delay_child: bool,
     /// Whether it has ever stored a message with a TTL, from apply version 3 on.
     pub has_ttl: bool,
+    /// Whether it may have stored a message with a key, from apply version 4 on.
+    pub has_keys: bool,
     /// Whether any of its groups has had a consumer, from apply version 4 on.
     pub has_read_group: bool,
     pub(crate) producers: Producers,

@@ -74,7 +74,7 @@ fn may_deliver(deliveries: &PathPartition, stored: &PartitionState, rules: &Path
         due.zip(0..)
             .any(|(at, steps)| steps == STEPS_MAX || (at.seq < position && deliveries.is_delayed(at.due, at.seq)))
     };
-    deliveries.ready_messages() > deliveries.ready_alone()
+    deliveries.leasable_together() > 0
         || (position <= stored.last_seq && deliveries.may_offer(rules))
         || (deliveries.has_room(rules) && has_due())
 }

@@ -123,8 +123,20 @@ impl Topic {
     #[inline]
     pub(crate) fn note_stored(&mut self, paths: &mut Paths, apply_version: u32, stored: Stored) {
         self.has_ttl |= stored.fact.expires_at_ms != 0;
+        if !self.has_keys && stored.fact.key_hash.is_some() && apply_version >= 4 {
+            self.note_first_key(paths);
+        }
         if self.limits_bytes() {
             self.add_size(paths, apply_version, stored);
+        }
+    }
+
+    /// From now on, the keys of its fair groups take turns. Each partition of theirs follows when it is next used.
+    #[cold]
+    pub(crate) fn note_first_key(&mut self, paths: &mut Paths) {
+        self.has_keys = true;
+        for id in self.paths.values() {
+            paths.get_mut(id).expect("invariant 1: a topic's groups exist").settings.1.has_keys = true;
         }
     }
 

@@ -125,7 +125,8 @@ impl World {
 
         // The first attempt of a retried call may have taken effect before the reply's position.
         let position = replied.reply.position;
-        self.record_change(change, outcome, (outcome == Outcome::Ok && !replied.may_be_retried).then_some(position));
+        let mark = if change.action == JobAction::Cancel { Mark::Cancel } else { Mark::Reschedule };
+        self.record_job(change, mark, outcome, (outcome == Outcome::Ok && !replied.may_be_retried).then_some(position));
         if change.action == JobAction::Cancel {
             return;
         }
@@ -151,15 +152,16 @@ impl World {
         if !matches!(response.view.state.as_str(), "leased" | "acked" | "dead" | "dropped" | "settled") {
             self.fail(format!("P2: the change of a job that is {} was rejected: {change:?}", response.view.state));
         }
+        if response.view.cause.as_deref() == Some("superseded") {
+            self.tally.reach("job superseded");
+            self.record_job(change, Mark::Superseded, Outcome::Ok, None);
+        }
         Outcome::Refused
     }
 
-    fn record_change(&mut self, change: Change, outcome: Outcome, position: Option<Position>) {
+    fn record_job(&mut self, change: Change, mark: Mark, outcome: Outcome, position: Option<Position>) {
         let Some(path) = path_name(&self.topics, change.job.incarnation, Some(change.job.group)) else { return };
-        let (kind, mark) = match change.action {
-            JobAction::Cancel => (OperateKind::Purge, Mark::Cancel),
-            JobAction::Reschedule { .. } => (OperateKind::Revoke, Mark::Reschedule),
-        };
+        let kind = if mark == Mark::Reschedule { OperateKind::Revoke } else { OperateKind::Purge };
 
         let record = Record::Operate(Operate {
             client: Some(Cow::Borrowed("jobs")),

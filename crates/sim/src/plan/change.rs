@@ -22,6 +22,8 @@ pub enum Change {
     ResumeGroup,
     /// Sets a group's rate and lease limit.
     LimitGroup,
+    /// Sets a group's fairness, its limits per key and `keep_latest`.
+    LimitKeys,
     /// Sets two recurring schedules, or first creates their own topic.
     SetSchedules,
     /// Changes the order or shortens the leases of a topic's second group, `keep_settled`, or the defaults. Needs `probes`.
@@ -30,8 +32,8 @@ pub enum Change {
 
 impl Change {
     /// The changes that only some plans have.
-    pub const OPTIONAL: [Self; 5] =
-        [Self::ChangeRules, Self::SetSchedules, Self::PauseGroup, Self::ResumeGroup, Self::LimitGroup];
+    pub const OPTIONAL: [Self; 6] =
+        [Self::ChangeRules, Self::SetSchedules, Self::PauseGroup, Self::ResumeGroup, Self::LimitGroup, Self::LimitKeys];
 
     /// Every other change.
     pub const ALL: [Self; 6] = [

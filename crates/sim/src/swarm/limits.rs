@@ -28,3 +28,18 @@ pub(super) fn add(plan: &mut Plan) {
         }
     }
 }
+
+/// Adds changes of the rules for keys to half of the plans from seed 1000 on, if their apply version has them.
+pub(super) fn add_for_keys(plan: &mut Plan) {
+    let Plan { settings, steps, .. } = plan;
+    let mut rng = Rng::stream(settings.seed, 178);
+    if settings.seed < 1000 || settings.apply_version < 4 || rng.coin() {
+        return;
+    }
+
+    for _ in 0..*rng.pick(&[4, 16]) {
+        let what =
+            Action::Change { change: Change::LimitKeys, topic: rng.below(settings.topics), seed: rng.below(1 << 32) };
+        steps.push(Step { at_us: rng.between(100_000, settings.work_ms * 1000), what });
+    }
+}

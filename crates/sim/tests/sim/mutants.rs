@@ -83,3 +83,20 @@ fn twenty_ordinary_seeds_detect_each_bug_in_the_delivery_rules() {
         assert!(failures.any(|text| text.contains(expected)), "no seed detects {}", mutant.name());
     }
 }
+
+#[test]
+fn ordinary_seeds_detect_bugs_in_the_rules_for_keys() {
+    // Only seeds from 1000 on have such rules.
+    for (name, known, expected) in KEY_BUGS {
+        mutants::choose_named(Some(name));
+        let seeds = std::iter::once(known).chain(1000..1040);
+
+        let mut failures = seeds.filter_map(|seed| play(&draw(seed), Keep::default()).failure);
+        assert!(failures.any(|text| text.contains(expected)), "no seed detects {name}");
+    }
+}
+
+const KEY_BUGS: [(&str, u64, &str); 2] = [
+    ("key-limit-spares-retries", 1000, "but max_leases_per_key is"),
+    ("demand-omits-retries", 1000, "but the demand is 0"),
+];

@@ -33,6 +33,7 @@ const RULES: PathRules = PathRules {
     max_in_flight: 0,
     max_attempts: 1,
     queue_end: None,
+    fair: None,
     exempt_retries: 0,
 };
 const NOW: Now = Now { cluster: TopicTime::new(50), lease: LeaseTime::new(40), delay: TopicTime::new(50) };
@@ -64,6 +65,7 @@ impl Rig {
             alone,
             is_exempt: false,
             visibility: None,
+            rivals: Default::default(),
         };
         let mut handed = LeaseOutcome::default();
         let stop = self.path.lease(&request, &RULES, &Keys, &mut self.last_delivery, &mut handed);

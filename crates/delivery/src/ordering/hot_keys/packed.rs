@@ -1,14 +1,12 @@
-//! Packed storage for messages queued on a hot key: 8 bytes and one bit each.
+//! Packed storage for messages queued on a hot key: 9 bytes and one bit each.
 //!
 //! # Invariants
 //! 1. A key's chunks do not overlap: each holds, in ascending order, the sequences from its base to just below the next base.
 //! 2. No chunk is empty or larger than [`CHUNK`].
 //! 3. `seqs` holds exactly the sequences in the chunks, and none occurs twice.
 
-use std::{
-    ops::{Bound, Range},
-    sync::Arc,
-};
+use std::ops::Range;
+use std::sync::Arc;
 
 use imbl::OrdMap;
 use mortarmq_types::{KeyHash, Seq, TopicTime};
@@ -21,7 +19,10 @@ use crate::message_index::MessageMeta;
 pub(crate) struct Packed {
     /// The chunks, indexed by key and base.
     chunks: OrdMap<(KeyHash, Seq), Arc<Chunk>>,
+    /// The messages, each tagged with the first byte of its key, so that a search by sequence tries few keys.
     seqs: SeqSet,
+    /// The number of messages without a key.
+    keyless: u64,
     /// The total size of the messages.
     bytes: u64,
 }
@@ -54,10 +55,15 @@ struct Extra {
 
 /// Maximum messages per chunk, so that copying a chunk costs no more than copying a node of the enclosing maps.
 const CHUNK: usize = 256;
+const TAG_SHIFT: u32 = u64::BITS - u8::BITS;
 
 impl Packed {
     pub(crate) const fn len(&self) -> u64 {
         self.seqs.len()
+    }
+
+    pub(crate) const fn keyless(&self) -> u64 {
+        self.keyless
     }
 
     pub(crate) const fn bytes(&self) -> u64 {
@@ -85,22 +91,43 @@ impl Packed {
 
     /// The lowest message of a key.
     pub(crate) fn first_of(&self, key: KeyHash) -> Option<Seq> {
-        if self.chunks.is_empty() {
-            // Fast path for the common case: this runs for every lease, and an iterator would allocate.
-            return None;
-        }
-        let ((_, base), chunk) = self.chunks.range((key, Seq::ZERO)..=(key, Seq::MAX)).next()?;
+        let ((_, base), chunk) = self.chunks.get_next(&(key, Seq::ZERO)).filter(|((found, _), _)| *found == key)?;
         Some(base.plus(u64::from(chunk.items[0].0)))
     }
 
-    /// The distinct keys that have packed messages.
+    /// The distinct keys that have packed messages, in ascending order.
     pub(crate) fn keys(&self) -> impl Iterator<Item = KeyHash> {
-        let first = self.chunks.get_min().map(|((key, _), _)| *key);
-        let next = |key: &KeyHash| {
-            let behind = (Bound::Excluded((*key, Seq::MAX)), Bound::Unbounded);
-            self.chunks.range(behind).next().map(|((key, _), _)| *key)
+        self.keys_from(KeyHash::NONE)
+    }
+
+    fn keys_from(&self, lowest: KeyHash) -> impl Iterator<Item = KeyHash> {
+        let first = self.chunks.get_next(&(lowest, Seq::ZERO)).map(|((key, _), _)| *key);
+        std::iter::successors(first, |key| self.chunks.get_next(&(*key, Seq::MAX)).map(|((key, _), _)| *key))
+    }
+
+    /// The key of a packed message.
+    pub(crate) fn key_of(&self, seq: Seq) -> Option<KeyHash> {
+        let tag = self.seqs.tag_of(seq)?;
+        let has_message = |key: &KeyHash| {
+            self.base_of(*key, seq).is_some_and(|base| self.chunks[&(*key, base)].place_of(base, seq).is_ok())
         };
-        std::iter::successors(first, next)
+        self.keys_from(KeyHash::new(u64::from(tag) << TAG_SHIFT)).find(has_message)
+    }
+
+    /// The number of messages of a key. It stops counting once it has reached `enough`.
+    pub(crate) fn count_of(&self, key: KeyHash, enough: u64) -> u64 {
+        if !key.is_some() {
+            return self.keyless;
+        }
+
+        let mut count = 0;
+        for (_, chunk) in self.chunks.range((key, Seq::ZERO)..=(key, Seq::MAX)) {
+            count += chunk.items.len() as u64;
+            if count >= enough {
+                break;
+            }
+        }
+        count
     }
 
     /// All messages, by key and then by sequence.
@@ -119,13 +146,14 @@ impl Packed {
 
     /// Adds a message, and returns whether its sequence is new.
     pub(crate) fn insert(&mut self, waiting: Waiting) -> bool {
-        if !self.seqs.insert(waiting.seq) {
+        if !self.seqs.insert(waiting.seq, (waiting.fact.key_hash.get() >> TAG_SHIFT) as u8) {
             return false;
         }
         let base = self.chunk_for(waiting.fact.key_hash, waiting.seq);
         let chunk = self.chunks.get_mut(&(waiting.fact.key_hash, base)).expect("found or created above");
         Arc::make_mut(chunk).insert(base, waiting);
         self.bytes += u64::from(waiting.fact.size_bytes);
+        self.keyless += u64::from(!waiting.fact.key_hash.is_some());
         true
     }
 
@@ -135,13 +163,9 @@ impl Packed {
         self.remove(key, seq)
     }
 
-    /// Removes a message by sequence alone. Searches every key that has packed messages.
+    /// Removes a message by sequence alone.
     pub(crate) fn take(&mut self, seq: Seq) -> Option<Waiting> {
-        if !self.contains(seq) {
-            return None;
-        }
-        let keys: Vec<KeyHash> = self.keys().collect();
-        keys.into_iter().find_map(|key| self.remove(key, seq))
+        self.remove(self.key_of(seq)?, seq)
     }
 
     fn remove(&mut self, key: KeyHash, seq: Seq) -> Option<Waiting> {
@@ -155,6 +179,7 @@ impl Packed {
             Arc::make_mut(chunk).remove(place);
         }
         self.bytes -= u64::from(waiting.fact.size_bytes);
+        self.keyless -= u64::from(!key.is_some());
         let was_there = self.seqs.remove(seq);
         assert!(was_there, "invariant 3: packed message {seq} is not in the sequence set");
         Some(waiting)
@@ -162,7 +187,7 @@ impl Packed {
 
     /// The base of the chunk in which a message of this sequence would be.
     fn base_of(&self, key: KeyHash, seq: Seq) -> Option<Seq> {
-        self.chunks.range((key, Seq::ZERO)..=(key, seq)).next_back().map(|((_, base), _)| *base)
+        self.chunks.get_prev(&(key, seq)).filter(|((found, _), _)| *found == key).map(|((_, base), _)| *base)
     }
 
     /// The base of a chunk that has free capacity and whose offset range covers the message. Creates the chunk if

@@ -233,7 +233,7 @@ fn delay(ms: impl Strategy<Value = u64>) -> impl Strategy<Value = Delay> {
     (ms, prop_oneof![8 => Just(100_u64), 1 => 0_u64..3]).prop_map(|(ms, deferrals_max)| Delay { ms, deferrals_max })
 }
 
-fn job_command() -> impl Strategy<Value = Command> {
+pub(super) fn job_command() -> impl Strategy<Value = Command> {
     let ms = prop_oneof![2 => Just(0_u64), 3 => 1_u64..1500, 1 => Just(30_000)];
     prop_oneof![
         40 => command(),

@@ -3,6 +3,7 @@
 //!
 //! A failure prints the shortest failing history found. `PROPTEST_RNG_SEED=N` tries other histories.
 
+mod fair;
 mod jobs;
 mod moves;
 mod naive;
@@ -355,6 +356,7 @@ impl Pair<'_> {
             alone,
             is_exempt: false,
             visibility: is_visibility.then_some(visibility),
+            rivals: Default::default(),
         };
         let to = self.model.position.saturating_add(known).min(self.model.last_seq());
         let (mut real, mut model) = (LeaseOutcome::default(), LeaseOutcome::default());
@@ -653,6 +655,7 @@ fn rules() -> impl Strategy<Value = PathRules> {
             max_in_flight,
             max_attempts,
             queue_end: None,
+            fair: None,
             exempt_retries,
         },
     )
@@ -668,15 +671,19 @@ fn delivery_does_what_the_naive_model_does() {
     }
 }
 
-/// Returns how often each case occurred, or the shortest failing history.
-fn run_histories(mut config: Config, command: impl Strategy<Value = Command>) -> Result<BTreeMap<String, u64>, String> {
+fn seeded(mut config: Config) -> Config {
     config.failure_persistence = None;
     if config.rng_seed == RngSeed::Random {
         config.rng_seed = RngSeed::Fixed(7188);
     }
+    config
+}
+
+/// Returns how often each case occurred, or the shortest failing history.
+fn run_histories(config: Config, command: impl Strategy<Value = Command>) -> Result<BTreeMap<String, u64>, String> {
     let seen = std::cell::RefCell::new(BTreeMap::new());
     let history = (1_u64..4, rules(), vec(command, 30..90));
-    let verdict = TestRunner::new(config).run(&history, |(start, rules, commands)| {
+    let verdict = TestRunner::new(seeded(config)).run(&history, |(start, rules, commands)| {
         let mut pair = Pair {
             real: PathPartition::new(Seq::new(start)),
             model: Model::new(start),

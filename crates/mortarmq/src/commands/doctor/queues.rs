@@ -1,7 +1,7 @@
-//! Finds work that will not move by itself: a full queue without a consumer, dead letters that their exchange has not taken, and
-//! a key whose first message never succeeds.
+//! Finds work that will not move by itself: a full queue without a consumer, dead letters that their exchange has not taken,
+//! a key whose first message never succeeds, and a backlog without keys under `keep_latest`.
 
-use mortarmq_admin_api::{GroupStats, GroupView, JobView, TopicView, total_backoff_ms};
+use mortarmq_admin_api::{GroupStats, GroupView, JobView, KeysView, TopicView, group_set_command, total_backoff_ms};
 use mortarmq_wire::ErrorCode;
 
 use super::Row;
@@ -20,8 +20,8 @@ fn findings(admin: &Admin) -> Result<Vec<Row>, Failure> {
         for group in &topic.groups {
             rows.extend(abandoned(&topic.topic, group));
 
-            for found in [unforwarded(admin, &topic.topic, group), failing_key(admin, &topic.topic, group)] {
-                match found {
+            for check in [unforwarded, failing_key, keyless_backlog] {
+                match check(admin, &topic.topic, group) {
                     Err(failure)
                         if matches!(failure.code(), Some(ErrorCode::UnknownTopic | ErrorCode::UnknownGroup)) => {}
                     found => rows.extend(found?),
@@ -82,6 +82,26 @@ fn failing_key(admin: &Admin, topic: &str, group: &GroupStats) -> Result<Option<
     let name = format!("{topic}/{}", group.group);
     let detail = format!("{name}: message {partition}:{sequence} has failed {} times, and its key waits", job.attempts);
     Ok(Some(Row::finding(CHECK, detail, format!("mortarmq groups set {} max_attempts=25", shell_word(name.as_ref())))))
+}
+
+fn keyless_backlog(admin: &Admin, topic: &str, group: &GroupStats) -> Result<Option<Row>, Failure> {
+    // A group that has superseded a message has keys.
+    if group.depth <= group.in_flight || group.dropped_by.contains_key("superseded") {
+        return Ok(None);
+    }
+    let view: GroupView = admin.get(Route { path: &["v1", "topics", topic, "groups", &group.group], query: &[] })?;
+    if view.settings.get("keep_latest").is_none_or(|value| *value == false) {
+        return Ok(None);
+    }
+
+    let path = ["v1", "topics", topic, "groups", &group.group, "keys"];
+    let KeysView { keys } = admin.get(Route { path: &path, query: &[] })?;
+    let has_no_keys = !keys.is_empty() && keys.iter().all(|row| row.key.as_deref() == Some(""));
+
+    let detail =
+        format!("{topic}/{}: keep_latest has no effect, because the waiting messages have no key", group.group);
+    let unset = group_set_command(topic, &group.group, &["keep_latest=false".to_owned()]);
+    Ok(has_no_keys.then(|| Row::finding(CHECK, detail, format!("{unset}      (or publish with keys)"))))
 }
 
 const CHECK: &str = "queues";

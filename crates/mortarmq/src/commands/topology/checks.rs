@@ -8,6 +8,7 @@ use mortarmq_server::{
 
 use super::model::{Settings, Topology};
 use super::plan::{Action, Change, Subject};
+use crate::commands::subscribe::DEAD_LETTERS;
 
 /// Checks the names and settings of a file.
 pub(super) fn check_values(wanted: &Topology, found: &Topology) -> Result<(), String> {
@@ -28,6 +29,9 @@ pub(super) fn check_values(wanted: &Topology, found: &Topology) -> Result<(), St
         for (group, settings) in &topic.groups {
             SettingsPatch::from_json(settings, Scope::Group)
                 .map_err(|error| format!("group {name}/{group}: {error}"))?;
+            if name.starts_with(DEAD_LETTERS) && settings.get("keep_latest").is_some_and(|value| *value == true) {
+                return Err(format!("group {name}/{group}: a group of a dead-letter topic cannot have keep_latest"));
+            }
         }
     }
     Ok(())

@@ -1,5 +1,8 @@
 //! The implicit group `default`, named groups, and order by key.
 
+mod demand;
+mod fair;
+mod latest;
 mod limits;
 
 use serde_json::{Value, json};

@@ -1,10 +1,10 @@
 //! The part of a job's status that only the ledger has: its last error, how it was settled, and its result.
 
 use bytes::Bytes;
-use mortarmq_admin_api::{JobView, MessageLocation};
+use mortarmq_admin_api::{JobView, MessageLocation, Successor};
 use mortarmq_calls::JobResponse;
 use mortarmq_delivery::DropReason;
-use mortarmq_shard::ledger::{LedgerError, LedgerEvent, LedgerKind};
+use mortarmq_shard::ledger::{LedgerError, LedgerEvent, LedgerKind, SUCCESSOR_PREFIX};
 use mortarmq_shard::link_event::LinkEvent;
 use mortarmq_shard::names::dead_letter_name;
 use mortarmq_types::{CommitIndex, PathId, Seq};
@@ -57,6 +57,13 @@ pub(super) fn add(
 
 fn set_end(view: &mut JobView, end: &LedgerEvent) {
     if let LedgerKind::Dropped(reason) = end.kind {
+        let successor = end.detail.strip_prefix(SUCCESSOR_PREFIX).filter(|_| reason == DropReason::Superseded);
+        view.superseded_by = successor.and_then(|text| text.parse().ok()).map(|sequence: u64| Successor {
+            id: None,
+            partition: view.partition,
+            offset: sequence.saturating_sub(1),
+            sequence,
+        });
         return set_dropped(view, reason);
     }
     let LedgerKind::Dead(death) = end.kind else {

@@ -24,6 +24,7 @@ use crate::admin::operations::unknown_group;
 use crate::admin::queries::{PEEK_MAX, Requester, check_message};
 use crate::api::envelope::key_and_size;
 use crate::api::output::{ReadJob, ReadResult};
+use crate::api::views::trace::message_id;
 use crate::base::{Base, Freshness};
 use crate::consume::Consumers;
 use crate::engine::Engine;
@@ -216,6 +217,9 @@ impl Admin {
         let mut is_complete = false;
         if let ReadResult::Trace { record, ledger } = result {
             is_complete = history::add(response, ledger, job.path(state), requester.position.commit_index).is_ok();
+            if let Some(successor) = &mut response.view.superseded_by {
+                successor.id = message_id(state, job.topic, job.partition, Seq::new(successor.sequence));
+            }
             if *is_trimmed && response.result.take_if(|result| !result.is_empty()).is_some() {
                 view::name(JobState::Settled).clone_into(&mut response.view.state);
             }

@@ -2,7 +2,7 @@
 
 use mortarmq_admin_api::{JobView, TraceStanding, WaitView};
 use mortarmq_calls::JobResponse;
-use mortarmq_delivery::{JobState, JobStatus, MessageIndex as _, Order};
+use mortarmq_delivery::{FairRules, JobState, JobStatus, MessageIndex as _, Order};
 use mortarmq_shard::State;
 use mortarmq_types::{KeyHash, TopicIncarnation};
 
@@ -113,8 +113,10 @@ fn command(verb: &str, job: &Job, sequence: u64) -> String {
 
 /// Whether the job's record must be read to find out if it waits for its key.
 pub(super) fn needs_key(state: &State, job: &Job, status: JobStatus) -> bool {
-    let is_ordered = job.path(state).is_some_and(|id| state.paths[&id].settings.rules().order == Order::Key);
-    status.state == JobState::Ready && is_ordered && cached_key(state, job).is_none()
+    let rules = job.path(state).map(|id| state.paths[&id].settings.rules());
+    let can_wait =
+        rules.is_some_and(|rules| rules.order == Order::Key || rules.fair.is_some_and(FairRules::is_limited));
+    status.state == JobState::Ready && can_wait && cached_key(state, job).is_none()
 }
 
 fn cached_key(state: &State, job: &Job) -> Option<KeyHash> {

@@ -38,7 +38,7 @@ pub(crate) fn topic_stats(
         retention_holds: retention_holds(state, topic, now),
         partitions,
         unread: super::topics::unread_messages(topic),
-        groups: topic.paths.values().map(|id| group_stats(state, &state.paths[id])).collect(),
+        groups: topic.paths.values().map(|id| group_stats(state, &state.paths[id], now)).collect(),
         forwarding: topic.settings.dead_letter_exchange().map(|_| ForwardingStats {
             ttl_ms: topic.settings.get(Setting::TtlMs),
             unforwarded: state.dead_letters_of(id).map_or(0, |dead_letters| unforwarded(state, dead_letters)),
@@ -59,7 +59,7 @@ fn unforwarded(state: &State, id: TopicIncarnation) -> u64 {
     passed.saturating_sub(partitions.map(|(_, partition)| partition.dropped_by(DropReason::Redriven)).sum())
 }
 
-pub(crate) fn group_stats(state: &State, path: &Path) -> GroupStats {
+pub(crate) fn group_stats(state: &State, path: &Path, now: ClusterTime) -> GroupStats {
     let topic = &state.topics[&path.topic];
     let counters = state.counters(path);
     let dropped =
@@ -106,6 +106,7 @@ pub(crate) fn group_stats(state: &State, path: &Path) -> GroupStats {
             .map(|cause| (cause.word().to_owned(), retries(*cause)))
             .collect(),
         consumers: None,
+        demand: Some(state.demand(path, now).total()),
         state: String::new(),
         partitions,
     }

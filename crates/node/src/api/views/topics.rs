@@ -3,7 +3,6 @@
 use mortarmq_admin_api::{JsonText, TopicPartitionView, TopicSummary, TopicView, total_backoff_ms};
 use mortarmq_calls::{Settings, TopicsView};
 use mortarmq_shard::family::Entity;
-use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{Setting, State, Topic};
 use mortarmq_types::TopicIncarnation;
 
@@ -32,7 +31,7 @@ pub(crate) fn list(state: &State) -> TopicsView {
 pub(super) fn settings(state: &State, topic: &Topic) -> Settings {
     let mut settings: Settings = Setting::ALL
         .iter()
-        .filter(|setting| setting.scope() == Scope::Topic || **setting != Setting::Type)
+        .filter(|setting| **setting != Setting::Type && !setting.is_only_of_groups())
         .filter(|setting| state.defaults().supports(**setting))
         .chain(topic.has_priorities().then_some(&Setting::MaxPriority))
         .map(|setting| (setting.key().to_owned(), setting.show(state.topic_setting(topic, *setting))))

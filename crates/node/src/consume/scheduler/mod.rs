@@ -119,7 +119,7 @@ impl Consumers {
 
         if published == 0 && !has_supply(engine, id) {
             self.dispatch_mut().pulls.mark_checked(id);
-            if !is_evicting_backlog(&engine.base, id) {
+            if !needs_backlog(&engine.base, id) {
                 engine.reads.forget_path(id);
             }
             return 0;
@@ -301,7 +301,13 @@ impl Consumers {
         let path = &engine.base.state().paths[&id];
         let rules = path.settings.rules();
         let is_free = rules.order == Order::None && rules.max_in_flight == 0 && rules.max_acked_ahead == 0;
-        if !is_free || path.is_limited() || path.assignment.is_some() || engine.base.is_segment_writer_behind() {
+        let limits_keys = path.settings.limits_keys();
+        if !is_free
+            || limits_keys
+            || path.is_limited()
+            || path.assignment.is_some()
+            || engine.base.is_segment_writer_behind()
+        {
             return 0;
         }
 
@@ -335,10 +341,11 @@ impl Consumers {
     }
 }
 
-/// Whether evictions may need the index entries that were read for a group, even if it can lease nothing.
-fn is_evicting_backlog(base: &Base, id: PathId) -> bool {
+/// Whether evicting or looking ahead may need the index entries that were read for a group, even if it can lease nothing.
+fn needs_backlog(base: &Base, id: PathId) -> bool {
     let state = base.state();
-    state.is_evicted(&state.paths[&id]) && in_flight::lagging_partitions(base, id) > 0
+    let path = &state.paths[&id];
+    (state.is_evicted(path) || path.settings.takes_turns()) && in_flight::lagging_partitions(base, id) > 0
 }
 
 /// The number of receivers that a shared group has messages for.

@@ -82,13 +82,14 @@ fn supply_in(engine: &Engine, id: PathId, path: &Path, number: usize) -> Option<
         return None;
     }
 
-    let mut messages = own.ready_messages();
+    let isolated = own.leasable_alone();
+    let mut messages = own.leasable_together() + isolated;
     if own.has_room(&rules) {
         let now = state.now(&state.topics[&path.topic]).delay;
         let due = stored.schedule.places_after(own.due_position()).take_while(|at| at.due <= now);
         messages += due.take(STEPS_MAX as usize).count() as u64;
     }
-    let mut consumers = messages - own.ready_alone();
+    let mut consumers = messages - isolated;
 
     let partition = Partition::from_index(number);
     let is_lagging = own.position() < stored.facts.base();
@@ -111,8 +112,7 @@ fn supply_in(engine: &Engine, id: PathId, path: &Path, number: usize) -> Option<
         consumers += unblocked.min(settled);
     }
 
-    let supply =
-        Supply { messages: messages.min(capacity), consumers: consumers.min(capacity), isolated: own.ready_alone() };
+    let supply = Supply { messages: messages.min(capacity), consumers: consumers.min(capacity), isolated };
     (messages > 0).then_some(PartitionSupply { partition, supply, is_lagging })
 }
 

@@ -427,6 +427,19 @@ fn pause_keeps_its_encoding() {
 }
 
 #[test]
+fn look_ahead_keeps_its_encoding() {
+    let golden: &[u8] = b"\x43\0\0\0\0\0\0\0\x07\0\x02\0";
+    let command = Command::LookAhead(crate::command::LookAhead {
+        path: PathId::new(7),
+        partition: Partition::new(2),
+        range: None,
+    });
+
+    assert_eq!(super::decode(golden.into()), Ok(command));
+    assert!((0..golden.len()).all(|end| super::decode(golden[..end].into()).is_err()));
+}
+
+#[test]
 fn cluster_id_keeps_its_encoding() {
     let commands = [Command::SetClusterId(*b"0123456789abcdef")];
     let bytes = batch_of(&commands);

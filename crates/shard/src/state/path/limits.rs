@@ -7,7 +7,7 @@
 //! 1. A delivery counts for at least `rate_interval_ms`, so no window of that length has more than `rate_limit`.
 //! 2. Buckets ascend in time, and there are at most `BUCKETS_MAX`.
 
-use mortarmq_delivery::Now;
+use mortarmq_delivery::{DOWNTIME_MAX_MS, Now};
 use mortarmq_types::{LeaseTime, TopicTime, mutant};
 
 use super::Path;
@@ -141,10 +141,6 @@ impl Bucket {
 const SLOTS: u64 = 64;
 /// Only changes of the settings can make a window reach this many buckets.
 pub(crate) const BUCKETS_MAX: usize = 128;
-/// The window stops for this much downtime, because deliveries from just before a failover may reach their consumers only
-/// after it. It cannot stop for all of it: a restart declares the whole time since the last batch, which may be most of a day.
-const DOWNTIME_MAX_MS: u64 = 10_000;
-
 #[cfg(test)]
 mod tests {
     use super::{BUCKETS_MAX, LeaseTime, Now, Rate, RateWindow, TopicTime};

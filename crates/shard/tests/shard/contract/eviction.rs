@@ -67,11 +67,15 @@ fn p4_limits_hold_in_random_histories() {
 }
 
 impl History {
-    /// A history with the group `default`. Half of them replay the rules of apply version 3.
+    /// A history with the group `default`. Half of them replay the rules of apply version 3, and a quarter are fair.
     fn new(seed: u64) -> Self {
         let mut history =
             Self::without_group(seed, Defaults { apply_version: 3 + (seed % 2) as u32, ..Defaults::BUILD });
         history.run(&create_group("default"));
+        if seed % 4 == 3 {
+            let settings = SettingsPatch::of(vec![(Setting::Fair, 1)]);
+            history.run(&Command::ChangeTopic(ChangeTopic { topic: TOPIC, settings }));
+        }
         history
     }
 

@@ -48,10 +48,8 @@ impl World {
                 (of_topic(settings([(Setting::Partitions, count)]), Settings::new(), &mut rng), PARTITIONS_ADDED)
             }
             Change::ChangeGroup => {
-                let group = usize::try_from(rng.below(plan.groups.len() as u64)).expect("few");
-                let group = &mut plan.groups[group];
+                let group = pick_limited(plan, &mut rng);
                 group.may_have_changed = true;
-                group.is_unlimited = false;
                 let (settings, group) = (group_settings(group, &mut rng), group.name.clone());
                 (AdminOperation::ChangeGroup { topic: name, group, settings }, "group settings changed")
             }
@@ -62,6 +60,10 @@ impl World {
             Change::LimitGroup => {
                 let group = rng.pick(&plan.groups).name.clone();
                 (AdminOperation::ChangeGroup { topic: name, group, settings: random_limits(&mut rng) }, "group limited")
+            }
+            Change::LimitKeys => {
+                let group = pick_limited(plan, &mut rng).name.clone();
+                return self.limit_keys(id, group, &mut rng);
             }
             Change::ChangeRules => change_rules(id, plan, &mut rng),
             Change::SetSchedules => return self.set_schedules(),
@@ -119,6 +121,13 @@ impl World {
             self.fail(format!("a valid change was rejected: {failure:?}"));
         }
     }
+}
+
+/// Chooses a group that is about to get limits.
+fn pick_limited<'a>(plan: &'a mut TopicPlan, rng: &mut Rng) -> &'a mut GroupPlan {
+    let number = usize::try_from(rng.below(plan.groups.len() as u64)).expect("few");
+    plan.groups[number].is_unlimited = false;
+    &mut plan.groups[number]
 }
 
 fn change_rules(topic: TopicIncarnation, plan: &mut TopicPlan, rng: &mut Rng) -> (AdminOperation, &'static str) {

@@ -1,20 +1,20 @@
-//! The operator pauses, resumes and limits groups. Pauses and resumes enter the history.
+//! The operator pauses, resumes and limits groups. Pauses, resumes and limits per key enter the history.
 
 use std::borrow::Cow;
 
 use mortarmq_history::{Mark, Operate, OperateKind, Outcome, Record};
-use mortarmq_node::{AdminOperation, Call, CallReply, Settings};
+use mortarmq_node::{AdminOperation, Call, Settings};
 use mortarmq_shard::Setting;
 use mortarmq_types::TopicIncarnation;
 use mortarmq_util::Rng;
 
 use super::changes::settings;
 use crate::history::path_name;
-use crate::world::{Caller, World};
+use crate::world::{Caller, Replied, World};
 
-/// A pause or resume in flight.
+/// A pause, a resume or a change of the limits per key, in flight.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PauseCall {
+pub(crate) struct GroupCall {
     topic: TopicIncarnation,
     group: usize,
     mark: Mark,
@@ -22,16 +22,45 @@ pub(crate) struct PauseCall {
 }
 
 impl World {
-    pub(super) fn set_paused(&mut self, topic: TopicIncarnation, name: String, is_paused: bool) {
-        let plan = self.topics.get(self.topics.incarnation(topic).expect("a topic of the plan").topic);
-        let group = plan.groups.iter().position(|group| group.name == name).expect("a group of the plan");
-        let operation = AdminOperation::SetPaused { topic: plan.name.clone(), group: name, is_paused };
-
+    pub(super) fn set_paused(&mut self, topic: TopicIncarnation, group: String, is_paused: bool) {
         let mark = if is_paused { Mark::Pause } else { Mark::Resume };
-        self.call(Caller::Pause(PauseCall { topic, group, mark, call_ns: self.now_ns() }), Call::Admin(operation));
+        self.change_group(topic, group, mark, |topic, group| AdminOperation::SetPaused { topic, group, is_paused });
     }
 
-    pub(crate) fn pause_replied(&mut self, call: PauseCall, reply: &CallReply) {
+    pub(super) fn limit_keys(&mut self, topic: TopicIncarnation, group: String, rng: &mut Rng) {
+        let max_leases = *rng.pick(&[0, 0, 0, 1, 3]);
+        let settings = settings([
+            (Setting::Fair, rng.below(4).min(1)),
+            (Setting::MaxLeasesPerKey, max_leases.into()),
+            (Setting::KeyIntervalMs, *rng.pick(&[0, 0, 0, 20, 200])),
+            (Setting::KeepLatest, rng.one_in(4).into()),
+        ]);
+
+        let operation = |topic, group| AdminOperation::ChangeGroup { topic, group, settings };
+        self.change_group(topic, group, Mark::LimitKeys(max_leases), operation);
+    }
+
+    fn change_group(
+        &mut self,
+        topic: TopicIncarnation,
+        name: String,
+        mark: Mark,
+        operation: impl FnOnce(String, String) -> AdminOperation,
+    ) {
+        let plan = self.topics.get(self.topics.incarnation(topic).expect("a topic of the plan").topic);
+        let group = plan.groups.iter().position(|group| group.name == name).expect("a group of the plan");
+
+        let call = Call::Admin(operation(plan.name.clone(), name));
+        self.call(Caller::Group(GroupCall { topic, group, mark, call_ns: self.now_ns() }), call);
+    }
+
+    pub(crate) fn group_changed(&mut self, call: GroupCall, replied: &Replied) {
+        let reply = &replied.reply;
+        let limits_keys = matches!(call.mark, Mark::LimitKeys(_));
+        if limits_keys {
+            self.changed("keys limited", reply);
+        }
+
         let Some(path) = path_name(&self.topics, call.topic, Some(call.group)) else { return };
         let outcome = match &reply.result {
             Ok(_) => Outcome::Ok,
@@ -39,7 +68,8 @@ impl World {
             Err(_) => Outcome::Unknown,
         };
 
-        let position = reply.result.is_ok().then_some(reply.position);
+        // The first attempt of a retried call may have set the limit before the reply's position.
+        let position = (reply.result.is_ok() && !(limits_keys && replied.may_be_retried)).then_some(reply.position);
         let record = Record::Operate(Operate {
             client: Some(Cow::Borrowed("operator")),
             kind: OperateKind::Revoke,
@@ -57,7 +87,9 @@ impl World {
     /// Resumes every group and removes its limits, so that it drains in time.
     pub(crate) fn lift_limits(&mut self) {
         let Some(state) = self.main_node().map(|node| node.shard().state()) else { return };
-        let limited = state.paths.values().filter(|path| path.is_limited());
+        let has_intervals = state.defaults().supports(Setting::KeyIntervalMs);
+        let limited =
+            state.paths.values().filter(|path| path.is_limited() || path.settings.get(Setting::KeyIntervalMs) != 0);
         let limited: Vec<_> = limited
             .map(|path| (path.topic, state.topics[&path.topic].name.clone(), path.group.clone(), path.is_paused))
             .collect();
@@ -66,7 +98,10 @@ impl World {
             if is_paused {
                 self.set_paused(incarnation, group, false);
             } else {
-                let settings = settings([(Setting::RateLimit, 0), (Setting::MaxLeases, 0)]);
+                let mut settings = settings([(Setting::RateLimit, 0), (Setting::MaxLeases, 0)]);
+                if has_intervals {
+                    settings.insert(Setting::KeyIntervalMs.key().to_owned(), 0.into());
+                }
                 self.call(Caller::Nobody, Call::Admin(AdminOperation::ChangeGroup { topic, group, settings }));
             }
         }

@@ -134,7 +134,10 @@ impl World {
 
         let state = self.newest_state()?;
         let id = *state.topics.get(&receive.group.topic)?.paths.get(&receive.group.name)?;
-        if state.paths[&id].is_limited() || self.limit_watch.was_limited(id, open.began_us) {
+        if state.paths[&id].is_limited()
+            || state.paths[&id].settings.limits_keys()
+            || self.limit_watch.was_limited(id, open.began_us)
+        {
             return None;
         }
 

@@ -16,7 +16,7 @@ use super::event::{Client, Event, Input};
 use super::fleet::HostInput;
 use crate::clients::inspector::Inspection;
 use crate::clients::mover::MoverCall;
-use crate::clients::operator::limits::PauseCall;
+use crate::clients::operator::limits::GroupCall;
 use crate::clients::router::RouterCall;
 use checks::Available;
 
@@ -54,7 +54,7 @@ pub(crate) enum Caller {
     },
     Mover(MoverCall),
     Router(RouterCall),
-    Pause(PauseCall),
+    Group(GroupCall),
     Inspector(Inspection),
     /// Only the checks of every call look at the reply.
     Nobody,
@@ -282,7 +282,7 @@ impl World {
             Caller::Result { wait } => self.wait_ended(wait, &replied),
             Caller::Job { change } => self.job_changed(change, &replied),
             Caller::Link { change } => self.link_changed(change, &replied.reply),
-            Caller::Pause(call) => self.pause_replied(call, &replied.reply),
+            Caller::Group(call) => self.group_changed(call, &replied),
             Caller::Router(call) => self.router_replied(call, replied),
             Caller::Mover(call) => self.mover_replied(call, replied.reply.result),
             Caller::Client(Client::Script) | Caller::Nobody => {}

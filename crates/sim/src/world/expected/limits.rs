@@ -1,11 +1,14 @@
-//! No group exceeds its `rate_limit` or `max_leases`. The leases are counted here, outside the nodes, so the count outlasts their
-//! crashes. The checker covers pauses.
+//! No group exceeds its `rate_limit`, `max_leases` or limits per key. The leases are counted here, outside the nodes, so the count
+//! outlasts their crashes. The checker covers pauses. A group whose demand is 0 has nothing to give a consumer.
 
 use std::collections::BTreeMap;
 
+use mortarmq_delivery::{Entry, FairRules, PathPartition};
+use mortarmq_node::Node;
 use mortarmq_shard::{Path, Setting};
-use mortarmq_types::{ClusterTime, CommitIndex, DeliveryId, PathId};
+use mortarmq_types::{ClusterTime, CommitIndex, DeliveryId, KeyHash, PathId};
 
+use super::reasons::Waiter;
 use crate::world::World;
 
 /// The newest committed state that has been checked, and the groups that have been limited.
@@ -22,6 +25,9 @@ struct Group {
     limits: [u64; 3],
     /// For each delivery under these limits, the earliest time at which it can have been leased.
     deliveries: Vec<ClusterTime>,
+    key_rules: Option<FairRules>,
+    /// The same for the last lease of each key under these rules, by partition.
+    last_leases: BTreeMap<(usize, KeyHash), ClusterTime>,
     /// When its pause and limits ended; `u64::MAX` while they last.
     limited_until_us: u64,
 }
@@ -45,10 +51,12 @@ impl World {
 
         let mut fault = None;
         for (id, path) in state.paths.iter() {
-            if path.is_limited() {
+            fault = fault.or_else(|| check_demand(&process.node, path));
+            if path.is_limited() || path.settings.limits_keys() {
                 let group = watch.groups.entry(*id).or_default();
                 group.limited_until_us = u64::MAX;
                 fault = fault.or(group.check(path, watch.last_delivery, watch.time, state.time));
+                fault = fault.or(group.check_keys(path, watch.last_delivery, watch.time, state.time));
             } else if let Some(group) = watch.groups.get_mut(id) {
                 *group = Group { limited_until_us: group.limited_until_us.min(self.now_us), ..Group::default() };
             }
@@ -89,6 +97,59 @@ impl Group {
         (new > 0 && max_leases != 0 && leased > max_leases)
             .then(|| format!("a group has {leased} leases, but max_leases is {max_leases}"))
     }
+
+    /// As [`Self::check`], for each key.
+    fn check_keys(&mut self, path: &Path, known: DeliveryId, since: ClusterTime, now: ClusterTime) -> Option<String> {
+        let rules = path.settings.rules().fair;
+        if std::mem::replace(&mut self.key_rules, rules) != rules {
+            self.last_leases.clear();
+            return None;
+        }
+        let FairRules { max_leases, interval_ms, .. } = rules?;
+
+        for (number, partition) in path.partitions.made() {
+            let is_new =
+                |entry: &Entry| entry.key_hash.is_some() && entry.lease().is_some_and(|it| it.delivery_id > known);
+            for key in partition.unsettled().filter(|(_, entry)| is_new(entry)).map(|(_, entry)| entry.key_hash) {
+                let leased = leases_of_key(partition, key);
+                if max_leases != 0 && leased > max_leases.into() {
+                    return Some(format!("a key has {leased} leases, but max_leases_per_key is {max_leases}"));
+                }
+                if self
+                    .last_leases
+                    .insert((number, key), since)
+                    .is_some_and(|last| now.since_ms(last) < interval_ms.into())
+                {
+                    return Some(format!("a key has two leases within its key_interval_ms of {interval_ms}"));
+                }
+            }
+        }
+        None
+    }
+}
+
+/// Describes a lease or a message that a demand of 0 leaves out.
+fn check_demand(node: &Node, path: &Path) -> Option<String> {
+    let state = node.shard().state();
+    let (topic, rules) = (&state.topics[&path.topic], path.settings.rules());
+    if state.demand(path, state.time).total() > 0 {
+        return None;
+    }
+    if leases(path).next().is_some() {
+        return Some("a group has a lease, but its demand is 0".to_owned());
+    }
+
+    let free = path.partitions_of(topic).filter(|_| !path.is_paused).find_map(|(deliveries, stored)| {
+        let waiter = Waiter { node, path, deliveries, stored, member: None, is_corrupt: false };
+        waiter
+            .first_free()
+            .filter(|seq| !deliveries.is_moving() && (*seq < deliveries.position() || deliveries.may_offer(&rules)))
+    });
+    free.map(|seq| format!("message {seq} of {}/{} can be leased, but the demand is 0", topic.name, path.group))
+}
+
+pub(super) fn leases_of_key(partition: &PathPartition, key: KeyHash) -> u64 {
+    partition.unsettled().filter(|(_, entry)| entry.key_hash == key && entry.lease().is_some()).count() as u64
 }
 
 /// The live leases of a group, from the states of its messages.

@@ -38,7 +38,11 @@ impl Waiter<'_> {
             WaitReason::Unreadable => named == Some(&MessageState::Held),
             WaitReason::StateEntriesMax => reaches(state.entries(), state.defaults().state_entries_max),
             WaitReason::MaxAckedAhead => reaches(self.settled_ahead(), setting(Setting::MaxAckedAhead)),
-            WaitReason::MaxPassedOver => reaches(self.entries().count() as u64, setting(Setting::MaxPassedOver)),
+            WaitReason::MaxPassedOver => {
+                let (limit, intervals) = (setting(Setting::MaxPassedOver), self.deliveries.intervals());
+                reaches(self.entries().count() as u64 + intervals, limit)
+                    || (intervals >= limit && wait.limit == Some(limit))
+            }
             WaitReason::HotKeyLimit => reaches(self.deliveries.packed(), 1 << 20),
             WaitReason::HolderLimit => reaches(leases(), 1 << 16),
             WaitReason::Paused => self.path.is_paused,
@@ -59,6 +63,7 @@ impl Waiter<'_> {
                 higher > u64::from(wait.partition.get()) && self.is_stuck(usize::try_from(higher).expect("a partition"))
             }),
             WaitReason::Isolation => self.is_excluded_by_isolation(wait.seq.is_some()),
+            WaitReason::MaxLeasesPerKey | WaitReason::KeyInterval => self.limits_key(wait),
             WaitReason::KeyOrder => wait.seq.is_some_and(|seq| self.blocks_key(seq)),
             WaitReason::Backoff => {
                 let has_timer = |due| {
@@ -81,17 +86,23 @@ impl Waiter<'_> {
         }
     }
 
-    /// A message that none of the reasons accounts for. Those from `KeyOrder` on say nothing about a message that is ready.
+    /// A message that none of the reasons accounts for. Those from `MaxLeasesPerKey` on concern only some messages.
     pub(super) fn unexplained(&self, waits: &[Wait]) -> Option<Seq> {
-        if waits.iter().any(|wait| wait.reason < WaitReason::KeyOrder && wait.reason != WaitReason::Unreadable) {
+        if waits.iter().any(|wait| wait.reason < WaitReason::MaxLeasesPerKey && wait.reason != WaitReason::Unreadable) {
             return None;
         }
+        self.first_free()
+    }
 
+    /// A message that waits neither for its key nor for a time.
+    pub(super) fn first_free(&self) -> Option<Seq> {
         // The first message of each key, unless the key is busy.
         let mut heads: BTreeMap<KeyHash, Option<Seq>> = BTreeMap::new();
         let is_ordered = self.path.settings.rules().order == Order::Key;
         for (seq, entry) in self.deliveries.unsettled() {
-            let is_waiting = matches!(entry.state, MessageState::Waiting { .. });
+            let is_waiting = matches!(entry.state, MessageState::Waiting { .. })
+                && !self.is_at_lease_limit(entry.key_hash)
+                && !self.is_in_interval(entry.key_hash);
             if is_waiting && !(is_ordered && entry.key_hash.is_some()) {
                 return Some(seq);
             }
@@ -111,6 +122,31 @@ impl Waiter<'_> {
         };
         let mut backlog = (self.deliveries.position().get()..=self.stored.last_seq.get()).map(Seq::new);
         heads.into_values().flatten().next().or_else(|| backlog.find(is_new))
+    }
+
+    /// Whether the key of the message that a wait names is at the limit that it states.
+    fn limits_key(&self, wait: &Wait) -> bool {
+        let Some(rules) = self.path.settings.rules().fair else { return false };
+        let key = wait.seq.and_then(|seq| self.deliveries.lease_of(seq)).map(|entry| entry.key_hash);
+
+        if wait.reason == WaitReason::MaxLeasesPerKey {
+            return wait.limit == Some(rules.max_leases.into()) && key.is_some_and(|key| self.is_at_lease_limit(key));
+        }
+        let is_resting =
+            |entry: &Entry| key.is_none_or(|key| key == entry.key_hash) && self.is_in_interval(entry.key_hash);
+        wait.limit == Some(rules.interval_ms.into()) && self.entries().any(is_resting)
+    }
+
+    fn is_at_lease_limit(&self, key: KeyHash) -> bool {
+        let limit = self.path.settings.rules().fair.map_or(0, |rules| u64::from(rules.max_leases));
+        limit != 0 && key.is_some() && super::limits::leases_of_key(self.deliveries, key) >= limit
+    }
+
+    /// Whether a key's interval is running, with a timer that will end it.
+    fn is_in_interval(&self, key: KeyHash) -> bool {
+        let state = self.node.shard().state();
+        let end = state.clock_of(self.path.topic).timer(self.deliveries.interval_end(key, self.now()));
+        end.is_some_and(|end| state.next_due().is_some_and(|timer| timer <= end))
     }
 
     /// Whether a partition holds back lower priorities although it delivers nothing to this consumer.

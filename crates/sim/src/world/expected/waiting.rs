@@ -100,7 +100,8 @@ fn find_unexplained(node: &Node, consumers: &BTreeSet<Consumer>, is_corrupt: boo
 /// Whether a `Deliver` for a member, or for a receive if there is none, would make progress in a partition.
 fn is_deliverable(state: &State, path: &Path, number: usize, member: Option<MemberId>) -> bool {
     let (partition, stored, rules) = (&path.partitions[number], stored(state, path, number), path.settings.rules());
-    let is_at_limit = rules.max_in_flight != 0 && partition.in_flight() >= u64::from(rules.max_in_flight);
+    let limits = [rules.max_in_flight, if rules.fair.is_some() { rules.max_passed_over } else { 0 }];
+    let is_at_limit = limits.into_iter().any(|limit| limit != 0 && partition.in_flight() >= u64::from(limit));
     let is_of_another = member.is_some_and(|member| !path.may_receive(member, number));
     if is_at_limit || is_of_another || partition.is_moving() || state.entries() >= state.defaults().state_entries_max {
         return false;
@@ -117,7 +118,7 @@ fn is_deliverable(state: &State, path: &Path, number: usize, member: Option<Memb
     }
     let now = state.now(&state.topics[&path.topic]);
     let is_due = stored.schedule.places_after(partition.due_position()).next().is_some_and(|at| at.due <= now.delay);
-    partition.ready_messages() > partition.ready_alone()
+    partition.leasable_together() > 0
         || (partition.position() <= stored.last_seq && partition.may_offer(&rules))
         || (is_due && partition.has_room(&rules))
         || (partition.has_alone(&rules, true) && isolated_with().next().is_none())

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::json;
 
+use super::fair::work;
 use crate::http::LONG;
-use crate::http::client::{Api, assert_fields, handle};
+use crate::http::client::assert_fields;
 use crate::sqs;
 use crate::support::{Cluster, wait_for};
 
@@ -131,26 +132,6 @@ const RATE_LIMIT: usize = 40;
 const INTERVAL_MS: u64 = 2000;
 const MAX_LEASES: usize = 4;
 
-/// A delivery as its worker saw it. The lease was granted between `asked` and `received`.
-struct Job {
-    asked: Instant,
-    received: Instant,
-    /// When its ack was sent, if that was confirmed. The lease lasted at least until then.
-    held_until: Option<Instant>,
-}
-
-fn work(api: &Api) -> Option<Job> {
-    let asked = Instant::now();
-    let response = api.try_send("GET", "/v1/topics/jobs/consume?wait=50ms", &[]).ok();
-    let received = Instant::now();
-    std::thread::sleep(Duration::from_millis(30));
-    let message = response.filter(|response| response.status == 200)?.json();
-
-    let finished = Instant::now();
-    let ack = api.try_send("POST", &format!("/v1/topics/jobs/ack?receipt_handle={}", handle(&message)), &[]);
-    Some(Job { asked, received, held_until: ack.is_ok_and(|ack| ack.status == 204).then_some(finished) })
-}
-
 #[test]
 fn limits_hold_across_leader_kills() {
     let kills: usize = std::env::var("MORTARMQ_KILL_ROUNDS").map_or(2, |text| text.parse().expect("a number"));
@@ -173,7 +154,7 @@ fn limits_hold_across_leader_kills() {
         for api in apis.iter().cycle().take(10) {
             scope.spawn(|| {
                 while !is_done.load(Ordering::Relaxed) {
-                    let job = work(api);
+                    let job = work(api, Duration::from_millis(30));
                     jobs.lock().unwrap().extend(job);
                 }
             });

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_delivery::{Death, DropReason, JobState};
-use mortarmq_shard::command::{CreateTopic, Deliver, Evict, Forward, Settle};
+use mortarmq_shard::command::{CreateTopic, Deliver, Evict, Forward, LookAhead, Settle};
 use mortarmq_shard::ledger::{LedgerKind, TEXT_BYTES_MAX};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
-    Applied, BatchBuilder, ChangeJob, ChangeTopic, Command, DeadLetterCode, Defaults, Effect, Grant, JobAction,
-    NewRoute, Outcome, RecordSizes, Route, RouteResult, Setting, SettingsPatch, SettleCode, SettleItem, SettleKind,
-    Take, Times,
+    Applied, BatchBuilder, ChangeGroup, ChangeJob, ChangeTopic, Command, DeadLetterCode, Defaults, Effect, Grant,
+    JobAction, NewRoute, Outcome, RecordSizes, Route, RouteResult, Setting, SettingsPatch, SettleCode, SettleItem,
+    SettleKind, Take, Times,
 };
 use mortarmq_types::{MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq};
 
@@ -41,6 +41,7 @@ struct World {
     acked: BTreeMap<PathId, BTreeSet<(Partition, Seq)>>,
     /// The last sequence number of the publisher's session.
     number: u64,
+    keyed_delays: u64,
     broken: BTreeSet<Property>,
 }
 
@@ -84,11 +85,17 @@ impl World {
         let ttl_ms = *history.rng.pick(&[0, 600]);
         let settings = SettingsPatch::of(vec![(Setting::TtlMs, ttl_ms), (Setting::RetentionBytes, 0)]);
         history.run(&Command::ChangeTopic(ChangeTopic { topic: TOPIC, settings }));
+        if apply_version >= 4 && history.rng.coin() {
+            let rng = &mut history.rng;
+            let limits = [(Setting::MaxLeasesPerKey, rng.below(3)), (Setting::KeyIntervalMs, *rng.pick(&[0, 300]))];
+            let settings = SettingsPatch::of([&[(Setting::Fair, 1)], &limits[..]].concat());
+            history.run(&Command::ChangeTopic(ChangeTopic { topic: TOPIC, settings }));
+        }
         for (name, limit) in [("neighbor", 1000), ("target", 2)] {
             let settings = SettingsPatch::of(vec![(Setting::MaxReady, limit), (Setting::Partitions, 64)]);
             history.run(&Command::CreateTopic(CreateTopic { name: name.to_owned(), settings }));
         }
-        Self { history, acked: BTreeMap::new(), number: 0, broken: BTreeSet::new() }
+        Self { history, acked: BTreeMap::new(), number: 0, keyed_delays: 0, broken: BTreeSet::new() }
     }
 
     fn step(&mut self) {
@@ -99,10 +106,32 @@ impl World {
         match rng.below(20) {
             0..9 => _ = self.publish(delay_ms),
             9..15 => self.work(group),
-            15 => _ = self.run(&create_group(group)),
+            15 => self.declare(group),
             16 | 17 => self.redrive(),
             _ => self.history.now = self.history.now.after_ms(400),
         }
+    }
+
+    /// Creates a group. In a fair topic, it may then keep only the latest messages.
+    fn declare(&mut self, group: &str) {
+        self.run(&create_group(group));
+        if self.is_fair() {
+            let settings = SettingsPatch::of(vec![(Setting::KeepLatest, self.history.rng.below(2))]);
+            self.run(&Command::ChangeGroup(ChangeGroup { path: self.history.topic().paths[group], settings }));
+        }
+    }
+
+    fn is_fair(&self) -> bool {
+        self.history.topic().settings.get(Setting::Fair) != 0
+    }
+
+    /// A key's messages share a partition, so only a few have a delay. More would reach the neighbor's own limit.
+    fn any_key(&mut self, delay_ms: u64) -> &'static [u8] {
+        if !self.is_fair() || (delay_ms > 0 && self.keyed_delays + 1 == DELAYED_MAX) {
+            return b"";
+        }
+        self.keyed_delays += u64::from(delay_ms > 0);
+        self.history.rng.pick::<&[u8]>(&[b"", b"a", b"a", b"b"])
     }
 
     /// Publishes to both topics, as an AMQP channel does. Returns whether `jobs` took the message.
@@ -110,7 +139,7 @@ impl World {
         let record = NewRecord {
             producer_id: ProducerId::new(1),
             producer_seq: ProducerSeq::new(self.number + 1),
-            key: b"",
+            key: self.any_key(delay_ms),
             has_headers: false,
             body: b"",
         };
@@ -191,8 +220,17 @@ impl World {
         self.expect(Property::Recovery, !has_evicted);
     }
 
-    /// Does the leader's work: evicts, and forwards the dead letters. Most of them have no target, and stay.
+    /// Does the leader's work: looks ahead, evicts, and forwards the dead letters. Most of them have no target, and stay.
     fn lead(&mut self) {
+        for path in self.history.topic().paths.clone().into_values() {
+            for (partition, _) in self.history.shard.state().lookahead_work(path) {
+                self.run(&Command::LookAhead(LookAhead {
+                    path,
+                    partition,
+                    range: Some(self.history.range(partition)),
+                }));
+            }
+        }
         self.evict();
 
         for ((topic, partition), first) in self.history.shard.state().forwarding.clone() {

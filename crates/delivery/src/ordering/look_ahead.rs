@@ -1,11 +1,14 @@
-//! Batches by key: a FIFO receive takes all that it can of one key before the next. A lease locks its key, so a batch of the
-//! lowest sequences would lock as many keys as it has messages, and leave other consumers idle.
+//! Looking ahead: the position offers messages before a consumer asks for them. Each is offered only once, whereas searching the index
+//! would repeat that work, and the index entries in the log, for every lease.
 //!
-//! To find a key's later messages, the position runs ahead of the oldest ready message. Each message is offered only once, whereas
-//! searching the index would repeat that work, and the index entries in the log, for every receive.
+//! A fair group looks as far as its limits allow, to find every key. A batch by key, which takes all that it can of one key before the
+//! next, looks a little past the oldest ready message. A lease locks its key, so a batch of the lowest sequences would lock as many keys
+//! as it has messages, and leave other consumers idle.
 
 use mortarmq_types::{Seq, TopicTime};
 
+use super::hot_keys::PACKED_MAX;
+use crate::fair::WAITING_MAX;
 use crate::lease::{Call, LeaseOutcome};
 use crate::message_index::MessageIndex;
 use crate::path_partition::PathPartition;
@@ -31,9 +34,23 @@ impl PathPartition {
         oldest.plus(LOOKAHEAD).above(self.position)
     }
 
+    /// An estimate of the messages that the limits allow a fair group to offer ahead; 0 exactly if they allow none.
+    #[must_use]
+    pub fn lookahead_room(&self, rules: &PathRules) -> u64 {
+        let entries = u64::from(rules.max_passed_over).saturating_sub(self.limited_entries(rules));
+        let room = (entries * u64::from(WAITING_MAX)).min(PACKED_MAX.saturating_sub(self.packed()));
+        if rules.max_acked_ahead == 0 {
+            return room;
+        }
+
+        let distance = self.oldest_active().map_or(0, |oldest| self.position.above(oldest));
+        room.min(u64::from(rules.max_acked_ahead).saturating_sub(distance))
+    }
+
     /// Offers messages without leasing them. Leaves a step for each message that the call may lease.
     pub(crate) fn look_ahead(&mut self, call: &mut Call<'_>, index: &dyn MessageIndex, outcome: &mut LeaseOutcome) {
-        while call.steps_left > call.messages_left && self.lookahead_missing(call.rules) > 0 {
+        let wanted = if self.fair.is_some() { Self::lookahead_room } else { Self::lookahead_missing };
+        while call.steps_left > call.messages_left && wanted(self, call.rules) > 0 {
             let seq = self.position;
             let Ok(entry) = self.entry_at_position(call, index, outcome) else { return };
             call.steps_left -= 1;
@@ -42,14 +59,16 @@ impl PathPartition {
                 self.advance_to(seq.next());
                 self.enqueue(seq, entry, call.rules);
             }
+            self.scan_next(index, outcome);
         }
     }
 
     /// The message that continues the key of a call's latest lease, if the call can lease it.
     pub(crate) fn next_in_batch(&self, outcome: &LeaseOutcome) -> Option<Seq> {
         let last = outcome.leased.last()?.seq;
-        let next = self.next_of_key(self.entry(last).key_hash, last)?;
-        (next < self.position && self.is_in_ready_set(next)).then_some(next)
+        let key = self.entry(last).key_hash;
+        let next = self.next_of_key(key, last)?;
+        (next < self.position && self.is_in_ready_set(next) && !self.holds_back(key)).then_some(next)
     }
 }
 

@@ -1,0 +1,144 @@
+//! `keep_latest`: a message supersedes the earlier unsettled messages of its key.
+//!
+//! A scan follows the position, and compares each message with the latest one of its key so far. It is complete before any lease is
+//! granted. The same scan covers the backlog when the setting is turned on, and starts again after a purge or seek.
+//!
+//! # Invariants
+//! 1. `by_key` and `by_seq` hold the same messages. These lie below `scanned_to`, which is not above the position.
+//! 2. A message in `outdated` is leased, and its successor is later.
+
+use mortarmq_types::{DeliveryId, KeyHash, Seq, mutant};
+
+use crate::admin::drop_reason::DropReason;
+use crate::collections::chunked::ChunkedMap;
+use crate::entry::{Entry, State};
+use crate::lease::LeaseOutcome;
+use crate::message_index::MessageIndex;
+use crate::path_partition::PathPartition;
+
+/// The latest unsettled message of each key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Latest {
+    pub(crate) scanned_to: Seq,
+    pub(crate) by_key: ChunkedMap<KeyHash, Seq>,
+    pub(crate) by_seq: ChunkedMap<Seq, KeyHash>,
+    /// The successors of the messages that were superseded while they were leased.
+    pub(crate) outdated: ChunkedMap<Seq, Seq>,
+}
+
+/// A message that was dropped in favor of a later one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Superseded {
+    pub seq: Seq,
+    /// The later message.
+    pub by: Seq,
+    /// Its last delivery, 0 if it was never delivered.
+    pub previous: DeliveryId,
+}
+
+impl PathPartition {
+    /// Whether the position has passed messages that may still supersede others.
+    #[must_use]
+    pub fn has_unscanned(&self) -> bool {
+        self.latest().is_some_and(|latest| latest.scanned_to < self.position)
+    }
+
+    /// Takes one step of the scan, unless it is complete.
+    pub(crate) fn scan_next(&mut self, index: &dyn MessageIndex, outcome: &mut LeaseOutcome) {
+        let Some(from) = self.latest().map(|latest| latest.scanned_to).filter(|from| *from < self.position) else {
+            return;
+        };
+        let skipped = from.max(self.due_start)..self.position;
+        let delayed = if skipped.is_empty() { None } else { index.first_delayed(skipped) };
+        let next = self.first_passed(from..self.position).into_iter().chain(delayed.map(|at| at.seq)).min();
+
+        let end = next.map_or(self.position, Seq::next);
+        let found = next.and_then(|seq| Some((seq, self.superseding_key(seq, index)?)));
+        let latest = &mut self.fair_mut().stored.latest;
+        latest.scanned_to = end;
+
+        let Some((seq, key)) = found else { return };
+        latest.by_seq.insert(seq, key);
+        if let Some(earlier) = latest.by_key.insert(key, seq) {
+            latest.by_seq.remove(&earlier);
+            mutant!("latest-superseded", return self.supersede(seq, earlier, index, outcome));
+            self.supersede(earlier, seq, index, outcome);
+        }
+    }
+
+    /// The message that superseded a leased one.
+    pub(crate) fn successor(&self, seq: Seq) -> Option<Seq> {
+        mutant!("superseded-lease-retried", return None);
+        self.latest()?.outdated.get(&seq).copied()
+    }
+
+    /// Forgets a message that is settled.
+    pub(crate) fn forget_latest(&mut self, seq: Seq) {
+        let Some(latest) = self.latest_mut() else { return };
+        latest.outdated.remove(&seq);
+        if let Some(key) = latest.by_seq.remove(&seq) {
+            latest.by_key.remove(&key);
+        }
+    }
+
+    /// Starts the scan again, because a purge or seek settles or replays messages without visiting them.
+    pub(crate) fn restart_scan(&mut self) {
+        if let Some(latest) = self.latest_mut() {
+            *latest = Latest { outdated: std::mem::take(&mut latest.outdated), ..Latest::default() };
+        }
+    }
+
+    /// The state entries that the latest messages take. Each is half as large as an entry.
+    pub(crate) fn latest_entries(&self) -> u64 {
+        self.latest().map_or(0, |latest| latest.by_seq.len().div_ceil(2) as u64)
+    }
+
+    /// The first message that violates an invariant, if any.
+    pub(crate) fn latest_fault(&self) -> Option<Seq> {
+        let Latest { scanned_to, by_key, by_seq, outdated } = self.latest()?;
+        let is_leased = |seq| self.entries.get(seq).and_then(Entry::lease).is_some();
+
+        let unpaired = by_seq.iter().find(|(seq, key)| *seq >= scanned_to || by_key.get(key) != Some(seq));
+        let unleased = outdated.iter().find(|(seq, by)| by <= seq || !is_leased(*seq));
+        let is_scan_wrong = *scanned_to > self.position || by_key.len() != by_seq.len();
+        unpaired.map(|(seq, _)| *seq).or(unleased.map(|(seq, _)| *seq)).or(is_scan_wrong.then_some(*scanned_to))
+    }
+
+    /// The key of a message below the position, unless it has none, is settled or was redriven.
+    fn superseding_key(&self, seq: Seq, index: &dyn MessageIndex) -> Option<KeyHash> {
+        let key = match self.entries.get(&seq) {
+            Some(_) if self.source_of(seq).is_some() => return None,
+            Some(Entry { state: State::Deferred { later_key }, .. }) if later_key.is_some() => *later_key,
+            Some(entry) => entry.key_hash,
+            None if self.packed.contains(seq) => self.packed.key_of(seq)?,
+            None if self.is_delayed(index.due_of(seq)?, seq) => index.scheduled_fact(seq)?.key_hash,
+            None => return None,
+        };
+        key.is_some().then_some(key)
+    }
+
+    fn supersede(&mut self, seq: Seq, by: Seq, index: &dyn MessageIndex, outcome: &mut LeaseOutcome) {
+        if let Some(lease) = self.entries.get(&seq).and_then(Entry::lease).copied() {
+            if !mortarmq_types::mutants::is_on("leased-superseded") {
+                self.fair_mut().stored.latest.outdated.insert(seq, by);
+                return;
+            }
+            self.forget_lease(seq, &lease);
+            self.wait(seq);
+        }
+        if self.held.contains(&seq) {
+            return;
+        }
+
+        self.dropped_by[usize::from(DropReason::Superseded.number())] += 1;
+        outcome.superseded.push(Superseded { seq, by, previous: self.remove_job(seq, index) });
+    }
+
+    fn latest(&self) -> Option<&Latest> {
+        self.fair.as_ref().filter(|fair| fair.stored.rules.keeps_latest).map(|fair| &fair.stored.latest)
+    }
+
+    fn latest_mut(&mut self) -> Option<&mut Latest> {
+        self.fair.as_mut().filter(|fair| fair.stored.rules.keeps_latest).map(|fair| &mut fair.stored.latest)
+    }
+}

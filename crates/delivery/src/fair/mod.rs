@@ -1,0 +1,257 @@
+//! Fair groups: keys take turns, and each can have limits. Messages without a key take turns as one key, which has no limits.
+//!
+//! The position runs ahead of the consumers, so that a quiet key is found behind a flood. This module indexes the ready messages by
+//! key. `turns` chooses the next one, `intervals` spaces the leases of a key, `latest` drops the messages that a later one
+//! supersedes, and `change` turns all of this on and off.
+//!
+//! # Invariants
+//! 1. `ready` holds exactly the indexed messages that are ready and not isolated, and `leased` those that are leased.
+//! 2. A key has a state exactly while it has such a message, and its counts are theirs.
+//! 3. `ranking` holds exactly the keys that have a ready message and are not in an interval, except [`KeyHash::NONE`].
+//! 4. While there is an index, a key whose packed messages are in no queue has a ready message that was never delivered.
+
+mod change;
+pub(crate) mod intervals;
+pub(crate) mod latest;
+pub(crate) mod turns;
+
+use std::collections::BTreeSet;
+
+use mortarmq_types::{DeliveryId, KeyHash, Seq, TopicTime};
+
+use self::intervals::LastLease;
+use self::latest::Latest;
+use self::turns::Rank;
+use crate::collections::chunked::ChunkedMap;
+use crate::collections::pair_set::PairSet;
+use crate::entry::Entry;
+use crate::path_partition::PathPartition;
+use crate::rules::{FairRules, Now};
+
+/// The keys of a fair group in one partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Fair {
+    pub(crate) stored: Stored,
+    ready: BTreeSet<(KeyHash, Place)>,
+    leased: PairSet<KeyHash>,
+    ranking: BTreeSet<(Rank, KeyHash)>,
+    /// The running intervals, oldest first.
+    interval_order: BTreeSet<(LastLease, KeyHash)>,
+    /// The number of keys that have a ready message and are in an interval.
+    resting: u64,
+}
+
+/// The part that a snapshot shares.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Stored {
+    pub(crate) rules: FairRules,
+    /// The entries below this sequence are indexed. `None` while the order changes, or fairness ends.
+    pub(crate) indexed_below: Option<Seq>,
+    /// The latest delivery of the shard that this partition has seen. Unlike a counter of its own, it orders turns across partitions.
+    pub(crate) clock: DeliveryId,
+    pub(crate) keys: ChunkedMap<KeyHash, Key>,
+    pub(crate) intervals: ChunkedMap<KeyHash, LastLease>,
+    pub(crate) latest: Latest,
+}
+
+/// The state of one key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Key {
+    pub(crate) rank: Rank,
+    pub(crate) ready: u32,
+    /// The ready messages that were never delivered.
+    pub(crate) untouched: u32,
+}
+
+/// The order of the ready messages of one key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Place {
+    Retry(Seq),
+    FellDue(TopicTime, Seq),
+    /// A new message at its sequence, or a requeued one before the sequence that it waits for.
+    Queued {
+        at: Seq,
+        previous: DeliveryId,
+        seq: Seq,
+    },
+}
+
+impl Place {
+    const FIRST: Self = Self::Retry(Seq::ZERO);
+    const FIRST_QUEUED: Self = Self::Queued { at: Seq::ZERO, previous: DeliveryId::ZERO, seq: Seq::ZERO };
+
+    fn new(seq: Seq, entry: &Entry) -> Self {
+        match entry.requeued() {
+            Some(requeued) => {
+                Self::Queued { at: seq.plus(requeued.distance.get().into()), previous: entry.previous, seq }
+            }
+            None if entry.previous != DeliveryId::ZERO => Self::Retry(seq),
+            None if entry.fell_due() != TopicTime::ZERO => Self::FellDue(entry.fell_due(), seq),
+            None => Self::Queued { at: seq, previous: DeliveryId::MAX, seq },
+        }
+    }
+
+    const fn seq(self) -> Seq {
+        let (Self::Retry(seq) | Self::FellDue(_, seq) | Self::Queued { seq, .. }) = self;
+        seq
+    }
+}
+
+impl Fair {
+    pub(crate) fn key(&self, key: KeyHash) -> Key {
+        self.stored.keys.get(&key).copied().unwrap_or_default()
+    }
+
+    fn covers(&self, seq: Seq) -> bool {
+        self.stored.indexed_below.is_some_and(|end| seq < end)
+    }
+
+    /// The first ready message of a key, from a place on.
+    fn first_from(&self, key: KeyHash, from: Place) -> Option<Place> {
+        self.ready.range((key, from)..).next().filter(|(found, _)| *found == key).map(|(_, place)| *place)
+    }
+
+    fn add_ready(&mut self, seq: Seq, entry: &Entry) {
+        self.ready.insert((entry.key_hash, Place::new(seq, entry)));
+
+        let clock = self.stored.clock;
+        self.update(entry.key_hash, |key| {
+            if key.ready == 0 {
+                key.rank.since = (clock, seq);
+            }
+            key.ready += 1;
+            key.untouched += u32::from(entry.is_untouched());
+        });
+    }
+
+    fn add_lease(&mut self, key: KeyHash, seq: Seq) {
+        self.leased.insert((key, seq));
+
+        let clock = self.stored.clock;
+        self.update(key, |key| key.rank = Rank { leases: key.rank.leases + 1, since: (clock, Seq::ZERO) });
+    }
+
+    fn update(&mut self, key: KeyHash, change: impl FnOnce(&mut Key)) {
+        let before = self.key(key);
+        let mut after = before;
+        change(&mut after);
+
+        if after.ready == 0 && after.rank.leases == 0 {
+            self.stored.keys.remove(&key);
+        } else {
+            self.stored.keys.insert(key, after);
+        }
+
+        if (before.rank, before.ready > 0) != (after.rank, after.ready > 0) {
+            self.unrank(key, before);
+            self.rank(key, after);
+        }
+    }
+
+    fn rank(&mut self, key: KeyHash, state: Key) {
+        match state.ready > 0 && key.is_some() {
+            true if self.stored.intervals.contains_key(&key) => self.resting += 1,
+            true => _ = self.ranking.insert((state.rank, key)),
+            false => {}
+        }
+    }
+
+    fn unrank(&mut self, key: KeyHash, state: Key) {
+        if state.ready > 0 && key.is_some() && !self.ranking.remove(&(state.rank, key)) {
+            self.resting -= 1;
+        }
+    }
+}
+
+impl PathPartition {
+    /// Indexes a message that has become ready.
+    pub(crate) fn index_ready(&mut self, seq: Seq) {
+        if let Some(fair) = self.fair.as_mut().filter(|fair| fair.covers(seq)) {
+            fair.add_ready(seq, self.entries.get(&seq).expect("a ready message has an entry"));
+        }
+    }
+
+    /// Forgets a message that is no longer ready. If it was never delivered, a packed one of its key takes its place.
+    pub(crate) fn unindex_ready(&mut self, seq: Seq) {
+        if !self.fair.as_ref().is_some_and(|fair| fair.covers(seq)) {
+            return;
+        }
+        let entry = self.entry(seq);
+        let (key, place, is_untouched) = (entry.key_hash, Place::new(seq, entry), entry.is_untouched());
+
+        // The replacement comes first, so that the key keeps its turn.
+        if is_untouched && !self.stands_in_queue(key, seq) && self.fair().key(key).untouched <= WAITING_MAX {
+            self.unpack_ready(key);
+        }
+
+        let fair = self.fair_mut();
+        let was_indexed = fair.ready.remove(&(key, place));
+        assert!(was_indexed, "fair invariant 1: ready message {seq} is not indexed");
+        fair.update(key, |key| {
+            key.ready -= 1;
+            key.untouched -= u32::from(is_untouched);
+        });
+    }
+
+    /// Records a new lease, which ends its key's turn and starts its interval.
+    pub(crate) fn index_lease(&mut self, key: KeyHash, seq: Seq, delivery_id: DeliveryId, now: Now) {
+        let Some(fair) = &mut self.fair else { return };
+        fair.stored.clock = delivery_id;
+        fair.start_interval(key, now);
+        fair.add_lease(key, seq);
+    }
+
+    pub(crate) fn unindex_lease(&mut self, key: KeyHash, seq: Seq) {
+        if let Some(fair) = &mut self.fair
+            && fair.leased.remove(&(key, seq))
+        {
+            fair.update(key, |key| key.rank.leases -= 1);
+        }
+    }
+
+    /// Builds the indexes around the stored part of a fair group.
+    ///
+    /// # Errors
+    /// A key that has a state but no message, or the reverse.
+    pub(crate) fn index_keys(&self, stored: Stored) -> Result<Fair, KeyHash> {
+        let mut counted = Fair::default();
+        for (seq, entry) in self.entries.range(Seq::ZERO..stored.indexed_below.unwrap_or(Seq::ZERO)) {
+            if entry.lease().is_some() {
+                counted.add_lease(entry.key_hash, *seq);
+            } else if !entry.alone && self.is_in_ready_set(*seq) {
+                counted.add_ready(*seq, entry);
+            }
+        }
+        if let Some(key) = stored.keys.keys().find(|key| !counted.stored.keys.contains_key(key)) {
+            return Err(*key);
+        }
+
+        let interval_order = stored.intervals.iter().map(|(key, last)| (*last, *key)).collect();
+        let mut fair = Fair { stored, ready: counted.ready, leased: counted.leased, interval_order, ..Fair::default() };
+        for (key, counts) in counted.stored.keys.iter() {
+            let state = fair.stored.keys.get_mut(key).ok_or(*key)?;
+            *state = Key { rank: Rank { since: state.rank.since, ..counts.rank }, ..*counts };
+            let state = *state;
+            fair.rank(*key, state);
+        }
+        Ok(fair)
+    }
+
+    /// Asserts invariants 1 to 3, and those of `latest`. Invariant 4 is checked with the packed messages.
+    pub(crate) fn check_fair(&self) {
+        let Some(fair) = &self.fair else { return };
+        assert_eq!(self.index_keys(fair.stored.clone()).as_ref(), Ok(&**fair), "fair invariants 1 to 3");
+        assert_eq!(self.latest_fault(), None, "invariants of the latest messages");
+    }
+
+    fn fair(&self) -> &Fair {
+        self.fair.as_ref().expect("the caller has checked that the group is fair")
+    }
+
+    fn fair_mut(&mut self) -> &mut Fair {
+        self.fair.as_mut().expect("the caller has checked that the group is fair")
+    }
+}
+
+/// The most waiting messages of one key that are entries. The rest are packed.
+pub(crate) const WAITING_MAX: u32 = 16;

@@ -1,0 +1,220 @@
+//! The choice of a fair group's next message: the key with the fewest leases goes first, and among those the one that has waited longest.
+
+use std::collections::BTreeMap;
+
+use mortarmq_types::{DeliveryId, KeyHash, Seq, mutant};
+
+use super::{Fair, Place};
+use crate::ordering::blockers::{Limit, ReachedLimit};
+use crate::ordering::ready::{OVERTAKEN_MAX, Turn};
+use crate::path_partition::PathPartition;
+use crate::rules::PathRules;
+
+/// A key's claim to the next lease. The lowest wins, also across the partitions of a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Rank {
+    /// Its live leases.
+    pub leases: u32,
+    /// The latest delivery when it began to wait, and the message with which it did; 0 if it began with a lease.
+    pub since: (DeliveryId, Seq),
+}
+
+/// What a lease call must know of the group's other partitions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Rivals {
+    /// The call stops at a key that ranks after this.
+    pub bound: Option<Rank>,
+    /// The rank of their messages without a key.
+    pub keyless: Rank,
+}
+
+/// The unsettled messages of one key that the position has passed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeyDepth {
+    /// Their number.
+    pub depth: u64,
+    /// Those that are leased.
+    pub leases: u64,
+    /// One of the latest, whose record has the key's text.
+    pub example: Seq,
+}
+
+impl Rank {
+    /// The rank of one key that has both of these in different partitions.
+    #[must_use]
+    pub fn merge(self, other: Self) -> Self {
+        Self { leases: self.leases + other.leases, since: self.since.max(other.since) }
+    }
+}
+
+impl Fair {
+    /// The keys that can get a lease, best first, except for [`KeyHash::NONE`].
+    fn eligible(&self) -> impl Iterator<Item = (Rank, KeyHash)> {
+        self.ranking.iter().copied().take_while(|(rank, key)| {
+            let is_retry = || matches!(self.first_from(*key, Place::FIRST), Some(Place::Retry(_)));
+            mutant!("key-limit-spares-retries", return self.free_leases(*rank) > 0 || is_retry());
+            self.free_leases(*rank) > 0
+        })
+    }
+
+    fn free_leases(&self, rank: Rank) -> u32 {
+        match self.stored.rules.max_leases {
+            0 => u32::MAX,
+            limit => limit.saturating_sub(rank.leases),
+        }
+    }
+
+    /// Whether a limit keeps a key from getting a lease.
+    pub(crate) fn limits(&self, key: KeyHash) -> bool {
+        self.stored.rules.is_limited()
+            && key.is_some()
+            && (self.free_leases(self.key(key).rank) == 0 || self.stored.intervals.contains_key(&key))
+    }
+
+    pub(crate) fn has_eligible(&self) -> bool {
+        self.eligible().next().is_some() || self.key(KeyHash::NONE).ready > 0
+    }
+
+    /// The sequence that a requeued message of a key waits for at the latest, so that a deep backlog does not postpone it for hours.
+    pub(crate) fn requeue_limit(&self, key: KeyHash) -> Option<Seq> {
+        let Place::Queued { at, .. } = self.first_from(key, Place::FIRST_QUEUED)? else { return None };
+        Some(at.plus(OVERTAKEN_MAX.into()))
+    }
+}
+
+impl PathPartition {
+    /// The ranks of the keys that can get a lease, best first. Messages without a key are not included.
+    pub fn ranks(&self, rules: &PathRules) -> impl Iterator<Item = Rank> {
+        let is_open = !self.is_moving() && !self.is_in_flight_full(rules);
+        self.eligible_keys().take_while(move |_| is_open).map(|(rank, _)| rank)
+    }
+
+    /// The rank of the messages without a key, and whether one of them can be leased.
+    #[must_use]
+    pub fn keyless_rank(&self, rules: &PathRules) -> (Rank, bool) {
+        let state = self.fair.as_ref().map(|fair| fair.key(KeyHash::NONE)).unwrap_or_default();
+        (state.rank, state.ready > 0 && !self.is_moving() && !self.is_in_flight_full(rules))
+    }
+
+    /// The number of offered messages that separate consumers could lease now. It is exact without limits per key. With them, it can
+    /// be too high, but is 0 only if there is none.
+    #[must_use]
+    pub fn leasable(&self) -> u64 {
+        self.leasable_together() + self.leasable_alone()
+    }
+
+    /// The isolated ones among the [leasable](Self::leasable) messages.
+    #[must_use]
+    pub fn leasable_alone(&self) -> u64 {
+        if self.fair.is_none() || self.unlimited_isolated().next().is_some() { self.ready_alone() } else { 0 }
+    }
+
+    /// The others.
+    #[must_use]
+    pub fn leasable_together(&self) -> u64 {
+        let ready = self.ready_messages() - self.ready_alone();
+        let Some(fair) = &self.fair else { return ready };
+        let all = ready + self.packed_outside_queues();
+        if !fair.stored.rules.is_limited() || self.is_moving() {
+            return all;
+        }
+
+        let free = |rank| if fair.stored.rules.interval_ms == 0 { u64::from(fair.free_leases(rank)) } else { 1 };
+        let waiting = |key, most: u64| {
+            let packed = if self.stands_in_queue(key, Seq::MAX) { 0 } else { self.packed.count_of(key, most) };
+            most.min(u64::from(fair.key(key).ready) + packed)
+        };
+        let mut keys = self.eligible_keys();
+        let first: u64 = keys.by_ref().take(SCAN_MAX).map(|(rank, key)| waiting(key, free(rank))).sum();
+        let others = keys.next().map_or(0, |(rank, _)| (fair.ranking.len() - SCAN_MAX) as u64 * free(rank));
+
+        all.min(first + others + waiting(KeyHash::NONE, u64::MAX))
+    }
+
+    /// The number of keys whose next message waits for the end of an interval.
+    #[must_use]
+    pub fn resting_keys(&self) -> u64 {
+        let Some(fair) = &self.fair else { return 0 };
+        let is_resting = |turn: &&Turn| fair.stored.intervals.contains_key(&self.entry(turn.seq).key_hash);
+        fair.resting.max(self.lone.iter().take(SCAN_MAX).filter(is_resting).count().min(1) as u64)
+    }
+
+    /// The limit that keeps a key from getting a lease.
+    #[must_use]
+    pub fn key_limit(&self, key: KeyHash) -> Option<ReachedLimit> {
+        let fair = self.fair.as_ref().filter(|fair| fair.limits(key))?;
+        let rules = fair.stored.rules;
+
+        if fair.free_leases(fair.key(key).rank) == 0 {
+            let blocker = fair.leased.range((key, Seq::ZERO)..=(key, Seq::MAX)).next().map(|(_, seq)| seq);
+            return Some(ReachedLimit { limit: Limit::KeyLeases, value: rules.max_leases.into(), blocker });
+        }
+        let blocker = fair.first_from(key, Place::FIRST).map(Place::seq);
+        Some(ReachedLimit { limit: Limit::KeyInterval, value: rules.interval_ms.into(), blocker })
+    }
+
+    /// The limits per key that hold back the longest waiting messages.
+    pub fn key_limits(&self) -> impl Iterator<Item = ReachedLimit> {
+        let fair = self.fair.iter().filter(|fair| fair.stored.rules.is_limited());
+        let busiest = fair.clone().flat_map(|fair| fair.ranking.last().map(|(_, key)| *key));
+        let oldest = fair.flat_map(|_| self.longest_ready(Seq::ZERO)).map(|(seq, _)| self.entry(seq).key_hash);
+        busiest.chain(oldest).filter_map(|key| self.key_limit(key))
+    }
+
+    /// Counts the packed messages and the first `entries_max` entries by key.
+    #[must_use]
+    pub fn key_depths(&self, entries_max: usize) -> BTreeMap<KeyHash, KeyDepth> {
+        let mut depths: BTreeMap<KeyHash, KeyDepth> = BTreeMap::new();
+        for (seq, entry) in self.unsettled().take(entries_max).filter(|(_, entry)| !entry.is_deferred()) {
+            let row = depths.entry(entry.key_hash).or_default();
+            *row = KeyDepth {
+                depth: row.depth + 1,
+                leases: row.leases + u64::from(entry.lease().is_some()),
+                example: seq,
+            };
+        }
+
+        for key in self.packed.keys() {
+            let row = depths.entry(key).or_default();
+            row.depth += self.packed.count_of(key, u64::MAX);
+            row.example = row.example.max(self.packed.first_of(key).unwrap_or_default());
+        }
+        depths
+    }
+
+    /// The best rank and its message. `keyless` is the rank that messages without a key have in other partitions.
+    pub(crate) fn next_turn(&self, keyless: Rank) -> Option<(Rank, Seq)> {
+        let fair = self.fair.as_ref()?;
+        let own = Some(fair.key(KeyHash::NONE)).filter(|own| own.ready > 0);
+        let keyless = own.map(|own| (own.rank.merge(keyless), KeyHash::NONE));
+
+        let (rank, key) = self.eligible_keys().next().into_iter().chain(keyless).min()?;
+        Some((rank, fair.first_from(key, Place::FIRST).expect("fair invariant 2: a ready message is indexed").seq()))
+    }
+
+    /// Whether the message at the position must get an entry instead of a lease, because of its key.
+    pub(crate) fn holds_back(&self, key: KeyHash) -> bool {
+        self.fair.as_ref().is_some_and(|fair| fair.limits(key) || self.isolating_key() == Some(key))
+    }
+
+    /// The first isolated messages whose keys are at no limit.
+    pub(crate) fn unlimited_isolated(&self) -> impl Iterator<Item = Turn> {
+        let is_free = |turn: &Turn| !self.fair().limits(self.entry(turn.seq).key_hash);
+        self.lone.iter().take(SCAN_MAX).copied().filter(is_free)
+    }
+
+    fn eligible_keys(&self) -> impl Iterator<Item = (Rank, KeyHash)> {
+        let isolating = self.isolating_key();
+        self.fair.iter().flat_map(|fair| fair.eligible()).filter(move |(_, key)| Some(*key) != isolating)
+    }
+
+    /// The key whose next lease is kept for an isolated message. Under a limit, its other messages would otherwise take every one.
+    fn isolating_key(&self) -> Option<KeyHash> {
+        let fair = self.fair.as_ref().filter(|fair| fair.stored.rules.is_limited())?;
+        let turn = self.lone.first().filter(|turn| self.has_fair_turn(fair, **turn))?;
+        Some(self.entry(turn.seq).key_hash).filter(|key| key.is_some())
+    }
+}
+
+/// The most keys or isolated messages that one query visits.
+const SCAN_MAX: usize = 64;

@@ -1,0 +1,110 @@
+//! Snapshot encoding of a fair group's keys. It ends a snapshot of version 4. Each list has a count (8 bytes) and ascends.
+//!
+//! | field | bytes | meaning, unit | guards against |
+//! |---|---|---|---|
+//! | max_leases, interval | 4, 4 | the limits per key; ms | a timer that differs between replicas |
+//! | keeps_latest | 1 | 0 or 1 | |
+//! | indexed_below | 8 | 0 without an index; otherwise 1 more than the first entry that it lacks, or all ones | a change that stops halfway |
+//! | clock | 8 | the latest delivery that the partition has seen | replicas that deliver differently |
+//! | keys | n × 24 | hash, and the delivery and sequence since which the key waits | as above |
+//! | intervals | n × 24 | hash, and the cluster time and lease time of the key's last lease | a lease too soon after a restart |
+//! | scanned_to | 8 | with `keeps_latest`, as are the next two: the end of the scan | a message that supersedes none |
+//! | latest | n × 16 | sequence and key hash | as above |
+//! | outdated | n × 16 | a leased message and its successor | a retry beside its successor |
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use mortarmq_types::{DeliveryId, KeyHash, LeaseTime, Seq, TopicTime, mutant};
+
+use super::{Fields, NUMBER_MAX, SnapshotError};
+use crate::collections::chunked::ChunkedMap;
+use crate::fair::intervals::LastLease;
+use crate::fair::latest::Latest;
+use crate::fair::turns::Rank;
+use crate::fair::{Key, Stored};
+use crate::rules::FairRules;
+
+pub(super) fn put(out: &mut BytesMut, fair: &Stored) {
+    out.put_u32(fair.rules.max_leases);
+    out.put_u32(fair.rules.interval_ms);
+    out.put_u8(fair.rules.keeps_latest.into());
+    out.put_u64(fair.indexed_below.map_or(0, |end| end.get().saturating_add(1)));
+    out.put_u64(fair.clock.get());
+
+    put_list(out, &fair.keys, |hash, key| [hash.get(), key.rank.since.0.get(), key.rank.since.1.get()]);
+    put_list(out, &fair.intervals, |hash, last| [hash.get(), last.cluster.get(), last.lease.get()]);
+
+    if fair.rules.keeps_latest {
+        out.put_u64(fair.latest.scanned_to.get());
+        put_list(out, &fair.latest.by_seq, |seq, hash| [seq.get(), hash.get()]);
+        put_list(out, &fair.latest.outdated, |seq, by| [seq.get(), by.get()]);
+    }
+}
+
+/// The counts of the keys are left at 0.
+pub(super) fn take(fields: &mut Bytes) -> Result<Stored, SnapshotError> {
+    let (max_leases, interval_ms) = (fields.try_get_u32()?, fields.try_get_u32()?);
+    let keeps_latest = match fields.try_get_u8()? {
+        flag @ (0 | 1) => flag == 1,
+        found => return Err(SnapshotError::Field { field: "keeps_latest", found: found.into() }),
+    };
+    let indexed_below = match fields.try_get_u64()? {
+        u64::MAX => Some(Seq::MAX),
+        number => number.checked_sub(1).map(Seq::new),
+    };
+    let clock = DeliveryId::new(fields.u64_in("clock", 0, NUMBER_MAX)?);
+
+    let keys = take_list(fields, "keys", |[hash, delivery, seq]| {
+        let mut since = (DeliveryId::new(delivery), Seq::new(seq));
+        mutant!("turns-forgotten", since = Default::default());
+        (KeyHash::new(hash), Key { rank: Rank { leases: 0, since }, ..Key::default() })
+    })?;
+    let intervals = take_list(fields, "intervals", |[hash, cluster, lease]| {
+        (KeyHash::new(hash), LastLease { cluster: TopicTime::new(cluster), lease: LeaseTime::new(lease) })
+    })?;
+
+    let latest = if keeps_latest { take_latest(fields)? } else { Latest::default() };
+    Ok(Stored {
+        rules: FairRules { max_leases, interval_ms, keeps_latest },
+        indexed_below,
+        clock,
+        keys,
+        intervals,
+        latest,
+    })
+}
+
+fn take_latest(fields: &mut Bytes) -> Result<Latest, SnapshotError> {
+    let scanned_to = Seq::new(fields.try_get_u64()?);
+    let by_seq = take_list(fields, "latest", |[seq, hash]| (Seq::new(seq), KeyHash::new(hash)))?;
+    let outdated = take_list(fields, "outdated", |[seq, by]| (Seq::new(seq), Seq::new(by)))?;
+
+    let mut by_key = ChunkedMap::default();
+    by_seq.iter().for_each(|(seq, key)| _ = by_key.insert(*key, *seq));
+    Ok(Latest { scanned_to, by_key, by_seq, outdated })
+}
+
+fn put_list<K: Ord + Copy, V: Clone, const N: usize>(
+    out: &mut BytesMut,
+    list: &ChunkedMap<K, V>,
+    numbers: impl Fn(&K, &V) -> [u64; N],
+) {
+    out.put_u64(list.len() as u64);
+    list.iter().flat_map(|(key, value)| numbers(key, value)).for_each(|number| out.put_u64(number));
+}
+
+fn take_list<K: Ord + Copy, V: Clone, const N: usize>(
+    fields: &mut Bytes,
+    field: &'static str,
+    row: impl Fn([u64; N]) -> (K, V),
+) -> Result<ChunkedMap<K, V>, SnapshotError> {
+    let mut rows: Vec<(K, V)> = Vec::new();
+    for _ in 0..fields.count(field, 8 * N)? {
+        let numbers = std::array::from_fn(|_| fields.get_u64());
+        let (key, value) = row(numbers);
+        if rows.last().is_some_and(|(before, _)| *before >= key) {
+            return Err(SnapshotError::Field { field, found: numbers[0] });
+        }
+        rows.push((key, value));
+    }
+    Ok(rows.into_iter().collect())
+}

@@ -1,0 +1,120 @@
+//! Fair groups: the turns of keys across partitions, and `LookAhead`, which finds the keys in a backlog without a consumer.
+
+use mortarmq_delivery::{Rank, Rivals};
+use mortarmq_types::{MemberId, PathId};
+
+use super::deliver::{Budget, Leasing};
+use crate::command::{Deliver, Grant, LookAhead, STEPS_MAX};
+use crate::effect::Effect;
+use crate::outcome::{Outcome, Refusal};
+use crate::state::{Member, State};
+
+/// Looks ahead in one partition, as a `Deliver` for no messages does.
+pub(super) fn look_ahead(state: &mut State, command: LookAhead, effects: &mut Vec<Effect>) -> Outcome {
+    let LookAhead { path: id, partition, range } = command;
+    let Some(path) = state.paths.get(&id) else { return Outcome::Refused(Refusal::UnknownGroup) };
+    if path.settings.rules().fair.is_none() || partition.index() >= state.topics[&path.topic].partitions.len() {
+        return Outcome::Done;
+    }
+    state.refresh_activity(id);
+    super::capacity::make(state, 1);
+
+    let grant = Grant::Push { window_messages: 0, window_bytes: 0 };
+    let deliver = Deliver { path: id, member: MemberId::ZERO, grant, max_messages: 0, range };
+    let mut leasing = Leasing::new(state, &deliver, Budget::of(&deliver, &Member::default()), effects);
+    leasing.visit(partition.index(), Rivals::default());
+    leasing.finish();
+    Outcome::Done
+}
+
+/// Leases the messages of the keys whose turn it is, as long as keys of several partitions compete. `numbers` are the partitions in
+/// their rotation, which decides between equal ranks and serves whatever is left.
+pub(super) fn lease_by_rank(leasing: &mut Leasing<'_>, numbers: impl Iterator<Item = usize>) {
+    let contenders = find_contenders(leasing, numbers);
+    let id = leasing.deliver.path;
+
+    while !leasing.budget.is_spent() {
+        let (order, bound) = plan_round(leasing.state, id, &contenders, leasing.budget.messages as usize);
+        let before = leasing.count;
+        for number in order {
+            if !leasing.budget.is_spent() {
+                let others = contenders.iter().filter(|other| **other != number);
+                leasing.visit(number, Rivals { bound, keyless: keyless_rank(leasing.state, id, others) });
+            }
+        }
+        if bound.is_none() || leasing.count == before {
+            return;
+        }
+    }
+}
+
+/// Looks ahead in the next partitions, and returns those in which a key can get a lease.
+fn find_contenders(leasing: &mut Leasing<'_>, numbers: impl Iterator<Item = usize>) -> Vec<usize> {
+    let numbers: Vec<usize> = numbers.collect();
+    let mut steps_left = (STEPS_MAX - leasing.budget.messages).max(STEPS_MAX / 4);
+    let share = steps_left / numbers.len().clamp(1, CONTENDERS_MAX) as u32;
+    let mut contenders = Vec::new();
+    let mut is_first = true;
+
+    for number in numbers {
+        steps_left -= leasing.visit_within(number, 0, share.min(steps_left));
+
+        let path = &leasing.state.paths[&leasing.deliver.path];
+        let (own, rules) = (&path.partitions[number], path.settings.rules());
+        if own.ranks(&rules).next().is_some() || own.keyless_rank(&rules).1 {
+            contenders.push(number);
+        } else if is_first && own.position() <= leasing.state.topics[&path.topic].partitions[number].last_seq {
+            // Its next keys are unknown, for example because a limit forbids looking ahead. It must not starve.
+            steps_left -= leasing.visit_within(number, 1, share.min(steps_left));
+        }
+
+        is_first &= contenders.is_empty() && leasing.count == 0;
+        if contenders.len() == CONTENDERS_MAX {
+            break;
+        }
+    }
+    contenders
+}
+
+/// The partitions to visit, best first, and the last rank that gets a lease in this round; `None` if no other key competes.
+///
+/// A round covers the best `messages` keys, so that a batch visits a partition once and not for each lease. It ends before a key that
+/// has just had a lease would be next again.
+fn plan_round(state: &State, id: PathId, contenders: &[usize], messages: usize) -> (Vec<usize>, Option<Rank>) {
+    let path = &state.paths[&id];
+    let rules = path.settings.rules();
+
+    let mut ranks: Vec<(Rank, usize)> = Vec::new();
+    for &number in contenders {
+        ranks.extend(path.partitions[number].ranks(&rules).take(messages).map(|rank| (rank, number)));
+    }
+    let keyless = contenders.iter().find(|number| path.partitions[**number].keyless_rank(&rules).1);
+    ranks.extend(keyless.map(|number| (keyless_rank(state, id, contenders.iter()), *number)));
+
+    let Some(&(_, first)) = ranks.first() else { return (Vec::new(), None) };
+    if ranks.iter().all(|(_, number)| *number == first) {
+        return (vec![first], None);
+    }
+
+    ranks.sort_by_key(|(rank, _)| *rank);
+    let most_leases = ranks[0].0.leases + 1;
+    ranks.truncate(messages.min(ranks.partition_point(|(rank, _)| rank.leases <= most_leases)));
+
+    let mut order = Vec::new();
+    for (_, number) in &ranks {
+        if !order.contains(number) {
+            order.push(*number);
+        }
+    }
+    (order, ranks.last().map(|(rank, _)| *rank))
+}
+
+/// Messages without a key take turns as one key, however many partitions they are in.
+fn keyless_rank<'a>(state: &State, id: PathId, numbers: impl Iterator<Item = &'a usize>) -> Rank {
+    let path = &state.paths[&id];
+    let rules = path.settings.rules();
+    numbers.map(|number| path.partitions[*number].keyless_rank(&rules).0).fold(Rank::default(), Rank::merge)
+}
+
+/// The most partitions whose keys one command compares.
+const CONTENDERS_MAX: usize = 16;
