@@ -105,7 +105,8 @@ impl PathPartition {
 
         let first_position = self.position;
         let is_by_key = call.request.visibility.is_some_and(|visibility| visibility.batches_by_key);
-        if (is_by_key || self.fair.is_some()) && call.request.may_pass_over {
+        let looks_ahead = if self.fair.is_some() { call.request.may_look_ahead } else { is_by_key };
+        if looks_ahead && call.request.may_pass_over {
             self.look_ahead(call, facts, handed);
         }
 

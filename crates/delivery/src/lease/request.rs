@@ -20,6 +20,8 @@ pub struct LeaseRequest {
     pub limits: LeaseLimits,
     /// Whether messages blocked by their key may be passed over. If not, the call stops at the first one.
     pub may_pass_over: bool,
+    /// Whether a fair group may offer messages before it needs them.
+    pub may_look_ahead: bool,
     /// The partition's last sequence.
     pub last_seq: Seq,
     /// The batch's timestamp.

@@ -311,6 +311,7 @@ mod tests {
             grant,
             limits,
             may_pass_over: true,
+            may_look_ahead: true,
             last_seq,
             now: NOW,
             granted_at,

@@ -47,6 +47,7 @@ fn path() -> PathPartition {
         grant: Grant::Push,
         limits,
         may_pass_over: true,
+        may_look_ahead: true,
         last_seq: LAST_SEQ,
         now,
         granted_at: Position::default(),

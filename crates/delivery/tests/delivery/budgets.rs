@@ -103,6 +103,7 @@ impl TestRun {
                     grant,
                     limits,
                     may_pass_over,
+                    may_look_ahead: true,
                     last_seq,
                     now,
                     granted_at,

@@ -131,6 +131,7 @@ impl Bench {
             grant: Grant::Push,
             limits,
             may_pass_over: true,
+            may_look_ahead: true,
             last_seq: self.last_seq(),
             now: self.now(),
             granted_at: Position::default(),

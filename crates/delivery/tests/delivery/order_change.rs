@@ -54,6 +54,7 @@ impl TestRun {
             grant: Grant::Push,
             limits: LeaseLimits { messages, bytes: u64::MAX, steps, first_may_exceed_bytes: true },
             may_pass_over: true,
+            may_look_ahead: true,
             last_seq: LAST,
             now: NOW,
             granted_at: Position::default(),

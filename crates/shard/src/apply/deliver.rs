@@ -243,7 +243,7 @@ fn lease(
     rivals: Rivals,
     budget: &mut Budget,
 ) -> LeaseOutcome {
-    let may_pass_over = state.has_room();
+    let (may_pass_over, may_look_ahead) = (state.has_room(), state.may_look_ahead());
     let path = &state.paths[&deliver.path];
     if budget.messages > 0 && !path.may_receive(deliver.member, number) {
         return LeaseOutcome::default();
@@ -270,6 +270,7 @@ fn lease(
         },
         limits: budget.limits(),
         may_pass_over,
+        may_look_ahead,
         last_seq: partition.last_seq,
         now,
         granted_at: state.position(),

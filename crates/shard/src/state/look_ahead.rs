@@ -6,6 +6,11 @@ use super::State;
 use crate::command::STEPS_MAX;
 
 impl State {
+    /// Whether fair groups may offer messages ahead. Backlogs without a consumer must leave memory for the publishes of other topics.
+    pub(crate) fn may_look_ahead(&self) -> bool {
+        self.has_room() && self.entries.paths < self.defaults().state_entries_max / 2
+    }
+
     /// The partitions in which a group can look ahead, each with an estimate of the steps.
     #[must_use]
     pub fn lookahead_work(&self, id: PathId) -> Vec<(Partition, u64)> {
@@ -15,7 +20,7 @@ impl State {
         let steps_in = |number: usize| {
             let (own, partition) = (&path.partitions[number], Partition::from_index(number));
             let unread = topic.partitions[number].last_seq.next().above(own.position());
-            let ahead = if self.has_room() { unread.min(own.lookahead_room(&rules)) } else { 0 };
+            let ahead = if self.may_look_ahead() { unread.min(own.lookahead_room(&rules)) } else { 0 };
             let behind = if self.has_work_behind_position(id, partition) { STEPS_MAX - 1 } else { 0 };
             Some((partition, ahead + u64::from(behind))).filter(|(_, steps)| *steps > 0 && !own.is_moving())
         };
@@ -30,6 +35,6 @@ impl State {
         let (own, stored) = (&path.partitions[partition.index()], &topic.partitions[partition.index()]);
 
         let due = own.next_due_below(stored.last_seq.next(), &path.settings.rules(), &stored.facts(), self.now(topic));
-        own.has_unscanned() || (due.is_some() && self.has_room())
+        own.has_unscanned() || (due.is_some() && self.may_look_ahead())
     }
 }

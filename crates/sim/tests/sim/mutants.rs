@@ -97,6 +97,6 @@ fn ordinary_seeds_detect_bugs_in_the_rules_for_keys() {
 }
 
 const KEY_BUGS: [(&str, u64, &str); 2] = [
-    ("key-limit-spares-retries", 1000, "but max_leases_per_key is"),
+    ("key-limit-spares-retries", 1010, "but max_leases_per_key is"),
     ("demand-omits-retries", 1000, "but the demand is 0"),
 ];

@@ -59,6 +59,7 @@ impl Rig {
             grant,
             limits,
             may_pass_over,
+            may_look_ahead: true,
             last_seq,
             now,
             granted_at,

@@ -156,6 +156,7 @@ impl Run<'_> {
             grant: if pull { Grant::Pull } else { Grant::Push },
             limits,
             may_pass_over: true,
+            may_look_ahead: true,
             last_seq: self.last_seq(),
             now: self.now(),
             granted_at: Position::default(),

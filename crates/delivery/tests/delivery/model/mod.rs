@@ -350,6 +350,7 @@ impl Pair<'_> {
             grant,
             limits,
             may_pass_over: true,
+            may_look_ahead: true,
             last_seq,
             now: self.now(),
             granted_at: Position::default(),

@@ -125,6 +125,20 @@ fn slow_key_gets_half_of_the_workers() {
 }
 
 #[test]
+fn backlog_leaves_memory_for_neighbors() {
+    let (cluster, api) = Cluster::single();
+    cluster.nodes[0].rows(&["defaults", "set", "state_entries_max=10000"]);
+    let (jobs, neighbor) = (api.create("jobs", json!({"preset": "jobs"})), api.create("neighbor", json!({})));
+
+    for first in (0..20_000).step_by(1000) {
+        let message = |number: u64| json!({"key": number.to_string(), "payload": number});
+        jobs.produce_batch(Value::from_iter((first..first + 1000).map(message))).expect(202);
+        neighbor.produce_batch(json!([{"payload": first, "delay_ms": 600_000}])).expect(202);
+    }
+    assert_eq!(jobs.take_batch("max=100").len(), 100);
+}
+
+#[test]
 fn limits_are_explained() {
     let (cluster, api) = Cluster::single();
     let jobs = api.create("jobs", json!({"partitions": 1, "max_leases_per_key": 2}));
