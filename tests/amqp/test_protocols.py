@@ -67,6 +67,19 @@ def test_keys_from_a_header_take_turns(node, confirming, queue):
     assert received[1][1].headers == {"x-mortarmq-key": "quiet"}
 
 
+def test_key_survives_dead_lettering(node, confirming, queue, name):
+    source = f"{name}-source"
+    confirming.queue_declare(source, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": queue})
+    confirming.queue_bind(source, "amq.direct", source)
+    node.http("PATCH", f"/v1/topics/{queue}", {"fair": True})
+    confirming.basic_publish("amq.direct", source, "body", BasicProperties(headers={"x-mortarmq-key": "acme"}))
+    confirming.basic_reject(get(confirming, source)[0].delivery_tag, requeue=False)
+
+    get(confirming, queue)
+    keys = node.http("GET", f"/v1/topics/{queue}/groups/default/keys").json()["keys"]
+    assert [row["key"] for row in keys] == ["acme"]
+
+
 @pytest.mark.usefixtures("node")
 @pytest.mark.parametrize("key", [7, "k" * 256])
 def test_invalid_key_is_refused(confirming, queue, key):

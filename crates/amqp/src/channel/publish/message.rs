@@ -22,6 +22,7 @@ pub(in crate::channel) struct Message {
     more_keys: Vec<String>,
     /// The record's body, which ends with the client's.
     record: Bytes,
+    key_bytes: u8,
     payload_bytes: u32,
     body_bytes: u32,
     /// The properties for `basic.return`, if it is mandatory.
@@ -91,6 +92,7 @@ impl Encoder {
         let narrow = |bytes: usize| u32::try_from(bytes).expect("a record has at most 16 MiB");
         let payload_bytes = narrow(parsed.payload_len());
         let body_bytes = narrow(body.len());
+        let key_bytes = u8::try_from(parsed.key().len()).expect("a key is a short string");
 
         if record.len() > CHUNK_MAX_BYTES {
             // The rest of the buffer would keep the large allocation alive.
@@ -100,6 +102,7 @@ impl Encoder {
             address,
             more_keys,
             record,
+            key_bytes,
             payload_bytes,
             body_bytes,
             returned,
@@ -173,7 +176,7 @@ impl Message {
         let record = NewRecord {
             producer_id: producer.id,
             producer_seq: ProducerSeq::new(producer.next_seq.get() + unresolved as u64),
-            key: &[],
+            key: &self.record[KEY_START..][..self.key_bytes.into()],
             has_headers: true,
             body: &self.record,
         };
@@ -218,3 +221,5 @@ fn stored_key(vhost: &Vhost, publish: &frame::Publish<'_>, key: &str) -> String 
 
 const NO_ROUTE: u16 = 312;
 const CHUNK_MAX_BYTES: usize = 32 << 10;
+/// A record's key follows its length.
+const KEY_START: usize = size_of::<u16>();
