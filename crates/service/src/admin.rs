@@ -212,6 +212,7 @@ const fn is_description(query: &Query) -> bool {
             | Query::Topic { .. }
             | Query::Queue { .. }
             | Query::Groups { .. }
+            | Query::Demand { .. }
             | Query::Children { .. }
             | Query::Family(_)
             | Query::Schedules(_)
