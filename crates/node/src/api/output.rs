@@ -288,6 +288,8 @@ pub enum ReadJob {
         to: Seq,
         /// Stop after that many bytes.
         max_bytes: u64,
+        /// Records elsewhere to add if `from` was read, as far as they are readable and fit. The result stays sorted.
+        scattered: Vec<Seq>,
     },
     /// The written index entries, starting at `from`.
     Index {

@@ -57,6 +57,11 @@ pub(super) fn is_shared(path: Option<&Path>) -> bool {
     path.is_some_and(|path| path.members.len() > 1)
 }
 
+/// Whether a path's keys take turns. Its leases then lie anywhere in the backlog, so one read fetches all that a batch lacks, and no more.
+pub(super) fn is_scattered(path: Option<&Path>) -> bool {
+    path.is_some_and(|path| path.settings.takes_turns())
+}
+
 /// Fills a batch from the read-ahead cache. Returns the deliveries whose records are unreadable.
 pub(super) fn fill(batch: &mut Batch, reads: &mut Reads, is_shared: bool) -> Vec<HeldBack> {
     let mut held = Vec::new();
@@ -75,16 +80,18 @@ pub(super) fn fill(batch: &mut Batch, reads: &mut Reads, is_shared: bool) -> Vec
 /// Starts reading records that a batch lacks, and returns the ticket and the expected size.
 pub(super) fn start_read(engine: &mut Engine, batch: &Batch, Missing { first, mut to }: Missing) -> (u64, u64) {
     let Batch { mut topic, partition, .. } = *batch;
-    let mut max_bytes = READ_BYTES;
+    let (mut max_bytes, mut scattered) = (READ_BYTES, Vec::new());
     if first.in_dlq {
         // If the topic was deleted, there is nothing to read and no recipient.
         topic = engine.base.state().dead_letters_of(topic).unwrap_or_default();
+    } else if is_scattered(engine.base.state().paths.get(&batch.path)) {
+        scattered.extend(batch.missing_in_topic().filter(|seq| !(first.seq..to).contains(seq)));
     } else if reads_ahead(engine, batch, first.seq) {
         to = to.plus(AHEAD_RECORDS);
         max_bytes = engine.base.config.read_ahead_bytes;
     }
 
-    let job = ReadJob::Records { topic, partition, from: first.seq, to, max_bytes };
+    let job = ReadJob::Records { topic, partition, from: first.seq, to, max_bytes, scattered };
     let needed_ticket = engine.reads.recent().needed_ticket(topic, partition);
     // A read that waits for the segment writer must not hold up the others, whose acks may free the disk.
     let bytes = if needed_ticket > 0 { 0 } else { read_bytes(batch) };

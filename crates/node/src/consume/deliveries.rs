@@ -13,7 +13,9 @@ use crate::api::address::{Address, Destination, StreamOutput};
 use crate::api::output::ReadResult;
 use crate::base::Base;
 use crate::consume::Consumers;
-use crate::consume::batches::{complete, drop_ended, fill, is_shared, ownership_epoch, ready, start_read};
+use crate::consume::batches::{
+    complete, drop_ended, fill, is_scattered, is_shared, ownership_epoch, ready, start_read,
+};
 use crate::consume::sends::{Batch, Pending, ReadTurn, Slot, Unread};
 use crate::consume::sessions::SessionKey;
 use crate::engine::Engine;
@@ -212,7 +214,8 @@ impl Consumers {
                     *slot = Slot::Unreadable(seq);
                 }
             }
-            if let Some(wanted) = wanted.filter(|wanted| !wanted.first.in_dlq) {
+            let is_scattered = is_scattered(engine.base.state().paths.get(&batch.path));
+            if let Some(wanted) = wanted.filter(|wanted| !wanted.first.in_dlq && !is_scattered) {
                 let ahead = found.split_off(found.partition_point(|stored| stored.seq < wanted.to));
                 if is_there && !ahead.is_empty() {
                     engine.reads.ahead.keep((batch.path, batch.partition), ahead);

@@ -165,12 +165,21 @@ impl Batch {
         })
     }
 
-    /// The first run of consecutive records that are missing.
-    pub(crate) fn missing(&self) -> Option<Missing> {
-        let mut missing = self.messages.iter().filter_map(|slot| match slot {
+    /// The missing records that are not dead letters.
+    pub(super) fn missing_in_topic(&self) -> impl Iterator<Item = Seq> {
+        self.missing_locations().filter(|location| !location.in_dlq).map(|location| location.seq)
+    }
+
+    fn missing_locations(&self) -> impl Iterator<Item = RecordLocation> {
+        self.messages.iter().filter_map(|slot| match slot {
             Slot::Missing(unread) => Some(unread.location()),
             Slot::Ready(_) | Slot::Unreadable(_) => None,
-        });
+        })
+    }
+
+    /// The first run of consecutive records that are missing.
+    pub(crate) fn missing(&self) -> Option<Missing> {
+        let mut missing = self.missing_locations();
         let first = missing.next()?;
         let mut to = first.seq.next();
         for location in missing {

@@ -1,7 +1,7 @@
 //! Executes read jobs, such as payloads for deliveries, peeks and traces.
 
 use mortarmq_shard::family::Image;
-use mortarmq_storage::{ReadError, SegmentReader};
+use mortarmq_storage::{ReadError, SegmentReader, StoredRecord};
 use mortarmq_types::{Partition, Seq};
 use mortarmq_util::error_chain;
 
@@ -15,9 +15,14 @@ pub fn read(reader: &SegmentReader, job: &ReadJob) -> ReadResult {
 
 fn try_read(reader: &SegmentReader, job: &ReadJob) -> Result<ReadResult, ReadError> {
     match *job {
-        ReadJob::Records { topic, partition, from, to, max_bytes } => {
+        ReadJob::Records { topic, partition, from, to, max_bytes, ref scattered } => {
             let max_bytes = usize::try_from(max_bytes).unwrap_or(usize::MAX);
-            reader.read_records(topic, partition, from, to, max_bytes).map(ReadResult::Records)
+            let mut records = reader.read_records(topic, partition, from, to, max_bytes)?;
+            if !scattered.is_empty() && records.first().is_some_and(|first| first.seq == from) {
+                let read_one = |seq: &Seq| reader.read_records(topic, partition, *seq, seq.next(), 0).ok()?.pop();
+                add_within(&mut records, scattered.iter().filter_map(read_one), max_bytes);
+            }
+            Ok(ReadResult::Records(records))
         }
         ReadJob::Index { topic, partition, from, max } => {
             reader.read_index(topic, partition, from, max as usize).map(ReadResult::Index)
@@ -45,4 +50,16 @@ fn try_read(reader: &SegmentReader, job: &ReadJob) -> Result<ReadResult, ReadErr
             Ok(ReadResult::Trace { record: record.map_err(|error| error_chain(&error)), ledger })
         }
     }
+}
+
+/// Adds records until `max_bytes` are reached, and sorts all of them.
+fn add_within(records: &mut Vec<StoredRecord>, mut more: impl Iterator<Item = StoredRecord>, max_bytes: usize) {
+    let mut bytes: usize = records.iter().map(|stored| stored.record.len()).sum();
+    while bytes < max_bytes
+        && let Some(stored) = more.next()
+    {
+        bytes += stored.record.len();
+        records.push(stored);
+    }
+    records.sort_unstable_by_key(|stored| stored.seq);
 }

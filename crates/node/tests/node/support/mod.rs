@@ -444,7 +444,7 @@ impl Rig {
     fn read(&self, job: ReadJob) -> ReadResult {
         let failed = |error: mortarmq_storage::ReadError| ReadResult::Failed(error.to_string());
         match job {
-            ReadJob::Records { topic, partition, from, to, max_bytes } => self
+            ReadJob::Records { topic, partition, from, to, max_bytes, .. } => self
                 .reader
                 .read_records(topic, partition, from, to, usize::try_from(max_bytes).unwrap_or(usize::MAX))
                 .map_or_else(failed, ReadResult::Records),

@@ -125,6 +125,21 @@ fn slow_key_gets_half_of_the_workers() {
 }
 
 #[test]
+fn scattered_records_are_read_from_disk() {
+    let (mut cluster, api) = Cluster::single();
+    let jobs = api.create("jobs", json!({"preset": "jobs", "partitions": 1}));
+    (0..20).for_each(|key| flood(&jobs, &key.to_string(), 50));
+    cluster.nodes[0].stop();
+    cluster.serve(&[0]);
+
+    let messages = jobs.take_batch("max=100&wait=5s");
+    assert_eq!(messages.len(), 100);
+    for (turn, message) in messages.iter().enumerate() {
+        assert_fields(message, json!({"key": (turn % 20).to_string(), "payload": turn / 20}));
+    }
+}
+
+#[test]
 fn backlog_leaves_memory_for_neighbors() {
     let (cluster, api) = Cluster::single();
     cluster.nodes[0].rows(&["defaults", "set", "state_entries_max=10000"]);
