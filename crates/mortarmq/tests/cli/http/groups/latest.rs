@@ -170,9 +170,12 @@ fn values_never_fall_under_faults() {
         [&|api| produce(api, 0), &|api| produce(api, 1), &worker, &worker, &worker];
     under_faults(&mut cluster, &clients, || jobs.lock().unwrap().len());
 
-    for key in 0..2 {
-        let before = *confirmed[key].lock().unwrap();
-        wait_for(LONG, || Some(produce(&cluster.apis[0], key)).filter(|()| *confirmed[key].lock().unwrap() > before));
+    for (key, value) in confirmed.iter().enumerate() {
+        let before = *value.lock().unwrap();
+        wait_for(LONG, || {
+            produce(&cluster.apis[0], key);
+            (*value.lock().unwrap() > before).then_some(())
+        });
     }
     let view = wait_for(LONG, || {
         worker(&cluster.apis[0]);

@@ -429,11 +429,8 @@ impl Model {
             Command::DropDead(drop) => self.drop_dead(drop, seen),
             Command::ChangeJob(change) => self.change_job(change, seen),
             Command::Trim(trim) => self.trim(trim, seen),
-            Command::LookAhead(_)
-            | Command::Evict(_)
-            | Command::EvictGroup { .. }
-            | Command::SetRoom { .. }
-            | Command::Forward(_) => {
+            Command::LookAhead(_) => unreachable!("`contract::eviction` has the histories with fair groups"),
+            Command::Evict(_) | Command::EvictGroup { .. } | Command::SetRoom { .. } | Command::Forward(_) => {
                 unreachable!("`contract::eviction` has the histories with queue limits")
             }
             Command::ChangeTopic(change) => self.change_topic(change, seen),
