@@ -227,7 +227,7 @@ fn openapi_names_served_routes() {
 const GROUP: &str = concat!(
     r#""group":"billing","produced":9,"delivered":2,"dropped":0,"dlq":0,"depth":7,"dropped_by":{},"#,
     r#""in_flight":4,"scheduled":3,"unreadable":0,"oldest_ready_s":0,"oldest_leased_s":*,"#,
-    r#""retries_by":{"nacked":1},"waiting_by":*,"consumers":*,"state":"active","#,
+    r#""retries_by":{"nacked":1},"waiting_by":*,"consumers":*,"demand":4,"state":"active","#,
     r#""partitions":[{"partition":0,"floor":3,"depth":7}]"#,
 );
 

@@ -101,6 +101,7 @@ fn preset_jobs_retries_for_a_day() {
         expected[key] = json!(value);
     }
     expected["order"] = json!("none");
+    expected["fair"] = json!(true);
     assert_eq!(jobs.get("").json()["settings"], expected);
 
     let named = api.put("/v1/topics/jobs/groups/audit", json!({})).expect(201).json();
