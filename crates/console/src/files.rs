@@ -65,6 +65,7 @@ const FILES: &[(&str, &str)] = files![
     "routing/dialogs.js",
     "styles/base.css",
     "styles/components.css",
+    "styles/tables.css",
 ];
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ import { indentJson } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
 import { count, dateTime, position, words } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { apiUrl, isDeadLetterTopic, topicUrl } from "../lib/urls.js";
+import { isDeadLetterTopic, topicUrl } from "../lib/urls.js";
 import {
   cancelButton,
   jobPath,
