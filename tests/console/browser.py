@@ -5,11 +5,16 @@ import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
-from urllib.parse import urlencode
+from urllib.parse import quote, urlencode
 
+import pika
+from pika.adapters.blocking_connection import BlockingChannel
 from playwright.sync_api import Browser, sync_playwright
 
 from harness.nodes import Node
+
+# A page that parsed this as HTML would have an image.
+MARKUP = '<img src=x alt="x"><b>&amp;'
 
 
 @contextmanager
@@ -20,6 +25,15 @@ def chromium() -> Iterator[Browser]:
     flags = ["--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1", "--disable-gpu", "--disable-quic"]
     with sync_playwright() as playwright, playwright.chromium.launch(executable_path=path, args=flags) as browser:
         yield browser
+
+
+@contextmanager
+def amqp_channel(node: Node, vhost: str = "/") -> Iterator[BlockingChannel]:
+    """A channel with confirms, on a connection of its own."""
+    with pika.BlockingConnection(pika.URLParameters(f"{node.amqp_url}/{quote(vhost, safe='')}")) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        yield channel
 
 
 def create(node: Node, name: str, **settings: Any) -> None:

@@ -21,7 +21,7 @@ def test_exchange_lifecycle(page, node):
     page.get_by_label("Pattern").fill("order.*")
     page.keyboard.press("Enter")
     expect(page.locator("dialog .notice.bad")).to_contain_text("does not exist")
-    page.get_by_label("Name").fill("@shop:orders")
+    page.get_by_label("Name").fill("orders")
     page.keyboard.press("Enter")
     expect(page.locator("tbody")).to_contain_text("order.*")
 
@@ -29,8 +29,8 @@ def test_exchange_lifecycle(page, node):
         node.http("POST", f"/v1/exchanges/@shop:events/produce?routing_key={key}&mandatory=false", {"n": 1})
     expect(fact(page, "Routed")).to_have_text("1")
     expect(fact(page, "Unroutable")).to_have_text("2")
-    page.get_by_role("link", name="@shop:orders").click()
-    expect(page).to_have_title("@shop:orders · MortarMQ")
+    page.get_by_role("link", name="orders vhost shop").click()
+    expect(page).to_have_title("orders vhost shop · MortarMQ")
 
     page.go_back()
     for action, result in [("Unbind", "No bindings"), ("Delete", "No exchanges")]:

@@ -1,10 +1,14 @@
 // One message: its payload as JSON, text or hex, and its key and headers.
 
+import { amqpProperties, PROPERTIES_HEADER } from "../lib/amqp-properties.js";
 import { decode, fromBase64, hex, hexDump, indentJson } from "../lib/bytes.js";
 import { h, update } from "../lib/dom.js";
 import { count, dateTime, readable, size } from "../lib/format.js";
+import { nameText } from "../lib/names.js";
+import { nameLabel } from "./names.js";
 import { badge, button, card, code, copyButton, facts, muted, table, userText } from "./widgets.js";
 
+/** @import { AmqpProperties } from "../lib/amqp-properties.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Header } from "#api" */
 /** @import { MessagePreview } from "../lib/api.js" */
@@ -14,6 +18,8 @@ export const SHOWN_BYTES = 256 * 1024;
 /** Laying out more than this blocks the tab. Indenting, escaping and hex multiply the size of a payload. */
 const CHARACTERS_MAX = 300_000;
 export const LINES_MAX = 10_000;
+/** Holds the stored name of the exchange that a message was published to. */
+const EXCHANGE_HEADER = "mortarmq-exchange";
 
 /** A key or header. Bytes that are not UTF-8 are shown in hex. @type {(text: string, encoding?: string | null) => Child} */
 export const textOrHex = (text, encoding) =>
@@ -27,16 +33,45 @@ export function preview({ payload, payload_bytes }) {
   return isValid ? userText(text) : textOrHex(payload, "base64");
 }
 
+/** The AMQP property `type`, which usually names the task or event. @type {(message: MessagePreview) => string | undefined} */
+export const typeOf = (message) => amqpProperties(message)?.properties.get("type");
+
+/** A message's headers and AMQP properties as lines of `name: value`. @type {(message: MessagePreview) => string[]} */
+export function headerLines(message) {
+  const amqp = amqpProperties(message);
+  const headers = shownHeaders(message, amqp).map(({ name, value }) => [
+    name,
+    name === EXCHANGE_HEADER ? nameText(value) : value,
+  ]);
+  return [...headers, ...(amqp?.properties ?? [])].map((pair) => pair.join(": "));
+}
+
+/**
+ * The headers without those that repeat a property, and with the AMQP headers that the broker keeps no text copy of.
+ * @type {(message: MessagePreview, amqp: AmqpProperties | undefined) => Header[]}
+ */
+function shownHeaders({ headers = [] }, amqp) {
+  if (!amqp) return headers;
+
+  const own = headers.filter(
+    ({ name, value }) => name !== PROPERTIES_HEADER && amqp.properties.get(name.replace("-", "_")) !== value,
+  );
+  const uncopied = amqp.headers.filter(([name]) => !own.some((header) => header.name === name));
+  return [...own, ...uncopied.map(([name, value]) => ({ name, value }))];
+}
+
 /** @type {(header: Header) => Child} */
 function headerValue({ name, value, value_encoding }) {
-  // The other headers repeat its readable parts.
-  if (name === "mortarmq-amqp" && value_encoding) return muted(`AMQP properties, ${size(atob(value).length)}`);
+  if (name === EXCHANGE_HEADER && value && !value_encoding) return nameLabel(value);
   return textOrHex(value, value_encoding);
 }
 
 /** @type {(message: MessagePreview) => Child} */
 export function messageCards(message) {
-  const { key, key_encoding, headers = [] } = message;
+  const { key, key_encoding } = message;
+  const amqp = amqpProperties(message);
+  const headers = shownHeaders(message, amqp);
+
   const details = facts(
     ["Key", key == null ? muted("none") : textOrHex(key, key_encoding)],
     message.priority != null && ["Priority", String(message.priority)],
@@ -52,7 +87,20 @@ export function messageCards(message) {
     headers,
     (header) => header.name,
   );
-  return [payloadCard(message), card("Details", [details, headers.length > 0 && headerTable])];
+  return [
+    payloadCard(message),
+    card("Details", [details, headers.length > 0 && headerTable]),
+    amqp && amqp.properties.size > 0 && propertyCard(amqp),
+  ];
+}
+
+/** @type {(amqp: AmqpProperties) => HTMLElement} */
+function propertyCard({ properties }) {
+  /** @type {[string, Child][]} */
+  const entries = [...properties].map(([name, value]) => [name, userText(value)]);
+  const list = facts(...entries);
+  list.classList.add("wide");
+  return card("AMQP properties", list);
 }
 
 /** @type {(message: MessagePreview) => HTMLElement} */

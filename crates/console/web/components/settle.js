@@ -5,6 +5,7 @@ import { readAgain } from "../lib/dead-letter-scan.js";
 import { h, update } from "../lib/dom.js";
 import { count, firstLine, plural, words } from "../lib/format.js";
 import { refresh } from "../lib/live.js";
+import { nameText } from "../lib/names.js";
 import { needsOwner } from "../lib/session.js";
 import { closeButton, failure, form, openDialog } from "./form.js";
 import { badge, button, field, muted, userText } from "./widgets.js";
@@ -93,7 +94,7 @@ async function settleDialog(action, selection) {
   const { verb, past, counter, effect } = WORDS[action];
   const content = h("div", { class: "stack" }, h("p", { class: "loading" }, "Dry run…"));
   const stop = new AbortController();
-  const dialog = openDialog(`${verb} dead letters of ${topic}`, cause && causeLine(cause), content);
+  const dialog = openDialog(`${verb} dead letters of ${nameText(topic)}`, cause && causeLine(cause), content);
   /** @type {(...children: Child[]) => void} */
   const finish = (...children) => {
     const close = closeButton("Close");

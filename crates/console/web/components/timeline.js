@@ -4,6 +4,7 @@ import { topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, dateTime, firstLine, plural, preciseClock, words } from "../lib/format.js";
 import { live } from "../lib/live.js";
+import { nameText, parseName, pathText } from "../lib/names.js";
 import { messageUrl, topicUrl } from "../lib/urls.js";
 import { messageLink, waitReasons } from "./waiting.js";
 import { badge, card, copyableId, muted, userBlock, userText } from "./widgets.js";
@@ -68,7 +69,7 @@ function view(subject, { events, standing = [], message_id }) {
   return [...paths].map((path, index) => {
     const { standing: state, waiting, due_at_ms } = standing.find((row) => row.path === path) ?? {};
     const group = path.split("/")[1];
-    const title = group ? `Group ${group}` : `Link ${path.replace("->", " → ")}`;
+    const title = group ? `Group ${group}` : `Link ${pathText(path)}`;
     const history = [index === 0 && id(), list(subject, [...stored, ...events.filter((event) => event.path === path)])];
     if (!state || (group && group === shown)) return card(title, history, state && stateBadge(state));
 
@@ -101,7 +102,13 @@ function item(subject, event, times) {
   const { time_ms, stage, attempt, delivery_id, detail, counterpart: other } = event;
   const [title, tone] = describe(event);
   const delivery = stage === "leased" && `Attempt ${count(attempt ?? 1)}, delivery ${count(delivery_id ?? 0)}`;
-  const copy = other && h("a", { href: topicUrl(other.topic, "messages", other.partition, other.sequence) }, detail);
+  const copy =
+    other &&
+    h(
+      "a",
+      { href: topicUrl(other.topic, "messages", other.partition, other.sequence) },
+      detail?.replace(other.topic, () => nameText(other.topic)),
+    );
   const isError = !copy && (stage === "lease_ended" || stage === "dead");
   const note = copy ?? successor(subject, event) ?? [delivery, detail].filter(Boolean).join(", ");
   return h(
@@ -109,7 +116,10 @@ function item(subject, event, times) {
     { class: tone },
     h("strong", {}, title, times > 1 && ` ${count(times)} times`),
     time_ms > 0 && h("time", { title: dateTime(time_ms) }, when(time_ms)),
-    isError ? detail && errorNote(detail) : note && h("p", {}, note),
+    isError
+      ? detail &&
+          errorNote(stage === "dead" ? detail.replace(/^\$dlq\.[\w.@:~-]+/, (name) => parseName(name).name) : detail)
+      : note && h("p", {}, note),
   );
 }
 

@@ -4,6 +4,7 @@ import { publishDialog } from "../jobs/publish.js";
 import { h } from "../lib/dom.js";
 import { needs } from "../lib/session.js";
 import { isDeadLetterTopic, topicUrl } from "../lib/urls.js";
+import { nameLabel } from "./names.js";
 import { button, heading } from "./widgets.js";
 
 /** @import { Child, Children } from "../lib/dom.js" */
@@ -26,17 +27,17 @@ export function topicFrame(topic, tab, ...content) {
   );
   const attributes = { class: "primary", ...needs("produce", topic) };
   const actions = isOwn && button("Publish a message", publishDialog.bind(null, topic), attributes);
-  const top = heading(topic, { trail: [["Topics", "#/topics"]], actions, topic });
+  const top = heading(nameLabel(topic), { trail: [["Topics", "#/topics"]], actions, topic });
   return [top, h("nav", { class: "tabs", "aria-label": "Topic" }, tabs), content];
 }
 
 /** The heading of a page below one of a topic's tabs. @type {(title: string, topic: string, tab: string, actions?: Child) => Child} */
 export function detailHeading(title, topic, tab, actions) {
   const path = TABS.find(([label]) => label === tab)?.[1] ?? [];
-  /** @type {[string, string][]} */
+  /** @type {[Child, string][]} */
   const trail = [
     ["Topics", "#/topics"],
-    [topic, topicUrl(topic)],
+    [nameLabel(topic), topicUrl(topic)],
     [tab, topicUrl(topic, ...path)],
   ];
   return heading(title, { trail, actions, topic });

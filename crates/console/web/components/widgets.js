@@ -9,7 +9,7 @@ import { withQuery } from "../lib/urls.js";
 
 /**
  * A page's heading. `topic` is the topic that the page is about.
- * @type {(title: string, options?: { trail?: [string, string][], actions?: Child, topic?: string }) => HTMLElement}
+ * @type {(title: Child, options?: { trail?: [Child, string][], actions?: Child, topic?: string }) => HTMLElement}
  */
 export function heading(title, { trail = [], actions, topic } = {}) {
   const links = trail.map(([label, href]) => h("a", { href }, label));

@@ -6,6 +6,7 @@ import { button } from "../components/widgets.js";
 import { ApiError, jobIdPath, request, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { position, readable } from "../lib/format.js";
+import { pathText } from "../lib/names.js";
 import { may, needs, whyUnmanaged } from "../lib/session.js";
 import { publisher } from "./publish.js";
 
@@ -107,7 +108,8 @@ export function promoteButton(job, priority) {
 
 /** @type {(job: Target) => Child} */
 const otherGroups = ({ others }) =>
-  others && h("p", { class: "notice warn" }, `This does not affect ${others.map(({ path }) => path).join(", ")}.`);
+  others &&
+  h("p", { class: "notice warn" }, `This does not affect ${others.map(({ path }) => pathText(path)).join(", ")}.`);
 
 /** @type {(job: Target, action: string, options?: object) => Promise<Committed_JobView>} */
 async function change(job, action, options) {

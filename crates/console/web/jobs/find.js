@@ -5,6 +5,7 @@ import { field } from "../components/widgets.js";
 import { ApiError, jobIdPath, request, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { position } from "../lib/format.js";
+import { nameText, parseName } from "../lib/names.js";
 import { JOB_ID, jobUrl, messageUrl, topicUrl } from "../lib/urls.js";
 
 /** @import { TopicView } from "#api" */
@@ -23,7 +24,7 @@ export function findDialog() {
 
   const hint = topic
     ? [
-        `A position in ${topic} is PARTITION:SEQUENCE, such as 0:5. To find a key, search its `,
+        `A position in ${nameText(topic)} is PARTITION:SEQUENCE, such as 0:5. To find a key, search its `,
         h("a", { href: topicUrl(topic, "messages"), onclick: () => search.closest("dialog")?.close() }, "messages"),
         ".",
       ]
@@ -80,10 +81,10 @@ async function byPosition(topic, text) {
   const { partition_stats: partitions } = await request("GET", topicPath(topic));
   if (partition === undefined && partitions.length > 1) {
     throw new Error(
-      `${topic} has several partitions. Enter one before the sequence, such as ${position(0, sequence)}.`,
+      `${parseName(topic).name} has several partitions. Enter one before the sequence, such as ${position(0, sequence)}.`,
     );
   }
   const found = partitions.find(({ index }) => index === (partition ?? 0));
-  if (!found || sequence > found.last_seq) throw new Error(`${topic} has no message ${text}.`);
+  if (!found || sequence > found.last_seq) throw new Error(`${parseName(topic).name} has no message ${text}.`);
   return messageUrl(topic, found.index, sequence);
 }

@@ -7,6 +7,7 @@ import { decode, fromBase64, toBase64 } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
 import { position } from "../lib/format.js";
 import { refresh } from "../lib/live.js";
+import { nameText } from "../lib/names.js";
 import { messageUrl } from "../lib/urls.js";
 
 /** @import { Child } from "../lib/dom.js" */
@@ -26,7 +27,7 @@ export function publishDialog(topic) {
 
   const submit = () => publish({ ...message.read(), delay_ms: delay.ms() || undefined });
   openDialog(
-    `Publish to ${topic}`,
+    `Publish to ${nameText(topic)}`,
     form([message.fields, delay.element], [closeButton("Close"), submitButton("Publish")], submit),
   );
 }

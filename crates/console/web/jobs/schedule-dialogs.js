@@ -5,6 +5,7 @@ import { button, field } from "../components/widgets.js";
 import { ApiError, request, send, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { readable } from "../lib/format.js";
+import { nameText } from "../lib/names.js";
 import { needs } from "../lib/session.js";
 import { messageFields, newIdempotencyKey, storedNotice } from "./publish.js";
 
@@ -31,7 +32,11 @@ export const scheduleButtons = ({ topic, name, paused }) => [
 
 /** Another try after a failure repeats the idempotency key, so it cannot publish twice. @type {(topic: string, name: string) => void} */
 function runDialog(topic, name) {
-  const effect = h("p", {}, `This publishes its message to ${topic} once. The schedule's times do not change.`);
+  const effect = h(
+    "p",
+    {},
+    `This publishes its message to ${nameText(topic)} once. The schedule's times do not change.`,
+  );
   const idempotencyKey = newIdempotencyKey();
 
   changeDialog(`Run schedule ${name} now`, effect, "Run now", async () => {
@@ -125,7 +130,7 @@ function editor(topic, current) {
 
 /** @type {(topic: string, name: string) => void} */
 function deleteDialog(topic, name) {
-  const effect = h("p", {}, `It publishes no more messages to ${topic}. Those that it has published stay.`);
+  const effect = h("p", {}, `It publishes no more messages to ${nameText(topic)}. Those that it has published stay.`);
   changeDialog(`Delete schedule ${name}`, effect, "Delete", async () => {
     await request("DELETE", topicPath(topic, "schedules", name));
     return undefined;

@@ -11,7 +11,8 @@ import { indentJson } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
 import { count, dateTime, position, words } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { isDeadLetterTopic, topicUrl } from "../lib/urls.js";
+import { nameText } from "../lib/names.js";
+import { apiUrl, isDeadLetterTopic, topicUrl } from "../lib/urls.js";
 import {
   cancelButton,
   jobPath,
@@ -180,7 +181,7 @@ with Client("${apiUrl()}") as client:
     h(
       "p",
       {},
-      `Jobs run in your own processes. Start one that consumes the topic ${topic} in the group ${group}. If one is running, check these two names and its log. In Python:`,
+      `Jobs run in your own processes. Start one that consumes the topic ${nameText(topic)} in the group ${group}. If one is running, check these two names and its log. In Python:`,
     ),
     code(program),
     h("p", {}, "The worker acks each job for which the handler returns."),

@@ -70,8 +70,10 @@ export function firstLine(text) {
  * Escapes the characters that are invisible or reorder the text around them. Tabs and line ends stay.
  * @type {(text: string) => string}
  */
-export const readable = (text) =>
-  text.replace(
-    /(?!\t|\r?\n)[\p{Cc}\p{Bidi_Control}\ufeff]/gu,
-    (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`,
-  );
+export const readable = (text) => text.replace(/(?!\t|\r?\n)[\p{Cc}\p{Bidi_Control}\ufeff]/gu, codeOf);
+
+/** Like `readable`, but for a name: it also escapes tabs, line ends and spaces without width. @type {(text: string) => string} */
+export const oneLine = (text) => readable(text).replace(/[\t\r\n\u200b\u2028\u2029\u2060]/g, codeOf);
+
+/** @type {(character: string) => string} */
+const codeOf = (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`;

@@ -9,6 +9,7 @@ import { topicId, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, position, words } from "../lib/format.js";
 import { live } from "../lib/live.js";
+import { nameText } from "../lib/names.js";
 import { messageUrl } from "../lib/urls.js";
 
 /** @import { Child } from "../lib/dom.js" */
@@ -48,7 +49,7 @@ export function deadLetterPage({ signal, topic, partition, sequence }) {
       ["Attempts", count(attempts)],
       ["Group", origin.path.split("/")[1]],
       ["Message", h("a", { href }, original)],
-      [`In $dlq.${topic}`, position(partition, sequence)],
+      [`In ${nameText(`$dlq.${topic}`)}`, position(partition, sequence)],
       job_id != null && ["Job id", copyableId(job_id)],
     );
     failure.classList.add("wide");

@@ -1,6 +1,7 @@
 // A topic's dead letters, grouped by reason and error text. Selecting a cause lists its dead letters.
 
 import { textOrHex } from "../components/message.js";
+import { topicLink } from "../components/names.js";
 import { causeLine, errorText, progress, settleButtons } from "../components/settle.js";
 import { topicFrame } from "../components/topic-frame.js";
 import { holdNotices, loadHolds } from "../components/waiting.js";
@@ -80,7 +81,7 @@ const targetNotice = (target) =>
       "span",
       {},
       "A redrive policy moves the dead letters of the group default to the topic ",
-      h("a", { href: topicUrl(target, "messages") }, target),
+      topicLink(target, "messages"),
       ".",
     ),
   );

@@ -1,5 +1,6 @@
 // The list of exchanges, and one exchange with its bindings.
 
+import { exchangeLink, nameLabel, storedNameFact, topicLink } from "../components/names.js";
 import {
   badge,
   card,
@@ -16,7 +17,6 @@ import { exchangePath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { plural } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { exchangeUrl, topicUrl } from "../lib/urls.js";
 import { exchangeButtons, newExchangeButton, unbindButton } from "../routing/dialogs.js";
 
 /** @import { Column } from "../components/widgets.js" */
@@ -68,15 +68,13 @@ export function exchangePage({ signal, exchange: name, query }) {
     card("Messages", counters(exchange)),
     card(plural(exchange.bindings, "binding"), [bindingTable(exchange, bindings), tokenPager(token, next)]),
   ]);
-  return [heading(name, { trail: [["Exchanges", "#/exchanges"]] }), content];
+  return [heading(nameLabel(name), { trail: [["Exchanges", "#/exchanges"]] }), content];
 }
 
-/** @type {(name: string) => HTMLElement} */
-const exchangeLink = (name) => h("a", { href: exchangeUrl(name) }, name);
-
 /** @type {(exchange: ExchangeView) => Child} */
-const definition = ({ type, alternate, internal, auto_delete, delay_header, owner }) =>
+const definition = ({ name, type, alternate, internal, auto_delete, delay_header, owner }) =>
   facts(
+    storedNameFact(name),
     ["Type", type],
     ["Alternate", alternate ? exchangeLink(alternate) : muted("none")],
     internal && ["Internal", "refuses publishes"],
@@ -112,8 +110,7 @@ function bindingTable(source, bindings) {
 }
 
 /** @type {(binding: Binding) => Child} */
-const destination = ({ topic, exchange }) =>
-  topic ? h("a", { href: topicUrl(topic) }, topic) : exchangeLink(exchange ?? "");
+const destination = ({ topic, exchange }) => (topic ? topicLink(topic) : exchangeLink(exchange ?? ""));
 
 /** @type {(source: ExchangeView, binding: Binding) => Child} */
 function condition({ type }, { key, match }) {

@@ -1,16 +1,17 @@
 // Browses and searches the messages of a topic, newest first, without leasing them.
 
 import { select } from "../components/form.js";
-import { preview, textOrHex } from "../components/message.js";
+import { headerLines, preview, textOrHex, typeOf } from "../components/message.js";
 import { stateBadge } from "../components/timeline.js";
 import { topicFrame } from "../components/topic-frame.js";
-import { button, card, copyableId, empty, field, muted, pageLink, table } from "../components/widgets.js";
+import { button, card, copyableId, empty, field, muted, pageLink, table, userText } from "../components/widgets.js";
 import { ApiError, chooseGroup, topicPath } from "../lib/api.js";
 import { fromBase64, hex } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
 import { dateTime, plural, position, size } from "../lib/format.js";
 import { live, refresh } from "../lib/live.js";
 import { Cursor, scanMessages } from "../lib/message-scan.js";
+import { contains } from "../lib/names.js";
 import { messageUrl, numberIn, withQuery } from "../lib/urls.js";
 
 /** @import { Column } from "../components/widgets.js" */
@@ -63,6 +64,7 @@ function filters({ about, groups, group }, query, show) {
   const indexes = about.partition_stats.map(({ index }) => index);
   const controls = {
     key: h("input", { type: "search", spellcheck: "false", value: query.get("key") ?? "" }),
+    header: h("input", { type: "search", spellcheck: "false", value: query.get("header") ?? "" }),
     state: select({ "": "Any", ...UNSETTLED, settled: "Settled" }, query.get("state") ?? ""),
     group: h("select", {}, options(groups, group)),
     partition: h("select", {}, h("option", { value: "" }, "All"), options(indexes, query.get("partition"))),
@@ -86,6 +88,7 @@ function filters({ about, groups, group }, query, show) {
     "form",
     { class: "fields", role: "search", onsubmit: apply },
     field("Key", controls.key),
+    field("Header or property", controls.header),
     groups.length > 0 && field("State", controls.state),
     groups.length > 1 && field("In group", controls.group),
     field(about.max_priority ? "Priority" : "Partition", controls.partition),
@@ -137,6 +140,7 @@ function list(signal, topic, group, query) {
 /** @type {(reader: Reader, topic: string, group: string | undefined, query: URLSearchParams) => Promise<Step>} */
 async function search(reader, topic, group, query) {
   const key = query.get("key");
+  const header = query.get("header");
   const state = query.get("state");
   const chosen = numberIn(query, "partition");
 
@@ -163,7 +167,10 @@ async function search(reader, topic, group, query) {
   return scanMessages(
     { topic, group, reader },
     cursors,
-    (message) => (!key || keyOf(message) === key) && (!state || message.state === state),
+    (message) =>
+      (!key || keyOf(message) === key) &&
+      (!state || message.state === state) &&
+      (!header || headerLines(message).some((line) => contains(line, header))),
   );
 }
 
@@ -171,7 +178,7 @@ async function search(reader, topic, group, query) {
 const keyOf = ({ key, key_encoding }) => (key && key_encoding ? hex(fromBase64(key)) : (key ?? ""));
 
 /** @type {(query: URLSearchParams) => boolean} */
-const isSearch = (query) => query.has("key") || query.has("state");
+const isSearch = (query) => query.has("key") || query.has("header") || query.has("state");
 
 /** @type {(topic: string, group: string | undefined, step: Step) => Column<MessagePreview>[]} */
 function columns(topic, group, { messages }) {
@@ -197,6 +204,11 @@ function columns(topic, group, { messages }) {
       title: "Key",
       class: "key optional",
       cell: ({ key, key_encoding }) => (key ? textOrHex(key, key_encoding) : muted("none")),
+    },
+    messages.some(typeOf) && {
+      title: "Type",
+      class: "key optional",
+      cell: (message) => userText(typeOf(message) ?? ""),
     },
     { title: "Payload", class: "grow", cell: preview },
     { title: "Size", class: "number optional", cell: (message) => size(message.payload_bytes) },

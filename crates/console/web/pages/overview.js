@@ -3,6 +3,7 @@
 import { backlogOf, balanceBar, equation } from "../components/balance.js";
 import { chart, SPAN_MAX_MS } from "../components/chart.js";
 import { newTopicButton } from "../components/create.js";
+import { topicLink } from "../components/names.js";
 import { nodeTable } from "../components/nodes.js";
 import { problems } from "../components/problems.js";
 import { loadNodes, loadSummary, missingNotice, noWorkingTopics, shardTable } from "../components/shards.js";
@@ -121,7 +122,7 @@ function backlogs({ topics, missing }) {
   const list = table(
     "Largest backlogs",
     [
-      { title: "Topic", cell: ({ topic }) => h("a", { href: topicUrl(topic) }, topic) },
+      { title: "Topic", cell: ({ topic }) => topicLink(topic) },
       { title: "Backlog", class: "number", cell: (row) => figure(backlogOf(row)) },
       { title: "Dead letters", class: "number", cell: (row) => figure(row.dead_letters) },
     ],

@@ -1,5 +1,6 @@
 // The lists of schedules: those of one topic, and all of them.
 
+import { topicLink } from "../components/names.js";
 import { topicFrame } from "../components/topic-frame.js";
 import {
   badge,
@@ -19,7 +20,7 @@ import { topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { dateTime, duration, readable } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { messageUrl, numberIn, topicUrl, withQuery } from "../lib/urls.js";
+import { messageUrl, numberIn, withQuery } from "../lib/urls.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { ScheduleView } from "#api" */
@@ -47,7 +48,7 @@ export function topicSchedulesPage({ signal, topic, query }) {
 export function schedulesPage({ signal, query }) {
   const token = query.get("page_token") ?? undefined;
   /** @type {(schedule: ScheduleView) => Child} */
-  const title = ({ topic, name }) => [h("a", { href: topicUrl(topic, "schedules") }, topic), ` / ${name}`];
+  const title = ({ topic, name }) => [topicLink(topic, "schedules"), ` / ${name}`];
   /** @type {(page: Page) => Child} */
   const view = ({ schedules, next_page_token: next }) => [
     schedules.length === 0 && none("Create one on the Schedules tab of a topic."),

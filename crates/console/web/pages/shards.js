@@ -6,6 +6,7 @@ import { badge, card, empty, heading, muted, table, userText } from "../componen
 import { h } from "../lib/dom.js";
 import { count, plural, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
+import { nameText } from "../lib/names.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
@@ -93,7 +94,7 @@ const moveTable = (moves) =>
 /** The list leaves out the topics that the user may not see. @type {(move: TopicMoveView) => Child} */
 function names({ topics }) {
   const more = topics.length > NAMES_SHOWN && muted(" and more");
-  return topics.length > 0 ? [topics.slice(0, NAMES_SHOWN).join(", "), more] : muted("–");
+  return topics.length > 0 ? [topics.slice(0, NAMES_SHOWN).map(nameText).join(", "), more] : muted("–");
 }
 
 /** @type {(move: TopicMoveView) => Child} */

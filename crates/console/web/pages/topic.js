@@ -2,6 +2,7 @@
 
 import { newGroupButton } from "../components/create.js";
 import { attempts, groupFigures, groupState } from "../components/group.js";
+import { storedNameFact, topicLink } from "../components/names.js";
 import { topicFrame } from "../components/topic-frame.js";
 import { holdNotices, loadHolds } from "../components/waiting.js";
 import { card, empty, facts, figure, muted, pager, table, userText } from "../components/widgets.js";
@@ -65,6 +66,7 @@ function description(topic) {
   const published = sum((partition) => partition.last_seq);
 
   return facts(
+    storedNameFact(name),
     ["Published", count(published)],
     ["Published/s", rate(`${name} stored`, published)],
     ["Retained", count(sum((partition) => partition.last_seq + 1 - partition.first_seq))],
@@ -77,7 +79,7 @@ function description(topic) {
     schema_version > 0 && ["Schema", `version ${count(schema_version)}`],
     topic.shard !== undefined && ["Shard", String(topic.shard)],
     owner != null && ["Owner", userText(owner)],
-    parent != null && ["Parent", h("a", { href: topicUrl(parent) }, parent)],
+    parent != null && ["Parent", topicLink(parent)],
   );
 }
 
@@ -86,7 +88,7 @@ const childTable = (children) =>
   table(
     "Children",
     [
-      { title: "Topic", cell: ({ name }) => h("a", { href: topicUrl(name) }, name) },
+      { title: "Topic", cell: ({ name }) => topicLink(name) },
       { title: "Delay", class: "number", cell: ({ delay_ms }) => (delay_ms ? duration(delay_ms) : muted("none")) },
       { title: "Lag in messages", class: "number", cell: (child) => figure(child.lag_messages) },
     ],

@@ -2,8 +2,9 @@
 
 import { backlogOf, balanceBar } from "../components/balance.js";
 import { newTopicButton } from "../components/create.js";
+import { topicLink } from "../components/names.js";
 import { loadSummary, missingNotice, noWorkingTopics } from "../components/shards.js";
-import { card, empty, figure, heading, muted, pager, table } from "../components/widgets.js";
+import { card, empty, figure, heading, muted, pager, table, userText } from "../components/widgets.js";
 import { h } from "../lib/dom.js";
 import { count, plural, size } from "../lib/format.js";
 import { live, refresh } from "../lib/live.js";
@@ -67,7 +68,7 @@ function topicList({ summary, search, sort = "name", page }) {
     return h(
       "div",
       { class: "card" },
-      search ? empty("No topic matches", "No name contains ", h("q", {}, search), ".") : first,
+      search ? empty("No topic matches", "No name contains ", h("q", {}, userText(search)), ".") : first,
     );
   }
   /** @type {(key: string) => Column<TopicRow>["sort"]} */
@@ -77,7 +78,7 @@ function topicList({ summary, search, sort = "name", page }) {
   });
   /** @type {Column<TopicRow>[]} */
   const columns = [
-    { title: "Topic", sort: by("name"), cell: ({ topic }) => h("a", { href: topicUrl(topic) }, topic) },
+    { title: "Topic", sort: by("name"), cell: ({ topic }) => topicLink(topic) },
     { title: "Balance", class: "optional bar-cell", cell: (row) => (row.groups ? balanceBar(row) : muted("no group")) },
     { title: "Published", class: "number optional", cell: (row) => figure(row.stored) },
     { title: "Backlog", class: "number", sort: by("depth"), cell: (row) => figure(backlogOf(row)) },
@@ -107,7 +108,7 @@ export function deadLetterTopicsPage({ signal }) {
     const list = table(
       "Topics with dead letters",
       [
-        { title: "Topic", cell: ({ topic }) => h("a", { href: topicUrl(topic, "dead-letters") }, topic) },
+        { title: "Topic", cell: ({ topic }) => topicLink(topic, "dead-letters") },
         { title: "Dead letters", class: "number", cell: (row) => count(row.dead_letters) },
         { title: "Backlog", class: "number", cell: (row) => figure(backlogOf(row)) },
       ],

@@ -5,6 +5,7 @@ import { button, field, userText } from "../components/widgets.js";
 import { parseHeaders } from "../jobs/publish.js";
 import { exchangePath, request } from "../lib/api.js";
 import { h } from "../lib/dom.js";
+import { nameText, parseName, storedName } from "../lib/names.js";
 import { identity, needs } from "../lib/session.js";
 import { exchangeUrl } from "../lib/urls.js";
 
@@ -58,7 +59,7 @@ function createDialog() {
 /** @type {(name: string) => void} */
 function deleteDialog(name) {
   const effect = h("p", {}, "Its bindings are removed, and publishes to it fail. The messages that it routed stay.");
-  changeDialog(`Delete exchange ${name}`, effect, "Delete", async () => {
+  changeDialog(`Delete exchange ${nameText(name)}`, effect, "Delete", async () => {
     await request("DELETE", exchangePath(name));
     location.hash = "#/exchanges";
     return undefined;
@@ -69,20 +70,22 @@ function deleteDialog(name) {
 function bindDialog({ name, type }) {
   const kind = select({ topic: "A topic", exchange: "Another exchange" });
   const destination = nameInput();
+  const vhost = h("input", { autocapitalize: "none", spellcheck: "false", value: parseName(name).vhost ?? "" });
   const key = h("input", { autocapitalize: "none", spellcheck: "false" });
   const mode = select({ all: "All of them", any: "Any of them" });
   const headers = h("textarea", { rows: 3, required: true, spellcheck: "false" });
   const fields = [
     field("Destination", kind),
     field("Name", destination),
+    vhost.value && field("Vhost", vhost),
     type === "direct" && field("Routing key", key),
     type === "topic" && field("Pattern", key, "Dots separate words. * is one word, and # is any number of them."),
     type === "headers" && [field("Headers", headers, "Write one per line, as name: value."), field("Match", mode)],
   ];
 
-  changeDialog(`Bind to ${name}`, fields, "Bind", async () => {
+  changeDialog(`Bind to ${nameText(name)}`, fields, "Bind", async () => {
     const match = type === "headers" ? { mode: mode.value, headers: parseHeaders(headers.value) } : undefined;
-    const body = { [kind.value]: destination.value.trim(), key: key.value, match };
+    const body = { [kind.value]: storedName(destination.value.trim(), vhost.value), key: key.value, match };
     await request("POST", exchangePath(name, "bind"), { body });
     return undefined;
   });
@@ -93,11 +96,11 @@ function unbindDialog({ name, auto_delete }, binding) {
   const effect = h(
     "p",
     {},
-    ["The binding ", binding.key && [userText(binding.key), " "], `passes no more messages from ${name}.`],
+    ["The binding ", binding.key && [userText(binding.key), " "], `passes no more messages from ${nameText(name)}.`],
     auto_delete && " If it is the last one, the exchange is deleted too.",
   );
 
-  changeDialog(`Unbind ${binding.topic ?? binding.exchange ?? ""}`, effect, "Unbind", async () => {
+  changeDialog(`Unbind ${nameText(binding.topic ?? binding.exchange ?? "")}`, effect, "Unbind", async () => {
     await request("POST", exchangePath(name, "unbind"), { body: binding });
     return undefined;
   });
