@@ -37,6 +37,12 @@ def test_patterns(url, command):
 
 
 @pytest.mark.long
+def test_go_client_sees_clean_closes(url):
+    output = subprocess.check_output([f"{TOOLS}/go/tutorials", "close", url], text=True, timeout=120)
+    assert output == "0 of 300 failed\n"
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("flags", ["", "--quorum-queue --confirm 100 --qos 200", "--ptxsize 10 --ctxsize 10 --qos 200"])
 def test_perftest(node, name, flags):
     load = f"--exchange {name} --queue {name} -ad false --producers 2 --pmessages 2000 --cmessages 4000 {flags}"

@@ -1,4 +1,4 @@
-// The patterns of test_tutorials.py, with amqp091-go.
+// The patterns of test_tutorials.py, with amqp091-go. With `close` before the URL, it closes connections instead.
 package main
 
 import (
@@ -56,7 +56,28 @@ func (c client) route(kind, pattern string, count int) {
 	fmt.Println(kind+":", take(c.listen(queue), count))
 }
 
+// closeConnections prints how many clean closes were reported as failures. The client reports one if the broker ends
+// the socket before the caller of Close has seen the reply.
+func closeConnections(url string, count int) {
+	failures := 0
+	for index := 0; index < count; index++ {
+		connection := must(amqp.Dial(url))
+		closed := connection.NotifyClose(make(chan *amqp.Error, 1))
+		must(connection.Channel())
+
+		if err := connection.Close(); err != nil || <-closed != nil {
+			failures++
+		}
+	}
+	fmt.Println(failures, "of", count, "failed")
+}
+
 func main() {
+	if os.Args[1] == "close" {
+		closeConnections(os.Args[2], 300)
+		return
+	}
+
 	connection := must(amqp.Dial(os.Args[1]))
 	c := client{must(connection.Channel())}
 
