@@ -247,7 +247,7 @@ impl DefaultsPatch {
 
     /// Whether it unsets or pins a default, or names one that older apply versions lack.
     pub(crate) fn is_of_version_3(&self) -> bool {
-        let is_new = |key| matches!(key, DefaultKey::Setting(setting) if setting.is_of_version_3());
+        let is_new = |key| matches!(key, DefaultKey::Setting(setting) if setting.apply_version() >= 3);
         self.values.iter().any(|(key, value)| is_new(*key) || matches!(*value, UNSET | PIN))
     }
 

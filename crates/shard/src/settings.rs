@@ -291,12 +291,12 @@ impl Setting {
         Self::KEYS.iter().copied().find(|setting| setting.key() == canonical_key(name))
     }
 
-    /// The apply version that introduced it.
+    /// The apply version that introduced it. Older builds cannot decode its number.
     #[must_use]
     pub const fn apply_version(self) -> u32 {
         match self {
             Self::Fair | Self::MaxLeasesPerKey | Self::KeyIntervalMs | Self::KeepLatest => 4,
-            _ if self.is_of_version_3() => 3,
+            _ if self as u8 >= Self::RateLimit as u8 => 3,
             _ => 1,
         }
     }
@@ -305,12 +305,6 @@ impl Setting {
     #[must_use]
     pub const fn is_only_of_groups(self) -> bool {
         matches!(self, Self::KeepLatest)
-    }
-
-    /// Whether it needs apply version 3 or a later one. Older builds cannot decode its number.
-    #[must_use]
-    pub const fn is_of_version_3(self) -> bool {
-        self as u8 >= Self::RateLimit as u8
     }
 
     /// Whether it is one of [`Self::OF_QUEUE`].
@@ -327,7 +321,7 @@ impl Setting {
 
     /// Its source if none is recorded. Nobody can have set a setting before it existed.
     pub(crate) const fn unrecorded_source(self) -> Source {
-        if self.is_of_version_3() && !self.is_fixed() { Source::Preset } else { Source::Stored }
+        if self.apply_version() >= 3 && !self.is_fixed() { Source::Preset } else { Source::Stored }
     }
 
     /// Whether a topic or group can return to the value that it would inherit.

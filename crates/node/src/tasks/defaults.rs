@@ -26,7 +26,7 @@ pub(super) fn pin_initial_defaults(engine: &mut Engine, version: u32) {
             && engine.base.config.initial.get(key) == setting.default_value()
         {
             values.push((key, PIN));
-        } else if engine.base.config.initial_set.contains(&key) && setting.is_of_version_3() {
+        } else if engine.base.config.initial_set.contains(&key) && setting.apply_version() >= 3 {
             values.push((key, engine.base.config.initial.get(key)));
         }
     }

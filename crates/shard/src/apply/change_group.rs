@@ -27,7 +27,7 @@ pub(super) fn apply(state: &mut State, change: &ChangeGroup, effects: &mut Vec<E
     if has_limit && state.topics[&path.topic].holds_dead_letters() {
         return Outcome::Refused(Refusal::DeadLetterAttempts);
     }
-    if let Err(error) = state.topics[&path.topic].check_keep_latest(&change.settings) {
+    if let Err(error) = change.settings.check_for_group_of(&state.topics[&path.topic].name) {
         return Outcome::Refused(error.into());
     }
     let expires = change.settings.get(Setting::ExpireIdleMs).is_some_and(|after_ms| after_ms != 0);

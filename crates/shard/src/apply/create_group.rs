@@ -37,7 +37,7 @@ pub(super) fn add(state: &mut State, create: CreateGroup) -> Result<PathId, Refu
     if topic.holds_dead_letters() && create.settings.get(Setting::MaxAttempts).is_some_and(|attempts| attempts != 0) {
         return Err(Refusal::DeadLetterAttempts);
     }
-    topic.check_keep_latest(&create.settings)?;
+    create.settings.check_for_group_of(&topic.name)?;
     topic.settings.check_group_type(&create.settings)?;
     check_room(state, 1, topic.partitions.len())?;
     if state.defaults().apply_version >= 3 && create.group != QUEUE_GROUP {

@@ -221,13 +221,13 @@ struct BeforeVersion3;
 
 impl Encoding<TopicSettings> for BeforeVersion3 {
     fn write(settings: &TopicSettings, out: &mut BytesMut) {
-        let known = Setting::ALL.iter().filter(|setting| !setting.is_of_version_3());
+        let known = Setting::ALL.iter().filter(|setting| setting.apply_version() < 3);
         SettingsPatch::of(known.map(|setting| (*setting, settings.get(*setting))).collect()).write(out);
     }
 
     fn read(fields: &mut Fields, name: &'static str) -> Result<TopicSettings, CommandError> {
         let patch: SettingsPatch = fields.read(name)?;
-        match patch.values.iter().find(|(setting, _)| setting.is_of_version_3()) {
+        match patch.values.iter().find(|(setting, _)| setting.apply_version() >= 3) {
             Some((setting, _)) => Err(CommandError::Field { field: "setting", found: *setting as u64 }),
             None => Ok(TopicSettings::new(&TopicSettings::BUILD, &patch)),
         }

@@ -3,6 +3,8 @@
 use serde_json::{Map, Value};
 
 use super::{Preset, Scope, Setting, SettingError, TEXT, UNSET, nearest_of};
+use crate::names::source_name;
+use crate::queue::QueueSettingError;
 
 /// The settings that a request specifies. Only these are compared and changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -93,13 +95,22 @@ impl SettingsPatch {
 
     /// Whether it unsets a setting, or names one that older apply versions lack.
     pub(crate) fn is_of_version_3(&self) -> bool {
-        self.values.iter().any(|(setting, value)| setting.is_of_version_3() || *value == UNSET)
+        self.values.iter().any(|(setting, value)| setting.apply_version() >= 3 || *value == UNSET)
     }
 
     /// Whether it has a value that needs apply version 4.
     pub(crate) fn is_of_version_4(&self) -> bool {
         self.get(Setting::Preset) == Some(Preset::Jobs as u64)
             || self.values.iter().any(|(setting, _)| setting.apply_version() >= 4)
+    }
+
+    /// Checks the settings of a group against the name of its topic.
+    ///
+    /// # Errors
+    /// If the group would drop a dead letter in favor of another.
+    pub fn check_for_group_of(&self, topic: &str) -> Result<(), QueueSettingError> {
+        let is_refused = source_name(topic).is_some() && self.get(Setting::KeepLatest) == Some(1);
+        if is_refused { Err(QueueSettingError::LatestDeadLetter) } else { Ok(()) }
     }
 
     /// Whether it asks for an exclusive group.

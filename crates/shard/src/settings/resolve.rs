@@ -17,7 +17,7 @@ impl Defaults {
     /// Whether the apply version in force has a setting.
     #[must_use]
     pub const fn supports(&self, setting: Setting) -> bool {
-        self.apply_version >= setting.apply_version() || !setting.is_of_version_3()
+        self.apply_version >= setting.apply_version() || setting.apply_version() < 3
     }
 
     /// The cluster default of a setting, if the operator has set one.

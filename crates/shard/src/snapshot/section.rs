@@ -346,7 +346,7 @@ impl Body {
             patch.values.push((setting, value));
         }
 
-        for &setting in Setting::ALL.iter().filter(|setting| setting.is_of_version_3()) {
+        for &setting in Setting::ALL.iter().filter(|setting| setting.apply_version() >= 3) {
             patch.add(setting, setting.default_value());
         }
         Ok(patch)
@@ -418,7 +418,7 @@ pub(super) fn put_text(out: &mut BytesMut, text: &str) {
 /// Writes all settings in ascending order: the count (1 byte), then each one's number (1) and value (8). Those of apply
 /// version 3 are omitted at their built-in value, so an older state keeps its encoding.
 pub(super) fn put_settings(out: &mut BytesMut, value: impl Fn(Setting) -> u64) {
-    let is_written = |setting: &&Setting| !setting.is_of_version_3() || value(**setting) != setting.default_value();
+    let is_written = |setting: &&Setting| setting.apply_version() < 3 || value(**setting) != setting.default_value();
     let settings = Setting::ALL.iter().filter(is_written);
 
     out.put_u8(u8::try_from(settings.clone().count()).expect("a setting's number has 8 bits"));

@@ -7,7 +7,7 @@ use mortarmq_delivery::{PathPartition, PathRules};
 use mortarmq_types::{Seq, TopicIncarnation};
 
 use super::{PartitionState, Path, State, Topic};
-use crate::queue::{QUEUE_GROUP, QueueSettingError, complete_v2};
+use crate::queue::{QUEUE_GROUP, complete_v2};
 use crate::schedule::all_until;
 use crate::settings::{GroupSettings, Setting, SettingsPatch};
 
@@ -104,14 +104,6 @@ impl State {
 
     fn dead_letter_name(&self, path: &Path) -> Option<&str> {
         self.topics[&path.topic].dead_letter_topic.as_deref().filter(|_| path.group == QUEUE_GROUP)
-    }
-}
-
-impl Topic {
-    /// Rejects `keep_latest` for a group of dead letters.
-    pub(crate) fn check_keep_latest(&self, group: &SettingsPatch) -> Result<(), QueueSettingError> {
-        let is_refused = self.holds_dead_letters() && group.get(Setting::KeepLatest) == Some(1);
-        if is_refused { Err(QueueSettingError::LatestDeadLetter) } else { Ok(()) }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Finds what the broker would reject, so that `apply` does not stop halfway.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 
 use mortarmq_server::{
     CHILDREN_MAX, LINK_DELAY_MAX_MS, LinkError, RETENTION_MARGIN_MS, Scope, SettingsPatch, name_key,
@@ -8,7 +9,6 @@ use mortarmq_server::{
 
 use super::model::{Settings, Topology};
 use super::plan::{Action, Change, Subject};
-use crate::commands::subscribe::DEAD_LETTERS;
 
 /// Checks the names and settings of a file.
 pub(super) fn check_values(wanted: &Topology, found: &Topology) -> Result<(), String> {
@@ -27,11 +27,9 @@ pub(super) fn check_values(wanted: &Topology, found: &Topology) -> Result<(), St
 
         SettingsPatch::from_json(&settings, Scope::Topic).map_err(|error| format!("topic {name}: {error}"))?;
         for (group, settings) in &topic.groups {
-            SettingsPatch::from_json(settings, Scope::Group)
-                .map_err(|error| format!("group {name}/{group}: {error}"))?;
-            if name.starts_with(DEAD_LETTERS) && settings.get("keep_latest").is_some_and(|value| *value == true) {
-                return Err(format!("group {name}/{group}: a group of a dead-letter topic cannot have keep_latest"));
-            }
+            let in_group = |error: &dyn Error| format!("group {name}/{group}: {error}");
+            let settings = SettingsPatch::from_json(settings, Scope::Group).map_err(|error| in_group(&error))?;
+            settings.check_for_group_of(name).map_err(|error| in_group(&error))?;
         }
     }
     Ok(())
