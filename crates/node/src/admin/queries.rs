@@ -162,10 +162,7 @@ impl Admin {
         }
         let (from, to) = (range.start, end.min(in_memory));
         let needed = engine.reads.recent().needed_ticket(topic, partition);
-        let ticket = engine.read(
-            needed,
-            ReadJob::Records { topic, partition, from, to, max_bytes: PEEK_BYTES, scattered: Vec::new() },
-        );
+        let ticket = engine.read(needed, ReadJob::records(topic, partition, from..to, PEEK_BYTES));
         self.reading.insert(ticket, reading);
         Ok(None)
     }

@@ -1,5 +1,7 @@
 //! The outputs that a node emits for its driver. The driver executes them in order, except that reads may complete later.
 
+use std::ops::Range;
+
 use super::announcement::Announcement;
 use bytes::Bytes;
 use mortarmq_calls::{Call, CallReply, Delivery, Failure, StreamEnd, StreamOutput, ToConnection};
@@ -340,6 +342,18 @@ pub enum ReadJob {
         /// The time, by the leader's wall clock.
         time: WallTime,
     },
+}
+
+impl ReadJob {
+    /// Reads adjacent records.
+    pub(crate) const fn records(
+        topic: TopicIncarnation,
+        partition: Partition,
+        among: Range<Seq>,
+        max_bytes: u64,
+    ) -> Self {
+        Self::Records { topic, partition, from: among.start, to: among.end, max_bytes, scattered: Vec::new() }
+    }
 }
 
 /// The result of a read.

@@ -19,14 +19,7 @@ pub(super) struct Page {
 impl Page {
     /// Starts to read a range, and returns the ticket.
     pub(super) fn read(engine: &mut Engine, topic: TopicIncarnation, partition: Partition, range: Range<Seq>) -> u64 {
-        let job = ReadJob::Records {
-            topic,
-            partition,
-            from: range.start,
-            to: range.end,
-            max_bytes: PAGE_BYTES,
-            scattered: Vec::new(),
-        };
+        let job = ReadJob::records(topic, partition, range.clone(), PAGE_BYTES);
         // The newest records are readable only after the segment writer has written them.
         engine.read(engine.base.segments.last_ticket(), job)
     }

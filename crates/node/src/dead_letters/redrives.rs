@@ -191,7 +191,7 @@ impl Redrives {
         run.is_reading = true;
         let topic = run.dead_letters;
         let to = to.min(from.plus(DEAD_LETTERS_PER_COMMAND as u64));
-        let job = ReadJob::Records { topic, partition, from, to, max_bytes: PAGE_BYTES, scattered: Vec::new() };
+        let job = ReadJob::records(topic, partition, from..to, PAGE_BYTES);
         // Dead letters are copies, so they are readable only after the segment writer has built them.
         let ticket = engine.read(engine.reads.recent().needed_ticket(topic, partition), job);
         self.reads.insert(ticket, query);

@@ -132,8 +132,7 @@ impl Reads {
     pub(crate) fn refill_read_ahead(&mut self, base: &mut Base, topic: TopicIncarnation, key: PathPartitionId) {
         let Some(from) = self.ahead.take_refill(key) else { return };
         let (partition, to, max_bytes) = (key.1, from.plus(AHEAD_RECORDS), base.config.read_ahead_bytes);
-        let ticket =
-            self.start(base, 0, ReadJob::Records { topic, partition, from, to, max_bytes, scattered: Vec::new() });
+        let ticket = self.start(base, 0, ReadJob::records(topic, partition, from..to, max_bytes));
         self.ahead.refilling(ticket, key);
     }
 

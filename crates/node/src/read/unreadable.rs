@@ -44,14 +44,7 @@ impl Reads {
 
         // A record does not hold its expiry time, and a copy would lose it for good, so a link skips no intact index entry.
         let count = if base.state().links.get(id).is_some() { 1 } else { RECORDS_MAX };
-        let job = ReadJob::Records {
-            topic,
-            partition,
-            from,
-            to: from.plus(count),
-            max_bytes: RECORDS_BYTES,
-            scattered: Vec::new(),
-        };
+        let job = ReadJob::records(topic, partition, from..from.plus(count), RECORDS_BYTES);
         let ticket = self.start(base, base.segments.last_ticket(), job);
         self.ranges.reading_records(ticket, key, from);
         Some(from)
