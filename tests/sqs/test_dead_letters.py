@@ -175,6 +175,20 @@ def test_a_move_returns_each_message_to_its_source(node, sqs, create):
     assert node.balance(target.name) == {"produced": 4, "dropped": 4}
 
 
+def test_a_moved_message_supersedes_nothing(node, sqs, create):
+    target = create()
+    source = create(RedrivePolicy=target.redrive_policy())
+    node.http("PATCH", f"/v1/topics/{source.name}/groups/default", {"keep_latest": True})
+    source.send("old", MessageGroupId="a")
+    while source.receive(VisibilityTimeout=0):
+        pass
+    source.send("new", MessageGroupId="a")
+
+    sqs.start_message_move_task(SourceArn=target.arn)
+    assert target.await_move_task()["ApproximateNumberOfMessagesMoved"] == 1
+    assert bodies(source.drain()) == ["new", "old"]
+
+
 def test_a_move_takes_what_was_visible_at_its_start_at_the_given_rate(create_json):
     (_, target), destination = with_dead_letters(create_json, 7), create_json()
     target.take()

@@ -6,7 +6,7 @@ use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, MemberId, Mutant, Seq,
 use crate::{
     admin::drop_reason::DropReason,
     backoff::backoff_ms,
-    entry::{Entry, Lease, State},
+    entry::{Lease, State},
     path_partition::PathPartition,
     rules::{Grant, Now, PathRules},
     tenure::Granted,
@@ -255,7 +255,7 @@ impl PathPartition {
 
     fn end_one(&mut self, seq: Seq, failure: Failure, rules: &PathRules, now: Now, ended: &mut Vec<Ended>) {
         let entry = self.entry(seq);
-        let Some(lease) = entry.lease().copied() else {
+        let Some(lease) = entry.lease() else {
             panic!("P5: message {seq} has no live delivery to end");
         };
         let is_exempt = self.granted(&lease).is_exempt;
@@ -312,16 +312,19 @@ impl PathPartition {
         } else if delay_ms == 0 {
             self.wait_for_retry(seq, rules);
         } else {
-            let due = now.cluster.after_ms(delay_ms);
-            entry.state = State::Scheduled { due };
-            self.schedule.insert((due, seq));
+            self.schedule_retry(seq, now.cluster.after_ms(delay_ms));
         }
+    }
+
+    /// Starts the backoff of a message that is in no index of its state.
+    pub(crate) fn schedule_retry(&mut self, seq: Seq, due: TopicTime) {
+        self.entries.schedule(seq, due);
+        self.schedule.insert((due, seq));
     }
 
     /// Discards every lease as if it had never been granted. [`Mutant::LeaseForgotten`] does this at startup.
     pub fn forget_leases(&mut self) {
-        let leased = |(seq, entry): (Seq, &Entry)| entry.lease().map(|lease| (seq, *lease));
-        for (seq, lease) in self.unsettled().filter_map(leased).collect::<Vec<_>>() {
+        for (seq, lease) in self.leases().collect::<Vec<_>>() {
             self.forget_lease(seq, &lease);
             self.wait(seq);
         }

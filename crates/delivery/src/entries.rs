@@ -1,47 +1,124 @@
 //! The entries of a path in a partition, keyed by sequence, with the data that their leases share (tenures).
+//!
+//! # Invariants
+//! 1. An entry is in `retries` if it is scheduled, and otherwise in `active`.
 
-use std::{
-    ops::{Deref, DerefMut},
-    sync::Arc,
-};
+use std::ops::Range;
+use std::sync::Arc;
 
-use mortarmq_types::Seq;
+use mortarmq_types::{Seq, TopicTime};
 
 use crate::collections::chunked::ChunkedMap;
 use crate::entry::{Entry, Lease, State};
+use crate::retries::{Retries, Row};
 use crate::tenure::{Granted, Tenures};
 
-/// Entries by sequence. A clone copies only two pointers.
+/// Entries by sequence. A clone copies only a few pointers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Entries {
-    by_seq: ChunkedMap<Seq, Entry>,
+    active: ChunkedMap<Seq, Entry>,
+    retries: Retries,
     tenures: Arc<Tenures>,
     /// The total size of the waiting entries. Only [`Self::set_state`] may start or end a wait.
     waiting_bytes: u64,
 }
 
 impl Entries {
-    pub(crate) fn new(by_seq: ChunkedMap<Seq, Entry>, tenures: Tenures) -> Self {
-        let waiting_bytes = by_seq.values().map(Entry::waiting_bytes).sum();
-        Self { by_seq, tenures: Arc::new(tenures), waiting_bytes }
+    pub(crate) fn new(entries: Vec<(Seq, Entry)>, tenures: Tenures) -> Self {
+        let mut all = Self { tenures: Arc::new(tenures), ..Self::default() };
+        entries.into_iter().for_each(|(seq, entry)| all.insert(seq, entry));
+        all
+    }
+
+    pub(crate) const fn len(&self) -> usize {
+        self.active.len() + self.retries.len()
+    }
+
+    #[inline]
+    pub(crate) fn get(&self, seq: Seq) -> Option<Entry> {
+        self.active.get(&seq).copied().or_else(|| self.retries.get(seq).map(Row::entry))
+    }
+
+    #[inline]
+    pub(crate) fn contains(&self, seq: Seq) -> bool {
+        self.active.contains_key(&seq) || self.retries.get(seq).is_some()
+    }
+
+    /// The live lease of a message.
+    #[inline]
+    pub(crate) fn lease(&self, seq: Seq) -> Option<Lease> {
+        self.active.get(&seq)?.lease()
+    }
+
+    /// The entries that are not scheduled. A search for any other state can skip the retries.
+    pub(crate) const fn active(&self) -> &ChunkedMap<Seq, Entry> {
+        &self.active
+    }
+
+    /// An entry that is not scheduled. [`Self::schedule`] alone makes it so.
+    pub(crate) fn active_mut(&mut self, seq: Seq) -> Option<&mut Entry> {
+        self.active.get_mut(&seq)
+    }
+
+    /// The entries in a range, lowest first.
+    pub(crate) fn range(&self, among: Range<Seq>) -> impl Iterator<Item = (Seq, Entry)> {
+        let mut active = self.active.range(among.clone()).peekable();
+        let mut retries = self.retries.range(among).peekable();
+        std::iter::from_fn(move || {
+            let next_retry = retries.peek().map(|(seq, _)| *seq);
+            let earlier = active.next_if(|(seq, _)| next_retry.is_none_or(|retry| **seq < retry));
+            earlier.map(|(seq, entry)| (*seq, *entry)).or_else(|| retries.next().map(|(seq, row)| (seq, row.entry())))
+        })
+    }
+
+    /// All entries, lowest first.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Seq, Entry)> {
+        self.range(Seq::ZERO..Seq::MAX)
+    }
+
+    /// The lowest sequence in a range.
+    pub(crate) fn first(&self, among: Range<Seq>) -> Option<Seq> {
+        let active = self.active.range(among.clone()).next().map(|(seq, _)| *seq);
+        self.retries.range(among.start..active.unwrap_or(among.end)).next().map(|(seq, _)| seq).or(active)
+    }
+
+    /// The highest sequence in a range.
+    pub(crate) fn last(&self, among: Range<Seq>) -> Option<Seq> {
+        self.active.range(among.clone()).next_back().map(|(seq, _)| *seq).max(self.retries.last(among))
     }
 
     /// Adds the entry of a message that has none.
     pub(crate) fn insert(&mut self, seq: Seq, entry: Entry) {
         self.waiting_bytes += entry.waiting_bytes();
-        self.by_seq.insert(seq, entry);
+        match entry.state {
+            State::Scheduled { .. } => self.retries.insert(seq, &entry),
+            _ => _ = self.active.insert(seq, entry),
+        }
     }
 
-    pub(crate) fn remove(&mut self, seq: &Seq) -> Option<Entry> {
-        let entry = self.by_seq.remove(seq)?;
+    pub(crate) fn remove(&mut self, seq: Seq) -> Option<Entry> {
+        let entry = self.active.remove(&seq).or_else(|| self.retries.remove(seq))?;
         self.waiting_bytes -= entry.waiting_bytes();
         Some(entry)
     }
 
-    /// Changes the state of an existing entry. Returns the entry and its previous state.
+    /// Makes an existing entry a retry.
+    pub(crate) fn schedule(&mut self, seq: Seq, due: TopicTime) {
+        let entry = self.remove(seq).unwrap_or_else(|| panic!("message {seq} is scheduled without an entry"));
+        self.insert(seq, Entry { state: State::Scheduled { due }, ..entry });
+    }
+
+    /// Gives an existing entry any other state. Returns the entry and its previous state.
     #[inline]
     pub(crate) fn set_state(&mut self, seq: Seq, state: State) -> (&mut Entry, State) {
-        let entry = self.by_seq.get_mut(&seq).unwrap_or_else(|| panic!("message {seq} changes state without an entry"));
+        if self.retries.len() > 0
+            && !self.active.contains_key(&seq)
+            && let Some(retry) = self.retries.remove(seq)
+        {
+            self.active.insert(seq, retry);
+        }
+
+        let entry = self.active.get_mut(&seq).unwrap_or_else(|| panic!("message {seq} changes state without an entry"));
         self.waiting_bytes -= entry.waiting_bytes();
         let previous = std::mem::replace(&mut entry.state, state);
         self.waiting_bytes += entry.waiting_bytes();
@@ -61,44 +138,29 @@ impl Entries {
         Arc::make_mut(&mut self.tenures)
     }
 
-    /// Asserts the invariants of the map and the tenures.
+    /// Asserts the invariants of the entries and the tenures.
     pub(crate) fn check(&self) {
-        self.by_seq.check();
-        self.tenures.check(self.values().filter_map(Entry::lease));
-    }
-}
+        self.active.check();
+        self.tenures.check(self.active.values().filter_map(|entry| entry.lease()));
 
-impl Deref for Entries {
-    type Target = ChunkedMap<Seq, Entry>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.by_seq
-    }
-}
-
-impl DerefMut for Entries {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        &mut self.by_seq
+        for (seq, entry) in self.active.iter() {
+            let is_retry = matches!(entry.state, State::Scheduled { .. }) || self.retries.get(*seq).is_some();
+            assert!(!is_retry, "invariant 1 of the entries: retry {seq} is active");
+        }
     }
 }
 
 impl PartialEq for Entries {
     /// Compares entries, ignoring how their tenures are numbered.
     fn eq(&self, other: &Self) -> bool {
-        let granted =
-            |all: &Self, entry: &Entry| -> Option<Granted> { entry.lease().map(|lease| all.tenures.of(lease)) };
-        let without = |entry: &Entry| {
-            let mut entry = entry.clone();
+        let comparable = |all: &Self, (seq, mut entry): (Seq, Entry)| -> (Seq, Entry, Option<Granted>) {
+            let granted = entry.lease().map(|lease| all.tenures.of(&lease));
             if let State::Leased(lease) = &mut entry.state {
-                *lease = Lease { tenure: 0, ..*lease };
+                lease.tenure = 0;
             }
-            entry
+            (seq, entry, granted)
         };
-        let is_same = |((seq, entry), (other_seq, other_entry)): ((&Seq, &Entry), (&Seq, &Entry))| {
-            (seq, without(entry), granted(self, entry))
-                == (other_seq, without(other_entry), granted(other, other_entry))
-        };
-        self.len() == other.len() && self.iter().zip(other.iter()).all(is_same)
+        self.iter().map(|one| comparable(self, one)).eq(other.iter().map(|one| comparable(other, one)))
     }
 }
 

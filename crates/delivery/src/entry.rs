@@ -11,7 +11,7 @@ use crate::ordering::ready::TRIES_IN_PLACE_WITH_LIMIT;
 /// A group's state for an unsettled message that its position has passed.
 ///
 /// While the message is leased, `attempt`, `cause` and `previous` describe this delivery; otherwise the next one.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The hash of the message's key. With [`KeyHash::NONE`], the message neither waits for others nor blocks them.
     pub key_hash: KeyHash,
@@ -37,7 +37,7 @@ pub struct Entry {
 }
 
 /// The delivery state of an unsettled message.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     /// It can be leased as soon as no earlier message of its key is unsettled.
     Waiting {
@@ -118,8 +118,8 @@ impl Entry {
 
     /// The lease, if the message is leased.
     #[must_use]
-    pub fn lease(&self) -> Option<&Lease> {
-        match &self.state {
+    pub const fn lease(self) -> Option<Lease> {
+        match self.state {
             State::Leased(lease) => Some(lease),
             State::Waiting { .. } | State::Scheduled { .. } | State::Deferred { .. } | State::Held => None,
         }
@@ -144,7 +144,7 @@ impl Entry {
     }
 
     /// Whether only an earlier message of its key can keep this one from being leased.
-    pub(crate) const fn is_waiting(&self) -> bool {
+    pub(crate) const fn is_waiting(self) -> bool {
         matches!(self.state, State::Waiting { .. })
     }
 

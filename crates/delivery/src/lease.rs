@@ -228,7 +228,7 @@ impl PathPartition {
             return Err(LeaseStop::TooLarge { size_bytes });
         }
 
-        self.leave_ready(ReadySlot::new(seq, entry));
+        self.leave_ready(ReadySlot::new(seq, &entry));
         if has_expired {
             let source = self.source_of(seq);
             let entry = self.remove(seq);
@@ -333,8 +333,8 @@ impl PathPartition {
     fn unlock_next(&mut self, key: KeyHash, seq: Seq, call: &mut Call<'_>) {
         if let Some(next) = self.next_of_key(key, seq)
             && self.packed.first_of(key).is_none_or(|packed| next < packed)
-            && let Some(entry) = self.entries.get(&next).filter(|entry| entry.is_waiting() && !entry.alone)
-            && let slot = ReadySlot::new(next, entry)
+            && let Some(entry) = self.entries.get(next).filter(|entry| entry.is_waiting() && !entry.alone)
+            && let slot = ReadySlot::new(next, &entry)
             && self.enter_ready(slot)
         {
             call.unlocked.push(slot);

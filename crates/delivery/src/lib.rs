@@ -20,6 +20,7 @@ mod backoff;
 mod entries;
 mod fair;
 mod ordering;
+mod retries;
 mod runs;
 mod tenure;
 

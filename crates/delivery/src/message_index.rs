@@ -80,4 +80,10 @@ pub trait MessageIndex {
         let _ = among;
         None
     }
+
+    /// Whether a message with a key came from another queue, and may thus be older than those before it.
+    fn has_returned(&self, seq: Seq) -> bool {
+        let _ = seq;
+        false
+    }
 }

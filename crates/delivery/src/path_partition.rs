@@ -316,14 +316,14 @@ impl PathPartition {
         [retry, fell_due, requeued, alone, next].into_iter().flatten().map(|(due, seq)| (seq, due))
     }
 
-    /// The command that granted the first of the live leases, among the `at_most` unsettled messages with the lowest sequences.
+    /// The command that granted the first of the live leases, among the `at_most` lowest entries that are not scheduled.
     #[must_use]
     pub fn first_granted(&self, at_most: usize) -> Option<CommitIndex> {
         if self.deadlines.len() == 0 {
             return None;
         }
-        let leases = self.unsettled().take(at_most).filter_map(|(_, entry)| entry.lease());
-        leases.map(|lease| self.granted(lease).granted_at.commit_index).min()
+        let leases = self.entries.active().values().take(at_most).filter_map(|entry| entry.lease());
+        leases.map(|lease| self.granted(&lease).granted_at.commit_index).min()
     }
 
     /// The number of remembered settle runs.
@@ -358,13 +358,18 @@ impl PathPartition {
 
     /// A message's entry; `None` if it is settled, was never offered, is delayed, is packed, or does not exist.
     #[must_use]
-    pub fn lease_of(&self, seq: Seq) -> Option<&Entry> {
-        self.entries.get(&seq)
+    pub fn lease_of(&self, seq: Seq) -> Option<Entry> {
+        self.entries.get(seq)
     }
 
     /// Every message that was offered, is not settled and is not packed, lowest first.
-    pub fn unsettled(&self) -> impl Iterator<Item = (Seq, &Entry)> {
-        self.entries.iter().map(|(seq, entry)| (*seq, entry))
+    pub fn unsettled(&self) -> impl Iterator<Item = (Seq, Entry)> {
+        self.entries.iter()
+    }
+
+    /// Every live lease, lowest message first.
+    pub fn leases(&self) -> impl Iterator<Item = (Seq, Lease)> {
+        self.entries.active().iter().filter_map(|(seq, entry)| Some((*seq, entry.lease()?)))
     }
 
     /// Whether the member holds a message. If not, [`Self::end_member`] has nothing to end.
@@ -374,7 +379,7 @@ impl PathPartition {
     }
 
     /// The messages that a member holds, lowest first.
-    pub fn held_by(&self, member: MemberId) -> impl DoubleEndedIterator<Item = (Seq, &Entry)> {
+    pub fn held_by(&self, member: MemberId) -> impl DoubleEndedIterator<Item = (Seq, Entry)> {
         self.holders.range((member, Seq::ZERO)..=(member, Seq::MAX)).map(|(_, seq)| (seq, self.entry(seq)))
     }
 
@@ -420,14 +425,15 @@ impl PathPartition {
     }
 
     /// The entry of a message that an index refers to.
-    pub(crate) fn entry(&self, seq: Seq) -> &Entry {
-        self.entries.get(&seq).unwrap_or_else(|| panic!("an index names message {seq}, which has no entry"))
+    #[inline]
+    pub(crate) fn entry(&self, seq: Seq) -> Entry {
+        self.entries.get(seq).unwrap_or_else(|| panic!("an index names message {seq}, which has no entry"))
     }
 
     /// Removes a settled message. Above the position it leaves a mark, so that it is not replayed (P6). If it was
     /// redriven, its dead letter is no longer needed.
     pub(crate) fn remove(&mut self, seq: Seq) -> Entry {
-        let entry = self.entries.remove(&seq).unwrap_or_else(|| panic!("P6: settled message {seq} has no entry"));
+        let entry = self.entries.remove(seq).unwrap_or_else(|| panic!("P6: settled message {seq} has no entry"));
         self.freed.extend(self.sources.remove(&seq));
         self.forget_settled(seq);
         if seq >= self.position {
@@ -443,9 +449,9 @@ impl PathPartition {
         self.forget_latest(seq);
     }
 
-    /// Mutable version of [`Self::entry`].
+    /// Mutable version of [`Self::entry`], for a message that is not scheduled.
     pub(crate) fn entry_mut(&mut self, seq: Seq) -> &mut Entry {
-        self.entries.get_mut(&seq).unwrap_or_else(|| panic!("an index names message {seq}, which has no entry"))
+        self.entries.active_mut(seq).unwrap_or_else(|| panic!("an index names message {seq}, which has no entry"))
     }
 }
 

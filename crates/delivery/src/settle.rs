@@ -103,7 +103,7 @@ impl PathPartition {
             | Settle::Extend
             | Settle::Hold => {}
         }
-        let lease = self.entries.get(&seq).and_then(Entry::lease).copied();
+        let lease = self.entries.lease(seq);
         // A message that a purge has yet to remove already counts as dropped.
         let is_it = |lease: &Lease| {
             mutant!(LateAckHonoured, return lease.delivery_id >= delivery_id);
@@ -163,7 +163,7 @@ impl PathPartition {
     /// Whether an ack of this delivery would succeed now. Unlike [`Self::settle`], this does not end an expired lease.
     #[must_use]
     pub fn is_live(&self, seq: Seq, delivery_id: DeliveryId, now: Now) -> bool {
-        let lease = self.entries.get(&seq).and_then(Entry::lease);
+        let lease = self.entries.lease(seq);
         lease.is_some_and(|lease| lease.delivery_id == delivery_id && lease.deadline > now.lease)
             && !self.is_purged(seq)
     }
@@ -195,7 +195,7 @@ impl PathPartition {
         if remembered.is_some() && remembered == how.kind() {
             return Ok(Settled::Again);
         }
-        match self.entries.get(&seq) {
+        match self.entries.get(seq) {
             Some(entry) if entry.was_delivered_after(delivery_id) => Err(SettleError::Stale),
             None if Mutant::UnknownSettleConfirmed.is_on() && remembered.is_none() => Ok(Settled::Again),
             None if Mutant::NackAfterAckConfirmed.is_on() && remembered == Some(Kind::Ack) => Ok(Settled::Again),
@@ -204,8 +204,8 @@ impl PathPartition {
     }
 
     fn resume_held(&mut self, seq: Seq, delivery_id: DeliveryId) -> Result<Settled, SettleError> {
-        let is_held = |entry: &Entry| entry.state == State::Held && entry.previous == delivery_id;
-        if !self.entries.get(&seq).is_some_and(is_held) {
+        let is_held = |entry: Entry| entry.state == State::Held && entry.previous == delivery_id;
+        if !self.entries.get(seq).is_some_and(is_held) {
             return Err(SettleError::Unknown);
         }
         self.resume(seq);

@@ -200,7 +200,7 @@ impl PathPartitionSnapshot {
         }
         out.put_u64(self.entries.len() as u64);
         for (seq, entry) in self.entries.iter() {
-            entries::put(out, *seq, entry, self.entries.tenures());
+            entries::put(out, seq, &entry, self.entries.tenures());
         }
         packed::put(out, &self.packed);
         out.put_u64(self.runs.len() as u64);

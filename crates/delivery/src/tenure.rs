@@ -110,7 +110,7 @@ impl Tenures {
     }
 
     /// Asserts the invariant, given every live lease.
-    pub(crate) fn check<'a>(&self, leases: impl Iterator<Item = &'a Lease>) {
+    pub(crate) fn check(&self, leases: impl Iterator<Item = Lease>) {
         let mut counts: BTreeMap<u16, u32> = BTreeMap::new();
         leases.for_each(|lease| *counts.entry(lease.tenure).or_default() += 1);
         let numbered = self.numbers.iter().map(|(tenure, number)| (*number, *tenure)).collect::<BTreeMap<_, _>>();
@@ -153,7 +153,7 @@ mod tests {
         for number in (0..leases.len()).filter(|number| number % 3 != 2) {
             tenures.end(&leases[number]);
             leases[number] = begin(&mut tenures, all[number]);
-            tenures.check(leases.iter());
+            tenures.check(leases.iter().copied());
             assert!(leases.iter().map(|lease| tenures.of(lease)).eq(all.iter().copied()));
         }
         leases.iter().for_each(|lease| tenures.end(lease));

@@ -44,7 +44,7 @@ impl PathPartition {
     /// Whether every lease of the member is live and [repeatable](Lease::is_repeatable).
     #[must_use]
     pub fn may_repeat(&self, member: MemberId, now: Now) -> bool {
-        let is_repeatable = |lease: &Lease| lease.is_repeatable && lease.deadline > now.lease;
+        let is_repeatable = |lease: Lease| lease.is_repeatable && lease.deadline > now.lease;
         self.held_by(member).all(|(seq, entry)| entry.lease().is_some_and(is_repeatable) && !self.is_purged(seq))
     }
 
@@ -64,7 +64,7 @@ impl PathPartition {
 
         let due = facts.due_of(seq);
         let is_unoffered = || self.owes(seq, due) && !due.is_some_and(|due| self.is_delayed(due, seq));
-        self.entries.get(&seq).map_or_else(is_unoffered, Entry::is_waiting)
+        self.entries.get(seq).map_or_else(is_unoffered, Entry::is_waiting)
     }
 
     /// Marks the leases of a member as changed, so that a repeated request does not get them.
@@ -84,11 +84,11 @@ impl PathPartition {
         now: Now,
         ended: &mut Vec<Ended>,
     ) -> Result<Settled, SettleError> {
-        if self.entries.contains_key(&seq) && !self.is_purged(seq) && self.is_past_deadline(seq, now) {
+        if self.entries.contains(seq) && !self.is_purged(seq) && self.is_past_deadline(seq, now) {
             self.fail(seq, Failure::Expired, rules, now, ended);
         }
-        let entry = self.entries.get(&seq).filter(|_| !self.is_being_dropped(seq));
-        let found = entry.and_then(|entry| Some((entry.last_delivery()?, entry.state.clone())));
+        let entry = self.entries.get(seq).filter(|_| !self.is_being_dropped(seq));
+        let found = entry.and_then(|entry| Some((entry.last_delivery()?, entry.state)));
         let Some((last, state)) = found.filter(|(last, _)| (DeliveryId::new(1)..=*last).contains(&delivery_id)) else {
             // Whatever that delivery belonged to is settled.
             return if how == Settle::AckMessage {
@@ -143,12 +143,11 @@ impl PathPartition {
             return self.wait_for_retry(seq, rules);
         }
         let due = now.cluster.after_ms(u64::from(for_ms));
-        self.entries.set_state(seq, State::Scheduled { due });
-        self.schedule.insert((due, seq));
+        self.schedule_retry(seq, due);
     }
 
     fn leases_of(&self, member: MemberId) -> Vec<(Seq, Lease)> {
-        self.held_by(member).filter_map(|(seq, entry)| Some((seq, *entry.lease()?))).collect()
+        self.held_by(member).filter_map(|(seq, entry)| Some((seq, entry.lease()?))).collect()
     }
 }
 

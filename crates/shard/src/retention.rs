@@ -22,6 +22,7 @@ use crate::dead_letter::DEAD_LETTER_GROUP;
 use crate::names::{name_key, source_name};
 use crate::settings::{Defaults, Preset, Setting, Source, TopicSettings, UNSET};
 use crate::state::marks::{Mark, MarkSteps, Marks};
+use crate::state::returned::Returned;
 use crate::state::{PartitionState, Path, State, Topic};
 use delays::{DueTimes, has_expired_in_delay};
 use mortarmq_delivery::{Delayed, Now};
@@ -67,6 +68,8 @@ pub struct Kept {
     pub(crate) finished_below: Seq,
     /// From this sequence on, the forwarder has left only dead letters that were evicted for overflow; 0 if that is not known.
     pub(crate) evicted_from: Seq,
+    /// The retained messages that came from another queue.
+    pub(crate) returned: Returned,
     /// The newest messages, if they all have a TTL.
     pub(crate) ttl_run: Option<TtlRun>,
     /// Whether a dead letter was ever stored here, from apply version 3 on.
@@ -107,6 +110,7 @@ impl Default for Kept {
             abandoned_below: Seq::ZERO,
             finished_below: Seq::ZERO,
             evicted_from: Seq::ZERO,
+            returned: Returned::default(),
             ttl_run: None,
             has_dead_letters: false,
         }
@@ -146,6 +150,7 @@ impl Kept {
         let gone = if first_seq > last_seq { Some(bytes) } else { below };
         self.gone_bytes = self.gone_bytes.max(gone.unwrap_or(0));
         self.marks.trim(first_seq);
+        self.returned.forget_below(first_seq);
     }
 
     /// Asserts invariants 1 and 3.

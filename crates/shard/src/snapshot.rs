@@ -400,7 +400,7 @@ impl Loading {
         let of_all = path.partitions.made().flat_map(|(_, it)| it.unsettled().map(move |(_, entry)| (it, entry)));
         for (partition, entry) in of_all {
             let Some(lease) = entry.lease() else { continue };
-            let Granted { member, grant, .. } = partition.granted(lease);
+            let Granted { member, grant, .. } = partition.granted(&lease);
             self.live.push((lease.delivery_id, id));
             if !path.members.contains_key(&member) {
                 if leaving.contains(&member) || (has_takes && grant == mortarmq_delivery::Grant::Pull) {

@@ -302,7 +302,7 @@ impl PathPartition {
             }
             *steps.left -= 1;
             moving.from = seq.next();
-            let is_leased = self.entries.get(&seq).is_some_and(|entry| entry.lease().is_some());
+            let is_leased = self.entries.get(seq).is_some_and(|entry| entry.lease().is_some());
             if self.packed.take(seq).is_some() {
                 self.forget_settled(seq);
                 self.drop_run(seq, seq.next(), reason, steps);
@@ -429,7 +429,7 @@ impl PathPartition {
     }
 
     pub(crate) fn drop_offered(&mut self, seq: Seq, reason: DropReason, steps: &mut Steps<'_>) {
-        match self.entry(seq).lease().copied() {
+        match self.entry(seq).lease() {
             None => self.unindex(seq),
             Some(lease) => {
                 steps.ended.push(self.ended_by(seq, &lease, End::Ended(Cause::Released)));

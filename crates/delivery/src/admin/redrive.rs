@@ -68,7 +68,7 @@ impl PathPartition {
         if seq < self.start || seq >= end_of(last_seq) {
             return Err(Refused::Unknown);
         }
-        if let Some(entry) = self.entries.get(&seq) {
+        if let Some(entry) = self.entries.get(seq) {
             return if entry.lease().is_some() { Err(Refused::Leased) } else { Ok(()) };
         }
         if self.packed.contains(seq) {
@@ -113,7 +113,7 @@ impl PathPartition {
             }
             return DeliveryId::ZERO;
         }
-        if !self.entries.contains_key(&seq) {
+        if !self.entries.contains(seq) {
             self.settled_ahead.insert(seq);
             self.ahead += 1;
             self.count_in_backlog(seq, false);

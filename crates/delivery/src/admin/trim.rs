@@ -29,7 +29,7 @@ impl PathPartition {
     /// does not count. The result may be too low if many redriven messages come first.
     #[must_use]
     pub fn lowest_offered(&self) -> Option<Seq> {
-        let mut offered = self.entries.keys().copied();
+        let mut offered = self.entries.iter().map(|(seq, _)| seq);
         let lowest = offered.by_ref().take(LOOKS_MAX).find(|seq| self.source_of(*seq).is_none());
         let entry = lowest.or_else(|| offered.next());
         // A message packed after a redriven one can be lower than all other entries.
@@ -87,7 +87,7 @@ impl PathPartition {
             } else if !self.outlasts_retention(seq) {
                 self.drop_offered(seq, reason, &mut steps);
             } else if Mutant::RetentionTakesLeased.is_on()
-                && let Some(lease) = self.entry(seq).lease().copied()
+                && let Some(lease) = self.entry(seq).lease()
             {
                 self.forget_lease(seq, &lease);
                 let entry = self.remove(seq);
@@ -111,7 +111,7 @@ impl PathPartition {
 
     /// The first unsettled message below `kept_from` that retention should have dropped.
     pub(crate) fn owed_below(&self, kept_from: Seq) -> Option<Seq> {
-        let mut entries = self.entries.range(Seq::ZERO..kept_from).map(|(seq, _)| *seq);
+        let mut entries = self.entries.range(Seq::ZERO..kept_from).map(|(seq, _)| seq);
         let entry = entries.find(|seq| !self.outlasts_retention(*seq));
         entry.into_iter().chain(self.packed.first(Seq::ZERO..kept_from)).min()
     }

@@ -59,7 +59,7 @@ impl PathPartition {
         }
 
         if let Some(seq) = self.first_offered(reach).filter(|seq| *seq < self.position) {
-            let expires_at_ms = self.entries.get(&seq).map_or(0, |entry| entry.expires_at_ms);
+            let expires_at_ms = self.entries.get(seq).map_or(0, |entry| entry.expires_at_ms);
             return Front::Ready { seq, expires_at_ms };
         }
         if let Some(Delayed { at, fact }) = due {
@@ -144,7 +144,7 @@ impl PathPartition {
 
         self.unpack(seq);
         if Mutant::EvictionTakesLeased.is_on()
-            && let Some(lease) = self.entry(seq).lease().copied()
+            && let Some(lease) = self.entry(seq).lease()
         {
             self.forget_lease(seq, &lease);
             self.wait(seq);
@@ -178,7 +178,7 @@ impl PathPartition {
         if let Reach::AllFrom(from) = reach
             && self.blocked_by_key() + self.packed() > 0
         {
-            let entry = self.entries.range(from..Seq::MAX).find(|(_, entry)| entry.is_waiting()).map(|(seq, _)| *seq);
+            let entry = self.entries.active().range(from..).find(|(_, entry)| entry.is_waiting()).map(|(seq, _)| *seq);
             return entry.into_iter().chain(self.packed.first(from..Seq::MAX)).min();
         }
 

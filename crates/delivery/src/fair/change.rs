@@ -75,8 +75,7 @@ impl PathPartition {
 
     fn build_index(&mut self, rules: &PathRules, budget: &mut u32) {
         while let Some(from) = self.fair().stored.indexed_below.filter(|from| *from != Seq::MAX) {
-            let Some((seq, entry)) = self.entries.range(from..Seq::MAX).next().map(|(seq, it)| (*seq, it.clone()))
-            else {
+            let Some((seq, entry)) = self.entries.range(from..Seq::MAX).next() else {
                 self.fair_mut().stored.indexed_below = Some(Seq::MAX);
                 return;
             };
@@ -90,7 +89,7 @@ impl PathPartition {
             } else if !entry.alone && self.is_in_ready_set(seq) {
                 if self.is_surplus(seq, &entry, rules) {
                     self.make_unready(seq);
-                    self.entries.remove(&seq);
+                    self.entries.remove(seq);
                     self.pack(seq, &entry);
                 } else {
                     self.fair_mut().add_ready(seq, &entry);

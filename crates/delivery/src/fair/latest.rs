@@ -96,29 +96,29 @@ impl PathPartition {
     /// The first message that violates an invariant, if any.
     pub(crate) fn latest_fault(&self) -> Option<Seq> {
         let Latest { scanned_to, by_key, by_seq, outdated } = self.latest()?;
-        let is_leased = |seq| self.entries.get(seq).and_then(Entry::lease).is_some();
+        let is_leased = |seq| self.entries.lease(seq).is_some();
 
         let unpaired = by_seq.iter().find(|(seq, key)| *seq >= scanned_to || by_key.get(key) != Some(seq));
-        let unleased = outdated.iter().find(|(seq, by)| by <= seq || !is_leased(*seq));
+        let unleased = outdated.iter().find(|(seq, by)| by <= seq || !is_leased(**seq));
         let is_scan_wrong = *scanned_to > self.position || by_key.len() != by_seq.len();
         unpaired.map(|(seq, _)| *seq).or(unleased.map(|(seq, _)| *seq)).or(is_scan_wrong.then_some(*scanned_to))
     }
 
-    /// The key of a message below the position, unless it has none, is settled or was redriven.
+    /// The key of a message below the position, unless it has none, is settled, was redriven or has returned from another queue.
     fn superseding_key(&self, seq: Seq, index: &dyn MessageIndex) -> Option<KeyHash> {
-        let key = match self.entries.get(&seq) {
+        let key = match self.entries.get(seq) {
             Some(_) if self.source_of(seq).is_some() => return None,
-            Some(Entry { state: State::Deferred { later_key }, .. }) if later_key.is_some() => *later_key,
+            Some(Entry { state: State::Deferred { later_key }, .. }) if later_key.is_some() => later_key,
             Some(entry) => entry.key_hash,
             None if self.packed.contains(seq) => self.packed.key_of(seq)?,
             None if self.is_delayed(index.due_of(seq)?, seq) => index.scheduled_fact(seq)?.key_hash,
             None => return None,
         };
-        key.is_some().then_some(key)
+        (key.is_some() && !index.has_returned(seq)).then_some(key)
     }
 
     fn supersede(&mut self, seq: Seq, by: Seq, index: &dyn MessageIndex, outcome: &mut LeaseOutcome) {
-        if let Some(lease) = self.entries.get(&seq).and_then(Entry::lease).copied() {
+        if let Some(lease) = self.entries.lease(seq) {
             if !mortarmq_types::mutants::is_on("leased-superseded") {
                 self.fair_mut().stored.latest.outdated.insert(seq, by);
                 return;

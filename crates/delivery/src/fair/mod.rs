@@ -167,7 +167,7 @@ impl PathPartition {
     /// Indexes a message that has become ready.
     pub(crate) fn index_ready(&mut self, seq: Seq) {
         if let Some(fair) = self.fair.as_mut().filter(|fair| fair.covers(seq)) {
-            fair.add_ready(seq, self.entries.get(&seq).expect("a ready message has an entry"));
+            fair.add_ready(seq, &self.entries.get(seq).expect("a ready message has an entry"));
         }
     }
 
@@ -177,7 +177,7 @@ impl PathPartition {
             return;
         }
         let entry = self.entry(seq);
-        let (key, place, is_untouched) = (entry.key_hash, Place::new(seq, entry), entry.is_untouched());
+        let (key, place, is_untouched) = (entry.key_hash, Place::new(seq, &entry), entry.is_untouched());
 
         // The replacement comes first, so that the key keeps its turn.
         if is_untouched && !self.stands_in_queue(key, seq) && self.fair().key(key).untouched <= WAITING_MAX {
@@ -217,9 +217,9 @@ impl PathPartition {
         let mut counted = Fair::default();
         for (seq, entry) in self.entries.range(Seq::ZERO..stored.indexed_below.unwrap_or(Seq::ZERO)) {
             if entry.lease().is_some() {
-                counted.add_lease(entry.key_hash, *seq);
-            } else if !entry.alone && self.is_in_ready_set(*seq) {
-                counted.add_ready(*seq, entry);
+                counted.add_lease(entry.key_hash, seq);
+            } else if !entry.alone && self.is_in_ready_set(seq) {
+                counted.add_ready(seq, &entry);
             }
         }
         if let Some(key) = stored.keys.keys().find(|key| !counted.stored.keys.contains_key(key)) {

@@ -134,7 +134,7 @@ impl PathPartition {
         }
 
         let mut rescheduled = self.deferrals(self.position..seq).map(|(seq, _)| seq);
-        rescheduled.find(|seq| !self.entries.contains_key(seq) && index.due_of(*seq).is_none())
+        rescheduled.find(|seq| !self.entries.contains(*seq) && index.due_of(*seq).is_none())
     }
 
     pub(crate) fn deferral(&self, seq: Seq) -> Option<Deferral> {
@@ -143,7 +143,7 @@ impl PathPartition {
 
     /// Defers a message whose lease has just been released. At the limit on deferrals, it waits like a retry.
     pub(crate) fn postpone(&mut self, seq: Seq, delay: Delay, now: Now) {
-        if !self.entries.contains_key(&seq) {
+        if !self.entries.contains(seq) {
             // Retention had passed it.
             return;
         }
@@ -153,8 +153,7 @@ impl PathPartition {
         } else {
             let due = now.cluster.after_ms(delay.ms);
             self.unindex(seq);
-            self.entries.set_state(seq, State::Scheduled { due });
-            self.schedule.insert((due, seq));
+            self.schedule_retry(seq, due);
         }
     }
 
@@ -200,14 +199,14 @@ impl PathPartition {
     /// The lowest offered, unsettled message that is not deferred; `None` if too many deferred ones precede it.
     pub(crate) fn oldest_active(&self) -> Option<Seq> {
         let (seq, _) = self.entries.iter().take(SCAN_MAX).find(|(_, entry)| !entry.is_deferred())?;
-        Some(*seq)
+        Some(seq)
     }
 
     /// The first message that violates invariants 1 to 3, if any.
     pub(crate) fn deferral_fault(&self) -> Option<Seq> {
         for (seq, deferral) in self.jobs.iter().flat_map(|jobs| jobs.deferrals.iter()) {
             let is_pending = matches!(deferral.phase, Phase::Pending { .. });
-            let is_valid = match self.entries.get(seq) {
+            let is_valid = match self.entries.get(*seq) {
                 Some(entry) => entry.is_deferred() == is_pending && (deferral.is_exempt || !is_pending),
                 None if self.packed.contains(*seq) => !deferral.is_exempt && !is_pending,
                 None => !deferral.is_exempt && self.owes(*seq, None),
@@ -255,10 +254,10 @@ impl PathPartition {
     }
 
     pub(super) fn end_deferral(&mut self, DuePosition { due, seq }: DuePosition, rules: &PathRules, now: Now) {
-        let is_exempt = self.entries.contains_key(&seq);
+        let is_exempt = self.entries.contains(seq);
         self.set_deferral(seq, Deferral { phase: Phase::Ended { at: now.cluster }, is_exempt });
 
-        let Some(entry) = self.entries.get(&seq) else { return };
+        let Some(entry) = self.entries.get(seq) else { return };
         let State::Deferred { later_key } = entry.state else {
             panic!("jobs invariant 2: message {seq} has a timer but is {:?}", entry.state);
         };

@@ -80,11 +80,11 @@ impl PathPartition {
             return JobStatus { state: JobState::Settled, due: None, attempts: 0, expires_at: None };
         }
 
-        let entry = self.entries.get(&seq);
-        let (state, due) = match entry.map(|entry| &entry.state) {
+        let entry = self.entries.get(seq);
+        let (state, due) = match entry.map(|entry| entry.state) {
             Some(State::Leased(_)) => (JobState::Leased, None),
             Some(State::Held) => (JobState::Unreadable, None),
-            Some(State::Scheduled { due }) => (JobState::Retrying, Some(*due)),
+            Some(State::Scheduled { due }) => (JobState::Retrying, Some(due)),
             Some(State::Waiting { .. } | State::Deferred { .. }) | None => {
                 match self.delayed_until(seq, scheduled, now) {
                     Some(due) => (JobState::Delayed, Some(now.cluster.after_ms(due.since_ms(now.delay)))),
@@ -286,7 +286,7 @@ impl PathPartition {
 
     /// Returns a message that has been delivered before to its place by sequence.
     fn end_backoff(&mut self, seq: Seq) {
-        if self.entries.get(&seq).is_some_and(|entry| entry.previous != DeliveryId::ZERO) {
+        if self.entries.get(seq).is_some_and(|entry| entry.previous != DeliveryId::ZERO) {
             self.unindex(seq);
             self.entries.set_state(seq, State::Waiting { fell_due: TopicTime::ZERO, requeued: None });
             self.wait(seq);

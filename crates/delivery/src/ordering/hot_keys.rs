@@ -75,7 +75,7 @@ impl PathPartition {
     /// Stores a message that is offered but not leased, and makes it ready unless it waits for its key.
     pub(crate) fn enqueue(&mut self, seq: Seq, entry: Entry, rules: &PathRules) {
         self.pass_over(seq, entry, rules);
-        if self.entries.contains_key(&seq) {
+        if self.entries.contains(seq) {
             self.wait(seq);
         }
     }
@@ -150,19 +150,19 @@ impl PathPartition {
 
     /// Whether the message was offered and is not settled, as an entry or packed.
     pub(crate) fn is_passed(&self, seq: Seq) -> bool {
-        self.entries.contains_key(&seq) || self.packed.contains(seq)
+        self.entries.contains(seq) || self.packed.contains(seq)
     }
 
     /// The lowest offered, unsettled message in the range.
     pub(crate) fn first_passed(&self, among: Range<Seq>) -> Option<Seq> {
-        let entry = self.entries.range(among.clone()).next().map(|(seq, _)| *seq);
+        let entry = self.entries.first(among.clone());
         let packed = self.packed.first(among);
         entry.into_iter().chain(packed).min()
     }
 
     /// The highest offered, unsettled message in the range.
     pub(crate) fn last_passed(&self, among: Range<Seq>) -> Option<Seq> {
-        let entry = self.entries.range(among.clone()).next_back().map(|(seq, _)| *seq);
+        let entry = self.entries.last(among.clone());
         entry.max(self.packed.last(among))
     }
 
@@ -187,8 +187,7 @@ impl PathPartition {
         if self.packed.len() >= PACKED_MAX || !entry.is_untouched() || self.ready.contains(&(entry.fell_due(), last)) {
             return;
         }
-        let entry = entry.clone();
-        self.entries.remove(&last);
+        self.entries.remove(last);
         self.keyed.remove(&(key, last));
         self.pack(last, &entry);
     }
@@ -242,8 +241,13 @@ impl PathPartition {
                 return Some(("packed before the first entry of its key", first));
             }
         }
-        let twice = self.entries.keys().chain(self.settled_ahead.iter()).find(|seq| self.packed.contains(**seq));
-        twice.map(|seq| ("packed twice", *seq))
+        let twice = self
+            .entries
+            .iter()
+            .map(|(seq, _)| seq)
+            .chain(self.settled_ahead.iter().copied())
+            .find(|seq| self.packed.contains(*seq));
+        twice.map(|seq| ("packed twice", seq))
     }
 
     pub(crate) fn check_packed(&self) {

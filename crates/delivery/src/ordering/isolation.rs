@@ -95,7 +95,7 @@ impl PathPartition {
 
     pub(crate) fn check_alone(&self) {
         let of_lone =
-            |(seq, entry): (&Seq, &Entry)| Some((self.granted(entry.lease()?).member, *seq)).filter(|_| entry.alone);
+            |(seq, entry): (Seq, Entry)| Some((self.granted(&entry.lease()?).member, seq)).filter(|_| entry.alone);
         let leases: BTreeSet<(MemberId, Seq)> = self.entries.iter().filter_map(of_lone).collect();
         assert_eq!(self.lone_leases, leases, "invariant 16: leases of isolated messages");
         let too_early = self.entries.iter().find(|(_, entry)| entry.alone && entry.attempt < ALONE_FROM);

@@ -40,7 +40,7 @@ impl PathPartition {
     /// Continues a change of order, lowest message first.
     pub(crate) fn take_order_steps(&mut self, budget: &mut u32) {
         while let Some(from) = self.reordering {
-            let Some(seq) = self.entries.range(from..Seq::MAX).next().map(|(seq, _)| *seq) else {
+            let Some(seq) = self.entries.first(from..Seq::MAX) else {
                 self.reordering = None;
                 return;
             };
@@ -67,7 +67,7 @@ impl PathPartition {
             }
             return;
         }
-        if let State::Leased(lease) = &mut self.entry_mut(seq).state {
+        if let Some(Entry { state: State::Leased(lease), .. }) = self.entries.active_mut(seq) {
             lease.ordered = false;
         }
         if self.leased_keys.remove(&(key, seq)) {
@@ -125,7 +125,7 @@ impl PathPartition {
             return;
         }
         if let Some(head) = self.head_of_key(key)
-            && self.entries.get(&head).is_some_and(Entry::is_waiting)
+            && self.entries.get(head).is_some_and(Entry::is_waiting)
         {
             self.make_ready(head);
         }
@@ -141,8 +141,7 @@ impl PathPartition {
         if !key.is_some() {
             return false;
         }
-        let is_older =
-            |seq: &Seq| self.entries.get(seq).and_then(Entry::lease).is_none_or(|lease| lease.delivery_id <= before);
+        let is_older = |seq: &Seq| self.entries.lease(*seq).is_none_or(|lease| lease.delivery_id <= before);
         let last_of =
             |part: &PairSet<KeyHash>| part.range((key, Seq::ZERO)..(key, seq)).next_back().map(|(_, last)| last);
         let last = last_of(&self.keyed).max(last_of(&self.leased_keys));
@@ -195,22 +194,22 @@ fn after(index: &PairSet<KeyHash>, key: KeyHash, seq: Seq) -> impl Iterator<Item
 
 /// A summary of a key's earlier messages, added in sequence order. Used to check invariant 6.
 #[derive(Debug, Default)]
-pub(crate) struct Ahead<'a> {
+pub(crate) struct Ahead {
     /// The last lease that was granted in key order.
-    out: Option<&'a Lease>,
+    out: Option<Lease>,
     /// An unsettled message that must not precede such a lease.
-    unsettled: Option<&'a Entry>,
+    unsettled: Option<Entry>,
     count: usize,
 }
 
-impl<'a> Ahead<'a> {
+impl Ahead {
     /// Whether there are no earlier messages.
     pub(crate) const fn is_empty(&self) -> bool {
         self.count == 0
     }
 
     /// Adds the next message of the key.
-    pub(crate) fn push(&mut self, entry: &'a Entry) {
+    pub(crate) fn push(&mut self, entry: Entry) {
         self.count += 1;
         match entry.lease().filter(|lease| lease.ordered) {
             Some(lease) => self.out = Some(lease),
@@ -220,10 +219,10 @@ impl<'a> Ahead<'a> {
     }
 
     /// Whether the state of the key's next message is valid after the earlier ones.
-    pub(crate) fn leads(&self, next: &Entry, tenures: &Tenures) -> bool {
+    pub(crate) fn leads(&self, next: Entry, tenures: &Tenures) -> bool {
         let Some(lease) = next.lease().filter(|lease| lease.ordered) else { return true };
-        let member = |lease: &Lease| tenures.of(lease).member;
-        let together = |earlier: &Lease| member(earlier) == member(lease) && earlier.delivery_id < lease.delivery_id;
+        let member = |lease: Lease| tenures.of(&lease).member;
+        let together = |earlier: Lease| member(earlier) == member(lease) && earlier.delivery_id < lease.delivery_id;
         self.unsettled.is_none() && self.out.is_none_or(together)
     }
 }

@@ -56,7 +56,7 @@ impl PathPartition {
         let entry = self.entry(seq);
         if let Some(end) = rules.queue_end
             && !entry.is_waiting()
-            && loses_place(entry, rules)
+            && loses_place(&entry, rules)
         {
             let limit = self.fair.as_ref().and_then(|fair| fair.requeue_limit(entry.key_hash));
             let end = limit.map_or(end, |limit| limit.max(seq.next()).min(end));
@@ -112,12 +112,12 @@ impl PathPartition {
 
     /// Adds a message to its ready set.
     pub(crate) fn make_ready(&mut self, seq: Seq) {
-        self.enter_ready(ReadySlot::new(seq, self.entry(seq)));
+        self.enter_ready(ReadySlot::new(seq, &self.entry(seq)));
     }
 
     /// Removes a message from its ready set, because it is blocked or leased.
     pub(crate) fn make_unready(&mut self, seq: Seq) {
-        self.leave_ready(ReadySlot::new(seq, self.entry(seq)));
+        self.leave_ready(ReadySlot::new(seq, &self.entry(seq)));
     }
 
     /// Fills a slot, and returns whether it was empty.
@@ -148,7 +148,7 @@ impl PathPartition {
     }
 
     pub(crate) fn is_in_ready_set(&self, seq: Seq) -> bool {
-        match ReadySlot::new(seq, self.entry(seq)) {
+        match ReadySlot::new(seq, &self.entry(seq)) {
             ReadySlot::InOrder(due, seq) => self.ready.contains(&(due, seq)),
             ReadySlot::Requeued(turn) => self.requeued.contains(&turn),
             ReadySlot::Isolated(turn) => self.lone.contains(&turn),

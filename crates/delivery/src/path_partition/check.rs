@@ -60,11 +60,11 @@ impl PathPartition {
         let marks = self.settled_ahead.len();
         let in_place = self.settled_ahead.range(position..end).count();
         assert_eq!(in_place, marks, "invariant 11: a mark lies outside of {position}..{end}");
-        let is_owed = self.settled_ahead.iter().find(|seq| self.entries.contains_key(seq));
+        let is_owed = self.settled_ahead.iter().find(|seq| self.entries.contains(**seq));
         assert_eq!(is_owed, None, "invariant 11, P6: a message is both settled and unsettled");
         let skipped = marks as u64 + self.count_passed(position..Seq::MAX);
         assert_eq!(self.ahead, skipped, "invariant 11: messages that the position will skip");
-        let sourceless = self.sources.keys().find(|seq| !self.entries.contains_key(seq));
+        let sourceless = self.sources.keys().find(|seq| !self.entries.contains(**seq));
         assert_eq!(sourceless, None, "invariant 14: a dead letter is pinned for a settled message");
         if let Some(moving) = &self.moving {
             moving.check(position, end);
@@ -83,16 +83,16 @@ impl PathPartition {
                 State::Held => {
                     held += 1;
                     let was_delivered = entry.previous != DeliveryId::ZERO;
-                    assert!(self.held.contains(seq) && was_delivered, "invariant 10: {seq} would be held forever");
+                    assert!(self.held.contains(&seq) && was_delivered, "invariant 10: {seq} would be held forever");
                 }
                 State::Scheduled { due } => {
                     scheduled += 1;
-                    assert!(self.schedule.contains(&(*due, *seq)), "invariant 3: {seq} is scheduled without a time");
+                    assert!(self.schedule.contains(&(*due, seq)), "invariant 3: {seq} is scheduled without a time");
                 }
                 State::Leased(lease) => {
                     leased += 1;
-                    let has_deadline = self.deadlines.contains(&(lease.deadline, *seq));
-                    let has_holder = self.holders.contains(&(self.granted(lease).member, *seq));
+                    let has_deadline = self.deadlines.contains(&(lease.deadline, seq));
+                    let has_holder = self.holders.contains(&(self.granted(lease).member, seq));
                     assert!(has_deadline && has_holder, "invariant 2, P5: the lease of {seq} would never end");
                 }
             }
@@ -104,23 +104,23 @@ impl PathPartition {
     }
 
     fn check_key_order(&self) {
-        let mut ahead: BTreeMap<KeyHash, Ahead<'_>> = BTreeMap::new();
+        let mut ahead: BTreeMap<KeyHash, Ahead> = BTreeMap::new();
         let (mut queued, mut ready, mut leased) = (0, 0, 0);
         for (seq, entry) in self.entries.iter() {
-            let has_queue = self.stands_in_queue(entry.key_hash, *seq);
+            let has_queue = self.stands_in_queue(entry.key_hash, seq);
             queued += usize::from(has_queue);
             let ordered = entry.lease().filter(|lease| lease.ordered);
-            let is_leased = self.leased_keys.contains(&(entry.key_hash, *seq));
+            let is_leased = self.leased_keys.contains(&(entry.key_hash, seq));
             assert_eq!(is_leased, has_queue && ordered.is_some(), "invariant 12: message {seq} in the leased keys");
             leased += usize::from(is_leased);
-            let is_queued = self.keyed.contains(&(entry.key_hash, *seq));
+            let is_queued = self.keyed.contains(&(entry.key_hash, seq));
             assert_eq!(is_queued, has_queue && !is_leased, "invariant 4: message {seq} in the queue of its key");
             let before = has_queue.then(|| ahead.entry(entry.key_hash).or_default());
             let is_first = before.as_ref().is_none_or(|before| before.is_empty());
             let is_busy = has_queue && self.leased_of_key(entry.key_hash).is_some();
             let is_free = entry.is_waiting() && is_first && !is_busy;
             ready += usize::from(is_free);
-            assert_eq!(self.is_in_ready_set(*seq), is_free, "invariant 5, P8: message {seq} in its ready set");
+            assert_eq!(self.is_in_ready_set(seq), is_free, "invariant 5, P8: message {seq} in its ready set");
             let was_delivered = entry.previous != DeliveryId::ZERO;
             let is_late = entry.fell_due() != TopicTime::ZERO;
             assert!(!is_late || !was_delivered, "invariant 8: {seq} was delivered but still has its due time");
@@ -155,7 +155,7 @@ impl PathPartition {
                     "invariant 8, P5: two leases have delivery id {}",
                     lease.delivery_id
                 );
-                let settled = self.runs.kind_of(*seq, lease.delivery_id, TopicTime::ZERO);
+                let settled = self.runs.kind_of(seq, lease.delivery_id, TopicTime::ZERO);
                 assert_eq!(settled, None, "invariant 9, P6: the live delivery {} was settled", lease.delivery_id);
             }
         }

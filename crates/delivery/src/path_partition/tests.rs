@@ -143,7 +143,7 @@ fn check_finds_queues_and_ready_messages_that_are_wrong() {
 #[test]
 fn check_finds_a_message_that_overtook_its_key() {
     assert_found("invariant 6, P8", |path| {
-        let held = *path.entry(seq(1)).lease().expect("it is leased");
+        let held = path.entry(seq(1)).lease().expect("it is leased");
         path.forget_lease(seq(1), &held);
         path.entry_mut(seq(1)).state = State::Waiting { fell_due: TopicTime::ZERO, requeued: None };
     });

@@ -21,8 +21,8 @@ impl PathPartition {
     /// The highest remembered delivery id, or 0 if none. Visits every entry and run.
     #[must_use]
     pub fn latest_delivery(&self) -> DeliveryId {
-        let of_entry = |entry: &Entry| entry.lease().map_or(entry.previous, |lease| lease.delivery_id);
-        let entries = self.entries.values().map(of_entry).max();
+        let of_entry = |(_, entry): (Seq, Entry)| entry.lease().map_or(entry.previous, |lease| lease.delivery_id);
+        let entries = self.entries.iter().map(of_entry).max();
         let runs = self.runs.iter().map(|(first, run)| first.plus(run.count - 1)).max();
         entries.max(runs).unwrap_or(DeliveryId::ZERO)
     }
@@ -30,8 +30,7 @@ impl PathPartition {
     /// The latest command that granted a live lease, or the default if none. Visits every entry.
     #[must_use]
     pub fn latest_grant(&self) -> Position {
-        let leases = self.entries.values().filter_map(Entry::lease);
-        leases.map(|lease| self.granted(lease).granted_at).max().unwrap_or_default()
+        self.leases().map(|(_, lease)| self.granted(&lease).granted_at).max().unwrap_or_default()
     }
 
     /// When the newest remembered settle run was opened, or 0 if none. Visits every run.
@@ -48,8 +47,8 @@ impl PathPartition {
         marks: Vec<Seq>,
     ) -> Result<(), SnapshotError> {
         self.index(&entries, &tenures)?;
-        self.entries = Entries::new(entries.into_iter().collect(), tenures);
-        if let Some(owed) = marks.iter().find(|seq| self.entries.contains_key(seq)) {
+        self.entries = Entries::new(entries, tenures);
+        if let Some(owed) = marks.iter().find(|seq| self.entries.contains(**seq)) {
             return Err(SnapshotError::Field { field: "mark", found: owed.get() });
         }
         self.ahead = marks.len() as u64 + self.count_passed(self.position..Seq::MAX);
@@ -63,7 +62,7 @@ impl PathPartition {
         let (mut keyed, mut heads, mut schedule) = (Vec::new(), Vec::new(), Vec::new());
         let (mut deadlines, mut holders, mut held) = (Vec::new(), Vec::new(), Vec::new());
         let (mut leased_keys, mut lone_leases) = (Vec::new(), Vec::new());
-        let mut ahead: BTreeMap<KeyHash, Ahead<'_>> = BTreeMap::new();
+        let mut ahead: BTreeMap<KeyHash, Ahead> = BTreeMap::new();
         for (seq, entry) in entries {
             let key = entry.key_hash;
             let mut is_first = true;
@@ -73,10 +72,10 @@ impl PathPartition {
                 if lease.is_some() { &mut leased_keys } else { &mut keyed }.push((key, *seq));
                 let before = ahead.entry(key).or_default();
                 is_first = before.is_empty();
-                if !before.leads(entry, tenures) {
+                if !before.leads(*entry, tenures) {
                     return Err(SnapshotError::Field { field: "ordered", found: 1 });
                 }
-                before.push(entry);
+                before.push(*entry);
             }
             match &entry.state {
                 State::Waiting { .. } if is_first => {
@@ -148,8 +147,7 @@ impl PathPartition {
 
     /// Checks that live deliveries are distinct and unsettled, and that only a replay enqueues an acked message (P5, P6).
     fn check_settled(&self) -> Result<(), SnapshotError> {
-        let mut live: Vec<DeliveryId> =
-            self.entries.values().filter_map(Entry::lease).map(|lease| lease.delivery_id).collect();
+        let mut live: Vec<DeliveryId> = self.leases().map(|(_, lease)| lease.delivery_id).collect();
         live.sort_unstable();
         let twice = live.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
         if let Some(wrong) = twice.or_else(|| live.iter().copied().find(|id| self.runs.holds(*id))) {
@@ -170,7 +168,7 @@ impl PathPartition {
             let of_run = self.entries.range(run.first_seq..run.first_seq.plus(run.count));
             for (seq, entry) in of_run {
                 let acked = first.plus(seq.above(run.first_seq));
-                if !came_back(entry, acked) {
+                if !came_back(&entry, acked) {
                     return Err(SnapshotError::Field { field: "seq", found: seq.get() });
                 }
             }

@@ -23,7 +23,7 @@ pub(super) fn take(fields: &mut Bytes, entries: &Entries) -> Result<OrdMap<Seq, 
         let seq = fields.u64_in("redriven sequence", lowest, NUMBER_MAX)?;
         lowest = seq + 1;
         let seq = Seq::new(seq);
-        if !entries.contains_key(&seq) {
+        if !entries.contains(seq) {
             return Err(SnapshotError::Field { field: "redriven sequence", found: seq.get() });
         }
         sources.push((seq, Seq::new(fields.u64_in("source", Seq::FIRST.get(), NUMBER_MAX)?)));

@@ -195,6 +195,13 @@ fn p11_a_version_that_is_not_known_is_refused() {
     );
 }
 
+/// Changes an entry in any state.
+fn change(path: &mut PathPartition, seq: u64, change: impl FnOnce(&mut crate::Entry)) {
+    let mut entry = path.entries.remove(Seq::new(seq)).unwrap();
+    change(&mut entry);
+    path.entries.insert(Seq::new(seq), entry);
+}
+
 #[test]
 fn damage_that_a_checksum_would_not_show_is_named_by_field() {
     assert_eq!(refused(|path| path.start = Seq::ZERO), "start");
@@ -222,13 +229,13 @@ fn damage_that_a_checksum_would_not_show_is_named_by_field() {
     assert_eq!(refused(|path| path.again = 1), "delivered");
     assert_eq!(refused(|path| path.retries_by[0] = 1), "retries");
     assert_eq!(refused(|path| path.retries_by[2] = u64::MAX), "retries");
-    assert_eq!(refused(|path| path.entry_mut(Seq::new(3)).attempt = Attempt::ZERO), "attempt");
-    assert_eq!(refused(|path| path.entry_mut(Seq::new(1)).attempt = Attempt::new(2)), "attempt");
-    assert_eq!(refused(|path| path.entry_mut(Seq::new(5)).attempt = Attempt::FIRST), "attempt");
-    assert_eq!(refused(|path| path.entry_mut(Seq::new(3)).previous = DeliveryId::ZERO), "previous");
-    assert_eq!(refused(|path| path.entry_mut(Seq::new(1)).previous = DeliveryId::new(1)), "previous");
-    assert_eq!(refused(|path| path.entry_mut(Seq::new(5)).given_back = 1), "given_back");
-    assert_eq!(refused(|path| path.entry_mut(Seq::new(3)).cause = Cause::First), "previous");
+    assert_eq!(refused(|path| change(path, 3, |entry| entry.attempt = Attempt::ZERO)), "attempt");
+    assert_eq!(refused(|path| change(path, 1, |entry| entry.attempt = Attempt::new(2))), "attempt");
+    assert_eq!(refused(|path| change(path, 5, |entry| entry.attempt = Attempt::FIRST)), "attempt");
+    assert_eq!(refused(|path| change(path, 3, |entry| entry.previous = DeliveryId::ZERO)), "previous");
+    assert_eq!(refused(|path| change(path, 1, |entry| entry.previous = DeliveryId::new(1))), "previous");
+    assert_eq!(refused(|path| change(path, 5, |entry| entry.given_back = 1)), "given_back");
+    assert_eq!(refused(|path| change(path, 3, |entry| entry.cause = Cause::First)), "previous");
 }
 
 #[test]

@@ -116,7 +116,7 @@ impl TestRun {
                 self.path.lease(&request, &RULES, messages, &mut self.last_delivery, &mut handed);
             }
             Step::Settle { seq, how } => {
-                let lease = self.path.lease_of(seq).and_then(|entry| entry.lease().copied());
+                let lease = self.path.lease_of(seq).and_then(|entry| entry.lease());
                 let id = lease.map_or(DeliveryId::new(1), |lease| lease.delivery_id);
                 _ = self.path.settle(seq, id, how, &RULES, now, &mut self.ended);
             }

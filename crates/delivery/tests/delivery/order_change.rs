@@ -70,7 +70,7 @@ impl TestRun {
     }
 
     fn settle(&mut self, which: usize, how: Settle) {
-        let leased: Vec<_> = self.path.unsettled().filter_map(|(seq, entry)| Some((seq, *entry.lease()?))).collect();
+        let leased: Vec<_> = self.path.unsettled().filter_map(|(seq, entry)| Some((seq, entry.lease()?))).collect();
         if leased.is_empty() {
             return;
         }

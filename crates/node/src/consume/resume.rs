@@ -157,10 +157,10 @@ impl Consumers {
                     continue;
                 }
                 let mut unread = Unread {
-                    lease: Leased::new(seq, entry, lease, partition.source_of(seq)),
+                    lease: Leased::new(seq, &entry, &lease, partition.source_of(seq)),
                     lease_until: applied_at.after_ms(left_ms),
                     send_before: applied_at.after_ms(left_ms / 2),
-                    position: partition.granted(lease).granted_at,
+                    position: partition.granted(&lease).granted_at,
                 };
                 mutant!(ResendChanged, unread.position = state.position());
                 leases.push((Partition::from_index(number), unread));

@@ -132,7 +132,7 @@ impl<'a> PartitionDiagnosis<'a> {
 
     /// The reason that follows from an unsettled message's own state.
     fn own_reason(&self, seq: Seq) -> Option<WaitReason> {
-        match self.deliveries.lease_of(seq).map(|entry| &entry.state) {
+        match self.deliveries.lease_of(seq).map(|entry| entry.state) {
             Some(MessageState::Leased(_)) => Some(WaitReason::Leased),
             Some(MessageState::Scheduled { .. }) => Some(WaitReason::Backoff),
             Some(MessageState::Held) => Some(WaitReason::Unreadable),

@@ -115,12 +115,12 @@ impl Awaited {
             return timed(" is due in ", now.when_delay(due).max(now.cluster));
         }
 
-        match deliveries.lease_of(seq).map(|entry| &entry.state) {
+        match deliveries.lease_of(seq).map(|entry| entry.state) {
             Some(MessageState::Leased(lease)) => {
-                let member = Some(deliveries.granted(lease).member);
+                let member = Some(deliveries.granted(&lease).member);
                 Self { member, ..timed(" is leased for another ", now.when_lease(lease.deadline)) }
             }
-            Some(MessageState::Scheduled { due }) => timed(" is retried in ", *due),
+            Some(MessageState::Scheduled { due }) => timed(" is retried in ", due),
             Some(MessageState::Held) => untimed(" is unreadable"),
             Some(MessageState::Waiting { .. } | MessageState::Deferred { .. }) => {
                 untimed(" is waiting to be delivered")

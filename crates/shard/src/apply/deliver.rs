@@ -257,7 +257,7 @@ fn lease(
     }
     let id = Partition::from_index(number);
     let range = deliver.range.as_ref().filter(|range| range.partition == id);
-    let facts = IndexView { range, window: &partition.facts, schedule: &partition.schedule };
+    let facts = IndexView { range, ..partition.facts() };
     if !path.partitions[number].may_lease(partition.last_seq, &rules, &facts, now) {
         budget.has_stopped_early = path.partitions[number].is_moving();
         return LeaseOutcome::default();

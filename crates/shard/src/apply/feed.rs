@@ -96,7 +96,7 @@ fn copy_run(
     let same_index = (state.topics[&child].partitions.len() == parent.partitions.len()).then_some(number);
     let priority = state.topics[&child].priority_of_copy(parent, from.partition).map(Partition::index);
     let source = Arc::clone(&parent.partitions[number]);
-    let index = IndexView { range, window: &source.facts, schedule: &source.schedule };
+    let index = IndexView { range, ..source.facts() };
     let child_now = state.now(&state.topics[&child]);
 
     let mut copies = Vec::new();
@@ -117,6 +117,9 @@ fn copy_run(
             progress.is_blocked = true;
             break;
         };
+        if index.has_returned(seq) {
+            state.note_returned(child, copy.partition, fact.key_hash);
+        }
         copies.push(copy);
         progress.copied += 1;
         *progress.batch_bytes_left =

@@ -169,7 +169,7 @@ fn move_one(
         return Step::Blocked { at };
     }
     let priority = state.topics.get(&to).and_then(|target| target.priority_of_copy(&state.topics[&source], partition));
-    let size_bytes = message.payload_bytes;
+    let (size_bytes, key) = (message.payload_bytes, message.key_hash);
     // Like a redrive, the task evicts nothing.
     if state.defaults().apply_version >= 4
         && let Err(refusal) = state.check_all_free_room(to, size_bytes)
@@ -188,6 +188,7 @@ fn move_one(
         Outcome::Refused(refusal) if refusal.is_full_for_now(size_bytes) => return Step::Blocked { at: seq },
         _ => return Step::Failed(MoveFault::Rejected),
     };
+    state.note_returned(to, stored.partition, key);
     // Without a destination, a task names no topic, so its ties do not follow from the state.
     if state.defaults().apply_version >= 3 {
         state.ties.tie([source, to]);

@@ -97,9 +97,9 @@ pub(super) fn store_checked(
     topic: TopicIncarnation,
     record: PublishRecord,
     effects: &mut Vec<Effect>,
-) {
+) -> Published {
     let admission = Admission::open(state, topic, Partition::ANY, ProducerId::ZERO);
-    admission.expect("the topic was checked").store(record, effects);
+    admission.expect("the topic was checked").store(record, effects)
 }
 
 fn answer_again(known: Remembered) -> Published {

@@ -27,7 +27,7 @@ pub(super) fn apply(state: &State, deliver: &Deliver, granted_at: Position, effe
             let Some(lease) = entry.lease().filter(|lease| partition.granted(lease).granted_at == granted_at) else {
                 continue;
             };
-            leases.push(Leased::new(seq, entry, lease, partition.source_of(seq)));
+            leases.push(Leased::new(seq, &entry, &lease, partition.source_of(seq)));
         }
         if leases.is_empty() {
             continue;

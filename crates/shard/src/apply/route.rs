@@ -11,7 +11,7 @@ use super::{capacity, publish};
 use crate::command::{PublishRecord, Route, Times};
 use crate::effect::Effect;
 use crate::exchange::{COPIES_MAX, ExchangeId, MATCH_STEPS_MAX, RouteResult, Routed};
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, Published, Refusal};
 use crate::settings::Setting;
 use crate::state::{State, Topic};
 use identity::Identity;
@@ -159,12 +159,21 @@ pub(super) fn store(state: &mut State, route: Route, mut plan: Plan, effects: &m
 
     mutant!(RoutePartial, plan.targets.truncate(1));
     for id in plan.targets {
-        store_copy(state, id, &route, plan.delay_ms, effects);
+        let copy = store_copy(state, id, &route, plan.delay_ms, effects);
+        if plan.is_dead_letter {
+            state.note_returned(id, copy.partition, route.record.key_hash);
+        }
     }
     Routed::first(result)
 }
 
-fn store_copy(state: &mut State, id: TopicIncarnation, route: &Route, delay_ms: u64, effects: &mut Vec<Effect>) {
+fn store_copy(
+    state: &mut State,
+    id: TopicIncarnation,
+    route: &Route,
+    delay_ms: u64,
+    effects: &mut Vec<Effect>,
+) -> Published {
     let topic = &state.topics[&id];
 
     // The TTL of a publish starts at once, so add the delay.
@@ -173,7 +182,7 @@ fn store_copy(state: &mut State, id: TopicIncarnation, route: &Route, delay_ms: 
     let ttl_ms = shortest_ms.map_or(0, |ttl_ms| ttl_ms.saturating_add(delay_ms));
 
     let record = PublishRecord { times: Times { delay_ms, ttl_ms }, ..topic.routed_record(route) };
-    publish::store_checked(state, id, record, effects);
+    publish::store_checked(state, id, record, effects)
 }
 
 fn count_refused(state: &mut State, plan: &Plan) {

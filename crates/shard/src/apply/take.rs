@@ -84,7 +84,7 @@ fn check(state: &State, id: PathId, holder: MemberId, take: Take) -> Result<(), 
 fn first_granted(path: &Path, holder: MemberId) -> Option<Position> {
     path.partitions.leased().find_map(|(_, partition)| {
         let (_, entry) = partition.held_by(holder).next()?;
-        Some(partition.granted(entry.lease()?).granted_at)
+        Some(partition.granted(&entry.lease()?).granted_at)
     })
 }
 

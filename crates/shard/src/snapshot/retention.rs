@@ -11,6 +11,8 @@
 //! | due times | n × 16 | cluster time in ms (8), sequence (8); both ascending | a delayed message dropped too early (P4) |
 //! | finished_below | 8 | from version 4 on: what a deleted working group had settled | a finished job forwarded as expired (P6) |
 //! | evicted_from | 8 | from version 4 on: the sequence from which only evicted dead letters stay; 0 = none | a rejected message dropped by a default (P4) |
+//! | returned count | 8 | from version 4 on: number of ranges | |
+//! | returned | n × 16 | start (8) and end (8) of messages from another queue; ascending | a new value superseded by an old one |
 //!
 //! # Path
 //! | field | bytes | meaning | guards against |
@@ -28,6 +30,7 @@ use crate::retention::Kept;
 use crate::retention::delays::DUE_TIMES_MAX;
 use crate::retention::unfinished::TtlRun;
 use crate::state::Path;
+use crate::state::returned::RANGES_MAX;
 
 pub(super) fn put_partition(out: &mut BytesMut, kept: &Kept) {
     out.put_u64(kept.abandoned_below.get());
@@ -64,6 +67,30 @@ pub(super) fn take_partition(
         entry.due = TopicTime::new(body.u64_in("due time", entry.due.get(), now.get())?);
         entry.seq = Seq::new(body.u64_in("due seq", entry.seq.next().get(), last_seq.get())?);
         kept.due_times.0.push(entry);
+    }
+    Ok(())
+}
+
+pub(super) fn put_partition_v4(out: &mut BytesMut, kept: &Kept) {
+    out.put_u64(kept.finished_below.get());
+    out.put_u64(kept.evicted_from.get());
+
+    out.put_u64(kept.returned.0.len() as u64);
+    for range in &kept.returned.0 {
+        out.put_u64(range.start.get());
+        out.put_u64(range.end.get());
+    }
+}
+
+pub(super) fn take_partition_v4(body: &mut Body, kept: &mut Kept, last_seq: Seq) -> Result<(), SnapshotError> {
+    kept.finished_below = Seq::new(body.u64_in("finished_below", 0, last_seq.next().get())?);
+    kept.evicted_from = Seq::new(body.u64_in("evicted_from", 0, last_seq.next().get())?);
+
+    let mut end = 0;
+    for _ in 0..body.u64_in("returned ranges", 0, RANGES_MAX as u64)? {
+        let start = body.u64_in("returned start", end + 1, last_seq.get())?;
+        end = body.u64_in("returned end", start + 1, last_seq.next().get())?;
+        kept.returned.0.push(Seq::new(start)..Seq::new(end));
     }
     Ok(())
 }

@@ -510,7 +510,7 @@ fn what_contradicts_another_section_is_refused() {
         // After a seek to the start, the group remembers a position that the partition never had.
         let (far, moved, ended) = (Seq::new(9), &mut Vec::new(), &mut Vec::new());
         let (window, schedule) = (IndexWindow::new(1), state.topics[&TOPIC].partitions[0].schedule.clone());
-        let facts = IndexView { range: None, window: &window, schedule: &schedule };
+        let facts = IndexView { range: None, window: &window, schedule: &schedule, returned: &Default::default() };
         let place = state.path_mut(PATH).expect("there").partitions.make(0);
         place.seek(far, far, &facts, &mut 9, moved, ended).expect("nothing moves");
         place.seek(Seq::FIRST, far, &facts, &mut 9, moved, ended).expect("nothing moves");
@@ -581,7 +581,7 @@ fn with_a_dead_letter() -> Shard {
     let mut shard = small();
     let path = &shard.state().paths[&PATH];
     let held = path.partitions.made().find_map(|(number, partition)| {
-        let live = |(seq, entry): (Seq, &mortarmq_delivery::Entry)| Some((number, seq, entry.lease()?.delivery_id));
+        let live = |(seq, entry): (Seq, mortarmq_delivery::Entry)| Some((number, seq, entry.lease()?.delivery_id));
         partition.unsettled().find_map(live)
     });
     let (partition, seq, delivery) = held.expect("one message is held");

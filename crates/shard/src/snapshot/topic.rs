@@ -94,8 +94,7 @@ pub(super) fn put_all(out: &mut BytesMut, topics: &BTreeMap<TopicIncarnation, Ar
                     super::retention::put_partition(out, &partition.kept);
                 }
                 if version >= 4 {
-                    out.put_u64(partition.kept.finished_below.get());
-                    out.put_u64(partition.kept.evicted_from.get());
+                    super::retention::put_partition_v4(out, &partition.kept);
                 }
             });
         }
@@ -211,8 +210,7 @@ fn take_kept(body: &mut Body, last_seq: Seq, bytes: u64, head: &Head, now: Now) 
         super::retention::take_partition(body, &mut kept, last_seq, now.cluster)?;
     }
     if head.layout_version() >= 4 {
-        kept.finished_below = Seq::new(body.u64_in("finished_below", 0, last_seq.next().get())?);
-        kept.evicted_from = Seq::new(body.u64_in("evicted_from", 0, last_seq.next().get())?);
+        super::retention::take_partition_v4(body, &mut kept, last_seq)?;
     }
     Ok(kept)
 }

@@ -1,5 +1,6 @@
 //! In-memory index entries of a partition's newest messages, so that a path can assign and order them without a disk read.
 
+use super::returned::Returned;
 use crate::command::IndexRange;
 use crate::schedule::Schedule;
 use imbl::Vector;
@@ -124,6 +125,8 @@ pub struct IndexView<'a> {
     pub window: &'a IndexWindow,
     /// The partition's delayed messages.
     pub schedule: &'a Schedule,
+    /// The partition's messages that came from another queue.
+    pub returned: &'a Returned,
 }
 
 impl MessageIndex for IndexView<'_> {
@@ -154,11 +157,15 @@ impl MessageIndex for IndexView<'_> {
     fn last_delayed(&self, among: Range<Seq>) -> Option<DuePosition> {
         self.schedule.last_among(among)
     }
+
+    fn has_returned(&self, seq: Seq) -> bool {
+        self.returned.contains(seq)
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{IndexView, IndexWindow};
+    use super::{IndexView, IndexWindow, Returned};
     use crate::command::IndexRange;
     use crate::schedule::Schedule;
     use mortarmq_delivery::{MessageIndex as _, MessageMeta};
@@ -177,7 +184,12 @@ mod tests {
         }
         assert_eq!(window.base(), Seq::new(3));
         let range = IndexRange { partition: Partition::ZERO, first: Seq::new(1), facts: vec![fact(1), fact(2)] };
-        let view = IndexView { range: Some(&range), window: &window, schedule: &Schedule::default() };
+        let view = IndexView {
+            range: Some(&range),
+            window: &window,
+            schedule: &Schedule::default(),
+            returned: &Returned::default(),
+        };
         let sizes: Vec<Option<u32>> =
             (0..=6).map(|number| view.fact(Seq::new(number)).map(|fact| fact.size_bytes)).collect();
         assert_eq!(sizes, [None, Some(1), Some(2), Some(3), Some(4), Some(5), None]);

@@ -41,6 +41,7 @@ mod priority;
 pub mod queues;
 pub(crate) mod quota;
 pub mod ready;
+pub mod returned;
 pub mod timers;
 
 use crate::catalog::{Catalog, Listing};
@@ -382,7 +383,7 @@ impl PartitionState {
     /// A view of the partition's index, for a group to query.
     #[must_use]
     pub fn facts(&self) -> IndexView<'_> {
-        IndexView { range: None, window: &self.facts, schedule: &self.schedule }
+        IndexView { range: None, window: &self.facts, schedule: &self.schedule, returned: &self.kept.returned }
     }
 
     /// The lowest sequence that a group has not settled in this partition; `last_seq` + 1 if there is none.

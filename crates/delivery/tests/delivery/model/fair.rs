@@ -187,7 +187,7 @@ impl Run<'_> {
     }
 
     fn call(&mut self, request: &LeaseRequest, known: u64) -> (LeaseStop, LeaseOutcome) {
-        let before: BTreeMap<Seq, Entry> = self.real.unsettled().map(|(seq, entry)| (seq, entry.clone())).collect();
+        let before: BTreeMap<Seq, Entry> = self.real.unsettled().collect();
         let index = Known {
             model: &self.stored,
             to: self.real.position().get().saturating_add(known).min(self.stored.last_seq()),
@@ -198,7 +198,7 @@ impl Run<'_> {
 
         for one in &outcome.superseded {
             self.check_successor(one.seq, one.by);
-            let state = before.get(&one.seq).map(|entry| &entry.state);
+            let state = before.get(&one.seq).map(|entry| entry.state);
             assert!(!matches!(state, Some(State::Leased(_) | State::Held)), "{one:?} was {state:?}");
             self.note(self.stored.message(one.seq.get()).due > Some(self.cluster_ms), "delayed superseded");
             self.note(one.previous != DeliveryId::ZERO, "retry superseded");
@@ -306,7 +306,7 @@ impl Run<'_> {
             }
             self.lease(1, false, round % 2 == 1, limits, u64::MAX);
 
-            let of_entry = |(seq, entry): (Seq, &Entry)| match &entry.state {
+            let of_entry = |(seq, entry): (Seq, Entry)| match entry.state {
                 State::Leased(lease) => Some((seq, lease.delivery_id, Settle::Ack)),
                 State::Held => Some((seq, entry.previous, Settle::Resume)),
                 _ => None,

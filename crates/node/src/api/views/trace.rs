@@ -55,7 +55,7 @@ pub(crate) fn statuses(
 /// A message's status in one group; `acked` for every settled message. `due` is its due time, if it is in the
 /// partition's schedule.
 pub(crate) fn group_status(path: &PathPartition, seq: Seq, due: Option<TopicTime>) -> &'static str {
-    match path.lease_of(seq).map(|entry| &entry.state) {
+    match path.lease_of(seq).map(|entry| entry.state) {
         Some(Standing::Waiting { .. }) => "pending",
         Some(Standing::Scheduled { .. } | Standing::Deferred { .. }) => "scheduled",
         Some(Standing::Leased(_)) => "leased",

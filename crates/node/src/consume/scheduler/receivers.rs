@@ -128,7 +128,7 @@ fn freed_credit(engine: &Engine, id: PathId, path: &Path) -> BTreeMap<MemberId, 
             && let Some(entry) = partition.lease_of(run.first_seq)
             && let Some(lease) = entry.lease()
         {
-            *freed.entry(partition.granted(lease).member).or_default() += u64::from(run.count);
+            *freed.entry(partition.granted(&lease).member).or_default() += u64::from(run.count);
         }
     }
     freed

@@ -575,7 +575,7 @@ impl Record {
             let partition = &rig.node.shard().state().paths.values().next().expect("billing").partitions[0];
             let live = partition.lease_of(delivery.seq).and_then(|entry| entry.lease());
             let is_held = live.is_some_and(|lease| {
-                lease.delivery_id == delivery.delivery_id && partition.granted(lease).member == MemberId::new(99)
+                lease.delivery_id == delivery.delivery_id && partition.granted(&lease).member == MemberId::new(99)
             });
             if is_held {
                 self.ack(rig, 2, &delivery)?;

@@ -20,13 +20,13 @@ pub(in crate::apply) struct Plan {
     pub(super) refusals: Vec<(TopicIncarnation, Refusal)>,
     pub(super) entry: ExchangeId,
     pub(super) delay_ms: u64,
+    pub(super) is_dead_letter: bool,
 }
 
 /// Plans the routes of one command, which share its limits.
 pub(super) struct Planner<'a> {
     state: &'a State,
-    /// Whether length limits apply. They admit new messages only.
-    limits_length: bool,
+    is_dead_letter: bool,
     steps_left: u32,
     copies: usize,
     copy_bytes: u64,
@@ -61,7 +61,7 @@ impl<'a> Planner<'a> {
     pub(super) const fn new(state: &'a State) -> Self {
         Self {
             state,
-            limits_length: true,
+            is_dead_letter: false,
             steps_left: MATCH_STEPS_MAX,
             copies: 0,
             copy_bytes: 0,
@@ -71,7 +71,7 @@ impl<'a> Planner<'a> {
     }
 
     pub(super) fn for_dead_letter(state: &'a State) -> Self {
-        Self { limits_length: state.defaults().apply_version < 4, ..Self::new(state) }
+        Self { is_dead_letter: true, ..Self::new(state) }
     }
 
     /// Plans the routes of a transaction, each as if the earlier ones were stored. One refusal stops them all.
@@ -129,7 +129,8 @@ impl<'a> Planner<'a> {
         {
             return Err(refusal.clone());
         }
-        Ok(Plan { targets, refusals, entry: entry.map_or(ExchangeId::DEFAULT, |exchange| exchange.id), delay_ms })
+        let entry = entry.map_or(ExchangeId::DEFAULT, |exchange| exchange.id);
+        Ok(Plan { targets, refusals, entry, delay_ms, is_dead_letter: self.is_dead_letter })
     }
 
     /// Limits the copies of a command. From apply version 4 on, its first message may have any number, which only the
@@ -162,10 +163,12 @@ impl<'a> Planner<'a> {
         topic.check_publishable()?;
         topic.check_value(route.record.value_bytes, schema_version)?;
 
+        // Length limits admit new messages only.
+        let limits_length = !self.is_dead_letter || self.state.defaults().apply_version < 4;
         let planned = self.planned.get(&id).copied().unwrap_or_default();
         if delay_ms > 0 {
             self.check_delay_room(topic, route, planned)
-        } else if self.limits_length && topic.limits_ready() {
+        } else if limits_length && topic.limits_ready() {
             self.state.check_ready_room(id, planned.ready.plus(self.state.counted_volume(id, route)))
         } else {
             Ok(())

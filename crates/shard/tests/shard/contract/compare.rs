@@ -183,7 +183,7 @@ fn compare_pairs(
         allowed!(partition.is_packed(at) == is_packed, "message {seq} is packed: {}; {pair:?}", !is_packed);
         let Some(open) = pair.open.as_mut().filter(|open| open.offered && !open.packed) else { continue };
         let Some((found, entry)) = entries.next() else { return Err(format!("P4: message {seq} is gone: {open:?}")) };
-        let is_same = found == at && compare_entry(open, at, entry, partition);
+        let is_same = found == at && compare_entry(open, at, &entry, partition);
         allowed!(is_same, "P5, P7: message {found} is {entry:?}, expected message {seq} as {open:?}");
     }
     allowed!(entries.next().is_none(), "messages of which the model knows nothing");

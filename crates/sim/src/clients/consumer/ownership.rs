@@ -94,7 +94,8 @@ impl World {
         let found =
             self.group_of(number, delivery.topic).and_then(|(_, path)| path.partitions.get(delivery.partition.index()));
         let Some(partition) = found else { return };
-        let mut holders = partition.unsettled().filter_map(|(_, entry)| Some(partition.granted(entry.lease()?).member));
+        let mut holders =
+            partition.unsettled().filter_map(|(_, entry)| Some(partition.granted(&entry.lease()?).member));
         let first = holders.next();
         if holders.filter(|other| Some(*other) != first).count() > 0 {
             self.fail(format!("P5: two members hold leases in partition {}", delivery.partition));

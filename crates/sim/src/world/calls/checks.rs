@@ -69,7 +69,7 @@ impl World {
         };
         let leases = path.partitions.made().flat_map(|(_, partition)| {
             let leases = partition.held_by(receive.holder).filter_map(|(_, entry)| entry.lease());
-            leases.map(|lease| (lease.delivery_id, is_own(partition.granted(lease).granted_at)))
+            leases.map(|lease| (lease.delivery_id, is_own(partition.granted(&lease).granted_at)))
         });
         let missing: Vec<_> = leases.filter(|(id, _)| messages.iter().all(|found| found.delivery_id != *id)).collect();
         if let Some((id, _)) = missing.iter().find(|(_, is_own)| *is_own) {
@@ -102,7 +102,7 @@ impl World {
             let Some(partition) = path.partitions.get(found.partition.index()) else { return false };
             let lease = partition.lease_of(found.seq).and_then(|entry| entry.lease());
             lease.is_some_and(|lease| {
-                lease.delivery_id == found.delivery_id && partition.granted(lease).member != receive.holder
+                lease.delivery_id == found.delivery_id && partition.granted(&lease).member != receive.holder
             })
         })
     }

@@ -27,7 +27,7 @@ impl Waiter<'_> {
     /// Whether a stated reason holds.
     pub(super) fn is_true(&self, wait: &Wait) -> bool {
         let state = self.node.shard().state();
-        let named = wait.seq.and_then(|seq| self.deliveries.lease_of(seq)).map(|entry| &entry.state);
+        let named = wait.seq.and_then(|seq| self.deliveries.lease_of(seq)).map(|entry| entry.state);
         let leases = || self.entries().filter(|entry| entry.lease().is_some()).count() as u64;
         let setting = |setting| self.path.settings.get(setting);
         let reaches = |count, limit| limit != 0 && count >= limit && wait.limit == Some(limit) && named.is_some();
@@ -35,7 +35,7 @@ impl Waiter<'_> {
         match wait.reason {
             WaitReason::Unavailable => self.node.fence().is_some(),
             WaitReason::UnreadableIndex => self.is_corrupt && wait.seq == Some(self.deliveries.position()),
-            WaitReason::Unreadable => named == Some(&MessageState::Held),
+            WaitReason::Unreadable => named == Some(MessageState::Held),
             WaitReason::StateEntriesMax => reaches(state.entries(), state.defaults().state_entries_max),
             WaitReason::MaxAckedAhead => reaches(self.settled_ahead(), setting(Setting::MaxAckedAhead)),
             WaitReason::MaxPassedOver => {
@@ -69,7 +69,7 @@ impl Waiter<'_> {
                 let has_timer = |due| {
                     state.next_due().is_some_and(|timer| timer <= state.clock_of(self.path.topic).cluster_time(due))
                 };
-                matches!(named, Some(MessageState::Scheduled { due }) if has_timer(*due))
+                matches!(named, Some(MessageState::Scheduled { due }) if has_timer(due))
             }
             WaitReason::Delayed => {
                 let due = |seq| self.deliveries.deferred_until(seq).or_else(|| self.stored.schedule.due_of(seq));
@@ -133,7 +133,7 @@ impl Waiter<'_> {
             return wait.limit == Some(rules.max_leases.into()) && key.is_some_and(|key| self.is_at_lease_limit(key));
         }
         let is_resting =
-            |entry: &Entry| key.is_none_or(|key| key == entry.key_hash) && self.is_in_interval(entry.key_hash);
+            |entry: Entry| key.is_none_or(|key| key == entry.key_hash) && self.is_in_interval(entry.key_hash);
         wait.limit == Some(rules.interval_ms.into()) && self.entries().any(is_resting)
     }
 
@@ -158,7 +158,7 @@ impl Waiter<'_> {
         topic.has_priorities() && (deliveries.is_moving() || is_unreadable || self.is_excluded_by_isolation(false))
     }
 
-    fn entries(&self) -> impl Iterator<Item = &Entry> {
+    fn entries(&self) -> impl Iterator<Item = Entry> {
         self.deliveries.unsettled().map(|(_, entry)| entry)
     }
 
@@ -177,7 +177,7 @@ impl Waiter<'_> {
     /// Whether another message of the same key waits. The keys of packed messages are not visible here.
     fn blocks_key(&self, blocker: Seq) -> bool {
         let Some(key) = self.deliveries.lease_of(blocker).map(|entry| entry.key_hash) else { return false };
-        let follows = |(seq, entry): (Seq, &Entry)| seq != blocker && entry.key_hash == key && entry.lease().is_none();
+        let follows = |(seq, entry): (Seq, Entry)| seq != blocker && entry.key_hash == key && entry.lease().is_none();
 
         key.is_some() && (self.deliveries.packed() > 0 || self.deliveries.unsettled().any(follows))
     }

@@ -122,6 +122,30 @@ fn nothing_is_left_of_a_removed_message() {
 }
 
 #[test]
+fn returning_dead_letter_supersedes_nothing() {
+    let (mut cluster, api) = Cluster::single();
+    let jobs = create(&api, json!({"partitions": 1, "dead_letter_exchange": "", "dead_letter_routing_key": "retries"}));
+    let copies = api.create("copies", json!({}));
+    jobs.post("/children", r#"{"child":"copies"}"#).expect(200);
+    api.create("retries", json!({"ttl_ms": 100, "dead_letter_exchange": "", "dead_letter_routing_key": "jobs"}));
+
+    jobs.produce("key=a", "1").expect(202);
+    let running = jobs.take("");
+    jobs.produce("key=a", "2").expect(202);
+    jobs.settle(&running, "settle=dead").expect(204);
+    wait_for_depth(&copies, 3);
+
+    // A group that scans its backlog later knows it too.
+    cluster.nodes[0].restart();
+    api.send("PATCH", "/v1/topics/copies/groups/default", r#"{"keep_latest":true}"#).expect(200);
+    for name in ["jobs", "copies"] {
+        let topic = api.topic(name);
+        assert_eq!(payloads(&[topic.take("")]), [2], "{name}");
+        assert_eq!(topic.get("/groups/default").json()["depth"], 2, "{name}");
+    }
+}
+
+#[test]
 fn only_a_group_can_set_it() {
     let (cluster, api) = Cluster::single();
     let broker = &cluster.nodes[0];
