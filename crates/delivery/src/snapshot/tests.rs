@@ -252,16 +252,17 @@ fn drops_are_limited_only_in_total() {
 fn lost_isolation_flag_is_refused() {
     let third_attempt = |alone| {
         let mut path = path();
-        let entry = path.entry_mut(Seq::new(3));
-        entry.attempt = Attempt::new(3);
-        entry.cause = Cause::ConsumerLost;
-        entry.given_back = 0;
-        entry.alone = alone;
+        change(&mut path, 3, |entry| {
+            entry.attempt = Attempt::new(3);
+            entry.cause = Cause::ConsumerLost;
+            entry.given_back = 0;
+            entry.alone = alone;
+        });
         encoded(&path)
     };
     let exempt = third_attempt(false);
-    let mut restored = PathPartition::decode(&mut exempt.clone()).expect("its last lease was exempt");
-    assert!(!restored.entry_mut(Seq::new(3)).alone);
+    let restored = PathPartition::decode(&mut exempt.clone()).expect("its last lease was exempt");
+    assert!(!restored.entry(Seq::new(3)).alone);
 
     let mut damaged = third_attempt(true).to_vec();
     let flag = damaged.iter().zip(&exempt).position(|(one, other)| one != other).expect("only the flag differs");
