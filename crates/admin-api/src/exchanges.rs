@@ -145,6 +145,25 @@ pub struct BindingPage {
     pub next_page_token: String,
 }
 
+/// One page of the bindings that lead to a topic.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
+pub struct IncomingBindingPage {
+    /// The bindings, ordered by their exchanges.
+    pub bindings: Vec<IncomingBinding>,
+    /// The `page_token` of the next page; empty after the last.
+    pub next_page_token: String,
+}
+
+/// A binding, with the exchange that it leads from.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+pub struct IncomingBinding {
+    /// The exchange.
+    pub source: String,
+    /// The binding.
+    #[serde(flatten)]
+    pub binding: Binding,
+}
+
 /// A binding, without the exchange that it leads from. It has either `topic` or `exchange`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]

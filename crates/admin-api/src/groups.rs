@@ -29,7 +29,7 @@ pub struct GroupView {
     /// The most that a failing message waits in all backoffs before it becomes a dead letter. Absent if attempts are unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub total_backoff_ms: Option<u64>,
-    /// Its consumers on the wire protocol.
+    /// Its consumers that have a session: those on the wire protocol and AMQP.
     pub members: Vec<MemberView>,
     /// Up to 100 of its HTTP, SQS and AMQP workers, most leases first. Only admins and the topic's owner see them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -112,6 +112,9 @@ pub struct MemberView {
     pub held_messages: u32,
     /// Pushed bytes that it holds.
     pub held_bytes: u64,
+    /// Its protocol, if it is also among the group's `workers`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protocol: Option<String>,
 }
 
 /// The identity of an HTTP, SQS or AMQP consumer.
@@ -198,11 +201,17 @@ pub fn group_set_command(topic: &str, group: &str, arguments: &[String]) -> Stri
 /// The shell command that runs a subcommand of `groups` on a group.
 #[must_use]
 pub fn group_command(subcommand: &str, topic: &str, group: &str) -> String {
+    format!("mortarmq groups {subcommand} {}/{group}", topic_argument(topic))
+}
+
+/// A topic's name as the first positional argument of a shell command.
+#[must_use]
+pub fn topic_argument(topic: &str) -> String {
     // No other character of a valid name is special to a shell or to the argument parser.
     let escape = match topic.chars().next() {
         Some('$') => "\\",
         Some('-') => "-- ",
         _ => "",
     };
-    format!("mortarmq groups {subcommand} {escape}{topic}/{group}")
+    format!("{escape}{topic}")
 }

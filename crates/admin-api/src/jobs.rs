@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::{ErrorBody, MessageLocation, TraceStanding, WaitView};
+use crate::{ErrorBody, MessageLocation, TraceStanding, WaitView, WorkerName};
 
 /// The status of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
@@ -42,6 +42,9 @@ pub struct JobView {
     /// Why the job is not being delivered. Absent if it is settled, or only has to wait for its turn.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<WaitView>,
+    /// The holder of a leased job, if that uses HTTP, SQS or AMQP. Only admins and the topic's owner see it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker: Option<WorkerName>,
     /// The dead letter of a dead job, unless an SQS redrive policy has moved it to another queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letter: Option<MessageLocation>,

@@ -10,8 +10,10 @@ mod backups;
 mod balance;
 mod broker;
 mod cluster;
+mod connections;
 mod envelope;
 mod exchanges;
+mod findings;
 mod groups;
 mod jobs;
 mod links;
@@ -41,14 +43,16 @@ pub use cluster::{
     AddressRequest, ClusterView, LeaderView, ListedNode, MembersRequest, NewNode, NodeList, NodeView, Objection,
     PendingChange, PendingReadmission, ReadmitRequest, TransferRequest,
 };
+pub use connections::{ChannelView, ConnectionPage, ConnectionView, ConsumerView};
 pub use envelope::{Committed, ErrorBody, Staleness};
 pub use exchanges::{
     Binding, BindingPage, ExchangeBalance, ExchangeCounters, ExchangePage, ExchangeRequest, ExchangeType, ExchangeView,
-    HeaderMatch, MatchMode, Routed,
+    HeaderMatch, IncomingBinding, IncomingBindingPage, MatchMode, Routed,
 };
+pub use findings::{Finding, FindingKind, FindingsView};
 pub use groups::{
     AssignmentView, DemandView, Dropped, GroupView, GroupsView, KeyView, KeysView, MemberView, Moved, OwnerView,
-    PurgeRequest, SeekRequest, WorkerName, WorkerView, group_command, group_set_command,
+    PurgeRequest, SeekRequest, WorkerName, WorkerView, group_command, group_set_command, topic_argument,
 };
 pub use jobs::{JobChanged, JobChanges, JobPage, JobView, Successor};
 pub use links::{AttachRequest, ChildView, ChildrenView, DROPPED_HEADER, LinkBalance, link_name};
@@ -69,7 +73,7 @@ pub use sqs::{SqsConfig, SqsView};
 pub use stats::{
     ForwardingStats, GroupPartitionStats, GroupStats, PartitionStats, RetentionHold, StatsView, TopicStats,
 };
-pub use summary::{StalledGroup, SummaryView, TopicOrder, TopicRow, TopicTotals, is_zero};
+pub use summary::{StalledGroup, SummaryView, TopicActivity, TopicOrder, TopicRow, TopicTotals, is_zero};
 pub use topics::{DefaultsView, TopicPage, TopicPartitionView, TopicSummary, TopicView};
 pub use trace::{MessageLocation, TraceEvent, TraceStanding, TraceView};
 pub use unique_keys::UniqueKeys;

@@ -147,6 +147,9 @@ pub struct GroupStats {
     pub in_flight: u64,
     /// Retries that are backing off, and delayed messages that are not due.
     pub scheduled: u64,
+    /// The retries among those. Absent if 0.
+    #[serde(default, skip_serializing_if = "crate::summary::is_zero")]
+    pub retrying: u64,
     /// Messages that are held because their record is corrupt.
     pub unreadable: u64,
     /// Age of the oldest deliverable message in seconds; 0 if none. It is sampled, and can be low by a quarter or three seconds.
@@ -170,6 +173,14 @@ pub struct GroupStats {
     pub state: String,
     /// Its partitions.
     pub partitions: Vec<GroupPartitionStats>,
+}
+
+impl GroupStats {
+    /// The unsettled messages that wait only for a consumer, or for their turn.
+    #[must_use]
+    pub const fn ready(&self) -> u64 {
+        self.depth.saturating_sub(self.in_flight + self.scheduled + self.unreadable)
+    }
 }
 
 /// The counters of one group in one partition.

@@ -45,6 +45,26 @@ pub struct TopicRow {
     /// The sums over its groups.
     #[serde(flatten)]
     pub totals: TopicTotals,
+    /// What its groups are doing. Absent while 0.3.0 or an earlier release leads.
+    #[serde(flatten)]
+    pub activity: Option<TopicActivity>,
+}
+
+/// The current work of a topic's groups.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct TopicActivity {
+    /// Their consumers.
+    pub consumers: u64,
+    /// The age of the oldest ready or unread message in seconds; 0 if none.
+    pub oldest_ready_s: u64,
+    /// Messages that wait only for a consumer, or for their turn. Unread ones count too.
+    pub ready: u64,
+    /// Messages under an active lease.
+    pub in_flight: u64,
+    /// Retries that are backing off, and delayed messages that are not due.
+    pub scheduled: u64,
+    /// The groups that are paused.
+    pub paused_groups: u64,
 }
 
 /// Counters that are summed over groups: `produced = delivered + dropped + dlq + depth`.

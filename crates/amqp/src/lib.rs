@@ -22,4 +22,4 @@ pub mod topology;
 
 pub use driver::{Api, Options};
 pub use error::Exception;
-pub use names::Vhost;
+pub use names::{DELAY_HEADER, Vhost, as_written};

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
-use mortarmq_service::access::DEFAULT_VHOST_PATTERN;
+use mortarmq_service::access::{DEFAULT_VHOST_PATTERN, Rights};
 use mortarmq_service::resolve_reply_address;
-use mortarmq_shard::names::{is_reply_queue, qualified, vhost_prefix};
+use mortarmq_shard::names::{is_reply_queue, prefix_of, qualified, unqualified, vhost_prefix};
 
 use crate::Exception;
 
@@ -25,6 +25,21 @@ impl Vhost {
         let too_long = || Exception::not_allowed("a vhost has at most 64 characters; an escaped byte counts as three");
         let prefix = vhost_prefix(name).ok_or_else(too_long)?;
         Ok(Self { name: name.into(), prefix: prefix.into() })
+    }
+
+    /// The vhost of a queue or exchange, by its stored name.
+    #[must_use]
+    pub fn of(stored: &str) -> Self {
+        let prefix = prefix_of(stored);
+        let escaped = prefix.strip_prefix('@').and_then(|rest| rest.strip_suffix(':'));
+        escaped.map_or_else(Self::default, |escaped| Self { name: as_written(escaped).into(), prefix: prefix.into() })
+    }
+
+    /// Whether a credential has any grant in it.
+    #[must_use]
+    pub fn is_open_to(&self, rights: &Rights) -> bool {
+        let mut patterns = rights.grants().iter().flat_map(|grant| &grant.patterns);
+        rights.is_admin() || patterns.any(|pattern| reaches(pattern, self.prefix()))
     }
 
     /// The start of its stored names.
@@ -64,6 +79,21 @@ impl fmt::Display for Vhost {
     }
 }
 
+/// A stored name without its vhost and its escapes. One that was too long to store keeps them.
+#[must_use]
+pub fn as_written(stored: &str) -> String {
+    let name = unqualified(stored).unwrap_or_else(|| stored[prefix_of(stored).len()..].into());
+    String::from_utf8_lossy(&name).into_owned()
+}
+
+/// Whether a grant's pattern matches any name in the vhost with this prefix.
+fn reaches(pattern: &str, prefix: &str) -> bool {
+    if prefix.is_empty() {
+        return !pattern.starts_with('@');
+    }
+    pattern.starts_with(prefix) || pattern.strip_suffix('*').is_some_and(|start| prefix.starts_with(start))
+}
+
 /// Refuses a name that only the broker may give.
 pub(crate) fn check_unreserved(name: &str) -> Result<(), Exception> {
     if name.starts_with("amq.") {
@@ -75,4 +105,4 @@ pub(crate) fn check_unreserved(name: &str) -> Result<(), Exception> {
 /// The pseudo-queue of direct reply-to.
 pub(crate) const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 /// The header that an exchange of the type `x-delayed-message` reads.
-pub(crate) const DELAY_HEADER: &str = "x-delay";
+pub const DELAY_HEADER: &str = "x-delay";

@@ -80,7 +80,7 @@ pub trait FromResponse: Sized {
     fn from_response(response: QueryResponse) -> Result<Self, Failure>;
 }
 
-/// Declares [`QueryResponse`], and implements [`FromResponse`] for the type in each variant of the first list.
+/// Declares [`QueryResponse`], and the conversions from and to the type in each variant of the first list.
 macro_rules! responses {
     (typed { $($(#[$meta:meta])* $name:ident($type:ty),)+ } other { $($other:tt)+ }) => {
         /// The response to a successful query or admin operation, as it travels. The row of each call says which one it gets.
@@ -89,6 +89,12 @@ macro_rules! responses {
             $($(#[$meta])* $name($type),)+
             $($other)+
         }
+
+        $(impl From<$type> for QueryResponse {
+            fn from(value: $type) -> Self {
+                Self::$name(value)
+            }
+        })+
 
         $(impl FromResponse for $type {
             fn from_response(response: QueryResponse) -> Result<Self, Failure> {
@@ -138,6 +144,7 @@ responses! {
         Plan(api::PlanSteps),
         Demand(api::DemandView),
         Keys(api::KeysView),
+        Findings(api::FindingsView),
     }
     other {
         /// The operation has no result to describe.

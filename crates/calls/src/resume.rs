@@ -1,6 +1,6 @@
 //! The request with which a pipeline continues a subscription on a new stream.
 
-use mortarmq_admin_api::WorkerName;
+use mortarmq_admin_api::{WorkerName, is_zero};
 use mortarmq_types::{CommitIndex, DeliveryId, MemberId, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
@@ -33,4 +33,7 @@ pub struct Resume {
     /// The identity of a member that joined with a [`crate::MemberRequest`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<Box<WorkerName>>,
+    /// The priority of such a member.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub priority: i32,
 }

@@ -10,12 +10,13 @@ use axum::body::{Body, HttpBody as _};
 use axum::extract::{FromRequestParts, MatchedPath, Request, State};
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, Method, StatusCode, Uri};
+use axum::http::{Method, StatusCode, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use mortarmq_admin_api::MessageId;
+use mortarmq_calls::Failure;
 use mortarmq_service::connection::Share;
 use mortarmq_service::{Caller, Credentials, Queue};
 use mortarmq_shard::MessageLocation;
@@ -26,6 +27,7 @@ use crate::api::Api;
 use crate::body::{self, BodyLimit};
 use crate::refusal::Refusal;
 use crate::response::text;
+use crate::routes::queue::worker::identify_connection;
 use crate::unknown_input::KnownInputs;
 
 /// The request extension with which the driver names the client's address.
@@ -127,8 +129,7 @@ async fn admit(api: &Api, parts: &mut Parts, body: &mut Body, route: &str) -> Re
     }
     // Health probes have no credentials. An unknown path needs them, so that anonymous clients cannot probe for routes.
     if !matches!(route, "/healthz" | "/readyz") {
-        let address = address_of(parts);
-        let caller = login(&api.queue, &parts.headers, address).await.map_err(Refusal::into_response)?;
+        let caller = login(&api.queue, parts).await.map_err(|failure| Refusal::from(failure).into_response())?;
         parts.extensions.insert(caller);
         if let Some(Authenticated(flag)) = parts.extensions.get() {
             flag.store(true, Ordering::Relaxed);
@@ -143,8 +144,11 @@ async fn admit(api: &Api, parts: &mut Parts, body: &mut Body, route: &str) -> Re
 }
 
 /// Authenticates the `Authorization` header: a `Bearer` token, or `Basic` with the name and secret of a user or token.
-async fn login(queue: &Queue, headers: &HeaderMap, address: IpAddr) -> Result<Caller, Refusal> {
-    let shown = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
+///
+/// # Errors
+/// As [`Queue::login`].
+pub async fn login(queue: &Queue, parts: &Parts) -> Result<Caller, Failure> {
+    let shown = parts.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
     let (scheme, text) = shown.map_or(("", ""), |(scheme, text)| (scheme, text.trim()));
     let basic =
         scheme.eq_ignore_ascii_case("basic").then(|| String::from_utf8(STANDARD.decode(text).ok()?).ok()).flatten();
@@ -153,7 +157,10 @@ async fn login(queue: &Queue, headers: &HeaderMap, address: IpAddr) -> Result<Ca
         None if scheme.eq_ignore_ascii_case("bearer") => Credentials::Token(text.as_bytes()),
         None => Credentials::Missing,
     };
-    Ok(queue.login(credentials, address).await?)
+
+    let caller = queue.login(credentials, address_of(parts)).await?;
+    identify_connection(&caller, parts);
+    Ok(caller)
 }
 
 /// The response to an unknown path. Those that a person would try get directions.

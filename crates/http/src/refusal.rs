@@ -46,6 +46,12 @@ impl Refusal {
         Self::new(ErrorCode::MalformedPayload, message)
     }
 
+    /// A connection that has ended, or never existed.
+    pub(crate) fn unknown_connection(id: &str) -> Self {
+        let message = format!("connection {id} is not open; list the connections again");
+        Self { status: StatusCode::NOT_FOUND, ..Self::new(ErrorCode::UnknownMember, message) }
+    }
+
     /// A reserved route that this version does not implement.
     pub(crate) fn absent(method: &str, path: &str) -> Self {
         Self::new(ErrorCode::UnknownOp, format!("{method} {path} is not implemented in this version"))

@@ -54,6 +54,7 @@ fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(exchanges::bind))
         .routes(routes!(exchanges::unbind))
         .routes(routes!(exchanges::list_bindings))
+        .routes(routes!(exchanges::list_incoming_bindings))
         .routes(routes!(queue::route::produce_to_exchange))
         .routes(routes!(queue::route::route_message))
         .routes(routes!(to::sqs::describe, to::sqs::change))
@@ -86,6 +87,7 @@ fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(to::metrics::answer))
         .routes(routes!(to::stats::answer))
         .routes(routes!(to::summary::answer))
+        .routes(routes!(to::findings::answer))
         .routes(routes!(to::balance::answer))
         .routes(routes!(to::defaults::answer, to::change_defaults::answer))
         .routes(routes!(to::broker::answer))
@@ -115,6 +117,8 @@ fn cluster_table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
         .layer(Extension(listener));
 
     OpenApiRouter::new()
+        .routes(routes!(to::connections::list_connections))
+        .routes(routes!(to::connections::describe_connection, to::connections::close_connection))
         .routes(routes!(to::leader::answer))
         .routes(routes!(to::transfer::answer))
         .routes(routes!(to::shards::list, to::shards::add))

@@ -1,10 +1,10 @@
 //! The command tree and its dispatcher.
 
 use crate::commands::{
-    backup, balance, bench, bench_baseline, broker, check, completion, config, context, defaults, demo, dlq, doctor,
-    exchanges, explain, groups, hash_password, hash_token, history, init, jobs, leader, local_cluster, man, members,
-    outbox, peek, publish, restore, schedules, schemas, serve, shards, sim, soak, sqs_key, subscribe, top, topics,
-    topology, trace, users, verify, version,
+    backup, balance, bench, bench_baseline, broker, check, completion, config, connections, context, defaults, demo,
+    dlq, doctor, exchanges, explain, groups, hash_password, hash_token, history, init, jobs, leader, local_cluster,
+    man, members, outbox, peek, publish, restore, schedules, schemas, serve, shards, sim, soak, sqs_key, subscribe,
+    top, topics, topology, trace, users, verify, version,
 };
 use crate::errors::Failure;
 
@@ -40,6 +40,8 @@ enum Command {
     Schedules(schedules::Command),
     #[command(subcommand)]
     Users(users::Command),
+    #[command(subcommand)]
+    Connections(connections::Command),
     #[command(subcommand)]
     Topology(topology::Command),
     Pub(publish::Args),
@@ -130,6 +132,7 @@ impl Cli {
             Command::Schemas(command) => schemas::run(&command),
             Command::Schedules(command) => schedules::run(&command),
             Command::Users(command) => users::run(&command),
+            Command::Connections(command) => connections::run(&command),
             Command::Pub(args) => publish::run(args),
             Command::Sub(args) => subscribe::run(&args),
             Command::Peek(args) => peek::run(&args),

@@ -11,7 +11,7 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Topics and groups", &["topics", "groups", "exchanges", "schemas", "schedules", "defaults", "topology"]),
     ("Running a node", &["serve", "local-cluster", "init", "config", "hash-token", "hash-password", "sqs-key"]),
     ("Cluster", &["broker", "leader", "members", "shards", "users", "backup", "restore"]),
-    ("Diagnosis", &["top", "balance", "trace", "doctor", "verify", "explain"]),
+    ("Diagnosis", &["top", "balance", "trace", "connections", "doctor", "verify", "explain"]),
     ("Testing", &["demo", "bench", "soak", "check", "history", "sim"]),
     ("Other", &["context", "completion", "man", "version"]),
 ];

@@ -172,9 +172,7 @@ fn write_response(
         }
         Response::Metadata(view) => return write_metadata(session, &view, position, out),
         Response::Subscribed { subscription, member, secret, epochs: (membership_epoch, assignment_epoch), .. } => {
-            if let Some(known) = session.subscriptions.get_mut(&subscription) {
-                known.member = Some(member);
-            }
+            session.handle_subscribed(subscription, member);
             let (subscription_id, member_id) = (subscription, member);
             SubscribeOk { subscription_id, member_id, membership_epoch, assignment_epoch, secret, position }
                 .encode(out);

@@ -5,8 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
+use mortarmq_admin_api::ConsumerView;
 use mortarmq_calls::Failure;
 use mortarmq_service::access::Rights;
+use mortarmq_service::connection::Registration;
 use mortarmq_service::{Caller, Pipeline};
 use mortarmq_types::{MemberId, TopicIncarnation};
 
@@ -21,6 +23,7 @@ pub(crate) struct Session {
     pub(crate) pipeline: Pipeline,
     /// The address at which this client reaches the node.
     pub(crate) client_address: SocketAddr,
+    pub(crate) registration: Registration,
     pub(crate) stage: Stage,
     /// Whether the client has asked for the cluster's id in the results of PING.
     pub(crate) wants_cluster_id: bool,
@@ -44,15 +47,16 @@ pub(crate) enum Stage {
 }
 
 /// A subscription requested on this connection.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Subscription {
     pub(crate) topic: TopicIncarnation,
+    pub(crate) group: Box<str>,
     /// The member id. Known only once SUB is answered, because a resume keeps the previous id.
     pub(crate) member: Option<MemberId>,
 }
 
 impl Session {
-    pub(crate) fn new(api: Arc<Api>, remote_ip: IpAddr, local_ip: Option<IpAddr>) -> Self {
+    pub(crate) fn new(api: Arc<Api>, registration: Registration, remote_ip: IpAddr, local_ip: Option<IpAddr>) -> Self {
         // Clients cannot connect to `0.0.0.0`. On a dual-stack socket, an IPv4 connection has an IPv4-mapped IPv6 address.
         let mut client_address = api.config.client_address;
         if client_address.ip().is_unspecified()
@@ -65,12 +69,36 @@ impl Session {
             pipeline: api.queue.pipeline(Caller { rights: Rights::none(), address: remote_ip.to_canonical() }),
             api,
             client_address,
+            registration,
             stage: Stage::BeforeConnect,
             wants_cluster_id: false,
             handles: Handles::default(),
             subscriptions: BTreeMap::new(),
             outstanding: Outstanding::new(Instant::now()),
             ack_latency: AckLatency::default(),
+        }
+    }
+
+    /// Records the member of a subscription whose SUB has succeeded.
+    pub(crate) fn handle_subscribed(&mut self, subscription: u16, member: MemberId) {
+        let Some(known) = self.subscriptions.get_mut(&subscription) else { return };
+        known.member = Some(member);
+
+        let consumer = ConsumerView {
+            topic: self.pipeline.topic_name(known.topic).unwrap_or_default().to_owned(),
+            group: known.group.to_string(),
+            member: member_text(member),
+            ..ConsumerView::default()
+        };
+        // A resume continues a member under another subscription.
+        self.unlist(subscription);
+        self.registration.update(|view| view.consumers.push(consumer));
+    }
+
+    /// Removes a consumer that has ended from the connection's description.
+    pub(crate) fn unlist(&self, subscription: u16) {
+        if let Some(member) = self.subscriptions.get(&subscription).and_then(|known| known.member).map(member_text) {
+            self.registration.update(|view| view.consumers.retain(|consumer| consumer.member != member));
         }
     }
 
@@ -83,4 +111,8 @@ impl Session {
         self.pipeline.refuse(failure);
         self.outstanding.push(op, 0);
     }
+}
+
+fn member_text(member: MemberId) -> String {
+    format!("{:016x}", member.get())
 }

@@ -37,7 +37,8 @@ pub(crate) fn session() -> (Session, Arc<FakeNode>) {
         timeouts: Timeouts::PROTOCOL,
     };
 
-    let mut session = Session::new(Api::new(queue, (), config), [127, 0, 0, 1].into(), None);
+    let registration = queue.registry().register(NodeId::ZERO, "wire", config.client_address);
+    let mut session = Session::new(Api::new(queue, (), config), registration, [127, 0, 0, 1].into(), None);
     session.pipeline.login(b"");
     session.stage = Stage::Open;
     (session, node)

@@ -27,7 +27,7 @@ use mortarmq_types::NodeId;
 
 use self::addresses::BindScope;
 
-pub use amqp::AMQP_PORT;
+pub use amqp::{AMQP_PORT, MANAGEMENT_PORT};
 pub use error::ConfigError;
 pub use keys::{KEYS, Key, Kind, Status};
 pub(crate) use peers::host_of;
@@ -71,6 +71,10 @@ pub struct Config {
     pub listen_amqp: Option<SocketAddr>,
     /// Whether `listen_amqp` was set explicitly. If not, the node starts even if the address is in use.
     pub is_listen_amqp_set: bool,
+    /// The address of RabbitMQ's management API, if it is on.
+    pub listen_management: Option<SocketAddr>,
+    /// As `is_listen_amqp_set`.
+    pub is_listen_management_set: bool,
     /// The options of AMQP.
     pub amqp: mortarmq_amqp::Options,
     /// The hosts that the HTTP API accepts besides loopback when no credentials are required.
@@ -294,6 +298,13 @@ impl Settings {
         Ok((config, origins))
     }
 
+    fn http_options(&self) -> mortarmq_http::Options {
+        mortarmq_http::Options {
+            max_wait_ms: self.value("http_max_wait_ms").number(),
+            cross_site_guard: self.value("http_cross_site_guard").choice().parse().expect("the key lists the modes"),
+        }
+    }
+
     fn sqs_options(&self) -> mortarmq_sqs::Options {
         mortarmq_sqs::Options {
             public_url: self.value("sqs_public_url").text(),
@@ -336,16 +347,15 @@ impl Settings {
             listen_http: optional("listen_http")?,
             is_listen_http_set: find("listen_http").is_some(),
             http_idle_timeout_ms: value("http_idle_timeout_ms").number(),
-            http: mortarmq_http::Options {
-                max_wait_ms: value("http_max_wait_ms").number(),
-                cross_site_guard: value("http_cross_site_guard").choice().parse().expect("the key lists the modes"),
-            },
+            http: self.http_options(),
             listen_sqs: optional("listen_sqs")?,
             is_listen_sqs_set: find("listen_sqs").is_some(),
             sqs: self.sqs_options(),
             listen_amqp: optional("listen_amqp")?,
             is_listen_amqp_set: find("listen_amqp").is_some(),
             amqp: self.amqp_options(),
+            listen_management: optional("listen_management")?,
+            is_listen_management_set: find("listen_management").is_some(),
             http_allowed_hosts: value("http_allowed_hosts").names(),
             allow_anonymous,
             limits: mortarmq_service::Limits {
@@ -393,7 +403,7 @@ impl Config {
     /// The number of listeners that share the file descriptors for clients.
     #[must_use]
     pub fn client_listeners(&self) -> u32 {
-        [self.listen_ws, self.listen_http, self.listen_sqs, self.listen_amqp]
+        [self.listen_ws, self.listen_http, self.listen_sqs, self.listen_amqp, self.listen_management]
             .iter()
             .flatten()
             .fold(1, |count, _| count + 1)

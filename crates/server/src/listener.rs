@@ -12,7 +12,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mortarmq_service::connection::{Registration, Registry};
 use mortarmq_transport::{Acceptor, Stream};
+use mortarmq_types::NodeId;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -30,6 +32,8 @@ pub(crate) struct Listener {
     permits: Arc<Semaphore>,
     rejecter: Rejecter,
     meters: ListenerMeters,
+    /// Where its connections are listed, and as those of which node.
+    registry: (Registry, NodeId),
 }
 
 /// The listeners that clients and operators connect to.
@@ -41,6 +45,7 @@ pub(crate) enum ListenerKind {
     Http,
     Sqs,
     Amqp,
+    Management,
 }
 
 /// A connection within the limit. Its TLS handshake runs on the first read.
@@ -48,6 +53,7 @@ pub(crate) struct Accepted {
     pub(crate) stream: Stream,
     pub(crate) remote: SocketAddr,
     pub(crate) local_ip: Option<IpAddr>,
+    pub(crate) registration: Registration,
     pub(crate) permit: ConnectionPermit,
 }
 
@@ -68,7 +74,20 @@ impl Listener {
     ) -> Self {
         meters.limit.set(limit.into());
         let permits = Arc::new(Semaphore::new(limit as usize));
-        Self { socket, kind, acceptor, permits, rejecter: Rejecter::new(kind, limit), meters }
+        Self {
+            socket,
+            kind,
+            acceptor,
+            permits,
+            rejecter: Rejecter::new(kind, limit),
+            meters,
+            registry: Default::default(),
+        }
+    }
+
+    /// Shows its connections to operators.
+    pub(crate) fn listed_in(self, registry: Registry, node: NodeId) -> Self {
+        Self { registry: (registry, node), ..self }
     }
 
     /// The free slots for connections.
@@ -97,7 +116,9 @@ impl Listener {
                 Ok(stream) => {
                     self.meters.open.inc();
                     let permit = ConnectionPermit { open: self.meters.open.clone(), _permit: permit };
-                    return Accepted { stream, remote, local_ip, permit };
+                    let (registry, node) = &self.registry;
+                    let registration = registry.register(*node, self.kind.protocol(), remote);
+                    return Accepted { stream, remote, local_ip, registration, permit };
                 }
                 Err(error) => tracing::warn!(%error, "cannot start a TLS session"),
             }
@@ -129,6 +150,16 @@ impl ListenerKind {
             Self::Http => "http",
             Self::Sqs => "sqs",
             Self::Amqp => "amqp",
+            Self::Management => "management",
+        }
+    }
+
+    const fn protocol(self) -> &'static str {
+        match self {
+            Self::Client => "wire",
+            Self::WebSocket => "websocket",
+            Self::Admin | Self::Http | Self::Management => "http",
+            Self::Sqs | Self::Amqp => self.name(),
         }
     }
 }

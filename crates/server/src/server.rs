@@ -57,6 +57,8 @@ pub struct Addresses {
     pub sqs: Option<SocketAddr>,
     /// AMQP, if enabled.
     pub amqp: Option<SocketAddr>,
+    /// RabbitMQ's management API, if enabled.
+    pub management: Option<SocketAddr>,
     /// Links from other nodes, in a cluster.
     pub peer: Option<SocketAddr>,
 }
@@ -157,6 +159,7 @@ impl Server {
         let events = replica.as_ref().map(|replica| replica.events.clone());
         let shared = Arc::new(Shared::new(events, inboxes, &config, Arc::clone(&machine.metrics), status));
         runtime.spawn(Arc::clone(&shared.queue).revalidate_schedules());
+        peer.iter().for_each(|peer| peer.share_registry(&shared.queue));
 
         let (alive, all_closed) = mpsc::channel(1);
         let process = Process {

@@ -1,6 +1,6 @@
 //! Queries and admin operations: the grant that each needs, and the limits on how many run at once.
 
-use mortarmq_admin_api::{LinkBalance, TraceEvent};
+use mortarmq_admin_api::{Finding, LinkBalance, TraceEvent};
 use mortarmq_calls::refusal::unexpected_response;
 use mortarmq_calls::{
     AdminOperation, Audience, Call, CallReply, CallResponse, CatalogChange, Failure, FromResponse, Operation, Query,
@@ -54,6 +54,7 @@ impl Queue {
     async fn checked_query(&self, caller: &Caller, mut query: Query, is_partial: bool) -> QueryReply {
         // Sums and page tokens cannot be filtered afterwards.
         if let Query::Summary(TopicSelection { visible: selected, .. })
+        | Query::Findings { visible: selected }
         | Query::Schedules(ScheduleSelection { topic: None, visible: selected, .. }) = &mut query
             && !caller.rights.is_admin()
         {
@@ -107,8 +108,13 @@ impl Queue {
                     group.workers.clear();
                 }
             }
+            Ok(QueryResponse::Findings(view)) => {
+                for Finding { topic, worker, .. } in &mut view.findings {
+                    worker.take_if(|_| !topic.as_ref().is_some_and(|topic| caller.manages(&self.catalog(), topic)));
+                }
+            }
             Ok(QueryResponse::Trace(view)) if !may_consume => view.events.iter_mut().for_each(remove_error_text),
-            Ok(QueryResponse::Job(job)) => hide_texts(caller, job),
+            Ok(QueryResponse::Job(job)) => hide_texts(caller, &self.catalog(), job),
             Ok(_) | Err(_) => {}
         }
         reply
@@ -162,7 +168,11 @@ impl Queue {
     pub(crate) async fn run_survey(&self, query: Query, is_partial: bool) -> QueryReply {
         let is_survey = matches!(
             query,
-            Query::Topics | Query::Summary(_) | Query::Stats { topic: None } | Query::Balance { topic: None }
+            Query::Topics
+                | Query::Summary(_)
+                | Query::Findings { .. }
+                | Query::Stats { topic: None }
+                | Query::Balance { topic: None }
         );
         let _slot = if is_survey { &self.slots.surveys } else { &self.slots.queries }.acquire().await;
 

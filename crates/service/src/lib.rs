@@ -14,6 +14,7 @@ mod backups;
 pub mod connection;
 pub mod contents;
 mod exchanges;
+mod findings;
 mod jobs;
 mod limits;
 mod links;
@@ -34,7 +35,9 @@ pub use access::login::{Caller, Credentials};
 pub use backend::{Backend, Responder};
 pub use backups::BackupScope;
 pub use contents::Contents;
-pub use exchanges::{CreatedExchange, DefinedExchange, Page, RouteEntry, check_binding, check_exchange};
+pub use exchanges::{
+    CreatedExchange, DefinedExchange, Page, RouteEntry, VisibleExchanges, check_binding, check_exchange,
+};
 pub use jobs::{JOBS_AT_ONCE, JobList};
 pub use limits::{Limits, Permit};
 pub use links::Parent;

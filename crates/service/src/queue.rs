@@ -1,7 +1,7 @@
 //! `Queue`: the service's shared state, its calls to the node, and its view of the catalog.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use mortarmq_calls::refusal::unexpected_response;
@@ -15,7 +15,7 @@ use crate::access::Access;
 use crate::admin::Slots;
 use crate::backend::Responder;
 use crate::backend::{self, Backend};
-use crate::connection::ReceiveBudget;
+use crate::connection::{OtherRegistries, ReceiveBudget, Registry};
 use crate::limits::{InFlight, Limits};
 use crate::replies::REPLY_QUEUES_MAX;
 use crate::schemas::Schemas;
@@ -38,6 +38,9 @@ pub struct Queue {
     /// Open channels last, so in the receive budget they could make a message wait forever.
     pub(crate) channel_budget: Arc<ReceiveBudget>,
     pub(crate) resend_budget: ResendBudget,
+    pub(crate) registry: Registry,
+    /// Set once the node has peers.
+    pub(crate) other_registries: OnceLock<Box<dyn OtherRegistries>>,
     /// Held during a change of a profile, so that this node's changes do not conflict with each other.
     pub(crate) editing: tokio::sync::Mutex<()>,
     /// When the last successful sync began. The catalog has everything that was committed before then.
@@ -65,6 +68,8 @@ impl Queue {
             receive_budget: Arc::new(ReceiveBudget::new(limits.receive_budget_bytes)),
             channel_budget: Arc::new(ReceiveBudget::new(limits.receive_budget_bytes)),
             resend_budget: ResendBudget::default(),
+            registry: Registry::default(),
+            other_registries: OnceLock::new(),
             editing: tokio::sync::Mutex::default(),
             synced_at: Mutex::default(),
             topics_synced_at: Mutex::default(),

@@ -101,6 +101,7 @@ impl Exchange<'_> {
             }
         };
         let request = Request { api, caller: Caller { rights, address }, input, parts, body: &body, queue_in_path };
+        mortarmq_http::identify_connection(&request.caller, parts);
         let action = *self.action.insert(action_of(&request, protocol)?);
         let mut output = Output::begin(protocol, action.name());
         let permit = actions::run(action, &request, &mut output).await?;

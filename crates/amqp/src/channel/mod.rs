@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use amq_protocol::protocol::{AMQPClass, basic, channel};
 use amq_protocol::types::ShortString;
-use mortarmq_admin_api::WorkerName;
+use mortarmq_admin_api::{ChannelView, WorkerName};
 use mortarmq_calls::Reply;
 use mortarmq_pipeline::PipelineEvent;
 use mortarmq_types::MonotonicTime;
@@ -176,6 +176,16 @@ impl<U: Upstream> Channel<U> {
             members: Members::default(),
             deliveries: Deliveries::default(),
             closing: Closing::default(),
+        }
+    }
+
+    /// Its state, for operators.
+    pub(crate) fn view(&self) -> ChannelView {
+        ChannelView {
+            number: self.number,
+            unacked: self.deliveries.unsettled_count() as u64,
+            confirms: self.publisher.has_confirms(),
+            transactional: self.transaction.is_some(),
         }
     }
 

@@ -44,6 +44,8 @@ pub struct FoundQueue {
     pub counts_deliveries: bool,
     /// Whether its partitions are priorities.
     pub has_priorities: bool,
+    /// The reason why its consumers cannot have priorities, if there is one.
+    pub refuses_consumer_priorities: Option<&'static str>,
 }
 
 /// An exchange that exists.

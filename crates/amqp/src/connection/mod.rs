@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use amq_protocol::protocol::AMQPClass;
 use amq_protocol::protocol::connection::{AMQPMethod as Method, Blocked, Unblocked};
+use mortarmq_admin_api::ConnectionView;
 use mortarmq_types::MonotonicTime;
 
 use self::channels::Channels;
@@ -259,6 +260,19 @@ impl<A: Account> Connection<A> {
             received_bytes: messages.received_bytes + transaction_bytes,
             missing_bytes: messages.missing_bytes.max(payload_bytes),
             is_divided: messages.is_divided || transaction_bytes > 0,
+        }
+    }
+
+    /// Fills in the vhost, the channels and the consumers, for operators.
+    pub(crate) fn describe(&mut self, view: &mut ConnectionView) {
+        if self.is_open() {
+            view.vhost.get_or_insert_with(|| self.config.vhost.to_string());
+        }
+
+        (view.channels, view.consumers) = Default::default();
+        for (_, channel) in self.channels.iter_mut().filter(|(number, _)| *number != LOCKS) {
+            view.channels.push(channel.view());
+            view.consumers.extend(channel.consumer_views());
         }
     }
 

@@ -57,21 +57,10 @@ impl Account for Client {
     type Upstream = Pipeline;
 
     fn may_use(&self, vhost: &Vhost) -> bool {
-        let rights = &self.caller.rights;
-        let mut patterns = rights.grants().iter().flat_map(|grant| &grant.patterns);
-
-        rights.is_admin() || patterns.any(|pattern| reaches(pattern, vhost.prefix()))
+        vhost.is_open_to(&self.caller.rights)
     }
 
     fn open_upstream(&mut self, _number: u16) -> Pipeline {
         self.queue.pipeline(self.caller.clone())
     }
-}
-
-/// Whether a grant's pattern matches any name in the vhost with this prefix.
-fn reaches(pattern: &str, prefix: &str) -> bool {
-    if prefix.is_empty() {
-        return !pattern.starts_with('@');
-    }
-    pattern.starts_with(prefix) || pattern.strip_suffix('*').is_some_and(|start| prefix.starts_with(start))
 }

@@ -16,7 +16,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use mortarmq_admin_api::WorkerName;
-use mortarmq_service::connection::WakeFlag;
+use mortarmq_service::connection::{Registration, WakeFlag};
 use mortarmq_service::{Queue, random_id};
 use mortarmq_transport::Stream;
 use mortarmq_types::MonotonicTime;
@@ -53,6 +53,7 @@ struct Driver {
     queue: Arc<Queue>,
     address: IpAddr,
     connection: Connection<Client>,
+    registration: Registration,
     events: Events,
     budgets: Budgets,
     requests: JoinSet<Response>,
@@ -80,7 +81,7 @@ impl Api {
     }
 
     /// Serves a connection until its socket is closed and its channels have finished.
-    pub async fn serve(&self, stream: Stream, address: IpAddr) {
+    pub async fn serve(&self, stream: Stream, registration: Registration, address: IpAddr) {
         let address = address.to_canonical();
         let secret = match random_id() {
             Ok(secret) => secret,
@@ -92,6 +93,7 @@ impl Api {
             queue: Arc::clone(&self.queue),
             address,
             connection: Connection::new(self.queue.now(), ChannelConfig { secret, client, ..self.config.clone() }),
+            registration,
             events: Events::for_current_task().await,
             budgets: Budgets::new(&self.queue, None, address),
             requests: JoinSet::new(),
@@ -110,6 +112,7 @@ impl Driver {
     async fn run(&mut self, socket: &mut Socket) {
         let queue = Arc::clone(&self.queue);
         let mut stop = pin!(Some(queue.stop_requested()));
+        let mut close = pin!(Some(self.registration.close_requested()));
         let mut reload = pin!(queue.access().replaced());
         let wake_flag = WakeFlag::for_current_task().await;
 
@@ -122,6 +125,9 @@ impl Driver {
                     } else if stop.as_mut().as_pin_mut().is_some_and(|stop| stop.poll(context).is_ready()) {
                         stop.set(None);
                         self.connection.handle_stop(queue.now());
+                    } else if close.as_mut().as_pin_mut().is_some_and(|close| close.poll(context).is_ready()) {
+                        close.set(None);
+                        self.connection.close(&Exception::connection_forced("an operator has closed the connection"));
                     } else {
                         return Poll::Pending;
                     }
@@ -198,6 +204,7 @@ impl Driver {
                 Ok(Response::Login(result)) => {
                     if let Ok(client) = &result {
                         self.budgets = Budgets::new(&self.queue, client.name(), self.address);
+                        self.registration.identify(client.name(), || &self.connection.config().client.client);
                     }
                     self.connection.handle_login(result);
                     // A reload may have happened while the password was checked.
@@ -258,8 +265,9 @@ impl Driver {
         }
     }
 
-    /// Enforces the limits that no event signals, and frees unused buffers.
+    /// Enforces the limits that no event signals, updates the connection's description, and frees unused buffers.
     fn check(&mut self, socket: &mut Socket, now: MonotonicTime) {
+        self.registration.update(|view| self.connection.describe(view));
         self.check_credentials();
         self.budgets.check_sender(&mut self.connection, socket.received_bytes(), now);
         self.budgets.check_reader(&mut self.connection, socket.stalled_ms(now));

@@ -16,14 +16,17 @@ pub struct Arguments(pub Map<String, Value>);
 impl Arguments {
     /// Checks the arguments of a `basic.consume`, and returns its timeout.
     pub(crate) fn consumer_timeout_ms(&self, ignored: &[String]) -> Result<Option<u64>, Exception> {
-        let has_priority = self.0.get("x-priority").is_some_and(|priority| priority != 0);
-        if has_priority && !ignored.iter().any(|name| name == "x-priority") {
-            return Err(invalid("x-priority", "consumer priorities are not supported; use 0"));
-        }
-
         // Clients often repeat their queue's arguments, which RabbitMQ ignores here.
-        self.refuse_unknown(|key| key == "x-priority" || is_queue_argument(key), ignored)?;
+        self.refuse_unknown(|key| key == PRIORITY || is_queue_argument(key), ignored)?;
         self.count(CONSUMER_TIMEOUT)
+    }
+
+    /// The priority of a `basic.consume`.
+    pub(crate) fn consumer_priority(&self, ignored: &[String]) -> Result<i32, Exception> {
+        if ignored.iter().any(|name| name == PRIORITY) {
+            return Ok(0);
+        }
+        Ok(self.get(PRIORITY, "an integer of 32 bits", |value| value.as_i64()?.try_into().ok())?.unwrap_or(0))
     }
 
     /// Refuses every argument that asks for an unknown feature, unless the operator has chosen to ignore it.
@@ -96,4 +99,5 @@ pub(super) fn invalid(key: &str, reason: impl Display) -> Exception {
 }
 
 pub(super) const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
+const PRIORITY: &str = "x-priority";
 pub(super) const QUEUE_TYPE: &str = "x-queue-type";

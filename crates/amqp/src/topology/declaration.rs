@@ -6,15 +6,24 @@ use mortarmq_shard::profile::AMQP_ATTRIBUTE;
 use serde_json::{Map, Value};
 
 use crate::Exception;
+use crate::names::as_written;
 
 /// Flags and arguments by name. They are stored as JSON in one attribute of the object.
 #[derive(Debug, Default)]
-pub(super) struct Declaration(pub(super) Map<String, Value>);
+pub struct Declaration(pub Map<String, Value>);
 
 impl Declaration {
     /// Returns `None` for an object that was created through another interface.
-    pub(super) fn stored_in(attributes: &BTreeMap<String, String>) -> Option<Self> {
+    #[must_use]
+    pub fn stored_in(attributes: &BTreeMap<String, String>) -> Option<Self> {
         serde_json::from_str(attributes.get(AMQP_ATTRIBUTE)?).ok().map(Self)
+    }
+
+    /// The name by which AMQP clients know an object. If it is too long to be stored whole, only its declaration has it.
+    #[must_use]
+    pub fn name_in(attributes: Option<&BTreeMap<String, String>>, stored: &str) -> String {
+        let declared = || Some(Self::stored_in(attributes?)?.0.get("name")?.as_str()?.to_owned());
+        declared().unwrap_or_else(|| as_written(stored))
     }
 
     pub(super) fn to_attributes(&self) -> BTreeMap<String, String> {

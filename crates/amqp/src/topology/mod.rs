@@ -20,6 +20,7 @@ use mortarmq_wire::ErrorCode;
 pub use self::arguments::Arguments;
 use self::bindings::Destination;
 pub use self::bindings::header_match;
+pub use self::declaration::Declaration;
 pub use self::exchanges::{STANDARD_EXCHANGES, new_exchange, standard_exchange_type};
 pub use self::settings::queue_settings;
 use crate::Exception;

@@ -60,6 +60,13 @@ impl Topology {
             consumer_timeout_ms: arguments.count(CONSUMER_TIMEOUT)?,
             counts_deliveries: is_on(Setting::MaxAttempts) || is_quorum(&arguments)?,
             has_priorities: is_on(Setting::MaxPriority),
+            refuses_consumer_priorities: if settings.get(Setting::SingleActive.key()).is_some_and(|value| value == true)
+            {
+                Some("the queue has a single active consumer, which is the oldest one; use 0")
+            } else {
+                (!self.queue.is_fully_upgraded())
+                    .then_some("the upgrade of the cluster is not finished; use 0 until then")
+            },
         })
     }
 

@@ -40,6 +40,11 @@ table! {
         apply_version: 1, target: Target::AllShards, audience: Audience::AnyGrant
     }
 
+    /// What needs an operator in the topics that the caller may see, or in all.
+    Findings { visible: Option<BTreeSet<TopicIncarnation>> } -> api::FindingsView {
+        apply_version: 4, target: Target::AllShards, audience: Audience::AnyGrant
+    }
+
     /// A page of schedules.
     Schedules(selection: ScheduleSelection) -> ScheduleList {
         apply_version: 3, target: Target::topic_or_all(selection.topic.as_deref()), audience: Audience::AnyGrant

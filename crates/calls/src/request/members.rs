@@ -1,6 +1,6 @@
 //! The requests of members with roles, and the operations on queues that may be locked. All need apply version 3.
 
-use mortarmq_admin_api::WorkerName;
+use mortarmq_admin_api::{WorkerName, is_zero};
 use mortarmq_shard::{DeleteIf, Departure, MemberTerms, Profile};
 use mortarmq_types::{MemberId, TopicIncarnation};
 use serde::{Deserialize, Serialize};
@@ -33,6 +33,9 @@ pub enum MemberAction {
         credit_messages: u16,
         /// Its identity, for operators.
         client: WorkerName,
+        /// It gets pushes only while no consumer with a higher one has credit. Any but 0 needs apply version 4.
+        #[serde(default, skip_serializing_if = "is_zero")]
+        priority: i32,
     },
     /// Creates an exclusive queue, and opens the session that holds its lock.
     Lock(NewQueue),
@@ -92,6 +95,12 @@ impl MemberRequest {
             MemberAction::Lock(_) => Some((0, Box::default())),
             MemberAction::Cancel | MemberAction::Leave(_) | MemberAction::CountReady => None,
         }
+    }
+
+    /// The priority of that session.
+    #[must_use]
+    pub const fn priority(&self) -> i32 {
+        if let MemberAction::Join { priority, .. } = self.action { priority } else { 0 }
     }
 
     pub(super) fn held_bytes(&self) -> usize {

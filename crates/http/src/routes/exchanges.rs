@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
-use mortarmq_admin_api::{Binding, BindingPage, ExchangePage, ExchangeRequest, ExchangeView};
+use mortarmq_admin_api::{Binding, BindingPage, ExchangePage, ExchangeRequest, ExchangeView, IncomingBindingPage};
 
 use super::queue::with_position;
 use crate::body::JsonBody;
@@ -97,4 +97,16 @@ pub(crate) async fn list_bindings(
 ) -> RouteResult {
     let (position, page) = node.queue().list_bindings(&node.caller, &name, Paging::of(&parameters)?.into()).await?;
     Ok(with_position(json(&page)?, position))
+}
+
+/// List the bindings that lead to a topic
+#[utoipa::path(get, path = "/v1/topics/{topic}/bindings", tag = "exchanges", params(Paging),
+    responses((status = 200, description = "One page of those from the caller's exchanges.", body = IncomingBindingPage)),
+)]
+pub(crate) async fn list_incoming_bindings(
+    node: Context,
+    Segments(topic): Segments<String>,
+    parameters: Parameters,
+) -> RouteResult {
+    json(&node.queue().list_incoming_bindings(&node.caller, &topic, Paging::of(&parameters)?.into()).await?)
 }

@@ -3,6 +3,7 @@
 mod broker;
 mod certificates;
 mod cluster;
+mod findings;
 mod here;
 mod histogram;
 mod limits;
@@ -11,7 +12,6 @@ mod retention;
 mod schedules;
 mod settings;
 mod shards;
-mod waiting;
 mod zones;
 
 use std::path::PathBuf;
@@ -26,8 +26,9 @@ use crate::output::{Cell, RowArgs, Rows, note};
 /// free space, fsync latency, rejected connections, certificates in use and corruption. In a cluster it also checks peer reachability,
 /// `peers` lists, clock skew, shared disks, zones and versions; query the leader to include replication.
 ///
-/// It names each group that a limit has stopped or that keeps a harmful default of version 0.2.0, and each group or delayed
-/// message that holds data past its retention.
+/// It lists the findings that the console shows: backlogs without a consumer, jobs that seem to hang, full queues, dead letters
+/// that stay, groups that are paused or blocked, and missing replicas. It also names each group that keeps a harmful default of
+/// version 0.2.0, and each group or delayed message that holds data past its retention.
 ///
 /// With --config or --data-dir, checks this machine instead and needs no running broker: access control, TLS files,
 /// certificates that expire within 14 days, open file limit, file system, free space and fsync latency.

@@ -13,7 +13,7 @@ use self::bindings::BindingArgs;
 use crate::admin::{Admin, AdminArgs, Method, Route};
 use crate::confirm::ConfirmArgs;
 use crate::errors::{Failure, nearest};
-use crate::output::{Cell, RowArgs, Rows, warn};
+use crate::output::{Cell, RowArgs, Rows, print_result, warn};
 
 /// Route messages to topics by their routing key or headers
 #[derive(Debug, clap::Subcommand)]
@@ -205,12 +205,6 @@ fn print(exchanges: &[ExchangeView], args: RowArgs) -> Result<(), Failure> {
     for view in exchanges {
         rows.push(row(view))?;
     }
-    rows.finish()
-}
-
-fn print_result(result: &str, args: RowArgs) -> Result<(), Failure> {
-    let mut rows = Rows::listed(&["result"], args);
-    rows.push(vec![Cell::Text(result.to_owned())])?;
     rows.finish()
 }
 

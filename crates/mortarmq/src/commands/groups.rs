@@ -83,7 +83,11 @@ fn print_moved(moved: &Moved, args: RowArgs) -> Result<(), Failure> {
 
 /// A group's state. Scripts know a group without consumers as `empty`, which people would read as having no messages.
 pub(crate) fn state_cell(group: &GroupStats, is_table: bool) -> Cell {
-    Cell::text(Some(if is_table && group.state == "empty" { "idle" } else { &group.state }))
+    Cell::text(Some(match group.state.as_str() {
+        _ if is_table && group.paused => "paused",
+        "empty" if is_table => "idle",
+        state => state,
+    }))
 }
 
 #[cfg(test)]

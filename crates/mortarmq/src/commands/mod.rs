@@ -8,6 +8,7 @@ pub(crate) mod broker;
 pub(crate) mod check;
 pub(crate) mod completion;
 pub(crate) mod config;
+pub(crate) mod connections;
 pub(crate) mod context;
 pub(crate) mod defaults;
 pub(crate) mod demo;

@@ -34,7 +34,7 @@ use crate::session::Stop;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq serve --dev\n  mortarmq serve --config mortarmq.toml")]
 pub(crate) struct Args {
-    /// Development mode: serve clients on loopback without credentials or TLS, and turn SQS and AMQP on; overrides the file
+    /// Development mode: serve clients on loopback without credentials or TLS, and turn SQS, AMQP and its management API on; overrides the file
     /// and the environment, except for loopback addresses in the environment
     #[arg(long)]
     dev: bool,
@@ -64,6 +64,9 @@ fn configure_and_serve(args: Args) -> Result<(), Failure> {
     }
     if dev && !config.is_listen_amqp_set {
         config.offer_amqp();
+    }
+    if dev && !config.is_listen_management_set {
+        config.offer_management();
     }
     serve(&config, &origins, &|| try_load(file.as_deref(), flags.given.clone()).map(|(config, _)| config)).map_err(
         |failure| match config.log_format {

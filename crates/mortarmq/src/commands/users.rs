@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::admin::{Admin, AdminArgs, Method, Route};
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows, utc, warn};
+use crate::output::{Cell, RowArgs, Rows, print_result, utc, warn};
 use crate::password;
 use crate::tokens::{GrantLine, TopicGrantArgs};
 
@@ -188,12 +188,6 @@ fn print_users(users: &[UserView], args: RowArgs) -> Result<(), Failure> {
             time(user.updated_at_ms),
         ])?;
     }
-    rows.finish()
-}
-
-fn print_result(result: &str, args: RowArgs) -> Result<(), Failure> {
-    let mut rows = Rows::listed(&["result"], args);
-    rows.push(vec![Cell::Text(result.to_owned())])?;
     rows.finish()
 }
 

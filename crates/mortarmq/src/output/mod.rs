@@ -38,6 +38,13 @@ pub(crate) fn warn(text: impl std::fmt::Display) {
     note(format_args!("warning: {}", one_line(&text.to_string())));
 }
 
+/// Prints the one word that says what a command has done.
+pub(crate) fn print_result(result: &str, args: RowArgs) -> Result<(), crate::errors::Failure> {
+    let mut rows = Rows::listed(&["result"], args);
+    rows.push(vec![Cell::Text(result.to_owned())])?;
+    rows.finish()
+}
+
 /// Quotes a path for use in a printed shell command.
 pub(crate) fn shell_word(path: &std::path::Path) -> String {
     let text = path.display().to_string();

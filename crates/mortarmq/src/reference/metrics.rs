@@ -89,6 +89,7 @@ fn stats() -> StatsView {
         oldest_ready_s: 0,
         oldest_leased_s: 0,
         scheduled: 0,
+        retrying: 0,
         paused: false,
         full: false,
         waiting_by: BTreeMap::from([("no_credit".to_owned(), 1)]),

@@ -29,6 +29,7 @@ enum Step {
     Deliveries(u16, u64, VecDeque<Delivery>),
     Notice(u16, Notice),
     PullEnded(u16, Position, Result<u16, Failure>),
+    Ended(u16),
     Isolated,
 }
 
@@ -41,7 +42,7 @@ impl Backlog {
     pub(super) fn record_bytes(&self) -> usize {
         let bytes = |step: &Step| match step {
             Step::Deliveries(.., messages) => messages.iter().map(|message| message.record.body().len()).sum(),
-            Step::Replies(_) | Step::Notice(..) | Step::PullEnded(..) | Step::Isolated => 0,
+            Step::Replies(_) | Step::Notice(..) | Step::PullEnded(..) | Step::Ended(_) | Step::Isolated => 0,
         };
         self.steps.iter().map(bytes).sum()
     }
@@ -57,8 +58,7 @@ impl Backlog {
             PipelineEvent::PullEnded { subscription, position, result } => {
                 Step::PullEnded(subscription, position, result)
             }
-            // The protocol has no frame for it. Later requests get `UNKNOWN_MEMBER`.
-            PipelineEvent::Ended(_) | PipelineEvent::Deleted(_) => return,
+            PipelineEvent::Ended(subscription) | PipelineEvent::Deleted(subscription) => Step::Ended(subscription),
             PipelineEvent::Isolated => Step::Isolated,
         });
     }
@@ -115,6 +115,8 @@ impl Backlog {
                 let result = counted(&mut self.written, *subscription, result.clone());
                 responses::write_pull_end(session, *subscription, *position, &result, outbox.response_buffer());
             }
+            // The protocol has no frame for it. Later requests get `UNKNOWN_MEMBER`.
+            Step::Ended(subscription) => session.unlist(*subscription),
             Step::Isolated => {
                 responses::write_isolated(outbox.response_buffer());
                 session.stage = Stage::Ending;
@@ -138,7 +140,7 @@ impl Backlog {
         for step in self.steps.drain(..) {
             match step {
                 // The member gets its notices again when it resumes.
-                Step::Notice(..) | Step::Isolated => {}
+                Step::Notice(..) | Step::Ended(_) | Step::Isolated => {}
                 Step::Deliveries(subscription, _, messages) => {
                     self.unsent.entry(subscription).or_default().extend(messages.iter().map(unsent));
                 }

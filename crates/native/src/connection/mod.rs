@@ -25,7 +25,7 @@ use std::time::Instant;
 use bytes::BytesMut;
 use mortarmq_calls::Failure;
 use mortarmq_service::access::WRONG_TOKEN_DELAY;
-use mortarmq_service::connection::{Share, WakeFlag};
+use mortarmq_service::connection::{Registration, Share, WakeFlag};
 use mortarmq_transport::linger;
 use mortarmq_wire::{ErrorCode, Op};
 use tokio::task::coop::cooperative;
@@ -46,10 +46,11 @@ use outbox::Outbox;
 pub async fn serve(
     api: Arc<Api>,
     stream: FrameStream,
+    registration: Registration,
     remote_ip: IpAddr,
     local_ip: Option<IpAddr>,
 ) -> impl Future<Output = ()> {
-    let mut connection = Connection::new(stream, Session::new(api, remote_ip, local_ip));
+    let mut connection = Connection::new(stream, Session::new(api, registration, remote_ip, local_ip));
     let end = connection.run().await;
 
     let id = connection.session.pipeline.id();
@@ -96,6 +97,8 @@ enum Signal {
     Stop,
     /// The configured tokens were replaced.
     Reload,
+    /// An operator has closed the connection.
+    Close,
     /// A timeout check is due.
     Check,
 }
@@ -129,6 +132,7 @@ impl Connection {
         let mut too_high = pin!(overflow.wait());
         let mut stop = pin!(queue.stop_requested());
         let mut reload = pin!(queue.access().replaced());
+        let mut close = pin!(self.session.registration.close_requested());
         let mut check = CheckTimer::new();
         let wake_flag = WakeFlag::for_current_task().await;
 
@@ -150,6 +154,9 @@ impl Connection {
                 if reload.as_mut().poll(context).is_ready() {
                     reload.set(queue.access().replaced());
                     return Poll::Ready(Signal::Reload);
+                }
+                if close.as_mut().poll(context).is_ready() {
+                    return Poll::Ready(Signal::Close);
                 }
                 if may_evict && too_high.as_mut().poll(context).is_ready() {
                     return Poll::Ready(Signal::BacklogOverflow);
@@ -195,6 +202,7 @@ impl Connection {
         match signal {
             Signal::BacklogOverflow => self.evict(),
             Signal::Stop => self.end_requests(),
+            Signal::Close => return Ok(Some("an operator has closed it")),
             Signal::Reload => {
                 let has_token = matches!(self.session.stage, Stage::Open | Stage::Ending);
                 return Ok((has_token && self.session.pipeline.is_revoked()).then_some("its token was revoked"));

@@ -27,7 +27,7 @@ pub(crate) fn subscribe(session: &mut Session, subscribe: &Subscribe<'_>) -> Res
     let credit = pipeline::Credit { messages: subscribe.credit_count, bytes: subscribe.credit_bytes };
 
     let subscription = session.pipeline.subscribe(topic, join, credit)?;
-    session.subscriptions.insert(subscription, Subscription { topic, member: None });
+    session.subscriptions.insert(subscription, Subscription { topic, group: subscribe.group.into(), member: None });
     Ok(())
 }
 
@@ -65,7 +65,10 @@ pub(crate) fn heartbeat(session: &mut Session, heartbeat: &Heartbeat) -> Result<
 
     match heartbeat.state {
         HeartbeatState::Active => session.pipeline.heartbeat(heartbeat.subscription_id),
-        HeartbeatState::Leave => session.pipeline.leave(heartbeat.subscription_id),
+        HeartbeatState::Leave => {
+            session.pipeline.leave(heartbeat.subscription_id);
+            session.unlist(heartbeat.subscription_id);
+        }
     }
     Ok(())
 }

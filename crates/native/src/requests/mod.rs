@@ -25,6 +25,7 @@ pub(crate) fn connect(session: &mut Session, connect: &Connect<'_>) -> Result<()
         return Ok(());
     };
     tracing::debug!(%client_name, token = caller.rights.name().unwrap_or_default(), "client connected");
+    session.registration.identify(caller.rights.name(), || connect.client_name);
 
     session.stage = Stage::Open;
     session.pipeline.ping();

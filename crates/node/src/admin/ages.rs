@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use mortarmq_admin_api::GroupStats;
+use mortarmq_shard::state::PartitionState;
 use mortarmq_shard::{Path, State};
 use mortarmq_types::{MonotonicTime, Partition, Seq, TopicIncarnation, TopicTime};
 
@@ -107,12 +108,10 @@ impl Ages {
         let mut ready_ms = 0;
         let mut leased_ms = 0;
         for (number, (partition, found)) in path.partitions_of(topic).enumerate() {
-            let timeline = self.partitions.get(&(path.topic, Partition::from_index(number)));
             for (seq, fell_due) in partition.longest_ready(found.last_seq) {
-                let seen = timeline.map_or(0, |timeline| timeline.age_ms(seq.get(), now));
-                let marked = found.kept.marks.stored_before(seq).map_or(0, |stored| clocks.cluster.since_ms(stored));
+                let stored_ms = self.stored_ms((path.topic, Partition::from_index(number)), found, seq, clocks.cluster);
                 let since_due = if fell_due == TopicTime::ZERO { u64::MAX } else { clocks.delay.since_ms(fell_due) };
-                ready_ms = ready_ms.max(seen.max(marked).min(since_due));
+                ready_ms = ready_ms.max(stored_ms.min(since_due));
             }
             if let Some(granted) = partition.first_granted(lease_scan_limit) {
                 leased_ms = leased_ms.max(self.commits.age_ms(granted.get(), now));
@@ -120,6 +119,23 @@ impl Ages {
         }
         stats.oldest_ready_s = ready_ms / 1000;
         stats.oldest_leased_s = leased_ms / 1000;
+    }
+
+    /// The age of the oldest message that a topic retains.
+    pub(crate) fn oldest_unread_s(&self, state: &State, id: TopicIncarnation) -> u64 {
+        let topic = &state.topics[&id];
+        let now = state.now(topic).cluster;
+
+        let filled = (0..).zip(&topic.partitions).filter(|(_, stored)| stored.kept.first_seq <= stored.last_seq);
+        let ages = filled
+            .map(|(number, stored)| self.stored_ms((id, Partition::new(number)), stored, stored.kept.first_seq, now));
+        ages.max().unwrap_or(0) / 1000
+    }
+
+    fn stored_ms(&self, key: TopicPartition, stored: &PartitionState, seq: Seq, now: TopicTime) -> u64 {
+        let seen = self.partitions.get(&key).map_or(0, |timeline| timeline.age_ms(seq.get(), self.now));
+        let marked = stored.kept.marks.stored_before(seq).map_or(0, |before| now.since_ms(before));
+        seen.max(marked)
     }
 }
 

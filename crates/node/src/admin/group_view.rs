@@ -1,6 +1,6 @@
 //! Builds `GET /v1/topics/{topic}/groups` from the state: the consumer groups of a topic.
 
-use mortarmq_admin_api::{AssignmentView, GroupView, GroupsView, MemberView, OwnerView, total_backoff_ms};
+use mortarmq_admin_api::{AssignmentView, GroupStats, GroupView, GroupsView, MemberView, OwnerView, total_backoff_ms};
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{Assignment, Path, Setting, State, Topic};
 use mortarmq_types::PathId;
@@ -8,10 +8,21 @@ use mortarmq_types::PathId;
 use crate::admin::ages::Ages;
 use crate::api::views::defaults;
 use crate::api::views::stats::group_stats;
-use crate::waiting::{Diagnosis, lease_scan_limit};
+use crate::waiting::Diagnosis;
 
 pub(crate) fn view(topic: &Topic, ages: &Ages, diagnosis: &Diagnosis<'_>) -> GroupsView {
     GroupsView { groups: topic.paths.values().map(|id| group(*id, ages, diagnosis)).collect() }
+}
+
+/// A group's counters, with its ages and consumers, but without the reasons why its messages wait.
+pub(crate) fn live_stats(id: PathId, ages: &Ages, diagnosis: &Diagnosis<'_>) -> GroupStats {
+    let base = &diagnosis.engine.base;
+    let path = &base.state().paths[&id];
+
+    let mut stats = group_stats(base.state(), path, base.time());
+    diagnosis.consumers.fill_consumers(base, id, &mut stats);
+    ages.fill_ages(base.state(), path, diagnosis.scan_limit, &mut stats);
+    stats
 }
 
 pub(crate) fn group(id: PathId, ages: &Ages, diagnosis: &Diagnosis<'_>) -> GroupView {
@@ -20,10 +31,8 @@ pub(crate) fn group(id: PathId, ages: &Ages, diagnosis: &Diagnosis<'_>) -> Group
     let path = &state.paths[&id];
     let waiting = diagnosis.group_view(id);
 
-    let mut stats = group_stats(state, path, engine.base.time());
+    let mut stats = live_stats(id, ages, diagnosis);
     stats.waiting_by = waiting.iter().map(|wait| (wait.reason.clone(), wait.partitions)).collect();
-    consumers.fill_consumers(&engine.base, id, &mut stats);
-    ages.fill_ages(state, path, lease_scan_limit(std::iter::once(&*state.topics[&path.topic])), &mut stats);
     let value =
         |setting| if setting == Setting::Fair { path.settings.is_fair().into() } else { path.settings.get(setting) };
     let settings = Setting::ALL
@@ -36,8 +45,11 @@ pub(crate) fn group(id: PathId, ages: &Ages, diagnosis: &Diagnosis<'_>) -> Group
         .members
         .iter()
         .filter(|(_, member)| member.terms.role.is_consumer())
-        .map(|(id, member)| MemberView {
-            member: format!("{:016x}", id.get()),
+        .map(|(member_id, member)| MemberView {
+            member: format!("{:016x}", member_id.get()),
+            protocol: consumers
+                .session_of(id, *member_id)
+                .and_then(|session| Some(session.client.as_ref()?.protocol.clone())),
             held_messages: member.held_messages,
             held_bytes: member.held_bytes,
         })

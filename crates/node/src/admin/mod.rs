@@ -4,10 +4,12 @@ pub(crate) mod ages;
 pub(crate) mod backups;
 pub(crate) mod catalog;
 pub(crate) mod changes;
+pub(crate) mod findings;
 pub(crate) mod group_load;
 pub(crate) mod group_view;
 pub(crate) mod groups;
 pub(crate) mod jobs;
+pub(crate) mod oldest_leases;
 pub(crate) mod operations;
 pub(crate) mod overviews;
 pub(crate) mod queries;
@@ -19,6 +21,7 @@ use std::collections::BTreeMap;
 use mortarmq_types::PathId;
 
 use crate::admin::ages::Ages;
+use crate::admin::oldest_leases::OldestLeases;
 use crate::admin::queries::PendingRead;
 
 /// Admin state that outlives a leadership.
@@ -32,4 +35,5 @@ pub(crate) struct Admin {
     seeking: BTreeMap<u64, (u64, PathId)>,
     pub(crate) waiters: jobs::JobWaiters,
     pub(crate) ages: Ages,
+    pub(crate) oldest_leases: OldestLeases,
 }

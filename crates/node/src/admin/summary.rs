@@ -3,29 +3,31 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use mortarmq_admin_api::{StalledGroup, SummaryView, TopicOrder, TopicRow, TopicTotals};
+use mortarmq_admin_api::{StalledGroup, SummaryView, TopicActivity, TopicOrder, TopicRow, TopicTotals};
 use mortarmq_calls::TopicSelection;
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
-use mortarmq_shard::names::{is_reserved, lower_case_name, source_name};
+use mortarmq_shard::names::{is_reserved, source_name, unqualified};
 use mortarmq_shard::{State, Topic};
-use mortarmq_types::Cause;
+use mortarmq_types::{Cause, TopicIncarnation};
 
+use crate::admin::ages::Ages;
+use crate::admin::group_view::live_stats;
 use crate::api::views::{links, topics};
 use crate::consume::Consumers;
 use crate::engine::Engine;
 use crate::waiting::{Diagnosis, WaitReason, lease_scan_limit};
 
-pub(crate) fn view(engine: &Engine, consumers: &Consumers, selection: &TopicSelection) -> SummaryView {
+pub(crate) fn view(engine: &Engine, consumers: &Consumers, ages: &Ages, selection: &TopicSelection) -> SummaryView {
     let state = engine.base.state();
     let diagnosis = Diagnosis::new(engine, consumers, lease_scan_limit(state.topics.values().map(|topic| &**topic)));
-    let search = selection.search.to_ascii_lowercase();
+    let search = selection.search.to_lowercase();
     let dead_letter_topics: BTreeMap<&str, _> =
         state.names.iter().filter_map(|(name, id)| Some((source_name(name)?, &state.topics[id]))).collect();
     let mut summary = SummaryView::default();
     let mut rows = Vec::new();
     for (name, id) in &state.names {
         let is_visible = selection.visible.as_ref().is_none_or(|visible| visible.contains(id));
-        if is_reserved(name) || !is_visible || !lower_case_name(name).contains(&search) {
+        if is_reserved(name) || !is_visible || !is_found(&state.topics[id].name, &search) {
             continue;
         }
         let topic = &*state.topics[id];
@@ -46,17 +48,44 @@ pub(crate) fn view(engine: &Engine, consumers: &Consumers, selection: &TopicSele
         summary.unbalanced.truncate(UNBALANCED_MAX);
         summary.topic_count += 1;
         summary.totals += totals;
-        rows.push((topic, totals));
+        rows.push((*id, totals));
     }
     // The sort is stable, so ties stay in name order.
     rows.sort_by_key(|(_, totals)| rank(selection.order, totals));
-    let row = |(topic, totals): (&Topic, TopicTotals)| TopicRow {
-        topic: topic.name.clone(),
-        partitions: u16::try_from(topic.partitions.len()).expect("at most 1024 partitions"),
+    let row = |(id, totals): (TopicIncarnation, TopicTotals)| TopicRow {
+        topic: state.topics[&id].name.clone(),
+        partitions: u16::try_from(state.topics[&id].partitions.len()).expect("at most 1024 partitions"),
         totals,
+        activity: Some(activity(id, totals.unread, ages, &diagnosis)),
     };
     summary.topics = rows.into_iter().skip(selection.offset).take(selection.limit).map(row).collect();
     summary
+}
+
+/// Whether a name contains a text in lower case, as it is stored or as an AMQP client wrote it.
+fn is_found(name: &str, search: &str) -> bool {
+    let as_written = || Some(String::from_utf8_lossy(&unqualified(name)?).to_lowercase());
+    search.is_empty()
+        || name.to_ascii_lowercase().contains(search)
+        || as_written().is_some_and(|it| it.contains(search))
+}
+
+fn activity(id: TopicIncarnation, unread: u64, ages: &Ages, diagnosis: &Diagnosis<'_>) -> TopicActivity {
+    let state = diagnosis.engine.base.state();
+    let oldest_ready_s = if unread > 0 { ages.oldest_unread_s(state, id) } else { 0 };
+
+    let mut activity = TopicActivity { ready: unread, oldest_ready_s, ..TopicActivity::default() };
+    for group in state.topics[&id].paths.values().map(|id| live_stats(*id, ages, diagnosis)) {
+        activity.consumers += group.consumers.unwrap_or(0);
+        activity.ready += group.ready();
+        activity.in_flight += group.in_flight;
+        activity.scheduled += group.scheduled;
+        activity.paused_groups += u64::from(group.paused);
+        if group.ready() > 0 {
+            activity.oldest_ready_s = activity.oldest_ready_s.max(group.oldest_ready_s);
+        }
+    }
+    activity
 }
 
 /// Adds the summary of another shard.

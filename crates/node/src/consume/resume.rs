@@ -89,6 +89,7 @@ impl Consumers {
         session.set_messages(u32::from(resume.credit_messages), resume.credit_messages == u16::MAX);
         session.set_bytes(u64::from(resume.credit_bytes), resume.credit_bytes == u32::MAX);
         session.follow(&settings);
+        self.dispatch_mut().sessions.set_priority(key, resume.priority);
         engine.connections.subscribe(to.address, resume.subscription, key);
         self.wake_path(path);
 

@@ -31,6 +31,8 @@ pub(crate) type SessionKey = (PathId, MemberId);
 pub(crate) struct Sessions {
     all: BTreeMap<SessionKey, Session>,
     by_deadline: BTreeSet<(MonotonicTime, SessionKey)>,
+    /// The priorities other than 0, which few consumers have.
+    priorities: BTreeMap<SessionKey, i32>,
     /// The total time during which no heartbeat could be received.
     extended_ms: u64,
 }
@@ -69,6 +71,7 @@ impl Sessions {
     }
 
     pub(crate) fn close(&mut self, key: SessionKey) {
+        self.priorities.remove(&key);
         if let Some(session) = self.all.remove(&key) {
             self.by_deadline.remove(&(session.deadline, key));
         }
@@ -84,6 +87,20 @@ impl Sessions {
 
     pub(crate) fn len(&self) -> usize {
         self.all.len()
+    }
+
+    pub(crate) fn set_priority(&mut self, key: SessionKey, priority: i32) {
+        if priority != 0 {
+            self.priorities.insert(key, priority);
+        }
+    }
+
+    pub(crate) fn priority(&self, key: SessionKey) -> i32 {
+        self.priorities.get(&key).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn has_priorities(&self, path: PathId) -> bool {
+        self.priorities.range((path, MemberId::ZERO)..=(path, MemberId::MAX)).next().is_some()
     }
 
     /// The sessions of one path that messages can be pushed to.

@@ -146,6 +146,17 @@ impl Consumers {
         stats.state = String::from(if consumers == 0 { "empty" } else { "active" });
     }
 
+    /// The name of a lease's holder, unless it uses the wire protocol or has not polled this leader yet.
+    pub(crate) fn worker_of(&self, id: PathId, partition: Partition, holder: MemberId) -> Option<WorkerName> {
+        if let Some(session) = self.session_of(id, holder) {
+            return session.client.as_deref().cloned();
+        }
+
+        let mut workers = self.dispatch.as_ref()?.workers.names.range((id, 0)..=(id, u64::MAX));
+        let (_, activity) = workers.find(|(_, activity)| activity.holders.contains_key(&(holder, partition)))?;
+        Some(activity.name.clone())
+    }
+
     /// The workers of a group that hold the most leases.
     pub(crate) fn worker_views(&self, base: &Base, id: PathId) -> Vec<WorkerView> {
         let mut tallies = self.tally_workers(base, id);

@@ -89,6 +89,7 @@ fn add(all: &mut QueryResponse, more: QueryResponse) {
         (QueryResponse::Stats(all), QueryResponse::Stats(more)) => add_stats(all, more),
         (QueryResponse::Balance(all), QueryResponse::Balance(more)) => add_balance(all, more),
         (QueryResponse::Summary(all), QueryResponse::Summary(more)) => summary::add(all, more),
+        (QueryResponse::Findings(all), QueryResponse::Findings(more)) => all.add(more),
         (QueryResponse::Schedules(all), QueryResponse::Schedules(more)) => {
             all.schedules.extend(more.schedules);
             all.next = all.next.take().into_iter().chain(more.next).min();

@@ -7,7 +7,7 @@ use mortarmq_types::{Mutant, NodeId};
 
 use crate::admin::jobs::{Timing, job_summaries, list_jobs, maybe_canceled};
 use crate::admin::queries::{PendingRead, Requester, ResponseKind};
-use crate::admin::{group_load, group_view, summary};
+use crate::admin::{findings, group_load, group_view, summary};
 use crate::api::config::Now;
 use crate::api::output::ReadResult;
 use crate::api::reply::Response;
@@ -135,39 +135,36 @@ impl Node {
         };
 
         let response = match query {
-            Query::Stats { .. } => {
-                QueryResponse::Stats(admin.stats(engine, consumers, publisher, topic, requester.freshness))
-            }
-            Query::Balance { topic } => QueryResponse::Balance(balance::view(state, topic.as_deref(), base.time())),
-            Query::Summary(selection) => QueryResponse::Summary(summary::view(engine, consumers, selection)),
-            Query::Topics => QueryResponse::Topics(topics::list(state)),
-            Query::Exchanges { names } => QueryResponse::Exchanges(exchanges::describe(state, names)),
-            Query::Schedules(selection) => QueryResponse::Schedules(publisher.list_schedules(base, selection)),
-            Query::Topic { .. } => QueryResponse::Topic(topics::describe(state, named().0, named().1, leader)),
+            Query::Stats { .. } => admin.stats(engine, consumers, publisher, topic, requester.freshness).into(),
+            Query::Balance { topic } => balance::view(state, topic.as_deref(), base.time()).into(),
+            Query::Summary(selection) => summary::view(engine, consumers, &admin.ages, selection).into(),
+            Query::Findings { visible } => findings::view(engine, consumers, admin, visible.as_ref()).into(),
+            Query::Topics => topics::list(state).into(),
+            Query::Exchanges { names } => exchanges::describe(state, names).into(),
+            Query::Schedules(selection) => publisher.list_schedules(base, selection).into(),
+            Query::Topic { .. } => topics::describe(state, named().0, named().1, leader).into(),
             Query::Groups { .. } => {
                 let diagnosis = Diagnosis::for_topic(engine, consumers, named().1);
-                QueryResponse::Groups(group_view::view(named().1, &admin.ages, &diagnosis))
+                group_view::view(named().1, &admin.ages, &diagnosis).into()
             }
-            Query::Demand { group, .. } => {
-                QueryResponse::Demand(group_load::demand(base, named().1, group, requester.freshness)?)
-            }
-            Query::Keys { group, .. } => QueryResponse::Keys(group_load::keys(state, named().1, group)?),
-            Query::Children { .. } => QueryResponse::Children(links::children(state, named().0, named().1)),
-            Query::Queue { .. } => QueryResponse::Queue(queue::view(state, named().0, named().1)),
-            Query::DeadLetterProgress { .. } => QueryResponse::DeadLetterProgress(redrives.progress(state, named().0)),
-            Query::Defaults => QueryResponse::Defaults(defaults::view(state)),
-            Query::Leader => QueryResponse::Leader(leader_view(engine)),
-            Query::Nodes => QueryResponse::Nodes(cluster.cluster_view(base)),
+            Query::Demand { group, .. } => group_load::demand(base, named().1, group, requester.freshness)?.into(),
+            Query::Keys { group, .. } => group_load::keys(state, named().1, group)?.into(),
+            Query::Children { .. } => links::children(state, named().0, named().1).into(),
+            Query::Queue { .. } => queue::view(state, named().0, named().1).into(),
+            Query::DeadLetterProgress { .. } => redrives.progress(state, named().0).into(),
+            Query::Defaults => defaults::view(state).into(),
+            Query::Leader => leader_view(engine).into(),
+            Query::Nodes => cluster.cluster_view(base).into(),
             Query::Shards => QueryResponse::Shards(ShardsView {
                 moves: outgoing_moves.views(state),
                 ..shards::view(engine, cluster)
             }),
-            Query::Loads => QueryResponse::Loads(plans::loads(state)),
-            Query::Family(_) => QueryResponse::Family(topics::family(state, named().0)),
-            Query::FamilySize(key) => QueryResponse::Move(MoveResponse::Size(family_size(state, key))),
-            Query::LooseTies => QueryResponse::Move(MoveResponse::LooseTies(forwarder.loose_ties(state))),
+            Query::Loads => plans::loads(state).into(),
+            Query::Family(_) => topics::family(state, named().0).into(),
+            Query::FamilySize(key) => MoveResponse::Size(family_size(state, key)).into(),
+            Query::LooseTies => MoveResponse::LooseTies(forwarder.loose_ties(state)).into(),
             Query::Metadata { names } => {
-                QueryResponse::Metadata(metadata::view(state, base.config.node_id, base.reported_epoch(), names))
+                metadata::view(state, base.config.node_id, base.reported_epoch(), names).into()
             }
             Query::Overview { since, waits } => {
                 let waits = *waits && requester.freshness == Freshness::Confirmed;

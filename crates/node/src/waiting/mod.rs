@@ -27,7 +27,7 @@ use crate::engine::Engine;
 pub struct Diagnosis<'a> {
     pub(crate) engine: &'a Engine,
     pub(crate) consumers: &'a Consumers,
-    scan_limit: usize,
+    pub(crate) scan_limit: usize,
     /// The reason why the node leases nothing to any group.
     outage: Option<WaitReason>,
     pulls: BTreeSet<(PathId, MemberId)>,

@@ -200,8 +200,10 @@ fn remedy(wait: &Wait, topic: &str, group: &str) -> Option<String> {
         WaitReason::Priority => "add consumers, or cancel the message and publish it with a higher priority".into(),
         WaitReason::NoConsumer => "start a consumer".into(),
         WaitReason::Disconnected | WaitReason::SlowConsumer => "check that consumer and its network".into(),
-        WaitReason::NoCredit => "settle messages, add consumers, or raise their credit_count or credit_bytes".into(),
-        WaitReason::Isolation | WaitReason::NotPolling => "check for stuck handlers, or add consumers".into(),
+        WaitReason::NoCredit => {
+            "add consumers, or raise their credit: credit_count and credit_bytes, or the prefetch count of basic.qos".into()
+        }
+        WaitReason::Isolation | WaitReason::NotPolling => "add consumers".into(),
         WaitReason::Moving | WaitReason::Handover | WaitReason::Backoff | WaitReason::Delayed | WaitReason::Leased => {
             return None;
         }

@@ -34,6 +34,7 @@ impl Lane {
             credit_messages,
             credit_bytes: MemberRequest::CREDIT_BYTES,
             client: Some(client),
+            priority: request.priority(),
             ..Resume::default()
         };
         self.subscriptions.insert(subscription, Subscription::resumable(Box::new(resume), self.sent));

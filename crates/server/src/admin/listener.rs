@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use mortarmq_service::connection::Registration;
 use mortarmq_transport::linger_for;
 use mortarmq_transport::{Stream, TlsFault};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
@@ -42,8 +43,8 @@ impl axum::serve::Listener for AdminListener {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (AdminStream, SocketAddr) {
-        let Accepted { stream, remote, permit, .. } = self.listener.accept().await;
-        (AdminStream::new(stream, self.timeouts, permit), remote)
+        let Accepted { stream, remote, registration, permit, .. } = self.listener.accept().await;
+        (AdminStream::new(stream, self.timeouts, registration, permit), remote)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -106,11 +107,12 @@ pub(crate) struct AdminStream {
     exemption: TimeoutExemption,
     timer: Pin<Box<Sleep>>,
     read_limit: ReadLimit,
+    pub(super) registration: Registration,
     _permit: ConnectionPermit,
 }
 
 impl AdminStream {
-    fn new(stream: Stream, timeouts: IdleTimeouts, permit: ConnectionPermit) -> Self {
+    fn new(stream: Stream, timeouts: IdleTimeouts, registration: Registration, permit: ConnectionPermit) -> Self {
         let timer = Box::pin(sleep(timeouts.first));
         let (phase, exemption) = (Phase::Idle, TimeoutExemption::default());
         Self {
@@ -121,6 +123,7 @@ impl AdminStream {
             exemption,
             timer,
             read_limit: ReadLimit::default(),
+            registration,
             _permit: permit,
         }
     }
@@ -281,7 +284,7 @@ mod tests {
         let address = listener.local_addr().expect("an address");
         let listener = Listener::new(listener, ListenerKind::Admin, None, 1, ListenerMeters::default());
         let (peer, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
-        (AdminStream::new(accepted.stream, timeouts, accepted.permit), peer.expect("connected"))
+        (AdminStream::new(accepted.stream, timeouts, accepted.registration, accepted.permit), peer.expect("connected"))
     }
 
     const LONG_TIMEOUTS: IdleTimeouts = IdleTimeouts { first: LONG, request: LONG, stall: LONG, idle: LONG };

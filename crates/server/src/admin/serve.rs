@@ -49,6 +49,7 @@ impl HttpServer {
             (TowerToHyperService::new(self.router.clone()), stream.exemption(), stream.progress());
         let Self { hosts, stopping, is_long_running, .. } = &self;
         let (router, exemption, progress) = (&router, &exemption, &progress);
+        let registration = &stream.registration.clone();
         let has_unread_body = &AtomicBool::new(false);
         let respond = |mut request: Request<Incoming>| {
             // hyper may read the body before it first polls the future.
@@ -56,6 +57,7 @@ impl HttpServer {
             async move {
                 request.extensions_mut().insert(ClientAddress(peer.ip().to_canonical()));
                 request.extensions_mut().insert(ClientPort(peer.port()));
+                request.extensions_mut().insert(registration.clone());
                 exemption.set(is_long_running(&request));
                 let host = hosts.check(&request);
                 // The body of a rejected request stays unread, so its connection cannot be reused.
@@ -75,8 +77,15 @@ impl HttpServer {
         // The stream has its own timeouts.
         let mut builder = http1::Builder::new();
         builder.header_read_timeout(None).max_buf_size(BUFFER_BYTES_MAX);
-        if let Err(error) = builder.serve_connection(TokioIo::new(&mut stream), service_fn(respond)).await {
-            tracing::debug!(%error, "HTTP connection failed");
+        let connection = builder.serve_connection(TokioIo::new(&mut stream), service_fn(respond));
+        tokio::select! {
+            biased;
+            ended = connection => {
+                if let Err(error) = ended {
+                    tracing::debug!(%error, "HTTP connection failed");
+                }
+            }
+            () = registration.close_requested() => return,
         }
 
         if has_unread_body.load(Ordering::Relaxed) && !*stopping.borrow() {

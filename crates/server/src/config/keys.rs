@@ -181,6 +181,12 @@ pub const KEYS: &[Key] = &[
         "Address for AMQP 0-9-1 (RabbitMQ) clients; `serve --dev` uses 127.0.0.1:5672 if that is free",
     ),
     ready(
+        "listen_management",
+        Kind::AddressOrOff,
+        "off",
+        "Address for the read-only part of RabbitMQ's management API; with AMQP, `serve --dev` uses 127.0.0.1:15672 if that is free",
+    ),
+    ready(
         "amqp_consumer_timeout_ms",
         Kind::Number(0, 31_536_000_000),
         "1800000",

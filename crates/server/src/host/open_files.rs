@@ -144,7 +144,7 @@ fn unreserved(limit: u64) -> u32 {
 /// |--:|---|
 /// | 336 | 224 open segment files, 32 fetched ones, 64 deleted ones whose space is being freed, 16 that a checkpoint syncs |
 /// | 32 | standard streams, the runtime, listeners, the journal, the scrub and directory scans |
-/// | 32 | 5 rejected connections on each of 6 listeners, and 2 spare |
+/// | 32 | 4 rejected connections on each of 7 listeners, and 4 spare |
 /// | 48 | 5 links and a DNS lookup for each of 8 peers |
 const RESERVED: u64 = 448;
 /// For each further replica: its segment files as above, its journal and its scrub.

@@ -17,6 +17,7 @@ pub(crate) fn check(config: &Config) -> Result<(), StartError> {
         ("listen_http", config.listen_http.filter(|_| config.is_listen_http_set)),
         ("listen_sqs", config.listen_sqs.filter(|_| config.is_listen_sqs_set)),
         ("listen_amqp", config.listen_amqp.filter(|_| config.is_listen_amqp_set)),
+        ("listen_management", config.listen_management.filter(|_| config.is_listen_management_set)),
         ("listen_peer", config.cluster.as_ref().map(|cluster| cluster.listen_peer)),
     ];
     let mut taken: Vec<(&str, SocketAddr)> = Vec::new();

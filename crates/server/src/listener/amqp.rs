@@ -13,7 +13,7 @@ use crate::runtime::threads::AbortOnPanic;
 pub(crate) async fn listen(listener: Listener, api: Arc<Api>, queue: Arc<Queue>, alive: mpsc::Sender<()>) {
     let _guard = AbortOnPanic;
     loop {
-        let Accepted { stream, remote, permit, .. } = tokio::select! {
+        let Accepted { stream, remote, registration, permit, .. } = tokio::select! {
             accepted = listener.accept() => accepted,
             () = queue.stop_requested() => return,
         };
@@ -22,7 +22,7 @@ pub(crate) async fn listen(listener: Listener, api: Arc<Api>, queue: Arc<Queue>,
         let alive = alive.clone();
         tokio::spawn(async move {
             let _guard = AbortOnPanic;
-            api.serve(stream, remote.ip()).await;
+            api.serve(stream, registration, remote.ip()).await;
             drop((permit, alive));
         });
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use mortarmq_native::{Api, FrameStream, Origins, Process};
 use mortarmq_node::NodeAddresses;
+use mortarmq_service::connection::Registration;
 use mortarmq_types::NodeId;
 use mortarmq_wire::{ErrorCode, Op};
 use tokio::sync::mpsc;
@@ -36,7 +37,7 @@ impl ClientHandler {
     pub(crate) async fn listen(self, listener: Listener, origins: Option<Arc<Origins>>, _alive: mpsc::Sender<()>) {
         let _guard = AbortOnPanic;
         loop {
-            let Accepted { stream, remote, local_ip, permit } = tokio::select! {
+            let Accepted { stream, remote, local_ip, registration, permit } = tokio::select! {
                 accepted = listener.accept() => accepted,
                 () = self.shared.queue.stop_requested() => return,
             };
@@ -48,19 +49,25 @@ impl ClientHandler {
             let handler = self.clone();
             tokio::spawn(async move {
                 let _guard = AbortOnPanic;
-                handler.serve(stream, remote.ip(), local_ip).await;
+                handler.serve(stream, registration, remote.ip(), local_ip).await;
                 drop(permit);
             });
         }
     }
 
     /// Serves a connection until it ends.
-    async fn serve(&self, stream: FrameStream, remote_ip: IpAddr, local_ip: Option<IpAddr>) {
+    async fn serve(
+        &self,
+        stream: FrameStream,
+        registration: Registration,
+        remote_ip: IpAddr,
+        local_ip: Option<IpAddr>,
+    ) {
         // The upgrade fails once the listener has shut down; drop the late connection.
         let Some(_alive) = self.alive.upgrade() else { return };
 
         self.shared.metrics.count_connection_opened();
-        let close = mortarmq_native::serve(Arc::clone(&self.api), stream, remote_ip, local_ip).await;
+        let close = mortarmq_native::serve(Arc::clone(&self.api), stream, registration, remote_ip, local_ip).await;
         self.shared.metrics.count_connection_closed();
         close.await;
     }

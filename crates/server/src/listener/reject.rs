@@ -69,7 +69,7 @@ fn response(kind: ListenerKind, limit: u32, request: &[u8]) -> Bytes {
         ListenerKind::Client => refusal_frame(ErrorCode::QuotaExceeded, &text).freeze(),
         ListenerKind::Amqp => mortarmq_amqp::connection::refusal_frame(&text).into(),
         ListenerKind::WebSocket => text_response(STATUS, &text).into(),
-        ListenerKind::Admin | ListenerKind::Http => {
+        ListenerKind::Admin | ListenerKind::Http | ListenerKind::Management => {
             let body = mortarmq_http::error_json(Failure::new(ErrorCode::ReadOnlyDegraded, text));
             http_response(STATUS, "content-type: application/json\r\nretry-after: 1", &body).into()
         }
@@ -81,7 +81,7 @@ fn response(kind: ListenerKind, limit: u32, request: &[u8]) -> Bytes {
 }
 
 /// The rejected connections that each listener keeps open. [`crate::host::open_files`] reserves their descriptors.
-const CONCURRENT_MAX: usize = 5;
+const CONCURRENT_MAX: usize = 4;
 /// Enough for the headers of an SDK.
 const REQUEST_BYTES: usize = 4096;
 const IO_TIME: Duration = Duration::from_secs(1);

@@ -29,6 +29,7 @@ fn group(name: &str, counters: [u64; 4], dropped_by: &[(&'static str, u64)]) -> 
         oldest_ready_s: 42,
         oldest_leased_s: 7,
         scheduled: 3,
+        retrying: 0,
         paused: false,
         full: false,
         waiting_by: BTreeMap::from([("no_credit".to_owned(), 1)]),

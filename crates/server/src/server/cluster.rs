@@ -115,6 +115,7 @@ impl Running {
         let identity = runtime.block_on(endpoint.identity(&RealDisk, &config.data_dir, &WaitReason::default()));
         identity.map_err(StartError::Bootstrap)?;
         endpoint.open(runtime, shared.inboxes.clone());
+        endpoint.share_registry(&shared.queue);
         self.addresses.peer = Some(endpoint.address);
         Ok(Some(endpoint.address))
     }

@@ -45,6 +45,10 @@ impl Listeners<'_> {
         let (sqs_listener, sqs) = self.bind_optional("listen_sqs", config.listen_sqs, fallback)?.unzip();
         let fallback = (!config.is_listen_amqp_set).then_some("AMQP is off; choose an address with --listen-amqp");
         let (amqp_listener, amqp) = self.bind_optional("listen_amqp", config.listen_amqp, fallback)?.unzip();
+        let fallback = (!config.is_listen_management_set)
+            .then_some("RabbitMQ's management API is off; choose an address with --listen-management");
+        let (management_listener, management) =
+            self.bind_optional("listen_management", config.listen_management, fallback)?.unzip();
 
         if let Some(listener) = amqp_listener {
             self.serve_amqp(listener, alive.clone());
@@ -60,9 +64,12 @@ impl Listeners<'_> {
         if let Some(listener) = sqs_listener {
             self.serve_sqs(listener);
         }
+        if let Some(listener) = management_listener {
+            self.serve_management(listener);
+        }
         self.serve_http(admin_listener, http_listener);
 
-        Ok(Addresses { client, ws, admin, http, sqs, amqp, peer: None })
+        Ok(Addresses { client, ws, admin, http, sqs, amqp, management, peer: None })
     }
 
     fn client_handler(&self, client_address: SocketAddr, alive: &mpsc::Sender<()>) -> ClientHandler {
@@ -135,6 +142,17 @@ impl Listeners<'_> {
         runtime.spawn(listener::amqp::listen(self.listener(socket, ListenerKind::Amqp), api, queue, alive));
     }
 
+    fn serve_management(&self, listener: TcpListener) {
+        let shared = &self.process.shared;
+        let server = HttpServer {
+            router: mortarmq_management::router(Arc::clone(&shared.queue)),
+            hosts: self.hosts(),
+            is_long_running: |_| false,
+            stopping: shared.stop.subscribe(),
+        };
+        self.serve(server, listener, ListenerKind::Management);
+    }
+
     fn hosts(&self) -> HostCheck {
         let Self { process, config, .. } = self;
         HostCheck::new(process.shared.queue.access(), &config.http_allowed_hosts).or_any(config.allow_anonymous)
@@ -152,7 +170,7 @@ impl Listeners<'_> {
         let listener = listener::Listener::new(socket, kind, self.certificates.acceptor(), limit, meters);
 
         self.process.machine.lenders.add(listener.slots());
-        listener
+        listener.listed_in(self.process.shared.queue.registry().clone(), self.config.node_id)
     }
 
     /// Binds an address unless it is off. With a `fallback`, a failure only logs a warning that ends with that text.

@@ -7,6 +7,7 @@
 mod bindings;
 mod check;
 mod route;
+mod visible;
 
 use std::collections::BTreeMap;
 
@@ -15,12 +16,13 @@ use mortarmq_calls::refusal::{failure, unexpected_response};
 use mortarmq_calls::{AdminOperation, CatalogChange, Failure, QueryResponse, exchange_view, queries};
 use mortarmq_shard::Refusal;
 use mortarmq_shard::command::ExchangeCommand;
-use mortarmq_shard::exchange::{ExchangeDefinition, ExchangeError, ExchangeSettings, ExchangeType};
+use mortarmq_shard::exchange::{Exchange, ExchangeDefinition, ExchangeError, ExchangeSettings, ExchangeType};
 use mortarmq_types::Position;
 use serde_json::json;
 
 pub use self::check::{check_binding, check_exchange};
 pub use self::route::RouteEntry;
+pub use self::visible::VisibleExchanges;
 use crate::access::Action;
 use crate::access::audit::Audit;
 use crate::access::login::Caller;
@@ -137,10 +139,7 @@ impl Queue {
             catalog = self.current_catalog().await?;
         }
 
-        Ok(catalog.exchanges.get(name).map(|exchange| DefinedExchange {
-            settings: exchange_view(&exchange.definition).definition(),
-            attributes: exchange.definition.attributes.clone(),
-        }))
+        Ok(catalog.exchanges.get(name).map(DefinedExchange::of))
     }
 
     /// Lists the exchanges on which the caller has a grant, by name.
@@ -230,10 +229,20 @@ impl Queue {
     }
 }
 
+impl DefinedExchange {
+    fn of(Exchange { definition, .. }: &Exchange) -> Self {
+        Self { settings: exchange_view(definition).definition(), attributes: definition.attributes.clone() }
+    }
+}
+
 impl Page {
+    pub(crate) fn limit(&self) -> usize {
+        self.size.clamp(1, PAGE_SIZE_MAX)
+    }
+
     /// Takes this page from the items that follow the token. Also returns whether more follow.
     fn cut<T>(&self, mut items: impl Iterator<Item = T>) -> (Vec<T>, bool) {
-        let taken = items.by_ref().take(self.size.clamp(1, PAGE_SIZE_MAX)).collect();
+        let taken = items.by_ref().take(self.limit()).collect();
         (taken, items.next().is_some())
     }
 }

@@ -42,7 +42,7 @@ impl Queue {
         let audit = Audit::from_operation(&caller.rights, &operation);
         let (position, mut response) = typed::<Box<JobResponse>>(self.run_operation(operation, audit).await?)?;
 
-        hide_texts(caller, &mut response);
+        hide_texts(caller, &self.catalog(), &mut response);
         Ok((position, *response))
     }
 

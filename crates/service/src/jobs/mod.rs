@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use mortarmq_calls::{Failure, JobAddress, JobResponse, QueryReply, queries};
+use mortarmq_shard::Catalog;
 use mortarmq_types::{Partition, Seq};
 
 pub use self::list::JobList;
@@ -55,7 +56,8 @@ fn address(stored: &Stored, (partition, seq): (Partition, Seq)) -> JobAddress {
 }
 
 /// Removes the texts of a job that the caller may not read. An error often quotes the message, but a result is meant for its producer.
-pub(crate) fn hide_texts(caller: &Caller, job: &mut JobResponse) {
+pub(crate) fn hide_texts(caller: &Caller, catalog: &Catalog, job: &mut JobResponse) {
+    job.view.worker.take_if(|_| !caller.manages(catalog, &job.view.topic));
     if caller.rights.may(Action::Consume, &job.view.topic) {
         return;
     }

@@ -38,7 +38,7 @@ impl Queue {
         caller.check_lock(&self.catalog(), &job.topic)?;
 
         if let Ok(response) = &mut reply.result {
-            hide_texts(caller, response);
+            hide_texts(caller, &self.catalog(), response);
         }
         Ok(reply)
     }

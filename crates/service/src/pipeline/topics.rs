@@ -21,6 +21,12 @@ pub(super) struct Topic {
 }
 
 impl Pipeline {
+    /// The name of a topic that a lookup or a declare has returned.
+    #[must_use]
+    pub fn topic_name(&self, topic: TopicIncarnation) -> Option<&str> {
+        self.topics.get(&topic).map(|topic| &*topic.name)
+    }
+
     /// Looks up topics, or all if `names` is empty. The reply omits those on which the caller has no grant.
     ///
     /// # Errors

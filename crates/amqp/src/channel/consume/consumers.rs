@@ -3,8 +3,10 @@
 use amq_protocol::protocol::AMQPClass;
 use amq_protocol::protocol::basic::{self, AMQPMethod};
 use amq_protocol::types::ShortString;
+use mortarmq_admin_api::ConsumerView;
 use mortarmq_calls::MemberAction;
 use mortarmq_shard::Role;
+use mortarmq_shard::queue::QUEUE_GROUP;
 
 use super::member::{Consumer, Member, Purpose};
 use super::members::Request;
@@ -40,14 +42,15 @@ impl<U: Upstream> Channel<U> {
             tag = format!("amq.ctag-{:016x}", self.upstream.random_id()?).into();
         }
         let is_direct_reply = method.queue.as_str() == REPLY_TO;
-        let consumer =
-            Consumer { tag, is_no_ack: method.no_ack, is_direct_reply, prefetch: self.prefetch.per_consumer };
+        let (arguments, ignored) = (Arguments::from(&method.arguments), &self.config.ignored_arguments);
+        let (prefetch, priority) = (self.prefetch.per_consumer, arguments.consumer_priority(ignored)?);
+        let consumer = Consumer { tag, is_no_ack: method.no_ack, is_direct_reply, prefetch, priority };
         self.check_consumer(&consumer)?;
 
         let new = NewConsumer {
             consumer,
             role: if method.exclusive { Role::Sole } else { Role::Consumer },
-            timeout_ms: Arguments::from(&method.arguments).consumer_timeout_ms(&self.config.ignored_arguments)?,
+            timeout_ms: arguments.consumer_timeout_ms(ignored)?,
             wants_reply: !method.nowait,
         };
         if new.consumer.is_direct_reply {
@@ -69,6 +72,10 @@ impl<U: Upstream> Channel<U> {
         mut queue: FoundQueue,
     ) -> Result<(), Exception> {
         let NewConsumer { consumer, role, timeout_ms, wants_reply } = new;
+        if let Some(reason) = queue.refuses_consumer_priorities.filter(|_| consumer.priority != 0) {
+            return Err(Exception::precondition_failed(format_args!("invalid arg 'x-priority': {reason}")));
+        }
+
         let credit = if consumer.is_no_ack { CREDIT_MAX } else { self.credit(&consumer) };
         queue.consumer_timeout_ms = timeout_ms.or(queue.consumer_timeout_ms);
         let member = Member::new(self.upstream.random_id()?, name, queue, Purpose::Consumer(consumer));
@@ -114,6 +121,23 @@ impl<U: Upstream> Channel<U> {
         }
         self.step = Some(Step::Reply(AMQPClass::Basic(AMQPMethod::QosOk(basic::QosOk {}))));
         Ok(())
+    }
+
+    /// Its consumers, for operators.
+    pub(crate) fn consumer_views(&self) -> impl Iterator<Item = ConsumerView> {
+        self.members.consumers().filter_map(|(subscription, consumer)| {
+            let member = self.members.get(subscription)?;
+            let limit = Some(self.credit(consumer)).filter(|credit| *credit < CREDIT_MAX && !consumer.is_no_ack);
+            Some(ConsumerView {
+                topic: member.queue.name.clone(),
+                group: QUEUE_GROUP.to_owned(),
+                member: format!("{:016x}", member.id.get()),
+                channel: Some(self.number),
+                tag: Some(consumer.tag.to_string()),
+                prefetch: Some(limit.unwrap_or(0)),
+                priority: Some(consumer.priority),
+            })
+        })
     }
 
     fn retire(&mut self, subscription: u16) {

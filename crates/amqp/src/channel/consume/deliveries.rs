@@ -71,6 +71,10 @@ impl Deliveries {
         self.timeout_at.filter(|due| *due < MonotonicTime::MAX).into_iter().chain(self.extend_at).min()
     }
 
+    pub(in crate::channel) fn unsettled_count(&self) -> usize {
+        self.unacked.len() + self.staged.len()
+    }
+
     pub(super) const fn next_tag(&self) -> u64 {
         self.last_tag + 1
     }

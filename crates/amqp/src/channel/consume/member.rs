@@ -44,6 +44,7 @@ pub(super) struct Consumer {
     pub(super) is_direct_reply: bool,
     /// The limit per consumer when it started; 0 for none.
     pub(super) prefetch: u16,
+    pub(super) priority: i32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -43,8 +43,9 @@ impl<U: Upstream> Channel<U> {
     fn join(&mut self, mut member: Member, role: Role, credit_messages: u16) -> Result<(), Exception> {
         member.timeout_ms = member.queue.consumer_timeout_ms.unwrap_or(self.config.consumer_timeout_ms);
 
-        let terms = member.terms(role);
-        self.members.join(member, MemberAction::Join { terms, credit_messages, client: self.config.client.clone() })
+        let (terms, client) = (member.terms(role), self.config.client.clone());
+        let priority = member.consumer().map_or(0, |consumer| consumer.priority);
+        self.members.join(member, MemberAction::Join { terms, credit_messages, client, priority })
     }
 
     pub(super) fn handle_deliveries(&mut self, subscription: u16, deliveries: Vec<Delivery>) {

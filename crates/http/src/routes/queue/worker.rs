@@ -2,9 +2,11 @@
 
 use axum::http::HeaderMap;
 use axum::http::header::USER_AGENT;
+use axum::http::request::Parts;
 use mortarmq_admin_api::WorkerName;
 use mortarmq_calls::Worker;
 use mortarmq_service::Caller;
+use mortarmq_service::connection::Registration;
 
 /// The request extension with which the driver names the client's port.
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +29,13 @@ pub fn identify_worker(protocol: &str, caller: &Caller, headers: &HeaderMap, por
         client: client[..client.floor_char_boundary(CLIENT_BYTES_MAX)].to_owned(),
     };
     Worker { name, port: if is_unique { 0 } else { port.map_or(0, |port| port.0) } }
+}
+
+/// Names a request's connection after its sender, unless an earlier request has.
+pub fn identify_connection(caller: &Caller, parts: &Parts) {
+    if let Some(connection) = parts.extensions.get::<Registration>() {
+        connection.identify(caller.rights.name(), || identify_worker("", caller, &parts.headers, None).name.client);
+    }
 }
 
 /// Enough for a product, a host name and a process id.

@@ -18,13 +18,13 @@ pub(super) fn examine(args: &AdminArgs) -> Result<Vec<Row>, Failure> {
     let without_data =
         if broker.peers.iter().any(is_cut_off) { super::shards::nodes_without_data(&admin) } else { Vec::new() };
     rows.extend(cluster::examine(&broker, &without_data));
-    rows.extend(super::shards::examine(&admin, &without_data));
+    rows.extend(super::shards::examine(&admin));
     rows.extend(super::zones::examine(&admin, &broker));
     rows.extend(by_metrics(&Scrape::new(admin.text(METRICS)?.1)));
     rows.extend(super::settings::examine(&admin));
     rows.extend(super::retention::examine(&admin));
     rows.extend(super::schedules::examine(&admin));
-    rows.extend(super::waiting::examine(&admin));
+    rows.extend(super::findings::examine(&admin));
     rows.extend(super::queues::examine(&admin));
     rows.extend(broker.certificates.iter().map(super::certificates::in_use));
     Ok(rows)

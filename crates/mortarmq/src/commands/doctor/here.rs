@@ -35,7 +35,15 @@ pub(super) fn examine(file: Option<&Path>, data_dir: Option<&Path>) -> Result<Ve
         Err(error @ ConfigError::NotLoopback { .. }) => {
             let row = Row::finding("access", error.to_string(), "mortarmq init mortarmq-safe.toml");
             // Run the remaining checks anyway, with loopback listeners.
-            let here = ["listen_client", "listen_admin", "listen_ws", "listen_http", "listen_sqs", "listen_amqp"];
+            let here = [
+                "listen_client",
+                "listen_admin",
+                "listen_ws",
+                "listen_http",
+                "listen_sqs",
+                "listen_amqp",
+                "listen_management",
+            ];
             let here = here.map(|key| (key.to_owned(), "127.0.0.1:0".to_owned()));
             let (config, _) = serve::load(file, flags.into_iter().chain(here).collect())?;
             (config, row)
@@ -52,7 +60,10 @@ pub(super) fn examine(file: Option<&Path>, data_dir: Option<&Path>) -> Result<Ve
 
 fn who_may(config: &Config) -> Row {
     const CHECK: &str = "access";
-    let optional = [config.listen_ws, config.listen_http, config.listen_sqs, config.listen_amqp].into_iter().flatten();
+    let optional =
+        [config.listen_ws, config.listen_http, config.listen_sqs, config.listen_amqp, config.listen_management]
+            .into_iter()
+            .flatten();
     let mut addresses = optional.chain([config.listen_client, config.listen_admin]);
     let is_reached = addresses.any(|address| !address.ip().to_canonical().is_loopback());
     match (is_reached, !config.requires_credentials(), config.tls.is_some()) {

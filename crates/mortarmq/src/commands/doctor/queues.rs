@@ -1,13 +1,13 @@
-//! Finds work that will not move by itself: a full queue without a consumer, dead letters that their exchange has not taken,
-//! a key whose first message never succeeds, and a backlog without keys under `keep_latest`.
+//! Finds the mistakes that take several requests to see: a key whose first message never succeeds, and a backlog without keys
+//! under `keep_latest`.
 
-use mortarmq_admin_api::{GroupStats, GroupView, JobView, KeysView, TopicView, group_set_command, total_backoff_ms};
+use mortarmq_admin_api::{GroupStats, GroupView, JobView, KeysView, group_set_command, total_backoff_ms};
 use mortarmq_wire::ErrorCode;
 
 use super::Row;
 use crate::admin::{Admin, Route};
 use crate::errors::Failure;
-use crate::output::{grouped, shell_word};
+use crate::output::shell_word;
 
 /// One finding for each such group and cause.
 pub(super) fn examine(admin: &Admin) -> Vec<Row> {
@@ -18,9 +18,7 @@ fn findings(admin: &Admin) -> Result<Vec<Row>, Failure> {
     let mut rows = Vec::new();
     for topic in admin.stats(None)?.topics {
         for group in &topic.groups {
-            rows.extend(abandoned(&topic.topic, group));
-
-            for check in [unforwarded, failing_key, keyless_backlog] {
+            for check in [failing_key, keyless_backlog] {
                 match check(admin, &topic.topic, group) {
                     Err(failure)
                         if matches!(failure.code(), Some(ErrorCode::UnknownTopic | ErrorCode::UnknownGroup)) => {}
@@ -30,33 +28,6 @@ fn findings(admin: &Admin) -> Result<Vec<Row>, Failure> {
         }
     }
     Ok(rows)
-}
-
-fn abandoned(topic: &str, group: &GroupStats) -> Option<Row> {
-    let detail = format!("{topic}/{}: it is full and has no consumer, so the topic refuses messages", group.group);
-    let command =
-        format!("mortarmq topics describe {}      (start a consumer, or raise the limit)", shell_word(topic.as_ref()));
-    (group.full && group.waiting_by.contains_key("no_consumer")).then(|| Row::finding(CHECK, detail, command))
-}
-
-fn unforwarded(admin: &Admin, topic: &str, group: &GroupStats) -> Result<Option<Row>, Failure> {
-    let stays = group.group == "default" && group.depth > 0 && group.oldest_ready_s >= FORWARDED_WITHIN_S;
-    let Some(source) = topic.strip_prefix("$dlq.").filter(|_| stays) else { return Ok(None) };
-
-    let view: TopicView = admin.get(Route { path: &["v1", "topics", source], query: &[] })?;
-    let Some(exchange) = view.settings.get("dead_letter_exchange").and_then(|name| name.as_str()) else {
-        return Ok(None);
-    };
-
-    let detail = format!(
-        "{source}: {} dead letters stay on disk: the exchange {exchange:?} has no topic that takes them, or they would cycle",
-        grouped(group.depth)
-    );
-    let command = format!(
-        "mortarmq dlq list {}      (add a binding and redrive them, or purge them)",
-        shell_word(source.as_ref())
-    );
-    Ok(Some(Row::finding(CHECK, detail, command)))
 }
 
 fn failing_key(admin: &Admin, topic: &str, group: &GroupStats) -> Result<Option<Row>, Failure> {
@@ -105,6 +76,4 @@ fn keyless_backlog(admin: &Admin, topic: &str, group: &GroupStats) -> Result<Opt
 }
 
 const CHECK: &str = "queues";
-/// A dead letter that is older has been passed by the forwarder.
-const FORWARDED_WITHIN_S: u64 = 2;
 const FAILING_MS: u64 = 3_600_000;

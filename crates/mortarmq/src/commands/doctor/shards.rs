@@ -1,4 +1,4 @@
-//! Checks that every shard has its replicas, and that no family keeps the shards from sharing the load.
+//! Checks that every shard has a leader, and that no family keeps the shards from sharing the load.
 
 use mortarmq_admin_api::{NodeList, PlanSteps, RebalanceRequest, ShardView, ShardsView};
 
@@ -14,14 +14,14 @@ pub(super) fn nodes_without_data(admin: &Admin) -> Vec<u16> {
 }
 
 /// Returns no rows for a cluster with one shard.
-pub(super) fn examine(admin: &Admin, without_data: &[u16]) -> Vec<Row> {
+pub(super) fn examine(admin: &Admin) -> Vec<Row> {
     let view: ShardsView = admin.get(Route { path: &["v1", "cluster", "shards"], query: &[] }).unwrap_or_default();
     if view.shards.len() < 2 {
         return Vec::new();
     }
 
-    let mut rows: Vec<_> = view.shards.iter().filter_map(|shard| replicas(shard, without_data)).collect();
-    if rows.is_empty() {
+    let mut rows: Vec<_> = view.shards.iter().filter(|shard| shard.leader_id.is_none()).map(leaderless).collect();
+    if rows.is_empty() && view.shards.iter().all(|shard| shard.missing_replicas == 0) {
         rows.push(Row::ok(CHECK, format!("all {} shards have their replicas", view.shards.len())));
     }
     if view.shards.iter().all(|shard| shard.leader_id.is_some()) {
@@ -30,34 +30,9 @@ pub(super) fn examine(admin: &Admin, without_data: &[u16]) -> Vec<Row> {
     rows
 }
 
-fn replicas(shard: &ShardView, without_data: &[u16]) -> Option<Row> {
-    let ShardView { id, wanted_replicas: wanted, missing_replicas: missing, .. } = shard;
-    if shard.leader_id.is_none() {
-        let command = "mortarmq shards list      (start its nodes; see RB-9 in docs/operating/runbooks)";
-        return Some(Row::finding(CHECK, format!("shard {id} has no leader"), command));
-    }
-
-    let (cause, command) = match (shard.down.first(), shard.joining.first()) {
-        _ if *missing == 0 => return None,
-        (Some(node), _) if without_data.contains(node) => {
-            (format!("node {node} has lost its data"), format!("mortarmq members readmit {node}"))
-        }
-        (Some(node), _) => {
-            let command = if *id == 0 { "members replace".to_owned() } else { format!("shards move {id}") };
-            (
-                format!("the one on node {node} does not work"),
-                format!("mortarmq {command} {node} NODE      (unless node {node} is about to return)"),
-            )
-        }
-        (None, Some(node)) => {
-            (format!("the one on node {node} has yet to catch up"), "mortarmq shards list".to_owned())
-        }
-        (None, None) => (
-            "no running node has room for another".to_owned(),
-            "mortarmq members add ID --no-replica      (or free disk space, or remove a shard)".to_owned(),
-        ),
-    };
-    Some(Row::finding(CHECK, format!("shard {id} has {} of {wanted} replicas: {cause}", wanted - missing), command))
+fn leaderless(shard: &ShardView) -> Row {
+    let command = "mortarmq shards list      (start its nodes; see RB-9 in docs/operating/runbooks)";
+    Row::finding(CHECK, format!("shard {} has no leader", shard.id), command)
 }
 
 /// Returns no rows for a caller who is no admin.

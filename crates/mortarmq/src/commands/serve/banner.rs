@@ -34,7 +34,7 @@ fn banner(config: &Config, running: &Running) -> String {
     } else {
         format!("recovered {} messages in {:.1} s", grouped(recovery.messages), recovery.seconds)
     };
-    let Addresses { client, http, sqs, amqp, ws, admin, peer } = running.addresses();
+    let Addresses { client, http, sqs, amqp, management, ws, admin, peer } = running.addresses();
     let port = client.port();
     let server = match client.ip() {
         _ if port == session::DEFAULT_CLIENT_PORT => String::new(),
@@ -61,6 +61,7 @@ fn banner(config: &Config, running: &Running) -> String {
     let sqs = sqs.map_or_else(String::new, |address| format!("sqs     {scheme}://{address}\n"));
     let amqp_scheme = if config.tls.is_some() { "amqps" } else { "amqp" };
     let amqp = amqp.map_or_else(String::new, |address| format!("amqp    {amqp_scheme}://{address}\n"));
+    let management = management.map_or_else(String::new, |address| format!("rabbit  {scheme}://{address}/api/\n"));
     format!(
         "mortarmq {version}, node {node}\n\
          data    {data} ({found})\n\
@@ -68,6 +69,7 @@ fn banner(config: &Config, running: &Running) -> String {
          {http}\
          {sqs}\
          {amqp}\
+         {management}\
          {ws}\
          {peer}\
          admin   {scheme}://{admin}\n\

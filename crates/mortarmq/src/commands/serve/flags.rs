@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap::{Arg, ArgMatches, Command};
-use mortarmq_server::config::{AMQP_PORT, KEYS, Key, Kind, SQS_PORT, Source, Status};
+use mortarmq_server::config::{AMQP_PORT, KEYS, Key, Kind, MANAGEMENT_PORT, SQS_PORT, Source, Status};
 use mortarmq_text::address::socket;
 
 /// The flags that were given, as key and value.
@@ -151,5 +151,9 @@ const fn value_name(kind: Kind) -> &'static str {
     }
 }
 
-const OPTIONAL_LISTENERS: [(&str, u16); 3] =
-    [("listen_http", 7191), ("listen_sqs", SQS_PORT), ("listen_amqp", AMQP_PORT)];
+const OPTIONAL_LISTENERS: [(&str, u16); 4] = [
+    ("listen_http", 7191),
+    ("listen_sqs", SQS_PORT),
+    ("listen_amqp", AMQP_PORT),
+    ("listen_management", MANAGEMENT_PORT),
+];

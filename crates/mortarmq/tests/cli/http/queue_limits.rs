@@ -51,7 +51,8 @@ fn doctor_finds_work_that_stays() {
     keyed.produce("key=k", "2").expect(202);
     keyed.consume("group=billing").expect(204);
 
-    let findings = ["full/default: it is full", "lost: 1 dead letters stay", "has failed 1 times, and its key waits"];
+    let findings =
+        ["full/default: it is full", "lost: it keeps 1 dead letter", "has failed 1 times, and its key waits"];
     wait_for(Duration::from_secs(30), || {
         let report = broker.run(&["doctor"]).stdout;
         findings.iter().all(|finding| report.contains(finding)).then_some(())

@@ -1,6 +1,6 @@
 //! Describes a job from the state: why it waits, what to do about it, and where else its message can run.
 
-use mortarmq_admin_api::{JobView, TraceStanding, WaitView};
+use mortarmq_admin_api::{JobView, TraceStanding, WaitView, WorkerName};
 use mortarmq_calls::JobResponse;
 use mortarmq_delivery::{FairRules, JobState, JobStatus, MessageIndex as _, Order};
 use mortarmq_shard::State;
@@ -30,6 +30,7 @@ pub(super) fn describe(engine: &Engine, consumers: &Consumers, job: &Job, status
         due_at_ms: due_at_ms(state, job.topic, status),
         due_in_ms: due.map(|due| due.since_ms(now)),
         attempts: status.attempts,
+        worker: worker(state, consumers, job).filter(|_| status.state == JobState::Leased),
         others: others(engine, job),
         ..JobView::default()
     };
@@ -80,6 +81,12 @@ pub(super) fn explain(
     {
         wait.remedy = Some(format!("let that job finish, or run or cancel it: {}", command("status", job, blocker)));
     }
+}
+
+fn worker(state: &State, consumers: &Consumers, job: &Job) -> Option<WorkerName> {
+    let id = job.path(state)?;
+    let partition = &state.paths[&id].partitions[job.partition.index()];
+    consumers.worker_of(id, job.partition, partition.granted(&partition.lease_of(job.seq)?.lease()?).member)
 }
 
 fn wait_without_group(view: &JobView) -> WaitView {

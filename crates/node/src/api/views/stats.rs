@@ -95,6 +95,7 @@ pub(crate) fn group_stats(state: &State, path: &Path, now: ClusterTime) -> Group
             .partitions_of(topic)
             .map(|(partition, found)| partition.scheduled() + found.delayed(partition))
             .sum(),
+        retrying: path.partitions.made().map(|(_, partition)| partition.scheduled()).sum(),
         unreadable: path.partitions.made().map(|(_, partition)| partition.unreadable()).sum(),
         // The state has no clock and no connections, so the caller fills these in.
         oldest_ready_s: 0,

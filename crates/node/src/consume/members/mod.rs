@@ -47,6 +47,7 @@ impl Consumers {
 
         if let Some(session) = self.dispatch_mut().sessions.get_mut((path, member)) {
             session.client = Some(client);
+            self.dispatch_mut().sessions.set_priority((path, member), request.priority());
         }
         Ok(response)
     }

@@ -312,7 +312,7 @@ impl Consumers {
         }
 
         let sessions = self.dispatch().sessions.pushable(id).take(MEMBERS_CHECKED_MAX);
-        self.receivers(engine, id, sessions).map(|receiver| receiver.capacity).sum()
+        self.ready_receivers(engine, id, sessions).map(|receiver| receiver.capacity).sum()
     }
 
     /// Whether a consumer with credit waits for stored messages, or for messages that an ack in the open batch unblocks. With

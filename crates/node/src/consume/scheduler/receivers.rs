@@ -25,8 +25,28 @@ pub(super) struct Receiver {
 }
 
 impl Consumers {
-    /// The receivers among these members: parked pulls, and credit that is free now or once the open batch is applied.
+    /// The receivers among these members whose turn it is: a push waits while a consumer with a higher priority has credit.
     pub(super) fn receivers<'a>(
+        &'a self,
+        engine: &'a Engine,
+        id: PathId,
+        members: impl Iterator<Item = (MemberId, &'a Session)>,
+    ) -> impl Iterator<Item = Receiver> {
+        let sessions = &self.dispatch().sessions;
+        let push_priority = move |receiver: &Receiver| {
+            matches!(receiver.grant, Grant::Push { .. }).then(|| sessions.priority((id, receiver.member)))
+        };
+
+        let highest =
+            || self.ready_receivers(engine, id, sessions.pushable(id)).filter_map(|it| push_priority(&it)).max();
+        let highest = sessions.has_priorities(id).then(highest).flatten();
+        self.ready_receivers(engine, id, members).filter(move |receiver| {
+            highest.is_none_or(|highest| push_priority(receiver).is_none_or(|own| own == highest))
+        })
+    }
+
+    /// The receivers among these members: parked pulls, and credit that is free now or once the open batch is applied.
+    pub(super) fn ready_receivers<'a>(
         &'a self,
         engine: &'a Engine,
         id: PathId,

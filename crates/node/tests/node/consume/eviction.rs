@@ -1,5 +1,6 @@
 //! Limits on a queue's length, and expiry without a consumer, as seen by a driver (P4, P9).
 
+mod findings;
 mod neighbors;
 
 use std::ops::Range;

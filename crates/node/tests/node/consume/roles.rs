@@ -46,7 +46,7 @@ fn member(subscription: u16, action: MemberAction) -> Request {
 fn join(subscription: u16, role: Role, credit_messages: u16) -> Request {
     let client = WorkerName { protocol: "amqp".to_owned(), ..WorkerName::default() };
     let terms = MemberTerms { role, lease_ms: 0, is_exempt: true };
-    member(subscription, MemberAction::Join { terms, credit_messages, client })
+    member(subscription, MemberAction::Join { terms, credit_messages, client, priority: 0 })
 }
 
 fn lock(rig: &mut Rig) -> TopicIncarnation {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mortarmq_node::drive::DataState;
+use mortarmq_service::Queue;
 use mortarmq_storage::{Disk, Identity, IdentityError, IdentityState};
 use mortarmq_transport::Mutual;
 use mortarmq_types::NodeId;
@@ -128,6 +129,12 @@ impl PeerEndpoint {
                 queues.update(&own, &statuses);
             }
         });
+    }
+
+    /// Lets this node and the others list and close each other's connections.
+    pub(crate) fn share_registry(&self, queue: &Queue) {
+        self.inbound.share_registry(queue.registry().clone());
+        queue.reach_registries(self.own.clone());
     }
 
     /// Returns the pending bootstrap, if any, to complete once the first batch is durable.

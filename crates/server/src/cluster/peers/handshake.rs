@@ -65,10 +65,12 @@ pub(crate) enum Lane {
     Control,
     /// Log entries.
     Log,
+    /// One request about the connections of a peer.
+    Registry,
 }
 
 impl Lane {
-    const ALL: [Self; 3] = [Self::Query, Self::Control, Self::Log];
+    const ALL: [Self; 4] = [Self::Query, Self::Control, Self::Log, Self::Registry];
 
     fn number(self) -> u8 {
         self as u8
@@ -86,6 +88,7 @@ impl std::fmt::Debug for Lane {
             Self::Query => "Ask",
             Self::Control => "Words",
             Self::Log => "Log",
+            Self::Registry => "Registry",
         })
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use mortarmq_node::drive::{DataState, PeerReport};
 use mortarmq_node::{Peer, PeerFrame};
+use mortarmq_service::connection::Registry;
 use mortarmq_transport::Stream;
 use mortarmq_transport::mac::{FRAME_MAX, MacReader, MacWriter, read_length, read_payload};
 use mortarmq_types::{NodeId, ShardId};
@@ -24,7 +25,7 @@ use super::outgoing::query::sender_apply_version;
 use super::report::{REPORT_BYTES_MAX, put_report, read_table};
 use super::status::PeerStatuses;
 use super::tls::{TlsGuard, channel_binding, verify_host};
-use super::{health_report, zone_report};
+use super::{health_report, registries, zone_report};
 use crate::runtime::event::Event;
 use crate::runtime::inboxes::Inboxes;
 use crate::runtime::threads::AbortOnPanic;
@@ -40,11 +41,13 @@ struct Published {
     data_state: Option<DataState>,
     /// The destination of peer messages, once the shard loop is running.
     inboxes: Option<Inboxes>,
+    /// The connections of the node's clients, once it serves any.
+    registry: Registry,
 }
 
 impl InboundState {
     pub(crate) fn new(own: LocalNode, statuses: Arc<PeerStatuses>) -> Self {
-        Self(Mutex::new(Published { own, statuses, data_state: None, inboxes: None }))
+        Self(Mutex::new(Published { own, statuses, data_state: None, inboxes: None, registry: Registry::default() }))
     }
 
     /// Publishes the data directory's new state, which must already be durable.
@@ -56,6 +59,10 @@ impl InboundState {
     pub(crate) fn open(&self, own: LocalNode, inboxes: Inboxes) {
         let mut published = self.published();
         (published.own, published.inboxes) = (own, Some(inboxes));
+    }
+
+    pub(crate) fn share_registry(&self, registry: Registry) {
+        self.published().registry = registry;
     }
 
     fn published(&self) -> MutexGuard<'_, Published> {
@@ -93,6 +100,7 @@ impl PeerListener {
                 match timeout(HANDSHAKE_TIMEOUT, handshake).await {
                     Ok(Ok(Some(connection))) => {
                         let key = (connection.from, connection.lane as u8);
+                        let is_one_of_many = connection.lane == Lane::Registry;
                         let task = tokio::spawn(async move {
                             let _guard = AbortOnPanic;
                             let from = connection.from;
@@ -102,7 +110,7 @@ impl PeerListener {
                         });
                         // A peer that reconnects has abandoned its previous link.
                         let before = lock(&links).insert(key, task.abort_handle());
-                        before.iter().for_each(AbortHandle::abort);
+                        before.iter().filter(|_| !is_one_of_many).for_each(AbortHandle::abort);
                     }
                     Ok(Ok(None)) => {}
                     Ok(Err(error)) => tracing::debug!(%error, "peer handshake failed"),
@@ -177,10 +185,14 @@ pub(super) async fn accept_handshake(
 
 impl InboundConnection {
     async fn run(self, inbound: &InboundState) -> io::Result<()> {
-        if self.lane == Lane::Query {
-            return timeout(HANDSHAKE_TIMEOUT, self.serve_query(inbound)).await?;
+        match self.lane {
+            Lane::Query => timeout(HANDSHAKE_TIMEOUT, self.serve_query(inbound)).await?,
+            Lane::Control | Lane::Log => self.serve_link(inbound).await,
+            Lane::Registry => {
+                let registry = inbound.published().registry.clone();
+                registries::serve(self.stream, self.keys, &registry).await
+            }
         }
-        self.serve_link(inbound).await
     }
 
     async fn serve_link(self, inbound: &InboundState) -> io::Result<()> {

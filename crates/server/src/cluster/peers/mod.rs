@@ -22,6 +22,7 @@ mod messages;
 mod metadata;
 pub(crate) mod nodes_file;
 mod outgoing;
+mod registries;
 mod report;
 #[cfg(test)]
 mod rig;

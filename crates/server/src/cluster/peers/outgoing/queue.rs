@@ -76,7 +76,7 @@ impl Queue {
             // A late announcement would name a leader that may be gone.
             _ if !waiting.is_up && matches!(message, PeerFrame::Leads(_)) => return,
             // Keep these while the link is down, since a vote is requested only once. When full, drop the oldest.
-            Lane::Control | Lane::Query => {
+            Lane::Control | Lane::Query | Lane::Registry => {
                 if waiting.messages.len() >= CONTROL_MESSAGES_MAX {
                     self.pop(&mut waiting);
                 }

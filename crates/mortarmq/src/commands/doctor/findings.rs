@@ -1,0 +1,53 @@
+//! The broker's own findings, which its console shows too.
+
+use mortarmq_admin_api::{Finding, FindingKind, FindingsView, WorkerName};
+
+use super::Row;
+use crate::admin::{Admin, Route};
+
+/// One row for each finding that the broker lists, and one for each kind of which it has more.
+pub(super) fn examine(admin: &Admin) -> Vec<Row> {
+    let unknown = |cause: &str| vec![Row::unknown(check(FindingKind::Blocked), cause, "mortarmq groups list")];
+    let view: FindingsView =
+        match admin.get_if_supported(Route { path: &["v1", "findings"], query: &[("partial", "true")] }) {
+            Ok(Some(view)) => view,
+            Ok(None) => return unknown("the broker is too old to report findings; use the CLI of its release"),
+            Err(failure) => return unknown(failure.cause()),
+        };
+
+    let mut rows: Vec<_> = view.findings.iter().map(row).collect();
+    for (kind, count) in view.counts {
+        let more = count - view.findings.iter().filter(|finding| finding.kind == kind).count() as u64;
+        if more > 0 {
+            rows.push(Row::finding(
+                check(kind),
+                format!("{more} more findings of the kind {kind}"),
+                "mortarmq groups list",
+            ));
+        }
+    }
+    rows
+}
+
+fn row(finding: &Finding) -> Row {
+    let subject = match (&finding.topic, &finding.group) {
+        (Some(topic), Some(group)) => format!("{topic}/{group}: "),
+        (Some(topic), None) => format!("{topic}: "),
+        (None, _) => String::new(),
+    };
+    let worker = finding.worker.as_ref().map(describe).unwrap_or_default();
+    Row::finding(check(finding.kind), format!("{subject}{}{worker}", finding.detail), &finding.remedy)
+}
+
+fn describe(WorkerName { protocol, address, user, client }: &WorkerName) -> String {
+    let user = if user.is_empty() { String::new() } else { format!(" of the user {user:?}") };
+    format!(", on the {protocol} worker {client:?}{user} at {address}")
+}
+
+const fn check(kind: FindingKind) -> &'static str {
+    match kind {
+        FindingKind::MissingReplicas => "shards",
+        FindingKind::Blocked | FindingKind::Paused | FindingKind::OldLease => "delivery",
+        FindingKind::Full | FindingKind::NoConsumer | FindingKind::DeadLetters => "queues",
+    }
+}
