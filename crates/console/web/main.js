@@ -4,6 +4,7 @@ import { applyTheme, header, staleBanner } from "./components/header.js";
 import { empty, heading } from "./components/widgets.js";
 import { h } from "./lib/dom.js";
 import { JOB_ID } from "./lib/urls.js";
+import { bindingsPage } from "./pages/bindings.js";
 import { deadLetterPage } from "./pages/dead-letter.js";
 import { deadLettersPage } from "./pages/dead-letters.js";
 import { exchangePage, exchangesPage } from "./pages/exchanges.js";
@@ -18,6 +19,7 @@ import { signIn } from "./pages/sign-in.js";
 import { snippetsPage } from "./pages/snippets.js";
 import { topicPage } from "./pages/topic.js";
 import { deadLetterTopicsPage, topicsPage } from "./pages/topics.js";
+import { usersPage } from "./pages/users.js";
 
 /** @import { Child } from "./lib/dom.js" */
 /** @import { Route } from "./lib/urls.js" */
@@ -34,6 +36,7 @@ const PAGES = [
   ["/dead-letters", deadLetterTopicsPage],
   ["/schedules", schedulesPage],
   ["/shards", shardsPage],
+  ["/users", usersPage],
   ["/exchanges", exchangesPage],
   [`/exchanges/(?<exchange>${NAME})`, exchangePage],
   [`/jobs/(?<jobId>${JOB_ID})`, jobPage],
@@ -45,6 +48,7 @@ const PAGES = [
   [`${TOPIC}/jobs/${MESSAGE}`, (route) => messagePage({ ...route, sequence: route.sequence + 1 })],
   [`${TOPIC}/dead-letters`, deadLettersPage],
   [`${TOPIC}/dead-letters/${MESSAGE}`, deadLetterPage],
+  [`${TOPIC}/bindings`, bindingsPage],
   [`${TOPIC}/schedules`, topicSchedulesPage],
   [`${TOPIC}/settings`, settingsPage],
   [`${TOPIC}/snippets`, snippetsPage],
@@ -59,9 +63,26 @@ function page(signal) {
   for (const [pattern, build] of PAGES) {
     const match = new RegExp(`^${pattern}$`).exec(path.replace(/%(24|3A|40|7E)/gi, decodeURIComponent));
     if (!match) continue;
-    const { topic = "", group = "", exchange = "", jobId = "", partition, sequence } = match.groups ?? {};
+    const {
+      topic = "",
+      group = "",
+      exchange = "",
+      jobId = "",
+      connection = "",
+      partition,
+      sequence,
+    } = match.groups ?? {};
     const numbers = { partition: Number(partition), sequence: Number(sequence) };
-    return build({ signal, query: new URLSearchParams(query.join("?")), topic, group, exchange, jobId, ...numbers });
+    return build({
+      signal,
+      query: new URLSearchParams(query.join("?")),
+      topic,
+      group,
+      exchange,
+      jobId,
+      connection,
+      ...numbers,
+    });
   }
   return [heading("Page not found"), empty("No page has this address.", h("a", { href: "#/" }, "Go to the overview"))];
 }

@@ -64,7 +64,7 @@ export function openDialog(title, ...content) {
 
 /**
  * Opens a dialog that makes one change. It then closes, unless `submit` fails or returns something to read.
- * @type {(title: string, fields: Child, verb: string, submit: () => Promise<Child>) => void}
+ * @type {(title: string, fields: Child, verb: string, submit: () => Promise<Child>) => HTMLDialogElement}
  */
 export function changeDialog(title, fields, verb, submit) {
   const close = closeButton("Close");
@@ -78,6 +78,16 @@ export function changeDialog(title, fields, verb, submit) {
     return result;
   };
   const dialog = openDialog(title, form(fields, [close, confirm], run));
+  return dialog;
+}
+
+/** Like `changeDialog`, for a change that cannot be undone. Enter alone does not confirm it. @type {typeof changeDialog} */
+export function dangerDialog(title, fields, verb, submit) {
+  const dialog = changeDialog(title, fields, verb, submit);
+  const [close, confirm] = dialog.querySelectorAll("button");
+  confirm?.setAttribute("class", "danger solid");
+  close?.focus();
+  return dialog;
 }
 
 /** The buttons whose action is in flight. A refresh would remove an attribute. @type {WeakSet<EventTarget>} */

@@ -18,6 +18,10 @@ const SECTIONS = [
   ["Dead letters", "#/dead-letters"],
   ["Schedules", "#/schedules"],
 ];
+/** @type {[string, string][]} */
+const ADMIN_SECTIONS = [
+  ["Users", "#/users"],
+];
 
 /** @type {() => HTMLElement} */
 export const brand = () =>
@@ -26,9 +30,10 @@ export const brand = () =>
 /** @type {(main: HTMLElement) => HTMLElement} */
 export function header(main) {
   const sections = h("nav", { "aria-label": "Main" });
+  const offered = identity.admin ? [...SECTIONS, ...ADMIN_SECTIONS] : SECTIONS;
   const markCurrent = () => {
-    const current = SECTIONS.findLast(([, href]) => (location.hash || "#/").startsWith(href));
-    const links = SECTIONS.map((section) =>
+    const current = offered.findLast(([, href]) => (location.hash || "#/").startsWith(href));
+    const links = offered.map((section) =>
       h("a", { href: section[1], "aria-current": section === current && "true" }, section[0]),
     );
     update(sections, links);

@@ -14,6 +14,7 @@ const TABS = [
   ["Groups", []],
   ["Messages", ["messages"]],
   ["Dead letters", ["dead-letters"]],
+  ["Bindings", ["bindings"]],
   ["Schedules", ["schedules"]],
   ["Settings", ["settings"]],
   ["Snippets", ["snippets"]],
@@ -22,7 +23,7 @@ const TABS = [
 /** @type {(topic: string, tab: string, ...content: Children) => Child} */
 export function topicFrame(topic, tab, ...content) {
   const isOwn = !isDeadLetterTopic(topic);
-  const tabs = (isOwn ? TABS : TABS.slice(0, 2)).map(([label, path]) =>
+  const tabs = TABS.filter(([label]) => isOwn || ["Groups", "Messages"].includes(label)).map(([label, path]) =>
     h("a", { href: topicUrl(topic, ...path), "aria-current": label === tab && "page" }, label),
   );
   const attributes = { class: "primary", ...needs("produce", topic) };

@@ -1,7 +1,7 @@
 // Small pieces that many pages use.
 
 import { h } from "../lib/dom.js";
-import { count, readable } from "../lib/format.js";
+import { count, firstLine, readable } from "../lib/format.js";
 import { withQuery } from "../lib/urls.js";
 
 /** @import { Attributes, Child, Children } from "../lib/dom.js" */
@@ -75,7 +75,7 @@ let fields = 0;
 /**
  * @template Row
  * @typedef {object} Column
- * @property {string} title
+ * @property {Child} title
  * @property {(row: Row) => Child} cell
  * @property {string} [class] `number`, `grow`, or `optional` to hide it on a narrow screen.
  * @property {{ href: string, order?: "ascending" | "descending" }} [sort]
@@ -115,14 +115,17 @@ export function pager({ page, size, total }, url) {
   return h("nav", { class: "pager", "aria-label": "Pages" }, muted(`${range} of ${count(total)}`), previous, next);
 }
 
-/** The links of a list that the API pages by token. @type {(token: string | undefined, next: string) => Child} */
-export const tokenPager = (token, next) =>
+/**
+ * The links of a list that the API pages by token. They keep the parameters in `kept`.
+ * @type {(token: string | undefined, next: string, kept?: Record<string, string | undefined>) => Child}
+ */
+export const tokenPager = (token, next, kept = {}) =>
   (token ?? next) &&
   h(
     "nav",
     { class: "pager", "aria-label": "Pages" },
-    pageLink("First", token !== undefined && withQuery({})),
-    pageLink("Next", next !== "" && withQuery({ page_token: next })),
+    pageLink("First", token !== undefined && withQuery(kept)),
+    pageLink("Next", next !== "" && withQuery({ ...kept, page_token: next })),
   );
 
 /** A block of code or data. @type {(text: string) => HTMLElement} */
@@ -130,6 +133,13 @@ export const code = (text) => h("pre", { tabindex: 0 }, text);
 
 /** A block of text that a producer or consumer wrote. @type {(text: string) => HTMLElement} */
 export const userBlock = (text) => h("pre", { class: "wrap", tabindex: 0 }, readable(text));
+
+/** A long text, such as a stack trace, shows its first line until it is opened. @type {(text: string) => HTMLElement} */
+export function foldedText(text) {
+  const line = firstLine(text);
+  if (line === text.trim()) return h("p", {}, userText(line));
+  return h("details", {}, h("summary", {}, userText(line)), userBlock(text));
+}
 
 /** A job's id, with a button that copies it. @type {(id: string) => HTMLElement} */
 export const copyableId = (id) =>

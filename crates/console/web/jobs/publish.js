@@ -32,24 +32,32 @@ export function publishDialog(topic) {
   );
 }
 
-/**
- * Returns a function that publishes a message and links to it. Sending the same message again after a failure repeats
- * its idempotency key, so it cannot be stored twice.
- * @type {(topic: string, group?: string) => (message: Outgoing) => Promise<Child>}
- */
-export function publisher(topic, group) {
-  let unconfirmed = { json: "", id: "" };
-  return async (message) => {
-    const json = JSON.stringify(message);
-    if (json !== unconfirmed.json) unconfirmed = { json, id: newIdempotencyKey() };
-
-    const body = { messages: [{ ...message, idempotency_key: unconfirmed.id }] };
+/** Returns a function that publishes a message and links to it. @type {(topic: string, group?: string) => (message: Outgoing) => Promise<Child>} */
+export const publisher = (topic, group) =>
+  withIdempotencyKey(async (/** @type {Outgoing} */ message, key) => {
+    const body = { messages: [{ ...message, idempotency_key: key }] };
     /** @type {{ messages: [Stored] }} */
     const { messages } = await request("POST", topicPath(topic, "produce", "batch"), { body });
+    return storedNotice(topic, messages[0], group);
+  });
+
+/**
+ * Gives `send` an idempotency key. Sending the same input again after a failure repeats the key, so the message cannot
+ * be stored twice.
+ * @template Input, Output
+ * @param {(input: Input, key: string) => Promise<Output>} send
+ * @returns {(input: Input) => Promise<Output>}
+ */
+export function withIdempotencyKey(send) {
+  let unconfirmed = { json: "", key: "" };
+  return async (input) => {
+    const json = JSON.stringify(input);
+    if (json !== unconfirmed.json) unconfirmed = { json, key: newIdempotencyKey() };
+
+    const output = await send(input, unconfirmed.key);
     unconfirmed.json = "";
     refresh();
-
-    return storedNotice(topic, messages[0], group);
+    return output;
   };
 }
 
@@ -67,8 +75,9 @@ export function storedNotice(topic, { partition, offset, id, canceled }, group) 
 }
 
 /**
- * A field cannot hold all bytes, so `read` returns the parts of `initial` that were not edited as they are.
- * @type {(topic: string, initial?: Outgoing) => { fields: Child, read: () => Outgoing }}
+ * A field cannot hold all bytes, so `read` returns the parts of `initial` that were not edited as they are. A message
+ * for an exchange has no `topic`.
+ * @type {(topic: string | undefined, initial?: Outgoing) => { fields: Child, read: () => Outgoing }}
  */
 export function messageFields(topic, initial = EXAMPLE) {
   const { text, isValid } = decode(fromBase64(initial.payload), { isCut: false });
@@ -108,9 +117,10 @@ export function messageFields(topic, initial = EXAMPLE) {
   return { fields, read };
 }
 
-/** It appears if the topic has priorities, or if that cannot be read. @type {(topic: string, input: HTMLInputElement) => HTMLElement} */
+/** It appears if the topic has priorities, or if that cannot be read. @type {(topic: string | undefined, input: HTMLInputElement) => HTMLElement} */
 function priorityField(topic, input) {
   const element = field("Priority", input, "Higher priorities are delivered first.");
+  if (!topic) return element;
   element.hidden = true;
 
   request("GET", topicPath(topic), { query: { partition: 0 } }).then(

@@ -1,6 +1,7 @@
 // The list of exchanges, and one exchange with its bindings.
 
 import { exchangeLink, nameLabel, storedNameFact, topicLink } from "../components/names.js";
+import { noMatch, searchBox, searchIn } from "../components/search.js";
 import {
   badge,
   card,
@@ -15,8 +16,10 @@ import {
 } from "../components/widgets.js";
 import { exchangePath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { plural } from "../lib/format.js";
 import { live } from "../lib/live.js";
+import { nameContains } from "../lib/names.js";
+import { readPage } from "../lib/paging.js";
+import { bindingContains, condition } from "../routing/bindings.js";
 import { exchangeButtons, newExchangeButton, unbindButton } from "../routing/dialogs.js";
 
 /** @import { Column } from "../components/widgets.js" */
@@ -25,9 +28,10 @@ import { exchangeButtons, newExchangeButton, unbindButton } from "../routing/dia
 /** @import { Binding, ExchangeView } from "#api" */
 /** @import { Route } from "../lib/urls.js" */
 
-/** @typedef {{ bindings: Binding[], next_page_token: string }} BindingPage */
-
-const PAGE_SIZE = 25;
+/**
+ * @template Row
+ * @typedef {{ rows: Row[], next: string, token?: string, search?: string }} Page
+ */
 
 /** @type {Column<ExchangeView>[]} */
 const COLUMNS = [
@@ -42,45 +46,74 @@ const COLUMNS = [
 
 /** @type {(route: Route) => Child} */
 export function exchangesPage({ signal, query }) {
-  const token = query.get("page_token") ?? undefined;
-  /** @type {(page: { exchanges: ExchangeView[], next_page_token: string }) => Child} */
-  const view = ({ exchanges, next_page_token: next }) => {
-    const rows = table("Exchanges", COLUMNS, exchanges, ({ name }) => name);
-    const none = empty("No exchanges", "An exchange copies each message into the topics whose bindings match it.");
-    return h("div", { class: "card" }, exchanges.length > 0 ? rows : none, tokenPager(token, next));
+  /** @type {(reader: Reader) => Promise<Page<ExchangeView>>} */
+  const load = (reader) =>
+    loadPage(reader, "v1/exchanges", "exchanges", query, (search, /** @type {ExchangeView} */ { name }) =>
+      nameContains(name, search),
+    );
+
+  /** @type {(page: Page<ExchangeView>) => Child} */
+  const view = ({ rows, next, token, search }) => {
+    const none = search
+      ? noMatch("exchange", search, next)
+      : empty("No exchanges", "An exchange copies each message into the topics whose bindings match it.");
+    const list = rows.length > 0 ? table("Exchanges", COLUMNS, rows, ({ name }) => name) : none;
+    return h("div", { class: "card" }, list, tokenPager(token, next, { search }));
   };
 
-  const list = live(signal, (reader) => reader.get("v1/exchanges", { limit: PAGE_SIZE, page_token: token }), view);
-  return [heading("Exchanges", { actions: newExchangeButton() }), list];
+  const actions = [searchBox(signal, "Search exchanges", query), newExchangeButton()];
+  return [heading("Exchanges", { actions }), live(signal, load, view, { isCostly: true })];
 }
 
 /** @type {(route: Route) => Child} */
 export function exchangePage({ signal, exchange: name, query }) {
-  const token = query.get("page_token") ?? undefined;
-  /** @type {(reader: Reader) => Promise<[ExchangeView, BindingPage]>} */
+  const figures = live(
+    signal,
+    (reader) => reader.get(exchangePath(name)),
+    (/** @type {ExchangeView} */ exchange) => [
+      card("Definition", definition(exchange), exchangeButtons(exchange)),
+      card("Messages", counters(exchange)),
+    ],
+  );
+
+  /** @type {(reader: Reader) => Promise<[ExchangeView, Page<Binding>]>} */
   const load = async (reader) => [
     await reader.get(exchangePath(name)),
-    await reader.get(exchangePath(name, "bindings"), { limit: PAGE_SIZE, page_token: token }),
+    await loadPage(reader, exchangePath(name, "bindings"), "bindings", query, bindingContains),
   ];
+  const list = live(signal, load, ([exchange, page]) => bindingList(exchange, page), { isCostly: true });
+  const bindings = card("Bindings", list, searchBox(signal, "Search bindings", query));
+  return [heading(nameLabel(name), { trail: [["Exchanges", "#/exchanges"]] }), figures, bindings];
+}
 
-  const content = live(signal, load, ([exchange, { bindings, next_page_token: next }]) => [
-    card("Definition", definition(exchange), exchangeButtons(exchange)),
-    card("Messages", counters(exchange)),
-    card(plural(exchange.bindings, "binding"), [bindingTable(exchange, bindings), tokenPager(token, next)]),
-  ]);
-  return [heading(nameLabel(name), { trail: [["Exchanges", "#/exchanges"]] }), content];
+/**
+ * The page that the address names.
+ * @template Row
+ * @param {Reader} reader
+ * @param {string} path
+ * @param {string} member The response's array.
+ * @param {URLSearchParams} query
+ * @param {(search: string, row: Row) => boolean} has
+ * @returns {Promise<Page<Row>>}
+ */
+async function loadPage(reader, path, member, query, has) {
+  const search = searchIn(query);
+  const token = query.get("page_token") ?? undefined;
+  const page = await readPage(reader, { path, member, token }, search ? has.bind(null, search) : undefined);
+  return { ...page, token, search };
 }
 
 /** @type {(exchange: ExchangeView) => Child} */
-const definition = ({ name, type, alternate, internal, auto_delete, delay_header, owner }) =>
+const definition = ({ name, type, alternate, internal, auto_delete, delay_header, owner, bindings }) =>
   facts(
-    storedNameFact(name),
     ["Type", type],
     ["Alternate", alternate ? exchangeLink(alternate) : muted("none")],
+    ["Bindings", figure(bindings)],
     internal && ["Internal", "refuses publishes"],
     auto_delete && ["Auto-delete", "with its last binding"],
     delay_header != null && ["Delay header", userText(delay_header)],
     owner != null && ["Owner", userText(owner)],
+    storedNameFact(name),
   );
 
 /** @type {(exchange: ExchangeView) => Child} */
@@ -95,30 +128,20 @@ const counters = ({ received, routed, unroutable, rejected, copies }) => [
   muted("A message counts only at the exchange where it entered. Unroutable and rejected ones are stored nowhere."),
 ];
 
-/** @type {(source: ExchangeView, bindings: Binding[]) => Child} */
-function bindingTable(source, bindings) {
+/** @type {(source: ExchangeView, page: Page<Binding>) => Child} */
+function bindingList(source, { rows, next, token, search }) {
   if (source.bindings === 0) return empty("No bindings", "Bind a topic to give it the messages that match.");
 
   /** @type {Column<Binding>[]} */
   const columns = [
     { title: "Destination", cell: destination },
     { title: "Kind", class: "optional", cell: ({ topic }) => badge(topic ? "topic" : "exchange") },
-    { title: "Matches", cell: (binding) => condition(source, binding) },
+    { title: "Matches", cell: (binding) => condition(binding, source.type) },
     { title: "Action", class: "number", cell: (binding) => unbindButton(source, binding) },
   ];
-  return table("Bindings", columns, bindings, (binding) => JSON.stringify(binding));
+  const list = table("Bindings", columns, rows, (binding) => JSON.stringify(binding));
+  return [search && rows.length === 0 ? noMatch("binding", search, next) : list, tokenPager(token, next, { search })];
 }
 
 /** @type {(binding: Binding) => Child} */
 const destination = ({ topic, exchange }) => (topic ? topicLink(topic) : exchangeLink(exchange ?? ""));
-
-/** @type {(source: ExchangeView, binding: Binding) => Child} */
-function condition({ type }, { key, match }) {
-  if (type === "direct" || type === "topic") return key ? userText(key) : muted("an empty routing key");
-  if (type === "fanout" || !match) return muted("every message");
-
-  const lines = Object.entries(match.headers).map(([name, value]) =>
-    h("div", {}, userText(name), value === null ? muted(" is present") : [muted(" is "), userText(value)]),
-  );
-  return [muted(`${match.mode} of ${plural(lines.length, "header")}`), lines];
-}

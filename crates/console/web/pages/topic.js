@@ -4,6 +4,7 @@ import { newGroupButton } from "../components/create.js";
 import { attempts, groupFigures, groupState } from "../components/group.js";
 import { storedNameFact, topicLink } from "../components/names.js";
 import { topicFrame } from "../components/topic-frame.js";
+import { removalButtons } from "../components/topic-removal.js";
 import { holdNotices, loadHolds } from "../components/waiting.js";
 import { card, empty, facts, figure, muted, pager, table, userText } from "../components/widgets.js";
 import { groupButtons } from "../jobs/limits.js";
@@ -13,7 +14,7 @@ import { count, duration, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { rate } from "../lib/rates.js";
 import { identity, owners } from "../lib/session.js";
-import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
+import { isDeadLetterTopic, numberIn, topicUrl, withQuery } from "../lib/urls.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { ChildView, GroupView, TopicPartitionView, TopicView } from "#api" */
@@ -38,7 +39,7 @@ export function topicPage({ signal, topic, query }) {
     },
     ({ about, groups, children, holds }) => [
       holdNotices(topic, holds),
-      h("div", { class: "card" }, description(about)),
+      card("Topic", description(about), !isDeadLetterTopic(topic) && removalButtons(about, groups)),
       groups.length === 0 &&
         h("div", { class: "card" }, empty("No group reads this topic", "The first consumer creates its group.")),
       groups
@@ -66,7 +67,6 @@ function description(topic) {
   const published = sum((partition) => partition.last_seq);
 
   return facts(
-    storedNameFact(name),
     ["Published", count(published)],
     ["Published/s", rate(`${name} stored`, published)],
     ["Retained", count(sum((partition) => partition.last_seq + 1 - partition.first_seq))],
@@ -80,6 +80,7 @@ function description(topic) {
     topic.shard !== undefined && ["Shard", String(topic.shard)],
     owner != null && ["Owner", userText(owner)],
     parent != null && ["Parent", topicLink(parent)],
+    storedNameFact(name),
   );
 }
 

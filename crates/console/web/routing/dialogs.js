@@ -1,6 +1,6 @@
 // The buttons and dialogs that change exchanges and bindings.
 
-import { changeDialog, NAME_HINT, nameInput, select } from "../components/form.js";
+import { changeDialog, dangerDialog, NAME_HINT, nameInput, select } from "../components/form.js";
 import { button, field, userText } from "../components/widgets.js";
 import { parseHeaders } from "../jobs/publish.js";
 import { exchangePath, request } from "../lib/api.js";
@@ -8,6 +8,7 @@ import { h } from "../lib/dom.js";
 import { nameText, parseName, storedName } from "../lib/names.js";
 import { identity, needs } from "../lib/session.js";
 import { exchangeUrl } from "../lib/urls.js";
+import { routeDialog } from "./publish.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Binding, ExchangeView } from "#api" */
@@ -27,7 +28,11 @@ export const newExchangeButton = () =>
 export function exchangeButtons(exchange) {
   const isOwner = identity.admin || exchange.owner === identity.name;
   const notOwner = { disabled: true, title: "Only the exchange's owner or an admin can do this." };
+  const publishing = exchange.internal
+    ? { disabled: true, title: "An internal exchange refuses publishes." }
+    : needs("produce", exchange.name);
   return [
+    button("Publish a message", routeDialog.bind(null, exchange), { class: "primary", ...publishing }),
     button("Add a binding…", bindDialog.bind(null, exchange), needs("consume", exchange.name)),
     button("Delete…", deleteDialog.bind(null, exchange.name), isOwner ? {} : notOwner),
   ];
@@ -59,7 +64,7 @@ function createDialog() {
 /** @type {(name: string) => void} */
 function deleteDialog(name) {
   const effect = h("p", {}, "Its bindings are removed, and publishes to it fail. The messages that it routed stay.");
-  changeDialog(`Delete exchange ${nameText(name)}`, effect, "Delete", async () => {
+  dangerDialog(`Delete exchange ${nameText(name)}`, effect, "Delete", async () => {
     await request("DELETE", exchangePath(name));
     location.hash = "#/exchanges";
     return undefined;
