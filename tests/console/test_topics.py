@@ -302,12 +302,29 @@ def test_empty_and_zero_differ_from_unset(page, node):
         assert node.http("GET", "/v1/topics/orders").json()["settings"].get(key) == value
 
 
+def test_the_list_tells_the_backlog_apart(page, node):
+    create(node, "orders", lease_ms=600_000)
+    publish(node, "orders", [{"payload": 1}] * 7 + [{"payload": 1, "delay_ms": 600_000}] * 3)
+    consume(node, "orders", 2)
+    node.http("POST", "/v1/topics/orders/groups/default/pause")
+    create(node, "@shop:e-mail~20f~C3~BCr~20Kunden")
+    publish(node, "@shop:e-mail~20f~C3~BCr~20Kunden", [{"payload": 1}])
+
+    page.goto(f"{node.console}#/topics")
+    cells = page.locator("tbody tr", has_text="orders").locator("td:nth-child(-n+8):not(.bar-cell)")
+    expect(cells).to_have_text(["orders paused", "10", "5", "2", "3", re.compile(r"\d s"), "1"])
+
+    page.get_by_label("Search topics").fill("für kunden")
+    expect(page.locator("tbody a")).to_have_text(["e-mail für Kunden vhost shop"])
+    expect(page.locator("tbody .badge")).to_have_text("none")
+
+
 def test_rates_per_topic(page, node):
     create(node, "orders")
     page.clock.install(time=0)
     page.clock.pause_at(3600)
     page.goto(f"{node.console}#/topics")
-    rates = page.locator("td:nth-child(6), td:nth-child(7)")
+    rates = page.locator("td:nth-child(10), td:nth-child(11)")
     expect(rates).to_have_text(["\N{EN DASH}"] * 2)
 
     publish(node, "orders", [{"payload": 1}] * 100)

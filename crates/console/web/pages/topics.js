@@ -3,11 +3,13 @@
 import { backlogOf, balanceBar } from "../components/balance.js";
 import { newTopicButton } from "../components/create.js";
 import { topicLink } from "../components/names.js";
+import { noMatch, searchBox, searchIn } from "../components/search.js";
 import { loadSummary, missingNotice, noWorkingTopics } from "../components/shards.js";
-import { card, empty, figure, heading, muted, pager, table, userText } from "../components/widgets.js";
+import { badge, card, empty, figure, heading, muted, pager, table } from "../components/widgets.js";
 import { h } from "../lib/dom.js";
-import { count, plural, size } from "../lib/format.js";
-import { live, refresh } from "../lib/live.js";
+import { count, duration, plural, size } from "../lib/format.js";
+import { live } from "../lib/live.js";
+import { PAGE_SIZE } from "../lib/paging.js";
 import { rate } from "../lib/rates.js";
 import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
 
@@ -17,45 +19,20 @@ import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
 /** @import { Summary } from "../components/shards.js" */
 /** @import { Route } from "../lib/urls.js" */
 
-const PAGE_SIZE = 25;
-/** The pause in typing after which a search starts. */
-const TYPING_MS = 150;
-
 /** @type {(route: Route) => Child} */
 export function topicsPage({ signal, query }) {
-  const state = {
-    search: query.get("search") ?? undefined,
-    sort: query.get("sort") ?? undefined,
-    page: numberIn(query, "page"),
-  };
-  const input = h("input", {
-    type: "search",
-    value: state.search,
-    maxlength: 200,
-    placeholder: "Search topics",
-    "aria-label": "Search topics",
-  });
-  let typing = 0;
-  input.oninput = () => {
-    clearTimeout(typing);
-    typing = setTimeout(() => {
-      if (signal.aborted) return;
-      Object.assign(state, { search: input.value.trim() || undefined, page: undefined });
-      history.replaceState(null, "", withQuery(state));
-      refresh();
-    }, TYPING_MS);
-  };
   const list = live(
     signal,
     async (reader) => {
-      const { search, sort, page } = state;
-      const offset = Math.max(0, (page ?? 1) - 1) * PAGE_SIZE;
-      const summary = await loadSummary(reader, { search, sort, offset, limit: PAGE_SIZE });
-      return { summary, search, sort, page: offset / PAGE_SIZE + 1 };
+      const search = searchIn(query);
+      const sort = query.get("sort") ?? undefined;
+      const page = Math.max(1, numberIn(query, "page") ?? 1);
+      const summary = await loadSummary(reader, { search, sort, offset: (page - 1) * PAGE_SIZE, limit: PAGE_SIZE });
+      return { summary, search, sort, page };
     },
     (list) => [missingNotice(list.summary), topicList(list)],
   );
-  return [heading("Topics", { actions: [input, newTopicButton()] }), list];
+  return [heading("Topics", { actions: [searchBox(signal, "Search topics", query), newTopicButton()] }), list];
 }
 
 /** @type {(list: { summary: Summary, search?: string, sort?: string, page: number }) => Child} */
@@ -65,11 +42,7 @@ function topicList({ summary, search, sort = "name", page }) {
       summary.missing.length > 0
         ? noWorkingTopics()
         : empty("No topics yet", "Create one, then publish a test message to it.");
-    return h(
-      "div",
-      { class: "card" },
-      search ? empty("No topic matches", "No name contains ", h("q", {}, userText(search)), ".") : first,
-    );
+    return h("div", { class: "card" }, search ? noMatch("topic", search) : first);
   }
   /** @type {(key: string) => Column<TopicRow>["sort"]} */
   const by = (key) => ({
@@ -78,21 +51,39 @@ function topicList({ summary, search, sort = "name", page }) {
   });
   /** @type {Column<TopicRow>[]} */
   const columns = [
-    { title: "Topic", sort: by("name"), cell: ({ topic }) => topicLink(topic) },
+    { title: "Topic", sort: by("name"), cell: (row) => [topicLink(row.topic), pauseBadge(row)] },
     { title: "Balance", class: "optional bar-cell", cell: (row) => (row.groups ? balanceBar(row) : muted("no group")) },
-    { title: "Published", class: "number optional", cell: (row) => figure(row.stored) },
     { title: "Backlog", class: "number", sort: by("depth"), cell: (row) => figure(backlogOf(row)) },
+    { title: "Ready", class: "number optional", cell: (row) => reported(row.ready) },
+    { title: "Running", class: "number optional", cell: (row) => reported(row.in_flight) },
+    { title: "Delayed", class: "number optional", cell: (row) => reported(row.scheduled) },
+    {
+      title: "Oldest",
+      class: "number optional",
+      cell: ({ oldest_ready_s: age }) => (age ? duration(age * 1000) : muted("–")),
+    },
+    { title: "Consumers", class: "number", cell: consumers },
     { title: "Dead letters", class: "number", sort: by("dead_letters"), cell: deadLetterLink },
     { title: "Published/s", class: "number optional", cell: (row) => rate(`${row.topic} stored`, row.stored) },
     { title: "Acked/s", class: "number optional", cell: (row) => rate(`${row.topic} acked`, row.delivered) },
-    { title: "Groups", class: "number optional", cell: (row) => figure(row.groups) },
-    { title: "Partitions", class: "number optional", cell: (row) => count(row.partitions) },
     { title: "Size", class: "number optional", sort: by("bytes"), cell: (row) => size(row.bytes) },
   ];
   return card(plural(summary.topic_count, "topic"), [
     table("Topics", columns, summary.topics, (row) => row.topic),
     pager({ page, size: PAGE_SIZE, total: summary.topic_count }, (page) => withQuery({ search, sort, page })),
   ]);
+}
+
+/** A leader of an older release omits some figures. @type {(value: number | null | undefined) => Child} */
+const reported = (value) => (value == null ? muted("–") : figure(value));
+
+/** @type {(row: TopicRow) => Child} */
+const consumers = ({ consumers, ready }) => (consumers === 0 && ready ? badge("none", "warn") : reported(consumers));
+
+/** @type {(row: TopicRow) => Child} */
+function pauseBadge({ groups, paused_groups: paused }) {
+  if (!paused) return undefined;
+  return [" ", badge(paused === groups ? "paused" : `${count(paused)} of ${count(groups)} paused`, "warn")];
 }
 
 /** @type {(row: TopicRow) => Child} */
