@@ -5,6 +5,7 @@ import { empty, heading } from "./components/widgets.js";
 import { h } from "./lib/dom.js";
 import { JOB_ID } from "./lib/urls.js";
 import { bindingsPage } from "./pages/bindings.js";
+import { connectionPage, connectionsPage } from "./pages/connections.js";
 import { deadLetterPage } from "./pages/dead-letter.js";
 import { deadLettersPage } from "./pages/dead-letters.js";
 import { exchangePage, exchangesPage } from "./pages/exchanges.js";
@@ -36,6 +37,8 @@ const PAGES = [
   ["/dead-letters", deadLetterTopicsPage],
   ["/schedules", schedulesPage],
   ["/shards", shardsPage],
+  ["/connections", connectionsPage],
+  [`/connections/(?<connection>${NAME})`, connectionPage],
   ["/users", usersPage],
   ["/exchanges", exchangesPage],
   [`/exchanges/(?<exchange>${NAME})`, exchangePage],

@@ -20,6 +20,7 @@ const SECTIONS = [
 ];
 /** @type {[string, string][]} */
 const ADMIN_SECTIONS = [
+  ["Connections", "#/connections"],
   ["Users", "#/users"],
 ];
 

@@ -11,6 +11,7 @@ import { queryString } from "./api.js";
  * @property {string} group
  * @property {string} exchange
  * @property {string} jobId
+ * @property {string} connection
  * @property {number} partition
  * @property {number} sequence
  */
