@@ -10,6 +10,7 @@ import { deadLetterPage } from "./pages/dead-letter.js";
 import { deadLettersPage } from "./pages/dead-letters.js";
 import { exchangePage, exchangesPage } from "./pages/exchanges.js";
 import { groupPage } from "./pages/group.js";
+import { jobsPage } from "./pages/jobs.js";
 import { jobPage, messagePage } from "./pages/message.js";
 import { messagesPage } from "./pages/messages.js";
 import { overviewPage } from "./pages/overview.js";
@@ -45,6 +46,7 @@ const PAGES = [
   [`/jobs/(?<jobId>${JOB_ID})`, jobPage],
   [TOPIC, topicPage],
   [`${TOPIC}/groups/(?<group>${NAME})`, groupPage],
+  [`${TOPIC}/jobs`, jobsPage],
   [`${TOPIC}/messages`, messagesPage],
   [`${TOPIC}/messages/${MESSAGE}`, messagePage],
   // Applications link here with the offset of the API's route. The console itself uses only sequences.

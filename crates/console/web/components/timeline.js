@@ -2,12 +2,12 @@
 
 import { topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { count, dateTime, firstLine, plural, preciseClock, words } from "../lib/format.js";
+import { capitalized, count, dateTime, plural, preciseClock, words } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { nameText, parseName, pathText } from "../lib/names.js";
 import { messageUrl, topicUrl } from "../lib/urls.js";
 import { messageLink, waitReasons } from "./waiting.js";
-import { badge, card, copyableId, muted, userBlock, userText } from "./widgets.js";
+import { badge, card, copyableId, foldedText, muted } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { TraceEvent, TraceView } from "#api" */
@@ -42,6 +42,8 @@ export const stateBadge = (state) => badge(...(STANDINGS[state] ?? [state, "plai
 
 /** A message that is retried without limit has an unbounded history. */
 const EVENTS_MAX = 200;
+/** The detail of a death is `sequence N of TOPIC: ERROR`. */
+const DEAD_LETTER_TOPIC = /(?<=^sequence \d+ of )\S+(?=: |$)/;
 
 /**
  * A trace scans the history of the whole partition, so it is refreshed less often when that is long.
@@ -118,7 +120,7 @@ function item(subject, event, times) {
     time_ms > 0 && h("time", { title: dateTime(time_ms) }, when(time_ms)),
     isError
       ? detail &&
-          errorNote(stage === "dead" ? detail.replace(/^\$dlq\.[\w.@:~-]+/, (name) => parseName(name).name) : detail)
+          foldedText(stage === "dead" ? detail.replace(DEAD_LETTER_TOPIC, (name) => parseName(name).name) : detail)
       : note && h("p", {}, note),
   );
 }
@@ -127,13 +129,6 @@ function item(subject, event, times) {
 function successor({ topic, partition }, { path, cause, detail }) {
   const sequence = cause === "superseded" && /\bby sequence (\d+)$/.exec(detail ?? "")?.[1];
   return sequence ? ["Replaced by ", messageLink(topic, partition, Number(sequence), path.split("/")[1])] : undefined;
-}
-
-/** A long error shows its first line until it is opened. @type {(error: string) => HTMLElement} */
-function errorNote(error) {
-  const line = firstLine(error);
-  if (line === error.trim()) return h("p", {}, userText(line));
-  return h("details", {}, h("summary", {}, userText(line)), userBlock(error));
 }
 
 /** @type {(ms: number) => string} */
@@ -154,6 +149,3 @@ function describe({ stage, cause }) {
   };
   return stages[stage] ?? [capitalized(words(stage)), "plain"];
 }
-
-/** @type {(text: string) => string} */
-const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);

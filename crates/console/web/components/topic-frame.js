@@ -12,6 +12,7 @@ import { button, heading } from "./widgets.js";
 /** @type {[string, string[]][]} */
 const TABS = [
   ["Groups", []],
+  ["Jobs", ["jobs"]],
   ["Messages", ["messages"]],
   ["Dead letters", ["dead-letters"]],
   ["Bindings", ["bindings"]],

@@ -26,8 +26,8 @@ export const jobPath = ({ topic, partition, sequence }, ...rest) =>
 /** @type {(job: Target) => string} */
 const name = ({ partition, sequence }) => `message ${position(partition, sequence)}`;
 
-/** @type {(job: Target) => ReturnType<typeof needs>} */
-const changeGrant = ({ topic }) => (whyUnmanaged(topic) ? needs("consume", topic) : {});
+/** @type {(job: { topic: string }) => ReturnType<typeof needs>} */
+export const changeGrant = ({ topic }) => (whyUnmanaged(topic) ? needs("consume", topic) : {});
 
 /** @type {(job: Target) => ReturnType<typeof needs>} */
 const copyGrant = ({ topic }) => needs(may("consume", topic) ? "produce" : "consume", topic);

@@ -1,18 +1,17 @@
 // A job's status in one group: why it has not run, the buttons that make it run, and its result or error.
 
-import { closeButton, openDialog } from "../components/form.js";
 import { LINES_MAX } from "../components/message.js";
 import { RECREATED, settleButton } from "../components/settle.js";
 import { stateBadge } from "../components/timeline.js";
 import { messageLink, waitReasons } from "../components/waiting.js";
-import { button, card, code, copyableId, copyButton, facts, muted, userBlock } from "../components/widgets.js";
+import { card, copyableId, copyButton, facts, muted, userBlock } from "../components/widgets.js";
+import { leaseHolder } from "../components/workers.js";
 import { ApiError, loadTopic } from "../lib/api.js";
 import { indentJson } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
 import { count, dateTime, position, words } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { nameText } from "../lib/names.js";
-import { apiUrl, isDeadLetterTopic, topicUrl } from "../lib/urls.js";
+import { isDeadLetterTopic, topicUrl } from "../lib/urls.js";
 import {
   cancelButton,
   jobPath,
@@ -23,6 +22,7 @@ import {
   runButton,
 } from "./actions.js";
 import { limitsButton, resumeButton } from "./limits.js";
+import { startWorkerButton } from "./start-worker.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
@@ -64,6 +64,7 @@ export function jobStatus(signal, target) {
 /** @type {(job: Status) => Child} */
 function view(job) {
   const { topic, group, jobId, partition, sequence, state, waiting, due_at_ms, cause, last_error, superseded_by } = job;
+  const holder = state === "leased" && leaseHolder(job.worker, waiting?.member);
   const figures = facts(
     ["State", stateBadge(state)],
     cause != null && cause !== state && ["Cause", words(cause)],
@@ -73,6 +74,7 @@ function view(job) {
     ],
     due_at_ms != null && ["Due", dateTime(due_at_ms)],
     ["Attempts", count(job.attempts)],
+    Boolean(holder) && ["Worker", holder],
     jobId != null && ["Job id", copyableId(jobId)],
   );
   figures.classList.add("wide");
@@ -153,7 +155,7 @@ function remedy(job, wait) {
       return !isDeadLetterTopic(topic) && promoteButton(job, job.max_priority ?? 0);
     case "no_consumer":
     case "not_polling":
-      return button("Start a worker…", workerDialog.bind(null, job));
+      return startWorkerButton(topic, group);
     default:
       return undefined;
   }
@@ -166,25 +168,4 @@ function blockerButtons({ topic, id, group }, { partition, sequence, member, due
   const blocker = { topic, id, group, partition, sequence };
   const name = position(partition, sequence);
   return [due_in_ms != null && runButton(blocker, `Run ${name} now`), cancelButton(blocker, `Cancel ${name}…`)];
-}
-
-/** @type {(job: Status) => void} */
-function workerDialog({ topic, group }) {
-  const program = `from mortarmq import Client, Worker
-from your_app import handle
-
-with Client("${apiUrl()}") as client:
-    Worker(client, "${topic}", handle, group="${group}").run()`;
-
-  openDialog(
-    "Start a worker",
-    h(
-      "p",
-      {},
-      `Jobs run in your own processes. Start one that consumes the topic ${nameText(topic)} in the group ${group}. If one is running, check these two names and its log. In Python:`,
-    ),
-    code(program),
-    h("p", {}, "The worker acks each job for which the handler returns."),
-    h("div", { class: "row actions" }, closeButton("Close")),
-  );
 }

@@ -70,6 +70,8 @@ function patch(current, next) {
   for (const { name, value } of next.attributes) {
     if (current.getAttribute(name) !== value) current.setAttribute(name, value);
   }
+  // Once the user has clicked a checkbox, it no longer follows its attribute.
+  if (current instanceof HTMLInputElement && next instanceof HTMLInputElement) current.checked = next.checked;
   for (const name of ["onclick", "onchange", "onsubmit"]) Reflect.set(current, name, Reflect.get(next, name));
   update(current, ...next.childNodes);
 }

@@ -58,6 +58,9 @@ export const position = (partition, sequence) => `${partition}:${sequence}`;
 /** A name from the API, such as `lease_expired`, with spaces. @type {(name: string) => string} */
 export const words = (name) => name.replaceAll("_", " ");
 
+/** @type {(text: string) => string} */
+export const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+
 const LINE_MAX = 200;
 
 /** The first line that is not blank, cut to a length that suits a list. @type {(text: string) => string} */

@@ -1,6 +1,7 @@
 // Reads the partitions of a topic backwards, and merges their messages, newest first, in bounded steps.
 
 import { topicPath } from "./api.js";
+import { PAGE_SIZE } from "./paging.js";
 
 /** @import { Reader } from "./live.js" */
 /** @import { TopicPartitionView } from "#api" */
@@ -8,8 +9,7 @@ import { topicPath } from "./api.js";
 
 /** @typedef {{ topic: string, group?: string, reader: Reader }} Source */
 
-const PAGE_SIZE = 25;
-const PREVIEW_BYTES = 160;
+export const PREVIEW_BYTES = 160;
 /** The limits of one request. The node reads whole records, even for previews. */
 const CHUNK = { messages: 1000, bytes: 4 << 20 };
 /** The limits of one step. */
@@ -17,7 +17,7 @@ const STEP = { messages: 20_000, bytes: 256 << 20 };
 /** A step within these limits may be repeated with every refresh. */
 const CHEAP = { messages: 1000, bytes: 4 << 20, requests: 32 };
 /** Leaves the browser connections for the rest of the page. */
-const PARALLEL = 4;
+export const PARALLEL = 4;
 
 /** The sequences `from` to `to` of one partition, which have not been examined yet. */
 export class Cursor {

@@ -5,8 +5,11 @@ import { topKeys } from "../components/keys.js";
 import { loadSchemas, settingsForm } from "../components/settings-form.js";
 import { detailHeading } from "../components/topic-frame.js";
 import { holdNotices, loadHolds } from "../components/waiting.js";
-import { badge, card, code, copyButton, empty, figure, muted, pager, table, userText } from "../components/widgets.js";
+import { badge, card, code, copyButton, empty, figure, muted, pager, table } from "../components/widgets.js";
+import { memberLabel, workerLabel } from "../components/workers.js";
 import { groupButtons } from "../jobs/limits.js";
+import { startWorkerButton } from "../jobs/start-worker.js";
+import { countJobs, jobTabs } from "../jobs/tabs.js";
 import { loadTopic, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, duration, plural, position, size } from "../lib/format.js";
@@ -32,8 +35,13 @@ export function groupPage({ signal, topic, group, query }) {
   const load = async (reader) => ({ about: await loadTopic(topic, reader), group: await reader.get(path) });
   const figures = live(
     signal,
-    async (reader) => ({ ...(await load(reader)), holds: await loadHolds(reader, topic) }),
-    ({ about, group, holds }) => [
+    async (reader) => {
+      const { about, group } = await load(reader);
+      const jobs = !isDeadLetterTopic(topic) && (await countJobs(reader, topic, group));
+      return { about, group, jobs, holds: await loadHolds(reader, topic) };
+    },
+    ({ about, group, jobs, holds }) => [
+      jobs && jobTabs(topic, jobs),
       holdNotices(
         topic,
         holds.filter((hold) => hold.group === group.group),
@@ -43,7 +51,7 @@ export function groupPage({ signal, topic, group, query }) {
         groupState(group),
         groupButtons(topic, group),
       ]),
-      h("div", { class: "columns" }, consumers(group), backlog(about, group)),
+      h("div", { class: "columns" }, consumers(topic, group), backlog(about, group)),
       group.assignment && [owners(group.assignment.partitions, page), joinCommand(topic, group.group)],
     ],
   );
@@ -63,9 +71,11 @@ export function groupPage({ signal, topic, group, query }) {
 /** @type {(total: number) => Child} */
 const cutNote = (total) => total > ROWS_MAX && muted(`The top ${count(ROWS_MAX)} of ${count(total)}`);
 
-/** @type {(group: GroupView) => HTMLElement} */
-function consumers(group) {
-  const { members, assignment, workers = [] } = group;
+/** @type {(topic: string, group: GroupView) => HTMLElement} */
+function consumers(topic, group) {
+  const { assignment, workers = [] } = group;
+  // An AMQP consumer is both a member and a worker, and its row as a worker says more.
+  const members = group.members.filter(({ protocol }) => protocol !== "amqp" || workers.length === 0);
   const owned = Map.groupBy(assignment?.partitions ?? [], ({ member }) => member);
   /** @type {Column<{ member: string }>} */
   const partitions = { title: "Partitions", cell: ({ member }) => ranges(owned.get(member) ?? []) };
@@ -78,7 +88,11 @@ function consumers(group) {
   const list = table(
     "Consumers",
     [
-      { title: "Consumer", class: assignment ? "tight" : undefined, cell: ({ member }) => h("code", {}, member) },
+      {
+        title: "Consumer",
+        class: assignment ? "tight" : undefined,
+        cell: ({ member }) => memberLabel(member),
+      },
       ...(assignment ? [partitions] : []),
       { title: "Messages held", class: "number", cell: (member) => figure(member.held_messages) },
       { title: "Size", class: "number", cell: (member) => size(member.held_bytes) },
@@ -95,7 +109,8 @@ function consumers(group) {
       `${plural(total - members.length, "HTTP or SQS worker")}. Only the topic's owner and admins see their addresses.`,
     );
   const lists = [members.length > 0 && list, workers.length > 0 && workerTable(workers), unlisted];
-  return card("Consumers", total > 0 ? lists : none, cutNote(Math.max(members.length, workers.length)));
+  if (total === 0) return card("Consumers", none, !assignment && startWorkerButton(topic, group.group));
+  return card("Consumers", lists, cutNote(Math.max(members.length, workers.length)));
 }
 
 /** @type {(workers: WorkerView[]) => HTMLElement} */
@@ -103,7 +118,10 @@ const workerTable = (workers) =>
   table(
     "HTTP, SQS and AMQP workers",
     [
-      { title: "Worker", cell: workerName },
+      {
+        title: "Worker",
+        cell: (worker) => [workerLabel(worker), worker.count > 1 && muted(`, ${plural(worker.count, "worker")}`)],
+      },
       { title: "Leases", class: "number", cell: ({ leases }) => figure(leases) },
       {
         title: "Last poll",
@@ -115,12 +133,6 @@ const workerTable = (workers) =>
     workers.slice(0, ROWS_MAX),
     ({ protocol, address, user, client }) => String([protocol, address, user, client]),
   );
-
-/** @type {(worker: WorkerView) => Child} */
-const workerName = ({ protocol, address, user, client, count }) => [
-  h("div", {}, badge(protocol.toUpperCase()), " ", userText(client)),
-  muted(userText(user ? `${user}@${address}` : address), count > 1 && `, ${plural(count, "worker")}`),
-];
 
 /** Ascending partitions as `0–3, 8`, cut after a few ranges. @type {(owned: OwnerView[]) => Child} */
 function ranges(owned) {

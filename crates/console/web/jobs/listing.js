@@ -1,0 +1,183 @@
+// Reads one page of a group's jobs in one state. The API lists four states; waiting and finished jobs are found by
+// peeking, newest first.
+
+import { ApiError, topicPath } from "../lib/api.js";
+import { Cursor, PARALLEL, PREVIEW_BYTES, scanMessages } from "../lib/message-scan.js";
+import { PAGE_SIZE } from "../lib/paging.js";
+import { may } from "../lib/session.js";
+
+/** @import { MessagePreview } from "../lib/api.js" */
+/** @import { Reader } from "../lib/live.js" */
+/** @import { GroupView, JobPage, TopicView } from "#api" */
+/** @import { Job } from "./status.js" */
+/** @import { JobState } from "./tabs.js" */
+
+/**
+ * A waiting job has no `status`, and a user without the consume grant gets no `message`.
+ * @typedef {{ id: string, partition: number, sequence: number, message?: MessagePreview, status?: Job }} JobRow
+ */
+
+/**
+ * @typedef {object} Listed
+ * @property {JobRow[]} rows
+ * @property {string} next The token of the next page, or empty.
+ * @property {boolean} [skipsBacklog] Whether the search began below the newest messages.
+ */
+
+/** The most requests for a list whose pages come back short, and the most steps of a search by outcome. */
+const STEPS_MAX = 4;
+/** One peek fetches the previews of the jobs that are at most this far apart. */
+const PEEK_SPAN = 50;
+/** A search for finished jobs skips a backlog that is longer than this, which would take many steps to cross. */
+const BACKLOG_SEARCHED = 2000;
+
+export class JobListing {
+  /** The rows of the last refresh. Their messages never change, and neither does an outcome. @type {Map<string, JobRow>} */
+  #known = new Map();
+
+  /**
+   * @param {{ topic: string, group: string, state: JobState }} list
+   * @param {{ token?: string, outcome?: string }} page
+   */
+  constructor({ topic, group, state }, { token, outcome }) {
+    this.topic = topic;
+    this.group = group;
+    this.state = state;
+    this.token = token;
+    this.outcome = outcome;
+  }
+
+  /** @type {(reader: Reader) => Promise<Listed>} */
+  async read(reader) {
+    if (this.state === "waiting") return this.#waiting(reader);
+    return this.state === "done" ? this.#done(reader) : this.#listed(reader);
+  }
+
+  /** @type {(reader: Reader) => Promise<Listed>} */
+  async #listed(reader) {
+    const { topic, group, state } = this;
+    /** @type {JobRow[]} */
+    const rows = [];
+    let next = this.token;
+    for (let step = 0; step < STEPS_MAX && next !== "" && rows.length < PAGE_SIZE; step++) {
+      const query = { state, group, limit: PAGE_SIZE - rows.length, page_token: next };
+      /** @type {Omit<JobPage, "jobs"> & { jobs: Job[] }} */
+      const page = await reader.get(topicPath(topic, "jobs"), query);
+      for (const status of page.jobs) {
+        const row = rowOf(status);
+        rows.push({ ...row, status, message: this.#known.get(row.id)?.message });
+      }
+      next = page.next_page_token;
+    }
+
+    if (may("consume", topic)) await this.#addMessages(reader, rows);
+    this.#known = new Map(rows.map((row) => [row.id, row]));
+    return { rows, next: next ?? "" };
+  }
+
+  /** @type {(reader: Reader, rows: JobRow[]) => Promise<void>} */
+  async #addMessages(reader, rows) {
+    const runs = Map.groupBy(
+      rows.filter(({ message }) => !message),
+      ({ partition, sequence }) => String([partition, Math.floor(sequence / PEEK_SPAN)]),
+    );
+    await inParallel([...runs.values()], async (run) => {
+      const sequences = run.map(({ sequence }) => sequence);
+      const from = Math.min(...sequences);
+      const max = Math.max(...sequences) + 1 - from;
+      const query = { partition: run[0]?.partition, from, max, max_payload_bytes: PREVIEW_BYTES };
+      /** @type {{ messages: MessagePreview[] }} */
+      const { messages } = await reader.get(topicPath(this.topic, "peek"), query);
+      for (const row of run) row.message = messages.find(({ sequence }) => sequence === row.sequence);
+    });
+  }
+
+  /** @type {(reader: Reader) => Promise<Listed>} */
+  async #waiting(reader) {
+    const { partitions, floors } = await this.#positions(reader);
+    const cursors = partitions.map((partition, index) => {
+      const from = floors.get(partition.index)?.floor ?? 1;
+      return new Cursor(partition, { from, to: this.#end(index) ?? Infinity });
+    });
+
+    const source = { topic: this.topic, group: this.group, reader };
+    const { messages, rest } = await scanMessages(source, cursors, ({ state }) => state === "pending");
+    return { rows: messages.map((message) => ({ ...rowOf(message), message })), next: rest ? rest.join("-") : "" };
+  }
+
+  /** @type {(reader: Reader) => Promise<Listed>} */
+  async #done(reader) {
+    const { partitions, floors, group } = await this.#positions(reader);
+    let skipsBacklog = false;
+    const cursors = partitions.map((partition, index) => {
+      const { floor = 1, depth = 0 } = floors.get(partition.index) ?? {};
+      const settledAhead = partition.last_seq + 1 - floor - depth;
+      // Consumers work from the floor up, so only a cancel or a TTL ends a job much further on.
+      const frontier = floor + settledAhead + group.in_flight + group.scheduled + BACKLOG_SEARCHED;
+      const to = this.#end(index) ?? (settledAhead > 0 ? frontier : floor - 1);
+      skipsBacklog ||= !this.token && settledAhead > 0 && to < partition.last_seq;
+      return new Cursor(partition, { from: 1, to });
+    });
+
+    /** @type {JobRow[]} */
+    const examined = [];
+    /** @type {(row: JobRow) => boolean} */
+    const isListed = ({ status }) => (this.outcome ? status?.state === this.outcome : FINISHED.has(status?.state));
+    const source = { topic: this.topic, group: this.group, reader };
+    let next = "";
+    for (let step = 0; step < STEPS_MAX; step++) {
+      const { messages, rest } = await scanMessages(source, cursors, ({ state }) => state === "settled");
+      const rows = messages.map((message) => ({ ...rowOf(message), message }));
+      await inParallel(rows, (row) => this.#addOutcome(reader, row));
+
+      examined.push(...rows);
+      next = rest ? rest.join("-") : "";
+      // A short step has read as much as one refresh may.
+      if (!next || rows.length < PAGE_SIZE || examined.filter(isListed).length >= PAGE_SIZE) break;
+    }
+
+    // A dead job can still be retried.
+    this.#known = new Map(examined.flatMap((row) => (FINISHED.has(row.status?.state) ? [[row.id, row]] : [])));
+    return { rows: examined.filter(isListed), next, skipsBacklog };
+  }
+
+  /** A peek says only that a job is settled. @type {(reader: Reader, row: JobRow) => Promise<void>} */
+  async #addOutcome(reader, row) {
+    const path = topicPath(this.topic, "jobs", String(row.partition), String(row.sequence - 1));
+    try {
+      row.status = this.#known.get(row.id)?.status ?? (await reader.get(path, { group: this.group }, "result"));
+    } catch (error) {
+      // Retention may have removed the job since the peek.
+      if (!(error instanceof ApiError && error.code === "UNKNOWN_JOB")) throw error;
+    }
+  }
+
+  /** @type {(reader: Reader) => Promise<{ partitions: TopicView["partition_stats"], floors: Map<number, GroupView["partitions"][0]>, group: GroupView }>} */
+  async #positions(reader) {
+    // The group is read last, so a message that arrives in between cannot look settled.
+    /** @type {TopicView} */
+    const { partition_stats: partitions } = await reader.get(topicPath(this.topic));
+    /** @type {GroupView} */
+    const group = await reader.get(topicPath(this.topic, "groups", this.group));
+    return { partitions, floors: new Map(group.partitions.map((row) => [row.partition, row])), group };
+  }
+
+  /** The sequence at which this page starts. The token has one for each partition, or one for all. @type {(index: number) => number | undefined} */
+  #end(index) {
+    const ends = this.token?.match(/\d{1,15}/g)?.map(Number);
+    return ends && (ends[ends.length > 1 ? index : 0] ?? 0);
+  }
+}
+
+/** `settled` stands for a job whose history retention has removed. @type {Set<string | undefined>} */
+const FINISHED = new Set(["acked", "canceled", "dropped", "settled"]);
+
+/** Until an upgrade is finished, jobs have no id. @type {(job: { id?: string | null, partition: number, sequence: number }) => JobRow} */
+const rowOf = ({ id, partition, sequence }) => ({ id: id ?? `${partition}:${sequence}`, partition, sequence });
+
+/** @type {<Item>(items: Item[], run: (item: Item) => Promise<void>) => Promise<void>} */
+async function inParallel(items, run) {
+  for (let start = 0; start < items.length; start += PARALLEL) {
+    await Promise.all(items.slice(start, start + PARALLEL).map(run));
+  }
+}
