@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import pika
 from playwright.sync_api import Browser, Page
 
 from browser import chromium, consume, create, finish, publish, reject, settle
@@ -25,6 +26,10 @@ PAGES = {
     "topics": "topics",
     "topic": "topics/orders",
     "group": "topics/orders/groups/default",
+    "waiting-jobs": "topics/orders/jobs",
+    "delayed-jobs": "topics/reports/jobs?state=delayed",
+    "dead-jobs": "topics/invoices/jobs?state=dead",
+    "done-jobs": "topics/invoices/jobs?state=done",
     "messages": "topics/orders/messages",
     "message": "topics/orders/messages/0/1",
     "delayed-job": "topics/reports/jobs/0/0",
@@ -36,6 +41,9 @@ PAGES = {
     "topic-schedules": "topics/reports/schedules",
     "exchanges": "exchanges",
     "exchange": "exchanges/events",
+    "bindings": "topics/orders/bindings",
+    "connections": "connections",
+    "users": "users",
     "dead-letter-topics": "dead-letters",
     "dead-letters": "topics/orders/dead-letters",
     "cause": "topics/orders/dead-letters?reason=rejected&error=card+declined",
@@ -106,6 +114,39 @@ def route_some(node: Node) -> None:
         node.http("POST", f"/v1/exchanges/events/produce?routing_key={key}&mandatory=false", {"event": key})
 
 
+def cause_incidents(node: Node, worker: str) -> None:
+    """Creates a backlog without a consumer, a hung job, a full group and dead letters."""
+    for topic, count in {"newsletter": 1240, "exports": 1, "payments": 3}.items():
+        create(node, topic)
+        send(node, topic, count)
+    node.http("GET", "/v1/topics/exports/consume?lease_ms=3600000", headers={"X-Narad-Client": worker})
+    reject(node, "payments", 3, "card declined")
+
+    # A length limit applies only to a group that has had a consumer.
+    create(node, "audit", max_ready=10)
+    send(node, "audit", 1)
+    settle(node, "audit", consume(node, "audit"))
+    send(node, "audit", 10)
+
+
+@contextmanager
+def amqp_worker(node: Node) -> Iterator[None]:
+    """Runs an AMQP consumer that holds one message, in a vhost of its own."""
+    grants = [{"action": action, "patterns": ["@shop:*"]} for action in ["produce", "consume", "create"]]
+    node.http("POST", "/v1/users", {"username": "mailer", "password": token("mailer"), "grants": grants})
+
+    parameters = pika.URLParameters(f"amqp://mailer:{token('mailer')}@{node.address('amqp')}/shop?heartbeat=0")
+    parameters.client_properties = {"connection_name": "mailer on web-2"}
+    with pika.BlockingConnection(parameters) as connection:
+        channel = connection.channel()
+        channel.queue_declare("e-mail für Kunden", durable=True)
+        channel.basic_qos(prefetch_count=10)
+        channel.basic_consume("e-mail für Kunden", print, consumer_tag="mailer-1")
+        properties = pika.BasicProperties(type="welcome", app_id="shop", content_type="application/json")
+        channel.basic_publish("", "e-mail für Kunden", b'{"customer": 7}', properties)
+        yield
+
+
 @contextmanager
 def traffic(node: Node) -> Iterator[None]:
     stop = threading.Event()
@@ -139,6 +180,16 @@ def capture(page: Page, node: Node, folder: Path) -> None:
         for name, path in PAGES.items():
             page.goto(f"{node.console}#/{path}")
             save(f"{state}-{name}")
+        if state == "empty":
+            return
+
+        page.goto(f"{node.console}#/connections?search=amqp")
+        page.locator("tbody a").first.click()
+        save(f"{state}-connection")
+        page.get_by_role("link", name="e-mail für Kunden").click()
+        page.get_by_role("link", name="Messages").click()
+        page.get_by_role("link", name="0:1").click()
+        save(f"{state}-amqp-message")
 
     page.goto(node.console)
     page.get_by_label("Token", exact=True).fill(token("admin"))
@@ -157,7 +208,8 @@ def capture(page: Page, node: Node, folder: Path) -> None:
     hold_jobs(node)
     end_jobs(node)
     route_some(node)
-    with traffic(node):
+    cause_incidents(node, worker="exporter on web-1")
+    with traffic(node), amqp_worker(node):
         page.goto(f"{node.console}#/")
         page.reload()
         page.wait_for_timeout(57_000)
@@ -207,7 +259,7 @@ def main(folder: Path, *, only_timeline: bool) -> None:
         if only_timeline:
             return
 
-        cluster = Cluster(Path(directory), listen_sqs="off", tokens=[token_entry("admin", admin=[])])
+        cluster = Cluster(Path(directory), amqp=True, listen_sqs="off", tokens=[token_entry("admin", admin=[])])
         with running(*cluster.nodes):
             page = browser.new_context(viewport={"width": 1280, "height": 720}).new_page()
             node = cluster.followers()[0]

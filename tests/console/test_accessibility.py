@@ -49,9 +49,10 @@ def test_every_page_and_dialog_passes_axe_and_fits_the_screen(page, tmp_path, th
         dialogs = {
             "topics": ["Create a topic"],
             PAGES["dead-letters"]: ["Publish a", "Redrive all", "Purge all"],
-            PAGES["topic"]: ["Find a job", "Pause", "Change limits"],
+            PAGES["topic"]: ["Find a job", "Pause", "Change limits", "Purge", "Delete"],
             PAGES["exchanges"]: ["Create an exchange"],
-            PAGES["exchange"]: ["Add a binding", "Delete"],
+            PAGES["exchange"]: ["Publish a", "Add a binding", "Delete"],
+            PAGES["users"]: ["Create a user"],
             PAGES["message"]: ["Publish again"],
             PAGES["delayed-job"]: ["Reschedule", "Cancel"],
             PAGES["topic-schedules"]: ["Create a schedule", "Run now", "Delete"],

@@ -76,6 +76,8 @@ def test_the_table_shows_each_state_and_the_leaving_replicas(page, node):
         shard | {"id": 3, "open": False, "topics": 0} | leaderless,
     ]
     rewrite(page, "cluster/shards", lambda body: body.update(shards=shards, stale=True))
+    finding = {"kind": "missing_replicas", "shard": 1, "detail": "it lacks one", "remedy": "start it"}
+    rewrite(page, "findings", lambda body: body.update(findings=[finding], counts={"missing_replicas": 1}))
     page.goto(node.console)
     rows = [
         ["0", "healthy", "2", "0, 1, 2", "7", "2 KiB"],
@@ -85,9 +87,14 @@ def test_the_table_shows_each_state_and_the_leaving_replicas(page, node):
     ]
     expect(page.get_by_role("group", name="Shards").get_by_role("cell")).to_have_text([c for row in rows for c in row])
     problems = page.get_by_role("list", name="Problems").get_by_role("listitem")
-    expect(problems).to_have_text([re.compile("^Shard 2 "), re.compile("^Shard 1 lacks 1 of its 3 replicas")])
+    expect(problems).to_have_text([re.compile("^Shard 2 ")])
+    expect(page.get_by_role("list", name="Findings")).to_contain_text("Missing replicas Shard 1")
+    expect(page.get_by_role("link", name="Open the shards")).to_have_attribute("href", "#/shards")
     expect(page.locator(".banner")).to_be_empty()
     assert not findings(page)
+
+    page.route("**/v1/findings*", lambda route: route.fulfill(status=503, json={"error": "no leader"}))
+    expect(problems).to_have_text([re.compile("^Shard 2 "), re.compile("^Shard 1 lacks 1 of its 3 replicas")])
     page.unroute_all(behavior="wait")
 
 

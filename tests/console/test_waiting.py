@@ -37,7 +37,7 @@ def test_unread_messages_are_backlog(page, node):
     page.goto(node.console)
     expect(page.get_by_role("row", name="orders 3 0")).to_be_visible()
     page.goto(f"{node.console}#/topics")
-    expect(page.get_by_role("row", name="orders no group 3 3")).to_be_visible()
+    expect(page.get_by_role("row", name="orders no group 3")).to_be_visible()
 
 
 def test_redrive_policy_names_its_target(page, node):
@@ -87,7 +87,7 @@ def test_pause_limit_and_resume(page, node):
     assert consume(node, "orders", wait="0s") == []
 
     page.get_by_role("link", name="Overview").click()
-    page.get_by_role("row", name="orders/default paused 5").get_by_role("link").click()
+    page.get_by_role("link", name="Open the group").click()
     page.get_by_role("button", name="Change limits").click()
     dialog = page.get_by_role("dialog")
     for key, text in {"rate_limit": "100", "rate_interval_ms": "1m", "max_leases": "1"}.items():
@@ -99,7 +99,7 @@ def test_pause_limit_and_resume(page, node):
     page.get_by_role("button", name="Resume").click()
     assert len(consume(node, "orders", 5, wait="20s", lease_ms=600_000)) == 1
     page.get_by_role("link", name="Overview").click()
-    expect(page.get_by_role("row", name="orders/default max_leases 5")).to_be_visible()
+    expect(page.get_by_text("Nothing needs attention")).to_be_visible()
 
 
 def test_http_and_sqs_workers(page, node):

@@ -16,6 +16,7 @@ const FILES: &[(&str, &str)] = files![
     "components/balance.js",
     "components/chart.js",
     "components/create.js",
+    "components/findings.js",
     "components/form.js",
     "components/group.js",
     "components/header.js",

@@ -62,7 +62,8 @@ function shownHeaders({ headers = [] }, amqp) {
 
 /** @type {(header: Header) => Child} */
 function headerValue({ name, value, value_encoding }) {
-  if (name === EXCHANGE_HEADER && value && !value_encoding) return nameLabel(value);
+  if (name === EXCHANGE_HEADER && !value_encoding)
+    return /^(@[^:]*:)?$/.test(value) ? muted("the default exchange") : nameLabel(value);
   return textOrHex(value, value_encoding);
 }
 

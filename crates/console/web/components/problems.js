@@ -13,7 +13,7 @@ import { isDown, isWorking } from "./shards.js";
 /** @typedef {{ text: string, tone: "warn" | "bad", runbook: [string, string] }} Problem */
 
 /** @type {Record<"quorum" | "shard" | "replicas" | "node" | "corrupt" | "disk" | "lost" | "link", [string, string]>} */
-const RUNBOOKS = {
+export const RUNBOOKS = {
   quorum: ["RB-1-quorum-lost", "quorum lost"],
   shard: ["RB-9-shard-stops", "shard has no leader"],
   replicas: ["RB-9-shard-stops", "shard lacks replicas"],
@@ -33,7 +33,7 @@ const FOLLOWER_STATES = {
 
 /** The sign in the header of every page. @type {(nodes: Nodes) => Child} */
 export function problemSign(nodes) {
-  const found = nodeProblems(nodes);
+  const found = [...nodeProblems(nodes), ...missingReplicas(nodes)];
   const worst = found.find(({ tone }) => tone === "bad") ?? found[0];
   const title = found.map(({ text }) => text).join("\n");
   return worst && h("a", { class: `badge ${worst.tone}`, href: "#/", title }, `Degraded: ${worst.runbook[1]}`);
@@ -84,19 +84,23 @@ function nodeProblems(nodes) {
       runbook: RUNBOOKS.lost,
     });
   }
-  for (const { id, wanted_replicas = 0, missing_replicas = 0 } of nodes.shards) {
-    const text = `Shard ${id} lacks ${missing_replicas} of its ${plural(wanted_replicas, "replica")}.`;
-    if (missing_replicas > 0) found.push({ text, tone: "warn", runbook: RUNBOOKS.replicas });
-  }
   return found;
 }
 
+/** @type {(nodes: Nodes) => Problem[]} */
+const missingReplicas = ({ shards }) =>
+  shards.flatMap(({ id, wanted_replicas = 0, missing_replicas = 0 }) => {
+    const text = `Shard ${id} lacks ${missing_replicas} of its ${plural(wanted_replicas, "replica")}.`;
+    return missing_replicas > 0 ? [{ text, tone: "warn", runbook: RUNBOOKS.replicas }] : [];
+  });
+
 /**
- * @param {{ nodes: Nodes, summary: Summary, linksLag: boolean }} status
+ * The findings report missing replicas, so this list has them only while the findings are unavailable.
+ * @param {{ nodes: Nodes, summary: Summary, linksLag: boolean, hasFindings: boolean }} status
  * @returns {Child}
  */
-export function problems({ nodes, summary, linksLag }) {
-  const found = nodeProblems(nodes);
+export function problems({ nodes, summary, linksLag, hasFindings }) {
+  const found = [...nodeProblems(nodes), ...(hasFindings ? [] : missingReplicas(nodes))];
 
   const { unreadable, link_due } = summary.totals;
   if (unreadable > 0) {

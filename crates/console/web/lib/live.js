@@ -11,7 +11,7 @@ export const POLL_MS = 2000;
 const SLOW_MS = 2000;
 const TIMEOUT_MS = 15_000;
 /** A costly request is followed by a pause this many times as long. */
-const REST_FACTOR = 50;
+export const REST_FACTOR = 50;
 const REST_MAX_MS = 30_000;
 const NO_LEADER = "This node knows no leader, and shows its own copy of the state.";
 

@@ -1,21 +1,23 @@
-// The overview: whether the counters balance, what is degraded, the rates, the largest backlogs and the nodes.
+// The overview: what is wrong, whether the counters balance, the rates, the largest backlogs and the nodes.
 
 import { backlogOf, balanceBar, equation } from "../components/balance.js";
 import { chart, SPAN_MAX_MS } from "../components/chart.js";
 import { newTopicButton } from "../components/create.js";
+import { allClear, findingList, findingsLoader } from "../components/findings.js";
 import { topicLink } from "../components/names.js";
 import { nodeTable } from "../components/nodes.js";
 import { problems } from "../components/problems.js";
 import { loadNodes, loadSummary, missingNotice, noWorkingTopics, shardTable } from "../components/shards.js";
-import { badge, card, empty, figure, heading, muted, table } from "../components/widgets.js";
+import { card, empty, figure, heading, muted, table } from "../components/widgets.js";
 import { h } from "../lib/dom.js";
 import { count, plural } from "../lib/format.js";
 import { live } from "../lib/live.js";
+import { pathText } from "../lib/names.js";
 import { GAP_MAX_MS, GAP_MIN_MS } from "../lib/rates.js";
 import { identity } from "../lib/session.js";
-import { topicUrl } from "../lib/urls.js";
 
 /** @import { Point } from "../components/chart.js" */
+/** @import { Findings } from "../components/findings.js" */
 /** @import { Nodes } from "../components/shards.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
@@ -23,26 +25,34 @@ import { topicUrl } from "../lib/urls.js";
 /** @import { Summary } from "../components/shards.js" */
 /** @import { Route } from "../lib/urls.js" */
 
+/** @typedef {{ summary: Summary, findings: Findings, nodes: Nodes }} Status */
+
 /** The totals that this tab has seen. The node keeps no history. @type {{ time: number, totals: TopicTotals, missing: string }[]} */
 let samples = [];
 /** A busy link always has something to copy, so it lags only if that has not shrunk for this long. */
 const LINK_LAG_MS = 20_000;
 
 /** @type {(route: Route) => Child} */
-export const overviewPage = ({ signal }) => [heading("Overview"), live(signal, load, view)];
+export const overviewPage = ({ signal }) => [
+  heading("Overview"),
+  live(signal, load.bind(null, findingsLoader()), view),
+];
 
-/** @type {(reader: Reader) => Promise<{ summary: Summary, nodes: Nodes }>} */
-async function load(reader) {
-  const summary = await loadSummary(reader, { sort: "depth", limit: 5 });
+/** @type {(loadFindings: (reader: Reader) => Promise<Findings>, reader: Reader) => Promise<Status>} */
+async function load(loadFindings, reader) {
+  const [summary, findings] = await Promise.all([
+    loadSummary(reader, { sort: "depth", limit: 5 }),
+    loadFindings(reader),
+  ]);
   const time = performance.now();
   samples = samples.filter((sample) => time - sample.time <= SPAN_MAX_MS);
   if (!summary.stale && time - (samples.at(-1)?.time ?? -Infinity) >= GAP_MIN_MS)
     samples.push({ time, totals: summary.totals, missing: summary.missing.join() });
-  return { summary, nodes: await loadNodes(reader) };
+  return { summary, findings, nodes: await loadNodes(reader) };
 }
 
-/** @type {(status: { summary: Summary, nodes: Nodes }) => Child} */
-function view({ summary, nodes }) {
+/** @type {(status: Status) => Child} */
+function view({ summary, findings, nodes }) {
   const hasShards = nodes.shards.length > 0;
   const backlog = series(backlogOf);
   const charts = [
@@ -51,15 +61,16 @@ function view({ summary, nodes }) {
     chart({ title: "Redelivered", unit: "per second", color: "redelivered" }, rates("redeliveries")),
     chart({ title: "Backlog", unit: backlog.at(-1)?.value === 1 ? "message" : "messages", color: "depth" }, backlog),
   ];
+
+  const troubles = [
+    problems({ nodes, summary, linksLag: linksLag(), hasFindings: "findings" in findings }),
+    missingNotice(summary),
+    findingList(findings, hasShards),
+  ];
+  const isHealthy = !troubles.some(Boolean) && !summary.stale && summary.unbalanced.length === 0;
   return [
-    h(
-      "div",
-      { class: "contents" },
-      problems({ nodes, summary, linksLag: linksLag() }),
-      missingNotice(summary),
-      stalledGroups(summary),
-    ),
-    balance(summary, hasShards),
+    h("div", { class: "contents" }, isHealthy ? allClear() : troubles),
+    balance(summary, { hasShards, isHealthy }),
     h("div", { class: "charts" }, charts),
     h("div", { class: "columns" }, backlogs(summary), nodeCard(nodes)),
     hasShards && card("Shards", shardTable(nodes.shards), h("a", { href: "#/shards" }, "Nodes and moves")),
@@ -73,36 +84,17 @@ function nodeCard(nodes) {
   return card("Nodes", nodeTable(nodes), nodes.shards.length > 0 && muted("State and lag in shard 0"));
 }
 
-/** @type {(summary: Summary) => Child} */
-function stalledGroups({ stalled = [], stalled_count = 0 }) {
-  const title = "Paused or blocked groups";
-  const list = table(
-    title,
-    [
-      {
-        title: "Group",
-        cell: ({ topic, group }) => h("a", { href: topicUrl(topic, "groups", group) }, `${topic}/${group}`),
-      },
-      { title: "Reason", class: "tight", cell: ({ reason }) => badge(reason, "warn") },
-      { title: "Backlog", class: "number", cell: ({ depth }) => figure(depth) },
-    ],
-    stalled,
-    ({ topic, group }) => `${topic}/${group}`,
-  );
-  const cut = stalled_count > stalled.length && muted(`The top ${count(stalled.length)} of ${count(stalled_count)}`);
-  return stalled.length > 0 && card(title, list, cut);
-}
-
-/** @type {(summary: Summary, hasShards: boolean) => HTMLElement} */
-function balance({ totals, unbalanced, topic_count, commit_index }, hasShards) {
+/** @type {(summary: Summary, page: { hasShards: boolean, isHealthy: boolean }) => HTMLElement} */
+function balance({ totals, unbalanced, topic_count, commit_index }, { hasShards, isHealthy }) {
   const scope = [plural(topic_count, "topic"), plural(totals.groups, "group"), plural(totals.links, "link")].join(", ");
   const isBalanced = unbalanced.length === 0;
   const verdict = isBalanced
     ? `All counters balance${identity.admin ? "" : " in your topics"}`
     : "Counters do not balance";
-  const report = `This is a bug. Save the output of "mortarmq balance" and report it. Affected: ${unbalanced.join(", ")}`;
+  const report = `This is a bug. Save the output of "mortarmq balance" and report it. Affected: ${unbalanced.map(pathText).join(", ")}`;
   return card(
-    h("span", { class: `verdict ${isBalanced ? "good" : "bad"}` }, verdict),
+    // The balance says only that no message is lost, so it must not look like good health beside a finding.
+    h("span", { class: isBalanced ? isHealthy && "verdict good" : "verdict bad" }, verdict),
     [
       !isBalanced && h("p", { class: "notice bad" }, report),
       balanceBar(totals),
