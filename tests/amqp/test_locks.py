@@ -62,8 +62,9 @@ GUARDED: dict[str, list[tuple[str, Any]]] = {
 # The routes that show a queue's settings or counters, and must show none of its messages.
 DESCRIPTIONS = [
     *(T + path for path in ("", "/schema", "/sqs", "/children", "/groups", "/groups/{group}", "/dlq/progress")),
-    *(T + path for path in ("/schedules", "/schedules/{name}", "/groups/{group}/demand")),
+    *(T + path for path in ("/schedules", "/schedules/{name}", "/groups/{group}/demand", "/bindings")),
     *(f"/v1/{path}" for path in ("topics", "schedules", "summary", "balance", "exchanges/{name}/bindings")),
+    "/v1/findings",
     "/stats",
     "/metrics",
 ]
@@ -77,7 +78,7 @@ PUBLISHES = {
 }
 
 # The routes that only admins may change anything with, or that concern no queue.
-UNRELATED_PATHS = ("/v1/cluster/", "/v1/backups", "/v1/users", "/v1/defaults")
+UNRELATED_PATHS = ("/v1/cluster/", "/v1/backups", "/v1/users", "/v1/defaults", "/v1/connections")
 UNRELATED = [
     *(f"GET {path}" for path in ("/healthz", "/readyz", "/v1/whoami", "/v1/broker")),
     *("GET /v1/exchanges", "POST /v1/exchanges", "GET /v1/exchanges/{name}", "DELETE /v1/exchanges/{name}"),
