@@ -45,6 +45,7 @@ class Comparison:
         self.exchanges = ["direct", "fanout", "topic", "headers"]
         self.queues: dict[str, Table] = {}
         self.bindings: list[tuple[str, str, str, str, Table]] = []
+        self.priorities: dict[str, int] = {}
         self.history: list[str] = []
         self.reached: Counter[str] = Counter()
 
@@ -87,6 +88,8 @@ class Comparison:
 
         for tag, reader in self.theirs.readers.items():
             self.count_cases(reader.received)
+            if reader.is_consuming and len(self.consumers(reader.queue)) > 1:
+                self.reached["competing consumers"] += len(reader.received)
             reader.received.clear()
             self.ours.readers[tag].received.clear()
         return result
@@ -224,11 +227,19 @@ class Comparison:
         self.step("get", self.readable_queue())
 
     def consume(self) -> None:
-        queue = self.readable_queue()
-        if self.consumers(queue):
+        consumed = [self.theirs.readers[tag].queue for tag in self.consumers()]
+        queue = self.random.choice(consumed) if consumed and self.chance(0.5) else self.readable_queue()
+        # Consumers of one priority take turns in an order that neither broker promises.
+        taken = [self.priorities[tag] for tag in self.consumers(queue)]
+        # MortarMQ refuses a priority here. Its consumers wait in the order of their arrival.
+        is_single_active = "x-single-active-consumer" in self.queues[queue]
+        free = [0] if is_single_active else [priority for priority in (-1, 0, 5) if priority not in taken]
+        if not free:
             return
 
-        self.step("consume", f"consumer{next(self.numbers)}", queue, self.random.randint(1, 3), {})
+        tag = f"consumer{next(self.numbers)}"
+        priority = self.priorities[tag] = self.random.choice(free)
+        self.step("consume", tag, queue, self.random.randint(1, 3), {"x-priority": priority} if priority else {})
 
     def settle(self) -> None:
         holders = [tag for tag, reader in self.theirs.readers.items() if reader.unacked]
@@ -240,6 +251,10 @@ class Comparison:
         multiple = {"multiple": self.chance(0.3)}
         requeue = {"requeue": self.chance(0.4) and self.may_requeue(tag)}
         methods = {"basic_ack": multiple, "basic_reject": requeue, "basic_nack": multiple | requeue}
+        # MortarMQ forwards messages that die together in the order of their priorities.
+        if "x-max-priority" in self.queues[self.theirs.readers[tag].queue] and not requeue["requeue"]:
+            methods["basic_nack"]["multiple"] = False
+
         method = self.random.choice(list(methods))
         self.step("settle", tag, method, delivery_tag, **methods[method])
 

@@ -20,13 +20,13 @@ def differences(ours: object, theirs: object, path: str = "") -> Iterator[str]:
     elif isinstance(ours, list) and isinstance(theirs, list) and len(ours) == len(theirs):
         for index, pair in enumerate(zip(ours, theirs, strict=True)):
             yield from differences(*pair, f"{path}/{index}")
-    elif ours != theirs:
+    elif (type(ours), ours) != (type(theirs), theirs):
         yield f"{path}: MortarMQ has {ours!r}, RabbitMQ has {theirs!r}"
 
 
 def assert_same(ours: object, theirs: object) -> None:
-    if ours != theirs:
-        raise AssertionError("\n".join(differences(ours, theirs)))
+    if found := list(differences(ours, theirs)):
+        raise AssertionError("\n".join(found))
 
 
 def describe(method: Any, properties: Any, body: bytes) -> Table:
