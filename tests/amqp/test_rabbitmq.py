@@ -2,16 +2,18 @@
 
 import os
 from collections import Counter
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from harness import until
-from harness.nodes import Node, running
-from support import ready
+from harness.nodes import running
+from support import Consumer, get, ready
 from support.differential import PROPERTIES, Comparison
+from support.management import ManagedNode
 from support.rabbitmq import running_rabbitmq
-from support.recorder import Recorder
+from support.recorder import Recorder, differences
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
@@ -20,8 +22,31 @@ SEEDS = 5
 STEPS = 250
 CASES = {
     *("NackError", "UnroutableError", "error 403", "error 404", "error 406"),
-    *("redelivered", "routed by headers", "rejected", "expired", "maxlen", "died twice"),
+    *("redelivered", "routed by headers", "rejected", "expired", "maxlen", "died twice", "competing consumers"),
 }
+
+# RabbitMQ's total of exchanges includes those for its log and traces.
+ONLY_THE_TYPE = {"product_name", "product_version", "rate", "exchanges"}
+TARGETS = [
+    "overview",
+    "vhosts",
+    "vhosts/shop",
+    "queues",
+    "queues/shop",
+    "queues/%2F/classic",
+    "queues/%2F/quorum",
+    "queues/%2F/eu%2Fnew%20orders",
+    "queues/%2F/classic/bindings",
+    "queues/%2F?page=2&page_size=2&name=%5E(c|l|q)&use_regex=true",
+    "queues/%2F?page=1&name=nothing",
+    "queues?columns=name,vhost,messages",
+    "exchanges",
+    "exchanges/shop",
+    "exchanges/%2F/events",
+    "exchanges/%2F/amq.default",
+    "bindings",
+    "bindings/shop",
+]
 
 
 @pytest.fixture(scope="module")
@@ -32,7 +57,7 @@ def rabbitmq(tmp_path_factory):
 
 @pytest.fixture
 def node(tmp_path):
-    node = Node(tmp_path, amqp=True)
+    node = ManagedNode(tmp_path)
     with running(node):
         yield node
 
@@ -87,3 +112,78 @@ def test_the_shovel_of_the_guide(node, rabbitmq, connect):
     route = {"exchange": "", "routing_key": "orders"}
     assert new.drain("orders") == [message | route for message in old.drain("copies")]
     assert ready(old.channel, "orders") == 0
+
+
+def build_topology(channel):
+    channel.confirm_delivery()
+    channel.exchange_declare("unrouted", "fanout", durable=True)
+    channel.exchange_declare("events", "topic", durable=True, arguments={"alternate-exchange": "unrouted"})
+    channel.exchange_declare("inner", internal=True, auto_delete=True)
+    channel.exchange_declare("formats", "headers", durable=True)
+
+    limits = {"x-max-length": 100, "x-max-length-bytes": 10_000, "x-overflow": "reject-publish", "x-max-priority": 5}
+    timers = {"x-message-ttl": 3_600_000, "x-expires": 3_600_000, "x-single-active-consumer": True}
+    dead_letters = {"x-dead-letter-exchange": "unrouted", "x-dead-letter-routing-key": "dead"}
+    channel.queue_declare("classic", durable=True)
+    channel.queue_declare("eu/new orders", durable=True, auto_delete=True)
+    channel.queue_declare("exclusive", exclusive=True)
+    channel.queue_declare("limited", durable=True, arguments=limits | timers | dead_letters)
+    channel.queue_declare("quorum", durable=True, arguments={"x-queue-type": "quorum", "x-delivery-limit": 3})
+
+    channel.queue_bind("classic", "events", "a.*")
+    channel.queue_bind("classic", "events", "b/c d.#")
+    channel.queue_bind("eu/new orders", "unrouted", "ignored")
+    channel.queue_bind("limited", "amq.direct", "key")
+    channel.queue_bind("quorum", "formats", "", {"x-match": "any", "format": "pdf", "region": "eu"})
+    channel.exchange_bind("inner", "events", "#")
+
+    # RabbitMQ shows a counter only once it has counted something.
+    for queue in ("classic", "eu/new orders", "exclusive", "limited", "quorum"):
+        channel.basic_publish("", queue, b"order")
+        channel.basic_reject(get(channel, queue)[0].delivery_tag)
+        channel.basic_ack(get(channel, queue)[0].delivery_tag)
+
+    for queue in ("classic", "limited", "quorum") * 5:
+        channel.basic_publish("", queue, b"order")
+    channel.basic_qos(prefetch_count=2)
+    for queue in ("classic", "quorum"):
+        Consumer(channel, queue).take(2)
+
+
+def identity(row):
+    return str([row.get(field) for field in ("vhost", "name", "source", "destination", "routing_key")])
+
+
+def comparable(value, ours):
+    """The parts of a response that `ours` also has. A field whose value cannot be the same becomes its type."""
+    if isinstance(value, list) and isinstance(ours, list) and all(isinstance(row, dict) for row in value + ours):
+        our_rows = {identity(row): row for row in ours}
+        rows = [row for row in value if not row.get("name", "").startswith("amq.rabbitmq.")]
+        return {identity(row): comparable(row, our_rows.get(identity(row), {})) for row in rows}
+    if not isinstance(value, dict) or not isinstance(ours, dict):
+        return value
+
+    fields = {name: comparable(value[name], ours[name]) for name in value.keys() & ours.keys()}
+    fields |= {name: value[name] for name in fields.keys() & {"arguments"}}
+    return fields | {name: type(value[name]).__name__ for name in fields.keys() & ONLY_THE_TYPE}
+
+
+def test_management_api(node, connect, tmp_path_factory):
+    def found():
+        for target in TARGETS:
+            ours, theirs = (broker.api("GET", f"/api/{target}").json() for broker in (node, rabbitmq))
+            yield from differences(comparable(ours, ours), comparable(theirs, ours), target)
+
+    # The totals need a broker that no other test has used.
+    with running_rabbitmq(tmp_path_factory.mktemp("rabbitmq")) as rabbitmq:
+        rabbitmq.api("PUT", "/api/vhosts/shop")
+        for broker in (node, rabbitmq):
+            for vhost in ("%2F", "shop"):
+                build_topology(connect(f"{broker.amqp_url}/{vhost}").channel())
+        until(lambda: all("ack_details" in queue["message_stats"] for queue in node.api("GET", "/api/queues").json()))
+
+        # RabbitMQ's counts lag.
+        with suppress(AssertionError):
+            until(lambda: not any(found()), interval_s=1)
+        if remaining := list(found()):
+            pytest.fail("\n".join(remaining))
