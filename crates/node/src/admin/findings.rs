@@ -6,7 +6,7 @@ use mortarmq_admin_api::{Finding, FindingKind, FindingsView, GroupStats, group_c
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::names::source_name;
 use mortarmq_shard::{Path, Role, Setting, State, Topic};
-use mortarmq_types::{PathId, TopicIncarnation};
+use mortarmq_types::{MonotonicTime, PathId, TopicIncarnation};
 
 use crate::admin::Admin;
 use crate::admin::group_view::live_stats;
@@ -15,10 +15,12 @@ use crate::consume::Consumers;
 use crate::engine::Engine;
 use crate::waiting::{Diagnosis, WaitReason, lease_scan_limit};
 
+/// `leads_since` is when this node became the leader.
 pub(crate) fn view(
     engine: &Engine,
     consumers: &Consumers,
     admin: &Admin,
+    leads_since: MonotonicTime,
     visible: Option<&BTreeSet<TopicIncarnation>>,
 ) -> FindingsView {
     let state = engine.base.state();
@@ -40,6 +42,11 @@ pub(crate) fn view(
                 findings.extend(group.findings(source.map(|(_, source)| source)));
             }
         }
+    }
+
+    // A new leader learns of an HTTP or SQS worker only with its next poll.
+    if engine.base.clock.last_turn().since_ms(leads_since) < LASTING_S * 1000 {
+        findings.retain(|finding| finding.kind != FindingKind::NoConsumer);
     }
     FindingsView::of(findings)
 }
@@ -77,8 +84,8 @@ impl Group<'_> {
     }
 
     fn paused(&self) -> Finding {
-        let detail = format!("paused; unsettled messages: {}", self.stats.depth);
-        let remedy = group_command("resume", &self.topic.name, &self.path.group);
+        let detail = format!("it is paused, and keeps {}", count(self.stats.depth, "message"));
+        let remedy = format!("resume it: {}", group_command("resume", &self.topic.name, &self.path.group));
         Finding { age_s: 0, ..self.finding(FindingKind::Paused, detail, remedy) }
     }
 
@@ -139,22 +146,18 @@ impl Group<'_> {
         let Diagnosis { engine, consumers, .. } = self.diagnosis;
         let (lease, age_s) = self.admin.oldest_leases.hanging(self.id, self.path, engine.base.clock.last_turn())?;
         let worker = consumers.worker_of(self.id, lease.partition, lease.member);
-        let member = format!("{:016x}", lease.member.get());
+        let member = consumers.session_of(self.id, lease.member).map(|_| format!("{:016x}", lease.member.get()));
 
         let detail =
             format!("message {} of partition {} has been running for over {age_s} s", lease.seq, lease.partition);
-        let search = if consumers.session_of(self.id, lease.member).is_some() {
-            format!(" --search {member}")
-        } else {
-            String::new()
-        };
+        let search = member.as_ref().map(|member| format!(" --search {member}")).unwrap_or_default();
         let remedy = format!("restart its worker, unless the job is this long: mortarmq connections list{search}");
         Some(Finding {
             messages: 1,
             age_s,
             partition: Some(lease.partition.get()),
             sequence: Some(lease.seq.get()),
-            member: Some(member),
+            member,
             worker,
             ..self.finding(FindingKind::OldLease, detail, remedy)
         })

@@ -138,7 +138,9 @@ impl Node {
             Query::Stats { .. } => admin.stats(engine, consumers, publisher, topic, requester.freshness).into(),
             Query::Balance { topic } => balance::view(state, topic.as_deref(), base.time()).into(),
             Query::Summary(selection) => summary::view(engine, consumers, &admin.ages, selection).into(),
-            Query::Findings { visible } => findings::view(engine, consumers, admin, visible.as_ref()).into(),
+            Query::Findings { visible } => {
+                findings::view(engine, consumers, admin, cluster.ready_since, visible.as_ref()).into()
+            }
             Query::Topics => topics::list(state).into(),
             Query::Exchanges { names } => exchanges::describe(state, names).into(),
             Query::Schedules(selection) => publisher.list_schedules(base, selection).into(),

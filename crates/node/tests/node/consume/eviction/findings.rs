@@ -47,6 +47,20 @@ fn backlog_needs_a_consumer() {
 }
 
 #[test]
+fn new_leader_gives_workers_time_to_poll() {
+    // With retention, a later message marks the age of these, which then outlasts a restart.
+    let mut queue = Queue::new(json!({"retention_ms": 3_600_000}));
+    queue.publish(0..3, 0);
+    queue.rig.advance(600_000).unwrap();
+    queue.publish(3..4, 0);
+    assert_eq!(queue.kinds_after(60), [FindingKind::NoConsumer]);
+
+    queue.restart();
+    assert_eq!(queue.kinds_after(20), []);
+    assert_eq!(queue.kinds_after(20), [FindingKind::NoConsumer]);
+}
+
+#[test]
 fn working_limits_raise_nothing() {
     let delay_queue = json!({"ttl_ms": 3_600_000, "dead_letter_exchange": "", "max_ready": 3, "overflow": "reject"});
     let mut queue = Queue::new(delay_queue);
