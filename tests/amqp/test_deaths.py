@@ -1,8 +1,9 @@
 """The history and the route of a message that dies several times."""
 
+import pytest
 from pika import BasicProperties
 
-from support import declare, get
+from support import declare, drain, get
 
 
 def reject(channel, queue):
@@ -115,3 +116,19 @@ def test_group_default_stays_under_a_dead_letter_exchange(node, channel):
 
     assert "cannot be deleted" in node.cli("groups", "delete", f"{source}/default", "--yes").stderr
     assert node.balance(source) == {}
+
+
+@pytest.mark.parametrize("overflow", ["drop-head", "reject-publish"])
+@pytest.mark.parametrize(("bodies", "header"), [([b"x" * 1000], ""), ([b"x" * 100] * 10, ""), ([b"x"], "h" * 1200)])
+@pytest.mark.parametrize("passers", [[], [b"between"]])
+def test_redrive_counts_only_bodies(node, confirming, overflow, bodies, header, passers):
+    queue = declare(confirming, max_length_bytes=1000, overflow=overflow)
+    for body in bodies:
+        confirming.basic_publish("", queue, body, BasicProperties(headers={"trace": header}))
+        reject(confirming, queue)
+    for body in passers:
+        confirming.basic_publish("", queue, body, BasicProperties(headers={"trace": header[:1]}))
+        assert drain(confirming, queue) == [body]
+
+    node.cli("dlq", "redrive", queue, "--wait-ms", "200")
+    assert drain(confirming, queue) == bodies

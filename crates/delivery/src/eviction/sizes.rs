@@ -68,6 +68,19 @@ impl PathPartition {
         sizes.uncounted_max = earlier_max.max(uncounted_bytes);
     }
 
+    /// The part of a returning message's whole size that [`Self::ready_bytes`] would count, if [sizes are recorded](Self::add_size).
+    #[must_use]
+    pub fn counted_bytes(&self, size_bytes: u32) -> Option<u32> {
+        Some(size_bytes.saturating_sub(self.backlog_sizes.as_ref()?.uncounted_max))
+    }
+
+    /// Notes that at least this many bytes of a returning message do not count.
+    pub fn discount(&mut self, uncounted_bytes: u32) {
+        if let Some(sizes) = &mut self.backlog_sizes {
+            sizes.uncounted_max = sizes.uncounted_max.max(uncounted_bytes);
+        }
+    }
+
     /// Forgets the oldest size if more than `most` are recorded.
     pub fn limit_sizes(&mut self, most: u64) {
         if let Some(sizes) = self.backlog_sizes.as_mut().filter(|sizes| sizes.slots.len() as u64 > most) {

@@ -68,12 +68,14 @@ impl Run {
         let path = self.next_group(state).filter(|path| self.may_wait && state.is_length_limited(path))?;
         let next = self.found.front()?;
         let own = &path.partitions[next.partition.index()];
-        let fits = state.topics[&self.topic].can_hold(next.dead_letter?.size_bytes);
+        let bytes_of =
+            |found: &Found| Some(state.returning_bytes(path, found.partition, found.dead_letter?.size_bytes));
+        let fits = state.topics[&self.topic].can_hold(bytes_of(next)?);
         if !fits || own.is_moving() || !own.has_room(&path.settings.rules()) {
             return None;
         }
 
-        let sizes = self.found.iter().filter_map(|found| Some(Volume::one(found.dead_letter?.size_bytes)));
+        let sizes = self.found.iter().filter_map(bytes_of).map(Volume::one);
         Some((self.topic, sizes.fold(Volume::default(), Volume::plus)))
     }
 

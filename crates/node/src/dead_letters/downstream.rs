@@ -1,7 +1,7 @@
 //! The topics behind a redrive. A dead letter that returns to a group without consumers expires at once and is forwarded again. No
 //! limit refuses it then, so the redrive itself must wait until the targets that evict have room.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use mortarmq_shard::record::open_record;
 use mortarmq_shard::state::ready::Volume;
@@ -14,8 +14,8 @@ use super::run::{Found, Run};
 /// What a run knows about those targets.
 #[derive(Debug, Default)]
 pub(super) struct Downstream {
-    /// The evicting targets of the dead letters that it has read.
-    targets: BTreeSet<TopicIncarnation>,
+    /// The evicting targets of the dead letters that it has read, each with the most bytes that one of those takes of its limit.
+    targets: BTreeMap<TopicIncarnation, u32>,
     /// The dead letters that it has proposed, until their messages have expired again.
     returned: Vec<(Partition, Seq)>,
 }
@@ -44,7 +44,11 @@ impl Run {
         let hop = hop::build(state, source, found.partition, &open_record(record).ok()?, WallTime::ZERO)?;
         let evicts =
             |id: &TopicIncarnation| state.topics[id].evicts_overflow() && !hop.skipped.contains(&state.topics[id].name);
-        self.downstream.targets.extend(state.route_targets(&hop.route, steps).ok()?.into_iter().filter(evicts));
+        for id in state.route_targets(&hop.route, steps).ok()?.into_iter().filter(evicts) {
+            let size_bytes = state.topics[&id].counted_bytes(hop.route.record.sizes(), state.defaults().apply_version);
+            let most = self.downstream.targets.entry(id).or_default();
+            *most = size_bytes.max(*most);
+        }
         Some(())
     }
 
@@ -56,7 +60,7 @@ impl Run {
 
     /// The target with the least room, and how many of the next dead letters it can take.
     pub(super) fn tightest_target<'a>(&self, state: &'a State) -> Option<(usize, &'a Topic)> {
-        let size_bytes = self.found.iter().filter_map(|found| Some(found.dead_letter?.size_bytes)).max()?;
+        self.found.iter().find(|found| found.dead_letter.is_some())?;
         let partitions = state.topics.get(&self.dead_letters)?.partitions.iter().enumerate();
         let unforwarded = partitions.filter_map(|(number, stored)| {
             Some(
@@ -67,9 +71,11 @@ impl Run {
             )
         });
 
-        let targets = self.downstream.targets.iter().filter_map(|id| state.topics.get(id));
-        let (room, topic) =
-            targets.map(|topic| (room(state, topic, size_bytes), &**topic)).min_by_key(|(room, _)| *room)?;
+        let targets =
+            self.downstream.targets.iter().filter_map(|(id, size_bytes)| Some((state.topics.get(id)?, *size_bytes)));
+        let (room, topic) = targets
+            .map(|(topic, size_bytes)| (room(state, topic, size_bytes), &**topic))
+            .min_by_key(|(room, _)| *room)?;
         let on_their_way = self.downstream.returned.len() as u64 + unforwarded.sum::<u64>();
         Some((usize::try_from(room.saturating_sub(on_their_way)).unwrap_or(usize::MAX), topic))
     }

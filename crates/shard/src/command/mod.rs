@@ -395,7 +395,9 @@ pub struct PublishRecord {
 }
 
 impl PublishRecord {
-    pub(crate) const fn sizes(&self) -> RecordSizes {
+    /// The sizes that limits count.
+    #[must_use]
+    pub const fn sizes(&self) -> RecordSizes {
         RecordSizes { payload_bytes: self.payload_bytes, value_bytes: self.value_bytes }
     }
 

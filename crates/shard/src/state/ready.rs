@@ -114,9 +114,13 @@ impl Topic {
     }
 
     /// The part of a message's size that counts toward the byte limit. RabbitMQ counts only bodies.
-    pub(crate) fn counted_bytes(&self, sizes: RecordSizes, apply_version: u32) -> u32 {
-        let counts_value = apply_version >= 4 && self.settings.preset() == Preset::Amqp;
-        if counts_value { sizes.value_bytes.min(sizes.payload_bytes) } else { sizes.payload_bytes }
+    #[must_use]
+    pub fn counted_bytes(&self, sizes: RecordSizes, apply_version: u32) -> u32 {
+        if self.counts_values(apply_version) { sizes.value_bytes.min(sizes.payload_bytes) } else { sizes.payload_bytes }
+    }
+
+    fn counts_values(&self, apply_version: u32) -> bool {
+        apply_version >= 4 && self.settings.preset() == Preset::Amqp
     }
 
     /// Records the newest message of a partition, from apply version 3 on.
@@ -291,6 +295,19 @@ impl State {
     pub fn check_ready_room(&self, id: TopicIncarnation, added: Volume) -> Result<(), Refusal> {
         let topic = &self.topics[&id];
         if topic.limits_ready() { topic.check_ready_room(self.queues(id), added) } else { Ok(()) }
+    }
+
+    /// The bytes that a redriven message takes of its group's limit. A redrive knows only the whole size. Where only values count,
+    /// one that seems too large may not be, so it enters at least the empty queue.
+    #[must_use]
+    pub fn returning_bytes(&self, path: &Path, partition: Partition, size_bytes: u32) -> u32 {
+        let topic = &self.topics[&path.topic];
+        let limit = u32::try_from(topic.settings.get(Setting::MaxReadyBytes)).unwrap_or(u32::MAX);
+
+        let counted = path.partitions[partition.index()].counted_bytes(size_bytes);
+        counted
+            .filter(|_| topic.counts_values(self.defaults().apply_version))
+            .map_or(size_bytes, |bytes| bytes.min(limit))
     }
 
     /// Checks that a group can take a message without evicting another.
