@@ -45,7 +45,7 @@ pub struct Finding {
     /// The sequence of its message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sequence: Option<u64>,
-    /// Its holder's member id, if that uses the wire protocol or AMQP.
+    /// Its holder's member id, unless that polls for its messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<String>,
     /// Its holder, if that uses HTTP, SQS or AMQP. Only admins and the topic's owner see it.

@@ -1,6 +1,7 @@
 //! `connections`: lists and closes the connections of all nodes.
 
 use mortarmq_admin_api::{ConnectionPage, ConnectionView};
+use mortarmq_wire::ErrorCode;
 
 use crate::admin::{Admin, AdminArgs, Method, Route};
 use crate::errors::Failure;
@@ -70,7 +71,12 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
 
 impl ConnectionArgs {
     fn send<T: serde::de::DeserializeOwned>(&self, method: Method<'_>) -> Result<T, Failure> {
-        Admin::new(&self.admin)?.send(Route { path: &["v1", "connections", &self.id], query: &[] }, method)
+        let result =
+            Admin::new(&self.admin)?.send(Route { path: &["v1", "connections", &self.id], query: &[] }, method);
+        result.map_err(|failure| match failure.code() {
+            Some(ErrorCode::UnknownMember) => failure.with_remedy("mortarmq connections list".to_owned()),
+            _ => failure,
+        })
     }
 }
 

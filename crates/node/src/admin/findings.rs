@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use mortarmq_admin_api::{Finding, FindingKind, FindingsView, GroupStats, group_command, topic_argument};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::names::source_name;
+use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{Path, Role, Setting, State, Topic};
 use mortarmq_types::{MonotonicTime, PathId, TopicIncarnation};
 
@@ -118,8 +119,12 @@ impl Group<'_> {
         }
 
         let detail = format!("it has {} and no consumer", count(messages, "ready message"));
-        let delete = group_command("delete", &self.topic.name, &self.path.group);
-        let remedy = format!("start a consumer, or delete the group if nobody needs its messages: {delete}");
+        // A deleted group `default` would come back with the next consumer, and start with the oldest retained message.
+        let discard = match self.path.group.as_str() {
+            QUEUE_GROUP => format!("mortarmq topics purge --group {QUEUE_GROUP} {}", topic_argument(&self.topic.name)),
+            group => group_command("delete", &self.topic.name, group),
+        };
+        let remedy = format!("start a consumer, or drop the messages if nobody needs them: {discard}");
         Some(Finding { messages, ..self.finding(FindingKind::NoConsumer, detail, remedy) })
     }
 
@@ -131,7 +136,7 @@ impl Group<'_> {
                 format!(
                     "it keeps {dead_letters}: the exchange {exchange:?} has no topic that takes them, or they would cycle"
                 ),
-                "add a binding and redrive them, or purge them",
+                "add a binding for later ones, and redrive these to their own queue or purge them",
             ),
             None => (LASTING_S, format!("it keeps {dead_letters}"), "fix their cause and redrive them, or purge them"),
         };
@@ -146,12 +151,16 @@ impl Group<'_> {
         let Diagnosis { engine, consumers, .. } = self.diagnosis;
         let (lease, age_s) = self.admin.oldest_leases.hanging(self.id, self.path, engine.base.clock.last_turn())?;
         let worker = consumers.worker_of(self.id, lease.partition, lease.member);
-        let member = consumers.session_of(self.id, lease.member).map(|_| format!("{:016x}", lease.member.get()));
+        let is_consumer = self.path.members.get(&lease.member).is_some_and(|member| member.terms.role.is_consumer());
+        let member = is_consumer.then(|| format!("{:016x}", lease.member.get()));
 
         let detail =
             format!("message {} of partition {} has been running for over {age_s} s", lease.seq, lease.partition);
-        let search = member.as_ref().map(|member| format!(" --search {member}")).unwrap_or_default();
-        let remedy = format!("restart its worker, unless the job is this long: mortarmq connections list{search}");
+        let find = match &member {
+            Some(member) => format!("mortarmq connections list --search {member}"),
+            None => group_command("describe", &self.topic.name, &self.path.group),
+        };
+        let remedy = format!("restart its worker, unless the job is this long: {find}");
         Some(Finding {
             messages: 1,
             age_s,

@@ -7,6 +7,9 @@ use crate::errors::Failure;
 use crate::output::RowArgs;
 
 /// Delete a consumer group and drop its unsettled messages
+///
+/// A consumer that uses the name again starts a new group, which receives the retained messages, including acked ones. To empty a
+/// group that is still in use, run `topics purge`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq groups delete orders/billing")]
 pub(crate) struct Args {
