@@ -14,6 +14,9 @@ pub(super) fn examine(args: &AdminArgs) -> Result<Vec<Row>, Failure> {
     let admin = Admin::new(args)?;
     let broker = crate::commands::broker::fetch(&admin)?;
     let mut rows = vec![version(release(&broker.version, broker.health)), who_may(args)?, ready(&admin)?];
+
+    // Read first, so that the rows of the peers know of every node that a finding wants readmitted.
+    let findings = super::findings::examine(&admin);
     let is_cut_off = |peer: &PeerStatus| peer.link.as_ref().is_some_and(|link| !link.up);
     let without_data =
         if broker.peers.iter().any(is_cut_off) { super::shards::nodes_without_data(&admin) } else { Vec::new() };
@@ -24,7 +27,7 @@ pub(super) fn examine(args: &AdminArgs) -> Result<Vec<Row>, Failure> {
     rows.extend(super::settings::examine(&admin));
     rows.extend(super::retention::examine(&admin));
     rows.extend(super::schedules::examine(&admin));
-    rows.extend(super::findings::examine(&admin));
+    rows.extend(findings);
     rows.extend(super::queues::examine(&admin));
     rows.extend(broker.certificates.iter().map(super::certificates::in_use));
     Ok(rows)
