@@ -52,7 +52,7 @@ impl Queue {
         caller.require_admin()?;
         let from =
             if page.token.is_empty() { Some(ConnectionKey::default()) } else { ConnectionKey::parse(&page.token) };
-        let from = from.ok_or_else(|| malformed("page_token must be the next_page_token of an earlier response"))?;
+        let from = from.ok_or_else(Page::invalid_token)?;
         if search.len() > SEARCH_BYTES_MAX {
             return Err(malformed(&format!("search has at most {SEARCH_BYTES_MAX} bytes")));
         }
@@ -128,7 +128,7 @@ impl Queue {
 }
 
 fn malformed(text: &str) -> Failure {
-    Failure { outcome: Outcome::Refused, ..Failure::new(ErrorCode::MalformedPayload, text) }
+    Failure::new(ErrorCode::MalformedPayload, text)
 }
 
 const SEARCH_BYTES_MAX: usize = 255;

@@ -146,7 +146,7 @@ impl Cursor {
 
         let json = BASE64_URL_SAFE_NO_PAD.decode(token).unwrap_or_default();
         let Ok((destination, key, listed)) = serde_json::from_slice(&json) else {
-            return Err(malformed("page_token must be the next_page_token of an earlier response"));
+            return Err(Page::invalid_token());
         };
         Ok(Some(Self { start: Binding { destination, key, header_match: HeaderMatch::default() }, listed }))
     }

@@ -18,6 +18,7 @@ use mortarmq_shard::Refusal;
 use mortarmq_shard::command::ExchangeCommand;
 use mortarmq_shard::exchange::{Exchange, ExchangeDefinition, ExchangeError, ExchangeSettings, ExchangeType};
 use mortarmq_types::Position;
+use mortarmq_wire::ErrorCode;
 use serde_json::json;
 
 pub use self::check::{check_binding, check_exchange};
@@ -236,6 +237,10 @@ impl DefinedExchange {
 }
 
 impl Page {
+    pub(crate) fn invalid_token() -> Failure {
+        Failure::new(ErrorCode::MalformedPayload, "page_token must be the next_page_token of an earlier response")
+    }
+
     pub(crate) fn limit(&self) -> usize {
         self.size.clamp(1, PAGE_SIZE_MAX)
     }

@@ -6,7 +6,6 @@ use mortarmq_admin_api::{IncomingBinding, IncomingBindingPage};
 use mortarmq_calls::Failure;
 use mortarmq_shard::Catalog;
 use mortarmq_shard::exchange::{Binding, Destination, Exchange};
-use mortarmq_wire::ErrorCode;
 
 use super::bindings::view;
 use super::{DefinedExchange, Page};
@@ -41,9 +40,7 @@ impl Queue {
         page: Page,
     ) -> Result<IncomingBindingPage, Failure> {
         caller.require_visible(topic)?;
-        let invalid = |_| {
-            Failure::new(ErrorCode::MalformedPayload, "page_token must be the next_page_token of an earlier response")
-        };
+        let invalid = |_| Page::invalid_token();
         let listed: usize = if page.token.is_empty() { 0 } else { page.token.parse().map_err(invalid)? };
 
         // A topic is in the shard of its exchanges.
