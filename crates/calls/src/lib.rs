@@ -40,7 +40,7 @@ pub use item::{DecodeError, Item, ToFollower, ToLeader};
 pub use mortarmq_wire::{ErrorCode, Outcome};
 pub use needs::{Needs, Scope, entries_of};
 pub use reply::{Failure, FromResponse, QueryReply, QueryResponse};
-pub use request::members::{MemberAction, MemberRequest, NewQueue, QueueOperation, QueueStatus};
+pub use request::members::{MemberAction, MemberRequest, NewQueue, QueueOperation, QueueStatus, member_text};
 pub use request::{GroupSettles, Request, Source, Subscribe, Unsent};
 pub use response::{CreditGranted, MetadataView, Reply, Response, TopicMetadata};
 pub use resume::Resume;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use mortarmq_admin_api::ConsumerView;
-use mortarmq_calls::Failure;
+use mortarmq_calls::{Failure, member_text};
 use mortarmq_service::access::Rights;
 use mortarmq_service::connection::Registration;
 use mortarmq_service::{Caller, Pipeline};
@@ -111,8 +111,4 @@ impl Session {
         self.pipeline.refuse(failure);
         self.outstanding.push(op, 0);
     }
-}
-
-fn member_text(member: MemberId) -> String {
-    format!("{:016x}", member.get())
 }

@@ -83,6 +83,12 @@ pub struct QueueStatus {
     pub profile: Profile,
 }
 
+/// A member's id as every view shows it. An operator searches one view for the id from another.
+#[must_use]
+pub fn member_text(member: MemberId) -> String {
+    format!("{:016x}", member.get())
+}
+
 impl MemberRequest {
     /// The byte window of every such member: the largest that does not stand for the group's setting.
     pub const CREDIT_BYTES: u32 = u32::MAX - 1;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use mortarmq_admin_api::{Finding, FindingKind, FindingsView, GroupStats, group_command, topic_argument};
+use mortarmq_calls::member_text;
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::names::source_name;
 use mortarmq_shard::queue::QUEUE_GROUP;
@@ -152,7 +153,7 @@ impl Group<'_> {
         let (lease, age_s) = self.admin.oldest_leases.hanging(self.id, self.path, engine.base.clock.last_turn())?;
         let worker = consumers.worker_of(self.id, lease.partition, lease.member);
         let is_consumer = self.path.members.get(&lease.member).is_some_and(|member| member.terms.role.is_consumer());
-        let member = is_consumer.then(|| format!("{:016x}", lease.member.get()));
+        let member = is_consumer.then(|| member_text(lease.member));
 
         let detail =
             format!("message {} of partition {} has been running for over {age_s} s", lease.seq, lease.partition);

@@ -1,6 +1,7 @@
 //! Builds `GET /v1/topics/{topic}/groups` from the state: the consumer groups of a topic.
 
 use mortarmq_admin_api::{AssignmentView, GroupStats, GroupView, GroupsView, MemberView, OwnerView, total_backoff_ms};
+use mortarmq_calls::member_text;
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{Assignment, Path, Setting, State, Topic};
 use mortarmq_types::PathId;
@@ -46,7 +47,7 @@ pub(crate) fn group(id: PathId, ages: &Ages, diagnosis: &Diagnosis<'_>) -> Group
         .iter()
         .filter(|(_, member)| member.terms.role.is_consumer())
         .map(|(member_id, member)| MemberView {
-            member: format!("{:016x}", member_id.get()),
+            member: member_text(*member_id),
             protocol: consumers
                 .session_of(id, *member_id)
                 .and_then(|session| Some(session.client.as_ref()?.protocol.clone())),
@@ -71,7 +72,7 @@ fn assignment(state: &State, path: &Path) -> Option<AssignmentView> {
     let partitions = (0..).zip(owners).zip(path.partitions_of(&state.topics[&path.topic]));
     let partitions = partitions.map(|((partition, owner), (deliveries, stored))| OwnerView {
         partition,
-        member: owner.map(|owner| format!("{:016x}", owner.member.get())),
+        member: owner.map(|owner| member_text(owner.member)),
         ownership_epoch: owner.map_or(0, |owner| owner.epoch),
         revoking: owner.is_some_and(|owner| owner.ends_at.is_some()),
         lag: deliveries.counters(stored.last_seq).depth,

@@ -1,7 +1,7 @@
 //! Traces: the history of one message, read from its record and the ledger.
 
 use mortarmq_admin_api::{MessageLocation, TraceEvent, TraceView, link_name};
-use mortarmq_calls::{Failure, QueryResponse};
+use mortarmq_calls::{Failure, QueryResponse, member_text};
 use mortarmq_shard::State;
 use mortarmq_shard::ledger::{JobResult, LedgerEvent, LedgerKind};
 use mortarmq_shard::link_event::{LinkEvent, LinkEventKind};
@@ -179,7 +179,7 @@ fn ledger_event(state: &State, topic: &str, event: &LedgerEvent) -> TraceEvent {
         stage: stage.to_owned(),
         delivery_id: (event.first_delivery.get() != 0).then(|| event.first_delivery.get()),
         attempt: (event.attempt.get() != 0).then(|| event.attempt.get()),
-        member: (event.member.get() != 0).then(|| format!("{:016x}", event.member.get())),
+        member: (event.member.get() != 0).then(|| member_text(event.member)),
         cause: cause.map(str::to_owned),
         detail,
         counterpart: None,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use mortarmq_admin_api::{WaitView, group_command, group_set_command};
+use mortarmq_calls::member_text;
 use mortarmq_delivery::State as MessageState;
 use mortarmq_shard::{Path, State};
 use mortarmq_types::{ClusterTime, KeyHash, MemberId, Partition, PathId, Seq};
@@ -51,7 +52,7 @@ impl Diagnosis<'_> {
         let path = &state.paths[&id];
         let awaited = Awaited::new(state, path, wait);
         let due_in_ms = awaited.due.map(|due| due.since_ms(self.engine.base.time()));
-        let member = awaited.member.map(|member| format!("{:016x}", member.get()));
+        let member = awaited.member.map(member_text);
 
         let subject = match (wait.seq, &member) {
             (Some(seq), _) => format!("; message {seq} of partition {}", wait.partition),

@@ -4,7 +4,7 @@ use amq_protocol::protocol::AMQPClass;
 use amq_protocol::protocol::basic::{self, AMQPMethod};
 use amq_protocol::types::ShortString;
 use mortarmq_admin_api::ConsumerView;
-use mortarmq_calls::MemberAction;
+use mortarmq_calls::{MemberAction, member_text};
 use mortarmq_shard::Role;
 use mortarmq_shard::queue::QUEUE_GROUP;
 
@@ -131,7 +131,7 @@ impl<U: Upstream> Channel<U> {
             Some(ConsumerView {
                 topic: member.queue.name.clone(),
                 group: QUEUE_GROUP.to_owned(),
-                member: format!("{:016x}", member.id.get()),
+                member: member_text(member.id),
                 channel: Some(self.number),
                 tag: Some(consumer.tag.to_string()),
                 prefetch: Some(limit.unwrap_or(0)),
