@@ -23,6 +23,47 @@ GUIDES_WITH_OUTPUT = sorted(page.name for page in ROOT.glob("docs/guides/*.md") 
 WORKERS = {"python": "python -m mortarmq worker {}:app", "javascript": "node_modules/.bin/mortarmq-worker {}.mjs"}
 PROGRAMS = {"python": "python {}.py", "javascript": "node {}.mjs"}
 
+DJANGO_GUIDE = "docs/clients/django.md"
+DJANGO_ADDITIONS = {
+    "mysite/settings.py": 'INSTALLED_APPS += ["shop", "django_tasks"]\nALLOWED_HOSTS = ["testserver"]\n',
+    "mysite/urls.py": 'from shop.views import pay\nurlpatterns += [path("pay/<int:order_id>", pay)]\n',
+    "shop/models.py": """
+class Payment(models.Model):
+    order_id = models.IntegerField()
+    amount = models.IntegerField()
+""",
+    "shop/tests.py": """
+from .models import Payment
+
+class PayTest(TestCase):
+    def test_pay(self):
+        with self.captureOnCommitCallbacks(execute=True):
+            self.client.post("/pay/17")
+        assert Payment.objects.count() == 1
+""",
+    # Replaces pytest-django, which would load itself into every other suite and take over its databases.
+    "conftest.py": """
+import django, pytest
+django.setup()
+from django.db import transaction
+from django.test import Client, TestCase
+
+@pytest.fixture
+def db():
+    with transaction.atomic():
+        yield
+        transaction.set_rollback(True)
+
+@pytest.fixture
+def client():
+    return Client()
+
+@pytest.fixture
+def django_capture_on_commit_callbacks():
+    return TestCase.captureOnCommitCallbacks
+""",
+}
+
 
 def blocks(page, language):
     return re.findall(rf"^```{language}\n(.*?)^```", (ROOT / page).read_text(), re.M | re.S)
@@ -110,23 +151,58 @@ def test_schedules(shell, language):
         assert client.job(client.run_schedule("report", "task"), wait=60)["result"] == "sent"
 
 
-def test_django(shell, tmp_path):
-    page = "docs/clients/django.md"
+@pytest.fixture
+def django_site(shell, tmp_path):
+    """The project of the Django guide, with the model and the route that it assumes."""
     shell.run("python -m django startproject mysite .")
     shell.run("python -m django startapp shop")
-    shell.save(page, "python")
+    shell.save(DJANGO_GUIDE, "python")
+    for name, text in DJANGO_ADDITIONS.items():
+        with (tmp_path / name).open("a") as file:
+            file.write(text)
 
     # The page's instructions for the backport, which the tests use.
-    with (tmp_path / "mysite/settings.py").open("a") as settings:
-        settings.write('INSTALLED_APPS += ["shop", "django_tasks"]\n')
-    tasks = tmp_path / "shop/tasks.py"
-    tasks.write_text(tasks.read_text().replace("django.tasks", "django_tasks"))
+    for file in tmp_path.rglob("*.py"):
+        file.write_text(re.sub(r"(?<!\.)django\.tasks", "django_tasks", file.read_text()))
+    shell.run("python manage.py makemigrations shop")
+    shell.run("python manage.py migrate shop")
 
-    assignment, worker = blocks(page, "sh")[0].split(maxsplit=1)
+    assignment, worker = blocks(DJANGO_GUIDE, "sh")[0].split(maxsplit=1)
     shell.variables.update([assignment.split("=")])
-    (enqueue,) = (block for block in blocks(page, "python") if "return_value" in block)
-    with shell.worker(worker):
-        assert shell.run(f"python manage.py shell --verbosity 0 --command {shlex.quote(enqueue)}") == "42\n"
+    return worker
+
+
+def in_django(shell, program):
+    return shell.run(f"python manage.py shell --verbosity 0 --command {shlex.quote(program)}")
+
+
+def test_django(shell, django_site):
+    enqueue, delay = (block for block in blocks(DJANGO_GUIDE, "python") if not block.startswith("#"))
+
+    with shell.worker(django_site), Client(shell.url, token="") as client:
+        assert in_django(shell, enqueue + delay) == "42\n"
+        assert len(list(client.list_jobs("django.default", "delayed"))) == 1
+
+
+def test_periodic_django_task_has_the_default_priority(shell, django_site):
+    assert any("cron=" in block for block in blocks(DJANGO_GUIDE, "python"))
+
+    with shell.worker(django_site), Client(shell.url, token="") as client:
+        (schedule,) = until(client.schedules)
+        assert client.job(client.run_schedule(schedule["topic"], "task"), wait=60)["state"] == "acked"
+        job_id = client.peek("django.default", partition=100)[0].id
+
+    program = f"from shop.tasks import total; print(total.get_result({job_id!r}).task.priority)"
+    assert in_django(shell, program) == "0\n"
+
+
+def test_django_tests_leave_the_development_broker_alone(shell, django_site):
+    (command,) = (block for block in blocks(DJANGO_GUIDE, "sh") if "manage.py test" in block)
+
+    assert "Found 1 test" in shell.run(command)
+    assert "1 passed" in shell.run("python -m pytest -p mortarmq.pytest_plugin test_orders.py")
+    with Client(shell.url, token="") as client:
+        assert not list(client.list_topics())
 
 
 def test_guide_needs_no_broker_terms():
