@@ -104,7 +104,9 @@ def test_the_shovel_of_the_guide(node, rabbitmq, connect):
         headers = {"number": number, "trace": {"hops": [1, "two", None], "raw": b"\xff"}}
         old.publish("amq.direct", "new", b"%d" % number, PROPERTIES | {"priority": 1, "headers": headers}, True)
 
-    rabbitmq.shell(start.replace("amqp://USER:PASSWORD@HOST:5672", node.amqp_url))
+    destination = "amqps://USER:PASSWORD@HOST:5673?cacertfile=/etc/rabbitmq/mortarmq-ca.pem"
+    assert destination in start
+    rabbitmq.shell(start.replace(destination, node.amqp_url))
     until(lambda: ready(new.channel, "orders") == 500)
     until(lambda: rabbitmq.api("GET", "/api/queues/%2F/orders").json().get("messages") == 0)
     rabbitmq.shell(stop)

@@ -1,11 +1,14 @@
 """The six patterns of RabbitMQ's tutorials, with each client library. Every program prints what it has received."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from harness.nodes import free_port
 
 PROGRAMS = Path(__file__).parent / "programs"
 TOOLS = os.environ.get("AMQP_TOOLS", "")
@@ -60,3 +63,36 @@ def test_the_example_of_the_guide(url):
     assert default_url in example
 
     assert subprocess.check_output([sys.executable, "-c", example.replace(default_url, url)]) == b"b'order 1'\n"
+
+
+def test_the_secured_node_of_the_guide(tmp_path):
+    guide = (Path(__file__).parents[2] / "docs/guides/amqp.md").read_text()
+    block = guide.split("## Move a deployment")[1].split("```sh")[1].split("```")[0]
+    port = free_port()
+    init, listen, serve, export = block.replace("0.0.0.0:5673", f"127.0.0.1:{port}").strip().splitlines()
+
+    (tmp_path / "mortarmq").symlink_to(os.environ["MORTARMQ_BINARY"])
+    variables = {
+        "PATH": f"{tmp_path}:{os.environ['PATH']}",
+        "HOME": str(tmp_path),
+        "SSL_CERT_FILE": "mortarmq-ca.pem",
+        "MORTARMQ_DISK_RESERVE_BYTES": "0",
+        "MORTARMQ_ADMIN": (admin := f"127.0.0.1:{free_port()}"),
+        "MORTARMQ_LISTEN_ADMIN": admin,
+        "MORTARMQ_LISTEN_CLIENT": "127.0.0.1:0",
+        "MORTARMQ_LISTEN_HTTP": "127.0.0.1:0",
+    }
+    options = {"cwd": tmp_path, "env": variables, "text": True}
+    secrets = subprocess.check_output(["bash", "-ec", f"{init.replace('HOST', 'localhost')}\n{listen}"], **options)
+    token = re.search(r"^admin +(\S+)", secrets, re.M)[1]
+
+    example = guide.split("```python")[1].split("```")[0]
+    example = example.replace("amqp://guest:guest@127.0.0.1:5672", f"amqps://admin:{token}@localhost:{port}")
+    with subprocess.Popen(serve.split()[:-1], stdout=subprocess.PIPE, **options) as node:
+        try:
+            assert "ready\n" in node.stdout
+            assert subprocess.check_output([sys.executable, "-c", example], **options) == "b'order 1'\n"
+            balance = f"{export.replace('THE_ADMIN_TOKEN', token)}; mortarmq balance"
+            assert "orders" in subprocess.check_output(["bash", "-ec", balance], **options)
+        finally:
+            node.kill()
