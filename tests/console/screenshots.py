@@ -26,7 +26,7 @@ PAGES = {
     "topics": "topics",
     "topic": "topics/orders",
     "group": "topics/orders/groups/default",
-    "waiting-jobs": "topics/orders/jobs",
+    "pending-jobs": "topics/orders/jobs",
     "delayed-jobs": "topics/reports/jobs?state=delayed",
     "dead-jobs": "topics/invoices/jobs?state=dead",
     "done-jobs": "topics/invoices/jobs?state=done",

@@ -64,7 +64,7 @@ def test_without_a_clipboard_the_id_is_selected_even_after_a_refresh(page, node)
     (job,) = publish(node, "orders", [{"payload": "job"}])
     page.add_init_script("delete Navigator.prototype.clipboard")
     page.goto(f"{node.console}#/jobs/{job}")
-    expect(fact(page, "State")).to_have_text("waiting")
+    expect(fact(page, "State")).to_have_text("pending")
     run_next(node)
     expect(fact(page, "State")).to_have_text("acked")
 

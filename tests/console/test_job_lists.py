@@ -34,9 +34,9 @@ def test_each_state_has_a_counted_tab(page, node):
     node.http("POST", f"/v1/jobs/{ids[4]}/cancel")
 
     page.goto(f"{node.console}#/topics/orders/groups/default")
-    expect(tabs(page)).to_have_text(["Waiting 2", "Running 1", "Delayed 3", "Retrying 1", "Dead 1", "Done 2"])
+    expect(tabs(page)).to_have_text(["Pending 2", "Running 1", "Delayed 3", "Retrying 1", "Dead 1", "Done 2"])
     for state, jobs, text in [
-        ("Waiting", ["0:7", "0:6"], "job 7"),
+        ("Pending", ["0:7", "0:6"], "job 7"),
         ("Running", ["0:4"], f"HTTP {MARKUP} 127.0.0.1"),
         ("Delayed", ["0:8", "0:9", "0:10"], "job"),
         ("Retrying", ["0:3"], "timed out"),
@@ -103,7 +103,7 @@ def test_bulk_actions(page, node):
     press(page, "Retry…", "Retry 2 jobs", "Close")
     expect(page.get_by_text("No dead jobs")).to_be_visible()
 
-    open_jobs(page, node, "waiting")
+    open_jobs(page, node, "pending")
     expect(listed(page)).to_have_count(4)
     page.get_by_label("Select all").check()
     page.get_by_label("Select 0:5").uncheck()
@@ -116,12 +116,12 @@ def test_bulk_actions(page, node):
 def test_a_selection_holds_the_list_and_reports_what_has_changed(page, node):
     create(node, "orders", lease_ms=600_000)
     publish(node, "orders", [{"payload": 1}] * 2)
-    open_jobs(page, node, "waiting")
+    open_jobs(page, node, "pending")
     page.get_by_label("Select all").check()
 
     consume(node, "orders")
     publish(node, "orders", [{"payload": 1}] * 5)
-    expect(tabs(page).first).to_have_text("Waiting 6")
+    expect(tabs(page).first).to_have_text("Pending 6")
     expect(listed(page)).to_have_text(["0:2", "0:1"])
 
     press(page, "Cancel…", "Cancel 2 jobs")

@@ -152,7 +152,7 @@ def test_retry_runs_exactly_that_job_once(page, node):
     open_job(page, node, 1)
     expect(block(page, "Last error")).to_have_text("card declined")
     page.get_by_role("button", name="Retry").dblclick()
-    expect(fact(page, "State")).to_have_text("waiting")
+    expect(fact(page, "State")).to_have_text("pending")
     expect(page.get_by_role("button", name="Retry")).to_have_count(0)
     expect(page.get_by_role("dialog")).to_have_count(0)
 
@@ -172,7 +172,7 @@ def test_retry_applies_to_the_shown_group_and_reports_a_lost_response(page, node
     page.route("**/retry", lambda route: (route.fetch(), route.abort()), times=1)
     press(page, "Retry")
     expect(page.get_by_role("dialog")).to_contain_text("The change may have been applied")
-    expect(fact(page, "State")).to_have_text("waiting")
+    expect(fact(page, "State")).to_have_text("pending")
     assert status(node)["state"] == "dead"
 
 

@@ -117,4 +117,4 @@ def test_superseded_job_links_to_its_successor(page, node, has_run):
     assert findings(page) == []
     fact(page, "Superseded by").get_by_role("link").click()
     expect(page).to_have_url(node.console + successor)
-    expect(fact(page, "State")).to_have_text("waiting")
+    expect(fact(page, "State")).to_have_text("pending")

@@ -31,7 +31,7 @@ def test_p7_a_message_is_published_fails_is_redriven_and_is_acked(page, node):
     expect(page.locator("pre")).to_contain_text('"order": 17')
     expect(page.get_by_role("row", name="source console")).to_be_visible()
     standing, steps = page.locator(".card-head .badge"), page.locator(".timeline strong")
-    expect(standing).to_have_text("waiting")
+    expect(standing).to_have_text("pending")
 
     consume(node, "orders", lease_ms=1000)
     settle(node, "orders", consume(node, "orders"), settle="nack", reason="no such customer")
@@ -114,9 +114,9 @@ def test_filter_by_state_and_group(page, node):
     settle(node, "orders", consume(node, "orders", 2)[:1])
 
     page.goto(f"{node.console}#/topics/orders/messages")
-    expect(page.locator("tbody .badge")).to_have_text(["scheduled", "waiting", "leased", "settled"])
+    expect(page.locator("tbody .badge")).to_have_text(["scheduled", "pending", "leased", "settled"])
     expect(page.get_by_role("columnheader", name="Due")).to_be_visible()
-    page.get_by_label("State").select_option("Waiting")
+    page.get_by_label("State").select_option("Pending")
     expect(page.locator("tbody a")).to_have_text(["0:3"])
 
     page.get_by_label("In group").select_option("audit")

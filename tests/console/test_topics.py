@@ -54,7 +54,7 @@ def test_a_topic_shows_its_groups_consumers_and_children(page, node):
     page.goto(f"{node.console}#/topics/orders")
     expect(page.get_by_role("img", name="3 acked, 0 dropped, 0 dead-lettered, 2 in backlog")).to_be_visible()
     expect(fact(page, "Redeliveries by cause")).to_have_text("2 nacked")
-    expect(fact(page, "Oldest waiting")).to_have_text(re.compile(r"\d s"))
+    expect(fact(page, "Oldest pending")).to_have_text(re.compile(r"\d s"))
     expect(page.get_by_role("row", name="audit 1 h 5")).to_be_visible()
     page.get_by_role("link", name="default").click()
     expect(page.get_by_role("row", name="0 2 0:4")).to_be_visible()

@@ -16,7 +16,7 @@ export function groupFigures(topic, group) {
   const { depth, in_flight, scheduled, settings } = group;
   const figures = facts(
     ["Acked/s", rate(`${topic}/${group.group} acked`, group.delivered)],
-    ["Oldest waiting", age(group.oldest_ready_s ?? 0, depth > in_flight + scheduled)],
+    ["Oldest pending", age(group.oldest_ready_s ?? 0, depth > in_flight + scheduled)],
     ["Leased", figure(in_flight)],
     ["Oldest lease", age(group.oldest_leased_s ?? 0, in_flight > 0)],
     ["Delayed or backing off", figure(scheduled)],

@@ -25,7 +25,7 @@ export const CAUSES = {
 
 /** @type {Record<string, [string, Tone]>} */
 const STANDINGS = {
-  pending: ["waiting", "info"],
+  pending: ["pending", "info"],
   leased: ["leased", "info"],
   scheduled: ["scheduled", "warn"],
   unreadable: ["unreadable", "bad"],

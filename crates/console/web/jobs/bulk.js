@@ -33,7 +33,7 @@ const RUN = {
 const RETRY = { route: "retry", verb: "Retry", past: "retried", effect: "Each runs again, from attempt 1." };
 
 /** @type {Partial<Record<JobState, BulkAction[]>>} */
-export const BULK_ACTIONS = { waiting: [CANCEL], delayed: [RUN, CANCEL], retrying: [RUN, CANCEL], dead: [RETRY] };
+export const BULK_ACTIONS = { pending: [CANCEL], delayed: [RUN, CANCEL], retrying: [RUN, CANCEL], dead: [RETRY] };
 
 /** @type {(action: BulkAction, selection: Selection) => HTMLElement} */
 export const bulkButton = (action, selection) =>

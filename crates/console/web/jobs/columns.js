@@ -46,7 +46,7 @@ const RESULT = { title: "Result", class: "text", cell: result };
 
 /** @type {Record<JobState, Column<JobRow>[]>} */
 const BY_STATE = {
-  waiting: [STORED],
+  pending: [STORED],
   running: [ATTEMPTS, WORKER],
   delayed: [DUE],
   retrying: [ATTEMPTS, { ...DUE, class: "tight optional" }, ERROR],

@@ -1,4 +1,4 @@
-// Reads one page of a group's jobs in one state. The API lists four states; waiting and finished jobs are found by
+// Reads one page of a group's jobs in one state. The API lists four states; pending and finished jobs are found by
 // peeking, newest first.
 
 import { ApiError, topicPath } from "../lib/api.js";
@@ -13,7 +13,7 @@ import { may } from "../lib/session.js";
 /** @import { JobState } from "./tabs.js" */
 
 /**
- * A waiting job has no `status`, and a user without the consume grant gets no `message`.
+ * A pending job has no `status`, and a user without the consume grant gets no `message`.
  * @typedef {{ id: string, partition: number, sequence: number, message?: MessagePreview, status?: Job }} JobRow
  */
 
@@ -49,7 +49,7 @@ export class JobListing {
 
   /** @type {(reader: Reader) => Promise<Listed>} */
   async read(reader) {
-    if (this.state === "waiting") return this.#waiting(reader);
+    if (this.state === "pending") return this.#pending(reader);
     return this.state === "done" ? this.#done(reader) : this.#listed(reader);
   }
 
@@ -93,7 +93,7 @@ export class JobListing {
   }
 
   /** @type {(reader: Reader) => Promise<Listed>} */
-  async #waiting(reader) {
+  async #pending(reader) {
     const { partitions, floors } = await this.#positions(reader);
     const cursors = partitions.map((partition, index) => {
       const from = floors.get(partition.index)?.floor ?? 1;

@@ -34,7 +34,7 @@ import { startWorkerButton } from "./start-worker.js";
 
 /** For a job without a reason to wait. @type {Record<string, string>} */
 const MEANINGS = {
-  pending: "This job is ready, and waits for its turn. More workers shorten the wait.",
+  pending: "This job is due, and waits for its turn. More workers shorten the wait.",
   acked: "A worker has finished this job.",
   dead: "This job failed, and does not run again by itself. Fix the cause, then retry it.",
   canceled: "This job was canceled, and will not run. To run it anyway, publish it again.",

@@ -8,12 +8,12 @@ import { topicUrl } from "../lib/urls.js";
 /** @import { Reader } from "../lib/live.js" */
 /** @import { GroupView } from "#api" */
 
-/** @typedef {"waiting" | "running" | "delayed" | "retrying" | "dead" | "done"} JobState */
+/** @typedef {"pending" | "running" | "delayed" | "retrying" | "dead" | "done"} JobState */
 /** @typedef {{ group: GroupView, dead: string }} JobCounts `dead` is text, because it can be an upper bound. */
 
 /** @type {Record<JobState, string>} */
 export const STATES = {
-  waiting: "Waiting",
+  pending: "Pending",
   running: "Running",
   delayed: "Delayed",
   retrying: "Retrying",
@@ -50,7 +50,7 @@ export function jobTabs(topic, { group, dead }, current) {
   const { depth, in_flight, scheduled, unreadable, retrying = 0 } = group;
   /** @type {Record<JobState, string>} */
   const counts = {
-    waiting: count(Math.max(depth - in_flight - scheduled - unreadable, 0)),
+    pending: count(Math.max(depth - in_flight - scheduled - unreadable, 0)),
     running: count(in_flight),
     delayed: count(scheduled - retrying),
     retrying: count(retrying),

@@ -165,7 +165,7 @@ function owners(partitions, page) {
             revoking && badge("revoking", "warn"),
           ),
       },
-      { title: "Lag", class: "number", cell: ({ lag }) => figure(lag) },
+      { title: "Backlog", class: "number", cell: ({ lag }) => figure(lag) },
     ],
     partitions.slice((page - 1) * OWNERS_PER_PAGE, page * OWNERS_PER_PAGE),
     ({ partition }) => String(partition),

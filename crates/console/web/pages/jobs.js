@@ -29,7 +29,7 @@ const NEWEST = "9".repeat(15);
 /** @type {(route: Route) => Child} */
 export function jobsPage({ signal, topic, query }) {
   const requested = query.get("state") ?? "";
-  const state = /** @type {JobState} */ (Object.hasOwn(STATES, requested) ? requested : "waiting");
+  const state = /** @type {JobState} */ (Object.hasOwn(STATES, requested) ? requested : "pending");
 
   /** @type {(reader: Reader) => ReturnType<typeof chooseGroup>} */
   const load = async (reader) => {
@@ -74,7 +74,7 @@ const counts = (signal, { topic, group, state }, query) =>
 /** @type {(signal: AbortSignal, list: List, query: URLSearchParams) => HTMLElement} */
 function jobs(signal, list, query) {
   const { topic, group, state } = list;
-  const isPeeked = state === "waiting" || state === "done";
+  const isPeeked = state === "pending" || state === "done";
   if (isPeeked && !may("consume", topic))
     return empty("Not available", `Listing ${state} jobs needs the consume grant.`);
 

@@ -24,7 +24,7 @@ import { messageUrl, numberIn, withQuery } from "../lib/urls.js";
 
 /** @typedef {{ about: TopicView, groups: string[], group?: string }} Choices */
 
-const UNSETTLED = { pending: "Waiting", scheduled: "Scheduled", leased: "Leased", unreadable: "Unreadable" };
+const UNSETTLED = { pending: "Pending", scheduled: "Scheduled", leased: "Leased", unreadable: "Unreadable" };
 
 /** @type {(route: Route) => Child} */
 export function messagesPage(route) {
