@@ -146,10 +146,10 @@ impl PathPartition {
             *budget = budget.saturating_sub(steps);
         }
         while *budget > 0
-            && let Some((due, seq)) = self.schedule.first()
+            && let Some((due, seq)) = self.entries.retries().earliest()
             && due <= now.cluster
         {
-            self.retry_is_due(seq, rules);
+            self.wait_for_retry(seq, rules);
             *budget -= 1;
         }
         self.end_deferrals(now, budget, rules);
@@ -220,15 +220,6 @@ impl PathPartition {
     /// The lowest message that a member holds.
     fn first_held_by(&self, member: MemberId) -> Option<Seq> {
         self.holders.range((member, Seq::ZERO)..=(member, Seq::MAX)).next().map(|(_, seq)| seq)
-    }
-
-    /// Ends a retry's backoff; the message now waits only for its key.
-    pub(crate) fn retry_is_due(&mut self, seq: Seq, rules: &PathRules) {
-        let State::Scheduled { due } = self.entry(seq).state else {
-            panic!("invariant 3: message {seq} has a due time but is not scheduled");
-        };
-        self.schedule.remove(&(due, seq));
-        self.wait_for_retry(seq, rules);
     }
 
     /// Removes a lease from the indexes, so that no member holds it.
@@ -312,14 +303,8 @@ impl PathPartition {
         } else if delay_ms == 0 {
             self.wait_for_retry(seq, rules);
         } else {
-            self.schedule_retry(seq, now.cluster.after_ms(delay_ms));
+            self.entries.schedule(seq, now.cluster.after_ms(delay_ms));
         }
-    }
-
-    /// Starts the backoff of a message that is in no index of its state.
-    pub(crate) fn schedule_retry(&mut self, seq: Seq, due: TopicTime) {
-        self.entries.schedule(seq, due);
-        self.schedule.insert((due, seq));
     }
 
     /// Discards every lease as if it had never been granted. [`Mutant::LeaseForgotten`] does this at startup.

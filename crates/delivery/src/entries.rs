@@ -24,8 +24,9 @@ pub(crate) struct Entries {
 }
 
 impl Entries {
-    pub(crate) fn new(entries: Vec<(Seq, Entry)>, tenures: Tenures) -> Self {
-        let mut all = Self { tenures: Arc::new(tenures), ..Self::default() };
+    /// The entries must not be among the retries.
+    pub(crate) fn new(retries: Retries, entries: Vec<(Seq, Entry)>, tenures: Tenures) -> Self {
+        let mut all = Self { retries, tenures: Arc::new(tenures), ..Self::default() };
         entries.into_iter().for_each(|(seq, entry)| all.insert(seq, entry));
         all
     }
@@ -55,6 +56,14 @@ impl Entries {
         &self.active
     }
 
+    pub(crate) const fn retries(&self) -> &Retries {
+        &self.retries
+    }
+
+    pub(crate) fn take_retries(&mut self) -> Retries {
+        std::mem::take(&mut self.retries)
+    }
+
     /// An entry that is not scheduled. [`Self::schedule`] alone makes it so.
     pub(crate) fn active_mut(&mut self, seq: Seq) -> Option<&mut Entry> {
         self.active.get_mut(&seq)
@@ -74,6 +83,11 @@ impl Entries {
     /// All entries, lowest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Seq, Entry)> {
         self.range(Seq::ZERO..Seq::MAX)
+    }
+
+    /// The sequences of all entries, in no order.
+    pub(crate) fn sequences(&self) -> impl Iterator<Item = Seq> {
+        self.active.keys().copied().chain(self.retries.range(Seq::ZERO..Seq::MAX).map(|(seq, _)| seq))
     }
 
     /// The lowest sequence in a range.
@@ -102,7 +116,7 @@ impl Entries {
         Some(entry)
     }
 
-    /// Makes an existing entry a retry.
+    /// Starts the backoff of an existing entry that is in no index of its state.
     pub(crate) fn schedule(&mut self, seq: Seq, due: TopicTime) {
         let entry = self.remove(seq).unwrap_or_else(|| panic!("message {seq} is scheduled without an entry"));
         self.insert(seq, Entry { state: State::Scheduled { due }, ..entry });
@@ -141,6 +155,7 @@ impl Entries {
     /// Asserts the invariants of the entries and the tenures.
     pub(crate) fn check(&self) {
         self.active.check();
+        self.retries.check();
         self.tenures.check(self.active.values().filter_map(|entry| entry.lease()));
 
         for (seq, entry) in self.active.iter() {

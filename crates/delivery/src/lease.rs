@@ -87,14 +87,14 @@ impl PathPartition {
         last_delivery_id: &mut DeliveryId,
         handed: &mut LeaseOutcome,
     ) -> LeaseStop {
-        while let Some((due, seq)) = self.schedule.first()
+        while let Some((due, seq)) = self.entries.retries().earliest()
             && due <= call.request.now.cluster
         {
             if call.steps_left == 0 {
                 return LeaseStop::StepsSpent;
             }
             call.steps_left -= 1;
-            self.retry_is_due(seq, call.rules);
+            self.wait_for_retry(seq, call.rules);
         }
         if let Err(stop) = self.prepare_keys(call, facts, handed).and_then(|()| self.pass_due(call, facts, handed)) {
             return stop;

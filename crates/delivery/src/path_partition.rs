@@ -4,7 +4,7 @@
 //! 1. All entries lie between `start` and `replay_end`, which is at least the position and not beyond the published messages
 //!    (P10).
 //! 2. The leased entries are exactly those with a deadline, and exactly those with a holder (P5).
-//! 3. The scheduled entries are exactly those with a due time.
+//! 3. The scheduled entries are exactly the retries, which have a due time.
 //! 4. Under key order, the keyed entries are exactly those in a key's queue; otherwise all queues are empty. During a change of
 //!    order, the new order applies below some sequence and the old one from there on. A queue has two parts: messages leased in
 //!    key order, and all others.
@@ -105,8 +105,6 @@ pub struct PathPartition {
     pub(crate) lone: BTreeSet<Turn>,
     /// The leases of isolated messages, by member.
     pub(crate) lone_leases: BTreeSet<(MemberId, Seq)>,
-    /// Retries in backoff, by due time.
-    pub(crate) schedule: PairSet<TopicTime>,
     /// Leases by deadline.
     pub(crate) deadlines: PairSet<LeaseTime>,
     /// Leases by member.
@@ -172,7 +170,6 @@ impl PathPartition {
             requeued: BTreeSet::new(),
             lone: BTreeSet::new(),
             lone_leases: BTreeSet::new(),
-            schedule: PairSet::new(),
             deadlines: PairSet::new(),
             holders: PairSet::new(),
             held: BTreeSet::new(),
@@ -245,7 +242,7 @@ impl PathPartition {
     /// The number of messages waiting out a backoff or nack delay. Excludes messages published with a delay.
     #[must_use]
     pub fn scheduled(&self) -> u64 {
-        self.schedule.len() as u64
+        self.entries.retries().len() as u64
     }
 
     /// Messages that are held because they cannot be read.
@@ -352,7 +349,7 @@ impl PathPartition {
             return Some(TopicTime::ZERO);
         }
         let lease = self.deadlines.first().map(|(deadline, _)| TopicTime::new(deadline.get()).after_ms(gaps_ms));
-        let retry = self.schedule.first().map(|(due, _)| due);
+        let retry = self.entries.retries().earliest().map(|(due, _)| due);
         [lease, retry, self.next_interval_end(gaps_ms)].into_iter().flatten().min()
     }
 
@@ -387,7 +384,7 @@ impl PathPartition {
     #[must_use]
     pub fn may_lease(&self, last_seq: Seq, rules: &PathRules, facts: &dyn MessageIndex, now: Now) -> bool {
         let is_something_due = || {
-            self.schedule.first().is_some_and(|(due, _)| due <= now.cluster)
+            self.entries.retries().earliest().is_some_and(|(due, _)| due <= now.cluster)
                 || facts.next_delayed(self.due_position).is_some_and(|next| next.at.due <= now.delay)
         };
         !self.is_moving()

@@ -2,21 +2,33 @@
 //!
 //! A block holds the retries among [`BLOCK`] adjacent sequences, as ascending rows. A row has its length and its offset in the block,
 //! one byte each, then the entry's numbers in LEB128, and then the key's hash if there is one. That is about a third of an [`Entry`].
+//!
+//! # Invariants
+//! 1. Each block knows its retry that is due first, and `earliest` holds exactly those. An index of all retries would be as large as
+//!    their rows.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
+use imbl::OrdSet;
 use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, Seq, TopicTime};
 
 use crate::collections::chunked::ChunkedMap;
 use crate::entry::{Entry, State};
 
 /// Scheduled entries by sequence. A clone shares the blocks.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Retries {
-    blocks: ChunkedMap<u64, Arc<[u8]>>,
+    blocks: ChunkedMap<u64, Block>,
+    earliest: OrdSet<(TopicTime, Seq)>,
     len: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Block {
+    rows: Arc<[u8]>,
+    earliest: (TopicTime, Seq),
 }
 
 /// An encoded entry.
@@ -28,44 +40,73 @@ impl Retries {
         self.len
     }
 
+    /// The retry that is due first, with its time.
+    #[inline]
+    pub(crate) fn earliest(&self) -> Option<(TopicTime, Seq)> {
+        self.earliest.get_min().copied()
+    }
+
     #[inline]
     pub(crate) fn get(&self, seq: Seq) -> Option<Row<'_>> {
-        let block = self.blocks.get(&block_of(seq))?;
-        let place = place_in(block, seq);
-        (!place.is_empty()).then(|| Row(&block[place]))
+        let rows = &self.blocks.get(&block_of(seq))?.rows;
+        let place = place_in(rows, seq);
+        (!place.is_empty()).then(|| Row(&rows[place]))
     }
 
     /// Adds a scheduled entry that is not here yet.
     pub(crate) fn insert(&mut self, seq: Seq, entry: &Entry) {
-        let block = self.blocks.get(&block_of(seq)).map_or(&[][..], |block| block);
-        let place = place_in(block, seq);
+        let block = self.blocks.get(&block_of(seq));
+        let rows = block.map_or(&[][..], |block| &block.rows);
+        let place = place_in(rows, seq);
         assert!(place.is_empty(), "message {seq} has two entries");
 
-        let block = [&block[..place.start], &encode(seq, entry), &block[place.end..]].concat();
-        self.blocks.insert(block_of(seq), block.into());
+        let row = encode(seq, entry);
+        let own = (Row(&row).due(), seq);
+        let earliest = block.map_or(own, |block| block.earliest.min(own));
+        let rows = [&rows[..place.start], &row, &rows[place.end..]].concat().into();
+        self.set_block(block_of(seq), Some(Block { rows, earliest }));
         self.len += 1;
     }
 
     pub(crate) fn remove(&mut self, seq: Seq) -> Option<Entry> {
-        let block = self.blocks.get(&block_of(seq))?;
-        let place = Some(place_in(block, seq)).filter(|place| !place.is_empty())?;
-        let entry = Row(&block[place.clone()]).entry();
+        let Block { rows, earliest } = self.blocks.get(&block_of(seq))?;
+        let place = Some(place_in(rows, seq)).filter(|place| !place.is_empty())?;
+        let entry = Row(&rows[place.clone()]).entry();
 
-        let rest = [&block[..place.start], &block[place.end..]].concat();
-        if rest.is_empty() {
-            self.blocks.remove(&block_of(seq));
-        } else {
-            self.blocks.insert(block_of(seq), rest.into());
-        }
+        let rest = [&rows[..place.start], &rows[place.end..]].concat();
+        let earliest = if earliest.1 == seq { earliest_in(block_of(seq), &rest) } else { Some(*earliest) };
+        self.set_block(block_of(seq), earliest.map(|earliest| Block { rows: rest.into(), earliest }));
         self.len -= 1;
         Some(entry)
+    }
+
+    fn set_block(&mut self, number: u64, block: Option<Block>) {
+        let after = block.as_ref().map(|block| block.earliest);
+        let replaced = match block {
+            Some(block) => self.blocks.insert(number, block),
+            None => self.blocks.remove(&number),
+        };
+
+        let before = replaced.map(|block| block.earliest);
+        if before != after {
+            self.earliest.extend(after);
+            before.and_then(|before| self.earliest.remove(&before));
+        }
+    }
+
+    /// The retries in the blocks that are not shared with `other`, lowest first.
+    pub(crate) fn unshared(&self, other: &Self) -> impl Iterator<Item = (Seq, Entry)> {
+        let is_shared =
+            |number, block: &Block| other.blocks.get(number).is_some_and(|it| Arc::ptr_eq(&it.rows, &block.rows));
+        let blocks = self.blocks.iter().filter(move |(number, block)| !is_shared(*number, block));
+        blocks.flat_map(|(number, block)| numbered_rows(*number, &block.rows)).map(|(seq, row)| (seq, row.entry()))
     }
 
     /// The retries in a range, lowest first.
     pub(crate) fn range(&self, among: Range<Seq>) -> impl Iterator<Item = (Seq, Row<'_>)> {
         let Range { start, end } = among;
         let blocks = (self.len > 0).then(|| self.blocks.range(block_of(start)..=block_of(end)));
-        let all = blocks.into_iter().flatten().flat_map(|(number, block)| numbered_rows(*number, block));
+        let all = blocks.into_iter().flatten().flat_map(|(number, block)| numbered_rows(*number, &block.rows));
         all.skip_while(move |(seq, _)| *seq < start).take_while(move |(seq, _)| *seq < end)
     }
 
@@ -73,12 +114,26 @@ impl Retries {
     pub(crate) fn last(&self, among: Range<Seq>) -> Option<Seq> {
         let blocks = (self.len > 0).then(|| self.blocks.range(block_of(among.start)..=block_of(among.end)))?;
         blocks.rev().find_map(|(number, block)| {
-            numbered_rows(*number, block).map(|(seq, _)| seq).filter(|seq| among.contains(seq)).last()
+            numbered_rows(*number, &block.rows).map(|(seq, _)| seq).filter(|seq| among.contains(seq)).last()
         })
+    }
+
+    /// Asserts the invariant.
+    pub(crate) fn check(&self) {
+        for (number, block) in self.blocks.iter() {
+            let is_listed =
+                earliest_in(*number, &block.rows) == Some(block.earliest) && self.earliest.contains(&block.earliest);
+            assert!(is_listed, "invariant 1 of the retries: those near {} have no time", block.earliest.1);
+        }
+        assert_eq!(self.earliest.len(), self.blocks.len(), "invariant 1 of the retries: times without a retry");
     }
 }
 
 impl Row<'_> {
+    fn due(self) -> TopicTime {
+        TopicTime::new(take_number(&mut &self.0[2..]))
+    }
+
     pub(crate) fn entry(self) -> Entry {
         let mut rest = &self.0[2..];
         let [due, previous, expires_at_ms, size_bytes, attempt, first_received, flags] =
@@ -137,6 +192,10 @@ fn numbered_rows(number: u64, block: &[u8]) -> impl Iterator<Item = (Seq, Row<'_
     rows(block).map(move |row| (Seq::new(number * BLOCK + u64::from(row[1])), Row(row)))
 }
 
+fn earliest_in(number: u64, block: &[u8]) -> Option<(TopicTime, Seq)> {
+    numbered_rows(number, block).map(|(seq, row)| (row.due(), seq)).min()
+}
+
 /// The bytes of a message's row. Without one, the empty range at which it belongs.
 fn place_in(block: &[u8], seq: Seq) -> Range<usize> {
     let start = rows(block).take_while(|row| row[1] < offset_of(seq)).map(<[u8]>::len).sum();
@@ -177,6 +236,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::MessageMeta;
 
     fn retry() -> impl Strategy<Value = Entry> {
         let number = || (any::<u64>(), 0..=64_u32).prop_map(|(number, shift)| number.unbounded_shr(shift));
@@ -213,8 +273,34 @@ mod tests {
                 prop_assert_eq!(retries.range(seq..end).map(|(seq, row)| (seq, row.entry())).collect::<Vec<_>>(), expected);
                 prop_assert_eq!(retries.get(end).map(Row::entry), map.get(&end).copied());
                 prop_assert_eq!(retries.len(), map.len());
+
+                let due = |entry: &Entry| if let State::Scheduled { due } = entry.state { due } else { unreachable!() };
+                prop_assert_eq!(retries.earliest(), map.iter().map(|(seq, entry)| (due(entry), *seq)).min());
+                retries.check();
             }
         }
+    }
+
+    fn one_retry() -> Retries {
+        let entry =
+            Entry::new(MessageMeta { key_hash: KeyHash::NONE, size_bytes: 1, expires_at_ms: 0 }, TopicTime::ZERO);
+        let mut retries = Retries::default();
+        retries.insert(Seq::FIRST, &Entry { state: State::Scheduled { due: TopicTime::new(9) }, ..entry });
+        retries
+    }
+
+    #[test]
+    #[should_panic = "have no time"]
+    fn check_finds_a_retry_without_a_time() {
+        Retries { earliest: OrdSet::new(), ..one_retry() }.check();
+    }
+
+    #[test]
+    #[should_panic = "times without a retry"]
+    fn check_finds_a_time_without_a_retry() {
+        let mut retries = one_retry();
+        retries.earliest.insert((TopicTime::ZERO, Seq::new(3)));
+        retries.check();
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Checkpoint encoding of a path in a partition.
 //!
-//! Only non-derivable data is stored. All indexes (deadlines, holders, schedule, ready messages, key queues, settle ages) are
+//! Only non-derivable data is stored. All indexes (deadlines, holders, due times, ready messages, key queues, settle ages) are
 //! rebuilt on load, so corruption cannot make an index disagree with its entries. Equal states encode to equal bytes. Numbers are
 //! big-endian and times are in ms. There is no checksum here: the enclosing section of the shard snapshot has one.
 //!
@@ -89,9 +89,11 @@
 
 mod entries;
 mod fair;
+mod fields;
 mod jobs;
 mod moves;
 mod packed;
+mod parked;
 mod restore;
 mod sources;
 
@@ -101,6 +103,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use imbl::{OrdMap, OrdSet};
 use mortarmq_types::{Cause, DeliveryId, Seq, TopicTime};
 
+use self::fields::Fields;
 use crate::admin::drop_reason::DropReason;
 use crate::admin::moves::Moving;
 use crate::entries::Entries;
@@ -112,6 +115,8 @@ use crate::ordering::hot_keys::Packed;
 use crate::path_partition::PathPartition;
 use crate::rules::Order;
 use crate::runs::{Kind, Run, Runs};
+
+pub use parked::Parked;
 
 /// The newest version of the layout.
 pub const SNAPSHOT_VERSION: u8 = 4;
@@ -202,7 +207,7 @@ impl PathPartitionSnapshot {
         for (seq, entry) in self.entries.iter() {
             entries::put(out, seq, &entry, self.entries.tenures());
         }
-        packed::put(out, &self.packed);
+        packed::put(out, self.packed.iter());
         out.put_u64(self.runs.len() as u64);
         for (first, run) in &self.runs {
             put_run(out, *first, run);
@@ -292,6 +297,14 @@ impl PathPartition {
     /// # Errors
     /// If [`PathPartitionSnapshot::encode`] could not have written the bytes. The remainder of `fields` is then unspecified.
     pub fn decode(fields: &mut Bytes) -> Result<Self, SnapshotError> {
+        Self::decode_around(fields, Parked::default())
+    }
+
+    /// As [`Self::decode`], given what was [taken out](PathPartitionSnapshot::take_parked) of the snapshot.
+    ///
+    /// # Errors
+    /// Also if the two do not belong together.
+    pub fn decode_around(fields: &mut Bytes, parked: Parked) -> Result<Self, SnapshotError> {
         let version = fields.try_get_u8()?;
         if !(1..=SNAPSHOT_VERSION).contains(&version) {
             return Err(SnapshotError::UnknownVersion { found: version });
@@ -325,7 +338,8 @@ impl PathPartition {
         // A deferred message falls due without moving the due position.
         let last_due = if version == 1 { due_position.due } else { TopicTime::MAX };
         let (entries, tenures) = self::entries::take(fields, start..replay_end, last_due)?;
-        let packed = packed::take(fields, start..replay_end, due_position.due)?;
+        let (retries, mut packed) = parked.within(start..replay_end, due_position.due)?;
+        packed::take(fields, start..replay_end, due_position.due, &mut packed)?;
         let runs = Runs::restore(take_runs(fields, start, replay_end)?);
         let settled_ahead = moves::take_marks(fields, position)?;
         let moving = moves::take_moving(fields, position)?;
@@ -335,7 +349,7 @@ impl PathPartition {
         }
         (path.due_position, path.due_start, path.delayed) = (due_position, due_start, delayed);
         (path.dropped_by, path.dlq, path.again, path.retries_by) = (dropped_by, dlq, again, retries_by);
-        path.restore(entries, tenures, settled_ahead)?;
+        path.restore(retries, entries, tenures, settled_ahead)?;
         path.sources = sources::take(fields, &path.entries)?;
         path.kept_from = take_kept_from(fields, &path)?;
 
@@ -447,24 +461,6 @@ fn take_runs(fields: &mut Bytes, start: Seq, position: Seq) -> Result<Vec<(Deliv
     }
     Ok(runs)
 }
-
-/// Reads numbers that must lie within bounds.
-trait Fields: Buf {
-    /// Reads a number in `least..=most`.
-    fn u64_in(&mut self, field: &'static str, least: u64, most: u64) -> Result<u64, SnapshotError> {
-        let found = self.try_get_u64()?;
-        if found < least || found > most { Err(SnapshotError::Field { field, found }) } else { Ok(found) }
-    }
-
-    /// Reads a count of items of at least `least_bytes` each. Rejects a count that the remaining bytes cannot hold.
-    fn count(&mut self, field: &'static str, least_bytes: usize) -> Result<usize, SnapshotError> {
-        let found = self.try_get_u64()?;
-        let most = self.remaining() / least_bytes;
-        usize::try_from(found).ok().filter(|count| *count <= most).ok_or(SnapshotError::Field { field, found })
-    }
-}
-
-impl Fields for Bytes {}
 
 /// No counter ever reaches this, so a larger value is corruption. The limit keeps the state's arithmetic from overflowing.
 const NUMBER_MAX: u64 = 1 << 62;

@@ -143,7 +143,7 @@ impl PathPartition {
             return self.wait_for_retry(seq, rules);
         }
         let due = now.cluster.after_ms(u64::from(for_ms));
-        self.schedule_retry(seq, due);
+        self.entries.schedule(seq, due);
     }
 
     fn leases_of(&self, member: MemberId) -> Vec<(Seq, Lease)> {

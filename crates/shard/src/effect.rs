@@ -67,8 +67,8 @@ pub enum Effect {
     Import(Box<Chunk>),
     /// The family with this state has left the live state. Its files stay.
     Exported(Arc<State>),
-    /// The family with this state has become live.
-    Adopted(Arc<State>),
+    /// The family with these topics has become live.
+    Adopted(Vec<TopicIncarnation>),
     /// Run this on another thread.
     Chore(Box<Chore>),
     /// The command with this index has raised the shard's position, from which the next command continues.

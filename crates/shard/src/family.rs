@@ -3,6 +3,8 @@
 //! Most ties follow from the state, such as a link or a binding. `ties` records those that do not. `moves` holds a shard's part in
 //! moving a family, whose `tables` travel ahead of its `image`. `transfer` copies one between two states.
 
+mod cache;
+mod draft;
 mod image;
 pub(crate) mod moves;
 mod progress;
@@ -19,6 +21,8 @@ use mortarmq_types::TopicIncarnation;
 use crate::names::source_name;
 use crate::state::{State, Topic};
 
+pub use draft::Draft;
+pub(crate) use draft::{ParkedRows, ReceivedDraft};
 pub use image::{Arrival, Chore, Image};
 pub use moves::{IMAGE_BYTES_MAX, MOVES_MAX, Move, MoveError};
 pub use progress::{Cursor, LedgerOffset, Progress};

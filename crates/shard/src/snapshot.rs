@@ -56,7 +56,7 @@ use crate::catalog::{Catalog, Listing};
 use crate::exchange::ExchangeId;
 use crate::exchange::traffic::{Routing, Traffic};
 use crate::family::ties::Ties;
-use crate::family::{Move, Tables};
+use crate::family::{Move, ParkedRows, Tables};
 use crate::forwarding::Forwarding;
 use crate::move_task::MoveTasks;
 use crate::names::name_key;
@@ -213,7 +213,7 @@ impl Shard {
     /// If the bytes are corrupt or not a snapshot of a known version. The error names the section, offset and field (P11).
     pub fn from_snapshot(bytes: Bytes) -> Result<Self, SnapshotError> {
         let mut reader = Reader::open(bytes)?;
-        let mut state = take_state(&mut reader, &mut Tables::default())?;
+        let mut state = take_state(&mut reader, &mut Tables::default(), &mut ParkedRows::default())?;
         if reader.version >= 3 {
             placement::take(&mut reader, &mut state)?;
             families::take_moves(&mut reader, &mut state)?;
@@ -224,8 +224,8 @@ impl Shard {
     }
 }
 
-/// Decodes every section but those of the moves and the placement. The partitions take their delayed messages out of `tables`.
-fn take_state(reader: &mut Reader, tables: &mut Tables) -> Result<State, SnapshotError> {
+/// Decodes every section but those of the moves and the placement. It takes the rows that came apart out of `tables` and `parked`.
+fn take_state(reader: &mut Reader, tables: &mut Tables, parked: &mut ParkedRows) -> Result<State, SnapshotError> {
     let mut body = reader.section(Section::Shard)?;
     let (head, topic_ids, path_ids) = head::take(&mut body)?;
     if reader.version != head.layout_version() {
@@ -237,7 +237,7 @@ fn take_state(reader: &mut Reader, tables: &mut Tables) -> Result<State, Snapsho
         loading.take_topic(reader, id, tables)?;
     }
     for id in path_ids {
-        loading.take_path(reader, id)?;
+        loading.take_path(reader, id, parked)?;
     }
     if reader.version >= 2 {
         loading.take_catalog(reader)?;
@@ -343,7 +343,7 @@ impl Loading {
         body.finish()
     }
 
-    fn take_path(&mut self, reader: &mut Reader, id: PathId) -> Result<(), SnapshotError> {
+    fn take_path(&mut self, reader: &mut Reader, id: PathId, parked: &mut ParkedRows) -> Result<(), SnapshotError> {
         let mut body = reader.section(Section::Path(id))?;
         let (mut found, numbers) = path::take(&mut body, &self.topics, &self.head)?;
         let incarnation = found.topic;
@@ -367,7 +367,8 @@ impl Loading {
         let now = self.head.now(of_topic.clock);
         for number in numbers {
             let mut body = reader.section(Section::PathPartition(id, number))?;
-            let taken = path::take_partition(&mut body, &of_topic.partitions[number.index()], &self.head, now)?;
+            let taken = body.deliveries(parked.0.remove(&(id, number)).unwrap_or_default())?;
+            path::check_partition(&body, &taken, &of_topic.partitions[number.index()], &self.head, now)?;
             body.finish()?;
             found.partitions.push(number.index(), taken);
         }
@@ -397,9 +398,8 @@ impl Loading {
         }
         let has_takes = self.head.defaults.as_ref().is_some_and(|defaults| defaults.apply_version >= 2);
         let mut held: BTreeMap<MemberId, (u32, u64)> = BTreeMap::new();
-        let of_all = path.partitions.made().flat_map(|(_, it)| it.unsettled().map(move |(_, entry)| (it, entry)));
-        for (partition, entry) in of_all {
-            let Some(lease) = entry.lease() else { continue };
+        let of_all = path.partitions.made().flat_map(|(_, it)| it.leases().map(move |(seq, lease)| (it, seq, lease)));
+        for (partition, seq, lease) in of_all {
             let Granted { member, grant, .. } = partition.granted(&lease);
             self.live.push((lease.delivery_id, id));
             if !path.members.contains_key(&member) {
@@ -411,7 +411,7 @@ impl Loading {
             if grant == mortarmq_delivery::Grant::Push {
                 let (messages, bytes) = held.entry(member).or_default();
                 *messages = messages.saturating_add(1);
-                *bytes += u64::from(entry.size_bytes);
+                *bytes += partition.lease_of(seq).map_or(0, |entry| u64::from(entry.size_bytes));
             }
         }
         for (member, told) in &path.members {

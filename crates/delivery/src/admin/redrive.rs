@@ -167,10 +167,9 @@ impl PathPartition {
     pub(crate) fn unindex(&mut self, seq: Seq) {
         match self.entry(seq).state {
             State::Waiting { .. } => self.make_unready(seq),
-            State::Scheduled { due } => _ = self.schedule.remove(&(due, seq)),
             State::Held => _ = self.held.remove(&seq),
-            // Its timer goes with its deferral.
-            State::Deferred { .. } => {}
+            // Its timer goes with its entry or its deferral.
+            State::Scheduled { .. } | State::Deferred { .. } => {}
             State::Leased(lease) => unreachable!("P5: {seq} is leased as {lease:?}"),
         }
     }

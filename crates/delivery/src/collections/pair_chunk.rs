@@ -36,7 +36,7 @@ impl<A: Copy + Ord> Chunk<A> {
     }
 
     /// Builds a chunk in the more compact form, with some spare capacity.
-    fn from_cells(cells: Vec<Cell<A>>) -> Self {
+    pub(crate) fn from_cells(cells: Vec<Cell<A>>) -> Self {
         if let (Some(&(first, low)), Some(&(last, high))) = (cells.first(), cells.last())
             && first == last
             && (high >> 4) - (low >> 4) < RUN_PLACES

@@ -3,7 +3,7 @@
 //! Sorted vectors fill completely on in-order inserts, where a tree would stay half empty. A pair takes at most the size of its
 //! two numbers, or 4 bytes in a chunk with a single first component. Up to four pairs with the same first component and adjacent
 //! sequences (typical when leased together) share a cell. [`ChunkedMap`](crate::ChunkedMap) is similar and shareable, but even
-//! the smallest takes kilobytes, and a path has six indexes per partition.
+//! the smallest takes kilobytes, and a path has five indexes per partition.
 //!
 //! # Invariants
 //! 1. Chunks do not overlap: each holds, in ascending order, the pairs from its base up to but excluding the next chunk's base.
@@ -64,9 +64,7 @@ impl<A: Copy + Ord> PairSet<A> {
 
     /// Adds a pair, and returns whether it is new.
     pub(crate) fn insert(&mut self, pair: (A, Seq)) -> bool {
-        assert!(pair.1.get() < SEQ_END, "sequence {} is out of range", pair.1);
-        let (place, bit) = (place_of(pair), bit_of(pair.1));
-        let cell = (place.0, place.1 | bit);
+        let (cell, place, bit) = (cell_of(pair), place_of(pair), bit_of(pair.1));
         self.len += 1;
         let Some(base) = self.chunk_for(place) else {
             self.chunks.insert(place, Chunk::of(cell));
@@ -201,6 +199,12 @@ impl<A: Copy + Ord> PairSet<A> {
     }
 }
 
+/// The cell that holds only this pair.
+fn cell_of<A: Copy>(pair: (A, Seq)) -> Cell<A> {
+    assert!(pair.1.get() < SEQ_END, "sequence {} is out of range", pair.1);
+    (pair.0, place_of(pair).1 | bit_of(pair.1))
+}
+
 /// The slot of a pair's cell. An out-of-range sequence is clamped to the last slot.
 fn place_of<A>((first, seq): (A, Seq)) -> Cell<A> {
     (first, (seq.get().min(SEQ_END - 1) / 4) << 4)
@@ -239,11 +243,19 @@ impl<A: Copy + Ord + fmt::Debug> PairSet<A> {
 
 impl<A: Copy + Ord> FromIterator<(A, Seq)> for PairSet<A> {
     fn from_iter<T: IntoIterator<Item = (A, Seq)>>(pairs: T) -> Self {
-        let mut pairs: Vec<(A, Seq)> = pairs.into_iter().collect();
-        pairs.sort_unstable();
-        let mut all = Self::new();
-        pairs.into_iter().for_each(|pair| _ = all.insert(pair));
-        all
+        let mut cells: Vec<Cell<A>> = pairs.into_iter().map(cell_of).collect();
+        cells.sort_unstable();
+        cells.dedup_by(|next, cell| {
+            let shares_slot = upper(*next) == upper(*cell);
+            if shares_slot {
+                cell.1 |= next.1;
+            }
+            shares_slot
+        });
+
+        let chunks = cells.chunks(CHUNK).map(|cells| (upper(cells[0]), Chunk::from_cells(cells.to_vec())));
+        let len = cells.iter().map(|cell| (cell.1 & BITS).count_ones() as usize).sum();
+        Self { chunks: chunks.collect(), len }
     }
 }
 

@@ -215,11 +215,11 @@ impl PathPartition {
     /// A key that has a state but no message, or the reverse.
     pub(crate) fn index_keys(&self, stored: Stored) -> Result<Fair, KeyHash> {
         let mut counted = Fair::default();
-        for (seq, entry) in self.entries.range(Seq::ZERO..stored.indexed_below.unwrap_or(Seq::ZERO)) {
+        for (&seq, entry) in self.entries.active().range(..stored.indexed_below.unwrap_or(Seq::ZERO)) {
             if entry.lease().is_some() {
                 counted.add_lease(entry.key_hash, seq);
             } else if !entry.alone && self.is_in_ready_set(seq) {
-                counted.add_ready(seq, &entry);
+                counted.add_ready(seq, entry);
             }
         }
         if let Some(key) = stored.keys.keys().find(|key| !counted.stored.keys.contains_key(key)) {

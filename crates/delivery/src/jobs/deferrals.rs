@@ -153,7 +153,7 @@ impl PathPartition {
         } else {
             let due = now.cluster.after_ms(delay.ms);
             self.unindex(seq);
-            self.schedule_retry(seq, due);
+            self.entries.schedule(seq, due);
         }
     }
 
@@ -216,7 +216,8 @@ impl PathPartition {
             }
         }
 
-        self.unsettled().find(|(seq, entry)| entry.is_deferred() && self.deferral(*seq).is_none()).map(|(seq, _)| seq)
+        let mut active = self.entries.active().iter();
+        active.find(|(seq, entry)| entry.is_deferred() && self.deferral(**seq).is_none()).map(|(seq, _)| *seq)
     }
 
     pub(super) fn may_defer(&self, seq: Seq, delay: Delay) -> bool {

@@ -120,7 +120,7 @@ impl PathPartition {
     /// The message whose backoff ends first.
     #[must_use]
     pub fn next_retry(&self) -> Option<Seq> {
-        self.schedule.first().map(|(_, seq)| seq)
+        self.entries.retries().earliest().map(|(_, seq)| seq)
     }
 
     /// The message whose lease ends first.

@@ -241,12 +241,8 @@ impl PathPartition {
                 return Some(("packed before the first entry of its key", first));
             }
         }
-        let twice = self
-            .entries
-            .iter()
-            .map(|(seq, _)| seq)
-            .chain(self.settled_ahead.iter().copied())
-            .find(|seq| self.packed.contains(*seq));
+        let others = self.entries.sequences().chain(self.settled_ahead.iter().copied());
+        let twice = others.take_while(|_| self.packed.len() > 0).find(|seq| self.packed.contains(*seq));
         twice.map(|seq| ("packed twice", seq))
     }
 

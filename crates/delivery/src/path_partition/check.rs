@@ -73,7 +73,7 @@ impl PathPartition {
 
     fn check_indexes(&self) {
         [&self.keyed, &self.leased_keys].into_iter().for_each(PairSet::check);
-        [&self.ready, &self.schedule].into_iter().for_each(PairSet::check);
+        self.ready.check();
         self.deadlines.check();
         self.holders.check();
         let (mut leased, mut scheduled, mut held) = (0, 0, 0);
@@ -85,10 +85,7 @@ impl PathPartition {
                     let was_delivered = entry.previous != DeliveryId::ZERO;
                     assert!(self.held.contains(&seq) && was_delivered, "invariant 10: {seq} would be held forever");
                 }
-                State::Scheduled { due } => {
-                    scheduled += 1;
-                    assert!(self.schedule.contains(&(*due, seq)), "invariant 3: {seq} is scheduled without a time");
-                }
+                State::Scheduled { .. } => scheduled += 1,
                 State::Leased(lease) => {
                     leased += 1;
                     let has_deadline = self.deadlines.contains(&(lease.deadline, seq));
@@ -99,7 +96,7 @@ impl PathPartition {
         }
         assert_eq!(self.deadlines.len(), leased, "invariant 2, P5: deadlines without a lease");
         assert_eq!(self.holders.len(), leased, "invariant 2, P5: holders without a lease");
-        assert_eq!(self.schedule.len(), scheduled, "invariant 3: due times without a scheduled message");
+        assert_eq!(self.scheduled(), scheduled, "invariant 3: due times without a scheduled message");
         assert_eq!(self.held.len(), held, "invariant 10: the held set has stale entries");
     }
 

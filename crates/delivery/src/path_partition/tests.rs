@@ -126,12 +126,6 @@ fn check_finds_a_lease_that_would_never_end_or_that_nobody_has() {
 }
 
 #[test]
-fn check_finds_a_retry_without_a_time_and_a_time_without_a_retry() {
-    assert_found("invariant 3", |path| path.schedule = PairSet::new());
-    assert_found("invariant 3", |path| assert!(path.schedule.insert((TopicTime::ZERO, seq(3)))));
-}
-
-#[test]
 fn check_finds_queues_and_ready_messages_that_are_wrong() {
     assert_found("invariant 4", |path| assert!(path.keyed.remove(&(KeyHash::new(2), seq(8)))));
     assert_found("invariant 4", |path| assert!(path.keyed.insert((KeyHash::new(9), seq(8)))));

@@ -30,13 +30,13 @@ pub(super) fn put(out: &mut BytesMut, fair: &Stored) {
     out.put_u64(fair.indexed_below.map_or(0, |end| end.get().saturating_add(1)));
     out.put_u64(fair.clock.get());
 
-    put_list(out, &fair.keys, |hash, key| [hash.get(), key.rank.since.0.get(), key.rank.since.1.get()]);
-    put_list(out, &fair.intervals, |hash, last| [hash.get(), last.cluster.get(), last.lease.get()]);
+    put_rows(out, &fair.keys, |hash, key| [hash.get(), key.rank.since.0.get(), key.rank.since.1.get()]);
+    put_rows(out, &fair.intervals, |hash, last| [hash.get(), last.cluster.get(), last.lease.get()]);
 
     if fair.rules.keeps_latest {
         out.put_u64(fair.latest.scanned_to.get());
-        put_list(out, &fair.latest.by_seq, |seq, hash| [seq.get(), hash.get()]);
-        put_list(out, &fair.latest.outdated, |seq, by| [seq.get(), by.get()]);
+        put_rows(out, &fair.latest.by_seq, |seq, hash| [seq.get(), hash.get()]);
+        put_rows(out, &fair.latest.outdated, |seq, by| [seq.get(), by.get()]);
     }
 }
 
@@ -53,12 +53,12 @@ pub(super) fn take(fields: &mut Bytes) -> Result<Stored, SnapshotError> {
     };
     let clock = DeliveryId::new(fields.u64_in("clock", 0, NUMBER_MAX)?);
 
-    let keys = take_list(fields, "keys", |[hash, delivery, seq]| {
+    let keys = take_rows(fields, "keys", |[hash, delivery, seq]| {
         let mut since = (DeliveryId::new(delivery), Seq::new(seq));
         mutant!("turns-forgotten", since = Default::default());
         (KeyHash::new(hash), Key { rank: Rank { leases: 0, since }, ..Key::default() })
     })?;
-    let intervals = take_list(fields, "intervals", |[hash, cluster, lease]| {
+    let intervals = take_rows(fields, "intervals", |[hash, cluster, lease]| {
         (KeyHash::new(hash), LastLease { cluster: TopicTime::new(cluster), lease: LeaseTime::new(lease) })
     })?;
 
@@ -75,15 +75,15 @@ pub(super) fn take(fields: &mut Bytes) -> Result<Stored, SnapshotError> {
 
 fn take_latest(fields: &mut Bytes) -> Result<Latest, SnapshotError> {
     let scanned_to = Seq::new(fields.try_get_u64()?);
-    let by_seq = take_list(fields, "latest", |[seq, hash]| (Seq::new(seq), KeyHash::new(hash)))?;
-    let outdated = take_list(fields, "outdated", |[seq, by]| (Seq::new(seq), Seq::new(by)))?;
+    let by_seq = take_rows(fields, "latest", |[seq, hash]| (Seq::new(seq), KeyHash::new(hash)))?;
+    let outdated = take_rows(fields, "outdated", |[seq, by]| (Seq::new(seq), Seq::new(by)))?;
 
     let mut by_key = ChunkedMap::default();
     by_seq.iter().for_each(|(seq, key)| _ = by_key.insert(*key, *seq));
     Ok(Latest { scanned_to, by_key, by_seq, outdated })
 }
 
-fn put_list<K: Ord + Copy, V: Clone, const N: usize>(
+fn put_rows<K: Ord + Copy, V: Clone, const N: usize>(
     out: &mut BytesMut,
     list: &ChunkedMap<K, V>,
     numbers: impl Fn(&K, &V) -> [u64; N],
@@ -92,7 +92,7 @@ fn put_list<K: Ord + Copy, V: Clone, const N: usize>(
     list.iter().flat_map(|(key, value)| numbers(key, value)).for_each(|number| out.put_u64(number));
 }
 
-fn take_list<K: Ord + Copy, V: Clone, const N: usize>(
+fn take_rows<K: Ord + Copy, V: Clone, const N: usize>(
     fields: &mut Bytes,
     field: &'static str,
     row: impl Fn([u64; N]) -> (K, V),

@@ -5,32 +5,46 @@ use std::ops::Range;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_types::{KeyHash, Seq, TopicTime};
 
-use super::{Fields, SnapshotError};
+use super::SnapshotError;
+use super::fields::{Fields, put_counted, put_list};
 use crate::message_index::MessageMeta;
 use crate::ordering::hot_keys::{Packed, Waiting};
 
-pub(super) fn put(out: &mut BytesMut, packed: &Packed) {
-    out.put_u64(packed.keys().count() as u64);
-    for key in packed.keys() {
-        out.put_u64(key.get());
-        out.put_u64(packed.of_key(key).count() as u64);
-        for Waiting { seq, fact, due, is_replay } in packed.of_key(key) {
-            let (expires, was_delayed) = (fact.expires_at_ms != 0, due != TopicTime::ZERO);
-            out.put_u64(seq.get());
-            out.put_u32(fact.size_bytes);
-            out.put_u8(u8::from(expires) | u8::from(was_delayed) << 1 | u8::from(is_replay) << 2);
-            if expires {
-                out.put_u64(fact.expires_at_ms);
-            }
-            if was_delayed {
-                out.put_u64(due.get());
-            }
+/// The messages must ascend by key, and then by sequence.
+pub(super) fn put(out: &mut BytesMut, messages: impl Iterator<Item = Waiting>) {
+    let mut messages = messages.peekable();
+    put_counted(out, |out| {
+        let mut keys = 0;
+        while let Some(key) = messages.peek().map(|next| next.fact.key_hash) {
+            out.put_u64(key.get());
+            let of_key = std::iter::from_fn(|| messages.next_if(|next| next.fact.key_hash == key));
+            put_list(out, of_key, put_waiting);
+            keys += 1;
         }
+        keys
+    });
+}
+
+fn put_waiting(out: &mut BytesMut, Waiting { seq, fact, due, is_replay }: Waiting) {
+    let (expires, was_delayed) = (fact.expires_at_ms != 0, due != TopicTime::ZERO);
+    out.put_u64(seq.get());
+    out.put_u32(fact.size_bytes);
+    out.put_u8(u8::from(expires) | u8::from(was_delayed) << 1 | u8::from(is_replay) << 2);
+    if expires {
+        out.put_u64(fact.expires_at_ms);
+    }
+    if was_delayed {
+        out.put_u64(due.get());
     }
 }
 
-pub(super) fn take(fields: &mut Bytes, range: Range<Seq>, last_due: TopicTime) -> Result<Packed, SnapshotError> {
-    let mut packed = Packed::default();
+/// Adds the decoded messages to `packed`.
+pub(super) fn take(
+    fields: &mut Bytes,
+    range: Range<Seq>,
+    last_due: TopicTime,
+    packed: &mut Packed,
+) -> Result<(), SnapshotError> {
     let mut lowest_key = 0;
     for _ in 0..fields.count("packed keys", 8 + 8 + WAITING_LEAST_BYTES)? {
         let key_hash = fields.u64_in("packed key", lowest_key, u64::MAX)?;
@@ -50,7 +64,7 @@ pub(super) fn take(fields: &mut Bytes, range: Range<Seq>, last_due: TopicTime) -
             }
         }
     }
-    Ok(packed)
+    Ok(())
 }
 
 fn take_waiting(

@@ -13,6 +13,7 @@ use crate::entry::{Entry, State};
 use crate::ordering::key_order::Ahead;
 use crate::ordering::ready::ReadySlot;
 use crate::path_partition::PathPartition;
+use crate::retries::Retries;
 use crate::rules::Order;
 use crate::runs::Kind;
 use crate::tenure::Tenures;
@@ -39,15 +40,19 @@ impl PathPartition {
         self.runs.iter().map(|(_, run)| run.opened).max().unwrap_or(TopicTime::ZERO)
     }
 
-    /// Installs the entries, which must be in ascending sequence order, and the replay marks.
+    /// Installs the retries that were decoded earlier, the other entries, and the replay marks.
     pub(super) fn restore(
         &mut self,
+        retries: Retries,
         entries: Vec<(Seq, Entry)>,
         tenures: Tenures,
         marks: Vec<Seq>,
     ) -> Result<(), SnapshotError> {
-        self.index(&entries, &tenures)?;
-        self.entries = Entries::new(entries, tenures);
+        if let Some((seq, _)) = entries.iter().find(|(seq, _)| retries.get(*seq).is_some()) {
+            return Err(SnapshotError::Field { field: "seq", found: seq.get() });
+        }
+        self.entries = Entries::new(retries, entries, tenures);
+        self.index(&self.entries.clone())?;
         if let Some(owed) = marks.iter().find(|seq| self.entries.contains(**seq)) {
             return Err(SnapshotError::Field { field: "mark", found: owed.get() });
         }
@@ -58,12 +63,17 @@ impl PathPartition {
     }
 
     /// Builds the indexes for these entries.
-    fn index(&mut self, entries: &[(Seq, Entry)], tenures: &Tenures) -> Result<(), SnapshotError> {
-        let (mut keyed, mut heads, mut schedule) = (Vec::new(), Vec::new(), Vec::new());
+    fn index(&mut self, entries: &Entries) -> Result<(), SnapshotError> {
+        // Millions of retries are indexed at once. The other entries then join their queues.
+        let retries = entries.retries().range(Seq::ZERO..Seq::MAX).map(|(seq, row)| (row.entry().key_hash, seq));
+        self.keyed = retries.filter(|(key, seq)| self.stands_in_queue(*key, *seq)).collect();
+
+        let tenures = entries.tenures();
+        let (mut keyed, mut heads) = (Vec::new(), Vec::new());
         let (mut deadlines, mut holders, mut held) = (Vec::new(), Vec::new(), Vec::new());
         let (mut leased_keys, mut lone_leases) = (Vec::new(), Vec::new());
         let mut ahead: BTreeMap<KeyHash, Ahead> = BTreeMap::new();
-        for (seq, entry) in entries {
+        for (seq, entry) in entries.active().iter() {
             let key = entry.key_hash;
             let mut is_first = true;
             let has_queue = self.stands_in_queue(key, *seq);
@@ -71,6 +81,9 @@ impl PathPartition {
                 let lease = entry.lease().filter(|lease| lease.ordered);
                 if lease.is_some() { &mut leased_keys } else { &mut keyed }.push((key, *seq));
                 let before = ahead.entry(key).or_default();
+                if let Some(retry) = self.head_of_key(key).filter(|retry| retry < seq) {
+                    before.push(self.entry(retry));
+                }
                 is_first = before.is_empty();
                 if !before.leads(*entry, tenures) {
                     return Err(SnapshotError::Field { field: "ordered", found: 1 });
@@ -81,9 +94,8 @@ impl PathPartition {
                 State::Waiting { .. } if is_first => {
                     heads.push((has_queue.then_some(key), ReadySlot::new(*seq, entry)));
                 }
-                State::Waiting { .. } | State::Deferred { .. } => {}
+                State::Waiting { .. } | State::Scheduled { .. } | State::Deferred { .. } => {}
                 State::Held => held.push(*seq),
-                State::Scheduled { due } => schedule.push((*due, *seq)),
                 State::Leased(lease) => {
                     // A keyless message is in no queue, but its lease has the same `ordered` flag as any other.
                     if lease.ordered && !self.may_be_ordered(*seq) {
@@ -98,7 +110,8 @@ impl PathPartition {
                 }
             }
         }
-        self.keyed = keyed.into_iter().collect();
+        keyed.sort_unstable();
+        keyed.into_iter().for_each(|pair| _ = self.keyed.insert(pair));
         self.leased_keys = leased_keys.into_iter().collect();
         // A head that joined its key's queue late is not ready while a later message is leased.
         heads.retain(|(key, ..)| key.is_none_or(|key| self.leased_of_key(key).is_none()));
@@ -111,7 +124,6 @@ impl PathPartition {
         }
         self.ready = in_order.into_iter().collect();
         self.lone_leases = lone_leases.into_iter().collect();
-        self.schedule = schedule.into_iter().collect();
         self.deadlines = deadlines.into_iter().collect();
         self.holders = holders.into_iter().collect();
         self.held = held.into_iter().collect();

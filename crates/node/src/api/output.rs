@@ -8,7 +8,7 @@ use mortarmq_calls::{Call, CallReply, Delivery, Failure, StreamEnd, StreamOutput
 use mortarmq_replica::{CatchUpMessage, PeerMessage};
 use mortarmq_shard::StateSnapshot;
 use mortarmq_shard::command::Chunk;
-use mortarmq_shard::family::{Chore, Image};
+use mortarmq_shard::family::{Chore, Draft, Image};
 use mortarmq_storage::{CheckpointMeta, DamagedRange, JournalBatch, LedgerRecord, SegmentRecord};
 use mortarmq_types::{
     ConnectionId, Epoch, MonotonicTime, MoveId, NodeId, Partition, Position, Seq, TopicIncarnation, WallTime,
@@ -315,7 +315,8 @@ pub enum ReadJob {
         chunks: Vec<Chunk>,
         /// Stop after about that many bytes.
         max_bytes: u64,
-        /// The family's image, which is then encoded too.
+        /// The family's draft and its image, which are then encoded too.
+        draft: Draft,
         image: Option<Image>,
     },
     /// Work that needs no disk, but would hold up the event loop.

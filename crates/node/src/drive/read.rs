@@ -1,6 +1,5 @@
 //! Executes read jobs, such as payloads for deliveries, peeks and traces.
 
-use mortarmq_shard::family::Image;
 use mortarmq_storage::{ReadError, SegmentReader, StoredRecord};
 use mortarmq_types::{Partition, Seq};
 use mortarmq_util::error_chain;
@@ -37,8 +36,8 @@ fn try_read(reader: &SegmentReader, job: &ReadJob) -> Result<ReadResult, ReadErr
             chore.run();
             Ok(ReadResult::Done)
         }
-        ReadJob::Piece { ref chunks, max_bytes, ref image } => {
-            _ = image.as_ref().map(Image::encoded);
+        ReadJob::Piece { ref chunks, max_bytes, ref draft, ref image } => {
+            _ = (draft.encoded(), image.as_ref().map(|image| draft.encode_image(image)));
             Ok(ReadResult::Piece(super::piece::read(reader, chunks.clone(), max_bytes)))
         }
         ReadJob::File { ref file, offset, bytes } => reader.read_file(file, offset, bytes).map(ReadResult::File),

@@ -1,5 +1,6 @@
 //! A leader's part in moving families between shards (docs/internals/families.md). A host requests each step with a call.
 
+mod pieces;
 #[cfg(feature = "mutants")]
 mod planted;
 pub(crate) mod source;

@@ -11,10 +11,11 @@ use mortarmq_calls::refusal::{back_pressure, cannot_move};
 use mortarmq_calls::{Failure, MoveResponse, Needs, QueryResponse, Request};
 use mortarmq_shard::State;
 use mortarmq_shard::command::{Chunk, Import, MoveStep, Rows, StatePiece};
-use mortarmq_shard::family::{Family, IMAGE_BYTES_MAX, Image, Key, Move, MoveError, Progress, Tables};
+use mortarmq_shard::family::{Draft, Family, Image, Key, Move, Progress};
 use mortarmq_storage::DamagedRange;
 use mortarmq_types::{MonotonicTime, MoveId, Partition};
 
+use super::pieces::{Encoded, empty_chunks, next_rows};
 use super::{command, propose};
 use crate::api::output::ReadJob;
 use crate::base::Base;
@@ -25,6 +26,7 @@ use crate::engine::Engine;
 pub(crate) struct OutgoingMoves {
     /// The reads of pieces that are in flight, by read ticket.
     reads: BTreeMap<u64, Read>,
+    drafts: BTreeMap<MoveId, Draft>,
     exports: BTreeMap<MoveId, Export>,
     throttled: BTreeMap<MoveId, Allowance>,
     sizes: BTreeMap<MoveId, CopySizes>,
@@ -38,6 +40,7 @@ struct Read {
     id: MoveId,
     progress: Progress,
     live: Option<Family>,
+    draft: Draft,
     /// The image, once the target has all rows of the tables.
     image: Option<Image>,
     /// The next rows of the tables, and the size of the later ones; `None` before apply version 4.
@@ -101,9 +104,11 @@ impl OutgoingMoves {
 
         let live = image.is_none().then_some(family);
         let image = image.filter(|_| rows.as_ref().is_none_or(|(_, later_bytes)| *later_bytes == 0));
-        let job = ReadJob::Piece { chunks, max_bytes: engine.base.config.move_piece_bytes(), image: image.clone() };
+        let draft = self.drafts.entry(id).or_default().clone();
+        let max_bytes = engine.base.config.move_piece_bytes();
+        let job = ReadJob::Piece { chunks, max_bytes, draft: draft.clone(), image: image.clone() };
         let ticket = engine.read(engine.base.segments.last_ticket(), job);
-        self.reads.insert(ticket, Read { query, id, progress, live, image, rows });
+        self.reads.insert(ticket, Read { query, id, progress, live, draft, image, rows });
         Ok(())
     }
 
@@ -114,7 +119,7 @@ impl OutgoingMoves {
         ticket: u64,
         result: Result<(Vec<Chunk>, u64), (DamagedRange, String)>,
     ) -> Option<DamagedRange> {
-        let Read { query, id, progress, live, image, rows } = self.reads.remove(&ticket)?;
+        let Read { query, id, progress, live, draft, image, rows } = self.reads.remove(&ticket)?;
         let (mut chunks, remaining_bytes) = match result {
             Ok(piece) => piece,
             Err((range, reason)) => {
@@ -128,17 +133,17 @@ impl OutgoingMoves {
             let begins_topic = chunk.partition == Partition::ZERO && !progress.has_topic(chunk.topic);
             begins_topic || chunk.end() != progress.cursor(chunk.key())
         });
-        let mut image = image.map(|image| image.encoded()).unwrap_or_default();
-        let mut image = image.split_off(image.len().min(progress.image_bytes as usize));
-        let rest = image.split_off(image.len().min(base.config.move_piece_bytes() as usize));
-        let remaining_bytes = remaining_bytes + rest.len() as u64 + rows.as_ref().map_or(0, |(_, later)| *later);
+        let max_bytes = base.config.move_piece_bytes();
+        let Encoded { draft, image, later_bytes } = Encoded::after(&progress, &draft, image.as_ref(), max_bytes);
+        let ends_image = !image.is_empty() && later_bytes == 0;
+        let remaining_bytes = remaining_bytes + later_bytes + rows.as_ref().map_or(0, |(_, later)| *later);
+        let remaining_bytes = remaining_bytes + self.plan_draft(base, id, remaining_bytes <= max_bytes);
 
         let piece_bytes: u64 = chunks.iter().map(Chunk::bytes).sum();
         let sizes = CopySizes { copied_bytes: progress.copied_bytes, remaining_bytes: remaining_bytes + piece_bytes };
         self.sizes.insert(id, sizes);
 
-        let ends_image = !image.is_empty() && rest.is_empty();
-        let state = rows.map(|(rows, _)| StatePiece { rows, remaining_bytes, ends_image });
+        let state = rows.map(|(rows, _)| StatePiece { rows, remaining_bytes, ends_image, draft });
         let mut import = BytesMut::new();
         Import { after: progress.pieces, as_of: base.state().commit_index, image, chunks, state }.encode(&mut import);
         base.reply(
@@ -146,6 +151,25 @@ impl OutgoingMoves {
             Ok(QueryResponse::Move(MoveResponse::Piece { import: import.freeze(), remaining_bytes, live })),
         );
         None
+    }
+
+    /// The size of the draft that a live family still needs, which exceeds a piece; 0 if it needs none. The draft is taken once the
+    /// rest of the copy has caught up, so that little changes until the pause.
+    fn plan_draft(&mut self, base: &Base, id: MoveId, has_caught_up: bool) -> u64 {
+        let state = base.state();
+        let is_live = state.copies_tables() && matches!(state.moves.get(&id), Some(Move::Sending(_)));
+        let has_draft = self.drafts.get(&id).is_some_and(|draft| draft.messages() > 0);
+        let Some((_, family)) = outgoing(state, id).filter(|_| is_live && !has_draft) else { return 0 };
+
+        let draft = Draft::of(state, &family);
+        let (messages, piece_bytes) = (draft.messages(), base.config.move_piece_bytes());
+        if messages <= piece_bytes / UNDRAFTED_COST_BYTES {
+            return 0;
+        }
+        if has_caught_up {
+            self.drafts.insert(id, draft);
+        }
+        piece_bytes + messages * DRAFTED_BYTES_MAX
     }
 
     /// Charges a publish to its family's allowance, if the family is throttled.
@@ -212,6 +236,7 @@ impl OutgoingMoves {
             assert!(family.is_some(), "invariant 1: move {id} admitted requests before its export was applied");
         }
 
+        self.drafts.retain(|id, _| base.state().moves.contains_key(id));
         self.sizes.retain(|id, _| base.state().moves.contains_key(id));
         self.throttled.retain(|id, _| base.state().moves.contains_key(id));
     }
@@ -270,56 +295,12 @@ fn outgoing(state: &State, id: MoveId) -> Option<(&State, Family)> {
     }
 }
 
-/// The rows of the tables for the next piece, and the size of the later ones. That exceeds a piece unless it is 0, so that the pause
-/// does not begin before the rows have caught up.
-fn next_rows(
-    base: &Base,
-    holder: &State,
-    family: &Family,
-    progress: &Progress,
-) -> Result<Option<(Rows, u64)>, Failure> {
-    let tables = Tables::of(holder, family);
-    if !holder.copies_tables() {
-        let bytes = tables.bytes() as usize;
-        return if bytes > IMAGE_BYTES_MAX {
-            Err(cannot_move(MoveError::TooLarge(bytes).to_string()))
-        } else {
-            Ok(None)
-        };
-    }
-
-    let piece_bytes = base.config.move_piece_bytes();
-    let (rows, later_bytes) = tables.rows_after(&progress.last_rows, piece_bytes.div_ceil(ROW_COST_BYTES) as usize);
-    Ok(Some((rows, if later_bytes == 0 { 0 } else { later_bytes.max(piece_bytes + 1) })))
-}
-
-/// A chunk for each partition that starts at its next entries, apart from the messages that retention has dropped.
-fn empty_chunks(state: &State, family: &Family, progress: &Progress) -> Vec<Chunk> {
-    let mut chunks = Vec::new();
-    for topic in family.topics() {
-        let found = &state.topics[&topic];
-        let retention_bytes = state.retention(found).bytes;
-
-        for partition in (0..found.partitions.len()).map(Partition::from_index) {
-            let cursor = progress.cursor((topic, partition));
-            let first_seq = cursor.seq.max(state.needed_from(topic, partition).unwrap_or_default());
-            chunks.push(Chunk {
-                topic,
-                partition,
-                retention_bytes,
-                first_seq,
-                ledger_end: cursor.ledger,
-                ..Chunk::default()
-            });
-        }
-    }
-    chunks
-}
-
 const NOT_SENT: &str = "the topic was deleted, or another move has taken its family";
 /// The lifetime of an allowance, which exceeds the time between two pieces at any useful rate.
 const ALLOWANCE_MS: u64 = 2000;
-/// A row takes the target longer than its bytes suggest, and a piece must not hold up its other topics.
-const ROW_COST_BYTES: u64 = 128;
+/// A family needs no draft with up to one retry or packed message for this many bytes of a piece. They take a few ms of the pause.
+const UNDRAFTED_COST_BYTES: u64 = 1024;
+/// A high estimate, because a copy whose rest seems to grow throttles the family's publishes.
+const DRAFTED_BYTES_MAX: u64 = 64;
 const ENTITY_BYTES: u64 = 4096;
 const LISTED_TOPICS_MAX: usize = 100;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mortarmq_calls::refusal::{back_pressure, cannot_move, failure};
 use mortarmq_calls::{Failure, MoveResponse, QueryResponse};
 use mortarmq_shard::command::{Import, MoveStep};
-use mortarmq_shard::family::{Chore, Move, MoveError, Progress};
+use mortarmq_shard::family::{Arrival, Chore, Move, MoveError, Progress};
 use mortarmq_shard::{Outcome, Refusal, State};
 use mortarmq_types::MoveId;
 
@@ -26,6 +26,11 @@ pub(crate) fn import(engine: &mut Engine, query: u64, id: MoveId, piece: Bytes) 
         return Err(back_pressure(&format!("the disk of shard {shard} does not keep up")));
     }
 
+    // The pause must not begin before that is done.
+    if decodes_first(engine, id, Arrival::has_undecoded_draft) {
+        return Err(back_pressure("the retries are being decoded"));
+    }
+
     let piece_bytes = piece.len() as u64;
     let piece = Import::decode(piece).map_err(|error| cannot_move(format!("a piece is malformed: {error}")))?;
     let remaining_bytes = piece.state.as_ref().map_or(0, |state| state.remaining_bytes);
@@ -45,17 +50,24 @@ fn check_space(base: &Base, bytes: u64) -> Result<(), Failure> {
 
 /// Proposes the verification, once that will not hold up the event loop.
 pub(crate) fn prepare(engine: &mut Engine, query: u64, id: MoveId) -> Result<(), Failure> {
-    if let Some(Move::Receiving(_, arrival)) = engine.base.state().moves.get(&id)
-        && arrival.has_undecoded(engine.base.config.move_piece_bytes())
-    {
-        if let Some(chore) = arrival.take_chore() {
-            start_chore(engine, chore.into());
-        }
+    let piece_bytes = engine.base.config.move_piece_bytes();
+    if decodes_first(engine, id, |arrival| arrival.has_undecoded(piece_bytes)) {
         return Err(back_pressure("the image is being decoded"));
     }
 
     propose(engine, query, id, &command(id, MoveStep::Prepare));
     Ok(())
+}
+
+/// Whether a step must wait for another thread to decode what has arrived. Starts that if necessary.
+fn decodes_first(engine: &mut Engine, id: MoveId, is_needed: impl FnOnce(&Arrival) -> bool) -> bool {
+    let Some(Move::Receiving(_, arrival)) = engine.base.state().moves.get(&id) else { return false };
+    let is_needed = is_needed(arrival);
+
+    if is_needed && let Some(chore) = arrival.take_chore() {
+        start_chore(engine, chore.into());
+    }
+    is_needed
 }
 
 pub(crate) fn start_chore(engine: &mut Engine, chore: Box<Chore>) {

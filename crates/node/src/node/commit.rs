@@ -150,7 +150,7 @@ impl Node {
                 Effect::Ledger(ref event) => self.admin.waiters.note_event(event),
                 Effect::Link(_) | Effect::SegmentBytes(_) | Effect::Arriving(..) | Effect::Import(_) => {}
                 Effect::Exported(ref image) => self.family_exported(image),
-                Effect::Adopted(ref image) => self.family_adopted(now, image),
+                Effect::Adopted(ref topics) => self.family_adopted(now, topics),
                 Effect::Jumped(at, to) => positions.jumps.push_back((at, to)),
                 Effect::TopicDeleted(topic) => {
                     self.tasks.wake_topic(&self.engine.base, topic);

@@ -5,7 +5,7 @@ use mortarmq_calls::refusal::back_pressure;
 use mortarmq_calls::{MoveCall, Needs, Request};
 use mortarmq_shard::State;
 use mortarmq_shard::family::Key;
-use mortarmq_types::{MoveId, Mutant};
+use mortarmq_types::{MoveId, Mutant, TopicIncarnation};
 
 use crate::api::address::{Address, ReplySlot};
 use crate::api::config::Now;
@@ -94,7 +94,7 @@ impl Node {
     }
 
     /// Takes up a family's work, as a new leader does. Its sessions get a full timeout.
-    pub(super) fn family_adopted(&mut self, now: Now, image: &State) {
+    pub(super) fn family_adopted(&mut self, now: Now, topics: &[TopicIncarnation]) {
         if !self.is_ready() {
             return;
         }
@@ -102,7 +102,7 @@ impl Node {
         self.consumers.begin_sessions(&self.engine.base, now);
         self.consumers.begin_retries(&self.engine.base);
         self.forwarder.wake_all(&self.engine.base);
-        for topic in image.topics.keys() {
+        for topic in topics {
             self.wake_topic(*topic);
         }
     }

@@ -10,7 +10,7 @@ use super::{finish_batch, import, trim};
 use crate::command::{FamilyCommand, MoveStep};
 use crate::effect::Effect;
 use crate::family::{
-    Arrival, Chore, Entity, Family, IMAGE_BYTES_MAX, Image, MOVES_MAX, Move, MoveError, Progress, Tables,
+    Arrival, Chore, Entity, Family, IMAGE_BYTES_MAX, Image, MOVES_MAX, Move, MoveError, Progress, ReceivedDraft, Tables,
 };
 use crate::outcome::{Outcome, Refusal};
 use crate::snapshot;
@@ -90,7 +90,7 @@ fn take_step(state: &mut State, id: MoveId, step: MoveStep, effects: &mut Vec<Ef
         (Some(Move::Exported(image) | Move::Prepared(image)), MoveStep::Adopt) => {
             let image = image.clone();
             set_phase(state, id, None);
-            adopt(state, &image, effects);
+            adopt(state, image, effects);
             return Ok(());
         }
         (Some(Move::Sending(_)), MoveStep::Adopt | MoveStep::Close) => {
@@ -99,14 +99,18 @@ fn take_step(state: &mut State, id: MoveId, step: MoveStep, effects: &mut Vec<Ef
         }
         (Some(found), MoveStep::Close) => {
             effects.extend(found.stored_topics().into_iter().map(Effect::TopicDeleted));
-            effects.extend(set_phase(state, id, None).map(|closed| Effect::Chore(Chore::Free(closed).into())));
+            effects.extend(set_phase(state, id, None).map(free));
             return Ok(());
         }
         _ => return Err(MoveError::WrongPhase.into()),
     };
 
-    set_phase(state, id, Some(next));
+    effects.extend(set_phase(state, id, Some(next)).filter(|past| matches!(past, Move::Receiving(..))).map(free));
     Ok(())
+}
+
+fn free(phase: Move) -> Effect {
+    Effect::Chore(Chore::Free(phase).into())
 }
 
 /// Returns the previous phase.
@@ -121,7 +125,7 @@ fn set_phase(state: &mut State, id: MoveId, phase: Option<Move>) -> Option<Move>
 
 /// The image of a family that this shard gets now.
 fn hold(state: &State, family: Arc<State>) -> Image {
-    Image::new(family, if state.copies_tables() { state.time } else { ClusterTime::ZERO })
+    Image { state: family, since: if state.copies_tables() { state.time } else { ClusterTime::ZERO } }
 }
 
 /// Checks that an entity exists, and that no open move sends its family.
@@ -145,7 +149,7 @@ fn export(state: &mut State, copied: &Family, effects: &mut Vec<Effect>) -> Resu
         if bytes.len() > IMAGE_BYTES_MAX {
             return Err(MoveError::TooLarge(bytes.len()));
         }
-        image.state = snapshot::image::decode(bytes, Tables::default())?;
+        image.state = snapshot::image::decode(bytes, Tables::default(), &ReceivedDraft::default())?;
     }
 
     state.remove_family(copied);
@@ -154,24 +158,28 @@ fn export(state: &mut State, copied: &Family, effects: &mut Vec<Effect>) -> Resu
 }
 
 /// Makes an image live.
-fn adopt(state: &mut State, image: &Image, effects: &mut Vec<Effect>) {
+fn adopt(state: &mut State, image: Image, effects: &mut Vec<Effect>) {
     let last_delivery = state.last_delivery;
-    state.absorb(image);
-    let image = &image.state;
+    state.absorb(&image);
     mutant!(AdoptKeepsCounters, state.last_delivery = last_delivery);
 
+    // A group's indexes would be copied at its first change, if the image still shared them.
+    let topics: Vec<_> = image.state.topics.keys().copied().collect();
+    let apply_version = image.state.defaults().apply_version;
+    drop(image);
+
     // Retention went on during the copy.
-    for (id, topic) in &image.topics {
-        for number in 0..topic.partitions.len() {
+    for id in &topics {
+        for number in 0..state.topics[id].partitions.len() {
             trim::let_go(state, *id, Partition::from_index(number), effects);
         }
     }
-    effects.push(Effect::Adopted(Arc::clone(image)));
+    effects.push(Effect::Adopted(topics.clone()));
 
     // The family may have left its shard before an upgrade was finished.
-    if image.defaults().apply_version < 4 && state.defaults().apply_version >= 4 {
-        for id in image.topics.keys() {
-            super::raise_apply_version::begin_version_4(state, *id, effects);
+    if apply_version < 4 && state.defaults().apply_version >= 4 {
+        for id in topics {
+            super::raise_apply_version::begin_version_4(state, id, effects);
         }
     }
 }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use mortarmq_types::{MoveId, Partition};
 
-use crate::command::{Import, StatePiece};
+use crate::command::{DraftPiece, Import, StatePiece};
 use crate::effect::Effect;
-use crate::family::{Arrival, IMAGE_BYTES_MAX, Move, MoveError, Progress};
+use crate::family::{Arrival, IMAGE_BYTES_MAX, Move, MoveError, Progress, ReceivedDraft};
 use crate::outcome::Refusal;
 use crate::state::State;
 
@@ -17,8 +17,10 @@ pub(super) fn store(state: &mut State, id: MoveId, import: Import, effects: &mut
     state.commit_index = state.commit_index.max(import.as_of);
 
     let Some(Move::Receiving(progress, arrival)) = state.moves.get_mut(&id) else { unreachable!("checked above") };
-    let StatePiece { rows, ends_image, .. } = import.state.unwrap_or_default();
+    let StatePiece { rows, ends_image, draft, .. } = import.state.unwrap_or_default();
+    let ends_encoding = ends_image || draft.is_last;
     progress.pieces += 1;
+    store_draft(progress, arrival, draft);
     if !rows.is_empty() {
         progress.copied_bytes = progress.copied_bytes.saturating_add(rows.bytes());
         arrival.tables.add(rows);
@@ -29,7 +31,7 @@ pub(super) fn store(state: &mut State, id: MoveId, import: Import, effects: &mut
         arrival.parts.push(import.image);
         arrival.forget_decoded();
     }
-    if ends_image {
+    if ends_encoding {
         effects.extend(arrival.take_chore().map(|chore| Effect::Chore(chore.into())));
     }
 
@@ -42,6 +44,20 @@ pub(super) fn store(state: &mut State, id: MoveId, import: Import, effects: &mut
         effects.push(Effect::Import(Box::new(chunk)));
     }
     Ok(())
+}
+
+fn store_draft(progress: &mut Progress, arrival: &mut Arrival, piece: DraftPiece) {
+    if piece.id != arrival.draft.id {
+        progress.image_bytes = 0;
+        arrival.parts.clear();
+        *arrival.draft = ReceivedDraft::new(piece.id, Vec::new(), false);
+        arrival.forget_decoded();
+    }
+    if !piece.bytes.is_empty() {
+        progress.copied_bytes = progress.copied_bytes.saturating_add(piece.bytes.len() as u64);
+        arrival.draft.add(piece);
+        arrival.forget_decoded();
+    }
 }
 
 fn check(state: &State, id: MoveId, import: &Import) -> Result<(), MoveError> {

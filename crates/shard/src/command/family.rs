@@ -102,7 +102,7 @@ mod tests {
 
     use super::*;
     use crate::command::{
-        Chunk, Command, DelayedRows, ImportedEvent, ImportedRecord, KeyRows, Rows, StatePiece, codec,
+        Chunk, Command, DelayedRows, DraftPiece, ImportedEvent, ImportedRecord, KeyRows, Rows, StatePiece, codec,
     };
     use crate::family::LedgerOffset;
     use crate::idempotency::{FirstUse, IdempotencyKey};
@@ -146,7 +146,8 @@ mod tests {
                 messages: vec![Delayed { at, fact }],
             }],
         };
-        let state = Some(StatePiece { rows, remaining_bytes: 15, ends_image: true });
+        let draft = DraftPiece { id: 16, bytes: "D".into(), is_last: true };
+        let state = Some(StatePiece { rows, remaining_bytes: 15, ends_image: true, draft });
 
         for (command, golden) in [
             (FamilyCommand::SetShardId(ShardId::new(2)), "00 00000002"),
@@ -170,7 +171,7 @@ mod tests {
                  00000001 00000000000000000000000000000001 0003 0000000000000004 0000000000000005 0006 0000000000000008 \
                  00000001 0000000000000007 0003 000000000000000a 000000000000000b \
                  00000001 000000000000000a 000000000000000b 000000000000000c 0000000d 000000000000000e \
-                 000000000000000f 01",
+                 000000000000000f 01 0000000000000010 00000001 44 01",
             ),
             (step(MoveStep::Adopt), "03 0000000000000009 04"),
             (step(MoveStep::Close), "03 0000000000000009 05"),

@@ -40,6 +40,17 @@ pub struct StatePiece {
     pub remaining_bytes: u64,
     /// Whether the piece has the last bytes of the image.
     pub ends_image: bool,
+    pub draft: DraftPiece,
+}
+
+/// The next bytes of a family's [draft](crate::family::Draft).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DraftPiece {
+    /// The draft on which these bytes and those of the image build; 0 for none.
+    pub id: u64,
+    pub bytes: Bytes,
+    /// Whether they complete it.
+    pub is_last: bool,
 }
 
 /// Rows of several tables, in the order of those.
@@ -206,7 +217,8 @@ fields!(Chunk {
 fields!(LedgerOffset { file, offset });
 fields!(ImportedRecord { commit_index, epoch, published_at, key_hash, expires_at_ms, payload_bytes, record });
 fields!(ImportedEvent { first_seq, count, payload });
-fields!(StatePiece { rows, remaining_bytes, ends_image });
+fields!(StatePiece { rows, remaining_bytes, ends_image, draft });
+fields!(DraftPiece { id, bytes, is_last });
 fields!(Rows { keys as LongList, delayed as LongList });
 fields!(KeyRows { owner, oldest, keys as LongList });
 fields!(FirstUse { partition, seq, commit_index, place, at });

@@ -51,7 +51,7 @@ pub use evict::Evict;
 pub use exchange::ExchangeCommand;
 pub use family::{FamilyCommand, MoveStep};
 pub use forward::{Forward, Hop};
-pub use import::{Chunk, DelayedRows, Import, ImportedEvent, ImportedRecord, KeyRows, Rows, StatePiece};
+pub use import::{Chunk, DelayedRows, DraftPiece, Import, ImportedEvent, ImportedRecord, KeyRows, Rows, StatePiece};
 pub use job::{ChangeJob, JobAction};
 pub use links::{Feed, NewLink};
 pub use move_tasks::{EndMove, MoveMessages, MovedMessage, StartMove};

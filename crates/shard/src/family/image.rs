@@ -3,12 +3,13 @@
 //! Encoding and decoding take time in proportion to the family. Both are pure functions whose results are cached, so a node runs
 //! them on another thread ahead of the command that needs them. `apply` gives the same result without that, only later.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use mortarmq_types::ClusterTime;
 
-use super::{Family, LastRows, Move, MoveError, Tables};
+use super::cache::Cache;
+use super::{Draft, Family, LastRows, Move, MoveError, ReceivedDraft, Tables};
 use crate::command::{Chunk, Import, StatePiece};
 use crate::snapshot::image;
 use crate::state::State;
@@ -20,7 +21,6 @@ pub struct Image {
     pub state: Arc<State>,
     /// The time of this shard at which it got the image; 0 before apply version 4.
     pub(crate) since: ClusterTime,
-    encoded: Cache<Bytes>,
 }
 
 /// The state that a target has received, besides the files.
@@ -29,6 +29,7 @@ pub struct Arrival {
     /// The parts of the encoded image.
     pub(crate) parts: Vec<Bytes>,
     pub(crate) tables: Tables,
+    pub(crate) draft: Box<ReceivedDraft>,
     decoded: Cache<Result<Arc<State>, MoveError>>,
     /// Each chore that is to fill `decoded` holds a clone of this.
     claim: Cache<Arc<()>>,
@@ -37,31 +38,22 @@ pub struct Arrival {
 /// Work for a thread other than the event loop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Chore {
-    /// Decodes an image that has arrived. While the second field lives, the arrival hands out no other such chore.
+    /// Decodes a draft or an image that has arrived. While the second field lives, the arrival hands out no other such chore.
     Decode(Arrival, Arc<()>),
-    /// Frees the memory of a closed move.
+    /// Frees the memory of a move's past phase.
     Free(Move),
 }
 
-/// A value that is computed once for all clones. It follows from other fields, so it takes no part in comparisons.
-#[derive(Clone)]
-struct Cache<T>(Arc<OnceLock<T>>);
-
 impl Image {
-    pub(crate) fn new(state: Arc<State>, since: ClusterTime) -> Self {
-        Self { state, since, encoded: Cache::default() }
-    }
-
     /// Its topics and exchanges.
     #[must_use]
     pub fn family(&self) -> Family {
         Family(self.state.entities().collect())
     }
 
-    /// The bytes that the target needs. From apply version 4 on, they lack the [`Tables`]. The first call is slow.
-    #[must_use]
-    pub fn encoded(&self) -> Bytes {
-        self.encoded.0.get_or_init(|| image::encode(&self.state)).clone()
+    /// The bytes for a target that has no [`Draft`]. This is slow.
+    pub(crate) fn encoded(&self) -> Bytes {
+        Draft::default().encode_image(self)
     }
 
     /// An import of the whole image that skips all messages, for tests without files.
@@ -85,21 +77,29 @@ impl Image {
 }
 
 impl Arrival {
-    pub(crate) fn new(parts: Vec<Bytes>, tables: Tables) -> Self {
-        Self { parts, tables, ..Self::default() }
+    pub(crate) fn new(parts: Vec<Bytes>, tables: Tables, draft: ReceivedDraft) -> Self {
+        Self { parts, tables, draft: draft.into(), ..Self::default() }
     }
 
-    /// The last rows that it has of the family's tables.
+    /// How much it has of the family's tables and draft.
     #[must_use]
     pub fn last_rows(&self) -> LastRows {
-        self.tables.last_rows()
+        let mut last = self.tables.last_rows();
+        last.draft = (self.draft.id, self.draft.bytes());
+        last
+    }
+
+    /// Whether it has a whole draft that is yet to be decoded.
+    #[must_use]
+    pub fn has_undecoded_draft(&self) -> bool {
+        self.draft.awaits_decoding()
     }
 
     /// Whether `Prepare` would decode more than this many bytes.
     #[must_use]
     pub fn has_undecoded(&self, bytes: u64) -> bool {
         let image_bytes: usize = self.parts.iter().map(Bytes::len).sum();
-        self.decoded.0.get().is_none() && image_bytes as u64 + self.tables.bytes() > bytes
+        self.decoded.0.get().is_none() && image_bytes as u64 + self.tables.bytes() + self.draft.bytes() > bytes
     }
 
     /// The chore of decoding it, unless one exists. A replay drops its chores without running them.
@@ -116,7 +116,10 @@ impl Arrival {
     }
 
     pub(crate) fn decoded(&self) -> Result<Arc<State>, MoveError> {
-        self.decoded.0.get_or_init(|| image::decode(self.parts.concat().into(), self.tables.clone())).clone()
+        self.decoded
+            .0
+            .get_or_init(|| image::decode(self.parts.concat().into(), self.tables.clone(), &self.draft))
+            .clone()
     }
 }
 
@@ -124,7 +127,8 @@ impl Chore {
     /// Does the work. The caller then drops the chore on the same thread.
     pub fn run(&self) {
         match self {
-            Self::Decode(arrival, _) => _ = arrival.decoded(),
+            Self::Decode(arrival, _) if arrival.parts.is_empty() => _ = arrival.draft.rows(),
+            Self::Decode(arrival, _) => _ = (arrival.draft.rows(), arrival.decoded()),
             Self::Free(_) => {}
         }
     }
@@ -135,26 +139,6 @@ impl State {
     #[must_use]
     pub fn copies_tables(&self) -> bool {
         self.defaults().apply_version >= 4
-    }
-}
-
-impl<T> Default for Cache<T> {
-    fn default() -> Self {
-        Self(Arc::default())
-    }
-}
-
-impl<T> PartialEq for Cache<T> {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl<T> Eq for Cache<T> {}
-
-impl<T> std::fmt::Debug for Cache<T> {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("Cache")
     }
 }
 

@@ -12,13 +12,13 @@ use super::LastRows;
 pub struct Progress {
     /// The number of pieces.
     pub pieces: u64,
-    /// The size of their chunks and rows.
+    /// The size of their chunks, rows and drafts.
     pub copied_bytes: u64,
     /// The size of their parts of the image.
     pub image_bytes: u64,
     /// The partitions that have had a chunk.
     pub cursors: BTreeMap<(TopicIncarnation, Partition), Cursor>,
-    /// The last rows of the tables. They follow from the target's copy, so only its reports have them.
+    /// The last rows of the tables and the draft. They follow from the target's copy, so only its reports have them.
     #[serde(default, skip_serializing_if = "LastRows::is_empty")]
     pub last_rows: LastRows,
 }

@@ -31,6 +31,8 @@ pub struct Tables {
 pub struct LastRows {
     keys: BTreeMap<Entity, (KeyPosition, u64)>,
     delayed: BTreeMap<(TopicIncarnation, Partition), Seq>,
+    /// The id of the copy's [draft](super::Draft), and the number of its bytes that the copy has.
+    pub draft: (u64, u64),
 }
 
 /// Names the rows that some tables have, in far fewer bytes than the rows take.
@@ -44,7 +46,7 @@ pub(crate) struct Outline {
 
 impl LastRows {
     pub(crate) fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.delayed.is_empty()
+        *self == Self::default()
     }
 }
 
@@ -146,6 +148,7 @@ impl Tables {
         LastRows {
             keys: self.keys.iter().filter_map(|(owner, keys)| Some((owner.clone(), last_key(keys)?))).collect(),
             delayed: self.delayed.iter().filter_map(|(place, table)| Some((*place, table.highest()?))).collect(),
+            ..LastRows::default()
         }
     }
 

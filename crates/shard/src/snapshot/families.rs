@@ -23,6 +23,7 @@
 //! | entity | 1 + n | only if sending: as in its command | two moves of one family |
 //! | copy | 8 + n | only if receiving: its progress and the parts of the image, as MessagePack | a piece that is stored twice |
 //! | rows | n × (8 + n), 8 | likewise, from version 4 on: its tables in pieces as in their command, and a length of 0 | a forgotten key (P3) |
+//! | draft | 8 + n | likewise: its id, its parts and whether they are all, as MessagePack | a lost retry (P4) |
 //! | image | 8 + n | only if exported or prepared: a snapshot | a family that is lost (P1) |
 //! | since | 8 | likewise, from version 4 on: when the shard got the image, cluster time, ms | a pause that stops all clocks |
 
@@ -36,7 +37,7 @@ use super::section::{self, Body, Reader, Section, put_sized};
 use super::{SnapshotError, StateSnapshot, image};
 use crate::command::Rows;
 use crate::family::ties::Ties;
-use crate::family::{Arrival, Entity, Image, MOVES_MAX, Move, Progress, Tables};
+use crate::family::{Arrival, Entity, Image, MOVES_MAX, Move, Progress, ReceivedDraft, Tables};
 use crate::message_pack::{pack, unpack};
 use crate::state::clock::ClockOffsets;
 use crate::state::{State, Topic};
@@ -137,7 +138,9 @@ pub(super) fn put_moves(out: &mut BytesMut, moves: &BTreeMap<MoveId, Move>, vers
                     out.put_u8(2);
                     put_sized(out, |out| pack(out, &(progress, &arrival.parts)));
                     if version >= 4 {
+                        let draft = &arrival.draft;
                         put_tables(out, &arrival.tables);
+                        put_sized(out, |out| pack(out, &(draft.id, &draft.parts, draft.is_whole)));
                     }
                 }
                 Move::Prepared(_) => out.put_u8(3),
@@ -196,7 +199,10 @@ fn take_copy(body: &mut Body, state: &State, id: MoveId) -> Result<Move, Snapsho
         let rows = Rows::decode(piece).filter(|rows| tables.are_continued_by(rows));
         tables.add(rows.ok_or_else(|| body.wrong("rows", id.get()))?);
     }
-    Ok(Move::Receiving(progress, Arrival::new(parts, tables)))
+
+    let draft = if state.copies_tables() { unpack(&body.long_bytes("draft")?) } else { Some(Default::default()) };
+    let (draft_id, draft_parts, is_whole) = draft.ok_or_else(|| body.wrong("draft", id.get()))?;
+    Ok(Move::Receiving(progress, Arrival::new(parts, tables, ReceivedDraft::new(draft_id, draft_parts, is_whole))))
 }
 
 fn take_entity(body: &mut Body) -> Result<Entity, SnapshotError> {
@@ -211,10 +217,10 @@ fn take_image(body: &mut Body, state: &State, id: MoveId) -> Result<Image, Snaps
     // A slice would keep the whole checkpoint in memory.
     let bytes = Bytes::copy_from_slice(&body.long_bytes("image")?);
 
-    let image = image::decode(bytes, Tables::default()).ok();
+    let image = image::decode(bytes, Tables::default(), &ReceivedDraft::default()).ok();
     let image = image.filter(|image| image.last_topic <= state.last_topic && state.check_adoptable(image).is_ok());
     let image = image.ok_or_else(|| body.wrong("image", id.get()))?;
 
     let since = if state.copies_tables() { body.u64_in("since", 0, state.time.get())? } else { 0 };
-    Ok(Image::new(image, ClusterTime::new(since)))
+    Ok(Image { state: image, since: ClusterTime::new(since) })
 }

@@ -1,13 +1,15 @@
 //! The encoding in which an [`Image`](crate::family::Image) travels to its target.
 //!
-//! Before apply version 4, that is a snapshot. From then on, the [`Tables`] travel ahead of it:
+//! Before apply version 4, that is a snapshot. From then on, the [`Tables`] and a [draft](crate::family::Draft) travel ahead of it:
 //!
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
 //! | magic `MMQF` | 4 | | |
-//! | length, checksum | 8, 4 | of the outline; CRC32C | corruption (P11) |
+//! | length, checksum | 8, 4 | of the next three fields; CRC32C | corruption (P11) |
+//! | draft | 8 | the id of the draft; 0 for none | changes to another draft (P4) |
+//! | parked | n | what has changed since that draft, as in a draft | a lost or repeated retry (P4, P6) |
 //! | outline | n | the rows that the tables have, as MessagePack | a forgotten key (P3), a message that is due twice (P4) |
-//! | snapshot | n | of the state without those rows | |
+//! | snapshot | n | of the state without all those rows | |
 
 use std::sync::Arc;
 
@@ -18,18 +20,21 @@ use super::head::Head;
 use super::section::Reader;
 use super::{SnapshotError, StateSnapshot, take_state};
 use crate::exchange::RouteResult;
-use crate::family::{Entity, Family, MoveError, Tables};
+use crate::family::{Entity, Family, MoveError, ParkedRows, ReceivedDraft, Tables};
 use crate::idempotency::Keys;
 use crate::message_pack::{pack, unpack};
 use crate::state::clock::ClockOffsets;
 use crate::state::{State, topic_of};
 
-pub(crate) fn encode(state: &State) -> Bytes {
+/// Encodes an image for a target that has a draft with this id and these rows.
+pub(crate) fn encode(state: &State, draft_id: u64, drafted: &ParkedRows) -> Bytes {
     let mut out = BytesMut::new();
     let mut snapshot = StateSnapshot::of(state);
 
     if state.copies_tables() {
         let mut outline = BytesMut::new();
+        outline.put_u64(draft_id);
+        snapshot.take_parked().put_changes(drafted, &mut outline);
         pack(&mut outline, &Tables::of(state, &Family(state.entities().collect())).outline());
 
         out.put_slice(MAGIC);
@@ -44,31 +49,44 @@ pub(crate) fn encode(state: &State) -> Bytes {
 }
 
 /// Decodes and validates an image, given the rows that were copied for it.
-pub(crate) fn decode(mut bytes: Bytes, copied: Tables) -> Result<Arc<State>, MoveError> {
+pub(crate) fn decode(mut bytes: Bytes, copied: Tables, draft: &ReceivedDraft) -> Result<Arc<State>, MoveError> {
     let invalid = |fault: &str| MoveError::Invalid(fault.to_owned());
-    let mut tables = Tables::default();
+    let (mut tables, mut parked) = Default::default();
     if bytes.starts_with(MAGIC) {
-        let outline = take_outline(&mut bytes).and_then(|outline| unpack(&outline));
-        let outline = outline.ok_or_else(|| invalid("its outline is corrupt"))?;
+        let corrupt = || invalid("its outline is corrupt");
+        let mut outline = take_outline(&mut bytes).ok_or_else(corrupt)?;
+
+        let drafted = draft.rows().filter(|_| outline.try_get_u64() == Ok(draft.id));
+        parked = drafted
+            .and_then(|rows| rows.changed(&mut outline))
+            .ok_or_else(|| invalid("it does not follow its draft"))?;
+        let outline = unpack(&outline).ok_or_else(corrupt)?;
         tables = copied.cut_to(outline).ok_or_else(|| invalid("the copy lacks keys or delayed messages"))?;
     }
 
     // An image has no section of moves, so images cannot nest.
     let mut decode = || {
         let mut reader = Reader::open(bytes.clone())?;
-        let state = take_state(&mut reader, &mut tables)?;
+        let state = take_state(&mut reader, &mut tables, &mut parked)?;
         reader.finish().map(|()| state)
     };
     let mut state = decode().map_err(|error: SnapshotError| MoveError::Invalid(error.to_string()))?;
 
     let have_places = tables.keys.into_iter().all(|(owner, keys)| add_keys(&mut state, &owner, &keys).is_some());
-    if !have_places || !tables.delayed.is_empty() {
-        return Err(invalid("its keys or delayed messages do not fit its topics"));
+    if !have_places || !tables.delayed.is_empty() || !parked.0.is_empty() {
+        return Err(invalid("its keys or waiting messages do not fit its topics"));
     }
     fault(&state).map_or_else(|| Ok(Arc::new(state)), |fault| Err(invalid(fault)))
 }
 
 impl StateSnapshot {
+    fn take_parked(&mut self) -> ParkedRows {
+        let of_groups = self.paths.iter_mut().flat_map(|(id, path)| {
+            path.partitions.iter_mut().map(|(number, partition)| ((*id, *number), partition.take_parked()))
+        });
+        of_groups.collect()
+    }
+
     fn remove_tables(&mut self) {
         for topic in self.topics.values_mut().map(Arc::make_mut) {
             topic.keys.share(&Keys::default());

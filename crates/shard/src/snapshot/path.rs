@@ -241,14 +241,14 @@ fn take_pulled(body: &mut Body, head: &Head) -> Result<Option<Pulled>, SnapshotE
     Ok((!is_none).then_some(Pulled { node_incarnation, pull_id, granted_at }))
 }
 
-/// Decodes a group's state in one partition.
-pub(super) fn take_partition(
-    body: &mut Body,
+/// Checks a group's state in one partition against the rest of the shard.
+pub(super) fn check_partition(
+    body: &Body,
+    partition: &PathPartition,
     found: &PartitionState,
     head: &Head,
     now: Now,
-) -> Result<PathPartition, SnapshotError> {
-    let partition = body.deliveries()?;
+) -> Result<(), SnapshotError> {
     if partition.reached() > found.last_seq.next() {
         return Err(body.wrong("position", partition.reached().get()));
     }
@@ -280,7 +280,7 @@ pub(super) fn take_partition(
     if partition.latest_run() > now.cluster {
         return Err(body.wrong("opened", partition.latest_run().get()));
     }
-    Ok(partition)
+    Ok(())
 }
 
 const MEMBER_BYTES: usize = 8 + 8 + 4 + 8 + 4 * 8;

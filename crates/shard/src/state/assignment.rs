@@ -150,8 +150,7 @@ impl Assignment {
             return Some("owner");
         }
         let has_other_holder = path.partitions.made().any(|(number, partition)| {
-            let mut holders =
-                partition.unsettled().filter_map(|(_, entry)| Some(partition.granted(&entry.lease()?).member));
+            let mut holders = partition.leases().map(|(_, lease)| partition.granted(&lease).member);
             match self.owners[number] {
                 Some(owner) => holders.any(|holder| holder != owner.member),
                 None => holders.any(|holder| path.members.contains_key(&holder)),

@@ -15,7 +15,7 @@ use mortarmq_delivery::PathPartition;
 use mortarmq_types::Seq;
 use std::collections::BTreeMap;
 use std::ops::Index;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 pub(crate) use activity::ChangedPartitions;
 pub use partition_set::PartitionSet;
@@ -33,7 +33,8 @@ pub struct PathPartitions {
 /// The group's state in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Materialized {
-    here: PathPartition,
+    /// A family that moves shares it with its image, so that neither the export nor the adoption copies its indexes.
+    here: Arc<PathPartition>,
     /// The number of entries that it contributes to the shard's count.
     counted: u64,
 }
@@ -50,7 +51,7 @@ impl PathPartitions {
     /// The allocated partitions with their numbers, in ascending order.
     pub fn made(&self) -> impl Iterator<Item = (usize, &PathPartition)> {
         let first = self.first.iter().enumerate();
-        first.chain(self.later.iter().map(|(number, made)| (*number, made))).map(|(number, made)| (number, &made.here))
+        first.chain(self.later.iter().map(|(number, made)| (*number, made))).map(|(number, made)| (number, &*made.here))
     }
 
     /// All `count` partitions of the topic, allocated or not.
@@ -61,7 +62,7 @@ impl PathPartitions {
     /// A partition's state, if it is allocated.
     #[must_use]
     pub fn get(&self, number: usize) -> Option<&PathPartition> {
-        self.made_at(number).map(|made| &made.here)
+        self.made_at(number).map(|made| &*made.here)
     }
 
     /// Mutable access to a partition's state, if it is allocated.
@@ -74,9 +75,9 @@ impl PathPartitions {
     pub(crate) fn make(&mut self, number: usize) -> &mut PathPartition {
         self.activity.changed.insert(number);
         if number < self.first.len() {
-            return &mut self.first[number].here;
+            return Arc::make_mut(&mut self.first[number].here);
         }
-        &mut self.later.entry(number).or_insert_with(|| Materialized::new(UNTOUCHED.clone())).here
+        Arc::make_mut(&mut self.later.entry(number).or_insert_with(|| Materialized::new(UNTOUCHED.clone())).here)
     }
 
     /// Adds a partition restored from a snapshot. Partitions must be added in ascending order.
@@ -135,8 +136,8 @@ impl PathPartitions {
 }
 
 impl Materialized {
-    const fn new(here: PathPartition) -> Self {
-        Self { here, counted: 0 }
+    fn new(here: PathPartition) -> Self {
+        Self { here: Arc::new(here), counted: 0 }
     }
 }
 

@@ -132,16 +132,15 @@ impl Packed {
 
     /// All messages, by key and then by sequence.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Waiting> {
-        self.chunks
-            .iter()
-            .flat_map(|((key, base), chunk)| (0..chunk.items.len()).map(move |place| chunk.waiting(*key, *base, place)))
+        self.chunks.iter().flat_map(|((key, base), chunk)| chunk.iter(*key, *base))
     }
 
-    /// The messages of one key, lowest first.
-    pub(crate) fn of_key(&self, key: KeyHash) -> impl Iterator<Item = Waiting> {
+    /// Those in the chunks that are not shared with `other`, in the same order.
+    pub(crate) fn unshared(&self, other: &Self) -> impl Iterator<Item = Waiting> {
         self.chunks
-            .range((key, Seq::ZERO)..=(key, Seq::MAX))
-            .flat_map(|((key, base), chunk)| (0..chunk.items.len()).map(move |place| chunk.waiting(*key, *base, place)))
+            .iter()
+            .filter(|(id, chunk)| other.chunks.get(*id).is_none_or(|it| !Arc::ptr_eq(it, chunk)))
+            .flat_map(|((key, base), chunk)| chunk.iter(*key, *base))
     }
 
     /// Adds a message, and returns whether its sequence is new.
@@ -264,6 +263,10 @@ impl PartialEq for Packed {
 impl Eq for Packed {}
 
 impl Chunk {
+    fn iter(&self, key: KeyHash, base: Seq) -> impl Iterator<Item = Waiting> {
+        (0..self.items.len()).map(move |place| self.waiting(key, base, place))
+    }
+
     fn waiting(&self, key_hash: KeyHash, base: Seq, place: usize) -> Waiting {
         let (offset, size_bytes) = self.items[place];
         let Extra { expires_at_ms, due, is_replay } = self.extras.get(place).copied().unwrap_or_default();
@@ -365,7 +368,7 @@ mod tests {
             }
             real.check();
             prop_assert!(real.iter().eq(naive.values().copied()));
-            prop_assert!(real.of_key(KeyHash::new(2)).eq(naive.range((2, 0)..).map(|(_, waiting)| *waiting)));
+            prop_assert!(real.unshared(&Packed::default()).eq(real.iter()) && real.unshared(&real).next().is_none());
             let mut again = Packed::default();
             naive.values().rev().for_each(|waiting| assert!(again.insert(*waiting)));
             again.check();

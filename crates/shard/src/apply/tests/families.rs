@@ -112,7 +112,8 @@ fn family(command: FamilyCommand) -> Command {
 }
 
 fn decode(bytes: Bytes) -> Result<Image, MoveError> {
-    crate::snapshot::image::decode(bytes, Default::default()).map(|state| Image::new(state, 0.into()))
+    crate::snapshot::image::decode(bytes, Default::default(), &Default::default())
+        .map(|state| Image { state, since: 0.into() })
 }
 
 fn refused(error: MoveError) -> Outcome {

@@ -7,11 +7,12 @@ use mortarmq_node::{
 };
 use mortarmq_shard::command::{Chunk, Import, PlacementCommand};
 use mortarmq_shard::exchange::{Binding, Destination};
-use mortarmq_shard::family::{Entity, Family};
+use mortarmq_shard::family::{Entity, Family, Move};
 use mortarmq_shard::placement::Decision;
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
     ExchangeCommand, LeaseStyle, NewLink, NewRoute, Profile, PublishRun, PublishRunBuilder, RecordSizes, SettleKind,
+    State,
 };
 use mortarmq_sim::fleet::{Fleet, MoveStage};
 use mortarmq_types::{ConnectionId, Mutant, Partition, Seq, TopicIncarnation};
@@ -154,6 +155,53 @@ fn p6_acks_and_receipts_outlast_a_move() {
         assert_eq!(settle(&mut fleet, &late), Settlement::Done);
     };
     assert_catches(Mutant::ImageBeforeExport, schedule, "the ack is forgotten");
+}
+
+/// Makes the next message a retry that waits for an hour.
+fn add_retry(fleet: &mut Fleet, topic: TopicIncarnation) {
+    fleet.ask(0, Call::Publish(message(topic, 0, 0))).unwrap();
+    let mut nack = lease(fleet, topic);
+    if let Call::Settle { items, .. } = &mut nack {
+        items[0].1 = SettleKind::Nack { delay_ms: 3_600_000, error: String::new() };
+    }
+    assert_eq!(settle(fleet, &nack), Settlement::Done);
+}
+
+fn leader_state(fleet: &Fleet, shard: usize) -> Option<&State> {
+    let shard = &fleet.shards()[shard];
+    Some(shard.node(shard.leader()?).shard().state())
+}
+
+#[test]
+fn p4_retries_travel_ahead_of_the_pause() {
+    // Without a fault, and with the source's leader killed during the draft or in the pause.
+    for kill_at in [None, Some(MoveStage::Copying), Some(MoveStage::Exported)] {
+        let (mut fleet, [topic, _]) = two_shards(4);
+        (0..500).for_each(|_| add_retry(&mut fleet, topic));
+
+        let id = fleet.begin_move(0, topic, 1);
+        let copied = |fleet: &Fleet| match leader_state(fleet, 1).and_then(|state| state.moves.get(&id)) {
+            Some(Move::Receiving(progress, arrival)) => (arrival.last_rows().draft.1, progress.image_bytes),
+            _ => (0, 0),
+        };
+        fleet.expect_within(5000, |fleet| copied(fleet).0 > 0);
+        add_retry(&mut fleet, topic);
+
+        if let Some(stage) = kill_at {
+            assert!(fleet.run_to_stage(5000, id, stage));
+            let leader = fleet.shards()[0].leader().unwrap();
+            fleet.kill(leader);
+            fleet.start(leader);
+        }
+        fleet.expect_within(10_000, |fleet| copied(fleet).1 > 0);
+        let has_draft = copied(&fleet).0 > 500 * 50;
+        assert_eq!(has_draft, kill_at != Some(MoveStage::Exported), "{kill_at:?}");
+        assert_eq!(fleet.finish_move(id), Decision::Done);
+
+        let state = leader_state(&fleet, 1).unwrap();
+        let group = &state.paths[&state.topics[&topic].paths["default"]];
+        assert_eq!(group.partitions.made().map(|(_, partition)| partition.scheduled()).sum::<u64>(), 501);
+    }
 }
 
 #[test]

@@ -30,7 +30,7 @@ fn clients_cannot_tell_where_their_topics_are() {
 
 #[test]
 fn moved_topic_that_seems_deleted_is_noticed() {
-    assert_catches(Mutant::MovedMeansGone, || (1..=2).for_each(compare), "differs");
+    assert_catches(Mutant::MovedMeansGone, || (1..=6).for_each(compare), "differs");
 }
 
 #[test]
