@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::Objection;
+
 /// The shards of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct ShardsView {
@@ -13,6 +15,9 @@ pub struct ShardsView {
     /// The latest rebalance or removal, if there was one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<crate::PlanView>,
+    /// With several shards, the nodes that the leader of shard 0 does not hear from.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub down: Vec<u16>,
 }
 
 /// The move of a family of topics from one shard to another.
@@ -117,6 +122,19 @@ impl ShardView {
     #[must_use]
     pub const fn lacks_leader(&self) -> bool {
         self.open && !self.awaits_restore && self.leader_id.is_none()
+    }
+
+    /// Checks that a change can rely on it. An election must have had time to end before it was listed.
+    ///
+    /// # Errors
+    /// If it [lacks a leader](Self::lacks_leader).
+    pub fn check_majority(&self) -> Result<(), Objection> {
+        if !self.lacks_leader() {
+            return Ok(());
+        }
+        let message =
+            format!("shard {} has lost its majority: start its nodes, or see runbook RB-8 if they are gone", self.id);
+        Err(Objection { code: "no_majority".to_owned(), message })
     }
 
     /// Raises `wanted_replicas` to this number, and updates the fields that follow from it.

@@ -3,11 +3,12 @@
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use mortarmq_admin_api::{
-    AddShardsRequest, Committed, MoveReplicaRequest, MoveTopicRequest, Objection, RecoverShardRequest, ShardsView,
+    AddShardsRequest, Committed, MoveReplicaRequest, MoveTopicRequest, RecoverShardRequest, ShardView, ShardsView,
     TopicMoveView,
 };
 use mortarmq_calls::{NewShards, Operation, OrObjections, operations, queries};
 use mortarmq_shard::family::Key;
+use mortarmq_shard::names::source_name;
 use mortarmq_shard::placement::{MoveTarget, NewMove};
 use mortarmq_types::{MoveId, NodeId, ShardId};
 
@@ -106,15 +107,16 @@ pub(super) fn shard_id(text: &str) -> Result<ShardId, Refusal> {
 /// A move to a shard without a majority would only wait, and then abort.
 async fn working_shard(node: &Context, id: u32) -> Result<ShardId, Refusal> {
     let shards = node.queue().shards_for_checks(&node.caller).await;
-    if shards.iter().any(|shard| shard.id == id && shard.lacks_leader()) {
-        let message = format!("shard {id} has lost its majority: start its nodes, or choose another shard");
-        return Err(Refusal::objections(vec![Objection { code: "no_majority".to_owned(), message }]));
-    }
+    let checked = shards.iter().filter(|shard| shard.id == id).try_for_each(ShardView::check_majority);
+    checked.map_err(|objection| Refusal::objections(vec![objection]))?;
     Ok(ShardId::new(id))
 }
 
 /// The table ignores case, and would not say which of two names it lacks. The lookup also needs the topic's shard to work.
 async fn topic_key(node: &Context, name: String) -> Result<Key, Refusal> {
+    if let Some(source) = source_name(&name) {
+        return Err(Refusal::parameter(format!("dead letters move with their topic: name {source:?} instead")));
+    }
     node.queue().current_listing(&name).await?;
     Ok(Key::Name(name))
 }

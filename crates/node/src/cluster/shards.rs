@@ -207,7 +207,10 @@ pub(crate) fn view(engine: &Engine, cluster: &Cluster) -> ShardsView {
     if base.is_leader() {
         shard.want_replicas(if listed > 0 { listed } else { shard.replicas.len() });
     }
-    ShardsView { shards: vec![shard], ..ShardsView::default() }
+
+    let hears_all = base.is_leader() && base.state().placement.is_in_use();
+    let silent = replica_counts(base).into_keys().filter(|node| hears_all && !cluster.is_running(base, *node));
+    ShardsView { shards: vec![shard], down: silent.map(NodeId::get).collect(), ..ShardsView::default() }
 }
 
 /// Describes the shards that were added last.

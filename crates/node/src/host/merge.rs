@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_admin_api::{BalanceView, ShardsView, StatsView, TopicMoveView};
+use mortarmq_admin_api::{BalanceView, ShardView, ShardsView, StatsView, TopicMoveView};
 use mortarmq_calls::refusal::not_leader;
 use mortarmq_calls::{CallReply, CallResponse, Query, QueryResponse, ScheduleList, ScheduleStatus, TopicSelection};
 use mortarmq_shard::Placement;
@@ -99,6 +99,7 @@ fn add(all: &mut QueryResponse, more: QueryResponse) {
         (QueryResponse::Shards(all), QueryResponse::Shards(more)) => {
             all.shards.extend(more.shards);
             all.moves.extend(more.moves);
+            all.down.extend(more.down);
         }
         (QueryResponse::Loads(all), QueryResponse::Loads(more)) => all.extend(more),
         (QueryResponse::Exchanges(all), QueryResponse::Exchanges(more)) => all.extend(more),
@@ -160,7 +161,10 @@ fn complete_shards(view: &mut ShardsView, table: &Placement) {
                 let has_new_replica = row.instructions.iter().any(|it| matches!(it, Instruction::Replica(..)));
                 shard.quorum_state = shard.quorum_state.max(has_new_replica.into());
             }
-            None => view.shards.push(listed),
+            None => {
+                let down = listed.replicas.iter().copied().filter(|node| view.down.contains(node)).collect();
+                view.shards.push(ShardView { down, ..listed });
+            }
         }
     }
 

@@ -48,6 +48,7 @@ fn p1_rebalance_and_removal_keep_messages_across_a_crash() {
     let listed = |field| column(&http.get("/v1/cluster/shards").json()["shards"], field);
 
     http.create("jobs", json!({})).fill(3);
+    assert!(broker.run(&["topics", "move", "$dlq.jobs", "--shard", "0"]).stderr.contains("move with their topic"));
     assert!(broker.rows(&["topics", "move", "jobs", "--shard", "0"]).starts_with("1\tjobs\t1\t0\tdone\t"));
 
     let plan = broker.rows(&["shards", "rebalance", "--dry-run"]);

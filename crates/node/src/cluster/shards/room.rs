@@ -30,13 +30,7 @@ impl Seen<'_> {
     }
 
     pub(super) fn check_majority(self, shard: ShardId) -> Result<(), Objection> {
-        match self.get(shard) {
-            Some(view) if view.lacks_leader() => object(
-                "no_majority",
-                format!("shard {shard} has lost its majority: start its nodes, or see runbook RB-8 if they are gone"),
-            ),
-            Some(_) | None => Ok(()),
-        }
+        self.get(shard).map_or(Ok(()), ShardView::check_majority)
     }
 }
 

@@ -244,6 +244,8 @@ fn list_shows_missing_replicas() {
 
     assert_eq!(missing(None), [(vec![], 0, 0), (vec![], 0, 0)]);
     assert_eq!(missing(Some(4)), [(vec![], 0, 0), (vec![4], 1, 1)]);
+    missing(Some(3));
+    assert_eq!(missing(None), [(vec![], 0, 0), (vec![3, 4], 0, 2)]);
 }
 
 #[test]
