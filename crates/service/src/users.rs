@@ -106,7 +106,10 @@ impl Queue {
 
     /// Commits a change, and returns the user as it is afterward.
     async fn change_user(&self, caller: &Caller, username: String, change: UserChange) -> Result<UserView, Failure> {
-        if self.access.defines(&username) {
+        // A stored user that a configured credential hides could otherwise log in again once that is removed.
+        if self.access.defines(&username)
+            && (change != UserChange::Delete || self.current_catalog().await?.user(&username).is_none())
+        {
             let text =
                 format!("user already exists in the configuration, where the API cannot change it: {username:?}");
             return Err(Failure::new(ErrorCode::UserExists, text));

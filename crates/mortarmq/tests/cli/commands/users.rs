@@ -12,15 +12,23 @@ use crate::support::{Broker, Done, mortarmq, run_with};
 /// A node with one token, which has the admin grant.
 struct Secured {
     broker: Broker,
-    _folder: tempfile::TempDir,
+    folder: tempfile::TempDir,
 }
 
 impl Secured {
     fn start() -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
+        Self::start_in(tempfile::tempdir().expect("a folder"))
+    }
+
+    fn start_in(folder: tempfile::TempDir) -> Self {
         let entry = run_with(&["hash-token", "admin", "--stdin", "--admin", "--json"], &[], TOKEN.as_bytes()).stdout;
         let broker = Broker::start_with(&folder.path().join("data"), &["--tokens", &format!("[{entry}]")]);
-        Self { broker, _folder: folder }
+        Self { broker, folder }
+    }
+
+    fn restart(mut self) -> Self {
+        self.broker.stop();
+        Self::start_in(self.folder)
     }
 
     fn users(&self, args: &[&str], input: &str) -> Done {
@@ -64,6 +72,22 @@ fn a_user_is_created_shown_changed_and_deleted() {
     assert_eq!(node.rows(&["delete", "ada"], ""), "deleted\n");
     assert_eq!(node.status_as("ada:second password"), 401);
     assert!(!node.rows(&["list"], "").contains("ada"));
+}
+
+#[test]
+fn user_that_a_token_hides_can_be_deleted() {
+    let mut node = Secured::start();
+    node.rows(&["create", "ada", "--no-grants"], "first password");
+    node.broker.stop();
+
+    let hash =
+        |name, token: &str| run_with(&["hash-token", name, "--stdin", "--admin", "--json"], &[], token.as_bytes());
+    let tokens = format!("[{},{}]", hash("admin", TOKEN).stdout, hash("ada", &format!("{TOKEN}-of-ada")).stdout);
+    node.broker = Broker::start_with(&node.folder.path().join("data"), &["--tokens", &tokens]);
+    assert_eq!(node.rows(&["delete", "ada"], ""), "deleted\n");
+    assert!(node.users(&["delete", "ada"], "").stderr.contains("in the configuration"));
+
+    assert_eq!(node.restart().status_as("ada:first password"), 401);
 }
 
 #[test]
