@@ -77,7 +77,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         "wrote   {file}, and next to it {CA_FILE}, {CERTIFICATE_FILE}, {KEY_FILE}\n\
          admin   {admin}   (full access)\n\
          app     {app}   (publish, consume and create topics)\n\
-         user    {USER} {password}   (full access, HTTP only: curl --cacert {CA_FILE} --user {USER})\n\
+         user    {USER} {password}   (full access over HTTP and AMQP: curl --cacert {CA_FILE} --user {USER})\n\
          names   {names}   (in the certificate; add more with --name HOST_OR_IP)\n\
          \n\
          Save the tokens and the password now: the file stores only their hashes.\n\
@@ -164,6 +164,9 @@ fn configuration(drawn: &Credentials, listen: &Listen<'_>, more: &str) -> String
          \n\
          # Address for HTTP clients.\n\
          listen_http = \"{any}:7191\"\n\
+         \n\
+         # Address for AMQP (RabbitMQ) clients, if you have any.\n\
+         # listen_amqp = \"{any}:5671\"\n\
          \n\
          # Address for the admin API, metrics and health checks. 127.0.0.1 allows only this machine.\n\
          listen_admin = \"{admin_ip}:7190\"\n\

@@ -49,7 +49,7 @@ fn tell(hosts: &[String], folders: &[PathBuf], name: &Path, drawn: &Credentials)
         "wrote   {list}\n\
          admin   {admin}   (full access)\n\
          app     {app}   (publish, consume and create topics)\n\
-         user    {USER} {password}   (full access, HTTP only: curl --cacert {CA_FILE} --user {USER})\n\
+         user    {USER} {password}   (full access over HTTP and AMQP: curl --cacert {CA_FILE} --user {USER})\n\
          \n\
          Save the tokens and the password now: the files store only their hashes.\n\
          Copy each directory to its host and start the node from within it. The cluster starts when all nodes are up.\n\

@@ -80,6 +80,16 @@ fn report_names_every_loss() {
 }
 
 #[test]
+fn administrators_are_named() {
+    for (tags, is_named) in [(json!(["administrator"]), true), (json!("x,administrator"), true), (json!(["x"]), false)]
+    {
+        let done =
+            import(&json!({"rabbit_version": "4.2.5", "users": [{"name": "ops", "tags": tags}]}).to_string(), &[]);
+        assert_eq!((done.code, done.stderr.contains("--grant-admin")), (Some(0), is_named), "{done:?}");
+    }
+}
+
+#[test]
 fn unsupported_parts_fail_the_import() {
     for (section, items, cause) in [
         ("queues", json!([{"name": "a", "arguments": {"x-custom": 1}}]), "x-custom"),

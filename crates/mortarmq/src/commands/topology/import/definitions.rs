@@ -150,6 +150,9 @@ pub(super) struct User {
     pub(super) name: String,
     #[serde(default, deserialize_with = "table")]
     pub(super) limits: Table,
+    /// A list, or in older exports one text with commas.
+    #[serde(default)]
+    pub(super) tags: Value,
 }
 
 /// Three regular expressions for the names that a user may use in a vhost.

@@ -26,6 +26,10 @@ pub(super) fn commands(file: &Definitions, report: &mut Report) -> Vec<String> {
             report.unsupported(&subject, "a user has no limits on connections or channels");
         }
 
+        if user.tags.to_string().contains("administrator") {
+            report.warn(format!("{subject} is an administrator: for full access, add --grant-admin"));
+        }
+
         let mut name = user.name.as_str();
         if name.starts_with('-') || check_name(NameKind::Group, name.as_bytes()).is_err() {
             report.warn(format!("{subject} needs a new name, made of letters, digits, dots, hyphens and underscores"));
