@@ -9,7 +9,7 @@ use crate::output::{Cell, RowArgs, Rows, note};
 
 /// Check that every consumer group's message counters add up
 ///
-/// Columns: topic, group, produced, delivered (acked), dropped, dlq, depth (unsettled), difference (produced minus the
+/// Columns: topic, group, produced, delivered (acked), dropped, dlq, depth (the backlog), difference (produced minus the
 /// other four). Each row is read at one commit index. Exits with 1 if a difference is not 0. Topics without a group are
 /// listed on stderr.
 ///

@@ -28,12 +28,12 @@ pub(crate) enum Command {
     Set(set::Args),
     /// Stop a consumer group's deliveries until it is resumed
     ///
-    /// Publishes continue, and consumers can still settle and renew what they hold. Columns: group, topic, paused, in_flight, lag.
+    /// Publishes continue, and consumers can still settle and renew what they hold. Columns: group, topic, paused, in_flight, lag (its backlog).
     #[command(after_help = "Examples:\n  mortarmq groups pause orders/billing")]
     Pause(pause::Args),
     /// Let a paused consumer group deliver again
     ///
-    /// Columns: group, topic, paused, in_flight, lag.
+    /// Columns: group, topic, paused, in_flight, lag (its backlog).
     #[command(after_help = "Examples:\n  mortarmq groups resume orders/billing")]
     Resume(pause::Args),
     Delete(delete::Args),

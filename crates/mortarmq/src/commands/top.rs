@@ -19,10 +19,10 @@ use crate::session::{self, Stop};
 
 /// Show the rates and backlogs of consumer groups, live
 ///
-/// Redraws a terminal until `q` or Ctrl-C, with the deepest groups first and the columns that fit. On a pipe or with --json, prints
+/// Redraws a terminal until `q` or Ctrl-C, with the largest backlogs first and the columns that fit. On a pipe or with --json, prints
 /// one sample.
 ///
-/// Columns: topic, group, produced_per_s, acked_per_s, depth (unsettled; unread for a topic without groups), in_flight, dlq, and
+/// Columns: topic, group, produced_per_s, acked_per_s, depth (the backlog; unread for a topic without groups), in_flight, dlq, and
 /// state and consumers as in `groups list`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq top\n  mortarmq top orders --interval 5s")]

@@ -4,7 +4,7 @@ use super::{Moved, PathName, path_name};
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::confirm::ConfirmArgs;
 use crate::errors::Failure;
-use crate::output::RowArgs;
+use crate::output::{RowArgs, note};
 
 /// Delete a consumer group and drop its unsettled messages
 ///
@@ -30,5 +30,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     args.confirm.ask(&format!("Delete group {topic}/{group} and drop its unsettled messages"), &args.admin.admin)?;
     let route = Route { path: &["v1", "topics", topic, "groups", group], query: &[] };
     let moved: Moved = Admin::new(&args.admin)?.delete_of_topic(topic, route)?;
+    note(
+        "a consumer that uses this name again starts a new group, and receives the retained messages, also acked ones",
+    );
     super::print_moved(&moved, args.rows)
 }

@@ -13,7 +13,7 @@ use crate::settings;
 /// Show a group's settings, counters and consumers, and say why its messages wait
 ///
 /// The rows are its consumers on the wire protocol.
-/// Columns: member, assignment_epoch, ownership_epoch, lag. A shared group has no epochs, and lag is its depth. An
+/// Columns: member, assignment_epoch, ownership_epoch, lag. A shared group has no epochs, and lag is its backlog. An
 /// exclusive group has a row for each partition, and two more columns: partition and state (owned, revoking or unowned).
 ///
 /// If a partition has unsettled messages and delivers none, the reasons and their remedies follow on stderr.

@@ -9,7 +9,7 @@ use crate::output::{Cell, RowArgs, Rows};
 
 /// List the 20 keys of a fair consumer group that have the most unsettled messages
 ///
-/// Columns: key (empty for messages without one), partition, depth, leases.
+/// Columns: key (empty for messages without one), partition, depth (its backlog), leases.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq groups keys mail/default")]
 pub(crate) struct Args {
@@ -22,7 +22,7 @@ pub(crate) struct Args {
     rows: RowArgs,
 }
 
-/// Prints a row per key, deepest first.
+/// Prints a row per key, largest backlog first.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let PathName { topic, group } = &args.path;
     let route = Route { path: &["v1", "topics", topic, "groups", group, "keys"], query: &[] };

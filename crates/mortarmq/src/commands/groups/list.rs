@@ -6,7 +6,7 @@ use crate::output::{Cell, RowArgs, Rows};
 
 /// List consumer groups
 ///
-/// Columns: group, topic, lag (its depth: the unsettled messages), state and, except in TSV, consumers. A group with
+/// Columns: group, topic, lag (its backlog: the unsettled messages), state and, except in TSV, consumers. A group with
 /// consumers is `active`. One without is `idle` on a terminal, and `empty` in JSON and TSV.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq groups list orders")]

@@ -8,7 +8,7 @@ use crate::output::{Cell, RowArgs, Rows, note, one_line, utc};
 
 /// List a group's running, retrying, delayed and dead jobs
 ///
-/// Columns: id, state, due, attempts, last_error (its first line). To see the jobs that only wait for a worker, use `peek`.
+/// Columns: id, state, due, attempts, last_error (its first line). To see the pending jobs, use `peek`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq jobs list orders\n  mortarmq jobs list orders --state dead")]
 pub(crate) struct Args {

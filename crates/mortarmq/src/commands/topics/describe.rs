@@ -9,7 +9,7 @@ use crate::output::{Cell, RowArgs, Rows, note};
 
 /// Show a topic's settings and partitions
 ///
-/// Prints two tables: setting, value, source; then partition, leader, last_seq, depth, bytes. After the settings come `owner`,
+/// Prints two tables: setting, value, source; then partition, leader, last_seq, depth (backlog), bytes. After the settings come `owner`,
 /// `schema_version` (0 without a schema), `parent` and `fanout_delay_ms` for a child or `children` for a parent, and `preset`.
 /// With several shards, `shard` and `family` follow. TSV has rows named `source.SETTING` in place of the third column.
 #[derive(Debug, clap::Args)]
