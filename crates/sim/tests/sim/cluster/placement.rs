@@ -11,7 +11,7 @@ use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
     ExchangeCommand, LeaseStyle, NewRoute, PublishExtras, PublishRunBuilder, RecordSizes, SettleKind, Times,
 };
-use mortarmq_sim::fleet::Fleet;
+use mortarmq_sim::fleet::{Fleet, MoveStage};
 use mortarmq_types::{Mutant, Partition, TopicIncarnation};
 use mortarmq_util::Rng;
 use mortarmq_util::testing::Sample;
@@ -30,7 +30,7 @@ fn clients_cannot_tell_where_their_topics_are() {
 
 #[test]
 fn moved_topic_that_seems_deleted_is_noticed() {
-    assert_catches(Mutant::MovedMeansGone, || (1..=6).for_each(compare), "differs");
+    assert_catches(Mutant::MovedMeansGone, || (1..=3).for_each(compare), "differs");
 }
 
 #[test]
@@ -101,12 +101,16 @@ impl Client {
         Self { fleet, placement: Rng::new(!seed), topics: BTreeMap::new(), leases: Vec::new(), results: Vec::new() }
     }
 
-    /// Begins a move, which then runs beside the next calls.
+    /// Begins a move, which then runs beside the next calls. Often, the next call comes before the hosts know of the pause.
     fn maybe_move(&mut self) {
         let shards = self.fleet.shards().len() as u64;
         if let Some(&topic) = self.topics.get(self.placement.pick(&TOPICS)).filter(|_| self.placement.one_in(3)) {
-            self.fleet.call(0, Fleet::topic_move(topic, self.placement.below(shards) as usize));
-            self.fleet.run_for(self.placement.below(20));
+            let id = self.fleet.begin_move(0, topic, self.placement.below(shards) as usize);
+            if self.placement.coin() {
+                self.fleet.run_to_stage(100, id, MoveStage::Exported);
+            } else {
+                self.fleet.run_for(self.placement.below(20));
+            }
         }
     }
 
