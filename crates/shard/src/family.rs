@@ -25,7 +25,7 @@ pub use draft::Draft;
 pub(crate) use draft::{ParkedRows, ReceivedDraft};
 pub use image::{Arrival, Chore, Image};
 pub use moves::{IMAGE_BYTES_MAX, MOVES_MAX, Move, MoveError};
-pub use progress::{Cursor, LedgerOffset, Progress};
+pub use progress::{Arrived, Cursor, LedgerOffset, Progress};
 pub use tables::{LastRows, Tables};
 
 /// A topic or an exchange.

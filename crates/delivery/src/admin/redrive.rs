@@ -232,6 +232,12 @@ impl PathPartition {
         self.sources.iter().map(|(seq, source)| (*seq, *source))
     }
 
+    /// Whether [`Self::take_freed`] would return any.
+    #[must_use]
+    pub const fn has_freed(&self) -> bool {
+        !self.freed.is_empty()
+    }
+
     /// Returns the dead letters whose redriven messages were settled since the last call. Call it after changing the group.
     #[must_use]
     pub fn take_freed(&mut self) -> Vec<Seq> {

@@ -185,6 +185,18 @@ mod tests {
     }
 
     #[test]
+    fn changes_have_golden_bytes() {
+        let mut earlier = Parked::default();
+        earlier.change(9, 0, 1);
+
+        let golden = "0000000000000001 0000000000000009 \
+             0000000000000001 0000000000000004 0000000000000002 00000002 0000000000000000 0000000000000000 \
+             00000002 02 0000000000000001 0000 00 01 0000000000000002 \
+             0000000000000001 0000000000000001 0000000000000001 0000000000000002 00000001 00";
+        assert_eq!(format!("{:x}", Parked::of(2).changes(&earlier)), golden.replace(' ', ""));
+    }
+
+    #[test]
     fn changes_to_another_value_are_refused() {
         let (few, more) = (Parked::of(2), Parked::of(4));
         assert!(few.clone().take_changes(&mut few.changes(&more)).is_err());

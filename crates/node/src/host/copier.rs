@@ -142,7 +142,7 @@ impl Copier {
 
         copy.next = Some(match response {
             QueryResponse::Move(MoveResponse::Receiving(progress)) => {
-                AdminOperation::Move(id, copy.continue_from(progress, self.piece_bytes))
+                AdminOperation::Move(id, copy.continue_from(now, progress, self.piece_bytes))
             }
             QueryResponse::Move(MoveResponse::Prepared(family)) => {
                 AdminOperation::Placement(PlacementCommand::CommitMove(id, family))
@@ -186,11 +186,17 @@ impl FamilyCopy {
         };
     }
 
-    fn continue_from(&mut self, progress: Progress, piece_bytes: u64) -> MoveCall {
+    fn continue_from(&mut self, now: MonotonicTime, progress: Progress, piece_bytes: u64) -> MoveCall {
         let has_advanced = std::mem::replace(&mut self.pieces, progress.pieces) < progress.pieces;
         let has_more_image = std::mem::replace(&mut self.image_bytes, progress.image_bytes) < progress.image_bytes;
         if (has_advanced && self.is_paced) || has_more_image {
             self.failing_since = None;
+        }
+
+        // The copy keeps up meanwhile, but the pause would have to wait for the target.
+        if progress.arrived.is_decoding_draft && matches!(self.after_piece, Some(MoveCall::Export(_))) {
+            self.after_piece = None;
+            self.not_before = now.after_ms(TICK_MS / 2);
         }
 
         let allowance_bytes = (self.growth.halvings > 0).then(|| piece_bytes.unbounded_shr(self.growth.halvings));

@@ -5,32 +5,35 @@ use mortarmq_calls::Failure;
 use mortarmq_calls::refusal::cannot_move;
 use mortarmq_shard::State;
 use mortarmq_shard::command::{Chunk, DraftPiece, Rows};
-use mortarmq_shard::family::{Draft, Family, IMAGE_BYTES_MAX, Image, MoveError, Progress, Tables};
+use mortarmq_shard::family::{Arrived, Draft, Family, IMAGE_BYTES_MAX, Image, MoveError, Progress, Tables};
 use mortarmq_types::Partition;
 
 use crate::base::Base;
 
 /// A piece's bytes of the draft, or else of the image.
+#[derive(Default)]
 pub(super) struct Encoded {
     pub(super) draft: DraftPiece,
     pub(super) image: Bytes,
-    /// The size of the rest. After bytes of a draft it exceeds a piece, so that another piece comes before the pause.
+    /// The size of the rest. While a part of the draft is left, it exceeds a piece, so that the pause does not begin.
     pub(super) later_bytes: u64,
 }
 
 impl Encoded {
     /// Another thread must have encoded the draft and the image.
     pub(super) fn after(progress: &Progress, draft: &Draft, image: Option<&Image>, max_bytes: u64) -> Self {
-        let (id, encoded) = draft.encoded();
-        let (draft_start, image_start) = match progress.last_rows.draft {
-            (copied_id, bytes) if copied_id == id => (bytes, progress.image_bytes),
-            _ => (0, 0),
-        };
+        let Arrived { draft_id, draft_bytes, has_image, .. } = *progress.arrived;
+        if has_image {
+            return Self { draft: DraftPiece { id: draft_id, ..DraftPiece::default() }, ..Self::default() };
+        }
 
-        let (bytes, later_bytes) = cut(encoded, draft_start, max_bytes);
+        let (id, encoded) = draft.encoded();
+        let (draft_start, image_start) = if id == draft_id { (draft_bytes, progress.image_bytes) } else { (0, 0) };
+        let (bytes, rest) = cut(encoded, draft_start, max_bytes);
         if !bytes.is_empty() {
-            let draft = DraftPiece { id, bytes, is_last: later_bytes == 0 };
-            return Self { draft, image: Bytes::new(), later_bytes: later_bytes + max_bytes + 1 };
+            // The image of a paused family is yet to come.
+            let later_bytes = if rest == 0 && image.is_none() { 0 } else { rest + max_bytes + 1 };
+            return Self { draft: DraftPiece { id, bytes, is_last: rest == 0 }, image: Bytes::new(), later_bytes };
         }
 
         let (image, later_bytes) =
@@ -66,7 +69,7 @@ pub(super) fn next_rows(
 
     let piece_bytes = base.config.move_piece_bytes();
     let count = piece_bytes.div_ceil(ROW_COST_BYTES).min(ROWS_MAX);
-    let (rows, later_bytes) = tables.rows_after(&progress.last_rows, count as usize);
+    let (rows, later_bytes) = tables.rows_after(&progress.arrived.last_rows, count as usize);
     Ok(Some((rows, if later_bytes == 0 { 0 } else { later_bytes.max(piece_bytes + 1) })))
 }
 

@@ -41,7 +41,7 @@ struct Read {
     progress: Progress,
     live: Option<Family>,
     draft: Draft,
-    /// The image, once the target has all rows of the tables.
+    /// The image, if the target lacks it and has all rows of the tables.
     image: Option<Image>,
     /// The next rows of the tables, and the size of the later ones; `None` before apply version 4.
     rows: Option<(Rows, u64)>,
@@ -103,7 +103,8 @@ impl OutgoingMoves {
         }
 
         let live = image.is_none().then_some(family);
-        let image = image.filter(|_| rows.as_ref().is_none_or(|(_, later_bytes)| *later_bytes == 0));
+        let has_rows = rows.as_ref().is_none_or(|(_, later_bytes)| *later_bytes == 0);
+        let image = image.filter(|_| has_rows && !progress.arrived.has_image);
         let draft = self.drafts.entry(id).or_default().clone();
         let max_bytes = engine.base.config.move_piece_bytes();
         let job = ReadJob::Piece { chunks, max_bytes, draft: draft.clone(), image: image.clone() };
@@ -154,16 +155,16 @@ impl OutgoingMoves {
     }
 
     /// The size of the draft that a live family still needs, which exceeds a piece; 0 if it needs none. The draft is taken once the
-    /// rest of the copy has caught up, so that little changes until the pause.
+    /// rest of the copy has caught up, so that little changes until the pause, and again if the messages have doubled since.
     fn plan_draft(&mut self, base: &Base, id: MoveId, has_caught_up: bool) -> u64 {
         let state = base.state();
         let is_live = state.copies_tables() && matches!(state.moves.get(&id), Some(Move::Sending(_)));
-        let has_draft = self.drafts.get(&id).is_some_and(|draft| draft.messages() > 0);
-        let Some((_, family)) = outgoing(state, id).filter(|_| is_live && !has_draft) else { return 0 };
+        let Some((_, family)) = outgoing(state, id).filter(|_| is_live) else { return 0 };
 
+        let drafted = self.drafts.get(&id).map_or(0, Draft::messages);
         let draft = Draft::of(state, &family);
         let (messages, piece_bytes) = (draft.messages(), base.config.move_piece_bytes());
-        if messages <= piece_bytes / UNDRAFTED_COST_BYTES {
+        if messages <= 2 * drafted + piece_bytes / UNDRAFTED_COST_BYTES {
             return 0;
         }
         if has_caught_up {
@@ -301,6 +302,6 @@ const ALLOWANCE_MS: u64 = 2000;
 /// A family needs no draft with up to one retry or packed message for this many bytes of a piece. They take a few ms of the pause.
 const UNDRAFTED_COST_BYTES: u64 = 1024;
 /// A high estimate, because a copy whose rest seems to grow throttles the family's publishes.
-const DRAFTED_BYTES_MAX: u64 = 64;
+const DRAFTED_BYTES_MAX: u64 = 80;
 const ENTITY_BYTES: u64 = 4096;
 const LISTED_TOPICS_MAX: usize = 100;

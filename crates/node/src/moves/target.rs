@@ -26,10 +26,8 @@ pub(crate) fn import(engine: &mut Engine, query: u64, id: MoveId, piece: Bytes) 
         return Err(back_pressure(&format!("the disk of shard {shard} does not keep up")));
     }
 
-    // The pause must not begin before that is done.
-    if decodes_first(engine, id, Arrival::has_undecoded_draft) {
-        return Err(back_pressure("the retries are being decoded"));
-    }
+    // After a restart, nobody decodes the draft yet. The copier waits for that before the pause.
+    start_decoding(engine, id, Arrival::has_undecoded_draft);
 
     let piece_bytes = piece.len() as u64;
     let piece = Import::decode(piece).map_err(|error| cannot_move(format!("a piece is malformed: {error}")))?;
@@ -51,7 +49,7 @@ fn check_space(base: &Base, bytes: u64) -> Result<(), Failure> {
 /// Proposes the verification, once that will not hold up the event loop.
 pub(crate) fn prepare(engine: &mut Engine, query: u64, id: MoveId) -> Result<(), Failure> {
     let piece_bytes = engine.base.config.move_piece_bytes();
-    if decodes_first(engine, id, |arrival| arrival.has_undecoded(piece_bytes)) {
+    if start_decoding(engine, id, |arrival| arrival.has_undecoded(piece_bytes)) {
         return Err(back_pressure("the image is being decoded"));
     }
 
@@ -59,8 +57,8 @@ pub(crate) fn prepare(engine: &mut Engine, query: u64, id: MoveId) -> Result<(),
     Ok(())
 }
 
-/// Whether a step must wait for another thread to decode what has arrived. Starts that if necessary.
-fn decodes_first(engine: &mut Engine, id: MoveId, is_needed: impl FnOnce(&Arrival) -> bool) -> bool {
+/// Has another thread decode what has arrived, unless one does already. Returns `is_needed` of the arrival.
+fn start_decoding(engine: &mut Engine, id: MoveId, is_needed: impl FnOnce(&Arrival) -> bool) -> bool {
     let Some(Move::Receiving(_, arrival)) = engine.base.state().moves.get(&id) else { return false };
     let is_needed = is_needed(arrival);
 
@@ -90,7 +88,7 @@ pub(crate) fn step_applied(state: &State, id: MoveId, outcome: &Outcome) -> Resu
 pub(crate) fn status(state: &State, id: MoveId) -> Result<QueryResponse, Failure> {
     match state.moves.get(&id) {
         Some(Move::Receiving(progress, arrival)) => {
-            let progress = Progress { last_rows: arrival.last_rows(), ..progress.clone() };
+            let progress = Progress { arrived: arrival.report().into(), ..progress.clone() };
             Ok(QueryResponse::Move(MoveResponse::Receiving(progress)))
         }
         Some(Move::Prepared(image)) => Ok(QueryResponse::Move(MoveResponse::Prepared(image.family()))),

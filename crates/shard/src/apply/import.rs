@@ -29,6 +29,7 @@ pub(super) fn store(state: &mut State, id: MoveId, import: Import, effects: &mut
     if !import.image.is_empty() {
         progress.image_bytes += import.image.len() as u64;
         arrival.parts.push(import.image);
+        arrival.has_image = ends_image;
         arrival.forget_decoded();
     }
     if ends_encoding {
@@ -50,7 +51,8 @@ fn store_draft(progress: &mut Progress, arrival: &mut Arrival, piece: DraftPiece
     if piece.id != arrival.draft.id {
         progress.image_bytes = 0;
         arrival.parts.clear();
-        *arrival.draft = ReceivedDraft::new(piece.id, Vec::new(), false);
+        arrival.has_image = false;
+        *arrival.draft = ReceivedDraft::new(piece.id);
         arrival.forget_decoded();
     }
     if !piece.bytes.is_empty() {

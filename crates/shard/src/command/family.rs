@@ -107,6 +107,24 @@ mod tests {
     use crate::family::LedgerOffset;
     use crate::idempotency::{FirstUse, IdempotencyKey};
 
+    fn state_piece(topic: TopicIncarnation) -> StatePiece {
+        let used = FirstUse { partition: 3.into(), seq: 4.into(), commit_index: 5.into(), place: 6, at: 8.into() };
+        let at = DuePosition { due: 10.into(), seq: 11.into() };
+        let fact = MessageMeta { key_hash: mortarmq_types::KeyHash::new(12), size_bytes: 13, expires_at_ms: 14 };
+        let keys = vec![(IdempotencyKey::new(1), used)];
+        let rows = Rows {
+            keys: vec![KeyRows { owner: Entity::Topic(topic), oldest: used.position(), keys }],
+            delayed: vec![DelayedRows {
+                topic,
+                partition: 3.into(),
+                earliest: at,
+                messages: vec![Delayed { at, fact }],
+            }],
+        };
+        let draft = DraftPiece { id: 16, bytes: "D".into(), is_last: true };
+        StatePiece { rows, remaining_bytes: 15, ends_image: true, draft }
+    }
+
     #[test]
     fn golden_bytes() {
         let topic = TopicIncarnation::new(7);
@@ -133,22 +151,6 @@ mod tests {
         };
         let import = Import { after: 1, as_of: 2.into(), image: "I".into(), chunks: vec![chunk], state: None };
 
-        let used = FirstUse { partition: 3.into(), seq: 4.into(), commit_index: 5.into(), place: 6, at: 8.into() };
-        let at = DuePosition { due: 10.into(), seq: 11.into() };
-        let fact = MessageMeta { key_hash: mortarmq_types::KeyHash::new(12), size_bytes: 13, expires_at_ms: 14 };
-        let keys = vec![(IdempotencyKey::new(1), used)];
-        let rows = Rows {
-            keys: vec![KeyRows { owner: Entity::Topic(topic), oldest: used.position(), keys }],
-            delayed: vec![DelayedRows {
-                topic,
-                partition: 3.into(),
-                earliest: at,
-                messages: vec![Delayed { at, fact }],
-            }],
-        };
-        let draft = DraftPiece { id: 16, bytes: "D".into(), is_last: true };
-        let state = Some(StatePiece { rows, remaining_bytes: 15, ends_image: true, draft });
-
         for (command, golden) in [
             (FamilyCommand::SetShardId(ShardId::new(2)), "00 00000002"),
             (FamilyCommand::Tie(topic, topic.next()), "01 0000000000000007 0000000000000008"),
@@ -165,7 +167,7 @@ mod tests {
                  0000000f 00000001 52 00000001 0000000000000010 00000011 00000001 45",
             ),
             (
-                step(MoveStep::Import(Import { state, ..Import::default() })),
+                step(MoveStep::Import(Import { state: Some(state_piece(topic)), ..Import::default() })),
                 "03 0000000000000009 06 8000000000000000 0000000000000000 00000000 \
                  00000001 00 0000000000000007 0000000000000005 0006 \
                  00000001 00000000000000000000000000000001 0003 0000000000000004 0000000000000005 0006 0000000000000008 \

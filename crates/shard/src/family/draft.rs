@@ -1,7 +1,7 @@
 //! The retries and packed messages of a moving family, as they were shortly before its pause. The image then has only their changes.
 //!
-//! Only the source's leader has the draft. Another leader begins a new one, or sends the image without any. Each piece therefore
-//! names its draft, and a target that has another drops that, along with the parts of the image.
+//! Only the source's leader has the draft. Another leader begins a new one, or sends the image without any unless it has
+//! arrived whole. Each piece therefore names its draft, and a target that has another drops that, along with the parts of the image.
 //!
 //! # Encoding
 //! A count (8), and then for each partition of a group that has such messages, ascending: the group's id (8), the partition (2), and
@@ -82,8 +82,8 @@ impl Draft {
 }
 
 impl ReceivedDraft {
-    pub(crate) fn new(id: u64, parts: Vec<Bytes>, is_whole: bool) -> Self {
-        Self { id, parts, is_whole, decoded: Cache::default() }
+    pub(crate) fn new(id: u64) -> Self {
+        Self { id, ..Self::default() }
     }
 
     pub(crate) fn bytes(&self) -> u64 {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use mortarmq_types::ClusterTime;
 
 use super::cache::Cache;
-use super::{Draft, Family, LastRows, Move, MoveError, ReceivedDraft, Tables};
+use super::{Arrived, Draft, Family, LastRows, Move, MoveError, ReceivedDraft, Tables};
 use crate::command::{Chunk, Import, StatePiece};
 use crate::snapshot::image;
 use crate::state::State;
@@ -28,6 +28,8 @@ pub struct Image {
 pub struct Arrival {
     /// The parts of the encoded image.
     pub(crate) parts: Vec<Bytes>,
+    /// Whether those are all; never before apply version 4.
+    pub(crate) has_image: bool,
     pub(crate) tables: Tables,
     pub(crate) draft: Box<ReceivedDraft>,
     decoded: Cache<Result<Arc<State>, MoveError>>,
@@ -77,16 +79,16 @@ impl Image {
 }
 
 impl Arrival {
-    pub(crate) fn new(parts: Vec<Bytes>, tables: Tables, draft: ReceivedDraft) -> Self {
-        Self { parts, tables, draft: draft.into(), ..Self::default() }
-    }
-
-    /// How much it has of the family's tables and draft.
+    /// What its source must know of it.
     #[must_use]
-    pub fn last_rows(&self) -> LastRows {
-        let mut last = self.tables.last_rows();
-        last.draft = (self.draft.id, self.draft.bytes());
-        last
+    pub fn report(&self) -> Arrived {
+        Arrived {
+            last_rows: self.tables.last_rows(),
+            draft_id: self.draft.id,
+            draft_bytes: self.draft.bytes(),
+            is_decoding_draft: self.has_undecoded_draft(),
+            has_image: self.has_image,
+        }
     }
 
     /// Whether it has a whole draft that is yet to be decoded.
@@ -128,7 +130,7 @@ impl Chore {
     pub fn run(&self) {
         match self {
             Self::Decode(arrival, _) if arrival.parts.is_empty() => _ = arrival.draft.rows(),
-            Self::Decode(arrival, _) => _ = (arrival.draft.rows(), arrival.decoded()),
+            Self::Decode(arrival, _) => _ = arrival.decoded(),
             Self::Free(_) => {}
         }
     }

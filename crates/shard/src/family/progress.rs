@@ -18,9 +18,23 @@ pub struct Progress {
     pub image_bytes: u64,
     /// The partitions that have had a chunk.
     pub cursors: BTreeMap<(TopicIncarnation, Partition), Cursor>,
-    /// The last rows of the tables and the draft. They follow from the target's copy, so only its reports have them.
-    #[serde(default, skip_serializing_if = "LastRows::is_empty")]
+    /// This follows from the target's copy, so only its reports have it.
+    #[serde(default, skip_serializing_if = "Arrived::is_nothing")]
+    pub arrived: Box<Arrived>,
+}
+
+/// The state that a target has, besides the files. Before apply version 4, it is not reported.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Arrived {
     pub last_rows: LastRows,
+    /// The id of its [draft](super::Draft); 0 for none.
+    pub draft_id: u64,
+    /// The bytes that it has of that draft.
+    pub draft_bytes: u64,
+    /// Whether the draft is whole, but not yet decoded.
+    pub is_decoding_draft: bool,
+    /// Whether the image is whole.
+    pub has_image: bool,
 }
 
 /// The next entries that a partition needs.
@@ -39,6 +53,12 @@ pub struct LedgerOffset {
     pub file: u64,
     /// The offset in it.
     pub offset: u64,
+}
+
+impl Arrived {
+    pub(crate) fn is_nothing(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 impl Progress {

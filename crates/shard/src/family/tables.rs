@@ -31,8 +31,6 @@ pub struct Tables {
 pub struct LastRows {
     keys: BTreeMap<Entity, (KeyPosition, u64)>,
     delayed: BTreeMap<(TopicIncarnation, Partition), Seq>,
-    /// The id of the copy's [draft](super::Draft), and the number of its bytes that the copy has.
-    pub draft: (u64, u64),
 }
 
 /// Names the rows that some tables have, in far fewer bytes than the rows take.
@@ -42,12 +40,6 @@ pub(crate) struct Outline {
     keys: BTreeMap<Entity, (KeyPosition, u64)>,
     /// The lengths of the runs of sequences from 0 on, which are absent and present in turn.
     delayed: BTreeMap<(TopicIncarnation, Partition), Vec<u64>>,
-}
-
-impl LastRows {
-    pub(crate) fn is_empty(&self) -> bool {
-        *self == Self::default()
-    }
 }
 
 impl Rows {
@@ -148,7 +140,6 @@ impl Tables {
         LastRows {
             keys: self.keys.iter().filter_map(|(owner, keys)| Some((owner.clone(), last_key(keys)?))).collect(),
             delayed: self.delayed.iter().filter_map(|(place, table)| Some((*place, table.highest()?))).collect(),
-            ..LastRows::default()
         }
     }
 

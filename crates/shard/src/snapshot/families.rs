@@ -23,7 +23,7 @@
 //! | entity | 1 + n | only if sending: as in its command | two moves of one family |
 //! | copy | 8 + n | only if receiving: its progress and the parts of the image, as MessagePack | a piece that is stored twice |
 //! | rows | n × (8 + n), 8 | likewise, from version 4 on: its tables in pieces as in their command, and a length of 0 | a forgotten key (P3) |
-//! | draft | 8 + n | likewise: its id, its parts and whether they are all, as MessagePack | a lost retry (P4) |
+//! | draft | 8 + n | likewise: its id, its parts, and whether it and the image are whole, as MessagePack | a lost retry (P4) |
 //! | image | 8 + n | only if exported or prepared: a snapshot | a family that is lost (P1) |
 //! | since | 8 | likewise, from version 4 on: when the shard got the image, cluster time, ms | a pause that stops all clocks |
 
@@ -140,7 +140,7 @@ pub(super) fn put_moves(out: &mut BytesMut, moves: &BTreeMap<MoveId, Move>, vers
                     if version >= 4 {
                         let draft = &arrival.draft;
                         put_tables(out, &arrival.tables);
-                        put_sized(out, |out| pack(out, &(draft.id, &draft.parts, draft.is_whole)));
+                        put_sized(out, |out| pack(out, &(draft.id, &draft.parts, draft.is_whole, arrival.has_image)));
                     }
                 }
                 Move::Prepared(_) => out.put_u8(3),
@@ -188,21 +188,25 @@ pub(super) fn take_moves(reader: &mut Reader, state: &mut State) -> Result<(), S
 
 fn take_copy(body: &mut Body, state: &State, id: MoveId) -> Result<Move, SnapshotError> {
     let copy = unpack::<(Progress, Vec<Bytes>)>(&body.long_bytes("copy")?).filter(|(progress, parts)| {
-        progress.image_bytes == parts.iter().map(|part| part.len() as u64).sum::<u64>() && progress.last_rows.is_empty()
+        progress.image_bytes == parts.iter().map(|part| part.len() as u64).sum::<u64>() && progress.arrived.is_nothing()
     });
     let (progress, parts) = copy.ok_or_else(|| body.wrong("copy", id.get()))?;
 
-    let mut tables = Tables::default();
-    while state.copies_tables()
-        && let Some(piece) = Some(body.long_bytes("rows")?).filter(|piece| !piece.is_empty())
-    {
-        let rows = Rows::decode(piece).filter(|rows| tables.are_continued_by(rows));
-        tables.add(rows.ok_or_else(|| body.wrong("rows", id.get()))?);
+    let mut arrival = Arrival::default();
+    arrival.parts = parts;
+    if !state.copies_tables() {
+        return Ok(Move::Receiving(progress, arrival));
     }
 
-    let draft = if state.copies_tables() { unpack(&body.long_bytes("draft")?) } else { Some(Default::default()) };
-    let (draft_id, draft_parts, is_whole) = draft.ok_or_else(|| body.wrong("draft", id.get()))?;
-    Ok(Move::Receiving(progress, Arrival::new(parts, tables, ReceivedDraft::new(draft_id, draft_parts, is_whole))))
+    while let Some(piece) = Some(body.long_bytes("rows")?).filter(|piece| !piece.is_empty()) {
+        let rows = Rows::decode(piece).filter(|rows| arrival.tables.are_continued_by(rows));
+        arrival.tables.add(rows.ok_or_else(|| body.wrong("rows", id.get()))?);
+    }
+
+    let draft = unpack(&body.long_bytes("draft")?);
+    (arrival.draft.id, arrival.draft.parts, arrival.draft.is_whole, arrival.has_image) =
+        draft.ok_or_else(|| body.wrong("draft", id.get()))?;
+    Ok(Move::Receiving(progress, arrival))
 }
 
 fn take_entity(body: &mut Body) -> Result<Entity, SnapshotError> {

@@ -5,7 +5,7 @@
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
 //! | magic `MMQF` | 4 | | |
-//! | length, checksum | 8, 4 | of the next three fields; CRC32C | corruption (P11) |
+//! | length, checksum | 8, 4 | of the header, which is the next three fields; CRC32C | corruption (P11) |
 //! | draft | 8 | the id of the draft; 0 for none | changes to another draft (P4) |
 //! | parked | n | what has changed since that draft, as in a draft | a lost or repeated retry (P4, P6) |
 //! | outline | n | the rows that the tables have, as MessagePack | a forgotten key (P3), a message that is due twice (P4) |
@@ -32,15 +32,15 @@ pub(crate) fn encode(state: &State, draft_id: u64, drafted: &ParkedRows) -> Byte
     let mut snapshot = StateSnapshot::of(state);
 
     if state.copies_tables() {
-        let mut outline = BytesMut::new();
-        outline.put_u64(draft_id);
-        snapshot.take_parked().put_changes(drafted, &mut outline);
-        pack(&mut outline, &Tables::of(state, &Family(state.entities().collect())).outline());
+        let mut header = BytesMut::new();
+        header.put_u64(draft_id);
+        snapshot.take_parked().put_changes(drafted, &mut header);
+        pack(&mut header, &Tables::of(state, &Family(state.entities().collect())).outline());
 
         out.put_slice(MAGIC);
-        out.put_u64(outline.len() as u64);
-        out.put_u32(crc32c::crc32c(&outline));
-        out.put_slice(&outline);
+        out.put_u64(header.len() as u64);
+        out.put_u32(crc32c::crc32c(&header));
+        out.put_slice(&header);
         snapshot.remove_tables();
     }
 
@@ -53,14 +53,14 @@ pub(crate) fn decode(mut bytes: Bytes, copied: Tables, draft: &ReceivedDraft) ->
     let invalid = |fault: &str| MoveError::Invalid(fault.to_owned());
     let (mut tables, mut parked) = Default::default();
     if bytes.starts_with(MAGIC) {
-        let corrupt = || invalid("its outline is corrupt");
-        let mut outline = take_outline(&mut bytes).ok_or_else(corrupt)?;
+        let corrupt = || invalid("its header is corrupt");
+        let mut header = take_header(&mut bytes).ok_or_else(corrupt)?;
 
-        let drafted = draft.rows().filter(|_| outline.try_get_u64() == Ok(draft.id));
+        let drafted = draft.rows().filter(|_| header.try_get_u64() == Ok(draft.id));
         parked = drafted
-            .and_then(|rows| rows.changed(&mut outline))
+            .and_then(|rows| rows.changed(&mut header))
             .ok_or_else(|| invalid("it does not follow its draft"))?;
-        let outline = unpack(&outline).ok_or_else(corrupt)?;
+        let outline = unpack(&header).ok_or_else(corrupt)?;
         tables = copied.cut_to(outline).ok_or_else(|| invalid("the copy lacks keys or delayed messages"))?;
     }
 
@@ -100,13 +100,13 @@ impl StateSnapshot {
     }
 }
 
-fn take_outline(bytes: &mut Bytes) -> Option<Bytes> {
+fn take_header(bytes: &mut Bytes) -> Option<Bytes> {
     bytes.advance(MAGIC.len());
     let length = usize::try_from(bytes.try_get_u64().ok()?).ok()?;
     let checksum = bytes.try_get_u32().ok()?;
 
-    let outline = (length <= bytes.len()).then(|| bytes.split_to(length))?;
-    (crc32c::crc32c(&outline) == checksum).then_some(outline)
+    let header = (length <= bytes.len()).then(|| bytes.split_to(length))?;
+    (crc32c::crc32c(&header) == checksum).then_some(header)
 }
 
 /// Gives a topic or exchange its keys; `None` if it has some, or could not have these.

@@ -31,8 +31,11 @@ impl State {
     /// Unpins the dead letters of the redriven messages that a group has settled in a partition since the last call.
     pub(super) fn unpin_freed(&mut self, id: PathId, number: Partition) {
         let Some(path) = self.paths.get_mut(&id) else { return };
-        let Some(partition) = path.partitions.get_mut(number.index()) else { return };
-        let (freed, topic) = (partition.take_freed(), path.topic);
+        // Mutable access would copy a partition that the image of a move shares.
+        if !path.partitions[number.index()].has_freed() {
+            return;
+        }
+        let (freed, topic) = (path.partitions.make(number.index()).take_freed(), path.topic);
         mutant!(PinKept, return);
         self.unpin(topic, number, &freed);
     }

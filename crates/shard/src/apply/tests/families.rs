@@ -91,7 +91,7 @@ impl Bench {
     }
 
     /// Leases the first message of a topic's queue, and returns its ack.
-    fn lease_first(&mut self, topic: TopicIncarnation) -> Settle {
+    pub(super) fn lease_first(&mut self, topic: TopicIncarnation) -> Settle {
         let Command::JoinGroup(group) = join("default", MEMBER) else { unreachable!() };
         self.run(&[Command::JoinGroup(crate::JoinGroup { topic, ..group })]);
         self.publish_timed(topic, Times::default());

@@ -10,7 +10,7 @@ use crate::command::{
 use crate::family::{Entity, Family, Move, MoveError, Tables};
 use crate::idempotency::IdempotencyKey;
 use crate::record::NewRecord;
-use crate::{Outcome, Refusal};
+use crate::{Outcome, Refusal, State};
 
 const MOVE: MoveId = MoveId::new(5);
 
@@ -52,7 +52,7 @@ impl Bench {
 
     fn next_rows(&self, source: &Self, count: usize) -> Rows {
         let Move::Receiving(_, arrival) = &self.shard.state().moves[&MOVE] else { panic!("no copy") };
-        source.tables().rows_after(&arrival.last_rows(), count).0
+        source.tables().rows_after(&arrival.report().last_rows, count).0
     }
 
     /// Imports a piece with these rows, and restarts.
@@ -144,6 +144,24 @@ fn p3_copy_with_a_missing_or_repeated_row_is_refused() {
         target.copy_rows(&source, 1);
         assert_eq!(target.step(MoveStep::Prepare), Outcome::Done);
     }
+}
+
+#[test]
+fn export_and_adoption_copy_no_group() {
+    let (mut source, mut target) = open_move();
+    let group = source.lease_first(TOPIC).path;
+    let address = |state: &State| std::ptr::from_ref(&state.paths[&group].partitions[0]);
+    let in_image = |bench: &Bench| address(&bench.shard.state().moves[&MOVE].image().unwrap().state);
+
+    let live = address(source.shard.state());
+    let piece = source.pause();
+    assert_eq!(in_image(&source), live);
+
+    target.import(piece, Rows::default());
+    target.step(MoveStep::Prepare);
+    let prepared = in_image(&target);
+    target.step(MoveStep::Adopt);
+    assert_eq!(address(target.shard.state()), prepared);
 }
 
 #[test]

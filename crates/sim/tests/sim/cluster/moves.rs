@@ -174,28 +174,35 @@ fn leader_state(fleet: &Fleet, shard: usize) -> Option<&State> {
 
 #[test]
 fn p4_retries_travel_ahead_of_the_pause() {
-    // Without a fault, and with the source's leader killed during the draft or in the pause.
-    for kill_at in [None, Some(MoveStage::Copying), Some(MoveStage::Exported)] {
+    let arrived = |fleet: &Fleet| match leader_state(fleet, 1).and_then(|state| state.moves.values().next()) {
+        Some(Move::Receiving(progress, arrival)) => (arrival.report(), progress.image_bytes),
+        _ => Default::default(),
+    };
+
+    // The source's leader is killed never, during the draft, as the pause begins, or once the image has arrived.
+    for kill_at in 0..4 {
         let (mut fleet, [topic, _]) = two_shards(4);
         (0..500).for_each(|_| add_retry(&mut fleet, topic));
+        let kill = |fleet: &mut Fleet, step| {
+            if let Some(leader) = fleet.shards()[0].leader().filter(|_| step == kill_at) {
+                fleet.kill(leader);
+                fleet.start(leader);
+            }
+        };
 
         let id = fleet.begin_move(0, topic, 1);
-        let copied = |fleet: &Fleet| match leader_state(fleet, 1).and_then(|state| state.moves.get(&id)) {
-            Some(Move::Receiving(progress, arrival)) => (arrival.last_rows().draft.1, progress.image_bytes),
-            _ => (0, 0),
-        };
-        fleet.expect_within(5000, |fleet| copied(fleet).0 > 0);
+        fleet.expect_within(5000, |fleet| arrived(fleet).0.draft_bytes > 0);
         add_retry(&mut fleet, topic);
+        kill(&mut fleet, 1);
+        assert!(fleet.run_to_stage(10_000, id, MoveStage::Exported));
+        kill(&mut fleet, 2);
+        fleet.expect_within(10_000, |fleet| arrived(fleet).0.has_image);
 
-        if let Some(stage) = kill_at {
-            assert!(fleet.run_to_stage(5000, id, stage));
-            let leader = fleet.shards()[0].leader().unwrap();
-            fleet.kill(leader);
-            fleet.start(leader);
-        }
-        fleet.expect_within(10_000, |fleet| copied(fleet).1 > 0);
-        let has_draft = copied(&fleet).0 > 500 * 50;
-        assert_eq!(has_draft, kill_at != Some(MoveStage::Exported), "{kill_at:?}");
+        let (whole, image_bytes) = arrived(&fleet);
+        assert_eq!(image_bytes < whole.draft_bytes, kill_at != 2, "{kill_at}: {image_bytes} bytes follow {whole:?}");
+        kill(&mut fleet, 3);
+        fleet.expect_within(10_000, |fleet| leader_state(fleet, 1).is_some() && arrived(fleet).0 != whole);
+        assert_eq!(arrived(&fleet), Default::default(), "{kill_at}: the image is sent again");
         assert_eq!(fleet.finish_move(id), Decision::Done);
 
         let state = leader_state(&fleet, 1).unwrap();
