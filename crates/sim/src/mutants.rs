@@ -18,6 +18,8 @@ const LATER: &[&str] = &[
     "superseded-lease-retried",
     // A group's demand leaves out the messages that were offered before, such as due retries.
     "demand-omits-retries",
+    // A repeated receive whose record is corrupt ends the lease that its first response has passed on (P5).
+    "repeat-ends-lease",
 ];
 
 /// The name of every bug that `mortarmq_types::mutants::choose_named` can select.

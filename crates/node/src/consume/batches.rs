@@ -29,10 +29,7 @@ pub(super) fn complete(
     };
     let record = match opened {
         Ok(record) => record,
-        Err(error) => {
-            held.push(unread.held_in(partition, error));
-            return Slot::Unreadable(unread.lease.seq);
-        }
+        Err(error) => return unread.unreadable(partition, error, held),
     };
     Slot::Ready(Delivery {
         topic,
@@ -153,7 +150,7 @@ pub(super) fn ready(batch: &mut Batch, path: Option<&Path>) -> (Vec<Delivery>, V
                 unsent.push(Unsent { partition: batch.partition, seq, delivery_id });
             }
             Slot::Ready(delivery) => messages.push(delivery),
-            Slot::Missing(_) => unreachable!("a batch is sent only when no record is missing"),
+            Slot::Missing(_) | Slot::UnreadableRepeat => unreachable!("a batch is sent only when no record is missing"),
         }
     }
     (messages, unsent)

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use mortarmq_calls::refusal::back_pressure;
 use mortarmq_calls::{Failure, Unsent};
 use mortarmq_delivery::Leased;
 use mortarmq_shard::command::ITEMS_MAX;
@@ -60,7 +61,7 @@ impl Consumers {
         if let Some(id) = pull {
             self.dispatch_mut().pulls.note_leased(id, &deliver);
         }
-        self.send_to(engine, destination, deliver, pull);
+        self.send_to(engine, destination, deliver, pull, false);
     }
 
     /// Queues the messages that a command of the last applied batch has leased.
@@ -70,6 +71,7 @@ impl Consumers {
         destination: Destination,
         deliver: DeliverEffect,
         pull: Option<u64>,
+        is_repeat: bool,
     ) {
         let state = engine.base.state();
         let now = state.topic_now(deliver.topic);
@@ -82,6 +84,7 @@ impl Consumers {
                 lease_until: begun.after_ms(left_ms),
                 send_before: begun.after_ms(left_ms / 2),
                 position: deliver.granted_at,
+                is_repeat,
             }
         };
         let messages = deliver.leases.into_iter().map(unread).collect();
@@ -209,9 +212,8 @@ impl Consumers {
                     *slot = complete(unread, batch.topic, batch.partition, &found[at], &mut held);
                 } else if wanted.first == location && found.front().is_none_or(|first| first.seq >= wanted.to) {
                     // Requested but not returned: the record is corrupt. It is not served (P11), and the message is held.
-                    held.push(unread.held_in(batch.partition, reason.clone()));
                     damaged.extend(location.damage(engine.base.state(), (batch.path, batch.partition, seq)));
-                    *slot = Slot::Unreadable(seq);
+                    *slot = unread.unreadable(batch.partition, reason.clone(), &mut held);
                 }
             }
             let is_scattered = is_scattered(engine.base.state().paths.get(&batch.path));
@@ -280,6 +282,9 @@ impl Consumers {
                         break;
                     }
 
+                    if batch.messages.iter().any(|slot| matches!(slot, Slot::UnreadableRepeat)) {
+                        return self.fail_repeat(engine, destination);
+                    }
                     if batch.has_waited && !Mutant::EndedLeaseSent.is_on() {
                         let applied_at = engine.base.clock.monotonic(engine.base.state().time);
                         drop_ended(batch, path, matches!(address, Address::Call(_)).then_some(applied_at));
@@ -312,6 +317,17 @@ impl Consumers {
         for (id, count) in pulled {
             self.pull_sent(engine, id, count);
         }
+    }
+
+    /// Fails a repeated receive that lacks a record. Its leases keep running.
+    fn fail_repeat(&mut self, engine: &mut Engine, (address, _): Destination) {
+        let Address::Call(slot) = address else { unreachable!("only a call repeats a receive") };
+        self.sends.drop_connection(address);
+        self.forget_sending(slot);
+        engine.fail_call(
+            slot,
+            back_pressure("a message of the repeated receive is unreadable until it is repaired: retry"),
+        );
     }
 
     /// Forgets a path that was deleted.

@@ -158,6 +158,7 @@ impl Consumers {
                     continue;
                 }
                 let mut unread = Unread {
+                    is_repeat: false,
                     lease: Leased::new(seq, &entry, &lease, partition.source_of(seq)),
                     lease_until: applied_at.after_ms(left_ms),
                     send_before: applied_at.after_ms(left_ms / 2),

@@ -76,6 +76,8 @@ pub(crate) enum Slot {
     Missing(Unread),
     /// Its record cannot be read, so the message is held.
     Unreadable(Seq),
+    /// Its record cannot be read for a repeated receive, which therefore fails.
+    UnreadableRepeat,
 }
 
 /// A delivery without its record.
@@ -85,6 +87,8 @@ pub(crate) struct Unread {
     pub(crate) lease_until: mortarmq_types::MonotonicTime,
     pub(crate) send_before: mortarmq_types::MonotonicTime,
     pub(crate) position: mortarmq_types::Position,
+    /// Whether an earlier response may have passed this lease to the client.
+    pub(crate) is_repeat: bool,
 }
 
 /// The location of a record within a partition: in the topic itself, or in its dead-letter topic.
@@ -118,10 +122,16 @@ impl Unread {
         RecordLocation { in_dlq: source.is_some(), seq: source.unwrap_or(self.lease.seq) }
     }
 
-    /// Describes this delivery as held because its record cannot be read.
-    pub(crate) fn held_in(&self, partition: Partition, reason: String) -> HeldBack {
+    /// The slot of this delivery if its record cannot be read. The message is added to `held`, unless that would end a lease on
+    /// which the client is working (P5).
+    pub(crate) fn unreadable(&self, partition: Partition, reason: String, held: &mut Vec<HeldBack>) -> Slot {
+        if self.is_repeat && !mortarmq_types::mutants::is_on("repeat-ends-lease") {
+            return Slot::UnreadableRepeat;
+        }
+
         let lease = Unsent { partition, seq: self.lease.seq, delivery_id: self.lease.delivery_id };
-        HeldBack { lease, reason }
+        held.push(HeldBack { lease, reason });
+        Slot::Unreadable(self.lease.seq)
     }
 }
 
@@ -131,7 +141,7 @@ impl Batch {
         let lease = |slot: &Slot| match slot {
             Slot::Ready(delivery) => Some((delivery.seq, delivery.delivery_id)),
             Slot::Missing(unread) => Some((unread.lease.seq, unread.lease.delivery_id)),
-            Slot::Unreadable(_) => None,
+            Slot::Unreadable(_) | Slot::UnreadableRepeat => None,
         };
         let unsent = |(seq, delivery_id)| Unsent { partition: self.partition, seq, delivery_id };
         self.messages.iter().filter_map(lease).map(unsent).collect()
@@ -146,7 +156,7 @@ impl Batch {
     pub(super) fn take_ready(&mut self, min_bytes: usize) -> Option<Self> {
         let sizes = self.messages.iter().map_while(|slot| match slot {
             Slot::Ready(delivery) => Some(delivery.record.body().len()),
-            Slot::Missing(_) | Slot::Unreadable(_) => None,
+            Slot::Missing(_) | Slot::Unreadable(_) | Slot::UnreadableRepeat => None,
         });
         let count = sizes.clone().count();
         if sizes.sum::<usize>() < min_bytes {
@@ -161,7 +171,7 @@ impl Batch {
     pub(super) fn missing_sizes(&self) -> impl Iterator<Item = u64> {
         self.messages.iter().filter_map(|slot| match slot {
             Slot::Missing(unread) => Some(u64::from(unread.lease.size_bytes)),
-            Slot::Ready(_) | Slot::Unreadable(_) => None,
+            Slot::Ready(_) | Slot::Unreadable(_) | Slot::UnreadableRepeat => None,
         })
     }
 
@@ -173,7 +183,7 @@ impl Batch {
     fn missing_locations(&self) -> impl Iterator<Item = RecordLocation> {
         self.messages.iter().filter_map(|slot| match slot {
             Slot::Missing(unread) => Some(unread.location()),
-            Slot::Ready(_) | Slot::Unreadable(_) => None,
+            Slot::Ready(_) | Slot::Unreadable(_) | Slot::UnreadableRepeat => None,
         })
     }
 

@@ -359,6 +359,7 @@ impl Consumers {
                 let takes = self.takes_mut();
                 let wait = takes.remove(slot);
                 let repeats = wait.as_ref().map(|wait| takes.repeats_of(wait)).unwrap_or_default();
+                let is_repeatable = wait.as_ref().is_some_and(|wait| wait.receive.style == LeaseStyle::Repeatable);
                 takes.sending.extend(wait.map(|wait| (slot, wait)));
                 engine.connections.note_call_acked();
                 let is_recovered = granted.iter().any(|deliver| deliver.granted_at.commit_index < commit_index);
@@ -373,7 +374,7 @@ impl Consumers {
 
                 let destination = (Address::Call(slot), 0);
                 for deliver in granted {
-                    self.send_to(engine, destination, deliver, None);
+                    self.send_to(engine, destination, deliver, None, is_repeatable && is_recovered);
                 }
                 self.end_pull(engine, destination, Ok(0));
             }
@@ -409,6 +410,13 @@ impl Consumers {
         takes.requeue(slot);
         self.wake_path(path);
         true
+    }
+
+    /// Forgets a receive whose messages will not be sent.
+    pub(super) fn forget_sending(&mut self, slot: u64) {
+        if let Some(dispatch) = &mut self.dispatch {
+            dispatch.takes.sending.remove(&slot);
+        }
     }
 
     /// Ends a receive with an error. Other receives may get the messages that it was promised.

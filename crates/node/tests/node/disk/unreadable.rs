@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use mortarmq_node::{AdminOperation, Call, CallResponse, GroupName, Receive, Request, SeekTarget};
+use mortarmq_node::{AdminOperation, Call, CallResponse, Delivery, ErrorCode, GroupName, Receive, Request, SeekTarget};
 use mortarmq_shard::{LeaseStyle, SettleKind};
 use mortarmq_storage::{Disk, MemoryDisk};
 use mortarmq_types::{Cause, MemberId, Partition, Seq, TopicIncarnation};
@@ -152,9 +152,8 @@ fn rule_3_pull_skips_corrupt_record() {
     }
 }
 
-#[test]
-fn rule_3_receive_skips_corrupt_record() {
-    let (mut rig, topic) = one_corrupt_of_three(1);
+/// Receives one message, always for the same holder.
+fn receive(rig: &mut Rig, topic: TopicIncarnation, style: LeaseStyle) -> Result<Vec<Delivery>, ErrorCode> {
     let (group, holder) = (GroupName { topic, name: "billing".to_owned() }, MemberId::new(5));
     let receive = Receive {
         group,
@@ -165,15 +164,48 @@ fn rule_3_receive_skips_corrupt_record() {
         lease_ms: None,
         partition: None,
         keeps_order: false,
-        style: LeaseStyle::Plain,
+        style,
         worker: None,
     };
     rig.node.handle_call(rig.now, 1, Call::Receive(receive));
     rig.pump().expect("no crash");
-    let Some(Ok(CallResponse::Received(received))) = rig.calls.remove(&1).map(|reply| reply.result) else {
-        panic!("the receive is answered with messages")
-    };
-    assert_eq!(received.messages.iter().map(number_of).collect::<Vec<_>>(), [2]);
+    match rig.calls.remove(&1).expect("the receive is answered").result.map_err(|failure| failure.code)? {
+        CallResponse::Received(received) => Ok(received.messages),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn rule_3_receive_skips_corrupt_record() {
+    let (mut rig, topic) = one_corrupt_of_three(1);
+    let received = receive(&mut rig, topic, LeaseStyle::Plain).unwrap();
+    assert_eq!(received.iter().map(number_of).collect::<Vec<_>>(), [2]);
+}
+
+#[test]
+fn p5_repeated_receive_keeps_the_lease_of_a_corrupt_record() {
+    let disk = MemoryDisk::new();
+    let mut rig = start(&disk);
+    let topic = rig.declare("orders", 1).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..4, b"")]).expect("no crash");
+    let first = receive(&mut rig, topic, LeaseStyle::Repeatable).unwrap();
+
+    let (segment, offset) = (file(&disk, ".segment"), end_of_record(&disk, 1) - 1);
+    flip(&disk, &segment, offset);
+    assert_eq!(receive(&mut rig, topic, LeaseStyle::Repeatable).err(), Some(ErrorCode::Backpressure));
+    assert_eq!(status(&mut rig, 1), "leased");
+
+    flip(&disk, &segment, offset);
+    let again = receive(&mut rig, topic, LeaseStyle::Repeatable).unwrap();
+    assert_eq!(again[0].delivery_id, first[0].delivery_id);
+}
+
+#[test]
+#[cfg(feature = "mutants")]
+#[should_panic = "Backpressure"]
+fn repeat_that_ends_its_lease_is_noticed() {
+    mortarmq_types::mutants::choose_named(Some("repeat-ends-lease"));
+    p5_repeated_receive_keeps_the_lease_of_a_corrupt_record();
 }
 
 #[test]

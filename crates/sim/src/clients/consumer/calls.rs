@@ -151,6 +151,14 @@ impl World {
                 self.tally.reach("repeat of a changed receive rejected");
                 500
             }
+            // A repeat fails while one of its records is unreadable.
+            Err(failure)
+                if failure.code == ErrorCode::Backpressure
+                    && self.consumers[number].may_repeat()
+                    && self.has_corruption() =>
+            {
+                20_000
+            }
             Err(failure) if RECEIVE_ERRORS.contains(&failure.code) => 20_000,
             Err(failure) => return self.fail(format!("the receive of consumer {number} was rejected: {failure:?}")),
         };

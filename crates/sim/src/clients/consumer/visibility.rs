@@ -195,9 +195,8 @@ impl World {
             return;
         };
         // If the earlier message is unreadable or dropped, its followers are released at once.
-        let is_corrupt = self.nodes.iter().any(|machine| !machine.rotten_dirs.is_empty());
         if delivery.cause != Cause::Released
-            || is_corrupt
+            || self.has_corruption()
             || self.operator.may_move(topic, 0)
             || self.is_rescheduled(number, delivery)
         {

@@ -17,6 +17,11 @@ pub(super) struct Available {
 }
 
 impl World {
+    /// Whether a partition's file has been corrupted on any node.
+    pub(crate) fn has_corruption(&self) -> bool {
+        self.nodes.iter().any(|machine| !machine.rotten_dirs.is_empty())
+    }
+
     /// After a node's turn, checks that it has replied to every call whose time is up.
     pub(in crate::world) fn expect_replies_in_time(&mut self, node: usize, now: Now) {
         // The node has been told that these callers have gone, so any later reply is an error.
@@ -54,8 +59,7 @@ impl World {
             return Some("a repeatable receive got leases that a repeat would not find".to_owned());
         }
         // Unreadable records are left out of a reply, and so are the messages of a reply that was late.
-        let is_corrupt = self.nodes.iter().any(|machine| !machine.rotten_dirs.is_empty());
-        if is_corrupt || self.call_counts(open.node).released_late > open.counts.released_late {
+        if self.has_corruption() || self.call_counts(open.node).released_late > open.counts.released_late {
             return None;
         }
         self.tally.reach_times("receive checked for an available message", u64::from(!open.available.is_empty()));
