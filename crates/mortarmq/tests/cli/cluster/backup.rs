@@ -36,7 +36,8 @@ fn numbers(broker: &Broker) -> BTreeSet<u64> {
 #[test]
 fn p1_p9_a_backup_under_load_restores_everything_and_the_next_copies_only_new_data() {
     let mut machines = Machines::founded_by(&[0, 1, 2]);
-    let follower = (machines.leader() + 1) % 3;
+    let leader = machines.leader();
+    let follower = (leader + 1) % 3;
     let node = &machines.nodes[follower];
     node.rows(&["topics", "create", "orders", "--partitions", "1", "--set", "max_attempts=7"]);
     assert_eq!(node.run_with_stdin(&["schemas", "set", "orders", "-"], br#"{"type":"string"}"#).code, Some(0));
@@ -52,7 +53,8 @@ fn p1_p9_a_backup_under_load_restores_everything_and_the_next_copies_only_new_da
         &["defaults", "show"],
         &["balance", "orders"],
     ];
-    let (expected, load, backup) = (views.map(|view| node.rows(view)), Load::start(&machines), machines.path("backup"));
+    let mut expected = views.map(|view| node.rows(view));
+    let (load, backup) = (Load::start(&machines), machines.path("backup"));
 
     // The leader dies while the first run is downloading.
     let args = ["backup", &backup, "--max-rate", "1MiB", "--admin", &machines.admins()];
@@ -74,6 +76,8 @@ fn p1_p9_a_backup_under_load_restores_everything_and_the_next_copies_only_new_da
         "{restored:?}"
     );
     let broker = Broker::start(Path::new(&target));
+    // The partition's row names its leader, which is now the only node.
+    expected[0] = expected[0].replace(&format!("\n0\t{leader}\t"), "\n0\t0\t");
     assert_eq!(views.map(|view| broker.rows(view)), expected);
     assert!(numbers(&broker).is_superset(&(1..=confirmed).collect()));
     assert!(broker.run(&["balance"]).stderr.starts_with("balanced"));

@@ -125,10 +125,11 @@ async fn p2_sigterm_transfers_leadership() {
     client.declare_topic("orders", Default::default()).await.expect("a majority is up");
     publish(&client, 0, 10).await;
     let leader = cluster.leader();
+    let logged: Vec<_> = cluster.nodes.iter().map(|node| node.log_since_start().len()).collect();
     assert_eq!(cluster.nodes[leader].stop(), Some(0));
     let transferee = cluster.leader_among(&others(leader));
     // Leadership moved without waiting for an election timeout.
-    let log = cluster.nodes[transferee].log_since_start();
+    let log = &cluster.nodes[transferee].log_since_start()[logged[transferee]..];
     assert!(!log.contains("no leader is known") || log.matches("this node is the leader").count() == 1, "{log}");
     publish(&client, 10, 10).await;
     client.close().await;

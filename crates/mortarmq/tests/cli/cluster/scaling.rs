@@ -12,7 +12,10 @@ use crate::support::{Cluster, run, wait_for};
 #[test]
 fn replicas_spread_over_zones() {
     let mut machines = Machines::in_zones(&[0, 1, 2], &["a", "a", "b", "c", "c", "b"]);
-    let doctor = machines.nodes[0].run(&["doctor"]).stdout;
+    // A follower can be ready before it has heard of the other one's zone.
+    let doctor = wait_for(LONG, || {
+        Some(machines.nodes[0].run(&["doctor"]).stdout).filter(|it| !it.contains("reported no zone"))
+    });
     assert!(doctor.contains("zone a has 2 of the 3 voters of the cluster") && !doctor.contains("shard"), "{doctor}");
 
     machines.add_without_replica(&[3, 4, 5]);
