@@ -2,6 +2,7 @@
 
 import pytest
 from pika import BasicProperties
+from pika.exceptions import NackError
 
 from support import declare, drain, get
 
@@ -119,7 +120,7 @@ def test_group_default_stays_under_a_dead_letter_exchange(node, channel):
 
 
 @pytest.mark.parametrize("overflow", ["drop-head", "reject-publish"])
-@pytest.mark.parametrize(("bodies", "header"), [([b"x" * 1000], ""), ([b"x" * 100] * 10, ""), ([b"x"], "h" * 1200)])
+@pytest.mark.parametrize(("bodies", "header"), [([b"x" * 1000], ""), ([b"x" * 100] * 10, ""), ([b"x"], "h" * 20_000)])
 @pytest.mark.parametrize("passers", [[], [b"between"]])
 def test_redrive_counts_only_bodies(node, confirming, overflow, bodies, header, passers):
     queue = declare(confirming, max_length_bytes=1000, overflow=overflow)
@@ -132,3 +133,20 @@ def test_redrive_counts_only_bodies(node, confirming, overflow, bodies, header, 
 
     node.cli("dlq", "redrive", queue, "--wait-ms", "200")
     assert drain(confirming, queue) == bodies
+
+
+@pytest.mark.parametrize("is_redriven", [False, True])
+def test_returned_body_counts_beside_large_headers(node, confirming, is_redriven):
+    queue = declare(confirming, max_length_bytes=1000, overflow="reject-publish")
+    confirming.basic_publish("", queue, b"x", BasicProperties(headers={"trace": "h" * 2000}))
+    confirming.basic_publish("", queue, b"x" * 900)
+
+    for method, _, _ in [get(confirming, queue) for _ in range(2)]:
+        confirming.basic_reject(method.delivery_tag, requeue=not is_redriven)
+    assert confirming.queue_declare(queue, passive=True).method.message_count == (0 if is_redriven else 2)
+    if is_redriven:
+        node.cli("dlq", "redrive", queue)
+
+    with pytest.raises(NackError):
+        confirming.basic_publish("", queue, b"x" * 100)
+    confirming.basic_publish("", queue, b"x" * 99)

@@ -10,6 +10,7 @@ use mortarmq_types::{Seq, TopicTime};
 
 use crate::collections::chunked::ChunkedMap;
 use crate::entry::{Entry, Lease, State};
+use crate::eviction::uncounted::Uncounted;
 use crate::retries::{Retries, Row};
 use crate::tenure::{Granted, Tenures};
 
@@ -21,6 +22,8 @@ pub(crate) struct Entries {
     tenures: Arc<Tenures>,
     /// The total size of the waiting entries. Only [`Self::set_state`] may start or end a wait.
     waiting_bytes: u64,
+    /// It follows the state of each entry, and also covers packed and delayed messages.
+    pub(crate) uncounted: Uncounted,
 }
 
 impl Entries {
@@ -104,6 +107,7 @@ impl Entries {
     /// Adds the entry of a message that has none.
     pub(crate) fn insert(&mut self, seq: Seq, entry: Entry) {
         self.waiting_bytes += entry.waiting_bytes();
+        self.uncounted.set_ready(seq, entry.is_waiting());
         match entry.state {
             State::Scheduled { .. } => self.retries.insert(seq, &entry),
             _ => _ = self.active.insert(seq, entry),
@@ -136,6 +140,7 @@ impl Entries {
         self.waiting_bytes -= entry.waiting_bytes();
         let previous = std::mem::replace(&mut entry.state, state);
         self.waiting_bytes += entry.waiting_bytes();
+        self.uncounted.set_ready(seq, entry.is_waiting());
         (entry, previous)
     }
 
@@ -175,7 +180,8 @@ impl PartialEq for Entries {
             }
             (seq, entry, granted)
         };
-        self.iter().map(|one| comparable(self, one)).eq(other.iter().map(|one| comparable(other, one)))
+        self.uncounted == other.uncounted
+            && self.iter().map(|one| comparable(self, one)).eq(other.iter().map(|one| comparable(other, one)))
     }
 }
 

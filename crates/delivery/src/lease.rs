@@ -267,8 +267,7 @@ impl PathPartition {
             return Err(LeaseStop::AckedAheadFull);
         }
         if facts.due_of(seq).is_some_and(|due| self.is_delayed(due, seq)) {
-            self.advance_to(seq.next());
-            self.delayed += 1;
+            self.pass_delayed();
             return Ok(None);
         }
         let Some(fact) = facts.fact(seq) else { return Err(LeaseStop::FactsMissing { seq }) };
@@ -309,7 +308,7 @@ impl PathPartition {
         }
 
         let is_replay = seq < self.replay_end;
-        self.advance_to(seq.next());
+        self.pass_next();
         if is_held_back {
             self.enqueue(seq, entry, call.rules);
             return Ok(());

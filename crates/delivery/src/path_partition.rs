@@ -28,7 +28,8 @@
 //! 16. An isolated message is on its third or a later attempt; `lone_leases` holds exactly the leases of isolated messages.
 //! 17. A packed message is in its key's queue, after the key's first entry, unless the group is fair and the key has no queue. It has
 //!     no entry of its own, but is counted like a message that has one (P8, P9).
-//! 18. The sizes of the waiting and packed messages are summed. `backlog_sizes` covers exactly the messages from the position on.
+//! 18. The sizes of the waiting and packed messages are summed. `backlog_sizes` covers exactly the messages from the position on,
+//!     and only unsettled messages that it has passed have uncounted bytes beside their entries.
 
 mod check;
 
@@ -444,6 +445,7 @@ impl PathPartition {
     pub(crate) fn forget_settled(&mut self, seq: Seq) {
         self.forget_deferral(seq);
         self.forget_latest(seq);
+        self.entries.uncounted.remove(seq);
     }
 
     /// Mutable version of [`Self::entry`], for a message that is not scheduled.

@@ -35,10 +35,10 @@
 //! | source count | 8 | number of sources | truncated sources |
 //! | sources | n × 16 | redriven entries and their dead letters, by ascending sequence | a payload deleted while unsettled (P4) |
 //! | kept_from | 8 | retention dropped all below, except leases; ≤ `due_start` | a dropped message enqueued again (P6, P10) |
-//! | parts | 1 | from version 3 on: bit 0 if jobs follow, bit 1 if sizes do, bit 2 if their limits do, bit 3 if keys do |  |
+//! | parts | 1 | from version 3 on: bit 0 if jobs follow, bit 1 if sizes do, bit 2 if their omissions do, bit 3 if keys do |  |
 //! | jobs | n | from version 2 on: see `snapshot/jobs.rs` | a lost cancel or due time (P4, P6) |
 //! | sizes | 8 + n × 4 | of the messages from `position` on; bit 31 is set unless it is ready | a byte limit that drifts |
-//! | limits of the sizes | 8, 4 | the messages before the first size; the most bytes that a size leaves out | as above |
+//! | omissions | 8, 8 + n × 4, 8 + n × 12 | the messages before the first size; the uncounted bytes of the newest messages, and of passed ones | as above |
 //! | keys | n | from version 4 on: see `snapshot/fair.rs` | a limit per key that a restart resets |
 //!
 //! Balance: delivered + dropped + dlq + entries + packed + delayed = replay_end − start + again − messages still to be replayed.
@@ -95,6 +95,7 @@ mod moves;
 mod packed;
 mod parked;
 mod restore;
+mod sizes;
 mod sources;
 
 use std::sync::Arc;
@@ -223,25 +224,20 @@ impl PathPartitionSnapshot {
     }
 
     fn encode_parts(&self, out: &mut BytesMut, version: u8) {
-        let inexact = self.backlog_sizes.as_ref().filter(|sizes| sizes.unknown > 0 || sizes.uncounted_max > 0);
+        let has_omissions = self.backlog_sizes.as_ref().is_some_and(|sizes| {
+            sizes.unknown > 0 || !sizes.uncounted.is_empty() || !self.entries.uncounted.is_empty()
+        });
         if version >= 3 {
             let jobs = u8::from(self.jobs.is_some()) * PART_JOBS;
             let sizes = u8::from(self.backlog_sizes.is_some()) * PART_SIZES;
             let fair = u8::from(self.fair.is_some()) * PART_FAIR;
-            out.put_u8(jobs | sizes | fair | (u8::from(inexact.is_some()) * PART_INEXACT));
+            out.put_u8(jobs | sizes | fair | (u8::from(has_omissions) * PART_OMISSIONS));
         }
         if let Some(jobs) = &self.jobs {
             jobs::put(out, jobs);
         }
         if let Some(sizes) = &self.backlog_sizes {
-            out.put_u64(sizes.slots().len() as u64);
-            for slot in sizes.slots() {
-                out.put_u32(slot);
-            }
-        }
-        if let Some(sizes) = inexact {
-            out.put_u64(sizes.unknown);
-            out.put_u32(sizes.uncounted_max);
+            sizes::put(out, sizes, has_omissions.then_some(&self.entries.uncounted));
         }
         if let Some(fair) = &self.fair {
             fair::put(out, fair);
@@ -374,8 +370,8 @@ fn take_parts(fields: &mut Bytes, version: u8, path: &mut PathPartition) -> Resu
         2 => PART_JOBS,
         _ => fields.try_get_u8()?,
     };
-    let known = PART_JOBS | PART_SIZES | PART_INEXACT | if version >= 4 { PART_FAIR } else { 0 };
-    if parts > known || parts & (PART_SIZES | PART_INEXACT) == PART_INEXACT {
+    let known = PART_JOBS | PART_SIZES | PART_OMISSIONS | if version >= 4 { PART_FAIR } else { 0 };
+    if parts > known || parts & (PART_SIZES | PART_OMISSIONS) == PART_OMISSIONS {
         return Err(SnapshotError::Field { field: "parts", found: parts.into() });
     }
 
@@ -383,14 +379,7 @@ fn take_parts(fields: &mut Bytes, version: u8, path: &mut PathPartition) -> Resu
         path.jobs = Some(Arc::new(jobs::take(fields, path.due_position)?));
     }
     if parts & PART_SIZES != 0 {
-        let sizes = path.backlog_sizes.insert(Box::default());
-        for _ in 0..fields.count("sizes", 4)? {
-            sizes.push(fields.try_get_u32()?);
-        }
-        if parts & PART_INEXACT != 0 {
-            sizes.unknown = fields.u64_in("unknown sizes", 0, NUMBER_MAX)?;
-            sizes.uncounted_max = fields.try_get_u32()?;
-        }
+        sizes::take(fields, parts & PART_OMISSIONS != 0, path)?;
     }
     if parts & PART_FAIR != 0 {
         let stored = fair::take(fields)?;
@@ -467,7 +456,7 @@ const NUMBER_MAX: u64 = 1 << 62;
 
 const PART_JOBS: u8 = 1;
 const PART_SIZES: u8 = 2;
-const PART_INEXACT: u8 = 4;
+const PART_OMISSIONS: u8 = 4;
 const PART_FAIR: u8 = 8;
 const RUN_BYTES: usize = 8 + 8 + 8 + 1 + 8;
 

@@ -1,7 +1,8 @@
-//! The parts of a stored message, and the metadata that a protocol keeps before its body if headers cannot hold it.
+//! The parts of a stored message, as each protocol sees them.
 
 use mortarmq_shard::dead_letter::Header;
 use mortarmq_shard::deaths::BCC_HEADER;
+use mortarmq_shard::metadata::{PROPERTY_BYTES_HEADER, split_properties};
 use mortarmq_shard::record::Record;
 use mortarmq_wire::RecordBody;
 
@@ -67,27 +68,7 @@ pub fn without_blind_copies(body: &RecordBody<'_>) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// Splits a value into its AMQP properties, which are empty unless they precede the body, and the body.
-pub(crate) fn split_properties<'a>(value: &'a [u8], headers: impl Iterator<Item = Header<'a>>) -> (&'a [u8], &'a [u8]) {
-    let length = headers.filter(|(name, _)| *name == PROPERTY_BYTES_HEADER.as_bytes()).last();
-    split_value(value, length.map(|(_, length)| length))
-}
-
-/// Splits a value into metadata and body, given the header with the metadata's length. Without a valid one, all of it is the body.
-#[must_use]
-pub fn split_value<'a>(value: &'a [u8], length: Option<&[u8]>) -> (&'a [u8], &'a [u8]) {
-    let parts = length.and_then(|length| value.split_at_checked(str::from_utf8(length).ok()?.parse().ok()?));
-
-    // Metadata has 32-bit lengths and thus a zero byte, which JSON never has. So a forged header cannot cut a value that a schema
-    // has accepted.
-    parts.filter(|(metadata, _)| metadata.contains(&0)).unwrap_or((&[], value))
-}
-
 /// The prefix of the broker's own headers.
 pub const RESERVED_PREFIX: &str = "mortarmq-";
 /// The header with the properties of an AMQP message, as its publisher encoded them.
 pub const PROPERTIES_HEADER: &str = "mortarmq-amqp";
-/// The header with the length of the AMQP properties at the start of the value, in decimal.
-pub const PROPERTY_BYTES_HEADER: &str = "mortarmq-amqp-bytes";
-/// The header with the length of the SQS attributes at the start of the value, in decimal.
-pub const ATTRIBUTE_BYTES_HEADER: &str = "mortarmq-sqs-attribute-bytes";

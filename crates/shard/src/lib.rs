@@ -27,6 +27,7 @@ pub mod ledger;
 pub mod lineage;
 pub mod link_event;
 pub mod message_pack;
+pub mod metadata;
 pub mod move_task;
 pub mod names;
 pub mod nodes;

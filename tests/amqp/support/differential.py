@@ -144,9 +144,6 @@ class Comparison:
 
     def may_requeue(self, tag: str) -> bool:
         queue = self.theirs.readers[tag].queue
-        # MortarMQ can count too few bytes for a requeued message.
-        if "x-max-length-bytes" in self.queues[queue]:
-            return False
         # RabbitMQ drops a message that is requeued into a full queue, even if a consumer could take it at once.
         return queue != "dropping" or not self.consumers(queue)
 

@@ -225,6 +225,23 @@ impl PathPartition {
         self.is_purged(seq) || (is_skipped && self.entry(seq).lease().is_none())
     }
 
+    /// Moves the position past a message that stays unsettled. The caller gives it an entry, or packs it.
+    #[inline]
+    pub(crate) fn pass_next(&mut self) {
+        if let Some(sizes) = &self.backlog_sizes {
+            self.entries.uncounted.insert(self.position, sizes.first_uncounted(), true);
+        }
+        self.advance_to(self.position.next());
+    }
+
+    /// Moves the position past a delayed message.
+    pub(crate) fn pass_delayed(&mut self) {
+        let seq = self.position;
+        self.pass_next();
+        self.entries.uncounted.set_ready(seq, false);
+        self.delayed += 1;
+    }
+
     /// Advances the position, and `replay_end` with it if needed.
     pub(crate) fn advance_to(&mut self, position: Seq) {
         assert!(position >= self.position, "P10: position {} goes back to {position}", self.position);
@@ -338,6 +355,7 @@ impl PathPartition {
                 seq.next()
             } else if due.is_some_and(|due| self.is_delayed(due, seq)) {
                 self.delayed -= 1;
+                self.entries.uncounted.remove(seq);
                 seq.next()
             } else {
                 seq
@@ -396,7 +414,7 @@ impl PathPartition {
             if self.is_delayed(due, seq) {
                 self.delayed -= 1;
                 mutant!(DepthKeptOnDrop, self.delayed += 1);
-                self.forget_latest(seq);
+                self.forget_settled(seq);
                 self.drop_run(seq, seq.next(), reason, steps);
             }
             self.due_start = seq.next();

@@ -150,7 +150,7 @@ impl PathPartition {
                 return;
             }
             let Some(fact) = facts.fact(seq) else { return };
-            self.advance_to(seq.next());
+            self.pass_next();
             self.enqueue(seq, Entry::new(fact, TopicTime::ZERO), rules);
         }
     }

@@ -5,6 +5,7 @@
 //! [`PathPartition::clear_front`] or [`PathPartition::evict`], each of which is one step.
 
 pub(crate) mod sizes;
+pub(crate) mod uncounted;
 
 use mortarmq_types::{Mutant, Seq};
 
@@ -93,14 +94,13 @@ impl PathPartition {
         if let Some(due) = self.first_due(index, now) {
             self.advance_due(due, rules, now, outcome);
         } else if self.is_next_delayed(index) {
-            self.advance_to(self.position.next());
-            self.delayed += 1;
+            self.pass_delayed();
         } else if !self.skip_at_position()
             && let seq = self.position
             && let Some(fact) = index.fact(seq)
             && let Some(entry) = self.pass_deferred(self.next_entry(fact), index, now)
         {
-            self.advance_to(seq.next());
+            self.pass_next();
             self.enqueue(seq, entry, rules);
         }
     }

@@ -6,6 +6,7 @@
 use imbl::Vector;
 use mortarmq_types::Seq;
 
+use super::uncounted::Uncounted;
 use crate::counters::end_of;
 use crate::entry::Entry;
 use crate::path_partition::PathPartition;
@@ -18,8 +19,8 @@ pub(crate) struct BacklogSizes {
     /// Each size, plus [`NOT_READY`] if the message is delayed or settled.
     slots: Vector<u32>,
     ready_bytes: u64,
-    /// The most bytes by which a message has exceeded its slot.
-    pub(crate) uncounted_max: u32,
+    /// The further bytes of the newest messages, which do not count. It begins with the first message that has any.
+    pub(crate) uncounted: Vector<u32>,
 }
 
 /// The sizes that a group has recorded from its position on.
@@ -39,19 +40,28 @@ impl BacklogSizes {
         self.ready_bytes += ready_bytes(slot);
     }
 
+    /// The uncounted bytes of the message at the position.
+    pub(crate) fn first_uncounted(&self) -> u32 {
+        let is_known = self.unknown == 0 && self.uncounted.len() == self.slots.len();
+        self.uncounted.front().copied().filter(|_| is_known).unwrap_or(0)
+    }
+
     /// Removes the messages that the position passes. It is out of line, because every lease passes the call.
     #[cold]
     pub(crate) fn pop(&mut self, count: u64) {
         let known = count.saturating_sub(self.unknown);
         self.unknown = self.unknown.saturating_sub(count);
         if known >= self.slots.len() as u64 {
-            self.slots.clear();
-            self.ready_bytes = 0;
-            return;
+            *self = Self { unknown: self.unknown, ..Self::default() };
+        } else {
+            (0..known).for_each(|_| self.pop_slot());
         }
+    }
 
-        for _ in 0..known {
-            self.ready_bytes -= self.slots.pop_front().map_or(0, ready_bytes);
+    fn pop_slot(&mut self) {
+        self.ready_bytes -= self.slots.pop_front().map_or(0, ready_bytes);
+        if self.uncounted.len() > self.slots.len() {
+            self.uncounted.pop_front();
         }
     }
 }
@@ -60,31 +70,24 @@ impl PathPartition {
     /// Records the size of the partition's newest message, and how many further bytes it has that do not count. The caller does
     /// this for every message from the group's start or from [`Self::copy_sizes`] on, or for none.
     pub fn add_size(&mut self, size_bytes: u32, uncounted_bytes: u32, is_delayed: bool) {
-        let has_passed = self.all_passed() + self.delayed > 0;
         let sizes = self.backlog_sizes.get_or_insert_default();
-        let earlier_max = if has_passed || !sizes.slots.is_empty() { sizes.uncounted_max } else { 0 };
-
         sizes.push(slot(size_bytes, !is_delayed));
-        sizes.uncounted_max = earlier_max.max(uncounted_bytes);
+        if uncounted_bytes > 0 || !sizes.uncounted.is_empty() {
+            sizes.uncounted.push_back(uncounted_bytes);
+        }
     }
 
-    /// The part of a returning message's whole size that [`Self::ready_bytes`] would count, if [sizes are recorded](Self::add_size).
-    #[must_use]
-    pub fn counted_bytes(&self, size_bytes: u32) -> Option<u32> {
-        Some(size_bytes.saturating_sub(self.backlog_sizes.as_ref()?.uncounted_max))
-    }
-
-    /// Notes that at least this many bytes of a returning message do not count.
-    pub fn discount(&mut self, uncounted_bytes: u32) {
-        if let Some(sizes) = &mut self.backlog_sizes {
-            sizes.uncounted_max = sizes.uncounted_max.max(uncounted_bytes);
+    /// Records how many bytes of a message that was just redriven do not count, if [sizes are recorded](Self::add_size).
+    pub fn discount(&mut self, seq: Seq, uncounted_bytes: u32) {
+        if self.backlog_sizes.is_some() {
+            self.entries.uncounted.insert(seq, uncounted_bytes, self.is_ready_offer(seq));
         }
     }
 
     /// Forgets the oldest size if more than `most` are recorded.
     pub fn limit_sizes(&mut self, most: u64) {
         if let Some(sizes) = self.backlog_sizes.as_mut().filter(|sizes| sizes.slots.len() as u64 > most) {
-            sizes.ready_bytes -= sizes.slots.pop_front().map_or(0, ready_bytes);
+            sizes.pop_slot();
             sizes.unknown += 1;
         }
     }
@@ -105,6 +108,7 @@ impl PathPartition {
     /// Undoes all calls of [`Self::add_size`].
     pub fn forget_sizes(&mut self) {
         self.backlog_sizes = None;
+        self.entries.uncounted = Uncounted::default();
     }
 
     /// The sequence after the last one that [`Self::add_size`] has recorded, if any.
@@ -119,11 +123,29 @@ impl PathPartition {
     #[must_use]
     pub fn ready_bytes(&self) -> u64 {
         let offered = self.entries.waiting_bytes() + self.packed.bytes();
-        let Some(sizes) = &self.backlog_sizes else { return offered };
+        let backlog = self.backlog_sizes.as_ref().map_or(0, |sizes| sizes.ready_bytes);
+        offered.saturating_sub(self.entries.uncounted.ready_bytes()) + backlog
+    }
 
-        // An entry has only its whole size. Taking off too much errs toward keeping messages.
-        let uncounted = (self.ready_messages() + self.blocked_by_key()) * u64::from(sizes.uncounted_max);
-        offered.saturating_sub(uncounted) + sizes.ready_bytes
+    /// Installs the uncounted bytes of the passed messages. Returns a message that cannot have any.
+    pub(crate) fn restore_uncounted(&mut self, all: impl IntoIterator<Item = (Seq, u32)>) -> Result<(), Seq> {
+        self.entries.uncounted = self.uncounted_of(all)?;
+        Ok(())
+    }
+
+    fn uncounted_of(&self, all: impl IntoIterator<Item = (Seq, u32)>) -> Result<Uncounted, Seq> {
+        let (mut uncounted, mut delayed) = (Uncounted::default(), 0..self.delayed);
+        for (seq, bytes) in all {
+            if !self.is_passed(seq) && (!self.has_skipped(seq) || delayed.next().is_none()) {
+                return Err(seq);
+            }
+            uncounted.insert(seq, bytes, self.is_ready_offer(seq));
+        }
+        Ok(uncounted)
+    }
+
+    fn is_ready_offer(&self, seq: Seq) -> bool {
+        self.entries.get(seq).map_or_else(|| self.packed.contains(seq), Entry::is_waiting)
     }
 
     /// Records whether a message is ready, if it is in the backlog.
@@ -149,14 +171,21 @@ impl PathPartition {
         assert_eq!(self.entries.waiting_bytes() + self.packed.bytes(), waiting + packed, "invariant 18: offered bytes");
         assert_eq!(recorded, backlog, "invariant 18: bytes of the backlog");
         assert!(self.sizes_end().is_none_or(|end| end == end_of(last_seq)), "invariant 18: sizes up to {last_seq}");
+
+        let uncounted = &self.entries.uncounted;
+        assert_eq!(self.uncounted_of(uncounted.iter()).as_ref(), Ok(uncounted), "invariant 18: uncounted bytes");
     }
 }
 
-const fn slot(size_bytes: u32, is_ready: bool) -> u32 {
+pub(super) const fn slot(size_bytes: u32, is_ready: bool) -> u32 {
     if is_ready { size_bytes & !NOT_READY } else { size_bytes | NOT_READY }
 }
 
-const fn ready_bytes(slot: u32) -> u64 {
+pub(super) const fn slot_bytes(slot: u32) -> u32 {
+    slot & !NOT_READY
+}
+
+pub(super) const fn ready_bytes(slot: u32) -> u64 {
     if slot & NOT_READY == 0 { slot as u64 } else { 0 }
 }
 

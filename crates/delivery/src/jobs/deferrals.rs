@@ -165,7 +165,7 @@ impl PathPartition {
         let Some(due) = self.delayed_until(seq, index.due_of(seq), now) else { return Some(entry) };
 
         let key = entry.key_hash;
-        self.advance_to(seq.next());
+        self.pass_next();
         self.entries.insert(seq, entry);
         if self.joins_late(seq) {
             self.defer_outside_key(seq, due);

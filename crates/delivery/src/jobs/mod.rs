@@ -142,7 +142,7 @@ impl PathPartition {
     /// Removes an unsettled message that is not leased. Returns its last delivery, or 0. The caller counts it.
     pub(crate) fn remove_job(&mut self, seq: Seq, index: &dyn MessageIndex) -> DeliveryId {
         if self.withdraw(seq, index) {
-            self.forget_latest(seq);
+            self.forget_settled(seq);
             return DeliveryId::ZERO;
         }
         self.remove_single(seq)

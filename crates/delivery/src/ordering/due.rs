@@ -68,10 +68,11 @@ impl PathPartition {
             return self.expire(at.seq, &Entry::new(fact, at.due), outcome);
         }
 
+        self.entries.uncounted.set_ready(at.seq, true);
         self.enqueue(at.seq, Entry::new(fact, at.due), rules);
     }
 
-    fn has_skipped(&self, delayed: Seq) -> bool {
+    pub(crate) fn has_skipped(&self, delayed: Seq) -> bool {
         (self.due_start..self.position).contains(&delayed)
     }
 }

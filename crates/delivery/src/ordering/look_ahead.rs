@@ -56,7 +56,7 @@ impl PathPartition {
             call.steps_left -= 1;
 
             if let Some(entry) = entry {
-                self.advance_to(seq.next());
+                self.pass_next();
                 self.enqueue(seq, entry, call.rules);
             }
             self.scan_next(index, outcome);

@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use mortarmq_shard::command::DeadLetter;
 use mortarmq_shard::dead_letter::{DEAD_LETTER_HEADERS, ERROR_MAX_BYTES, Header};
 use mortarmq_shard::ledger::longest_start;
+use mortarmq_shard::metadata::split_properties;
 use mortarmq_shard::record::{NewRecord, Record, key_hash, open_record, write_record};
 use mortarmq_shard::{Envelope, Forwarded};
 use mortarmq_types::{DeliveryId, KeyHash, PathId, ProducerId, ProducerSeq, Seq};
@@ -34,6 +35,9 @@ pub(crate) fn parse_dead_letter(seq: Seq, record: &Bytes) -> Result<ParsedDeadLe
     let text = |index: usize| String::from_utf8_lossy(added[index].1).into_owned();
     let number = |index: usize| text(index).parse::<u64>().map_err(|_| format!("{:?} is not a number", text(index)));
     let added_bytes: usize = added.iter().map(|(name, value)| name.len() + value.len()).sum();
+    let narrow = |bytes: usize| u32::try_from(bytes).map_err(|error| error.to_string());
+    let size_bytes = body.payload_len() - added_bytes;
+    let (_, value) = split_properties(body.value(), headers.iter().copied());
     let delivery = DeliveryId::new(number(DELIVERY)?);
     let dead_letter = DeadLetter {
         seq,
@@ -41,7 +45,8 @@ pub(crate) fn parse_dead_letter(seq: Seq, record: &Bytes) -> Result<ParsedDeadLe
         origin: Seq::new(number(SEQUENCE)?),
         delivery,
         key_hash: key_hash(body.key()),
-        size_bytes: u32::try_from(body.payload_len() - added_bytes).map_err(|error| error.to_string())?,
+        size_bytes: narrow(size_bytes)?,
+        metadata_bytes: narrow(size_bytes - value.len())?,
     };
     Ok(ParsedDeadLetter { reason: text(REASON), dead_letter: (delivery != DeliveryId::ZERO).then_some(dead_letter) })
 }

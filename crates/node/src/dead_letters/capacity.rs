@@ -68,8 +68,7 @@ impl Run {
         let path = self.next_group(state).filter(|path| self.may_wait && state.is_length_limited(path))?;
         let next = self.found.front()?;
         let own = &path.partitions[next.partition.index()];
-        let bytes_of =
-            |found: &Found| Some(state.returning_bytes(path, found.partition, found.dead_letter?.size_bytes));
+        let bytes_of = |found: &Found| Some(state.returning_bytes(path, &found.dead_letter?));
         let fits = state.topics[&self.topic].can_hold(bytes_of(next)?);
         if !fits || own.is_moving() || !own.has_room(&path.settings.rules()) {
             return None;

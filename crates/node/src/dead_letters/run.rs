@@ -146,8 +146,11 @@ impl Run {
         let topic = self.dead_letters;
         let command = match self.operation.action {
             DeadLetterAction::Redrive => {
-                let dead_letters = taken.filter_map(|found| found.dead_letter).collect();
-                Command::Redrive(Redrive { topic, partition, letters: dead_letters })
+                let mut letters: Vec<_> = taken.filter_map(|found| found.dead_letter).collect();
+                if state.defaults().apply_version < 4 {
+                    letters.iter_mut().for_each(|letter| letter.metadata_bytes = 0);
+                }
+                Command::Redrive(Redrive { topic, partition, letters })
             }
             DeadLetterAction::Purge => {
                 let seqs = taken.map(|found| found.seq).collect();

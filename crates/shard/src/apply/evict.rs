@@ -215,7 +215,6 @@ impl<'a> Walk<'a> {
             let bytes_before = state.paths[&self.id].partitions[number].ready_bytes();
             self.remove(state, number, seq, DropReason::Overflow);
 
-            // Where headers do not count, the bytes of offered messages are an estimate, which a removal can raise.
             let freed = bytes_before.saturating_sub(state.paths[&self.id].partitions[number].ready_bytes());
             excess.messages = excess.messages.saturating_sub(1);
             excess.bytes = excess.bytes.saturating_sub(freed);

@@ -117,7 +117,7 @@ fn code_of(state: &State, book: &DeadLetterPartition, letter: &DeadLetter) -> De
     match path.partitions[number].check_redrive(&redriven(state, letter), &path.settings.rules(), &facts) {
         // The dead letter already backs a redriven message, so its envelope must have changed.
         Ok(()) if found.is_pinned(letter.seq) => DeadLetterCode::Unreadable,
-        Ok(()) if !has_room(state, path, book.partition, letter.size_bytes) => DeadLetterCode::Full,
+        Ok(()) if !has_room(state, path, letter) => DeadLetterCode::Full,
         Ok(()) => DeadLetterCode::Done,
         // The message cannot have failed in that group, so the envelope is corrupt.
         Err(Refused::Unknown) => DeadLetterCode::Unreadable,
@@ -126,25 +126,25 @@ fn code_of(state: &State, book: &DeadLetterPartition, letter: &DeadLetter) -> De
 }
 
 /// Whether the length limits let a group take a message. From apply version 4 on, a redrive never causes an eviction.
-fn has_room(state: &State, path: &Path, partition: Partition, size_bytes: u32) -> bool {
+fn has_room(state: &State, path: &Path, letter: &DeadLetter) -> bool {
     if state.defaults().apply_version < 4 {
-        return path.group != QUEUE_GROUP || state.check_ready_room(path.topic, Volume::one(size_bytes)).is_ok();
+        return path.group != QUEUE_GROUP || state.check_ready_room(path.topic, Volume::one(letter.size_bytes)).is_ok();
     }
-    state.check_free_room(path, state.returning_bytes(path, partition, size_bytes)).is_ok()
+    state.check_free_room(path, state.returning_bytes(path, letter)).is_ok()
 }
 
 fn bring_back(state: &mut State, book: &DeadLetterPartition, letter: &DeadLetter, effects: &mut Vec<Effect>) {
     let redriven = redriven(state, letter);
     let number = book.partition.index();
     let last = take_out(state, book, letter.seq, DropReason::Redriven).expect("checked by the caller");
-    let counted_bytes = state.returning_bytes(&state.paths[&letter.path], book.partition, letter.size_bytes);
+    let counted_bytes = state.returning_bytes(&state.paths[&letter.path], letter);
     let facts = state.topics[&book.source].partitions[number].facts();
     let path = state.paths.get_mut(&letter.path).expect("checked by the caller");
     let group = path.group.clone();
     let rules = path.settings.rules();
     let partition = path.partitions.make(number);
     partition.redrive(&redriven, &rules, &facts).expect("checked by the caller");
-    partition.discount(letter.size_bytes - counted_bytes);
+    partition.discount(letter.origin, letter.size_bytes - counted_bytes);
     let topic = topic_of(&mut state.topics, book.topic).expect("the dead-letter topic was looked up by the caller");
     let name = topic.name.clone();
     let pins = &mut topic.partition_mut(number).expect("the partition was checked by the caller").pins;

@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::batch::{close_command, open_command};
 use super::field::{Encoding, Field, fields};
-use super::{Command, Kind, ResumeMember};
+use super::{Command, ITEMS_MAX, Kind, Redrive, ResumeMember};
 use crate::defaults::{Defaults, DefaultsPatch};
 use crate::nodes::NodeTable;
 use crate::settings::{LEASE_MAX_MS, Setting, SettingsPatch, TopicSettings, UNSET};
@@ -47,6 +47,14 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
             index.write(out);
         });
     }
+    if let Command::Redrive(redrive) = command
+        && redrive.letters.iter().any(|letter| letter.metadata_bytes > 0)
+    {
+        return framed(out, Kind::SizedRedrive, |out| {
+            redrive.write(out);
+            redrive.letters.iter().take(ITEMS_MAX).for_each(|letter| letter.metadata_bytes.write(out));
+        });
+    }
 
     framed(out, command.kind(), |out| command.write_fields(out));
 }
@@ -58,6 +66,12 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
     let command = if kind == Kind::AutomaticResume as u8 {
         let (resume, index) = fields.read("resume")?;
         Command::ResumeMember(ResumeMember { subscribed_at: Some(index), ..resume })
+    } else if kind == Kind::SizedRedrive as u8 {
+        let mut redrive: Redrive = fields.read("redrive")?;
+        for letter in &mut redrive.letters {
+            letter.metadata_bytes = fields.u32()?;
+        }
+        Command::Redrive(redrive)
     } else {
         Command::read_fields(kind, &mut fields)?
     };

@@ -2,7 +2,7 @@
 //!
 //! Apply never reads a record, so a redrive command carries the envelope fields of its dead letters.
 
-use super::field::{Truncated, fields};
+use super::field::{Omitted, Truncated, fields};
 use super::{ITEMS_MAX, STEPS_MAX};
 use mortarmq_types::{DeliveryId, KeyHash, Partition, PathId, Seq, TopicIncarnation};
 
@@ -31,6 +31,8 @@ pub struct DeadLetter {
     pub key_hash: KeyHash,
     /// The size of its key, headers and value in bytes, excluding the envelope.
     pub size_bytes: u32,
+    /// The part of that size that is not its body. It must be 0 before apply version 4.
+    pub metadata_bytes: u32,
 }
 
 /// Drops individual dead letters.
@@ -44,7 +46,7 @@ pub struct DropDead {
 }
 
 fields!(Redrive { topic, partition, letters as Truncated });
-fields!(DeadLetter { seq, path, origin, delivery, key_hash, size_bytes });
+fields!(DeadLetter { seq, path, origin, delivery, key_hash, size_bytes, metadata_bytes as Omitted });
 fields!(DropDead { topic, partition, seqs as Truncated });
 
 const _: () = assert!(ITEMS_MAX == STEPS_MAX as usize, "the limit of a list bounds the steps of these commands");

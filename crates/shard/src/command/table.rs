@@ -24,6 +24,8 @@ macro_rules! commands {
             $($variant = $kind,)+
             /// A `ResumeMember` that is followed by its `subscribed_at`.
             AutomaticResume = 50,
+            /// A `Redrive` that is followed by the `metadata_bytes` of each dead letter.
+            SizedRedrive = 68,
         }
 
         impl Command {

@@ -8,7 +8,7 @@ use mortarmq_types::{Partition, Seq, TopicIncarnation, TopicTime};
 
 use super::paths::Paths;
 use super::{PartitionState, Path, State, Topic};
-use crate::command::{RecordSizes, Room};
+use crate::command::{DeadLetter, RecordSizes, Room};
 use crate::outcome::Refusal;
 use crate::queue::QUEUE_GROUP;
 use crate::schedule::all_until;
@@ -297,17 +297,12 @@ impl State {
         if topic.limits_ready() { topic.check_ready_room(self.queues(id), added) } else { Ok(()) }
     }
 
-    /// The bytes that a redriven message takes of its group's limit. A redrive knows only the whole size. Where only values count,
-    /// one that seems too large may not be, so it enters at least the empty queue.
+    /// The bytes that a redriven message takes of its group's limit.
     #[must_use]
-    pub fn returning_bytes(&self, path: &Path, partition: Partition, size_bytes: u32) -> u32 {
-        let topic = &self.topics[&path.topic];
-        let limit = u32::try_from(topic.settings.get(Setting::MaxReadyBytes)).unwrap_or(u32::MAX);
-
-        let counted = path.partitions[partition.index()].counted_bytes(size_bytes);
-        counted
-            .filter(|_| topic.counts_values(self.defaults().apply_version))
-            .map_or(size_bytes, |bytes| bytes.min(limit))
+    pub fn returning_bytes(&self, path: &Path, letter: &DeadLetter) -> u32 {
+        let value_bytes = letter.size_bytes.saturating_sub(letter.metadata_bytes);
+        let sizes = RecordSizes { payload_bytes: letter.size_bytes, value_bytes };
+        self.topics[&path.topic].counted_bytes(sizes, self.defaults().apply_version)
     }
 
     /// Checks that a group can take a message without evicting another.

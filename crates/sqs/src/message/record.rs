@@ -10,8 +10,9 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use mortarmq_service::contents::{ATTRIBUTE_BYTES_HEADER, RESERVED_PREFIX, split_value};
+use mortarmq_service::contents::RESERVED_PREFIX;
 use mortarmq_service::{Contents, Message};
+use mortarmq_shard::metadata::{ATTRIBUTE_BYTES_HEADER, split_value};
 use mortarmq_shard::{Forwarded, MOVED_AT_HEADER};
 
 use super::as_id;

@@ -21,6 +21,7 @@ fn letter(seq: u64, origin: u64, delivery: DeliveryId) -> DeadLetter {
         delivery,
         key_hash: KeyHash::NONE,
         size_bytes: 10,
+        metadata_bytes: 0,
     }
 }
 

@@ -442,7 +442,7 @@ fn p4_a_redriven_message_outlasts_retention_and_its_dead_letter_holds_back_the_f
     let lease = bench.lease(1)[0];
     bench.settle(1, lease.delivery_id, SettleKind::DeadLetter { error: String::new() });
     let (path, origin, delivery, key_hash) = (PATH, Seq::new(1), lease.delivery_id, KeyHash::NONE);
-    let letter = DeadLetter { seq: Seq::new(1), path, origin, delivery, key_hash, size_bytes: 10 };
+    let letter = DeadLetter { seq: Seq::new(1), path, origin, delivery, key_hash, size_bytes: 10, metadata_bytes: 0 };
     bench.run(&[Command::Redrive(Redrive { topic: DEAD, partition: Partition::ZERO, letters: vec![letter] })]);
     bench.time_ms = WEEK_MS;
     let dead = Command::Trim(Trim { topic: DEAD, partition: Partition::ZERO, below: Seq::MAX });

@@ -111,6 +111,7 @@ fn letters() -> Vec<Command> {
                 delivery: DeliveryId::new(11),
                 key_hash: KeyHash::new(5),
                 size_bytes: 7,
+                metadata_bytes: 0,
             }],
         }),
         Command::DropDead(DropDead {

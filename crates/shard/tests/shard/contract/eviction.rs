@@ -10,7 +10,7 @@ use mortarmq_delivery::{Death, DropReason, Front, JobState, MessageMeta};
 use mortarmq_shard::command::{CreateTopic, Deliver, Evict, Settle};
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::settings::UNSET;
+use mortarmq_shard::settings::{Preset, UNSET};
 use mortarmq_shard::{
     Applied, BatchBuilder, BatchTime, ChangeJob, ChangeTopic, Command, CreateGroup, DeadLetter, Defaults, Effect,
     Grant, IndexRange, JobAction, Outcome, PublishRunBuilder, RecordSizes, Redrive, Refusal, SeekTarget, Setting,
@@ -41,9 +41,10 @@ struct History {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the environment selects the length of the search")]
 fn p4_limits_hold_in_random_histories() {
     let mut reached = BTreeSet::new();
-    for seed in 0..200 {
+    for seed in 0..if std::env::var_os("MORTARMQ_FULL").is_some() { 1000 } else { 200 } {
         println!("seed {seed}");
         let mut history = History::new(seed);
         for _ in 0..40 {
@@ -68,9 +69,12 @@ fn p4_limits_hold_in_random_histories() {
 
 impl History {
     /// A history with the group `default`. Half of them replay the rules of apply version 3, and a quarter are fair.
+    /// Most of the other half count only values.
     fn new(seed: u64) -> Self {
-        let mut history =
-            Self::without_group(seed, Defaults { apply_version: 3 + (seed % 2) as u32, ..Defaults::BUILD });
+        let defaults = Defaults { apply_version: 3 + (seed % 2) as u32, ..Defaults::BUILD };
+        let preset = (seed % 2 == 1 && seed % 3 != 0).then_some((Setting::Preset, Preset::Amqp as u64));
+
+        let mut history = Self::with_settings(seed, defaults, SettingsPatch::of(Vec::from_iter(preset)));
         history.run(&create_group("default"));
         if seed % 4 == 3 {
             let settings = SettingsPatch::of(vec![(Setting::Fair, 1)]);
@@ -79,9 +83,9 @@ impl History {
         history
     }
 
-    fn without_group(seed: u64, defaults: Defaults) -> Self {
+    /// A history without a group, whose topic has these settings and random limits.
+    fn with_settings(seed: u64, defaults: Defaults, mut settings: SettingsPatch) -> Self {
         let mut rng = Rng::new(seed);
-        let mut settings = SettingsPatch::default();
         settings.add(*rng.pick(&[Setting::Partitions, Setting::MaxPriority]), rng.between(1, 2));
         settings.add(Setting::Overflow, u64::from(!rng.one_in(3)));
         settings.add(Setting::MaxReady, *rng.pick(&[0, 3, 8, 100]));
@@ -122,14 +126,14 @@ impl History {
             run.add_timed(
                 TOPIC,
                 self.any_partition(),
-                RecordSizes { payload_bytes: size, value_bytes: 1 },
+                RecordSizes { payload_bytes: size, value_bytes: value_bytes(size) },
                 &record,
                 times,
             );
 
             let ready = self.ready();
             let is_counted = self.has_passed_due();
-            let is_over = self.is_over(ready.len() + 1, bytes_of(&ready) + u64::from(size));
+            let is_over = self.is_over(ready.len() + 1, bytes_of(&ready) + u64::from(self.counted_bytes(size)));
             let mut batch = BatchBuilder::default();
             batch.add_run(&run.take().unwrap());
 
@@ -270,12 +274,19 @@ impl History {
         }
     }
 
+    /// The ready messages, each with its counted size.
     fn ready(&self) -> Messages {
         let mut ready = self.stored.clone();
         ready.retain(|(partition, seq), _| {
             self.shard.state().job(TOPIC, "default", *partition, *seq, self.now).unwrap().state == JobState::Ready
         });
+        ready.values_mut().for_each(|fact| fact.size_bytes = self.counted_bytes(fact.size_bytes));
         ready
+    }
+
+    /// The part of a message's size that counts toward the byte limit.
+    fn counted_bytes(&self, size_bytes: u32) -> u32 {
+        if self.topic().settings.preset() == Preset::Amqp { value_bytes(size_bytes) } else { size_bytes }
     }
 
     /// Whether no due message waits for an entry. Its bytes count only afterward.
@@ -344,6 +355,7 @@ impl History {
                 delivery: copy.envelope.delivery,
                 key_hash,
                 size_bytes,
+                metadata_bytes: size_bytes - self.counted_bytes(size_bytes),
             };
             self.redrives.push(Redrive { topic: copy.to.topic, partition: copy.to.partition, letters: vec![letter] });
             self.reached.insert("dead letter");
@@ -393,6 +405,11 @@ fn removals(applied: &Applied) -> BTreeMap<(Partition, Seq), LedgerKind> {
         }
     }
     removed
+}
+
+/// Large messages have a small value, so that no estimate of their headers fits all.
+const fn value_bytes(size_bytes: u32) -> u32 {
+    if size_bytes > 30 { 1 } else { size_bytes - size_bytes % 3 }
 }
 
 fn bytes_of(messages: &Messages) -> u64 {

@@ -473,6 +473,7 @@ fn letters(random: &mut Rng, state: &State) -> Command {
         delivery: DeliveryId::new(random.number(state.last_delivery.get().clamp(1, 1000))),
         key_hash: KeyHash::new(random.below(3)),
         size_bytes: random.number_32(100),
+        metadata_bytes: 0,
     };
     Command::Redrive(Redrive { topic, partition, letters: (0..random.below(40)).map(|_| letter(random)).collect() })
 }

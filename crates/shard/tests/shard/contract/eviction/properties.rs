@@ -80,7 +80,7 @@ impl World {
 
     fn new(seed: u64, apply_version: u32) -> Self {
         let defaults = Defaults { apply_version, max_delayed_per_partition: DELAYED_MAX, ..Defaults::BUILD };
-        let mut history = History::without_group(seed, defaults);
+        let mut history = History::with_settings(seed, defaults, SettingsPatch::default());
 
         let ttl_ms = *history.rng.pick(&[0, 600]);
         let settings = SettingsPatch::of(vec![(Setting::TtlMs, ttl_ms), (Setting::RetentionBytes, 0)]);

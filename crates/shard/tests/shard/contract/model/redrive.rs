@@ -150,6 +150,7 @@ impl Model {
             delivery: origin.delivery.into(),
             key_hash,
             size_bytes: origin.size,
+            metadata_bytes: 0,
         })
     }
 }
