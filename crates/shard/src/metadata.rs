@@ -8,6 +8,13 @@ pub fn split_properties<'a>(value: &'a [u8], headers: impl Iterator<Item = Heade
     split_value(value, length.map(|(_, length)| length))
 }
 
+/// A value without the metadata of any protocol.
+pub fn body_of<'a>(value: &'a [u8], headers: impl Iterator<Item = Header<'a>>) -> &'a [u8] {
+    let names = [PROPERTY_BYTES_HEADER, ATTRIBUTE_BYTES_HEADER].map(str::as_bytes);
+    let length = headers.filter(|(name, _)| names.contains(name)).last();
+    split_value(value, length.map(|(_, length)| length)).1
+}
+
 /// Splits a value into metadata and body, given the header with the metadata's length. Without a valid one, all of it is the body.
 #[must_use]
 pub fn split_value<'a>(value: &'a [u8], length: Option<&[u8]>) -> (&'a [u8], &'a [u8]) {

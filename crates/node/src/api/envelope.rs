@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use mortarmq_shard::command::DeadLetter;
 use mortarmq_shard::dead_letter::{DEAD_LETTER_HEADERS, ERROR_MAX_BYTES, Header};
 use mortarmq_shard::ledger::longest_start;
-use mortarmq_shard::metadata::split_properties;
+use mortarmq_shard::metadata::body_of;
 use mortarmq_shard::record::{NewRecord, Record, key_hash, open_record, write_record};
 use mortarmq_shard::{Envelope, Forwarded};
 use mortarmq_types::{DeliveryId, KeyHash, PathId, ProducerId, ProducerSeq, Seq};
@@ -37,7 +37,7 @@ pub(crate) fn parse_dead_letter(seq: Seq, record: &Bytes) -> Result<ParsedDeadLe
     let added_bytes: usize = added.iter().map(|(name, value)| name.len() + value.len()).sum();
     let narrow = |bytes: usize| u32::try_from(bytes).map_err(|error| error.to_string());
     let size_bytes = body.payload_len() - added_bytes;
-    let (_, value) = split_properties(body.value(), headers.iter().copied());
+    let value = body_of(body.value(), headers.iter().copied());
     let delivery = DeliveryId::new(number(DELIVERY)?);
     let dead_letter = DeadLetter {
         seq,

@@ -5,7 +5,7 @@ use mortarmq_shard::command::{Hop, NewRoute, RecordSizes, Route};
 use mortarmq_shard::dead_letter::Header;
 use mortarmq_shard::deaths::{BCC_HEADER, CC_HEADER, DEATHS_HEADER, DeathEntry, DeathReason, Deaths, PRIORITY_HEADER};
 use mortarmq_shard::exchange::{EXCHANGE_HEADER, ROUTING_KEY_HEADER};
-use mortarmq_shard::metadata::split_properties;
+use mortarmq_shard::metadata::body_of;
 use mortarmq_shard::names::{prefix_of, qualified, unqualified};
 use mortarmq_shard::record::{NewRecord, Record};
 use mortarmq_shard::{Forwarded, State, Topic};
@@ -62,7 +62,7 @@ pub(super) fn build(
 
 fn route(exchange: &str, keys: &[String], priority: u8, body: &[u8]) -> Option<Route> {
     let (parsed, _) = RecordBody::parse(body, true).ok()?;
-    let (_, value) = split_properties(parsed.value(), parsed.headers()?);
+    let value = body_of(parsed.value(), parsed.headers()?);
     let sizes = RecordSizes {
         payload_bytes: u32::try_from(parsed.payload_len()).ok()?,
         value_bytes: u32::try_from(value.len()).ok()?,

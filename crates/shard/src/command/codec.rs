@@ -48,7 +48,7 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
         });
     }
     if let Command::Redrive(redrive) = command
-        && redrive.letters.iter().any(|letter| letter.metadata_bytes > 0)
+        && redrive.is_sized()
     {
         return framed(out, Kind::SizedRedrive, |out| {
             redrive.write(out);

@@ -45,6 +45,13 @@ pub struct DropDead {
     pub seqs: Vec<Seq>,
 }
 
+impl Redrive {
+    /// Whether it needs the encoding of apply version 4.
+    pub(super) fn is_sized(&self) -> bool {
+        self.letters.iter().any(|letter| letter.metadata_bytes > 0)
+    }
+}
+
 fields!(Redrive { topic, partition, letters as Truncated });
 fields!(DeadLetter { seq, path, origin, delivery, key_hash, size_bytes, metadata_bytes as Omitted });
 fields!(DropDead { topic, partition, seqs as Truncated });

@@ -40,6 +40,7 @@ impl Command {
     fn has_fields_of_version_4(&self) -> bool {
         match self {
             Self::Route(route) => route.is_partial,
+            Self::Redrive(redrive) => redrive.is_sized(),
             Self::Family(command) => {
                 matches!(**command, FamilyCommand::Move(_, MoveStep::Import(Import { state: Some(_), .. })))
             }

@@ -415,6 +415,20 @@ fn automatic_resume_keeps_its_encoding() {
 }
 
 #[test]
+fn sized_redrive_keeps_its_encoding() {
+    let Command::Redrive(mut redrive) = letters().remove(0) else { panic!("the first one is a redrive") };
+    redrive.letters[0].metadata_bytes = 6;
+    let commands = [Command::Redrive(redrive)];
+    let bytes = batch_of(&commands);
+
+    let golden = "44 0000000000000002 0003 0001 0000000000000004 0000000000000002 0000000000000029 000000000000000b \
+                  0000000000000005 00000007 00000006";
+    assert!(format!("{bytes:x}").ends_with(&golden.replace(' ', "")), "{bytes:x}");
+    assert_eq!(read_all(bytes), Ok(commands.to_vec()));
+    assert_eq!(commands[0].apply_version(), 4);
+}
+
+#[test]
 fn pause_keeps_its_encoding() {
     let golden: &[u8] = b"\x2c\0\0\0\0\0\0\0\x07\0\x01g\x01";
     let command =
