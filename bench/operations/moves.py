@@ -29,12 +29,16 @@ def post(connection: HTTPConnection, route: str, body: bytes, key: str | None = 
     """Repeats a request until it is accepted."""
     headers = {"Content-Type": "application/json"} | ({"Idempotency-Key": key} if key else {})
     while True:
-        connection.request("POST", f"/v1/topics/{route}", body, headers)
-        response = connection.getresponse()
-        text = response.read()
-        if response.status < 300:
-            return
-        assert response.status in (429, 500, 503), text
+        try:
+            connection.request("POST", f"/v1/topics/{route}", body, headers)
+            response = connection.getresponse()
+            text = response.read()
+        except ConnectionError:
+            connection.close()
+        else:
+            if response.status < 300:
+                return
+            assert response.status in (429, 500, 503), text
         time.sleep(0.005)
 
 
@@ -115,17 +119,18 @@ def measure(node: Node, pool: ProcessPoolExecutor, rate: float, name: str, actio
 
 
 @contextmanager
-def two_shards(nodes: int) -> Iterator[Node]:
-    """The leader of a cluster that has `large` and `source` in shard 0, and `target` in shard 1."""
+def two_shards(nodes: int, **config: Any) -> Iterator[list[Node]]:
+    """A cluster that has `large` and `source` in shard 0, and `target` in shard 1. Its leader comes first."""
     with TemporaryDirectory() as folder:
-        members = Cluster(Path(folder)).nodes if nodes == 3 else [Node(Path(folder))]
+        members = Cluster(Path(folder), **config).nodes if nodes == 3 else [Node(Path(folder), **config)]
         with running(*members):
-            node = until(lambda: next((it for it in members if it.is_ready("?role=leader")), None))
+            members.sort(key=lambda it: not it.is_ready("?role=leader"))
+            node = members[0]
             for name in ("large", "source"):
                 node.http("POST", "/v1/topics", {"name": name, "preset": "standard"})
             until(lambda: node.cli("shards", "add").returncode == 0)
             assert node.http("POST", "/v1/topics", {"name": "target"}).json()["shard"] == 1
-            yield node
+            yield members
 
 
 def main() -> None:
@@ -135,7 +140,7 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, choices=(1, 3), default=1)
     arguments = parser.parse_args()
 
-    with two_shards(arguments.nodes) as node, ProcessPoolExecutor(PRODUCERS + len(PROBED)) as pool:
+    with two_shards(arguments.nodes) as (node, *_), ProcessPoolExecutor(PRODUCERS + len(PROBED)) as pool:
         rate = states[arguments.state](node, pool)
 
         def move() -> None:
