@@ -18,7 +18,7 @@ pub(crate) enum Command {
     /// List the shards
     ///
     /// Columns: id, leader_id, replicas, joining, leaving, open, topics, bytes, quorum_state (0 healthy, 1 if a replica lags or is missing,
-    /// 2 read-only), down (replicas that do not work), missing_replicas. The last two need a leader. Running moves and an unfinished plan
+    /// 2 read-only), down (replicas that do not work), missing_replicas (unknown without a leader). Running moves and an unfinished plan
     /// are noted on stderr.
     #[command(after_help = "Examples:\n  mortarmq shards list")]
     List(ListArgs),
@@ -267,7 +267,7 @@ fn print(view: &ShardsView, rows: RowArgs) -> Result<(), Failure> {
             Cell::number(shard.bytes),
             Cell::Number(shard.quorum_state.into()),
             ids(&shard.down),
-            Cell::Number(shard.missing_replicas.into()),
+            Cell::number(shard.leader_id.map(|_| u64::from(shard.missing_replicas))),
         ])?;
     }
     rows.finish()

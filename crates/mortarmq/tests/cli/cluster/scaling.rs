@@ -157,6 +157,10 @@ fn missing_replicas_and_a_leaderless_shard_are_named() {
     assert!(list.stderr.contains("shard 1 has no leader") && list.stderr.contains("--partial"), "{list:?}");
     let list = machines.nodes[0].run(&["topics", "list", "--partial"]);
     assert!(list.stdout.starts_with("old\t") && list.stderr.contains("lacks the topics of shard 1"), "{list:?}");
+    assert!(
+        machines.nodes[0].run(&["shards", "list"]).stdout.ends_with("\t-\n"),
+        "only a leader can count its replicas"
+    );
     let deletion = machines.nodes[0].run(&["topics", "delete", "new", "--yes"]);
     assert!(deletion.stderr.contains("shard 1 has no leader"), "{deletion:?}");
     assert_refused(&machines.nodes[0].run(&["members", "remove", "3", "--yes"]), "shard 1 has lost its majority");
