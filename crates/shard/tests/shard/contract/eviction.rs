@@ -72,7 +72,7 @@ impl History {
     /// Most of the other half count only values.
     fn new(seed: u64) -> Self {
         let defaults = Defaults { apply_version: 3 + (seed % 2) as u32, ..Defaults::BUILD };
-        let preset = (seed % 2 == 1 && seed % 3 != 0).then_some((Setting::Preset, Preset::Amqp as u64));
+        let preset = (seed % 2 == 1 && !seed.is_multiple_of(3)).then_some((Setting::Preset, Preset::Amqp as u64));
 
         let mut history = Self::with_settings(seed, defaults, SettingsPatch::of(Vec::from_iter(preset)));
         history.run(&create_group("default"));
