@@ -57,6 +57,7 @@ fn apply_item(
     let mut ended = Vec::with_capacity(ITEMS_MAX.min(item.count as usize));
     let mut extended = Vec::new();
     let mut postponed = Vec::new();
+    let retries_before = partition.scheduled();
     for place in 0..u64::from(item.count) {
         let seq = Seq::new(item.first_seq.get().wrapping_add(place));
         let delivery = DeliveryId::new(item.first_delivery.get().wrapping_add(place));
@@ -74,6 +75,8 @@ fn apply_item(
             Err(SettleError::Unknown) => SettleCode::Unknown,
         });
     }
+    // A waiting message that is hidden becomes a retry, which leaves room to pass over another.
+    let has_hidden = matches!(how, Action::Hide { .. }) && partition.scheduled() > retries_before;
     state.retime(id, item.partition);
     ends::book(state, id, item.partition, &ended, item.kind.text(), effects);
     if !extended.is_empty() {
@@ -84,7 +87,7 @@ fn apply_item(
         let happened = postponed.into_iter().map(|seq| change_job::deferred(LedgerKind::Postponed, seq, &detail));
         record(state, id, item.partition, happened, effects);
     }
-    if matches!(item.kind, SettleKind::Resume | SettleKind::Hide { for_ms: 0 }) {
+    if has_hidden || matches!(item.kind, SettleKind::Resume | SettleKind::Hide { for_ms: 0 }) {
         effects.push(Effect::PathMoved(id));
     }
 }

@@ -226,6 +226,28 @@ fn p7_an_expired_lease_comes_back_with_its_cause_and_the_late_ack_changes_nothin
 }
 
 #[test]
+fn p12_hiding_a_waiting_message_wakes_its_group() {
+    let mut bench = Bench::ready();
+    let defaults = crate::Defaults { apply_version: 2, ..crate::Defaults::BUILD };
+    bench.run(&[Command::SetDefaults(Box::new(defaults))]);
+    bench.publish(1..2, b"", b"value");
+    let lease = bench.deliver(MEMBER, 1)[0].leases[0];
+    bench.settle(1, lease.delivery_id, SettleKind::Release);
+
+    let kind = SettleKind::Hide { for_ms: 1000 };
+    let item = SettleItem {
+        partition: Partition::ZERO,
+        first_seq: lease.seq,
+        first_delivery: lease.delivery_id,
+        count: 1,
+        kind,
+    };
+    let applied = bench.run(&[Command::Settle(Settle { path: PATH, items: vec![item] })]);
+    assert_eq!(applied.outcomes, [Outcome::Settled(vec![SettleCode::Done])]);
+    assert!(applied.effects.contains(&Effect::PathMoved(PATH)), "{:?}", applied.effects);
+}
+
+#[test]
 fn p5_a_gap_ends_no_lease() {
     let mut bench = Bench::ready();
     bench.publish(1..2, b"", b"a");
