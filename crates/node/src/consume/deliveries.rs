@@ -6,7 +6,7 @@ use mortarmq_calls::refusal::back_pressure;
 use mortarmq_calls::{Failure, Unsent};
 use mortarmq_delivery::Leased;
 use mortarmq_shard::command::ITEMS_MAX;
-use mortarmq_shard::{DeliverEffect, Grant, SettleKind};
+use mortarmq_shard::{DeliverEffect, Grant, Refusal, SettleKind};
 use mortarmq_storage::DamagedRange;
 use mortarmq_types::{Epoch, Mutant, Partition, PathId, TopicIncarnation};
 
@@ -19,6 +19,7 @@ use crate::consume::batches::{
 };
 use crate::consume::sends::{Batch, Pending, ReadTurn, Slot, Unread};
 use crate::consume::sessions::SessionKey;
+use crate::consume::takes::take_failure;
 use crate::engine::Engine;
 use crate::read::Held;
 use crate::read::index_ranges::PathPartitionId;
@@ -283,7 +284,11 @@ impl Consumers {
                     }
 
                     if batch.messages.iter().any(|slot| matches!(slot, Slot::UnreadableRepeat)) {
-                        return self.fail_repeat(engine, destination);
+                        let failure = match path {
+                            Some(_) => back_pressure(UNREADABLE_REPEAT),
+                            None => take_failure(&engine.base, batch.topic, &Refusal::UnknownGroup),
+                        };
+                        return self.fail_repeat(engine, destination, failure);
                     }
                     if batch.has_waited && !Mutant::EndedLeaseSent.is_on() {
                         let applied_at = engine.base.clock.monotonic(engine.base.state().time);
@@ -320,14 +325,11 @@ impl Consumers {
     }
 
     /// Fails a repeated receive that lacks a record. Its leases keep running.
-    fn fail_repeat(&mut self, engine: &mut Engine, (address, _): Destination) {
+    fn fail_repeat(&mut self, engine: &mut Engine, (address, _): Destination, failure: Failure) {
         let Address::Call(slot) = address else { unreachable!("only a call repeats a receive") };
         self.sends.drop_connection(address);
         self.forget_sending(slot);
-        engine.fail_call(
-            slot,
-            back_pressure("a message of the repeated receive is unreadable until it is repaired: retry"),
-        );
+        engine.fail_call(slot, failure);
     }
 
     /// Forgets a path that was deleted.
@@ -386,3 +388,5 @@ impl Consumers {
 
 /// The loaded part of a batch that is sent without waiting for the rest: half of a read.
 const PART_BYTES: usize = 512 << 10;
+
+const UNREADABLE_REPEAT: &str = "a message of the repeated receive is unreadable until it is repaired: retry";

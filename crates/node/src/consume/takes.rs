@@ -527,6 +527,6 @@ impl Consumers {
 }
 
 /// The error for a refusal. A missing group is reported as a missing topic if that is the cause.
-fn take_failure(base: &Base, topic: TopicIncarnation, refusal: &Refusal) -> Failure {
+pub(super) fn take_failure(base: &Base, topic: TopicIncarnation, refusal: &Refusal) -> Failure {
     failure(if base.state().topics.contains_key(&topic) { refusal } else { &Refusal::UnknownTopic })
 }
