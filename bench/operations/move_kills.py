@@ -1,4 +1,4 @@
-"""Kills a leader in each phase of a large topic's move, and checks that the topic still knows every idempotency key.
+"""Kills a leader in each phase of a large topic's move, and checks that the topic still knows the keys that filled it.
 
 docs/internals/benchmarking.md describes the method.
 """
@@ -94,7 +94,7 @@ def main() -> None:
         list(pool.map(fill, [address] * PRODUCERS, [f"fill{number}" for number in range(PRODUCERS)]))
         last_seqs = [row["last_seq"] for row in node.http("GET", "/v1/topics/large").json()["partition_stats"]]
         assert sum(last_seqs) == expected, f"{sum(last_seqs):,} messages are stored, not {expected:,}"
-        print(f"every key was repeated, and exactly {expected:,} messages are stored")
+        print(f"the first keys were repeated, and exactly {expected:,} messages are stored")
 
 
 if __name__ == "__main__":
