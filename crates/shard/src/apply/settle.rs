@@ -57,7 +57,7 @@ fn apply_item(
     let mut ended = Vec::with_capacity(ITEMS_MAX.min(item.count as usize));
     let mut extended = Vec::new();
     let mut postponed = Vec::new();
-    let retries_before = partition.scheduled();
+    let limited_before = partition.limited_entries(&rules);
     for place in 0..u64::from(item.count) {
         let seq = Seq::new(item.first_seq.get().wrapping_add(place));
         let delivery = DeliveryId::new(item.first_delivery.get().wrapping_add(place));
@@ -75,8 +75,8 @@ fn apply_item(
             Err(SettleError::Unknown) => SettleCode::Unknown,
         });
     }
-    // A waiting message that is hidden becomes a retry, which leaves room to pass over another.
-    let has_hidden = matches!(how, Action::Hide { .. }) && partition.scheduled() > retries_before;
+    // Room to pass over another message can come free although no delivery has ended.
+    let has_made_room = ended.is_empty() && partition.limited_entries(&rules) < limited_before;
     state.retime(id, item.partition);
     ends::book(state, id, item.partition, &ended, item.kind.text(), effects);
     if !extended.is_empty() {
@@ -87,7 +87,7 @@ fn apply_item(
         let happened = postponed.into_iter().map(|seq| change_job::deferred(LedgerKind::Postponed, seq, &detail));
         record(state, id, item.partition, happened, effects);
     }
-    if has_hidden || matches!(item.kind, SettleKind::Resume | SettleKind::Hide { for_ms: 0 }) {
+    if has_made_room || matches!(item.kind, SettleKind::Resume | SettleKind::Hide { for_ms: 0 }) {
         effects.push(Effect::PathMoved(id));
     }
 }

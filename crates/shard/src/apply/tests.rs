@@ -229,7 +229,7 @@ fn p7_an_expired_lease_comes_back_with_its_cause_and_the_late_ack_changes_nothin
 fn p12_hiding_a_waiting_message_wakes_its_group() {
     let mut bench = Bench::ready();
     let defaults = crate::Defaults { apply_version: 2, ..crate::Defaults::BUILD };
-    bench.run(&[Command::SetDefaults(Box::new(defaults))]);
+    bench.run(&[Command::SetDefaults(Box::new(defaults)), Command::RaiseApplyVersion { version: 4 }]);
     bench.publish(1..2, b"", b"value");
     let lease = bench.deliver(MEMBER, 1)[0].leases[0];
     bench.settle(1, lease.delivery_id, SettleKind::Release);

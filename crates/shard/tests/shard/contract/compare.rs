@@ -296,6 +296,12 @@ pub(crate) fn compare_words(before: &State, after: &State, effects: &[Effect]) -
         let was_ready = before.paths.get(id).map_or(0, ready);
         let told = effects.contains(&Effect::PathMoved(*id));
         allowed!(told || ready(path) <= was_ready, "P4: messages of path {id} came free, and nobody is told");
+        for (number, partition) in path.partitions.made() {
+            let Some(earlier) = before.paths.get(id).and_then(|path| path.partitions.get(number)) else { continue };
+            let rules = path.settings.rules();
+            let has_made_room = partition.limited_entries(&rules) < earlier.limited_entries(&rules);
+            allowed!(told || !has_made_room, "P12: path {id} may pass over more messages, and nobody is told");
+        }
     }
     for (id, path) in &after.paths {
         let is_changed = before.paths.get(id).is_some_and(|before| before.settings != path.settings);
