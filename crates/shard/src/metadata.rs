@@ -4,15 +4,18 @@ use crate::dead_letter::Header;
 
 /// Splits a value into its AMQP properties, which are empty unless they precede the body, and the body.
 pub fn split_properties<'a>(value: &'a [u8], headers: impl Iterator<Item = Header<'a>>) -> (&'a [u8], &'a [u8]) {
-    let length = headers.filter(|(name, _)| *name == PROPERTY_BYTES_HEADER.as_bytes()).last();
-    split_value(value, length.map(|(_, length)| length))
+    split_value(value, last_of(headers, &[PROPERTY_BYTES_HEADER]))
 }
 
 /// A value without the metadata of any protocol.
 pub fn body_of<'a>(value: &'a [u8], headers: impl Iterator<Item = Header<'a>>) -> &'a [u8] {
-    let names = [PROPERTY_BYTES_HEADER, ATTRIBUTE_BYTES_HEADER].map(str::as_bytes);
-    let length = headers.filter(|(name, _)| names.contains(name)).last();
-    split_value(value, length.map(|(_, length)| length)).1
+    split_value(value, last_of(headers, &[PROPERTY_BYTES_HEADER, ATTRIBUTE_BYTES_HEADER])).1
+}
+
+/// The value of the last header that has one of these names.
+fn last_of<'a>(headers: impl Iterator<Item = Header<'a>>, names: &[&str]) -> Option<&'a [u8]> {
+    let named = headers.filter(|(name, _)| names.iter().any(|wanted| wanted.as_bytes() == *name));
+    named.last().map(|(_, value)| value)
 }
 
 /// Splits a value into metadata and body, given the header with the metadata's length. Without a valid one, all of it is the body.
