@@ -145,8 +145,7 @@ impl Backups {
             self.held_until = MonotonicTime::default();
         }
 
-        let durable =
-            checkpoints.offerable().zip(checkpoints.commit_index()).filter(|_| checkpoints.writing().is_none());
+        let durable = checkpoints.offerable().zip(checkpoints.commit_index());
         let Some((snapshot, commit_index)) = durable else { return };
 
         for (query, _) in self.waiting.extract_if(.., |_, needed| *needed <= snapshot.log_index) {

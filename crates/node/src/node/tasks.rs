@@ -117,6 +117,8 @@ impl Node {
         self.turn(now);
         self.tasks.checkpoints.note_written(log_index, written);
         self.backups.pin(&mut self.engine.base, &self.tasks.checkpoints, now);
+        // Under load, the next checkpoint can start before the next tick. If this one is too old, that tick asks for another.
+        self.cluster.serving.offer_snapshots(&mut self.engine.base, &self.tasks.checkpoints, now).ok();
         self.tasks.checkpoints.release_journal(&mut self.engine.base);
     }
 

@@ -82,10 +82,11 @@ impl Checkpoints {
         self.cuts.1.as_ref()
     }
 
-    /// The last durable checkpoint, unless there is none or it is suspected to be corrupt.
+    /// The last durable checkpoint, unless there is none, it is suspected to be corrupt, or it is too late to pin it: a
+    /// checkpoint that is being written deletes the files that were not pinned when it began.
     pub(crate) fn offerable(&self) -> Option<Snapshot> {
         let snapshot = Snapshot { log_index: self.durable, term: self.terms.1, bytes: self.last_bytes };
-        (self.last_bytes > 0 && !self.is_suspect).then_some(snapshot)
+        (self.last_bytes > 0 && !self.is_suspect && self.writing.is_none()).then_some(snapshot)
     }
 
     /// Makes the next checkpoint reach the in-memory log. That log may have dropped the empty entries that start each epoch,

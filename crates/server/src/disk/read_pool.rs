@@ -42,14 +42,8 @@ fn read_all(reader: &SegmentReader, tasks: &Mutex<Receiver<ReadTask>>, events: &
         let next = tasks.lock().unwrap_or_else(PoisonError::into_inner).recv();
         let Ok(ReadTask { ticket, job }) = next else { return };
         let result = read(reader, &job);
-        match (&result, &job) {
-            (ReadResult::Failed(reason), ReadJob::File { .. }) => {
-                tracing::warn!(
-                    "cannot serve a file to a follower or backup; a checkpoint may have replaced it: {reason}"
-                );
-            }
-            (ReadResult::Failed(reason), _) => tracing::error!("read failed; its data is not served: {reason}"),
-            _ => {}
+        if let ReadResult::Failed(reason) = &result {
+            tracing::error!("read failed; its data is not served: {reason}");
         }
         events.send(Event::ReadDone { ticket, result });
     }

@@ -35,7 +35,7 @@ pub(crate) struct Serving {
     sent: BTreeMap<u64, u64>,
 }
 
-/// A follower needs a snapshot, and no checkpoint is recent enough.
+/// A follower needs a snapshot, and no checkpoint that can be pinned is recent enough.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct NeedsCheckpoint;
 
@@ -72,7 +72,7 @@ impl Serving {
             self.used = now.monotonic;
         }
         let is_over = !leads || now.monotonic.since_ms(self.used) > PIN_MS || base.disk.is_low;
-        if is_over && self.offered.is_some() {
+        if is_over {
             self.unpin_snapshot(base);
         }
         if behind.is_empty() || is_over || now.monotonic < self.next_offer {
