@@ -152,8 +152,13 @@ fn rule_3_pull_skips_corrupt_record() {
     }
 }
 
-/// Receives one message, always for the same holder.
 fn receive(rig: &mut Rig, topic: TopicIncarnation, style: LeaseStyle) -> Result<Vec<Delivery>, ErrorCode> {
+    begin_receive(rig, topic, style);
+    end_receive(rig)
+}
+
+/// Asks for one message, always for the same holder.
+fn begin_receive(rig: &mut Rig, topic: TopicIncarnation, style: LeaseStyle) {
     let (group, holder) = (GroupName { topic, name: "billing".to_owned() }, MemberId::new(5));
     let receive = Receive {
         group,
@@ -169,6 +174,9 @@ fn receive(rig: &mut Rig, topic: TopicIncarnation, style: LeaseStyle) -> Result<
     };
     rig.node.handle_call(rig.now, 1, Call::Receive(receive));
     rig.pump().expect("no crash");
+}
+
+fn end_receive(rig: &mut Rig) -> Result<Vec<Delivery>, ErrorCode> {
     match rig.calls.remove(&1).expect("the receive is answered").result.map_err(|failure| failure.code)? {
         CallResponse::Received(received) => Ok(received.messages),
         other => panic!("{other:?}"),
@@ -198,6 +206,26 @@ fn p5_repeated_receive_keeps_the_lease_of_a_corrupt_record() {
     flip(&disk, &segment, offset);
     let again = receive(&mut rig, topic, LeaseStyle::Repeatable).unwrap();
     assert_eq!(again[0].delivery_id, first[0].delivery_id);
+}
+
+#[test]
+fn repeated_receive_learns_that_its_topic_was_deleted() {
+    let disk = MemoryDisk::new();
+    let mut rig = start(&disk);
+    let topic = rig.declare("orders", 1).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..4, b"")]).expect("no crash");
+    receive(&mut rig, topic, LeaseStyle::Repeatable).unwrap();
+    flip(&disk, &file(&disk, ".segment"), end_of_record(&disk, 1) - 1);
+
+    // The deletion is applied while the read is in flight.
+    rig.slow = true;
+    begin_receive(&mut rig, topic, LeaseStyle::Repeatable);
+    while rig.finish_journal().expect("no crash") {
+        rig.pump().expect("no crash");
+    }
+    rig.request(CONNECTION, vec![Request::Delete { name: "orders".to_owned() }]).expect("no crash");
+    rig.catch_up().expect("no crash");
+    assert_eq!(end_receive(&mut rig).err(), Some(ErrorCode::UnknownTopic));
 }
 
 #[test]
