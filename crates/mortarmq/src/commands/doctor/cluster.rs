@@ -38,7 +38,6 @@ fn reached(peer: &PeerStatus, without_data: &[u16]) -> Row {
         );
     }
     let why = link.error.as_deref().unwrap_or("no connection has been attempted yet");
-    let why = why.trim_start_matches("unreachable: ");
     Row::finding(
         CHECK,
         format!("node {node} at {} is unreachable: {why}", link.address),

@@ -279,8 +279,8 @@ impl AckTimer {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialError {
     /// The connection failed or timed out.
-    #[error("unreachable")]
-    Unreachable(#[source] io::Error),
+    #[error(transparent)]
+    Unreachable(io::Error),
     /// The peer's host name has never been resolved.
     #[error(transparent)]
     Dns(DnsError),
