@@ -19,14 +19,15 @@ PATIENCE_S = 600
 
 def trickle(address: str, stop: Path) -> int:
     """Publishes one batch per second until `stop` exists. Returns the number of messages."""
-    counts = []
+    batches = 0
 
     def goes_on(sent: int) -> bool:
-        counts.append(sent)
+        nonlocal batches
+        batches = sent
         return not stop.exists()
 
     publish(address, "trickle", goes_on, BATCH)
-    return counts[-1] * BATCH
+    return batches * BATCH
 
 
 def shards(node: Node) -> Any:

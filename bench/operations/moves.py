@@ -122,15 +122,15 @@ def measure(node: Node, pool: ProcessPoolExecutor, rate: float, name: str, actio
 def two_shards(nodes: int, **config: Any) -> Iterator[list[Node]]:
     """A cluster that has `large` and `source` in shard 0, and `target` in shard 1. Its leader comes first."""
     with TemporaryDirectory() as folder:
-        members = Cluster(Path(folder), **config).nodes if nodes == 3 else [Node(Path(folder), **config)]
+        cluster = Cluster(Path(folder), **config) if nodes == 3 else None
+        members = cluster.nodes if cluster else [Node(Path(folder), **config)]
         with running(*members):
-            members.sort(key=lambda it: not it.is_ready("?role=leader"))
-            node = members[0]
+            node = cluster.leader() if cluster else members[0]
             for name in ("large", "source"):
                 node.http("POST", "/v1/topics", {"name": name, "preset": "standard"})
             until(lambda: node.cli("shards", "add").returncode == 0)
             assert node.http("POST", "/v1/topics", {"name": "target"}).json()["shard"] == 1
-            yield members
+            yield sorted(members, key=lambda member: member is not node)
 
 
 def main() -> None:
