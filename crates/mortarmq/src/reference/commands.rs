@@ -105,11 +105,16 @@ fn syntax(argument: &Arg) -> String {
     }
 }
 
-/// An argument's help, followed by its short form, possible values, default and environment variable.
+/// An argument as its help names it: `-n, --count N`.
+fn label(argument: &Arg) -> String {
+    let short = argument.get_short().map(|short| format!("-{short}, ")).unwrap_or_default();
+    format!("`{short}{}`", syntax(argument))
+}
+
+/// An argument's help, followed by its possible values, default and environment variable.
 fn meaning(argument: &Arg) -> String {
     let mut parts = paragraphs(argument.get_long_help().or(argument.get_help()));
     parts.extend(argument.get_visible_aliases().into_iter().flatten().map(|alias| format!("Alias: `--{alias}`.")));
-    parts.extend(argument.get_short().map(|short| format!("Short form: `-{short}`.")));
     if argument.get_action().takes_values() {
         let values: Vec<_> = visible_values(argument).map(|value| format!("`{}`", value.get_name())).collect();
         if visible_values(argument).any(|value| value.get_help().is_none()) {
@@ -133,7 +138,7 @@ fn write_shared_flags(sets: &[FlagSet], page: &mut String) {
     for (index, set) in sets.iter().enumerate() {
         for flag in set.flags.iter().filter(|flag| !sets[..index].iter().any(|earlier| earlier.contains(flag))) {
             let names: Vec<&str> = sets.iter().filter(|set| set.contains(flag)).map(|set| set.name).collect();
-            let _ = writeln!(page, "| `{}` | {} | {} |", syntax(flag), names.join(", "), super::cell(&meaning(flag)));
+            let _ = writeln!(page, "| {} | {} | {} |", label(flag), names.join(", "), super::cell(&meaning(flag)));
         }
     }
 }
@@ -153,7 +158,47 @@ fn usage(name: &str, arguments: &[&Arg], sets: &[&FlagSet]) -> String {
     words.join(" ")
 }
 
-fn write_command(name: &str, command: &Command, sets: &[FlagSet], page: &mut String) {
+/// An argument's item in a list, with a nested item for each value that has help.
+fn item(argument: &Arg) -> String {
+    let mut item = format!("- {}: {}\n", label(argument), meaning(argument));
+    for value in visible_values(argument) {
+        if let Some(help) = value.get_help() {
+            let _ = writeln!(item, "  - `{}`: {help}.", value.get_name());
+        }
+    }
+    item
+}
+
+/// Whether the usage line says all that an argument's help does, as for `TOPIC` and "Topic name".
+fn is_evident(argument: &Arg) -> bool {
+    argument.is_positional() && meaning(argument).split(' ').skip(1).eq(["name."])
+}
+
+/// The items that the subcommands of one command have listed so far, by subcommand.
+type Listed = Vec<(String, Vec<String>)>;
+
+/// Lists a command's arguments. For those that an earlier subcommand has explained, it links there if there are several.
+fn write_arguments(name: &str, arguments: &[&Arg], listed: &mut Listed, page: &mut String) {
+    let mut own: Vec<&Arg> = arguments.iter().copied().filter(|argument| !is_evident(argument)).collect();
+    if own.is_empty() {
+        return;
+    }
+
+    let shared_with = |items: &[String]| own.iter().filter(|argument| items.contains(&item(argument))).count();
+    let closest = listed.iter().rev().max_by_key(|(_, items)| shared_with(items));
+    let mut link = String::new();
+    if let Some((other, items)) = closest.filter(|(_, items)| shared_with(items) > 1) {
+        let shared = own.extract_if(.., |argument| items.contains(&item(argument)));
+        let labels: Vec<String> = shared.map(label).collect();
+        link = format!("- {}: As in [{other}](#{}).\n", labels.join(", "), other.replace(' ', "-"));
+    }
+
+    let items: Vec<String> = own.into_iter().map(item).collect();
+    let _ = writeln!(page, "{}{link}", items.concat());
+    listed.push((name.to_owned(), items));
+}
+
+fn write_command(name: &str, command: &Command, sets: &[FlagSet], listed: &mut Listed, page: &mut String) {
     let sets: Vec<&FlagSet> = sets.iter().filter(|set| set.is_accepted_by(command)).collect();
     let mut arguments: Vec<&Arg> = command
         .get_arguments()
@@ -174,17 +219,7 @@ fn write_command(name: &str, command: &Command, sets: &[FlagSet], page: &mut Str
         return;
     }
     let _ = writeln!(page, "\n    mortarmq {}\n", usage(name, &arguments, &sets));
-    for argument in &arguments {
-        let _ = writeln!(page, "- `{}`: {}", syntax(argument), meaning(argument));
-        for value in visible_values(argument) {
-            if let Some(help) = value.get_help() {
-                let _ = writeln!(page, "  - `{}`: {help}.", value.get_name());
-            }
-        }
-    }
-    if !arguments.is_empty() {
-        page.push('\n');
-    }
+    write_arguments(name, &arguments, listed, page);
     let examples = command.get_after_help().map(ToString::to_string).unwrap_or_default();
     let examples: Vec<&str> = examples.lines().skip(1).map(str::trim).collect();
     let _ = match examples.as_slice() {
@@ -209,8 +244,9 @@ fn every_command_and_flag_is_on_the_page_and_nothing_else() {
     for (heading, names) in help::GROUPS {
         let _ = writeln!(page, "\n## {heading}");
         for top in names.iter().filter_map(|name| root.find_subcommand(name)) {
+            let mut listed = Listed::new();
             for (name, command) in help::visible_tree(top) {
-                write_command(&name, command, &sets, &mut page);
+                write_command(&name, command, &sets, &mut listed, &mut page);
             }
         }
     }
