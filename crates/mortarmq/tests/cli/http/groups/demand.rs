@@ -71,17 +71,19 @@ fn demand_rises_without_a_consumer() {
     let (_cluster, api) = Cluster::single();
     let jobs = api.create("jobs", json!({}));
     let rises = || wait_for(LONG, || (jobs.get("/groups/default/demand").json()["runnable"] == 1).then_some(()));
+    // Demand counts a message whose timer is due, a moment before the commit that makes it ready.
+    let take = |lease: &str| jobs.take(&format!("wait=10s&lease_ms={lease}"));
 
     jobs.produce_batch(json!([{"payload": 1, "delay_ms": 300}])).expect(202);
     rises();
     for settle in ["settle=nack&delay_ms=300", "settle=postpone&delay_ms=300"] {
-        jobs.settle(&jobs.take(""), settle).expect(204);
+        jobs.settle(&take("1m"), settle).expect(204);
         rises();
     }
-    jobs.take("lease_ms=1000");
+    take("1s");
     rises();
 
-    jobs.settle(&jobs.take(""), "settle=dead").expect(204);
+    jobs.settle(&take("1m"), "settle=dead").expect(204);
     assert_eq!(demand(&jobs), 0);
     jobs.post("/dlq", r#"{"action":"redrive"}"#).expect(200);
     assert_eq!(demand(&jobs), 1);
