@@ -159,14 +159,6 @@ impl World {
             {
                 20_000
             }
-            // Faults can stretch the pause of a move beyond a call's timeout. The refusal must not come earlier.
-            Err(failure)
-                if failure.code == ErrorCode::Backpressure
-                    && self.is_in_fleet()
-                    && replied.took_ms >= self.settings.timeout_ms =>
-            {
-                20_000
-            }
             Err(failure) if RECEIVE_ERRORS.contains(&failure.code) => 20_000,
             Err(failure) => return self.fail(format!("the receive of consumer {number} was rejected: {failure:?}")),
         };

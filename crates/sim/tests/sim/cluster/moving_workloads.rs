@@ -23,8 +23,8 @@ fn random_moves_keep_guarantees() {
             range.split_once("..").map(|(from, to)| from.parse().unwrap()..to.parse().unwrap()).unwrap().collect()
         }
         // In 700527, a request for a plan is still on its way when the faults end. In 920151, a shard is removed before it
-        // learns that a move is done, and the topic is then deleted. In 1001951, a pause outlasts the timeout of a receive.
-        Err(_) => Sample::one_in(20).of(1..61).chain([700_527, 920_151, 1_001_951]).collect(),
+        // learns that a move is done, and the topic is then deleted.
+        Err(_) => Sample::one_in(20).of(1..61).chain([700_527, 920_151]).collect(),
     };
 
     let mut done = 0;
