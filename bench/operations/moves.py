@@ -100,6 +100,15 @@ def with_retries(node: Node, _: ProcessPoolExecutor) -> float:
     return 0
 
 
+def with_latest(node: Node, _: ProcessPoolExecutor) -> float:
+    """Adds a backlog of distinct keys to a fair group that keeps the latest message of each, and limits their bytes."""
+    settings = {"fair": True, "keep_latest": True, "max_passed_over": 2 * WAITING}
+    node.http("PATCH", "/v1/topics/large/groups/default", settings)
+    add_waiting(node, lambda number: {"key": f"key{number}"})
+    node.http("GET", "/v1/topics/large/consume?wait=30s", headers={"X-Narad-Client": "bench"})
+    return 0
+
+
 def measure(node: Node, pool: ProcessPoolExecutor, rate: float, name: str, action: Callable[[], object]) -> None:
     address, stop = node.address("http"), node.directory / name
     waits = {topic: pool.submit(longest_wait_ms, address, topic, stop) for topic in PROBED}
@@ -134,7 +143,7 @@ def two_shards(nodes: int, **config: Any) -> Iterator[list[Node]]:
 
 
 def main() -> None:
-    states = {"keys": with_keys, "retries": with_retries}
+    states = {"keys": with_keys, "retries": with_retries, "latest": with_latest}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("state", choices=states)
     parser.add_argument("--nodes", type=int, choices=(1, 3), default=1)

@@ -27,13 +27,6 @@ pub(crate) struct Entries {
 }
 
 impl Entries {
-    /// The entries must not be among the retries.
-    pub(crate) fn new(retries: Retries, entries: Vec<(Seq, Entry)>, tenures: Tenures) -> Self {
-        let mut all = Self { retries, tenures: Arc::new(tenures), ..Self::default() };
-        entries.into_iter().for_each(|(seq, entry)| all.insert(seq, entry));
-        all
-    }
-
     pub(crate) const fn len(&self) -> usize {
         self.active.len() + self.retries.len()
     }
@@ -61,10 +54,6 @@ impl Entries {
 
     pub(crate) const fn retries(&self) -> &Retries {
         &self.retries
-    }
-
-    pub(crate) fn take_retries(&mut self) -> Retries {
-        std::mem::take(&mut self.retries)
     }
 
     /// An entry that is not scheduled. [`Self::schedule`] alone makes it so.

@@ -57,6 +57,6 @@ pub use ordering::blockers::{Limit, ReachedLimit};
 pub use path_partition::PathPartition;
 pub use rules::{DOWNTIME_MAX_MS, FairRules, Grant, Now, Order, PathRules};
 pub use settle::{Settle, SettleError, Settled};
-pub use snapshot::{Parked, PathPartitionSnapshot, SnapshotError};
+pub use snapshot::{PathPartitionSnapshot, SnapshotError, Unchanged};
 pub use tenure::Granted;
 pub use visibility::Visibility;

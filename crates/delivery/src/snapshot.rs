@@ -87,13 +87,13 @@
 //! | kind | 1 | 0 ack, 1 nack, 2 release, 3 dead letter, 4 transaction (apply version 3) | a settle repeated as another kind |
 //! | opened | 8 | cluster time of the oldest settle | a window shorter than a minute |
 
+mod changes;
 mod entries;
 mod fair;
 mod fields;
 mod jobs;
 mod moves;
 mod packed;
-mod parked;
 mod restore;
 mod sizes;
 mod sources;
@@ -104,10 +104,12 @@ use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use imbl::{OrdMap, OrdSet};
 use mortarmq_types::{Cause, DeliveryId, Seq, TopicTime};
 
+use self::changes::Parts;
 use self::fields::Fields;
 use crate::admin::drop_reason::DropReason;
 use crate::admin::moves::Moving;
 use crate::entries::Entries;
+use crate::entry::Entry;
 use crate::eviction::sizes::BacklogSizes;
 use crate::fair::Stored;
 use crate::jobs::Jobs;
@@ -117,7 +119,7 @@ use crate::path_partition::PathPartition;
 use crate::rules::Order;
 use crate::runs::{Kind, Run, Runs};
 
-pub use parked::Parked;
+pub use changes::Unchanged;
 
 /// The newest version of the layout.
 pub const SNAPSHOT_VERSION: u8 = 4;
@@ -150,7 +152,7 @@ impl From<TryGetError> for SnapshotError {
 }
 
 /// A point-in-time snapshot of a group in a partition. It shares entries and runs with the live state.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PathPartitionSnapshot {
     order: Order,
     start: Seq,
@@ -293,14 +295,14 @@ impl PathPartition {
     /// # Errors
     /// If [`PathPartitionSnapshot::encode`] could not have written the bytes. The remainder of `fields` is then unspecified.
     pub fn decode(fields: &mut Bytes) -> Result<Self, SnapshotError> {
-        Self::decode_around(fields, Parked::default())
+        Self::decode_around(fields, Unchanged::default())
     }
 
-    /// As [`Self::decode`], given what was [taken out](PathPartitionSnapshot::take_parked) of the snapshot.
+    /// As [`Self::decode`], for a [reduced](PathPartitionSnapshot::reduce) snapshot. Only its own rows are indexed.
     ///
     /// # Errors
     /// Also if the two do not belong together.
-    pub fn decode_around(fields: &mut Bytes, parked: Parked) -> Result<Self, SnapshotError> {
+    pub fn decode_around(fields: &mut Bytes, mut unchanged: Unchanged) -> Result<Self, SnapshotError> {
         let version = fields.try_get_u8()?;
         if !(1..=SNAPSHOT_VERSION).contains(&version) {
             return Err(SnapshotError::UnknownVersion { found: version });
@@ -333,23 +335,23 @@ impl PathPartition {
         }
         // A deferred message falls due without moving the due position.
         let last_due = if version == 1 { due_position.due } else { TopicTime::MAX };
-        let (entries, tenures) = self::entries::take(fields, start..replay_end, last_due)?;
-        let (retries, mut packed) = parked.within(start..replay_end, due_position.due)?;
-        packed::take(fields, start..replay_end, due_position.due, &mut packed)?;
+        let (mut entries, tenures) = self::entries::take(fields, start..replay_end, last_due)?;
+        unchanged.reopen_queues(&mut entries);
+        packed::take(fields, start..replay_end, due_position.due, &mut unchanged.path.packed)?;
         let runs = Runs::restore(take_runs(fields, start, replay_end)?);
         let settled_ahead = moves::take_marks(fields, position)?;
         let moving = moves::take_moving(fields, position)?;
-        let mut path = Self { position, replay_end, moving, order, packed, runs, delivered, ..Self::new(start) };
+        let mut path = Self { start, position, replay_end, moving, order, runs, delivered, ..unchanged.path };
         if is_reordering {
             path.reordering = Some(Seq::new(fields.u64_in("reordering", 0, NUMBER_MAX)?));
         }
         (path.due_position, path.due_start, path.delayed) = (due_position, due_start, delayed);
         (path.dropped_by, path.dlq, path.again, path.retries_by) = (dropped_by, dlq, again, retries_by);
-        path.restore(retries, entries, tenures, settled_ahead)?;
+        path.restore(&entries, tenures, settled_ahead)?;
         path.sources = sources::take(fields, &path.entries)?;
         path.kept_from = take_kept_from(fields, &path)?;
 
-        take_parts(fields, version, &mut path)?;
+        take_parts(fields, version, unchanged.parts, &entries, &mut path)?;
         let fault = path.packed_fault().or_else(|| Some(("deferral", path.deferral_fault()?)));
         match fault.or_else(|| Some(("latest", path.latest_fault()?))) {
             Some((field, seq)) => Err(SnapshotError::Field { field, found: seq.get() }),
@@ -364,7 +366,13 @@ const fn drop_reasons(version: u8) -> usize {
 }
 
 /// Reads the optional parts at the end.
-fn take_parts(fields: &mut Bytes, version: u8, path: &mut PathPartition) -> Result<(), SnapshotError> {
+fn take_parts(
+    fields: &mut Bytes,
+    version: u8,
+    unchanged: Parts,
+    entries: &[(Seq, Entry)],
+    path: &mut PathPartition,
+) -> Result<(), SnapshotError> {
     let parts = match version {
         1 => 0,
         2 => PART_JOBS,
@@ -376,18 +384,19 @@ fn take_parts(fields: &mut Bytes, version: u8, path: &mut PathPartition) -> Resu
     }
 
     if parts & PART_JOBS != 0 {
-        path.jobs = Some(Arc::new(jobs::take(fields, path.due_position)?));
+        path.jobs = Some(Arc::new(jobs::take(fields, path.due_position, unchanged.jobs)?));
     }
     if parts & PART_SIZES != 0 {
-        sizes::take(fields, parts & PART_OMISSIONS != 0, path)?;
+        sizes::take(fields, parts & PART_OMISSIONS != 0, unchanged.sizes, path)?;
     }
     if parts & PART_FAIR != 0 {
-        let stored = fair::take(fields)?;
+        let mut fair = unchanged.fair;
+        let stored = fair::take(fields, std::mem::take(&mut fair.stored.latest))?;
         if stored.indexed_below.is_some() && path.reordering.is_some() {
             return Err(SnapshotError::Field { field: "order", found: 2 });
         }
-        let fair = path.index_keys(stored).map_err(|key| SnapshotError::Field { field: "keys", found: key.get() })?;
-        path.fair = Some(Box::new(fair));
+        let fair = path.index_keys(fair, stored, entries);
+        path.fair = Some(Box::new(fair.map_err(|key| SnapshotError::Field { field: "keys", found: key.get() })?));
     }
     Ok(())
 }

@@ -22,7 +22,7 @@ use crate::names::source_name;
 use crate::state::{State, Topic};
 
 pub use draft::Draft;
-pub(crate) use draft::{ParkedRows, ReceivedDraft};
+pub(crate) use draft::{ReceivedDraft, UnchangedRows};
 pub use image::{Arrival, Chore, Image};
 pub use moves::{IMAGE_BYTES_MAX, MOVES_MAX, Move, MoveError};
 pub use progress::{Arrived, Cursor, LedgerOffset, Progress};

@@ -56,7 +56,7 @@ use crate::catalog::{Catalog, Listing};
 use crate::exchange::ExchangeId;
 use crate::exchange::traffic::{Routing, Traffic};
 use crate::family::ties::Ties;
-use crate::family::{Move, ParkedRows, Tables};
+use crate::family::{Move, Tables, UnchangedRows};
 use crate::forwarding::Forwarding;
 use crate::move_task::MoveTasks;
 use crate::names::name_key;
@@ -213,7 +213,7 @@ impl Shard {
     /// If the bytes are corrupt or not a snapshot of a known version. The error names the section, offset and field (P11).
     pub fn from_snapshot(bytes: Bytes) -> Result<Self, SnapshotError> {
         let mut reader = Reader::open(bytes)?;
-        let mut state = take_state(&mut reader, &mut Tables::default(), &mut ParkedRows::default())?;
+        let mut state = take_state(&mut reader, &mut Tables::default(), &mut UnchangedRows::new())?;
         if reader.version >= 3 {
             placement::take(&mut reader, &mut state)?;
             families::take_moves(&mut reader, &mut state)?;
@@ -224,8 +224,8 @@ impl Shard {
     }
 }
 
-/// Decodes every section but those of the moves and the placement. It takes the rows that came apart out of `tables` and `parked`.
-fn take_state(reader: &mut Reader, tables: &mut Tables, parked: &mut ParkedRows) -> Result<State, SnapshotError> {
+/// Decodes every section but those of the moves and the placement. It takes the rows that came apart out of `tables` and `unchanged`.
+fn take_state(reader: &mut Reader, tables: &mut Tables, unchanged: &mut UnchangedRows) -> Result<State, SnapshotError> {
     let mut body = reader.section(Section::Shard)?;
     let (head, topic_ids, path_ids) = head::take(&mut body)?;
     if reader.version != head.layout_version() {
@@ -237,7 +237,7 @@ fn take_state(reader: &mut Reader, tables: &mut Tables, parked: &mut ParkedRows)
         loading.take_topic(reader, id, tables)?;
     }
     for id in path_ids {
-        loading.take_path(reader, id, parked)?;
+        loading.take_path(reader, id, unchanged)?;
     }
     if reader.version >= 2 {
         loading.take_catalog(reader)?;
@@ -343,7 +343,12 @@ impl Loading {
         body.finish()
     }
 
-    fn take_path(&mut self, reader: &mut Reader, id: PathId, parked: &mut ParkedRows) -> Result<(), SnapshotError> {
+    fn take_path(
+        &mut self,
+        reader: &mut Reader,
+        id: PathId,
+        unchanged: &mut UnchangedRows,
+    ) -> Result<(), SnapshotError> {
         let mut body = reader.section(Section::Path(id))?;
         let (mut found, numbers) = path::take(&mut body, &self.topics, &self.head)?;
         let incarnation = found.topic;
@@ -367,7 +372,7 @@ impl Loading {
         let now = self.head.now(of_topic.clock);
         for number in numbers {
             let mut body = reader.section(Section::PathPartition(id, number))?;
-            let taken = body.deliveries(parked.0.remove(&(id, number)).unwrap_or_default())?;
+            let taken = body.deliveries(unchanged.remove(&(id, number)).unwrap_or_default())?;
             path::check_partition(&body, &taken, &of_topic.partitions[number.index()], &self.head, now)?;
             body.finish()?;
             found.partitions.push(number.index(), taken);

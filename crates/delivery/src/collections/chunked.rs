@@ -117,6 +117,12 @@ impl<K: Ord + Copy, V: Clone> ChunkedMap<K, V> {
         self.chunks.values().flat_map(|chunk| chunk.iter().map(|entry| (&entry.0, &entry.1)))
     }
 
+    /// The entries in the chunks that are not shared with `other`, in ascending key order.
+    pub fn unshared(&self, other: &Self) -> impl Iterator<Item = &(K, V)> {
+        let is_shared = |bound, chunk| other.chunks.get(bound).is_some_and(|it| Arc::ptr_eq(it, chunk));
+        self.chunks.iter().filter(move |(bound, chunk)| !is_shared(*bound, *chunk)).flat_map(|(_, chunk)| chunk.iter())
+    }
+
     /// All keys, in ascending order.
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> {
         self.iter().map(|(key, _)| key)

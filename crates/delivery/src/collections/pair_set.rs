@@ -259,6 +259,16 @@ impl<A: Copy + Ord> FromIterator<(A, Seq)> for PairSet<A> {
     }
 }
 
+impl<A: Copy + Ord> Extend<(A, Seq)> for PairSet<A> {
+    fn extend<T: IntoIterator<Item = (A, Seq)>>(&mut self, pairs: T) {
+        if self.len == 0 {
+            *self = pairs.into_iter().collect();
+        } else {
+            pairs.into_iter().for_each(|pair| _ = self.insert(pair));
+        }
+    }
+}
+
 impl<A: Copy + Ord> PartialEq for PairSet<A> {
     /// Compares pairs, regardless of how they are split into chunks.
     fn eq(&self, other: &Self) -> bool {

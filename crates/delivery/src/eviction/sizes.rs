@@ -40,6 +40,14 @@ impl BacklogSizes {
         self.ready_bytes += ready_bytes(slot);
     }
 
+    /// Replaces a slot, and returns whether it exists.
+    pub(crate) fn set(&mut self, index: usize, slot: u32) -> bool {
+        let Some(found) = self.slots.get_mut(index) else { return false };
+        self.ready_bytes -= ready_bytes(std::mem::replace(found, slot));
+        self.ready_bytes += ready_bytes(slot);
+        true
+    }
+
     /// The uncounted bytes of the message at the position.
     pub(crate) fn first_uncounted(&self) -> u32 {
         let is_known = self.unknown == 0 && self.uncounted.len() == self.slots.len();
@@ -153,11 +161,10 @@ impl PathPartition {
         if let Some(sizes) = &mut self.backlog_sizes
             && let first = self.position.plus(sizes.unknown)
             && seq >= first
-            && let Some(found) = sizes.slots.get_mut(seq.above(first) as usize)
+            && let index = seq.above(first) as usize
+            && let Some(&found) = sizes.slots.get(index)
         {
-            sizes.ready_bytes -= ready_bytes(*found);
-            *found = slot(*found, is_ready);
-            sizes.ready_bytes += ready_bytes(*found);
+            sizes.set(index, slot(found, is_ready));
         }
     }
 

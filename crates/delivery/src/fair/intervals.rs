@@ -18,14 +18,26 @@ impl Fair {
         if self.stored.rules.interval_ms == 0 || !key.is_some() {
             return;
         }
-        let last = LastLease { cluster: now.cluster, lease: now.lease };
-        let state = self.key(key);
-
-        self.unrank(key, state);
-        let running = self.stored.intervals.insert(key, last);
+        let running = self.set_interval(key, Some(LastLease { cluster: now.cluster, lease: now.lease }));
         assert_eq!(running, None, "key {key:?} is leased within its interval");
-        self.interval_order.insert((last, key));
+    }
+
+    /// Starts or ends the interval of a key, and returns the one that was running.
+    pub(crate) fn set_interval(&mut self, key: KeyHash, last: Option<LastLease>) -> Option<LastLease> {
+        let state = self.key(key);
+        self.unrank(key, state);
+
+        let running = self.stored.intervals.remove(&key);
+        if let Some(running) = running {
+            self.interval_order.remove(&(running, key));
+        }
+        if let Some(last) = last {
+            self.stored.intervals.insert(key, last);
+            self.interval_order.insert((last, key));
+        }
+
         self.rank(key, state);
+        running
     }
 
     /// When an interval ends, given the total downtime.
@@ -62,11 +74,7 @@ impl PathPartition {
             let fair = self.fair_mut();
             let (_, key) = fair.interval_order.pop_first().expect("it has an end");
             mutant!("key-not-woken", continue);
-
-            let state = fair.key(key);
-            fair.unrank(key, state);
-            fair.stored.intervals.remove(&key);
-            fair.rank(key, state);
+            fair.set_interval(key, None);
         }
     }
 }

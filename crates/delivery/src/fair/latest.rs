@@ -36,6 +36,13 @@ pub struct Superseded {
     pub previous: DeliveryId,
 }
 
+impl Latest {
+    /// Returns whether the message was the latest of its key.
+    pub(crate) fn remove(&mut self, seq: Seq) -> bool {
+        self.by_seq.remove(&seq).and_then(|key| self.by_key.remove(&key)).is_some()
+    }
+}
+
 impl PathPartition {
     /// Whether the position has passed messages that may still supersede others.
     #[must_use]
@@ -76,9 +83,7 @@ impl PathPartition {
     pub(crate) fn forget_latest(&mut self, seq: Seq) {
         let Some(latest) = self.latest_mut() else { return };
         latest.outdated.remove(&seq);
-        if let Some(key) = latest.by_seq.remove(&seq) {
-            latest.by_key.remove(&key);
-        }
+        latest.remove(seq);
     }
 
     /// Starts the scan again, because a purge or seek settles or replays messages without visiting them.
@@ -93,15 +98,15 @@ impl PathPartition {
         self.latest().map_or(0, |latest| latest.by_seq.len().div_ceil(2) as u64)
     }
 
-    /// The first message that violates an invariant, if any.
+    /// The first message that violates an invariant, if any. Of `by_key`, which no snapshot has, this checks only the length.
     pub(crate) fn latest_fault(&self) -> Option<Seq> {
         let Latest { scanned_to, by_key, by_seq, outdated } = self.latest()?;
         let is_leased = |seq| self.entries.lease(seq).is_some();
 
-        let unpaired = by_seq.iter().find(|(seq, key)| *seq >= scanned_to || by_key.get(key) != Some(seq));
+        let unscanned = by_seq.range(scanned_to..).next();
         let unleased = outdated.iter().find(|(seq, by)| by <= seq || !is_leased(**seq));
         let is_scan_wrong = *scanned_to > self.position || by_key.len() != by_seq.len();
-        unpaired.map(|(seq, _)| *seq).or(unleased.map(|(seq, _)| *seq)).or(is_scan_wrong.then_some(*scanned_to))
+        unscanned.map(|(seq, _)| *seq).or(unleased.map(|(seq, _)| *seq)).or(is_scan_wrong.then_some(*scanned_to))
     }
 
     /// The key of a message below the position, unless it has none, is settled, was redriven or has returned from another queue.

@@ -124,6 +124,24 @@ impl Fair {
         });
     }
 
+    /// Returns whether the message was indexed.
+    pub(crate) fn remove_ready(&mut self, seq: Seq, entry: &Entry) -> bool {
+        let was_indexed = self.ready.remove(&(entry.key_hash, Place::new(seq, entry)));
+        if was_indexed {
+            self.update(entry.key_hash, |key| {
+                key.ready -= 1;
+                key.untouched -= u32::from(entry.is_untouched());
+            });
+        }
+        was_indexed
+    }
+
+    pub(crate) fn remove_lease(&mut self, key: KeyHash, seq: Seq) {
+        if self.leased.remove(&(key, seq)) {
+            self.update(key, |key| key.rank.leases -= 1);
+        }
+    }
+
     fn add_lease(&mut self, key: KeyHash, seq: Seq) {
         self.leased.insert((key, seq));
 
@@ -177,20 +195,15 @@ impl PathPartition {
             return;
         }
         let entry = self.entry(seq);
-        let (key, place, is_untouched) = (entry.key_hash, Place::new(seq, &entry), entry.is_untouched());
+        let key = entry.key_hash;
 
         // The replacement comes first, so that the key keeps its turn.
-        if is_untouched && !self.stands_in_queue(key, seq) && self.fair().key(key).untouched <= WAITING_MAX {
+        if entry.is_untouched() && !self.stands_in_queue(key, seq) && self.fair().key(key).untouched <= WAITING_MAX {
             self.unpack_ready(key);
         }
 
-        let fair = self.fair_mut();
-        let was_indexed = fair.ready.remove(&(key, place));
+        let was_indexed = self.fair_mut().remove_ready(seq, &entry);
         assert!(was_indexed, "fair invariant 1: ready message {seq} is not indexed");
-        fair.update(key, |key| {
-            key.ready -= 1;
-            key.untouched -= u32::from(is_untouched);
-        });
     }
 
     /// Records a new lease, which ends its key's turn and starts its interval.
@@ -202,37 +215,34 @@ impl PathPartition {
     }
 
     pub(crate) fn unindex_lease(&mut self, key: KeyHash, seq: Seq) {
-        if let Some(fair) = &mut self.fair
-            && fair.leased.remove(&(key, seq))
-        {
-            fair.update(key, |key| key.rank.leases -= 1);
+        if let Some(fair) = &mut self.fair {
+            fair.remove_lease(key, seq);
         }
     }
 
-    /// Builds the indexes around the stored part of a fair group.
+    /// Adds some entries to the indexes of `fair`, along with the stored rows of their keys.
     ///
     /// # Errors
-    /// A key that has a state but no message, or the reverse.
-    pub(crate) fn index_keys(&self, stored: Stored) -> Result<Fair, KeyHash> {
-        let mut counted = Fair::default();
-        for (&seq, entry) in self.entries.active().range(..stored.indexed_below.unwrap_or(Seq::ZERO)) {
+    /// A key that has a row but no message, or the reverse.
+    pub(crate) fn index_keys(&self, mut fair: Fair, stored: Stored, entries: &[(Seq, Entry)]) -> Result<Fair, KeyHash> {
+        let Stored { rules, indexed_below, clock, keys, intervals, latest } = stored;
+        fair.stored = Stored { rules, indexed_below, clock, latest, ..fair.stored };
+        intervals.iter().for_each(|(key, last)| _ = fair.set_interval(*key, Some(*last)));
+
+        for (seq, entry) in entries.iter().filter(|(seq, _)| Some(*seq) < indexed_below) {
             if entry.lease().is_some() {
-                counted.add_lease(entry.key_hash, seq);
-            } else if !entry.alone && self.is_in_ready_set(seq) {
-                counted.add_ready(seq, entry);
+                fair.add_lease(entry.key_hash, *seq);
+            } else if entry.is_waiting() && !entry.alone && self.is_in_ready_set(*seq) {
+                fair.add_ready(*seq, entry);
+            } else {
+                continue;
             }
-        }
-        if let Some(key) = stored.keys.keys().find(|key| !counted.stored.keys.contains_key(key)) {
-            return Err(*key);
+            keys.get(&entry.key_hash).ok_or(entry.key_hash)?;
         }
 
-        let interval_order = stored.intervals.iter().map(|(key, last)| (*last, *key)).collect();
-        let mut fair = Fair { stored, ready: counted.ready, leased: counted.leased, interval_order, ..Fair::default() };
-        for (key, counts) in counted.stored.keys.iter() {
-            let state = fair.stored.keys.get_mut(key).ok_or(*key)?;
-            *state = Key { rank: Rank { since: state.rank.since, ..counts.rank }, ..*counts };
-            let state = *state;
-            fair.rank(*key, state);
+        for (key, row) in keys.iter() {
+            fair.stored.keys.get(key).ok_or(*key)?;
+            fair.update(*key, |state| state.rank.since = row.rank.since);
         }
         Ok(fair)
     }
@@ -240,8 +250,12 @@ impl PathPartition {
     /// Asserts invariants 1 to 3, and those of `latest`. Invariant 4 is checked with the packed messages.
     pub(crate) fn check_fair(&self) {
         let Some(fair) = &self.fair else { return };
-        assert_eq!(self.index_keys(fair.stored.clone()).as_ref(), Ok(&**fair), "fair invariants 1 to 3");
-        assert_eq!(self.latest_fault(), None, "invariants of the latest messages");
+        let rebuilt = self.index_keys(Fair::default(), fair.stored.clone(), &self.entries.iter().collect::<Vec<_>>());
+        assert_eq!(rebuilt.as_ref(), Ok(&**fair), "fair invariants 1 to 3");
+
+        let Latest { by_key, by_seq, .. } = &fair.stored.latest;
+        let unpaired = by_seq.iter().find(|(seq, key)| by_key.get(key) != Some(seq)).map(|(seq, _)| *seq);
+        assert_eq!(unpaired.or(self.latest_fault()), None, "invariants of the latest messages");
     }
 
     fn fair(&self) -> &Fair {

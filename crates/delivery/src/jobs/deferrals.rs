@@ -68,14 +68,16 @@ impl Jobs {
         Arc::make_mut(jobs).remove(seq);
     }
 
-    fn remove(&mut self, seq: Seq) {
-        let Some(deferral) = self.deferrals.remove(&seq) else { return };
+    /// Returns whether the message had a deferral.
+    pub(crate) fn remove(&mut self, seq: Seq) -> bool {
+        let Some(deferral) = self.deferrals.remove(&seq) else { return false };
         self.exempt_entries -= u64::from(deferral.is_exempt);
 
         if let Phase::Pending { due, .. } = deferral.phase {
             self.timers.remove(&DuePosition { due, seq });
             self.deferred_entries -= u64::from(deferral.is_exempt);
         }
+        true
     }
 }
 

@@ -40,8 +40,8 @@ pub(super) fn put(out: &mut BytesMut, fair: &Stored) {
     }
 }
 
-/// The counts of the keys are left at 0.
-pub(super) fn take(fields: &mut Bytes) -> Result<Stored, SnapshotError> {
+/// The counts of the keys are left at 0. The latest messages join the `unchanged` ones.
+pub(super) fn take(fields: &mut Bytes, unchanged: Latest) -> Result<Stored, SnapshotError> {
     let (max_leases, interval_ms) = (fields.try_get_u32()?, fields.try_get_u32()?);
     let keeps_latest = match fields.try_get_u8()? {
         flag @ (0 | 1) => flag == 1,
@@ -62,7 +62,7 @@ pub(super) fn take(fields: &mut Bytes) -> Result<Stored, SnapshotError> {
         (KeyHash::new(hash), LastLease { cluster: TopicTime::new(cluster), lease: LeaseTime::new(lease) })
     })?;
 
-    let latest = if keeps_latest { take_latest(fields)? } else { Latest::default() };
+    let latest = if keeps_latest { take_latest(fields, unchanged)? } else { Latest::default() };
     Ok(Stored {
         rules: FairRules { max_leases, interval_ms, keeps_latest },
         indexed_below,
@@ -73,14 +73,16 @@ pub(super) fn take(fields: &mut Bytes) -> Result<Stored, SnapshotError> {
     })
 }
 
-fn take_latest(fields: &mut Bytes) -> Result<Latest, SnapshotError> {
-    let scanned_to = Seq::new(fields.try_get_u64()?);
-    let by_seq = take_rows(fields, "latest", |[seq, hash]| (Seq::new(seq), KeyHash::new(hash)))?;
-    let outdated = take_rows(fields, "outdated", |[seq, by]| (Seq::new(seq), Seq::new(by)))?;
+fn take_latest(fields: &mut Bytes, mut latest: Latest) -> Result<Latest, SnapshotError> {
+    latest.scanned_to = Seq::new(fields.try_get_u64()?);
+    for (seq, key) in take_rows(fields, "latest", |[seq, hash]| (Seq::new(seq), KeyHash::new(hash)))?.iter() {
+        if latest.by_seq.insert(*seq, *key).is_some() || latest.by_key.insert(*key, *seq).is_some() {
+            return Err(SnapshotError::Field { field: "latest", found: seq.get() });
+        }
+    }
 
-    let mut by_key = ChunkedMap::default();
-    by_seq.iter().for_each(|(seq, key)| _ = by_key.insert(*key, *seq));
-    Ok(Latest { scanned_to, by_key, by_seq, outdated })
+    latest.outdated = take_rows(fields, "outdated", |[seq, by]| (Seq::new(seq), Seq::new(by)))?;
+    Ok(latest)
 }
 
 fn put_rows<K: Ord + Copy, V: Clone, const N: usize>(

@@ -42,13 +42,13 @@ pub(super) fn put(out: &mut BytesMut, jobs: &Jobs) {
     }
 }
 
-pub(super) fn take(fields: &mut Bytes, due_position: DuePosition) -> Result<Jobs, SnapshotError> {
-    let mut jobs = Jobs::default();
-
+/// Adds the decoded rows to those of `jobs`.
+pub(super) fn take(fields: &mut Bytes, due_position: DuePosition, mut jobs: Jobs) -> Result<Jobs, SnapshotError> {
     let mut lowest = Seq::FIRST.get();
     for _ in 0..fields.count("deferrals", 17)? {
         let seq = fields.u64_in("deferral", lowest, NUMBER_MAX)?;
         lowest = seq + 1;
+        jobs.remove(Seq::new(seq));
         jobs.insert(Seq::new(seq), take_deferral(fields)?);
     }
 
@@ -62,6 +62,7 @@ pub(super) fn take(fields: &mut Bytes, due_position: DuePosition) -> Result<Jobs
         jobs.withdrawn.insert(at, ());
     }
 
+    jobs.requests.clear();
     for _ in 0..fields.u64_in("requests", 0, REQUESTS_MAX as u64)? {
         jobs.requests.push_back(fields.u64_in("request", 1, u64::MAX)?);
     }

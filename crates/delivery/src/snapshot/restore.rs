@@ -8,12 +8,10 @@ use std::{
 use mortarmq_types::{Cause, DeliveryId, KeyHash, Position, Seq, TopicTime};
 
 use super::SnapshotError;
-use crate::entries::Entries;
 use crate::entry::{Entry, State};
 use crate::ordering::key_order::Ahead;
 use crate::ordering::ready::ReadySlot;
 use crate::path_partition::PathPartition;
-use crate::retries::Retries;
 use crate::rules::Order;
 use crate::runs::Kind;
 use crate::tenure::Tenures;
@@ -40,19 +38,22 @@ impl PathPartition {
         self.runs.iter().map(|(_, run)| run.opened).max().unwrap_or(TopicTime::ZERO)
     }
 
-    /// Installs the retries that were decoded earlier, the other entries, and the replay marks.
+    /// Adds the decoded entries to the unchanged ones, and installs the replay marks.
     pub(super) fn restore(
         &mut self,
-        retries: Retries,
-        entries: Vec<(Seq, Entry)>,
+        entries: &[(Seq, Entry)],
         tenures: Tenures,
         marks: Vec<Seq>,
     ) -> Result<(), SnapshotError> {
-        if let Some((seq, _)) = entries.iter().find(|(seq, _)| retries.get(*seq).is_some()) {
-            return Err(SnapshotError::Field { field: "seq", found: seq.get() });
+        for &(seq, entry) in entries {
+            if self.entries.contains(seq) {
+                return Err(SnapshotError::Field { field: "seq", found: seq.get() });
+            }
+            self.entries.insert(seq, entry);
         }
-        self.entries = Entries::new(retries, entries, tenures);
-        self.index(&self.entries.clone())?;
+        self.index(entries, &tenures)?;
+        *self.entries.tenures_mut() = tenures;
+
         if let Some(owed) = marks.iter().find(|seq| self.entries.contains(**seq)) {
             return Err(SnapshotError::Field { field: "mark", found: owed.get() });
         }
@@ -62,18 +63,20 @@ impl PathPartition {
         self.check_settled()
     }
 
-    /// Builds the indexes for these entries.
-    fn index(&mut self, entries: &Entries) -> Result<(), SnapshotError> {
-        // Millions of retries are indexed at once. The other entries then join their queues.
-        let retries = entries.retries().range(Seq::ZERO..Seq::MAX).map(|(seq, row)| (row.entry().key_hash, seq));
-        self.keyed = retries.filter(|(key, seq)| self.stands_in_queue(*key, *seq)).collect();
+    /// Indexes these entries. They include all leases, and of each queue that they touch, all entries but retries.
+    fn index(&mut self, entries: &[(Seq, Entry)], tenures: &Tenures) -> Result<(), SnapshotError> {
+        let is_retry = |(_, entry): &&(Seq, Entry)| matches!(entry.state, State::Scheduled { .. });
 
-        let tenures = entries.tenures();
+        // Millions of retries are indexed at once. The other entries then join their queues.
+        let retries = entries.iter().filter(is_retry).map(|(seq, entry)| (entry.key_hash, *seq));
+        let queued: Vec<_> = retries.filter(|(key, seq)| self.stands_in_queue(*key, *seq)).collect();
+        self.keyed.extend(queued);
+
         let (mut keyed, mut heads) = (Vec::new(), Vec::new());
         let (mut deadlines, mut holders, mut held) = (Vec::new(), Vec::new(), Vec::new());
         let (mut leased_keys, mut lone_leases) = (Vec::new(), Vec::new());
         let mut ahead: BTreeMap<KeyHash, Ahead> = BTreeMap::new();
-        for (seq, entry) in entries.active().iter() {
+        for (seq, entry) in entries.iter().filter(|row| !is_retry(row)) {
             let key = entry.key_hash;
             let mut is_first = true;
             let has_queue = self.stands_in_queue(key, *seq);
@@ -111,7 +114,7 @@ impl PathPartition {
             }
         }
         keyed.sort_unstable();
-        keyed.into_iter().for_each(|pair| _ = self.keyed.insert(pair));
+        self.keyed.extend(keyed);
         self.leased_keys = leased_keys.into_iter().collect();
         // A head that joined its key's queue late is not ready while a later message is leased.
         heads.retain(|(key, ..)| key.is_none_or(|key| self.leased_of_key(key).is_none()));
@@ -122,11 +125,11 @@ impl PathPartition {
                 ReadySlot::Requeued(_) | ReadySlot::Isolated(_) => _ = self.enter_ready(slot),
             }
         }
-        self.ready = in_order.into_iter().collect();
+        self.ready.extend(in_order);
         self.lone_leases = lone_leases.into_iter().collect();
         self.deadlines = deadlines.into_iter().collect();
         self.holders = holders.into_iter().collect();
-        self.held = held.into_iter().collect();
+        self.held.extend(held);
         Ok(())
     }
 

@@ -45,7 +45,7 @@ const GRANTED_AT: Position = Position { epoch: Epoch::new(3), commit_index: Comm
 
 /// 1 to 9 were leased together. 2 and 4 are acked, 3 is released, 5 (and with it 8) is nacked, 9 is unreadable, and the
 /// rest are leased.
-fn path() -> PathPartition {
+pub(super) fn path() -> PathPartition {
     let limits = LeaseLimits { messages: 9, bytes: 100, steps: 100, first_may_exceed_bytes: false };
     let request = LeaseRequest {
         member: MemberId::new(1),
@@ -84,7 +84,7 @@ fn moved() -> PathPartition {
 }
 
 /// 1 is leased, and 4, 7 and 10 are packed and wait for it. 3 was acked, then enqueued again by a seek back.
-fn crowded() -> PathPartition {
+pub(super) fn crowded() -> PathPartition {
     let (mut path, mut last_delivery_id) = (PathPartition::new(Seq::FIRST), DeliveryId::ZERO);
     for (member, messages) in [(1, 1), (2, 100)] {
         let request = LeaseRequest {

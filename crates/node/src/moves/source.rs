@@ -155,22 +155,22 @@ impl OutgoingMoves {
     }
 
     /// The size of the draft that a live family still needs, which exceeds a piece; 0 if it needs none. The draft is taken once the
-    /// rest of the copy has caught up, so that little changes until the pause, and again if the messages have doubled since.
+    /// rest of the copy has caught up, so that little changes until the pause, and again if its rows have doubled since.
     fn plan_draft(&mut self, base: &Base, id: MoveId, has_caught_up: bool) -> u64 {
         let state = base.state();
         let is_live = state.copies_tables() && matches!(state.moves.get(&id), Some(Move::Sending(_)));
         let Some((_, family)) = outgoing(state, id).filter(|_| is_live) else { return 0 };
 
-        let drafted = self.drafts.get(&id).map_or(0, Draft::messages);
+        let drafted = self.drafts.get(&id).map_or(0, Draft::rows);
         let draft = Draft::of(state, &family);
-        let (messages, piece_bytes) = (draft.messages(), base.config.move_piece_bytes());
-        if messages <= 2 * drafted + piece_bytes / UNDRAFTED_COST_BYTES {
+        let (rows, piece_bytes) = (draft.rows(), base.config.move_piece_bytes());
+        if rows <= 2 * drafted + piece_bytes / UNDRAFTED_COST_BYTES {
             return 0;
         }
         if has_caught_up {
             self.drafts.insert(id, draft);
         }
-        piece_bytes + messages * DRAFTED_BYTES_MAX
+        piece_bytes + rows * DRAFTED_BYTES_MAX
     }
 
     /// Charges a publish to its family's allowance, if the family is throttled.
@@ -299,7 +299,7 @@ fn outgoing(state: &State, id: MoveId) -> Option<(&State, Family)> {
 const NOT_SENT: &str = "the topic was deleted, or another move has taken its family";
 /// The lifetime of an allowance, which exceeds the time between two pieces at any useful rate.
 const ALLOWANCE_MS: u64 = 2000;
-/// A family needs no draft with up to one retry or packed message for this many bytes of a piece. They take a few ms of the pause.
+/// A family needs no draft with up to one waiting row for this many bytes of a piece. They take a few ms of the pause.
 const UNDRAFTED_COST_BYTES: u64 = 1024;
 /// A high estimate, because a copy whose rest seems to grow throttles the family's publishes.
 const DRAFTED_BYTES_MAX: u64 = 80;

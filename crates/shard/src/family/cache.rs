@@ -3,8 +3,13 @@
 use std::sync::{Arc, OnceLock};
 
 /// A value that is computed once for all clones. It follows from other fields, so it takes no part in comparisons.
-#[derive(Clone)]
 pub(super) struct Cache<T>(pub(super) Arc<OnceLock<T>>);
+
+impl<T> Clone for Cache<T> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
 
 impl<T> Default for Cache<T> {
     fn default() -> Self {

@@ -1,17 +1,17 @@
-//! The retries and packed messages of a moving family, as they were shortly before its pause. The image then has only their changes.
+//! The delivery state of a moving family, as it was shortly before its pause. The image then has only its changes.
 //!
 //! Only the source's leader has the draft. Another leader begins a new one, or sends the image without any unless it has
 //! arrived whole. Each piece therefore names its draft, and a target that has another drops that, along with the parts of the image.
 //!
 //! # Encoding
-//! A count (8), and then for each partition of a group that has such messages, ascending: the group's id (8), the partition (2), and
-//! [its changes](Parked::put_changes). A draft has the changes from nothing.
+//! A count (8), and then for each partition of a group that has waiting rows, ascending: the group's id (8), the partition (2), and
+//! its snapshot. An image has a list of the same form, with what [reducing](PathPartitionSnapshot::reduce) each partition has written.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use mortarmq_delivery::Parked;
+use mortarmq_delivery::{PathPartition, PathPartitionSnapshot, Unchanged};
 use mortarmq_types::{Partition, PathId};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -24,7 +24,8 @@ use crate::state::State;
 /// The source's side of a draft. The default is no draft. It belongs to one move, because it also caches the encoding of the image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Draft {
-    rows: Arc<ParkedRows>,
+    partitions: Arc<BTreeMap<GroupPartition, PathPartitionSnapshot>>,
+    rows: u64,
     /// Its id and its bytes.
     encoded: Cache<(u64, Bytes)>,
     image: Cache<Bytes>,
@@ -37,29 +38,32 @@ pub(crate) struct ReceivedDraft {
     pub(crate) id: u64,
     pub(crate) parts: Vec<Bytes>,
     pub(crate) is_whole: bool,
-    decoded: Cache<Option<ParkedRows>>,
+    decoded: Cache<Mutex<Option<Partitions>>>,
 }
 
-/// Parked messages by group and partition. No value is empty.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ParkedRows(pub(crate) BTreeMap<(PathId, Partition), Parked>);
+/// The rows of a draft that its image omits.
+pub(crate) type UnchangedRows = BTreeMap<GroupPartition, Unchanged>;
+type Partitions = BTreeMap<GroupPartition, PathPartition>;
+type GroupPartition = (PathId, Partition);
 
 impl Draft {
     /// The draft of a family that a state holds. It shares its rows with the state.
     #[must_use]
     pub fn of(state: &State, family: &Family) -> Self {
-        let groups = family.topics().flat_map(|id| state.topics[&id].paths.values());
-        let rows = groups.flat_map(|id| {
-            let partitions = state.paths[id].partitions.made();
-            partitions.map(|(number, partition)| ((*id, Partition::from_index(number)), partition.parked()))
-        });
-        Self { rows: Arc::new(rows.collect()), ..Self::default() }
+        let (mut partitions, mut rows) = (BTreeMap::new(), 0);
+        for id in family.topics().flat_map(|id| state.topics[&id].paths.values()) {
+            for (number, partition) in state.paths[id].partitions.made().filter(|(_, it)| it.waiting_rows() > 0) {
+                partitions.insert((*id, Partition::from_index(number)), partition.snapshot());
+                rows += partition.waiting_rows();
+            }
+        }
+        Self { partitions: Arc::new(partitions), rows, ..Self::default() }
     }
 
-    /// The number of its messages.
+    /// The number of its [waiting rows](PathPartition::waiting_rows).
     #[must_use]
-    pub fn messages(&self) -> u64 {
-        self.rows.0.values().map(Parked::count).sum()
+    pub const fn rows(&self) -> u64 {
+        self.rows
     }
 
     /// Its id, which is 0 if it is empty, and its bytes. The first call is slow.
@@ -67,17 +71,31 @@ impl Draft {
     pub fn encoded(&self) -> (u64, Bytes) {
         let encode = || {
             let mut out = BytesMut::new();
-            self.rows.put_changes(&ParkedRows::default(), &mut out);
+            let list = self.partitions.iter().map(|(place, snapshot)| (*place, snapshot));
+            put_list(&mut out, list.collect(), PathPartitionSnapshot::encode);
             (id_of(&out), out.freeze())
         };
-        if self.rows.0.is_empty() { (0, Bytes::new()) } else { self.encoded.0.get_or_init(encode).clone() }
+        if self.partitions.is_empty() { (0, Bytes::new()) } else { self.encoded.0.get_or_init(encode).clone() }
     }
 
     /// The bytes of the move's image, for a target that has this draft. From apply version 4 on, they lack the
     /// [`Tables`](super::Tables). The first call is slow.
     #[must_use]
     pub fn encode_image(&self, image: &Image) -> Bytes {
-        self.image.0.get_or_init(|| image::encode(&image.state, self.encoded().0, &self.rows)).clone()
+        self.image.0.get_or_init(|| image::encode(&image.state, self)).clone()
+    }
+
+    /// Reduces the later snapshots of its partitions to their changes, and appends the lists of what has gone.
+    pub(crate) fn reduce<'a>(
+        &self,
+        snapshots: impl Iterator<Item = (GroupPartition, &'a mut PathPartitionSnapshot)>,
+        out: &mut BytesMut,
+    ) {
+        let pairs = snapshots.filter_map(|(place, later)| {
+            let earlier = self.partitions.get(&place).filter(|earlier| later.continues(earlier))?;
+            Some((place, (later, earlier)))
+        });
+        put_list(out, pairs.collect(), |(later, earlier), out| later.reduce(earlier, out));
     }
 }
 
@@ -101,43 +119,49 @@ impl ReceivedDraft {
         self.is_whole && self.decoded.0.get().is_none()
     }
 
-    /// Its rows; `None` if it is incomplete or corrupt. The first call is slow.
-    pub(crate) fn rows(&self) -> Option<ParkedRows> {
-        let decode = || {
-            let mut bytes = Bytes::from(self.parts.concat());
-            (id_of(&bytes) == self.id).then(|| ParkedRows::default().changed(&mut bytes))?
-        };
-        if self.id == 0 { Some(ParkedRows::default()) } else { self.decoded.0.get_or_init(decode).clone() }
+    /// Decodes it ahead of its use. The first call is slow.
+    pub(super) fn decode(&self) -> &Mutex<Option<Partitions>> {
+        self.decoded.0.get_or_init(|| Mutex::new(self.partitions()))
     }
-}
 
-impl ParkedRows {
-    pub(crate) fn put_changes(&self, since: &Self, out: &mut BytesMut) {
-        let nothing = Parked::default();
-        out.put_u64(self.0.len() as u64);
+    /// What remains of it after the lists that [`Draft::reduce`] has written; `None` if those do not follow from it. A copy of the
+    /// indexes would lengthen the pause, so this takes the decoded ones, and another call decodes them again.
+    pub(crate) fn unchanged(&self, lists: &mut Bytes) -> Option<UnchangedRows> {
+        let decoded = self.decode().lock().ok()?.take();
+        let mut partitions = decoded.or_else(|| self.partitions())?;
+        take_list(lists, |place, lists| Unchanged::of(partitions.remove(&place)?, lists).ok())
+    }
 
-        for (place @ (group, partition), parked) in &self.0 {
-            out.put_u64(group.get());
-            out.put_u16(partition.get());
-            parked.put_changes(since.0.get(place).unwrap_or(&nothing), out);
+    /// `None` if it is incomplete or corrupt.
+    fn partitions(&self) -> Option<Partitions> {
+        let mut bytes = Bytes::from(self.parts.concat());
+        match self.id {
+            0 => Some(Partitions::new()),
+            id if id == id_of(&bytes) => take_list(&mut bytes, |_, fields| PathPartition::decode(fields).ok()),
+            _ => None,
         }
     }
-
-    /// The rows after the changes at the front of `fields`; `None` if those do not follow from these.
-    pub(crate) fn changed(mut self, fields: &mut Bytes) -> Option<Self> {
-        let count = fields.try_get_u64().ok()?;
-        let take = |_| {
-            let place = (PathId::new(fields.try_get_u64().ok()?), Partition::new(fields.try_get_u16().ok()?));
-            let mut parked = self.0.remove(&place).unwrap_or_default();
-            parked.take_changes(fields).ok().map(|()| (place, parked))
-        };
-        (0..count).map(take).collect()
-    }
 }
 
-impl FromIterator<((PathId, Partition), Parked)> for ParkedRows {
-    fn from_iter<T: IntoIterator<Item = ((PathId, Partition), Parked)>>(rows: T) -> Self {
-        Self(rows.into_iter().filter(|(_, parked)| parked.count() > 0).collect())
+/// Reads a list of partitions. `take` reads what follows the group's id and the partition's number.
+fn take_list<T>(
+    fields: &mut Bytes,
+    mut take: impl FnMut(GroupPartition, &mut Bytes) -> Option<T>,
+) -> Option<BTreeMap<GroupPartition, T>> {
+    let count = fields.try_get_u64().ok()?;
+    let take_one = |_| {
+        let place = (PathId::new(fields.try_get_u64().ok()?), Partition::new(fields.try_get_u16().ok()?));
+        Some((place, take(place, fields)?))
+    };
+    (0..count).map(take_one).collect()
+}
+
+fn put_list<T>(out: &mut BytesMut, list: Vec<(GroupPartition, T)>, put: impl Fn(T, &mut BytesMut)) {
+    out.put_u64(list.len() as u64);
+    for ((group, partition), item) in list {
+        out.put_u64(group.get());
+        out.put_u16(partition.get());
+        put(item, out);
     }
 }
 

@@ -129,7 +129,7 @@ impl Chore {
     /// Does the work. The caller then drops the chore on the same thread.
     pub fn run(&self) {
         match self {
-            Self::Decode(arrival, _) if arrival.parts.is_empty() => _ = arrival.draft.rows(),
+            Self::Decode(arrival, _) if arrival.parts.is_empty() => _ = arrival.draft.decode(),
             Self::Decode(arrival, _) => _ = arrival.decoded(),
             Self::Free(_) => {}
         }

@@ -7,34 +7,35 @@
 //! | magic `MMQF` | 4 | | |
 //! | length, checksum | 8, 4 | of the header, which is the next three fields; CRC32C | corruption (P11) |
 //! | draft | 8 | the id of the draft; 0 for none | changes to another draft (P4) |
-//! | parked | n | what has changed since that draft, as in a draft | a lost or repeated retry (P4, P6) |
+//! | gone | n | the rows of that draft that have left or changed | a lost or repeated message (P4, P6) |
 //! | outline | n | the rows that the tables have, as MessagePack | a forgotten key (P3), a message that is due twice (P4) |
-//! | snapshot | n | of the state without all those rows | |
+//! | snapshot | n | of the state without the tables and the unchanged rows of the draft | |
 
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use mortarmq_types::Seq;
+use mortarmq_delivery::PathPartitionSnapshot;
+use mortarmq_types::{Partition, PathId, Seq};
 
 use super::head::Head;
 use super::section::Reader;
 use super::{SnapshotError, StateSnapshot, take_state};
 use crate::exchange::RouteResult;
-use crate::family::{Entity, Family, MoveError, ParkedRows, ReceivedDraft, Tables};
+use crate::family::{Draft, Entity, Family, MoveError, ReceivedDraft, Tables};
 use crate::idempotency::Keys;
 use crate::message_pack::{pack, unpack};
 use crate::state::clock::ClockOffsets;
 use crate::state::{State, topic_of};
 
-/// Encodes an image for a target that has a draft with this id and these rows.
-pub(crate) fn encode(state: &State, draft_id: u64, drafted: &ParkedRows) -> Bytes {
+/// Encodes an image for a target that has this draft.
+pub(crate) fn encode(state: &State, draft: &Draft) -> Bytes {
     let mut out = BytesMut::new();
     let mut snapshot = StateSnapshot::of(state);
 
     if state.copies_tables() {
         let mut header = BytesMut::new();
-        header.put_u64(draft_id);
-        snapshot.take_parked().put_changes(drafted, &mut header);
+        header.put_u64(draft.encoded().0);
+        draft.reduce(snapshot.deliveries_mut(), &mut header);
         pack(&mut header, &Tables::of(state, &Family(state.entities().collect())).outline());
 
         out.put_slice(MAGIC);
@@ -51,15 +52,13 @@ pub(crate) fn encode(state: &State, draft_id: u64, drafted: &ParkedRows) -> Byte
 /// Decodes and validates an image, given the rows that were copied for it.
 pub(crate) fn decode(mut bytes: Bytes, copied: Tables, draft: &ReceivedDraft) -> Result<Arc<State>, MoveError> {
     let invalid = |fault: &str| MoveError::Invalid(fault.to_owned());
-    let (mut tables, mut parked) = Default::default();
+    let (mut tables, mut unchanged) = Default::default();
     if bytes.starts_with(MAGIC) {
         let corrupt = || invalid("its header is corrupt");
         let mut header = take_header(&mut bytes).ok_or_else(corrupt)?;
 
-        let drafted = draft.rows().filter(|_| header.try_get_u64() == Ok(draft.id));
-        parked = drafted
-            .and_then(|rows| rows.changed(&mut header))
-            .ok_or_else(|| invalid("it does not follow its draft"))?;
+        let rows = (header.try_get_u64() == Ok(draft.id)).then(|| draft.unchanged(&mut header));
+        unchanged = rows.flatten().ok_or_else(|| invalid("it does not follow its draft"))?;
         let outline = unpack(&header).ok_or_else(corrupt)?;
         tables = copied.cut_to(outline).ok_or_else(|| invalid("the copy lacks keys or delayed messages"))?;
     }
@@ -67,24 +66,23 @@ pub(crate) fn decode(mut bytes: Bytes, copied: Tables, draft: &ReceivedDraft) ->
     // An image has no section of moves, so images cannot nest.
     let mut decode = || {
         let mut reader = Reader::open(bytes.clone())?;
-        let state = take_state(&mut reader, &mut tables, &mut parked)?;
+        let state = take_state(&mut reader, &mut tables, &mut unchanged)?;
         reader.finish().map(|()| state)
     };
     let mut state = decode().map_err(|error: SnapshotError| MoveError::Invalid(error.to_string()))?;
 
     let have_places = tables.keys.into_iter().all(|(owner, keys)| add_keys(&mut state, &owner, &keys).is_some());
-    if !have_places || !tables.delayed.is_empty() || !parked.0.is_empty() {
+    if !have_places || !tables.delayed.is_empty() || !unchanged.is_empty() {
         return Err(invalid("its keys or waiting messages do not fit its topics"));
     }
     fault(&state).map_or_else(|| Ok(Arc::new(state)), |fault| Err(invalid(fault)))
 }
 
 impl StateSnapshot {
-    fn take_parked(&mut self) -> ParkedRows {
-        let of_groups = self.paths.iter_mut().flat_map(|(id, path)| {
-            path.partitions.iter_mut().map(|(number, partition)| ((*id, *number), partition.take_parked()))
-        });
-        of_groups.collect()
+    fn deliveries_mut(&mut self) -> impl Iterator<Item = ((PathId, Partition), &mut PathPartitionSnapshot)> {
+        self.paths
+            .iter_mut()
+            .flat_map(|(id, path)| path.partitions.iter_mut().map(|(number, partition)| ((*id, *number), partition)))
     }
 
     fn remove_tables(&mut self) {

@@ -4,7 +4,7 @@ use super::{SNAPSHOT_MAGIC, SNAPSHOT_VERSION};
 use crate::settings::{Setting, SettingsPatch};
 use crate::state::path::ids::is_future;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use mortarmq_delivery::{Parked, PathPartition};
+use mortarmq_delivery::{PathPartition, Unchanged};
 use mortarmq_types::{DeliveryId, Partition, PathId, TopicIncarnation};
 
 /// A part of a snapshot with its own checksum.
@@ -354,9 +354,9 @@ impl Body {
     }
 
     /// Reads a group's delivery state, which the delivery crate decodes from the front of the body.
-    pub(super) fn deliveries(&mut self, parked: Parked) -> Result<PathPartition, SnapshotError> {
+    pub(super) fn deliveries(&mut self, unchanged: Unchanged) -> Result<PathPartition, SnapshotError> {
         let (section, offset) = (self.section, self.offset);
-        PathPartition::decode_around(&mut self.bytes, parked).map_err(|source| SnapshotError::Deliveries {
+        PathPartition::decode_around(&mut self.bytes, unchanged).map_err(|source| SnapshotError::Deliveries {
             section,
             offset,
             source,

@@ -11,6 +11,8 @@ pub(crate) struct Samples {
     seen: VecDeque<(u64, CommitIndex)>,
     /// In a fleet, the samples of whichever shard has served each topic.
     pub(super) of_topics: BTreeMap<TopicIncarnation, Self>,
+    /// In a fleet, the last time at which a move had each topic paused.
+    pub(crate) paused_us: BTreeMap<TopicIncarnation, u64>,
 }
 
 impl Samples {

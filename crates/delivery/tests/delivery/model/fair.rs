@@ -16,6 +16,7 @@ use proptest::prelude::{Just, Strategy};
 use proptest::prop_oneof;
 use proptest::test_runner::{Config, TestRunner};
 
+use super::drafts::Drafts;
 use super::jobs::job_command;
 use super::naive::Model;
 use super::{Command, Known, places, rules, seeded};
@@ -358,7 +359,11 @@ fn run_histories(config: Config) -> Result<BTreeSet<&'static str>, String> {
                 overtaken_by: BTreeMap::new(),
                 seen: &mut seen.borrow_mut(),
             };
-            [&first].into_iter().chain(&steps).for_each(|step| run.step(step));
+            let mut drafts = Drafts::default();
+            for step in [&first].into_iter().chain(&steps) {
+                run.step(step);
+                drafts.check(&run.real);
+            }
             run.drain();
             Ok(())
         });

@@ -3,6 +3,7 @@
 //!
 //! A failure prints the shortest failing history found. `PROPTEST_RNG_SEED=N` tries other histories.
 
+mod drafts;
 mod fair;
 mod jobs;
 mod moves;
@@ -697,8 +698,10 @@ fn run_histories(config: Config, command: impl Strategy<Value = Command>) -> Res
             seen: &mut seen.borrow_mut(),
             first_start: start,
         };
+        let mut drafts = drafts::Drafts::default();
         for command in &commands {
             pair.apply(command);
+            drafts.check(&pair.real);
         }
         Ok(())
     });

@@ -159,10 +159,22 @@ impl World {
             {
                 20_000
             }
+            Err(failure)
+                if failure.code == ErrorCode::Backpressure && self.has_outwaited_move(number, replied.took_ms) =>
+            {
+                self.tally.reach("receive times out in the pause of a move");
+                20_000
+            }
             Err(failure) if RECEIVE_ERRORS.contains(&failure.code) => 20_000,
             Err(failure) => return self.fail(format!("the receive of consumer {number} was rejected: {failure:?}")),
         };
         self.poll_after(number, repeat_us.unwrap_or(pause_us));
+    }
+
+    /// Whether a receive has waited for its whole timeout, during which a move has had its topic paused.
+    fn has_outwaited_move(&self, number: usize, took_ms: u64) -> bool {
+        let paused_us = self.consumers[number].incarnation.and_then(|topic| self.samples.paused_us.get(&topic));
+        took_ms >= self.settings.timeout_ms && paused_us.is_some_and(|at_us| at_us + took_ms * 1000 > self.now_us)
     }
 
     fn received(

@@ -1,7 +1,7 @@
 //! Moves topics between the shards of a fleet. A topic's clients and history stay in the world of its **home**, where it was created.
 
 use mortarmq_node::{AdminOperation, Call};
-use mortarmq_shard::family::{Key, Move};
+use mortarmq_shard::family::{Family, Key, Move};
 use mortarmq_shard::placement::{Decision, MoveTarget, NewMove};
 use mortarmq_types::{MoveId, TopicIncarnation};
 
@@ -65,7 +65,7 @@ impl Fleet {
         })
     }
 
-    /// Tells each world how far the shards that serve its topics have come.
+    /// Tells each world how far the shards that serve its topics have come, and which topics are paused.
     pub(super) fn sample_topics(&mut self) {
         for (shard, overview) in self.seen.overviews.iter().enumerate() {
             let commit = self.shards[shard].world.samples.newest();
@@ -73,6 +73,9 @@ impl Fleet {
             for script in self.shards.iter_mut().filter(|script| !script.world.consumers.is_empty()) {
                 for (_, listing) in overview.catalog.topics() {
                     script.world.samples.of_topics.entry(listing.id).or_default().note(script.world.now_us, commit);
+                }
+                for topic in overview.applied_placement.exported.values().flat_map(Family::topics) {
+                    script.world.samples.paused_us.insert(topic, script.world.now_us);
                 }
             }
         }

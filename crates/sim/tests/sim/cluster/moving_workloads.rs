@@ -66,6 +66,23 @@ fn return_after_outage() {
     fleet.end();
 }
 
+#[test]
+fn receive_that_outwaits_a_pause_is_refused_and_loses_nothing() {
+    let mut plan = workload(7, &mut Rng::new(7));
+    plan.settings = Settings { call_consumers: 3, timeout_ms: 1000, ..plan.settings };
+    let mut fleet = Fleet::with_workload(&plan);
+    fleet.add_shard(&[2, 3, 4]);
+
+    let topic = fleet.table().topics().next().unwrap().permit.id;
+    let id = fleet.begin_move(0, topic, 1);
+    assert!(fleet.run_to_stage(5000, id, MoveStage::Exported));
+
+    let usual_us = std::mem::replace(&mut fleet.shard(1).settings_mut().sync_us, 600_000);
+    fleet.expect_within(5000, |fleet| fleet.shards()[0].reached("receive times out in the pause of a move") > 0);
+    fleet.shard(1).settings_mut().sync_us = usual_us;
+    fleet.end();
+}
+
 fn move_all(fleet: &mut Fleet, to: usize) {
     let elsewhere = |table: &Placement| Some(table.topics().find(|row| row.shard.get() as usize != to)?.permit.id);
 

@@ -1,0 +1,318 @@
+//! A snapshot reduced to what has changed since an earlier one. A move to another shard sends the earlier one ahead, so that its
+//! pause neither copies nor indexes the millions of messages that only wait.
+//!
+//! The reduced snapshot has the usual layout. Its large tables have only their new and changed rows, and every lease counts as
+//! changed. These lists precede it, each with a count (8). They name the rows that have left or changed:
+//!
+//! | field | bytes | meaning |
+//! |---|---|---|
+//! | entries, packed, deferrals | n × 8 each | sequences |
+//! | withdrawn | n × 16 | due time and sequence |
+//! | intervals, latest | n × 8 each | key hashes; sequences |
+//! | sizes | 8, n × 12 | how many of the newest sizes stay; the index among those and the value of each that has changed |
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use mortarmq_types::{KeyHash, Seq};
+
+use super::fields::{Fields, put_list};
+use super::{PathPartitionSnapshot, SnapshotError, sizes, take_due_position};
+use crate::collections::chunked::ChunkedMap;
+use crate::entries::Entries;
+use crate::entry::Entry;
+use crate::eviction::sizes::BacklogSizes;
+use crate::eviction::uncounted::Uncounted;
+use crate::fair::{Fair, Stored};
+use crate::jobs::Jobs;
+use crate::ordering::hot_keys::{Packed, Waiting};
+use crate::ordering::ready::ReadySlot;
+use crate::path_partition::PathPartition;
+
+/// The rows of an earlier state that a reduced snapshot omits, with their indexes. The default has none.
+#[derive(Debug)]
+pub struct Unchanged {
+    /// It has no leases and no optional parts, and its counters are outdated.
+    pub(super) path: PathPartition,
+    pub(super) parts: Parts,
+    /// The keys whose queues have lost or gained an entry.
+    queues: BTreeSet<KeyHash>,
+}
+
+/// The optional parts of a state.
+#[derive(Debug, Default)]
+pub(super) struct Parts {
+    pub(super) jobs: Jobs,
+    pub(super) sizes: BacklogSizes,
+    pub(super) fair: Fair,
+}
+
+impl PathPartitionSnapshot {
+    /// Whether it can be [reduced](Self::reduce) against an earlier snapshot, because both have the same indexes.
+    #[must_use]
+    pub fn continues(&self, earlier: &Self) -> bool {
+        let indexes = |it: &Self| (it.order, it.reordering, it.fair.as_ref().map(|fair| fair.indexed_below));
+        indexes(self) == indexes(earlier)
+    }
+
+    /// Removes the rows that an earlier snapshot has too, and appends the lists of those that only the earlier one has.
+    pub fn reduce(&mut self, earlier: &Self, out: &mut BytesMut) {
+        assert!(self.continues(earlier), "the indexes of the earlier snapshot do not fit");
+
+        let keys = self.reduce_entries(earlier, out);
+        put_list(out, packed_not_in(&earlier.packed, &self.packed), |out, gone| out.put_u64(gone.seq.get()));
+        for waiting in packed_not_in(&std::mem::take(&mut self.packed), &earlier.packed) {
+            self.packed.insert(waiting);
+        }
+
+        let (mut no_jobs, earlier_jobs) = (Jobs::default(), earlier.jobs.clone().unwrap_or_default());
+        let jobs = self.jobs.as_mut().map_or(&mut no_jobs, Arc::make_mut);
+        reduce_table(&mut jobs.deferrals, &earlier_jobs.deferrals, out, |seq| [seq.get()]);
+        reduce_table(&mut jobs.withdrawn, &earlier_jobs.withdrawn, out, |at| [at.due.get(), at.seq.get()]);
+
+        let earlier_fair = earlier.fair.clone().unwrap_or_default();
+        reduce_fair(self.fair.as_deref_mut().unwrap_or(&mut Stored::default()), &earlier_fair, &keys, out);
+        sizes::reduce(self, earlier, out);
+    }
+
+    /// Returns the keys of the entries that have changed.
+    fn reduce_entries(&mut self, earlier: &Self, out: &mut BytesMut) -> BTreeSet<KeyHash> {
+        let gone: Vec<_> = entries_not_in(&earlier.entries, &self.entries).collect();
+        put_list(out, gone.iter(), |out, (seq, _)| out.put_u64(seq.get()));
+
+        let all = std::mem::take(&mut self.entries);
+        entries_not_in(&all, &earlier.entries).for_each(|(seq, entry)| self.entries.insert(seq, entry));
+        *self.entries.tenures_mut() = all.tenures().clone();
+        self.entries.uncounted = all.uncounted;
+
+        gone.into_iter().chain(self.entries.iter()).map(|(_, entry)| entry.key_hash).collect()
+    }
+}
+
+/// A key's row goes with its last entry, so no list names it. The row is also sent if only an entry has changed, because indexing
+/// that entry again would reset the key's turn.
+fn reduce_fair(fair: &mut Stored, earlier: &Stored, keys: &BTreeSet<KeyHash>, out: &mut BytesMut) {
+    let of_entries = keys.iter().filter_map(|key| Some((*key, *fair.keys.get(key)?)));
+    fair.keys = rows_not_in(&fair.keys, &earlier.keys).chain(of_entries).collect();
+
+    reduce_table(&mut fair.intervals, &earlier.intervals, out, |key| [key.get()]);
+    reduce_table(&mut fair.latest.by_seq, &earlier.latest.by_seq, out, |seq| [seq.get()]);
+}
+
+fn reduce_table<K: Ord + Copy, V: Copy + PartialEq, const N: usize>(
+    table: &mut ChunkedMap<K, V>,
+    earlier: &ChunkedMap<K, V>,
+    out: &mut BytesMut,
+    numbers: impl Fn(K) -> [u64; N],
+) {
+    put_list(out, rows_not_in(earlier, table), |out, (key, _)| numbers(key).into_iter().for_each(|it| out.put_u64(it)));
+    *table = rows_not_in(table, earlier).collect();
+}
+
+impl PathPartition {
+    /// About how many rows a [reduced](PathPartitionSnapshot::reduce) snapshot can omit. This takes constant time.
+    #[must_use]
+    pub fn waiting_rows(&self) -> u64 {
+        let entries = self.entries.len() - self.deadlines.len();
+        let jobs = self.jobs.as_ref().map_or(0, |jobs| jobs.deferrals.len() + jobs.withdrawn.len());
+        let sizes = self.backlog_sizes.as_ref().map_or(0, |sizes| sizes.slots().len() / SIZES_PER_ROW);
+        (entries + jobs + sizes) as u64 + self.packed.len() + self.intervals() + self.latest_entries()
+    }
+}
+
+impl Unchanged {
+    /// What remains of an earlier state after the lists at the front of `fields`.
+    ///
+    /// # Errors
+    /// If they are malformed, or do not follow from that state.
+    pub fn of(mut path: PathPartition, fields: &mut Bytes) -> Result<Self, SnapshotError> {
+        path.entries.uncounted = Uncounted::default();
+        let parts = Parts {
+            jobs: Arc::unwrap_or_clone(path.jobs.take().unwrap_or_default()),
+            sizes: *path.backlog_sizes.take().unwrap_or_default(),
+            fair: *path.fair.take().unwrap_or_default(),
+        };
+        let mut rest = Self { path, parts, queues: BTreeSet::new() };
+
+        take_gone(fields, "gone entry", |seq| rest.remove(Seq::new(seq)).is_some())?;
+        if let Some((_, seq)) = rest.path.deadlines.iter().find(|(_, seq)| rest.path.entries.contains(*seq)) {
+            return Err(SnapshotError::Field { field: "unchanged lease", found: seq.get() });
+        }
+        take_gone(fields, "gone packed", |seq| rest.path.packed.take(Seq::new(seq)).is_some())?;
+
+        let Parts { jobs, sizes, fair } = &mut rest.parts;
+        take_gone(fields, "gone deferral", |seq| jobs.remove(Seq::new(seq)))?;
+        for _ in 0..fields.count("gone withdrawn", 16)? {
+            let at = take_due_position(fields)?;
+            jobs.withdrawn.remove(&at).ok_or(SnapshotError::Field { field: "gone withdrawn", found: at.seq.get() })?;
+        }
+        take_gone(fields, "gone interval", |key| fair.set_interval(KeyHash::new(key), None).is_some())?;
+        take_gone(fields, "gone latest", |seq| fair.stored.latest.remove(Seq::new(seq)))?;
+        sizes::take_gone(fields, sizes)?;
+        Ok(rest)
+    }
+
+    /// Moves the unchanged entries of each changed queue over to the changed ones, because its head may be another now. Retries stay,
+    /// because they are never ready.
+    pub(super) fn reopen_queues(&mut self, changed: &mut Vec<(Seq, Entry)>) {
+        if self.path.keyed.len() == 0 {
+            return;
+        }
+
+        changed.iter().for_each(|(seq, entry)| self.note_queue(*seq, entry));
+        for key in std::mem::take(&mut self.queues) {
+            let queue = self.path.keyed.range((key, Seq::ZERO)..=(key, Seq::MAX)).map(|(_, seq)| seq);
+            let active: Vec<Seq> = queue.filter(|seq| self.path.entries.active().contains_key(seq)).collect();
+            changed.extend(active.into_iter().filter_map(|seq| Some((seq, self.remove(seq)?))));
+        }
+        changed.sort_unstable_by_key(|(seq, _)| *seq);
+    }
+
+    /// Removes an entry from the indexes, except those of deadlines and holders, which are built anew.
+    fn remove(&mut self, seq: Seq) -> Option<Entry> {
+        let entry = self.path.entries.remove(seq)?;
+        self.note_queue(seq, &entry);
+
+        self.path.keyed.remove(&(entry.key_hash, seq));
+        self.path.leased_keys.remove(&(entry.key_hash, seq));
+        self.path.held.remove(&seq);
+        self.path.leave_ready(ReadySlot::new(seq, &entry));
+        self.parts.fair.remove_ready(seq, &entry);
+        self.parts.fair.remove_lease(entry.key_hash, seq);
+        Some(entry)
+    }
+
+    fn note_queue(&mut self, seq: Seq, entry: &Entry) {
+        if self.path.stands_in_queue(entry.key_hash, seq) {
+            self.queues.insert(entry.key_hash);
+        }
+    }
+}
+
+impl Default for Unchanged {
+    fn default() -> Self {
+        Self { path: PathPartition::new(Seq::FIRST), parts: Parts::default(), queues: BTreeSet::new() }
+    }
+}
+
+/// Reads a list of numbers. `remove` returns whether it had the row.
+fn take_gone(
+    fields: &mut Bytes,
+    field: &'static str,
+    mut remove: impl FnMut(u64) -> bool,
+) -> Result<(), SnapshotError> {
+    (0..fields.count(field, 8)?).try_for_each(|_| {
+        let found = fields.get_u64();
+        if remove(found) { Ok(()) } else { Err(SnapshotError::Field { field, found }) }
+    })
+}
+
+/// It includes every lease, because tenures are numbered anew when they are decoded.
+fn entries_not_in<'a>(entries: &'a Entries, others: &'a Entries) -> impl Iterator<Item = (Seq, Entry)> {
+    let leases = entries.active().iter().filter(|(_, entry)| entry.lease().is_some());
+    let active = rows_not_in(entries.active(), others.active()).filter(|(_, entry)| entry.lease().is_none());
+
+    let (own, other) = (entries.retries(), others.retries());
+    let retries = difference(own.unshared(other), other.unshared(own), |(seq, _)| *seq);
+    leases.map(|(seq, entry)| (*seq, *entry)).chain(active).chain(retries)
+}
+
+fn packed_not_in(packed: &Packed, others: &Packed) -> impl Iterator<Item = Waiting> {
+    difference(packed.unshared(others), others.unshared(packed), |waiting| (waiting.fact.key_hash, waiting.seq))
+}
+
+fn rows_not_in<'a, K: Ord + Copy, V: Copy + PartialEq>(
+    table: &'a ChunkedMap<K, V>,
+    others: &'a ChunkedMap<K, V>,
+) -> impl Iterator<Item = (K, V)> {
+    difference(table.unshared(others), others.unshared(table), |(key, _)| *key).copied()
+}
+
+/// The items that `others` lacks. Both must ascend by `place`.
+fn difference<T: PartialEq, P: Ord>(
+    items: impl Iterator<Item = T>,
+    others: impl Iterator<Item = T>,
+    place: impl Fn(&T) -> P,
+) -> impl Iterator<Item = T> {
+    let mut others = others.peekable();
+    items.filter(move |item| {
+        while others.next_if(|other| place(other) < place(item)).is_some() {}
+        others.peek() != Some(item)
+    })
+}
+
+/// This many sizes take about as many bytes as an entry.
+const SIZES_PER_ROW: usize = 8;
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::snapshot::tests::{crowded, path};
+
+    fn changes(path: &PathPartition, earlier: &PathPartition) -> Bytes {
+        let (mut snapshot, mut out) = (path.snapshot(), BytesMut::new());
+        snapshot.reduce(&earlier.snapshot(), &mut out);
+        snapshot.encode(&mut out);
+        out.freeze()
+    }
+
+    fn updated(earlier: &PathPartition, mut changes: Bytes) -> Result<PathPartition, SnapshotError> {
+        let unchanged = Unchanged::of(earlier.clone(), &mut changes)?;
+        PathPartition::decode_around(&mut changes, unchanged)
+    }
+
+    /// Adds, forgets, passes or cancels sizes.
+    fn change_sizes(path: &mut PathPartition, (kind, number): (u8, u32)) {
+        let end = path.sizes_end().unwrap_or(path.position);
+        match kind {
+            0..4 => path.add_size(number, number % 3 * u32::from(kind == 0), kind == 1),
+            4 => path.limit_sizes(number.into()),
+            5 => path.count_in_backlog(path.position.plus(number.into()), number % 2 == 0),
+            6 if path.position < end => {
+                path.backlog_sizes.as_mut().unwrap().pop(1);
+                (path.position, path.replay_end) = (path.position.next(), path.position.next());
+                path.delivered += 1;
+            }
+            7 if number < 5 => path.forget_sizes(),
+            _ => {}
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn sizes_follow_their_changes(
+            rounds in proptest::collection::vec(proptest::collection::vec((0..8_u8, 0..30_u32), 0..40), 1..5),
+        ) {
+            let mut path = PathPartition::new(Seq::FIRST);
+            for round in rounds {
+                let earlier = path.clone();
+                round.into_iter().for_each(|step| change_sizes(&mut path, step));
+                prop_assert_eq!(updated(&earlier, changes(&path, &earlier)), Ok(path.clone()));
+            }
+        }
+    }
+
+    #[test]
+    fn changes_have_golden_bytes() {
+        let mut earlier = PathPartition::new(Seq::FIRST);
+        (0..1000).for_each(|_| earlier.add_size(7, 0, false));
+        let mut path = earlier.clone();
+        path.count_in_backlog(Seq::new(3), false);
+        path.add_size(9, 0, false);
+
+        let bytes = format!("{:x}", changes(&path, &earlier));
+        let lists = "00000000000003e8 0000000000000001 0000000000000002 80000007".replace(' ', "");
+        assert!(bytes.starts_with(&("0".repeat(6 * 16) + &lists)), "{bytes}");
+        assert!(bytes.ends_with("02000000000000000100000009"), "{bytes}");
+    }
+
+    #[test]
+    fn changes_to_another_state_are_refused() {
+        let (few, more) = (path(), crowded());
+        assert!(updated(&few, changes(&few, &more)).is_err());
+        assert!(updated(&more, changes(&more, &few)).is_err());
+    }
+}
