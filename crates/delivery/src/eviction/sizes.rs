@@ -135,14 +135,18 @@ impl PathPartition {
         offered.saturating_sub(self.entries.uncounted.ready_bytes()) + backlog
     }
 
-    /// Installs the uncounted bytes of the passed messages. Returns a message that cannot have any.
+    /// Adds the uncounted bytes of passed messages. Returns a message that cannot have any.
     pub(crate) fn restore_uncounted(&mut self, all: impl IntoIterator<Item = (Seq, u32)>) -> Result<(), Seq> {
-        self.entries.uncounted = self.uncounted_of(all)?;
+        self.entries.uncounted = self.uncounted_of(self.entries.uncounted.clone(), all)?;
         Ok(())
     }
 
-    fn uncounted_of(&self, all: impl IntoIterator<Item = (Seq, u32)>) -> Result<Uncounted, Seq> {
-        let (mut uncounted, mut delayed) = (Uncounted::default(), 0..self.delayed);
+    fn uncounted_of(
+        &self,
+        mut uncounted: Uncounted,
+        all: impl IntoIterator<Item = (Seq, u32)>,
+    ) -> Result<Uncounted, Seq> {
+        let mut delayed = 0..self.delayed;
         for (seq, bytes) in all {
             if !self.is_passed(seq) && (!self.has_skipped(seq) || delayed.next().is_none()) {
                 return Err(seq);
@@ -180,7 +184,11 @@ impl PathPartition {
         assert!(self.sizes_end().is_none_or(|end| end == end_of(last_seq)), "invariant 18: sizes up to {last_seq}");
 
         let uncounted = &self.entries.uncounted;
-        assert_eq!(self.uncounted_of(uncounted.iter()).as_ref(), Ok(uncounted), "invariant 18: uncounted bytes");
+        assert_eq!(
+            self.uncounted_of(Uncounted::default(), uncounted.iter()).as_ref(),
+            Ok(uncounted),
+            "invariant 18: uncounted bytes"
+        );
     }
 }
 
@@ -188,7 +196,7 @@ pub(super) const fn slot(size_bytes: u32, is_ready: bool) -> u32 {
     if is_ready { size_bytes & !NOT_READY } else { size_bytes | NOT_READY }
 }
 
-pub(super) const fn slot_bytes(slot: u32) -> u32 {
+pub(crate) const fn slot_bytes(slot: u32) -> u32 {
     slot & !NOT_READY
 }
 

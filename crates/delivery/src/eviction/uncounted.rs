@@ -33,6 +33,11 @@ impl Uncounted {
         self.0.iter().flat_map(|slots| slots.by_seq.iter()).map(|(seq, found)| (*seq, slot_bytes(*found)))
     }
 
+    /// The slot of each message.
+    pub(crate) fn table(&self) -> ChunkedMap<Seq, u32> {
+        self.0.as_ref().map(|slots| slots.by_seq.clone()).unwrap_or_default()
+    }
+
     pub(crate) fn insert(&mut self, seq: Seq, bytes: u32, is_ready: bool) {
         if bytes > 0 {
             let (slots, new) = (self.0.get_or_insert_default(), slot(bytes, is_ready));
@@ -48,12 +53,16 @@ impl Uncounted {
         }
     }
 
+    /// Returns whether the message had any.
     #[inline]
-    pub(crate) fn remove(&mut self, seq: Seq) {
-        let Some(slots) = &mut self.0 else { return };
-        slots.ready_bytes -= slots.by_seq.remove(&seq).map_or(0, ready_bytes);
+    pub(crate) fn remove(&mut self, seq: Seq) -> bool {
+        let Some(slots) = &mut self.0 else { return false };
+        let Some(slot) = slots.by_seq.remove(&seq) else { return false };
+
+        slots.ready_bytes -= ready_bytes(slot);
         if slots.by_seq.is_empty() {
             self.0 = None;
         }
+        true
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! | field | bytes | meaning |
 //! |---|---|---|
-//! | entries, packed, deferrals | n × 8 each | sequences |
+//! | entries, uncounted, packed, deferrals | n × 8 each | sequences |
 //! | withdrawn | n × 16 | due time and sequence |
 //! | intervals, latest | n × 8 each | key hashes; sequences |
 //! | sizes | 8, n × 12 | how many of the newest sizes stay; the index among those and the value of each that has changed |
@@ -22,8 +22,7 @@ use super::{PathPartitionSnapshot, SnapshotError, sizes, take_due_position};
 use crate::collections::chunked::ChunkedMap;
 use crate::entries::Entries;
 use crate::entry::Entry;
-use crate::eviction::sizes::BacklogSizes;
-use crate::eviction::uncounted::Uncounted;
+use crate::eviction::sizes::{BacklogSizes, slot_bytes};
 use crate::fair::{Fair, Stored};
 use crate::jobs::Jobs;
 use crate::ordering::hot_keys::{Packed, Waiting};
@@ -33,7 +32,7 @@ use crate::path_partition::PathPartition;
 /// The rows of an earlier state that a reduced snapshot omits, with their indexes. The default has none.
 #[derive(Debug)]
 pub struct Unchanged {
-    /// It has no leases and no optional parts, and its counters are outdated.
+    /// It has no leases and no optional parts. Its counters and the indexes of its leases are outdated.
     pub(super) path: PathPartition,
     pub(super) parts: Parts,
     /// The keys whose queues have lost or gained an entry.
@@ -84,7 +83,10 @@ impl PathPartitionSnapshot {
         let all = std::mem::take(&mut self.entries);
         entries_not_in(&all, &earlier.entries).for_each(|(seq, entry)| self.entries.insert(seq, entry));
         *self.entries.tenures_mut() = all.tenures().clone();
-        self.entries.uncounted = all.uncounted;
+
+        let mut uncounted = all.uncounted.table();
+        reduce_table(&mut uncounted, &earlier.entries.uncounted.table(), out, |seq| [seq.get()]);
+        uncounted.iter().for_each(|(seq, slot)| self.entries.uncounted.insert(*seq, slot_bytes(*slot), false));
 
         gone.into_iter().chain(self.entries.iter()).map(|(_, entry)| entry.key_hash).collect()
     }
@@ -127,7 +129,6 @@ impl Unchanged {
     /// # Errors
     /// If they are malformed, or do not follow from that state.
     pub fn of(mut path: PathPartition, fields: &mut Bytes) -> Result<Self, SnapshotError> {
-        path.entries.uncounted = Uncounted::default();
         let parts = Parts {
             jobs: Arc::unwrap_or_clone(path.jobs.take().unwrap_or_default()),
             sizes: *path.backlog_sizes.take().unwrap_or_default(),
@@ -139,6 +140,7 @@ impl Unchanged {
         if let Some((_, seq)) = rest.path.deadlines.iter().find(|(_, seq)| rest.path.entries.contains(*seq)) {
             return Err(SnapshotError::Field { field: "unchanged lease", found: seq.get() });
         }
+        take_gone(fields, "gone uncounted", |seq| rest.path.entries.uncounted.remove(Seq::new(seq)))?;
         take_gone(fields, "gone packed", |seq| rest.path.packed.take(Seq::new(seq)).is_some())?;
 
         let Parts { jobs, sizes, fair } = &mut rest.parts;
@@ -149,7 +151,7 @@ impl Unchanged {
         }
         take_gone(fields, "gone interval", |key| fair.set_interval(KeyHash::new(key), None).is_some())?;
         take_gone(fields, "gone latest", |seq| fair.stored.latest.remove(Seq::new(seq)))?;
-        sizes::take_gone(fields, sizes)?;
+        sizes::take_changes(fields, sizes)?;
         Ok(rest)
     }
 
@@ -305,7 +307,7 @@ mod tests {
 
         let bytes = format!("{:x}", changes(&path, &earlier));
         let lists = "00000000000003e8 0000000000000001 0000000000000002 80000007".replace(' ', "");
-        assert!(bytes.starts_with(&("0".repeat(6 * 16) + &lists)), "{bytes}");
+        assert!(bytes.starts_with(&("0".repeat(7 * 16) + &lists)), "{bytes}");
         assert!(bytes.ends_with("02000000000000000100000009"), "{bytes}");
     }
 

@@ -72,7 +72,7 @@ pub(super) fn reduce(snapshot: &mut PathPartitionSnapshot, earlier: &PathPartiti
 }
 
 /// Reads what [`reduce`] has appended, and applies it to the earlier sizes.
-pub(super) fn take_gone(fields: &mut Bytes, sizes: &mut BacklogSizes) -> Result<(), SnapshotError> {
+pub(super) fn take_changes(fields: &mut Bytes, sizes: &mut BacklogSizes) -> Result<(), SnapshotError> {
     let count = sizes.slots().len() as u64;
     sizes.pop(sizes.unknown + count - fields.u64_in("kept sizes", 0, count)?);
 

@@ -155,14 +155,14 @@ impl OutgoingMoves {
     }
 
     /// The size of the draft that a live family still needs, which exceeds a piece; 0 if it needs none. The draft is taken once the
-    /// rest of the copy has caught up, so that little changes until the pause, and again if its rows have doubled since.
+    /// rest of the copy has caught up, so that little changes until the pause, and again if it has less than half of the rows.
     fn plan_draft(&mut self, base: &Base, id: MoveId, has_caught_up: bool) -> u64 {
         let state = base.state();
         let is_live = state.copies_tables() && matches!(state.moves.get(&id), Some(Move::Sending(_)));
         let Some((_, family)) = outgoing(state, id).filter(|_| is_live) else { return 0 };
 
-        let drafted = self.drafts.get(&id).map_or(0, Draft::rows);
         let draft = Draft::of(state, &family);
+        let drafted = self.drafts.get(&id).map_or(0, |earlier| earlier.rows_for(&draft));
         let (rows, piece_bytes) = (draft.rows(), base.config.move_piece_bytes());
         if rows <= 2 * drafted + piece_bytes / UNDRAFTED_COST_BYTES {
             return 0;

@@ -109,7 +109,7 @@ fn take_step(state: &mut State, id: MoveId, step: MoveStep, effects: &mut Vec<Ef
     Ok(())
 }
 
-fn free(phase: Move) -> Effect {
+pub(super) fn free(phase: Move) -> Effect {
     Effect::Chore(Chore::Free(phase).into())
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use mortarmq_types::{MoveId, Partition};
 
+use super::family::free;
 use crate::command::{DraftPiece, Import, StatePiece};
 use crate::effect::Effect;
 use crate::family::{Arrival, IMAGE_BYTES_MAX, Move, MoveError, Progress, ReceivedDraft};
@@ -20,7 +21,7 @@ pub(super) fn store(state: &mut State, id: MoveId, import: Import, effects: &mut
     let StatePiece { rows, ends_image, draft, .. } = import.state.unwrap_or_default();
     let ends_encoding = ends_image || draft.is_last;
     progress.pieces += 1;
-    store_draft(progress, arrival, draft);
+    store_draft(progress, arrival, draft, effects);
     if !rows.is_empty() {
         progress.copied_bytes = progress.copied_bytes.saturating_add(rows.bytes());
         arrival.tables.add(rows);
@@ -47,8 +48,11 @@ pub(super) fn store(state: &mut State, id: MoveId, import: Import, effects: &mut
     Ok(())
 }
 
-fn store_draft(progress: &mut Progress, arrival: &mut Arrival, piece: DraftPiece) {
+fn store_draft(progress: &mut Progress, arrival: &mut Arrival, piece: DraftPiece, effects: &mut Vec<Effect>) {
     if piece.id != arrival.draft.id {
+        if arrival.draft.is_whole {
+            effects.push(free(Move::Receiving(progress.clone(), arrival.clone())));
+        }
         progress.image_bytes = 0;
         arrival.parts.clear();
         arrival.has_image = false;

@@ -24,8 +24,8 @@ use crate::state::State;
 /// The source's side of a draft. The default is no draft. It belongs to one move, because it also caches the encoding of the image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Draft {
-    partitions: Arc<BTreeMap<GroupPartition, PathPartitionSnapshot>>,
-    rows: u64,
+    /// Each with the number of its [waiting rows](PathPartition::waiting_rows).
+    partitions: Arc<BTreeMap<GroupPartition, (PathPartitionSnapshot, u64)>>,
     /// Its id and its bytes.
     encoded: Cache<(u64, Bytes)>,
     image: Cache<Bytes>,
@@ -50,20 +50,31 @@ impl Draft {
     /// The draft of a family that a state holds. It shares its rows with the state.
     #[must_use]
     pub fn of(state: &State, family: &Family) -> Self {
-        let (mut partitions, mut rows) = (BTreeMap::new(), 0);
+        let mut partitions = BTreeMap::new();
         for id in family.topics().flat_map(|id| state.topics[&id].paths.values()) {
             for (number, partition) in state.paths[id].partitions.made().filter(|(_, it)| it.waiting_rows() > 0) {
-                partitions.insert((*id, Partition::from_index(number)), partition.snapshot());
-                rows += partition.waiting_rows();
+                partitions
+                    .insert((*id, Partition::from_index(number)), (partition.snapshot(), partition.waiting_rows()));
             }
         }
-        Self { partitions: Arc::new(partitions), rows, ..Self::default() }
+        Self { partitions: Arc::new(partitions), ..Self::default() }
     }
 
-    /// The number of its [waiting rows](PathPartition::waiting_rows).
+    /// The number of its rows on which a later draft could build. A change of order or fairness makes a partition useless.
     #[must_use]
-    pub const fn rows(&self) -> u64 {
-        self.rows
+    pub fn rows_for(&self, later: &Self) -> u64 {
+        let is_usable = |place, earlier| later.partitions.get(place).is_some_and(|(it, _)| it.continues(earlier));
+        self.partitions
+            .iter()
+            .filter(|(place, (earlier, _))| is_usable(*place, earlier))
+            .map(|(_, (_, rows))| rows)
+            .sum()
+    }
+
+    /// The number of its rows.
+    #[must_use]
+    pub fn rows(&self) -> u64 {
+        self.partitions.values().map(|(_, rows)| rows).sum()
     }
 
     /// Its id, which is 0 if it is empty, and its bytes. The first call is slow.
@@ -71,7 +82,7 @@ impl Draft {
     pub fn encoded(&self) -> (u64, Bytes) {
         let encode = || {
             let mut out = BytesMut::new();
-            let list = self.partitions.iter().map(|(place, snapshot)| (*place, snapshot));
+            let list = self.partitions.iter().map(|(place, (snapshot, _))| (*place, snapshot));
             put_list(&mut out, list.collect(), PathPartitionSnapshot::encode);
             (id_of(&out), out.freeze())
         };
@@ -92,7 +103,7 @@ impl Draft {
         out: &mut BytesMut,
     ) {
         let pairs = snapshots.filter_map(|(place, later)| {
-            let earlier = self.partitions.get(&place).filter(|earlier| later.continues(earlier))?;
+            let (earlier, _) = self.partitions.get(&place).filter(|(earlier, _)| later.continues(earlier))?;
             Some((place, (later, earlier)))
         });
         put_list(out, pairs.collect(), |(later, earlier), out| later.reduce(earlier, out));
@@ -119,7 +130,7 @@ impl ReceivedDraft {
         self.is_whole && self.decoded.0.get().is_none()
     }
 
-    /// Decodes it ahead of its use. The first call is slow.
+    /// Decodes it ahead of its use; the first call is slow. The result is empty if it is corrupt, or was taken since.
     pub(super) fn decode(&self) -> &Mutex<Option<Partitions>> {
         self.decoded.0.get_or_init(|| Mutex::new(self.partitions()))
     }

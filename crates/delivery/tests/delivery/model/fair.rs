@@ -33,6 +33,8 @@ struct Run<'a> {
     /// Only its list of messages is used.
     stored: Model,
     rules: PathRules,
+    /// Whether sizes are recorded, as under a byte limit. A seek ends that.
+    has_sizes: bool,
     cluster_ms: u64,
     last_delivery: DeliveryId,
     deliveries: Vec<(Seq, DeliveryId)>,
@@ -62,6 +64,9 @@ impl Run<'_> {
         let fact = MessageMeta { key_hash: KeyHash::new(key), size_bytes, expires_at_ms };
         self.stored.publish(fact, (delay_ms > 0).then(|| self.cluster_ms + delay_ms));
         self.rules.queue_end = Some(self.last_seq().next());
+        if self.has_sizes {
+            self.real.add_size(size_bytes - size_bytes / 2, size_bytes / 2, delay_ms > 0);
+        }
     }
 
     fn step(&mut self, step: &Step) {
@@ -117,6 +122,8 @@ impl Run<'_> {
             Command::SetMaxAttempts { max_attempts } => self.rules.max_attempts = max_attempts,
             Command::Purge { mut budget } => _ = self.real.purge(last_seq, &index, &mut budget, &mut moved, &mut ended),
             Command::Seek { to, mut budget } => {
+                self.has_sizes = false;
+                self.real.forget_sizes();
                 _ = self.real.seek(Seq::new(to), last_seq, &index, &mut budget, &mut moved, &mut ended);
             }
             Command::GoOn { mut budget } => {
@@ -352,6 +359,7 @@ fn run_histories(config: Config) -> Result<BTreeSet<&'static str>, String> {
                 real: PathPartition::new(Seq::FIRST),
                 stored: Model::new(1),
                 rules,
+                has_sizes: true,
                 cluster_ms: 5000,
                 last_delivery: DeliveryId::ZERO,
                 deliveries: Vec::new(),
