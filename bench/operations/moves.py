@@ -101,11 +101,10 @@ def with_retries(node: Node, _: ProcessPoolExecutor) -> float:
 
 
 def with_latest(node: Node, _: ProcessPoolExecutor) -> float:
-    """Adds a backlog of distinct keys to a fair group that keeps the latest message of each, and limits their bytes."""
-    settings = {"fair": True, "keep_latest": True, "max_passed_over": 2 * WAITING}
-    node.http("PATCH", "/v1/topics/large/groups/default", settings)
+    """Adds a backlog of distinct keys to a group that keeps the latest message of each."""
+    changed = node.cli("groups", "set", "large/default", "keep_latest=true", "max_passed_over=1000000", "--yes")
+    assert changed.returncode == 0, changed.stderr
     add_waiting(node, lambda number: {"key": f"key{number}"})
-    node.http("GET", "/v1/topics/large/consume?wait=30s", headers={"X-Narad-Client": "bench"})
     return 0
 
 
