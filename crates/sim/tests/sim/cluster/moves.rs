@@ -7,7 +7,7 @@ use mortarmq_node::{
 };
 use mortarmq_shard::command::{Chunk, Import, PlacementCommand};
 use mortarmq_shard::exchange::{Binding, Destination};
-use mortarmq_shard::family::{Entity, Family, Move};
+use mortarmq_shard::family::{Arrived, Entity, Family, Move};
 use mortarmq_shard::placement::Decision;
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
@@ -172,13 +172,34 @@ fn leader_state(fleet: &Fleet, shard: usize) -> Option<&State> {
     Some(shard.node(shard.leader()?).shard().state())
 }
 
-#[test]
-fn p4_retries_travel_ahead_of_the_pause() {
-    let arrived = |fleet: &Fleet| match leader_state(fleet, 1).and_then(|state| state.moves.values().next()) {
+/// What shard 1 has of its move, and its bytes of the image.
+fn arrived(fleet: &Fleet) -> (Arrived, u64) {
+    match leader_state(fleet, 1).and_then(|state| state.moves.values().next()) {
         Some(Move::Receiving(progress, arrival)) => (arrival.report(), progress.image_bytes),
         _ => Default::default(),
-    };
+    }
+}
 
+#[test]
+fn group_that_changes_its_order_during_a_draft_gets_another() {
+    let (mut fleet, [topic, _]) = two_shards(4);
+    (0..500).for_each(|_| add_retry(&mut fleet, topic));
+    let id = fleet.begin_move(0, topic, 1);
+    fleet.expect_within(5000, |fleet| arrived(fleet).0.draft_bytes > 0);
+    let first = arrived(&fleet).0.draft_id;
+
+    let settings = [("order".to_owned(), "none".into())].into_iter().collect();
+    let change = AdminOperation::ChangeGroup { topic: "old".to_owned(), group: "default".to_owned(), settings };
+    fleet.ask(0, Call::Admin(change)).unwrap();
+    fleet.expect_within(10_000, |fleet| arrived(fleet).0.has_image);
+
+    let (whole, image_bytes) = arrived(&fleet);
+    assert!(whole.draft_id != first && image_bytes < whole.draft_bytes, "{image_bytes} bytes follow {whole:?}");
+    assert_eq!(fleet.finish_move(id), Decision::Done);
+}
+
+#[test]
+fn p4_retries_travel_ahead_of_the_pause() {
     // The source's leader is killed never, during the draft, as the pause begins, or once the image has arrived.
     for kill_at in 0..4 {
         let (mut fleet, [topic, _]) = two_shards(4);
