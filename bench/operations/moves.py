@@ -64,11 +64,16 @@ def load(address: str, name: str, rate: float, stop: Path) -> float:
 
 
 def longest_wait_ms(address: str, topic: str, stop: Path) -> float:
+    """Times a publish together with a trace, which always reads from disk."""
     longest = 0.0
     with closing(HTTPConnection(address)) as connection:
         while not stop.exists():
             began = time.monotonic()
-            post(connection, f"{topic}/produce", b"1")
+            post(connection, f"{topic}/produce?partition=0", b"1")
+            connection.request("GET", f"/v1/topics/{topic}/trace?partition=0&sequence=1")
+            response = connection.getresponse()
+            text = response.read()
+            assert response.status in (200, 429, 503), text
             longest = max(longest, time.monotonic() - began)
             time.sleep(0.005)
     return 1000 * longest
@@ -101,11 +106,11 @@ def with_retries(node: Node, _: ProcessPoolExecutor) -> float:
 
 
 def with_latest(node: Node, _: ProcessPoolExecutor) -> float:
-    """Adds a backlog of distinct keys to a group that keeps the latest message of each."""
+    """Adds a backlog of distinct keys to a group that keeps the latest message of each. Returns a modest rate."""
     changed = node.cli("groups", "set", "large/default", "keep_latest=true", "max_passed_over=1000000", "--yes")
     assert changed.returncode == 0, changed.stderr
     add_waiting(node, lambda number: {"key": f"key{number}"})
-    return 0
+    return 4 * BATCH
 
 
 def measure(node: Node, pool: ProcessPoolExecutor, rate: float, name: str, action: Callable[[], object]) -> None:

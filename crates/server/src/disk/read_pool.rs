@@ -19,21 +19,41 @@ pub(crate) struct ReadTask {
     pub(crate) job: ReadJob,
 }
 
-/// Starts the pool. Its threads end when the channel is closed.
+/// The pool's inputs. A move encodes or decodes for seconds at a time, so it has threads of its own, and no delivery waits for it.
 ///
-/// The channel needs no bound of its own: each subscription and each query has at most one read in flight.
-pub(crate) fn start(
-    reader: &SegmentReader,
-    events: &EventSender,
-) -> io::Result<(Sender<ReadTask>, Vec<JoinHandle<()>>)> {
-    let (sender, tasks) = mpsc::channel();
-    let tasks = Arc::new(Mutex::new(tasks));
-    let mut threads = Vec::with_capacity(THREADS);
-    for number in 0..THREADS {
-        let (reader, events, tasks) = (reader.clone(), events.clone(), Arc::clone(&tasks));
-        threads.push(spawn(&format!("read-{number}"), move || read_all(&reader, &tasks, &events))?);
+/// The channels need no bound: each subscription and each query has at most one read in flight.
+pub(crate) struct ReadQueues {
+    reads: Sender<ReadTask>,
+    moves: Sender<ReadTask>,
+}
+
+impl ReadQueues {
+    /// Also returns the other ends: that of the reads, and that of the moves.
+    pub(crate) fn new() -> (Self, [Receiver<ReadTask>; 2]) {
+        let [(reads, of_reads), (moves, of_moves)] = [mpsc::channel(), mpsc::channel()];
+        (Self { reads, moves }, [of_reads, of_moves])
     }
-    Ok((sender, threads))
+
+    pub(crate) fn send(&self, task: ReadTask) {
+        let is_move = matches!(task.job, ReadJob::Piece { .. } | ReadJob::Chore(_));
+        let queue = if is_move { &self.moves } else { &self.reads };
+        queue.send(task).expect("the read pool outlives the shard loop");
+    }
+}
+
+/// Starts the pool. Its threads end when the queues are dropped.
+pub(crate) fn start(reader: &SegmentReader, events: &EventSender) -> io::Result<(ReadQueues, Vec<JoinHandle<()>>)> {
+    let (queues, receivers) = ReadQueues::new();
+    let mut threads = Vec::new();
+
+    for (name, tasks) in ["read", "move"].into_iter().zip(receivers) {
+        let tasks = Arc::new(Mutex::new(tasks));
+        for number in 0..THREADS {
+            let (reader, events, tasks) = (reader.clone(), events.clone(), Arc::clone(&tasks));
+            threads.push(spawn(&format!("{name}-{number}"), move || read_all(&reader, &tasks, &events))?);
+        }
+    }
+    Ok((queues, threads))
 }
 
 fn read_all(reader: &SegmentReader, tasks: &Mutex<Receiver<ReadTask>>, events: &EventSender) {
@@ -49,5 +69,25 @@ fn read_all(reader: &SegmentReader, tasks: &Mutex<Receiver<ReadTask>>, events: &
     }
 }
 
-/// Two, so that one slow read does not hold up every other.
+/// Two for each queue, so that one slow read does not hold up every other.
 const THREADS: usize = 2;
+
+#[cfg(test)]
+mod tests {
+    use mortarmq_node::ReadJob;
+    use mortarmq_shard::family::Arrival;
+
+    use super::{ReadQueues, ReadTask};
+
+    #[test]
+    fn no_read_waits_behind_the_work_of_a_move() {
+        let chore = ReadJob::Chore(Arrival::default().take_chore().unwrap().into());
+        let piece = ReadJob::Piece { chunks: Vec::new(), max_bytes: 1, draft: Default::default(), image: None };
+        let read = ReadJob::File { file: String::new(), offset: 0, bytes: 1 };
+
+        let (queues, receivers) = ReadQueues::new();
+        (1..).zip([chore, piece, read]).for_each(|(ticket, job)| queues.send(ReadTask { ticket, job }));
+        let tickets = receivers.map(|tasks| tasks.try_iter().map(|task| task.ticket).collect::<Vec<_>>());
+        assert_eq!(tickets, [vec![3], vec![1, 2]]);
+    }
+}

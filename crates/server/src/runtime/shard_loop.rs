@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 
 use crate::cluster::peers::PeerSender;
 use crate::disk::journal_writer::JournalJob;
-use crate::disk::read_pool::ReadTask;
+use crate::disk::read_pool::{ReadQueues, ReadTask};
 use crate::disk::recovery::messages;
 use crate::disk::segment_writer::{SegmentJob, SegmentSender};
 use crate::runtime::clock::NodeClock;
@@ -39,7 +39,7 @@ pub(crate) struct Channels {
     pub(crate) events: Inbox,
     pub(crate) journal: Sender<JournalJob>,
     pub(crate) segments: SegmentSender,
-    pub(crate) reads: Sender<ReadTask>,
+    pub(crate) reads: ReadQueues,
     pub(crate) wake_batcher: WakeBatcher,
     pub(crate) peers: PeerSender,
     /// Receives the message count once, when the node starts serving. Only then is the whole log applied.
@@ -317,8 +317,7 @@ impl ShardLoop {
                     self.send_to_journal(JournalJob::Release { log_index, keep_bytes, frees_spares });
                 }
                 Output::Read { ticket, job } => {
-                    let task = ReadTask { ticket, job };
-                    self.channels.reads.send(task).expect("the read pool outlives the shard loop");
+                    self.channels.reads.send(ReadTask { ticket, job });
                 }
                 Output::Replies { .. }
                 | Output::PullEnded { .. }

@@ -3,7 +3,7 @@
 use super::{Channels, ShardLoop, WRITE_POLL_MAX};
 use crate::cluster::peers::Peers;
 use crate::disk::journal_writer::JournalJob;
-use crate::disk::read_pool::ReadTask;
+use crate::disk::read_pool::{ReadQueues, ReadTask};
 use crate::disk::segment_writer::{self, SegmentJob};
 use crate::runtime::clock::NodeClock;
 use crate::runtime::event::Event;
@@ -34,7 +34,7 @@ struct Fixture {
     journal: Receiver<JournalJob>,
     segments: Receiver<SegmentJob>,
     receiver: ConnectionReceiver,
-    _others: (Receiver<ReadTask>, Receiver<u64>, WakeTask),
+    _others: ([Receiver<ReadTask>; 2], Receiver<u64>, WakeTask),
 }
 
 impl Fixture {
@@ -43,7 +43,7 @@ impl Fixture {
         let recovery = NodeRecovery::new(NodeConfig::new(NodeId::ZERO, [1; 16], 1)).expect("a valid configuration");
         let node = recovery.finish(NodeClock.now()).expect("nothing to recover");
         let ((events, inbox), (journal, written)) = (inbox(), channel());
-        let ((segments, worked, _), (reads, read)) = (segment_writer::channel(), channel());
+        let ((segments, worked, _), (reads, read)) = (segment_writer::channel(), ReadQueues::new());
         let ((wake_batcher, round), (ready, is_ready)) = (wake_batcher(), sync_channel(1));
         let peers = Peers::default().sender(NodeId::new(0), Inboxes::new().0);
         let channels = Channels { events: inbox, journal, segments, reads, wake_batcher, peers, ready };
