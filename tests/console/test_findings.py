@@ -3,7 +3,6 @@
 import re
 import time
 
-import pytest
 from playwright.sync_api import expect
 
 from browser import MARKUP, consume, create, publish, settle
@@ -20,7 +19,6 @@ def rows(page):
     return page.get_by_role("list", name="Findings").get_by_role("listitem")
 
 
-@pytest.mark.long
 def test_five_incidents_are_named_and_lead_to_their_remedies(page, cluster):
     node = cluster.leader()
     page.goto(node.console)
@@ -67,7 +65,6 @@ def test_five_incidents_are_named_and_lead_to_their_remedies(page, cluster):
     expect(rows(page).locator("p:first-child .badge")).to_have_text(["Old lease", "No consumer", "No consumer"])
 
 
-@pytest.mark.long
 def test_a_busy_cluster_with_working_limits_has_no_findings(page, cluster):
     node = cluster.followers()[0]
     limits = {"limited": {"rate_limit": 5}, "narrow": {"max_leases": 1}, "free": {}}
