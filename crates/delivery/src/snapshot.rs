@@ -336,6 +336,7 @@ impl PathPartition {
         // A deferred message falls due without moving the due position.
         let last_due = if version == 1 { due_position.due } else { TopicTime::MAX };
         let (mut entries, tenures) = self::entries::take(fields, start..replay_end, last_due)?;
+        unchanged.check_within(start..replay_end, due_position.due)?;
         unchanged.reopen_queues(&mut entries);
         packed::take(fields, start..replay_end, due_position.due, &mut unchanged.path.packed)?;
         let runs = Runs::restore(take_runs(fields, start, replay_end)?);

@@ -12,10 +12,11 @@
 //! | sizes | 8, n × 12 | how many of the newest sizes stay; the index among those and the value of each that has changed |
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use mortarmq_types::{KeyHash, Seq};
+use mortarmq_types::{KeyHash, Seq, TopicTime};
 
 use super::fields::{Fields, put_list};
 use super::{PathPartitionSnapshot, SnapshotError, sizes, take_due_position};
@@ -155,6 +156,21 @@ impl Unchanged {
         Ok(rest)
     }
 
+    /// Checks that its messages lie in the range of the later state, and that no packed one became due after `last_due`.
+    pub(super) fn check_within(&self, range: Range<Seq>, last_due: TopicTime) -> Result<(), SnapshotError> {
+        let PathPartition { entries, packed, due_position, .. } = &self.path;
+        let first = |among: Range<Seq>| entries.first(among.clone()).or_else(|| packed.first(among));
+        let outside = first(Seq::ZERO..range.start).or_else(|| first(range.end..Seq::MAX));
+
+        // They were checked against the earlier due position, so only one that has moved back needs this search.
+        let early = packed.iter().take_while(|_| last_due < due_position.due).find(|waiting| waiting.due > last_due);
+
+        match outside.or(early.map(|waiting| waiting.seq)) {
+            Some(seq) => Err(SnapshotError::Field { field: "unchanged message", found: seq.get() }),
+            None => Ok(()),
+        }
+    }
+
     /// Moves the unchanged entries of each changed queue over to the changed ones, because its head may be another now. Retries stay,
     /// because they are never ready.
     pub(super) fn reopen_queues(&mut self, changed: &mut Vec<(Seq, Entry)>) {
@@ -171,7 +187,7 @@ impl Unchanged {
         changed.sort_unstable_by_key(|(seq, _)| *seq);
     }
 
-    /// Removes an entry from the indexes, except those of deadlines and holders, which are built anew.
+    /// Removes an entry from the indexes, except those that list leases by deadline and by member, which are built anew.
     fn remove(&mut self, seq: Seq) -> Option<Entry> {
         let entry = self.path.entries.remove(seq)?;
         self.note_queue(seq, &entry);
@@ -210,7 +226,7 @@ fn take_gone(
     })
 }
 
-/// It includes every lease, because tenures are numbered anew when they are decoded.
+/// It includes every lease, because a lease refers to its member by an index that decoding assigns anew.
 fn entries_not_in<'a>(entries: &'a Entries, others: &'a Entries) -> impl Iterator<Item = (Seq, Entry)> {
     let leases = entries.active().iter().filter(|(_, entry)| entry.lease().is_some());
     let active = rows_not_in(entries.active(), others.active()).filter(|(_, entry)| entry.lease().is_none());
@@ -249,9 +265,12 @@ const SIZES_PER_ROW: usize = 8;
 
 #[cfg(test)]
 mod tests {
+    use mortarmq_types::{Attempt, Cause, DeliveryId};
     use proptest::prelude::*;
 
     use super::*;
+    use crate::entry::State;
+    use crate::message_index::{DuePosition, MessageMeta};
     use crate::snapshot::tests::{crowded, path};
 
     fn changes(path: &PathPartition, earlier: &PathPartition) -> Bytes {
@@ -283,7 +302,43 @@ mod tests {
         }
     }
 
+    /// Removes a message, and adds it again as a retry (0), packed (1), waiting (2) or not at all. `number` varies its fields.
+    fn change_message(path: &mut PathPartition, (seq, kind, number): (u64, u8, u64)) {
+        let seq = Seq::new(seq);
+        _ = (path.entries.remove(seq), path.packed.take(seq));
+
+        let fact = MessageMeta { key_hash: KeyHash::new(number % 3), size_bytes: number as u32, expires_at_ms: 0 };
+        let waiting = Entry::new(fact, TopicTime::ZERO);
+        let retry = Entry {
+            attempt: Attempt::new(2),
+            cause: Cause::Nacked,
+            previous: DeliveryId::new(1),
+            state: State::Scheduled { due: TopicTime::new(number) },
+            ..waiting
+        };
+        match kind {
+            0 => path.entries.insert(seq, retry),
+            1 => _ = path.packed.insert(Waiting { seq, fact, due: TopicTime::ZERO, is_replay: false }),
+            2 => path.entries.insert(seq, waiting),
+            _ => {}
+        }
+    }
+
     proptest! {
+        #[test]
+        fn each_changed_message_adds_at_most_80_bytes(
+            round in proptest::collection::vec((1..4000_u64, 0..4_u8, 0..9_u64), 0..40),
+        ) {
+            let mut earlier = PathPartition::new(Seq::FIRST);
+            (1..=2000).for_each(|half| change_message(&mut earlier, (2 * half, (half % 3) as u8, half / 3)));
+            let mut path = earlier.clone();
+            round.iter().for_each(|change| change_message(&mut path, *change));
+
+            let empty = PathPartition::new(Seq::FIRST);
+            let added_bytes = changes(&path, &earlier).len() - changes(&empty, &empty).len();
+            prop_assert!(added_bytes <= 80 * round.len(), "{added_bytes} bytes");
+        }
+
         #[test]
         fn sizes_follow_their_changes(
             rounds in proptest::collection::vec(proptest::collection::vec((0..8_u8, 0..30_u32), 0..40), 1..5),
@@ -309,6 +364,25 @@ mod tests {
         let lists = "00000000000003e8 0000000000000001 0000000000000002 80000007".replace(' ', "");
         assert!(bytes.starts_with(&("0".repeat(7 * 16) + &lists)), "{bytes}");
         assert!(bytes.ends_with("02000000000000000100000009"), "{bytes}");
+    }
+
+    #[test]
+    fn unchanged_messages_must_fit_the_later_state() {
+        let refusal = |found| Err(SnapshotError::Field { field: "unchanged message", found });
+        let mut earlier = crowded();
+        let last = earlier.packed.take(Seq::new(10)).unwrap();
+        earlier.due_position = DuePosition { due: TopicTime::new(30), seq: last.seq };
+        earlier.packed.insert(Waiting { due: TopicTime::new(20), ..last });
+
+        let mut later = earlier.clone();
+        later.replay_end = last.seq;
+        assert_eq!(updated(&earlier, changes(&later, &earlier)), refusal(10));
+
+        let mut later = earlier.clone();
+        later.due_position.due = TopicTime::new(20);
+        assert_eq!(updated(&earlier, changes(&later, &earlier)), Ok(later.clone()));
+        later.due_position.due = TopicTime::new(19);
+        assert_eq!(updated(&earlier, changes(&later, &earlier)), refusal(10));
     }
 
     #[test]

@@ -48,7 +48,9 @@ pub(super) fn take(fields: &mut Bytes, due_position: DuePosition, mut jobs: Jobs
     for _ in 0..fields.count("deferrals", 17)? {
         let seq = fields.u64_in("deferral", lowest, NUMBER_MAX)?;
         lowest = seq + 1;
-        jobs.remove(Seq::new(seq));
+        if jobs.deferrals.contains_key(&Seq::new(seq)) {
+            return Err(SnapshotError::Field { field: "deferral", found: seq });
+        }
         jobs.insert(Seq::new(seq), take_deferral(fields)?);
     }
 
@@ -83,3 +85,18 @@ fn take_deferral(fields: &mut Bytes) -> Result<Deferral, SnapshotError> {
 }
 
 const FLAG_EXEMPT: u8 = 0x80;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deferral_that_is_both_changed_and_unchanged_is_refused() {
+        let (mut jobs, mut out) = (Jobs::default(), BytesMut::new());
+        jobs.insert(Seq::new(7), Deferral { phase: Phase::Ended { at: TopicTime::new(1) }, is_exempt: false });
+        put(&mut out, &jobs);
+
+        let start = DuePosition { due: TopicTime::ZERO, seq: Seq::ZERO };
+        assert_eq!(take(&mut out.freeze(), start, jobs), Err(SnapshotError::Field { field: "deferral", found: 7 }));
+    }
+}
