@@ -101,3 +101,21 @@ pub(super) fn verify(state: &State, progress: &Progress, arrival: &Arrival) -> R
     }
     Ok(image)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::family::Chore;
+
+    #[test]
+    fn replaced_draft_is_freed_off_the_event_loop() {
+        let (mut progress, mut arrival, mut effects) = (Progress::default(), Arrival::default(), Vec::new());
+        for id in [1, 2] {
+            store_draft(&mut progress, &mut arrival, DraftPiece { id, bytes: "D".into(), is_last: true }, &mut effects);
+        }
+
+        let [Effect::Chore(chore)] = &effects[..] else { panic!("{effects:?}") };
+        assert!(matches!(&**chore, Chore::Free(Move::Receiving(_, old)) if old.draft.id == 1), "{chore:?}");
+        assert_eq!((arrival.draft.id, arrival.draft.bytes()), (2, 1));
+    }
+}

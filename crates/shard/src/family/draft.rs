@@ -39,6 +39,8 @@ pub(crate) struct ReceivedDraft {
     pub(crate) parts: Vec<Bytes>,
     pub(crate) is_whole: bool,
     decoded: Cache<Mutex<Option<Partitions>>>,
+    /// Each chore that is to fill `decoded` holds a clone of this.
+    pub(super) claim: Cache<Arc<()>>,
 }
 
 /// The rows of a draft that its image omits.
@@ -124,6 +126,7 @@ impl ReceivedDraft {
         self.parts.push(piece.bytes);
         self.is_whole = piece.is_last;
         self.decoded = Cache::default();
+        self.claim = Cache::default();
     }
 
     pub(crate) fn awaits_decoding(&self) -> bool {

@@ -107,7 +107,8 @@ impl Arrival {
     /// The chore of decoding it, unless one exists. A replay drops its chores without running them.
     #[must_use]
     pub fn take_chore(&self) -> Option<Chore> {
-        let claim = self.claim.0.get_or_init(Arc::default);
+        let claim = if self.parts.is_empty() { &self.draft.claim } else { &self.claim };
+        let claim = claim.0.get_or_init(Arc::default);
         (Arc::strong_count(claim) == 1).then(|| Chore::Decode(self.clone(), Arc::clone(claim)))
     }
 
@@ -155,6 +156,17 @@ mod tests {
         assert!(chore.is_some() && arrival.take_chore().is_none());
 
         drop(chore);
+        assert!(arrival.take_chore().is_some());
+    }
+
+    #[test]
+    fn draft_has_one_chore_while_rows_arrive() {
+        let mut arrival = Arrival::default();
+        let _running = arrival.take_chore().unwrap();
+        arrival.forget_decoded();
+        assert!(arrival.take_chore().is_none());
+
+        arrival.parts.push("image".into());
         assert!(arrival.take_chore().is_some());
     }
 }
