@@ -117,7 +117,7 @@ impl Load {
     }
 
     /// Starts the clients that measure the pauses of each protocol.
-    pub(crate) fn begin_round_trips(&self, pause_max: Duration) -> RoundTrips {
+    pub(crate) fn begin_round_trips(&self, pause_max: Duration) -> Outcome<RoundTrips> {
         let _entered = self.runtime.handle().enter();
         RoundTrips::begin(&self.site, pause_max)
     }

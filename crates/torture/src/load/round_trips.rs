@@ -11,7 +11,10 @@ use mortarmq_testbed::workload::{Phase, Result, Tasks, is_settled};
 use serde_json::{Value, json};
 
 use super::site::Site;
+use crate::cluster::PATIENCE;
+use crate::failure::Outcome;
 use crate::network::{Addresses, NODES};
+use crate::wait::wait_for;
 
 /// One wire protocol client that starts on each node, an HTTP client and an SQS client.
 pub(crate) struct RoundTrips {
@@ -20,10 +23,19 @@ pub(crate) struct RoundTrips {
 }
 
 impl RoundTrips {
-    pub(super) fn begin(site: &Site, pause_max: Duration) -> Self {
+    /// The topics of the HTTP client and the SQS client.
+    pub(crate) const TOPICS: [&'static str; 2] = ["round-trips-http", "round-trips-sqs"];
+
+    /// Starts the clients. [`Self::TOPICS`] exist when this returns.
+    pub(super) fn begin(site: &Site, pause_max: Duration) -> Outcome<Self> {
+        for topic in Self::TOPICS {
+            let queue = json!({"QueueName": topic, "Attributes": {"VisibilityTimeout": "5"}});
+            wait_for("its queue is created", PATIENCE, || Ok(call_sqs(&site.nodes[0], "CreateQueue", &queue)))?;
+        }
+
         let is_stopping = Arc::new(AtomicBool::new(false));
-        let progress = |name: &str| Progress {
-            topic: format!("{TOPIC_PREFIX}{name}"),
+        let progress = |topic: &str| Progress {
+            topic: topic.to_owned(),
             site: site.clone(),
             is_stopping: is_stopping.clone(),
             pause_max,
@@ -35,14 +47,13 @@ impl RoundTrips {
 
         let mut clients = Tasks::default();
         for node in 0..NODES {
-            clients.spawn(run_wire(progress(&format!("wire-{node}")), node));
+            clients.spawn(run_wire(progress(&format!("{TOPIC_PREFIX}wire-{node}")), node));
         }
 
-        let http = progress("http");
-        let sqs = progress("sqs");
+        let [http, sqs] = Self::TOPICS.map(progress);
         clients.spawn_blocking(move || run_balanced(http, http_round_trip));
         clients.spawn_blocking(move || run_balanced(sqs, sqs_round_trip));
-        Self { clients, is_stopping }
+        Ok(Self { clients, is_stopping })
     }
 
     /// Stops each client once it has received all of its confirmed messages. Fails if one has paused for too long.
@@ -138,9 +149,6 @@ async fn run_wire(mut progress: Progress, node: usize) -> Result {
 /// Sends each round trip to the next node, as a load balancer without health checks would. A failed one is not repeated.
 fn run_balanced(mut progress: Progress, round_trip: fn(&mut Progress, &Addresses, String) -> Option<()>) -> Result {
     let nodes = progress.site.nodes.clone();
-    let queue = json!({"QueueName": progress.topic, "Attributes": {"VisibilityTimeout": "5"}});
-    call_sqs(&nodes[0], "CreateQueue", &queue).ok_or_else(|| format!("cannot create {}", progress.topic))?;
-
     let mut number = 0;
     while !progress.is_done() {
         round_trip(&mut progress, &nodes[number % NODES], number.to_string());

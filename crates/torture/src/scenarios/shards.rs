@@ -5,7 +5,7 @@ use mortarmq_admin_api::{MovePhase, ShardsView, TopicMoveView};
 use crate::cluster::{PATIENCE, Release};
 use crate::failure::{Failure, Outcome, ensure};
 use crate::ground::{Ground, Protocol, Settings};
-use crate::load::round_trips::TOPIC_PREFIX;
+use crate::load::round_trips::RoundTrips;
 use crate::load::{HeldMessages, TOPIC};
 use crate::network::NODES;
 use crate::run::Run;
@@ -44,7 +44,7 @@ fn upgrade_during_moves(run: &mut Run) -> Outcome {
     run.bulk(4 * BULK_MESSAGES)?;
     run.parts().0.until_shards("the cluster lists its shard", |_| true)?;
     run.parts().0.operate("shards add")?;
-    let round_trips = run.parts().1.begin_round_trips(PATIENCE);
+    let round_trips = run.parts().1.begin_round_trips(PATIENCE)?;
     tie_to_topic(run)?;
 
     for node in 0..NODES {
@@ -69,8 +69,7 @@ fn upgrade_during_moves(run: &mut Run) -> Outcome {
 
 /// Makes one family of all topics that the load uses.
 fn tie_to_topic(run: &mut Run) -> Outcome {
-    let round_trip_topics = ["http", "sqs"].map(|protocol| format!("{TOPIC_PREFIX}{protocol}"));
-    let mut topics = round_trip_topics.iter().map(String::as_str).chain(HeldMessages::TOPICS);
+    let mut topics = RoundTrips::TOPICS.into_iter().chain(HeldMessages::TOPICS);
     topics.try_for_each(|topic| run.parts().0.operate(&format!("topics move {topic} --beside {TOPIC}")))
 }
 
@@ -82,7 +81,7 @@ fn resize(run: &mut Run, old_nodes: usize) -> Outcome {
         run.restart_as(node, Release::Current)?;
     }
 
-    let round_trips = run.parts().1.begin_round_trips(PATIENCE);
+    let round_trips = run.parts().1.begin_round_trips(PATIENCE)?;
     run.parts().0.grow()?;
     run.add_clients(Protocol::Amqp)?;
     tie_to_topic(run)?;

@@ -22,7 +22,7 @@ fn rolling(run: &mut Run) -> Outcome {
     // The wire protocol workload prefers the low ids.
     let [first, second, last] = [0, 1, 2];
     run.transfer_to(last)?;
-    let round_trips = run.parts().1.begin_round_trips(PAUSE_MAX);
+    let round_trips = run.parts().1.begin_round_trips(PAUSE_MAX)?;
     run.serves_http()?;
 
     // The restart moves the wire protocol clients away, so more connect to the new node, which follows the old leader and then leads.
