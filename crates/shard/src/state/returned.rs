@@ -3,7 +3,7 @@
 //! Such a message is older than its sequence says, so it must not supersede a waiting one under `keep_latest`.
 //!
 //! # Invariants
-//! 1. There are at most [`RANGES_MAX`] ranges. They ascend, none is empty, and no two touch.
+//! 1. There are at most `RANGES_MAX` ranges. They ascend, none is empty, and no two touch.
 
 use std::ops::Range;
 
