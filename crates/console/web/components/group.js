@@ -17,9 +17,9 @@ export function groupFigures(topic, group) {
   const figures = facts(
     ["Acked/s", rate(`${topic}/${group.group} acked`, group.delivered)],
     ["Oldest pending", age(group.oldest_ready_s ?? 0, depth > in_flight + scheduled)],
-    ["Leased", figure(in_flight)],
+    ["Running", figure(in_flight)],
     ["Oldest lease", age(group.oldest_leased_s ?? 0, in_flight > 0)],
-    ["Delayed or backing off", figure(scheduled)],
+    ["Delayed or retrying", figure(scheduled)],
     ["Consumers", figure(consumerCount(group))],
     group.demand != null && ["Demand", figure(group.demand)],
     ["Attempts", attempts(group)],

@@ -46,7 +46,7 @@ function view(keys) {
       { title: "Key", class: "grow", cell: keyName },
       { title: "Partition", class: "number optional", cell: ({ partition }) => String(partition) },
       { title: "Backlog", class: "number", cell: ({ depth }) => count(depth) },
-      { title: "Leased", class: "number", cell: ({ leases }) => figure(leases) },
+      { title: "Running", class: "number", cell: ({ leases }) => figure(leases) },
     ],
     keys,
     // Two keys can have the same text, if they are unreadable or not UTF-8.

@@ -203,7 +203,7 @@ function warning(key, to, { settings, sources, depth = 0 }) {
 
   const evicts = settings.overflow === "evict" && key.startsWith("max_ready") && to !== null && !(Number(to) >= from);
   if (evicts || (key === "overflow" && to === "evict"))
-    return "The oldest ready messages beyond the limit will be removed.";
+    return "The oldest pending messages beyond the limit will be removed.";
   if (key === "max_ready_bytes" && to === null) return "max_ready_bytes can never be set again on this topic.";
   if (key === "auto_delete" && to) return "The topic and its messages will be deleted when its last consumer ends.";
   if (key === "keep_latest" && to && !settings.keep_latest)

@@ -25,8 +25,8 @@ const CANCEL = {
 const RUN = {
   route: "reschedule",
   verb: "Run",
-  past: "made ready",
-  effect: "They become ready at once, and run when a consumer is free.",
+  past: "made pending",
+  effect: "They become pending at once, and run when a consumer is free.",
   options: { delay_ms: 0 },
 };
 /** @type {BulkAction} */

@@ -24,7 +24,12 @@ import { messageUrl, numberIn, withQuery } from "../lib/urls.js";
 
 /** @typedef {{ about: TopicView, groups: string[], group?: string }} Choices */
 
-const UNSETTLED = { pending: "Pending", scheduled: "Scheduled", leased: "Leased", unreadable: "Unreadable" };
+const UNSETTLED = {
+  pending: "Pending",
+  scheduled: "Delayed or retrying",
+  leased: "Running",
+  unreadable: "Unreadable",
+};
 
 /** @type {(route: Route) => Child} */
 export function messagesPage(route) {

@@ -54,7 +54,7 @@ function topicList({ summary, search, sort = "name", page }) {
     { title: "Topic", sort: by("name"), cell: (row) => [topicLink(row.topic), pauseBadge(row)] },
     { title: "Balance", class: "optional bar-cell", cell: (row) => (row.groups ? balanceBar(row) : muted("no group")) },
     { title: "Backlog", class: "number", sort: by("depth"), cell: (row) => figure(backlogOf(row)) },
-    { title: "Ready", class: "number optional", cell: (row) => reported(row.ready) },
+    { title: "Pending", class: "number optional", cell: (row) => reported(row.ready) },
     { title: "Running", class: "number optional", cell: (row) => reported(row.in_flight) },
     { title: "Delayed", class: "number optional", cell: (row) => reported(row.scheduled) },
     {
