@@ -56,13 +56,20 @@ def test_perftest(node, name, flags):
     assert node.balance(name) == {"produced": 4000, "delivered": 4000}
 
 
-def test_the_example_of_the_guide(url):
+@pytest.mark.parametrize(
+    ("language", "command", "output"),
+    [
+        ("python", [sys.executable, "-c"], b"b'order 1'\n"),
+        ("javascript", ["node", "--input-type=module", "--eval"], b"order 1\n"),
+    ],
+)
+def test_the_example_of_the_guide(url, language, command, output):
     guide = (Path(__file__).parents[2] / "docs/guides/amqp.md").read_text()
-    example = guide.split("```python")[1].split("```")[0]
+    example = guide.split(f"```{language}")[1].split("```")[0]
     default_url = "amqp://guest:guest@127.0.0.1:5672"
     assert default_url in example
 
-    assert subprocess.check_output([sys.executable, "-c", example.replace(default_url, url)]) == b"b'order 1'\n"
+    assert subprocess.check_output([*command, example.replace(default_url, url)], cwd=f"{TOOLS}/node") == output
 
 
 def test_the_secured_node_of_the_guide(tmp_path):

@@ -205,6 +205,14 @@ def test_django_tests_leave_the_development_broker_alone(shell, django_site):
         assert not list(client.list_topics())
 
 
+def test_tracing(shell):
+    (python,), (typescript,) = (blocks("docs/clients/tracing.md", language) for language in ("python", "ts"))
+    shell.run(shlex.join(["python", "-c", python]))
+
+    # In the package's own directory, its name and its optional dependency both resolve.
+    subprocess.run(["node", "--input-type=module", "--eval", typescript], cwd=ROOT / "clients/typescript", check=True)
+
+
 def test_guide_needs_no_broker_terms():
     assert not re.search(r"\b(partition|sequence|lease)", (ROOT / "docs/guides/tasks.md").read_text(), re.I)
 

@@ -28,7 +28,7 @@ use crate::output::{Cell, RowArgs, Rows, note};
 ///
 /// It lists the findings that the console shows: backlogs without a consumer, jobs that seem to hang, full queues, dead letters
 /// that stay, groups that are paused or blocked, and missing replicas. It also names each group that keeps a harmful default of
-/// version 0.2.0, and each group or delayed message that holds data past its retention.
+/// an old release, and each group or delayed message that holds data past its retention.
 ///
 /// With --config or --data-dir, checks this machine instead and needs no running broker: access control, TLS files,
 /// certificates that expire within 14 days, open file limit, file system, free space and fsync latency.

@@ -33,7 +33,7 @@ These forms also work in the configuration, in settings and in a topology.
 
 | Value | Forms |
 |---|---|
-| Duration | `500ms`, `30s`, `2h`, `1h30m`, `7d`. A plain number has the unit in the name of its flag or key. If the name has none, it gets a warning, and is milliseconds for a value shown as `MS` and seconds for `DURATION`. |
+| Duration | `500ms`, `30s`, `2h`, `1h30m`, `7d`. A plain number has the unit in the name of its flag or key. If the name has none, the command warns, and reads milliseconds where the help shows `MS` and seconds where it shows `DURATION`. |
 | Size | `4096`, `64KiB` or `1GiB` (powers of 1024), `10MB` (powers of 1000) |
 | Address | `HOST:PORT`, or `HOST` for the default port. A URL without a port has the port of its scheme. |
 | Text file | UTF-8, with or without a byte order mark, with LF or CRLF. Other encodings are rejected. |
@@ -57,7 +57,6 @@ A broker has a client address (`--server`) and an admin address (`--admin`). Eac
   and with 3 if one does not respond.
 - With `--context`, it also exits with 2 if the environment names another cluster.
 - A context's token goes only to the context's addresses and to other nodes of their cluster, unless the context has no address.
-- Brokers up to 0.2.0 cannot be compared. Give both of their addresses, and the token, in the same way.
 
 ## Shared flags
 

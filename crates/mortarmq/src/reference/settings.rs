@@ -27,7 +27,7 @@ A setting is either set or unset. The first source that sets it decides:
 | `cluster` | `defaults set` or the configuration, as they were when the topic was created or the setting was unset |
 | `preset` | the topic's preset, `standard`, `jobs`, `simple` or `amqp`, which is fixed at creation |
 
-`topics describe`, `groups describe` and the HTTP API show each value with its source. A value from version 0.2.0 or earlier has the
+`topics describe`, `groups describe` and the HTTP API show each value with its source. A value that predates presets has the
 source `stored`, and counts as set on its topic or group.
 
 The command line, topology files, the wire protocol, the console and the clients create `standard` topics. `POST /v1/topics` and
@@ -40,8 +40,7 @@ A consumer's protocol changes no setting. The presets differ only here:
 ";
 
 const EXCEPTIONS: &str = "
-- If a `simple` topic was created without naming a preset, its groups other than `default` have the `standard` order and backoff. This
-  does not hold for a group that was created before release 0.4.0.
+- If a `simple` topic was created without naming a preset, its groups other than `default` have the `standard` order and backoff.
   A queue of SQS sets these keys itself if the cluster has a default for one of them.
 - With `simple` or `amqp`, setting one backoff key gives the other its `standard` value, and a cluster default for `max_attempts` brings the
   `standard` backoff with it.

@@ -116,9 +116,9 @@ mod tests {
     use super::WaitReason;
 
     #[test]
-    fn guide_lists_every_reason() {
-        let guide = include_str!("../../../../docs/guides/consuming.md");
-        let (_, section) = guide.split_once("## Why messages wait").expect("the guide has the section");
+    fn reference_lists_every_reason() {
+        let page = include_str!("../../../../docs/reference/delivery.md");
+        let (_, section) = page.split_once("## Why messages wait").expect("the page has the section");
 
         for name in WaitReason::VARIANTS {
             assert!(section.contains(&format!("| `{name}` |")), "{name}");
