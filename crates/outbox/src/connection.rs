@@ -4,6 +4,7 @@ use std::error::Error as _;
 use std::io;
 use std::time::Duration;
 
+use futures_util::TryStreamExt as _;
 use tokio::runtime::Runtime;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
@@ -75,7 +76,20 @@ impl Connection {
 
     /// Runs one statement. It prepares nothing by name, because a transaction pooler would lose that.
     pub(crate) fn query(&self, statement: &str, parameters: &[Parameter<'_>]) -> Result<Vec<Row>, DatabaseError> {
-        wait(&self.runtime, STATEMENT_TIMEOUT, self.client.query_typed(statement, parameters))
+        self.query_map(statement, parameters, Ok)
+    }
+
+    /// As [`Self::query`], but converts each row as it arrives, so that a large result is not in memory twice.
+    pub(crate) fn query_map<T>(
+        &self,
+        statement: &str,
+        parameters: &[Parameter<'_>],
+        convert: impl Fn(Row) -> Result<T, tokio_postgres::Error>,
+    ) -> Result<Vec<T>, DatabaseError> {
+        wait(&self.runtime, STATEMENT_TIMEOUT, async {
+            let rows = self.client.query_typed_raw(statement, parameters.iter().cloned()).await?;
+            rows.and_then(|row| std::future::ready(convert(row))).try_collect().await
+        })
     }
 }
 

@@ -86,9 +86,8 @@ impl<'a> Transaction<'a> {
              ORDER BY id"
         );
 
-        let mut rows = Vec::new();
-        for row in self.connection.query(&statement, &[(&topic, Type::TEXT)])? {
-            rows.push(Row::new(Columns {
+        self.connection.query_map(&statement, &[(&topic, Type::TEXT)], |row| {
+            Ok(Row::new(Columns {
                 id: row.try_get(0)?,
                 message_id: row.try_get(1)?,
                 key: row.try_get(2)?,
@@ -96,9 +95,8 @@ impl<'a> Transaction<'a> {
                 headers: row.try_get(4)?,
                 priority: row.try_get(5)?,
                 delay_ms: row.try_get(6)?,
-            }));
-        }
-        Ok(rows)
+            }))
+        })
     }
 
     /// Deletes exactly these rows. A range would include a row that has committed since the read.
@@ -179,7 +177,7 @@ const LOCK_CLASS: i32 = 0x4D51_6F62;
 pub(crate) const TOPICS_MAX: usize = 1000;
 /// The broker's limit on the messages of a batch.
 pub(crate) const BATCH_ROWS: usize = 1000;
-/// The values and headers of a batch. In Base64 and with their keys, they stay below the broker's limit of 16 MiB.
-const BATCH_BYTES: usize = 8 << 20;
+/// The values and headers of a batch. This bounds the relay's memory, and keeps a request below the broker's limit of 16 MiB.
+const BATCH_BYTES: usize = 4 << 20;
 /// Enough for the broker's longest error.
 const ERROR_BYTES_MAX: usize = 4096;
