@@ -224,10 +224,20 @@ impl PathPartition {
 
     /// Removes a lease from the indexes, so that no member holds it.
     pub(crate) fn forget_lease(&mut self, seq: Seq, lease: &Lease) {
+        self.forget_lease_of_key(self.entry(seq).key_hash, seq, lease);
+    }
+
+    /// As [`Self::forget_lease`], and returns the record of the delivery's end.
+    pub(crate) fn close_lease(&mut self, seq: Seq, lease: &Lease, end: End) -> Ended {
+        let ended = self.ended_by(seq, lease, end);
+        self.forget_lease_of_key(ended.key_hash, seq, lease);
+        ended
+    }
+
+    fn forget_lease_of_key(&mut self, key: KeyHash, seq: Seq, lease: &Lease) {
         let had_deadline = self.deadlines.remove(&(lease.deadline, seq));
         let member = self.granted(lease).member;
         let had_holder = self.holders.remove(&(member, seq));
-        let key = self.entry(seq).key_hash;
         if self.leased_keys.remove(&(key, seq)) {
             self.keyed.insert((key, seq));
         }
@@ -261,8 +271,7 @@ impl PathPartition {
             None if failure == Failure::Held => End::Held,
             None => End::Ended(failure.cause()),
         };
-        ended.push(self.ended_by(seq, &lease, end));
-        self.forget_lease(seq, &lease);
+        ended.push(self.close_lease(seq, &lease, end));
         let counter = match end {
             End::Dead(_) if Mutant::DeadNotSettled.is_on() => None,
             End::Dead(_) => Some(&mut self.dlq),
@@ -338,7 +347,7 @@ impl PathPartition {
     }
 
     /// Builds the `Ended` record for a message's live delivery.
-    pub(crate) fn ended_by(&self, seq: Seq, lease: &Lease, end: End) -> Ended {
+    fn ended_by(&self, seq: Seq, lease: &Lease, end: End) -> Ended {
         let entry = self.entry(seq);
         let Granted { member, grant, .. } = self.granted(lease);
         Ended {

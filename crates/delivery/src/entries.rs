@@ -20,7 +20,7 @@ pub(crate) struct Entries {
     active: ChunkedMap<Seq, Entry>,
     retries: Retries,
     tenures: Arc<Tenures>,
-    /// The total size of the waiting entries. Only [`Self::set_state`] may start or end a wait.
+    /// The total size of the waiting entries. No wait may start or end through [`Self::active_mut`].
     waiting_bytes: u64,
     /// It follows the state of each entry, and also covers packed and delayed messages.
     pub(crate) uncounted: Uncounted,
@@ -93,13 +93,13 @@ impl Entries {
         self.active.range(among.clone()).next_back().map(|(seq, _)| *seq).max(self.retries.last(among))
     }
 
-    /// Adds the entry of a message that has none.
+    /// Adds the entry of a message, or replaces it if neither is scheduled.
     pub(crate) fn insert(&mut self, seq: Seq, entry: Entry) {
         self.waiting_bytes += entry.waiting_bytes();
         self.uncounted.set_ready(seq, entry.is_waiting());
         match entry.state {
             State::Scheduled { .. } => self.retries.insert(seq, &entry),
-            _ => _ = self.active.insert(seq, entry),
+            _ => self.waiting_bytes -= self.active.insert(seq, entry).map_or(0, |old| old.waiting_bytes()),
         }
     }
 

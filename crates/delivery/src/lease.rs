@@ -235,7 +235,7 @@ impl PathPartition {
             self.leave_key(key, seq);
             handed.dropped.push(Dropped { source, ..self.count_drop(seq, &entry, DropReason::Ttl) });
         } else {
-            self.grant(seq, call, last_delivery_id, handed);
+            self.grant(seq, entry, call, last_delivery_id, handed);
         }
         self.unlock_next(key, seq, call);
         Ok(())
@@ -317,9 +317,8 @@ impl PathPartition {
             self.pass_over(seq, entry, call.rules);
             return Ok(());
         }
-        self.entries.insert(seq, entry);
         self.join_key(key_hash, seq);
-        self.grant(seq, call, last_delivery_id, handed);
+        self.grant(seq, entry, call, last_delivery_id, handed);
         if is_replay {
             // The former head of the key now follows this message: it is leased with it or waits for it.
             self.unlock_next(key_hash, seq, call);
@@ -355,8 +354,15 @@ impl PathPartition {
         Dropped { seq, reason, previous, attempts: Attempt::new(attempt.get() - 1), key_hash, size_bytes, source: None }
     }
 
-    /// Leases a waiting message that is in no ready set.
-    fn grant(&mut self, seq: Seq, call: &mut Call<'_>, last_delivery_id: &mut DeliveryId, handed: &mut LeaseOutcome) {
+    /// Leases a waiting message that is in no ready set, and stores its entry.
+    fn grant(
+        &mut self,
+        seq: Seq,
+        mut entry: Entry,
+        call: &mut Call<'_>,
+        last_delivery_id: &mut DeliveryId,
+        handed: &mut LeaseOutcome,
+    ) {
         *last_delivery_id = last_delivery_id.next();
         let delivery_id = *last_delivery_id;
         let member = call.request.member;
@@ -368,14 +374,16 @@ impl PathPartition {
         let is_repeatable = call.request.visibility.is_some_and(|visibility| visibility.is_repeatable);
         let lease = Lease { delivery_id, deadline, ordered, is_repeatable, tenure, commit_low };
 
-        let (entry, before) = self.entries.set_state(seq, State::Leased(lease));
+        let before = std::mem::replace(&mut entry.state, State::Leased(lease));
         assert!(matches!(before, State::Waiting { .. }), "P5: message {seq} is leased while it is {before:?}");
         assert!(entry.previous < delivery_id, "P10: delivery {delivery_id} of {seq} follows {}", entry.previous);
-        let Entry { key_hash: key, alone, .. } = *entry;
+        let Entry { key_hash: key, alone, .. } = entry;
         if let Some(visibility) = call.request.visibility.filter(|_| entry.first_received == 0) {
             entry.first_received = visibility.stamp();
         }
-        let leased = Leased::new(seq, entry, &lease, source);
+        self.entries.insert(seq, entry);
+
+        let leased = Leased::new(seq, &entry, &lease, source);
         if self.keyed.remove(&(key, seq)) {
             self.leased_keys.insert((key, seq));
         }

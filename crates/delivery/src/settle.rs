@@ -213,8 +213,7 @@ impl PathPartition {
     }
 
     pub(crate) fn ack(&mut self, seq: Seq, lease: Lease, ended: &mut Vec<Ended>) {
-        ended.push(self.ended_by(seq, &lease, End::Acked));
-        self.forget_lease(seq, &lease);
+        ended.push(self.close_lease(seq, &lease, End::Acked));
         let entry = self.remove(seq);
         self.delivered += 1;
         self.leave_key(entry.key_hash, seq);

@@ -450,8 +450,7 @@ impl PathPartition {
         match self.entry(seq).lease() {
             None => self.unindex(seq),
             Some(lease) => {
-                steps.ended.push(self.ended_by(seq, &lease, End::Ended(Cause::Released)));
-                self.forget_lease(seq, &lease);
+                steps.ended.push(self.close_lease(seq, &lease, End::Ended(Cause::Released)));
             }
         }
         let Entry { key_hash, .. } = self.remove(seq);

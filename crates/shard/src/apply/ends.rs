@@ -7,7 +7,6 @@ use crate::ledger::{LedgerKind, SUCCESSOR_PREFIX};
 use crate::state::State;
 use mortarmq_delivery::{Death, DropReason, End, Ended, Grant, Superseded};
 use mortarmq_types::{Attempt, Cause, DeliveryId, MemberId, Mutant, Partition, PathId, mutant};
-use std::borrow::Cow;
 
 /// Records the deliveries of one group and partition that ended in one step. `detail` is the error text or the result, if any.
 ///
@@ -37,15 +36,22 @@ pub(super) fn book(
                 .expect("invariant 3: a pushed message's bytes are counted as held");
         }
     }
-    let details: Vec<Cow<'_, str>> = ended
-        .iter()
-        .map(|end| match (end.end, text_of(end, detail)) {
-            (End::Dead(_), text) if Mutant::DeadNotStored.is_on() => text.into(),
-            (End::Dead(death), text) => dead_letter::store(state, id, partition, end, death, text, effects).into(),
-            (End::Acked | End::Ended(_) | End::Held | End::Trimmed(_) | End::Superseded(..), text) => text.into(),
-        })
-        .collect();
-    let happened = ended.iter().zip(&details).flat_map(|(end, detail)| happened(end, detail));
+    let topic = path.topic;
+
+    // The ledger has a detail of its own for each dead letter.
+    let mut of_dead = Vec::new();
+    for end in ended {
+        if let End::Dead(death) = end.end
+            && !Mutant::DeadNotStored.is_on()
+        {
+            of_dead.push(dead_letter::store(state, id, partition, end, death, text_of(end, detail), effects));
+        }
+    }
+    let mut of_dead = of_dead.iter().map(String::as_str);
+    let happened = ended.iter().flat_map(|end| {
+        let stored = if matches!(end.end, End::Dead(_)) { of_dead.next() } else { None };
+        happened(end, stored.unwrap_or_else(|| text_of(end, detail)))
+    });
     record(state, id, partition, happened, effects);
     for end in ended {
         if let End::Superseded(_, by) = end.end {
@@ -60,7 +66,7 @@ pub(super) fn book(
     }
     effects.push(Effect::PathMoved(id));
     mutant!(EndWakesNobody, effects.pop());
-    trim::lease_ended(state, id, partition, ended, effects);
+    trim::lease_ended(state, topic, partition, ended, effects);
 }
 
 /// Records the drop of a message in favor of a later one.

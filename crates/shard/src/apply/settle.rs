@@ -7,7 +7,7 @@ use crate::effect::Effect;
 use crate::ledger::LedgerKind;
 use crate::outcome::{Outcome, Refusal, SettleCode};
 use crate::state::State;
-use mortarmq_delivery::{Delay, PathRules, Settle as Action, SettleError, Settled};
+use mortarmq_delivery::{Delay, Ended, PathRules, Settle as Action, SettleError, Settled};
 use mortarmq_types::{Attempt, DeliveryId, MemberId, Partition, PathId, Seq};
 
 pub(super) fn apply(state: &mut State, settle: Settle, effects: &mut Vec<Effect>) -> Outcome {
@@ -20,18 +20,21 @@ pub(super) fn apply_with_ack(state: &mut State, settle: Settle, ack: Action, eff
         return Outcome::Refused(Refusal::UnknownGroup);
     }
     let mut codes = Vec::with_capacity(settle.items.iter().map(|item| item.count as usize).sum());
+    let mut ended = Vec::new();
     for item in &settle.items {
-        apply_item(state, settle.path, item, ack, &mut codes, effects);
+        apply_item(state, settle.path, item, ack, &mut codes, &mut ended, effects);
     }
     Outcome::Settled(codes)
 }
 
+/// `ended` is only a buffer, which the items share.
 fn apply_item(
     state: &mut State,
     id: PathId,
     item: &SettleItem,
     ack: Action,
     codes: &mut Vec<SettleCode>,
+    ended: &mut Vec<Ended>,
     effects: &mut Vec<Effect>,
 ) {
     let is_postponed = matches!(item.kind, SettleKind::Postpone { delay_ms: 1.. });
@@ -54,14 +57,15 @@ fn apply_item(
         return;
     };
     let how = action(&item.kind, ack, is_dead_letter, deferrals_max);
-    let mut ended = Vec::with_capacity(ITEMS_MAX.min(item.count as usize));
+    ended.clear();
+    ended.reserve(ITEMS_MAX.min(item.count as usize));
     let mut extended = Vec::new();
     let mut postponed = Vec::new();
     let limited_before = partition.limited_entries(&rules);
     for place in 0..u64::from(item.count) {
         let seq = Seq::new(item.first_seq.get().wrapping_add(place));
         let delivery = DeliveryId::new(item.first_delivery.get().wrapping_add(place));
-        let result = partition.settle(seq, delivery, how, &rules, now, &mut ended);
+        let result = partition.settle(seq, delivery, how, &rules, now, ended);
         if matches!(how, Action::Extend | Action::Hide { for_ms: 1.. }) && result == Ok(Settled::Done) {
             extended.push((seq, delivery));
         }
@@ -78,7 +82,7 @@ fn apply_item(
     // Room to pass over another message can come free although no delivery has ended.
     let has_made_room = ended.is_empty() && partition.limited_entries(&rules) < limited_before;
     state.retime(id, item.partition);
-    ends::book(state, id, item.partition, &ended, item.kind.text(), effects);
+    ends::book(state, id, item.partition, ended, item.kind.text(), effects);
     if !extended.is_empty() {
         record_extended(state, id, item.partition, extended, effects);
     }

@@ -55,8 +55,13 @@ pub(super) fn apply(state: &mut State, trim: Trim, effects: &mut Vec<Effect>) ->
 }
 
 /// Handles ended deliveries. If retention had already passed one of their messages, its record can now be deleted.
-pub(super) fn lease_ended(state: &State, id: PathId, partition: Partition, ended: &[Ended], effects: &mut Vec<Effect>) {
-    let topic = state.paths[&id].topic;
+pub(super) fn lease_ended(
+    state: &State,
+    topic: TopicIncarnation,
+    partition: Partition,
+    ended: &[Ended],
+    effects: &mut Vec<Effect>,
+) {
     let kept = state.topics[&topic].partitions[partition.index()].kept.first_seq;
     if ended.iter().any(|end| end.seq < kept) {
         let_go(state, topic, partition, effects);
