@@ -6,6 +6,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 
+use mortarmq_testbed::cluster::command;
 use mortarmq_util::testing::skip_test;
 
 use crate::support::{Broker, Done, run};
@@ -90,7 +91,7 @@ fn the_limit_of_open_files_is_that_of_this_process() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let doctor =
         format!("ulimit -n 1024 && exec {} doctor --data-dir {}", env!("CARGO_BIN_EXE_mortarmq"), text(folder.path()));
-    let done = Done::of(Command::new("bash").args(["-c", &doctor]).output().expect("a shell"));
+    let done = Done::of(command("bash").args(["-c", &doctor]).output().expect("a shell"));
     let found = rows(&done);
     assert_eq!(state(&found, "open_files"), "finding", "{}", done.stdout);
     assert!(found["open_files"].1.starts_with("ulimit -n "), "{}", done.stdout);

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -86,7 +86,7 @@ fn the_commands_that_init_prints_lead_to_a_first_message_over_tls() {
     // Run the remaining commands in a shell. The ports differ here, and the binary is not installed.
     let script = format!("mortarmq() {{ \"$BINARY\" \"$@\"; }}\nset -e\n{}\n", commands[1..].join("\n"));
     let shell = |script: &str| {
-        let mut shell = Command::new("bash");
+        let mut shell = mortarmq_testbed::cluster::command("bash");
         shell.args(["-c", script]).current_dir(begun.folder.path()).stdin(Stdio::null());
         shell.env("BINARY", env!("CARGO_BIN_EXE_mortarmq")).env("MORTARMQ_SERVER", &begun.broker.client_addr);
         shell.env("MORTARMQ_ADMIN", begun.broker.admin_addr.trim_start_matches("https://"));
