@@ -84,3 +84,12 @@ fn pure_crates_share_bans() {
         assert!(bans(*name) == bans("node"), "the clippy.toml of {name} must link to that of node");
     }
 }
+
+#[test]
+fn cargo_package_sees_every_library_of_the_binary() {
+    let manifest: toml::Table = include_str!("../../../../Cargo.toml").parse().unwrap();
+    let members = manifest["workspace"]["default-members"].as_array().unwrap();
+
+    let missing = ORDER.iter().filter(|name| !members.contains(&format!("crates/{name}").into()));
+    assert_eq!(missing.copied().collect::<Vec<_>>(), ["lossyfs", "torture", "workspace-tests"]);
+}
