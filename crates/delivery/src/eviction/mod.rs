@@ -41,7 +41,7 @@ pub enum Reach {
     /// Those that are not known to wait for their key. Finding the first takes constant time.
     Unblocked,
     /// As [`Self::Unblocked`], but only those with a TTL. One without it is passed if it lies below this sequence, so that it
-    /// does not keep the later ones from expiring.
+    /// does not keep the later ones from expiring. Unless that is 0, they include those that wait for the key of one without a TTL.
     Expiring(Seq),
     /// All of them. The search may visit each lease and retry from this sequence on, below which no offered message is ready.
     AllFrom(Seq),
@@ -183,12 +183,25 @@ impl PathPartition {
         }
 
         let firsts = self.longest_ready(Seq::ZERO).map(|(seq, _)| seq);
-        if !matches!(reach, Reach::Expiring(_)) {
-            return firsts.min();
-        }
+        let Reach::Expiring(end) = reach else { return firsts.min() };
 
+        // The queues of keys are searched only where messages without a TTL are the exception.
+        let depth = if end == Seq::ZERO { 1 } else { SCAN_MAX };
         let nearby = self.ready.range(..).take(SCAN_MAX).map(|(_, seq)| seq);
-        firsts.chain(nearby).filter(|seq| self.entry(*seq).expires_at_ms != 0).min()
+        firsts.chain(nearby).filter_map(|head| self.first_with_ttl(head, depth)).min()
+    }
+
+    /// The first waiting message with a TTL among `depth` messages of a key, from `head` on.
+    fn first_with_ttl(&self, head: Seq, depth: usize) -> Option<Seq> {
+        let mut seq = head;
+        for _ in 0..depth {
+            let entry = self.entry(seq);
+            if entry.expires_at_ms != 0 && entry.is_waiting() {
+                return Some(seq);
+            }
+            seq = self.next_of_key(entry.key_hash, seq)?;
+        }
+        None
     }
 }
 

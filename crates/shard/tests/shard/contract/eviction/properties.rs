@@ -51,7 +51,7 @@ const DELAYED_MAX: u64 = 6;
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the environment selects the length of the search")]
 fn properties_hold_for_all_queue_settings() {
-    for seed in 0..if std::env::var_os("MORTARMQ_FULL").is_some() { 2000 } else { 200 } {
+    for seed in 0..if std::env::var_os("MORTARMQ_FULL").is_some() { 2000 } else { 300 } {
         assert_eq!(World::play(seed, 4), BTreeSet::new(), "seed {seed}");
     }
 }
