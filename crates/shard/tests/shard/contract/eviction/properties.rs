@@ -180,9 +180,6 @@ impl World {
                 1 => SettleKind::Nack { delay_ms: 300, error: String::new() },
                 _ => SettleKind::Ack,
             };
-            if kind == SettleKind::Ack {
-                self.acked.entry(path).or_default().insert((partition, first_seq));
-            }
             self.settle(path, SettleItem { partition, first_seq, first_delivery, count: 1, kind });
         }
     }
@@ -196,8 +193,13 @@ impl World {
             item.kind = SettleKind::AckWith { result: result.clone() };
         }
 
+        let at = (item.partition, item.first_seq);
         let first = self.run(&Command::Settle(Settle { path, items: vec![item] }));
         let is_done = first.outcomes == [Outcome::Settled(vec![SettleCode::Done])];
+        // The ack is refused if the failure of an earlier message of its key has ended the lease.
+        if is_ack && is_done {
+            self.acked.entry(path).or_default().insert(at);
+        }
         let second = self.run(&Command::Settle(Settle { path, items: vec![rival] }));
 
         let kept = first.effects.iter().chain(&second.effects).filter_map(|effect| match effect {
