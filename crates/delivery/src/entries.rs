@@ -103,6 +103,15 @@ impl Entries {
         }
     }
 
+    /// Stores a leased entry, in place of a waiting one or of none.
+    pub(crate) fn insert_leased(&mut self, seq: Seq, entry: Entry) {
+        self.uncounted.set_ready(seq, false);
+        if let Some(old) = self.active.insert(seq, entry) {
+            assert!(old.is_waiting(), "P5: message {seq} is leased while it is {:?}", old.state);
+            self.waiting_bytes -= old.waiting_bytes();
+        }
+    }
+
     pub(crate) fn remove(&mut self, seq: Seq) -> Option<Entry> {
         let entry = self.active.remove(&seq).or_else(|| self.retries.remove(seq))?;
         self.waiting_bytes -= entry.waiting_bytes();

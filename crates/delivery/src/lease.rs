@@ -381,7 +381,7 @@ impl PathPartition {
         if let Some(visibility) = call.request.visibility.filter(|_| entry.first_received == 0) {
             entry.first_received = visibility.stamp();
         }
-        self.entries.insert(seq, entry);
+        self.entries.insert_leased(seq, entry);
 
         let leased = Leased::new(seq, &entry, &lease, source);
         if self.keyed.remove(&(key, seq)) {

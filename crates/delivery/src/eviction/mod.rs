@@ -192,16 +192,20 @@ impl PathPartition {
     }
 
     /// The first waiting message with a TTL among `depth` messages of a key, from `head` on.
-    fn first_with_ttl(&self, head: Seq, depth: usize) -> Option<Seq> {
+    fn first_with_ttl(&self, head: Seq, mut depth: usize) -> Option<Seq> {
         let mut seq = head;
-        for _ in 0..depth {
+        loop {
             let entry = self.entry(seq);
             if entry.expires_at_ms != 0 && entry.is_waiting() {
                 return Some(seq);
             }
+
+            depth -= 1;
+            if depth == 0 {
+                return None;
+            }
             seq = self.next_of_key(entry.key_hash, seq)?;
         }
-        None
     }
 }
 
