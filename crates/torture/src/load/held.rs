@@ -3,11 +3,9 @@
 use mortarmq_testbed::cluster::agent;
 use serde_json::{Value, json};
 
-use super::round_trips::{TIMEOUT, call_sqs, parse};
-use crate::cluster::PATIENCE;
+use super::round_trips::{TIMEOUT, call_sqs, parse, retry};
 use crate::failure::{Outcome, ensure};
 use crate::network::Addresses;
-use crate::wait::wait_for;
 
 /// The receipt handles.
 pub(crate) struct HeldMessages {
@@ -24,15 +22,17 @@ impl HeldMessages {
         let standard = json!({"QueueName": HTTP_TOPIC, "Attributes": {"VisibilityTimeout": "3600"}});
         let fifo = json!({"QueueName": SQS_QUEUE, "Attributes": {"VisibilityTimeout": "3600", "FifoQueue": "true"}});
         for queue in [standard, fifo] {
-            retry("its queue is created", || call_sqs(node, "CreateQueue", &queue))?;
+            retry("a held queue is created", || call_sqs(node, "CreateQueue", &queue))?;
         }
         publish(node)?;
 
         let consume = || agent(TIMEOUT).get(route(node, "consume")).header("x-narad-client", "torture").call();
         let receive = || call_sqs(node, "ReceiveMessage", &json!({"QueueUrl": queue_url(node, SQS_QUEUE)}));
         Ok(Self {
-            http: retry("it is consumed", || parse(consume())?["receipt_handle"].as_str().map(str::to_owned))?,
-            sqs: retry("it is received", || receive()?.pointer("/Messages/0/ReceiptHandle").cloned())?,
+            http: retry("a held message is consumed", || {
+                parse(consume())?["receipt_handle"].as_str().map(str::to_owned)
+            })?,
+            sqs: retry("a held message is received", || receive()?.pointer("/Messages/0/ReceiptHandle").cloned())?,
         })
     }
 
@@ -41,13 +41,15 @@ impl HeldMessages {
         publish(node)?;
 
         let ack = route(node, &format!("ack?receipt_handle={}", self.http));
-        retry("it is acked", || parse(agent(TIMEOUT).post(&ack).content_type("application/json").send("")))?;
+        retry("a held message is acked", || {
+            parse(agent(TIMEOUT).post(&ack).content_type("application/json").send(""))
+        })?;
         let receipt = json!({"QueueUrl": queue_url(node, SQS_QUEUE), "ReceiptHandle": self.sqs});
-        retry("it is deleted", || call_sqs(node, "DeleteMessage", &receipt))?;
+        retry("a held message is deleted", || call_sqs(node, "DeleteMessage", &receipt))?;
 
         for topic in Self::TOPICS {
             let query = json!({"QueueUrl": queue_url(node, topic), "AttributeNames": COUNTS});
-            let found = retry("its queue is counted", || call_sqs(node, "GetQueueAttributes", &query))?;
+            let found = retry("a held queue is counted", || call_sqs(node, "GetQueueAttributes", &query))?;
             ensure(COUNTS.iter().all(|name| found["Attributes"][name] == "0"), || {
                 format!("{topic} is not empty: {found}")
             })?;
@@ -58,15 +60,11 @@ impl HeldMessages {
 
 fn publish(node: &Addresses) -> Outcome {
     let produce = || agent(TIMEOUT).post(route(node, "produce")).header("idempotency-key", "once");
-    retry("it is produced", || parse(produce().content_type("application/json").send("1")))?;
+    retry("a held message is produced", || parse(produce().content_type("application/json").send("1")))?;
 
     let url = queue_url(node, SQS_QUEUE);
     let message = json!({"QueueUrl": url, "MessageBody": "1", "MessageGroupId": "g", "MessageDeduplicationId": "once"});
-    retry("it is sent", || call_sqs(node, "SendMessage", &message)).map(drop)
-}
-
-fn retry<T>(what: &str, request: impl Fn() -> Option<T>) -> Outcome<T> {
-    wait_for(&format!("{what} (a held message)"), PATIENCE, || Ok(request()))
+    retry("a held message is sent", || call_sqs(node, "SendMessage", &message)).map(drop)
 }
 
 fn route(node: &Addresses, rest: &str) -> String {

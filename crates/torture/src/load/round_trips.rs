@@ -30,7 +30,7 @@ impl RoundTrips {
     pub(super) fn begin(site: &Site, pause_max: Duration) -> Outcome<Self> {
         for topic in Self::TOPICS {
             let queue = json!({"QueueName": topic, "Attributes": {"VisibilityTimeout": "5"}});
-            wait_for("its queue is created", PATIENCE, || Ok(call_sqs(&site.nodes[0], "CreateQueue", &queue)))?;
+            retry("a queue for round trips is created", || call_sqs(&site.nodes[0], "CreateQueue", &queue))?;
         }
 
         let is_stopping = Arc::new(AtomicBool::new(false));
@@ -187,6 +187,11 @@ fn sqs_round_trip(progress: &mut Progress, node: &Addresses, number: String) -> 
         progress.settle(message["Body"].as_str()?.to_owned(), || call_sqs(node, "DeleteMessage", &receipt))?;
     }
     Some(())
+}
+
+/// Repeats a request until it succeeds.
+pub(super) fn retry<T>(what: &str, request: impl Fn() -> Option<T>) -> Outcome<T> {
+    wait_for(what, PATIENCE, || Ok(request()))
 }
 
 pub(super) fn call_sqs(node: &Addresses, action: &str, input: &Value) -> Option<Value> {
