@@ -4,7 +4,6 @@ mod banner;
 mod curl;
 mod flags;
 mod logs;
-mod memory;
 mod reload;
 mod systemd;
 
@@ -120,7 +119,6 @@ fn serve(config: &Config, origins: &[Origin], reread: &dyn Fn() -> Result<Config
             tokio::select! {
                 () = stop.wanted() => false,
                 () = reload.wanted() => true,
-                never = memory::release_periodically() => match never {},
             }
         })
     };
