@@ -173,6 +173,8 @@ settings! {
     spare_nodes = 0;
     /// Typical time between two of that operator's requests, in milliseconds.
     resize_ms = 2_000;
+    /// When that operator begins, in milliseconds.
+    resize_from_ms = 50;
     /// Membership changes that are followed at once by a partition between the old voters and the others, per hundred.
     resize_cut_percent = 0;
     /// Typical time between two backups, in milliseconds; 0 for none.

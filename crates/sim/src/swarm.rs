@@ -298,6 +298,9 @@ fn kind(which: u64, rng: &mut Rng) -> FaultKind {
     }
 }
 
+/// Tests rely on the exact runs of the seeds up to this one, so a new generator starts with the next one.
+/// It must not start later, because the full search runs only 200 more.
+const LAST_FIXED_SEED: u64 = 20;
 /// One in this many runs is long and has no faults.
 const LONG_ONE_IN: u64 = 150;
 /// Duration of a long run: enough for the idempotency key and idle producer windows to expire.

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_check::Rule;
-
 use crate::plan::{FaultKind, Site};
 
 /// Counts of one run, or of many.
@@ -104,9 +102,7 @@ impl Tally {
         let of_several = if self.clusters > 0 { RARE_STATES_OF_SEVERAL } else { &[] };
         let of_one = if self.singles > 0 { RARE_STATES_OF_ONE } else { &[] };
         let all = RARE_STATES.iter().chain(of_one).chain(of_several);
-        // This broker has no transactions.
-        let idle =
-            self.rules.iter().filter(|(rule, (judged, _))| *judged == 0 && **rule != Rule::TornTransaction.name());
+        let idle = self.rules.iter().filter(|(_, (judged, _))| *judged == 0);
         all.filter(|what| !self.reached.contains_key(**what)).chain(idle.map(|(rule, _)| rule)).copied().collect()
     }
 }
@@ -147,6 +143,7 @@ pub const RARE_STATES_OF_SEVERAL: &[&str] = &[
     "node removed",
     "damaged node removed",
     "all founders replaced",
+    "AMQP connection survived a failover",
 ];
 
 /// Rare states that a batch of single-node runs must reach.
@@ -262,4 +259,5 @@ pub const RARE_STATES: &[&str] = &[
     "transaction with a bad record refused",
     "revocation confirmed",
     "revocation timed out",
+    "AMQP ack confirmed",
 ];

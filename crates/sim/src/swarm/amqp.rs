@@ -2,12 +2,13 @@
 
 use mortarmq_util::Rng;
 
+use super::LAST_FIXED_SEED;
 use crate::plan::{FaultKind, Part, Plan};
 
-/// Adds them to two plans in seven, if they have faults and apply version 3. Tests rely on the exact runs of the first seeds.
+/// Adds them to two plans in seven, if they have faults and apply version 3.
 pub(super) fn add(plan: &mut Plan) {
     let settings = &mut plan.settings;
-    if settings.seed < 1000
+    if settings.seed <= LAST_FIXED_SEED
         || !matches!(settings.seed % 7, 1 | 6)
         || settings.apply_version < 3
         || plan.faults.is_empty()

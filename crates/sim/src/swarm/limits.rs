@@ -2,6 +2,7 @@
 
 use mortarmq_util::Rng;
 
+use super::LAST_FIXED_SEED;
 use crate::plan::{Action, Change, Plan, Step};
 
 /// Adds them to every third plan, if its apply version has them.
@@ -29,11 +30,11 @@ pub(super) fn add(plan: &mut Plan) {
     }
 }
 
-/// Adds changes of the rules for keys to half of the plans from seed 1000 on, if their apply version has them.
+/// Adds changes of the rules for keys to half of the plans, if their apply version has them.
 pub(super) fn add_for_keys(plan: &mut Plan) {
     let Plan { settings, steps, .. } = plan;
     let mut rng = Rng::stream(settings.seed, 178);
-    if settings.seed < 1000 || settings.apply_version < 4 || rng.coin() {
+    if settings.seed <= LAST_FIXED_SEED || settings.apply_version < 4 || rng.coin() {
         return;
     }
 

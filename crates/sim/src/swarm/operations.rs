@@ -2,7 +2,7 @@
 
 use mortarmq_util::Rng;
 
-use super::{LONG_MS, cluster};
+use super::{LAST_FIXED_SEED, LONG_MS, cluster};
 use crate::plan::{Anchor, Fault, FaultKind, Plan, Settings, Site};
 use crate::world::NODES_MAX;
 
@@ -47,5 +47,12 @@ fn resize(plan: &mut Plan, rng: &mut Rng) {
         let anchor = Anchor::Nth { site, number: rng.between(1, 3), operation: rng.below(20) };
         let kind = FaultKind::Power { down_ms: *rng.pick(&[1, 400]), is_new_boot: rng.coin() };
         faults.push(Fault { node: rng.between(settings.nodes + 1, machines), anchor, kind });
+    }
+
+    // No disk is lost during a change, so the operator must begin late to find a damaged node.
+    if settings.seed > LAST_FIXED_SEED && settings.nodes > 1 && rng.coin() {
+        settings.resize_from_ms = 2_000;
+        let kind = FaultKind::Wipe { down_ms: 3_000 };
+        faults.push(Fault { node: rng.between(1, settings.nodes), anchor: Anchor::At(1_900_000), kind });
     }
 }

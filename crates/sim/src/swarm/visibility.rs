@@ -2,7 +2,8 @@
 
 use mortarmq_util::Rng;
 
-use crate::plan::{FaultKind, Part, Plan};
+use super::LAST_FIXED_SEED;
+use crate::plan::{Anchor, Fault, FaultKind, Part, Plan};
 
 /// Adds both to every fourth plan, if its apply version has them.
 pub(super) fn add(plan: &mut Plan) {
@@ -18,5 +19,17 @@ pub(super) fn add(plan: &mut Plan) {
     // The checks of moves read every record, and a single node cannot repair one.
     if settings.move_tasks > 0 && settings.nodes == 1 {
         plan.faults.retain(|fault| !matches!(fault.kind, FaultKind::Rot { part: Part::Segment | Part::Index, .. }));
+    }
+
+    // A node that has lost its disk installs a snapshot, perhaps while a move task runs.
+    if settings.move_tasks > 0 && settings.nodes > 1 && settings.seed > LAST_FIXED_SEED && !plan.faults.is_empty() {
+        for _ in 0..3 {
+            let anchor = Anchor::At(rng.between(500_000, settings.work_ms * 1000));
+            plan.faults.push(Fault {
+                node: rng.between(1, settings.nodes),
+                anchor,
+                kind: FaultKind::Wipe { down_ms: 1 },
+            });
+        }
     }
 }

@@ -118,7 +118,7 @@ impl World {
             self.at(5000, Event::Router);
         }
         if self.settings.spare_nodes > 0 {
-            self.at(50_000, Event::Resize);
+            self.at(self.settings.resize_from_ms * 1000, Event::Resize);
         }
         if self.settings.backup_ms > 0 {
             self.at(100_000, Event::Backup);

@@ -1,4 +1,4 @@
-//! Goal: AMQP clients keep every guarantee under faults, and their checks detect bugs. Method: run the first ordinary seeds that
+//! Goal: AMQP clients keep every guarantee under faults, and their checks detect bugs. Method: run some ordinary seeds that
 //! have such clients, as they are and with each planted bug.
 
 use mortarmq_sim::plan::Plan;

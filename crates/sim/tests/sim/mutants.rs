@@ -86,7 +86,7 @@ fn twenty_ordinary_seeds_detect_each_bug_in_the_delivery_rules() {
 
 #[test]
 fn ordinary_seeds_detect_bugs_in_the_rules_for_keys() {
-    // Only seeds from 1000 on have such rules.
+    // The first twenty seeds have no such rules.
     for (name, known, expected) in KEY_BUGS {
         mutants::choose_named(Some(name));
         let seeds = std::iter::once(known).chain(1000..1040);
