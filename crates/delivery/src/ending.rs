@@ -139,7 +139,7 @@ impl PathPartition {
     /// end with it (P8) are never split, so the last ones may overdraw the budget, which is then 0.
     pub fn end_due(&mut self, now: Now, budget: &mut u32, rules: &PathRules, ended: &mut Vec<Ended>) {
         while *budget > 0
-            && let Some((deadline, seq)) = self.deadlines.first()
+            && let Some((deadline, seq)) = self.lease_index.earliest()
             && deadline <= now.lease
         {
             let steps = self.fail(seq, Failure::Expired, rules, now, ended);
@@ -219,7 +219,7 @@ impl PathPartition {
 
     /// The lowest message that a member holds.
     fn first_held_by(&self, member: MemberId) -> Option<Seq> {
-        self.holders.range((member, Seq::ZERO)..=(member, Seq::MAX)).next().map(|(_, seq)| seq)
+        self.lease_index.held_by(member).next()
     }
 
     /// Removes a lease from the indexes, so that no member holds it.
@@ -235,19 +235,16 @@ impl PathPartition {
     }
 
     fn forget_lease_of_key(&mut self, key: KeyHash, seq: Seq, lease: &Lease) {
-        let had_deadline = self.deadlines.remove(&(lease.deadline, seq));
         let member = self.granted(lease).member;
-        let had_holder = self.holders.remove(&(member, seq));
+        self.lease_index.remove(seq, lease, member);
         if self.leased_keys.remove(&(key, seq)) {
             self.keyed.insert((key, seq));
         }
-        self.lone_leases.remove(&(member, seq));
         self.unindex_lease(key, seq);
         if lease.is_repeatable {
             self.end_repeats(member);
         }
         self.entries.tenures_mut().end(lease);
-        assert!(had_deadline && had_holder, "P5: the lease {} of message {seq} is not indexed", lease.delivery_id);
     }
 
     pub(crate) fn is_past_deadline(&self, seq: Seq, now: Now) -> bool {

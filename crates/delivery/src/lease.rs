@@ -1,9 +1,11 @@
 //! Granting leases: selects a member's next messages. Delays and TTLs are evaluated here, lazily, instead of by timers.
 
+pub(crate) mod index;
 mod request;
 
 use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, Seq, TopicTime, mutant};
 
+use self::index::IndexedLease;
 pub use self::request::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased};
 use crate::admin::drop_reason::DropReason;
 use crate::entry::{Entry, Lease, State};
@@ -387,11 +389,7 @@ impl PathPartition {
         if self.keyed.remove(&(key, seq)) {
             self.leased_keys.insert((key, seq));
         }
-        if alone {
-            self.lone_leases.insert((member, seq));
-        }
-        self.deadlines.insert((deadline, seq));
-        self.holders.insert((member, seq));
+        self.lease_index.insert(IndexedLease { seq, deadline, member, is_isolated: alone });
         self.index_lease(key, seq, delivery_id, call.request.now);
         if leased.cause != Cause::First {
             self.retries_by[usize::from(leased.cause.number())] += 1;

@@ -25,7 +25,7 @@
 //!     is not part of this state. `due_start` lies between `start` and the position. [Withdrawn](crate::jobs) messages do not count.
 //! 14. Every message in `sources` has an entry: it was redriven and is not yet settled.
 //! 15. The retention bound is not above `due_start`, and only leased and redriven messages are unsettled below it.
-//! 16. An isolated message is on its third or a later attempt; `lone_leases` holds exactly the leases of isolated messages.
+//! 16. An isolated message is on its third or a later attempt; `lease_index` marks exactly the leases of isolated messages.
 //! 17. A packed message is in its key's queue, after the key's first entry, unless the group is fair and the key has no queue. It has
 //!     no entry of its own, but is counted like a message that has one (P8, P9).
 //! 18. The sizes of the waiting and packed messages are summed. `backlog_sizes` covers exactly the messages from the position on,
@@ -37,7 +37,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use mortarmq_types::{Cause, CommitIndex, DeliveryId, KeyHash, LeaseTime, MemberId, Seq, TopicTime};
+use mortarmq_types::{Cause, CommitIndex, DeliveryId, KeyHash, MemberId, Seq, TopicTime};
 
 use crate::admin::drop_reason::DropReason;
 use crate::admin::moves::Moving;
@@ -47,6 +47,7 @@ use crate::entry::{Entry, Lease};
 use crate::eviction::sizes::BacklogSizes;
 use crate::fair::Fair;
 use crate::jobs::Jobs;
+use crate::lease::index::LeaseIndex;
 use crate::message_index::{DuePosition, MessageIndex};
 use crate::ordering::hot_keys::Packed;
 use crate::ordering::ready::Turn;
@@ -104,12 +105,8 @@ pub struct PathPartition {
     pub(crate) requeued: BTreeSet<Turn>,
     /// Isolated messages that can be leased now.
     pub(crate) lone: BTreeSet<Turn>,
-    /// The leases of isolated messages, by member.
-    pub(crate) lone_leases: BTreeSet<(MemberId, Seq)>,
-    /// Leases by deadline.
-    pub(crate) deadlines: PairSet<LeaseTime>,
-    /// Leases by member.
-    pub(crate) holders: PairSet<MemberId>,
+    /// The live leases, by deadline and by member.
+    pub(crate) lease_index: LeaseIndex,
     /// Unreadable messages.
     pub(crate) held: BTreeSet<Seq>,
     /// Maps each redriven message to the dead letter that holds its payload: a sequence in the same partition number of the
@@ -170,9 +167,7 @@ impl PathPartition {
             ready: PairSet::new(),
             requeued: BTreeSet::new(),
             lone: BTreeSet::new(),
-            lone_leases: BTreeSet::new(),
-            deadlines: PairSet::new(),
-            holders: PairSet::new(),
+            lease_index: LeaseIndex::default(),
             held: BTreeSet::new(),
             sources: OrdMap::new(),
             freed: Vec::new(),
@@ -237,7 +232,7 @@ impl PathPartition {
     /// Live leases.
     #[must_use]
     pub fn in_flight(&self) -> u64 {
-        self.deadlines.len() as u64
+        self.lease_index.len() as u64
     }
 
     /// The number of messages waiting out a backoff or nack delay. Excludes messages published with a delay.
@@ -317,7 +312,7 @@ impl PathPartition {
     /// The command that granted the first of the live leases, among the `at_most` lowest entries that are not scheduled.
     #[must_use]
     pub fn first_granted(&self, at_most: usize) -> Option<CommitIndex> {
-        if self.deadlines.len() == 0 {
+        if self.in_flight() == 0 {
             return None;
         }
         let leases = self.entries.active().values().take(at_most).filter_map(|entry| entry.lease());
@@ -349,7 +344,7 @@ impl PathPartition {
         if self.is_moving() {
             return Some(TopicTime::ZERO);
         }
-        let lease = self.deadlines.first().map(|(deadline, _)| TopicTime::new(deadline.get()).after_ms(gaps_ms));
+        let lease = self.lease_index.earliest().map(|(deadline, _)| TopicTime::new(deadline.get()).after_ms(gaps_ms));
         let retry = self.entries.retries().earliest().map(|(due, _)| due);
         [lease, retry, self.next_interval_end(gaps_ms)].into_iter().flatten().min()
     }
@@ -378,7 +373,7 @@ impl PathPartition {
 
     /// The messages that a member holds, lowest first.
     pub fn held_by(&self, member: MemberId) -> impl DoubleEndedIterator<Item = (Seq, Entry)> {
-        self.holders.range((member, Seq::ZERO)..=(member, Seq::MAX)).map(|(_, seq)| (seq, self.entry(seq)))
+        self.lease_index.held_by(member).map(|seq| (seq, self.entry(seq)))
     }
 
     /// Whether [`Self::lease`] has any work. If not, it would lease nothing and change nothing.

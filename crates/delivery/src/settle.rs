@@ -228,8 +228,7 @@ impl PathPartition {
     }
 
     pub(crate) fn move_deadline(&mut self, seq: Seq, lease: Lease, deadline: LeaseTime) {
-        self.deadlines.remove(&(lease.deadline, seq));
-        self.deadlines.insert((deadline, seq));
+        self.lease_index.set_deadline(seq, &lease, deadline);
         self.entry_mut(seq).state = State::Leased(Lease { deadline, ..lease });
     }
 }

@@ -172,7 +172,7 @@ impl PathPartition {
     /// The first ready message that was offered.
     fn first_offered(&self, reach: Reach) -> Option<Seq> {
         if Mutant::EvictionTakesLeased.is_on() && matches!(reach, Reach::AllFrom(_)) && self.in_flight() > 0 {
-            return self.deadlines.first().map(|(_, seq)| seq);
+            return self.next_expiring();
         }
 
         if let Reach::AllFrom(from) = reach

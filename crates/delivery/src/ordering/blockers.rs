@@ -126,6 +126,6 @@ impl PathPartition {
     /// The message whose lease ends first.
     #[must_use]
     pub fn next_expiring(&self) -> Option<Seq> {
-        self.deadlines.first().map(|(_, seq)| seq)
+        self.lease_index.earliest().map(|(_, seq)| seq)
     }
 }

@@ -7,8 +7,6 @@
 //! This module tracks which messages are isolated, and ensures that a call requesting one gets exactly one and nothing else. The
 //! shard crate, which sees the whole path, chooses the member, so that it holds no other message.
 
-use std::collections::BTreeSet;
-
 use mortarmq_types::{Attempt, DeliveryId, MemberId, Seq, mutant};
 
 use crate::{
@@ -40,12 +38,12 @@ impl PathPartition {
     /// Whether the member holds an isolated message.
     #[must_use]
     pub fn holds_alone(&self, member: MemberId) -> bool {
-        self.lone_leases.range((member, Seq::ZERO)..=(member, Seq::MAX)).next().is_some()
+        self.lease_index.has_isolated(member)
     }
 
     /// The members that hold an isolated message.
     pub fn alone_with(&self) -> impl Iterator<Item = MemberId> {
-        self.lone_leases.iter().map(|(member, _)| *member)
+        self.lease_index.isolated_holders()
     }
 
     pub(crate) fn is_in_flight_full(&self, rules: &PathRules) -> bool {
@@ -94,10 +92,6 @@ impl PathPartition {
     }
 
     pub(crate) fn check_alone(&self) {
-        let of_lone =
-            |(seq, entry): (Seq, Entry)| Some((self.granted(&entry.lease()?).member, seq)).filter(|_| entry.alone);
-        let leases: BTreeSet<(MemberId, Seq)> = self.entries.iter().filter_map(of_lone).collect();
-        assert_eq!(self.lone_leases, leases, "invariant 16: leases of isolated messages");
         let too_early = self.entries.iter().find(|(_, entry)| entry.alone && entry.attempt < ALONE_FROM);
         assert!(too_early.is_none(), "invariant 16: {too_early:?} is isolated too early");
     }

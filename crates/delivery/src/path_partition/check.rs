@@ -74,28 +74,21 @@ impl PathPartition {
     fn check_indexes(&self) {
         [&self.keyed, &self.leased_keys].into_iter().for_each(PairSet::check);
         self.ready.check();
-        self.deadlines.check();
-        self.holders.check();
-        let (mut leased, mut scheduled, mut held) = (0, 0, 0);
+        self.lease_index.check(&self.entries);
+
+        let mut scheduled = 0;
+        let mut held = 0;
         for (seq, entry) in self.entries.iter() {
             match &entry.state {
-                State::Waiting { .. } | State::Deferred { .. } => {}
+                State::Waiting { .. } | State::Deferred { .. } | State::Leased(_) => {}
                 State::Held => {
                     held += 1;
                     let was_delivered = entry.previous != DeliveryId::ZERO;
                     assert!(self.held.contains(&seq) && was_delivered, "invariant 10: {seq} would be held forever");
                 }
                 State::Scheduled { .. } => scheduled += 1,
-                State::Leased(lease) => {
-                    leased += 1;
-                    let has_deadline = self.deadlines.contains(&(lease.deadline, seq));
-                    let has_holder = self.holders.contains(&(self.granted(lease).member, seq));
-                    assert!(has_deadline && has_holder, "invariant 2, P5: the lease of {seq} would never end");
-                }
             }
         }
-        assert_eq!(self.deadlines.len(), leased, "invariant 2, P5: deadlines without a lease");
-        assert_eq!(self.holders.len(), leased, "invariant 2, P5: holders without a lease");
         assert_eq!(self.scheduled(), scheduled, "invariant 3: due times without a scheduled message");
         assert_eq!(self.held.len(), held, "invariant 10: the held set has stale entries");
     }

@@ -119,10 +119,10 @@ fn check_finds_a_message_that_retention_should_have_dropped() {
 
 #[test]
 fn check_finds_a_lease_that_would_never_end_or_that_nobody_has() {
-    assert_found("invariant 2, P5", |path| path.deadlines = PairSet::new());
-    assert_found("invariant 2, P5", |path| path.holders = PairSet::new());
-    assert_found("invariant 2, P5", |path| assert!(path.deadlines.insert((LeaseTime::ZERO, seq(3)))));
-    assert_found("invariant 2, P5", |path| assert!(path.holders.insert((MemberId::new(2), seq(1)))));
+    assert_found("invariant 2, P5", |path| *path.lease_index.deadlines_mut() = PairSet::new());
+    assert_found("invariant 2, P5", |path| *path.lease_index.holders_mut() = PairSet::new());
+    assert_found("invariant 2, P5", |path| assert!(path.lease_index.deadlines_mut().insert((LeaseTime::ZERO, seq(3)))));
+    assert_found("invariant 2, P5", |path| assert!(path.lease_index.holders_mut().insert((MemberId::new(2), seq(1)))));
 }
 
 #[test]

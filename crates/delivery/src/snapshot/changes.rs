@@ -117,7 +117,7 @@ impl PathPartition {
     /// About how many rows a [reduced](PathPartitionSnapshot::reduce) snapshot can omit. This takes constant time.
     #[must_use]
     pub fn waiting_rows(&self) -> u64 {
-        let entries = self.entries.len() - self.deadlines.len();
+        let entries = self.entries.len() - self.lease_index.len();
         let jobs = self.jobs.as_ref().map_or(0, |jobs| jobs.deferrals.len() + jobs.withdrawn.len());
         let sizes = self.backlog_sizes.as_ref().map_or(0, |sizes| sizes.slots().len() / SIZES_PER_ROW);
         (entries + jobs + sizes) as u64 + self.packed.len() + self.intervals() + self.latest_entries()
@@ -138,7 +138,7 @@ impl Unchanged {
         let mut rest = Self { path, parts, queues: BTreeSet::new() };
 
         take_gone(fields, "gone entry", |seq| rest.remove(Seq::new(seq)).is_some())?;
-        if let Some((_, seq)) = rest.path.deadlines.iter().find(|(_, seq)| rest.path.entries.contains(*seq)) {
+        if let Some(seq) = rest.path.lease_index.messages().find(|seq| rest.path.entries.contains(*seq)) {
             return Err(SnapshotError::Field { field: "unchanged lease", found: seq.get() });
         }
         take_gone(fields, "gone uncounted", |seq| rest.path.entries.uncounted.remove(Seq::new(seq)))?;
@@ -187,7 +187,7 @@ impl Unchanged {
         changed.sort_unstable_by_key(|(seq, _)| *seq);
     }
 
-    /// Removes an entry from the indexes, except those that list leases by deadline and by member, which are built anew.
+    /// Removes an entry from the indexes, except the lease index, which is rebuilt.
     fn remove(&mut self, seq: Seq) -> Option<Entry> {
         let entry = self.path.entries.remove(seq)?;
         self.note_queue(seq, &entry);

@@ -9,6 +9,7 @@ use mortarmq_types::{Cause, DeliveryId, KeyHash, Position, Seq, TopicTime};
 
 use super::SnapshotError;
 use crate::entry::{Entry, State};
+use crate::lease::index::{IndexedLease, LeaseIndex};
 use crate::ordering::key_order::Ahead;
 use crate::ordering::ready::ReadySlot;
 use crate::path_partition::PathPartition;
@@ -73,8 +74,9 @@ impl PathPartition {
         self.keyed.extend(queued);
 
         let (mut keyed, mut heads) = (Vec::new(), Vec::new());
-        let (mut deadlines, mut holders, mut held) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut leased_keys, mut lone_leases) = (Vec::new(), Vec::new());
+        let mut leased_keys = Vec::new();
+        let mut leases = Vec::new();
+        let mut held = Vec::new();
         let mut ahead: BTreeMap<KeyHash, Ahead> = BTreeMap::new();
         for (seq, entry) in entries.iter().filter(|row| !is_retry(row)) {
             let key = entry.key_hash;
@@ -104,12 +106,8 @@ impl PathPartition {
                     if lease.ordered && !self.may_be_ordered(*seq) {
                         return Err(SnapshotError::Field { field: "ordered", found: 1 });
                     }
-                    deadlines.push((lease.deadline, *seq));
                     let member = tenures.of(lease).member;
-                    holders.push((member, *seq));
-                    if entry.alone {
-                        lone_leases.push((member, *seq));
-                    }
+                    leases.push(IndexedLease { seq: *seq, deadline: lease.deadline, member, is_isolated: entry.alone });
                 }
             }
         }
@@ -126,9 +124,7 @@ impl PathPartition {
             }
         }
         self.ready.extend(in_order);
-        self.lone_leases = lone_leases.into_iter().collect();
-        self.deadlines = deadlines.into_iter().collect();
-        self.holders = holders.into_iter().collect();
+        self.lease_index = LeaseIndex::from_leases(&leases);
         self.held.extend(held);
         Ok(())
     }
