@@ -237,9 +237,7 @@ impl PathPartition {
     fn forget_lease_of_key(&mut self, key: KeyHash, seq: Seq, lease: &Lease) {
         let member = self.granted(lease).member;
         self.lease_index.remove(seq, lease, member);
-        if self.leased_keys.remove(&(key, seq)) {
-            self.keyed.insert((key, seq));
-        }
+        self.key_queues.end_lease(key, seq);
         self.unindex_lease(key, seq);
         if lease.is_repeatable {
             self.end_repeats(member);

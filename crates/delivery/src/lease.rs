@@ -331,7 +331,7 @@ impl PathPartition {
     /// After this call has leased or expired a message, lets it also lease the key's next one, whose predecessors it now holds.
     /// An isolated message is not unlocked: it waits for them.
     fn unlock_next(&mut self, key: KeyHash, seq: Seq, call: &mut Call<'_>) {
-        if let Some(next) = self.next_of_key(key, seq)
+        if let Some(next) = self.key_queues.next(key, seq)
             && self.packed.first_of(key).is_none_or(|packed| next < packed)
             && let Some(entry) = self.entries.get(next).filter(|entry| entry.is_waiting() && !entry.alone)
             && let slot = ReadySlot::new(next, &entry)
@@ -386,9 +386,7 @@ impl PathPartition {
         self.entries.insert_leased(seq, entry);
 
         let leased = Leased::new(seq, &entry, &lease, source);
-        if self.keyed.remove(&(key, seq)) {
-            self.leased_keys.insert((key, seq));
-        }
+        self.key_queues.begin_lease(key, seq);
         self.lease_index.insert(IndexedLease { seq, deadline, member, is_isolated: alone });
         self.index_lease(key, seq, delivery_id, call.request.now);
         if leased.cause != Cause::First {

@@ -19,7 +19,7 @@
 //! 10. The held (unreadable) entries are exactly those in `held`; each has been delivered before (failure rule 3).
 //! 11. Every message in `settled_ahead` is at or above the position, was published and has no entry. These messages and the
 //!     entries at or above the position are exactly the ones that the position will skip.
-//! 12. `leased_keys` holds exactly the keyed messages leased in key order, and no message is in both parts of a queue.
+//! 12. `key_queues` marks exactly the keyed messages leased in key order, and no message is in both parts of a queue.
 //! 13. `delayed` counts the skipped delayed messages: those in the partition's schedule after the due position, with a sequence
 //!     in `due_start..position`. They have no entry (P4, P9). [`PathPartition::check_delayed`] asserts this, because the schedule
 //!     is not part of this state. `due_start` lies between `start` and the position. [Withdrawn](crate::jobs) messages do not count.
@@ -37,7 +37,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use mortarmq_types::{Cause, CommitIndex, DeliveryId, KeyHash, MemberId, Seq, TopicTime};
+use mortarmq_types::{Cause, CommitIndex, DeliveryId, MemberId, Seq, TopicTime};
 
 use crate::admin::drop_reason::DropReason;
 use crate::admin::moves::Moving;
@@ -50,6 +50,7 @@ use crate::jobs::Jobs;
 use crate::lease::index::LeaseIndex;
 use crate::message_index::{DuePosition, MessageIndex};
 use crate::ordering::hot_keys::Packed;
+use crate::ordering::key_queues::KeyQueues;
 use crate::ordering::ready::Turn;
 use crate::rules::{Now, Order, PathRules};
 use crate::runs::Runs;
@@ -95,10 +96,8 @@ pub struct PathPartition {
     pub(crate) order: Order,
     /// During a change of order: the new order applies below this sequence, and the old one from it on.
     pub(crate) reordering: Option<Seq>,
-    /// The queue of each key: its offered, unsettled messages, except those leased in key order.
-    pub(crate) keyed: PairSet<KeyHash>,
-    /// The rest of each key's queue: the messages leased in key order.
-    pub(crate) leased_keys: PairSet<KeyHash>,
+    /// The entries of each key in sequence order, if the group keeps the order of keys.
+    pub(crate) key_queues: KeyQueues,
     /// Messages that can be leased now and have kept their place: by sequence, then delayed messages by due time.
     pub(crate) ready: PairSet<TopicTime>,
     /// Requeued messages that can be leased now.
@@ -162,8 +161,7 @@ impl PathPartition {
             packed: Packed::default(),
             order: Order::Key,
             reordering: None,
-            keyed: PairSet::new(),
-            leased_keys: PairSet::new(),
+            key_queues: KeyQueues::default(),
             ready: PairSet::new(),
             requeued: BTreeSet::new(),
             lone: BTreeSet::new(),

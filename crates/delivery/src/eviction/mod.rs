@@ -204,7 +204,7 @@ impl PathPartition {
             if depth == 0 {
                 return None;
             }
-            seq = self.next_of_key(entry.key_hash, seq)?;
+            seq = self.key_queues.next(entry.key_hash, seq)?;
         }
     }
 }

@@ -84,14 +84,14 @@ impl PathPartition {
     /// The message of the same key that must be settled before `seq` can be leased (P8).
     #[must_use]
     pub fn key_blocker(&self, key: KeyHash, seq: Seq) -> Option<Seq> {
-        self.leased_of_key(key).or_else(|| self.head_of_key(key).filter(|head| *head < seq))
+        self.key_queues.first_leased(key).or_else(|| self.head_of_key(key).filter(|head| *head < seq))
     }
 
     /// A message that blocks its key: that of a hot key, or else the first found among `scan_limit` keyed messages.
     #[must_use]
     pub fn first_key_blocker(&self, scan_limit: usize) -> Option<Seq> {
         let hot = self.packed.keys().take(2).map(|key| (key, Seq::MAX));
-        let waiting = self.keyed.iter().take(scan_limit).filter(|(_, seq)| self.entry(*seq).is_waiting());
+        let waiting = self.key_queues.pending().take(scan_limit).filter(|(_, seq)| self.entry(*seq).is_waiting());
         hot.chain(waiting).find_map(|(key, seq)| self.key_blocker(key, seq))
     }
 

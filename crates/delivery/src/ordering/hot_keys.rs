@@ -18,7 +18,6 @@ use std::ops::Range;
 
 use mortarmq_types::{Cause, DeliveryId, KeyHash, Seq, mutant};
 
-use crate::collections::pair_set::PairSet;
 use crate::entry::Entry;
 use crate::fair::WAITING_MAX;
 use crate::message_index::MessageMeta;
@@ -93,7 +92,7 @@ impl PathPartition {
         let most = key_entries_max(rules);
         let is_behind = match self.packed.first_of(key) {
             Some(first) => first < seq,
-            None => self.has_entries(key, most) && self.last_of_key(key) < Some(seq),
+            None => self.has_entries(key, most) && self.key_queues.last(key) < Some(seq),
         };
         if is_behind {
             self.pack(seq, &entry);
@@ -133,7 +132,7 @@ impl PathPartition {
     pub(crate) fn unpack_next(&mut self, key: KeyHash) {
         if let Some(waiting) = self.packed.pop_first(key) {
             self.entries.insert(waiting.seq, waiting.entry());
-            self.keyed.insert((key, waiting.seq));
+            self.key_queues.insert(key, waiting.seq);
         }
     }
 
@@ -142,7 +141,7 @@ impl PathPartition {
         let Some(waiting) = self.packed.take(seq) else { return };
         self.entries.insert(seq, waiting.entry());
         if self.stands_in_queue(waiting.fact.key_hash, seq) {
-            self.keyed.insert((waiting.fact.key_hash, seq));
+            self.key_queues.insert(waiting.fact.key_hash, seq);
         } else {
             self.make_ready(seq);
         }
@@ -178,7 +177,7 @@ impl PathPartition {
 
     /// Packs the last entry of a key that has one too many, unless that entry has delivery history, was deferred or is ready.
     fn pack_last(&mut self, key: KeyHash) {
-        let Some(last) = self.last_of_key(key) else { return };
+        let Some(last) = self.key_queues.last(key) else { return };
         if self.deferral(last).is_some_and(|deferral| deferral.is_exempt) {
             return;
         }
@@ -188,7 +187,7 @@ impl PathPartition {
             return;
         }
         self.entries.remove(last);
-        self.keyed.remove(&(key, last));
+        self.key_queues.remove_pending(key, last);
         self.pack(last, &entry);
     }
 
@@ -203,19 +202,7 @@ impl PathPartition {
 
     /// Whether a key has at least `count` entries.
     fn has_entries(&self, key: KeyHash, count: u32) -> bool {
-        if self.passed_over() < u64::from(count) {
-            return false;
-        }
-
-        let of_key = (key, Seq::ZERO)..=(key, Seq::MAX);
-        let leased = self.leased_keys.range(of_key.clone());
-        leased.chain(self.keyed.range(of_key)).nth(count as usize - 1).is_some()
-    }
-
-    fn last_of_key(&self, key: KeyHash) -> Option<Seq> {
-        let last =
-            |part: &PairSet<KeyHash>| part.range((key, Seq::ZERO)..=(key, Seq::MAX)).next_back().map(|(_, seq)| seq);
-        last(&self.keyed).max(last(&self.leased_keys))
+        self.passed_over() >= u64::from(count) && self.key_queues.has_at_least(key, count)
     }
 
     /// The first violation of invariant 17, if any: the failed condition and the message.

@@ -10,11 +10,8 @@
 //! A redriven or replayed message joins its key's queue when it is offered again, and a delayed one when it becomes due. It may
 //! sort before leased messages: it then waits for them, and the messages queued after it wait for it.
 
-use std::ops::Bound;
-
 use mortarmq_types::{DeliveryId, KeyHash, Seq};
 
-use crate::collections::pair_set::PairSet;
 use crate::entry::{Entry, Lease, State};
 use crate::path_partition::PathPartition;
 use crate::rules::Order;
@@ -60,7 +57,7 @@ impl PathPartition {
         if self.order == Order::Key {
             // All earlier messages are already in their queues, and no lease is key-ordered.
             if key.is_some() {
-                self.keyed.insert((key, seq));
+                self.key_queues.insert(key, seq);
                 if self.head_of_key(key) != Some(seq) {
                     self.make_unready(seq);
                 }
@@ -70,9 +67,7 @@ impl PathPartition {
         if let Some(Entry { state: State::Leased(lease), .. }) = self.entries.active_mut(seq) {
             lease.ordered = false;
         }
-        if self.leased_keys.remove(&(key, seq)) {
-            self.keyed.insert((key, seq));
-        }
+        self.key_queues.end_lease(key, seq);
         if is_waiting {
             self.make_ready(seq);
         }
@@ -99,12 +94,12 @@ impl PathPartition {
             return;
         }
         if self.order == Order::Key {
-            self.keyed.insert((key, seq));
+            self.key_queues.insert(key, seq);
         }
         // Block the message that may be ready: the next one, or the one after the leases if this call granted them.
-        let last_leased = self.leased_keys.range((key, seq)..=(key, Seq::MAX)).next_back().map(|(_, seq)| seq);
+        let last_leased = self.key_queues.last_leased_from(key, seq);
         for before in [Some(seq), last_leased].into_iter().flatten() {
-            if let Some(next) = self.next_of_key(key, before) {
+            if let Some(next) = self.key_queues.next(key, before) {
                 self.make_unready(next);
             }
         }
@@ -112,7 +107,7 @@ impl PathPartition {
 
     /// Removes a settled message from its key's queue and unblocks the next one.
     pub(crate) fn leave_key(&mut self, key: KeyHash, seq: Seq) {
-        if !self.keyed.remove(&(key, seq)) {
+        if !self.key_queues.remove_pending(key, seq) {
             return;
         }
         self.unpack_next(key);
@@ -121,7 +116,7 @@ impl PathPartition {
 
     /// Makes the head of a key's queue ready if it is waiting and the key has no key-ordered lease.
     pub(crate) fn free_head(&mut self, key: KeyHash) {
-        if self.leased_of_key(key).is_some() {
+        if self.key_queues.first_leased(key).is_some() {
             return;
         }
         if let Some(head) = self.head_of_key(key)
@@ -142,54 +137,27 @@ impl PathPartition {
             return false;
         }
         let is_older = |seq: &Seq| self.entries.lease(*seq).is_none_or(|lease| lease.delivery_id <= before);
-        let last_of =
-            |part: &PairSet<KeyHash>| part.range((key, Seq::ZERO)..(key, seq)).next_back().map(|(_, last)| last);
-        let last = last_of(&self.keyed).max(last_of(&self.leased_keys));
+        let last = self.key_queues.previous(key, seq);
         let is_crowded = || self.packed.first_of(key).is_some_and(|first| first < seq);
-        let is_passed = || after(&self.leased_keys, key, seq).next().is_some();
+        let is_passed = || self.key_queues.leased_after(key, seq).next().is_some();
         last.is_some_and(|last| is_older(&last))
-            || self.leased_of_key(key).is_some_and(|leased| is_older(&leased))
+            || self.key_queues.first_leased(key).is_some_and(|leased| is_older(&leased))
             || is_passed()
             || is_crowded()
-    }
-
-    /// The lowest message of the key whose lease was granted in key order.
-    pub(crate) fn leased_of_key(&self, key: KeyHash) -> Option<Seq> {
-        first(&self.leased_keys, key)
-    }
-
-    /// The next unsettled message of the key after this one.
-    pub(crate) fn next_of_key(&self, key: KeyHash, seq: Seq) -> Option<Seq> {
-        if !key.is_some() {
-            return None;
-        }
-        let waiting = after(&self.keyed, key, seq).next();
-        waiting.into_iter().chain(after(&self.leased_keys, key, seq).next()).min()
     }
 
     /// The messages of the key that were leased together with this one and come after it.
     ///
     /// All key-ordered leases of a key were granted together (invariant 6).
     pub(crate) fn followers(&self, key: KeyHash, seq: Seq) -> Vec<Seq> {
-        after(&self.leased_keys, key, seq).collect()
+        self.key_queues.leased_after(key, seq).collect()
     }
 
     /// The first offered, unsettled message of the key, if the group keeps the order of keys.
     #[must_use]
     pub fn head_of_key(&self, key: KeyHash) -> Option<Seq> {
-        first(&self.keyed, key).into_iter().chain(first(&self.leased_keys, key)).min()
+        self.key_queues.first(key)
     }
-}
-
-/// The key's lowest message in an index.
-fn first(index: &PairSet<KeyHash>, key: KeyHash) -> Option<Seq> {
-    index.range((key, Seq::ZERO)..=(key, Seq::MAX)).next().map(|(_, seq)| seq)
-}
-
-/// The key's messages in an index that come after `seq`.
-fn after(index: &PairSet<KeyHash>, key: KeyHash, seq: Seq) -> impl Iterator<Item = Seq> {
-    let bounds = (Bound::Excluded((key, seq)), Bound::Included((key, Seq::MAX)));
-    index.range(bounds).map(|(_, seq)| seq)
 }
 
 /// A summary of a key's earlier messages, added in sequence order. Used to check invariant 6.

@@ -67,7 +67,7 @@ impl PathPartition {
     pub(crate) fn next_in_batch(&self, outcome: &LeaseOutcome) -> Option<Seq> {
         let last = outcome.leased.last()?.seq;
         let key = self.entry(last).key_hash;
-        let next = self.next_of_key(key, last)?;
+        let next = self.key_queues.next(key, last)?;
         (next < self.position && self.is_in_ready_set(next) && !self.holds_back(key)).then_some(next)
     }
 }

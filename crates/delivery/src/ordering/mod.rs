@@ -5,5 +5,6 @@ mod due;
 pub(crate) mod hot_keys;
 pub(crate) mod isolation;
 pub(crate) mod key_order;
+pub(crate) mod key_queues;
 mod look_ahead;
 pub(crate) mod ready;

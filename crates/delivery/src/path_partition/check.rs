@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, Seq, TopicTime};
 
 use super::PathPartition;
-use crate::collections::pair_set::PairSet;
 use crate::counters::end_of;
 use crate::entry::State;
 use crate::message_index::DuePosition;
@@ -72,7 +71,6 @@ impl PathPartition {
     }
 
     fn check_indexes(&self) {
-        [&self.keyed, &self.leased_keys].into_iter().for_each(PairSet::check);
         self.ready.check();
         self.lease_index.check(&self.entries);
 
@@ -94,20 +92,15 @@ impl PathPartition {
     }
 
     fn check_key_order(&self) {
+        self.key_queues.check(self.entries.iter().filter(|(seq, entry)| self.stands_in_queue(entry.key_hash, *seq)));
+
         let mut ahead: BTreeMap<KeyHash, Ahead> = BTreeMap::new();
-        let (mut queued, mut ready, mut leased) = (0, 0, 0);
+        let mut ready = 0;
         for (seq, entry) in self.entries.iter() {
             let has_queue = self.stands_in_queue(entry.key_hash, seq);
-            queued += usize::from(has_queue);
-            let ordered = entry.lease().filter(|lease| lease.ordered);
-            let is_leased = self.leased_keys.contains(&(entry.key_hash, seq));
-            assert_eq!(is_leased, has_queue && ordered.is_some(), "invariant 12: message {seq} in the leased keys");
-            leased += usize::from(is_leased);
-            let is_queued = self.keyed.contains(&(entry.key_hash, seq));
-            assert_eq!(is_queued, has_queue && !is_leased, "invariant 4: message {seq} in the queue of its key");
             let before = has_queue.then(|| ahead.entry(entry.key_hash).or_default());
             let is_first = before.as_ref().is_none_or(|before| before.is_empty());
-            let is_busy = has_queue && self.leased_of_key(entry.key_hash).is_some();
+            let is_busy = has_queue && self.key_queues.first_leased(entry.key_hash).is_some();
             let is_free = entry.is_waiting() && is_first && !is_busy;
             ready += usize::from(is_free);
             assert_eq!(self.is_in_ready_set(seq), is_free, "invariant 5, P8: message {seq} in its ready set");
@@ -122,8 +115,6 @@ impl PathPartition {
                 before.push(entry);
             }
         }
-        assert_eq!(self.leased_keys.len(), leased, "invariant 12: the leased keys have stale entries");
-        assert_eq!(self.keyed.len() + self.leased_keys.len(), queued, "invariant 4: the key queues have stale entries");
         assert_eq!(self.ready_messages(), ready as u64, "invariant 5: the ready sets have stale entries");
     }
 

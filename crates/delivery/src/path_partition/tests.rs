@@ -99,8 +99,8 @@ fn check_finds_a_replay_that_is_not_what_it_was() {
     found("invariant 11: a mark", |path| _ = path.settled_ahead.insert(seq(22)));
     found("invariant 11, P6", |path| _ = path.settled_ahead.insert(seq(3)));
     found("invariant 14", |path| _ = path.sources.insert(seq(2), seq(1)));
-    found("invariant 12", |path| path.leased_keys = PairSet::new());
-    found("invariant 12", |path| _ = path.leased_keys.insert((KeyHash::new(1), seq(9))));
+    found("invariant 12", |path| *path.key_queues.leased_mut() = PairSet::new());
+    found("invariant 12", |path| _ = path.key_queues.leased_mut().insert((KeyHash::new(1), seq(9))));
     found("invalid purge or seek", |path| {
         path.moving = Some(Moving { kind: MoveKind::Backwards, to: seq(1), from: seq(1) })
     });
@@ -127,8 +127,8 @@ fn check_finds_a_lease_that_would_never_end_or_that_nobody_has() {
 
 #[test]
 fn check_finds_queues_and_ready_messages_that_are_wrong() {
-    assert_found("invariant 4", |path| assert!(path.keyed.remove(&(KeyHash::new(2), seq(8)))));
-    assert_found("invariant 4", |path| assert!(path.keyed.insert((KeyHash::new(9), seq(8)))));
+    assert_found("invariant 4", |path| assert!(path.key_queues.pending_mut().remove(&(KeyHash::new(2), seq(8)))));
+    assert_found("invariant 4", |path| assert!(path.key_queues.pending_mut().insert((KeyHash::new(9), seq(8)))));
     assert_found("invariant 5, P8", |path| assert!(path.ready.insert((TopicTime::ZERO, seq(8)))));
     assert_found("invariant 5, P8", |path| assert!(path.ready.remove(&(TopicTime::ZERO, seq(3)))));
     assert_found("invariant 5", |path| assert!(path.ready.insert((TopicTime::ZERO, seq(2)))));

@@ -174,13 +174,13 @@ impl Unchanged {
     /// Moves the unchanged entries of each changed queue over to the changed ones, because its head may be another now. Retries stay,
     /// because they are never ready.
     pub(super) fn reopen_queues(&mut self, changed: &mut Vec<(Seq, Entry)>) {
-        if self.path.keyed.len() == 0 {
+        if !self.path.key_queues.has_pending() {
             return;
         }
 
         changed.iter().for_each(|(seq, entry)| self.note_queue(*seq, entry));
         for key in std::mem::take(&mut self.queues) {
-            let queue = self.path.keyed.range((key, Seq::ZERO)..=(key, Seq::MAX)).map(|(_, seq)| seq);
+            let queue = self.path.key_queues.pending_of(key);
             let active: Vec<Seq> = queue.filter(|seq| self.path.entries.active().contains_key(seq)).collect();
             changed.extend(active.into_iter().filter_map(|seq| Some((seq, self.remove(seq)?))));
         }
@@ -192,8 +192,7 @@ impl Unchanged {
         let entry = self.path.entries.remove(seq)?;
         self.note_queue(seq, &entry);
 
-        self.path.keyed.remove(&(entry.key_hash, seq));
-        self.path.leased_keys.remove(&(entry.key_hash, seq));
+        self.path.key_queues.remove(entry.key_hash, seq);
         self.path.held.remove(&seq);
         self.path.leave_ready(ReadySlot::new(seq, &entry));
         self.parts.fair.remove_ready(seq, &entry);

@@ -71,7 +71,7 @@ impl PathPartition {
         // Millions of retries are indexed at once. The other entries then join their queues.
         let retries = entries.iter().filter(is_retry).map(|(seq, entry)| (entry.key_hash, *seq));
         let queued: Vec<_> = retries.filter(|(key, seq)| self.stands_in_queue(*key, *seq)).collect();
-        self.keyed.extend(queued);
+        self.key_queues.restore_pending(queued);
 
         let (mut keyed, mut heads) = (Vec::new(), Vec::new());
         let mut leased_keys = Vec::new();
@@ -112,10 +112,10 @@ impl PathPartition {
             }
         }
         keyed.sort_unstable();
-        self.keyed.extend(keyed);
-        self.leased_keys = leased_keys.into_iter().collect();
+        self.key_queues.restore_pending(keyed);
+        self.key_queues.restore_leased(leased_keys);
         // A head that joined its key's queue late is not ready while a later message is leased.
-        heads.retain(|(key, ..)| key.is_none_or(|key| self.leased_of_key(key).is_none()));
+        heads.retain(|(key, ..)| key.is_none_or(|key| self.key_queues.first_leased(key).is_none()));
         let mut in_order = Vec::new();
         for (_, slot) in heads {
             match slot {
