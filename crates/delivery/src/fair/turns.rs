@@ -65,7 +65,7 @@ impl Fair {
     }
 
     /// Whether a limit keeps a key from getting a lease.
-    pub(crate) fn limits(&self, key: KeyHash) -> bool {
+    pub(crate) fn is_at_limit(&self, key: KeyHash) -> bool {
         self.stored.rules.is_limited()
             && key.is_some()
             && (self.free_leases(self.key(key).rank) == 0 || self.stored.intervals.contains_key(&key))
@@ -135,14 +135,17 @@ impl PathPartition {
     #[must_use]
     pub fn resting_keys(&self) -> u64 {
         let Some(fair) = &self.fair else { return 0 };
-        let is_resting = |turn: &&Turn| fair.stored.intervals.contains_key(&self.entry(turn.seq).key_hash);
-        fair.resting.max(self.lone.iter().take(SCAN_MAX).filter(is_resting).count().min(1) as u64)
+        let is_resting = |turn: &Turn| fair.stored.intervals.contains_key(&self.entry(turn.seq).key_hash);
+
+        // `resting` omits isolated messages. Count one key for them, or the demand would be 0 while only they wait.
+        let has_isolated = self.lone.iter().take(SCAN_MAX).any(is_resting);
+        fair.resting.max(u64::from(has_isolated))
     }
 
     /// The limit that keeps a key from getting a lease.
     #[must_use]
     pub fn key_limit(&self, key: KeyHash) -> Option<ReachedLimit> {
-        let fair = self.fair.as_ref().filter(|fair| fair.limits(key))?;
+        let fair = self.fair.as_ref().filter(|fair| fair.is_at_limit(key))?;
         let rules = fair.stored.rules;
 
         if fair.free_leases(fair.key(key).rank) == 0 {
@@ -194,12 +197,12 @@ impl PathPartition {
 
     /// Whether the message at the position must get an entry instead of a lease, because of its key.
     pub(crate) fn holds_back(&self, key: KeyHash) -> bool {
-        self.fair.as_ref().is_some_and(|fair| fair.limits(key) || self.isolating_key() == Some(key))
+        self.fair.as_ref().is_some_and(|fair| fair.is_at_limit(key) || self.isolating_key() == Some(key))
     }
 
     /// The first isolated messages whose keys are at no limit.
     pub(crate) fn unlimited_isolated(&self) -> impl Iterator<Item = Turn> {
-        let is_free = |turn: &Turn| !self.fair().limits(self.entry(turn.seq).key_hash);
+        let is_free = |turn: &Turn| !self.fair().is_at_limit(self.entry(turn.seq).key_hash);
         self.lone.iter().take(SCAN_MAX).copied().filter(is_free)
     }
 
