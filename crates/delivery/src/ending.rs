@@ -54,13 +54,13 @@ pub enum End {
 /// The reason why a message was dead-lettered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Death {
-    /// It used up its attempts; the last one ended for this cause.
+    /// The message used up its attempts; the last one ended for this cause.
     Exhausted(Cause),
-    /// Its consumer dead-lettered it, regardless of the attempt.
+    /// The consumer dead-lettered the message, regardless of the attempt.
     Rejected,
-    /// Its TTL ended in a queue with a dead-letter exchange.
+    /// The message's TTL ended in a queue with a dead-letter exchange.
     Expired,
-    /// It was evicted from a full queue with a dead-letter exchange.
+    /// The message was evicted from a full queue with a dead-letter exchange.
     Overflow,
 }
 
@@ -84,20 +84,20 @@ pub(crate) enum Failure {
     Expired,
     /// The member was lost: its session ended without a clean leave.
     Lost,
-    /// The consumer nacked it. A delay of 0 selects the group's backoff.
+    /// The consumer nacked the message. A delay of 0 selects the group's backoff.
     Nacked { delay_ms: u32 },
-    /// It was released, by its consumer or because the partition was revoked.
+    /// The message was released, by its consumer or because the partition was revoked.
     GivenBack,
-    /// The consumer postponed it.
+    /// The consumer postponed the message.
     Postponed,
-    /// An earlier message of its key, leased together with it, failed (P8).
+    /// The message was leased together with an earlier one of its key, which failed (P8).
     Follower {
         /// Whether the message stays hidden until its own deadline, if its lease is a visibility timeout.
         may_hide: bool,
     },
-    /// It was unreadable and never sent.
+    /// The message was unreadable and never sent.
     Held,
-    /// The consumer dead-lettered it.
+    /// The consumer dead-lettered the message.
     Rejected,
 }
 

@@ -22,7 +22,8 @@ pub(crate) struct Entries {
     tenures: Arc<Tenures>,
     /// The total size of the waiting entries. No wait may start or end through [`Self::active_mut`].
     waiting_bytes: u64,
-    /// It follows the state of each entry, and also covers packed and delayed messages.
+    /// The bytes that a byte limit ignores. The table follows the state of each entry, and also covers packed
+    /// and delayed messages.
     pub(crate) uncounted: Uncounted,
 }
 

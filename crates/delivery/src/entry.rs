@@ -39,26 +39,27 @@ pub struct Entry {
 /// The delivery state of an unsettled message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// It can be leased as soon as no earlier message of its key is unsettled.
+    /// The message can be leased as soon as no earlier message of its key is unsettled.
     Waiting {
-        /// When it became due, if it was delayed and has not been delivered yet; 0 otherwise.
+        /// When the message became due, if it was delayed and has not been delivered yet; 0 otherwise.
         fell_due: TopicTime,
-        /// Set if it has lost its place by failing.
+        /// Set if the message has lost its place by failing.
         requeued: Option<Requeued>,
     },
-    /// It is in backoff, or was nacked with a delay.
+    /// The message is in backoff, or was nacked with a delay.
     Scheduled {
-        /// The earliest time of its redelivery.
+        /// The earliest time of the message's redelivery.
         due: TopicTime,
     },
-    /// It was rescheduled or postponed. [`PathPartition::deferred_until`](crate::PathPartition::deferred_until) returns its due time.
+    /// The message was rescheduled or postponed.
+    /// [`PathPartition::deferred_until`](crate::PathPartition::deferred_until) returns its due time.
     Deferred {
-        /// Its key, if it joins that key's order only when it is due. Until then, the entry has no key.
+        /// The message's key, if it joins that key's order only when it is due. Until then, the entry has no key.
         later_key: KeyHash,
     },
-    /// A member holds it.
+    /// A member holds the message.
     Leased(Lease),
-    /// It is unreadable: it is neither delivered nor dropped, and it blocks its key (failure rule 3).
+    /// The message is unreadable: it is neither delivered nor dropped, and it blocks its key (failure rule 3).
     Held,
 }
 
@@ -79,13 +80,14 @@ pub struct Lease {
     pub delivery_id: DeliveryId,
     /// The lease time at which the lease expires.
     pub deadline: LeaseTime,
-    /// Whether it was granted in key order, so that all earlier unsettled messages of its key are leased with it.
+    /// Whether the lease was granted in key order, so that all earlier unsettled messages of its key are leased with it.
     pub ordered: bool,
-    /// Whether a repeat of the request that granted it gets it again. This ends when any lease of its holder ends or is extended.
+    /// Whether the lease is returned again if the request that granted it is repeated. This ends when any lease of its
+    /// holder ends or is extended.
     pub is_repeatable: bool,
-    /// The number of its tenure: the fields that it shares with its holder's other leases.
+    /// The number of the lease's tenure: the fields that it shares with its holder's other leases.
     pub(crate) tenure: u16,
-    /// The lower half of the commit index of the command that granted it.
+    /// The lower half of the commit index of the command that granted the lease.
     pub(crate) commit_low: u32,
 }
 

@@ -9,16 +9,16 @@ use crate::entry::has_expired;
 /// The metadata that delivery needs of a message: 24 bytes, never its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MessageMeta {
-    /// The hash of its key, [`KeyHash::NONE`] without one.
+    /// The hash of the message's key, [`KeyHash::NONE`] without one.
     pub key_hash: KeyHash,
     /// Key, headers and value, in bytes.
     pub size_bytes: u32,
-    /// When its TTL ends, in milliseconds of cluster time; 0 for never.
+    /// When the message's TTL ends, in milliseconds of cluster time; 0 for never.
     pub expires_at_ms: u64,
 }
 
 impl MessageMeta {
-    /// Whether its TTL has ended.
+    /// Whether the message's TTL has ended.
     #[must_use]
     pub const fn has_expired(&self, now: TopicTime) -> bool {
         has_expired(self.expires_at_ms, now)
@@ -36,9 +36,9 @@ pub struct DuePosition {
 /// A delayed message in its partition's schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Delayed {
-    /// Its due time and sequence.
+    /// The message's due time and sequence.
     pub at: DuePosition,
-    /// Its metadata.
+    /// The message's metadata.
     pub fact: MessageMeta,
 }
 

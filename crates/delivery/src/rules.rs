@@ -59,7 +59,7 @@ impl FairRules {
 }
 
 impl PathRules {
-    /// The same rules, but a failed message is available again at once.
+    /// A copy of the rules under which a failed message is available again at once.
     #[must_use]
     pub const fn without_backoff(self) -> Self {
         Self { backoff_base_ms: 0, ..self }

@@ -35,7 +35,7 @@ impl Kind {
 pub(crate) struct Runs {
     /// The runs, indexed by their first delivery id.
     runs: OrdMap<DeliveryId, Run>,
-    /// The same runs, oldest first.
+    /// The opening time and first delivery id of each run, oldest first.
     ages: BTreeSet<(TopicTime, DeliveryId)>,
 }
 
@@ -45,7 +45,7 @@ pub(crate) struct Run {
     pub(crate) first_seq: Seq,
     pub(crate) count: u64,
     pub(crate) kind: Kind,
-    /// When its oldest settle was applied. The run accepts more settles for [`OPEN_MS`], then is kept for [`KEEP_MS`].
+    /// When the run's oldest settle was applied. The run accepts more settles for [`OPEN_MS`], then is kept for [`KEEP_MS`].
     pub(crate) opened: TopicTime,
 }
 

@@ -38,7 +38,7 @@ pub enum Settle {
     AckHidden,
     /// Hides the message from now on, if this delivery is its last. A live lease is extended, or with 0 nacked.
     Hide {
-        /// The duration.
+        /// How long the message stays hidden.
         for_ms: u32,
     },
     /// The broker cannot read the message and never sent it. It is neither delivered nor dropped (failure rule 3).

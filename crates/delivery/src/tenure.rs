@@ -19,8 +19,8 @@ pub struct Granted {
     pub member: MemberId,
     /// How the delivery was requested.
     pub grant: Grant,
-    /// The command that granted it. A resent message carries it unchanged, so that a consumer can tell which messages were leased
-    /// together.
+    /// The command that granted the lease. A resent message carries this position unchanged, so that a consumer can
+    /// tell which messages were leased together.
     pub granted_at: Position,
     /// Whether a failure of this lease neither isolates the message nor requeues it behind later ones.
     pub is_exempt: bool,

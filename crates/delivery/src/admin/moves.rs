@@ -38,7 +38,7 @@ pub struct Moved {
     pub first: Seq,
     /// The number of messages.
     pub count: u64,
-    /// The outcome for these messages.
+    /// The outcome for the affected messages.
     pub fate: Fate,
 }
 
@@ -431,7 +431,7 @@ impl PathPartition {
         passed.max(delayed.map(|at| at.seq))
     }
 
-    /// The lowest message above the position that it will skip.
+    /// The lowest message above the position that the position will skip.
     fn first_ahead(&self) -> Option<Seq> {
         if self.ahead == 0 {
             return None;

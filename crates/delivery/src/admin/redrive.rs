@@ -21,15 +21,15 @@ use crate::rules::PathRules;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Redriven {
     pub seq: Seq,
-    /// The hash of its key.
+    /// The hash of the message's key.
     pub key_hash: KeyHash,
     /// Key, headers and value, in bytes.
     pub size_bytes: u32,
-    /// When it expires again; 0 for never.
+    /// When the message expires again; 0 for never.
     pub expires_at_ms: u64,
-    /// The failed delivery that dead-lettered it.
+    /// The failed delivery that dead-lettered the message.
     pub previous: DeliveryId,
-    /// Its dead letter, which holds its payload.
+    /// The dead letter that holds the message's payload.
     pub source: Seq,
 }
 

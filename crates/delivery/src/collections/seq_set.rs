@@ -19,7 +19,7 @@ pub(crate) struct SeqSet {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Block {
     words: [u64; WORDS],
-    /// One for each bit that is set, in order.
+    /// One tag for each bit that is set, in order.
     tags: Vec<u8>,
 }
 

@@ -30,7 +30,7 @@ pub enum Front {
     /// The first ready message.
     Ready {
         seq: Seq,
-        /// When its TTL ends; 0 for never, or if it is packed.
+        /// When the message's TTL ends; 0 for never, or if it is packed.
         expires_at_ms: u64,
     },
 }
@@ -38,12 +38,14 @@ pub enum Front {
 /// The ready messages that can be the front.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// Those that are not known to wait for their key. Finding the first takes constant time.
+    /// The ready messages that are not known to wait for their key. Finding the first takes constant time.
     Unblocked,
-    /// As [`Self::Unblocked`], but only those with a TTL. One without it is passed if it lies below this sequence, so that it
-    /// does not keep the later ones from expiring. Unless that is 0, they include those that wait for the key of one without a TTL.
+    /// The [unblocked](Self::Unblocked) messages that have a TTL. A message without a TTL is passed if it lies below this
+    /// sequence, so that it does not keep later ones from expiring. Unless the sequence is 0, the search includes messages
+    /// that wait for the key of one without a TTL.
     Expiring(Seq),
-    /// All of them. The search may visit each lease and retry from this sequence on, below which no offered message is ready.
+    /// All ready messages. The search may visit each lease and retry from this sequence on, below which no offered
+    /// message is ready.
     AllFrom(Seq),
 }
 

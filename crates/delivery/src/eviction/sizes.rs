@@ -106,7 +106,7 @@ impl PathPartition {
         SharedSizes { position: self.position, sizes: self.backlog_sizes.clone().unwrap_or_default() }
     }
 
-    /// Takes the sizes of its backlog from another group, as far as that has them.
+    /// Copies the message sizes of this group's backlog from another group, as far as the other group knows them.
     pub fn copy_sizes(&mut self, SharedSizes { position, mut sizes }: SharedSizes) {
         sizes.unknown += position.above(self.position);
         sizes.pop(self.position.above(position));

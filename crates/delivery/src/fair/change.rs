@@ -101,7 +101,7 @@ impl PathPartition {
 }
 
 impl Fair {
-    /// Keeps only what the entries cannot tell again: the intervals and the latest messages.
+    /// Drops the fair index, except the intervals and the latest messages, which cannot be rebuilt from the entries.
     fn drop_index(&mut self) {
         let Self { stored, interval_order, .. } = std::mem::take(self);
         let stored = Stored { indexed_below: None, keys: ChunkedMap::default(), ..stored };

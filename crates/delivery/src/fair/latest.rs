@@ -32,7 +32,7 @@ pub struct Superseded {
     pub seq: Seq,
     /// The later message.
     pub by: Seq,
-    /// Its last delivery, 0 if it was never delivered.
+    /// The message's last delivery, 0 if it was never delivered.
     pub previous: DeliveryId,
 }
 

@@ -41,7 +41,7 @@ pub(crate) struct Fair {
     resting: u64,
 }
 
-/// The part that a snapshot shares.
+/// The part of a fair group's state that a snapshot shares.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stored {
     pub(crate) rules: FairRules,

@@ -13,34 +13,34 @@ use crate::rules::PathRules;
 /// A key's claim to the next lease. The lowest wins, also across the partitions of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
-    /// Its live leases.
+    /// The number of the key's live leases.
     pub leases: u32,
-    /// The latest delivery when it began to wait, and the message with which it did; 0 if it began with a lease.
+    /// The latest delivery when the key began to wait, and the message that began the wait, or 0 if a lease began it.
     pub since: (DeliveryId, Seq),
 }
 
-/// What a lease call must know of the group's other partitions.
+/// The ranks in the group's other partitions, with which the keys of a lease call compete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rivals {
-    /// The call stops at a key that ranks after this.
+    /// The lease call stops at a key that ranks after this bound.
     pub bound: Option<Rank>,
-    /// The rank of their messages without a key.
+    /// The rank of the messages without a key in the other partitions.
     pub keyless: Rank,
 }
 
 /// The unsettled messages of one key that the position has passed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyDepth {
-    /// Their number.
+    /// The number of the key's unsettled messages that the position has passed.
     pub depth: u64,
-    /// Those that are leased.
+    /// The number of the key's messages that are leased.
     pub leases: u64,
-    /// One of the latest, whose record has the key's text.
+    /// One of the key's latest messages, whose record has the key's text.
     pub example: Seq,
 }
 
 impl Rank {
-    /// The rank of one key that has both of these in different partitions.
+    /// Combines the ranks that one key has in different partitions.
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
         Self { leases: self.leases + other.leases, since: self.since.max(other.since) }
@@ -103,13 +103,13 @@ impl PathPartition {
         self.leasable_together() + self.leasable_alone()
     }
 
-    /// The isolated ones among the [leasable](Self::leasable) messages.
+    /// The number of [leasable](Self::leasable) messages that are isolated.
     #[must_use]
     pub fn leasable_alone(&self) -> u64 {
         if self.fair.is_none() || self.unlimited_isolated().next().is_some() { self.ready_alone() } else { 0 }
     }
 
-    /// The others.
+    /// The number of [leasable](Self::leasable) messages that are not isolated.
     #[must_use]
     pub fn leasable_together(&self) -> u64 {
         let ready = self.ready_messages() - self.ready_alone();

@@ -20,7 +20,7 @@ use crate::rules::{Now, Order, PathRules};
 /// A request to defer a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Delay {
-    /// The time until it is due.
+    /// The time until the message is due.
     pub ms: u64,
     /// The number of deferrals at which the group gets no further one in this partition (failure rule 9).
     pub deferrals_max: u64,
@@ -31,14 +31,14 @@ pub struct Delay {
 pub enum Phase {
     /// The message is not due yet.
     Pending {
-        /// When it is due, in delay time.
+        /// When the message is due, in delay time.
         due: TopicTime,
-        /// Whether it has no entry, and must stay outside its key's order when it gets one (P8).
+        /// Whether the message has no entry, and must stay outside its key's order when it gets one (P8).
         joins_late: bool,
     },
     /// The message is due.
     Ended {
-        /// Since when, in cluster time.
+        /// When the message became due, in cluster time.
         at: TopicTime,
     },
 }
@@ -88,7 +88,7 @@ impl PathPartition {
         self.jobs.as_ref().map_or(0, |jobs| jobs.timers.len() as u64)
     }
 
-    /// The number of those that have an entry.
+    /// The number of [deferred](Self::deferred) messages that have an entry.
     #[must_use]
     pub fn deferred_entries(&self) -> u64 {
         self.jobs.as_ref().map_or(0, |jobs| jobs.deferred_entries)

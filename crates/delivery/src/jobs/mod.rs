@@ -34,26 +34,26 @@ pub struct JobStatus {
     pub state: JobState,
     /// When a delayed or retrying message is due, in cluster time.
     pub due: Option<TopicTime>,
-    /// The attempts that have failed, plus the one in progress. 0 once it is settled.
+    /// The attempts that have failed, plus the one in progress. 0 once the message is settled.
     pub attempts: u32,
-    /// When its TTL ends, if it has one and that is known without reading the index.
+    /// When the message's TTL ends, if it has one and that is known without reading the index.
     pub expires_at: Option<TopicTime>,
 }
 
 /// The state of one message in one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobState {
-    /// It is due. It may still wait for its key, the backlog or a limit.
+    /// The message is due. It may still wait for its key, the backlog or a limit.
     Ready,
-    /// It was published with a delay, rescheduled or postponed, and is not due yet.
+    /// The message was published with a delay, rescheduled or postponed, and is not due yet.
     Delayed,
-    /// It is in backoff, was nacked with a delay, or is hidden.
+    /// The message is in backoff, was nacked with a delay, or is hidden.
     Retrying,
-    /// A consumer holds it.
+    /// A consumer holds the message.
     Leased,
-    /// Its record cannot be read (failure rule 3).
+    /// The message's record cannot be read (failure rule 3).
     Unreadable,
-    /// It was acked, dead-lettered or dropped. The ledger says which.
+    /// The message was acked, dead-lettered or dropped. The ledger says which.
     Settled,
 }
 
@@ -224,13 +224,13 @@ impl PathPartition {
         self.jobs.as_ref().map_or(0, |jobs| jobs.withdrawn.count_above(after) as u64)
     }
 
-    /// Those messages.
+    /// The withdrawn messages after a position in the schedule.
     pub fn withdrawn_from(&self, after: DuePosition) -> impl Iterator<Item = DuePosition> {
         let later = (Bound::Excluded(after), Bound::Unbounded);
         self.jobs.iter().flat_map(move |jobs| jobs.withdrawn.range(later)).map(|(at, ())| *at)
     }
 
-    /// The number of those that a replay will defer to their original due time once it reaches them.
+    /// The number of withdrawn messages beyond `after` that a replay will defer to their original due time once it reaches them.
     #[must_use]
     pub fn withdrawn_to_replay(&self, after: DuePosition) -> u64 {
         let Some(jobs) = &self.jobs else { return 0 };

@@ -14,7 +14,7 @@ use crate::visibility::Visibility;
 pub struct LeaseRequest {
     /// The member that will hold the leases.
     pub member: MemberId,
-    /// Whether this is a push or a pull.
+    /// Whether the request is a push or a pull.
     pub grant: Grant,
     /// The limits of this call.
     pub limits: LeaseLimits,
@@ -67,7 +67,7 @@ pub struct Leased {
     pub size_bytes: u32,
     /// When the lease ends.
     pub deadline: LeaseTime,
-    /// The dead letter that holds its payload, if it was redriven.
+    /// The dead letter that holds the message's payload, if it was redriven.
     pub source: Option<Seq>,
     /// See [`Entry::first_received`].
     pub first_received: u32,
@@ -89,15 +89,15 @@ pub struct Dropped {
     pub seq: Seq,
     /// The reason for the drop.
     pub reason: DropReason,
-    /// Its last delivery, 0 if it was never delivered.
+    /// The message's last delivery, 0 if it was never delivered.
     pub previous: DeliveryId,
-    /// The number of its failed attempts.
+    /// The number of the message's failed attempts.
     pub attempts: Attempt,
-    /// The hash of its key.
+    /// The hash of the message's key.
     pub key_hash: KeyHash,
     /// Key, headers and value, in bytes.
     pub size_bytes: u32,
-    /// The dead letter that holds its payload, if it was redriven.
+    /// The dead letter that holds the message's payload, if it was redriven.
     pub source: Option<Seq>,
 }
 
@@ -139,6 +139,6 @@ pub enum LeaseStop {
     AckedAheadFull,
     /// The group's limit on live leases is reached.
     InFlightFull,
-    /// It is the turn of a key in another partition.
+    /// A key in another partition has the next turn.
     Outranked,
 }

@@ -29,7 +29,7 @@ pub enum Limit {
 /// A limit that is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReachedLimit {
-    /// Which one.
+    /// The kind of limit.
     pub limit: Limit,
     pub value: u64,
     /// The message to settle first.

@@ -165,7 +165,7 @@ impl PathPartition {
 pub(crate) struct Ahead {
     /// The last lease that was granted in key order.
     out: Option<Lease>,
-    /// An unsettled message that must not precede such a lease.
+    /// An unsettled message that must not precede a lease granted in key order.
     unsettled: Option<Entry>,
     count: usize,
 }

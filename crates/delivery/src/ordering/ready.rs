@@ -168,7 +168,8 @@ fn loses_place(entry: &Entry, rules: &PathRules) -> bool {
 
 /// A message is requeued after this many failed attempts, or consecutive releases.
 const TRIES_IN_PLACE: u32 = 2;
-/// The same for a group with `max_attempts`. Under the default limit, a message is dead-lettered without losing its place.
+/// Replaces [`TRIES_IN_PLACE`] in a group with `max_attempts`. Under the default limit, a message is dead-lettered
+/// without losing its place.
 pub(crate) const TRIES_IN_PLACE_WITH_LIMIT: u32 = 5;
 /// After this many acks in its partition, a requeued message stops waiting, so that a deep backlog does not postpone it for hours.
 pub(crate) const OVERTAKEN_MAX: u32 = 1000;

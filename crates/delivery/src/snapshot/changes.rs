@@ -33,7 +33,7 @@ use crate::path_partition::PathPartition;
 /// The rows of an earlier state that a reduced snapshot omits, with their indexes. The default has none.
 #[derive(Debug)]
 pub struct Unchanged {
-    /// It has no leases and no optional parts. Its counters and the indexes of its leases are outdated.
+    /// The earlier state, without its leases and optional parts. Its counters and its lease index are outdated.
     pub(super) path: PathPartition,
     pub(super) parts: Parts,
     /// The keys whose queues have lost or gained an entry.
@@ -49,7 +49,7 @@ pub(super) struct Parts {
 }
 
 impl PathPartitionSnapshot {
-    /// Whether it can be [reduced](Self::reduce) against an earlier snapshot, because both have the same indexes.
+    /// Whether this snapshot can be [reduced](Self::reduce) against an earlier snapshot, because both have the same indexes.
     #[must_use]
     pub fn continues(&self, earlier: &Self) -> bool {
         let indexes = |it: &Self| (it.order, it.reordering, it.fair.as_ref().map(|fair| fair.indexed_below));
@@ -93,6 +93,8 @@ impl PathPartitionSnapshot {
     }
 }
 
+/// Reduces a fair group's tables against those of an earlier snapshot.
+///
 /// A key's row goes with its last entry, so no list names it. The row is also sent if only an entry has changed, because indexing
 /// that entry again would reset the key's turn.
 fn reduce_fair(fair: &mut Stored, earlier: &Stored, keys: &BTreeSet<KeyHash>, out: &mut BytesMut) {
@@ -125,10 +127,10 @@ impl PathPartition {
 }
 
 impl Unchanged {
-    /// What remains of an earlier state after the lists at the front of `fields`.
+    /// Keeps the rows of an earlier state that are not listed as removed at the front of `fields`.
     ///
     /// # Errors
-    /// If they are malformed, or do not follow from that state.
+    /// If the lists are malformed, or do not follow from that state.
     pub fn of(mut path: PathPartition, fields: &mut Bytes) -> Result<Self, SnapshotError> {
         let parts = Parts {
             jobs: Arc::unwrap_or_clone(path.jobs.take().unwrap_or_default()),
@@ -156,7 +158,7 @@ impl Unchanged {
         Ok(rest)
     }
 
-    /// Checks that its messages lie in the range of the later state, and that no packed one became due after `last_due`.
+    /// Checks that the unchanged messages lie in the range of the later state, and that no packed one became due after `last_due`.
     pub(super) fn check_within(&self, range: Range<Seq>, last_due: TopicTime) -> Result<(), SnapshotError> {
         let PathPartition { entries, packed, due_position, .. } = &self.path;
         let first = |among: Range<Seq>| entries.first(among.clone()).or_else(|| packed.first(among));
@@ -225,7 +227,9 @@ fn take_gone(
     })
 }
 
-/// It includes every lease, because a lease refers to its member by an index that decoding assigns anew.
+/// The entries that `others` lacks or that differ there.
+///
+/// Every lease is included, because a lease refers to its member by an index that decoding assigns anew.
 fn entries_not_in<'a>(entries: &'a Entries, others: &'a Entries) -> impl Iterator<Item = (Seq, Entry)> {
     let leases = entries.active().iter().filter(|(_, entry)| entry.lease().is_some());
     let active = rows_not_in(entries.active(), others.active()).filter(|(_, entry)| entry.lease().is_none());

@@ -64,7 +64,7 @@ impl PathPartition {
         self.check_settled()
     }
 
-    /// Indexes these entries. They include all leases, and of each queue that they touch, all entries but retries.
+    /// Indexes `entries`, which include all leases, and of each queue that they touch, all entries but retries.
     fn index(&mut self, entries: &[(Seq, Entry)], tenures: &Tenures) -> Result<(), SnapshotError> {
         let is_retry = |(_, entry): &&(Seq, Entry)| matches!(entry.state, State::Scheduled { .. });
 

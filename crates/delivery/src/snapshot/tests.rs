@@ -72,7 +72,7 @@ pub(super) fn path() -> PathPartition {
     path
 }
 
-/// The same group after a seek to its start. 6 was acked since, and a purge has just begun.
+/// The group of [`path`] after a seek to its start. 6 was acked since, and a purge has just begun.
 fn moved() -> PathPartition {
     let (mut path, id) = (path(), DeliveryId::new(6));
     let (moved, ended) = (&mut Vec::new(), &mut Vec::new());
@@ -115,7 +115,7 @@ pub(super) fn crowded() -> PathPartition {
     path
 }
 
-/// The same group, but 4 was dead-lettered and redriven instead of acked. 12 was dropped before it was offered.
+/// The group of [`path`], but 4 was dead-lettered and redriven instead of acked. 12 was dropped before it was offered.
 fn redriven() -> PathPartition {
     let mut path = path();
     (path.delivered, path.dlq) = (path.delivered - 1, 1);

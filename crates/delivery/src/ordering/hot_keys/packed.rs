@@ -32,9 +32,9 @@ pub(crate) struct Packed {
 pub(crate) struct Waiting {
     pub(crate) seq: Seq,
     pub(crate) fact: MessageMeta,
-    /// When it became due, if it was delayed; 0 otherwise.
+    /// When the message became due, if it was delayed; 0 otherwise.
     pub(crate) due: TopicTime,
-    /// Whether it is being replayed.
+    /// Whether the message is being replayed.
     pub(crate) is_replay: bool,
 }
 
@@ -135,7 +135,7 @@ impl Packed {
         self.chunks.iter().flat_map(|((key, base), chunk)| chunk.iter(*key, *base))
     }
 
-    /// Those in the chunks that are not shared with `other`, in the same order.
+    /// The messages in the chunks that are not shared with `other`, by key and then by sequence.
     pub(crate) fn unshared(&self, other: &Self) -> impl Iterator<Item = Waiting> {
         self.chunks
             .iter()

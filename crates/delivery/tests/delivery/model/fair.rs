@@ -30,7 +30,7 @@ enum Step {
 
 struct Run<'a> {
     real: PathPartition,
-    /// Only its list of messages is used.
+    /// The naive model, of which only the list of messages is used.
     stored: Model,
     rules: PathRules,
     /// Whether sizes are recorded, as under a byte limit. A seek ends that.

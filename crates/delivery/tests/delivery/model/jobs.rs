@@ -12,12 +12,12 @@ use super::{Command, Known, Pair, Twist, command, run_histories};
 /// The changes to one message since it was enqueued.
 #[derive(Default)]
 pub(crate) struct Job {
-    /// Its new due time, until that has passed.
+    /// The message's new due time, until that has passed.
     pub(crate) due: Option<u64>,
     pub(crate) was_deferred: bool,
-    /// Whether it does not count toward `max_passed_over`.
+    /// Whether the message does not count toward `max_passed_over`.
     pub(crate) is_exempt: bool,
-    /// Whether it joins its key's order only when it is due.
+    /// Whether the message joins its key's order only when it is due.
     is_outside: bool,
 }
 

@@ -35,26 +35,26 @@ pub(crate) struct Model {
 pub(crate) struct Message {
     pub(crate) fact: MessageMeta,
     pub(crate) status: Status,
-    /// When it falls due, if it was published with a delay.
+    /// When the message falls due, if it was published with a delay.
     pub(crate) due: Option<u64>,
-    /// When it fell due, if the group had skipped it and has not delivered it since.
+    /// When the message fell due, if the group had skipped it and has not delivered it since.
     pub(crate) late: u64,
     pub(crate) attempt: u32,
     pub(crate) cause: Cause,
     pub(crate) given_back: u32,
-    /// If it is requeued, the messages below this sequence go first; otherwise 0.
+    /// If the message is requeued, the messages below this sequence go first; otherwise 0.
     pub(crate) behind: u64,
-    /// Whether it has had a visibility timeout.
+    /// Whether the message has had a visibility timeout.
     pub(crate) is_received: bool,
-    /// Whether it is isolated.
+    /// Whether the message is isolated.
     pub(crate) alone: bool,
-    /// Whether it is packed, waiting after the entries of a hot key.
+    /// Whether the message is packed, waiting after the entries of a hot key.
     pub(crate) packed: bool,
     pub(crate) job: Job,
-    /// Whether it was ever canceled or rescheduled.
+    /// Whether the message was ever canceled or rescheduled.
     pub(crate) is_withdrawn: bool,
     pub(crate) deliveries: Vec<Delivery>,
-    /// The deliveries before it was replayed.
+    /// The deliveries before the message was replayed.
     pub(crate) former: Vec<Delivery>,
 }
 
@@ -69,19 +69,19 @@ pub(crate) struct Moving {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Status {
-    /// It has not fallen due for this group.
+    /// The message has not fallen due for this group.
     Delayed,
     Waiting,
     Scheduled(u64),
-    /// It was offered, and is rescheduled or postponed.
+    /// The message was offered, and is rescheduled or postponed.
     Deferred,
     Leased,
-    /// It cannot be read.
+    /// The message cannot be read.
     Held,
     Acked,
     Dead,
     Dropped,
-    /// It is enqueued for replay and has not been offered again.
+    /// The message is enqueued for replay and has not been offered again.
     ToReplay,
 }
 
@@ -90,7 +90,7 @@ impl Status {
         matches!(self, Self::Acked | Self::Dead | Self::Dropped)
     }
 
-    /// Whether it is unsettled and has been offered, or has fallen due behind the position.
+    /// Whether the message is unsettled and has been offered, or has fallen due behind the position.
     pub(crate) fn is_passed(self) -> bool {
         !self.is_settled() && !matches!(self, Self::Delayed | Self::ToReplay)
     }
@@ -101,7 +101,7 @@ pub(crate) struct Delivery {
     pub(crate) member: MemberId,
     pub(crate) grant: Grant,
     pub(crate) deadline: u64,
-    /// The call that leased it, as long as its order counts.
+    /// The call that leased the message, as long as its order counts.
     pub(crate) together: Option<u64>,
     /// The consumer's settle and its time.
     pub(crate) settled: Option<(Settle, u64)>,
@@ -182,12 +182,12 @@ impl Model {
         (self.start..end).filter(|seq| self.message(*seq).status.is_passed()).collect()
     }
 
-    /// Those of them that are not packed.
+    /// The [passed](Self::passed) messages that are not packed.
     pub(crate) fn entries(&self) -> Vec<u64> {
         self.passed().into_iter().filter(|seq| !self.message(*seq).packed).collect()
     }
 
-    /// Those of one key, packed or not.
+    /// The passed messages of one key: either the packed ones or the entries.
     fn of_key(&self, key: u64, packed: bool) -> Vec<u64> {
         let is_one = |seq: &u64| {
             let message = self.message(*seq);
