@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mortarmq_calls::{Call, CallReply, FromConnection, Query};
-use mortarmq_shard::Catalog;
+use mortarmq_shard::{Catalog, Rule};
 use mortarmq_types::{ConnectionId, MonotonicTime};
 use tokio::sync::{oneshot, watch};
 
@@ -49,8 +49,8 @@ pub trait Backend: Send + Sync + 'static {
     /// Whether every node of the cluster supports calls and the catalog.
     fn is_upgraded(&self) -> bool;
 
-    /// Whether the highest apply version of this build is in force, so that no node of an earlier release remains.
-    fn is_fully_upgraded(&self) -> bool {
+    /// Whether a rule is in force in the cluster. By default, an upgraded cluster has every rule.
+    fn has(&self, _rule: Rule) -> bool {
         self.is_upgraded()
     }
 

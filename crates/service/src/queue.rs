@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use mortarmq_calls::refusal::unexpected_response;
 use mortarmq_calls::{Call, CallReply, CallResponse, Failure};
 use mortarmq_pipeline::ResendBudget;
-use mortarmq_shard::{Catalog, Listing};
+use mortarmq_shard::{Catalog, Listing, Rule};
 use mortarmq_types::{MonotonicTime, Position, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, Outcome};
 
@@ -77,10 +77,10 @@ impl Queue {
         }
     }
 
-    /// Whether the cluster follows the rules of this release.
+    /// Whether a rule is in force in the cluster.
     #[must_use]
-    pub fn is_fully_upgraded(&self) -> bool {
-        self.backend.is_fully_upgraded()
+    pub fn has(&self, rule: Rule) -> bool {
+        self.backend.has(rule)
     }
 
     /// The configured tokens and users.

@@ -6,8 +6,8 @@
 use std::borrow::Cow;
 
 use mortarmq_calls::{Failure, Settings};
-use mortarmq_shard::Setting;
 use mortarmq_shard::names::{REPLY_QUEUE_PREFIX, is_reply_queue, prefix_of};
+use mortarmq_shard::{Rule, Setting};
 use mortarmq_wire::ErrorCode;
 
 use crate::access::login::Caller;
@@ -23,7 +23,7 @@ impl Queue {
     /// If the operating system provides no randomness.
     pub fn new_reply_address(&self) -> Result<String, Failure> {
         // A node of release 0.3.0 would not find a queue under its digest, and would drop the replies.
-        let tag = if self.is_fully_upgraded() { "secret-" } else { "" };
+        let tag = if self.has(Rule::SecretReplyAddresses) { "secret-" } else { "" };
         Ok(format!("{REPLY_QUEUE_PREFIX}{tag}{:016x}{:016x}", random_id()?, random_id()?))
     }
 

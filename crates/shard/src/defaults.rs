@@ -4,6 +4,7 @@
 //! serves the node configuration, `defaults set` and its admin API route.
 
 use crate::command::CommandError;
+use crate::rule::Rule;
 use crate::settings::{
     AGE_MAX_MS, Range, Setting, SettingError, Source, TopicSettings, UNSET, canonical_key, nearest_of,
 };
@@ -240,20 +241,12 @@ impl DefaultsPatch {
             _ => UNSET,
         };
 
-        let is_known = |key: &DefaultKey| matches!(key, DefaultKey::Setting(it) if it.apply_version() < 4 || defaults.supports(*it));
+        // A new shard has at least the settings that are as old as shards.
+        let is_supported =
+            |setting: Setting| setting.apply_version() <= Rule::Shards.version() || defaults.supports(setting);
+        let is_known = |key: &DefaultKey| matches!(key, DefaultKey::Setting(setting) if is_supported(*setting));
         let keys: BTreeSet<DefaultKey> = DefaultKey::all().filter(is_known).collect();
         Self { values: keys.into_iter().map(|key| (key, value(key))).collect() }
-    }
-
-    /// Whether it unsets or pins a default, or names one that older apply versions lack.
-    pub(crate) fn is_of_version_3(&self) -> bool {
-        let is_new = |key| matches!(key, DefaultKey::Setting(setting) if setting.apply_version() >= 3);
-        self.values.iter().any(|(key, value)| is_new(*key) || matches!(*value, UNSET | PIN))
-    }
-
-    /// Whether it names a default that needs apply version 4.
-    pub(crate) fn is_of_version_4(&self) -> bool {
-        self.values.iter().any(|(key, _)| matches!(key, DefaultKey::Setting(setting) if setting.apply_version() >= 4))
     }
 
     /// Reads a JSON object of cluster defaults, in which `null` unsets one.

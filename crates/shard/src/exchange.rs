@@ -22,9 +22,6 @@ pub(crate) use error::check_length;
 pub use table::{Exchange, Exchanges};
 pub use traffic::{RouteCounters, RouteResult, Routed};
 
-/// The apply version that introduced exchanges and routes.
-pub const APPLY_VERSION: u32 = 3;
-
 /// The header that names the exchange at which a message entered.
 pub const EXCHANGE_HEADER: &str = "mortarmq-exchange";
 /// The header that holds a message's first routing key.

@@ -21,6 +21,7 @@
 //! | | | Rescheduled or postponed message: its delay. Acked message: its [`JobResult`], if it has one. |
 //! | | | Superseded message: `by sequence N`. |
 
+use crate::rule::Rule;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_delivery::{Death, DropReason};
 use mortarmq_types::{Attempt, Cause, CommitIndex, DeliveryId, Epoch, MemberId, PathId, Seq, TopicTime, WallTime};
@@ -34,8 +35,8 @@ pub const SUCCESSOR_PREFIX: &str = "by sequence ";
 pub const TEXT_BYTES_MAX: usize = 4096;
 
 /// The longest detail kept, in bytes. From apply version 4 on, it holds a settle's whole text after the location of a dead letter.
-pub(crate) const fn detail_bytes_max(apply_version: u32) -> usize {
-    if apply_version < 4 { 1024 } else { TEXT_BYTES_MAX + 512 }
+pub(crate) fn detail_bytes_max(apply_version: u32) -> usize {
+    if Rule::LongLedgerDetails.is_in_force(apply_version) { TEXT_BYTES_MAX + 512 } else { 1024 }
 }
 
 /// The result that an ack has stored with a job.

@@ -8,7 +8,7 @@
 //! [`ledger`] and [`link_event`] (history for traces), [`catalog`] (owners, schemas and users), [`profile`] and [`move_task`]
 //! (the parts of a queue that SQS clients need), [`exchange`] (routing), [`family`] (moves between shards),
 //! [`nodes`] (the node table), [`placement`] (the shards and their topics), [`overview`] (what other nodes mirror),
-//! [`lineage`] (identifiers across restores).
+//! [`lineage`] (identifiers across restores), [`rule`] (behavior that depends on the apply version).
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
@@ -41,6 +41,7 @@ pub mod record;
 pub mod recurring;
 pub mod restore;
 pub mod retention;
+pub mod rule;
 pub mod schedule;
 pub mod settings;
 pub mod snapshot;
@@ -71,6 +72,7 @@ pub use overview::Overview;
 pub use placement::Placement;
 pub use profile::Profile;
 pub use retention::Retention;
+pub use rule::Rule;
 pub use schedule::Schedule;
 pub use settings::{GroupSettings, Preset, Setting, SettingError, SettingsPatch, TopicSettings};
 pub use snapshot::{SnapshotError, StateSnapshot};

@@ -1,5 +1,7 @@
 //! The rules for topic, exchange and group names.
 
+use crate::rule::Rule;
+
 mod vhost;
 
 pub use vhost::{REPLY_QUEUE_PREFIX, is_reply_queue, prefix_of, qualified, unqualified, vhost_prefix};
@@ -58,7 +60,7 @@ pub fn check_topic_name(name: &str) -> Result<(), NameError> {
 
 /// Validates the name of a topic under the rules of an apply version.
 pub(crate) fn check_topic_name_at(apply_version: u32, name: &str) -> Result<(), NameError> {
-    if apply_version >= 3 { check_topic_name(name) } else { check_name(name) }
+    if Rule::VhostNames.is_in_force(apply_version) { check_topic_name(name) } else { check_name(name) }
 }
 
 fn check(name: &str, punctuation: &'static str) -> Result<(), NameError> {

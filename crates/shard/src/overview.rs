@@ -18,6 +18,7 @@ use crate::lineage::Lineage;
 use crate::nodes::NodeTable;
 use crate::placement::plan::Plan;
 use crate::placement::{AppliedPlacement, ExchangeRow, MoveRow, Placement, ShardRow, TopicRow};
+use crate::rule::Rule;
 use crate::state::State;
 
 /// One version of a shard's catalog and tables. It shares them with the state.
@@ -191,7 +192,7 @@ impl Changes {
 }
 
 fn reported_version(state: &State) -> Option<u32> {
-    Some(state.defaults().apply_version).filter(|version| *version >= 4)
+    state.has(Rule::OverviewReportsVersion).then_some(state.defaults().apply_version)
 }
 
 fn changed_entries<K: Ord + Clone, V: PartialEq + Clone>(

@@ -20,6 +20,7 @@ pub(crate) mod unfinished;
 
 use crate::dead_letter::DEAD_LETTER_GROUP;
 use crate::names::{name_key, source_name};
+use crate::rule::Rule;
 use crate::settings::{Defaults, Preset, Setting, Source, TopicSettings, UNSET};
 use crate::state::marks::{Mark, MarkSteps, Marks};
 use crate::state::returned::Returned;
@@ -329,13 +330,14 @@ impl State {
 
     /// The sequence below which messages may be trimmed for their age.
     fn age_target(&self, topic: &Topic, number: usize, now: Now) -> Option<Seq> {
-        let aged = self.retention(topic).beyond_age(&topic.partitions[number], now.cluster)?;
-        if self.defaults().apply_version < 3 {
-            return Some(aged);
+        let mut below = self.retention(topic).beyond_age(&topic.partitions[number], now.cluster)?;
+        if self.has(Rule::RetentionFollowsSchedule) {
+            below = self.bound_by_delays(topic, number, below, now);
         }
-
-        let below = self.bound_by_delays(topic, number, aged, now);
-        Some(self.unfinished(topic, number, now).iter().map(|(_, stop)| stop.seq()).fold(below, Seq::min))
+        if self.has(Rule::DefaultsKeepUnfinishedWork) {
+            below = self.unfinished(topic, number, now).iter().map(|(_, stop)| stop.seq()).fold(below, Seq::min);
+        }
+        Some(below)
     }
 
     /// The sequence below which evicted dead letters exceed [`EVICTED_BYTES_MAX`], if no other kind stays and nobody consumes them.
@@ -365,7 +367,7 @@ impl State {
     fn settled_target(&self, topic: &Topic, number: usize, now: Now, pace: TrimPace) -> Option<Seq> {
         let state = &topic.partitions[number];
         let paths = topic.paths.values().map(|id| &self.paths[id]);
-        let settled = if self.defaults().apply_version >= 3 {
+        let settled = if self.has(Rule::RetentionFollowsSchedule) {
             let unsettled = |path: &Path| {
                 // Until its TTL has ended, a message that would expire during its delay can still be run now.
                 let is_expendable = |it: &Delayed| !self.forwards_expired(path) && has_expired_in_delay(it, now);
@@ -377,7 +379,7 @@ impl State {
         };
 
         let is_idle = now.cluster.since_ms(state.kept.stored_at) >= IDLE_MS;
-        let is_urgent = pace == TrimPace::Urgent && self.defaults().apply_version >= 2;
+        let is_urgent = pace == TrimPace::Urgent && self.has(Rule::UrgentTrimEmptiesPartition);
         if settled > state.last_seq && (is_idle || is_urgent) {
             return Some(settled);
         }
@@ -386,8 +388,11 @@ impl State {
 }
 
 /// The time that the marks record for a delayed message.
-pub(crate) const fn marked_time(now: TopicTime, delay_ms: u64, apply_version: u32) -> TopicTime {
-    if apply_version == 2 { now.after_ms(delay_ms) } else { now }
+#[inline]
+pub(crate) fn marked_time(now: TopicTime, delay_ms: u64, apply_version: u32) -> TopicTime {
+    let marks_due_time =
+        Rule::RetainUntilDue.is_in_force(apply_version) && !Rule::RetentionFollowsSchedule.is_in_force(apply_version);
+    if marks_due_time { now.after_ms(delay_ms) } else { now }
 }
 
 /// The most messages that one search passes over, which bounds the work of a `Trim`.

@@ -12,6 +12,7 @@ pub use self::values::{GroupSettings, Preset, Source, TopicSettings};
 pub(crate) use self::values::{GroupTraits, Values};
 pub use crate::defaults::Defaults;
 use crate::names::check_topic_name;
+use crate::rule::Rule;
 use serde_json::Value;
 
 /// Declares the settings with their key, kind and range.
@@ -291,14 +292,20 @@ impl Setting {
         Self::KEYS.iter().copied().find(|setting| setting.key() == canonical_key(name))
     }
 
-    /// The apply version that introduced it. Older builds cannot decode its number.
+    /// The rule that introduced this setting; `None` if every apply version has it.
     #[must_use]
-    pub const fn apply_version(self) -> u32 {
+    pub const fn rule(self) -> Option<Rule> {
         match self {
-            Self::Fair | Self::MaxLeasesPerKey | Self::KeyIntervalMs | Self::KeepLatest => 4,
-            _ if self as u8 >= Self::RateLimit as u8 => 3,
-            _ => 1,
+            Self::Fair | Self::MaxLeasesPerKey | Self::KeyIntervalMs | Self::KeepLatest => Some(Rule::KeySettings),
+            _ if self as u8 >= Self::RateLimit as u8 => Some(Rule::QueueSettings),
+            _ => None,
         }
+    }
+
+    /// The apply version that introduced this setting. Older builds cannot decode its number.
+    #[must_use]
+    pub fn apply_version(self) -> u32 {
+        self.rule().map_or(1, Rule::version)
     }
 
     /// Whether neither a topic nor the cluster defaults can set it.
@@ -321,7 +328,7 @@ impl Setting {
 
     /// Its source if none is recorded. Nobody can have set a setting before it existed.
     pub(crate) const fn unrecorded_source(self) -> Source {
-        if self.apply_version() >= 3 && !self.is_fixed() { Source::Preset } else { Source::Stored }
+        if self.rule().is_some() && !self.is_fixed() { Source::Preset } else { Source::Stored }
     }
 
     /// Whether a topic or group can return to the value that it would inherit.

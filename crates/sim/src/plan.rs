@@ -1,6 +1,8 @@
 //! The plan of a run: simulation settings, timed client actions and faults. For a given version of the code, the plan fully
 //! determines the run.
 
+use mortarmq_shard::Rule;
+
 mod action;
 mod change;
 
@@ -193,6 +195,13 @@ settings! {
     probes = 0;
     /// The credit of the members of each topic's first group; 0 for a random one.
     credit = 0;
+}
+
+impl Settings {
+    /// Whether the nodes support a rule.
+    pub(crate) fn has(&self, rule: Rule) -> bool {
+        rule.is_in_force(u32::try_from(self.apply_version).unwrap_or(u32::MAX))
+    }
 }
 
 /// The complete input of a run.

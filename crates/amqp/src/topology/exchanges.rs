@@ -4,6 +4,7 @@ use amq_protocol::protocol::exchange::{Declare, Delete};
 use mortarmq_admin_api::{ExchangeRequest, ExchangeType};
 use mortarmq_service::DefinedExchange;
 use mortarmq_service::access::Action;
+use mortarmq_shard::Rule;
 
 use super::Topology;
 use super::arguments::{Arguments, invalid};
@@ -109,7 +110,7 @@ impl Topology {
         }
 
         // Nodes of 0.3.0 know no digests.
-        let most = if self.queue.is_fully_upgraded() { crate::message::DIGESTS_MAX } else { 0 };
+        let most = if self.queue.has(Rule::OmittedHeadersMatch) { crate::message::DIGESTS_MAX } else { 0 };
         Ok(FoundExchange { omitted_headers_max: (exchange.kind == ExchangeType::Headers).then_some(most) })
     }
 

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use mortarmq_calls::refusal::back_pressure;
 use mortarmq_calls::{BackupId, BackupOperation, Failure, PinnedBackup, QueryResponse};
+use mortarmq_shard::Rule;
 use mortarmq_storage::backup::PIECE_BYTES;
 use mortarmq_types::{MonotonicTime, Mutant};
 use mortarmq_wire::{ErrorCode, Outcome};
@@ -56,7 +57,7 @@ impl Backups {
     /// Queues the start of a backup, whose read index is confirmed.
     pub(crate) fn begin(&mut self, base: &mut Base, query: u64) {
         let applied = base.replica.applied_log_index();
-        if let Some(failure) = base.refusal_for_version() {
+        if let Err(failure) = base.require(Rule::Backups) {
             base.reply(query, Err(failure));
         } else if self.pins.len() + self.waiting.len() >= BACKUPS_MAX {
             let text =

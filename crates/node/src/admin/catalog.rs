@@ -6,7 +6,7 @@ use mortarmq_shard::command::members::{QueueAction, QueueCommand};
 use mortarmq_shard::command::{OwnerAction, OwnerCommand};
 use mortarmq_shard::profile::PROFILE_BYTES_MAX;
 use mortarmq_shard::settings::Scope;
-use mortarmq_shard::{ChangeQueue, Command, CreateQueue, MoveStatus, Profile, Refusal, Setting, SettingsPatch};
+use mortarmq_shard::{ChangeQueue, Command, CreateQueue, MoveStatus, Profile, Refusal, Rule, Setting, SettingsPatch};
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::groups::group_creation;
@@ -17,9 +17,7 @@ use crate::schedules::admin::schedule_change;
 use crate::write::waiter::Change;
 
 pub(crate) fn catalog_change(base: &Base, change: CatalogChange) -> Result<(Command, Change), Failure> {
-    if let Some(failure) = base.refusal_for_version() {
-        return Err(failure);
-    }
+    base.require(Rule::Catalog)?;
     Ok(match change {
         CatalogChange::CreateTopic {
             name,

@@ -2,32 +2,21 @@
 
 use mortarmq_calls::Failure;
 use mortarmq_calls::refusal::upgrade_required;
-use mortarmq_shard::command::OwnerCommand;
-use mortarmq_shard::{Command, Setting, SettingsPatch};
+use mortarmq_shard::{Command, Rule, Setting, SettingsPatch};
 use mortarmq_wire::ErrorCode;
 
 use crate::base::Base;
 
 impl Base {
-    pub(crate) fn supports_calls(&self) -> bool {
-        self.state().defaults().apply_version >= 2
+    /// Rejects a request that needs a rule which is not in force yet.
+    pub(crate) fn require(&self, rule: Rule) -> Result<(), Failure> {
+        let defaults = self.state().defaults();
+        if defaults.has(rule) { Ok(()) } else { Err(upgrade_required(rule.version(), defaults.apply_version)) }
     }
 
-    /// The error for a request that needs apply version 2 while that is not in force.
-    pub(crate) fn refusal_for_version(&self) -> Option<Failure> {
-        self.require_version(2).err()
-    }
-
-    /// The error for an [`OwnerCommand`] before every node supports it.
-    pub(crate) fn refusal_for_owners(&self) -> Option<Failure> {
-        self.require_version(OwnerCommand::APPLY_VERSION).err()
-    }
-
+    /// Rejects a command whose apply version is not in force yet.
     pub(crate) fn check_apply_version(&self, command: &Command) -> Result<(), Failure> {
-        self.require_version(command.apply_version())
-    }
-
-    pub(crate) fn require_version(&self, needed: u32) -> Result<(), Failure> {
+        let needed = command.apply_version();
         let active = self.state().defaults().apply_version;
         if needed > active { Err(upgrade_required(needed, active)) } else { Ok(()) }
     }
@@ -37,7 +26,8 @@ impl Base {
     pub(crate) fn check_preset(&self, settings: &SettingsPatch) -> Result<(), Failure> {
         for setting in [Setting::MaxPriority, Setting::Preset] {
             if settings.get(setting).is_some() && !self.state().defaults().has_presets() {
-                let text = format!("{:?} needs apply_version 3; upgrade every node first", setting.key());
+                let needed = Rule::Presets.version();
+                let text = format!("{:?} needs apply_version {needed}; upgrade every node first", setting.key());
                 return Err(Failure::new(ErrorCode::InvalidTopic, text));
             }
         }

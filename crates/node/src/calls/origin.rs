@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_calls::refusal::{not_leader, unknown, upgrade_required};
 use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, Failure, Query, Settlement, ToLeader};
+use mortarmq_shard::Rule;
 use mortarmq_types::{CommitIndex, MemberId, MonotonicTime, Mutant, Position};
 use mortarmq_wire::{ErrorCode, Outcome};
 
@@ -107,8 +108,8 @@ impl PendingCall {
         }
     }
 
-    const fn awaits_upgrade(&self, view: &View) -> bool {
-        view.apply_version < 2 && !matches!(self.call, Call::Query(_) | Call::Admin(_))
+    fn awaits_upgrade(&self, view: &View) -> bool {
+        !Rule::Calls.is_in_force(view.apply_version) && !matches!(self.call, Call::Query(_) | Call::Admin(_))
     }
 
     const fn is_read_only(&self) -> bool {
@@ -362,7 +363,7 @@ impl Router {
             }
             (Some(_), _) => unknown(ErrorCode::QuorumLost, INTERRUPTED),
             (None, _) if open.awaits_upgrade(view) && view.leader != Leader::Unknown => {
-                upgrade_required(2, view.apply_version)
+                upgrade_required(Rule::Calls.version(), view.apply_version)
             }
             (None, _) => open.last_failure.take().unwrap_or_else(|| not_leader(None)),
         };

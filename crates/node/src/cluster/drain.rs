@@ -7,7 +7,7 @@
 //! The hosts of a cluster with several shards do the same over their links for calls: see `calls/router.rs`.
 
 use mortarmq_replica::{CatchUpBody, Snapshot};
-use mortarmq_shard::State;
+use mortarmq_shard::{Rule, State};
 use mortarmq_types::MonotonicTime;
 
 use crate::api::config::Now;
@@ -50,7 +50,7 @@ impl Drain {
 
 /// Whether every node understands `Drain`.
 pub(super) fn supports_drain(state: &State) -> bool {
-    state.defaults().apply_version >= 3
+    state.has(Rule::TransferDrainsFollowers)
 }
 
 /// Asks every follower to hold its writes.

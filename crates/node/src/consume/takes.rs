@@ -13,7 +13,8 @@ use mortarmq_calls::refusal::{check_partition, failure};
 use mortarmq_calls::{Failure, Receive};
 use mortarmq_shard::command::{Deliver, STEPS_MAX};
 use mortarmq_shard::{
-    Command, CreateGroup, DeliverEffect, Grant, IndexRange, LeaseStyle, Outcome, Refusal, Setting, StartPolicy, Take,
+    Command, CreateGroup, DeliverEffect, Grant, IndexRange, LeaseStyle, Outcome, Refusal, Rule, Setting, StartPolicy,
+    Take,
 };
 use mortarmq_types::{CommitIndex, MemberId, MonotonicTime, Partition, PathId, TopicIncarnation};
 
@@ -233,7 +234,7 @@ impl Consumers {
     fn lookahead(&self, base: &Base, slot: u64, lagging: &[Partition]) -> u64 {
         let state = base.state();
         let wait = &self.takes().waits[&slot];
-        if lagging.is_empty() || wait.receive.style == LeaseStyle::Plain || state.defaults().apply_version < 3 {
+        if lagging.is_empty() || wait.receive.style == LeaseStyle::Plain || !state.has(Rule::BatchesByKey) {
             return 0;
         }
 

@@ -3,7 +3,7 @@
 use mortarmq_calls::refusal::{back_pressure, not_leader};
 use mortarmq_calls::{Failure, Request, Source};
 use mortarmq_shard::command::{CreateTopic, Settle};
-use mortarmq_shard::{Command, PublishRun, SettingsPatch, SettleItem};
+use mortarmq_shard::{Command, PublishRun, Rule, SettingsPatch, SettleItem};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::address::ReplySlot;
@@ -33,11 +33,11 @@ impl Engine {
     /// Replaces a request that an older node of the cluster could not decode.
     pub(crate) fn downgrade(&self, request: Request) -> Request {
         match request {
-            Request::DeclareOwned { name, partitions, options, .. } if self.base.refusal_for_owners().is_some() => {
+            Request::DeclareOwned { name, partitions, options, .. } if !self.base.state().has(Rule::NativeOwners) => {
                 Request::Declare { name, partitions, options }
             }
             // Clients would retry `UPGRADE_REQUIRED` until they time out.
-            Request::DeleteOwned { .. } if self.base.refusal_for_owners().is_some() => {
+            Request::DeleteOwned { .. } if !self.base.state().has(Rule::NativeOwners) => {
                 let text =
                     "until every node is upgraded, a delete needs the admin grant or the HTTP API; nothing was changed";
                 Request::Refused(Failure::new(ErrorCode::Forbidden, text))
@@ -104,7 +104,8 @@ impl Engine {
         items: Vec<SettleItem>,
         run: &PublishRun,
     ) -> Result<(), Failure> {
-        if let Some(failure) = self.base.refusal_for_version().or_else(|| self.base.refusal_for_space()) {
+        self.base.require(Rule::Transactions)?;
+        if let Some(failure) = self.base.refusal_for_space() {
             return Err(failure);
         }
 

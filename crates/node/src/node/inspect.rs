@@ -2,7 +2,7 @@
 
 use mortarmq_calls::Failure;
 use mortarmq_replica::{Conflict, Promise};
-use mortarmq_shard::{DefaultKey, Overview, Shard};
+use mortarmq_shard::{DefaultKey, Overview, Rule, Shard};
 use mortarmq_types::{ConnectionId, MemberId, NodeId, Partition, PathId, Position, ShardId, TopicIncarnation};
 
 use crate::api::address::Address;
@@ -73,10 +73,10 @@ impl Node {
         self.engine.base.topic_now(topic)
     }
 
-    /// Whether apply version 2 is in force, which all calls but queries and the older admin operations need.
+    /// Whether [`Rule::Calls`] is in force, which all calls but queries and the older admin operations need.
     #[must_use]
     pub fn supports_calls(&self) -> bool {
-        self.engine.base.supports_calls()
+        self.engine.base.state().has(Rule::Calls)
     }
 
     /// Replaces the driver's findings.

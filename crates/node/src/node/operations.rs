@@ -3,9 +3,9 @@
 use mortarmq_admin_api::Moved;
 use mortarmq_calls::refusal::{back_pressure, failure, unknown, unknown_topic};
 use mortarmq_calls::{AdminOperation, CatalogChange, Failure, QueryResponse, ShardBackup};
-use mortarmq_shard::Outcome;
 use mortarmq_shard::command::PlacementCommand;
 use mortarmq_shard::placement::PlacementError;
+use mortarmq_shard::{Outcome, Rule};
 use mortarmq_types::Position;
 
 use crate::admin::catalog::catalog_change;
@@ -42,7 +42,7 @@ impl Node {
         // Under version 1 a follower cannot pass these on, and the leader would only reject them.
         if matches!(operation, AdminOperation::Catalog(_))
             && self.engine.base.leader().is_some()
-            && let Some(failure) = self.engine.base.refusal_for_version()
+            && let Err(failure) = self.engine.base.require(Rule::Catalog)
         {
             return self.engine.base.reply(id, Err(failure));
         }

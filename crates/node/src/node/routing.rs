@@ -1,6 +1,7 @@
 //! Connects calls and streams to the subsystems that serve them.
 
 use mortarmq_calls::{Call, StreamOutput};
+use mortarmq_shard::Rule;
 use mortarmq_types::ShardId;
 
 use crate::api::announcement::Announcement;
@@ -134,7 +135,7 @@ impl Node {
     pub(super) fn poll_transfer(&mut self, now: Now) -> bool {
         let followers = &mut self.calls.followers;
         let transfers = &self.cluster.transfers;
-        followers.hold_hosts(transfers.is_planned() && self.engine.base.state().defaults().apply_version >= 4);
+        followers.hold_hosts(transfers.is_planned() && self.engine.base.state().has(Rule::TransferDrainsHosts));
 
         let are_origins_busy = if transfers.is_transferring() {
             !(followers.are_streams_closed() && self.engine.connections.are_clients_answered())

@@ -1,7 +1,7 @@
 //! The first leader of a cluster writes its initial values to the catalog.
 
 use mortarmq_shard::defaults::PIN;
-use mortarmq_shard::{Command, DefaultKey, DefaultsPatch, Setting};
+use mortarmq_shard::{Command, DefaultKey, DefaultsPatch, Rule, Setting};
 
 use crate::engine::Engine;
 use crate::write::waiter::WaiterKind;
@@ -19,14 +19,18 @@ pub(crate) fn add_defaults(engine: &mut Engine) {
 pub(super) fn pin_initial_defaults(engine: &mut Engine, version: u32) {
     let mut values = Vec::new();
     let active = engine.base.state().defaults().apply_version;
-    let is_new = |setting: &&Setting| (active + 1..=version).contains(&setting.apply_version().max(3));
+    let is_new = |setting: &&Setting| {
+        // The oldest settings got their sources together with presets.
+        let rule = setting.rule().unwrap_or(Rule::Presets);
+        rule.is_in_force(version) && !rule.is_in_force(active)
+    };
     for &setting in Setting::ALL.iter().filter(is_new) {
         let key = DefaultKey::Setting(setting);
         if engine.base.config.initial_set.contains(&key)
             && engine.base.config.initial.get(key) == setting.default_value()
         {
             values.push((key, PIN));
-        } else if engine.base.config.initial_set.contains(&key) && setting.apply_version() >= 3 {
+        } else if engine.base.config.initial_set.contains(&key) && setting.rule().is_some() {
             values.push((key, engine.base.config.initial.get(key)));
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use mortarmq_calls::Request;
-use mortarmq_shard::State;
+use mortarmq_shard::{Rule, State};
 use mortarmq_types::{ClusterTime, Epoch, MonotonicTime};
 
 use crate::api::address::{Address, ReplySlot};
@@ -145,7 +145,7 @@ impl Proposer {
         // Unless a batch records a jump of the wall clock, delays would count it as part of the next outage.
         let ahead_ms = now.wall.get().saturating_sub(state.wall.get()).saturating_sub(time.since_ms(state.time));
         let has_jumped =
-            ahead_ms >= State::MISSED_MIN_MS && state.defaults().apply_version >= 2 && !self.has_proposed();
+            ahead_ms >= State::MISSED_MIN_MS && state.has(Rule::DelaysCountOutages) && !self.has_proposed();
 
         self.is_forced || has_jumped || self.next_due(base).is_some_and(|due| due <= time)
     }

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use mortarmq_shard::command::{Chunk, ImportedEvent, ImportedRecord};
-use mortarmq_shard::{AppendEffect, Effect, FeedEffect, MessageLocation, PlacedCopy, State};
+use mortarmq_shard::{AppendEffect, Effect, FeedEffect, MessageLocation, PlacedCopy, Rule, State};
 use mortarmq_storage::{LedgerRecord, SegmentRecord};
 use mortarmq_types::{Epoch, Partition, Seq, TopicIncarnation, WallTime};
 
@@ -73,7 +73,10 @@ impl BatchWork {
             Effect::SegmentBytes(bytes) => self.items.push(SegmentWork::SegmentBytes(bytes)),
             Effect::TopicDeleted(topic) => self.items.push(SegmentWork::DropTopic(topic)),
             Effect::Trim { topic, partition, below } => {
-                self.items.extend(has_version_2(state).then_some(SegmentWork::Roll { topic, partition, below }));
+                // A peer on an older build cannot install an empty segment.
+                if state.has(Rule::TrimRollsSegment) {
+                    self.items.push(SegmentWork::Roll { topic, partition, below });
+                }
                 self.items.push(SegmentWork::Trim { topic, partition, below });
             }
             Effect::Arriving(topic, arrival) => self.items.push(SegmentWork::BeginArrival(topic, arrival)),
@@ -187,7 +190,8 @@ impl BatchWork {
     fn enter(&mut self, topic: TopicIncarnation, state: &State) {
         if self.topic.replace(topic) != Some(topic) {
             let limit = state.topics.get(&topic).map(|topic| state.retention(topic).bytes);
-            self.set_limit(limit.filter(|bytes| *bytes > 0 && has_version_2(state)));
+            // A peer on an older build would start its files elsewhere.
+            self.set_limit(limit.filter(|bytes| *bytes > 0 && state.has(Rule::FilesFollowRetentionBytes)));
         }
     }
 
@@ -198,11 +202,6 @@ impl BatchWork {
             self.items.push(SegmentWork::FileBytesMax(bytes));
         }
     }
-}
-
-/// Until then, a peer may run a build that starts its files elsewhere and cannot install an empty segment.
-fn has_version_2(state: &State) -> bool {
-    state.defaults().apply_version >= 2
 }
 
 /// The segment record of an appended message.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use mortarmq_node::{Call, FromConnection, Host, Query, StreamInput, UnfinishedCall};
 use mortarmq_service::pipeline::channel::{BacklogBudget, ConnectionReceiver, ConnectionSender, connection_channel};
 use mortarmq_service::{Backend, Responder};
-use mortarmq_shard::{APPLY_VERSION_MAX, Catalog};
+use mortarmq_shard::{Catalog, Rule};
 use mortarmq_types::{ConnectionId, MonotonicTime, ShardId};
 use tokio::sync::watch;
 
@@ -155,8 +155,8 @@ impl Backend for LoopBackend {
         self.status.is_upgraded.load(Ordering::Relaxed)
     }
 
-    fn is_fully_upgraded(&self) -> bool {
-        self.status.apply_version.load(Ordering::Relaxed) >= APPLY_VERSION_MAX
+    fn has(&self, rule: Rule) -> bool {
+        rule.is_in_force(self.status.apply_version.load(Ordering::Relaxed))
     }
 
     fn is_sharded(&self) -> bool {

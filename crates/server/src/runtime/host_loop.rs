@@ -13,7 +13,7 @@ use mortarmq_node::{
 };
 use mortarmq_service::Responder;
 use mortarmq_service::pipeline::channel::ConnectionSender;
-use mortarmq_shard::Overview;
+use mortarmq_shard::{Overview, Rule};
 use mortarmq_types::{ConnectionId, MonotonicTime, ShardId};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -125,8 +125,9 @@ impl HostLoop {
             let fence = self.host.fence().map(|failure| failure.message.clone());
 
             self.status.is_upgraded.store(true, Ordering::Relaxed);
-            // Nodes without a replica exist from apply version 3 on.
-            self.status.apply_version.store(self.host.tables().apply_version.unwrap_or(3), Ordering::Relaxed);
+            // A cluster that reports no version still has shards, or this node would have a replica.
+            let apply_version = self.host.tables().apply_version.unwrap_or(Rule::Shards.version());
+            self.status.apply_version.store(apply_version, Ordering::Relaxed);
             self.status.quorum_state.store(if leader.is_some() { 0 } else { READ_ONLY }, Ordering::Relaxed);
             self.status.set_leadership(LeadershipStatus { leader, fence, ..LeadershipStatus::default() });
         }

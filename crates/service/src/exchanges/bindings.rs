@@ -3,9 +3,9 @@
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use mortarmq_admin_api::{self as api, BindingPage};
 use mortarmq_calls::Failure;
-use mortarmq_shard::Catalog;
 use mortarmq_shard::command::ExchangeCommand;
 use mortarmq_shard::exchange::{Binding, Destination, Exchange, HeaderMatch, MatchMode};
+use mortarmq_shard::{Catalog, Rule};
 use mortarmq_types::Position;
 use mortarmq_wire::ErrorCode;
 
@@ -78,7 +78,11 @@ impl Queue {
     }
 
     fn variant(&self, arguments: Option<&str>) -> Option<u64> {
-        let digest = digest_of(arguments.filter(|_| self.is_fully_upgraded())?.as_bytes());
+        if !self.has(Rule::BindingVariants) {
+            return None;
+        }
+
+        let digest = digest_of(arguments?.as_bytes());
         digest.first_chunk().copied().map(u64::from_be_bytes)
     }
 

@@ -7,7 +7,7 @@ use mortarmq_calls::{Call, CallResponse, Failure};
 use mortarmq_shard::command::NewRoute;
 use mortarmq_shard::exchange::{EXCHANGE_HEADER, ROUTING_KEY_HEADER};
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::{PublishRunBuilder, Refusal, RouteResult, Routed};
+use mortarmq_shard::{PublishRunBuilder, Refusal, RouteResult, Routed, Rule};
 use mortarmq_types::{Position, ProducerId, ProducerSeq, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, Outcome, RecordBody, write_body};
 
@@ -44,8 +44,9 @@ impl Queue {
             return Err(unknown_exchange(exchange));
         }
         // A leader of an earlier release could not decode the command.
-        if is_partial && !self.is_fully_upgraded() {
-            return Err(failure(&Refusal::ApplyVersion { needed: 4, active: 3 }));
+        if is_partial && !self.has(Rule::PartialRoutes) {
+            let needed = Rule::PartialRoutes.version();
+            return Err(failure(&Refusal::ApplyVersion { needed, active: needed - 1 }));
         }
         self.refuse_if_stopping()?;
         let _permit = self.produces.admit(caller, 1)?;

@@ -2,6 +2,7 @@
 
 use crate::record::RECORD_OVERHEAD_BYTES;
 use crate::retention::marked_time;
+use crate::rule::Rule;
 use crate::state::ready::Stored;
 use crate::state::{State, topic_of};
 use mortarmq_delivery::MessageMeta;
@@ -27,7 +28,7 @@ pub(super) fn copy(
     let seq = found.last_seq.next();
     found.last_seq = seq;
     found.kept.note(seq, found.bytes, start, mark_steps);
-    if apply_version >= 3 {
+    if Rule::PartitionsTrackExpiry.is_in_force(apply_version) {
         found.kept.note_expiry(seq, fact.expires_at_ms, now);
     }
     found.bytes += u64::from(fact.size_bytes) + RECORD_OVERHEAD_BYTES as u64;
@@ -35,7 +36,7 @@ pub(super) fn copy(
     found.facts.push(seq, fact, wanted);
     let after = found.facts.len();
     topic.facts = topic.facts - before as u64 + after as u64;
-    if apply_version >= 3 {
+    if Rule::TopicsTrackMessages.is_in_force(apply_version) {
         let stored = Stored { partition, fact, value_bytes: fact.size_bytes, is_delayed: delay_ms != 0 };
         topic.note_stored(&mut state.paths, apply_version, stored);
     }

@@ -7,6 +7,7 @@ use super::moves;
 use crate::command::ChangeGroup;
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
+use crate::rule::Rule;
 use crate::settings::{GroupSettings, Setting, SettingsPatch, Source};
 use crate::state::State;
 use mortarmq_types::{Mutant, Partition, PathId, TopicIncarnation};
@@ -65,7 +66,7 @@ fn store(state: &mut State, changes: Vec<(PathId, GroupSettings)>, effects: &mut
         }
 
         // Empty receives are logged only as often as the old expiry required, so a group that polls may seem idle.
-        if has_new_expiry && state.defaults().apply_version >= 3 {
+        if has_new_expiry && state.has(Rule::NewExpiryRestartsIdle) {
             state.restart_idle(id);
         } else {
             state.retime_idle(id);

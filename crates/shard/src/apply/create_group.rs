@@ -4,6 +4,7 @@ use crate::command::{CreateGroup, StartPolicy};
 use crate::names::check_name;
 use crate::outcome::{Outcome, Refusal};
 use crate::queue::QUEUE_GROUP;
+use crate::rule::Rule;
 use crate::settings::{GroupSettings, Setting};
 use crate::state::assignment::Assignment;
 use crate::state::path::limits::RateWindow;
@@ -40,7 +41,7 @@ pub(super) fn add(state: &mut State, create: CreateGroup) -> Result<PathId, Refu
     create.settings.check_for_group_of(&topic.name)?;
     topic.settings.check_group_type(&create.settings)?;
     check_room(state, 1, topic.partitions.len())?;
-    if state.defaults().apply_version >= 3 && create.group != QUEUE_GROUP {
+    if state.has(Rule::GroupQuota) && create.group != QUEUE_GROUP {
         check_quota(state, topic)?;
     }
 
@@ -52,7 +53,7 @@ pub(super) fn add(state: &mut State, create: CreateGroup) -> Result<PathId, Refu
     let partition = |number| PathPartition::kept(start(&create.start, topic, number), kept(number));
     let partitions = PathPartitions::new((0..topic.partitions.len() - lazy).map(partition));
     let settings = state.defaults().new_group(&topic.settings, &create.group, &create.settings);
-    let may_stand_in = state.defaults().apply_version >= 4 && !topic.has_read_group;
+    let may_stand_in = state.has(Rule::FinishedWorkIsHistory) && !topic.has_read_group;
     let history = may_stand_in.then(|| state.finished_below(topic));
 
     let id = insert(state, create.topic, create.group, settings, partitions);
@@ -105,7 +106,7 @@ pub(super) fn insert(
     settings.1.has_keys = topic.has_keys;
     let owners = || Box::new(Assignment { owners: vec![None; topic.partitions.len()], ..Assignment::default() });
     let (assignment, topic) = ((settings.get(Setting::Type) == 1).then(owners), incarnation);
-    let is_unread = state.defaults().apply_version >= 3;
+    let is_unread = state.has(Rule::DefaultsKeepUnfinishedWork);
     let path = Path {
         topic,
         group,

@@ -8,6 +8,7 @@ use crate::names::{NameError, check_topic_name_at, is_reply_queue};
 use crate::outcome::{Outcome, Refusal};
 use crate::producer::Producers;
 use crate::retention::Kept;
+use crate::rule::Rule;
 use crate::schedule::Schedule;
 use crate::settings::{Preset, Setting, SettingsPatch, TopicSettings};
 use crate::state::clock::ClockOffsets;
@@ -127,7 +128,8 @@ pub(super) fn insert(
 
 /// A partition without messages.
 pub(crate) fn empty_partition(apply_version: u32) -> PartitionState {
-    let limit = if apply_version >= 2 { CACHED_ENTRIES_MAX } else { CACHED_ENTRIES_MAX_V1 };
+    let limit =
+        if Rule::SmallIndexCache.is_in_force(apply_version) { CACHED_ENTRIES_MAX } else { CACHED_ENTRIES_MAX_V1 };
     let (facts, schedule) = (IndexWindow::new(limit), Schedule::default());
     PartitionState { last_seq: Seq::ZERO, bytes: 0, facts, schedule, pins: OrdMap::new(), kept: Kept::default() }
 }

@@ -10,6 +10,7 @@ use super::{append, create_group, create_topic};
 use crate::dead_letter::{DEAD_LETTER_GROUP, Envelope};
 use crate::effect::{CopyEffect, Effect, MessageLocation};
 use crate::names::{dead_letter_name, name_key};
+use crate::rule::Rule;
 use crate::settings::{Preset, Setting, SettingsPatch};
 use crate::state::path_partitions::PathPartitions;
 use crate::state::{State, Topic, topic_of};
@@ -50,8 +51,9 @@ pub(super) fn store(
     };
     let fact = MessageMeta { key_hash: ended.key_hash, size_bytes: payload_bytes, expires_at_ms: 0 };
     let seq = append::copy(state, target, partition, fact, 0);
-    let is_evicted = reason == Death::Overflow && forwards_to.is_none() && state.defaults().apply_version >= 4;
-    if state.defaults().apply_version >= 3 {
+    let is_evicted =
+        reason == Death::Overflow && forwards_to.is_none() && state.has(Rule::EvictedDeadLettersAreBounded);
+    if state.has(Rule::DefaultsKeepUnfinishedWork) {
         let topic = topic_of(&mut state.topics, target).expect("appended to above");
         let kept = &mut topic.partition_mut(partition.index()).expect("appended to above").kept;
         kept.has_dead_letters = true;

@@ -2,6 +2,7 @@
 
 use crate::command::STEPS_MAX;
 use crate::effect::Effect;
+use crate::rule::Rule;
 use crate::schedule::all_until;
 use crate::state::{State, topic_of};
 use mortarmq_types::{Partition, TopicIncarnation};
@@ -70,7 +71,7 @@ pub(super) fn forget_without(state: &mut State, id: TopicIncarnation, number: us
     let topic = topic_of(&mut state.topics, id).expect("looked up above");
     let partition = topic.partition_mut(number).expect("looked up above");
     partition.schedule.tell_again();
-    if apply_version >= 3 {
+    if Rule::RetentionFollowsSchedule.is_in_force(apply_version) {
         partition.kept.abandoned_below = partition.last_seq.next();
     }
     state.retime_delays(id, Partition::from_index(number));

@@ -8,6 +8,7 @@ use crate::command::{Deliver, Grant, LeaseStyle, STEPS_MAX, Take};
 use crate::effect::{DeliverEffect, Effect};
 use crate::ledger::LedgerKind;
 use crate::outcome::Outcome;
+use crate::rule::Rule;
 use crate::state::index_window::IndexView;
 use crate::state::{GrantKind, Member, MemberTerms, Pulled, State, topic_of};
 use mortarmq_delivery::{LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, Now, Rivals, Visibility};
@@ -324,7 +325,7 @@ fn visibility(grant: Grant, state: &State) -> Option<Visibility> {
     (style != LeaseStyle::Plain).then_some(Visibility {
         wall: state.wall,
         is_repeatable: style == LeaseStyle::Repeatable,
-        batches_by_key: state.defaults().apply_version >= 3,
+        batches_by_key: state.has(Rule::BatchesByKey),
     })
 }
 

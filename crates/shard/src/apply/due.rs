@@ -4,6 +4,7 @@ use super::moves::Steps;
 use super::{delayed, delete_group, ends, handover};
 use crate::command::{BatchTime, STEPS_MAX};
 use crate::effect::Effect;
+use crate::rule::Rule;
 use crate::state::State;
 use mortarmq_delivery::PathPartition;
 use mortarmq_types::{MemberId, Partition, PathId, mutant};
@@ -19,7 +20,7 @@ pub(super) fn advance(state: &mut State, stamp: BatchTime) -> BatchTime {
     let time = stamp.time.max(state.time);
     let gap_ms = stamp.gap_ms.min(time.since_ms(state.time));
     let missed_before_ms = state.missed_ms;
-    if stamp.gap_ms > OUTAGE_MS && state.defaults().apply_version >= 2 {
+    if stamp.gap_ms > OUTAGE_MS && state.has(Rule::DelaysCountOutages) {
         let missed_ms = stamp.wall.get().saturating_sub(state.wall.get()).saturating_sub(time.since_ms(state.time));
         if missed_ms >= State::MISSED_MIN_MS {
             state.missed_ms = state.missed_ms.saturating_add(missed_ms);

@@ -4,6 +4,7 @@ use crate::command::ExchangeCommand;
 use crate::exchange::{Binding, Destination, Exchange, ExchangeDefinition, ExchangeError, ExchangeId, VARIANTS_MAX};
 use crate::outcome::{Outcome, Refusal};
 use crate::placement::PlacementError;
+use crate::rule::Rule;
 use crate::state::State;
 
 pub(super) fn apply(state: &mut State, command: ExchangeCommand) -> Result<Outcome, Refusal> {
@@ -73,7 +74,7 @@ pub(super) fn apply(state: &mut State, command: ExchangeCommand) -> Result<Outco
 fn bind(state: &mut State, source: &str, binding: Binding) -> Result<(), Refusal> {
     state.bind(source, binding.clone())?;
 
-    if state.defaults().apply_version >= 4
+    if state.has(Rule::BindingCostIsLimited)
         && let Err(error) = state.catalog.exchanges.check_cost(source)
     {
         // Unlike an unbind, this deletes no exchange.
@@ -98,7 +99,7 @@ fn create(state: &mut State, definition: ExchangeDefinition) -> Result<Outcome, 
     state.add_exchange(Exchange::new(ExchangeId(state.commit_index), state.wall, definition.into()))?;
 
     // It can join two exchanges, as the alternate of one that has the other as its own.
-    if state.defaults().apply_version >= 4
+    if state.has(Rule::BindingCostIsLimited)
         && let Err(error) = state.catalog.exchanges.check_cost(&name)
     {
         state.exchanges_mut().take(&name);

@@ -177,9 +177,7 @@ fn adopt(state: &mut State, image: Image, effects: &mut Vec<Effect>) {
     effects.push(Effect::Adopted(topics.clone()));
 
     // The family may have left its shard before an upgrade was finished.
-    if apply_version < 4 && state.defaults().apply_version >= 4 {
-        for id in topics {
-            super::raise_apply_version::begin_version_4(state, id, effects);
-        }
+    for id in topics {
+        super::raise_apply_version::upgrade_topic(state, id, apply_version, effects);
     }
 }

@@ -15,6 +15,7 @@ use crate::deaths::{DEATHS_HEADER, DeathReason, Deaths};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
 use crate::record::headers;
+use crate::rule::Rule;
 use crate::state::{State, topic_of};
 
 pub(super) fn apply(state: &mut State, forward: Forward, effects: &mut Vec<Effect>) -> Result<Outcome, Refusal> {
@@ -57,7 +58,7 @@ pub(super) fn apply(state: &mut State, forward: Forward, effects: &mut Vec<Effec
     if is_other {
         protect_staying(state, &book, &range);
     }
-    if state.defaults().apply_version >= 4 {
+    if state.has(Rule::ForwarderPassesStaying) {
         offer_staying(state, &book, range.end, effects);
     }
     if state.can_forward_from((topic, partition), range.end) {
@@ -92,10 +93,9 @@ enum Step {
 
 fn decide(state: &State, book: &DeadLetterPartition, seq: Seq, hop: &Hop) -> Step {
     let stored = &state.topics[&book.topic].partitions[book.partition.index()];
-    let is_current = state.defaults().apply_version >= 4;
     match state.paths[&book.path].partitions[book.partition.index()].check_drop(seq, stored.last_seq, &stored.facts()) {
         // A dead letter that cannot be dropped must not leave either, or a redrive would repeat it.
-        Err(Refused::Full) if is_current => return Step::Stay,
+        Err(Refused::Full) if state.has(Rule::FullGroupKeepsDeadLetter) => return Step::Stay,
         Ok(()) | Err(Refused::Full) => {}
         Err(Refused::Moving) => return Step::Wait,
         Err(Refused::Unknown | Refused::Settled | Refused::Leased | Refused::Unsettled) => return Step::Stay,
@@ -110,7 +110,7 @@ fn decide(state: &State, book: &DeadLetterPartition, seq: Seq, hop: &Hop) -> Ste
 
     match plan.first_refusal().map(|(_, refusal)| refusal) {
         None => Step::Route(plan),
-        Some(_) if is_current => Step::Route(plan),
+        Some(_) if state.has(Rule::DeadLettersSkipRefusingTargets) => Step::Route(plan),
         Some(refusal) if refusal.is_full_for_now(hop.route.record.payload_bytes) => Step::Wait,
         Some(Refusal::DelayedFull { .. }) => Step::Wait,
         Some(Refusal::DelayQuota { .. }) => Step::Retry,

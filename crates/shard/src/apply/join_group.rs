@@ -4,6 +4,7 @@ use super::{create_group, handover};
 use crate::command::{CreateGroup, JoinGroup};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
+use crate::rule::Rule;
 use crate::settings::{Setting, SettingsPatch};
 use crate::state::assignment::EXCLUSIVE_MEMBERS_MAX;
 use crate::state::{MEMBERS_MAX, Member, MemberTerms, State};
@@ -48,7 +49,7 @@ pub(super) fn insert(
     terms: MemberTerms,
     effects: &mut Vec<Effect>,
 ) {
-    let joined_at = if state.defaults().apply_version >= 3 { state.commit_index } else { CommitIndex::ZERO };
+    let joined_at = if state.has(Rule::ConsumersInJoinOrder) { state.commit_index } else { CommitIndex::ZERO };
     let path = state.path_mut(id).expect("looked up by the caller");
     let topic = path.topic;
     if let Entry::Vacant(place) = path.members.entry(member) {

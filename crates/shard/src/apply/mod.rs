@@ -66,6 +66,7 @@ mod trim;
 mod turns;
 
 use crate::command::{Batch, BatchTime, Command, CommandError, Grant, STEPS_MAX};
+use crate::defaults::Defaults;
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
@@ -263,7 +264,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
 /// Rejects a command whose apply version is not in force.
 fn refusal_for_version(state: &State, command: &Command) -> Option<Refusal> {
     let (needed, active) = (command.apply_version(), state.defaults().apply_version);
-    (needed > active.max(1)).then_some(Refusal::ApplyVersion { needed, active })
+    (needed > active.max(Defaults::BUILD.apply_version)).then_some(Refusal::ApplyVersion { needed, active })
 }
 
 #[cfg(test)]

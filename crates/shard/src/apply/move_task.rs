@@ -8,6 +8,7 @@ use crate::move_task::{MoveFault, MoveStatus, MoveTask};
 use crate::names::check_topic_name_at;
 use crate::outcome::{Outcome, Refusal};
 use crate::queue::QUEUE_GROUP;
+use crate::rule::Rule;
 use crate::settings::Setting;
 use crate::settings::SettingsPatch;
 use crate::state::State;
@@ -33,7 +34,7 @@ pub(super) fn start(state: &mut State, start: StartMove) -> Result<Outcome, Refu
     let ranges = partitions
         .map(|(number, (own, found))| {
             let mut first = found.settled_below(own);
-            if state.defaults().apply_version >= 3 {
+            if state.has(Rule::MoveTaskIncludesRedriven) {
                 // The floor includes redriven messages.
                 first = first.min(own.floor(found.last_seq, None));
             }
@@ -171,7 +172,7 @@ fn move_one(
     let priority = state.topics.get(&to).and_then(|target| target.priority_of_copy(&state.topics[&source], partition));
     let (size_bytes, key) = (message.payload_bytes, message.key_hash);
     // Like a redrive, the task evicts nothing.
-    if state.defaults().apply_version >= 4
+    if state.has(Rule::MoveTaskNeverEvicts)
         && let Err(refusal) = state.check_all_free_room(to, size_bytes)
     {
         return if refusal.is_full_for_now(size_bytes) {
@@ -190,7 +191,7 @@ fn move_one(
     };
     state.note_returned(to, stored.partition, key);
     // Without a destination, a task names no topic, so its ties do not follow from the state.
-    if state.defaults().apply_version >= 3 {
+    if state.has(Rule::SharedWritesTieTopics) {
         state.ties.tie([source, to]);
     }
     mutant!(MoveKeepsSource, return Step::Moved);

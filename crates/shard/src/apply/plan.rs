@@ -9,6 +9,7 @@ use super::placement_moves;
 use crate::outcome::Refusal;
 use crate::placement::plan::{Action, Goal, Plan, PlanCommand, Step};
 use crate::placement::{Decision, MoveTarget, NewMove, PlacementError, ShardRow};
+use crate::rule::Rule;
 use crate::state::State;
 
 pub(super) fn apply(state: &mut State, command: PlanCommand) -> Result<(), PlacementError> {
@@ -51,7 +52,7 @@ fn advance(state: &mut State) {
     let Some(action) = state.placement.next_action(version) else { return };
     plan_of(state).actions += 1;
 
-    let mut goes_on = take(state, action) && version >= 4;
+    let mut goes_on = take(state, action) && Rule::PlanStepsRunTogether.is_in_force(version);
     while goes_on && let Some(action) = state.placement.next_action(version) {
         goes_on = !state.placement.plan().delays(&action) && take(state, action);
     }

@@ -8,6 +8,7 @@ use crate::idempotency::{FirstUse, KEEP_LEAST_MS};
 use crate::outcome::{LinkError, Outcome, Published, Refusal};
 use crate::producer::{Remembered, Standing, StreamKey};
 use crate::retention::marked_time;
+use crate::rule::Rule;
 use crate::settings::{Defaults, Setting};
 use crate::state::entries::Entries;
 use crate::state::marks::MarkSteps;
@@ -388,7 +389,7 @@ impl<'a> Admission<'a> {
             self.now.cluster
         };
         state.kept.note(seq, state.bytes, start, self.mark_steps);
-        if self.limits.apply_version >= 3 {
+        if self.limits.has(Rule::PartitionsTrackExpiry) {
             state.kept.note_expiry(seq, expires_at_ms, self.now.cluster);
         }
         state.bytes += record.record.len() as u64;
@@ -408,7 +409,7 @@ impl<'a> Admission<'a> {
             self.topic.delayed += 1;
         }
         self.topic.facts = self.topic.facts - facts_before as u64 + facts as u64;
-        if self.limits.apply_version >= 3 {
+        if self.limits.has(Rule::TopicsTrackMessages) {
             let stored = Stored { partition, fact, value_bytes: record.value_bytes, is_delayed };
             self.topic.note_stored(self.paths, self.limits.apply_version, stored);
         }

@@ -3,6 +3,7 @@
 use super::trim;
 use crate::effect::Effect;
 use crate::outcome::Outcome;
+use crate::rule::Rule;
 use crate::state::{State, topic_of};
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 use std::sync::Arc;
@@ -10,35 +11,44 @@ use std::sync::Arc;
 pub(super) fn apply(state: &mut State, version: u32, effects: &mut Vec<Effect>) -> Outcome {
     // Until the cluster defaults are written, there is no version to raise. The leader retries.
     let Some(defaults) = &mut state.defaults else { return Outcome::Done };
-    let before = defaults.apply_version;
-    defaults.apply_version = before.max(version);
-    if before < 2 && version >= 2 {
+    let old_version = defaults.apply_version;
+    defaults.apply_version = old_version.max(version);
+
+    if state.has_gained(Rule::RetainUntilDue, old_version) {
         retain_until_due(state);
+    }
+    if state.has_gained(Rule::TrimRollsSegment, old_version) {
         free_emptied_partitions(state, effects);
     }
-    if before < 3 && version >= 3 {
+    if state.has_gained(Rule::RetentionFollowsSchedule, old_version) {
         unmark_due_times(state);
     }
-    if before < 4 && version >= 4 {
-        for id in state.topics.keys().copied().collect::<Vec<_>>() {
-            begin_version_4(state, id, effects);
-        }
+    for id in state.topics.keys().copied().collect::<Vec<_>>() {
+        upgrade_topic(state, id, old_version, effects);
     }
     Outcome::Done
 }
 
-/// Under version 3, queue settings governed only the group `default`, retries counted toward `max_passed_over`, and no topic knew
-/// whether it had keys.
-pub(super) fn begin_version_4(state: &mut State, id: TopicIncarnation, effects: &mut Vec<Effect>) {
-    state.add_stored_workers(id);
-    let topic = topic_of(&mut state.topics, id).expect("looked up by the caller");
-    if topic.partitions.iter().any(|stored| stored.last_seq > Seq::ZERO) {
-        topic.note_first_key(&mut state.paths);
+/// Adapts a topic to the rules that the shard has gained since `old_version`. A topic that arrives from another shard needs this too.
+pub(super) fn upgrade_topic(state: &mut State, id: TopicIncarnation, old_version: u32, effects: &mut Vec<Effect>) {
+    if state.has_gained(Rule::EveryReadGroupWorks, old_version) {
+        state.add_stored_workers(id);
     }
 
-    for path in state.topics[&id].paths.values() {
-        state.paths.get_mut(path).expect("invariant 1: a topic's groups exist").settings.1.exempts_retries = true;
-        effects.push(Effect::PathMoved(*path));
+    if state.has_gained(Rule::TopicsTrackKeys, old_version) {
+        // Any stored message may have a key.
+        let topic = topic_of(&mut state.topics, id).expect("looked up by the caller");
+        if topic.partitions.iter().any(|stored| stored.last_seq > Seq::ZERO) {
+            topic.note_first_key(&mut state.paths);
+        }
+    }
+
+    if state.has_gained(Rule::RetriesAreExempt, old_version) {
+        for path in state.topics[&id].paths.values() {
+            let settings = &mut state.paths.get_mut(path).expect("invariant 1: a topic's groups exist").settings;
+            settings.1.exempts_retries = true;
+            effects.push(Effect::PathMoved(*path));
+        }
     }
 }
 

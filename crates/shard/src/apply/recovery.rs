@@ -12,6 +12,7 @@ use crate::effect::Effect;
 use crate::lineage::{Rewind, SKIPPED_IDS_MAX};
 use crate::outcome::Refusal;
 use crate::placement::{AppliedPlacement, PlacementError, ShardRow};
+use crate::rule::Rule;
 use crate::state::State;
 use crate::state::path::ids::before_first;
 
@@ -72,7 +73,7 @@ pub(super) fn rejoin(state: &mut State, command: Rejoin, effects: &mut Vec<Effec
     state.last_delivery = state.last_delivery.plus(command.random % SKIPPED_IDS_MAX);
     disown_consumers(state, effects);
 
-    if state.defaults().apply_version >= 4 {
+    if state.has(Rule::RecoveryRecordsRewinds) {
         record_rewinds(state, (command.random >> 32) as u32 | 1);
     }
     Ok(())

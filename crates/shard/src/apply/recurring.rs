@@ -9,6 +9,7 @@ use crate::effect::Effect;
 use crate::names::check_name;
 use crate::outcome::{Outcome, Published, Refusal};
 use crate::recurring::{LastMessage, Recurring, RecurringError, Turn, Validation};
+use crate::rule::Rule;
 use crate::state::State;
 use mortarmq_types::mutant;
 
@@ -96,7 +97,7 @@ fn set(
     let existed = old.is_some();
     if let Some(old) = old {
         // Otherwise the response would tell anybody whether they have guessed the message.
-        if state.defaults().apply_version >= 4 {
+        if state.has(Rule::UnchangedScheduleChecksEditor) {
             old.check_editor(editor)?;
         }
         if old.definition == new.definition {

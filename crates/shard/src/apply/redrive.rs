@@ -14,6 +14,7 @@ use crate::ledger::LedgerKind;
 use crate::names::{name_key, source_name};
 use crate::outcome::{DeadLetterCode, Outcome, Refusal};
 use crate::queue::QUEUE_GROUP;
+use crate::rule::Rule;
 use crate::state::ready::Volume;
 use crate::state::{Path, State, topic_of};
 use mortarmq_delivery::{DropReason, Redriven, Refused};
@@ -127,7 +128,7 @@ fn code_of(state: &State, book: &DeadLetterPartition, letter: &DeadLetter) -> De
 
 /// Whether the length limits let a group take a message. From apply version 4 on, a redrive never causes an eviction.
 fn has_room(state: &State, path: &Path, letter: &DeadLetter) -> bool {
-    if state.defaults().apply_version < 4 {
+    if !state.has(Rule::RedriveNeverEvicts) {
         return path.group != QUEUE_GROUP || state.check_ready_room(path.topic, Volume::one(letter.size_bytes)).is_ok();
     }
     state.check_free_room(path, state.returning_bytes(path, letter)).is_ok()
@@ -174,7 +175,7 @@ fn bring_back(state: &mut State, book: &DeadLetterPartition, letter: &DeadLetter
 /// that returns to it therefore expires at once, and is forwarded again.
 fn redriven(state: &State, letter: &DeadLetter) -> Redriven {
     let path = &state.paths[&letter.path];
-    let expires = state.defaults().apply_version >= 4 && path.is_unread && state.forwards_expired(path);
+    let expires = state.has(Rule::RedriveExpiresInUnreadGroup) && path.is_unread && state.forwards_expired(path);
 
     Redriven {
         expires_at_ms: if expires { state.path_now(letter.path).cluster.get().clamp(1, EXPIRY_MAX_MS) } else { 0 },

@@ -12,6 +12,7 @@ use crate::command::{PublishRecord, Route, Times};
 use crate::effect::Effect;
 use crate::exchange::{COPIES_MAX, ExchangeId, MATCH_STEPS_MAX, RouteResult, Routed};
 use crate::outcome::{Outcome, Published, Refusal};
+use crate::rule::Rule;
 use crate::settings::Setting;
 use crate::state::{State, Topic};
 use identity::Identity;
@@ -63,7 +64,7 @@ fn store_new(state: &mut State, route: Route, effects: &mut Vec<Effect>) -> Resu
 
 /// Whether a route goes ahead although some of its targets refuse it. No subscriber may refuse for the others.
 fn is_partial(state: &State, route: &Route, plan: &Plan) -> bool {
-    if state.defaults().apply_version < 4 || !(route.is_partial || route.unresolved.is_some()) {
+    if !state.has(Rule::PartialRoutes) || !(route.is_partial || route.unresolved.is_some()) {
         return false;
     }
 
@@ -186,7 +187,7 @@ fn store_copy(
 }
 
 fn count_refused(state: &mut State, plan: &Plan) {
-    if !plan.refusals.is_empty() && state.defaults().apply_version >= 4 {
+    if !plan.refusals.is_empty() && state.has(Rule::RefusedCopiesAreCounted) {
         state.routing.traffic_mut(plan.entry).counters.refused_copies += plan.refusals.len() as u64;
     }
 }
@@ -203,7 +204,8 @@ fn count_rejected(state: &mut State, route: &Route) {
 /// Evicts for the entries that the routes may need. This comes first, because it could evict their own producer stream.
 pub(super) fn make_room(state: &mut State, routes: &[Route]) {
     let mut needed = ENTRIES_PER_ROUTE * routes.len();
-    let copies_max = if state.defaults().apply_version >= 4 { state.topics.len().max(COPIES_MAX) } else { COPIES_MAX };
+    let copies_max =
+        if state.has(Rule::FirstMessageHasAnyCopies) { state.topics.len().max(COPIES_MAX) } else { COPIES_MAX };
     if state.entries() + (needed + copies_max) as u64 <= state.defaults().state_entries_max {
         return;
     }

@@ -5,6 +5,7 @@ use crate::command::SeekTarget;
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
 use crate::queue::QueueSettingError;
+use crate::rule::Rule;
 use crate::state::State;
 use mortarmq_types::{Partition, PathId, Seq};
 use std::collections::BTreeMap;
@@ -34,7 +35,7 @@ pub(super) fn apply(state: &mut State, id: PathId, target: &SeekTarget, effects:
         return Outcome::Refused(Refusal::MoveUnderWay);
     }
 
-    if state.defaults().apply_version >= 4 {
+    if state.has(Rule::ReplayIsHistory) {
         note_replay(state, id, &places);
     }
     moves::begin(state, id, &partitions, effects, |partition, found, number, steps| {

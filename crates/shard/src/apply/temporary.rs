@@ -8,6 +8,7 @@ use crate::command::members::{QueueAction, QueueCommand};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
 use crate::queue::QUEUE_GROUP;
+use crate::rule::Rule;
 use crate::settings::SettingsPatch;
 use crate::state::State;
 
@@ -22,7 +23,7 @@ pub(super) fn apply(state: &mut State, command: QueueCommand, effects: &mut Vec<
         }
         QueueAction::Expire => {
             let is_due = state.deletion_due(topic).is_some_and(|due| due <= state.now(topic).lease);
-            let must_wait = state.defaults().apply_version >= 4 && state.has_outgoing(id);
+            let must_wait = state.has(Rule::QueueExpiryAwaitsOutgoing) && state.has_outgoing(id);
             Ok(if is_due && !must_wait { delete_topic::apply_to(state, id, effects) } else { Outcome::Done })
         }
         QueueAction::Purge { secret_hash } => {
@@ -58,7 +59,7 @@ pub(super) fn delete_if_ended(state: &mut State, id: TopicIncarnation, effects: 
 
     if !state.has_outgoing(id) {
         delete_topic::apply_to(state, id, effects);
-    } else if state.defaults().apply_version >= 4 {
+    } else if state.has(Rule::EndedQueueIsUnbound) {
         // Further copies would keep a link with a delay from ever finishing.
         let name = state.topics[&id].name.clone();
         state.unbind_topic(id, &name);

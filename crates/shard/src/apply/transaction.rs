@@ -8,6 +8,7 @@ use super::{publish, route, settle};
 use crate::command::{Commit, Route, Settle, SettleItem, SettleKind, Transaction};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Published, Refusal};
+use crate::rule::Rule;
 use crate::state::State;
 use mortarmq_delivery::{Order, Settle as Action};
 use mortarmq_types::{DeliveryId, Mutant, Partition, Seq};
@@ -23,11 +24,11 @@ pub(super) fn apply(state: &mut State, both: Transaction, effects: &mut Vec<Effe
     }
     check_leases(state, &acks)?;
     publish::check_room(state, &batch)?;
-    if state.defaults().apply_version >= 3 {
+    if state.has(Rule::SharedWritesTieTopics) {
         state.ties.tie(state.topic_read_by(acks.path).into_iter().chain([batch.topic]));
     }
 
-    let ack = if state.defaults().apply_version >= 3 { Action::Commit } else { Action::Ack };
+    let ack = if state.has(Rule::TransactionAcksAreMarked) { Action::Commit } else { Action::Ack };
     settle::apply_with_ack(state, acks, ack, effects);
     if Mutant::AckWithoutPublish.is_on() {
         let claimed = Published { partition: Partition::ZERO, seq: Seq::FIRST, deduplicated: false };

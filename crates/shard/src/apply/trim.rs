@@ -14,6 +14,7 @@ use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
 use crate::retention::TrimPace;
 use crate::retention::delays::has_expired_in_delay;
+use crate::rule::Rule;
 use crate::state::{State, topic_of};
 use mortarmq_delivery::{DropReason, DuePosition, Ended};
 use mortarmq_types::{Mutant, Partition, PathId, Seq, TopicIncarnation};
@@ -38,7 +39,7 @@ pub(super) fn apply(state: &mut State, trim: Trim, effects: &mut Vec<Effect>) ->
     let scheduled = found.schedule.messages_from(found.kept.first_seq).take_while(|it| it.at.seq < below);
     let expired: Vec<Seq> = scheduled
         .take(STEPS_MAX as usize)
-        .filter(|it| state.defaults().apply_version >= 3 && has_expired_in_delay(it, state.now(topic)))
+        .filter(|it| state.has(Rule::RetentionFollowsSchedule) && has_expired_in_delay(it, state.now(topic)))
         .map(|it| it.at.seq)
         .collect();
 

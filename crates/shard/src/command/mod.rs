@@ -169,7 +169,7 @@ commands! {
     /// Names the cluster that assigns identifiers from here on.
     36 => SetClusterId([u8; 16]), since 3;
     /// Creates, deletes or transfers a topic that has an owner.
-    40 => Owner(OwnerCommand), since OwnerCommand::APPLY_VERSION;
+    40 => Owner(OwnerCommand), since 3;
     /// Cancels or reschedules one message.
     41 => ChangeJob(ChangeJob), since 3;
     /// Pauses or resumes a group.
@@ -177,11 +177,11 @@ commands! {
     /// Sets or deletes a schedule, or publishes its message.
     46 => Recurring(Box<RecurringCommand>), since 3;
     /// Changes an exchange or its bindings.
-    51 => Exchange(Box<ExchangeCommand>), since crate::exchange::APPLY_VERSION;
+    51 => Exchange(Box<ExchangeCommand>), since 3;
     /// Stores one message in the topics that it is routed to.
-    52 => Route(Route), since crate::exchange::APPLY_VERSION;
+    52 => Route(Route), since 3;
     /// Settles deliveries and routes messages atomically.
-    55 => Commit(Box<Commit>), since crate::exchange::APPLY_VERSION;
+    55 => Commit(Box<Commit>), since 3;
     /// Removes the expired and excess messages from the front of a topic's queue.
     57 => Evict(Evict), since 3;
     /// Routes a dead letter to its dead-letter exchange.

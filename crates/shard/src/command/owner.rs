@@ -25,11 +25,6 @@ pub enum OwnerAction {
     Transfer(TopicIncarnation),
 }
 
-impl OwnerCommand {
-    /// The apply version that introduced it.
-    pub const APPLY_VERSION: u32 = 3;
-}
-
 fields!(OwnerCommand { owner, action });
 variants!(OwnerAction { 0 => Create(create), 1 => Delete(name), 2 => Transfer(topic) });
 

@@ -4,6 +4,8 @@ use super::{
     ChangeGroup, ChangeQueue, ChangeTopic, Command, CreateGroup, CreateQueue, CreateTopic, Deliver, ExchangeCommand,
     FamilyCommand, Grant, Import, JoinGroup, MoveStep, PublishRecord, RecurringAction, SettleKind,
 };
+use crate::defaults::{DefaultKey, DefaultsPatch, PIN};
+use crate::settings::{Preset, Setting, SettingsPatch, UNSET};
 
 impl Command {
     /// The apply version that introduced this command. A leader must not propose it before that version is in force, because
@@ -85,5 +87,31 @@ impl Command {
             Self::SetNodes(table) => table.has_nodes_without_replica(),
             _ => false,
         }
+    }
+}
+
+impl SettingsPatch {
+    /// Whether the patch unsets a setting, or names one that older apply versions lack.
+    fn is_of_version_3(&self) -> bool {
+        self.values.iter().any(|(setting, value)| setting.apply_version() >= 3 || *value == UNSET)
+    }
+
+    /// Whether the patch has a value that needs apply version 4.
+    fn is_of_version_4(&self) -> bool {
+        self.get(Setting::Preset) == Some(Preset::Jobs as u64)
+            || self.values.iter().any(|(setting, _)| setting.apply_version() >= 4)
+    }
+}
+
+impl DefaultsPatch {
+    /// Whether the patch unsets or pins a default, or names one that older apply versions lack.
+    fn is_of_version_3(&self) -> bool {
+        let is_new = |key| matches!(key, DefaultKey::Setting(setting) if setting.apply_version() >= 3);
+        self.values.iter().any(|(key, value)| is_new(*key) || matches!(*value, UNSET | PIN))
+    }
+
+    /// Whether the patch names a default that needs apply version 4.
+    fn is_of_version_4(&self) -> bool {
+        self.values.iter().any(|(key, _)| matches!(key, DefaultKey::Setting(setting) if setting.apply_version() >= 4))
     }
 }

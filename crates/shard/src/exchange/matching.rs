@@ -12,6 +12,7 @@ use crate::family::Entity;
 use crate::outcome::Refusal;
 use crate::placement::PlacementError;
 use crate::record;
+use crate::rule::Rule;
 use crate::state::State;
 
 impl State {
@@ -67,7 +68,7 @@ impl State {
     /// From apply version 4 on, a message has steps for whatever its keys can cost among accepted bindings, so that no subscriber can
     /// make it fail. The rest of its command then has fewer.
     fn walk(&self, entry: &Exchange, route: &Route, steps: &mut u32) -> Result<Vec<TopicIncarnation>, Refusal> {
-        if self.defaults().apply_version < 4 {
+        if !self.has(Rule::MatchStepsPerMessage) {
             return self.walk_within(entry, route, steps);
         }
         spend(steps, 1)?;
@@ -122,7 +123,7 @@ impl<'a> Walk<'a> {
         match settings.kind {
             ExchangeType::Direct => self.match_keys(exchange, route.keys(), |key, _| Ok([NodeId::ROOT.child(key)]))?,
             ExchangeType::Fanout => self.reach_all(exchange, NodeId::ROOT)?,
-            ExchangeType::Topic if self.apply_version < 4 => {
+            ExchangeType::Topic if !Rule::PatternsMatchSplitKeys.is_in_force(self.apply_version) => {
                 self.match_keys(exchange, route.keys(), |key, steps| exchange.index.matching_patterns_v3(key, steps))?;
             }
             ExchangeType::Topic => {
@@ -148,7 +149,8 @@ impl<'a> Walk<'a> {
         ends_of: impl Fn(Key, &mut u32) -> Result<Ends, ExchangeError>,
     ) -> Result<(), ExchangeError> {
         let route = self.route;
-        let skips_repeats = self.apply_version >= 4 && route.keys().nth(1).is_some();
+        let skips_repeats =
+            Rule::RepeatedMatchesAreSkipped.is_in_force(self.apply_version) && route.keys().nth(1).is_some();
 
         let mut matched = BTreeSet::new();
         for key in keys {
@@ -163,7 +165,9 @@ impl<'a> Walk<'a> {
 
     fn match_headers(&mut self, exchange: &'a Exchange) -> Result<(), ExchangeError> {
         let mut headers: Vec<_> = record::headers(&self.route.record.record).collect();
-        let listed = headers.iter().find(|(name, _)| self.apply_version >= 4 && *name == OMITTED_HEADER.as_bytes());
+        let listed = headers.iter().find(|(name, _)| {
+            Rule::OmittedHeadersMatch.is_in_force(self.apply_version) && *name == OMITTED_HEADER.as_bytes()
+        });
         let mut omitted = listed.map(|(_, digests)| digests.as_chunks().0.to_vec()).unwrap_or_default();
         omitted.sort_unstable();
         headers.sort_unstable();
@@ -178,7 +182,7 @@ impl<'a> Walk<'a> {
     }
 
     fn reach_all(&mut self, exchange: &'a Exchange, end: NodeId) -> Result<(), ExchangeError> {
-        let topic_steps = usize::from(self.apply_version < 4);
+        let topic_steps = usize::from(!Rule::TopicTargetsCostNoSteps.is_in_force(self.apply_version));
         if let Some(topic) = exchange.index.only_topic(end) {
             self.topics.push(topic);
             return spend(self.steps, topic_steps);

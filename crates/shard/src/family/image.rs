@@ -11,6 +11,7 @@ use mortarmq_types::ClusterTime;
 use super::cache::Cache;
 use super::{Arrived, Draft, Family, LastRows, Move, MoveError, ReceivedDraft, Tables};
 use crate::command::{Chunk, Import, StatePiece};
+use crate::rule::Rule;
 use crate::snapshot::image;
 use crate::state::State;
 
@@ -141,7 +142,7 @@ impl State {
     /// Whether a move copies the [`Tables`] of this state's families apart from their images.
     #[must_use]
     pub fn copies_tables(&self) -> bool {
-        self.defaults().apply_version >= 4
+        self.has(Rule::MovesCopyTables)
     }
 }
 

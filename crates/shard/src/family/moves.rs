@@ -13,6 +13,7 @@ use strum::VariantArray;
 
 use super::{Arrival, Entity, Family, Image, Key, Progress};
 use crate::outcome::Refusal;
+use crate::rule::Rule;
 use crate::state::State;
 use crate::state::quota::Quota;
 
@@ -124,7 +125,7 @@ impl State {
     /// Checks that invariant 2 would hold with one more image.
     pub(crate) fn check_adoptable(&self, image: &Self) -> Result<(), Refusal> {
         let (needed, active) = (image.defaults().apply_version, self.defaults().apply_version);
-        if needed >= 4 && needed > active {
+        if image.has(Rule::MoveChecksTargetVersion) && needed > active {
             return Err(Refusal::ApplyVersion { needed, active });
         }
 

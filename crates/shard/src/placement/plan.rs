@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{MoveRow, NUMBER_MAX, Placement, ShardRow};
 use crate::family::{Entity, Key, MOVES_MAX};
+use crate::rule::Rule;
 
 /// The latest plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -149,7 +150,7 @@ impl Placement {
             return None;
         }
 
-        let run_together = apply_version >= 4;
+        let run_together = Rule::PlanStepsRunTogether.is_in_force(apply_version);
         let is_due = match (self.plan.steps.first(), self.plan.goal) {
             (None, Goal::Balance) => return Some(Action::Finish),
             (None, Goal::Remove(shard)) if self.moves_of(shard) > 0 => return None,

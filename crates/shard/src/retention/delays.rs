@@ -11,6 +11,7 @@ use mortarmq_delivery::{Delayed, DuePosition, Now, PathPartition, Phase};
 use mortarmq_types::{Seq, TopicIncarnation, TopicTime};
 
 use super::Stop;
+use crate::rule::Rule;
 use crate::state::{State, Topic, topic_of};
 
 /// When delayed messages fell due. From each entry's sequence on, messages age no earlier than from its cluster time.
@@ -64,7 +65,7 @@ impl State {
 
     /// Records the due times of the first `most` scheduled messages up to `last`, before they leave the schedule.
     pub(crate) fn keep_due_times(&mut self, id: TopicIncarnation, number: usize, last: DuePosition, most: u32) {
-        if self.defaults().apply_version < 3 {
+        if !self.has(Rule::RetentionFollowsSchedule) {
             return;
         }
 
@@ -83,7 +84,7 @@ impl State {
 
     /// Lets the messages that are due after an outage age from now on: delays count that outage, but retention does not.
     pub(crate) fn keep_due_after_outage(&mut self) {
-        if self.defaults().apply_version < 3 {
+        if !self.has(Rule::RetentionFollowsSchedule) {
             return;
         }
 

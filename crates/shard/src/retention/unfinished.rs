@@ -8,6 +8,7 @@ use mortarmq_types::{PathId, Seq, TopicTime, mutant};
 
 use super::delays::expires_first;
 use super::{Kept, Stop};
+use crate::rule::Rule;
 use crate::settings::{Setting, Source};
 use crate::state::{PartitionState, Path, State, Topic};
 
@@ -38,7 +39,7 @@ impl State {
     pub(crate) fn note_consumer(&mut self, id: PathId) {
         mutant!(ConsumerForgotten, return);
 
-        if self.defaults().apply_version >= 4 && self.paths.get(&id).is_some_and(|path| path.is_unread) {
+        if self.has(Rule::EveryReadGroupWorks) && self.paths.get(&id).is_some_and(|path| path.is_unread) {
             self.add_worker(id);
         }
         if let Some(path) = self.path_mut(id) {
@@ -53,7 +54,7 @@ impl State {
             is_protected(path, partition) && own.counters(partition.last_seq).depth > 0
         };
 
-        self.defaults().apply_version >= 3
+        self.has(Rule::DefaultsKeepUnfinishedWork)
             && path.settings.source(Setting::ExpireIdleMs) == Source::Cluster
             && path.partitions_of(&self.topics[&path.topic]).any(has_work)
     }

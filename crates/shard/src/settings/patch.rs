@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use super::{Preset, Scope, Setting, SettingError, TEXT, UNSET, nearest_of};
+use super::{Scope, Setting, SettingError, TEXT, UNSET, nearest_of};
 use crate::names::source_name;
 use crate::queue::QueueSettingError;
 
@@ -91,17 +91,6 @@ impl SettingsPatch {
 
         self.get(setting)?;
         Some(self.texts.as_ref().map_or("", |texts| &texts[text_slot(setting)]))
-    }
-
-    /// Whether it unsets a setting, or names one that older apply versions lack.
-    pub(crate) fn is_of_version_3(&self) -> bool {
-        self.values.iter().any(|(setting, value)| setting.apply_version() >= 3 || *value == UNSET)
-    }
-
-    /// Whether it has a value that needs apply version 4.
-    pub(crate) fn is_of_version_4(&self) -> bool {
-        self.get(Setting::Preset) == Some(Preset::Jobs as u64)
-            || self.values.iter().any(|(setting, _)| setting.apply_version() >= 4)
     }
 
     /// Checks the settings of a group against the name of its topic.

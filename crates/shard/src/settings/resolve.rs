@@ -6,18 +6,19 @@
 use super::values::{GroupTraits, Values};
 use super::{Defaults, GroupSettings, Preset, Scope, Setting, SettingsPatch, Source, TopicSettings, UNSET};
 use crate::queue::{QUEUE_GROUP, QUEUE_IN_FLIGHT};
+use crate::rule::Rule;
 
 impl Defaults {
     /// Whether settings have sources, and topics a preset.
     #[must_use]
-    pub const fn has_presets(&self) -> bool {
-        self.apply_version >= 3
+    pub fn has_presets(&self) -> bool {
+        self.has(Rule::Presets)
     }
 
     /// Whether the apply version in force has a setting.
     #[must_use]
-    pub const fn supports(&self, setting: Setting) -> bool {
-        self.apply_version >= setting.apply_version() || setting.apply_version() < 3
+    pub fn supports(&self, setting: Setting) -> bool {
+        setting.rule().is_none_or(|rule| self.has(rule))
     }
 
     /// The cluster default of a setting, if the operator has set one.
@@ -37,7 +38,8 @@ impl Defaults {
 
         let mut blank = TopicSettings::BUILD;
         let named = patch.get(Setting::Preset);
-        let source = if named.is_some() && self.apply_version >= 4 { Source::Topic } else { Source::Stored };
+        let source =
+            if named.is_some() && self.has(Rule::TopicsRecordNamedPreset) { Source::Topic } else { Source::Stored };
         blank.0.set(Setting::Preset, named.unwrap_or(preset as u64), source);
         let values = Setting::ALL.iter().map(|setting| (*setting, patch.get(*setting).unwrap_or(UNSET))).collect();
         let mut settings = self.changed_topic(&blank, &SettingsPatch::of(values));
@@ -59,7 +61,7 @@ impl Defaults {
     /// has the same values without them, and its named groups get their own.
     pub fn omit_overrides(&self, patch: &mut SettingsPatch) {
         let has_default = [Setting::Order, BASE, MAX].into_iter().any(|setting| self.explicit(setting).is_some());
-        if self.apply_version >= 4 && !has_default && patch.get(Setting::Preset).is_none() {
+        if self.has(Rule::SqsOmitsOverrides) && !has_default && patch.get(Setting::Preset).is_none() {
             patch.values.retain(|entry| !matches!(entry, (Setting::Order | BASE, 0)));
         }
     }
@@ -105,8 +107,11 @@ impl Defaults {
 
         // Programs that name a group and no preset were written when every such group had key order.
         let is_ordered = topic.preset() == Preset::Simple && !topic.has_named_preset() && name != QUEUE_GROUP;
-        let is_current = self.apply_version >= 4;
-        let traits = GroupTraits { is_ordered: is_current && is_ordered, exempts_retries: is_current, has_keys: false };
+        let traits = GroupTraits {
+            is_ordered: is_ordered && self.has(Rule::NamedGroupsKeepKeyOrder),
+            exempts_retries: self.has(Rule::RetriesAreExempt),
+            has_keys: false,
+        };
 
         let blank = GroupSettings(TopicSettings::BUILD.0, traits);
         resolve_group(topic, name, blank, |setting| Some((patch.get(setting)?, Source::Group)))

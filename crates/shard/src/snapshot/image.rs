@@ -24,6 +24,7 @@ use crate::exchange::RouteResult;
 use crate::family::{Draft, Entity, Family, MoveError, ReceivedDraft, Tables};
 use crate::idempotency::Keys;
 use crate::message_pack::{pack, unpack};
+use crate::rule::Rule;
 use crate::state::clock::ClockOffsets;
 use crate::state::{State, topic_of};
 
@@ -141,7 +142,7 @@ fn fault(state: &State) -> Option<&'static str> {
     let clocks = state.topics.values().map(|topic| topic.clock);
     let mut clocks = clocks.chain(state.routing.traffic.values().map(|traffic| traffic.clock));
 
-    if state.defaults().apply_version < 3 {
+    if !state.has(Rule::Shards) {
         Some("its apply version is too old")
     } else if has_more {
         Some("it holds more than a family")

@@ -4,6 +4,7 @@ pub(super) mod roles;
 
 use self::roles::MemberTerms;
 use crate::command::Grant;
+use crate::rule::Rule;
 use crate::state::State;
 use mortarmq_types::{CommitIndex, MemberId, PathId, Position};
 use std::cmp::Ordering;
@@ -68,7 +69,7 @@ impl Member {
 impl State {
     /// Records the current command as the latest SUB of an existing member.
     pub(crate) fn note_subscribed(&mut self, path: PathId, member: MemberId) {
-        if self.defaults().apply_version < 3 {
+        if !self.has(Rule::MembersRecordSubscribe) {
             return;
         }
 

@@ -60,6 +60,7 @@ use crate::placement::{AppliedPlacement, Placement};
 use crate::producer::Producers;
 use crate::recurring::RecurringMessages;
 use crate::retention::Kept;
+use crate::rule::Rule;
 use crate::schedule::Schedule;
 use crate::settings::{Defaults, GroupSettings, Setting, SettingsPatch, TopicSettings};
 use crate::state::index_window::{IndexView, IndexWindow};
@@ -293,7 +294,7 @@ impl State {
 
     /// The topic whose name collides with this one. Before apply version 4, the case of a vhost did not matter either.
     pub(crate) fn topic_like(&self, name: &str) -> Option<TopicIncarnation> {
-        if self.defaults().apply_version >= 4 {
+        if self.has(Rule::CaseSensitiveVhosts) {
             return self.names.get(&name_key(name)).copied();
         }
 
@@ -304,7 +305,7 @@ impl State {
 
     /// As [`Self::topic_like`], in the placement table.
     pub(crate) fn row_like(&self, name: &str) -> Option<&TopicRow> {
-        if self.defaults().apply_version >= 4 {
+        if self.has(Rule::CaseSensitiveVhosts) {
             return self.placement.topic(name);
         }
 

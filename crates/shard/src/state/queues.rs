@@ -8,6 +8,7 @@ use mortarmq_types::{Seq, TopicIncarnation};
 
 use super::{PartitionState, Path, State, Topic};
 use crate::queue::{QUEUE_GROUP, complete_v2};
+use crate::rule::Rule;
 use crate::schedule::all_until;
 use crate::settings::{GroupSettings, Setting, SettingsPatch};
 
@@ -66,7 +67,7 @@ impl State {
     /// from apply version 3 on.
     #[must_use]
     pub fn move_awaits_due(&self, source: TopicIncarnation) -> Option<Seq> {
-        if self.defaults().apply_version < 3 {
+        if !self.has(Rule::MoveTaskAwaitsDue) {
             return None;
         }
 
@@ -82,7 +83,7 @@ impl State {
     /// A group's delivery rules in a partition. A queue whose dead letters cannot reach their topic keeps its messages instead.
     pub(crate) fn rules(&self, path: &Path, number: usize) -> PathRules {
         let mut rules = path.settings.rules();
-        if self.defaults().apply_version >= 3 {
+        if self.has(Rule::FailingMessagesRequeue) {
             rules.queue_end = self.topics[&path.topic].partitions.get(number).map(|it| it.last_seq.next());
         }
 
@@ -96,7 +97,7 @@ impl State {
     pub(crate) fn forwards_to(&self, path: &Path) -> Option<TopicIncarnation> {
         let (id, target) = self.topic_by_name(self.dead_letter_name(path)?)?;
         let is_closed = target.holds_dead_letters() || target.is_delay_child || target.schema_version != 0;
-        let is_excluded = self.defaults().apply_version >= 3
+        let is_excluded = self.has(Rule::DeadLetterTargetChecksSource)
             && target.allowed_sources.as_ref().is_some_and(|names| !names.contains(&self.topics[&path.topic].name));
 
         (id != path.topic && !is_closed && !is_excluded).then_some(id)

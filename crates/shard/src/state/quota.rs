@@ -7,6 +7,7 @@ use crate::move_task::RUNNING_MAX;
 use crate::outcome::Refusal;
 use crate::profile::PROFILES_BYTES_MAX;
 use crate::recurring::{TOTAL_BYTES_MAX, TOTAL_MAX};
+use crate::rule::Rule;
 
 /// A quantity that is limited per shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::VariantArray)]
@@ -65,7 +66,7 @@ impl State {
 
     /// How many of this many priorities count toward [`Quota::Priorities`] instead of the limits on partitions.
     pub(crate) fn counted_apart(&self, priorities: usize) -> usize {
-        if self.defaults().apply_version >= 4 { priorities } else { 0 }
+        if self.has(Rule::PrioritiesHaveOwnQuota) { priorities } else { 0 }
     }
 
     pub(crate) fn live_usage(&self, quota: Quota) -> usize {

@@ -11,6 +11,7 @@ use super::{PartitionState, Path, State, Topic};
 use crate::command::{DeadLetter, RecordSizes, Room};
 use crate::outcome::Refusal;
 use crate::queue::QUEUE_GROUP;
+use crate::rule::Rule;
 use crate::schedule::all_until;
 use crate::settings::{Defaults, Preset, Setting};
 
@@ -99,7 +100,9 @@ impl Topic {
     /// Whether the state should cache the index entries of new messages. Without a group, they tell when the first one expires.
     #[inline]
     pub(crate) fn needs_index(&self, apply_version: u32) -> bool {
-        !self.paths.is_empty() || !self.children.is_empty() || (apply_version >= 4 && self.keeps_expired())
+        !self.paths.is_empty()
+            || !self.children.is_empty()
+            || (Rule::IndexCachedForExpiry.is_in_force(apply_version) && self.keeps_expired())
     }
 
     /// Whether the expired and evicted messages of its working groups become dead letters.
@@ -120,14 +123,14 @@ impl Topic {
     }
 
     fn counts_values(&self, apply_version: u32) -> bool {
-        apply_version >= 4 && self.settings.preset() == Preset::Amqp
+        Rule::AmqpLimitCountsBodies.is_in_force(apply_version) && self.settings.preset() == Preset::Amqp
     }
 
     /// Records the newest message of a partition, from apply version 3 on.
     #[inline]
     pub(crate) fn note_stored(&mut self, paths: &mut Paths, apply_version: u32, stored: Stored) {
         self.has_ttl |= stored.fact.expires_at_ms != 0;
-        if !self.has_keys && stored.fact.key_hash.is_some() && apply_version >= 4 {
+        if !self.has_keys && stored.fact.key_hash.is_some() && Rule::TopicsTrackKeys.is_in_force(apply_version) {
             self.note_first_key(paths);
         }
         if self.limits_bytes() {
@@ -154,7 +157,7 @@ impl Topic {
             if self.records_sizes(&paths[id]) {
                 let own = paths.get_mut(id).expect("looked up above").partitions.make(partition.index());
                 own.add_size(counted_bytes, fact.size_bytes - counted_bytes, is_delayed);
-                if apply_version >= 4 {
+                if Rule::RecordedSizesAreBounded.is_in_force(apply_version) {
                     own.limit_sizes(SIZES_MAX);
                 }
             }
@@ -242,7 +245,7 @@ impl Topic {
 
         // A canceled message stays scheduled for later groups. It may take spare memory, but not that of other topics.
         let mut workers = self.workers(paths, limits.apply_version).map(|path| &path.partitions[number]).peekable();
-        limits.apply_version >= 4
+        limits.has(Rule::CanceledJobsFreeDelayLimit)
             && entries < limits.state_entries_max / 2
             && workers.peek().is_some()
             && workers.all(|own| fits(stored.delayed(own) - own.deferred()))
@@ -367,7 +370,7 @@ impl State {
     /// The messages of a partition that an `Evict` checks for expiry.
     #[must_use]
     pub fn expiry_reach(&self, topic: &Topic, number: usize) -> Reach {
-        if self.defaults().apply_version < 4 {
+        if !self.has(Rule::ExpiryPassesMessagesWithoutTtl) {
             return Reach::Unblocked;
         }
 

@@ -10,6 +10,7 @@ use std::ops::Range;
 use mortarmq_types::{KeyHash, Partition, Seq, TopicIncarnation};
 
 use super::{State, topic_of};
+use crate::rule::Rule;
 
 /// The returned messages of a partition. Beyond the limit it includes old ones that are not, which then run instead of being dropped.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,7 +43,7 @@ impl Returned {
 impl State {
     /// Records that the newest message of a partition has returned, from apply version 4 on.
     pub(crate) fn note_returned(&mut self, topic: TopicIncarnation, partition: Partition, key: KeyHash) {
-        if key.is_some() && self.defaults().apply_version >= 4 {
+        if key.is_some() && self.has(Rule::PartitionsTrackReturned) {
             let stored = topic_of(&mut self.topics, topic).and_then(|topic| topic.partition_mut(partition.index()));
             let stored = stored.expect("it has just stored the message");
             stored.kept.returned.push(stored.last_seq);

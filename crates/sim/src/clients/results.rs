@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_node::{Call, CallResponse, Delivery, JobAddress, JobResponse, Query, QueryResponse, SingleSettle};
-use mortarmq_shard::SettleKind;
+use mortarmq_shard::{Rule, SettleKind};
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
 use crate::world::{Caller, Replied, World};
@@ -109,7 +109,7 @@ impl World {
 
     /// The job behind a consumer's message, if this run has results.
     fn job_of(&self, consumer: usize, incarnation: TopicIncarnation, partition: Partition, seq: Seq) -> Option<Job> {
-        let is_supported = self.newest_state().is_some_and(|state| state.defaults().apply_version >= 4);
+        let is_supported = self.newest_state().is_some_and(|state| state.has(Rule::JobResults));
         let consumer = &self.consumers[consumer];
 
         let job = Job { topic: consumer.topic, incarnation, group: consumer.group?, partition, seq };

@@ -1,5 +1,6 @@
 //! Plan generation for AMQP clients. It uses a separate RNG stream, so other plans are unaffected.
 
+use mortarmq_shard::Rule;
 use mortarmq_util::Rng;
 
 use super::LAST_FIXED_SEED;
@@ -10,7 +11,7 @@ pub(super) fn add(plan: &mut Plan) {
     let settings = &mut plan.settings;
     if settings.seed <= LAST_FIXED_SEED
         || !matches!(settings.seed % 7, 1 | 6)
-        || settings.apply_version < 3
+        || !settings.has(Rule::Exchanges)
         || plan.faults.is_empty()
     {
         return;

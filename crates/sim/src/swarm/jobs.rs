@@ -1,12 +1,13 @@
 //! Plan generation for cancels, reschedules and postponements. It uses a separate RNG stream, so other plans are unaffected.
 
+use mortarmq_shard::Rule;
 use mortarmq_util::Rng;
 
 use crate::plan::Settings;
 
 /// Adds them to seven plans in sixteen, if their apply version has them.
 pub(super) fn add(settings: &mut Settings) {
-    if !matches!(settings.seed % 16, 5 | 6 | 9..=13) || settings.apply_version < 3 {
+    if !matches!(settings.seed % 16, 5 | 6 | 9..=13) || !settings.has(Rule::JobChanges) {
         return;
     }
 

@@ -1,5 +1,6 @@
 //! Plan generation for pauses and limits of groups. It uses a separate RNG stream, so other plans are unaffected.
 
+use mortarmq_shard::Rule;
 use mortarmq_util::Rng;
 
 use super::LAST_FIXED_SEED;
@@ -8,7 +9,7 @@ use crate::plan::{Action, Change, Plan, Step};
 /// Adds them to every third plan, if its apply version has them.
 pub(super) fn add(plan: &mut Plan) {
     let Plan { settings, steps, .. } = plan;
-    if !matches!(settings.seed % 12, 5 | 6 | 9 | 11) || settings.apply_version < 3 {
+    if !matches!(settings.seed % 12, 5 | 6 | 9 | 11) || !settings.has(Rule::QueueSettings) {
         return;
     }
 
@@ -34,7 +35,7 @@ pub(super) fn add(plan: &mut Plan) {
 pub(super) fn add_for_keys(plan: &mut Plan) {
     let Plan { settings, steps, .. } = plan;
     let mut rng = Rng::stream(settings.seed, 178);
-    if settings.seed <= LAST_FIXED_SEED || settings.apply_version < 4 || rng.coin() {
+    if settings.seed <= LAST_FIXED_SEED || !settings.has(Rule::KeySettings) || rng.coin() {
         return;
     }
 

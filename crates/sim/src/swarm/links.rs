@@ -1,5 +1,6 @@
 //! Plan generation for links. It uses a separate RNG stream, so plans without links are unaffected.
 
+use mortarmq_shard::Rule;
 use mortarmq_util::Rng;
 
 use crate::plan::{Action, Anchor, Fault, FaultKind, Plan, Step};
@@ -7,7 +8,7 @@ use crate::plan::{Action, Anchor, Fault, FaultKind, Plan, Step};
 /// Adds children to every third plan, if its apply version has links.
 pub(super) fn add(plan: &mut Plan) {
     let settings = &mut plan.settings;
-    if settings.seed % 3 != 2 || settings.apply_version < 2 {
+    if settings.seed % 3 != 2 || !settings.has(Rule::Links) {
         return;
     }
     let mut rng = Rng::stream(settings.seed, 50);

@@ -1,5 +1,6 @@
 //! Plan generation for visibility timeouts and move tasks. It uses a separate RNG stream, so other plans are unaffected.
 
+use mortarmq_shard::Rule;
 use mortarmq_util::Rng;
 
 use super::LAST_FIXED_SEED;
@@ -8,7 +9,7 @@ use crate::plan::{Anchor, Fault, FaultKind, Part, Plan};
 /// Adds both to every fourth plan, if its apply version has them.
 pub(super) fn add(plan: &mut Plan) {
     let settings = &mut plan.settings;
-    if settings.seed % 8 < 6 || settings.apply_version < 2 {
+    if settings.seed % 8 < 6 || !settings.has(Rule::VisibilityTimeouts) {
         return;
     }
     let mut rng = Rng::stream(settings.seed, 80);

@@ -126,8 +126,9 @@ impl<'a> Target<'a> {
         let in_group = IdempotencyKey::of(format!("{} {id}", message.group_id.unwrap_or("")).as_bytes());
         let (key, alternate) = if scope == Some("messageGroup") { (in_group, in_queue) } else { (in_queue, in_group) };
 
-        let has_apply_version_3 = self.request.service().catalog().lineage.cluster_id().is_some();
-        (key, has_apply_version_3.then_some(alternate))
+        // Every node can decode an alternate key once the cluster has its id.
+        let has_cluster_id = self.request.service().catalog().lineage.cluster_id().is_some();
+        (key, has_cluster_id.then_some(alternate))
     }
 
     /// Stores messages atomically, and returns their locations.

@@ -7,9 +7,9 @@ use axum::response::IntoResponse as _;
 use mortarmq_admin_api::ErrorBody;
 use mortarmq_calls::{ErrorCode, Failure, Outcome, Settlement};
 use mortarmq_service::Receive;
-use mortarmq_shard::SettleKind;
 use mortarmq_shard::ledger::{TEXT_BYTES_MAX, longest_start};
 use mortarmq_shard::settings::{AGE_MAX_MS, LEASE_MAX_MS};
+use mortarmq_shard::{Rule, SettleKind};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -101,7 +101,7 @@ pub(crate) async fn answer(
         None => AckBody::of_batch(body.bytes()?)?,
     };
     let kind = kind_of(&parameters, reason_of(&parameters, body.reason.take())?)?;
-    if kind != SettleKind::Ack || !has_results(&node) {
+    if kind != SettleKind::Ack || !node.queue().has(Rule::JobResults) {
         body.ignore_result();
     }
     let (handles, kinds): (Vec<_>, Vec<_>) = body.into_items(&kind)?.into_iter().unzip();
@@ -169,11 +169,6 @@ fn next_of(parameters: &Parameters, is_single: bool) -> Result<Option<Next>, Ref
         }
         None => Ok(None),
     }
-}
-
-/// Whether the cluster stores results. The first test spares the usual request the second.
-fn has_results(node: &Context) -> bool {
-    node.queue().is_fully_upgraded() || node.api.process.broker().apply_version >= Some(4)
 }
 
 /// The error text, from the query or the body. A longer one is truncated.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mortarmq_admin_api::{Committed, JobChanged, JobChanges, JobView, MessageId, MessageLocation};
+use mortarmq_server::Rule;
 use mortarmq_wire::ErrorCode;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -148,7 +149,8 @@ pub(super) fn change_many(args: &Args, change: &Change) -> Result<Option<Vec<Job
 /// Whether the cluster finds jobs by their ids. Release 0.3.0 has only the ids of SQS, which the command resolves itself.
 fn has_job_ids(admin: &Admin) -> bool {
     let broker = admin.get::<Value>(Route { path: &["v1", "broker"], query: &[] });
-    broker.is_ok_and(|broker| broker["apply_version"].as_u64() >= Some(4))
+    let version = broker.ok().and_then(|broker| u32::try_from(broker["apply_version"].as_u64()?).ok());
+    version.is_some_and(|version| Rule::JobIds.is_in_force(version))
 }
 
 fn with_group_remedy(failure: Failure) -> Failure {

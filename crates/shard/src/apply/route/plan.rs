@@ -8,6 +8,7 @@ use crate::command::{PublishRecord, Route};
 use crate::exchange::{COPIES_MAX, COPY_BYTES_MAX, Exchange, ExchangeError, ExchangeId, MATCH_STEPS_MAX};
 use crate::outcome::Refusal;
 use crate::record;
+use crate::rule::Rule;
 use crate::settings::AGE_MAX_MS;
 use crate::state::ready::Volume;
 use crate::state::{State, Topic};
@@ -52,7 +53,7 @@ impl Plan {
 
     /// The names of the first topics that refuse a copy, from apply version 4 on.
     pub(super) fn refused_by(&self, state: &State) -> Vec<String> {
-        let most = if state.defaults().apply_version >= 4 { REFUSALS_NAMED_MAX } else { 0 };
+        let most = if state.has(Rule::RefusalsNameTargets) { REFUSALS_NAMED_MAX } else { 0 };
         self.refusals.iter().take(most).map(|(id, _)| state.topics[id].name.clone()).collect()
     }
 }
@@ -124,7 +125,7 @@ impl<'a> Planner<'a> {
         });
 
         // The shard's memory is no limit of one target.
-        if self.state.defaults().apply_version >= 4
+        if self.state.has(Rule::DelayQuotaRefusesRoute)
             && let Some((_, refusal)) = refusals.iter().find(|(_, it)| matches!(it, Refusal::DelayQuota { .. }))
         {
             return Err(refusal.clone());
@@ -136,7 +137,7 @@ impl<'a> Planner<'a> {
     /// Limits the copies of a command. From apply version 4 on, its first message may have any number, which only the
     /// bindings decide.
     fn charge(&mut self, copies: usize, route: &Route) -> Result<(), ExchangeError> {
-        let is_free = copies == 0 || (self.copies == 0 && self.state.defaults().apply_version >= 4);
+        let is_free = copies == 0 || (self.copies == 0 && self.state.has(Rule::FirstMessageHasAnyCopies));
         self.copies += copies;
         self.copy_bytes += copies as u64 * u64::from(route.record.payload_bytes);
 
@@ -164,7 +165,7 @@ impl<'a> Planner<'a> {
         topic.check_value(route.record.value_bytes, schema_version)?;
 
         // Length limits admit new messages only.
-        let limits_length = !self.is_dead_letter || self.state.defaults().apply_version < 4;
+        let limits_length = !self.is_dead_letter || !self.state.has(Rule::DeadLettersPassLimits);
         let planned = self.planned.get(&id).copied().unwrap_or_default();
         if delay_ms > 0 {
             self.check_delay_room(topic, route, planned)
@@ -214,7 +215,7 @@ pub(super) fn delay_ms(state: &State, entry: Option<&Exchange>, route: &Route) -
         let (_, value) = record::headers(&route.record.record).find(|(found, _)| *found == name.as_bytes())?;
         let text = str::from_utf8(value).ok()?;
 
-        let fractional = || text.parse::<f64>().ok().filter(|ms| ms.is_finite() && state.defaults().apply_version >= 4);
+        let fractional = || text.parse::<f64>().ok().filter(|ms| ms.is_finite() && state.has(Rule::FractionalDelay));
         text.parse::<u64>().ok().or_else(|| Some(fractional()? as u64))
     };
 

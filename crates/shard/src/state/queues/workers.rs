@@ -14,6 +14,7 @@ use mortarmq_delivery::{DropReason, Dropped, PathPartition};
 use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation};
 
 use crate::queue::QUEUE_GROUP;
+use crate::rule::Rule;
 use crate::state::paths::Paths;
 use crate::state::{PartitionState, Path, State, Topic, topic_of};
 
@@ -45,7 +46,10 @@ impl Topic {
         if self.has_read_group {
             return None;
         }
-        self.paths.get(QUEUE_GROUP).or_else(|| self.paths.values().min().filter(|_| apply_version >= 4))
+        if let Some(default) = self.paths.get(QUEUE_GROUP) {
+            return Some(default);
+        }
+        if Rule::OldestGroupStandsIn.is_in_force(apply_version) { self.paths.values().min() } else { None }
     }
 }
 
@@ -101,7 +105,7 @@ impl State {
         if !self.forwards(path) {
             return false;
         }
-        if apply_version < 4 || dropped.source.is_some() {
+        if !self.has(Rule::DroppedMessagesForwardOnce) || dropped.source.is_some() {
             return true;
         }
         if path.is_history(partition, dropped.seq) {
@@ -136,8 +140,9 @@ impl State {
         let topic = &self.topics[&path.topic];
         let apply_version = self.defaults().apply_version;
 
-        let is_last =
-            apply_version >= 4 && self.is_worker(path) && topic.workers(&self.paths, apply_version).count() == 1;
+        let is_last = self.has(Rule::FinishedWorkIsHistory)
+            && self.is_worker(path)
+            && topic.workers(&self.paths, apply_version).count() == 1;
         is_last.then(|| self.finished_below(topic))
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use mortarmq_shard::exchange::RouteCounters;
 use mortarmq_shard::queue::QUEUE_GROUP;
-use mortarmq_shard::{RouteResult, State};
+use mortarmq_shard::{RouteResult, Rule, State};
 
 use super::topology::{DEAD, DEAD_LETTER_EXCHANGE, EVICTING, EXCHANGE, QUEUES, REJECTING};
 use super::{Message, Router, number_of};
@@ -96,7 +96,7 @@ impl Router {
         let bindings = || message.bindings.iter().filter_map(|number| self.bindings.get(*number));
         let may_reach = |queue| bindings().any(|binding| binding.queue == queue && binding.may_have_existed(&route_us));
 
-        let is_partial = message.is_of_session && apply_version >= 4;
+        let is_partial = message.is_of_session && Rule::PartialRoutes.is_in_force(apply_version);
         let was_refused = match result {
             RouteResult::Stored { .. } | RouteResult::Unroutable => false,
             RouteResult::QueueFull { topic } if topic == self.topics[REJECTING] => true,
@@ -108,7 +108,7 @@ impl Router {
         if was_refused && (!may_reach(REJECTING) || queues.contains(&REJECTING)) {
             return Err("was refused without a target that rejects overflow");
         }
-        counters.refused_copies += u64::from(was_refused && apply_version >= 4);
+        counters.refused_copies += u64::from(was_refused && Rule::RefusedCopiesAreCounted.is_in_force(apply_version));
 
         // A full queue stops all copies of an atomic route, and only its own of a partial one.
         let is_owed = |queue| !was_refused || (is_partial && queue != REJECTING);

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use mortarmq_delivery::{DropReason, JobState};
 use mortarmq_shard::command::Evict;
 use mortarmq_shard::queue::QUEUE_GROUP;
-use mortarmq_shard::{BatchBuilder, BatchTime, ChangeTopic, Command, Path, Setting, SettingsPatch, Shard, State};
+use mortarmq_shard::{BatchBuilder, BatchTime, ChangeTopic, Command, Path, Rule, Setting, SettingsPatch, Shard, State};
 use mortarmq_types::Seq;
 
 use crate::world::World;
@@ -19,7 +19,7 @@ impl World {
         let Some(process) = &self.nodes[node].process else { return };
         let shard = process.node.shard();
         let state = shard.state();
-        if state.defaults().apply_version < 3 || state.next_due().is_some_and(|due| due <= state.time) {
+        if !state.has(Rule::QueueSettings) || state.next_due().is_some_and(|due| due <= state.time) {
             return;
         }
 

@@ -3,7 +3,7 @@
 //! A run is far shorter than that retention, so the check lets a month pass on a copy of a node's state, and trims the copy.
 
 use mortarmq_delivery::DropReason;
-use mortarmq_shard::{BatchBuilder, BatchTime, Command, Path, Trim};
+use mortarmq_shard::{BatchBuilder, BatchTime, Command, Path, Rule, Trim};
 use mortarmq_types::{Partition, Seq};
 
 use crate::plan::{Action, Change, Plan};
@@ -14,7 +14,7 @@ impl World {
     pub(in crate::world) fn expect_work_retained(&mut self, node: usize) {
         let Some(process) = &self.nodes[node].process else { return };
         let state = process.node.shard().state();
-        if self.has_limits || state.defaults().apply_version < 3 {
+        if self.has_limits || !state.has(Rule::DefaultsKeepUnfinishedWork) {
             return;
         }
 

@@ -1,0 +1,320 @@
+//! The table of all behavior that depends on the apply version.
+//!
+//! The journal of every release must replay, and replicas on different builds must agree. So a change of behavior is a rule that
+//! comes into force at an apply version, and the old behavior stays for the versions before it. Code asks for a rule by its name,
+//! usually with [`State::has`]. Only the codecs of commands, calls and snapshots use the numbers.
+//!
+//! # Invariants
+//! 1. The version of a released rule never changes. The names and the order of the rules are not part of any format.
+
+use crate::{Defaults, State};
+
+/// Defines [`Rule`]. A row is `NAME, since VERSION;`, and its comment describes the behavior before that version.
+macro_rules! rules {
+    ($($(#[doc = $before:literal])+ $name:ident, since $version:literal;)+) => {
+        /// A behavior that is in force from one apply version on.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Rule {
+            $(
+                #[doc = concat!(" In force from apply version ", $version, " on.")]
+                $(#[doc = $before])+
+                $name,
+            )+
+        }
+
+        impl Rule {
+            /// Every rule, in the order of the table.
+            pub const ALL: &[Self] = &[$(Self::$name),+];
+
+            /// The first apply version that has this rule.
+            #[inline]
+            #[must_use]
+            pub const fn version(self) -> u32 {
+                match self {
+                    $(Self::$name => $version,)+
+                }
+            }
+        }
+    };
+}
+
+rules! {
+    // Version 2: features.
+
+    /// Before, a node could not take a backup while it ran.
+    Backups, since 2;
+    /// Before, a follower passed only queries and admin operations to the leader, and no publish, receive or settle.
+    Calls, since 2;
+    /// Before, a cluster stored no owners, schemas or users, and refused every change of its catalog.
+    Catalog, since 2;
+    /// Before, a group could not assign each partition to a single consumer.
+    ExclusiveGroups, since 2;
+    /// Before, a topic could not copy its messages to a child topic.
+    Links, since 2;
+    /// Before, a node could not be added to a cluster or removed from it.
+    MembershipChanges, since 2;
+    /// Before, a SUB could not create a group without also joining it.
+    SubscribeWithoutJoining, since 2;
+    /// Before, acks and publishes could not be committed together.
+    Transactions, since 2;
+    /// Before, a receive could not lease messages under the visibility timeouts of SQS.
+    VisibilityTimeouts, since 2;
+
+    // Version 2: time and storage.
+
+    /// Before, the time that only the wall clock had measured during an outage did not count toward delays.
+    DelaysCountOutages, since 2;
+    /// Before, the retention of a delayed message started when it was stored.
+    RetainUntilDue, since 2;
+    /// Before, an urgent trim left the newest messages of a fully settled partition until it was idle.
+    UrgentTrimEmptiesPartition, since 2;
+    /// Before, a partition kept its newest segment even if all of its messages were trimmed.
+    TrimRollsSegment, since 2;
+    /// Before, a topic's `retention_bytes` did not limit the size of its files.
+    FilesFollowRetentionBytes, since 2;
+    /// Before, a new partition cached 65,536 index entries instead of 16,384.
+    SmallIndexCache, since 2;
+    /// Before, a node whose own repair held up its writes did not search its unwritten records for a peer.
+    RepairFindsUnwritten, since 2;
+
+    // Version 3: features.
+
+    /// Before, a cluster had no id. Alternate deduplication keys of SQS and the newer forms of schemas wait for the id itself.
+    ClusterId, since 3;
+    /// Before, a cluster had no exchanges, routes or AMQP clients.
+    Exchanges, since 3;
+    /// Before, a job could not be canceled, rescheduled or postponed.
+    JobChanges, since 3;
+    /// Before, a topic that a native client declared had no owner, and only an admin could delete one over that protocol.
+    NativeOwners, since 3;
+    /// Before, a topic had no preset, and topics and groups copied their settings once instead of inheriting them.
+    Presets, since 3;
+    /// Before, the settings for rate limits, priorities, length limits and dead-letter exchanges did not exist.
+    QueueSettings, since 3;
+    /// Before, a topic could not have recurring schedules.
+    RecurringSchedules, since 3;
+    /// Before, a cluster had one shard, of which every node had a replica.
+    Shards, since 3;
+    /// Before, the name of a topic could not contain `@`, `:` or `~`.
+    VhostNames, since 3;
+
+    // Version 3: groups and deliveries.
+
+    /// Before, the groups of one topic could fill the whole shard.
+    GroupQuota, since 3;
+    /// Before, a group's idle time kept counting when its `expire_idle_ms` changed.
+    NewExpiryRestartsIdle, since 3;
+    /// Before, a member did not record when it joined, so consumers were ordered by their ids.
+    ConsumersInJoinOrder, since 3;
+    /// Before, a member did not record its client's latest SUB.
+    MembersRecordSubscribe, since 3;
+    /// Before, a message that kept failing also kept its position in the queue.
+    FailingMessagesRequeue, since 3;
+    /// Before, a FIFO receive did not fill its batch from one key before it took the next.
+    BatchesByKey, since 3;
+    /// Before, the ack of a transaction was remembered like any other ack.
+    TransactionAcksAreMarked, since 3;
+    /// Before, the target of an SQS redrive policy took dead letters from sources that it did not allow.
+    DeadLetterTargetChecksSource, since 3;
+    /// Before, a move task left out redriven messages below the queue's settled range.
+    MoveTaskIncludesRedriven, since 3;
+    /// Before, a move task passed over messages that were due but not yet visible.
+    MoveTaskAwaitsDue, since 3;
+
+    // Version 3: retention.
+
+    /// Before, the default retention and idle expiry also deleted unsettled messages and dead letters.
+    DefaultsKeepUnfinishedWork, since 3;
+    /// Before, retention ignored the schedule, so a delayed message that nobody would receive still held it back.
+    RetentionFollowsSchedule, since 3;
+    /// Before, a partition did not record whether its newest messages all have a TTL.
+    PartitionsTrackExpiry, since 3;
+    /// Before, a topic recorded neither the sizes of its messages nor whether any had a TTL.
+    TopicsTrackMessages, since 3;
+
+    // Version 3: the cluster.
+
+    /// Before, a transaction or move task did not tie its topics into one family.
+    SharedWritesTieTopics, since 3;
+    /// Before, a leader began a planned transfer without waiting for the writes of its followers.
+    TransferDrainsFollowers, since 3;
+
+    // Version 4: jobs and settings.
+
+    /// Before, the cluster could not find a job by its id.
+    JobIds, since 4;
+    /// Before, an ack could not store a result.
+    JobResults, since 4;
+    /// Before, the detail of a ledger event was cut after 1,024 bytes.
+    LongLedgerDetails, since 4;
+    /// Before, the settings `fair`, `max_leases_per_key`, `key_interval_ms` and `keep_latest` did not exist.
+    KeySettings, since 4;
+    /// Before, a topic did not record whether it had stored a message with a key.
+    TopicsTrackKeys, since 4;
+    /// Before, a partition did not record which of its messages came from another queue.
+    PartitionsTrackReturned, since 4;
+    /// Before, a topic did not record whether its creator had named its preset.
+    TopicsRecordNamedPreset, since 4;
+    /// Before, a named group had no key order or backoff if its topic had the preset `simple` only by default.
+    NamedGroupsKeepKeyOrder, since 4;
+    /// Before, a new SQS queue set its order and backoff even if there was no cluster default to override.
+    SqsOmitsOverrides, since 4;
+    /// Before, retries in backoff counted toward `max_passed_over`.
+    RetriesAreExempt, since 4;
+    /// Before, a canceled message counted toward `max_delayed_per_partition` until it was due.
+    CanceledJobsFreeDelayLimit, since 4;
+    /// Before, each priority counted toward the limits on partitions.
+    PrioritiesHaveOwnQuota, since 4;
+    /// Before, the names of two topics collided even if their vhosts differed in case.
+    CaseSensitiveVhosts, since 4;
+    /// Before, setting a schedule to its current definition succeeded for a caller who could not edit it.
+    UnchangedScheduleChecksEditor, since 4;
+    /// Before, a schedule that got another timing forgot its overdue occurrences.
+    RetimingCountsOverdue, since 4;
+
+    // Version 4: working groups and length limits.
+
+    /// Before, length limits and the dead-letter exchange applied only to the group `default`.
+    EveryReadGroupWorks, since 4;
+    /// Before, a topic without the group `default` had no working group.
+    OldestGroupStandsIn, since 4;
+    /// Before, a new working group counted the messages that its predecessor had finished as its own work.
+    FinishedWorkIsHistory, since 4;
+    /// Before, a group counted the settled messages that a seek brought back as new work.
+    ReplayIsHistory, since 4;
+    /// Before, the byte limit of an AMQP queue counted whole payloads, and not only bodies.
+    AmqpLimitCountsBodies, since 4;
+    /// Before, a group under a byte limit recorded the sizes of any number of messages.
+    RecordedSizesAreBounded, since 4;
+    /// Before, a new publish could take the capacity that a redrive, link, move task or schedule was waiting for.
+    LeaderCorrectsRoom, since 4;
+    /// Before, a redrive checked only the limits of the group `default`, and could evict messages there.
+    RedriveNeverEvicts, since 4;
+    /// Before, a redrive did not state how many bytes of each dead letter are metadata.
+    RedriveCarriesSizes, since 4;
+    /// Before, a move task could evict messages from its destination.
+    MoveTaskNeverEvicts, since 4;
+
+    // Version 4: expiry and dead letters.
+
+    /// Before, a message without a TTL kept the messages after it from expiring.
+    ExpiryPassesMessagesWithoutTtl, since 4;
+    /// Before, a topic without groups or children cached no index entries, even if it forwarded expired messages.
+    IndexCachedForExpiry, since 4;
+    /// Before, every expired or evicted message of a working group became a dead letter, even a replayed one.
+    DroppedMessagesForwardOnce, since 4;
+    /// Before, a message that was redriven into a group without consumers never expired again.
+    RedriveExpiresInUnreadGroup, since 4;
+    /// Before, the dead letters of evicted messages had no size limit of their own.
+    EvictedDeadLettersAreBounded, since 4;
+    /// Before, the length limits of a topic also applied to the dead letters that were forwarded to it.
+    DeadLettersPassLimits, since 4;
+    /// Before, one target that refused a dead letter kept it from all the others.
+    DeadLettersSkipRefusingTargets, since 4;
+    /// Before, a dead letter did not wait for shard 0 to confirm that a missing target does not exist.
+    DeadLettersAwaitTargets, since 4;
+    /// Before, a dead letter was forwarded even if its group was too full to drop it, so a redrive could repeat it.
+    FullGroupKeepsDeadLetter, since 4;
+    /// Before, the position of a dead-letter group remained before the dead letters that could not be forwarded.
+    ForwarderPassesStaying, since 4;
+    /// Before, an expired queue was deleted even if it still had messages to pass on.
+    QueueExpiryAwaitsOutgoing, since 4;
+    /// Before, a temporary queue that had ended kept its bindings while it passed on its last messages.
+    EndedQueueIsUnbound, since 4;
+
+    // Version 4: routing.
+
+    /// Before, one target that refused a message kept it from all the others.
+    PartialRoutes, since 4;
+    /// Before, an exchange did not count the copies that its targets refused.
+    RefusedCopiesAreCounted, since 4;
+    /// Before, the refusal of a route did not list the topics that had refused it.
+    RefusalsNameTargets, since 4;
+    /// Before, a shard without memory for a delayed copy reported that as the refusal of a single target.
+    DelayQuotaRefusesRoute, since 4;
+    /// Before, the limits on the copies of a command also applied to its first message.
+    FirstMessageHasAnyCopies, since 4;
+    /// Before, a delay header with a fraction meant no delay.
+    FractionalDelay, since 4;
+    /// Before, a binding or alternate exchange was accepted however much it made matching cost.
+    BindingCostIsLimited, since 4;
+    /// Before, two bindings that differed only in their AMQP arguments were one binding.
+    BindingVariants, since 4;
+    /// Before, all messages of a command shared one budget of matching steps.
+    MatchStepsPerMessage, since 4;
+    /// Before, a topic exchange matched a routing key word by word, as `exchange/patterns_v3.rs` does.
+    PatternsMatchSplitKeys, since 4;
+    /// Before, a binding that several keys of a message matched was followed once for each key.
+    RepeatedMatchesAreSkipped, since 4;
+    /// Before, each topic that a message reached cost a matching step.
+    TopicTargetsCostNoSteps, since 4;
+    /// Before, a headers exchange could not match a header that a record lists only by its digest.
+    OmittedHeadersMatch, since 4;
+    /// Before, an AMQP consumer could have no priority but 0.
+    ConsumerPriorities, since 4;
+    /// Before, a reply queue was named by its address, and not by a digest of it.
+    SecretReplyAddresses, since 4;
+
+    // Version 4: the cluster.
+
+    /// Before, a move between shards sent a family's whole state as one image of limited size.
+    MovesCopyTables, since 4;
+    /// Before, a shard adopted a family without comparing their apply versions.
+    MoveChecksTargetVersion, since 4;
+    /// Before, a placement plan took one action per command, and ran one move per shard at a time.
+    PlanStepsRunTogether, since 4;
+    /// Before, the overview of a shard did not include its apply version.
+    OverviewReportsVersion, since 4;
+    /// Before, the job ids of the messages that a recovered shard had lost could name new messages.
+    RecoveryRecordsRewinds, since 4;
+    /// Before, the node table forgot that a leaving node had no replica.
+    LeavingNodeRecordsNoReplica, since 4;
+    /// Before, a planned transfer of leadership did not ask nodes without a replica to hold their writes.
+    TransferDrainsHosts, since 4;
+}
+
+impl Rule {
+    /// Whether an apply version has this rule. For a constant rule, this compiles to one comparison.
+    #[inline]
+    #[must_use]
+    pub fn is_in_force(self, apply_version: u32) -> bool {
+        apply_version >= self.version()
+    }
+}
+
+impl Defaults {
+    /// Whether a rule is in force under these defaults.
+    #[inline]
+    #[must_use]
+    pub fn has(&self, rule: Rule) -> bool {
+        rule.is_in_force(self.apply_version)
+    }
+}
+
+impl State {
+    /// Whether a rule is in force in this shard.
+    #[inline]
+    #[must_use]
+    pub fn has(&self, rule: Rule) -> bool {
+        self.defaults().has(rule)
+    }
+
+    /// Whether a rule is in force in this shard, but was not at an earlier apply version.
+    pub(crate) fn has_gained(&self, rule: Rule, old_version: u32) -> bool {
+        self.has(rule) && !rule.is_in_force(old_version)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Rule;
+    use crate::APPLY_VERSION_MAX;
+
+    #[test]
+    fn versions_ascend_and_are_supported() {
+        assert!(Rule::ALL.is_sorted_by_key(|rule| rule.version()));
+        for rule in Rule::ALL {
+            assert!((2..=APPLY_VERSION_MAX).contains(&rule.version()), "{rule:?}");
+        }
+    }
+}
