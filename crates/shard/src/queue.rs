@@ -1,6 +1,10 @@
 //! A topic's queue: the consumer group that callers use when they name none.
 
-use crate::settings::{Setting, SettingsPatch, TopicSettings};
+mod settings_v2;
+
+pub(crate) use settings_v2::complete_v2;
+
+use crate::settings::TopicSettings;
 
 /// The name of the group that is a topic's queue.
 pub const QUEUE_GROUP: &str = "default";
@@ -8,7 +12,7 @@ pub const QUEUE_GROUP: &str = "default";
 /// The default `max_in_flight` of a queue with the preset `simple`.
 pub const QUEUE_IN_FLIGHT: u64 = 1024;
 
-/// The rule of [`Setting::OF_QUEUE`] that a command breaks.
+/// The rule of [`Setting::OF_QUEUE`](crate::Setting::OF_QUEUE) that a command breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QueueSettingError {
     /// A dead-letter topic would get one of them.
@@ -45,32 +49,4 @@ impl TopicSettings {
         }
         Ok(())
     }
-}
-
-/// The settings in which a queue differs from other groups at apply version 2.
-const DEFAULTS_V2: [(Setting, u64); 6] = [
-    (Setting::RetryBackoffBaseMs, 0),
-    (Setting::RetryBackoffMaxMs, 0),
-    (Setting::Order, 0),
-    (Setting::MaxAckedAhead, 1024),
-    (Setting::MaxInFlight, 1024),
-    (Setting::ExpireIdleMs, 0),
-];
-
-/// Completes the settings of a new queue at apply version 2. It inherits only values other than the built-in ones.
-pub(crate) fn complete_v2(topic: &TopicSettings, mut given: SettingsPatch) -> SettingsPatch {
-    // Either backoff setting alone would have no effect with the other at 0.
-    let is_set = |setting: Setting| given.get(setting).is_some() || topic.get(setting) != setting.default_value();
-    let backs_off = is_set(Setting::RetryBackoffBaseMs) || is_set(Setting::RetryBackoffMaxMs);
-    for (setting, value) in DEFAULTS_V2 {
-        let is_inherited = match setting {
-            Setting::RetryBackoffBaseMs | Setting::RetryBackoffMaxMs => backs_off,
-            Setting::ExpireIdleMs => false,
-            _ => topic.get(setting) != setting.default_value(),
-        };
-        if !is_inherited {
-            given.add(setting, value);
-        }
-    }
-    given
 }
