@@ -4,6 +4,7 @@
 //! [`Workspace`] and return [`Finding`]s. The tests in `tests/workspace/` run each rule on this repository, where it must find
 //! nothing, and on bad samples, where it must find a violation.
 //!
+//! - [`apply_versions`]: code names a rule instead of comparing the apply version with a number.
 //! - [`boundaries`]: a crate depends only on crates below it, and the core on no library for I/O, time or randomness.
 //! - [`layers`]: a module of `node` imports only the modules below it.
 //! - [`limits`]: files stay within the length limit; `lib.rs` holds no logic.
@@ -17,6 +18,7 @@
 mod finding;
 mod workspace;
 
+pub mod apply_versions;
 pub mod boundaries;
 pub mod deployment;
 pub mod docs;

@@ -14,13 +14,18 @@ pub const MAX_FILE_LINES: usize = 500;
 pub fn check(workspace: &Workspace) -> io::Result<Vec<Finding>> {
     let mut findings = Vec::new();
     for path in workspace.repository_files()? {
-        let is_source = path.starts_with("crates/") && path.contains("/src/") && path.ends_with(".rs");
-        let is_test = path.ends_with("/tests.rs") || path.contains("/tests/");
-        if is_source && !is_test {
+        if is_production_source(&path) {
             findings.extend(check_file(&path, &workspace.read(&path)?));
         }
     }
     Ok(findings)
+}
+
+/// Whether a path names a Rust file in the `src/` of a crate, other than a file of tests.
+pub(crate) fn is_production_source(path: &str) -> bool {
+    let is_source = path.starts_with("crates/") && path.contains("/src/") && path.ends_with(".rs");
+    let is_test = path.ends_with("/tests.rs") || path.contains("/tests/");
+    is_source && !is_test
 }
 
 fn check_file(path: &str, text: &str) -> Vec<Finding> {
@@ -46,7 +51,7 @@ fn check_file(path: &str, text: &str) -> Vec<Finding> {
 }
 
 /// The numbered lines that are neither blank nor part of a top-level `#[cfg(test)]` item.
-fn counted_lines(text: &str) -> Vec<(usize, &str)> {
+pub(crate) fn counted_lines(text: &str) -> Vec<(usize, &str)> {
     let mut lines = Vec::new();
     let mut in_test = false;
     for (number, line) in (1..).zip(text.lines()) {

@@ -1,5 +1,6 @@
 //! Runs each source rule on this workspace, and on samples that must fail it.
 
+mod apply_versions;
 mod boundaries;
 mod deployment;
 mod docs;
