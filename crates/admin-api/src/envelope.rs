@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::cluster::Objection;
+use crate::job_state::JobState;
 use crate::jobs::JobView;
 
 /// A response together with the log position that it reflects.
@@ -53,7 +54,8 @@ pub struct ErrorBody {
     pub reasons: Vec<Objection>,
     /// The state of a job that cannot be changed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub state: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub state: Option<JobState>,
     /// The full status of that job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub job: Option<Box<JobView>>,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::{ErrorBody, MessageLocation, TraceStanding, WaitView, WorkerName};
+use crate::{ErrorBody, JobState, MessageLocation, TraceStanding, WaitView, WorkerName};
 
 /// The status of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
@@ -23,7 +23,8 @@ pub struct JobView {
     pub sequence: u64,
     /// `pending`, `scheduled`, `leased`, `unreadable`, `acked`, `dead`, `canceled` or `dropped`; `settled` if the history no longer
     /// shows which of the last four.
-    pub state: String,
+    #[schema(value_type = String)]
+    pub state: JobState,
     /// When a scheduled job is due, in milliseconds since 1970.
     pub due_at_ms: Option<u64>,
     /// Milliseconds until then.
@@ -70,7 +71,10 @@ impl JobView {
     /// Whether the job is acked, dead, canceled or dropped.
     #[must_use]
     pub fn has_ended(&self) -> bool {
-        matches!(self.state.as_str(), "acked" | "dead" | "canceled" | "dropped" | "settled")
+        matches!(
+            self.state,
+            JobState::Acked | JobState::Dead | JobState::Canceled | JobState::Dropped | JobState::Settled
+        )
     }
 }
 

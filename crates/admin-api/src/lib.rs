@@ -15,6 +15,7 @@ mod envelope;
 mod exchanges;
 mod findings;
 mod groups;
+mod job_state;
 mod jobs;
 mod links;
 mod message_id;
@@ -54,6 +55,7 @@ pub use groups::{
     AssignmentView, DemandView, Dropped, GroupView, GroupsView, KeyView, KeysView, MemberView, Moved, OwnerView,
     PurgeRequest, SeekRequest, WorkerName, WorkerView, group_command, group_set_command, topic_argument,
 };
+pub use job_state::JobState;
 pub use jobs::{JobChanged, JobChanges, JobPage, JobView, Successor};
 pub use links::{AttachRequest, ChildView, ChildrenView, DROPPED_HEADER, LinkBalance, link_name};
 pub use message_id::MessageId;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::job_state::JobState;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -78,7 +79,8 @@ pub struct DeadLetterInfo {
     /// The consumer's error text; empty if there was none.
     pub error: String,
     /// Its state in the dead-letter topic: as in a trace, but `settled` for every settled one.
-    pub standing: String,
+    #[schema(value_type = String)]
+    pub standing: JobState,
     /// Why it has not gone to its topic's dead-letter exchange; omitted if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_forwarded: Option<String>,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::WaitView;
+use crate::{JobState, WaitView};
 
 /// The history of a message, in log order.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
@@ -69,7 +69,8 @@ pub struct TraceStanding {
     /// `not_owed` (before the group's start) or `gone` (past retention, and the ledger no longer shows how it was settled).
     /// `settled` if `retention_bytes` has removed that history.
     /// In a link: `pending`, `scheduled` (waiting for the delay), `copied` or `not_owed`.
-    pub standing: String,
+    #[schema(value_type = String)]
+    pub standing: JobState,
     /// Why a group is not delivering the message. Absent if it is settled, or only has to wait for its turn.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<WaitView>,

@@ -199,7 +199,7 @@ impl<'a> Message<'a> {
     /// Adds the message's state in a group.
     pub(crate) fn with_job(self, job: Option<&'a JobSummary>) -> Self {
         let Some(job) = job else { return self };
-        Self { state: Some(&job.state), due_at_ms: job.due_at_ms, ..self }
+        Self { state: Some(job.state.as_str()), due_at_ms: job.due_at_ms, ..self }
     }
 
     /// A leased message.

@@ -1,6 +1,6 @@
 //! The calls about jobs. A job is a message in one consumer group.
 
-use mortarmq_admin_api::JobView;
+use mortarmq_admin_api::{JobState, JobView};
 use mortarmq_shard::command::JobAction;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 use serde::{Deserialize, Serialize};
@@ -77,7 +77,7 @@ pub struct JobResponse {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct JobSummary {
     /// As [`JobView::state`], but `settled` for every settled job, and `not_owed` if the group has no such job.
-    pub state: String,
+    pub state: JobState,
     /// See [`JobView::due_at_ms`].
     pub due_at_ms: Option<u64>,
 }

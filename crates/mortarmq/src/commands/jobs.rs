@@ -6,7 +6,7 @@ mod target;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use mortarmq_admin_api::{Committed, JobView};
+use mortarmq_admin_api::{Committed, JobState, JobView};
 use mortarmq_text::units;
 use serde::Deserialize;
 use serde_json::json;
@@ -147,7 +147,7 @@ fn print_result(target: &Target<'_>, timeout: Option<Duration>) -> Result<(), Fa
         }
     };
 
-    let cause = match (job.state.as_str(), outcome) {
+    let cause = match (&job.state, outcome) {
         (_, Outcome { result_error: Some(error), .. }) => {
             format!("the job has run, but its result was not stored: {error}")
         }
@@ -155,9 +155,9 @@ fn print_result(target: &Target<'_>, timeout: Option<Duration>) -> Result<(), Fa
             let line = json_for_terminal(json.get().to_owned());
             return writeln!(std::io::stdout(), "{line}").map_err(Failure::from_stdout);
         }
-        ("acked", _) => "reading a result needs the produce or consume grant on the topic".to_owned(),
-        ("settled", _) => "the job has ended, and retention has removed its result".to_owned(),
-        (state, _) => match job.last_error.or(job.cause).filter(|why| why != state) {
+        (JobState::Acked, _) => "reading a result needs the produce or consume grant on the topic".to_owned(),
+        (JobState::Settled, _) => "the job has ended, and retention has removed its result".to_owned(),
+        (state, _) => match job.last_error.or(job.cause).filter(|why| why != state.as_str()) {
             Some(why) => format!("the job is {state}: {}", why.lines().next().unwrap_or_default()),
             None => format!("the job is {state}"),
         },
@@ -175,7 +175,7 @@ fn print_one(response: &Committed<JobView>, args: RowArgs) -> Result<(), Failure
     stack_trace.into_iter().for_each(note);
     if let Some(wait) = &job.waiting {
         note_wait(wait);
-    } else if job.state == "pending" {
+    } else if job.state == JobState::Pending {
         note("  the job is ready, and waits for its turn");
     }
     if let Some(successor) = &job.superseded_by {
@@ -208,7 +208,7 @@ fn row(job: &JobView, rows: &Rows) -> Vec<Cell> {
         job.last_error.as_deref().and_then(|error| if rows.is_table() { error.lines().next() } else { Some(error) });
     vec![
         Cell::Text(job.group.clone()),
-        Cell::Text(job.state.clone()),
+        Cell::Text(job.state.to_string()),
         Cell::text(job.due_at_ms.map(utc).as_deref()),
         Cell::Number(job.attempts.into()),
         Cell::text(job.reason.as_deref().or(job.cause.as_deref())),

@@ -1,5 +1,6 @@
 //! Explains why the dead letters that the forwarder has passed are still there.
 
+use mortarmq_admin_api::JobState;
 use mortarmq_calls::{DeadLetterView, PeekedMessage};
 use mortarmq_shard::exchange::MATCH_STEPS_MAX;
 use mortarmq_shard::{ExchangeError, Refusal, State, Topic};
@@ -14,7 +15,7 @@ pub(crate) fn explain(state: &State, topic: TopicIncarnation, page: &mut [DeadLe
     let mut steps = MATCH_STEPS_MAX;
     for DeadLetterView { info, message } in page {
         let forwarder = state.forwarding.get(&(topic, Partition::new(message.partition)));
-        if info.standing != "settled" && forwarder.is_none_or(|next| message.sequence < next.get()) {
+        if info.standing != JobState::Settled && forwarder.is_none_or(|next| message.sequence < next.get()) {
             info.not_forwarded = why_staying(state, source, message, &mut steps);
         }
     }

@@ -4,7 +4,7 @@
 //! between the two steps is left out.
 
 use futures_util::future::join_all;
-use mortarmq_admin_api::{JobView, MessageLocation};
+use mortarmq_admin_api::{JobState, JobView, MessageLocation};
 use mortarmq_calls::{ErrorCode, Failure, JobAddress, JobFilter, JobPositions, queries};
 use mortarmq_types::{Partition, Seq};
 
@@ -74,8 +74,8 @@ impl Queue {
         filter: JobFilter,
     ) -> Result<Option<JobView>, Failure> {
         let state = match filter {
-            JobFilter::Delayed | JobFilter::Retrying => "scheduled",
-            JobFilter::Running => "leased",
+            JobFilter::Delayed | JobFilter::Retrying => JobState::Scheduled,
+            JobFilter::Running => JobState::Leased,
             JobFilter::Dead => return self.describe_dead(caller, job).await,
         };
 
@@ -105,7 +105,7 @@ impl Queue {
         };
 
         let location = MessageLocation { topic: page.topic, partition: partition.get(), sequence: seq.get() };
-        if view.state == "settled" {
+        if view.state == JobState::Settled {
             // The dead letter has outlived the job's history.
             let cause = Some(info.reason);
             return Ok(Some(JobView { attempts: info.attempts, cause, dead_letter: Some(location), ..view }));

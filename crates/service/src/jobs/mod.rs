@@ -9,6 +9,7 @@ mod wait;
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
+use mortarmq_admin_api::JobState;
 use mortarmq_calls::{Failure, JobAddress, JobResponse, QueryReply, queries};
 use mortarmq_shard::Catalog;
 use mortarmq_types::{Partition, Seq};
@@ -39,7 +40,9 @@ impl Queue {
             for (at, reply) in chunk.iter().zip(replies.await) {
                 // Further queries would wait as long, only to fail too.
                 let Ok(job) = reply.result else { break 'search };
-                canceled.extend((job.view.state == "canceled").then_some(*at));
+                if job.view.state == JobState::Canceled {
+                    canceled.insert(*at);
+                }
             }
         }
         stored.messages.iter().map(|message| canceled.contains(&(message.partition, message.seq))).collect()

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_admin_api::{StatsView, TraceView};
+use mortarmq_admin_api::{JobState, StatsView, TraceView};
 use mortarmq_node::views::PeekView;
 use mortarmq_node::{Call, CallReply, CallResponse, Delivery, ErrorCode, Query, QueryResponse};
 use mortarmq_shard::MessageLocation;
@@ -185,7 +185,7 @@ impl World {
         let topic = self.topics.incarnation(at.topic).expect("checked by the caller").topic;
         for row in &view.standing {
             let mut of_group = deliveries().map(|(_, seen)| seen).filter(|seen| seen.path.as_ref() == Some(&row.path));
-            let is_right = if row.standing == "acked" {
+            let is_right = if row.standing == JobState::Acked {
                 of_group.any(|seen| seen.is_ack_sent)
             } else {
                 self.operator.may_move(topic, 0)

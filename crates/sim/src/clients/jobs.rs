@@ -5,6 +5,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use mortarmq_admin_api::JobState;
 use mortarmq_history::{Mark, Operate, OperateKind, Outcome, Record};
 use mortarmq_node::{AdminOperation, Call, CallResponse, Delivery, JobAddress, JobChange, JobResponse, QueryResponse};
 use mortarmq_shard::Published;
@@ -149,7 +150,10 @@ impl World {
             return Outcome::Ok;
         }
 
-        if !matches!(response.view.state.as_str(), "leased" | "acked" | "dead" | "dropped" | "settled") {
+        if !matches!(
+            response.view.state,
+            JobState::Leased | JobState::Acked | JobState::Dead | JobState::Dropped | JobState::Settled
+        ) {
             self.fail(format!("P2: the change of a job that is {} was rejected: {change:?}", response.view.state));
         }
         if response.view.cause.as_deref() == Some("superseded") {

@@ -7,7 +7,7 @@ pub(crate) mod list;
 
 use std::time::Duration;
 
-use mortarmq_admin_api::{Committed, JobView};
+use mortarmq_admin_api::{Committed, JobState, JobView};
 use mortarmq_calls::{JobAddress, JobResponse, queries};
 use mortarmq_shard::command::JobAction;
 use mortarmq_shard::ledger::JobResult;
@@ -114,14 +114,14 @@ async fn apply(node: &Context, job: JobAddress, change: Change) -> Result<Commit
 }
 
 fn conflict_text(JobView { state, group, .. }: &JobView, change: Change) -> String {
-    match (change, state.as_str()) {
+    match (change, state) {
         (Change::Cancel | Change::Reschedule { .. }, _) => {
             format!("the job is already {state} in group {group:?}; only a waiting job can be changed")
         }
-        (Change::Retry, "dead") => {
+        (Change::Retry, JobState::Dead) => {
             "the job is dead, but its dead letter was purged, forwarded or consumed, or is unreadable".to_owned()
         }
-        (Change::Retry, "settled") => {
+        (Change::Retry, JobState::Settled) => {
             "retention has removed the job's history; if its dead letter remains, use: mortarmq dlq redrive".to_owned()
         }
         (Change::Retry, _) => format!("the job is {state} in group {group:?}; only a dead job can be retried"),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_admin_api::{DeadLetter, DeadLetterPage};
+use mortarmq_admin_api::{DeadLetter, DeadLetterPage, JobState};
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::commands::peek::partitions;
@@ -47,7 +47,7 @@ impl DeadLetterArgs {
                 let found: DeadLetterPage = admin.get_of_topic(&self.topic, route)?;
                 let Some(last) = found.dead_letters.last() else { break };
                 next = last.message.sequence.saturating_add(1);
-                for letter in found.dead_letters.iter().filter(|letter| letter.info.standing != SETTLED) {
+                for letter in found.dead_letters.iter().filter(|letter| letter.info.standing != JobState::Settled) {
                     take(letter)?;
                     if let Some(reason) = &letter.info.not_forwarded {
                         *staying.entry(reason.clone()).or_default() += 1;
@@ -78,7 +78,5 @@ pub(super) fn cells(letter: &DeadLetter) -> Vec<Cell> {
     ]
 }
 
-/// The `standing` of a dead letter that was acked, redriven or purged.
-const SETTLED: &str = "settled";
 /// Page size; keeps a response small at the default message size limit.
 const MAX_PER_QUESTION: &str = "100";

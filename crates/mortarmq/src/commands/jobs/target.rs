@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mortarmq_admin_api::{Committed, JobChanged, JobChanges, JobView, MessageId, MessageLocation};
+use mortarmq_admin_api::{Committed, JobChanged, JobChanges, JobState, JobView, MessageId, MessageLocation};
 use mortarmq_server::Rule;
 use mortarmq_wire::ErrorCode;
 use serde::de::DeserializeOwned;
@@ -39,7 +39,7 @@ pub(super) struct Change {
 impl Change {
     /// Whether a conflict shows that the change is made. A repeated cancel succeeds, because the first response may have been lost.
     pub(super) fn is_done(&self, job: &JobView) -> bool {
-        self.verb == "cancel" && job.state == "canceled"
+        self.verb == "cancel" && job.state == JobState::Canceled
     }
 }
 

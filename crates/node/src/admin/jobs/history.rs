@@ -1,7 +1,7 @@
 //! The part of a job's status that only the ledger has: its last error, how it was settled, and its result.
 
 use bytes::Bytes;
-use mortarmq_admin_api::{JobView, MessageLocation, Successor};
+use mortarmq_admin_api::{JobState, JobView, MessageLocation, Successor};
 use mortarmq_calls::JobResponse;
 use mortarmq_delivery::DropReason;
 use mortarmq_shard::ledger::{LedgerError, LedgerEvent, LedgerKind, SUCCESSOR_PREFIX};
@@ -45,7 +45,7 @@ pub(super) fn add(
         }
     }
 
-    if matches!(view.state.as_str(), "settled" | "canceled")
+    if matches!(view.state, JobState::Settled | JobState::Canceled)
         && let Some(end) = end
     {
         view.attempts = attempts;
@@ -67,20 +67,19 @@ fn set_end(view: &mut JobView, end: &LedgerEvent) {
         return set_dropped(view, reason);
     }
     let LedgerKind::Dead(death) = end.kind else {
-        return "acked".clone_into(&mut view.state);
+        view.state = JobState::Acked;
+        return;
     };
 
     let (location, error) = end.detail.split_once(": ").unwrap_or((&end.detail, death.word()));
-    "dead".clone_into(&mut view.state);
+    view.state = JobState::Dead;
     view.cause = Some(death.word().to_owned());
     view.last_error = Some(error.to_owned());
     view.dead_letter = dead_letter(view, location);
 }
 
 pub(super) fn set_dropped(view: &mut JobView, reason: DropReason) {
-    let state = if reason == DropReason::Canceled { "canceled" } else { "dropped" };
-
-    state.clone_into(&mut view.state);
+    view.state = if reason == DropReason::Canceled { JobState::Canceled } else { JobState::Dropped };
     view.cause = Some(reason.word().to_owned());
 }
 

@@ -1,7 +1,7 @@
 //! Finds the jobs of a group that are in one state, without reading the disk.
 
 use mortarmq_calls::{Failure, JobAddress, JobFilter, JobPositions, QueryResponse};
-use mortarmq_delivery::{DropReason, JobState, PathPartition};
+use mortarmq_delivery::{DropReason, JobState as DeliveryState, PathPartition};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::state::PartitionState;
 use mortarmq_types::{Partition, Seq};
@@ -62,7 +62,7 @@ pub(crate) fn maybe_canceled(
 
     let found = jobs.iter().copied().filter(|&(partition, seq)| {
         let status = state.job(job.topic, &job.group, partition, seq, base.time());
-        status.is_ok_and(|status| status.state == JobState::Settled)
+        status.is_ok_and(|status| status.state == DeliveryState::Settled)
             && path.is_some_and(|path| path.partitions[partition.index()].dropped_by(DropReason::Canceled) > 0)
     });
     let found = found.collect();
@@ -81,12 +81,12 @@ fn next_candidate(stored: &PartitionState, own: Option<&PathPartition>, filter: 
     tracked.into_iter().chain(untracked).min()
 }
 
-fn is_listed(filter: JobFilter, state: JobState) -> bool {
+fn is_listed(filter: JobFilter, state: DeliveryState) -> bool {
     match filter {
-        JobFilter::Delayed => state == JobState::Delayed,
-        JobFilter::Retrying => state == JobState::Retrying,
-        JobFilter::Running => state == JobState::Leased,
-        JobFilter::Dead => state != JobState::Settled,
+        JobFilter::Delayed => state == DeliveryState::Delayed,
+        JobFilter::Retrying => state == DeliveryState::Retrying,
+        JobFilter::Running => state == DeliveryState::Leased,
+        JobFilter::Dead => state != DeliveryState::Settled,
     }
 }
 

@@ -8,9 +8,10 @@ mod list;
 mod view;
 mod waiters;
 
+use mortarmq_admin_api::JobState;
 use mortarmq_calls::refusal::{failure, unknown_topic};
 use mortarmq_calls::{Failure, JobAddress, JobChange, JobResponse, JobSummary, QueryResponse};
-use mortarmq_delivery::{DropReason, JobState, JobStatus};
+use mortarmq_delivery::{DropReason, JobState as DeliveryState, JobStatus};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, State};
 use mortarmq_types::{ClusterTime, KeyHash, PathId, Seq};
@@ -109,7 +110,7 @@ impl Job {
 
         for (group, id) in &state.topics[&self.topic].paths {
             let status = state.job(self.topic, group, self.partition, self.seq, now);
-            if !state.paths[id].is_unread && status.is_ok_and(|status| status.state != JobState::Settled) {
+            if !state.paths[id].is_unread && status.is_ok_and(|status| status.state != DeliveryState::Settled) {
                 let cause = format!("group {:?} has never had a consumer, and {group:?} also has the job", self.group);
                 return Err(group_required(&cause));
             }
@@ -140,7 +141,10 @@ impl Admin {
         let state = engine.base.state();
         let job = Job::resolve(state, address)?;
         let status = job.status(state, engine.base.time())?;
-        if timing != Timing::Now && status.state != JobState::Settled && requester.freshness == Freshness::Confirmed {
+        if timing != Timing::Now
+            && status.state != DeliveryState::Settled
+            && requester.freshness == Freshness::Confirmed
+        {
             self.waiters.add(requester.query_id, address, &job, job.path(state));
             return Ok(());
         }
@@ -221,7 +225,7 @@ impl Admin {
                 successor.id = message_id(state, job.topic, job.partition, Seq::new(successor.sequence));
             }
             if *is_trimmed && response.result.take_if(|result| !result.is_empty()).is_some() {
-                view::name(JobState::Settled).clone_into(&mut response.view.state);
+                response.view.state = JobState::Settled;
             }
 
             let stored = record.ok().flatten().and_then(|stored| key_and_size(&stored.record));
@@ -245,9 +249,9 @@ pub(crate) fn job_summaries(base: &Base, first: &JobAddress, count: u32) -> Resu
 
     let summary = |seq| match state.job(job.topic, &job.group, job.partition, Seq::new(seq), base.time()) {
         Ok(status) => {
-            JobSummary { state: view::name(status.state).into(), due_at_ms: due_at_ms(state, job.topic, status) }
+            JobSummary { state: view::api_state(status.state), due_at_ms: due_at_ms(state, job.topic, status) }
         }
-        Err(_) => JobSummary { state: "not_owed".into(), due_at_ms: None },
+        Err(_) => JobSummary { state: JobState::NotOwed, due_at_ms: None },
     };
     let end = job.seq.get().saturating_add(count.min(PEEK_MAX).into());
     Ok(QueryResponse::Jobs((job.seq.get()..end).map(summary).collect()))
@@ -268,7 +272,7 @@ pub(crate) fn job_change(base: &Base, change: &JobChange) -> Result<(Command, Ch
 
 /// Whether a job is settled or has failed, so that the ledger knows more than the state.
 fn has_history(status: JobStatus) -> bool {
-    status.state == JobState::Settled || status.attempts > u32::from(status.state == JobState::Leased)
+    status.state == DeliveryState::Settled || status.attempts > u32::from(status.state == DeliveryState::Leased)
 }
 
 fn group_required(cause: &str) -> Failure {

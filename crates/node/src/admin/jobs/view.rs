@@ -1,8 +1,8 @@
 //! Describes a job from the state: why it waits, what to do about it, and where else its message can run.
 
-use mortarmq_admin_api::{JobView, TraceStanding, WaitView, WorkerName};
+use mortarmq_admin_api::{JobState, JobView, TraceStanding, WaitView, WorkerName};
 use mortarmq_calls::JobResponse;
-use mortarmq_delivery::{FairRules, JobState, JobStatus, MessageIndex as _, Order};
+use mortarmq_delivery::{FairRules, JobState as DeliveryState, JobStatus, MessageIndex as _, Order};
 use mortarmq_shard::State;
 use mortarmq_types::{KeyHash, TopicIncarnation};
 
@@ -26,11 +26,11 @@ pub(super) fn describe(engine: &Engine, consumers: &Consumers, job: &Job, status
         partition: job.partition.get(),
         offset: job.offset(),
         sequence: job.seq.get(),
-        state: name(status.state).to_owned(),
+        state: api_state(status.state),
         due_at_ms: due_at_ms(state, job.topic, status),
         due_in_ms: due.map(|due| due.since_ms(now)),
         attempts: status.attempts,
-        worker: worker(state, consumers, job).filter(|_| status.state == JobState::Leased),
+        worker: worker(state, consumers, job).filter(|_| status.state == DeliveryState::Leased),
         others: others(engine, job),
         ..JobView::default()
     };
@@ -39,7 +39,7 @@ pub(super) fn describe(engine: &Engine, consumers: &Consumers, job: &Job, status
     }
 
     let mut warnings = Vec::new();
-    let is_waiting = !matches!(status.state, JobState::Leased | JobState::Settled);
+    let is_waiting = !matches!(status.state, DeliveryState::Leased | DeliveryState::Settled);
     if is_waiting && clock.timer(status.expires_at).is_some_and(|end| end <= due.unwrap_or(now)) {
         warnings.push("the job's TTL ends before it can run, so it will be dropped".to_owned());
     }
@@ -55,7 +55,7 @@ pub(super) fn explain(
     key: KeyHash,
     view: &mut JobView,
 ) {
-    if current.state == JobState::Settled || name(current.state) != view.state {
+    if current.state == DeliveryState::Settled || api_state(current.state) != view.state {
         return;
     }
 
@@ -70,7 +70,7 @@ pub(super) fn explain(
 
     // The status follows the clock, but the reason follows the last command, which may precede the due time.
     let timed = [WaitReason::Delayed, WaitReason::Backoff].map(<&str>::from);
-    view.waiting.take_if(|wait| current.state == JobState::Ready && timed.contains(&wait.reason.as_str()));
+    view.waiting.take_if(|wait| current.state == DeliveryState::Ready && timed.contains(&wait.reason.as_str()));
     view.reason = view.waiting.as_ref().map(|wait| wait.reason.clone());
 
     let Some(wait) = &mut view.waiting else { return };
@@ -123,7 +123,7 @@ pub(super) fn needs_key(state: &State, job: &Job, status: JobStatus) -> bool {
     let rules = job.path(state).map(|id| state.paths[&id].settings.rules());
     let can_wait =
         rules.is_some_and(|rules| rules.order == Order::Key || rules.fair.is_some_and(FairRules::is_limited));
-    status.state == JobState::Ready && can_wait && cached_key(state, job).is_none()
+    status.state == DeliveryState::Ready && can_wait && cached_key(state, job).is_none()
 }
 
 fn cached_key(state: &State, job: &Job) -> Option<KeyHash> {
@@ -136,7 +136,7 @@ fn others(engine: &Engine, job: &Job) -> Vec<TraceStanding> {
     let own = format!("{}/{}", job.topic_name, job.group);
 
     let mut rows = trace::statuses(engine.base.state(), (job.topic, job.partition, job.seq), engine.base.time());
-    rows.retain(|row| row.path != own && !matches!(row.standing.as_str(), "acked" | "not_owed"));
+    rows.retain(|row| row.path != own && !matches!(row.standing, JobState::Settled | JobState::NotOwed));
     rows.truncate(LISTED_MAX);
     rows
 }
@@ -170,14 +170,14 @@ pub(crate) fn due_at_ms(state: &State, topic: TopicIncarnation, status: JobStatu
     Some(state.wall.after_ms(due.since_ms(state.time)).get())
 }
 
-/// A state's name in the HTTP API.
-pub(super) const fn name(state: JobState) -> &'static str {
+/// The state that the API reports for a job before its history is read.
+pub(super) const fn api_state(state: DeliveryState) -> JobState {
     match state {
-        JobState::Ready => "pending",
-        JobState::Delayed | JobState::Retrying => "scheduled",
-        JobState::Leased => "leased",
-        JobState::Unreadable => "unreadable",
-        JobState::Settled => "settled",
+        DeliveryState::Ready => JobState::Pending,
+        DeliveryState::Delayed | DeliveryState::Retrying => JobState::Scheduled,
+        DeliveryState::Leased => JobState::Leased,
+        DeliveryState::Unreadable => JobState::Unreadable,
+        DeliveryState::Settled => JobState::Settled,
     }
 }
 

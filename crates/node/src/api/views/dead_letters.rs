@@ -1,6 +1,6 @@
 //! Builds the result of `GET /v1/topics/{topic}/dlq`: dead letters and their details.
 
-use mortarmq_admin_api::{DeadLetterInfo, Origin};
+use mortarmq_admin_api::{DeadLetterInfo, JobState, Origin};
 use mortarmq_calls::{DeadLetterView, DeadLettersView, PeekedMessage};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::names::source_name;
@@ -47,12 +47,8 @@ fn dead_letter(path: Option<&Path>, message: PeekedMessage) -> DeadLetterView {
         attempts: header("mortarmq-dlq-attempts").parse().unwrap_or_default(),
         reason: header("mortarmq-dlq-reason"),
         error: header("mortarmq-dlq-error"),
-        standing: match partition.map_or("pending", |partition| group_status(partition, seq, None)) {
-            // Only its history shows whether it was acked, redriven or purged, and a listing does not read that.
-            "acked" => "settled",
-            status => status,
-        }
-        .to_owned(),
+        // Only its history shows whether a settled dead letter was acked, redriven or purged, and a listing does not read that.
+        standing: partition.map_or(JobState::Pending, |partition| group_status(partition, seq, None)),
         not_forwarded: None,
     };
     DeadLetterView { info, message }

@@ -1,6 +1,6 @@
 //! Builds a message's current status in each consumer group and link, for `GET /v1/topics/{topic}/trace` (P7).
 
-use mortarmq_admin_api::{TraceEvent, TraceStanding, link_name};
+use mortarmq_admin_api::{JobState, TraceEvent, TraceStanding, link_name};
 use mortarmq_delivery::{PathPartition, State as Standing};
 use mortarmq_shard::{Link, State};
 use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation, TopicTime, mutant};
@@ -13,17 +13,22 @@ pub(crate) fn message_id(state: &State, topic: TopicIncarnation, partition: Part
 
 /// The state only knows that a message is settled; this looks up how in its history.
 pub(crate) fn resolve_settled(row: &mut TraceStanding, events: &[TraceEvent], is_kept: bool) {
-    if row.standing != "acked" {
-        mutant!(PendingTracedAsAcked, row.standing = row.standing.replace("leased", "acked"));
+    if row.standing != JobState::Settled {
+        mutant!(
+            PendingTracedAsAcked,
+            if row.standing == JobState::Leased {
+                row.standing = JobState::Acked;
+            }
+        );
         return;
     }
     let settles = |event: &&TraceEvent| event.path == row.path && matches!(&*event.stage, "acked" | "dead" | "dropped");
-    match events.iter().rev().find(settles) {
-        Some(last) => row.standing.clone_from(&last.stage),
-        None if !is_kept => "gone".clone_into(&mut row.standing),
+    row.standing = match events.iter().rev().find(settles) {
+        Some(last) => JobState::from(last.stage.clone()),
+        None if !is_kept => JobState::Gone,
         // `retention_bytes` has cut the history.
-        None => "settled".clone_into(&mut row.standing),
-    }
+        None => JobState::Settled,
+    };
 }
 
 /// A message's status in every group of its topic, by name, and then in every link.
@@ -39,30 +44,31 @@ pub(crate) fn statuses(
         (format!("{}/{group}", topic.name), group_status(&state.paths[id].partitions[number], seq, due))
     });
     let in_link = |link: &Link| match &link.partitions[number] {
-        own if seq < own.start => "not_owed",
-        own if seq < own.position => "copied",
-        _ if seq < link.due_below(topic, number, state.now_at(topic, now).delay) => "pending",
-        _ => "scheduled",
+        own if seq < own.start => JobState::NotOwed,
+        own if seq < own.position => JobState::Copied,
+        _ if seq < link.due_below(topic, number, state.now_at(topic, now).delay) => JobState::Pending,
+        _ => JobState::Scheduled,
     };
     let name = |link: &Link| link_name(&topic.name, &state.topics[&link.child].name);
     let links = state.links_from(topic).map(|link| (name(link), in_link(link)));
     groups
         .chain(links)
-        .map(|(path, status)| TraceStanding { path, standing: status.to_owned(), waiting: None, due_at_ms: None })
+        .map(|(path, standing)| TraceStanding { path, standing, waiting: None, due_at_ms: None })
         .collect()
 }
 
-/// A message's status in one group; `acked` for every settled message. `due` is its due time, if it is in the
-/// partition's schedule.
-pub(crate) fn group_status(path: &PathPartition, seq: Seq, due: Option<TopicTime>) -> &'static str {
+/// A message's status in one group. `due` is its due time, if it is in the partition's schedule.
+pub(crate) fn group_status(path: &PathPartition, seq: Seq, due: Option<TopicTime>) -> JobState {
     match path.lease_of(seq).map(|entry| entry.state) {
-        Some(Standing::Waiting { .. }) => "pending",
-        Some(Standing::Scheduled { .. } | Standing::Deferred { .. }) => "scheduled",
-        Some(Standing::Leased(_)) => "leased",
-        Some(Standing::Held) => "unreadable",
-        None if due.is_some_and(|due| path.is_delayed(due, seq)) || path.deferred_until(seq).is_some() => "scheduled",
-        None if path.owes(seq, due) => "pending",
-        None if seq < path.start() => "not_owed",
-        None => "acked",
+        Some(Standing::Waiting { .. }) => JobState::Pending,
+        Some(Standing::Scheduled { .. } | Standing::Deferred { .. }) => JobState::Scheduled,
+        Some(Standing::Leased(_)) => JobState::Leased,
+        Some(Standing::Held) => JobState::Unreadable,
+        None if due.is_some_and(|due| path.is_delayed(due, seq)) || path.deferred_until(seq).is_some() => {
+            JobState::Scheduled
+        }
+        None if path.owes(seq, due) => JobState::Pending,
+        None if seq < path.start() => JobState::NotOwed,
+        None => JobState::Settled,
     }
 }

@@ -39,7 +39,7 @@ fn consume(rig: &mut Rig, connection: ConnectionId) -> Vec<u64> {
 }
 
 fn status(rig: &mut Rig, seq: u64) -> &'static str {
-    &trace_of(rig, "orders", seq).standing[0].standing
+    trace_of(rig, "orders", seq).standing[0].standing.as_str()
 }
 
 fn depth(rig: &mut Rig) -> (u64, u64) {

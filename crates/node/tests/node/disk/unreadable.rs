@@ -62,7 +62,7 @@ fn drain(rig: &mut Rig) -> Vec<u64> {
 }
 
 fn status(rig: &mut Rig, seq: u64) -> &'static str {
-    &trace_of(rig, "orders", seq).standing[0].standing
+    trace_of(rig, "orders", seq).standing[0].standing.as_str()
 }
 
 #[test]
