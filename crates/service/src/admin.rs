@@ -6,6 +6,7 @@ use mortarmq_calls::{
     AdminOperation, Audience, Call, CallReply, CallResponse, CatalogChange, Failure, FromResponse, Operation, Query,
     QueryReply, QueryResponse, ScheduleSelection, TopicSelection, TypedQuery,
 };
+use mortarmq_shard::ledger::DeathDetail;
 use mortarmq_types::Position;
 use mortarmq_wire::{ErrorCode, Outcome};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -243,8 +244,7 @@ fn has_changed(response: &QueryResponse) -> bool {
 fn remove_error_text(event: &mut TraceEvent) {
     match event.stage.as_str() {
         "lease_ended" => event.detail.clear(),
-        // The location of the dead letter comes first, then a colon and the error text.
-        "dead" => event.detail.truncate(event.detail.find(':').unwrap_or(event.detail.len())),
+        "dead" => DeathDetail::remove_error(&mut event.detail),
         _ => {}
     }
 }

@@ -16,10 +16,14 @@
 //! | previous | 8 | the preceding delivery (leased, dropped, redriven; runs of one only); 0 for none |
 //! | time, wall | 8, 8 | cluster time of the batch; the leader's wall clock, for display |
 //! | commit_index, epoch | 8, 8 | log position of the command |
-//! | detail | n | UTF-8. Nack: the error text. Dead message: the location of its dead letter, and the error text. |
+//! | detail | n | UTF-8. Nack: the error text. Dead message: its [`DeathDetail`]. |
 //! | | | Redriven message: the dead letter it came from. Redriven dead letter: the message it became. |
 //! | | | Rescheduled or postponed message: its delay. Acked message: its [`JobResult`], if it has one. |
 //! | | | Superseded message: `by sequence N`. |
+
+mod death_detail;
+
+pub use death_detail::DeathDetail;
 
 use crate::rule::Rule;
 use bytes::{Buf, BufMut, Bytes, BytesMut};

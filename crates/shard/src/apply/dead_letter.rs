@@ -9,6 +9,7 @@
 use super::{append, create_group, create_topic};
 use crate::dead_letter::{DEAD_LETTER_GROUP, Envelope};
 use crate::effect::{CopyEffect, Effect, MessageLocation};
+use crate::ledger::DeathDetail;
 use crate::names::{dead_letter_name, name_key};
 use crate::rule::Rule;
 use crate::settings::{Preset, Setting, SettingsPatch};
@@ -67,7 +68,6 @@ pub(super) fn store(
         state.forwarding.entry((target, partition)).or_insert(seq);
     }
 
-    let told = format!("sequence {seq} of {}", state.topics[&target].name);
     effects.push(Effect::Copy(Box::new(CopyEffect {
         from,
         to: MessageLocation { topic: target, partition, seq },
@@ -77,7 +77,7 @@ pub(super) fn store(
         envelope,
         unwraps: ended.source.is_some(),
     })));
-    if error.is_empty() { told } else { format!("{told}: {error}") }
+    DeathDetail { topic: &state.topics[&target].name, seq, error }.encode()
 }
 
 /// The partition of a forwarded message: that of its priority or its key (P8), or else one that follows from its own.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mortarmq_admin_api::{JobState, JobView, MessageLocation, Successor};
 use mortarmq_calls::JobResponse;
 use mortarmq_delivery::DropReason;
-use mortarmq_shard::ledger::{LedgerError, LedgerEvent, LedgerKind, SUCCESSOR_PREFIX};
+use mortarmq_shard::ledger::{DeathDetail, LedgerError, LedgerEvent, LedgerKind, SUCCESSOR_PREFIX};
 use mortarmq_shard::link_event::LinkEvent;
 use mortarmq_shard::names::dead_letter_name;
 use mortarmq_types::{CommitIndex, PathId, Seq};
@@ -71,11 +71,12 @@ fn set_end(view: &mut JobView, end: &LedgerEvent) {
         return;
     };
 
-    let (location, error) = end.detail.split_once(": ").unwrap_or((&end.detail, death.word()));
+    let detail = DeathDetail::decode(&end.detail);
+    let error = detail.map(|detail| detail.error).filter(|error| !error.is_empty()).unwrap_or(death.word());
     view.state = JobState::Dead;
     view.cause = Some(death.word().to_owned());
     view.last_error = Some(error.to_owned());
-    view.dead_letter = dead_letter(view, location);
+    view.dead_letter = detail.and_then(|detail| dead_letter(view, detail));
 }
 
 pub(super) fn set_dropped(view: &mut JobView, reason: DropReason) {
@@ -83,12 +84,11 @@ pub(super) fn set_dropped(view: &mut JobView, reason: DropReason) {
     view.cause = Some(reason.word().to_owned());
 }
 
-/// Parses the ledger's `sequence N of TOPIC`. Only the topic's own dead letters keep their partition.
-fn dead_letter(view: &JobView, location: &str) -> Option<MessageLocation> {
-    let (sequence, topic) = location.strip_prefix("sequence ")?.split_once(" of ")?;
-    if topic != dead_letter_name(&view.topic) {
+/// The location of a job's dead letter, if its partition is known. Only the topic's own dead letters keep their partition.
+fn dead_letter(view: &JobView, detail: DeathDetail) -> Option<MessageLocation> {
+    if detail.topic != dead_letter_name(&view.topic) {
         return None;
     }
 
-    Some(MessageLocation { topic: topic.to_owned(), partition: view.partition, sequence: sequence.parse().ok()? })
+    Some(MessageLocation { topic: detail.topic.to_owned(), partition: view.partition, sequence: detail.seq.get() })
 }
