@@ -76,8 +76,8 @@ impl Defaults {
         };
 
         match key {
-            DefaultKey::Setting(setting) if is_explicit => self.settings.0.set(setting, value, Source::Cluster),
-            DefaultKey::Setting(setting) => self.settings.0.set(setting, value, setting.unrecorded_source()),
+            DefaultKey::Setting(setting) if is_explicit => self.settings.values.set(setting, value, Source::Cluster),
+            DefaultKey::Setting(setting) => self.settings.values.set(setting, value, setting.unrecorded_source()),
             DefaultKey::ProducerWindow => self.producer_window = u32::try_from(value).unwrap_or(u32::MAX),
             DefaultKey::ProducerIdleMs => self.producer_idle_ms = value,
             DefaultKey::IdempotencyWindowMs => self.idempotency_window_ms = value,

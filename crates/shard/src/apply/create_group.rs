@@ -103,7 +103,7 @@ pub(super) fn insert(
     state.last_path = state.last_path.next();
     let topic = topic_of(&mut state.topics, incarnation).expect("looked up by the caller");
     topic.paths.insert(group.clone(), state.last_path);
-    settings.1.has_keys = topic.has_keys;
+    settings.traits.has_keys = topic.has_keys;
     let owners = || Box::new(Assignment { owners: vec![None; topic.partitions.len()], ..Assignment::default() });
     let (assignment, topic) = ((settings.get(Setting::Type) == 1).then(owners), incarnation);
     let is_unread = state.has(Rule::DefaultsKeepUnfinishedWork);

@@ -46,7 +46,7 @@ pub(super) fn upgrade_topic(state: &mut State, id: TopicIncarnation, old_version
     if state.has_gained(Rule::RetriesAreExempt, old_version) {
         for path in state.topics[&id].paths.values() {
             let settings = &mut state.paths.get_mut(path).expect("invariant 1: a topic's groups exist").settings;
-            settings.1.exempts_retries = true;
+            settings.traits.exempts_retries = true;
             effects.push(Effect::PathMoved(*path));
         }
     }

@@ -40,19 +40,19 @@ impl Defaults {
         let named = patch.get(Setting::Preset);
         let source =
             if named.is_some() && self.has(Rule::TopicsRecordNamedPreset) { Source::Topic } else { Source::Stored };
-        blank.0.set(Setting::Preset, named.unwrap_or(preset as u64), source);
+        blank.values.set(Setting::Preset, named.unwrap_or(preset as u64), source);
         let values = Setting::ALL.iter().map(|setting| (*setting, patch.get(*setting).unwrap_or(UNSET))).collect();
         let mut settings = self.changed_topic(&blank, &SettingsPatch::of(values));
         settings.change_queue(patch);
 
         // A queue of RabbitMQ delivers in the order of arrival, which a cluster default must not break.
         if settings.preset() == Preset::Amqp && settings.source(Setting::Partitions) == Source::Cluster {
-            settings.0.set(Setting::Partitions, 1, Source::Preset);
+            settings.values.set(Setting::Partitions, 1, Source::Preset);
         }
 
         if let Some(max_priority @ 1..) = patch.get(Setting::MaxPriority) {
-            settings.0.set(Setting::MaxPriority, max_priority, Source::Topic);
-            settings.0.set(Setting::Partitions, max_priority + 1, Source::Topic);
+            settings.values.set(Setting::MaxPriority, max_priority, Source::Topic);
+            settings.values.set(Setting::Partitions, max_priority + 1, Source::Topic);
         }
         settings
     }
@@ -76,7 +76,7 @@ impl Defaults {
         let mut changed = topic.clone();
         changed.change_queue(patch);
 
-        let values = &mut changed.0;
+        let values = &mut changed.values;
         for &(setting, value) in patch.values.iter().filter(|(setting, _)| !setting.is_of_queue()) {
             match (value, self.explicit(setting)) {
                 (UNSET, Some(default)) => values.set(setting, default, Source::Cluster),
@@ -113,7 +113,7 @@ impl Defaults {
             has_keys: false,
         };
 
-        let blank = GroupSettings(TopicSettings::BUILD.0, traits);
+        let blank = GroupSettings { values: TopicSettings::BUILD.values, traits };
         resolve_group(topic, name, blank, |setting| Some((patch.get(setting)?, Source::Group)))
     }
 
@@ -127,7 +127,7 @@ impl Defaults {
         patch: &SettingsPatch,
     ) -> GroupSettings {
         if !self.has_presets() {
-            return GroupSettings(group.0.stored(patch), group.1);
+            return GroupSettings { values: group.values.stored(patch), traits: group.traits };
         }
 
         resolve_group(topic, name, group.clone(), |setting| match (patch.entry(setting), group.source(setting)) {
@@ -141,7 +141,7 @@ impl Defaults {
 fn resolve_group(
     topic: &TopicSettings,
     name: &str,
-    GroupSettings(mut values, traits): GroupSettings,
+    GroupSettings { mut values, traits }: GroupSettings,
     own: impl Fn(Setting) -> Option<(u64, Source)>,
 ) -> GroupSettings {
     for &setting in Setting::ALL.iter().filter(|setting| setting.scope() == Scope::Group) {
@@ -152,7 +152,7 @@ fn resolve_group(
     if topic.preset().is_simple() {
         fill_simple(&mut values, traits.is_ordered);
     }
-    GroupSettings(values, traits)
+    GroupSettings { values, traits }
 }
 
 fn inherited(topic: &TopicSettings, group: &str, setting: Setting) -> (u64, Source) {

@@ -74,11 +74,11 @@ impl Source {
 
 /// The settings of one topic, which include those that its groups inherit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TopicSettings(
-    pub(crate) Values,
-    /// Those of [`Setting::OF_QUEUE`] that the topic sets, if there are any.
-    pub(crate) Option<Arc<SettingsPatch>>,
-);
+pub struct TopicSettings {
+    pub(crate) values: Values,
+    /// The settings of [`Setting::OF_QUEUE`] that the topic sets, if there are any.
+    pub(crate) queue: Option<Arc<SettingsPatch>>,
+}
 
 impl TopicSettings {
     /// The built-in defaults.
@@ -91,13 +91,13 @@ impl TopicSettings {
             sources[place] = Setting::KEYS[place].unrecorded_source();
             place += 1;
         }
-        Self(Values { numbers, sources }, None)
+        Self { values: Values { numbers, sources }, queue: None }
     };
 
     /// Stored settings: the patch over a copy of `base`.
     #[must_use]
     pub fn new(base: &Self, patch: &SettingsPatch) -> Self {
-        Self(base.0.stored(patch), None)
+        Self { values: base.values.stored(patch), queue: None }
     }
 
     /// The effective value of a setting.
@@ -105,7 +105,7 @@ impl TopicSettings {
     #[inline]
     pub fn get(&self, setting: Setting) -> u64 {
         if !setting.is_of_queue() {
-            return self.0.get(setting);
+            return self.values.get(setting);
         }
         self.of_queue(setting).unwrap_or_else(|| self.preset().value_of(setting))
     }
@@ -113,7 +113,7 @@ impl TopicSettings {
     /// The value of a [text setting](Setting::is_text), if it is set.
     #[must_use]
     pub fn text(&self, setting: Setting) -> Option<&str> {
-        self.1.as_ref()?.text(setting)
+        self.queue.as_ref()?.text(setting)
     }
 
     /// The effective value of a setting as JSON; `null` if it has none.
@@ -125,13 +125,13 @@ impl TopicSettings {
     /// The origin of that value.
     #[must_use]
     pub fn source(&self, setting: Setting) -> Source {
-        if self.of_queue(setting).is_some() { Source::Topic } else { self.0.source(setting) }
+        if self.of_queue(setting).is_some() { Source::Topic } else { self.values.source(setting) }
     }
 
     /// The topic's preset.
     #[must_use]
     pub fn preset(&self) -> Preset {
-        match self.0.get(Setting::Preset) {
+        match self.values.get(Setting::Preset) {
             0 => Preset::Standard,
             1 => Preset::Simple,
             2 => Preset::Amqp,
@@ -141,7 +141,7 @@ impl TopicSettings {
 
     /// Whether its creator named the preset. That is never known of a topic from before apply version 4.
     pub(crate) fn has_named_preset(&self) -> bool {
-        self.0.source(Setting::Preset) == Source::Topic
+        self.values.source(Setting::Preset) == Source::Topic
     }
 
     /// The exchange that its dead letters are forwarded to. The empty one routes by topic name.
@@ -175,25 +175,28 @@ impl TopicSettings {
     /// The value of one of [`Setting::OF_QUEUE`], if the topic sets it.
     #[inline]
     pub(crate) fn of_queue(&self, setting: Setting) -> Option<u64> {
-        self.1.as_ref()?.get(setting)
+        self.queue.as_ref()?.get(setting)
     }
 
     /// Applies the part of a patch that concerns [`Setting::OF_QUEUE`].
     pub(crate) fn change_queue(&mut self, patch: &SettingsPatch) {
         let mut next = SettingsPatch::default();
         for &setting in Setting::OF_QUEUE {
-            match &self.1 {
+            match &self.queue {
                 Some(current) if patch.entry(setting).is_none() => next.add_from(current, setting),
                 Some(_) | None => next.add_from(patch, setting),
             }
         }
-        self.1 = (!next.values.is_empty()).then(|| Arc::new(next));
+        self.queue = (!next.values.is_empty()).then(|| Arc::new(next));
     }
 }
 
 /// The settings of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupSettings(pub(crate) Values, pub(crate) GroupTraits);
+pub struct GroupSettings {
+    pub(crate) values: Values,
+    pub(crate) traits: GroupTraits,
+}
 
 /// The rules of a group that no setting expresses. All are false before apply version 4.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -210,21 +213,21 @@ impl GroupSettings {
     /// Stored settings: the patch over a copy of the topic's.
     #[must_use]
     pub fn new(topic: &TopicSettings, patch: &SettingsPatch) -> Self {
-        let mut values = topic.0.stored(patch);
+        let mut values = topic.values.stored(patch);
         values.set(Setting::Type, patch.get(Setting::Type).unwrap_or(0), Source::Stored);
-        Self(values, GroupTraits::default())
+        Self { values, traits: GroupTraits::default() }
     }
 
     /// The effective value of a setting.
     #[must_use]
     pub fn get(&self, setting: Setting) -> u64 {
-        self.0.get(setting)
+        self.values.get(setting)
     }
 
     /// The origin of that value.
     #[must_use]
     pub fn source(&self, setting: Setting) -> Source {
-        self.0.source(setting)
+        self.values.source(setting)
     }
 
     /// The effective value of a setting as JSON.
@@ -249,14 +252,14 @@ impl GroupSettings {
     /// Whether the group is fair, and its topic has keys. Without any, fairness would cost memory and change nothing.
     #[must_use]
     pub fn takes_turns(&self) -> bool {
-        self.1.has_keys && self.is_fair()
+        self.traits.has_keys && self.is_fair()
     }
 
     /// The group's delivery rules.
     #[must_use]
     pub fn rules(&self) -> PathRules {
         let small = |setting| u32::try_from(self.get(setting)).expect("the ranges of these settings fit 32 bits");
-        let keeps_latest = self.1.has_keys && self.get(Setting::KeepLatest) != 0;
+        let keeps_latest = self.traits.has_keys && self.get(Setting::KeepLatest) != 0;
         let fair = || FairRules {
             max_leases: if keeps_latest { 1 } else { small(Setting::MaxLeasesPerKey) },
             interval_ms: small(Setting::KeyIntervalMs),
@@ -269,7 +272,7 @@ impl GroupSettings {
             backoff_base_ms: self.get(Setting::RetryBackoffBaseMs),
             backoff_max_ms: self.get(Setting::RetryBackoffMaxMs),
             max_passed_over: small(Setting::MaxPassedOver),
-            exempt_retries: if self.1.exempts_retries { EXEMPT_RETRIES } else { 0 },
+            exempt_retries: if self.traits.exempts_retries { EXEMPT_RETRIES } else { 0 },
             max_acked_ahead: small(Setting::MaxAckedAhead),
             max_in_flight: small(Setting::MaxInFlight),
             max_attempts: small(Setting::MaxAttempts),
@@ -306,7 +309,7 @@ impl Values {
 
     /// The patch over a copy of these values, without sources or a preset.
     pub(super) fn stored(&self, patch: &SettingsPatch) -> Self {
-        let mut values = TopicSettings::BUILD.0;
+        let mut values = TopicSettings::BUILD.values;
         for &setting in Setting::ALL {
             values.set(setting, patch.get(setting).unwrap_or_else(|| self.get(setting)), setting.unrecorded_source());
         }

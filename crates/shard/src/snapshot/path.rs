@@ -82,7 +82,7 @@ pub(super) fn put_version_3(out: &mut BytesMut, path: &Path) {
 }
 
 pub(super) fn put_version_4(out: &mut BytesMut, path: &Path) {
-    out.put_u8(path.settings.1.is_ordered.into());
+    out.put_u8(path.settings.traits.is_ordered.into());
     out.put_u64(path.history_ends.len() as u64);
     for (partition, end) in &path.history_ends {
         out.put_u16(partition.get());
@@ -92,7 +92,7 @@ pub(super) fn put_version_4(out: &mut BytesMut, path: &Path) {
 
 fn take_version_4(body: &mut Body, topic: &Topic, path: &mut Path) -> Result<(), SnapshotError> {
     let is_ordered = super::retention::take_flag(body, "is_ordered")?;
-    path.settings.1 = GroupTraits { is_ordered, exempts_retries: true, has_keys: false };
+    path.settings.traits = GroupTraits { is_ordered, exempts_retries: true, has_keys: false };
 
     for _ in 0..body.count("history", 10)? {
         let partition = Partition::new(body.u16()?);

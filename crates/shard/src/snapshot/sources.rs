@@ -28,23 +28,23 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
     let put_list = |out: &mut BytesMut, values: &Values| out.extend(listed(version).map(|it| values.source(it) as u8));
 
     if let Some(defaults) = &snapshot.head.defaults {
-        put_list(out, &defaults.settings.0);
+        put_list(out, &defaults.settings.values);
     }
     for topic in snapshot.topics.values() {
         let priorities = if topic.has_priorities() { FLAG_PRIORITIES } else { 0 };
-        let queue = if topic.settings.1.is_some() { FLAG_QUEUE } else { 0 };
+        let queue = if topic.settings.queue.is_some() { FLAG_QUEUE } else { 0 };
         let ttl = if topic.has_ttl { FLAG_TTL } else { 0 };
         let named = if topic.settings.has_named_preset() { FLAG_NAMED } else { 0 };
         let read = if topic.has_read_group { FLAG_READ } else { 0 };
         let keys = if topic.has_keys { FLAG_KEYS } else { 0 };
         out.put_u8(topic.settings.preset() as u8 | priorities | queue | ttl | named | read | keys);
-        put_list(out, &topic.settings.0);
-        if let Some(queue) = &topic.settings.1 {
+        put_list(out, &topic.settings.values);
+        if let Some(queue) = &topic.settings.queue {
             put_queue(out, queue);
         }
     }
     for (_, group) in &snapshot.paths {
-        put_list(out, &group.path.settings.0);
+        put_list(out, &group.path.settings.values);
     }
 }
 
@@ -52,7 +52,7 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
 pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotError> {
     let version = state.defaults().apply_version;
     if let Some(defaults) = &mut state.defaults {
-        take_list(body, version, &mut defaults.settings.0, &[Source::Stored, Source::Cluster])?;
+        take_list(body, version, &mut defaults.settings.values, &[Source::Stored, Source::Cluster])?;
     }
 
     let of_version_4 = if version >= 4 { FLAG_NAMED | FLAG_READ | FLAG_KEYS } else { 0 };
@@ -68,7 +68,7 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
         if flags & FLAG_KEYS != 0 {
             Arc::make_mut(topic).note_first_key(&mut state.paths);
         }
-        let values = &mut Arc::make_mut(topic).settings.0;
+        let values = &mut Arc::make_mut(topic).settings.values;
         values.set(Setting::Preset, preset, if flags & FLAG_NAMED != 0 { Source::Topic } else { Source::Stored });
         take_list(body, version, values, &SOURCES[..Source::Group as usize])?;
 
@@ -100,7 +100,7 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
     }
 
     for id in state.paths.keys().copied().collect::<Vec<_>>() {
-        take_list(body, version, &mut state.path_mut(id).expect("listed above").settings.0, &SOURCES)?;
+        take_list(body, version, &mut state.path_mut(id).expect("listed above").settings.values, &SOURCES)?;
 
         let path = &state.paths[&id];
         if state.changed_settings(path, &SettingsPatch::default()) != path.settings {

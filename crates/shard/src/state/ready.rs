@@ -69,7 +69,7 @@ impl Topic {
     #[must_use]
     #[inline]
     pub fn limits_ready(&self) -> bool {
-        self.settings.1.is_some() && (self.settings.of_queue(Setting::MaxReady).is_some() || self.limits_bytes())
+        self.settings.queue.is_some() && (self.settings.of_queue(Setting::MaxReady).is_some() || self.limits_bytes())
     }
 
     /// Whether its limits allow a message of this size in an empty queue.
@@ -143,7 +143,7 @@ impl Topic {
     pub(crate) fn note_first_key(&mut self, paths: &mut Paths) {
         self.has_keys = true;
         for id in self.paths.values() {
-            paths.get_mut(id).expect("invariant 1: a topic's groups exist").settings.1.has_keys = true;
+            paths.get_mut(id).expect("invariant 1: a topic's groups exist").settings.traits.has_keys = true;
         }
     }
 
