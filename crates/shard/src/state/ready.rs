@@ -187,10 +187,10 @@ impl Topic {
 
     /// The groups to which the limits apply. `None` stands for a group `default` that is yet to be created.
     fn limited_groups<'a>(&'a self, queues: Queues<'a>) -> impl Iterator<Item = Option<&'a Path>> {
-        let workers = self
-            .workers(queues.paths, queues.apply_version)
+        let groups = self
+            .working_groups(queues.paths, queues.apply_version)
             .filter(move |path| self.limits(path, queues.paths, queues.apply_version));
-        workers.map(Some).chain(self.awaits_queue(queues.apply_version).then_some(None))
+        groups.map(Some).chain(self.awaits_queue(queues.apply_version).then_some(None))
     }
 
     fn check_limits(&self, path: Option<&Path>, needed: Volume) -> Result<(), Refusal> {
@@ -244,11 +244,12 @@ impl Topic {
         }
 
         // A canceled message stays scheduled for later groups. It may take spare memory, but not that of other topics.
-        let mut workers = self.workers(paths, limits.apply_version).map(|path| &path.partitions[number]).peekable();
+        let mut groups =
+            self.working_groups(paths, limits.apply_version).map(|path| &path.partitions[number]).peekable();
         limits.has(Rule::CanceledJobsFreeDelayLimit)
             && entries < limits.state_entries_max / 2
-            && workers.peek().is_some()
-            && workers.all(|own| fits(stored.delayed(own) - own.deferred()))
+            && groups.peek().is_some()
+            && groups.all(|own| fits(stored.delayed(own) - own.deferred()))
     }
 }
 

@@ -19,8 +19,8 @@ use crate::state::paths::Paths;
 use crate::state::{PartitionState, Path, State, Topic, topic_of};
 
 impl Topic {
-    /// Its working groups under an apply version.
-    pub(crate) fn workers<'a>(&'a self, paths: &'a Paths, apply_version: u32) -> impl Iterator<Item = &'a Path> {
+    /// The topic's working groups under an apply version.
+    pub(crate) fn working_groups<'a>(&'a self, paths: &'a Paths, apply_version: u32) -> impl Iterator<Item = &'a Path> {
         let stand_in = self.stand_in(apply_version).map(|id| &paths[id]);
         let groups = self.has_read_group.then(|| self.paths.values()).into_iter().flatten();
         groups.map(|id| &paths[id]).filter(|path| !path.is_unread).chain(stand_in)
@@ -38,7 +38,7 @@ impl Topic {
         let is_own = |(own, stored): (&PathPartition, &PartitionState)| own.position() >= stored.kept.finished_below;
         path.has_passed_history()
             || (!self.evicts_overflow()
-                && self.workers(paths, apply_version).count() == 1
+                && self.working_groups(paths, apply_version).count() == 1
                 && path.partitions_of(self).all(is_own))
     }
 
@@ -119,7 +119,7 @@ impl State {
             !other.is_history(partition, dropped.seq)
                 && other.partitions[partition.index()].is_expiring(dropped.seq, &index, self.now(topic))
         };
-        dropped.reason != DropReason::Ttl || !topic.workers(&self.paths, apply_version).any(will_report)
+        dropped.reason != DropReason::Ttl || !topic.working_groups(&self.paths, apply_version).any(will_report)
     }
 
     /// Makes a group a working group, as it gets its first consumer.
@@ -142,7 +142,7 @@ impl State {
 
         let is_last = self.has(Rule::FinishedWorkIsHistory)
             && self.is_worker(path)
-            && topic.workers(&self.paths, apply_version).count() == 1;
+            && topic.working_groups(&self.paths, apply_version).count() == 1;
         is_last.then(|| self.finished_below(topic))
     }
 
@@ -168,8 +168,8 @@ impl State {
     /// For each partition, the lowest of a sequence among the working groups, or what a deleted one has finished.
     fn lowest(&self, topic: &Topic, seq_of: fn(&PartitionState, &PathPartition) -> Seq) -> Vec<Seq> {
         let end = |(number, stored): (usize, &Arc<PartitionState>)| {
-            let workers = topic.workers(&self.paths, self.defaults().apply_version);
-            let lowest = workers.map(|path| seq_of(stored, &path.partitions[number])).min();
+            let groups = topic.working_groups(&self.paths, self.defaults().apply_version);
+            let lowest = groups.map(|path| seq_of(stored, &path.partitions[number])).min();
             lowest.unwrap_or_default().max(stored.kept.finished_below)
         };
         topic.partitions.iter().enumerate().map(end).collect()
