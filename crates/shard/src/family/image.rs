@@ -29,7 +29,7 @@ pub struct Image {
 pub struct Arrival {
     /// The parts of the encoded image.
     pub(crate) parts: Vec<Bytes>,
-    /// Whether those are all; never before apply version 4.
+    /// Whether every part of the encoded image has arrived; never before apply version 4.
     pub(crate) has_image: bool,
     pub(crate) tables: Tables,
     pub(crate) draft: Box<ReceivedDraft>,
@@ -80,7 +80,7 @@ impl Image {
 }
 
 impl Arrival {
-    /// What its source must know of it.
+    /// The progress that the target shard reports to the source.
     #[must_use]
     pub fn report(&self) -> Arrived {
         Arrived {
