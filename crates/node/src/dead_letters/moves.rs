@@ -41,8 +41,16 @@ struct Mover {
     wanted_room: Option<(TopicIncarnation, Volume)>,
 }
 
-/// A task's id, the next message that it considers, and the due message that it waits for.
-type Cursor = (u64, Partition, Seq, Option<Seq>);
+/// The position of a move task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Cursor {
+    task_id: u64,
+    partition: Partition,
+    /// The next message that the task considers.
+    next_seq: Seq,
+    /// The due message that must become visible before the task continues.
+    awaited_due: Option<Seq>,
+}
 
 #[derive(Debug)]
 enum Step {
@@ -82,8 +90,10 @@ impl Movers {
         let mut damaged = Vec::new();
         for source in tasks.running().collect::<Vec<_>>() {
             let task = engine.base.state().move_tasks.running_of(source).expect("listed as running").clone();
-            let cursor =
-                (task.id, task.ranges[0].0, task.ranges[0].1.start, engine.base.state().move_awaits_due(source));
+            let (partition, range) = &task.ranges[0];
+            let awaited_due = engine.base.state().move_awaits_due(source);
+            let cursor = Cursor { task_id: task.id, partition: *partition, next_seq: range.start, awaited_due };
+
             let mut mover = self.0.remove(&source).unwrap_or(Mover {
                 cursor,
                 step: Step::Idle,
