@@ -27,6 +27,8 @@ impl Returned {
     }
 
     fn push(&mut self, seq: Seq) {
+        assert!(self.0.last().is_none_or(|last| last.end <= seq), "invariant 1: sequence {seq} does not ascend");
+
         match self.0.last_mut() {
             Some(last) if last.end == seq => last.end = seq.next(),
             _ => self.0.push(seq..seq.next()),
