@@ -17,7 +17,7 @@ from enum import Enum, auto
 
 from .._consumer.leases import Lease
 
-_PATIENCE = 0.25
+_SLOT_TIMEOUT = 0.25
 """How long a job that has arrived without a slot waits for one. Then it is released, for another worker."""
 _GRANT_TIMEOUT = 1.0
 """A task whose request hangs, as when its shard has no leader, loses its granted slots after this time."""
@@ -57,6 +57,15 @@ class Share:
         return self.granted + len(self.held)
 
 
+@dataclass(slots=True)
+class _Arrival:
+    """A leased job that waits for a slot."""
+
+    share: Share
+    lease: Lease
+    arrived_at: float
+
+
 class Slots:
     """Any thread may call the methods."""
 
@@ -67,7 +76,7 @@ class Slots:
         self._resting: dict[Share, None] = {}
         self._contenders: dict[Share, None] = {}
         """The tasks that are probing or have a backlog. The one whose last turn is longest ago comes first."""
-        self._arrivals: deque[tuple[Share, Lease, float]] = deque()
+        self._arrivals: deque[_Arrival] = deque()
 
     def add(self, share: Share, lease: Lease) -> None:
         """Starts a job that has been leased, as soon as it has a slot."""
@@ -76,7 +85,7 @@ class Slots:
                 share.granted -= 1
                 _start(share, lease)
             else:
-                self._arrivals.append((share, lease, time.monotonic()))
+                self._arrivals.append(_Arrival(share, lease, time.monotonic()))
                 self._distribute()
 
     def report(self, share: Share, *, has_backlog: bool) -> None:
@@ -106,8 +115,9 @@ class Slots:
             self._distribute()
 
             overdue = []
-            while self._arrivals and self._arrivals[0][2] + _PATIENCE < now:
-                overdue.append(self._arrivals.popleft()[:2])
+            while self._arrivals and self._arrivals[0].arrived_at + _SLOT_TIMEOUT < now:
+                arrival = self._arrivals.popleft()
+                overdue.append((arrival.share, arrival.lease))
             return overdue
 
     def _set_demand(self, share: Share, demand: Demand) -> None:
@@ -126,7 +136,8 @@ class Slots:
     def _distribute(self, awake: Share | None = None) -> None:
         while self._free and self._arrivals:
             self._free -= 1
-            _start(*self._arrivals.popleft()[:2])
+            arrival = self._arrivals.popleft()
+            _start(arrival.share, arrival.lease)
 
         # The smallest share grows first. Otherwise a task with long jobs would come to hold every slot.
         woken: set[Share] = set()
