@@ -3,22 +3,9 @@
 #
 #   unshare --mount --net --uts bash 0.2.0.sh
 set -euo pipefail
+# shellcheck source-path=SCRIPTDIR
+source "$(dirname "$0")/common.sh" 0.2.0
 
-ip link set lo up
-hostname fixture
-# With a boot id that no machine has, every later start counts as a reboot. Cluster time then resumes where it stopped, so no
-# retention or deduplication window ends, whatever the date.
-echo 00000000-0000-0000-0000-000000000020 >boot_id
-mount --bind boot_id /proc/sys/kernel/random/boot_id
-
-start() {
-  mortarmq serve --dev --data-dir data --disk-reserve-bytes 0 --journal-file-bytes 1MiB &
-  node=$!
-  trap 'kill -KILL $node' EXIT
-  until mortarmq broker ready; do kill -0 $node; sleep 0.1; done
-}
-
-http() { curl -fsS --noproxy '*' "http://127.0.0.1:7191/v1/topics/$1" "${@:2}"; }
 sqs() { curl -fsS --noproxy '*' http://127.0.0.1:9324 -H "x-amz-target: AmazonSQS.$1" --json "$(jq -n "$2")"; }
 
 # Creates one of everything, under names that start with the argument.
@@ -37,9 +24,8 @@ populate() {
   mortarmq pub "$orders" '{n}' --count 3 --key anna --header source=fixture
   mortarmq pub "$orders" 4 --delay 3153600000000
   http "$orders/produce" --json 5 -H 'Idempotency-Key: five'
-  for settle in ack 'dead&reason=unpaid'; do
-    http "$orders/ack?receipt_handle=$(http "$orders/consume" | jq -r .receipt_handle)&settle=$settle" --json ''
-  done
+  settle "$orders" ack
+  settle "$orders" 'dead&reason=unpaid'
   http "$orders/consume" >"receipts/$orders"
 
   # The consumer dies, and its session keeps the partition and the lease.
@@ -61,17 +47,8 @@ populate() {
   sqs SendMessage '{QueueUrl: env.fifo, MessageGroupId: "anna", MessageBody: "blocked"}'
 }
 
-mkdir receipts
 start
 populate checkpoint
-mortarmq backup backup
-kill -TERM $node
-wait $node
-
-start
+back_up_and_restart
 populate journal
-kill -KILL $node
-wait $node || true
-trap - EXIT
-
-tar --sort=name --owner=0 --group=0 --numeric-owner -c backup data receipts | gzip -9n >0.2.0.tar.gz
+kill_and_archive

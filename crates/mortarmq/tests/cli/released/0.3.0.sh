@@ -3,23 +3,8 @@
 #
 #   unshare --mount --net --uts bash 0.3.0.sh
 set -euo pipefail
-
-ip link set lo up
-hostname fixture
-# With a boot id that no machine has, every later start counts as a reboot. Cluster time then resumes where it stopped, so no
-# lease or rate window ends, whatever the date. Only delays and schedules follow the wall clock.
-echo 00000000-0000-0000-0000-000000000030 >boot_id
-mount --bind boot_id /proc/sys/kernel/random/boot_id
-
-start() {
-  mortarmq serve --dev --data-dir data --disk-reserve-bytes 0 --journal-file-bytes 1MiB &
-  node=$!
-  trap 'kill -KILL $node' EXIT
-  until mortarmq broker ready && mortarmq topics list; do kill -0 $node; sleep 0.1; done
-}
-
-http() { curl -fsS --noproxy '*' "http://127.0.0.1:7191/v1/topics/$1" "${@:2}"; }
-settle() { http "$1/ack?receipt_handle=$(http "$1/consume" | jq -r .receipt_handle)&settle=$2" --json ''; }
+# shellcheck source-path=SCRIPTDIR
+source "$(dirname "$0")/common.sh" 0.3.0
 
 # Creates a topic with its group `default` in a shard.
 create() {
@@ -72,18 +57,9 @@ populate() {
   until [ -n "$(mortarmq peek "$1-reports")" ]; do sleep 0.1; done
 }
 
-mkdir receipts
 start
 mortarmq shards add
 populate checkpoint 0 1
-mortarmq backup backup
-kill -TERM $node
-wait $node
-
-start
+back_up_and_restart
 populate journal 1 0
-kill -KILL $node
-wait $node || true
-trap - EXIT
-
-tar --sort=name --owner=0 --group=0 --numeric-owner -c backup data receipts | gzip -9n >0.3.0.tar.gz
+kill_and_archive
