@@ -1,4 +1,4 @@
-//! The exhaustive public enums of release 0.3.0, matched without a wildcard as a released program may match them.
+//! The exhaustive public enums of release 0.4.0, matched without a wildcard as a released program may match them.
 //!
 //! If this file does not compile, your change breaks such programs. **Do not edit a list to fit.** These enums cannot gain, lose or
 //! rename a variant or a field, and cannot become `#[non_exhaustive]`. Instead, reuse a variant and put the detail in its message or

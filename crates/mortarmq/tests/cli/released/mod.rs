@@ -15,13 +15,16 @@
 
 mod v0_2_0;
 mod v0_3_0;
+mod v0_4_0;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::support::{Broker, run};
+use crate::http::client::{Api, column};
+use crate::support::{Broker, run, wait_for};
 
 /// Unpacks the data directory of release 0.1.0 into `directory`, and returns its path.
 pub(crate) fn unpack(directory: &Path) -> PathBuf {
@@ -54,10 +57,22 @@ fn restored_backup(version: &str, directory: &Path) -> PathBuf {
     restored
 }
 
-/// The response with which the release granted the live lease of a topic or queue.
+/// Starts a node on `data`, and waits until all its shards serve.
+fn start(data: &Path) -> (Broker, Api) {
+    let broker = Broker::start_with(data, &["--disk-reserve-bytes", "0"]);
+    let api = Api::new(&broker.http_addr);
+    wait_for(LONG, || (api.get("/v1/topics").status == 200).then_some(()));
+    (broker, api)
+}
+
+/// A saved response of the release. The one that is named after a topic or queue granted its live lease.
 fn receipt(data: &Path, name: &str) -> Value {
     let response = std::fs::read(data.with_file_name("receipts").join(name)).expect("it was unpacked");
     serde_json::from_slice(&response).expect("JSON")
+}
+
+fn payloads(messages: Vec<Value>) -> Value {
+    column(&messages.into(), "payload")
 }
 
 fn assert_succeeds(args: &[&str]) {
@@ -68,6 +83,8 @@ fn assert_succeeds(args: &[&str]) {
 fn text(path: &Path) -> &str {
     path.to_str().expect("temporary paths are text")
 }
+
+const LONG: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_data_directory_of_release_0_1_0_opens_whole() {

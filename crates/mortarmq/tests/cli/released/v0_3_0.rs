@@ -4,11 +4,11 @@
 //! backup. Names with the prefix `journal` were created after both.
 
 use std::path::Path;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use serde_json::{Value, json};
 
-use super::{receipt, restored_backup, verified_data};
+use super::{LONG, payloads, receipt, restored_backup, start, verified_data};
 use crate::http::client::{Api, Topic, assert_fields, column};
 use crate::support::{Broker, wait_for};
 
@@ -26,9 +26,7 @@ fn backup_restores() {
 
 /// Starts a node on `data`, and continues the work of each prefix, which comes with the shard that its topic has moved to.
 fn assert_contents(data: &Path, prefixes: &[(&str, u32)]) {
-    let broker = Broker::start_with(data, &["--disk-reserve-bytes", "0"]);
-    let api = Api::new(&broker.http_addr);
-    wait_for(LONG, || (api.get("/v1/topics").status == 200).then_some(()));
+    let (broker, api) = start(data);
     assert_eq!(column(&api.get("/v1/cluster/shards").expect(200).json()["shards"], "id"), json!([0, 1]));
 
     for &(prefix, shard) in prefixes {
@@ -132,12 +130,6 @@ fn assert_schedules(reports: &Topic) {
     assert_fields(&reports.take("partition=0"), json!({"offset": 0, "payload": 1}));
 }
 
-fn payloads(messages: Vec<Value>) -> Value {
-    column(&messages.into(), "payload")
-}
-
 fn number(object: &Value, field: &str) -> u64 {
     object[field].as_u64().unwrap_or_else(|| panic!("no number `{field}` in {object}"))
 }
-
-const LONG: Duration = Duration::from_secs(30);
