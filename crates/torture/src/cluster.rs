@@ -144,7 +144,7 @@ impl Cluster {
         };
         self.nodes[node].program = self.network.command_line(node, binary.into());
 
-        if matches!(release, Release::Current) && self.ground.has_amqp() {
+        if self.ground.has_amqp() {
             self.nodes[node].set_env("MORTARMQ_LISTEN_AMQP", &self.network.of(node).amqp);
         }
     }
@@ -224,6 +224,14 @@ impl Cluster {
             let followers = self.operator.followers(&self.network.of(leadership.0).admin).unwrap_or_default();
             let is_whole = followers.len() == NODES - 1 && followers.iter().all(admin::is_near);
             Ok((is_whole && self.up().len() == NODES).then_some(leadership))
+        })
+    }
+
+    /// Waits until the highest `apply_version` that each running node supports is in force on it.
+    pub(crate) fn until_upgraded(&mut self) -> Outcome {
+        wait_for("`apply_version` reaches `apply_version_max` on every node", PATIENCE, || {
+            self.check_alive()?;
+            Ok(self.up().into_iter().all(|node| self.operator.is_upgraded(&self.network.of(node).admin)).then_some(()))
         })
     }
 

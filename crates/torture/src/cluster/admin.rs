@@ -67,6 +67,12 @@ impl AdminClient {
         Some(told.peers.into_iter().filter_map(|peer| peer.replication).collect())
     }
 
+    /// Whether the highest `apply_version` that a node supports is in force on it.
+    pub(crate) fn is_upgraded(&self, admin: &str) -> bool {
+        self.get::<BrokerStatus>(admin, "/v1/broker")
+            .is_some_and(|status| status.apply_version.is_some() && status.apply_version == status.apply_version_max)
+    }
+
     /// Returns the counters of the recorded topics, a node's own or the leader's. `None` without a majority or a response.
     pub(crate) fn counters(&self, admin: &str) -> Option<BalanceView> {
         let mut balance: BalanceView = self.get(admin, "/v1/balance")?;

@@ -45,6 +45,7 @@ fn upgrade_during_moves(run: &mut Run) -> Outcome {
     run.parts().0.until_shards("the cluster lists its shard", |_| true)?;
     run.parts().0.operate("shards add")?;
     let round_trips = run.parts().1.begin_round_trips(PATIENCE)?;
+    run.add_clients(Protocol::Amqp)?;
     tie_to_topic(run)?;
 
     for node in 0..NODES {
@@ -54,8 +55,8 @@ fn upgrade_during_moves(run: &mut Run) -> Outcome {
         run.restart_as(node, Release::Current)?;
         run.parts().0.until_shards("the move ends", |view| !is_moving(view))?;
     }
+    run.parts().0.until_upgraded()?;
 
-    run.add_clients(Protocol::Amqp)?;
     let target = 1 - shard_of_topic(run)?;
     move_topic(run, target, "")?;
     held.settle(run.parts().0.network().of(1))?;
@@ -80,6 +81,7 @@ fn resize(run: &mut Run, old_nodes: usize) -> Outcome {
     for node in 0..old_nodes {
         run.restart_as(node, Release::Current)?;
     }
+    run.parts().0.until_upgraded()?;
 
     let round_trips = run.parts().1.begin_round_trips(PATIENCE)?;
     run.parts().0.grow()?;

@@ -32,7 +32,7 @@ fn rolling(run: &mut Run) -> Outcome {
     run.transfer_to(first)?;
     followers_serve_http(run)?;
 
-    // A node that has led with the new release is rolled back, and leads again.
+    // A node that has led with the new release is rolled back, and leads again. The last node holds `apply_version` back.
     run.restart_as(second, Release::Current)?;
     run.restart_as(first, Release::Old)?;
     run.transfer_to(first)?;
@@ -50,6 +50,7 @@ fn rolling(run: &mut Run) -> Outcome {
     followers_serve_http(run)?;
 
     run.restart_as(last, Release::Current)?;
+    run.parts().0.until_upgraded()?;
     followers_serve_http(run)?;
     run.parts().1.end_round_trips(round_trips)
 }
