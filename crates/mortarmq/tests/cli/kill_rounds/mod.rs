@@ -1,7 +1,7 @@
 //! Goal: SIGKILL under load, including during a checkpoint, a journal roll-over or recovery, loses no confirmed message,
 //! redelivers no acked message, reuses no number, gives every redelivery a correct cause, and leaves the counters balanced.
-//! Method: real processes and a real disk. This process records the clients' observations and checks every delivery and restart
-//! against them. Each kill is classified by what it left in the data directory and the log, not by its intended target.
+//! Method: real processes and a real disk. The clients record a history for the checker, and the counters are compared with their
+//! totals at every restart. Each kill is classified by what it left in the data directory and the log, not by its intended target.
 //!
 //! A second test does the same on a file system that loses unsynced writes at every kill, simulating power loss.
 //!
@@ -11,8 +11,8 @@
 mod counters;
 mod evidence;
 mod ground;
+mod history;
 mod load;
-mod message;
 mod plan;
 mod power;
 mod record;

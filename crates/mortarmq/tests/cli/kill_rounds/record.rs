@@ -1,53 +1,17 @@
-//! The clients' observations, kept outside the broker, and the validation of every delivery against them.
+//! The clients' totals, and the assertions about deliveries that are stricter than the checker's rules.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use mortarmq_client::{Delivery, Published};
-use mortarmq_types::Cause;
+use mortarmq_testbed::workload::{Observer, id_of};
+use mortarmq_types::{Cause, DeliveryId};
 
-/// The test's groups, in index order.
-pub(crate) const GROUPS: [&str; 2] = ["billing", "audit"];
-
-/// Returns a group's index.
-pub(crate) fn path_of(group: &str) -> usize {
-    GROUPS.iter().position(|known| *known == group).unwrap_or_else(|| panic!("unknown group {group}"))
-}
-
-type MessageId = (u16, u64);
-
-/// Everything that the clients observed in one run.
+/// The clients' observations in one run. Groups are named `TOPIC/GROUP`.
 #[derive(Default)]
 pub(crate) struct Record {
     inner: Mutex<Inner>,
-}
-
-#[derive(Default)]
-struct Inner {
-    /// Each message's position; `None` until its publish is confirmed.
-    sent: HashMap<String, Option<MessageId>>,
-    /// The message at each position.
-    owners: HashMap<MessageId, String>,
-    /// The last delivery of each message in each group.
-    last: HashMap<(usize, MessageId), Seen>,
-    delivery_ids: HashSet<u64>,
-    acked: [HashSet<MessageId>; 2],
-    acks_sent: [HashSet<MessageId>; 2],
-    nacked: HashSet<u64>,
-    /// Keys (positions, if keyless) with a nacked, released or lost message. Later messages of the key are redelivered too.
-    disturbed: HashSet<(usize, Vec<u8>)>,
-    released: HashSet<u64>,
-    repeated: Vec<(usize, MessageId, Cause)>,
-    last_kill: Option<Instant>,
-    counts: Counts,
-}
-
-struct Seen {
-    delivery_id: u64,
-    attempt: u32,
-    at: Instant,
-    lease_ms: u32,
 }
 
 /// Totals since the start.
@@ -56,10 +20,34 @@ pub(crate) struct Counts {
     pub(crate) sent: u64,
     pub(crate) publishes: u64,
     pub(crate) settles: u64,
-    pub(crate) deliveries: u64,
-    pub(crate) acks_sent: [u64; 2],
-    pub(crate) acks_confirmed: [u64; 2],
-    pub(crate) repeats: BTreeMap<&'static str, u64>,
+    /// The confirmed acks of each group.
+    pub(crate) acks: HashMap<String, u64>,
+}
+
+/// One message in one group.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Job {
+    pub(crate) group: String,
+    pub(crate) partition: u16,
+    pub(crate) seq: u64,
+}
+
+#[derive(Default)]
+struct Inner {
+    last: HashMap<Job, LastDelivery>,
+    delivery_ids: HashSet<DeliveryId>,
+    /// Each group's keys with a nacked or released message. Later messages of such a key are redelivered too.
+    disturbed: HashSet<(String, Vec<u8>)>,
+    released: HashSet<DeliveryId>,
+    repeated: Vec<(Job, Cause)>,
+    last_kill: Option<Instant>,
+    counts: Counts,
+}
+
+struct LastDelivery {
+    id: DeliveryId,
+    at: Instant,
+    lease_ms: u32,
 }
 
 impl Record {
@@ -75,85 +63,25 @@ impl Record {
         counts
     }
 
-    pub(crate) fn sending(&self, id: &str) {
+    pub(crate) fn giving_up(&self, group: String, delivery: &Delivery, is_nack: bool) {
         let mut inner = self.lock();
-        assert!(inner.sent.insert(id.to_owned(), None).is_none(), "the test sends each id once");
-        inner.counts.sent += 1;
-    }
-
-    pub(crate) fn confirmed(&self, id: &str, published: &Published) {
-        let mut inner = self.lock();
-        let place = (published.partition.get(), published.seq.get());
-        inner.claim(id, place);
-        inner.counts.publishes += 1;
-    }
-
-    pub(crate) fn delivered(&self, path: usize, id: &str, delivery: &Delivery) {
-        let mut inner = self.lock();
-        let place = (delivery.partition.get(), delivery.seq.get());
-        assert!(inner.sent.contains_key(id), "phantom: {id} was never sent");
-        inner.claim(id, place);
-        assert!(
-            !inner.acked[path].contains(&place),
-            "P6: {id} at {place:?} was acked on {} and comes again",
-            GROUPS[path]
-        );
-        let number = delivery.delivery_id.get();
-        assert!(inner.delivery_ids.insert(number), "P10: delivery {number} was used before");
-        inner.judge(path, place, delivery);
-        let attempt = delivery.attempt.get();
-        let seen = Seen { delivery_id: number, attempt, at: Instant::now(), lease_ms: delivery.lease_ms };
-        inner.last.insert((path, place), seen);
-        inner.counts.deliveries += 1;
-    }
-
-    pub(crate) fn acking(&self, path: usize, delivery: &Delivery) {
-        let mut inner = self.lock();
-        if inner.acks_sent[path].insert((delivery.partition.get(), delivery.seq.get())) {
-            inner.counts.acks_sent[path] += 1;
+        if !is_nack {
+            inner.released.insert(delivery.delivery_id);
         }
-    }
-
-    pub(crate) fn acked(&self, path: usize, delivery: &Delivery) {
-        let mut inner = self.lock();
-        let place = (delivery.partition.get(), delivery.seq.get());
-        assert!(inner.acked[path].insert(place), "P6: {place:?} was acked twice on {}", GROUPS[path]);
-        inner.counts.acks_confirmed[path] += 1;
-        inner.counts.settles += 1;
-    }
-
-    pub(crate) fn giving_up(&self, path: usize, delivery: &Delivery, is_nack: bool) {
-        let mut inner = self.lock();
-        let number = delivery.delivery_id.get();
-        if is_nack {
-            inner.nacked.insert(number);
-        } else {
-            inner.released.insert(number);
+        if !delivery.key.is_empty() {
+            inner.disturbed.insert((group, delivery.key.to_vec()));
         }
-        inner.disturbed.insert((path, delivery.key.to_vec()));
     }
 
     pub(crate) fn gave_up(&self) {
         self.lock().counts.settles += 1;
     }
 
-    /// P1 and P4: every group acked every confirmed message.
-    pub(crate) fn check_everything_was_acked(&self) {
-        let inner = self.lock();
-        for (id, place) in &inner.sent {
-            let place = place.unwrap_or_else(|| panic!("P1: {id} was neither confirmed nor refused"));
-            for (path, group) in GROUPS.iter().enumerate() {
-                assert!(inner.acks_sent[path].contains(&place), "P1: {id} at {place:?} was never delivered on {group}");
-            }
-        }
-    }
-
     /// A sample of redelivered messages, with their causes.
-    pub(crate) fn some_repeated(&self, most: usize) -> Vec<(&'static str, u16, u64, &'static str)> {
+    pub(crate) fn some_repeated(&self, most: usize) -> Vec<(Job, Cause)> {
         let inner = self.lock();
         let step = (inner.repeated.len() / most).max(1);
-        let row = |(path, place, cause): &(usize, MessageId, Cause)| (GROUPS[*path], place.0, place.1, cause.word());
-        inner.repeated.iter().step_by(step).take(most).map(row).collect()
+        inner.repeated.iter().step_by(step).take(most).cloned().collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -162,52 +90,61 @@ impl Record {
     }
 }
 
-impl Inner {
-    /// P3 and P10: each message has one position, and each position has one message.
-    fn claim(&mut self, id: &str, place: MessageId) {
-        let known = self.sent.get_mut(id).unwrap_or_else(|| panic!("phantom: {id} was never sent"));
-        assert!(known.is_none_or(|known| known == place), "P3: {id} is at {known:?} and at {place:?}");
-        *known = Some(place);
-        let owner = self.owners.entry(place).or_insert_with(|| id.to_owned());
-        assert_eq!(owner, id, "P10: {place:?} was given twice");
+impl Observer for Record {
+    fn on_send(&self, _id: &str) {
+        self.lock().counts.sent += 1;
     }
 
-    /// P7: a redelivery names the previous delivery and a true cause.
-    fn judge(&mut self, path: usize, place: MessageId, delivery: &Delivery) {
+    fn on_confirm(&self, _id: &str, _called: Instant, _published: &Published) {
+        self.lock().counts.publishes += 1;
+    }
+
+    fn on_delivery(&self, group: &str, delivery: &Delivery) {
+        let job = Job { group: group.to_owned(), partition: delivery.partition.get(), seq: delivery.seq.get() };
+        let id = delivery.delivery_id;
+        let mut inner = self.lock();
+
+        // The history omits a message without an id, and the checker compares delivery ids only within a group.
+        assert!(id_of(&delivery.value).is_some(), "P1: {job:?} was never sent: {}", delivery.value.escape_ascii());
+        assert!(inner.delivery_ids.insert(id), "P10: {id:?} was used before");
+        inner.assert_cause(&job, delivery);
+
+        let last = LastDelivery { id, at: Instant::now(), lease_ms: delivery.lease_ms };
+        if inner.last.insert(job.clone(), last).is_some() {
+            inner.repeated.push((job, delivery.cause));
+        }
+    }
+
+    fn on_ack(&self, group: &str, _delivery: &Delivery) {
+        let mut inner = self.lock();
+        *inner.counts.acks.entry(group.to_owned()).or_default() += 1;
+        inner.counts.settles += 1;
+    }
+}
+
+impl Inner {
+    /// P7: a kill alone loses no delivery and ends no lease, because the consumer resumes and the broker resends.
+    fn assert_cause(&self, job: &Job, delivery: &Delivery) {
         let cause = delivery.cause;
-        // A granted delivery may never have reached a handler: it waited in the client for an earlier message of its
-        // key that was redelivered, or a kill ended its consumer's session. A kill alone loses no delivery, because the
-        // consumer resumes and the broker resends it.
-        let key = (path, delivery.key.to_vec());
-        let is_disturbed = !key.1.is_empty() && self.disturbed.contains(&key);
-        let may_have_missed = is_disturbed || (cause == Cause::ConsumerLost && self.last_kill.is_some());
-        let Some(last) = self.last.get(&(path, place)) else {
-            assert!(cause == Cause::First || may_have_missed, "P7: {cause} before any delivery of {place:?}");
+        let is_disturbed = self.disturbed.contains(&(job.group.clone(), delivery.key.to_vec()));
+
+        // The checker allows any delivery to go missing. Here one may only if it waited in the client for an earlier
+        // message of its key that was redelivered, or if a kill ended its consumer's session.
+        let Some(last) = self.last.get(job).filter(|last| delivery.previous == Some(last.id)) else {
+            let may_have_missed = is_disturbed || (cause == Cause::ConsumerLost && self.last_kill.is_some());
+            assert!(cause == Cause::First || may_have_missed, "P7: {job:?} comes as {cause} after a missing delivery");
             return;
         };
-        let previous = delivery.previous.map_or(0, mortarmq_types::DeliveryId::get);
-        assert!(previous >= last.delivery_id, "P7: {place:?} follows {previous}, not {}", last.delivery_id);
-        assert!(delivery.delivery_id.get() > previous, "P10: {place:?} follows a later delivery");
-        if previous == last.delivery_id {
-            let waited = last.at.elapsed() + SLACK;
+
+        // A history dates a pushed delivery from the first credit, so late in a run the checker accepts these causes.
+        let is_true = match cause {
             // A delivery from a dead session may reach its handler late, after waiting in the client for its key.
-            let killed_since = self.last_kill.is_some_and(|kill| kill + HELD_IN_CLIENT >= last.at);
-            let is_true = match cause {
-                Cause::Nacked => self.nacked.contains(&previous),
-                Cause::ConsumerLost => killed_since,
-                Cause::LeaseExpired => waited >= Duration::from_millis(u64::from(last.lease_ms)),
-                Cause::Released => self.released.contains(&previous) || is_disturbed,
-                Cause::First | Cause::Redriven | Cause::Replayed => false,
-            };
-            assert!(is_true, "P7: {place:?} on {} comes again as {cause}, which is not true", GROUPS[path]);
-            let expected = last.attempt + u32::from(cause.counts());
-            assert_eq!(delivery.attempt.get(), expected, "P7: attempt of {place:?} after {cause}");
-        } else {
-            assert!(may_have_missed, "P7: {place:?} comes again as {cause}, and delivery {previous} never arrived");
-            assert!(delivery.attempt.get() >= last.attempt, "P7: attempts of {place:?} go back");
-        }
-        *self.counts.repeats.entry(cause.word()).or_default() += 1;
-        self.repeated.push((path, place, cause));
+            Cause::ConsumerLost => self.last_kill.is_some_and(|kill| kill + HELD_IN_CLIENT >= last.at),
+            Cause::LeaseExpired => last.at.elapsed() + SLACK >= Duration::from_millis(last.lease_ms.into()),
+            Cause::Released => self.released.contains(&last.id) || is_disturbed,
+            Cause::First | Cause::Nacked | Cause::Redriven | Cause::Replayed => return,
+        };
+        assert!(is_true, "P7: {job:?} comes again as {cause}, which is not true");
     }
 }
 

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use mortarmq_client::Recording;
+use mortarmq_testbed::workload::History;
 use mortarmq_util::Rng;
 
 use crate::kill_rounds::evidence::Stage;
@@ -11,7 +13,7 @@ use crate::kill_rounds::ground::Ground;
 use crate::kill_rounds::load::Load;
 use crate::kill_rounds::plan::{Aim, Hits, Plan};
 use crate::kill_rounds::record::{Counts, Record};
-use crate::kill_rounds::{counters, evidence};
+use crate::kill_rounds::{counters, evidence, history};
 use crate::support::{self, Broker};
 
 /// A broker that is killed repeatedly, and the clients' observations.
@@ -19,6 +21,7 @@ pub(crate) struct Rounds<G: Ground> {
     ground: G,
     broker: Broker,
     record: Arc<Record>,
+    history: History,
     load: Load,
     random: Rng,
     hits: Hits,
@@ -29,18 +32,19 @@ pub(crate) struct Rounds<G: Ground> {
     recovered: String,
 }
 
-/// Runs `rounds` rounds and the final drain, checking every guarantee along the way. `seed` reproduces a run's choices
+/// Runs `rounds` rounds and the final drain, and checks every guarantee. `seed` reproduces a run's choices
 /// but not its timing.
 pub(crate) fn play(ground: impl Ground, rounds: u64, seed: u64) -> Hits {
     let mut random = Rng::new(seed);
     let mut plan = Plan::next(1, rounds, &Hits::default(), &mut random);
     let broker = Broker::start_with(&ground.data_dir(), &plan.flags());
     let record = Arc::new(Record::default());
+    let history = history::create(&ground.data_dir());
     broker.rows(&["topics", "create", "orders", "--partitions", "4"]);
-    let load = Load::start(&broker.client_addr, &record, seed);
+    let load = Load::start(&broker.client_addr, &record, &history, seed);
     let (hits, states) = (Hits::default(), BTreeMap::new());
     let (start_time, recovered) = (Duration::ZERO, broker.found.clone());
-    let mut running = Rounds { ground, broker, record, load, random, hits, states, start_time, recovered };
+    let mut running = Rounds { ground, broker, record, history, load, random, hits, states, start_time, recovered };
     running.round(&plan);
     for round in 2..=rounds {
         plan = Plan::next(round, rounds, &running.hits, &mut running.random);
@@ -58,7 +62,7 @@ impl<G: Ground> Rounds<G> {
         self.broker.restart_with(&plan.flags());
         self.start_time = begun.elapsed();
         self.recovered.clone_from(&self.broker.found);
-        counters::check(&self.broker, &self.record);
+        counters::check(&self.broker, &self.record, &self.history);
     }
 
     /// Runs the load, then kills the broker as planned.
@@ -146,7 +150,10 @@ impl<G: Ground> Rounds<G> {
 
     /// Kills the broker and records its phase. Then simulates a power loss, if the storage supports it.
     fn kill(&mut self) -> (Counts, Vec<String>) {
+        let call_ns = Recording::now_ns();
         let killed = self.record.kill(|| self.broker.kill());
+        self.history.record_fault("kill", None, call_ns);
+
         let (data_dir, log) = (self.ground.data_dir(), self.broker.log_since_start());
         let has_become_ready = self.broker.has_become_ready();
         let mut found = Vec::new();
@@ -166,24 +173,18 @@ impl<G: Ground> Rounds<G> {
         (killed, found)
     }
 
-    /// Drains all groups, checks the counters against the record a last time, and verifies the data directory.
+    /// Drains all groups, checks the counters and the history, and verifies the data directory.
     fn finish(mut self) -> Hits {
         self.load.stop_producers();
         self.wait_until("the drain", |rounds| counters::depth(&rounds.broker) == 0);
         self.load.stop_consumers();
-        let traces = counters::check_final(&self.broker, &self.record);
+
+        counters::check_final(&self.broker, &self.record, &self.history);
         self.broker.kill();
+        history::check(&self.history);
         let verified = support::run(&["verify", &self.broker.data_dir()]);
         assert_eq!(verified.code, Some(0), "P11: {}{}", verified.stdout, verified.stderr);
-        let counts = self.record.counts();
-        println!(
-            "{} publishes and {} settles confirmed, {} deliveries, {} repeats by cause {:?}, {traces} traces read",
-            counts.publishes,
-            counts.settles,
-            counts.deliveries,
-            counts.repeats.values().sum::<u64>(),
-            counts.repeats,
-        );
+
         for ((what, state), kills) in &self.states {
             println!("{kills} kills inside a {what}: {state}");
         }
