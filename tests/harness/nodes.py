@@ -2,15 +2,13 @@
 
 import hashlib
 import http.client
-import itertools
 import json
 import os
-import random
 import signal
 import socket
 import subprocess
 from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -19,7 +17,7 @@ from . import until
 # Below the ephemeral range, so that no outgoing connection takes the port of a node while it is down.
 # Also below the ports of the Rust tests, which start at 20000 and may run at the same time.
 # Above 10080, the highest port that browsers refuse.
-_PORTS = itertools.count(random.randrange(10081, 16000))
+_PORT_BLOCKS = range(10100, 20000, 100)
 
 
 class Response(NamedTuple):
@@ -55,14 +53,31 @@ def _environment() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if not name.startswith(("MORTARMQ_", "NARAD_"))}
 
 
+def _try_bind(endpoint: socket.socket, port: int) -> bool:
+    try:
+        endpoint.bind(("127.0.0.1", port))
+    except OSError:
+        return False
+    return True
+
+
+def _claim_ports() -> Iterator[int]:
+    """Ports that no other suite gets. A process owns a block while it has bound the block's first port for UDP."""
+    with ExitStack() as claims:
+        for first in _PORT_BLOCKS:
+            if _try_bind(claims.enter_context(socket.socket(type=socket.SOCK_DGRAM)), first):
+                yield from range(first, first + _PORT_BLOCKS.step)
+
+
+_PORTS = _claim_ports()
+
+
 def free_port() -> int:
-    while True:
+    for port in _PORTS:
         with socket.socket() as probe:
-            try:
-                probe.bind(("127.0.0.1", port := next(_PORTS)))
-            except OSError:
-                continue
-            return port
+            if _try_bind(probe, port):
+                return port
+    raise RuntimeError(f"the running suites have used every port below {_PORT_BLOCKS.stop}")
 
 
 class Node:
