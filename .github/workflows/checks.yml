@@ -1,4 +1,4 @@
-# Runs each lane of .ci/run as a job.
+# Runs each part of .ci/run, and .ci/run full, as a job.
 name: Checks
 
 on:
@@ -14,14 +14,14 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  lane:
-    name: ${{ matrix.lane }}
+  part:
+    name: ${{ matrix.part }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
-        lane: [rust_tests, client_tests, lints]
+        part: [rust_tests, client_tests, lints, full]
     steps:
       - uses: actions/checkout@v5
         with:
@@ -29,28 +29,28 @@ jobs:
       - uses: ./.github/actions/rust
       - uses: Swatinem/rust-cache@v2
         with:
-          key: ${{ matrix.lane }}
+          key: ${{ matrix.part }}
       - uses: mamba-org/setup-micromamba@v2
-        if: matrix.lane == 'lints'
+        if: matrix.part == 'lints'
         with:
           init-shell: none
       - uses: actions/setup-python@v6
-        if: matrix.lane == 'client_tests'
+        if: matrix.part == 'client_tests' || matrix.part == 'lints'
         with:
           python-version: "3.11"
           cache: pip
           cache-dependency-path: tests/requirements.txt
       - uses: actions/setup-node@v5
-        if: matrix.lane == 'client_tests'
+        if: matrix.part == 'client_tests' || matrix.part == 'lints'
         with:
           node-version: 20
           cache: npm
           cache-dependency-path: "**/package-lock.json"
 
-      - if: matrix.lane != 'rust_tests'
-        run: bash .ci/run ${{ matrix.lane }}
+      - if: matrix.part == 'client_tests' || matrix.part == 'lints'
+        run: bash .ci/run ${{ matrix.part }}
       # FUSE, loop devices and network namespaces need root. The cache is then saved by the runner's user.
-      - if: matrix.lane == 'rust_tests'
+      - if: matrix.part == 'rust_tests' || matrix.part == 'full'
         run: |
-          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" bash .ci/run rust_tests
+          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" bash .ci/run ${{ matrix.part }}
           sudo chown -R "$USER" target ~/.cargo

@@ -94,6 +94,7 @@ fn day_fields() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn count_agrees_with_iteration() {
     let changes = [
         ("Europe/Berlin", "2027-03-28T01:00Z"),
@@ -134,6 +135,7 @@ fn years_are_counted_by_day() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn impossible_times_never_occur() {
     for expression in ["0 0 30 2 *", "0 0 31 4,6 *", "* * 2 * 3 SUN#2"] {
         assert_eq!(
@@ -166,6 +168,7 @@ fn errors_name_the_working_form() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_expressions_never_panic() {
     let parts = ["*", "/", "-", ",", "#", "L", "W", "?", "+", "@", "0", "1", "7", "31", "255", "65535", "SUN", "DEC"];
     let random = &mut Rng::new(2);

@@ -257,6 +257,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow"]
         fn equals_a_map(changes in proptest::collection::vec((0..3 * BLOCK, retry(), 0..3 * BLOCK), 0..200)) {
             let (mut retries, mut map) = (Retries::default(), BTreeMap::new());
             for (seq, entry, end) in changes {

@@ -81,6 +81,7 @@ fn append_until_fault(fs: &LossyFs, data_dir: &Path, seed: u64, loss: &mut Loss)
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn p1_a_journal_on_a_mounted_file_system_loses_no_acknowledged_batch_over_many_power_losses() {
     // Goal: P1 and failure rules 1, 2, 3 and 5 hold with the real system calls. Method: one journal, many power losses;
     // after each all acknowledged batches are there, at most one more, and nothing else.

@@ -98,6 +98,7 @@ fn overtakers(messages: &[Message], has_index: bool) -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p8_is_found_exactly_where_its_definition_says() {
     let cases = std::env::var("MORTARMQ_CASES").ok().and_then(|text| text.parse().ok()).unwrap_or(800);
     let mut sizes = [0_u64; 2];

@@ -116,6 +116,7 @@ fn before_end(records: &mut Vec<Value>, record: Value) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn loss_is_found_when_a_delivery_is_taken_out() {
     breaks("loss", &[], &[], |records, random| {
         let (delivery, _) = simple(records, random, AUDIT)?;
@@ -128,6 +129,7 @@ fn loss_is_found_when_a_delivery_is_taken_out() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn phantom_is_found_when_a_publish_is_taken_out() {
     breaks("phantom", &[], &[], |records, random| {
         let (delivery, _) = simple(records, random, AUDIT)?;
@@ -138,6 +140,7 @@ fn phantom_is_found_when_a_publish_is_taken_out() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn refused_delivered_is_found_when_an_answer_is_turned() {
     breaks("refused-delivered", &[], &[], |records, random| {
         let (delivery, _) = simple(records, random, AUDIT)?;
@@ -151,6 +154,7 @@ fn refused_delivered_is_found_when_an_answer_is_turned() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn misroute_is_found_when_a_publish_names_another_topic() {
     breaks("misroute", &[], &[], |records, random| {
         let (delivery, _) = simple(records, random, AUDIT)?;
@@ -161,6 +165,7 @@ fn misroute_is_found_when_a_publish_names_another_topic() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn corrupt_is_found_when_a_hash_is_changed() {
     breaks("corrupt", &[], &["hash"], |records, random| {
         let (delivery, _) = simple(records, random, AUDIT)?;
@@ -170,6 +175,7 @@ fn corrupt_is_found_when_a_hash_is_changed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stored_twice_is_found_when_a_delivery_names_another_place() {
     breaks("stored-twice", &[], &["seq"], |records, random| {
         let (delivery, _) = simple(records, random, AUDIT)?;
@@ -194,6 +200,7 @@ fn deliver_again(records: &[Value], random: &mut Rng) -> Option<Value> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn redelivered_after_ack_is_found_when_a_delivery_comes_again() {
     breaks("redelivered-after-ack", &[], &[], |records, random| {
         let again = deliver_again(records, random)?;
@@ -203,6 +210,7 @@ fn redelivered_after_ack_is_found_when_a_delivery_comes_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn double_lease_is_found_when_a_delivery_comes_in_the_lease_of_another() {
     breaks("double-lease", &["false-cause"], &[], |records, random| {
         let (delivery, ack) = simple(records, random, AUDIT)?;
@@ -233,6 +241,7 @@ fn expired(records: &[Value], random: &mut Rng) -> Option<usize> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unexplained_is_found_when_a_redelivery_says_first() {
     breaks("unexplained", &[], &["cause"], |records, random| {
         let at = expired(records, random)?;
@@ -242,6 +251,7 @@ fn unexplained_is_found_when_a_redelivery_says_first() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn false_cause_is_found_when_a_redelivery_blames_a_nack_that_was_not() {
     breaks("false-cause", &[], &["cause", "delivery_id"], |records, random| {
         let at = expired(records, random)?;
@@ -256,6 +266,7 @@ fn false_cause_is_found_when_a_redelivery_blames_a_nack_that_was_not() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn order_is_found_when_a_later_message_of_a_key_is_moved_to_the_front() {
     breaks("order", &[], &["seq"], |records, random| {
         *records = without(records, &["commit", "epoch"]);
@@ -286,6 +297,7 @@ fn order_is_found_when_a_later_message_of_a_key_is_moved_to_the_front() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn attempts_is_found_when_an_attempt_is_skipped() {
     breaks("attempts", &[], &["attempt", "cause", "prev", "delivery_id"], |records, random| {
         let at = expired(records, random)?;
@@ -299,6 +311,7 @@ fn attempts_is_found_when_an_attempt_is_skipped() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn delivery_id_is_found_when_two_messages_have_one() {
     breaks("delivery-id", &[], &["delivery_id"], |records, random| {
         let (one, _) = simple(records, random, AUDIT)?;
@@ -314,6 +327,7 @@ fn delivery_id_is_found_when_two_messages_have_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sequence_is_found_when_two_messages_share_a_place() {
     breaks("sequence", &[], &["seq"], |records, random| {
         let (one, _) = simple(records, random, AUDIT)?;
@@ -334,6 +348,7 @@ fn sequence_is_found_when_two_messages_share_a_place() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn balance_is_found_when_a_counter_is_off_by_one() {
     breaks("balance", &[], &[], |records, random| {
         let scrapes: Vec<usize> = (0..records.len()).filter(|at| records[*at]["op"] == "scrape").collect();
@@ -344,6 +359,7 @@ fn balance_is_found_when_a_counter_is_off_by_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn balance_is_found_when_more_was_delivered_than_acked() {
     breaks("balance", &["going-back"], &[], |records, random| {
         let scrapes: Vec<usize> = (0..records.len())
@@ -357,6 +373,7 @@ fn balance_is_found_when_more_was_delivered_than_acked() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn going_back_is_found_when_a_counter_falls() {
     breaks("going-back", &[], &[], |records, random| {
         let scrapes: Vec<Value> =
@@ -387,6 +404,7 @@ fn going_back_is_found_when_a_counter_falls() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commit_order_is_found_when_an_index_falls() {
     breaks("commit-order", &["balance", "no-linearization", "going-back"], &["commit"], |records, random| {
         let settles: Vec<usize> =
@@ -407,6 +425,7 @@ fn commit_order_is_found_when_an_index_falls() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dead_letter_is_found_when_it_is_taken_out() {
     breaks("dead-letter", &[], &["attempt"], |records, random| {
         let dead: Vec<String> = records
@@ -428,6 +447,7 @@ fn dead_letter_is_found_when_it_is_taken_out() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stale_ack_is_found_when_an_ack_names_the_delivery_before() {
     breaks("stale-ack", &[], &["delivery_id"], |records, random| {
         let at = expired(records, random)?;
@@ -449,6 +469,7 @@ fn stale_ack_is_found_when_an_ack_names_the_delivery_before() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn torn_transaction_is_found_when_a_part_was_refused() {
     breaks("torn-transaction", &[], &[], |records, random| {
         let of = |outcome: &str| -> Vec<usize> {
@@ -516,6 +537,7 @@ fn torn_transaction_is_found_unless_the_counters_of_every_group_can_account_for_
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_linearization_is_found_when_a_nack_of_the_delivery_before_was_taken() {
     breaks("no-linearization", &[], &["delivery_id"], |records, random| {
         let at = expired(records, random)?;
@@ -544,6 +566,7 @@ fn no_linearization_is_found_when_a_nack_of_the_delivery_before_was_taken() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_linearization_is_found_when_a_nack_was_taken_before_any_delivery() {
     breaks("no-linearization", &[], &[], |records, random| {
         let (delivery, _) = simple(records, random, AUDIT)?;
@@ -562,6 +585,7 @@ fn no_linearization_is_found_when_a_nack_was_taken_before_any_delivery() {
 
 /// The new delivery follows a lost one, but falls within the previous lease, which nothing could have ended.
 #[test]
+#[ignore = "slow"]
 fn double_lease_is_found_when_only_a_delivery_that_never_arrived_lies_between() {
     breaks("double-lease", &["false-cause"], &[], |records, random| {
         let (delivery, ack) = simple(records, random, AUDIT)?;
@@ -584,6 +608,7 @@ fn double_lease_is_found_when_only_a_delivery_that_never_arrived_lies_between() 
 
 /// A redriven delivery within the previous lease. No attempt had ended, so none can have been the last.
 #[test]
+#[ignore = "slow"]
 fn double_lease_is_found_when_a_message_is_redriven_in_a_lease() {
     breaks("double-lease", &["false-cause"], &[], |records, random| {
         let (delivery, ack) = simple(records, random, AUDIT)?;
@@ -606,6 +631,7 @@ fn double_lease_is_found_when_a_message_is_redriven_in_a_lease() {
 
 /// A rejected publish stores nothing (P2), so it cannot explain a second copy of the message.
 #[test]
+#[ignore = "slow"]
 fn redelivered_after_ack_is_found_though_an_earlier_publish_was_refused() {
     breaks("redelivered-after-ack", &[], &[], |records, random| {
         let again = deliver_again(records, random)?;

@@ -35,6 +35,7 @@ const FEWER: [&[&str]; 9] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn a_broker_that_keeps_the_contract_is_ok_in_every_mode() {
     for seed in seeds() {
         let records = history(seed, shape(seed));
@@ -49,6 +50,7 @@ fn a_broker_that_keeps_the_contract_is_ok_in_every_mode() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_was_forgotten_is_judged_as_what_was_kept() {
     for seed in seeds() {
         let mut records = history(seed, shape(seed));

@@ -80,6 +80,7 @@ async fn consume(fake: &Fake, client: &mortarmq_client::Client, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn p1_p2_p3_no_receipt_is_lost_under_random_cuts() {
     for seed in 0..25 {
         println!("seed {seed}: cuts::run({seed}) replays it");

@@ -354,6 +354,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow"]
         fn it_answers_as_a_map_of_the_standard_library_does(
             steps in steps(), places in prop::collection::vec(bounds(), 20), value in any::<u8>()
         ) {

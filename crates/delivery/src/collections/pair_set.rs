@@ -324,6 +324,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow"]
         fn it_does_what_a_set_does(
             steps in proptest::collection::vec((0_u8..8, 0_u64..6, 0_u64..200), 0..2500),
             adds in 2_u8..7,

@@ -329,6 +329,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow"]
         fn each_changed_message_adds_at_most_80_bytes(
             round in proptest::collection::vec((1..4000_u64, 0..4_u8, 0..9_u64), 0..40),
         ) {

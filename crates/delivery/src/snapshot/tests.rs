@@ -368,6 +368,7 @@ fn p6_a_bound_of_retention_that_cannot_be_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_prefix_and_no_changed_byte_panics_and_what_is_accepted_is_consistent() {
     // Goal: decoding is safe without a checksum. Method: try every prefix, and set every byte to several values. Any
     // accepted state must pass `check`, round-trip through encoding and remain usable.

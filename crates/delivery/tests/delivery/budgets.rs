@@ -197,6 +197,7 @@ fn first_seed() -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_p9_a_budget_of_steps_only_delays_what_is_done() {
     let mut calls_of_several: u32 = 0;
     for seed in first_seed()..first_seed() + 1000 {
@@ -221,6 +222,7 @@ fn p4_p9_a_budget_of_steps_only_delays_what_is_done() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_p9_whatever_comes_between_the_steps_of_a_move_it_ends_where_it_was_to_end() {
     // Goal: an incremental purge drops everything that was unsettled when it was requested, and the invariants hold.
     // Method: the same histories as above, with other steps interleaved with those of a move.

@@ -1299,6 +1299,7 @@ fn p4_what_is_delivered_alone_does_not_wait_for_a_replay_that_has_no_room() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p8_a_hot_key_never_stops_the_others_and_keeps_its_order() {
     // Goal: 10,000 messages of one key, far more than `max_passed_over`, wait for a lease while 100,000 others pass, then
     // arrive in exact order. Method: every tenth of the first 100,000 has the hot key.
@@ -1379,6 +1380,7 @@ fn what_waits_behind_a_crowded_key_is_purged_sought_over_and_owed_again_like_all
 }
 
 #[test]
+#[ignore = "slow"]
 fn p8_a_million_of_one_key_wait_while_all_others_pass_and_beyond_that_nothing_new_is_offered() {
     // Goal: the same with the default limits, up to the packing limit. Method: 1,060,000 messages of the hot key, with another
     // key after every tenth. Messages that do not fit are delivered once earlier ones are settled.

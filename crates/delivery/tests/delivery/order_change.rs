@@ -165,6 +165,7 @@ proptest! {
     /// Goal: P4, P5, P8 and every invariant hold throughout an order change. Method: random runs with changes in small
     /// steps. Under key order, no lease overtakes an unsettled message of its key. All messages end up acked.
     #[test]
+    #[ignore = "slow"]
     fn p8_whatever_happens_while_the_order_changes_no_message_of_a_key_overtakes_another(
         steps in vec(step(), 10..120),
         max_passed_over in prop_oneof![Just(1000_u32), Just(64), Just(192)],

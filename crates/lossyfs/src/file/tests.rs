@@ -38,6 +38,7 @@ fn overlapping_pending_writes_surface_in_every_version() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pending_bytes_are_bounded_by_writing_the_oldest_back() {
     const CHUNK: usize = 32 << 20;
     let mut file = File::default();

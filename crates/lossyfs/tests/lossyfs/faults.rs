@@ -11,6 +11,7 @@ use crate::support::{create, errno, mounted};
 const BLOCK_BYTES: usize = 4096;
 
 #[test]
+#[ignore = "needs FUSE"]
 fn rule_2_a_failed_sync_forgets_its_writes_although_they_read_back() {
     for seed in 0..10 {
         let Some(mounted) = mounted() else { return };
@@ -30,6 +31,7 @@ fn rule_2_a_failed_sync_forgets_its_writes_although_they_read_back() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn rule_2_a_failed_sync_of_a_directory_forgets_its_names() {
     for seed in 0..10 {
         let Some(mounted) = mounted() else { return };
@@ -46,6 +48,7 @@ fn rule_2_a_failed_sync_of_a_directory_forgets_its_names() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn the_write_that_was_named_fails_and_writes_nothing() {
     let Some(mounted) = mounted() else { return };
     let file = create(&mounted.path("file"));
@@ -58,6 +61,7 @@ fn the_write_that_was_named_fails_and_writes_nothing() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn a_full_disk_refuses_what_needs_space_and_works_again_when_there_is_some() {
     let Some(mounted) = mounted() else { return };
     mounted.fs.set_capacity(Some(3 * BLOCK_BYTES as u64));
@@ -79,6 +83,7 @@ fn a_full_disk_refuses_what_needs_space_and_works_again_when_there_is_some() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn a_length_is_no_reservation_and_fallocate_is() {
     let Some(mounted) = mounted() else { return };
     mounted.fs.set_capacity(Some(4 * BLOCK_BYTES as u64));
@@ -95,6 +100,7 @@ fn a_length_is_no_reservation_and_fallocate_is() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn a_removed_file_gives_its_space_back_when_nobody_has_it_open() {
     let Some(mounted) = mounted() else { return };
     mounted.fs.set_capacity(Some(2 * BLOCK_BYTES as u64));
@@ -112,6 +118,7 @@ fn a_removed_file_gives_its_space_back_when_nobody_has_it_open() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn a_sync_takes_as_long_as_it_is_told_and_is_durable_then() {
     const DELAY: Duration = Duration::from_millis(200);
     let Some(mounted) = mounted() else { return };
@@ -126,6 +133,7 @@ fn a_sync_takes_as_long_as_it_is_told_and_is_durable_then() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn a_slow_sync_stops_no_one_else_and_ends_with_an_error_when_the_power_goes() {
     const DELAY: Duration = Duration::from_secs(60);
     let Some(mounted) = mounted() else { return };
@@ -149,6 +157,7 @@ fn a_slow_sync_stops_no_one_else_and_ends_with_an_error_when_the_power_goes() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn a_flipped_bit_is_read_now_and_after_a_power_loss() {
     let Some(mounted) = mounted() else { return };
     mounted.durable_file("file", &[0; 10]);
@@ -172,6 +181,7 @@ fn a_flipped_bit_is_read_now_and_after_a_power_loss() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn reads_of_a_bad_range_fail_until_it_is_healed() {
     let Some(mounted) = mounted() else { return };
     mounted.durable_file("file", &[5; 2000]);
@@ -190,6 +200,7 @@ fn reads_of_a_bad_range_fail_until_it_is_healed() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn files_share_the_write_rate() {
     let Some(mounted) = mounted() else { return };
     let files = ["one", "two"].map(|name| mounted.durable_file(name, b""));

@@ -11,6 +11,7 @@ use rustix::io::Errno;
 use crate::support::{create, errno, mounted, sync_dir};
 
 #[test]
+#[ignore = "needs FUSE"]
 fn the_flags_of_open_mean_what_they_say() {
     let Some(mounted) = mounted() else { return };
     let path = mounted.path("file");
@@ -32,6 +33,7 @@ fn the_flags_of_open_mean_what_they_say() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn reads_and_writes_keep_their_place_and_the_end_is_the_end() {
     let Some(mounted) = mounted() else { return };
     let mut file = create(&mounted.path("file"));
@@ -52,6 +54,7 @@ fn reads_and_writes_keep_their_place_and_the_end_is_the_end() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn directories_are_made_listed_renamed_and_removed() {
     let Some(mounted) = mounted() else { return };
     std::fs::create_dir_all(mounted.path("a/b/c")).expect("made");
@@ -71,6 +74,7 @@ fn directories_are_made_listed_renamed_and_removed() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn a_removed_file_stays_usable_while_it_is_open() {
     let Some(mounted) = mounted() else { return };
     let file = mounted.durable_file("file", b"before");
@@ -85,6 +89,7 @@ fn a_removed_file_stays_usable_while_it_is_open() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn ten_thousand_files_are_removed_while_they_are_listed() {
     const FILES: usize = 10_000;
     let Some(mounted) = mounted() else { return };
@@ -108,6 +113,7 @@ fn ten_thousand_files_are_removed_while_they_are_listed() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn shell_tools_work_on_it() {
     let Some(mounted) = mounted() else { return };
     let script = "set -e; mkdir -p a/b; seq 1 100000 > a/numbers; cp -a a/numbers a/b/copy; cmp a/numbers a/b/copy
@@ -122,6 +128,7 @@ fn shell_tools_work_on_it() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn two_threads_use_it_at_once() {
     const ROUNDS: usize = 300;
     let Some(mounted) = mounted() else { return };
@@ -150,6 +157,7 @@ fn two_threads_use_it_at_once() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn locks_are_kept_by_the_kernel() {
     let Some(mounted) = mounted() else { return };
     let (first, second) = (create(&mounted.path("lock")), File::open(mounted.path("lock")).expect("opened"));
@@ -160,6 +168,7 @@ fn locks_are_kept_by_the_kernel() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn dropping_it_unmounts_although_a_process_has_a_file_open() {
     let Some(mounted) = mounted() else { return };
     let file = create(&mounted.path("file"));

@@ -25,6 +25,7 @@ fn write_twenty_records(mounted: &Mounted) {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn p1_synced_records_are_always_there_and_later_ones_by_chance() {
     // Goal: fdatasync is the durability boundary. Method: across seeds, the first ten records always survive. Any number
     // of the later ones may survive, and both none and all must occur.
@@ -47,6 +48,7 @@ fn p1_synced_records_are_always_there_and_later_ones_by_chance() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn what_is_found_after_a_loss_is_durable_and_the_same_seed_loses_the_same() {
     let mut found = Vec::new();
     for _ in 0..2 {
@@ -63,6 +65,7 @@ fn what_is_found_after_a_loss_is_durable_and_the_same_seed_loses_the_same() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn a_write_is_torn_at_sectors_only() {
     let (mut torn, mut mixtures) = (0, BTreeSet::new());
     for seed in 0..100 {
@@ -84,6 +87,7 @@ fn a_write_is_torn_at_sectors_only() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn a_later_write_may_survive_an_earlier_one() {
     let mut outcomes = BTreeSet::new();
     for seed in 0..60 {
@@ -99,6 +103,7 @@ fn a_later_write_may_survive_an_earlier_one() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn an_unsynced_cut_may_be_undone() {
     let mut outcomes = BTreeSet::new();
     for seed in 0..30 {
@@ -112,6 +117,7 @@ fn an_unsynced_cut_may_be_undone() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn rule_5_a_synced_file_has_a_name_for_certain_only_after_its_directory_was_synced() {
     let mut found = BTreeSet::new();
     for seed in 0..40 {
@@ -137,6 +143,7 @@ fn rule_5_a_synced_file_has_a_name_for_certain_only_after_its_directory_was_sync
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn rule_5_a_synced_directory_is_gone_with_the_unsynced_name_above_it() {
     let mut found = BTreeSet::new();
     for seed in 0..40 {
@@ -152,6 +159,7 @@ fn rule_5_a_synced_directory_is_gone_with_the_unsynced_name_above_it() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn a_rename_that_was_not_synced_leaves_the_old_or_the_new_file_and_never_neither() {
     let mut found = BTreeSet::new();
     for seed in 0..40 {
@@ -175,6 +183,7 @@ fn a_rename_that_was_not_synced_leaves_the_old_or_the_new_file_and_never_neither
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn a_removed_file_may_come_back_with_its_synced_bytes_until_the_directory_is_synced() {
     let mut found = BTreeSet::new();
     for seed in 0..30 {
@@ -191,6 +200,7 @@ fn a_removed_file_may_come_back_with_its_synced_bytes_until_the_directory_is_syn
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn a_killed_process_is_started_again_without_mounting_anew() {
     let Some(mounted) = mounted() else { return };
     let run = |script: &str| {
@@ -212,6 +222,7 @@ fn a_killed_process_is_started_again_without_mounting_anew() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn handles_from_before_the_loss_are_stale() {
     let Some(mounted) = mounted() else { return };
     let file = mounted.durable_file("file", b"bytes");

@@ -119,6 +119,7 @@ mod tests {
     use super::{BLOCK_BYTES, FILE_BYTES, Prepared};
 
     #[test]
+    #[ignore = "slow"]
     fn batches_are_whole_blocks_and_the_file_never_grows() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let mut file = Prepared::create(folder.path()).expect("it can be written");

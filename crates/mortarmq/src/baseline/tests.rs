@@ -153,6 +153,7 @@ async fn a_floor_of_three_answers_when_one_follower_has_the_batch_and_not_before
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_floor_of_three_serves_a_client_and_its_followers_have_what_it_has() {
     let folders = [(); 3].map(|()| tempfile::tempdir().expect("a temporary folder"));
     let [own, one, other] = folders.each_ref().map(tempfile::TempDir::path);

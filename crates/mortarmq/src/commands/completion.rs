@@ -55,6 +55,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn every_command_and_flag_is_in_every_script() {
         for (shell, flag) in [(Known::Bash, "--"), (Known::Zsh, "--"), (Known::Fish, "-l ")] {
             let script = String::from_utf8(script(shell)).expect("scripts are text");

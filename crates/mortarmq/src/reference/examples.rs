@@ -74,6 +74,7 @@ fn every_command_in_the_docs_parses() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_visible_command_has_an_example_and_every_example_parses() {
     let root = help::command();
     for (name, command) in help::visible_tree(&root) {

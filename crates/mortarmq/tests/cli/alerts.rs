@@ -33,12 +33,14 @@ fn every_alert_has_series_on_which_it_fires_and_some_on_which_it_does_not() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn promtool_plays_the_series_as_they_are_expected() {
     promtool(["check", "rules", "alerts.yaml"]);
     promtool(["test", "rules", "alerts.test.yaml"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn p9_real_scrapes_balance() {
     let (cluster, api) = Cluster::single();
     let broker = &cluster.nodes[0];
@@ -71,6 +73,7 @@ fn p9_real_scrapes_balance() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p10_lost_data_raises_alerts() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut broker = Broker::start(&dir.path().join("data"));

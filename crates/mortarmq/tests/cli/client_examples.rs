@@ -119,6 +119,7 @@ fn p3_the_producer_example_stores_each_order_once_however_often_it_runs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_a_consumer_killed_between_effect_and_ack_has_one_effect_per_order() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let broker = with_orders(folder.path());
@@ -173,6 +174,7 @@ fn one_each() -> Vec<(String, i64)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_an_effect_that_fails_leaves_no_trace_of_its_order_and_is_tried_again() {
     // Goal: the effect and its completion record commit in one transaction. Method: make one customer's effects fail
     // after the orders are recorded; once the database works again, every order has its effect.
@@ -199,6 +201,7 @@ fn p4_an_effect_that_fails_leaves_no_trace_of_its_order_and_is_tried_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_an_order_that_is_published_twice_has_one_effect_and_what_is_no_order_is_dead() {
     // Goal: effects are keyed on the order's own id, not on the message's. Method: the same order in another message.
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -223,6 +226,7 @@ fn p4_an_order_that_is_published_twice_has_one_effect_and_what_is_no_order_is_de
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_worker_example_acks_retries_and_gives_up_as_its_command_says() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let broker = with_orders(folder.path());

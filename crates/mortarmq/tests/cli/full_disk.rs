@@ -262,6 +262,7 @@ fn is_refused_for_space(error: &PublishError) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_8_a_full_disk_refuses_publishes_and_loses_nothing() {
     let Some(disk) = SmallDisk::mount() else { return };
     let mut load = Load::new();
@@ -314,6 +315,7 @@ fn rule_8_a_full_disk_refuses_publishes_and_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_8_with_the_reserve_used_up_acks_wait_and_go_on_when_there_is_room() {
     let Some(disk) = SmallDisk::mount() else { return };
     let mut load = Load::new();
@@ -396,6 +398,7 @@ fn all_is_there_in_the_end(disk: &SmallDisk, broker: &mut Broker, load: &mut Loa
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_8_on_a_volume_too_small_for_the_reserve_the_log_and_pub_name_the_setting() {
     use std::io::{BufRead, BufReader};
     let Some(disk) = SmallDisk::mount() else { return };
@@ -414,6 +417,7 @@ fn rule_8_on_a_volume_too_small_for_the_reserve_the_log_and_pub_name_the_setting
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_8_xfs_reserve_needs_only_missing_space() {
     const RESERVE_BYTES: u64 = 160 << 20;
     let Some(disk) = SmallDisk::mount_with("mkfs.xfs", &[], 352 << 20) else { return };
@@ -441,7 +445,7 @@ fn rule_8_xfs_reserve_needs_only_missing_space() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+#[ignore = "slow, and needs Linux"]
 fn p1_serve_warns_about_tmpfs() {
     let folder = tempfile::tempdir_in("/dev/shm").expect("a directory in memory");
     let broker = Broker::start_with(&folder.path().join("data"), &["--disk-reserve-bytes", "0"]);

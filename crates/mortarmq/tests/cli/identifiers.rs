@@ -12,6 +12,7 @@ use crate::sqs::{LISTEN, call, try_call};
 use crate::support::{Broker, run, wait_for};
 
 #[test]
+#[ignore = "slow"]
 fn p6_foreign_handles_settle_nothing() {
     exchange_handles(in_one_shard);
     exchange_handles(in_a_further_shard);
@@ -32,6 +33,7 @@ fn exchange_handles(create: Create) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p5_live_handles_survive_restores() {
     use_live_handles(in_one_shard);
     use_live_handles(in_a_further_shard);
@@ -50,6 +52,7 @@ fn use_live_handles(create: Create) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn foreign_task_handles_cancel_nothing() {
     exchange_task_handles(in_one_shard);
     exchange_task_handles(in_a_further_shard);
@@ -73,6 +76,7 @@ fn exchange_task_handles(create: Create) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn message_ids_survive_restores() {
     compare_message_ids(in_one_shard);
     compare_message_ids(in_a_further_shard);

@@ -10,6 +10,7 @@ fn assert_fails(done: &Done, code: i32, cause: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lookalike_is_named() {
     let (node, api) = Cluster::single();
     let jobs = api.create("jobs", json!({"schema": true}));
@@ -78,6 +79,7 @@ fn root_gives_directions() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn setting_given_twice() {
     let (node, api) = Cluster::single();
     api.create("jobs", json!({}));

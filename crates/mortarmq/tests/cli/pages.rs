@@ -197,6 +197,7 @@ fn the_transcripts_show_what_the_binary_prints() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_command_in_the_runbooks_succeeds() {
     let mut count = 0;
     // Two runbooks need a cluster, so the tests in `cluster` follow them.

@@ -88,11 +88,13 @@ fn p4_poison(settings: &[&str], max_attempts: u32, consumers: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_a_message_that_kills_three_consumers_ends_in_the_dlq_alone() {
     p4_poison(&["max_attempts=3", "session_ms=1000", "retry_backoff_base_ms=100"], 3, 1);
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_a_message_that_kills_five_consumers_ends_in_the_dlq_alone() {
     p4_poison(&["session_ms=1000", "retry_backoff_base_ms=100"], 5, 2);
 }

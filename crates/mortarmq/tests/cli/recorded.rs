@@ -118,6 +118,7 @@ fn seen(deliver: &Deliver<'_>) -> (u64, u32, Cause, Option<u64>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow"]
 async fn p7_a_recorded_run_with_a_kill_tells_every_message_from_its_publish_to_its_ack() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let mut broker = Broker::start(&folder.path().join("data"));

@@ -33,6 +33,7 @@ async fn publish(client: &Client, numbers: std::ops::Range<u32>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow"]
 async fn p5_p7_a_killed_broker_that_starts_again_redelivers_nothing() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let mut broker = Broker::start(&folder.path().join("data"));
@@ -73,6 +74,7 @@ async fn p5_p7_a_killed_broker_that_starts_again_redelivers_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow"]
 async fn p6_replaced_broker_gets_no_old_ack() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let [mut broker, mut other] = ["old", "new"].map(|name| {

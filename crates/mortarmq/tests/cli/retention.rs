@@ -64,6 +64,7 @@ fn publish(broker: &Broker, count: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_p9_files_of_what_is_beyond_retention_bytes_go_and_the_books_balance_over_a_kill() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let data = dir.path().join("data");
@@ -117,7 +118,7 @@ fn p4_p9_files_of_what_is_beyond_retention_bytes_go_and_the_books_balance_over_a
 const A_MONTH_LATER: &str = "unshare --map-root-user --time --boottime 2592000";
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+#[ignore = "slow, and needs Linux"]
 fn p4_unfinished_work_survives_a_month() {
     let probe = Command::new("sh").args(["-c", &format!("{A_MONTH_LATER} true")]).output();
     if !probe.is_ok_and(|output| output.status.success()) {

@@ -199,6 +199,7 @@ fn messages_from_the_other_protocols_reach_an_sqs_consumer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bench_compares_sqs_with_http_and_with_another_server() {
     let folder = tempfile::tempdir().unwrap();
     let other = Broker::start_with(&folder.path().join("data"), &LISTEN);

@@ -15,6 +15,7 @@ use serde_json::Value;
 use crate::support::{Broker, Done, free_port, mortarmq, run, wait_for};
 
 #[test]
+#[ignore = "slow"]
 fn one_signal_ends_a_node_gracefully_and_its_next_start_reads_a_checkpoint() {
     for signal in [Signal::TERM, Signal::INT] {
         let folder = tempfile::tempdir().expect("a folder");
@@ -30,6 +31,7 @@ fn one_signal_ends_a_node_gracefully_and_its_next_start_reads_a_checkpoint() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_second_signal_ends_a_node_at_once_and_nothing_confirmed_is_lost() {
     if let Err(reason) = LossyFs::is_available() {
         return skip_test(reason);
@@ -72,7 +74,7 @@ impl Drop for Process {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+#[ignore = "slow, and needs Linux"]
 fn a_node_serves_and_exits_when_its_output_is_closed_full_or_stalled() {
     let closed = std::io::pipe().expect("a pipe").1.into();
     let full = File::options().write(true).open("/dev/full").expect("a device that is always full").into();
@@ -115,6 +117,7 @@ fn objects(log: &str) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_line_of_a_json_log_is_one_object() {
     let folder = tempfile::tempdir().expect("a folder");
     let flags = ["--log-format", "json", "--log-level", "trace"];

@@ -48,6 +48,7 @@ fn every_interface_names_the_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_postponed_jobs_hold_back_no_others() {
     let count = if is_full_search() { 1_000_000 } else { 8000 };
 

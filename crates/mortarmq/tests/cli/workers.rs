@@ -15,6 +15,7 @@ fn group(api: &Api) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn busy_workers_show_on_every_node() {
     let mut cluster = Cluster::serving(3, &LISTEN);
     let [leader, follower, other] = cluster.leader_and_followers();

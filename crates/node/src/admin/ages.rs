@@ -188,6 +188,7 @@ mod tests {
     use mortarmq_types::{MonotonicTime, Partition, Seq, TopicIncarnation};
 
     #[test]
+    #[ignore = "slow"]
     fn age_error_is_bounded() {
         let mut timeline = Timeline::default();
         let week = 7 * 24 * 3600;

@@ -239,6 +239,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn rule_4_empty_nodes_bootstrap_in_any_order() {
         // Try all 3^9 orders in which the three nodes observe the others and act without rechecking.
         for order in 0..3_usize.pow(9) {

@@ -397,6 +397,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn rule_8_full_disk_recovery_bounds_memory() {
         let (disk, data) = (MemoryDisk::new(), Path::new("data"));
         disk.create_dir_all(data).expect("a folder");

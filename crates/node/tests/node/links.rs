@@ -81,6 +81,7 @@ fn one_journal_write_covers_a_publish_its_copy_and_the_lease_in_the_child() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_a_delay_link_copies_nothing_early_and_everything_once_also_across_restarts() {
     for checkpoint_after_bytes in [1 << 30, 1] {
         let options = RigOptions { checkpoint_after_bytes, ..FROM_DISK };

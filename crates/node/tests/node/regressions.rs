@@ -74,6 +74,7 @@ fn a_pull_that_is_too_small_for_the_next_message_costs_no_endless_commands() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_group_that_lags_in_more_partitions_than_a_batch_has_deliveries_catches_up() {
     // Each lagging partition adds its own command, which made a batch's count underflow.
     let mut rig = rig();

@@ -224,6 +224,7 @@ fn delay_child_waits_for_detach() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn limit_per_topic() {
     let mut node = Scheduled::new(RigOptions::DEFAULT, EVERY_SECOND);
     for number in 1..PER_TOPIC_MAX {

@@ -9,6 +9,7 @@ fn options(seed: u64) -> Options {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_p10_p12_one_history_survives_drops_crashes_partitions_and_slow_disks() {
     // The cluster checks invariants after every step. This test only asserts that the runs covered enough.
     let (mut epochs, mut crashes, mut acknowledged, mut reads) = (0, 0, 0, 0);
@@ -27,6 +28,7 @@ fn p1_p10_p12_one_history_survives_drops_crashes_partitions_and_slow_disks() {
 /// Runs the seed in `MORTARMQ_SEED`, or an arbitrary default, to debug a failure.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the seed of a test comes from outside")]
+#[ignore = "slow"]
 fn a_chosen_seed_runs_alone() {
     let seed = std::env::var("MORTARMQ_SEED").map_or(13, |text| text.parse().expect("MORTARMQ_SEED is a number"));
     let cluster = Cluster::run(options(seed));
@@ -34,6 +36,7 @@ fn a_chosen_seed_runs_alone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_same_seed_replays_bit_for_bit_and_another_does_not() {
     let trace = |seed| Cluster::run(Options { faults_ms: 6_000, ..options(seed) }).trace;
     assert_eq!(trace(5), trace(5));
@@ -41,6 +44,7 @@ fn the_same_seed_replays_bit_for_bit_and_another_does_not() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_checks_catch_a_disk_that_calls_persisted_what_is_not() {
     // Prove that the checks can fail: repeat the runs with a planted bug that acknowledges an append before its fsync.
     let caught = (1..=6).filter(|seed| {
@@ -94,6 +98,7 @@ fn rule_2_a_leader_whose_disk_hangs_hands_the_office_over_and_commits_go_on() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_2_a_leader_stays_while_its_majority_hangs_too() {
     let mut cluster = Cluster::new(Options { faults_ms: 0, ..options(4) });
     cluster.run_for(2000);
@@ -112,6 +117,7 @@ fn rule_2_a_leader_stays_while_its_majority_hangs_too() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p12_who_stands_aside_hands_over_and_is_not_elected_again_but_votes() {
     let mut cluster = Cluster::new(Options { faults_ms: 0, ..options(5) });
     cluster.run_for(2000);

@@ -66,6 +66,7 @@ fn unchanged_keyword_is_compared_through_its_references() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn comparison_is_bounded() {
     let (narrow, wide) = (json!({"maximum": 1}), json!({"maximum": 2}));
     let double = |next: Value| json!({"anyOf": [{"items": next}, {"items": next}]});
@@ -83,6 +84,7 @@ fn comparison_is_bounded() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_unions_are_bounded() {
     let union = |index, limit| {
         let name = format!("p{index}");
@@ -112,6 +114,7 @@ fn missing_rule_says_cannot_prove() {
 /// Tries every change of one keyword in a schema of two. The declared property is required or unconstrained, because a
 /// new optional property may reject old payloads by design.
 #[test]
+#[ignore = "slow"]
 fn widened_schema_accepts_every_old_sample() {
     let keywords = json!([
         {}, {"type": "integer"}, {"const": 1}, {"enum": [1, "a"]}, {"minimum": 1}, {"exclusiveMinimum": true},

@@ -100,6 +100,7 @@ fn reference_chains_and_doubling_are_bounded() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn long_descending_chain_compiles_and_drops() {
     let schema = compiled(&chain(5000, |next| json!({"items": next}), json!(false)));
     assert_eq!(schema.validate(nested("[", "", "]", 256).as_bytes()), Ok(()));
@@ -111,6 +112,7 @@ fn long_descending_chain_compiles_and_drops() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn patterns_must_be_linear_and_small() {
     for (pattern, cause) in [
         ("(?=a)", "look-around"),
@@ -137,6 +139,7 @@ fn patterns_must_be_linear_and_small() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn everyday_patterns_compile() {
     for (pattern, text) in [
         ("^[^@]{1,64}@[^@]{1,255}$", "é@a"),
@@ -155,6 +158,7 @@ fn everyday_patterns_compile() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_patterns_share_a_budget() {
     let patterns = |count| (0..count).map(|index| format!("^{index}{}.{{1,300}}$", "(a)".repeat(60)));
     let values = |count| json!({"anyOf": Vec::from_iter(patterns(count).map(|source| json!({"pattern": source})))});

@@ -80,6 +80,7 @@ fn field_types_widen() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tagged_union_grows() {
     let [paid, sent, lost] = ["paid", "sent", "lost"].map(variant);
     let noted = with_field(paid.clone(), "note", typed("string"));

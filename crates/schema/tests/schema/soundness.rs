@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use crate::{DRAFT_4, DRAFT_7};
 
 #[test]
+#[ignore = "slow"]
 fn accepted_edit_loses_no_payload() {
     let seeds = std::env::var("MORTARMQ_CASES").map_or(300, |text| text.parse().unwrap());
     let mut widenings = 0;

@@ -103,6 +103,7 @@ fn doubling_across_payload_levels_runs_out_of_budget() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn megabyte_of_tiny_elements_is_checked() {
     let schema =
         compiled(&json!({"anyOf": [{"items": {"type": "integer", "minimum": 0}}, {"items": {"type": "object"}}]}));
@@ -116,6 +117,7 @@ fn megabyte_of_tiny_elements_is_checked() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_enum_is_a_lookup() {
     let mut values: Vec<_> = (0..20_000).map(|index| json!(f64::from(index) + 0.5)).collect();
     values.extend([json!({"a": [1]}), json!("a"), json!(7)]);
@@ -166,6 +168,7 @@ fn numbers_are_exact_or_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rounding_matters_only_where_it_is_checked() {
     let almost_one = "0.9999999999999999999999999999";
     for check in [json!({"multipleOf": 0.5}), json!({"type": "integer"}), json!({"minimum": 1}), json!({"enum": [1]})] {

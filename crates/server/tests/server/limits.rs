@@ -64,6 +64,7 @@ fn read_until(client: &mut Client, is_end: impl Fn(&ServerFrame<'_>) -> bool) ->
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_9_slow_consumer_is_evicted_and_leases_released() {
     // The node bounds its memory by disconnecting slow consumers, without losing a message. With a small limit and a consumer
     // that reads nothing, a second consumer must get exactly the remaining messages immediately.
@@ -97,6 +98,7 @@ fn rule_9_slow_consumer_is_evicted_and_leases_released() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_7_stalled_delivery_with_spent_lease_is_not_sent() {
     // Leases are checked just before each write. A consumer reads nothing until its leases have expired and another consumer has
     // the messages. Messages still unsent by then must not reach the first consumer.
@@ -128,6 +130,7 @@ fn rule_7_stalled_delivery_with_spent_lease_is_not_sent() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_9_metadata_flood_does_not_starve_others() {
     // Large responses must not pile up. One client requests all topics thousands of times in one write and reads nothing. Another
     // client is served immediately, and the first then gets every response in order.
@@ -243,6 +246,7 @@ fn rule_9_unauthenticated_clients_use_no_receive_budget() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_9_messages_that_stalled_consumers_have_begun_to_read_count_toward_the_send_budget() {
     // Each consumer has one message, which has left its channel but does not fit in its socket.
     let dir = tempfile::tempdir().expect("a temporary folder");

@@ -88,6 +88,7 @@ fn p1_p6_restart_keeps_only_unsettled_messages() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p5_p7_leases_outlive_a_restart_and_end_with_the_session_that_held_them() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let node = start(dir.path());
@@ -280,6 +281,7 @@ fn only_ping_and_err_precede_connect() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn missing_connect_times_out() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let node = start(dir.path());
@@ -359,6 +361,7 @@ fn p4_delayed_publish_honors_ttl() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_9_large_frames_go_through_a_small_budget_one_after_the_other() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let node = Server::start(config(dir.path(), &[("receive-budget-bytes", "32MiB")])).expect("the node starts");

@@ -22,7 +22,7 @@ const BUSY: usize = 100;
 const PUBLISHES: u64 = 30;
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+#[ignore = "slow, and needs Linux"]
 fn busy_and_idle_connections_are_all_served() {
     if passed_in_own_process() {
         return;
@@ -69,7 +69,7 @@ struct Tally {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+#[ignore = "slow, and needs Linux"]
 fn rule_9_misbehaving_peers_do_not_block_clients() {
     if passed_in_own_process() {
         return;
@@ -246,7 +246,7 @@ fn passed_in_own_process() -> bool {
     let thread = std::thread::current();
     let test = thread.name().expect("the harness names each thread after its test");
     let mut command = std::process::Command::new(std::env::current_exe().expect("the test binary"));
-    let output = command.args(["--exact", test, "--nocapture"]).env(CHILD, "1").output().expect("the child starts");
+    let output = command.args(["--exact", test, "--include-ignored", "--nocapture"]).env(CHILD, "1").output().expect("the child starts");
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     print!("{stdout}");
     assert!(stdout.contains("test result: ok. 1 passed"), "{stderr}");

@@ -8,6 +8,7 @@ use mortarmq_wire::ErrorCode;
 use crate::support::{Client, Received, resume_options, start, subscribe_frame_with};
 
 #[test]
+#[ignore = "slow"]
 fn p5_p7_resume_avoids_redelivery_across_restart() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let node = start(dir.path());

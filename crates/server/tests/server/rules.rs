@@ -209,6 +209,7 @@ fn shared_group_epochs_are_zero_and_ignored() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_heartbeat_sub_and_pull_renew_a_session() {
     // A dead consumer must be detected even if its settles continue automatically. This one renews its lease, sets its credit and
     // pings many times per session timeout, but sends no heartbeat.
@@ -539,6 +540,7 @@ fn rule_9_a_group_has_at_most_4096_members() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_on_every_address_names_the_one_that_the_client_reached() {
     // The address in METADATA must be reachable. Test a node that listens on 0.0.0.0, queried over loopback, and one that
     // specifies its address.

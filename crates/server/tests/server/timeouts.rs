@@ -71,6 +71,7 @@ fn timeouts_match_protocol() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_connection_without_a_complete_frame_is_closed_without_an_err_and_one_that_pings_is_not() {
     let node = Node::start(|timeouts| timeouts.keepalive = LONGER);
     let begun = Instant::now();
@@ -94,6 +95,7 @@ fn a_connection_without_a_complete_frame_is_closed_without_an_err_and_one_that_p
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_9_idle_partial_frame_times_out() {
     let node = Node::start(|timeouts| timeouts.partial_frame_idle = SHORT);
     // A partial length, a full length, an op, and a partial payload.
@@ -114,6 +116,7 @@ fn rule_9_idle_partial_frame_times_out() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_9_a_frame_that_is_never_complete_ends_its_connection_however_many_bytes_come() {
     let node = Node::start(|timeouts| (timeouts.partial_frame_idle, timeouts.partial_frame_total) = (SHORT, 3 * SHORT));
     let mut client = node.client();
@@ -131,6 +134,7 @@ fn rule_9_a_frame_that_is_never_complete_ends_its_connection_however_many_bytes_
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_frame_within_deadline_is_accepted() {
     let node =
         Node::start(|timeouts| (timeouts.partial_frame_idle, timeouts.partial_frame_total) = (2 * SHORT, 20 * SHORT));
@@ -149,6 +153,7 @@ fn slow_frame_within_deadline_is_accepted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_9_stalled_reader_times_out() {
     let node = Node::start(|timeouts| timeouts.keepalive = LONGER);
     let mut producer = node.client();
@@ -185,6 +190,7 @@ fn rule_9_stalled_reader_times_out() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_9_slow_large_frame_yields_budget() {
     let node = Node::start(|timeouts| timeouts.slow_grace = SHORT);
     let mut client = node.client();
@@ -207,6 +213,7 @@ fn rule_9_slow_large_frame_yields_budget() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn connect_timeout_is_reported() {
     let node = Node::start(|timeouts| timeouts.connect = SHORT);
     let address = node.running.addresses().client;

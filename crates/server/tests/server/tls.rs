@@ -148,6 +148,7 @@ fn stalled_readers_do_not_block_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_9_a_handshake_that_is_not_done_in_5_s_ends_the_connection() {
     let node = Node::start();
     let begun = Instant::now();

@@ -82,6 +82,7 @@ fn start(dir: &std::path::Path) -> (Running, SocketAddr) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_of_all_sizes_go_both_ways_and_to_clients_of_the_plain_listener() {
     let dir = tempfile::tempdir().expect("a folder");
     let (node, address) = start(dir.path());
@@ -183,6 +184,7 @@ fn rule_9_web_socket_over_limit_gets_error() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pings_of_a_web_socket_are_no_frames_and_keep_no_connection_alive() {
     // Automatic pings from a proxy or browser must not hide an idle client. With a short keepalive, a connection that sends only
     // WebSocket pings is closed, and one that sends protocol pings stays open.
@@ -209,6 +211,7 @@ fn pings_of_a_web_socket_are_no_frames_and_keep_no_connection_alive() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_9_a_handshake_that_is_not_done_in_time_ends_the_connection() {
     // The CONNECT timeout includes the handshake. Send nothing, half a request head, or a full head without CONNECT.
     let dir = tempfile::tempdir().expect("a folder");

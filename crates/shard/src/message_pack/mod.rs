@@ -81,6 +81,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn p11_damaged_input_is_rejected_or_read_as_by_the_library() {
         let bytes = rmp_serde::to_vec_named(&sample(2)).unwrap();
 

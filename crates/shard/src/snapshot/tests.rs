@@ -304,6 +304,7 @@ fn the_queues_section_has_these_bytes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p11_any_change_of_the_queues_section_is_rejected_or_leaves_a_valid_state() {
     let (whole, queues) = (encoded(&with_queues()), from_hex(include_str!("golden/queues.hex")));
     let (body, mut rejected) = (&queues[HEADER_BYTES..queues.len() - 4], BTreeSet::new());
@@ -443,6 +444,7 @@ fn p4_p11_a_path_without_a_partition_of_which_messages_are_gone_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p11_every_changed_byte_and_every_truncation_is_refused() {
     assert_all_damage_is_rejected(&encoded(&small()));
     assert_all_damage_is_rejected(&encoded(&with_a_catalog()));

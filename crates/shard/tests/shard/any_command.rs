@@ -11,6 +11,7 @@ use mortarmq_util::Rng;
 use crate::random::{batch, first_seed};
 
 #[test]
+#[ignore = "slow"]
 fn any_command_that_decodes_applies_without_panic_and_the_invariants_hold() {
     let (mut trimmed, mut held_back, mut copies) = (0, 0, 0);
     for seed in first_seed()..first_seed() + 600 {

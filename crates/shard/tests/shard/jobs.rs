@@ -121,6 +121,7 @@ fn postpone(lease: &Leased, delay_ms: u64) -> Command {
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_changes_do_not_stall() {
     let later = JobAction::Reschedule { delay_ms: 2 * DAY_MS };
     for (delay_ms, action) in [(0, JobAction::Cancel), (DAY_MS, JobAction::Cancel), (0, later), (DAY_MS, later)] {
@@ -222,6 +223,7 @@ fn commands_keep_their_bytes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p11_damaged_jobs_are_rejected() {
     let mut queue = Queue::new(Defaults::BUILD, &[]);
     queue.publish(3, DAY_MS);

@@ -213,7 +213,7 @@ fn spread_over_a_delay(has_link: bool) -> u64 {
 fn measured(test: &str, case: usize) -> u64 {
     let this = std::env::current_exe().expect("a running program has a file");
     let mut run = std::process::Command::new(this);
-    run.args([test, "--exact", "--nocapture"]).env(CASE, case.to_string());
+    run.args([test, "--exact", "--include-ignored", "--nocapture"]).env(CASE, case.to_string());
     let output = run.output().expect("this program runs");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let bytes = text.lines().find_map(|line| line.strip_prefix("bytes: ")?.parse().ok());
@@ -224,6 +224,7 @@ const TEST: &str = "memory::a_backlog_costs_disk_and_what_is_passed_over_at_most
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "which case a process of this test measures comes from outside")]
+#[ignore = "slow"]
 fn a_backlog_costs_disk_and_what_is_passed_over_at_most_128_bytes_a_message() {
     if let Ok(number) = std::env::var(CASE) {
         let number: usize = number.parse().expect("a number of a case");
@@ -250,6 +251,7 @@ fn a_backlog_costs_disk_and_what_is_passed_over_at_most_128_bytes_a_message() {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "which case a process of this test measures comes from outside")]
+#[ignore = "slow"]
 fn a_million_messages_in_a_delay_link_cost_under_8_mib() {
     if let Ok(number) = std::env::var(CASE) {
         println!("\nbytes: {}", spread_over_a_delay(number == "1"));
@@ -323,6 +325,7 @@ fn per_entry(kind: usize) -> u64 {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "which case a process of this test measures comes from outside")]
+#[ignore = "slow"]
 fn no_kind_of_state_entry_costs_more_than_is_documented() {
     if let Ok(number) = std::env::var(CASE) {
         println!("\nbytes: {}", per_entry(number.parse().expect("a number of a case")));

@@ -68,6 +68,7 @@ impl Leader {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_a_million_messages_pass_one_that_is_delayed_one_that_was_nacked_and_one_that_is_leased() {
     let mut leader = Leader { shard: Shard::default(), batch: BatchBuilder::default(), time_ms: 1 };
     let settings = SettingsPatch::of(vec![(Setting::Partitions, 1)]);

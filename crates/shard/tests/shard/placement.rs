@@ -15,6 +15,7 @@ use mortarmq_util::Rng;
 use crate::random::{batch, first_seed};
 
 #[test]
+#[ignore = "slow"]
 fn mirrors_and_snapshots_follow_random_placement() {
     let mut placed = 0;
     for seed in first_seed()..first_seed() + 200 {

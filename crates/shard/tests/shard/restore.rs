@@ -138,6 +138,7 @@ fn is_backup(moments: [usize; 3]) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_moving_topic_is_restored_once() {
     let history = History::new();
     let copies = history.copies();
@@ -166,6 +167,7 @@ fn count_copies(shards: &[Shard]) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_recovered_shard_of_any_age_doubles_nothing_and_reports_its_losses() {
     let moments = History::new().moments;
     let ages = || moments.iter().map(|shards| shards[1].clone()).chain([Shard::default()]).enumerate();

@@ -85,6 +85,7 @@ fn reached(shard: &Shard) -> [(&'static str, bool); 28] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p10_a_shard_from_its_image_goes_on_as_if_nothing_had_happened() {
     let mut seen: BTreeMap<&str, u32> = BTreeMap::new();
     for seed in first_seed()..first_seed() + 900 {
@@ -116,6 +117,7 @@ fn p10_a_shard_from_its_image_goes_on_as_if_nothing_had_happened() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p10_an_image_stays_what_it_was_while_the_shard_goes_on() {
     for seed in first_seed()..first_seed() + 60 {
         let (mut shard, mut random, mut time) = lived(seed, 20);
@@ -135,6 +137,7 @@ fn p10_an_image_stays_what_it_was_while_the_shard_goes_on() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p11_damage_under_a_right_checksum_is_refused_or_harmless() {
     // Goal: safety does not rest on the checksum alone. Any state that decodes keeps its invariants under later commands. Method:
     // change one byte of a section's body, fix the checksum, and keep applying commands if it is accepted.

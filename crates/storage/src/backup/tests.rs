@@ -288,6 +288,7 @@ fn p11_damaged_checkpoint_fails_backup() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_2_failed_writeback_fails_backup_and_copy() {
     // More files than are kept open.
     let (_, leader, bytes) = filled(110);

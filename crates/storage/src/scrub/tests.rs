@@ -79,6 +79,7 @@ fn a_sound_directory_is_read_as_far_as_it_is_listed_pass_after_pass() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p11_any_flipped_byte_that_is_listed_is_named_and_none_behind_it() {
     let disk = folder();
     let (mut found, mut ignored) = (0, 0);
@@ -168,6 +169,7 @@ fn p11_missing_and_shortened_files_are_damage_while_they_are_listed() {
 
 /// Makes every change that a running node can make, after each step of a pass.
 #[test]
+#[ignore = "slow"]
 fn a_node_that_goes_on_is_no_damage_at_any_moment_of_a_pass() {
     let rig = || {
         let (disk, mut segments) = folder_with_writer();

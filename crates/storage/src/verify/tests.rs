@@ -38,6 +38,7 @@ fn p11_sound_folder_is_clean_and_read_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p11_a_flipped_bit_anywhere_is_named_with_its_file() {
     let disk = folder();
     let mut flips = 0;

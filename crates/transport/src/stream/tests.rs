@@ -197,6 +197,7 @@ async fn rule_9_a_stream_on_which_nothing_comes_gets_no_room() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn many_mib_pass_both_ways() {
     let (client, server) = pair().await;
     both_ways(client, server, 24 << 20).await;
@@ -205,6 +206,7 @@ async fn many_mib_pass_both_ways() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn rule_9_what_waits_for_a_peer_that_reads_nothing_is_bounded() {
     let (mut client, mut server) = greeted_pair().await;
     let mut sent = Vec::new();

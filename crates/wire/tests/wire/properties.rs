@@ -376,6 +376,7 @@ proptest! {
 
     /// Nearly valid input reaches deeper into a decoder than random bytes do.
     #[test]
+    #[ignore = "slow"]
     fn damaged_frames_never_panic(
         records in vec(record(), 1..4), at in any::<proptest::sample::Index>(), byte in any::<u8>(),
         end in any::<proptest::sample::Index>(),

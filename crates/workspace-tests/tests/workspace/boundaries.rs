@@ -86,10 +86,7 @@ fn pure_crates_share_bans() {
 }
 
 #[test]
-fn cargo_package_sees_every_library_of_the_binary() {
+fn cargo_test_and_cargo_package_see_every_crate() {
     let manifest: toml::Table = include_str!("../../../../Cargo.toml").parse().unwrap();
-    let members = manifest["workspace"]["default-members"].as_array().unwrap();
-
-    let missing = ORDER.iter().filter(|name| !members.contains(&format!("crates/{name}").into()));
-    assert_eq!(missing.copied().collect::<Vec<_>>(), ["lossyfs", "torture", "workspace-tests"]);
+    assert_eq!(manifest["workspace"]["default-members"], vec!["crates/*"].into());
 }

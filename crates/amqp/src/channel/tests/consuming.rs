@@ -232,6 +232,7 @@ fn a_long_timeout_extends_the_lease_until_it_passes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn subscription_ids_are_reused_unless_they_hold_a_delivery() {
     let cancel = || Basic::Cancel(basic::Cancel { consumer_tag: "c".into(), nowait: true });
     let mut rig = Rig::new();

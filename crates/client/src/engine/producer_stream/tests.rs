@@ -399,6 +399,7 @@ fn faults(seed: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_p2_p3_every_receipt_resolves_and_tells_the_truth_under_faults() {
     for seed in 0..500 {
         let outcome = std::panic::catch_unwind(|| faults(seed));

@@ -345,6 +345,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow"]
         fn it_keeps_every_message_in_the_order_of_its_key(
             steps in proptest::collection::vec((0_u8..6, 1_u64..3, 0_u64..4000), 0..1500),
             far in any::<bool>(),
@@ -377,6 +378,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_million_in_order_take_eight_bytes_each_and_a_bit() {
         let mut packed = Packed::default();
         for seq in 1..=1_000_000 {

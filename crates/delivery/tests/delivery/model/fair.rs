@@ -380,6 +380,7 @@ fn run_histories(config: Config) -> Result<BTreeSet<&'static str>, String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keys_take_turns_within_their_limits() {
     let seen = run_histories(Config { cases: 8000, ..Config::default() }).unwrap_or_else(|failure| panic!("{failure}"));
 
@@ -398,6 +399,7 @@ fn keys_take_turns_within_their_limits() {
 }
 
 #[test]
+#[ignore = "needs the planted bugs"]
 fn planted_bugs_in_the_rules_for_keys_are_caught() {
     for (bug, expected) in [
         ("key-limit-spares-retries", "has too many leases"),

@@ -245,6 +245,7 @@ pub(super) fn job_command() -> impl Strategy<Value = Command> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_jobs_match_the_model() {
     let config = Config { cases: 16_000, ..Config::default() };
     let seen = run_histories(config, job_command()).unwrap_or_else(|failure| panic!("{failure}"));
@@ -260,6 +261,7 @@ fn p4_jobs_match_the_model() {
 }
 
 #[test]
+#[ignore = "needs the planted bugs"]
 fn p6_model_catches_ignored_cancel() {
     if !mutants::choose(Some(Mutant::CanceledDelivered)) {
         return;

@@ -664,6 +664,7 @@ fn rules() -> impl Strategy<Value = PathRules> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn delivery_does_what_the_naive_model_does() {
     // Goal: P4 to P9 in one partition, whatever the order of commands. Method: 32,000 random histories of 30 to 90 commands.
     let config = Config { cases: 32_000, ..Config::default() };

@@ -34,6 +34,7 @@ fn numbers(broker: &Broker) -> BTreeSet<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_p9_a_backup_under_load_restores_everything_and_the_next_copies_only_new_data() {
     let mut machines = Machines::founded_by(&[0, 1, 2]);
     let leader = machines.leader();
@@ -86,6 +87,7 @@ fn p1_p9_a_backup_under_load_restores_everything_and_the_next_copies_only_new_da
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_the_directory_of_one_survivor_becomes_a_cluster_that_can_grow_again() {
     let mut machines = Machines::founded_by(&[3, 4, 5]);
     let load = Load::start(&machines);
@@ -119,6 +121,7 @@ fn files_under(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p11_a_damaged_backup_is_refused_by_name_and_no_directory_with_data_is_written() {
     let (folder, mut broker) = broker_with_topic(&[]);
     let path = |name: &str| folder.path().join(name).to_str().expect("text").to_owned();
@@ -216,6 +219,7 @@ fn assert_salvaged(broker: &Broker, topics: &[String]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p11_damaged_partitions_are_salvaged() {
     let mut machines = Machines::idle();
     let [data, earlier, partial] = ["single", "earlier", "partial"].map(|name| machines.path(name));
@@ -256,6 +260,7 @@ fn p11_damaged_partitions_are_salvaged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_rebuilding_survivor_is_restored() {
     let mut machines = Machines::founded_by(&[0, 1, 2]);
     let survivor = machines.leader();
@@ -283,6 +288,7 @@ fn p1_rebuilding_survivor_is_restored() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_backup_routes_serve_only_pinned_data_within_bounds() {
     let (_folder, broker) = broker_with_topic(&[]);
     let http = crate::http::client::Api::new(&broker.admin_addr);

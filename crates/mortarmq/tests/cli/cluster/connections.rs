@@ -122,7 +122,7 @@ impl Wire {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+#[ignore = "slow, and needs Linux"]
 fn rule_9_an_idle_node_returns_the_memory_of_a_burst() {
     // Together less than the limits at which publishes are refused.
     const COUNT: usize = 60;
@@ -140,7 +140,7 @@ fn rule_9_an_idle_node_returns_the_memory_of_a_burst() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+#[ignore = "slow, and needs Linux"]
 fn rule_9_idle_consumers_keep_no_buffer_of_a_large_message() {
     const COUNT: usize = 150;
     const VALUE_BYTES: usize = 400_000;
@@ -162,7 +162,7 @@ fn rule_9_idle_consumers_keep_no_buffer_of_a_large_message() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+#[ignore = "slow, and needs Linux"]
 fn rule_9_stalled_reader_blocks_nobody() {
     const COUNT: usize = 100;
     const VALUE_BYTES: usize = 500_000;
@@ -202,6 +202,7 @@ fn rule_9_stalled_reader_blocks_nobody() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p12_connection_limit_is_per_node() {
     let cluster = Cluster::start_with(&["--max-connections", "100"]);
     let [follower, third] = others(cluster.leader())[..] else { unreachable!("of three nodes two do not lead") };
@@ -215,6 +216,7 @@ fn p12_connection_limit_is_per_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_9_consumers_leave_storage_its_descriptors() {
     let mut cluster = Cluster::new(3, &["--listen-http", "off"]);
     for node in &mut cluster.nodes {
@@ -242,6 +244,7 @@ fn rule_9_consumers_leave_storage_its_descriptors() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_7_a_paused_follower_withholds_a_delivery_whose_lease_has_ended() {
     let cluster = Cluster::start();
     let leader = cluster.leader();

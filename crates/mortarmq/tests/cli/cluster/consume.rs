@@ -10,6 +10,7 @@ use super::{Cluster, LONG, others, publish};
 use crate::support::wait_for;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn metadata_lists_every_node_and_the_leader_first_and_the_client_ignores_their_addresses() {
     // No node listens on the client address that these nodes are configured with.
     let cluster = Cluster::start();
@@ -27,6 +28,7 @@ async fn metadata_lists_every_node_and_the_leader_first_and_the_client_ignores_t
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn p4_the_first_pull_after_a_restart_of_all_nodes_gets_the_stored_messages() {
     let mut cluster = Cluster::start();
     let client = cluster.client().await;
@@ -46,6 +48,7 @@ async fn p4_the_first_pull_after_a_restart_of_all_nodes_gets_the_stored_messages
 }
 
 #[test]
+#[ignore = "slow"]
 fn p7_connection_and_leases_survive_leader_kills() {
     let kills: u64 = std::env::var("MORTARMQ_KILL_ROUNDS").map_or(2, |text| text.parse().expect("a number"));
     let runtime = Runtime::new().expect("a runtime");
@@ -95,6 +98,7 @@ fn p7_connection_and_leases_survive_leader_kills() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn p4_credit_survives_slow_election() {
     let mut cluster = Cluster::serving(3, &[]);
     let [leader, follower, third] = cluster.leader_and_followers();

@@ -55,6 +55,7 @@ async fn consume(client: &Client, count: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn rule_3_a_record_that_rots_on_a_leader_or_a_follower_is_repaired_and_delivered() {
     // Disable the scrub, so that only deliveries on the leader read the data.
     let mut cluster = Cluster::start_with(&["--scrub-bytes-per-s", "0"]);
@@ -106,6 +107,7 @@ async fn rule_3_a_record_that_rots_on_a_leader_or_a_follower_is_repaired_and_del
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn p1_a_follower_whose_journal_rots_is_brought_up_and_is_as_good_as_any() {
     let mut cluster = Cluster::start();
     let client = cluster.client().await;
@@ -144,6 +146,7 @@ fn back_up(cluster: &Cluster, node: usize) -> impl FnOnce() + use<> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn p1_a_follower_restored_from_an_old_copy_rebuilds_from_its_peers() {
     let mut cluster = Cluster::start();
     let leader = cluster.leader();
@@ -170,6 +173,7 @@ async fn p1_a_follower_restored_from_an_old_copy_rebuilds_from_its_peers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn p1_a_node_with_committed_entries_that_the_leader_lacks_keeps_them_and_says_so() {
     let mut cluster = Cluster::start();
     let keeper = cluster.leader();

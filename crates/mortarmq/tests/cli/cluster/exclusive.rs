@@ -137,6 +137,7 @@ fn owned_by(names: &str, owners: &Owners) -> BTreeSet<u16> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p5_partitions_have_one_owner_and_move_only_if_they_must() {
     let mut machines = Machines::founded_by(&[0, 1, 2]);
     let group = Group { servers: machines.servers(), table: Arc::default() };

@@ -63,6 +63,7 @@ async fn publish_without_retries(server: String, progress: &Progress) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p2_sigterm_leaves_no_outcome_unknown() {
     let rounds = std::env::var("MORTARMQ_STOP_ROUNDS").map_or(4, |rounds| rounds.parse().expect("a number"));
     let mut cluster = Cluster::serving(3, &[]);

@@ -94,6 +94,7 @@ async fn p1_p6_a_killed_leader_loses_nothing_and_no_ack_is_forgotten() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn rule_4_a_node_whose_journal_is_gone_stays_out_and_says_why() {
     let mut cluster = Cluster::start();
     let client = cluster.client().await;
@@ -119,6 +120,7 @@ fn assert_stays_out(cluster: &mut Cluster, node: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn p2_sigterm_transfers_leadership() {
     let mut cluster = Cluster::start();
     let client = cluster.client().await;
@@ -136,6 +138,7 @@ async fn p2_sigterm_transfers_leadership() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn p10_strangers_change_nothing_and_a_node_with_another_secret_stays_out() {
     let mut cluster = Cluster::start();
     let client = cluster.client().await;
@@ -169,6 +172,7 @@ async fn p10_strangers_change_nothing_and_a_node_with_another_secret_stays_out()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn p12_a_client_and_an_operator_of_one_node_are_served_whoever_leads() {
     let mut cluster = Cluster::start();
     let leader = cluster.leader();
@@ -225,6 +229,7 @@ const LARGE_BYTES: usize = 800 << 10;
 const SMALL_FILES: &[&str] = &["--snapshot-journal-bytes", "16MiB", "--journal-file-bytes", "16MiB"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn p1_a_node_that_was_away_for_too_long_for_the_log_catches_up_by_files_and_is_as_good_as_any() {
     catches_up_by_files(Cluster::start_with(SMALL_FILES)).await;
 }

@@ -70,6 +70,7 @@ fn leader_row(row: &str) -> (usize, u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn any_node_says_who_leads_and_the_leader_hands_over_or_says_why_not() {
     let mut cluster = Cluster::start();
     let client = cluster.client().await;
@@ -124,6 +125,7 @@ async fn any_node_says_who_leads_and_the_leader_hands_over_or_says_why_not() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_health_check_is_told_whether_a_node_serves_and_why_not() {
     let mut cluster = Cluster::start();
     let leader = cluster.leader();
@@ -143,6 +145,7 @@ fn a_health_check_is_told_whether_a_node_serves_and_why_not() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn doctor_names_what_is_wrong_between_the_nodes_and_what_to_type() {
     let mut cluster = Cluster::start();
     let leader = cluster.leader();
@@ -182,6 +185,7 @@ fn ready(cluster: &Cluster, node: usize, path: &str) -> bool {
 const STOPS: usize = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn p12_a_leader_that_is_stopped_holds_up_publishes_for_less_than_an_election_takes() {
     let mut cluster = Cluster::start();
     let client = cluster.client().await;
@@ -230,6 +234,7 @@ async fn ack_all(mut consumer: Consumer, mut told: oneshot::Receiver<usize>) -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn p4_p9_a_rolling_restart_under_load_loses_nothing_and_no_ack_is_forgotten() {
     let mut cluster = Cluster::start();
     let client = cluster.client().await;

@@ -24,7 +24,7 @@ struct Worker(Child);
 impl Worker {
     fn start(stage: usize, machines: &Machines) -> Self {
         let mut command = Command::new(std::env::current_exe().expect("the test binary"));
-        command.args(["--exact", std::thread::current().name().expect("the name of the test")]);
+        command.args(["--include-ignored", "--exact", std::thread::current().name().expect("the name of the test")]);
         command.env(WORKER, format!("{stage} {}", machines.servers())).stdout(Stdio::null());
         Self(command.spawn().expect("it starts"))
     }
@@ -91,6 +91,7 @@ fn acked(machines: &Machines) -> Option<Vec<u64>> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_p6_a_pipeline_delivers_each_message_once_while_workers_and_leaders_are_killed() {
     let runtime = Runtime::new().expect("a runtime");
     if let Some((stage, servers)) = std::env::var(WORKER).unwrap_or_default().split_once(' ') {

@@ -39,6 +39,7 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn rule_4_an_emptied_node_waits_is_readmitted_and_then_any_other_may_go() {
     let mut cluster = Cluster::start();
     let client = cluster.client().await;

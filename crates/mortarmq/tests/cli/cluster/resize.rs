@@ -64,6 +64,7 @@ fn grow_and_shrink() -> Duration {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_a_released_single_node_grows_and_shrinks_under_load_until_no_original_node_is_left() {
     grow_and_shrink();
 }
@@ -87,6 +88,7 @@ fn wait_until_down(machines: &Machines, node: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p12_a_change_that_would_lose_the_majority_or_is_unwise_is_refused_with_its_reason() {
     let mut machines = Machines::founded_by(&[0, 1, 2]);
     let Addresses { peer, client, .. } = machines.nodes[3].listen.clone();
@@ -121,6 +123,7 @@ fn p12_a_change_that_would_lose_the_majority_or_is_unwise_is_refused_with_its_re
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_runbook_gives_up_a_replacement_whose_new_node_never_starts() {
     let machines = Machines::founded_by(&[0, 1, 2]);
     let Addresses { peer, client, .. } = &machines.nodes[5].listen;
@@ -135,6 +138,7 @@ fn the_runbook_gives_up_a_replacement_whose_new_node_never_starts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_routes_of_work_queue_tools_remove_nodes_and_cancel_a_removal() {
     let mut machines = Machines::founded_by(&[0, 1, 2]);
     let leader = machines.leader();
@@ -198,6 +202,7 @@ fn the_routes_of_work_queue_tools_remove_nodes_and_cancel_a_removal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_missed_changes_finds_the_new_nodes_over_tls_and_one_can_move_or_lose_its_disk() {
     let mut machines = Machines::idle();
     let tls = Ca::new().issue(machines.folder.path(), "node");
@@ -251,6 +256,7 @@ fn a_node_that_missed_changes_finds_the_new_nodes_over_tls_and_one_can_move_or_l
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_10_a_configuration_that_does_not_fit_the_members_is_rejected() {
     let mut machines = Machines::founded_by(&[0, 1, 2]);
     let reload = |peers: &[usize], join, cause: &str| {
@@ -275,6 +281,7 @@ fn rule_10_a_configuration_that_does_not_fit_the_members_is_rejected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn single_node_grows_after_failed_reload() {
     let mut machines = Machines::idle();
     machines.nodes[0].set_prelude("ulimit -n 1024");

@@ -10,6 +10,7 @@ use crate::http::client::{Api, column, sorted_payloads};
 use crate::support::{Cluster, run, wait_for};
 
 #[test]
+#[ignore = "slow"]
 fn replicas_spread_over_zones() {
     let mut machines = Machines::in_zones(&[0, 1, 2], &["a", "a", "b", "c", "c", "b"]);
     // A follower can be ready before it has heard of the other one's zone.
@@ -32,6 +33,7 @@ fn replicas_spread_over_zones() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn invalid_zones_are_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("node.toml");
@@ -44,6 +46,7 @@ fn invalid_zones_are_rejected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_rebalance_and_removal_keep_messages_across_a_crash() {
     let folder = tempfile::tempdir().unwrap();
     let mut broker = single_with_two_shards(&folder, &[]);
@@ -73,6 +76,7 @@ fn p1_rebalance_and_removal_keep_messages_across_a_crash() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn canceled_move_reports_its_reason_and_stops_its_plan() {
     let folder = tempfile::tempdir().unwrap();
     let broker = single_with_two_shards(&folder, &["--catch-up-bytes-per-s", "16KiB"]);
@@ -105,6 +109,7 @@ fn canceled_move_reports_its_reason_and_stops_its_plan() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn moves_need_an_admin_and_hide_other_topics() {
     const MOVES: &str = "/v1/cluster/shards/moves";
     let node = Cluster::secured(1, &[]);
@@ -137,6 +142,7 @@ fn moves_need_an_admin_and_hide_other_topics() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn missing_replicas_and_a_leaderless_shard_are_named() {
     let mut machines = Machines::with_two_shards();
     machines.nodes[0].rows(&["topics", "create", "new"]);
@@ -168,6 +174,7 @@ fn missing_replicas_and_a_leaderless_shard_are_named() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn doctor_replaces_a_node_of_shard_0_with_members_replace() {
     let mut machines = Machines::founded_by(&[0, 1, 2]);
     machines.rows(&["shards", "add"]);
@@ -179,6 +186,7 @@ fn doctor_replaces_a_node_of_shard_0_with_members_replace() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn voters_grow_beside_further_shards() {
     let mut machines = Machines::founded_by(&[0, 1, 2]);
     machines.rows(&["shards", "add"]);
@@ -191,6 +199,7 @@ fn voters_grow_beside_further_shards() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rebalance_and_doctor_name_a_family_that_cannot_be_split() {
     let folder = tempfile::tempdir().unwrap();
     let broker = single_with_two_shards(&folder, &[]);

@@ -62,6 +62,7 @@ pub(super) fn single_with_two_shards(folder: &tempfile::TempDir, flags: &[&str])
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_without_a_replica_serves_clients_until_it_is_removed() {
     let mut machines = Machines::founded_by(&[0, 1, 2]);
     machines.add_without_replica(&[3]);
@@ -85,6 +86,7 @@ fn a_node_without_a_replica_serves_clients_until_it_is_removed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_4_a_node_without_a_replica_needs_readmission_after_losing_its_directory() {
     let mut machines = Machines::founded_by(&[0, 1, 2]);
     machines.add_without_replica(&[3]);
@@ -100,6 +102,7 @@ fn rule_4_a_node_without_a_replica_needs_readmission_after_losing_its_directory(
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_a_second_shard_survives_kills_and_a_lost_replica_under_load() {
     let mut machines = Machines::with_two_shards();
     let load = Load::start_on(&machines, &[0, 3].map(|node| machines.nodes[node].client_addr.clone()).join(","));
@@ -131,6 +134,7 @@ fn p1_a_second_shard_survives_kills_and_a_lost_replica_under_load() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p12_a_shard_without_a_majority_stops_only_its_own_topics() {
     let mut machines = Machines::with_two_shards();
     machines.nodes[0].rows(&["topics", "create", "new"]);
@@ -155,6 +159,7 @@ fn p12_a_shard_without_a_majority_stops_only_its_own_topics() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_replicas_move_on_request_and_off_removed_nodes() {
     let mut machines = Machines::with_two_shards();
     let load = Load::start_on(&machines, &machines.nodes[0].client_addr);
@@ -182,6 +187,7 @@ fn p1_replicas_move_on_request_and_off_removed_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn interfaces_share_the_topics_of_another_shard_across_a_restart() {
     let folder = tempfile::tempdir().unwrap();
     let mut broker = single_with_two_shards(&folder, &sqs::LISTEN);
@@ -206,6 +212,7 @@ fn interfaces_share_the_topics_of_another_shard_across_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn related_topics_start_in_one_shard_or_move_there() {
     let folder = tempfile::tempdir().unwrap();
     let broker = single_with_two_shards(&folder, &[]);
@@ -229,6 +236,7 @@ fn related_topics_start_in_one_shard_or_move_there() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_soak_in_a_further_shard_passes_the_checker() {
     let folder = tempfile::tempdir().unwrap();
     let broker = single_with_two_shards(&folder, &[]);
@@ -243,6 +251,7 @@ fn a_soak_in_a_further_shard_passes_the_checker() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn released_data_gains_a_shard_and_is_then_restored() {
     let folder = tempfile::tempdir().unwrap();
     let mut broker = Broker::start(&released::unpack(folder.path()));
@@ -259,6 +268,7 @@ fn released_data_gains_a_shard_and_is_then_restored() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn metrics_show_a_silent_replica_of_a_further_shard() {
     let mut machines = Machines::with_two_shards();
     machines.kill(&[4]);

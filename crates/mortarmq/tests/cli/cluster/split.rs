@@ -39,6 +39,7 @@ impl Machines {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_4_restored_node_yields_to_running_cluster() {
     let mut machines = Machines::backed_up();
     machines.restore(0);
@@ -64,6 +65,7 @@ fn rule_4_restored_node_yields_to_running_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_4_late_peer_fences_restored_node() {
     let mut machines = Machines::backed_up();
     for node in ALL {
@@ -90,6 +92,7 @@ fn rule_4_late_peer_fences_restored_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_4_single_nodes_do_not_merge() {
     let mut machines = Machines::idle();
     let pair = [0, 1];

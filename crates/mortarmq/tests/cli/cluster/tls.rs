@@ -63,6 +63,7 @@ fn start_again(cluster: &mut Cluster, node: usize, tls: Vec<String>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn p1_p6_p12_over_tls_nothing_is_lost_and_any_node_serves_whoever_leads() {
     let ca = Ca::new();
     let mut cluster = start_over_tls(&ca, &[]);
@@ -92,12 +93,14 @@ async fn p1_p6_p12_over_tls_nothing_is_lost_and_any_node_serves_whoever_leads() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn p1_a_node_that_was_away_catches_up_by_files_over_tls() {
     let ca = Ca::new();
     super::catches_up_by_files(start_over_tls(&ca, super::SMALL_FILES)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_node_of_another_ca_or_without_tls_stays_out_and_both_sides_say_what_to_do() {
     let (ca, other) = (Ca::new(), Ca::new());
     let mut cluster = start_over_tls(&ca, &[]);
@@ -136,6 +139,7 @@ async fn a_node_of_another_ca_or_without_tls_stays_out_and_both_sides_say_what_t
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn nodes_take_a_new_ca_one_after_the_other_and_publishes_go_on() {
     let (ca, next) = (Ca::new(), Ca::new());
     let mut cluster = start_over_tls(&ca, &[]);
@@ -176,6 +180,7 @@ async fn nodes_take_a_new_ca_one_after_the_other_and_publishes_go_on() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn renewed_peer_files_need_no_signal() {
     let mut cluster = start_over_tls(&Ca::new(), &[]);
     let mut next = Ca::new();
@@ -204,7 +209,7 @@ fn printed<'a>(text: &'a str, word: &str) -> &'a str {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+#[ignore = "slow, and needs Linux"]
 fn what_init_writes_for_three_machines_is_a_cluster_over_tls() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = |name: &str| folder.path().join(name).to_str().expect("text").to_owned();
@@ -267,6 +272,7 @@ fn what_init_writes_for_three_machines_is_a_cluster_over_tls() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_wrong_with_the_files_is_found_before_a_node_is_started() {
     let folder = tempfile::tempdir().expect("a folder");
     let (ca, other) = (Ca::new(), Ca::new());

@@ -30,6 +30,7 @@ fn held_back() -> Machines {
 }
 
 #[test]
+#[ignore = "slow"]
 fn readmission_finishes_upgrade() {
     let mut machines = held_back();
     let follower = 1 - machines.leader();

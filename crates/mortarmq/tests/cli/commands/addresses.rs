@@ -5,6 +5,7 @@ use crate::sqs::TOKENS;
 use crate::support::{Broker, broker_with_topic};
 
 #[test]
+#[ignore = "slow"]
 fn mixed_addresses_must_be_one_cluster() {
     let (folder, prod) = broker_with_topic(&[]);
     let (_folder, dev) = broker_with_topic(&[]);
@@ -42,6 +43,7 @@ fn mixed_addresses_must_be_one_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn context_token_stays_in_its_cluster() {
     let folder = tempfile::tempdir().expect("a directory");
     let home = folder.path();

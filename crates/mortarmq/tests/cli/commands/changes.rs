@@ -16,6 +16,7 @@ fn broker() -> (tempfile::TempDir, Broker) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_settings_change_under_load_hold_after_a_crash_and_are_refused_by_name() {
     // Goal: connected producers and consumers survive every change without loss or duplicates. Method: a consumer runs
     // while its topic grows and its group changes; the broker is killed between two changes.
@@ -67,6 +68,7 @@ fn p4_settings_change_under_load_hold_after_a_crash_and_are_refused_by_name() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn initial_values_are_the_catalogs_and_a_configuration_that_differs_is_told_so() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let flags = ["--partition-default-count", "2"];
@@ -98,6 +100,7 @@ fn initial_values_are_the_catalogs_and_a_configuration_that_differs_is_told_so()
 }
 
 #[test]
+#[ignore = "slow"]
 fn p3_a_publish_under_an_idempotency_key_happens_once_also_when_the_broker_is_killed_in_between() {
     let (_folder, mut broker) = broker();
     broker.rows(&["topics", "create", "orders", "--partitions", "4"]);

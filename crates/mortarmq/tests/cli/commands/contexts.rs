@@ -18,6 +18,7 @@ pub(super) fn is_done(done: &Done) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_context_says_where_the_broker_is_unless_flag_or_environment_do() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let home = folder.path().join("config");

@@ -11,6 +11,7 @@ fn columns(row: &str) -> Vec<&str> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_a_message_that_a_command_rejects_or_never_takes_is_dead_with_its_reason_also_after_a_kill() {
     // Goal: only exit code 65 and exhausted attempts create dead letters, which keep the error text. Method: one
     // command acks, rejects or fails depending on the value; read the counters and rows before and after a kill.
@@ -71,6 +72,7 @@ fn with_dead(broker: &Broker, count: u32) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_p9_dead_letters_are_redriven_and_purged_by_command_and_what_stays_is_told() {
     // Goal: check the columns, exit codes and two-line errors of every outcome. Method: run the commands in turn on
     // four dead letters, and read the counters in between.
@@ -115,6 +117,7 @@ fn p4_p9_dead_letters_are_redriven_and_purged_by_command_and_what_stays_is_told(
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_p9_a_paced_redrive_is_cut_off_by_a_kill_or_a_client_that_goes_and_goes_on_where_it_was() {
     // Goal: an interrupted redrive moves each dead letter once and can be rerun. Method: redrive 60 dead letters at 20
     // per second; a concurrent operation is rejected; kill the first client, then the broker during the second redrive.
@@ -166,6 +169,7 @@ fn p1_p9_a_paced_redrive_is_cut_off_by_a_kill_or_a_client_that_goes_and_goes_on_
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_a_redrive_into_a_full_group_reports_its_progress_and_finishes_with_the_consumer() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let broker = Broker::start(&folder.path().join("data"));

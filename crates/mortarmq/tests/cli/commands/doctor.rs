@@ -31,7 +31,7 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+#[ignore = "slow, and needs Linux"]
 fn a_folder_in_memory_is_found_and_one_on_a_disk_is_not() {
     let memory = tempfile::tempdir_in("/dev/shm").expect("Linux has it");
     let done = run(&["doctor", "--data-dir", text(memory.path())]);
@@ -132,7 +132,7 @@ fn a_disk_that_is_too_small_is_found() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+#[ignore = "slow, and needs Linux"]
 fn a_running_broker_is_asked_over_its_operator_routes() {
     let folder = tempfile::tempdir_in("/dev/shm").expect("Linux has it");
     let broker = Broker::start_with(&folder.path().join("data"), &["--disk-reserve-bytes", "1MiB"]);

@@ -54,6 +54,7 @@ fn neither_a_history_nor_a_closed_pipe_can_forge_a_verdict() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_byte_order_mark_is_ignored_and_utf_16_is_named_in_every_format() {
     let folder = tempfile::tempdir().unwrap();
     assert_eq!(run_in(&folder, &["init"]).code, Some(0));

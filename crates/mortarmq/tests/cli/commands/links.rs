@@ -21,6 +21,7 @@ fn publish_and_wait_for_the_copy(broker: &Broker) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p9_links_are_listed_described_balanced_and_detached() {
     let directory = tempfile::tempdir().expect("a directory");
     let broker = linked(&directory);
@@ -44,6 +45,7 @@ fn p9_links_are_listed_described_balanced_and_detached() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_link_command_can_be_repeated_or_names_the_cause_of_its_failure() {
     let directory = tempfile::tempdir().expect("a directory");
     let broker = linked(&directory);
@@ -76,6 +78,7 @@ fn trace(broker: &Broker, args: &[&str]) -> (Vec<String>, String) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p7_trace_follows_a_message_into_the_children_and_back_to_the_parent() {
     let directory = tempfile::tempdir().expect("a directory");
     let broker = linked(&directory);

@@ -90,6 +90,7 @@ const LONG_HEADER: &str = "nnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnn
     nnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnn=v";
 
 #[test]
+#[ignore = "slow"]
 fn every_refusal_of_a_command_is_two_lines_with_its_exit_code_and_stores_nothing() {
     let folder = tempfile::tempdir().expect("a folder");
     let broker = Broker::start(&folder.path().join("data"));
@@ -110,6 +111,7 @@ fn every_refusal_of_a_command_is_two_lines_with_its_exit_code_and_stores_nothing
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_wrong_token_is_two_lines_and_exit_code_4_on_every_way_in() {
     let line = run_with(&["hash-token", "ops", "--stdin", "--json", "--admin"], &[], b"operator-secret-1");
     assert_eq!(line.code, Some(0), "{}", line.stderr);

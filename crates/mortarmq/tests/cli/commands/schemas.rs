@@ -3,6 +3,7 @@
 use crate::support::{Broker, broker_with_topic};
 
 #[test]
+#[ignore = "slow"]
 fn a_schema_is_set_enforced_and_printed_unchanged() {
     let folder = tempfile::tempdir().expect("a folder");
     let broker = Broker::start(&folder.path().join("data"));
@@ -27,6 +28,7 @@ fn a_schema_is_set_enforced_and_printed_unchanged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rejected_schema_command_names_its_cause_and_changes_nothing() {
     let folder = tempfile::tempdir().expect("a folder");
     let broker = Broker::start(&folder.path().join("data"));
@@ -56,6 +58,7 @@ fn a_rejected_schema_command_names_its_cause_and_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn topology_forces_only_the_named_schemas() {
     let (_folder, broker) = broker_with_topic(&[]);
     let run = |args: &[&str], kind: &str| {

@@ -133,6 +133,7 @@ fn init_gives_nodes_on_one_machine_their_own_addresses() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_local_cluster_survives_a_killed_node_and_keeps_its_data() {
     let folder = tempfile::tempdir().unwrap();
     let mut ports = Reservation::default();

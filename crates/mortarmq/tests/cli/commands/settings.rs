@@ -68,6 +68,7 @@ fn cluster_defaults_precede_preset() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn groups_follow_topic() {
     let (_folder, mut broker) = broker_with_topic(&[]);
     run(&broker, "groups create orders/default");
@@ -90,6 +91,7 @@ fn groups_follow_topic() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn invalid_changes_are_refused() {
     let (_folder, broker) = broker_with_topic(&["--set=retention_ms=0"]);
     run(&broker, "topics create later --parent orders --delay 30d");
@@ -130,6 +132,7 @@ fn lease_has_two_names() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn topology_keeps_sources() {
     let (folder, broker) = broker_with_topic(&["--preset=simple", "--set=order=key"]);
     run(&broker, "groups create orders/g");

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::support::{mortarmq, run, wait_for};
 
 #[test]
+#[ignore = "slow"]
 fn demo_kills_the_leader_of_three_nodes_and_nothing_is_lost() {
     let done = run(&["demo"]);
     assert_eq!(done.code, Some(0), "{}{}", done.stdout, done.stderr);
@@ -36,6 +37,7 @@ fn demo_kills_the_leader_of_three_nodes_and_nothing_is_lost() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn demo_kills_a_single_node_and_its_books_balance() {
     let done = run(&["demo", "--nodes", "1"]);
     assert_eq!(done.code, Some(0), "{}{}", done.stdout, done.stderr);
@@ -95,6 +97,7 @@ fn bench(args: &[&str]) -> (Vec<serde_json::Value>, String) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bench_prints_a_row_per_phase_next_to_its_floors() {
     let (rows, stderr) = bench(&[]);
     let phases: Vec<_> = rows.iter().map(|row| row["phase"].as_str().expect("a name")).collect();
@@ -119,6 +122,7 @@ fn bench_prints_a_row_per_phase_next_to_its_floors() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bench_of_three_nodes_stands_next_to_one_and_tells_what_the_nodes_send() {
     // Goal: three nodes measure the cost of a quorum. Both followers receive every byte, and a single node sends none.
     let args = ["--nodes", "3", "--phase", "publish"];
@@ -140,6 +144,7 @@ fn bench_of_three_nodes_stands_next_to_one_and_tells_what_the_nodes_send() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bench_shares_the_offered_rate_among_its_producers() {
     let (rows, _) = bench(&["--phase", "publish", "--rate", "100", "--producers", "2", "--lines", "2", "--no-floors"]);
     // Publishes of the warm-up may be confirmed late.
@@ -153,6 +158,7 @@ fn bench_shares_the_offered_rate_among_its_producers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bench_compares_each_http_phase_with_another_phase_of_the_same_run() {
     let (rows, _) = bench(&["--profile", "http", "--runs", "1", "--size", "8", "--no-floors"]);
     let row = |phase: &str| rows.iter().find(|row| row["phase"] == phase).expect(phase);
@@ -176,6 +182,7 @@ fn bench_compares_each_http_phase_with_another_phase_of_the_same_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bench_compares_each_fanout_phase_with_another_phase_and_counts_the_copies() {
     let (rows, _) = bench(&["--profile", "fanout", "--runs", "1", "--no-floors"]);
     let row = |phase: &str| rows.iter().find(|row| row["phase"] == phase).expect(phase);
@@ -198,6 +205,7 @@ fn bench_compares_each_fanout_phase_with_another_phase_and_counts_the_copies() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bench_compares_transactions_and_exclusive_groups_with_their_plain_forms() {
     let (rows, _) = bench(&["--profile", "groups", "--runs", "1", "--no-floors"]);
     for (phase, other) in
@@ -209,6 +217,7 @@ fn bench_compares_transactions_and_exclusive_groups_with_their_plain_forms() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bench_runs_the_phases_that_are_named_with_keys_and_several_consumers() {
     let args = ["--phase", "at-once", "--keys", "7", "--consumers", "3", "--producers", "4", "--outstanding", "8"];
     let (rows, _) = bench(&[&args[..], &["--no-floors", "--runs", "2"]].concat());

@@ -2,7 +2,20 @@
 
 use crate::support::run;
 
+/// Seed 3 is the shortest of those whose digests the simulator's own tests pin.
 #[test]
+fn a_pinned_seed_keeps_all_guarantees_and_its_digest() {
+    let pinned = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../sim/tests/digests.txt")).unwrap();
+    let digest = pinned.lines().find_map(|line| line.strip_prefix("3 ")).unwrap();
+
+    let done = run(&["sim", "--seed", "3"]);
+    assert_eq!(done.code, Some(0), "{}{}", done.stdout, done.stderr);
+    assert!(done.stdout.starts_with(&format!("seed 3  digest {digest} ")), "{}", done.stdout);
+    assert!(done.stdout.ends_with("all guarantees held\n"), "{}", done.stdout);
+}
+
+#[test]
+#[ignore = "slow"]
 fn one_seed_prints_the_same_digest_in_every_process() {
     let [one, other] = [(); 2].map(|()| run(&["sim", "--seed", "2"]));
     assert_eq!(one.code, Some(0), "{}{}", one.stdout, one.stderr);
@@ -16,6 +29,7 @@ fn one_seed_prints_the_same_digest_in_every_process() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_trace_is_written_and_explained_and_a_schedule_is_read() {
     let dir = tempfile::tempdir().expect("a folder");
     let path = |name: &str| dir.path().join(name).to_str().expect("text").to_owned();
@@ -58,6 +72,7 @@ fn seeds_that_are_none_are_refused_rather_than_held() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn of_many_seeds_those_of_one_size_can_be_played_alone() {
     let of_one = (1..5).filter(|seed| mortarmq_sim::draw(*seed).settings.nodes == 1).count();
     assert!(of_one < 4);

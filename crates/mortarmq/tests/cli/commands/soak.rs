@@ -115,6 +115,7 @@ fn judge_with_and_without(file: &Path, bare: &Path) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_soak_with_kills_leaves_a_whole_history_whose_books_agree() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let file = folder.path().join("soak.jsonl.zst");

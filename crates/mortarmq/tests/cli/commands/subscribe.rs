@@ -13,6 +13,7 @@ fn counters(broker: &Broker) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_command_that_cannot_be_run_costs_no_message_an_attempt() {
     let (_folder, broker) = broker_with_topic(&["--set", "max_attempts=1"]);
     broker.rows(&["pub", "orders", "x", "-n", "3"]);
@@ -31,6 +32,7 @@ fn a_command_that_cannot_be_run_costs_no_message_an_attempt() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pipe_settles_each_message_by_its_reply() {
     let (_folder, broker) = broker_with_topic(&["--set", "retry_backoff_base_ms=0"]);
     broker.run_with_stdin(&["pub", "orders", "--lines"], b"good\nbad\nflaky\n");
@@ -67,6 +69,7 @@ fn a_busy_worker_holds_no_message_that_another_could_take() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_ack_goes_past_the_default_credit_and_says_why_it_waits() {
     let (_folder, broker) = broker_with_topic(&[]);
     broker.rows(&["pub", "orders", "x", "-n", "300"]);
@@ -79,6 +82,7 @@ fn no_ack_goes_past_the_default_credit_and_says_why_it_waits() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reading_can_start_at_the_tail_and_show_headers() {
     let (_folder, broker) = broker_with_topic(&[]);
     broker.rows(&["pub", "orders", "old {n}", "-n", "3"]);
@@ -97,6 +101,7 @@ fn reading_can_start_at_the_tail_and_show_headers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_exclusive_group_shows_its_owners_and_admits_only_exclusive_consumers() {
     let (_folder, broker) = broker_with_topic(&[]);
     let mut member = broker.command(&["sub", "orders", "-g", "g", "--exclusive", "-n", "1", "--timeout", "60s"]);

@@ -32,6 +32,7 @@ fn expect(screen: &mut File, text: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_command_that_drops_messages_asks_first() {
     let (_folder, broker) = broker_with_topic(&[]);
     broker.rows(&["groups", "create", "orders/g"]);
@@ -62,6 +63,7 @@ fn a_command_that_drops_messages_asks_first() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn long_work_shows_a_bar_and_top_redraws() {
     let (_folder, broker) = broker_with_topic(&[]);
     let args = ["pub", "orders", "x", "-n", "10", "--rate", "10"];
@@ -81,6 +83,7 @@ fn long_work_shows_a_bar_and_top_redraws() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn top_fits_and_restores_terminal() {
     let (_folder, broker) = broker_with_topic(&[]);
     broker.rows(&["groups", "create", &format!("orders/{}-end", "g".repeat(100))]);

@@ -26,6 +26,7 @@ fn topology(broker: &Broker, command: &str, text: &str) -> Done {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_file_is_applied_once_and_its_export_rebuilds_it_on_another_broker() {
     let (folder, broker) = broker_with_topic(&[]);
     let changes = "create\ttopic\taudit\t\nupdate\ttopic\torders\tpartitions: 1 -> 2, retention_bytes: 0 -> 1073741824\n\
@@ -50,6 +51,7 @@ fn a_file_is_applied_once_and_its_export_rebuilds_it_on_another_broker() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nothing_is_deleted_and_a_conflict_or_a_mistake_changes_nothing() {
     let (_folder, broker) = broker_with_topic(&[]);
     assert_eq!(topology(&broker, "apply", FILE).code, Some(0));
@@ -97,6 +99,7 @@ fn nothing_is_deleted_and_a_conflict_or_a_mistake_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn export_reproduces_sqs_queues() {
     let folder = tempfile::tempdir().expect("a directory");
     let [old, new] = ["old", "new"].map(|name| Broker::start_with(&folder.path().join(name), &LISTEN));
@@ -144,6 +147,7 @@ fn export_reproduces_sqs_queues() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn export_keeps_dead_letter_groups() {
     let (folder, old) = broker_with_topic(&[]);
     let new = Broker::start(&folder.path().join("new"));

@@ -51,6 +51,7 @@ impl Secured {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_user_is_created_shown_changed_and_deleted() {
     let node = Secured::start();
     let create = ["create", "ada", "--produce", "orders", "--produce", "log.*", "--consume", "orders", "--header"];
@@ -75,6 +76,7 @@ fn a_user_is_created_shown_changed_and_deleted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn user_that_a_token_hides_can_be_deleted() {
     let mut node = Secured::start();
     node.rows(&["create", "ada", "--no-grants"], "first password");
@@ -120,6 +122,7 @@ fn delete_lists_leftovers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rejected_change_names_its_cause_and_never_the_password() {
     let node = Secured::start();
     let before = node.rows(&["create", "ada", "--consume", "orders"], "a password");
@@ -166,6 +169,7 @@ fn at_prompts(mut command: Command, entries: &[&str]) -> (Done, String) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_terminal_prompts_twice_for_the_password_and_does_not_echo_it() {
     let node = Secured::start();
     let create = || {
@@ -181,6 +185,7 @@ fn a_terminal_prompts_twice_for_the_password_and_does_not_echo_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_command_echoes_a_secret_that_is_typed() {
     let folder = tempfile::tempdir().expect("a folder");
     for (args, entries) in [

@@ -38,6 +38,7 @@ fn flip(path: &Path, offset: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p11_verify_finds_a_killed_and_a_stopped_folder_sound_and_names_every_flipped_file() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let dir = folder.path().join("data");
@@ -100,6 +101,7 @@ fn shell(dir: &Path, script: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p10_serve_and_verify_reject_missing_and_old_data_alike() {
     const FLAGS: &[&str] = &["--journal-file-bytes", "1MiB", "--disk-reserve-bytes", "0"];
     let folder = tempfile::tempdir().expect("a temporary folder");

@@ -5,6 +5,7 @@ use serde_json::json;
 use crate::support::Cluster;
 
 #[test]
+#[ignore = "slow"]
 fn commands_warn_of_mistakes() {
     let (cluster, _) = Cluster::single();
     for (line, input, warning) in [
@@ -69,6 +70,7 @@ fn other_cron_dialects_get_a_warning() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn views_say_how_long_attempts_last() {
     let (cluster, api) = Cluster::single();
     for (line, note) in [

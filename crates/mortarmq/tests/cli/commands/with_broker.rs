@@ -83,6 +83,7 @@ fn topics_are_created_listed_described_and_deleted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unknown_topic_is_two_lines_and_exit_code_4_on_every_way_in() {
     let (_folder, broker) = broker();
     broker.rows(&["topics", "create", "orders"]);
@@ -152,6 +153,7 @@ fn values_are_numbered_filled_and_taken_from_stdin() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p6_what_was_acked_stays_acked_over_a_kill_and_the_rest_comes() {
     // Publishes 10, acks 4, kills the broker, and consumes the rest with another consumer.
     let (_folder, mut broker) = broker();
@@ -178,6 +180,7 @@ fn p6_what_was_acked_stays_acked_over_a_kill_and_the_rest_comes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_delayed_messages_come_in_time_over_a_kill_and_expired_ones_are_counted() {
     // Goal: end to end, a delay survives a kill and an expiry is reported. Method: publish one delayed message, one
     // immediate and one that expires at once; kill the broker; then consume two.
@@ -206,6 +209,7 @@ fn p4_delayed_messages_come_in_time_over_a_kill_and_expired_ones_are_counted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_p9_groups_are_moved_purged_and_deleted_and_the_books_say_so_also_over_a_kill() {
     // Publishes and acks 10; seeks back to 4 and consumes again across a kill; then skips, purges and deletes.
     let (_folder, mut broker) = broker();
@@ -364,6 +368,7 @@ fn interrupt_gives_back_what_was_not_acked_and_is_no_failure() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn closed_pipe_ends_a_command_quietly() {
     let (_folder, broker) = broker();
     broker.rows(&["topics", "create", "orders"]);
@@ -392,6 +397,7 @@ fn status_and_leader_are_one_row_each() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn terminal_shows_a_table_whose_heading_comes_with_its_rows() {
     let (_folder, broker) = broker();
     broker.rows(&["topics", "create", "orders", "--partitions", "1"]);
@@ -410,6 +416,7 @@ fn terminal_shows_a_table_whose_heading_comes_with_its_rows() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn name_that_no_topic_can_have_is_told_its_rule_in_two_lines() {
     let (_folder, broker) = broker();
     for name in ["", "or ders", "..", "a\nb", "a\u{1b}[31mb", "a/b?c"] {
@@ -481,6 +488,7 @@ fn command_gets_sigterm_when_its_lease_is_lost() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_p3_publishing_goes_on_over_a_kill_and_stores_each_message_once() {
     // Kills the broker while 300 messages are being published at a steady pace, and starts it again.
     let (_folder, mut broker) = broker();

@@ -10,6 +10,7 @@ fn words(line: &str) -> Vec<&str> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_print_their_columns() {
     let (_folder, broker) = broker_with_topic(&[]);
     for (line, rows) in [
@@ -54,6 +55,7 @@ fn partial_publish_names_the_full_topic() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mistakes_get_a_remedy() {
     let (_folder, broker) = broker_with_topic(&[]);
     for (line, code, text) in [
@@ -73,6 +75,7 @@ fn mistakes_get_a_remedy() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p3_publish_survives_a_restart() {
     let (_folder, mut broker) = broker_with_topic(&[]);
     broker.rows(&words("exchanges create events --type fanout"));

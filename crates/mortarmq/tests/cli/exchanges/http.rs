@@ -53,6 +53,7 @@ fn exchange_lifecycle() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p2_partial_publish_passes_a_full_topic() {
     let node = Cluster::secured(3, &[]);
     let api = &node.apis[0];
@@ -104,6 +105,7 @@ fn p9_every_outcome_is_counted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p3_repeat_on_another_node_is_not_routed_again() {
     let cluster = Cluster::secured(3, &[]);
     create(&cluster.apis[0], "fanout").expect(201);

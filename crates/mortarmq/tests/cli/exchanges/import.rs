@@ -43,6 +43,7 @@ fn policies_become_settings() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn imported_file_applies() {
     let (folder, broker) = broker_with_topic(&[]);
     let file = import(DEFINITIONS, &["--skip-unsupported"]).stdout;

@@ -19,6 +19,7 @@ pub(super) fn topology(broker: &Broker, command: &str, text: &str) -> Done {
 }
 
 #[test]
+#[ignore = "slow"]
 fn export_rebuilds_the_exchanges() {
     let (folder, broker) = broker_with_topic(&[]);
     let changes = "create\texchange\tevents\t\ncreate\texchange\tregions\t\n\
@@ -36,6 +37,7 @@ fn export_rebuilds_the_exchanges() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn conflict_or_mistake_changes_nothing() {
     let (_folder, broker) = broker_with_topic(&[]);
     assert_eq!(topology(&broker, "apply", FILE).code, Some(0));

@@ -27,6 +27,7 @@ fn only_health_checks_work_without_credentials() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn five_wrong_passwords_throttle_only_that_name_whether_or_not_it_exists() {
     let node = Cluster::secured(1, &[]);
     let admin = &node.apis[0];
@@ -170,6 +171,7 @@ const PERMISSIONS: &[Permission] = &[
 ];
 
 #[test]
+#[ignore = "slow"]
 fn each_route_requires_its_grant_or_ownership() {
     let node = Cluster::secured(1, &[]);
     let root = &node.apis[0];
@@ -267,6 +269,7 @@ const GUARD_CASES: &[GuardCase] = &[
 ];
 
 #[test]
+#[ignore = "slow"]
 fn the_cross_site_guard_refuses_what_a_web_page_could_send() {
     let modes: [&[&str]; 3] = [&["--http-cross-site-guard", "strict"], &[], &["--http-cross-site-guard", "browser"]];
     for (mode, flags) in modes.into_iter().enumerate() {

@@ -71,6 +71,7 @@ fn p7_an_expired_lease_is_redelivered_under_a_new_handle() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn extend_restarts_the_lease_and_keeps_the_handle() {
     let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"visibility_timeout_ms": 2400}));

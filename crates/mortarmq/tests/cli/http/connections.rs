@@ -14,6 +14,7 @@ fn search(api: &Api, query: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn any_node_lists_and_closes_the_connections_of_all() {
     let mut cluster = Cluster::secured(3, &[]);
     let admin = cluster.apis[0].clone();

@@ -60,6 +60,7 @@ fn a_preview_cuts_each_payload_and_gives_its_size() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_group_has_the_age_of_its_oldest_message_and_lease() {
     let (_node, api) = Cluster::single();
     let topic = api.create("orders", json!({"partitions": 1}));
@@ -74,6 +75,7 @@ fn a_group_has_the_age_of_its_oldest_message_and_lease() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follower_knows_the_disk_of_every_node_that_is_up() {
     let mut cluster = Cluster::serving(3, &[]);
     let [_, follower, other] = cluster.leader_and_followers();

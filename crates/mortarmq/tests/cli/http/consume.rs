@@ -181,6 +181,7 @@ fn replay_of_a_message_that_retention_removed_is_410() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_consumer_that_disconnects_while_waiting_holds_no_message() {
     let cluster = Cluster::serving(3, &[]);
     let orders = cluster.apis[0].create("orders", json!({}));

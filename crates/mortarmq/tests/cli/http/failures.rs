@@ -12,6 +12,7 @@ use super::{LONG, in_parallel};
 use crate::support::{Cluster, wait_for};
 
 #[test]
+#[ignore = "slow"]
 fn a_topic_is_usable_at_once_through_any_node() {
     let cluster = Cluster::serving(3, &[]);
     for round in 0..100 {
@@ -27,6 +28,7 @@ fn a_topic_is_usable_at_once_through_any_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backlog_is_consumed_after_a_restart_without_a_false_204() {
     let (mut node, api) = Cluster::single();
     for signal in [Signal::TERM, Signal::KILL] {
@@ -86,6 +88,7 @@ fn consume_until_crash(api: &Api, confirmed: &Mutex<Confirmed>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_p6_a_crash_under_load_loses_no_202_and_forgets_no_ack() {
     let (mut node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
@@ -120,6 +123,7 @@ fn p1_p6_a_crash_under_load_loses_no_202_and_forgets_no_ack() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p5_p6_a_lease_survives_the_death_of_the_leader_and_its_ack_is_final() {
     let mut cluster = Cluster::serving(3, &[]);
     let [leader, first, second] = cluster.leader_and_followers();
@@ -148,6 +152,7 @@ fn is_refused(response: Response) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p2_p12_without_a_majority_writes_fail_and_a_503_changed_nothing() {
     let mut cluster = Cluster::secured(3, &["--publish-timeout-ms", "1000"]);
     let [leader, first, second] = cluster.leader_and_followers();

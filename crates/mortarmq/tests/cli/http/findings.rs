@@ -7,6 +7,7 @@ use super::client::{assert_fields, column};
 use crate::support::{Cluster, wait_for};
 
 #[test]
+#[ignore = "slow"]
 fn findings_cover_all_shards_and_only_the_callers_topics() {
     let cluster = Cluster::secured(1, &[]);
     let admin = &cluster.apis[0];
@@ -43,6 +44,7 @@ fn leased_job_names_its_worker_to_admins() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_with_one_shard_reports_a_missing_replica() {
     let mut cluster = Cluster::serving(3, &[]);
     let [leader, follower, _] = cluster.leader_and_followers();

@@ -51,6 +51,7 @@ fn default_group_can_be_omitted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn put_creates_group_through_follower() {
     let cluster = Cluster::serving(3, &[]);
     let api = &cluster.apis[cluster.leader_and_followers()[1]];
@@ -78,6 +79,7 @@ fn put_creates_group_through_follower() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn put_needs_consume_or_ownership() {
     let node = Cluster::secured(1, &[]);
     let user = |name, action: &str| node.apis[0].create_user(name, json!([{"action": action, "patterns": ["orders"]}]));

@@ -59,6 +59,7 @@ fn assert_topic_types(topic: &Value) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_go_client_manages_topics() {
     let cluster = Cluster::secured(3, &[]);
     let go = RoundRobin::go_client(&cluster);
@@ -112,6 +113,7 @@ fn the_go_client_manages_topics() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_go_client_produces_consumes_settles_and_replays() {
     let cluster = Cluster::secured(3, &[]);
     let go = RoundRobin::go_client(&cluster);
@@ -254,12 +256,14 @@ impl Load {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_load_driver_receives_every_message_exactly_once() {
     let cluster = Cluster::secured(3, &[]);
     Load::prepare(&cluster, false).run(|| {});
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_load_driver_acks_every_message_while_leaders_crash() {
     let mut cluster = Cluster::secured(3, &[]);
     let load = Load::prepare(&cluster, true);
@@ -275,6 +279,7 @@ fn the_load_driver_acks_every_message_while_leaders_crash() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deleting_a_topic_releases_its_waiting_consumers_on_every_node() {
     let cluster = Cluster::secured(3, &[]);
     let driver = RoundRobin::driver(&cluster);
@@ -294,6 +299,7 @@ fn deleting_a_topic_releases_its_waiting_consumers_on_every_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_message_reaches_a_live_consumer_while_others_keep_cancelling() {
     let cluster = Cluster::secured(3, &[]);
     let driver = RoundRobin::driver(&cluster);
@@ -323,6 +329,7 @@ fn every_message_reaches_a_live_consumer_while_others_keep_cancelling() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_topic_that_is_deleted_under_load_and_recreated_has_no_old_message() {
     let cluster = Cluster::secured(3, &[]);
     let driver = RoundRobin::driver(&cluster);

@@ -103,7 +103,7 @@ fn flood(api: &Api, path: &str, body: &[u8], status: u16) {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+#[ignore = "slow, and needs Linux"]
 fn oversized_bodies_do_not_exhaust_memory() {
     assert_memory_stays_bounded(|api| {
         let body = vec![b' '; 17 * MIB];
@@ -114,7 +114,7 @@ fn oversized_bodies_do_not_exhaust_memory() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+#[ignore = "slow, and needs Linux"]
 fn deeply_nested_and_fragmented_bodies_do_not_exhaust_memory() {
     assert_memory_stays_bounded(|api| {
         let nested = "[".repeat(50_000) + &"]".repeat(50_000);
@@ -129,7 +129,7 @@ fn deeply_nested_and_fragmented_bodies_do_not_exhaust_memory() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+#[ignore = "slow, and needs Linux"]
 fn compression_bombs_do_not_exhaust_memory() {
     assert_memory_stays_bounded(|api| {
         flood(&api.with("content-encoding", "zstd"), BATCH, &zstd(23, 1024, b"{}"), 413);
@@ -139,7 +139,7 @@ fn compression_bombs_do_not_exhaust_memory() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+#[ignore = "slow, and needs Linux"]
 fn headers_copied_into_every_message_do_not_exhaust_memory() {
     assert_memory_stays_bounded(|api| {
         let batch = json!({"messages": vec![json!({"payload": 1}); 1000]}).to_string();
@@ -148,7 +148,7 @@ fn headers_copied_into_every_message_do_not_exhaust_memory() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+#[ignore = "slow, and needs Linux"]
 fn stalled_uploads_neither_exhaust_memory_nor_block_small_requests() {
     assert_memory_stays_bounded(|api| {
         let body = vec![b' '; 15 * MIB];
@@ -167,7 +167,7 @@ fn stalled_uploads_neither_exhaust_memory_nor_block_small_requests() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+#[ignore = "slow, and needs Linux"]
 fn unauthenticated_connections_with_large_heads_or_bodies_hold_little_memory() {
     let padding = "x".repeat(120 << 10);
     let unfinished_head = format!("GET /v1/topics HTTP/1.1\r\nx-padding: {padding}");

@@ -321,6 +321,7 @@ fn a_batch_may_be_compressed_with_zstd_or_gzip() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_batch_of_nearly_16_mib_is_stored() {
     let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"partitions": 1}));

@@ -37,6 +37,7 @@ fn p2_full_queue_refuses_every_protocol() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn doctor_finds_work_that_stays() {
     let (_directory, broker) = broker_with_topic(&[]);
     let api = Api::new(&broker.listen.http);

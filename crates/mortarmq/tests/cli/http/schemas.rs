@@ -121,6 +121,7 @@ fn a_schema_only_widens_and_its_history_survives_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_schema_change_applies_at_once_on_every_node() {
     let cluster = Cluster::serving(3, &[]);
     for round in 0..21 {
@@ -137,6 +138,7 @@ fn a_schema_change_applies_at_once_on_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_wire_protocol_enforces_the_schema_and_the_producer_continues() {
     let cluster = Cluster::serving(3, &[]);
     let [leader, follower, _] = cluster.leader_and_followers();

@@ -10,6 +10,7 @@ fn summary(api: &Api, query: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p9_totals_sum_every_group_and_count_dead_letters_with_their_topic() {
     let cluster = Cluster::serving(3, &[]);
     let api = &cluster.apis[cluster.leader_and_followers()[1]];

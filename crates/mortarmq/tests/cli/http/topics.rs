@@ -159,6 +159,7 @@ fn a_page_of_topics_is_cut_before_grants_filter_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn both_listeners_serve_the_queue_and_differ_only_in_the_member_list() {
     let cluster = Cluster::serving(3, &[]);
     let [leader, follower, _] = cluster.leader_and_followers();

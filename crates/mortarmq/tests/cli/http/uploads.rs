@@ -21,6 +21,7 @@ fn start() -> (Cluster, Api, Api) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_upload_succeeds_and_stalled_upload_is_retryable() {
     let (_node, http, sqs) = start();
     let stalled =

@@ -103,6 +103,7 @@ fn only_root_grants_admin_and_nobody_changes_root_or_their_own_grants() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_user_changes_only_its_own_password_and_must_know_the_current_one() {
     let node = Cluster::secured(1, &[]);
     let admin = &node.apis[0];
@@ -120,6 +121,7 @@ fn a_user_changes_only_its_own_password_and_must_know_the_current_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn users_and_owners_survive_a_crash_and_a_restart() {
     let mut node = Cluster::secured(1, &[]);
     let admin = node.apis[0].clone();
@@ -144,6 +146,7 @@ fn users_and_owners_survive_a_crash_and_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_change_to_a_user_reaches_every_node_within_a_moment() {
     let cluster = Cluster::secured(3, &[]);
     let [_, follower, _] = cluster.leader_and_followers();

@@ -21,6 +21,7 @@ mod rounds;
 use mortarmq_util::testing::skip_test;
 
 #[test]
+#[ignore = "slow"]
 fn p1_p3_p6_p7_p9_p10_hold_through_kill_rounds() {
     let rounds = number("MORTARMQ_KILL_ROUNDS").unwrap_or(3);
     let seed = number("MORTARMQ_SEED").unwrap_or_else(|| u64::from(std::process::id()));
@@ -29,6 +30,7 @@ fn p1_p3_p6_p7_p9_p10_hold_through_kill_rounds() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_p3_p6_p7_p9_p10_hold_through_power_losses() {
     if let Err(missing) = mortarmq_lossyfs::LossyFs::is_available() {
         return skip_test(missing);

@@ -20,6 +20,7 @@ fn data_opens_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backup_restores() {
     let directory = tempfile::tempdir().expect("a directory");
     assert_contents(&restored_backup("0.2.0", directory.path()), &["checkpoint"]);
@@ -38,6 +39,7 @@ fn sessions_keep_leases() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn groups_keep_settings() {
     let directory = tempfile::tempdir().expect("a directory");
     let broker = Broker::start(&unpack_release("0.2.0", directory.path()));

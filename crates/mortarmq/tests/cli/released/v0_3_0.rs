@@ -19,6 +19,7 @@ fn data_opens_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backup_restores() {
     let directory = tempfile::tempdir().expect("a directory");
     assert_contents(&restored_backup("0.3.0", directory.path()), &[("checkpoint", 1)]);

@@ -16,6 +16,7 @@ fn wait_for_another_message(api: &Api) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leader_kills_leave_no_duplicate_or_gap() {
     let kills: u64 = std::env::var("MORTARMQ_KILL_ROUNDS").map_or(2, |text| text.parse().expect("a number"));
     let mut cluster = Cluster::serving(3, &[]);
@@ -53,6 +54,7 @@ fn leader_kills_leave_no_duplicate_or_gap() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restore_continues_the_schedule() {
     let (node, api) = Cluster::single();
     api.create("jobs", json!({"partitions": 1}));

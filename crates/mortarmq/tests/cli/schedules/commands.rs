@@ -49,6 +49,7 @@ fn reset_leaves_a_schedule_that_waits_for_room() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn topology_round_trip() {
     let (folder, broker) = broker_with_topic(&[]);
     let created = "create\tschedule\torders/report\t\ncreate\tschedule\torders/sweep\t\n";
@@ -67,6 +68,7 @@ fn topology_round_trip() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn topology_rejects_before_any_change() {
     let (_folder, broker) = broker_with_topic(&[]);
     for (file, cause) in [

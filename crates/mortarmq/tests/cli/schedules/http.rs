@@ -79,6 +79,7 @@ fn bad_schedules_name_the_cause() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn later_schema_blocks_only_invalid_messages() {
     let (node, api) = Cluster::single();
     let jobs = api.create("jobs", json!({"partitions": 1}));
@@ -100,6 +101,7 @@ fn later_schema_blocks_only_invalid_messages() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn grants_protect_messages_and_changes() {
     let node = Cluster::secured(1, &[]);
     let root = &node.apis[0];
@@ -159,6 +161,7 @@ fn list_is_paged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn paused_schedule_publishes_only_on_request() {
     let (mut node, api) = Cluster::single();
     let jobs = api.create("jobs", json!({"partitions": 1}));

@@ -74,6 +74,7 @@ fn trace_reports_a_child_that_the_caller_may_not_read_and_succeeds() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_action_asks_for_its_grant_and_a_refusal_names_it() {
     let asker = Asker::new();
     asker.must(SHOP, &["topics", "create", "orders", "--partitions", "1"]);
@@ -113,6 +114,7 @@ fn each_action_asks_for_its_grant_and_a_refusal_names_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ownership_through_a_follower() {
     let cluster = Cluster::secured(3, &["--tokens", &tokens()]);
     let follower = cluster.leader_and_followers()[1];
@@ -145,6 +147,7 @@ fn ownership_through_a_follower() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_wrong_token_gets_one_answer_everywhere_and_not_at_once() {
     let asker = Asker::new();
     asker.must(OPS, &["topics", "create", "orders"]);
@@ -173,6 +176,7 @@ fn a_wrong_token_gets_one_answer_everywhere_and_not_at_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn init_writes_a_configuration_that_works_and_is_never_written_over() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("mortarmq.toml");
@@ -235,6 +239,7 @@ fn what_is_wrong_with_a_configuration_or_a_token_is_said_without_starting_a_node
 }
 
 #[test]
+#[ignore = "slow"]
 fn lists_show_what_their_reader_may_see() {
     let asker = Asker::new();
     asker.must(OPS, &["topics", "create", "orders", "--partitions", "1"]);
@@ -258,6 +263,7 @@ fn lists_show_what_their_reader_may_see() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_user_is_let_in_over_http_with_the_password_and_locked_after_five_wrong_ones() {
     let folder = tempfile::tempdir().expect("a folder");
     let password = "correct horse battery";
@@ -351,6 +357,7 @@ fn get(broker: &Broker, path: &str, authorization: &str) -> (u16, String) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sighup_closes_the_open_connections_of_a_removed_token_and_no_others() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("node.json");

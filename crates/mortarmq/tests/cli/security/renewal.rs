@@ -74,6 +74,7 @@ fn wait_for_log(node: &Broker, text: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn expiry_is_reported_until_link_is_swapped() {
     let root = tempfile::tempdir().unwrap();
     let [old, expired, new] = [3, -1, 90].map(Issued::new);
@@ -96,6 +97,7 @@ fn expiry_is_reported_until_link_is_swapped() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn half_written_pair_keeps_previous_certificate() {
     let root = tempfile::tempdir().unwrap();
     let [old, new] = [30, 90].map(Issued::new);

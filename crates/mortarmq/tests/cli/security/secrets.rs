@@ -24,6 +24,7 @@ fn drawn_password(made: &Done) -> &str {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_token_password_digest_or_key_is_printed_or_logged() {
     let folder = tempfile::tempdir().expect("a folder");
     let config = folder.path().join("mortarmq.toml");

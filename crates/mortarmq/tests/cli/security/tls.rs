@@ -74,6 +74,7 @@ impl Begun {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_commands_that_init_prints_lead_to_a_first_message_over_tls() {
     let begun = Begun::new();
     assert!(begun.broker.admin_addr.starts_with("https://"), "{:?}", begun.broker.banner());
@@ -132,7 +133,7 @@ fn the_user_that_init_makes_is_let_in_over_https_with_the_password_and_nobody_el
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+#[ignore = "slow, and needs Linux"]
 fn a_command_that_trusts_another_ca_or_speaks_no_tls_is_told_what_to_do() {
     let begun = Begun::new();
     let other = tempfile::tempdir().expect("a folder");
@@ -214,6 +215,7 @@ fn init_keeps_its_key_secret_and_writes_over_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_certificate_is_used_by_new_connections_and_open_ones_go_on() {
     let begun = Begun::new();
     let asked = |args: &[&str], ca: &str| begun.ask(args, &[("MORTARMQ_TLS_CA", ca)]);

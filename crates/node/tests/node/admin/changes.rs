@@ -88,6 +88,7 @@ fn p4_partitions_are_added_durably_under_load() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_a_topic_with_more_groups_than_a_command_has_steps_grows_at_once() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");

@@ -225,6 +225,7 @@ fn run_script(crash_at: Option<u64>) -> (MemoryDisk, Record, RigOptions) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_p6_p9_confirmed_operation_survives_power_loss() {
     let (disk, mut record, after) = run_script(None);
     let operations = disk.operations();
@@ -334,6 +335,7 @@ impl RandomRun {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_p6_p7_p9_random_operations_survive_crashes() {
     let (first, runs) = (number("MORTARMQ_SEED", 1), number("MORTARMQ_LIVES", if is_full_search() { 60 } else { 15 }));
     let (mut crashes, mut responses, mut replays) = (0, 0, 0);

@@ -38,6 +38,7 @@ fn pulls(rig: &mut Rig) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p2_p9_large_topic_deletion_is_incremental() {
     let (mut rig, large, small) = rig(&MemoryDisk::new(), GROUPS);
     pulls(&mut rig);
@@ -95,6 +96,7 @@ fn p2_p9_large_topic_deletion_is_incremental() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_p10_deletion_completes_after_restart() {
     // Goal: nothing of a deleted topic survives a restart, even if cleanup was incomplete. Method: run with and without a
     // checkpoint midway. The name is reused before the restart, and by the same groups after it.
@@ -135,6 +137,7 @@ fn p1_p10_deletion_completes_after_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn idle_node_frees_deleted_state() {
     // Goal: memory is freed without waiting for another command. Method: only ticks follow the deletion's batch.
     let (mut rig, ..) = rig(&MemoryDisk::new(), 300);

@@ -103,6 +103,7 @@ fn p4_p9_purge_empties_active_group() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_p9_large_purge_continues_in_background() {
     // Goal: no batch exceeds its step limit, however many messages are leased, and one request is enough. Method: lease 2,500 of
     // 100,000 messages. The journal is slow, so that each batch can be observed.

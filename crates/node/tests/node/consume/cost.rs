@@ -128,6 +128,7 @@ impl Group {
 }
 
 #[test]
+#[ignore = "slow"]
 fn publish_needs_one_deliver() {
     for waiting in SHARED.into_iter().chain(EXCLUSIVE).chain([Waiting::PinnedReceive]) {
         let mut group = Group::new(20, RigOptions::DEFAULT);
@@ -247,6 +248,7 @@ fn behind_blocked(times: Times, recent_bytes: u64) -> Group {
 }
 
 #[test]
+#[ignore = "slow"]
 fn blocked_messages_are_passed_in_full_steps() {
     let delayed = Times { delay_ms: 60_000, ttl_ms: 0 };
     let expired = Times { delay_ms: 0, ttl_ms: 1 };

@@ -107,6 +107,7 @@ fn check_others_pass(others: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_long_delay_blocks_no_other_message() {
     check_others_pass(crate::support::backlog());
 }
@@ -302,6 +303,7 @@ fn check_expired_drops(messages: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_an_expired_backlog_is_dropped_a_thousand_at_a_time() {
     check_expired_drops(crate::support::backlog());
 }

@@ -177,6 +177,7 @@ fn deep_backlog_expires_after_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lower_limit_evicts_deep_backlog() {
     for limit in [json!({"max_ready": 2}), json!({"max_ready_bytes": 14})] {
         let mut queue = Queue::new(json!({"max_ready_bytes": 1 << 20}));

@@ -91,11 +91,13 @@ fn hot_key(count: u64, options: RigOptions, checkpoint: bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p8_hot_key_blocks_no_others_after_crash() {
     hot_key(3000, RigOptions::default(), false);
 }
 
 #[test]
+#[ignore = "slow"]
 fn p8_hot_key_blocks_no_others_after_checkpoint() {
     hot_key(2500, RigOptions { recent_bytes: 0, ..RigOptions::default() }, true);
 }

@@ -167,6 +167,7 @@ const THREE: &str = r#"{"max_attempts":3,"session_ms":1000,"retry_backoff_base_m
 const DEFAULT: &str = r#"{"session_ms":1000,"retry_backoff_base_ms":100}"#;
 
 #[test]
+#[ignore = "slow"]
 fn p4_poison_message_is_isolated() {
     for (window, options, max_attempts) in [(256, THREE, 3), (256, DEFAULT, 5), (0, THREE, 3)] {
         let (mut rig, attempts) = work(1, window, options, &[1], false);
@@ -177,6 +178,7 @@ fn p4_poison_message_is_isolated() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_several_poison_messages_are_isolated() {
     let poison = [1, 2, 130, 256];
     for (window, options, max_attempts) in [(64, THREE, 3), (64, DEFAULT, 5), (0, DEFAULT, 5)] {
@@ -186,6 +188,7 @@ fn p4_several_poison_messages_are_isolated() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_isolation_survives_broker_crashes() {
     let (mut rig, attempts) = work(1, 256, DEFAULT, &[7], true);
     check(&mut rig, &attempts, &[7], 5);

@@ -282,6 +282,7 @@ fn a_resume_in_time_is_not_overtaken_by_the_end_of_the_session() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leases_that_are_due_and_not_ended_yet_are_not_sent_again() {
     // A batch expires at most 1024 leases, so some overdue leases remain after the resume.
     let mut rig = Rig::start(&MemoryDisk::new(), RigOptions::default()).expect("a fresh disk");

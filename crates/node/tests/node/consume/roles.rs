@@ -263,6 +263,7 @@ fn long_poll_postpones_expiry() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn temporary_queues_leave_nothing_behind() {
     let mut rig = start();
     for _ in 0..1000 {

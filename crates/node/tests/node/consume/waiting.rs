@@ -91,6 +91,7 @@ fn p4_a_subscriber_gets_a_message_whose_index_entry_the_full_state_does_not_keep
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_busy_groups_do_not_starve_one_that_a_batch_has_no_capacity_for() {
     // 300 groups get a message in every batch, and a batch serves 256.
     let mut rig = Rig::start(&MemoryDisk::new(), RigOptions::DEFAULT).expect("fresh");

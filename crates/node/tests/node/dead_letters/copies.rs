@@ -181,6 +181,7 @@ fn p6_reject_dead_letters_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_dead_letters_are_consumed_like_any_message_and_wait_for_their_bytes() {
     // Goal: a dead letter is delivered although its record is not in memory, and not before the writer has created it. Method: a
     // member waits for dead letters. The journal, segment writer and reads are slow and finish in many orders.
@@ -260,6 +261,7 @@ fn p9_settled_dead_letter_keeps_both_balances() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_a_restart_by_replay_and_one_by_checkpoint_give_the_same_dead_letters() {
     // Goal: a copy is a function of the log. Method: the files of the dead-letter topic are compared byte for byte.
     for checkpoint_after_bytes in [1 << 30, 1 << 10] {
@@ -450,6 +452,7 @@ fn verify(rig: &mut Rig, log: &ScriptLog) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_p6_p9_dead_lettering_is_atomic_on_power_loss() {
     let options = RigOptions { journal_file_bytes: 1 << 18, checkpoint_after_bytes: 1 << 13, ..RigOptions::default() };
     let play = |crash_at: Option<u64>| {

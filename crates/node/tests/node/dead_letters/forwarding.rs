@@ -391,6 +391,7 @@ fn p4_each_hop_happens_once_across_a_crash() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn more_topics_than_turns_are_served() {
     let mut queues = Queues::new();
     queues.declare("target", json!({}));

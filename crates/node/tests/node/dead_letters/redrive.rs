@@ -193,6 +193,7 @@ fn p4_redriven_message_is_dead_lettered_again_intact() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_redrive_works_after_source_is_trimmed() {
     let options = RigOptions { segment_bytes: 4096, ..uncached() };
     let mut rig = rig_with(options);
@@ -291,6 +292,7 @@ fn p8_redriven_messages_keep_the_order_of_their_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn filters_and_dry_run_select_dead_letters() {
     let mut rig = rig_with(RigOptions::default());
     let topic = rig.declare_with("orders", 3, TWICE).expect("no crash");
@@ -408,6 +410,7 @@ fn progress(rig: &mut Rig) -> Option<(u64, u64, Option<String>)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_a_redrive_larger_than_its_group_waits_for_the_consumers_and_keeps_the_order() {
     let mut rig = with_small_group();
     let query = rig.begin_admin(AdminOperation::DeadLetters(all(DeadLetterAction::Redrive))).expect("no crash");
@@ -434,6 +437,7 @@ fn p4_a_redrive_larger_than_its_group_waits_for_the_consumers_and_keeps_the_orde
 }
 
 #[test]
+#[ignore = "slow"]
 fn redrive_rejects_overflow_after_wait_limit() {
     let mut rig = with_small_group();
     let limited = DeadLetterOperation { wait_ms: Some(1000), ..all(DeadLetterAction::Redrive) };
@@ -451,6 +455,7 @@ fn redrive_rejects_overflow_after_wait_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_waiting_redrive_ends_when_its_group_is_deleted() {
     let mut rig = with_small_group();
     let query = rig.begin_admin(AdminOperation::DeadLetters(all(DeadLetterAction::Redrive))).expect("no crash");
@@ -697,6 +702,7 @@ fn verify(rig: &mut Rig, log: &mut ScriptLog) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_p4_p6_p9_redrive_is_atomic_on_power_loss() {
     let options = RigOptions { journal_file_bytes: 1 << 18, recent_bytes: 0, ..RigOptions::default() };
     let play = |crash_at: Option<u64>| {
@@ -729,6 +735,7 @@ fn p1_p4_p6_p9_redrive_is_atomic_on_power_loss() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p5_p8_slow_reads_and_writes_of_dead_letters_change_no_order() {
     // Goal: a redriven message waits for its dead letter to be written and read, and nothing overtakes it. Method: the journal,
     // segment writer and reads are slow and finish in many orders.

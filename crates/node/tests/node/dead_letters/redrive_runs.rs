@@ -427,6 +427,7 @@ impl RandomRun {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_p6_p7_p9_random_redrives_keep_guarantees() {
     let (first, runs) = (number("MORTARMQ_SEED", 1), number("MORTARMQ_LIVES", if is_full_search() { 150 } else { 30 }));
     let mut reached: BTreeMap<String, u64> = BTreeMap::new();

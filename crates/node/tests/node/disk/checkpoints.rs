@@ -30,6 +30,7 @@ fn journal_files(rig: &Rig) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_restart_uses_checkpoint_and_releases_journal() {
     let mut rig = rig();
     let topic = rig.declare("orders", 2).expect("no crash");
@@ -107,6 +108,7 @@ fn a_checkpoint_is_not_taken_twice_of_the_same_state() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_journal_of_a_small_state_stays_short_and_its_files_are_used_in_turn() {
     // Goal: zero-filling new files does not double the journal's writes. Method: publish 200 MiB with a checkpoint due after 1
     // GiB, then check how much the journal keeps and how many files it zero-filled.

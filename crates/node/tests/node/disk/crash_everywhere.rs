@@ -342,6 +342,7 @@ fn survey(options: RigOptions, limit: &dyn Fn(Activity, u64) -> usize, seeds: Ra
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_p6_p7_p9_p10_hold_after_a_power_loss_at_every_disk_operation() {
     // As in production, segments buffer many writes between syncs, so most crashes have too many outcomes to enumerate.
     let survey = survey(options(), &|_, _| 64, 0..3);
@@ -357,6 +358,7 @@ fn p1_p6_p7_p9_p10_hold_after_a_power_loss_at_every_disk_operation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_p6_p7_p9_p10_hold_for_any_subset_of_unsynced_writes() {
     // Every segment write is synced, so few writes are in flight and all outcomes can be enumerated. A one-block batch has 256
     // outcomes, too many to try for every batch. The storage tests cover those exhaustively.
@@ -391,6 +393,7 @@ fn p1_p6_p7_p9_p10_hold_for_any_subset_of_unsynced_writes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_p6_hold_when_recovery_itself_is_cut_at_every_operation() {
     let options = RigOptions { push_bytes: 1, ..options() };
     let ScriptRun { activity, .. } = run_script(options, None);
@@ -428,6 +431,7 @@ fn p1_p6_hold_when_recovery_itself_is_cut_at_every_operation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn io_error_stops_node_and_keeps_confirmed_data() {
     // Failure rule 2: the write is not retried. The process exits, and recovery decides.
     for operation in (3..=run_script(options(), None).disk.operations()).step_by(11) {

@@ -86,6 +86,7 @@ fn rule_8_low_disk_rejects_only_publishes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_8_low_disk_rejects_parked_publish() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
@@ -174,6 +175,7 @@ fn rule_8_deferred_checkpoint_is_retried() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_6_full_journal_reports_accurate_outcomes() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");

@@ -114,6 +114,7 @@ fn peek(rig: &mut Rig, from: u64) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_p9_age_limit_trims_messages_and_files() {
     let (mut rig, topic) = rig_with(SMALL, r#"{"retention_ms":3600000}"#);
     join(&mut rig, topic, "billing", 1, 50);
@@ -156,6 +157,7 @@ fn p4_p9_age_limit_trims_messages_and_files() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p5_leased_message_is_retained() {
     let (mut rig, topic) = rig_with(RigOptions { recent_bytes: 1, ..SMALL }, r#"{"retention_ms":3600000}"#);
     join(&mut rig, topic, "billing", 1, 2);
@@ -199,6 +201,7 @@ fn p5_leased_message_is_retained() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p7_trimmed_message_keeps_partial_trace() {
     // The history goes with its file, unless that is too small to be worth replacing.
     for (options, status) in [(SMALL, "gone"), (LARGE, "acked")] {
@@ -232,6 +235,7 @@ fn p4_byte_limit_bounds_disk_usage() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_8_low_disk_trims_settled_messages() {
     let (mut rig, topic) = rig_with(SMALL, r#"{"keep_settled":false}"#);
     let other = rig.declare_with("kept", 1, "").expect("no crash");
@@ -258,6 +262,7 @@ fn rule_8_low_disk_trims_settled_messages() {
 const LARGE: RigOptions = RigOptions { segment_bytes: 64 << 20, journal_file_bytes: 8 << 20, ..RigOptions::DEFAULT };
 
 #[test]
+#[ignore = "slow"]
 fn p4_only_evicted_dead_letters_are_limited_in_bytes() {
     for (limit, is_limited) in [
         (r#""max_ready":0"#, true),
@@ -325,6 +330,7 @@ fn retention_bytes_bounds_the_files_of_a_partition_whatever_the_segment_size() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn retention_bytes_bounds_the_history_of_a_nack_loop_and_keeps_its_message() {
     let (mut rig, topic) = rig_with(LARGE, r#"{"retention_bytes":100000,"max_attempts":0}"#);
     join(&mut rig, topic, "billing", 1, 1);
@@ -346,6 +352,7 @@ fn retention_bytes_bounds_the_history_of_a_nack_loop_and_keeps_its_message() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_a_delayed_message_is_retained_from_its_due_time() {
     let (mut rig, topic) = rig_with(SMALL, r#"{"retention_ms":3600000}"#);
     store(&mut rig, topic, 1..11);
@@ -362,6 +369,7 @@ fn p4_a_delayed_message_is_retained_from_its_due_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p12_scan_of_many_partitions_is_incremental() {
     let options = RigOptions { journal_file_bytes: 8 << 20, ..SMALL };
     let (mut rig, _) = rig_with(options, "");
@@ -414,6 +422,7 @@ fn check_delayed_trim(count: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_trimming_delayed_messages_does_not_block() {
     check_delayed_trim(crate::support::backlog());
 }
@@ -604,6 +613,7 @@ fn run_script(crash_at: Option<u64>) -> (MemoryDisk, Record, RigOptions) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_p4_p6_p10_trim_survives_power_loss() {
     let (disk, mut record, after) = run_script(None);
     let operations = disk.operations();
@@ -625,6 +635,7 @@ fn first_seq_of(disk: &MemoryDisk, options: RigOptions) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_p6_p9_p10_retention_survives_random_operations_and_crashes() {
     // Goal: trims, backward seeks, checkpoints and crashes are safe in any order. Method: random runs on an in-memory disk,
     // checked as above.

@@ -67,6 +67,7 @@ fn script(rig: &mut Rig, first: &mut BTreeMap<u64, MessageId>, topic: &mut Topic
 }
 
 #[test]
+#[ignore = "slow"]
 fn p3_idempotency_key_survives_power_loss() {
     let options = RigOptions { journal_file_bytes: 1 << 16, ..RigOptions::default() };
     let disk = MemoryDisk::new();

@@ -171,6 +171,7 @@ fn settle_of_waiting_consumer_ends_linger() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_caught_up_acks_linger() {
     for kind in [SettleKind::Ack, SettleKind::Release] {
         let mut crowd = Publishers::eager(10);

@@ -101,6 +101,7 @@ fn rule_8_full_disk_passes_only_settles() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_8_copies_must_fit_on_the_disk() {
     let (mut rig, topics) = bound(300, RigOptions::DEFAULT);
     rig.node.handle_disk(rig.now, DiskState { is_low: false, free_bytes: 400 << 20, missing_bytes: 0, low_bytes: 0 });

@@ -192,6 +192,7 @@ fn with_byte(mut frame: BytesMut, at: usize, byte: u8) -> BytesMut {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rejections_have_code_and_remedy() {
     let node = Node::open();
     let tables = [early::ROWS, topics::ROWS, publish::ROWS, consume::ROWS, settle::ROWS];
@@ -212,6 +213,7 @@ fn auth_rejections_have_code_and_remedy() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn late_connect_is_rejected() {
     let node = Node::open();
     let mut silent = node.before_connect();

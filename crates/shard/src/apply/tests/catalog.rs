@@ -96,6 +96,7 @@ fn p2_a_change_with_one_invalid_part_applies_no_part() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p2_nothing_changes_at_the_group_limit() {
     let mut bench = Bench::upgraded();
     bench.accepts(groups(PATHS_MAX - 2).chain([create("last", 1, 1)]));
@@ -105,6 +106,7 @@ fn p2_nothing_changes_at_the_group_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn groups_leave_capacity_for_new_topics() {
     let group = |topic: u64, number: usize| {
         Command::CreateGroup(CreateGroup {
@@ -132,6 +134,7 @@ fn groups_leave_capacity_for_new_topics() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p2_nothing_changes_at_the_partition_limit() {
     let mut bench = Bench::upgraded();
     let topic = |number| CreateTopic { name: format!("t{number}"), settings: patch(Setting::Partitions, 1024) };
@@ -143,6 +146,7 @@ fn p2_nothing_changes_at_the_partition_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p2_a_missing_queue_counts_with_the_new_partitions_toward_the_group_partition_limit() {
     // The 256 groups fit with 1,024 partitions each. With the queue, only 1,020 partitions fit, and 4 are left.
     let mut bench = Bench::upgraded();

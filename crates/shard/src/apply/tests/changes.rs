@@ -102,6 +102,7 @@ fn p4_p8_a_topic_that_grows_goes_on_and_every_group_owes_the_new_partitions_from
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_p9_a_topic_grows_without_a_step_for_any_group_and_every_group_owes_what_is_new() {
     // Goal: adding partitions costs the same for any number of groups and loses nothing. Method: create 2,000 groups, count their
     // partitions, then inspect one of them, a later group and a deleted group.
@@ -147,6 +148,7 @@ fn p4_p9_a_topic_grows_without_a_step_for_any_group_and_every_group_owes_what_is
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_9_a_topic_that_grows_with_its_dead_letters_stays_within_what_a_start_accepts() {
     // Goal: every accepted state can be restored. Method: a topic with one group plus 256 on its dead letters, 257 in total.
     let mut bench = Bench::ready();
@@ -222,6 +224,7 @@ fn p5_p7_leases_attempts_and_backoff_follow_the_settings_from_the_change_on() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p8_a_change_of_order_under_load_goes_on_with_the_next_batches_and_its_keys_stay_in_order() {
     // Goal: no command exceeds 1,024 steps, and P8 holds for every lease after the change. Method: pass over 3,000 messages of
     // one key with ordering off, lease some, then turn ordering on.

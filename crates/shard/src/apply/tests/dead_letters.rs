@@ -239,6 +239,7 @@ fn a_dead_letter_topic_is_the_brokers_and_goes_with_its_source() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_no_limit_of_the_catalog_loses_a_dead_message() {
     // Goal: dead-lettering works at the shard's partition limit. Method: reach the limit, then reject a message.
     let mut bench = Bench::ready();

@@ -320,6 +320,7 @@ fn p1_target_takes_each_piece_once_and_needs_all() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn image_reserves_names_and_quotas_in_both_shards() {
     let wide = |name: &str| topic(name, &[(Setting::Partitions, 1024)]);
     let mut source = Bench::empty(0, 0);
@@ -352,6 +353,7 @@ fn move_spans_an_upgrade() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn prepare_refuses_what_adoption_could_not_take() {
     let mut source = Bench::source();
     source.run(&[exchange("x", ExchangeType::Fanout), bind("a", ""), join("billing", MEMBER)]);
@@ -374,6 +376,7 @@ fn prepare_refuses_what_adoption_could_not_take() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p11_damaged_or_nested_image_is_refused() {
     let mut source = Bench::source();
     source.lease_first(TOPIC);
@@ -393,6 +396,7 @@ fn p11_damaged_or_nested_image_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn oversized_family_stays_live_until_the_upgrade() {
     let mut bench = Bench::source();
     let tags = (0..2).map(|number| (number.to_string(), "v".repeat(PROFILE_BYTES_MAX / 2 - 100))).collect();

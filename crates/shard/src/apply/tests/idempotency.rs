@@ -214,6 +214,7 @@ fn p3_a_shorter_idle_time_of_producers_counts_from_its_change_on() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_9_at_the_bound_facts_go_first_and_a_path_passes_nothing_over_and_settles_go_on() {
     let mut bench = Bench::ready();
     bench.run(&[Command::SetDefaults(Box::new(Defaults { state_entries_max: 12, ..Defaults::BUILD }))]);

@@ -163,6 +163,7 @@ fn work_until_done(lives: &mut Restarting, grant: Grant, is_poison: impl Fn(u64)
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_a_message_that_kills_its_workers_dies_alone() {
     for grant in [push(256), pull(0)] {
         for (attempts, poison) in [(3, vec![100]), (5, vec![100]), (3, vec![1, 2, 256]), (5, vec![17, 18, 19, 20, 255])]
@@ -188,6 +189,7 @@ fn p4_a_message_that_kills_its_workers_dies_alone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_a_message_that_kills_its_workers_dies_alone_among_keys_partitions_and_limits() {
     for limit in [0, 1, 7] {
         let mut lives = Restarting::of(3, &[(Setting::MaxInFlight, limit), (Setting::MaxPassedOver, 20)]);

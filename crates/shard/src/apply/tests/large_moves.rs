@@ -109,6 +109,7 @@ fn p3_tables_that_change_during_their_copy_arrive_exactly() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn copy_drops_expired_rows_as_fast_as_large_pieces_add_them() {
     let (mut source, _) = open_move();
     let mut copy = Tables::default();

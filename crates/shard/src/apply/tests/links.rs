@@ -116,6 +116,7 @@ fn p2_a_parent_has_at_most_108_children() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_paused_delay_link_keeps_one_mark_per_interval_of_its_delay_and_then_copies_everything() {
     let mut bench = Bench::upgraded();
     bench.accepts([child(0, DELAY_MS)]);
@@ -142,6 +143,7 @@ fn at_the_entry_limit_a_delay_link_uses_16_intervals_and_no_publish_is_rejected(
 }
 
 #[test]
+#[ignore = "slow"]
 fn p2_a_link_counts_toward_the_group_limit() {
     let mut bench = Bench::upgraded();
     bench.accepts(groups(PATHS_MAX - 4).chain([create("other", 1, 0), create("last", 1, 0)]));
@@ -154,6 +156,7 @@ fn p2_a_link_counts_toward_the_group_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p2_a_link_counts_its_parents_partitions_toward_the_group_partition_limit() {
     // With the queue and the link, the parent has 256 readers. The child's queue takes one more partition.
     let mut bench = Bench::upgraded();

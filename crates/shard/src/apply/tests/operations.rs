@@ -87,6 +87,7 @@ impl Bench {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_p9_a_purge_of_a_large_backlog_takes_no_more_steps_in_a_batch_than_any_command() {
     let mut bench = Bench::with_a_backlog();
     let before = bench.partition().passed_over();
@@ -110,6 +111,7 @@ fn p4_p9_a_purge_of_a_large_backlog_takes_no_more_steps_in_a_batch_than_any_comm
 }
 
 #[test]
+#[ignore = "slow"]
 fn p9_a_seek_forwards_leaves_what_is_leased_and_drops_the_rest() {
     let mut bench = Bench::with_a_backlog();
     for seq in 1..=1500 {
@@ -155,6 +157,7 @@ fn p7_a_seek_backwards_brings_messages_back_and_the_ledger_says_so() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p9_a_seek_over_many_unsettled_messages_goes_on_and_its_count_is_right_in_the_end() {
     // Goal: seek into many unsettled messages, with an unknown count below the target. Method: ack every other one of 3,072, then
     // seek back to the 101st.
@@ -178,6 +181,7 @@ fn p9_a_seek_over_many_unsettled_messages_goes_on_and_its_count_is_right_in_the_
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_a_deleted_group_is_gone_with_its_timers_and_one_of_its_name_begins_anew() {
     let mut bench = Bench::with_a_backlog();
     let applied = bench.run(&[DELETE]);
@@ -201,6 +205,7 @@ fn p4_a_deleted_group_is_gone_with_its_timers_and_one_of_its_name_begins_anew() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_group_is_deleted_while_its_purge_goes_on_and_its_members_leave() {
     let mut bench = Bench::with_a_backlog();
     let leave = Command::EndMember(EndMember { path: PATH, member: MEMBER, lost: true });

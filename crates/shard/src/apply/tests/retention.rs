@@ -250,6 +250,7 @@ fn p8_messages_of_a_key_behind_one_that_is_leased_are_dropped_and_later_ones_wai
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_p9_a_trim_takes_no_more_steps_than_any_command_and_leaves_nothing_half_done() {
     // Goal: at every step, work is bounded, counters are exact and no trimmed message is offered. Method: offer and release 2,500
     // of 100,000 messages, and round-trip the state through a snapshot after each command.
@@ -337,6 +338,7 @@ fn p10_no_group_and_no_seek_goes_below_what_is_kept() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_a_path_that_an_operator_moves_arrives_first() {
     let mut bench = Bench::with(&[]);
     bench.store(3000, b"a", Times::default());

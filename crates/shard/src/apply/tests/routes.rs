@@ -214,6 +214,7 @@ fn wildcards_take_bounded_steps() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn copies_are_limited() {
     let mut bench = Bench::fanout(Defaults::BUILD);
     let sized = |bytes| NewRoute { sizes: RecordSizes { payload_bytes: bytes, value_bytes: 1 }, ..message(0, 0) };
@@ -263,6 +264,7 @@ fn p2_subscriber_refuses_only_its_own_copy() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_message_has_any_width() {
     let mut bench = Bench::fanout(Defaults::BUILD).at_version_4();
     let names: Vec<_> = (0..COPIES_MAX).map(|index| index.to_string()).collect();
@@ -273,6 +275,7 @@ fn one_message_has_any_width() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_keys_have_any_width() {
     let names: Vec<_> = (0..2000).map(|index| index.to_string()).collect();
     let keys: Vec<_> = names[..64].iter().map(String::as_bytes).collect();
@@ -322,6 +325,7 @@ fn no_accepted_patterns_fail_a_message() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn patterns_match_as_in_version_3() {
     let join = |words: &[&str], mut number: usize| {
         let mut text = Vec::new();
@@ -345,6 +349,7 @@ fn patterns_match_as_in_version_3() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unused_priorities_leave_room_for_others() {
     let mut bench = Bench::fanout(Defaults::BUILD).at_version_4();
     let queue = |name: String, max_priority| {
@@ -408,6 +413,7 @@ fn with_header(name: &str, value: &[u8]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn accepted_bindings_bound_the_steps() {
     let keys = [["a"; 128].join("."), (0..80).map(|word| word.to_string()).collect::<Vec<_>>().join(".")];
     let patterns: [fn(usize) -> String; 4] = [
@@ -431,6 +437,7 @@ fn accepted_bindings_bound_the_steps() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keys_of_one_shape_cost_as_much_as_one() {
     let mut bench = Bench::with_exchange(ExchangeType::Topic, Defaults::BUILD).at_version_4();
     let keys = (0..10_000).flat_map(|user| [format!("user.{user}.#"), format!("#.{user}.#")]);
@@ -521,6 +528,7 @@ fn vhosts_that_differ_in_case_share_no_names() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn table_is_limited() {
     let mut bench = Bench::with_exchange(ExchangeType::Headers, Defaults::BUILD);
     let mut large = Binding::new(Destination::Topic("a".into()), "");

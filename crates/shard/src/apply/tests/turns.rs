@@ -108,6 +108,7 @@ fn retry_precedes_later_messages() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn retry_waits_for_at_most_1000_acks() {
     let mut queue = Queue::new(3, Visibility, &"a".repeat(1010));
     queue.set(Setting::Order, 0);

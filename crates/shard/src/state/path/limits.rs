@@ -151,6 +151,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn every_window_is_nearly_full() {
         for (limit, per_ms) in [(1, 1), (64, 1), (65, 1), (999, 1), (5000, 7), (5000, 5000)] {
             let rate = Rate { limit, interval_ms: 1000 };

@@ -140,6 +140,7 @@ fn deliver(path: PathId, member: u64) -> Command {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p9_a_topic_is_gone_with_its_command_whatever_hangs_on_it_and_memory_follows_in_bounded_steps() {
     // Goal: no command exceeds its step budget. Method: delete 3,000 group partitions and their state, and count what remains.
     let mut bench = Bench::full(30, 100);
@@ -179,6 +180,7 @@ fn p9_a_topic_is_gone_with_its_command_whatever_hangs_on_it_and_memory_follows_i
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicas_that_give_back_at_other_times_or_begin_from_an_image_stay_the_same() {
     // Goal: unfreed memory is not part of the state. Method: one shard keeps it, one has freed it, and one is restored from a
     // snapshot taken in between. All then advance past the deleted topic's lease deadlines, delays and group expiry, and create a
@@ -209,6 +211,7 @@ fn replicas_that_give_back_at_other_times_or_begin_from_an_image_stay_the_same()
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_topic_made_again_at_once_begins_empty_and_memory_does_not_pile_up() {
     // Goal: deletion frees the name and catalog capacity immediately, and repeatedly deleting and creating does not exhaust
     // memory. Method: do so 100 times with the largest possible groups.
@@ -231,6 +234,7 @@ fn a_topic_made_again_at_once_begins_empty_and_memory_does_not_pile_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_9_what_is_published_and_deleted_again_and_again_does_not_pile_up() {
     // Goal: a topic fills no faster than its deleted predecessors are freed. Method: two batches per incarnation, one with
     // thousands of producers and idempotency keys and one that deletes the topic. No cleanup runs between batches.
@@ -247,6 +251,7 @@ fn rule_9_what_is_published_and_deleted_again_and_again_does_not_pile_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_9_every_command_gives_back_as_much_as_it_may_make() {
     // Goal: no command allocates faster than it frees. Method: start each command with the same cleanup backlog, and attribute to
     // it everything freed beyond the batch's own share.

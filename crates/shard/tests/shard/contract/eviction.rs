@@ -42,6 +42,7 @@ struct History {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the environment selects the length of the search")]
+#[ignore = "slow"]
 fn p4_limits_hold_in_random_histories() {
     let mut reached = BTreeSet::new();
     for seed in 0..if std::env::var_os("MORTARMQ_FULL").is_some() { 1000 } else { 200 } {

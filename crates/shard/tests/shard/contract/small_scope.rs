@@ -763,6 +763,7 @@ fn search(name: &str, world: World, must_meet: &[&'static str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p3_to_p9_hold_in_every_history_of_three_messages_and_two_members() {
     let world = World {
         messages: &[(b"a", 0), (b"a", 0), (b"", 0)],
@@ -786,6 +787,7 @@ fn p3_to_p9_hold_in_every_history_of_three_messages_and_two_members() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p8_holds_in_every_history_in_which_a_message_is_delayed() {
     let world = World {
         messages: &[(b"a", 500), (b"a", 0), (b"b", 0)],
@@ -802,6 +804,7 @@ fn p8_holds_in_every_history_in_which_a_message_is_delayed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_to_p9_hold_in_every_history_in_which_an_operator_moves_the_path() {
     let world = World {
         messages: &[(b"a", 0), (b"a", 0), (b"", 0)],
@@ -818,6 +821,7 @@ fn p4_to_p9_hold_in_every_history_in_which_an_operator_moves_the_path() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_to_p8_hold_in_every_history_in_which_deliveries_are_given_back_extended_and_unreadable() {
     // Of several leased messages with one key, the middle one is also released, held and retried.
     let world = World {
@@ -841,6 +845,7 @@ fn p4_to_p8_hold_in_every_history_in_which_deliveries_are_given_back_extended_an
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_p6_p7_p9_hold_in_every_history_in_which_dead_letters_come_back_or_are_dropped() {
     let world = World {
         messages: &[(b"a", 0), (b"a", 0)],
@@ -857,6 +862,7 @@ fn p4_p6_p7_p9_hold_in_every_history_in_which_dead_letters_come_back_or_are_drop
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_p5_p9_p10_hold_in_every_history_in_which_retention_passes_the_path() {
     let world = World {
         messages: &[(b"a", 0), (b"a", 500)],

@@ -80,6 +80,7 @@ fn the_script_releases_and_recycles_files_and_leaves_nothing_of_dropped_topics()
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_a_power_loss_at_any_operation_loses_nothing_promised_and_applies_nothing_twice() {
     let (whole, steps) = (MemoryDisk::new(), script());
     assert_eq!(play(&whole, &steps).1, Ok(()));
@@ -103,6 +104,7 @@ fn p1_a_power_loss_at_any_operation_loses_nothing_promised_and_applies_nothing_t
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_a_second_power_loss_during_recovery_changes_nothing() {
     let (whole, steps) = (MemoryDisk::new(), script());
     assert_eq!(play(&whole, &steps).1, Ok(()));
@@ -129,6 +131,7 @@ fn p1_a_second_power_loss_during_recovery_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_2_a_failed_operation_ends_the_process_and_the_next_start_loses_nothing_promised() {
     let (whole, steps) = (MemoryDisk::new(), script());
     assert_eq!(play(&whole, &steps).1, Ok(()));

@@ -152,6 +152,7 @@ fn crash_recovery(found: &MemoryDisk, copies: &Copies, promised: Promised, story
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_no_subset_of_what_was_under_way_at_a_power_loss_loses_what_was_promised_or_applies_it_twice() {
     let (whole, steps, mut hits) = (MemoryDisk::new(), script(), BTreeMap::new());
     assert_eq!(play(&whole, &steps, &mut hits).1, Ok(()));

@@ -26,6 +26,7 @@ fn piece_of(file: u64, byte: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_3_a_flipped_bit_in_any_byte_is_rotten_with_file_and_offset() {
     let (_, disk) = two_files();
     for (file, end) in [(1, 32_768), (2, 8192)] {

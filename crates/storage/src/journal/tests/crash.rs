@@ -61,6 +61,7 @@ fn check_and_go_on(disk: &MemoryDisk, script: &[JournalBatch], acknowledged: usi
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_a_power_loss_at_any_operation_loses_no_acknowledged_batch_and_invents_none() {
     let script = script();
     let whole = MemoryDisk::new();
@@ -79,6 +80,7 @@ fn p1_a_power_loss_at_any_operation_loses_no_acknowledged_batch_and_invents_none
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_a_second_power_loss_during_recovery_changes_nothing() {
     let script = script();
     let whole = MemoryDisk::new();
@@ -108,6 +110,7 @@ fn p1_a_second_power_loss_during_recovery_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_2_a_failed_write_or_sync_poisons_the_journal_and_recovery_makes_the_outcome_durable() {
     let script = script();
     let whole = MemoryDisk::new();

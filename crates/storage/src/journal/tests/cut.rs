@@ -207,6 +207,7 @@ fn hit_starts(scene: &Scene, found: &MemoryDisk, every: usize, seen: &mut Seen, 
 /// Method: tear a batch in every way, over zeros and over older batches. Interrupt up to three startups in a row at each
 /// operation, and check every outcome.
 #[test]
+#[ignore = "slow"]
 fn p12_a_start_that_is_hit_while_it_cuts_a_torn_batch_is_made_again_however_often() {
     let mut seen = Seen::default();
     for ground in GROUNDS {
@@ -246,6 +247,7 @@ fn p12_a_start_that_is_hit_while_it_cuts_a_torn_batch_is_made_again_however_ofte
 /// Goal: the same at every byte offset; the simulator once found such a case. Method: cut the write short at one byte,
 /// then each operation of the recovery at another.
 #[test]
+#[ignore = "slow"]
 fn rule_3_a_cut_that_ends_within_any_byte_of_a_sector_is_made_again() {
     let mut cut_short = 0;
     for ground in GROUNDS {

@@ -245,6 +245,7 @@ fn go_on(recovered: &MemoryDisk, mut promised: Promised, story: &dyn Fn() -> Str
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_no_subset_of_what_was_under_way_at_a_power_loss_loses_or_invents_a_batch() {
     let (whole, mut hits) = (MemoryDisk::new(), BTreeMap::new());
     assert_eq!(play(&whole, &mut Promised::default(), &mut hits), Ok(()));

@@ -75,6 +75,7 @@ fn p1_a_write_that_ends_short_poisons_the_journal_and_loses_no_acknowledged_batc
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_3_a_write_that_ends_within_its_first_sector_is_torn_also_over_an_older_generation() {
     // The next batch overwrites the end of an older one.
     for bytes in 1..=512 {
@@ -108,6 +109,7 @@ fn two_batches(is_reused: bool) -> (MemoryDisk, Journal, u64) {
 /// the last sector is never misclassified. Method: stop at every byte, in a new file and in one that has an older batch's
 /// header at the same offset.
 #[test]
+#[ignore = "slow"]
 fn rule_3_a_write_that_ends_within_a_sector_is_torn_unless_it_is_the_last() {
     let (mut torn, mut refused) = (0, 0);
     for is_reused in [false, true] {

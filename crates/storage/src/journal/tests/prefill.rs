@@ -83,6 +83,7 @@ fn rule_8_a_batch_that_fits_needs_no_space_for_the_next_step() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_a_crash_while_the_next_step_is_partly_filled_loses_no_acknowledged_batch() {
     let sizes = [330_000, 50_000, 50_000].repeat(6);
     let batches: Vec<_> = (1..).zip(sizes).map(|(number, bytes)| batch(number, &[bytes])).collect();
@@ -127,6 +128,7 @@ fn batches_in_a_prepared_file_take_one_write_and_one_sync() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_a_crash_while_space_is_prepared_loses_no_acknowledged_batch() {
     let batches: Vec<_> =
         (1..).zip([100, 1_600_000, 100, 1_600_000]).map(|(number, bytes)| batch(number, &[bytes])).collect();
@@ -162,6 +164,7 @@ fn rule_8_running_out_of_space_while_preparing_is_no_failure() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_2_space_whose_preparation_failed_holds_batches_after_a_restart() {
     let batches = [batch(1, &[100]), batch(2, &[3_500_000])];
     for operation in 1.. {

@@ -351,6 +351,7 @@ fn check(disk: &MemoryDisk, steps: &[Step], (acknowledged, released): (u64, u64)
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_a_power_loss_at_any_operation_of_release_and_reuse_loses_no_batch() {
     let steps = script();
     let whole = MemoryDisk::new();

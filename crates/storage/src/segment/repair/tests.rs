@@ -87,6 +87,7 @@ fn repair(writer: &mut SegmentWriter, from: &SegmentWriter, range: DamagedRange)
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_3_a_change_at_any_place_is_repaired_from_another_node_and_nothing_else_is_touched() {
     let (good, from) = written(|_| 7);
     let ledgers = names(&good).iter().filter(|path| path.extension().is_some_and(|kind| kind == "ledger")).count();

@@ -35,6 +35,7 @@ fn wait_for_replicas(machines: &Machines) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_shard_continues_from_its_survivor() {
     let mut machines = Machines::with_two_shards();
     create_in_shard_1(&machines.nodes[0], "jobs");
@@ -79,6 +80,7 @@ fn p1_shard_continues_from_its_survivor() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_old_backup_of_a_shard_yields_to_the_table() {
     let mut machines = Machines::with_two_shards();
     let backup = machines.path("backup");
@@ -149,6 +151,7 @@ fn p1_old_backup_of_a_shard_yields_to_the_table() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shard_without_any_data_can_be_given_up() {
     let mut machines = Machines::with_two_shards();
     create_in_shard_1(&machines.nodes[0], "jobs");
@@ -176,6 +179,7 @@ fn shard_without_any_data_can_be_given_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_backup_is_restored_one_shard_at_a_time() {
     let folder = tempfile::tempdir().unwrap();
     let original = crate::cluster::shards::single_with_two_shards(&folder, &[]);

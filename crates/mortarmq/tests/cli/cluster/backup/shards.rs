@@ -19,6 +19,7 @@ pub(super) fn assert_fails(done: &Done, reason: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_restored_shards_grow_again() {
     let mut original = Machines::with_two_shards();
     let load = Load::start_on(&original, &original.nodes[0].client_addr);
@@ -61,6 +62,7 @@ fn p1_restored_shards_grow_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_survivors_of_different_shards_are_restored_together() {
     let mut machines = Machines::with_two_shards();
     machines.kill(&[2]);
@@ -85,6 +87,7 @@ fn p1_survivors_of_different_shards_are_restored_together() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p11_partial_backups_are_refused() {
     let folder = tempfile::tempdir().unwrap();
     let broker = single_with_two_shards(&folder, &[]);
@@ -112,6 +115,7 @@ fn p11_partial_backups_are_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p11_verify_reports_a_lost_replica() {
     let folder = tempfile::tempdir().unwrap();
     let mut broker = single_with_two_shards(&folder, &[]);
@@ -130,6 +134,7 @@ fn p11_verify_reports_a_lost_replica() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backups_succeed_while_instructions_keep_coming() {
     let folder = tempfile::tempdir().unwrap();
     let broker = single_with_two_shards(&folder, &[]);
@@ -159,6 +164,7 @@ fn backups_succeed_while_instructions_keep_coming() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_restore_aborts_a_move_that_can_then_be_repeated() {
     let folder = tempfile::tempdir().unwrap();
     let original = single_with_two_shards(&folder, &["--catch-up-bytes-per-s", "200KiB"]);
@@ -187,6 +193,7 @@ fn p1_restore_aborts_a_move_that_can_then_be_repeated() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p1_backups_span_the_removal_of_a_shard() {
     let folder = tempfile::tempdir().unwrap();
     let original = single_with_two_shards(&folder, &["--disk-reserve-bytes", "0"]);

@@ -7,6 +7,7 @@ use crate::http::{LONG, in_parallel};
 use crate::support::{Cluster, wait_for};
 
 #[test]
+#[ignore = "slow"]
 fn transfer_and_readmit() {
     let mut cluster = Cluster::serving(3, &[]);
     let [old, leader, wiped] = cluster.leader_and_followers();
@@ -61,6 +62,7 @@ fn asking(api: &Api) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p12_queries_without_majority_are_stale() {
     let mut cluster = Cluster::serving(3, &["--publish-timeout-ms", "1000"]);
     let [leader, first, second] = cluster.leader_and_followers();

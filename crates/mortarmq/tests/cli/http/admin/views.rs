@@ -138,6 +138,7 @@ fn node_and_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages() {
     let (_node, api) = start();
     assert_peek(&api.create("orders", json!({"partitions": 2})));

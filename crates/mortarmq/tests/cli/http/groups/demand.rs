@@ -67,6 +67,7 @@ fn blocked_key_has_no_demand_after_a_poll() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn demand_rises_without_a_consumer() {
     let (_cluster, api) = Cluster::single();
     let jobs = api.create("jobs", json!({}));
@@ -104,6 +105,7 @@ fn missing_group_needs_one_worker() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn demand_is_never_stale() {
     let mut cluster = Cluster::serving(3, &[]);
     let [leader, followers @ ..] = cluster.leader_and_followers();
@@ -119,6 +121,7 @@ fn demand_is_never_stale() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn workers_scale_from_zero_and_back_under_faults() {
     let mut cluster = Cluster::serving(3, &[]);
     let topic = cluster.apis[0].create("jobs", json!({"lease_ms": 3000}));

@@ -44,6 +44,7 @@ fn take_and_ack(topic: &Topic) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn quiet_key_overtakes_a_flood() {
     for (partitions, loud, order) in [(1, "loud", "none"), (4, "loud", "key"), (1, "", "key"), (4, "", "none")] {
         let (mut cluster, api) = Cluster::single();
@@ -61,6 +62,7 @@ fn quiet_key_overtakes_a_flood() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn turning_fairness_on_finds_the_keys_of_a_backlog() {
     let (cluster, api) = Cluster::single();
     let jobs = api.create("jobs", json!({"partitions": 1}));
@@ -79,6 +81,7 @@ fn turning_fairness_on_finds_the_keys_of_a_backlog() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn floods_take_turns() {
     for partitions in [1, 4] {
         let (_cluster, api) = Cluster::single();
@@ -102,6 +105,7 @@ fn floods_take_turns() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_key_gets_half_of_the_workers() {
     for partitions in [1, 4] {
         let (_cluster, api) = Cluster::single();
@@ -140,6 +144,7 @@ fn scattered_records_are_read_from_disk() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backlog_leaves_memory_for_neighbors() {
     let (cluster, api) = Cluster::single();
     cluster.nodes[0].rows(&["defaults", "set", "state_entries_max=10000"]);
@@ -286,6 +291,7 @@ pub(super) fn under_faults(
 }
 
 #[test]
+#[ignore = "slow"]
 fn limits_of_keys_hold_under_faults() {
     let mut cluster = Cluster::serving(3, &[]);
     let topic =

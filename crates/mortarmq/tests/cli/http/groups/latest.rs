@@ -33,6 +33,7 @@ fn payloads(messages: &[Value]) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backlog_shrinks_to_one_message_per_key() {
     let (_cluster, api) = Cluster::single();
     let jobs = api.create("jobs", json!({"preset": "jobs"}));
@@ -55,6 +56,7 @@ fn backlog_shrinks_to_one_message_per_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn last_value_runs_once_after_a_running_job() {
     for (settle, state) in [("", "acked"), ("settle=nack", "dropped"), ("settle=dead", "dead"), ("expire", "dropped")] {
         let (_cluster, api) = Cluster::single();
@@ -171,6 +173,7 @@ fn only_a_group_can_set_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn values_never_fall_under_faults() {
     let mut cluster = Cluster::serving(3, &[]);
     let topic = create(&cluster.apis[0], json!({"lease_ms": 2000}));

@@ -14,6 +14,7 @@ use crate::sqs;
 use crate::support::{Cluster, wait_for};
 
 #[test]
+#[ignore = "slow"]
 fn pause_before_first_consumer() {
     let (mut cluster, api) = Cluster::single();
     cluster.nodes[0].rows(&["topics", "create", "jobs", "--partitions", "1"]);
@@ -133,6 +134,7 @@ const INTERVAL_MS: u64 = 2000;
 const MAX_LEASES: usize = 4;
 
 #[test]
+#[ignore = "slow"]
 fn limits_hold_across_leader_kills() {
     let kills: usize = std::env::var("MORTARMQ_KILL_ROUNDS").map_or(2, |text| text.parse().expect("a number"));
     let mut cluster = Cluster::serving(3, &[]);

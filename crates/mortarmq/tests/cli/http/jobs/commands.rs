@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::{ack_with, queue};
 
 #[test]
+#[ignore = "slow"]
 fn commands_take_the_id_that_pub_prints() {
     let (cluster, mail) = queue(json!({}));
     let node = &cluster.nodes[0];

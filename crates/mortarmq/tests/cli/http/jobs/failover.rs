@@ -103,6 +103,7 @@ impl Run {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cancels_survive_leader_kills() {
     let kills = std::env::var("MORTARMQ_KILL_ROUNDS").map_or(2, |text| text.parse::<u32>().expect("a number"));
     let mut cluster = Cluster::serving(3, &[]);

@@ -57,6 +57,7 @@ fn each_job_is_in_the_list_of_its_state() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bulk_changes_report_each_job() {
     let (_node, api) = Cluster::single();
     let mail = api.create("mail", json!({"partitions": 4}));

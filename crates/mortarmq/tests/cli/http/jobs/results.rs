@@ -35,6 +35,7 @@ fn p6_result_is_final_with_its_ack() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn batch_stores_a_result_for_each_handle() {
     let (_node, mail) = queue(json!({}));
     let jobs: Vec<_> = (0..100).map(|_| enqueue(&mail)).collect();
@@ -126,6 +127,7 @@ fn wait_returns_at_every_end() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn wait_survives_a_failover() {
     let mut cluster = Cluster::start_with(&["--http-max-wait-ms", "20000"]);
     let [leader, origin, _] = cluster.leader_and_followers();
@@ -147,6 +149,7 @@ fn wait_survives_a_failover() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn old_wait_survives_a_move() {
     let (node, api) = Cluster::single_with(&["--http-max-wait-ms", "60000", "--publish-timeout-ms", "1000"]);
     let mail = api.create("mail", json!({"partitions": 1}));
@@ -166,6 +169,7 @@ fn old_wait_survives_a_move() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn result_needs_produce_or_consume() {
     let cluster = Cluster::secured(1, &[]);
     let admin = &cluster.apis[0];

@@ -19,6 +19,7 @@ fn users(root: &Api) -> [Api; 3] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn attach_needs_the_owner_of_both_topics_and_detach_the_owner_of_one() {
     let node = Cluster::secured(1, &[]);
     let root = &node.apis[0];

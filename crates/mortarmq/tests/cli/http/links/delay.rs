@@ -51,6 +51,7 @@ fn assert_on_time(later: &Topic, produced: &Produced, serving: Instant) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn delayed_copies_are_on_time_when_the_leader_is_killed_while_they_wait() {
     let mut cluster = Cluster::serving(3, &[]);
     let [leader, follower, _] = cluster.leader_and_followers();
@@ -65,6 +66,7 @@ fn delayed_copies_are_on_time_when_the_leader_is_killed_while_they_wait() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn delayed_copies_are_on_time_across_a_restart_of_every_node() {
     for count in [1, 3] {
         let mut cluster = Cluster::serving(count, &[]);

@@ -35,6 +35,7 @@ fn link_counters(api: &Api) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_child_gets_each_new_message_once_and_in_the_order_of_its_key() {
     let cluster = Cluster::serving(3, &[]);
     let [_, first, second] = cluster.leader_and_followers().map(|node| &cluster.apis[node]);

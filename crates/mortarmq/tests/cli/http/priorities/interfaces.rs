@@ -8,6 +8,7 @@ use crate::sqs::{LISTEN, call};
 use crate::support::{Broker, Cluster, broker_with_topic, wait_for};
 
 #[test]
+#[ignore = "slow"]
 fn commands_work_through_a_follower() {
     let cluster = Cluster::serving(3, &[]);
     let broker = &cluster.nodes[cluster.leader_and_followers()[1]];
@@ -29,6 +30,7 @@ fn commands_work_through_a_follower() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn topology_file_sets_max_priority() {
     let (_folder, broker) = broker_with_topic(&[]);
     let run = |command, text: &str| broker.run_with_stdin(&["topology", command, "-"], text.as_bytes());

@@ -92,6 +92,7 @@ fn settings_are_fixed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn uncached_backlog_stays_strict() {
     let (mut node, api) = Cluster::single();
     let jobs = api.create("jobs", json!({"max_priority": 255, "default_group": false}));

@@ -170,6 +170,7 @@ fn p4_redrive_forwards_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_redrive_evicts_nothing_in_a_target() {
     let mut queue = Queue::forwarding(json!({"ttl_ms": 300}));
     queue.publish(0..600, 0);

@@ -104,6 +104,7 @@ fn sweep(
 }
 
 #[test]
+#[ignore = "slow"]
 fn directory_covers_every_unit_kind() {
     let intact = Intact::new();
     let mut bytes: BTreeMap<Kind, u64> = BTreeMap::new();
@@ -127,6 +128,7 @@ fn directory_covers_every_unit_kind() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p11_verify_locates_flipped_bits() {
     let intact = Intact::new();
     let counts = sweep(
@@ -163,6 +165,7 @@ fn p11_verify_locates_flipped_bits() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p11_startup_rejects_flips_in_used_bytes_only() {
     let intact = Intact::new();
     let counts = sweep(
@@ -199,6 +202,7 @@ fn p11_startup_rejects_flips_in_used_bytes_only() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p11_read_reports_flipped_bits() {
     let intact = Intact::new();
     let counts = sweep(
@@ -252,6 +256,7 @@ fn p11_read_reports_flipped_bits() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p11_a_running_node_never_serves_a_flipped_bit_listed_or_not() {
     // Flip and restore one bit at a time under a single running node. The headers of open files are not read again.
     let intact = Intact::new();

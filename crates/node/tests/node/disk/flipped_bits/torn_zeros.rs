@@ -106,6 +106,7 @@ impl LastBatch {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rule_3_torn_zero_batch_is_truncated() {
     for over_zeros in [true, false] {
         let last = last_batch(over_zeros);

@@ -84,6 +84,7 @@ fn p4_ttl_of_others_drops_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn finished_delays_hold_nothing() {
     let mut bench = consumed(&[]);
     bench.store(300, b"acked", Times { delay_ms: 1, ttl_ms: 0 });

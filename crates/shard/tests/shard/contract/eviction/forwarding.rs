@@ -23,6 +23,7 @@ struct Model {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p4_each_dead_letter_is_forwarded_once() {
     let mut reached = BTreeSet::new();
     for seed in 0..60 {

@@ -50,6 +50,7 @@ const DELAYED_MAX: u64 = 6;
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the environment selects the length of the search")]
+#[ignore = "slow"]
 fn properties_hold_for_all_queue_settings() {
     for seed in 0..if std::env::var_os("MORTARMQ_FULL").is_some() { 2000 } else { 300 } {
         assert_eq!(World::play(seed, 4), BTreeSet::new(), "seed {seed}");
@@ -57,6 +58,7 @@ fn properties_hold_for_all_queue_settings() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn version_3_breaks_each_property() {
     let broken: BTreeSet<_> = (0..100).flat_map(|seed| World::play(seed, 3)).collect();
     assert_eq!(broken.len(), 6, "only {broken:?}");
