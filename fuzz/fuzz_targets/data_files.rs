@@ -19,7 +19,7 @@ use mortarmq_shard::link_event::LinkEvent;
 use mortarmq_shard::record::{key_hash, open_record};
 // `rig` imports these from the crate root.
 use mortarmq_storage::*;
-use mortarmq_types::{Attempt, DeliveryId, Partition, PathId, Seq};
+use mortarmq_types::{Attempt, DeliveryId, GroupId, Partition, Seq};
 use mortarmq_wire::{RecordBody, write_body};
 use rig::{DATA_DIR, FOLDER, PARTITION, TOPIC};
 
@@ -173,7 +173,7 @@ fn record(input: &[u8]) -> bool {
     let Ok((body, _)) = RecordBody::parse(record.body(), record.has_headers) else { return false };
     let letter = envelope::dead_letter(&bytes, &envelope, false).expect("any valid message can be dead-lettered");
     let opened = envelope::parse_dead_letter(seq, &letter).expect("an envelope").dead_letter.expect("a delivery");
-    assert_eq!((opened.origin, opened.delivery, opened.path), (envelope.seq, envelope.delivery, envelope.path_id));
+    assert_eq!((opened.origin, opened.delivery, opened.group), (envelope.seq, envelope.delivery, envelope.group_id));
     assert_eq!(opened.size_bytes as usize, body.payload_len());
     let expected = (key_hash(body.key()), envelope.payload_bytes(opened.size_bytes));
     assert_eq!(envelope::classify(&letter, &envelope, expected), Some(envelope::DeadLetterContent::Message));
@@ -186,14 +186,14 @@ fn record(input: &[u8]) -> bool {
 
 fn envelope() -> Envelope {
     Envelope {
-        path: "orders/billing".to_owned(),
+        group: "orders/billing".to_owned(),
         partition: Partition::new(1),
         seq: Seq::new(2),
         attempts: Attempt::new(3),
         reason: Death::Rejected,
         error: "no such customer".to_owned(),
         delivery: DeliveryId::new(4),
-        path_id: PathId::new(5),
+        group_id: GroupId::new(5),
         forwarded_from: None,
     }
 }

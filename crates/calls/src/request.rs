@@ -4,7 +4,7 @@ pub(crate) mod members;
 
 use mortarmq_shard::family::Key;
 use mortarmq_shard::{NoticeKind, PublishRun, SettleItem, StartPolicy};
-use mortarmq_types::{MemberId, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{GroupId, MemberId, Partition, Seq, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
 use crate::{Failure, GroupName};
@@ -88,7 +88,8 @@ pub enum Request {
     /// Settles deliveries of a group without a subscription. The node makes this request for a [`crate::Call::Settle`].
     SettleGroup {
         /// The group.
-        path: PathId,
+        #[serde(rename = "path")]
+        group: GroupId,
         /// The items, as for [`Request::Settle`].
         items: Vec<SettleItem>,
     },
@@ -141,7 +142,7 @@ pub enum Source {
     /// By a subscription of its connection.
     Subscription(u16),
     /// Directly, for a call.
-    Group(PathId),
+    Group(GroupId),
 }
 
 impl Request {

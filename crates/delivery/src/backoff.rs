@@ -2,13 +2,13 @@
 
 use mortarmq_types::{DeliveryId, Seq};
 
-use crate::rules::PathRules;
+use crate::rules::GroupRules;
 
 /// The delay in milliseconds before attempt `attempt` of a message whose delivery `ended` failed.
 ///
 /// `min(max, base · 2^(attempt − 2)) · (0.5 + h/2)`, rounded down, with h in [0, 1) from a hash of the sequence and the delivery.
 /// The jitter spreads out messages that failed together, and is the same on every replica.
-pub(crate) fn backoff_ms(rules: &PathRules, attempt: u32, seq: Seq, ended: DeliveryId) -> u64 {
+pub(crate) fn backoff_ms(rules: &GroupRules, attempt: u32, seq: Seq, ended: DeliveryId) -> u64 {
     let full_ms = doubled(rules.backoff_base_ms, attempt.saturating_sub(2)).min(rules.backoff_max_ms);
     let spread = mix(seq.get() ^ mix(ended.get())) >> 32;
     // h = spread / 2^32, so 0.5 + h/2 = (2^32 + spread) / 2^33. That is below 1, so the result fits in a `u64`.
@@ -38,11 +38,11 @@ const fn mix(value: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::{backoff_ms, doubled, mix};
-    use crate::rules::{Order, PathRules};
+    use crate::rules::{GroupRules, Order};
     use mortarmq_types::{DeliveryId, Seq};
 
-    fn rules(base: u64, max: u64) -> PathRules {
-        PathRules {
+    fn rules(base: u64, max: u64) -> GroupRules {
+        GroupRules {
             order: Order::Key,
             lease_ms: 1,
             backoff_base_ms: base,

@@ -1,9 +1,9 @@
-//! Message counters of a path in a partition, which balance at all times (P9).
+//! Message counters of a group in a partition, which balance at all times (P9).
 
 use mortarmq_types::{Cause, Seq};
 
 use crate::admin::drop_reason::DropReason;
-use crate::path_partition::PathPartition;
+use crate::group_partition::GroupPartition;
 
 /// A group's message counts: `produced = delivered + dropped + dlq + depth` (P9). All except `depth` only grow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,7 +29,7 @@ impl Counters {
     }
 }
 
-impl PathPartition {
+impl GroupPartition {
     /// The group's counters, given the partition's last sequence.
     ///
     /// `produced` follows from the group's start. `depth` is counted independently: messages not yet offered, plus

@@ -7,8 +7,8 @@ use crate::{
     admin::drop_reason::DropReason,
     backoff::backoff_ms,
     entry::{Lease, State},
-    path_partition::PathPartition,
-    rules::{Grant, Now, PathRules},
+    group_partition::GroupPartition,
+    rules::{Grant, GroupRules, Now},
     tenure::Granted,
 };
 
@@ -113,7 +113,7 @@ impl Failure {
     }
 
     /// Whether this failure dead-letters the message at this attempt. Only a counted cause uses up the last attempt.
-    const fn death(self, attempt: Attempt, rules: &PathRules) -> Option<Death> {
+    const fn death(self, attempt: Attempt, rules: &GroupRules) -> Option<Death> {
         let cause = self.cause();
         match self {
             Self::Rejected => Some(Death::Rejected),
@@ -131,13 +131,13 @@ impl Failure {
     }
 }
 
-impl PathPartition {
+impl GroupPartition {
     /// Ends expired leases, makes due retries and deferred messages ready, and forgets old settles. Deadlines use lease time, which excludes
     /// downtime, so no outage ends a lease.
     ///
     /// Each ended delivery and each retry costs one step; the rest stays due for the next call. A lease and those that
     /// end with it (P8) are never split, so the last ones may overdraw the budget, which is then 0.
-    pub fn end_due(&mut self, now: Now, budget: &mut u32, rules: &PathRules, ended: &mut Vec<Ended>) {
+    pub fn end_due(&mut self, now: Now, budget: &mut u32, rules: &GroupRules, ended: &mut Vec<Ended>) {
         while *budget > 0
             && let Some((deadline, seq)) = self.lease_index.earliest()
             && deadline <= now.lease
@@ -170,7 +170,7 @@ impl PathPartition {
         member: MemberId,
         cause: Cause,
         budget: &mut u32,
-        rules: &PathRules,
+        rules: &GroupRules,
         now: Now,
         ended: &mut Vec<Ended>,
     ) -> bool {
@@ -196,7 +196,7 @@ impl PathPartition {
         &mut self,
         seq: Seq,
         failure: Failure,
-        rules: &PathRules,
+        rules: &GroupRules,
         now: Now,
         ended: &mut Vec<Ended>,
     ) -> u32 {
@@ -249,7 +249,7 @@ impl PathPartition {
         self.entry(seq).lease().is_some_and(|lease| lease.deadline <= now.lease)
     }
 
-    fn end_one(&mut self, seq: Seq, failure: Failure, rules: &PathRules, now: Now, ended: &mut Vec<Ended>) {
+    fn end_one(&mut self, seq: Seq, failure: Failure, rules: &GroupRules, now: Now, ended: &mut Vec<Ended>) {
         let entry = self.entry(seq);
         let Some(lease) = entry.lease() else {
             panic!("P5: message {seq} has no live delivery to end");

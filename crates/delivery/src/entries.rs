@@ -1,4 +1,4 @@
-//! The entries of a path in a partition, keyed by sequence, with the data that their leases share (tenures).
+//! The entries of a group in a partition, keyed by sequence, with the data that their leases share (tenures).
 //!
 //! # Invariants
 //! 1. An entry is in `retries` if it is scheduled, and otherwise in `active`.

@@ -1,4 +1,4 @@
-//! An entry: the state of one unsettled message that the path's position has passed.
+//! An entry: the state of one unsettled message that the group's position has passed.
 
 use std::num::NonZeroU32;
 
@@ -52,7 +52,7 @@ pub enum State {
         due: TopicTime,
     },
     /// The message was rescheduled or postponed.
-    /// [`PathPartition::deferred_until`](crate::PathPartition::deferred_until) returns its due time.
+    /// [`GroupPartition::deferred_until`](crate::GroupPartition::deferred_until) returns its due time.
     Deferred {
         /// The message's key, if it joins that key's order only when it is due. Until then, the entry has no key.
         later_key: KeyHash,
@@ -72,7 +72,7 @@ pub struct Requeued {
     pub acks: u32,
 }
 
-/// A live lease: at most one per message and group (P5). [`PathPartition::granted`](crate::PathPartition::granted) returns its
+/// A live lease: at most one per message and group (P5). [`GroupPartition::granted`](crate::GroupPartition::granted) returns its
 /// holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {

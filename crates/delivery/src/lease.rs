@@ -10,16 +10,16 @@ pub use self::request::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseS
 use crate::admin::drop_reason::DropReason;
 use crate::entry::{Entry, Lease, State};
 use crate::fair::turns::Rivals;
+use crate::group_partition::GroupPartition;
 use crate::message_index::{MessageIndex, MessageMeta};
 use crate::ordering::ready::ReadySlot;
-use crate::path_partition::PathPartition;
-use crate::rules::{Order, PathRules};
+use crate::rules::{GroupRules, Order};
 use crate::tenure::Granted;
 
 /// The state of a lease call in progress.
 pub(crate) struct Call<'a> {
     pub(crate) request: &'a LeaseRequest,
-    pub(crate) rules: &'a PathRules,
+    pub(crate) rules: &'a GroupRules,
     /// The last delivery id before this call.
     before: DeliveryId,
     pub(crate) messages_left: u32,
@@ -32,7 +32,7 @@ pub(crate) struct Call<'a> {
     unlocked: Vec<ReadySlot>,
 }
 
-impl PathPartition {
+impl GroupPartition {
     /// Leases the next messages: due retries, lowest first; then due delayed messages, by due time; then messages never
     /// offered, from the position on. Expired messages are dropped instead. The request gives a consumer and limits,
     /// never sequences, so the choice is made here, identically on every replica. The exceptions to this order are
@@ -54,7 +54,7 @@ impl PathPartition {
     pub fn lease(
         &mut self,
         request: &LeaseRequest,
-        rules: &PathRules,
+        rules: &GroupRules,
         facts: &dyn MessageIndex,
         last_delivery_id: &mut DeliveryId,
         handed: &mut LeaseOutcome,
@@ -262,7 +262,7 @@ impl PathPartition {
             return Err(LeaseStop::PassedOverFull);
         }
         // Retries are exempt only while the shard has memory for them (failure rule 9).
-        if !call.request.may_pass_over && !self.has_room(&PathRules { exempt_retries: 0, ..*call.rules }) {
+        if !call.request.may_pass_over && !self.has_room(&GroupRules { exempt_retries: 0, ..*call.rules }) {
             return Err(LeaseStop::PassedOverFull);
         }
         if self.is_far_ahead(call.rules) {
@@ -398,7 +398,7 @@ impl PathPartition {
 }
 
 impl<'a> Call<'a> {
-    const fn new(request: &'a LeaseRequest, rules: &'a PathRules, before: DeliveryId) -> Self {
+    const fn new(request: &'a LeaseRequest, rules: &'a GroupRules, before: DeliveryId) -> Self {
         let limits = request.limits;
         Self {
             request,

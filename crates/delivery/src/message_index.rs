@@ -42,10 +42,10 @@ pub struct Delayed {
     pub fact: MessageMeta,
 }
 
-/// A partition as a path queries it: its schedule, and the metadata of messages that were never offered (the newest ones, or a
+/// A partition as a group queries it: its schedule, and the metadata of messages that were never offered (the newest ones, or a
 /// range that came with the command).
 ///
-/// The schedule holds every delayed message until it has fallen due for every path. Unless an implementation says
+/// The schedule holds every delayed message until it has fallen due for every group. Unless an implementation says
 /// otherwise, nothing is delayed.
 pub trait MessageIndex {
     /// The metadata of a message, or `None` if it is not available. A lease call stops there.

@@ -13,7 +13,7 @@ pub enum Order {
 
 /// The group settings that affect delivery. They may change between calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PathRules {
+pub struct GroupRules {
     /// Whether messages of one key keep their order.
     pub order: Order,
     /// The duration of a lease, and of an extension.
@@ -58,7 +58,7 @@ impl FairRules {
     }
 }
 
-impl PathRules {
+impl GroupRules {
     /// A copy of the rules under which a failed message is available again at once.
     #[must_use]
     pub const fn without_backoff(self) -> Self {

@@ -6,9 +6,9 @@ use mortarmq_types::{DeliveryId, LeaseTime, Mutant, Seq, mutant};
 use crate::{
     ending::{End, Ended, Failure},
     entry::{Entry, Lease, State},
+    group_partition::GroupPartition,
     jobs::Delay,
-    path_partition::PathPartition,
-    rules::{Now, PathRules},
+    rules::{GroupRules, Now},
     runs::Kind,
 };
 
@@ -67,7 +67,7 @@ pub enum SettleError {
     Unknown,
 }
 
-impl PathPartition {
+impl GroupPartition {
     /// Applies a consumer's settle of the delivery `delivery_id` of the message `seq`.
     ///
     /// Every delivery that ends is pushed to `ended`: the settled one first, then those of its key that end with it.
@@ -85,7 +85,7 @@ impl PathPartition {
         seq: Seq,
         delivery_id: DeliveryId,
         how: Settle,
-        rules: &PathRules,
+        rules: &GroupRules,
         now: Now,
         ended: &mut Vec<Ended>,
     ) -> Result<Settled, SettleError> {

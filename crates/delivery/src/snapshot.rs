@@ -1,4 +1,4 @@
-//! Checkpoint encoding of a path in a partition.
+//! Checkpoint encoding of a group in a partition.
 //!
 //! Only non-derivable data is stored. All indexes (deadlines, holders, due times, ready messages, key queues, settle ages) are
 //! rebuilt on load, so corruption cannot make an index disagree with its entries. Equal states encode to equal bytes. Numbers are
@@ -8,7 +8,7 @@
 //! |---|---|---|---|
 //! | version | 1 | 1; from apply version 3 on, 2 once a single message was changed, or 3 with queue limits; from apply version 4 on, 4 if it is fair or has superseded a message | a layout that this build would misread (P11) |
 //! | order | 1 | 0 none, 1 by key; 2 and 3 likewise, while changing to that order | spurious or missing key queues (P8) |
-//! | start | 8 | first sequence that the path must deliver, at least 1 | counters that start elsewhere (P9) |
+//! | start | 8 | first sequence that the group must deliver, at least 1 | counters that start elsewhere (P9) |
 //! | position | 8 | all sequences below were offered, dropped or skipped | messages skipped or offered again as new (P4, P10) |
 //! | replay_end | 8 | highest position ever, ≥ `position` | a truncated replay; first deliveries reported as replays (P7) |
 //! | due | 8 | due position: cluster time of the last due message passed, or 0 | a delayed message due twice or never (P4) |
@@ -112,10 +112,10 @@ use crate::entries::Entries;
 use crate::entry::Entry;
 use crate::eviction::sizes::BacklogSizes;
 use crate::fair::Stored;
+use crate::group_partition::GroupPartition;
 use crate::jobs::Jobs;
 use crate::message_index::DuePosition;
 use crate::ordering::hot_keys::Packed;
-use crate::path_partition::PathPartition;
 use crate::rules::Order;
 use crate::runs::{Kind, Run, Runs};
 
@@ -124,7 +124,7 @@ pub use changes::Unchanged;
 /// The newest version of the layout.
 pub const SNAPSHOT_VERSION: u8 = 4;
 
-/// An error from decoding a `PathPartition`.
+/// An error from decoding a `GroupPartition`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
     /// The bytes end inside a field.
@@ -153,7 +153,7 @@ impl From<TryGetError> for SnapshotError {
 
 /// A point-in-time snapshot of a group in a partition. It shares entries and runs with the live state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PathPartitionSnapshot {
+pub struct GroupPartitionSnapshot {
     order: Order,
     start: Seq,
     position: Seq,
@@ -179,7 +179,7 @@ pub struct PathPartitionSnapshot {
     fair: Option<Box<Stored>>,
 }
 
-impl PathPartitionSnapshot {
+impl GroupPartitionSnapshot {
     /// Appends the state's bytes.
     pub fn encode(&self, out: &mut BytesMut) {
         let version = self.version();
@@ -258,11 +258,11 @@ impl PathPartitionSnapshot {
     }
 }
 
-impl PathPartition {
+impl GroupPartition {
     /// Takes a snapshot in constant time: it copies only pointers and a few numbers.
     #[must_use]
-    pub fn snapshot(&self) -> PathPartitionSnapshot {
-        PathPartitionSnapshot {
+    pub fn snapshot(&self) -> GroupPartitionSnapshot {
+        GroupPartitionSnapshot {
             order: self.order,
             start: self.start,
             position: self.position,
@@ -293,12 +293,12 @@ impl PathPartition {
     /// sequence at or above the one that it has [reached](Self::reached).
     ///
     /// # Errors
-    /// If [`PathPartitionSnapshot::encode`] could not have written the bytes. The remainder of `fields` is then unspecified.
+    /// If [`GroupPartitionSnapshot::encode`] could not have written the bytes. The remainder of `fields` is then unspecified.
     pub fn decode(fields: &mut Bytes) -> Result<Self, SnapshotError> {
         Self::decode_around(fields, Unchanged::default())
     }
 
-    /// As [`Self::decode`], for a [reduced](PathPartitionSnapshot::reduce) snapshot. Only its own rows are indexed.
+    /// As [`Self::decode`], for a [reduced](GroupPartitionSnapshot::reduce) snapshot. Only its own rows are indexed.
     ///
     /// # Errors
     /// Also if the two do not belong together.
@@ -338,25 +338,25 @@ impl PathPartition {
         let (mut entries, tenures) = self::entries::take(fields, start..replay_end, last_due)?;
         unchanged.check_within(start..replay_end, due_position.due)?;
         unchanged.reopen_queues(&mut entries);
-        packed::take(fields, start..replay_end, due_position.due, &mut unchanged.path.packed)?;
+        packed::take(fields, start..replay_end, due_position.due, &mut unchanged.group.packed)?;
         let runs = Runs::restore(take_runs(fields, start, replay_end)?);
         let settled_ahead = moves::take_marks(fields, position)?;
         let moving = moves::take_moving(fields, position)?;
-        let mut path = Self { start, position, replay_end, moving, order, runs, delivered, ..unchanged.path };
+        let mut group = Self { start, position, replay_end, moving, order, runs, delivered, ..unchanged.group };
         if is_reordering {
-            path.reordering = Some(Seq::new(fields.u64_in("reordering", 0, NUMBER_MAX)?));
+            group.reordering = Some(Seq::new(fields.u64_in("reordering", 0, NUMBER_MAX)?));
         }
-        (path.due_position, path.due_start, path.delayed) = (due_position, due_start, delayed);
-        (path.dropped_by, path.dlq, path.again, path.retries_by) = (dropped_by, dlq, again, retries_by);
-        path.restore(&entries, tenures, settled_ahead)?;
-        path.sources = sources::take(fields, &path.entries)?;
-        path.kept_from = take_kept_from(fields, &path)?;
+        (group.due_position, group.due_start, group.delayed) = (due_position, due_start, delayed);
+        (group.dropped_by, group.dlq, group.again, group.retries_by) = (dropped_by, dlq, again, retries_by);
+        group.restore(&entries, tenures, settled_ahead)?;
+        group.sources = sources::take(fields, &group.entries)?;
+        group.kept_from = take_kept_from(fields, &group)?;
 
-        take_parts(fields, version, unchanged.parts, &entries, &mut path)?;
-        let fault = path.packed_fault().or_else(|| Some(("deferral", path.deferral_fault()?)));
-        match fault.or_else(|| Some(("latest", path.latest_fault()?))) {
+        take_parts(fields, version, unchanged.parts, &entries, &mut group)?;
+        let fault = group.packed_fault().or_else(|| Some(("deferral", group.deferral_fault()?)));
+        match fault.or_else(|| Some(("latest", group.latest_fault()?))) {
             Some((field, seq)) => Err(SnapshotError::Field { field, found: seq.get() }),
-            None => Ok(path),
+            None => Ok(group),
         }
     }
 }
@@ -372,7 +372,7 @@ fn take_parts(
     version: u8,
     unchanged: Parts,
     entries: &[(Seq, Entry)],
-    path: &mut PathPartition,
+    group: &mut GroupPartition,
 ) -> Result<(), SnapshotError> {
     let parts = match version {
         1 => 0,
@@ -385,19 +385,19 @@ fn take_parts(
     }
 
     if parts & PART_JOBS != 0 {
-        path.jobs = Some(Arc::new(jobs::take(fields, path.due_position, unchanged.jobs)?));
+        group.jobs = Some(Arc::new(jobs::take(fields, group.due_position, unchanged.jobs)?));
     }
     if parts & PART_SIZES != 0 {
-        sizes::take(fields, parts & PART_OMISSIONS != 0, unchanged.sizes, path)?;
+        sizes::take(fields, parts & PART_OMISSIONS != 0, unchanged.sizes, group)?;
     }
     if parts & PART_FAIR != 0 {
         let mut fair = unchanged.fair;
         let stored = fair::take(fields, std::mem::take(&mut fair.stored.latest))?;
-        if stored.indexed_below.is_some() && path.reordering.is_some() {
+        if stored.indexed_below.is_some() && group.reordering.is_some() {
             return Err(SnapshotError::Field { field: "order", found: 2 });
         }
-        let fair = path.index_keys(fair, stored, entries);
-        path.fair = Some(Box::new(fair.map_err(|key| SnapshotError::Field { field: "keys", found: key.get() })?));
+        let fair = group.index_keys(fair, stored, entries);
+        group.fair = Some(Box::new(fair.map_err(|key| SnapshotError::Field { field: "keys", found: key.get() })?));
     }
     Ok(())
 }
@@ -427,9 +427,9 @@ fn take_due_position(fields: &mut Bytes) -> Result<DuePosition, SnapshotError> {
 }
 
 /// Reads the retention bound, below which only leased and redriven messages are unsettled.
-fn take_kept_from(fields: &mut Bytes, path: &PathPartition) -> Result<Seq, SnapshotError> {
-    let kept_from = Seq::new(fields.u64_in("kept_from", Seq::FIRST.get(), path.due_start.get())?);
-    match path.owed_below(kept_from) {
+fn take_kept_from(fields: &mut Bytes, group: &GroupPartition) -> Result<Seq, SnapshotError> {
+    let kept_from = Seq::new(fields.u64_in("kept_from", Seq::FIRST.get(), group.due_start.get())?);
+    match group.owed_below(kept_from) {
         Some(seq) => Err(SnapshotError::Field { field: "state", found: seq.get() }),
         None => Ok(kept_from),
     }

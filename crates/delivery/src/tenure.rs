@@ -1,6 +1,6 @@
 //! Interning of lease data. A tenure stores once the fields that many leases share: member, grant type (push or pull) and epoch.
 //!
-//! A path can have 65,536 live leases or more, but at most a few thousand members hold them. To identify its holder and grant, a
+//! A group can have 65,536 live leases or more, but at most a few thousand members hold them. To identify its holder and grant, a
 //! lease stores only a tenure number and the lower half of the commit index that granted it.
 //!
 //! # Invariants

@@ -15,9 +15,9 @@ use mortarmq_types::{Attempt, Cause, DeliveryId, LeaseTime, MemberId, Mutant, Se
 use crate::{
     ending::{End, Ended, Failure},
     entry::{Entry, Lease, State},
+    group_partition::GroupPartition,
     message_index::MessageIndex,
-    path_partition::PathPartition,
-    rules::{Grant, Now, PathRules},
+    rules::{Grant, GroupRules, Now},
     runs::Kind,
     settle::{Settle, SettleError, Settled},
 };
@@ -40,7 +40,7 @@ impl Visibility {
     }
 }
 
-impl PathPartition {
+impl GroupPartition {
     /// Whether every lease of the member is live and [repeatable](Lease::is_repeatable).
     #[must_use]
     pub fn may_repeat(&self, member: MemberId, now: Now) -> bool {
@@ -80,7 +80,7 @@ impl PathPartition {
         seq: Seq,
         delivery_id: DeliveryId,
         how: Settle,
-        rules: &PathRules,
+        rules: &GroupRules,
         now: Now,
         ended: &mut Vec<Ended>,
     ) -> Result<Settled, SettleError> {
@@ -137,7 +137,7 @@ impl PathPartition {
     }
 
     /// Sets the time at which a waiting or scheduled message can be leased again.
-    fn hide(&mut self, seq: Seq, for_ms: u32, rules: &PathRules, now: Now) {
+    fn hide(&mut self, seq: Seq, for_ms: u32, rules: &GroupRules, now: Now) {
         self.unindex(seq);
         if for_ms == 0 {
             return self.wait_for_retry(seq, rules);

@@ -16,7 +16,7 @@ use mortarmq_shard::{
     SettingsPatch, SettleItem, SettleKind, Shard, StartPolicy,
 };
 use mortarmq_types::{
-    ClusterTime, DeliveryId, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
+    ClusterTime, DeliveryId, Epoch, GroupId, MemberId, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation,
     WallTime,
 };
 
@@ -28,7 +28,7 @@ const MESSAGES: u64 = 64;
 /// Batches applied before the measured one, to populate maps, windows and marks.
 const WARM_UP: u64 = 50;
 const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
-const PATH: PathId = PathId::new(1);
+const GROUP: GroupId = GroupId::new(1);
 const MEMBER: MemberId = MemberId::new(7);
 
 /// Sets the limit to the measured count plus 3%.
@@ -112,7 +112,13 @@ impl Leader {
 
     fn deliver(&mut self) {
         let grant = Grant::Push { window_messages: 1024, window_bytes: u64::MAX };
-        self.batch.add(&Command::Deliver(Deliver { path: PATH, member: MEMBER, grant, max_messages: 64, range: None }));
+        self.batch.add(&Command::Deliver(Deliver {
+            group: GROUP,
+            member: MEMBER,
+            grant,
+            max_messages: 64,
+            range: None,
+        }));
     }
 
     /// Acks each message separately, or merges consecutive acks as a node does.
@@ -132,7 +138,7 @@ impl Leader {
                 }
             }
         }
-        self.batch.add(&Command::Settle(Settle { path: PATH, items }));
+        self.batch.add(&Command::Settle(Settle { group: GROUP, items }));
     }
 }
 

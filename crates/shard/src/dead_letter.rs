@@ -1,19 +1,19 @@
 //! Dead letters: the headers that the broker adds to a dead-lettered message, and the resulting size.
 //!
 //! Apply never reads a payload. It emits the record's location and the headers to add ([`Envelope`]); the segment writer makes
-//! the copy. To keep byte windows accurate, the size is computed from the source's size, which the path knows, plus the added
+//! the copy. To keep byte windows accurate, the size is computed from the source's size, which the group knows, plus the added
 //! header names and values. These headers follow the message's own; if a name occurs twice, the last one is the broker's.
 //!
 //! | header | value |
 //! |---|---|
-//! | `mortarmq-dlq-path` | the original path, `topic/group` |
+//! | `mortarmq-dlq-path` | the original group, `topic/group` |
 //! | `mortarmq-dlq-partition` | the original partition |
 //! | `mortarmq-dlq-sequence` | the original sequence |
 //! | `mortarmq-dlq-attempts` | number of attempts made |
 //! | `mortarmq-dlq-reason` | the cause that ended the last attempt, `rejected`, `ttl` or `overflow` |
 //! | `mortarmq-dlq-error` | the error text from the consumer's last settle; empty if none |
 //! | `mortarmq-dlq-delivery` | id of the final delivery, which a redrive follows as its previous delivery |
-//! | `mortarmq-dlq-path-id` | id of the original path, which no later group of the same name shares |
+//! | `mortarmq-dlq-path-id` | id of the original group, which no later group of the same name shares |
 //!
 //! `mortarmq-dlq-delivery` is 0 if the record was unreadable when it was dead-lettered; there is then nothing to redrive. A message
 //! that expired or was evicted before its first delivery has 0 attempts, and an id that no lease had.
@@ -21,7 +21,7 @@
 //! A dead letter that goes to an ordinary topic gets the headers of [`Forwarded`] instead.
 
 use mortarmq_delivery::{Death, Ended};
-use mortarmq_types::{Attempt, DeliveryId, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{Attempt, DeliveryId, GroupId, Partition, Seq, TopicIncarnation};
 
 use crate::effect::MessageLocation;
 
@@ -44,7 +44,7 @@ pub const DEAD_LETTER_MAX_BYTES: u32 = 16 * 1024 * 1024 - 320;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
     /// The group in which the message failed: `topic/group`.
-    pub path: String,
+    pub group: String,
     /// The original partition.
     pub partition: Partition,
     /// The original sequence.
@@ -58,7 +58,7 @@ pub struct Envelope {
     /// The final delivery.
     pub delivery: DeliveryId,
     /// The group's id.
-    pub path_id: PathId,
+    pub group_id: GroupId,
     /// The original topic, if the dead letter is forwarded to an ordinary one.
     pub forwarded_from: Option<TopicIncarnation>,
 }
@@ -67,7 +67,7 @@ impl Envelope {
     /// The envelope of a message whose last delivery ended.
     #[must_use]
     pub fn new(
-        (path_id, path): (PathId, String),
+        (group_id, group): (GroupId, String),
         forwarded_from: Option<TopicIncarnation>,
         partition: Partition,
         ended: &Ended,
@@ -76,7 +76,7 @@ impl Envelope {
     ) -> Self {
         let (seq, attempts, delivery) = (ended.seq, ended.attempt, ended.delivery_id);
         let mut envelope =
-            Self { path, partition, seq, attempts, reason, error: String::new(), delivery, path_id, forwarded_from };
+            Self { group, partition, seq, attempts, reason, error: String::new(), delivery, group_id, forwarded_from };
         let room = DEAD_LETTER_MAX_BYTES.saturating_sub(envelope.payload_bytes(ended.size_bytes)) as usize;
         envelope.error = longest_start(error, room.min(ERROR_MAX_BYTES)).to_owned();
         envelope
@@ -86,14 +86,14 @@ impl Envelope {
     #[must_use]
     pub fn headers(&self) -> [(&'static str, String); DEAD_LETTER_HEADERS] {
         [
-            ("mortarmq-dlq-path", self.path.clone()),
+            ("mortarmq-dlq-path", self.group.clone()),
             ("mortarmq-dlq-partition", self.partition.to_string()),
             ("mortarmq-dlq-sequence", self.seq.to_string()),
             ("mortarmq-dlq-attempts", self.attempts.to_string()),
             ("mortarmq-dlq-reason", self.reason.word().to_owned()),
             ("mortarmq-dlq-error", self.error.clone()),
             ("mortarmq-dlq-delivery", self.delivery.to_string()),
-            ("mortarmq-dlq-path-id", self.path_id.to_string()),
+            ("mortarmq-dlq-path-id", self.group_id.to_string()),
         ]
     }
 
@@ -101,8 +101,8 @@ impl Envelope {
     #[must_use]
     pub fn forwarded(&self) -> Option<Forwarded> {
         let origin = MessageLocation { topic: self.forwarded_from?, partition: self.partition, seq: self.seq };
-        let (path, reason, error) = (self.path.clone(), self.reason.word().to_owned(), self.error.clone());
-        Some(Forwarded { path, attempts: self.attempts.get(), reason, error, origin })
+        let (group, reason, error) = (self.group.clone(), self.reason.word().to_owned(), self.error.clone());
+        Some(Forwarded { group, attempts: self.attempts.get(), reason, error, origin })
     }
 
     /// The size of the dead letter's key, headers and value, given the size of the source message, in bytes. It is an upper bound
@@ -120,7 +120,7 @@ impl Envelope {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forwarded {
     /// The group in which the message last failed: `topic/group`.
-    pub path: String,
+    pub group: String,
     /// The attempts in all groups so far.
     pub attempts: u32,
     /// The cause that ended the last attempt, or `rejected`.
@@ -149,10 +149,10 @@ impl Forwarded {
     /// The headers, in order. The origin is `incarnation:partition:sequence`, in decimal.
     #[must_use]
     pub fn headers(&self) -> [(&'static str, String); 5] {
-        let ([path, attempts, reason, error, origin], MessageLocation { topic, partition, seq }) =
+        let ([group, attempts, reason, error, origin], MessageLocation { topic, partition, seq }) =
             (Self::NAMES, self.origin);
         [
-            (path, self.path.clone()),
+            (group, self.group.clone()),
             (attempts, self.attempts.to_string()),
             (reason, self.reason.clone()),
             (error, self.error.clone()),
@@ -171,12 +171,12 @@ impl Forwarded {
         if !headers.iter().map(|(name, _)| *name).eq(Self::NAMES.map(str::as_bytes)) {
             return None;
         }
-        let [path, attempts, reason, error, origin] = headers.map(|(_, value)| std::str::from_utf8(value).ok());
+        let [group, attempts, reason, error, origin] = headers.map(|(_, value)| std::str::from_utf8(value).ok());
         let (topic, rest) = origin?.split_once(':')?;
         let (partition, seq) = rest.split_once(':')?;
         let (topic, partition) = (TopicIncarnation::new(topic.parse().ok()?), Partition::new(partition.parse().ok()?));
         Some(Self {
-            path: path?.to_owned(),
+            group: group?.to_owned(),
             attempts: attempts?.parse().ok()?,
             reason: reason?.to_owned(),
             error: error?.to_owned(),
@@ -189,7 +189,7 @@ impl Forwarded {
 mod tests {
     use super::{DEAD_LETTER_MAX_BYTES, ERROR_MAX_BYTES, Envelope};
     use mortarmq_delivery::{Death, End, Ended, Grant};
-    use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, MemberId, Partition, PathId, Seq};
+    use mortarmq_types::{Attempt, Cause, DeliveryId, GroupId, KeyHash, MemberId, Partition, Seq};
 
     fn envelope(size_bytes: u32, error: &str) -> Envelope {
         let reason = Death::Exhausted(Cause::ConsumerLost);
@@ -204,8 +204,8 @@ mod tests {
             end: End::Dead(reason),
             source: None,
         };
-        let path = format!("{0}/{0}", "n".repeat(crate::names::NAME_MAX_BYTES));
-        Envelope::new((PathId::MAX, path), None, Partition::new(1023), &ended, reason, error)
+        let group = format!("{0}/{0}", "n".repeat(crate::names::NAME_MAX_BYTES));
+        Envelope::new((GroupId::MAX, group), None, Partition::new(1023), &ended, reason, error)
     }
 
     #[test]

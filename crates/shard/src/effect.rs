@@ -9,7 +9,7 @@ use crate::state::State;
 use crate::state::assignment::Notice;
 use bytes::Bytes;
 use mortarmq_delivery::{Leased, MessageMeta};
-use mortarmq_types::{CommitIndex, KeyHash, MemberId, MoveId, Partition, PathId, Position, Seq, TopicIncarnation};
+use mortarmq_types::{CommitIndex, GroupId, KeyHash, MemberId, MoveId, Partition, Position, Seq, TopicIncarnation};
 use std::sync::Arc;
 
 /// An action for the driver to perform.
@@ -39,17 +39,17 @@ pub enum Effect {
     /// Remove the files of a topic.
     TopicDeleted(TopicIncarnation),
     /// A group was deleted, or a link ended. Groups that are deleted with their topic are reported in `Applied::gone` instead.
-    PathDeleted(PathId),
+    GroupDeleted(GroupId),
     /// A member's session ended.
     MemberEnded {
         /// The group.
-        path: PathId,
+        group: GroupId,
         member: MemberId,
     },
     /// Tell a member of an exclusive group that it gains or loses a partition.
-    Notice(PathId, Notice),
+    Notice(GroupId, Notice),
     /// A group's deliveries ended, by timeout or by a settle: credit may be free, and retries may be ready.
-    PathMoved(PathId),
+    GroupMoved(GroupId),
     /// An idle group was deleted, along with its unsettled messages.
     GroupExpired {
         topic: TopicIncarnation,
@@ -58,7 +58,7 @@ pub enum Effect {
         dropped: u64,
     },
     /// A group's settings changed: its sessions and credit windows must be updated.
-    PathChanged(PathId),
+    GroupChanged(GroupId),
     /// Delayed messages of a topic are due: its groups may have messages to deliver.
     TopicMoved(TopicIncarnation),
     /// Start the files of a topic that this move brings.
@@ -149,7 +149,7 @@ pub struct PlacedCopy {
 pub struct DeliverEffect {
     pub topic: TopicIncarnation,
     /// The group.
-    pub path: PathId,
+    pub group: GroupId,
     /// The recipient.
     pub member: MemberId,
     /// The terms of the leases.

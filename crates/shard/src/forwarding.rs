@@ -7,7 +7,7 @@
 //! 1. Each position is a retained message of a dead-letter topic.
 
 use imbl::OrdMap;
-use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{GroupId, Partition, Seq, TopicIncarnation};
 
 use crate::names::source_name;
 use crate::state::{State, Topic};
@@ -28,11 +28,12 @@ impl State {
         }
 
         // Evictions, and the ends of a departed member's leases, can take several batches.
-        let has_more = |id: &PathId| {
-            let path = &self.paths[id];
-            self.forwards(path) && (!self.overflow(path).is_zero() || self.ending.iter().any(|(other, ..)| other == id))
+        let has_more = |id: &GroupId| {
+            let group = &self.groups[id];
+            self.forwards(group)
+                && (!self.overflow(group).is_zero() || self.ending.iter().any(|(other, ..)| other == id))
         };
-        topic.keeps_expired() && topic.paths.values().any(has_more)
+        topic.keeps_expired() && topic.groups.values().any(has_more)
     }
 
     /// The topic whose dead letters this one holds.

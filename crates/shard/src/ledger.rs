@@ -1,6 +1,6 @@
 //! The ledger: the delivery history that a trace reads. It is stored per partition, separately from the records, and the live
 //! state does not depend on it. Events are run-length encoded: one covers consecutive messages with similar deliveries, so a busy
-//! path costs a few bytes per message.
+//! group costs a few bytes per message.
 //!
 //! | field | bytes | meaning |
 //! |---|---|---|
@@ -8,7 +8,7 @@
 //! | kind | 1 | 1 leased, 2 extended, 3 lease ended, 4 acked, 5 dead, 6 dropped, 7 redriven, 8 replayed, 12 rescheduled, 13 postponed, |
 //! | | | 14 dead by TTL, 15 dead by overflow |
 //! | cause | 1 | leased, lease ended: its cause; dead: the last attempt's, 0 if rejected; dropped: reason number; else 0 |
-//! | path | 8 | the path's id |
+//! | group | 8 | the group's id |
 //! | first_seq, count | 8, 4 | the range of messages; up to 2³² − 1 in one dropped or replayed event |
 //! | first_delivery | 8 | delivery id of the first message; the others are consecutive. 0 if there is none (dropped, replayed) |
 //! | attempt | 4 | the attempt of each delivery |
@@ -28,7 +28,7 @@ pub use death_detail::DeathDetail;
 use crate::rule::Rule;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_delivery::{Death, DropReason};
-use mortarmq_types::{Attempt, Cause, CommitIndex, DeliveryId, Epoch, MemberId, PathId, Seq, TopicTime, WallTime};
+use mortarmq_types::{Attempt, Cause, CommitIndex, DeliveryId, Epoch, GroupId, MemberId, Seq, TopicTime, WallTime};
 
 /// The version of the event layout.
 pub const LEDGER_VERSION: u8 = 1;
@@ -113,7 +113,7 @@ impl LedgerKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LedgerEvent {
     /// The group.
-    pub path: PathId,
+    pub group: GroupId,
     /// The kind of event.
     pub kind: LedgerKind,
     /// The first message.
@@ -178,7 +178,7 @@ impl LedgerEvent {
             LedgerKind::Dead(Death::Overflow) => (15, 0),
         };
         out.put_slice(&[LEDGER_VERSION, kind, cause]);
-        out.put_u64(self.path.get());
+        out.put_u64(self.group.get());
         out.put_u64(self.first_seq.get());
         out.put_u32(self.count);
         out.put_u64(self.first_delivery.get());
@@ -229,7 +229,7 @@ impl LedgerEvent {
         };
         Ok(Self {
             kind,
-            path: PathId::new(bytes.get_u64()),
+            group: GroupId::new(bytes.get_u64()),
             first_seq: Seq::new(bytes.get_u64()),
             count: bytes.get_u32(),
             first_delivery: DeliveryId::new(bytes.get_u64()),
@@ -258,7 +258,7 @@ impl LedgerEvent {
         let follows = next.first_seq.get() == self.first_seq.get() + u64::from(self.count)
             && Some(next.first_delivery) == self.delivery_after(u64::from(self.count));
         let alike = self.kind == next.kind
-            && self.path == next.path
+            && self.group == next.group
             && self.attempt == next.attempt
             && self.member == next.member
             && self.previous == DeliveryId::ZERO
@@ -302,11 +302,11 @@ const FIXED_BYTES: usize = 3 + 8 + 8 + 4 + 8 + 4 + 8 + 8 + 8 + 8 + 8 + 8;
 mod tests {
     use super::{LedgerEvent, LedgerKind};
     use mortarmq_delivery::{Death, DropReason};
-    use mortarmq_types::{Attempt, Cause, CommitIndex, DeliveryId, Epoch, MemberId, PathId, Seq, TopicTime, WallTime};
+    use mortarmq_types::{Attempt, Cause, CommitIndex, DeliveryId, Epoch, GroupId, MemberId, Seq, TopicTime, WallTime};
 
     fn event(seq: u64, delivery: u64) -> LedgerEvent {
         LedgerEvent {
-            path: PathId::new(1),
+            group: GroupId::new(1),
             kind: LedgerKind::LeaseEnded(Cause::Nacked),
             first_seq: Seq::new(seq),
             count: 1,

@@ -1,4 +1,4 @@
-//! The replicated state machine of one shard: topics, partitions, producer windows, paths (consumer groups) and their deliveries.
+//! The replicated state machine of one shard: topics, partitions, producer windows, consumer groups and their deliveries.
 //!
 //! The crate is independent of Raft, disks and sockets. [`Shard::apply`] is a pure function of the state and one committed batch:
 //! no clock, randomness, I/O or node configuration. It returns one [`Outcome`] per command and [`Effect`]s for the driver to run.
@@ -77,6 +77,6 @@ pub use schedule::Schedule;
 pub use settings::{GroupSettings, Preset, Setting, SettingError, SettingsPatch, TopicSettings};
 pub use snapshot::{SnapshotError, StateSnapshot};
 pub use state::assignment::{Assignment, Notice, NoticeKind};
+pub use state::groups::Gone;
 pub use state::links::Link;
-pub use state::paths::Gone;
-pub use state::{MemberTerms, Path, Role, State, Topic};
+pub use state::{Group, MemberTerms, Role, State, Topic};

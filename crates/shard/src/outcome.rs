@@ -5,7 +5,7 @@ mod refusal;
 pub use self::refusal::{LinkError, Refusal};
 use crate::exchange::Routed;
 use mortarmq_delivery::JobStatus;
-use mortarmq_types::{MemberId, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{GroupId, MemberId, Partition, Seq, TopicIncarnation};
 
 /// The result of one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,14 +48,14 @@ pub enum Outcome {
     /// A group exists.
     GroupDeclared {
         /// The group.
-        path: PathId,
+        group: GroupId,
         /// Whether it existed before.
         existed: bool,
     },
     /// A member joined its group or resumed its session.
     Joined {
         /// The group.
-        path: PathId,
+        group: GroupId,
         member: MemberId,
     },
     /// Messages were leased.

@@ -1,7 +1,7 @@
 //! Retention policy: how long messages are kept, and which can be removed.
 //!
 //! A topic keeps each message for `retention_ms`, and the newest `retention_bytes` of each partition. A `Trim` removes messages
-//! beyond either limit, settled or not. With `keep_settled: false`, it also removes messages that every path has settled. A
+//! beyond either limit, settled or not. With `keep_settled: false`, it also removes messages that every group has settled. A
 //! dead-letter topic uses the retention of its source. No limit removes a message that a link or the forwarder still needs. From apply
 //! version 2 on, a delayed message ages from its due time, and from version 3 on only if somebody can receive it (`delays`).
 //! A `retention_ms` that nobody has set keeps unfinished work (`unfinished`).
@@ -10,7 +10,7 @@
 //!
 //! # Invariants
 //! 1. A partition's first retained sequence is at most the next sequence to be assigned, and never decreases (P10).
-//! 2. No delayed message and no path's retention bound is below the first retained sequence.
+//! 2. No delayed message and no group's retention bound is below the first retained sequence.
 //! 3. The marks lie between the first retained sequence and the last message. Their byte counts, and the count of removed bytes,
 //!    do not exceed the partition's total.
 
@@ -24,7 +24,7 @@ use crate::rule::Rule;
 use crate::settings::{Defaults, Preset, Setting, Source, TopicSettings, UNSET};
 use crate::state::marks::{Mark, MarkSteps, Marks};
 use crate::state::returned::Returned;
-use crate::state::{PartitionState, Path, State, Topic};
+use crate::state::{Group, PartitionState, State, Topic};
 use delays::{DueTimes, has_expired_in_delay};
 use mortarmq_delivery::{Delayed, Now};
 use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation, TopicTime};
@@ -306,12 +306,12 @@ impl State {
         let below = self.trim_target(topic, partition, time, pace)?;
         let (found, number) = (&self.topics[&topic], partition.index());
         let mut lowest = below;
-        for id in found.paths.values() {
-            let path = &self.paths[id].partitions[number];
-            if path.kept_from() < below && !path.is_moving() {
+        for id in found.groups.values() {
+            let group = &self.groups[id].partitions[number];
+            if group.kept_from() < below && !group.is_moving() {
                 return Some(below);
             }
-            lowest = lowest.min(path.kept_from());
+            lowest = lowest.min(group.kept_from());
         }
         (lowest > found.partitions[number].kept.first_seq).then_some(below)
     }
@@ -324,8 +324,8 @@ impl State {
         let found = self.topics.get(&topic)?;
         let state = found.partitions.get(partition.index())?;
         let kept = state.lowest_pin().into_iter().fold(state.kept.first_seq, Seq::min);
-        let paths = found.paths.values().filter_map(|id| self.paths.get(id)?.partitions.get(partition.index()));
-        Some(paths.filter_map(|path| path.lowest_offered()).fold(kept, Seq::min))
+        let groups = found.groups.values().filter_map(|id| self.groups.get(id)?.partitions.get(partition.index()));
+        Some(groups.filter_map(|group| group.lowest_offered()).fold(kept, Seq::min))
     }
 
     /// The sequence below which messages may be trimmed for their age.
@@ -357,7 +357,7 @@ impl State {
             return None;
         }
 
-        let own = &self.paths[topic.paths.get(DEAD_LETTER_GROUP)?].partitions[number];
+        let own = &self.groups[topic.groups.get(DEAD_LETTER_GROUP)?].partitions[number];
         let below = stored.kept.marks.beyond_bytes(stored.bytes, EVICTED_BYTES_MAX);
         below.filter(|_| stored.settled_below(own) >= stored.kept.evicted_from)
     }
@@ -366,16 +366,16 @@ impl State {
     /// without groups has settled nothing.
     fn settled_target(&self, topic: &Topic, number: usize, now: Now, pace: TrimPace) -> Option<Seq> {
         let state = &topic.partitions[number];
-        let paths = topic.paths.values().map(|id| &self.paths[id]);
+        let groups = topic.groups.values().map(|id| &self.groups[id]);
         let settled = if self.has(Rule::RetentionFollowsSchedule) {
-            let unsettled = |path: &Path| {
+            let unsettled = |group: &Group| {
                 // Until its TTL has ended, a message that would expire during its delay can still be run now.
-                let is_expendable = |it: &Delayed| !self.forwards_expired(path) && has_expired_in_delay(it, now);
-                first_unsettled(state, &path.partitions[number], is_expendable)
+                let is_expendable = |it: &Delayed| !self.forwards_expired(group) && has_expired_in_delay(it, now);
+                first_unsettled(state, &group.partitions[number], is_expendable)
             };
-            paths.map(|path| unsettled(path).map_or(state.last_seq.next(), Stop::seq)).min()?
+            groups.map(|group| unsettled(group).map_or(state.last_seq.next(), Stop::seq)).min()?
         } else {
-            paths.map(|path| state.settled_below(&path.partitions[number])).min()?
+            groups.map(|group| state.settled_below(&group.partitions[number])).min()?
         };
 
         let is_idle = now.cluster.since_ms(state.kept.stored_at) >= IDLE_MS;

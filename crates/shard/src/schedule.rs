@@ -2,10 +2,10 @@
 //!
 //! # Invariants
 //! 1. Both maps hold the same messages, each once, and none beyond the partition's last sequence.
-//! 2. A message stays until it has become due for every path of the topic or, with no paths, until it is due. A path skips the
+//! 2. A message stays until it has become due for every group of the topic or, with no groups, until it is due. A group skips the
 //!    messages here that are still ahead of its due position, in whatever order it reads the others.
 //!
-//! Once every path has passed it, a delayed message is an ordinary message: a path created later reads it in sequence order. The
+//! Once every group has passed it, a delayed message is an ordinary message: a group created later reads it in sequence order. The
 //! schedule holds at most `max_delayed_per_partition` messages (failure rule 9). Both maps use full chunks, so that a million
 //! messages cost little more than their metadata, and a snapshot shares the chunks.
 
@@ -261,7 +261,7 @@ mod tests {
         let mut schedule = schedule();
         assert_eq!(schedule.next_due(), Some(TopicTime::new(10)));
         schedule.tell(TopicTime::new(10));
-        assert_eq!(schedule.next_due(), Some(TopicTime::new(30)), "also while they stay for a path that lags");
+        assert_eq!(schedule.next_due(), Some(TopicTime::new(30)), "also while they stay for a group that lags");
         schedule.tell(TopicTime::new(35));
         assert_eq!(schedule.next_due(), Some(TopicTime::new(40)));
         assert!(schedule.has_due(TopicTime::new(10)) && !schedule.has_due(TopicTime::new(9)));

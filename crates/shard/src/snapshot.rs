@@ -14,20 +14,20 @@
 //! |---|---|---|---|
 //! | magic | 4 | `MMQI` | another file mistaken for a snapshot |
 //! | version | 1 | 1 to 4, as the apply version; others are rejected | a layout that this build would misread (P11) |
-//! | sections | n | the shard; each topic with partitions and producers; each path with partitions; then those that the version has added | |
+//! | sections | n | the shard; each topic with partitions and producers; each group with partitions; then those that the version has added | |
 //!
 //! A section:
 //!
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
-//! | kind | 1 | 1 shard, 2 topic, 3 partition, 4 producers, 5 path, 6 path partition; `snapshot/section.rs` has the others | misplacement |
-//! | owner | 8 | topic incarnation or path id; 0 for the shard | as above |
+//! | kind | 1 | 1 shard, 2 topic, 3 partition, 4 producers, 5 group, 6 group partition; `snapshot/section.rs` has the others | misplacement |
+//! | owner | 8 | topic incarnation or group id; 0 for the shard | as above |
 //! | number | 2 | partition; 0 if not applicable | as above |
 //! | length | 8 | size of the body in bytes | reading on from the wrong offset |
-//! | body | n | see [`head`], [`topic`], [`path`], [`catalog`], [`links`], [`queues`], [`sources`], [`retention`], [`lineage`] | |
+//! | body | n | see [`head`], [`topic`], [`group`], [`catalog`], [`links`], [`queues`], [`sources`], [`retention`], [`lineage`] | |
 //! | checksum | 4 | CRC32C of all preceding fields | corruption of any byte (P11) |
 //!
-//! The section order is fixed and the shard section lists all topics and paths, so a missing, duplicate or extra section is
+//! The section order is fixed and the shard section lists all topics and groups, so a missing, duplicate or extra section is
 //! detected. Bodies are also validated field by field: an accepted snapshot passes [`Shard::check`], and its contents cannot make
 //! a later command fail an assertion.
 
@@ -36,12 +36,12 @@ pub mod catalog;
 pub mod exchanges;
 pub mod families;
 pub mod forwarding;
+pub mod group;
 pub mod head;
 pub mod image;
 pub mod limits;
 pub mod lineage;
 pub mod links;
-pub mod path;
 pub mod placement;
 pub mod queues;
 pub mod recurring;
@@ -62,16 +62,16 @@ use crate::move_task::MoveTasks;
 use crate::names::name_key;
 use crate::placement::{AppliedPlacement, Placement};
 use crate::recurring::RecurringMessages;
+use crate::state::groups::Groups;
 use crate::state::links::Links;
-use crate::state::paths::Paths;
 use crate::state::pins::pins_of;
 use crate::state::timers::{ByTopic, Timers};
-use crate::state::{PARTITIONS_MAX, PATH_PARTITIONS_MAX, Path, State, Topic, dead_letters_fault};
+use crate::state::{GROUP_PARTITIONS_MAX, Group, PARTITIONS_MAX, State, Topic, dead_letters_fault};
 use bytes::{BufMut, Bytes, BytesMut};
 use head::Head;
 use imbl::OrdMap;
-use mortarmq_delivery::{Granted, PathPartition, PathPartitionSnapshot};
-use mortarmq_types::{CommitIndex, DeliveryId, MemberId, MoveId, Mutant, Partition, PathId, TopicIncarnation};
+use mortarmq_delivery::{Granted, GroupPartition, GroupPartitionSnapshot};
+use mortarmq_types::{CommitIndex, DeliveryId, GroupId, MemberId, MoveId, Mutant, Partition, TopicIncarnation};
 use section::{Body, Reader, Section};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -89,7 +89,7 @@ pub const SNAPSHOT_MAGIC: [u8; 4] = *b"MMQI";
 pub struct StateSnapshot {
     head: Head,
     topics: BTreeMap<TopicIncarnation, Arc<Topic>>,
-    paths: Vec<(PathId, PathSnapshot)>,
+    groups: Vec<(GroupId, GroupSnapshot)>,
     catalog: Arc<Catalog>,
     traffic: BTreeMap<ExchangeId, Arc<Traffic>>,
     links: Links,
@@ -105,11 +105,11 @@ pub struct StateSnapshot {
 
 /// A snapshot of a group and its per-partition state.
 #[derive(Clone, Debug)]
-struct PathSnapshot {
+struct GroupSnapshot {
     /// The group without its partitions.
-    path: Path,
+    group: Group,
     /// The partitions with allocated state, in ascending order.
-    partitions: Vec<(Partition, PathPartitionSnapshot)>,
+    partitions: Vec<(Partition, GroupPartitionSnapshot)>,
 }
 
 /// A little more than an index entry or a remembered publish takes in a snapshot.
@@ -117,15 +117,15 @@ const ENTRY_BYTES_ESTIMATE: usize = 24;
 
 impl StateSnapshot {
     fn of(state: &State) -> Self {
-        let path = |(id, path): (&PathId, &Path)| {
-            let snapshot = |(number, it): (usize, &PathPartition)| (Partition::from_index(number), it.snapshot());
-            let partitions = path.partitions.made().map(snapshot).collect();
-            (*id, PathSnapshot { path: path.without_partitions(), partitions })
+        let group = |(id, group): (&GroupId, &Group)| {
+            let snapshot = |(number, it): (usize, &GroupPartition)| (Partition::from_index(number), it.snapshot());
+            let partitions = group.partitions.made().map(snapshot).collect();
+            (*id, GroupSnapshot { group: group.without_partitions(), partitions })
         };
         Self {
             head: Head::of(state),
             topics: state.topics.clone(),
-            paths: state.paths.iter().map(path).collect(),
+            groups: state.groups.iter().map(group).collect(),
             catalog: Arc::clone(&state.catalog),
             traffic: state.routing.traffic.clone(),
             links: state.links.clone(),
@@ -154,22 +154,22 @@ impl StateSnapshot {
         out.put_slice(&SNAPSHOT_MAGIC);
         let version = self.head.layout_version();
         out.put_u8(version);
-        let paths = self.paths.iter().map(|(id, _)| id);
-        section::put(out, Section::Shard, |out| head::put(out, &self.head, self.topics.keys(), paths));
+        let groups = self.groups.iter().map(|(id, _)| id);
+        section::put(out, Section::Shard, |out| head::put(out, &self.head, self.topics.keys(), groups));
         topic::put_all(out, &self.topics, version);
-        for (id, found) in &self.paths {
+        for (id, found) in &self.groups {
             let numbers = found.partitions.iter().map(|(number, _)| *number);
-            section::put(out, Section::Path(*id), |out| {
-                path::put(out, &found.path, numbers);
+            section::put(out, Section::Group(*id), |out| {
+                group::put(out, &found.group, numbers);
                 if version >= 3 {
-                    path::put_version_3(out, &found.path);
+                    group::put_version_3(out, &found.group);
                 }
                 if version >= 4 {
-                    path::put_version_4(out, &found.path);
+                    group::put_version_4(out, &found.group);
                 }
             });
             for (number, partition) in &found.partitions {
-                let place = Section::PathPartition(*id, *number);
+                let place = Section::GroupPartition(*id, *number);
                 section::put(out, place, |out| partition.encode(out));
             }
         }
@@ -227,7 +227,7 @@ impl Shard {
 /// Decodes every section but those of the moves and the placement. It takes the rows that came apart out of `tables` and `unchanged`.
 fn take_state(reader: &mut Reader, tables: &mut Tables, unchanged: &mut UnchangedRows) -> Result<State, SnapshotError> {
     let mut body = reader.section(Section::Shard)?;
-    let (head, topic_ids, path_ids) = head::take(&mut body)?;
+    let (head, topic_ids, group_ids) = head::take(&mut body)?;
     if reader.version != head.layout_version() {
         return Err(body.wrong("version", u64::from(reader.version)));
     }
@@ -236,8 +236,8 @@ fn take_state(reader: &mut Reader, tables: &mut Tables, unchanged: &mut Unchange
     for id in topic_ids {
         loading.take_topic(reader, id, tables)?;
     }
-    for id in path_ids {
-        loading.take_path(reader, id, unchanged)?;
+    for id in group_ids {
+        loading.take_group(reader, id, unchanged)?;
     }
     if reader.version >= 2 {
         loading.take_catalog(reader)?;
@@ -279,12 +279,12 @@ struct Loading {
     topics: BTreeMap<TopicIncarnation, Topic>,
     names: BTreeMap<String, TopicIncarnation>,
     catalog: Catalog,
-    paths: Paths,
+    groups: Groups,
     partitions_total: usize,
-    paths_total: usize,
-    path_partitions_total: usize,
+    groups_total: usize,
+    group_partitions_total: usize,
     /// The live deliveries of all groups.
-    live: Vec<(DeliveryId, PathId)>,
+    live: Vec<(DeliveryId, GroupId)>,
 }
 
 impl Loading {
@@ -343,37 +343,37 @@ impl Loading {
         body.finish()
     }
 
-    fn take_path(
+    fn take_group(
         &mut self,
         reader: &mut Reader,
-        id: PathId,
+        id: GroupId,
         unchanged: &mut UnchangedRows,
     ) -> Result<(), SnapshotError> {
-        let mut body = reader.section(Section::Path(id))?;
-        let (mut found, numbers) = path::take(&mut body, &self.topics, &self.head)?;
+        let mut body = reader.section(Section::Group(id))?;
+        let (mut found, numbers) = group::take(&mut body, &self.topics, &self.head)?;
         let incarnation = found.topic;
         let Some(of_topic) = self.topics.get_mut(&incarnation) else {
             return Err(body.wrong("topic", incarnation.get()));
         };
-        if of_topic.paths.insert(found.group.clone(), id).is_some() {
+        if of_topic.groups.insert(found.name.clone(), id).is_some() {
             return Err(body.wrong("group", id.get()));
         }
         if found.counts(of_topic) {
-            self.paths_total += 1;
-            self.path_partitions_total += of_topic.partitions.len();
+            self.groups_total += 1;
+            self.group_partitions_total += of_topic.partitions.len();
         }
-        if self.path_partitions_total > PATH_PARTITIONS_MAX + self.head.priorities_max() {
-            return Err(body.wrong("group partitions", self.path_partitions_total as u64));
+        if self.group_partitions_total > GROUP_PARTITIONS_MAX + self.head.priorities_max() {
+            return Err(body.wrong("group partitions", self.group_partitions_total as u64));
         }
-        if let Some(number) = path::left_out(of_topic, &numbers) {
+        if let Some(number) = group::left_out(of_topic, &numbers) {
             return Err(body.wrong("omitted partition", number as u64));
         }
 
         let now = self.head.now(of_topic.clock);
         for number in numbers {
-            let mut body = reader.section(Section::PathPartition(id, number))?;
+            let mut body = reader.section(Section::GroupPartition(id, number))?;
             let taken = body.deliveries(unchanged.remove(&(id, number)).unwrap_or_default())?;
-            path::check_partition(&body, &taken, &of_topic.partitions[number.index()], &self.head, now)?;
+            group::check_partition(&body, &taken, &of_topic.partitions[number.index()], &self.head, now)?;
             body.finish()?;
             found.partitions.push(number.index(), taken);
         }
@@ -386,28 +386,28 @@ impl Loading {
         if Mutant::LeaseForgotten.is_on() {
             found.members.values_mut().for_each(|member| (member.held_messages, member.held_bytes) = (0, 0));
             (0..partitions)
-                .filter_map(|number| found.partitions.get_mut(number).map(PathPartition::forget_leases))
+                .filter_map(|number| found.partitions.get_mut(number).map(GroupPartition::forget_leases))
                 .count();
         }
-        self.paths.insert(id, found);
+        self.groups.insert(id, found);
         Ok(())
     }
 
     /// Checks that each member's credit counters match its leases, and that every other lease belongs to a member that is
     /// leaving or to the holder of a take.
-    fn check_members(&mut self, body: &Body, id: PathId, path: &Path) -> Result<(), SnapshotError> {
+    fn check_members(&mut self, body: &Body, id: GroupId, group: &Group) -> Result<(), SnapshotError> {
         let leaving: BTreeSet<MemberId> =
-            self.head.ending.iter().filter(|(path, ..)| *path == id).map(|(_, member, _)| *member).collect();
-        if let Some(member) = path.members.keys().find(|member| leaving.contains(*member)) {
+            self.head.ending.iter().filter(|(group, ..)| *group == id).map(|(_, member, _)| *member).collect();
+        if let Some(member) = group.members.keys().find(|member| leaving.contains(*member)) {
             return Err(body.wrong("member", member.get()));
         }
         let has_takes = self.head.defaults.as_ref().is_some_and(|defaults| defaults.apply_version >= 2);
         let mut held: BTreeMap<MemberId, (u32, u64)> = BTreeMap::new();
-        let of_all = path.partitions.made().flat_map(|(_, it)| it.leases().map(move |(seq, lease)| (it, seq, lease)));
+        let of_all = group.partitions.made().flat_map(|(_, it)| it.leases().map(move |(seq, lease)| (it, seq, lease)));
         for (partition, seq, lease) in of_all {
             let Granted { member, grant, .. } = partition.granted(&lease);
             self.live.push((lease.delivery_id, id));
-            if !path.members.contains_key(&member) {
+            if !group.members.contains_key(&member) {
                 if leaving.contains(&member) || (has_takes && grant == mortarmq_delivery::Grant::Pull) {
                     continue;
                 }
@@ -419,7 +419,7 @@ impl Loading {
                 *bytes += partition.lease_of(seq).map_or(0, |entry| u64::from(entry.size_bytes));
             }
         }
-        for (member, told) in &path.members {
+        for (member, told) in &group.members {
             let (messages, bytes) = held.get(member).copied().unwrap_or_default();
             if told.held_messages != messages {
                 return Err(body.wrong("held_messages", u64::from(told.held_messages)));
@@ -443,7 +443,7 @@ impl Loading {
     /// Checks that dead-letter topics are consistent with their sources.
     fn check_dead_letters(&self) -> Result<(), SnapshotError> {
         for (id, topic) in &self.topics {
-            if let Some(what) = dead_letters_fault(topic, &self.topics, &self.names, &self.paths) {
+            if let Some(what) = dead_letters_fault(topic, &self.topics, &self.names, &self.groups) {
                 return Err(SnapshotError::DeadLetters { topic: *id, what });
             }
         }
@@ -452,8 +452,8 @@ impl Loading {
 
     /// Pins the dead letters that redriven messages are read from.
     fn pin(&mut self) -> Result<(), SnapshotError> {
-        let found = pins_of(&self.topics, &self.names, &self.paths);
-        let pins = found.map_err(|(path, letter)| SnapshotError::Source { path, letter })?;
+        let found = pins_of(&self.topics, &self.names, &self.groups);
+        let pins = found.map_err(|(group, letter)| SnapshotError::Source { group, letter })?;
         for ((id, number), pins) in pins {
             let topic = self.topics.get_mut(&id).expect("looked up above");
             Arc::make_mut(&mut topic.partitions[number]).pins = pins;
@@ -481,7 +481,7 @@ impl Loading {
             topics: self.topics.into_iter().map(|(id, topic)| (id, Arc::new(topic))).collect(),
             names: self.names,
             catalog: Arc::new(self.catalog),
-            paths: self.paths,
+            groups: self.groups,
             links: Links::default(),
             forwarding: Forwarding::default(),
             move_tasks: MoveTasks::default(),
@@ -493,7 +493,7 @@ impl Loading {
             applied_placement: Arc::default(),
             dead_letter_ids: OrdMap::new(),
             last_topic: head.last_topic,
-            last_path: head.last_path,
+            last_group_id: head.last_group_id,
             routing: Routing::default(),
             timers: ByTopic::default(),
             delays: ByTopic::default(),
@@ -506,8 +506,8 @@ impl Loading {
             entries: crate::state::entries::Entries::default(),
             partitions_total: self.partitions_total,
             priorities_total: 0,
-            paths_total: self.paths_total,
-            path_partitions_total: self.path_partitions_total,
+            groups_total: self.groups_total,
+            group_partitions_total: self.group_partitions_total,
             unpinned: BTreeSet::new(),
             room: BTreeMap::new(),
         };

@@ -18,7 +18,7 @@ pub mod time;
 
 pub use cause::{Cause, DropReason};
 pub use identity::{
-    ConnectionId, KeyHash, MemberId, MoveId, NodeId, Partition, PathId, ProducerId, ShardId, TopicIncarnation,
+    ConnectionId, GroupId, KeyHash, MemberId, MoveId, NodeId, Partition, PathId, ProducerId, ShardId, TopicIncarnation,
 };
 #[doc(hidden)]
 pub use mutants::Mutant;

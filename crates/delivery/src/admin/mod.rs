@@ -1,4 +1,4 @@
-//! Operations that change a path from outside: purge, seek, redrive and retention.
+//! Operations that change a group from outside: purge, seek, redrive and retention.
 
 pub mod drop_reason;
 pub mod moves;

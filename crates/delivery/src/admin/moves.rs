@@ -1,11 +1,11 @@
-//! Purge and seek: admin operations that empty a path or move its position.
+//! Purge and seek: admin operations that empty a group or move its position.
 //!
 //! Messages that were never offered are dropped or enqueued again by arithmetic: the position moves and the counters follow. Each
-//! offered, unsettled message costs one step, and a call has a step budget. [`PathPartition::go_on`] continues the remainder in
-//! later batches. The path grants no leases until the move is complete.
+//! offered, unsettled message costs one step, and a call has a step budget. [`GroupPartition::go_on`] continues the remainder in
+//! later batches. The group grants no leases until the move is complete.
 //!
 //! - **Purge** drops every unsettled message up to the end. Live deliveries end and a late settle has no effect, so one purge is
-//!   enough to empty the path.
+//!   enough to empty the group.
 //! - **Seek forwards** drops the messages below the target that are not leased. A leased message continues as usual: it can be
 //!   acked, and is redelivered otherwise. It is dropped only if its delivery fails before the move reaches it.
 //! - **Seek backwards** enqueues again, at attempt 1, every settled message from the target up to the highest one ever offered,
@@ -13,9 +13,9 @@
 //!   range again in sequence order, and a message joins its key's queue when the position reaches it: it waits for leased
 //!   messages of its key, and the messages queued after it wait for it (P8).
 //!
-//! A delayed message that is not yet due for the path counts as unsettled, and each one in the partition's schedule that the
-//! position has passed also costs a step. A dropped delayed message stays in the schedule for other paths and for a later seek
-//! backwards; `due_start` records that it no longer concerns this path. A seek backwards over it enqueues it again for its due
+//! A delayed message that is not yet due for the group counts as unsettled, and each one in the partition's schedule that the
+//! position has passed also costs a step. A dropped delayed message stays in the schedule for other groups and for a later seek
+//! backwards; `due_start` records that it no longer concerns this group. A seek backwards over it enqueues it again for its due
 //! time: it is never delivered early.
 //!
 //! Consecutive operations compose correctly: each is defined on the messages that are unsettled when it is applied.
@@ -28,8 +28,8 @@ use crate::admin::drop_reason::DropReason;
 use crate::counters::end_of;
 use crate::ending::{End, Ended};
 use crate::entry::Entry;
+use crate::group_partition::GroupPartition;
 use crate::message_index::{DuePosition, MessageIndex};
-use crate::path_partition::PathPartition;
 
 /// The effect of a purge, seek or trim on a range of consecutive messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +94,7 @@ pub(crate) struct Steps<'a> {
     pub(crate) ended: &'a mut Vec<Ended>,
 }
 
-impl PathPartition {
+impl GroupPartition {
     /// Drops every unsettled message up to the partition's last sequence, and returns how many. A move in progress
     /// stops where it is: messages that it would still have dropped are dropped, and those that it would have replayed
     /// are not replayed. Work beyond the step budget continues in later batches.

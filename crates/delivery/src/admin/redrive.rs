@@ -1,21 +1,21 @@
 //! Admin operations on single messages: drop one, or redrive one that was dead-lettered.
 //!
-//! A redriven or purged dead letter leaves its own path individually, whether or not it was offered there. If it was not, it
+//! A redriven or purged dead letter leaves its own group individually, whether or not it was offered there. If it was not, it
 //! leaves a mark that the position skips later. A mark takes 8 bytes of state; there are at most [`MARKS_MAX`].
 //!
 //! A redriven message is enqueued again under its original sequence, at attempt 1. It joins its key's queue at that moment, like
 //! a delayed message that becomes due: it waits for leased messages of its key, and those queued after it wait for it (P8). Its
 //! own TTL no longer applies, because a redrive is an explicit request to deliver it. Its payload is read from its dead letter, which
-//! [`PathPartition::sources`] lists until the message is settled in any way; [`PathPartition::take_freed`] then returns it.
+//! [`GroupPartition::sources`] lists until the message is settled in any way; [`GroupPartition::take_freed`] then returns it.
 
 use mortarmq_types::{DeliveryId, KeyHash, Seq, TopicTime};
 
 use crate::admin::drop_reason::DropReason;
 use crate::counters::end_of;
 use crate::entry::{Entry, State};
+use crate::group_partition::GroupPartition;
 use crate::message_index::{DuePosition, MessageIndex, MessageMeta};
-use crate::path_partition::PathPartition;
-use crate::rules::PathRules;
+use crate::rules::GroupRules;
 
 /// A dead-lettered message to be redriven.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub enum Refused {
     Full,
 }
 
-impl PathPartition {
+impl GroupPartition {
     /// Whether [`Self::drop_single`] would drop the message.
     ///
     /// # Errors
@@ -128,14 +128,14 @@ impl PathPartition {
     }
 
     /// Once marks pile up behind messages that nobody consumes, offers a few of those, so that the position can skip the marks.
-    pub fn drain_marks(&mut self, rules: &PathRules, facts: &dyn MessageIndex) {
+    pub fn drain_marks(&mut self, rules: &GroupRules, facts: &dyn MessageIndex) {
         if self.settled_ahead.len() >= MARKS_TOLERATED {
             self.offer_below(Seq::MAX, rules, facts);
         }
     }
 
     /// Offers a few of the next messages below `end`, as far as their index entries are known.
-    pub fn offer_below(&mut self, end: Seq, rules: &PathRules, facts: &dyn MessageIndex) {
+    pub fn offer_below(&mut self, end: Seq, rules: &GroupRules, facts: &dyn MessageIndex) {
         for _ in 0..SKIPPED_PER_DROP {
             let seq = self.position;
             if seq >= end || self.is_moving() {
@@ -181,7 +181,7 @@ impl PathPartition {
     pub fn check_redrive(
         &self,
         redriven: &Redriven,
-        rules: &PathRules,
+        rules: &GroupRules,
         facts: &dyn MessageIndex,
     ) -> Result<(), Refused> {
         let seq = redriven.seq;
@@ -207,7 +207,12 @@ impl PathPartition {
     /// over; nothing changes.
     /// # Source
     /// P4, P7, P8, P9.
-    pub fn redrive(&mut self, redriven: &Redriven, rules: &PathRules, facts: &dyn MessageIndex) -> Result<(), Refused> {
+    pub fn redrive(
+        &mut self,
+        redriven: &Redriven,
+        rules: &GroupRules,
+        facts: &dyn MessageIndex,
+    ) -> Result<(), Refused> {
         self.check_redrive(redriven, rules, facts)?;
         let Redriven { seq, key_hash, size_bytes, expires_at_ms, previous, source } = *redriven;
         // Above the position, an entry replaces the mark. The position skips both alike.

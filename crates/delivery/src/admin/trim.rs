@@ -1,4 +1,4 @@
-//! Retention on a path: drops the unsettled messages below a sequence, except leased and redriven ones.
+//! Retention on a group: drops the unsettled messages below a sequence, except leased and redriven ones.
 //!
 //! A lease continues and can be acked or extended. If it ends any other way, the message is dropped then, unless that was its
 //! last attempt or the consumer rejected it: in those cases it is dead-lettered as usual.
@@ -6,7 +6,7 @@
 //! A redriven message also stays and is redelivered: its payload is in its dead letter, which is pinned until it is settled.
 //!
 //! A call drops from the lowest sequence upwards until its step budget is spent, and the retention bound is the sequence it
-//! reached. A trim is therefore never half done: between calls, the path's unsettled messages are those from the bound on, plus
+//! reached. A trim is therefore never half done: between calls, the group's unsettled messages are those from the bound on, plus
 //! the leased and redriven ones below it. Messages that were never offered are dropped by arithmetic; each offered unsettled
 //! message, replay mark, rescheduled message and skipped delayed message costs one step.
 
@@ -15,10 +15,10 @@ use mortarmq_types::{Mutant, Seq};
 use crate::admin::drop_reason::DropReason;
 use crate::admin::moves::{Moved, Steps};
 use crate::counters::end_of;
+use crate::group_partition::GroupPartition;
 use crate::message_index::MessageIndex;
-use crate::path_partition::PathPartition;
 
-impl PathPartition {
+impl GroupPartition {
     /// The retention bound: unsettled messages below it were dropped, unless leased or redriven.
     #[must_use]
     pub const fn kept_from(&self) -> Seq {

@@ -3,7 +3,7 @@
 //! Sorted vectors fill completely on in-order inserts, where a tree would stay half empty. A pair takes at most the size of its
 //! two numbers, or 4 bytes in a chunk with a single first component. Up to four pairs with the same first component and adjacent
 //! sequences (typical when leased together) share a cell. [`ChunkedMap`](crate::ChunkedMap) is similar and shareable, but even
-//! the smallest takes kilobytes, and a path has five indexes per partition.
+//! the smallest takes kilobytes, and a group has five indexes per partition.
 //!
 //! # Invariants
 //! 1. Chunks do not overlap: each holds, in ascending order, the pairs from its base up to but excluding the next chunk's base.

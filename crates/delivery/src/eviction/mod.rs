@@ -1,8 +1,8 @@
 //! Eviction: removes ready messages from the front of a group, without a consumer. A message is ready if it is unsettled, due,
 //! readable and not leased, even if it waits for its key or a limit.
 //!
-//! The caller knows the limits, which span partitions. It alternates between [`PathPartition::front`], which changes nothing, and
-//! [`PathPartition::clear_front`] or [`PathPartition::evict`], each of which is one step.
+//! The caller knows the limits, which span partitions. It alternates between [`GroupPartition::front`], which changes nothing, and
+//! [`GroupPartition::clear_front`] or [`GroupPartition::evict`], each of which is one step.
 
 pub(crate) mod sizes;
 pub(crate) mod uncounted;
@@ -10,11 +10,11 @@ pub(crate) mod uncounted;
 use mortarmq_types::{Mutant, Seq};
 
 use crate::admin::drop_reason::DropReason;
+use crate::group_partition::GroupPartition;
 use crate::jobs::JobState;
 use crate::lease::{Dropped, LeaseOutcome};
 use crate::message_index::{Delayed, MessageIndex, MessageMeta};
-use crate::path_partition::PathPartition;
-use crate::rules::{Now, PathRules};
+use crate::rules::{GroupRules, Now};
 
 /// The front of a group in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,10 +49,10 @@ pub enum Reach {
     AllFrom(Seq),
 }
 
-impl PathPartition {
+impl GroupPartition {
     /// Finds the first ready message.
     #[must_use]
-    pub fn front(&self, reach: Reach, last_seq: Seq, rules: &PathRules, index: &dyn MessageIndex, now: Now) -> Front {
+    pub fn front(&self, reach: Reach, last_seq: Seq, rules: &GroupRules, index: &dyn MessageIndex, now: Now) -> Front {
         if self.is_moving() {
             return Front::Moving;
         }
@@ -86,7 +86,7 @@ impl PathPartition {
     }
 
     /// Takes one step at a front that is [obstructed](Front::Obstructed). A due message that has expired is dropped.
-    pub fn clear_front(&mut self, rules: &PathRules, index: &dyn MessageIndex, now: Now, outcome: &mut LeaseOutcome) {
+    pub fn clear_front(&mut self, rules: &GroupRules, index: &dyn MessageIndex, now: Now, outcome: &mut LeaseOutcome) {
         // A partition adopts the group's order when it is first used.
         self.follow_rules(rules, &mut 0);
         if self.is_moving() {
@@ -109,7 +109,7 @@ impl PathPartition {
 
     /// Whether the message at the position, whose index entry this is, must be offered so that later ones can expire.
     #[must_use]
-    pub fn must_pass(&self, fact: MessageMeta, reach: Reach, rules: &PathRules) -> bool {
+    pub fn must_pass(&self, fact: MessageMeta, reach: Reach, rules: &GroupRules) -> bool {
         fact.expires_at_ms == 0 && matches!(reach, Reach::Expiring(end) if self.position < end) && self.has_room(rules)
     }
 
@@ -129,7 +129,7 @@ impl PathPartition {
         &mut self,
         seq: Seq,
         reason: DropReason,
-        rules: &PathRules,
+        rules: &GroupRules,
         index: &dyn MessageIndex,
         now: Now,
     ) -> Dropped {

@@ -9,7 +9,7 @@ use mortarmq_types::Seq;
 use super::uncounted::Uncounted;
 use crate::counters::end_of;
 use crate::entry::Entry;
-use crate::path_partition::PathPartition;
+use crate::group_partition::GroupPartition;
 
 /// The sizes of the messages from the position on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -74,7 +74,7 @@ impl BacklogSizes {
     }
 }
 
-impl PathPartition {
+impl GroupPartition {
     /// Records the size of the partition's newest message, and how many further bytes it has that do not count. The caller does
     /// this for every message from the group's start or from [`Self::copy_sizes`] on, or for none.
     pub fn add_size(&mut self, size_bytes: u32, uncounted_bytes: u32, is_delayed: bool) {

@@ -8,14 +8,14 @@ use mortarmq_types::{KeyHash, Seq};
 use super::latest::Latest;
 use super::{Fair, Stored};
 use crate::collections::chunked::ChunkedMap;
-use crate::path_partition::PathPartition;
-use crate::rules::PathRules;
+use crate::group_partition::GroupPartition;
+use crate::rules::GroupRules;
 
-impl PathPartition {
+impl GroupPartition {
     /// Switches to the order and the fairness that the group's settings now specify. Each offered, unsettled message costs up to
     /// three steps. The call must be repeated while the partition [is moving](Self::is_moving).
     #[inline]
-    pub fn follow_rules(&mut self, rules: &PathRules, budget: &mut u32) {
+    pub fn follow_rules(&mut self, rules: &GroupRules, budget: &mut u32) {
         if self.fair.is_none() && rules.fair.is_none() {
             self.follow_order(rules.order, budget);
         } else {
@@ -28,7 +28,7 @@ impl PathPartition {
         self.fair.as_ref().is_some_and(|fair| fair.stored.indexed_below != Some(Seq::MAX))
     }
 
-    fn follow_fair(&mut self, rules: &PathRules, budget: &mut u32) {
+    fn follow_fair(&mut self, rules: &GroupRules, budget: &mut u32) {
         let is_outdated = rules.fair.is_none() || self.order != rules.order;
         let fair = self.fair.get_or_insert_default();
         fair.stored.rules = rules.fair.unwrap_or_default();
@@ -52,7 +52,7 @@ impl PathPartition {
     }
 
     /// Unpacks the messages that are in no queue, and then changes the order. Returns whether both are done.
-    fn finish_without_index(&mut self, rules: &PathRules, budget: &mut u32) -> bool {
+    fn finish_without_index(&mut self, rules: &GroupRules, budget: &mut u32) -> bool {
         while self.reordering.is_none()
             && let Some(key) = self.first_key_outside_queues()
         {
@@ -73,7 +73,7 @@ impl PathPartition {
         self.packed.keys().next().filter(|key| !self.stands_in_queue(*key, Seq::MAX))
     }
 
-    fn build_index(&mut self, rules: &PathRules, budget: &mut u32) {
+    fn build_index(&mut self, rules: &GroupRules, budget: &mut u32) {
         while let Some(from) = self.fair().stored.indexed_below.filter(|from| *from != Seq::MAX) {
             let Some((seq, entry)) = self.entries.range(from..Seq::MAX).next() else {
                 self.fair_mut().stored.indexed_below = Some(Seq::MAX);

@@ -3,7 +3,7 @@
 use mortarmq_types::{KeyHash, LeaseTime, TopicTime, mutant};
 
 use super::Fair;
-use crate::path_partition::PathPartition;
+use crate::group_partition::GroupPartition;
 use crate::rules::{DOWNTIME_MAX_MS, Now};
 
 /// The time of a key's last lease, on both clocks.
@@ -47,7 +47,7 @@ impl Fair {
     }
 }
 
-impl PathPartition {
+impl GroupPartition {
     /// When the interval of a key ends, if one is running.
     #[must_use]
     pub fn interval_end(&self, key: KeyHash, now: Now) -> Option<TopicTime> {

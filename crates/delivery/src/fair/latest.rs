@@ -12,9 +12,9 @@ use mortarmq_types::{DeliveryId, KeyHash, Seq, mutant};
 use crate::admin::drop_reason::DropReason;
 use crate::collections::chunked::ChunkedMap;
 use crate::entry::{Entry, State};
+use crate::group_partition::GroupPartition;
 use crate::lease::LeaseOutcome;
 use crate::message_index::MessageIndex;
-use crate::path_partition::PathPartition;
 
 /// The latest unsettled message of each key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl Latest {
     }
 }
 
-impl PathPartition {
+impl GroupPartition {
     /// Whether the position has passed messages that may still supersede others.
     #[must_use]
     pub fn has_unscanned(&self) -> bool {

@@ -25,7 +25,7 @@ use self::turns::Rank;
 use crate::collections::chunked::ChunkedMap;
 use crate::collections::pair_set::PairSet;
 use crate::entry::Entry;
-use crate::path_partition::PathPartition;
+use crate::group_partition::GroupPartition;
 use crate::rules::{FairRules, Now};
 
 /// The keys of a fair group in one partition.
@@ -181,7 +181,7 @@ impl Fair {
     }
 }
 
-impl PathPartition {
+impl GroupPartition {
     /// Indexes a message that has become ready.
     pub(crate) fn index_ready(&mut self, seq: Seq) {
         if let Some(fair) = self.fair.as_mut().filter(|fair| fair.covers(seq)) {

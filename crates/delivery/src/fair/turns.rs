@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use mortarmq_types::{DeliveryId, KeyHash, Seq, mutant};
 
 use super::{Fair, Place};
+use crate::group_partition::GroupPartition;
 use crate::ordering::blockers::{Limit, ReachedLimit};
 use crate::ordering::ready::{OVERTAKEN_MAX, Turn};
-use crate::path_partition::PathPartition;
-use crate::rules::PathRules;
+use crate::rules::GroupRules;
 
 /// A key's claim to the next lease. The lowest wins, also across the partitions of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -82,16 +82,16 @@ impl Fair {
     }
 }
 
-impl PathPartition {
+impl GroupPartition {
     /// The ranks of the keys that can get a lease, best first. Messages without a key are not included.
-    pub fn ranks(&self, rules: &PathRules) -> impl Iterator<Item = Rank> {
+    pub fn ranks(&self, rules: &GroupRules) -> impl Iterator<Item = Rank> {
         let is_open = !self.is_moving() && !self.is_in_flight_full(rules);
         self.eligible_keys().take_while(move |_| is_open).map(|(rank, _)| rank)
     }
 
     /// The rank of the messages without a key, and whether one of them can be leased.
     #[must_use]
-    pub fn keyless_rank(&self, rules: &PathRules) -> (Rank, bool) {
+    pub fn keyless_rank(&self, rules: &GroupRules) -> (Rank, bool) {
         let state = self.fair.as_ref().map(|fair| fair.key(KeyHash::NONE)).unwrap_or_default();
         (state.rank, state.ready > 0 && !self.is_moving() && !self.is_in_flight_full(rules))
     }

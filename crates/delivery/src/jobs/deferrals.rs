@@ -13,9 +13,9 @@ use mortarmq_types::{Cause, KeyHash, Seq, TopicTime};
 
 use super::Jobs;
 use crate::entry::{Entry, State};
+use crate::group_partition::GroupPartition;
 use crate::message_index::{DuePosition, MessageIndex};
-use crate::path_partition::PathPartition;
-use crate::rules::{Now, Order, PathRules};
+use crate::rules::{GroupRules, Now, Order};
 
 /// A request to defer a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +81,7 @@ impl Jobs {
     }
 }
 
-impl PathPartition {
+impl GroupPartition {
     /// The number of rescheduled or postponed messages that are not due yet.
     #[must_use]
     pub fn deferred(&self) -> u64 {
@@ -96,7 +96,7 @@ impl PathPartition {
 
     /// The number of entries that count toward `max_passed_over`. A key counts as one during its interval.
     #[must_use]
-    pub fn limited_entries(&self, rules: &PathRules) -> u64 {
+    pub fn limited_entries(&self, rules: &GroupRules) -> u64 {
         let deferred = self.jobs.as_ref().map_or(0, |jobs| jobs.exempt_entries);
         let retries = self.scheduled().min(rules.exempt_retries.into());
 
@@ -179,7 +179,7 @@ impl PathPartition {
     }
 
     /// Ends the deferrals that are due, one per step. They wait for a move or a change of order, during which no key can be joined.
-    pub(crate) fn end_deferrals(&mut self, now: Now, budget: &mut u32, rules: &PathRules) {
+    pub(crate) fn end_deferrals(&mut self, now: Now, budget: &mut u32, rules: &GroupRules) {
         while let Some(at) = self.next_deferred()
             && at.due <= now.delay
             && *budget > 0
@@ -256,7 +256,7 @@ impl PathPartition {
         self.defer(seq, due);
     }
 
-    pub(super) fn end_deferral(&mut self, DuePosition { due, seq }: DuePosition, rules: &PathRules, now: Now) {
+    pub(super) fn end_deferral(&mut self, DuePosition { due, seq }: DuePosition, rules: &GroupRules, now: Now) {
         let is_exempt = self.entries.contains(seq);
         self.set_deferral(seq, Deferral { phase: Phase::Ended { at: now.cluster }, is_exempt });
 

@@ -21,9 +21,9 @@ use crate::admin::drop_reason::DropReason;
 use crate::admin::redrive::{MARKS_MAX, Refused};
 use crate::collections::chunked::ChunkedMap;
 use crate::entry::{Entry, State};
+use crate::group_partition::GroupPartition;
 use crate::message_index::{DuePosition, MessageIndex};
-use crate::path_partition::PathPartition;
-use crate::rules::{Now, PathRules};
+use crate::rules::{GroupRules, Now};
 
 pub(crate) use deferrals::Deferral;
 pub use deferrals::{Delay, Phase};
@@ -71,7 +71,7 @@ pub(crate) struct Jobs {
     pub(crate) deferred_entries: u64,
 }
 
-impl PathPartition {
+impl GroupPartition {
     /// The status of a message that was published.
     #[must_use]
     pub fn job(&self, seq: Seq, index: &dyn MessageIndex, now: Now) -> JobStatus {
@@ -158,7 +158,7 @@ impl PathPartition {
         &mut self,
         seq: Seq,
         delay: Delay,
-        rules: &PathRules,
+        rules: &GroupRules,
         index: &dyn MessageIndex,
         now: Now,
     ) -> Result<(), Refused> {
@@ -185,7 +185,7 @@ impl PathPartition {
         }
 
         if delay.ms == 0 {
-            self.end_deferral(DuePosition { due, seq }, &PathRules { queue_end: None, ..*rules }, now);
+            self.end_deferral(DuePosition { due, seq }, &GroupRules { queue_end: None, ..*rules }, now);
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! The index of live leases. A lease that is missing here would never end (P5).
 //!
 //! # Invariants
-//! The numbers are those of [`crate::path_partition`].
+//! The numbers are those of [`crate::group_partition`].
 //!
 //! - Invariant 2: `deadlines` and `holders` each list exactly the leased entries.
 //! - Invariant 16: `isolated` lists exactly the leases of isolated messages.

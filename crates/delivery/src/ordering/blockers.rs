@@ -3,9 +3,9 @@
 use mortarmq_types::{KeyHash, Seq};
 
 use crate::fair::turns::Rank;
+use crate::group_partition::GroupPartition;
 use crate::ordering::hot_keys::PACKED_MAX;
-use crate::path_partition::PathPartition;
-use crate::rules::PathRules;
+use crate::rules::GroupRules;
 
 /// A limit of a group in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,10 +36,10 @@ pub struct ReachedLimit {
     pub blocker: Option<Seq>,
 }
 
-impl PathPartition {
+impl GroupPartition {
     /// The limit that prevents any further lease.
     #[must_use]
-    pub fn lease_limit(&self, rules: &PathRules) -> Option<ReachedLimit> {
+    pub fn lease_limit(&self, rules: &GroupRules) -> Option<ReachedLimit> {
         if !self.is_in_flight_full(rules) {
             return None;
         }
@@ -56,7 +56,7 @@ impl PathPartition {
 
     /// The limit that prevents a new message from being offered.
     #[must_use]
-    pub fn offer_limit(&self, rules: &PathRules) -> Option<ReachedLimit> {
+    pub fn offer_limit(&self, rules: &GroupRules) -> Option<ReachedLimit> {
         if self.may_offer(rules) {
             return None;
         }
@@ -97,7 +97,7 @@ impl PathPartition {
 
     /// The offered message that is leased next, unless it is isolated or requeued behind new messages.
     #[must_use]
-    pub fn next_ready(&self, rules: &PathRules, may_pass_over: bool) -> Option<Seq> {
+    pub fn next_ready(&self, rules: &GroupRules, may_pass_over: bool) -> Option<Seq> {
         if self.fair.is_some() {
             return self.next_turn(Rank::default()).map(|(_, seq)| seq);
         }
@@ -109,7 +109,7 @@ impl PathPartition {
 
     /// The isolated message that is leased next, unless it is requeued behind other messages.
     #[must_use]
-    pub fn next_isolated(&self, rules: &PathRules, may_pass_over: bool) -> Option<Seq> {
+    pub fn next_isolated(&self, rules: &GroupRules, may_pass_over: bool) -> Option<Seq> {
         let turn = *self.lone.first()?;
         if let Some(fair) = &self.fair {
             return self.unlimited_isolated().find(|turn| self.has_fair_turn(fair, *turn)).map(|turn| turn.seq);

@@ -3,15 +3,15 @@
 use mortarmq_types::Seq;
 
 use crate::entry::Entry;
+use crate::group_partition::GroupPartition;
 use crate::lease::LeaseOutcome;
 use crate::message_index::{Delayed, MessageIndex};
-use crate::path_partition::PathPartition;
-use crate::rules::{Now, PathRules};
+use crate::rules::{GroupRules, Now};
 
-impl PathPartition {
+impl GroupPartition {
     /// The next delayed message, if it is due, is below `end` and can become visible now.
     #[must_use]
-    pub fn next_due_below(&self, end: Seq, rules: &PathRules, facts: &dyn MessageIndex, now: Now) -> Option<Delayed> {
+    pub fn next_due_below(&self, end: Seq, rules: &GroupRules, facts: &dyn MessageIndex, now: Now) -> Option<Delayed> {
         let next = facts.next_delayed(self.due_position)?;
         let is_wanted = next.at.due <= now.delay && next.at.seq < end;
         (is_wanted && !self.is_moving() && self.has_room_for_due(next, rules, now)).then_some(next)
@@ -22,7 +22,7 @@ impl PathPartition {
         &mut self,
         end: Seq,
         mut steps: u32,
-        rules: &PathRules,
+        rules: &GroupRules,
         facts: &dyn MessageIndex,
         now: Now,
         outcome: &mut LeaseOutcome,
@@ -42,7 +42,7 @@ impl PathPartition {
     }
 
     /// Whether the limit on passed-over messages lets the due position pass this one.
-    pub(crate) fn has_room_for_due(&self, Delayed { at, fact }: Delayed, rules: &PathRules, now: Now) -> bool {
+    pub(crate) fn has_room_for_due(&self, Delayed { at, fact }: Delayed, rules: &GroupRules, now: Now) -> bool {
         !self.has_skipped(at.seq) || fact.has_expired(now.cluster) || self.has_room(rules) || self.has_withdrawn(at)
     }
 
@@ -50,7 +50,7 @@ impl PathPartition {
     pub(crate) fn advance_due(
         &mut self,
         Delayed { at, fact }: Delayed,
-        rules: &PathRules,
+        rules: &GroupRules,
         now: Now,
         outcome: &mut LeaseOutcome,
     ) {

@@ -1,6 +1,6 @@
 //! Hot keys: when more messages wait for one key than a limit allows, the excess is stored in packed form.
 //!
-//! A message that waits for its key is an ordinary entry, and a path has at most `max_passed_over` entries. One hot key could use
+//! A message that waits for its key is an ordinary entry, and a group has at most `max_passed_over` entries. One hot key could use
 //! them all and block every other key. So only the earliest messages of each key are entries. The later ones were never delivered
 //! and have the same state, so they take a few bytes each. When an entry of the key is removed, the next packed message replaces
 //! it, so a key's earliest message is always an entry. Packed messages do not count toward `max_passed_over`.
@@ -20,9 +20,9 @@ use mortarmq_types::{Cause, DeliveryId, KeyHash, Seq, mutant};
 
 use crate::entry::Entry;
 use crate::fair::WAITING_MAX;
+use crate::group_partition::GroupPartition;
 use crate::message_index::MessageMeta;
-use crate::path_partition::PathPartition;
-use crate::rules::{Order, PathRules};
+use crate::rules::{GroupRules, Order};
 
 pub(crate) use packed::{Packed, Waiting};
 
@@ -33,7 +33,7 @@ const CROWDED_KEYS: u32 = 64;
 /// Maximum packed messages per group and partition: about 8 MiB. At this limit nothing new is offered.
 pub(crate) const PACKED_MAX: u64 = 1 << 20;
 
-impl PathPartition {
+impl GroupPartition {
     /// The number of packed messages of hot keys. [`Self::passed_over`] does not include them.
     #[must_use]
     pub const fn packed(&self) -> u64 {
@@ -64,7 +64,7 @@ impl PathPartition {
 
     /// Whether one more message may be passed over.
     #[must_use]
-    pub fn has_room(&self, rules: &PathRules) -> bool {
+    pub fn has_room(&self, rules: &GroupRules) -> bool {
         let mut limit = u64::from(rules.max_passed_over);
         mutant!(RetryBlocksPartition, limit *= u64::from(self.scheduled() == 0));
 
@@ -72,7 +72,7 @@ impl PathPartition {
     }
 
     /// Stores a message that is offered but not leased, and makes it ready unless it waits for its key.
-    pub(crate) fn enqueue(&mut self, seq: Seq, entry: Entry, rules: &PathRules) {
+    pub(crate) fn enqueue(&mut self, seq: Seq, entry: Entry, rules: &GroupRules) {
         self.pass_over(seq, entry, rules);
         if self.entries.contains(seq) {
             self.wait(seq);
@@ -80,7 +80,7 @@ impl PathPartition {
     }
 
     /// Stores a message that waits for its key: as an entry, or packed if the key is hot.
-    pub(crate) fn pass_over(&mut self, seq: Seq, entry: Entry, rules: &PathRules) {
+    pub(crate) fn pass_over(&mut self, seq: Seq, entry: Entry, rules: &GroupRules) {
         let key = entry.key_hash;
         if self.is_surplus(seq, &entry, rules) {
             return self.pack(seq, &entry);
@@ -106,7 +106,7 @@ impl PathPartition {
     }
 
     /// Whether a fair group packs a message that is in no queue, because enough others of its key are ready.
-    pub(crate) fn is_surplus(&self, seq: Seq, entry: &Entry, rules: &PathRules) -> bool {
+    pub(crate) fn is_surplus(&self, seq: Seq, entry: &Entry, rules: &GroupRules) -> bool {
         let key = entry.key_hash;
         let Some(fair) = self.fair.as_ref().filter(|_| !self.stands_in_queue(key, seq)) else { return false };
 
@@ -240,7 +240,7 @@ impl PathPartition {
 }
 
 /// The maximum number of entries per key.
-fn key_entries_max(rules: &PathRules) -> u32 {
+fn key_entries_max(rules: &GroupRules) -> u32 {
     (rules.max_passed_over / CROWDED_KEYS).clamp(1, if rules.fair.is_some() { WAITING_MAX } else { KEY_ENTRIES_MAX })
 }
 
@@ -262,12 +262,12 @@ mod tests {
     use mortarmq_types::{Attempt, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime};
 
     use crate::{
-        Grant, LeaseLimits, LeaseOutcome, LeaseRequest, MessageIndex, MessageMeta, Now, Order, PathPartition,
-        PathRules, Redriven, Settle, entry::Entry,
+        Grant, GroupPartition, GroupRules, LeaseLimits, LeaseOutcome, LeaseRequest, MessageIndex, MessageMeta, Now,
+        Order, Redriven, Settle, entry::Entry,
     };
     use mortarmq_types::Cause;
 
-    const RULES: PathRules = PathRules {
+    const RULES: GroupRules = GroupRules {
         order: Order::Key,
         lease_ms: 1000,
         backoff_base_ms: 0,
@@ -290,7 +290,7 @@ mod tests {
         }
     }
 
-    fn lease(path: &mut PathPartition, last_delivery_id: &mut DeliveryId, messages: u32) -> Vec<(Seq, DeliveryId)> {
+    fn lease(group: &mut GroupPartition, last_delivery_id: &mut DeliveryId, messages: u32) -> Vec<(Seq, DeliveryId)> {
         let limits = LeaseLimits { messages, bytes: 1000, steps: 1000, first_may_exceed_bytes: false };
         let (grant, granted_at, last_seq) = (Grant::Push, Position::default(), Seq::new(10));
         let request = LeaseRequest {
@@ -308,8 +308,8 @@ mod tests {
             rivals: Default::default(),
         };
         let mut handed = LeaseOutcome::default();
-        path.lease(&request, &RULES, &OneKey, last_delivery_id, &mut handed);
-        path.check(last_seq);
+        group.lease(&request, &RULES, &OneKey, last_delivery_id, &mut handed);
+        group.check(last_seq);
         handed.leased.iter().map(|leased| (leased.seq, leased.delivery_id)).collect()
     }
 
@@ -317,30 +317,30 @@ mod tests {
     fn p8_an_entry_among_packed_messages_of_its_key_waits_for_those_before_it() {
         // Goal: an unpacked message that returns to the middle of a hot key keeps its order. Method: take 7 out and put it
         // back as it would be after a delivery.
-        let (mut path, mut last) = (PathPartition::new(Seq::FIRST), DeliveryId::new(100));
-        let first = lease(&mut path, &mut last, 1);
-        assert_eq!(lease(&mut path, &mut last, 9), []);
+        let (mut group, mut last) = (GroupPartition::new(Seq::FIRST), DeliveryId::new(100));
+        let first = lease(&mut group, &mut last, 1);
+        assert_eq!(lease(&mut group, &mut last, 9), []);
         // Three are entries: 1, 2 and 3.
-        assert_eq!((path.passed_over(), path.packed()), (3, 7));
-        let waiting = path.packed.take(Seq::new(7)).expect("it is packed");
+        assert_eq!((group.passed_over(), group.packed()), (3, 7));
+        let waiting = group.packed.take(Seq::new(7)).expect("it is packed");
         let entry = Entry {
             attempt: Attempt::new(2),
             cause: Cause::Nacked,
             previous: DeliveryId::new(5),
             ..Entry::new(waiting.fact, TopicTime::ZERO)
         };
-        path.entries.insert(Seq::new(7), entry);
-        path.join_key(KeyHash::new(7), Seq::new(7));
-        path.check(Seq::new(10));
+        group.entries.insert(Seq::new(7), entry);
+        group.join_key(KeyHash::new(7), Seq::new(7));
+        group.check(Seq::new(10));
         let mut order = Vec::new();
         let mut leased = first;
         while !leased.is_empty() {
             for (seq, delivery_id) in leased {
                 order.push(seq.get());
-                path.settle(seq, delivery_id, Settle::Ack, &RULES, NOW, &mut Vec::new()).expect("it is leased");
-                path.check(Seq::new(10));
+                group.settle(seq, delivery_id, Settle::Ack, &RULES, NOW, &mut Vec::new()).expect("it is leased");
+                group.check(Seq::new(10));
             }
-            leased = lease(&mut path, &mut last, 9);
+            leased = lease(&mut group, &mut last, 9);
         }
         assert_eq!(order, (1..=10).collect::<Vec<_>>());
     }
@@ -349,20 +349,20 @@ mod tests {
     fn p4_what_is_packed_behind_redriven_messages_is_the_lowest_whose_record_is_needed() {
         // Goal: retention keeps messages that still have to be read. Method: all entries of the key are redriven, so their
         // bytes are in dead letters. The later messages are packed.
-        let (mut path, mut last) = (PathPartition::new(Seq::FIRST), DeliveryId::new(100));
+        let (mut group, mut last) = (GroupPartition::new(Seq::FIRST), DeliveryId::new(100));
         // Settle in reverse order, because a failed message also ends the deliveries after it.
-        for (seq, delivery_id) in lease(&mut path, &mut last, 3).into_iter().rev() {
-            path.settle(seq, delivery_id, Settle::DeadLetter, &RULES, NOW, &mut Vec::new()).expect("it is leased");
+        for (seq, delivery_id) in lease(&mut group, &mut last, 3).into_iter().rev() {
+            group.settle(seq, delivery_id, Settle::DeadLetter, &RULES, NOW, &mut Vec::new()).expect("it is leased");
         }
         for seq in 1..=3 {
             let (seq, previous, source) = (Seq::new(seq), DeliveryId::new(100 + seq), Seq::new(20 + seq));
             let redriven =
                 Redriven { seq, key_hash: KeyHash::new(7), size_bytes: 1, expires_at_ms: 0, previous, source };
-            path.redrive(&redriven, &RULES, &OneKey).expect("it died here");
+            group.redrive(&redriven, &RULES, &OneKey).expect("it died here");
         }
-        assert_eq!(lease(&mut path, &mut last, 1).len(), 1);
-        assert_eq!(lease(&mut path, &mut last, 9), []);
-        assert_eq!((path.passed_over(), path.packed(), path.position()), (3, 7, Seq::new(11)));
-        assert_eq!(path.lowest_offered(), Some(Seq::new(4)));
+        assert_eq!(lease(&mut group, &mut last, 1).len(), 1);
+        assert_eq!(lease(&mut group, &mut last, 9), []);
+        assert_eq!((group.passed_over(), group.packed(), group.position()), (3, 7, Seq::new(11)));
+        assert_eq!(group.lowest_offered(), Some(Seq::new(4)));
     }
 }

@@ -5,26 +5,26 @@
 //! others are processed one at a time.
 //!
 //! This module tracks which messages are isolated, and ensures that a call requesting one gets exactly one and nothing else. The
-//! shard crate, which sees the whole path, chooses the member, so that it holds no other message.
+//! shard crate, which sees the whole group, chooses the member, so that it holds no other message.
 
 use mortarmq_types::{Attempt, DeliveryId, MemberId, Seq, mutant};
 
 use crate::{
     ending::Failure,
     entry::Entry,
+    group_partition::GroupPartition,
     lease::{Call, LeaseOutcome, LeaseStop},
-    path_partition::PathPartition,
-    rules::PathRules,
+    rules::GroupRules,
 };
 
 /// From this attempt on, a message is isolated if its last counted delivery expired or lost its consumer.
 const ALONE_FROM: Attempt = Attempt::new(3);
 
-impl PathPartition {
+impl GroupPartition {
     /// Whether an isolated message is ready and blocked neither by the lease limit nor by earlier messages of a replay (P8).
     /// `may_pass_over` is the value that the request would have.
     #[must_use]
-    pub fn has_alone(&self, rules: &PathRules, may_pass_over: bool) -> bool {
+    pub fn has_alone(&self, rules: &GroupRules, may_pass_over: bool) -> bool {
         let is_free = || !self.is_moving() && !self.is_in_flight_full(rules);
         self.next_alone(rules, may_pass_over).is_some() && is_free()
     }
@@ -46,7 +46,7 @@ impl PathPartition {
         self.lease_index.isolated_holders()
     }
 
-    pub(crate) fn is_in_flight_full(&self, rules: &PathRules) -> bool {
+    pub(crate) fn is_in_flight_full(&self, rules: &GroupRules) -> bool {
         let mut limit = u64::from(rules.max_in_flight);
         mutant!(InFlightLimitExceeded, limit += 1);
 
@@ -55,7 +55,7 @@ impl PathPartition {
     }
 
     /// Whether leases alone reach `max_passed_over` in a fair group, whose packed messages become entries without a check of that limit.
-    pub(crate) fn has_only_leases(&self, rules: &PathRules) -> bool {
+    pub(crate) fn has_only_leases(&self, rules: &GroupRules) -> bool {
         self.fair.is_some() && self.in_flight() >= u64::from(rules.max_passed_over)
     }
 
@@ -86,7 +86,7 @@ impl PathPartition {
 
     /// The next isolated message that can be leased. One above the position waits for the replay, unless the group cannot offer
     /// new messages or pass them over: only settling offered messages frees capacity then.
-    fn next_alone(&self, rules: &PathRules, may_pass_over: bool) -> Option<Seq> {
+    fn next_alone(&self, rules: &GroupRules, may_pass_over: bool) -> Option<Seq> {
         let is_stuck = || !may_pass_over || !self.may_offer(rules);
         self.next_isolated(rules, may_pass_over).filter(|seq| *seq < self.position || is_stuck())
     }

@@ -13,11 +13,11 @@
 use mortarmq_types::{DeliveryId, KeyHash, Seq};
 
 use crate::entry::{Entry, Lease, State};
-use crate::path_partition::PathPartition;
+use crate::group_partition::GroupPartition;
 use crate::rules::Order;
 use crate::tenure::Tenures;
 
-impl PathPartition {
+impl GroupPartition {
     /// Switches to the order that the group's settings now specify.
     ///
     /// Each offered, unsettled message costs one step. [`Self::go_on`] continues the rest in later batches, and nothing

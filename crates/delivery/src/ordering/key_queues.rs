@@ -4,7 +4,7 @@
 //! module, "leased" means leased in key order. A lease from before a change of order leaves its message pending.
 //!
 //! # Invariants
-//! The numbers are those of [`crate::path_partition`].
+//! The numbers are those of [`crate::group_partition`].
 //!
 //! - Invariant 4: the two parts together list exactly the entries that belong in a queue.
 //! - Invariant 12: `leased` lists exactly the queued messages that are leased in key order, and no message is in both parts.

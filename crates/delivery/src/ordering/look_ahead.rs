@@ -9,15 +9,15 @@ use mortarmq_types::{Seq, TopicTime};
 
 use super::hot_keys::PACKED_MAX;
 use crate::fair::WAITING_MAX;
+use crate::group_partition::GroupPartition;
 use crate::lease::{Call, LeaseOutcome};
 use crate::message_index::MessageIndex;
-use crate::path_partition::PathPartition;
-use crate::rules::{Order, PathRules};
+use crate::rules::{GroupRules, Order};
 
-impl PathPartition {
+impl GroupPartition {
     /// The number of messages from the position on that a batch by key would offer before it leases any.
     #[must_use]
-    pub fn lookahead_missing(&self, rules: &PathRules) -> u64 {
+    pub fn lookahead_missing(&self, rules: &GroupRules) -> u64 {
         // Half of the entries are left for delayed and redriven messages.
         if rules.order == Order::None || self.limited_entries(rules) >= u64::from(rules.max_passed_over / 2) {
             return 0;
@@ -36,7 +36,7 @@ impl PathPartition {
 
     /// An estimate of the messages that the limits allow a fair group to offer ahead; 0 exactly if they allow none.
     #[must_use]
-    pub fn lookahead_room(&self, rules: &PathRules) -> u64 {
+    pub fn lookahead_room(&self, rules: &GroupRules) -> u64 {
         let entries = u64::from(rules.max_passed_over).saturating_sub(self.limited_entries(rules));
         let room = (entries * u64::from(WAITING_MAX)).min(PACKED_MAX.saturating_sub(self.packed()));
         if rules.max_acked_ahead == 0 {

@@ -7,8 +7,8 @@ use mortarmq_types::{DeliveryId, Seq, TopicTime};
 
 use crate::entry::{Entry, Requeued, State};
 use crate::fair::Fair;
-use crate::path_partition::PathPartition;
-use crate::rules::PathRules;
+use crate::group_partition::GroupPartition;
+use crate::rules::GroupRules;
 
 /// The sort key of a requeued or isolated message. One that is not requeued sorts first, by sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,9 +49,9 @@ impl ReadySlot {
     }
 }
 
-impl PathPartition {
+impl GroupPartition {
     /// Makes a message wait for its next delivery, once its lease or backoff has ended.
-    pub(crate) fn wait_for_retry(&mut self, seq: Seq, rules: &PathRules) {
+    pub(crate) fn wait_for_retry(&mut self, seq: Seq, rules: &GroupRules) {
         let acks = self.delivered as u32;
         let entry = self.entry(seq);
         if let Some(end) = rules.queue_end
@@ -69,7 +69,7 @@ impl PathPartition {
     }
 
     /// Whether a requeued or isolated message precedes all others that can be leased.
-    pub(crate) fn has_turn(&self, turn: Turn, rules: &PathRules, may_pass_over: bool) -> bool {
+    pub(crate) fn has_turn(&self, turn: Turn, rules: &GroupRules, may_pass_over: bool) -> bool {
         if self.has_waited_enough(turn) {
             return true;
         }
@@ -98,7 +98,7 @@ impl PathPartition {
     }
 
     /// The next offered message to lease, unless the message at the position precedes it.
-    pub(crate) fn next_offered(&self, rules: &PathRules, may_pass_over: bool) -> Option<Seq> {
+    pub(crate) fn next_offered(&self, rules: &GroupRules, may_pass_over: bool) -> Option<Seq> {
         match self.requeued.first() {
             Some(turn) if turn.seq < self.position && self.has_turn(*turn, rules, may_pass_over) => Some(turn.seq),
             _ => self.next_in_order(),
@@ -157,7 +157,7 @@ impl PathPartition {
 }
 
 /// Whether a retry is requeued. SQS clients expect that after any failure; other clients expect a retry before newer messages.
-fn loses_place(entry: &Entry, rules: &PathRules) -> bool {
+fn loses_place(entry: &Entry, rules: &GroupRules) -> bool {
     let limit = if rules.max_attempts == 0 { TRIES_IN_PLACE } else { TRIES_IN_PLACE_WITH_LIMIT };
     if entry.cause.counts() {
         entry.first_received != 0 || entry.attempt.get() > limit

@@ -19,22 +19,22 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_types::{KeyHash, Seq, TopicTime};
 
 use super::fields::{Fields, put_list};
-use super::{PathPartitionSnapshot, SnapshotError, sizes, take_due_position};
+use super::{GroupPartitionSnapshot, SnapshotError, sizes, take_due_position};
 use crate::collections::chunked::ChunkedMap;
 use crate::entries::Entries;
 use crate::entry::Entry;
 use crate::eviction::sizes::{BacklogSizes, slot_bytes};
 use crate::fair::{Fair, Stored};
+use crate::group_partition::GroupPartition;
 use crate::jobs::Jobs;
 use crate::ordering::hot_keys::{Packed, Waiting};
 use crate::ordering::ready::ReadySlot;
-use crate::path_partition::PathPartition;
 
 /// The rows of an earlier state that a reduced snapshot omits, with their indexes. The default has none.
 #[derive(Debug)]
 pub struct Unchanged {
     /// The earlier state, without its leases and optional parts. Its counters and its lease index are outdated.
-    pub(super) path: PathPartition,
+    pub(super) group: GroupPartition,
     pub(super) parts: Parts,
     /// The keys whose queues have lost or gained an entry.
     queues: BTreeSet<KeyHash>,
@@ -48,7 +48,7 @@ pub(super) struct Parts {
     pub(super) fair: Fair,
 }
 
-impl PathPartitionSnapshot {
+impl GroupPartitionSnapshot {
     /// Whether this snapshot can be [reduced](Self::reduce) against an earlier snapshot, because both have the same indexes.
     #[must_use]
     pub fn continues(&self, earlier: &Self) -> bool {
@@ -115,8 +115,8 @@ fn reduce_table<K: Ord + Copy, V: Copy + PartialEq, const N: usize>(
     *table = rows_not_in(table, earlier).collect();
 }
 
-impl PathPartition {
-    /// About how many rows a [reduced](PathPartitionSnapshot::reduce) snapshot can omit. This takes constant time.
+impl GroupPartition {
+    /// About how many rows a [reduced](GroupPartitionSnapshot::reduce) snapshot can omit. This takes constant time.
     #[must_use]
     pub fn waiting_rows(&self) -> u64 {
         let entries = self.entries.len() - self.lease_index.len();
@@ -131,20 +131,20 @@ impl Unchanged {
     ///
     /// # Errors
     /// If the lists are malformed, or do not follow from that state.
-    pub fn of(mut path: PathPartition, fields: &mut Bytes) -> Result<Self, SnapshotError> {
+    pub fn of(mut group: GroupPartition, fields: &mut Bytes) -> Result<Self, SnapshotError> {
         let parts = Parts {
-            jobs: Arc::unwrap_or_clone(path.jobs.take().unwrap_or_default()),
-            sizes: *path.backlog_sizes.take().unwrap_or_default(),
-            fair: *path.fair.take().unwrap_or_default(),
+            jobs: Arc::unwrap_or_clone(group.jobs.take().unwrap_or_default()),
+            sizes: *group.backlog_sizes.take().unwrap_or_default(),
+            fair: *group.fair.take().unwrap_or_default(),
         };
-        let mut rest = Self { path, parts, queues: BTreeSet::new() };
+        let mut rest = Self { group, parts, queues: BTreeSet::new() };
 
         take_gone(fields, "gone entry", |seq| rest.remove(Seq::new(seq)).is_some())?;
-        if let Some(seq) = rest.path.lease_index.messages().find(|seq| rest.path.entries.contains(*seq)) {
+        if let Some(seq) = rest.group.lease_index.messages().find(|seq| rest.group.entries.contains(*seq)) {
             return Err(SnapshotError::Field { field: "unchanged lease", found: seq.get() });
         }
-        take_gone(fields, "gone uncounted", |seq| rest.path.entries.uncounted.remove(Seq::new(seq)))?;
-        take_gone(fields, "gone packed", |seq| rest.path.packed.take(Seq::new(seq)).is_some())?;
+        take_gone(fields, "gone uncounted", |seq| rest.group.entries.uncounted.remove(Seq::new(seq)))?;
+        take_gone(fields, "gone packed", |seq| rest.group.packed.take(Seq::new(seq)).is_some())?;
 
         let Parts { jobs, sizes, fair } = &mut rest.parts;
         take_gone(fields, "gone deferral", |seq| jobs.remove(Seq::new(seq)))?;
@@ -160,7 +160,7 @@ impl Unchanged {
 
     /// Checks that the unchanged messages lie in the range of the later state, and that no packed one became due after `last_due`.
     pub(super) fn check_within(&self, range: Range<Seq>, last_due: TopicTime) -> Result<(), SnapshotError> {
-        let PathPartition { entries, packed, due_position, .. } = &self.path;
+        let GroupPartition { entries, packed, due_position, .. } = &self.group;
         let first = |among: Range<Seq>| entries.first(among.clone()).or_else(|| packed.first(among));
         let outside = first(Seq::ZERO..range.start).or_else(|| first(range.end..Seq::MAX));
 
@@ -176,14 +176,14 @@ impl Unchanged {
     /// Moves the unchanged entries of each changed queue over to the changed ones, because its head may be another now. Retries stay,
     /// because they are never ready.
     pub(super) fn reopen_queues(&mut self, changed: &mut Vec<(Seq, Entry)>) {
-        if !self.path.key_queues.has_pending() {
+        if !self.group.key_queues.has_pending() {
             return;
         }
 
         changed.iter().for_each(|(seq, entry)| self.note_queue(*seq, entry));
         for key in std::mem::take(&mut self.queues) {
-            let queue = self.path.key_queues.pending_of(key);
-            let active: Vec<Seq> = queue.filter(|seq| self.path.entries.active().contains_key(seq)).collect();
+            let queue = self.group.key_queues.pending_of(key);
+            let active: Vec<Seq> = queue.filter(|seq| self.group.entries.active().contains_key(seq)).collect();
             changed.extend(active.into_iter().filter_map(|seq| Some((seq, self.remove(seq)?))));
         }
         changed.sort_unstable_by_key(|(seq, _)| *seq);
@@ -191,19 +191,19 @@ impl Unchanged {
 
     /// Removes an entry from the indexes, except the lease index, which is rebuilt.
     fn remove(&mut self, seq: Seq) -> Option<Entry> {
-        let entry = self.path.entries.remove(seq)?;
+        let entry = self.group.entries.remove(seq)?;
         self.note_queue(seq, &entry);
 
-        self.path.key_queues.remove(entry.key_hash, seq);
-        self.path.held.remove(&seq);
-        self.path.leave_ready(ReadySlot::new(seq, &entry));
+        self.group.key_queues.remove(entry.key_hash, seq);
+        self.group.held.remove(&seq);
+        self.group.leave_ready(ReadySlot::new(seq, &entry));
         self.parts.fair.remove_ready(seq, &entry);
         self.parts.fair.remove_lease(entry.key_hash, seq);
         Some(entry)
     }
 
     fn note_queue(&mut self, seq: Seq, entry: &Entry) {
-        if self.path.stands_in_queue(entry.key_hash, seq) {
+        if self.group.stands_in_queue(entry.key_hash, seq) {
             self.queues.insert(entry.key_hash);
         }
     }
@@ -211,7 +211,7 @@ impl Unchanged {
 
 impl Default for Unchanged {
     fn default() -> Self {
-        Self { path: PathPartition::new(Seq::FIRST), parts: Parts::default(), queues: BTreeSet::new() }
+        Self { group: GroupPartition::new(Seq::FIRST), parts: Parts::default(), queues: BTreeSet::new() }
     }
 }
 
@@ -274,41 +274,41 @@ mod tests {
     use super::*;
     use crate::entry::State;
     use crate::message_index::{DuePosition, MessageMeta};
-    use crate::snapshot::tests::{crowded, path};
+    use crate::snapshot::tests::{crowded, group};
 
-    fn changes(path: &PathPartition, earlier: &PathPartition) -> Bytes {
-        let (mut snapshot, mut out) = (path.snapshot(), BytesMut::new());
+    fn changes(group: &GroupPartition, earlier: &GroupPartition) -> Bytes {
+        let (mut snapshot, mut out) = (group.snapshot(), BytesMut::new());
         snapshot.reduce(&earlier.snapshot(), &mut out);
         snapshot.encode(&mut out);
         out.freeze()
     }
 
-    fn updated(earlier: &PathPartition, mut changes: Bytes) -> Result<PathPartition, SnapshotError> {
+    fn updated(earlier: &GroupPartition, mut changes: Bytes) -> Result<GroupPartition, SnapshotError> {
         let unchanged = Unchanged::of(earlier.clone(), &mut changes)?;
-        PathPartition::decode_around(&mut changes, unchanged)
+        GroupPartition::decode_around(&mut changes, unchanged)
     }
 
     /// Adds, forgets, passes or cancels sizes.
-    fn change_sizes(path: &mut PathPartition, (kind, number): (u8, u32)) {
-        let end = path.sizes_end().unwrap_or(path.position);
+    fn change_sizes(group: &mut GroupPartition, (kind, number): (u8, u32)) {
+        let end = group.sizes_end().unwrap_or(group.position);
         match kind {
-            0..4 => path.add_size(number, number % 3 * u32::from(kind == 0), kind == 1),
-            4 => path.limit_sizes(number.into()),
-            5 => path.count_in_backlog(path.position.plus(number.into()), number % 2 == 0),
-            6 if path.position < end => {
-                path.backlog_sizes.as_mut().unwrap().pop(1);
-                (path.position, path.replay_end) = (path.position.next(), path.position.next());
-                path.delivered += 1;
+            0..4 => group.add_size(number, number % 3 * u32::from(kind == 0), kind == 1),
+            4 => group.limit_sizes(number.into()),
+            5 => group.count_in_backlog(group.position.plus(number.into()), number % 2 == 0),
+            6 if group.position < end => {
+                group.backlog_sizes.as_mut().unwrap().pop(1);
+                (group.position, group.replay_end) = (group.position.next(), group.position.next());
+                group.delivered += 1;
             }
-            7 if number < 5 => path.forget_sizes(),
+            7 if number < 5 => group.forget_sizes(),
             _ => {}
         }
     }
 
     /// Removes a message, and adds it again as a retry (0), packed (1), waiting (2) or not at all. `number` varies its fields.
-    fn change_message(path: &mut PathPartition, (seq, kind, number): (u64, u8, u64)) {
+    fn change_message(group: &mut GroupPartition, (seq, kind, number): (u64, u8, u64)) {
         let seq = Seq::new(seq);
-        _ = (path.entries.remove(seq), path.packed.take(seq));
+        _ = (group.entries.remove(seq), group.packed.take(seq));
 
         let fact = MessageMeta { key_hash: KeyHash::new(number % 3), size_bytes: number as u32, expires_at_ms: 0 };
         let waiting = Entry::new(fact, TopicTime::ZERO);
@@ -320,9 +320,9 @@ mod tests {
             ..waiting
         };
         match kind {
-            0 => path.entries.insert(seq, retry),
-            1 => _ = path.packed.insert(Waiting { seq, fact, due: TopicTime::ZERO, is_replay: false }),
-            2 => path.entries.insert(seq, waiting),
+            0 => group.entries.insert(seq, retry),
+            1 => _ = group.packed.insert(Waiting { seq, fact, due: TopicTime::ZERO, is_replay: false }),
+            2 => group.entries.insert(seq, waiting),
             _ => {}
         }
     }
@@ -333,13 +333,13 @@ mod tests {
         fn each_changed_message_adds_at_most_80_bytes(
             round in proptest::collection::vec((1..4000_u64, 0..4_u8, 0..9_u64), 0..40),
         ) {
-            let mut earlier = PathPartition::new(Seq::FIRST);
+            let mut earlier = GroupPartition::new(Seq::FIRST);
             (1..=2000).for_each(|half| change_message(&mut earlier, (2 * half, (half % 3) as u8, half / 3)));
-            let mut path = earlier.clone();
-            round.iter().for_each(|change| change_message(&mut path, *change));
+            let mut group = earlier.clone();
+            round.iter().for_each(|change| change_message(&mut group, *change));
 
-            let empty = PathPartition::new(Seq::FIRST);
-            let added_bytes = changes(&path, &earlier).len() - changes(&empty, &empty).len();
+            let empty = GroupPartition::new(Seq::FIRST);
+            let added_bytes = changes(&group, &earlier).len() - changes(&empty, &empty).len();
             prop_assert!(added_bytes <= 80 * round.len(), "{added_bytes} bytes");
         }
 
@@ -347,24 +347,24 @@ mod tests {
         fn sizes_follow_their_changes(
             rounds in proptest::collection::vec(proptest::collection::vec((0..8_u8, 0..30_u32), 0..40), 1..5),
         ) {
-            let mut path = PathPartition::new(Seq::FIRST);
+            let mut group = GroupPartition::new(Seq::FIRST);
             for round in rounds {
-                let earlier = path.clone();
-                round.into_iter().for_each(|step| change_sizes(&mut path, step));
-                prop_assert_eq!(updated(&earlier, changes(&path, &earlier)), Ok(path.clone()));
+                let earlier = group.clone();
+                round.into_iter().for_each(|step| change_sizes(&mut group, step));
+                prop_assert_eq!(updated(&earlier, changes(&group, &earlier)), Ok(group.clone()));
             }
         }
     }
 
     #[test]
     fn changes_have_golden_bytes() {
-        let mut earlier = PathPartition::new(Seq::FIRST);
+        let mut earlier = GroupPartition::new(Seq::FIRST);
         (0..1000).for_each(|_| earlier.add_size(7, 0, false));
-        let mut path = earlier.clone();
-        path.count_in_backlog(Seq::new(3), false);
-        path.add_size(9, 0, false);
+        let mut group = earlier.clone();
+        group.count_in_backlog(Seq::new(3), false);
+        group.add_size(9, 0, false);
 
-        let bytes = format!("{:x}", changes(&path, &earlier));
+        let bytes = format!("{:x}", changes(&group, &earlier));
         let lists = "00000000000003e8 0000000000000001 0000000000000002 80000007".replace(' ', "");
         assert!(bytes.starts_with(&("0".repeat(7 * 16) + &lists)), "{bytes}");
         assert!(bytes.ends_with("02000000000000000100000009"), "{bytes}");
@@ -391,7 +391,7 @@ mod tests {
 
     #[test]
     fn changes_to_another_state_are_refused() {
-        let (few, more) = (path(), crowded());
+        let (few, more) = (group(), crowded());
         assert!(updated(&few, changes(&few, &more)).is_err());
         assert!(updated(&more, changes(&more, &few)).is_err());
     }

@@ -9,15 +9,15 @@ use mortarmq_types::{Cause, DeliveryId, KeyHash, Position, Seq, TopicTime};
 
 use super::SnapshotError;
 use crate::entry::{Entry, State};
+use crate::group_partition::GroupPartition;
 use crate::lease::index::{IndexedLease, LeaseIndex};
 use crate::ordering::key_order::Ahead;
 use crate::ordering::ready::ReadySlot;
-use crate::path_partition::PathPartition;
 use crate::rules::Order;
 use crate::runs::Kind;
 use crate::tenure::Tenures;
 
-impl PathPartition {
+impl GroupPartition {
     /// The highest remembered delivery id, or 0 if none. Visits every entry and run.
     #[must_use]
     pub fn latest_delivery(&self) -> DeliveryId {

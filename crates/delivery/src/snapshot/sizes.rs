@@ -4,10 +4,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_types::Seq;
 
 use super::fields::{Fields, put_list};
-use super::{NUMBER_MAX, PathPartitionSnapshot, SnapshotError};
+use super::{GroupPartitionSnapshot, NUMBER_MAX, SnapshotError};
 use crate::eviction::sizes::BacklogSizes;
 use crate::eviction::uncounted::Uncounted;
-use crate::path_partition::PathPartition;
+use crate::group_partition::GroupPartition;
 
 /// `passed` is given if the omissions follow.
 pub(super) fn put(out: &mut BytesMut, sizes: &BacklogSizes, passed: Option<&Uncounted>) {
@@ -22,14 +22,14 @@ pub(super) fn put(out: &mut BytesMut, sizes: &BacklogSizes, passed: Option<&Unco
     });
 }
 
-/// Gives `path` the unchanged sizes, followed by the decoded ones.
+/// Gives `group` the unchanged sizes, followed by the decoded ones.
 pub(super) fn take(
     fields: &mut Bytes,
     has_omissions: bool,
     unchanged: BacklogSizes,
-    path: &mut PathPartition,
+    group: &mut GroupPartition,
 ) -> Result<(), SnapshotError> {
-    let sizes = path.backlog_sizes.insert(Box::new(unchanged));
+    let sizes = group.backlog_sizes.insert(Box::new(unchanged));
     for _ in 0..fields.count("sizes", 4)? {
         sizes.push(fields.try_get_u32()?);
     }
@@ -47,11 +47,11 @@ pub(super) fn take(
     for _ in 0..fields.count("uncounted messages", 12)? {
         passed.push((Seq::new(fields.try_get_u64()?), fields.try_get_u32()?));
     }
-    path.restore_uncounted(passed).map_err(|seq| SnapshotError::Field { field: "uncounted", found: seq.get() })
+    group.restore_uncounted(passed).map_err(|seq| SnapshotError::Field { field: "uncounted", found: seq.get() })
 }
 
 /// Leaves only the sizes that follow those of an earlier snapshot, and appends what has become of those.
-pub(super) fn reduce(snapshot: &mut PathPartitionSnapshot, earlier: &PathPartitionSnapshot, out: &mut BytesMut) {
+pub(super) fn reduce(snapshot: &mut GroupPartitionSnapshot, earlier: &GroupPartitionSnapshot, out: &mut BytesMut) {
     let [all, old] = [&*snapshot, earlier].map(|it| it.backlog_sizes.clone().unwrap_or_default());
     let kept = overlap(&old, earlier.position, &all, snapshot.position).unwrap_or(0);
 

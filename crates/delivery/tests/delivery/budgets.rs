@@ -1,12 +1,12 @@
 //! Goal: a step budget only delays work. Purges and seeks, due deadlines and the cleanup after a lost member reach the same state
-//! and report the same events, however many calls they take (P4, P6, P9). Method: two paths run the same random history; one has
+//! and report the same events, however many calls they take (P4, P6, P9). Method: two groups run the same random history; one has
 //! no limit, the other gets one to three steps per call and is called until it is done.
 //!
 //! `MORTARMQ_SEED=N` sets the first seed.
 
 use mortarmq_delivery::{
-    Delayed, DuePosition, Ended, Fate, Grant, LeaseLimits, LeaseOutcome, LeaseRequest, MessageIndex, MessageMeta,
-    MoveCount, Moved, Now, Order, PathPartition, PathRules, Settle,
+    Delayed, DuePosition, Ended, Fate, Grant, GroupPartition, GroupRules, LeaseLimits, LeaseOutcome, LeaseRequest,
+    MessageIndex, MessageMeta, MoveCount, Moved, Now, Order, Settle,
 };
 use mortarmq_types::{Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime};
 use mortarmq_util::Rng;
@@ -45,7 +45,7 @@ impl MessageIndex for Messages {
 
 /// One of the two groups, with its latest output.
 struct TestRun {
-    path: PathPartition,
+    group: GroupPartition,
     last_delivery: DeliveryId,
     ended: Vec<Ended>,
     moved: Vec<(Seq, Fate)>,
@@ -65,7 +65,7 @@ enum Step {
     GoOn,
 }
 
-const RULES: PathRules = PathRules {
+const RULES: GroupRules = GroupRules {
     order: Order::Key,
     lease_ms: 1000,
     backoff_base_ms: 100,
@@ -81,8 +81,8 @@ const RULES: PathRules = PathRules {
 
 impl TestRun {
     fn new(finishes: bool) -> Self {
-        let path = PathPartition::new(Seq::FIRST);
-        Self { path, last_delivery: DeliveryId::ZERO, ended: Vec::new(), moved: Vec::new(), finishes }
+        let group = GroupPartition::new(Seq::FIRST);
+        Self { group, last_delivery: DeliveryId::ZERO, ended: Vec::new(), moved: Vec::new(), finishes }
     }
 
     /// Runs a step with `budget` per call and returns the number of calls.
@@ -113,47 +113,47 @@ impl TestRun {
                     rivals: Default::default(),
                 };
                 let mut handed = LeaseOutcome::default();
-                self.path.lease(&request, &RULES, messages, &mut self.last_delivery, &mut handed);
+                self.group.lease(&request, &RULES, messages, &mut self.last_delivery, &mut handed);
             }
             Step::Settle { seq, how } => {
-                let lease = self.path.lease_of(seq).and_then(|entry| entry.lease());
+                let lease = self.group.lease_of(seq).and_then(|entry| entry.lease());
                 let id = lease.map_or(DeliveryId::new(1), |lease| lease.delivery_id);
-                _ = self.path.settle(seq, id, how, &RULES, now, &mut self.ended);
+                _ = self.group.settle(seq, id, how, &RULES, now, &mut self.ended);
             }
             Step::EndDue => loop {
                 let mut left = budget;
-                self.path.end_due(now, &mut left, &RULES, &mut self.ended);
+                self.group.end_due(now, &mut left, &RULES, &mut self.ended);
                 if left > 0 {
                     break;
                 }
                 calls += 1;
             },
             Step::EndMember { member, cause } => {
-                while !self.path.end_member(member, cause, &mut { budget }, &RULES, now, &mut self.ended) {
+                while !self.group.end_member(member, cause, &mut { budget }, &RULES, now, &mut self.ended) {
                     calls += 1;
                 }
             }
-            Step::Purge => _ = self.path.purge(last_seq, messages, &mut { budget }, &mut moved, &mut self.ended),
+            Step::Purge => _ = self.group.purge(last_seq, messages, &mut { budget }, &mut moved, &mut self.ended),
             Step::Seek { to } => {
-                let was_moving = self.path.is_moving();
-                let count = self.path.seek(to, last_seq, messages, &mut { budget }, &mut moved, &mut self.ended);
+                let was_moving = self.group.is_moving();
+                let count = self.group.seek(to, last_seq, messages, &mut { budget }, &mut moved, &mut self.ended);
                 assert_eq!(count.is_err(), was_moving, "a seek waits for the move before it, and for nothing else");
                 let is_partial = count.is_ok_and(|MoveCount { is_partial, .. }| is_partial);
-                assert!(!is_partial || self.path.is_moving(), "a seek that is done knows what it did");
+                assert!(!is_partial || self.group.is_moving(), "a seek that is done knows what it did");
             }
-            Step::GoOn => self.path.go_on(messages, &mut { budget }, &mut moved, &mut self.ended),
+            Step::GoOn => self.group.go_on(messages, &mut { budget }, &mut moved, &mut self.ended),
         }
-        while self.finishes && self.path.is_moving() {
+        while self.finishes && self.group.is_moving() {
             calls += 1;
-            self.path.go_on(messages, &mut { budget }, &mut moved, &mut self.ended);
-            self.path.check(last_seq);
+            self.group.go_on(messages, &mut { budget }, &mut moved, &mut self.ended);
+            self.group.check(last_seq);
         }
         let each =
             |moved: &Moved| (0..moved.count).map(|place| (moved.first.plus(place), moved.fate)).collect::<Vec<_>>();
         self.moved = moved.iter().flat_map(each).collect();
         self.moved.sort_by_key(|(seq, _)| *seq);
         self.ended.sort_by_key(|ended| ended.delivery_id);
-        self.path.check(last_seq);
+        self.group.check(last_seq);
         calls
     }
 }
@@ -212,7 +212,7 @@ fn p4_p9_a_budget_of_steps_only_delays_what_is_done() {
             let calls = in_steps.take(step, budget, &messages, time_ms);
             calls_of_several += u32::from(calls > 1);
             let told = format!("seed {seed}: {step:?} in steps of {budget} at {time_ms}");
-            assert_eq!(in_steps.path, at_once.path, "{told}");
+            assert_eq!(in_steps.group, at_once.group, "{told}");
             assert_eq!(in_steps.ended, at_once.ended, "{told}");
             assert_eq!(in_steps.moved, at_once.moved, "{told}");
         }
@@ -235,15 +235,15 @@ fn p4_p9_whatever_comes_between_the_steps_of_a_move_it_ends_where_it_was_to_end(
         for _ in 0..90 {
             publish(random, &mut messages, time_ms);
             let next = step(random, &mut messages, &mut time_ms);
-            let next = if life.path.is_moving() && random.below(3) == 0 { Step::GoOn } else { next };
-            between += u32::from(life.path.is_moving() && !matches!(next, Step::GoOn));
+            let next = if life.group.is_moving() && random.below(3) == 0 { Step::GoOn } else { next };
+            between += u32::from(life.group.is_moving() && !matches!(next, Step::GoOn));
             if matches!(next, Step::Purge) {
                 purged_to = Some(messages.facts.len() as u64 + 1);
             }
             life.take(next, u32::try_from(1 + random.below(3)).expect("small"), &messages, time_ms);
-            life.path.check_delayed(messages.schedule.keys().copied());
-            if let Some(end) = purged_to.filter(|_| !life.path.is_moving()) {
-                let owed = (1..end).find(|seq| life.path.owes(Seq::new(*seq), messages.due_of(Seq::new(*seq))));
+            life.group.check_delayed(messages.schedule.keys().copied());
+            if let Some(end) = purged_to.filter(|_| !life.group.is_moving()) {
+                let owed = (1..end).find(|seq| life.group.owes(Seq::new(*seq), messages.due_of(Seq::new(*seq))));
                 assert_eq!(owed, None, "seed {seed}: a purge up to {end} is done, and a message is owed");
                 purges += 1;
                 purged_to = None;

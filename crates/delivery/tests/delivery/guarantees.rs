@@ -1,4 +1,4 @@
-//! Tests of the contract's guarantees, one at a time, as far as they apply to one path in one partition.
+//! Tests of the contract's guarantees, one at a time, as far as they apply to one group in one partition.
 
 use std::{
     cell::Cell,
@@ -7,16 +7,16 @@ use std::{
 };
 
 use mortarmq_delivery::{
-    Counters, Death, Delayed, DropReason, DuePosition, End, Ended, Fate, Grant, LeaseLimits, LeaseOutcome,
-    LeaseRequest, LeaseStop, Leased, MessageIndex, MessageMeta, MoveInProgress, Moved, Now, Order, PathPartition,
-    PathRules, Settle, SettleError, Settled, State,
+    Counters, Death, Delayed, DropReason, DuePosition, End, Ended, Fate, Grant, GroupPartition, GroupRules,
+    LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, MessageIndex, MessageMeta, MoveInProgress, Moved, Now,
+    Order, Settle, SettleError, Settled, State,
 };
 use mortarmq_types::{Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime};
 
 /// A group with the messages of its partition. Sequences start at 1.
 struct Bench {
-    path: PathPartition,
-    rules: PathRules,
+    group: GroupPartition,
+    rules: GroupRules,
     facts: Vec<MessageMeta>,
     known: usize,
     last_delivery_id: DeliveryId,
@@ -68,8 +68,8 @@ impl Bench {
     fn with_keys(keys: &[u64]) -> Self {
         let fact = |key: &u64| MessageMeta { key_hash: KeyHash::new(*key), size_bytes: 10, expires_at_ms: 0 };
         Self {
-            path: PathPartition::new(Seq::FIRST),
-            rules: PathRules {
+            group: GroupPartition::new(Seq::FIRST),
+            rules: GroupRules {
                 order: Order::Key,
                 lease_ms: 1000,
                 backoff_base_ms: 0,
@@ -109,8 +109,8 @@ impl Bench {
         if !self.calls.get().is_multiple_of(self.check_every) {
             return;
         }
-        self.path.check(self.last_seq());
-        self.path.check_delayed(self.schedule.keys().copied());
+        self.group.check(self.last_seq());
+        self.group.check_delayed(self.schedule.keys().copied());
     }
 
     fn last_seq(&self) -> Seq {
@@ -140,11 +140,11 @@ impl Bench {
             visibility: None,
             rivals: Default::default(),
         };
-        let mut path = self.path.clone();
+        let mut group = self.group.clone();
         let (mut id, mut handed) = (self.last_delivery_id, LeaseOutcome::default());
-        let stop = path.lease(&request, &self.rules, &*self, &mut id, &mut handed);
+        let stop = group.lease(&request, &self.rules, &*self, &mut id, &mut handed);
         self.dropped.extend(handed.dropped.iter().map(|dropped| dropped.seq.get()));
-        (self.path, self.last_delivery_id) = (path, id);
+        (self.group, self.last_delivery_id) = (group, id);
         self.check();
         (handed.leased, stop)
     }
@@ -157,7 +157,7 @@ impl Bench {
 
     fn settle_as(&mut self, seq: u64, id: u64, how: Settle) -> Result<Settled, SettleError> {
         let (seq, id, now) = (Seq::new(seq), DeliveryId::new(id), self.now());
-        let answer = self.path.settle(seq, id, how, &self.rules, now, &mut self.ended);
+        let answer = self.group.settle(seq, id, how, &self.rules, now, &mut self.ended);
         self.check();
         answer
     }
@@ -169,28 +169,28 @@ impl Bench {
     }
 
     fn live_id(&self, seq: u64) -> u64 {
-        self.path.lease_of(Seq::new(seq)).unwrap().lease().unwrap().delivery_id.get()
+        self.group.lease_of(Seq::new(seq)).unwrap().lease().unwrap().delivery_id.get()
     }
 
     fn end_due(&mut self, mut budget: u32) -> u32 {
         let now = self.now();
-        self.path.end_due(now, &mut budget, &self.rules, &mut self.ended);
+        self.group.end_due(now, &mut budget, &self.rules, &mut self.ended);
         self.check();
         budget
     }
 
     fn end_member(&mut self, member: MemberId, cause: Cause, mut budget: u32) -> bool {
         let now = self.now();
-        let done = self.path.end_member(member, cause, &mut budget, &self.rules, now, &mut self.ended);
+        let done = self.group.end_member(member, cause, &mut budget, &self.rules, now, &mut self.ended);
         self.check();
         done
     }
 
     fn purge(&mut self, mut budget: u32) -> (u64, Vec<Moved>) {
         let (last_seq, mut moved) = (self.last_seq(), Vec::new());
-        let (mut path, mut ended) = (self.path.clone(), Vec::new());
-        let count = path.purge(last_seq, &*self, &mut budget, &mut moved, &mut ended);
-        self.path = path;
+        let (mut group, mut ended) = (self.group.clone(), Vec::new());
+        let count = group.purge(last_seq, &*self, &mut budget, &mut moved, &mut ended);
+        self.group = group;
         self.ended.append(&mut ended);
         self.check();
         (count, moved)
@@ -198,9 +198,9 @@ impl Bench {
 
     fn seek(&mut self, to: u64) -> (u64, u64) {
         let last_seq = self.last_seq();
-        let (mut path, mut ended) = (self.path.clone(), Vec::new());
-        let count = path.seek(Seq::new(to), last_seq, &*self, &mut 1000, &mut Vec::new(), &mut ended);
-        self.path = path;
+        let (mut group, mut ended) = (self.group.clone(), Vec::new());
+        let count = group.seek(Seq::new(to), last_seq, &*self, &mut 1000, &mut Vec::new(), &mut ended);
+        self.group = group;
         self.ended.append(&mut ended);
         self.check();
         let count = count.expect("nothing moves");
@@ -209,7 +209,7 @@ impl Bench {
     }
 
     fn counters(&self) -> (u64, u64, u64, u64) {
-        let counters = self.path.counters(self.last_seq());
+        let counters = self.group.counters(self.last_seq());
         assert_eq!(counters.difference(), 0, "P9: {counters:?}");
         (counters.produced, counters.delivered, counters.dropped, counters.depth)
     }
@@ -226,7 +226,7 @@ impl Bench {
     }
 
     fn due(&self, seq: u64) -> u64 {
-        match self.path.lease_of(Seq::new(seq)).unwrap().state {
+        match self.group.lease_of(Seq::new(seq)).unwrap().state {
             State::Scheduled { due } => due.get(),
             ref other => panic!("message {seq} is {other:?}"),
         }
@@ -248,7 +248,7 @@ fn p4_every_message_is_offered_until_it_is_acked() {
     bench.settle(3, Settle::Ack);
     let (leased, stop) = bench.lease_with(A, NO_LIMIT);
     assert_eq!((leased, stop), (vec![], LeaseStop::NothingReady));
-    assert_eq!(bench.path.floor(bench.last_seq(), None), Seq::new(4));
+    assert_eq!(bench.group.floor(bench.last_seq(), None), Seq::new(4));
 }
 
 #[test]
@@ -258,18 +258,18 @@ fn p4_due_retries_come_before_new_messages_lowest_first() {
     for seq in [3, 1, 2] {
         bench.settle(seq, NACK);
     }
-    assert_eq!(bench.path.ready_messages(), 3);
+    assert_eq!(bench.group.ready_messages(), 3);
     assert_eq!(bench.lease(B, 4), [1, 2, 3, 4]);
 }
 
 #[test]
-fn p4_a_path_owes_nothing_below_its_start_and_all_from_it_on() {
+fn p4_a_group_owes_nothing_below_its_start_and_all_from_it_on() {
     let mut bench = Bench::with_keys(&[0, 0, 0]);
-    bench.path = PathPartition::new(Seq::new(3));
-    assert_eq!(bench.path.counters(Seq::new(1)), Counters::default(), "a start ahead of the partition");
-    assert_eq!(bench.path.floor(Seq::new(1), None), Seq::new(2));
+    bench.group = GroupPartition::new(Seq::new(3));
+    assert_eq!(bench.group.counters(Seq::new(1)), Counters::default(), "a start ahead of the partition");
+    assert_eq!(bench.group.floor(Seq::new(1), None), Seq::new(2));
     assert_eq!(bench.lease(A, 9), [3]);
-    assert_eq!(PathPartition::new(Seq::ZERO), PathPartition::new(Seq::FIRST));
+    assert_eq!(GroupPartition::new(Seq::ZERO), GroupPartition::new(Seq::FIRST));
 }
 
 #[test]
@@ -279,7 +279,7 @@ fn p5_a_leased_message_is_given_to_nobody_else_until_its_lease_ends() {
     bench.cluster_ms = 999;
     bench.end_due(9);
     assert_eq!(bench.lease(B, 9), [0; 0]);
-    assert_eq!(bench.path.next_due(0), Some(TopicTime::new(1000)));
+    assert_eq!(bench.group.next_due(0), Some(TopicTime::new(1000)));
     bench.cluster_ms = 1000;
     assert_eq!(bench.lease(B, 9), [0; 0], "only end_due ends a lease that nobody uses");
     bench.end_due(9);
@@ -293,8 +293,8 @@ fn p5_no_gap_however_long_ends_a_lease() {
     bench.lease(A, 9);
     (bench.cluster_ms, bench.gaps_ms) = (3_600_500, 3_600_000);
     bench.end_due(9);
-    assert_eq!(bench.path.in_flight(), 1);
-    assert_eq!(bench.path.next_due(bench.gaps_ms), Some(TopicTime::new(3_601_000)));
+    assert_eq!(bench.group.in_flight(), 1);
+    assert_eq!(bench.group.next_due(bench.gaps_ms), Some(TopicTime::new(3_601_000)));
     bench.settle(1, Settle::Ack);
 }
 
@@ -318,7 +318,7 @@ fn p5_an_extension_sets_the_lease_to_its_length_from_now() {
     bench.lease(A, 9);
     bench.cluster_ms = 600;
     bench.settle(1, Settle::Extend);
-    assert_eq!(bench.path.next_due(0), Some(TopicTime::new(1600)));
+    assert_eq!(bench.group.next_due(0), Some(TopicTime::new(1600)));
     bench.cluster_ms = 1599;
     bench.end_due(9);
     bench.settle(1, Settle::Ack);
@@ -352,16 +352,16 @@ fn p6_a_repeated_settle_is_ok_again_for_a_minute() {
         let mut bench = Bench::with_keys(&[0]);
         bench.lease(A, 9);
         bench.settle(1, how);
-        let before = bench.path.clone();
+        let before = bench.group.clone();
         for ms in [0, 30_000, 60_000] {
             bench.cluster_ms = ms;
             assert_eq!(bench.settle_as(1, 1, how), Ok(Settled::Again));
         }
-        assert_eq!(bench.path, before, "and changes nothing");
+        assert_eq!(bench.group, before, "and changes nothing");
         bench.cluster_ms = 70_001;
         assert_eq!(bench.settle_as(1, 1, how), Err(SettleError::Unknown));
         bench.end_due(9);
-        assert_eq!(bench.path.settled_runs(), 0);
+        assert_eq!(bench.group.settled_runs(), 0);
     }
 }
 
@@ -372,7 +372,7 @@ fn p6_a_settle_of_another_kind_or_delivery_changes_nothing() {
     bench.settle(1, Settle::Ack);
     assert_eq!(bench.settle_as(2, 1, Settle::Ack), Err(SettleError::Unknown), "the delivery of another message");
     bench.settle(2, NACK);
-    let before = bench.path.clone();
+    let before = bench.group.clone();
     for how in [NACK, Settle::Release, Settle::Extend] {
         assert_eq!(bench.settle_as(1, 1, how), Err(SettleError::Unknown), "acked");
     }
@@ -382,7 +382,7 @@ fn p6_a_settle_of_another_kind_or_delivery_changes_nothing() {
             assert_eq!(bench.settle_as(seq, id, how), Err(SettleError::Unknown), "{seq} {id} {how:?}");
         }
     }
-    assert_eq!(bench.path, before);
+    assert_eq!(bench.group, before);
     assert_eq!(bench.lease(B, 9), [2]);
     assert_eq!(bench.settle_as(2, 2, Settle::Ack), Err(SettleError::Stale), "a late ack must not settle the new one");
     assert_eq!(bench.settle_as(2, 2, NACK), Ok(Settled::Again), "the kind that ended it");
@@ -394,7 +394,7 @@ fn p7_every_delivery_names_its_cause_and_the_one_before() {
     let mut bench = Bench::with_keys(&[0]);
     let mut seen = Vec::new();
     for step in 0..5 {
-        bench.alone = bench.path.ready_alone() > 0;
+        bench.alone = bench.group.ready_alone() > 0;
         let (leased, _) = bench.lease_with(A, NO_LIMIT);
         let leased = leased[0];
         seen.push((leased.delivery_id.get(), leased.attempt.get(), leased.cause, leased.previous.get()));
@@ -418,7 +418,7 @@ fn p7_every_delivery_names_its_cause_and_the_one_before() {
     assert_eq!(seen, expected);
     for cause in Cause::ALL {
         let once = [Cause::Nacked, Cause::Released, Cause::ConsumerLost, Cause::LeaseExpired].contains(cause);
-        assert_eq!(bench.path.retries_by(*cause), u64::from(once), "{cause}");
+        assert_eq!(bench.group.retries_by(*cause), u64::from(once), "{cause}");
     }
 }
 
@@ -442,7 +442,7 @@ fn p7_a_lost_member_ends_each_of_its_leases_and_no_other() {
     let lost = End::Ended(Cause::ConsumerLost);
     // A message that was only leased along with its key must not be charged an attempt.
     assert_eq!(bench.take_ended(), [(1, lost), (2, lost), (3, End::Ended(Cause::Released))]);
-    assert_eq!(bench.path.in_flight(), 1);
+    assert_eq!(bench.group.in_flight(), 1);
 }
 
 #[test]
@@ -463,7 +463,7 @@ fn p7_a_release_is_ready_at_once_and_backs_off_from_the_second_in_a_row() {
             bench.cluster_ms = due;
         }
     }
-    assert_eq!(bench.path.lease_of(Seq::FIRST).unwrap().attempt.get(), 1, "and counts no attempt");
+    assert_eq!(bench.group.lease_of(Seq::FIRST).unwrap().attempt.get(), 1, "and counts no attempt");
 }
 
 #[test]
@@ -472,7 +472,7 @@ fn p7_a_nack_waits_for_its_own_delay_or_for_the_backoff() {
     bench.rules.backoff_base_ms = 1000;
     bench.lease(A, 1);
     bench.settle(1, Settle::Nack { delay_ms: 7 });
-    assert_eq!((bench.due(1), bench.path.scheduled(), bench.path.ready_messages()), (7, 1, 0));
+    assert_eq!((bench.due(1), bench.group.scheduled(), bench.group.ready_messages()), (7, 1, 0));
     bench.cluster_ms = 6;
     assert_eq!(bench.lease(A, 1), [0; 0]);
     bench.cluster_ms = 7;
@@ -481,7 +481,7 @@ fn p7_a_nack_waits_for_its_own_delay_or_for_the_backoff() {
     assert!((7 + 1000..7 + 2000).contains(&bench.due(1)), "the third attempt: {}", bench.due(1));
     bench.cluster_ms = 5000;
     bench.end_due(9);
-    assert_eq!((bench.path.scheduled(), bench.path.ready_messages()), (0, 1));
+    assert_eq!((bench.group.scheduled(), bench.group.ready_messages()), (0, 1));
     bench.lease(A, 1);
     bench.settle(1, Settle::Nack { delay_ms: u32::MAX });
     assert_eq!(bench.due(1), 5000 + u64::from(u32::MAX));
@@ -495,7 +495,7 @@ fn p8_messages_of_a_key_leave_together_to_one_member_or_not_at_all() {
     bench.settle(1, Settle::Ack);
     assert_eq!(bench.lease(B, 9), [0; 0], "until all that left together are settled");
     bench.settle(2, Settle::Ack);
-    assert_eq!(bench.path.ready_messages(), 1);
+    assert_eq!(bench.group.ready_messages(), 1);
     assert_eq!(bench.lease(B, 9), [4]);
 }
 
@@ -522,7 +522,7 @@ fn p8_failure_of_one_gives_back_those_behind_it_and_the_key_resumes_at_its_earli
         fail(&mut bench);
         let ended = bench.take_ended();
         assert_eq!((ended.len(), ended[0].0, ended[1]), (2, 2, (5, End::Ended(Cause::Released))));
-        let follower = bench.path.lease_of(Seq::new(5)).unwrap();
+        let follower = bench.group.lease_of(Seq::new(5)).unwrap();
         assert_eq!((follower.attempt.get(), follower.cause, follower.previous.get()), (1, Cause::Released, 5));
         if case < 3 {
             assert_eq!(bench.lease(B, 9), [0; 0], "1 is still out");
@@ -541,7 +541,7 @@ fn p8_a_later_message_that_is_due_waits_for_an_earlier_one_that_is_not() {
     bench.settle(1, Settle::Nack { delay_ms: 500 });
     bench.cluster_ms = 100;
     bench.end_due(9);
-    assert_eq!((bench.path.scheduled(), bench.path.ready_messages()), (1, 0));
+    assert_eq!((bench.group.scheduled(), bench.group.ready_messages()), (1, 0));
     assert_eq!(bench.lease(B, 9), [0; 0]);
     bench.cluster_ms = 500;
     assert_eq!(bench.lease(B, 9), [1, 2, 3]);
@@ -553,7 +553,7 @@ fn p8_a_key_that_one_call_opens_is_closed_when_the_call_ends() {
     bench.lease(A, 9);
     bench.settle(1, NACK);
     assert_eq!(bench.lease(A, 1), [1]);
-    assert_eq!(bench.path.ready_messages(), 0);
+    assert_eq!(bench.group.ready_messages(), 0);
     assert_eq!(bench.lease(B, 9), [0; 0]);
 }
 
@@ -578,7 +578,7 @@ fn p8_without_order_nothing_waits_and_nothing_follows() {
 }
 
 #[test]
-fn p8_a_path_can_begin_and_cease_to_keep_order() {
+fn p8_a_group_can_begin_and_cease_to_keep_order() {
     let mut bench = Bench::with_keys(&[7, 7, 7]);
     assert_eq!(bench.lease(A, 1), [1]);
     assert_eq!(bench.lease(B, 9), [0; 0]);
@@ -597,7 +597,7 @@ fn p8_at_the_limit_only_messages_already_passed_move_on() {
     assert_eq!(bench.lease(A, 1), [1]);
     let (leased, stop) = bench.lease_with(B, NO_LIMIT);
     assert_eq!((leased.len(), stop), (1, LeaseStop::PassedOverFull));
-    assert_eq!((bench.path.passed_over(), bench.path.packed(), bench.path.position()), (2, 1, Seq::new(4)));
+    assert_eq!((bench.group.passed_over(), bench.group.packed(), bench.group.position()), (2, 1, Seq::new(4)));
     bench.settle(3, NACK);
     assert_eq!(bench.lease(B, 9), [3]);
     bench.settle(1, Settle::Ack);
@@ -614,9 +614,9 @@ fn p4_with_so_many_acked_past_the_oldest_nothing_new_is_offered_and_retries_go_o
     bench.settle(2, Settle::Ack);
     bench.settle(4, Settle::Ack);
     assert_eq!(bench.lease(A, 1), [6], "two are acked ahead of 1");
-    assert!(bench.path.may_offer(&bench.rules));
+    assert!(bench.group.may_offer(&bench.rules));
     bench.settle(5, Settle::Ack);
-    assert!(!bench.path.may_offer(&bench.rules));
+    assert!(!bench.group.may_offer(&bench.rules));
     assert_eq!(bench.lease_with(A, NO_LIMIT), (vec![], LeaseStop::AckedAheadFull));
     bench.settle(6, NACK);
     assert_eq!(bench.lease(A, 9), [6], "only what was offered moves on");
@@ -633,7 +633,7 @@ fn limits_of_messages_bytes_and_steps_hold() {
     let limits = LeaseLimits { bytes: 20, first_may_exceed_bytes: false, ..NO_LIMIT };
     let too_large = LeaseStop::TooLarge { size_bytes: 25 };
     assert_eq!(bench.lease_with(A, limits).1, too_large);
-    assert_eq!(bench.path.in_flight(), 1, "the second does not fit");
+    assert_eq!(bench.group.in_flight(), 1, "the second does not fit");
     assert_eq!(bench.lease_with(A, limits), (vec![], too_large), "nor does it fit alone");
     let alone = LeaseLimits { first_may_exceed_bytes: true, ..limits };
     let (leased, stop) = bench.lease_with(A, alone);
@@ -658,12 +658,12 @@ fn ending_goes_on_where_its_budget_ran_out() {
     bench.lease(A, 9);
     bench.cluster_ms = 1000;
     assert_eq!(bench.end_due(4), 0);
-    assert_eq!((bench.path.in_flight(), bench.path.scheduled()), (5, 4));
-    assert_eq!(bench.path.next_due(0), Some(TopicTime::new(1000)), "what is left is still due");
+    assert_eq!((bench.group.in_flight(), bench.group.scheduled()), (5, 4));
+    assert_eq!(bench.group.next_due(0), Some(TopicTime::new(1000)), "what is left is still due");
     assert_eq!(bench.end_due(6), 1);
     bench.cluster_ms = 1100;
     assert_eq!(bench.end_due(4), 0);
-    assert_eq!((bench.path.scheduled(), bench.path.ready_messages()), (5, 4));
+    assert_eq!((bench.group.scheduled(), bench.group.ready_messages()), (5, 4));
     assert_eq!(bench.end_due(0), 0);
 }
 
@@ -678,7 +678,7 @@ fn rule_3_what_cannot_be_read_is_held_its_key_waits_and_all_else_goes_on() {
     bench.settle(4, Settle::Ack);
     bench.cluster_ms += 86_400_000;
     assert_eq!(bench.lease(A, 5), [0_u64; 0], "however long it waits, it is neither delivered nor dropped");
-    assert_eq!((bench.path.unreadable(), bench.path.counters(bench.last_seq()).depth), (1, 3), "P9");
+    assert_eq!((bench.group.unreadable(), bench.group.counters(bench.last_seq()).depth), (1, 3), "P9");
     assert_eq!(bench.settle_as(1, 99, Settle::Resume), Err(SettleError::Unknown), "another delivery");
     assert_eq!(bench.settle_as(1, 1, Settle::Resume), Ok(Settled::Done));
     let (leased, _) = bench.lease_with(A, NO_LIMIT);
@@ -709,7 +709,7 @@ fn p4_a_message_is_dead_when_the_last_of_its_attempts_fails_for_a_cause_that_cou
         for _ in 0..2 {
             assert_eq!(bench.lease(A, 1), [1]);
             fail(&mut bench);
-            bench.alone = bench.path.ready_alone() > 0;
+            bench.alone = bench.group.ready_alone() > 0;
             assert_eq!(bench.lease(A, 1), [1], "it is tried again");
             bench.settle(1, Settle::Release);
         }
@@ -719,7 +719,7 @@ fn p4_a_message_is_dead_when_the_last_of_its_attempts_fails_for_a_cause_that_cou
         fail(&mut bench);
         assert_eq!(bench.take_ended(), [(1, End::Dead(Death::Exhausted(cause)))]);
         let expected = Counters { produced: 1, dlq: 1, ..Counters::default() };
-        assert_eq!((bench.path.counters(bench.last_seq()), bench.path.lease_of(Seq::FIRST)), (expected, None), "P9");
+        assert_eq!((bench.group.counters(bench.last_seq()), bench.group.lease_of(Seq::FIRST)), (expected, None), "P9");
         bench.cluster_ms += 86_400_000;
         assert_eq!(bench.lease(B, 9), [0_u64; 0], "P6: dead is settled");
     }
@@ -735,7 +735,7 @@ fn p6_a_dead_letter_is_final_its_repeat_is_ok_and_any_other_settle_changes_nothi
     for late in [Settle::Ack, NACK, Settle::Release, Settle::Extend] {
         assert_eq!(bench.settle_as(1, 1, late), Err(SettleError::Unknown));
     }
-    assert_eq!((bench.path.counters(bench.last_seq()).dlq, bench.take_ended()), (1, Vec::new()));
+    assert_eq!((bench.group.counters(bench.last_seq()).dlq, bench.take_ended()), (1, Vec::new()));
 }
 
 #[test]
@@ -749,7 +749,7 @@ fn p8_behind_a_dead_message_its_key_goes_on_in_order() {
     assert_eq!(bench.lease(B, 9), [2, 3, 4]);
     bench.settle(3, Settle::DeadLetter);
     assert_eq!(bench.take_ended(), [(3, End::Dead(Death::Rejected))]);
-    assert_eq!(bench.path.in_flight(), 2, "those before it in its key are not touched");
+    assert_eq!(bench.group.in_flight(), 2, "those before it in its key are not touched");
 }
 
 #[test]
@@ -766,7 +766,7 @@ fn p4_a_lowered_limit_takes_effect_with_the_next_failure() {
 #[test]
 fn p9_the_books_balance_at_every_step() {
     let mut bench = Bench::with_keys(&[7, 7, 0, 8]);
-    let counters = |bench: &Bench| bench.path.counters(bench.last_seq());
+    let counters = |bench: &Bench| bench.group.counters(bench.last_seq());
     assert_eq!(counters(&bench), Counters { produced: 4, depth: 4, ..Counters::default() });
     bench.lease(A, 9);
     assert_eq!(counters(&bench).depth, 4, "a leased message is owed");
@@ -774,7 +774,7 @@ fn p9_the_books_balance_at_every_step() {
     bench.settle(1, NACK);
     // An ack above the floor counts at once.
     let expected = Counters { produced: 4, delivered: 1, depth: 3, ..Counters::default() };
-    assert_eq!((counters(&bench), bench.path.floor(bench.last_seq(), None)), (expected, Seq::new(1)));
+    assert_eq!((counters(&bench), bench.group.floor(bench.last_seq(), None)), (expected, Seq::new(1)));
     bench.settle_as(3, 3, Settle::Ack).unwrap();
     assert_eq!(counters(&bench), expected, "a repeated ack counts once");
     assert_eq!(Counters { dropped: 1, ..expected }.difference(), -1);
@@ -784,15 +784,15 @@ fn p9_the_books_balance_at_every_step() {
 #[test]
 fn p10_a_position_never_goes_back() {
     let mut bench = Bench::with_keys(&[7, 7, 0]);
-    let mut before = bench.path.position();
+    let mut before = bench.group.position();
     for _ in 0..4 {
         bench.lease(A, 1);
-        assert!(bench.path.position() >= before);
-        before = bench.path.position();
+        assert!(bench.group.position() >= before);
+        before = bench.group.position();
         bench.end_member(A, Cause::Released, 9);
-        assert_eq!(bench.path.position(), before);
+        assert_eq!(bench.group.position(), before);
     }
-    assert_eq!(bench.path.position(), Seq::new(2));
+    assert_eq!(bench.group.position(), Seq::new(2));
 }
 
 /// Sets the cluster time to `ms`, leases and returns the sequences.
@@ -806,17 +806,17 @@ fn p4_a_delayed_message_is_skipped_stops_nobody_and_comes_when_it_is_due() {
     let mut bench = Bench::with_keys(&[7, 7, 0, 0]);
     bench.delay(&[(1, 100), (3, 50)]);
     assert_eq!(lease_at(&mut bench, 0, 9), [2, 4], "neither position nor key waits");
-    assert_eq!((bench.path.delayed(), bench.path.passed_over()), (2, 2), "nor is there an entry for it");
-    assert_eq!(bench.path.counters(bench.last_seq()).depth, 4, "P9: it is owed all the time");
+    assert_eq!((bench.group.delayed(), bench.group.passed_over()), (2, 2), "nor is there an entry for it");
+    assert_eq!(bench.group.counters(bench.last_seq()).depth, 4, "P9: it is owed all the time");
     bench.settle(2, Settle::Ack);
     bench.settle(4, Settle::Ack);
     let lowest = Some(Seq::new(1));
-    assert_eq!(bench.path.floor(bench.last_seq(), lowest), Seq::new(1));
+    assert_eq!(bench.group.floor(bench.last_seq(), lowest), Seq::new(1));
     assert_eq!(lease_at(&mut bench, 49, 9), [0; 0]);
     assert_eq!(lease_at(&mut bench, 50, 9), [3]);
     assert_eq!(lease_at(&mut bench, 99, 9), [0; 0]);
     assert_eq!(lease_at(&mut bench, 100, 9), [1]);
-    assert_eq!((bench.path.delayed(), bench.path.counters(bench.last_seq()).depth), (0, 2));
+    assert_eq!((bench.group.delayed(), bench.group.counters(bench.last_seq()).depth), (0, 2));
     // They may stay in the schedule indefinitely for other groups.
     assert_eq!(lease_at(&mut bench, 101, 9), [0; 0]);
 }
@@ -842,20 +842,20 @@ fn p4_a_message_that_the_position_has_not_reached_comes_in_the_order_of_sequence
     bench.settle(1, Settle::Ack);
     bench.settle(2, Settle::Ack);
     assert_eq!(bench.lease(A, 9), [3, 4]);
-    assert_eq!(bench.path.delayed(), 0);
+    assert_eq!(bench.group.delayed(), 0);
 }
 
 #[test]
-fn p4_a_path_that_comes_later_skips_what_is_delayed_and_gets_it_when_it_is_due() {
+fn p4_a_group_that_comes_later_skips_what_is_delayed_and_gets_it_when_it_is_due() {
     let mut bench = Bench::with_keys(&[0, 0, 0]);
     bench.delay(&[(1, 100), (2, 40)]);
     bench.cluster_ms = 50;
     // 2 is due but still in the schedule, as if another group had not seen it.
     assert_eq!(bench.lease(A, 9), [2, 3]);
     assert_eq!(lease_at(&mut bench, 100, 9), [1]);
-    bench.path = PathPartition::new(Seq::new(3));
+    bench.group = GroupPartition::new(Seq::new(3));
     assert_eq!(bench.lease(A, 9), [3], "what lies below its start is nothing to it");
-    assert_eq!(bench.path.delayed(), 0);
+    assert_eq!(bench.group.delayed(), 0);
 }
 
 #[test]
@@ -864,7 +864,7 @@ fn p8_a_delayed_message_joins_its_key_when_it_is_due_behind_what_is_unsettled_be
     bench.delay(&[(2, 10)]);
     assert_eq!(lease_at(&mut bench, 0, 1), [1]);
     assert_eq!(bench.lease(B, 9), [0; 0]);
-    assert_eq!((bench.path.position(), bench.path.passed_over()), (Seq::new(4), 2), "3 waits for its key");
+    assert_eq!((bench.group.position(), bench.group.passed_over()), (Seq::new(4), 2), "3 waits for its key");
     assert_eq!(lease_at(&mut bench, 10, 9), [0; 0], "so does 2, now that it is due");
     bench.settle(1, Settle::Ack);
     assert_eq!(bench.lease(A, 9), [2, 3], "and its place is before 3");
@@ -878,10 +878,10 @@ fn p8_a_delayed_message_waits_for_later_ones_of_its_key_that_are_out() {
     assert_eq!(lease_at(&mut bench, 10, 9), [0; 0]);
     bench.settle(4, Settle::Ack);
     assert_eq!(bench.lease(A, 9), [0; 0], "2 is still out");
-    let mut failed = bench.path.clone();
+    let mut failed = bench.group.clone();
     bench.settle(2, Settle::Ack);
     assert_eq!(bench.lease(A, 9), [1, 3]);
-    std::mem::swap(&mut bench.path, &mut failed);
+    std::mem::swap(&mut bench.group, &mut failed);
     bench.settle(2, NACK);
     assert_eq!(bench.lease(A, 9), [1, 2, 3], "one that failed comes back behind it");
 }
@@ -908,7 +908,7 @@ fn p8_as_many_messages_fall_due_as_may_be_passed_over_and_nothing_new_passes_the
     bench.settle(4, Settle::Ack);
     bench.cluster_ms = 10;
     let (leased, stop) = bench.lease_with(A, NO_LIMIT);
-    assert_eq!((leased.len(), stop, bench.path.delayed()), (2, LeaseStop::NothingReady, 1));
+    assert_eq!((leased.len(), stop, bench.group.delayed()), (2, LeaseStop::NothingReady, 1));
     bench.facts.push(MessageMeta { key_hash: KeyHash::NONE, size_bytes: 1, expires_at_ms: 0 });
     assert_eq!(bench.lease_with(A, NO_LIMIT), (vec![], LeaseStop::PassedOverFull));
     bench.settle(1, Settle::Ack);
@@ -925,16 +925,16 @@ fn p4_what_has_expired_is_dropped_when_it_would_be_offered_and_counted() {
     }
     assert_eq!(lease_at(&mut bench, 9, 2), [1, 2], "it is not due to be dropped before its time");
     bench.cluster_ms = 20;
-    assert_eq!(bench.path.counters(bench.last_seq()).dropped, 0, "there are no timers");
+    assert_eq!(bench.group.counters(bench.last_seq()).dropped, 0, "there are no timers");
     bench.settle(1, Settle::Ack);
-    assert_eq!(bench.path.counters(bench.last_seq()).delivered, 1, "a leased message finishes its lease");
+    assert_eq!(bench.group.counters(bench.last_seq()).delivered, 1, "a leased message finishes its lease");
     bench.settle(2, NACK);
     assert_eq!(lease_at(&mut bench, 49, 1), [3], "2 was dropped, and what stands behind it in its key goes on");
     assert_eq!(bench.dropped, [2]);
-    assert_eq!(bench.path.dropped_by(DropReason::Ttl), 1);
+    assert_eq!(bench.group.dropped_by(DropReason::Ttl), 1);
     bench.settle(3, Settle::Release);
     assert_eq!(lease_at(&mut bench, 50, 9), [4]);
-    let counters = bench.path.counters(bench.last_seq());
+    let counters = bench.group.counters(bench.last_seq());
     assert_eq!((counters.delivered, counters.dropped, counters.depth, counters.difference()), (1, 2, 1, 0), "P9");
 }
 
@@ -952,7 +952,7 @@ fn p4_a_backlog_that_has_expired_goes_in_steps_and_takes_no_room() {
         let (leased, stop) = bench.lease_with(A, limits);
         assert_eq!((leased.len(), stop, bench.dropped.len()), (0, end, dropped));
     }
-    assert_eq!((bench.path.passed_over(), bench.path.counters(bench.last_seq()).depth), (0, 0));
+    assert_eq!((bench.group.passed_over(), bench.group.counters(bench.last_seq()).depth), (0, 0));
 }
 
 #[test]
@@ -973,9 +973,9 @@ fn p4_a_delayed_message_that_expires_before_it_is_due_is_dropped_when_it_is() {
     bench.delay(&[(1, 20)]);
     assert_eq!(lease_at(&mut bench, 0, 9), [2]);
     assert_eq!(lease_at(&mut bench, 19, 9), [0; 0]);
-    assert_eq!((bench.path.delayed(), bench.dropped.len()), (1, 0));
+    assert_eq!((bench.group.delayed(), bench.dropped.len()), (1, 0));
     assert_eq!(lease_at(&mut bench, 20, 9), [0; 0]);
-    assert_eq!((bench.path.delayed(), bench.dropped.len()), (0, 1));
+    assert_eq!((bench.group.delayed(), bench.dropped.len()), (0, 1));
 }
 
 #[test]
@@ -996,18 +996,18 @@ fn p4_p9_a_purge_drops_all_of_any_backlog_by_arithmetic_and_what_was_offered_ste
     // Until the purge finishes, nothing is leased, no other move starts, and a settle finds no delivery.
     assert_eq!(bench.lease(A, 9), [0; 0]);
     let refused =
-        bench.path.clone().seek(Seq::FIRST, bench.last_seq(), &bench, &mut 9, &mut Vec::new(), &mut Vec::new());
+        bench.group.clone().seek(Seq::FIRST, bench.last_seq(), &bench, &mut 9, &mut Vec::new(), &mut Vec::new());
     assert_eq!(refused, Err(MoveInProgress));
     let id = bench.live_id(5);
     assert_eq!(bench.settle_as(5, id, Settle::Ack), Err(SettleError::Unknown));
-    assert_eq!(bench.path.next_due(0), Some(TopicTime::ZERO));
-    let (mut path, mut ended) = (bench.path.clone(), Vec::new());
-    path.go_on(&bench, &mut 9, &mut Vec::new(), &mut ended);
-    bench.path = path;
+    assert_eq!(bench.group.next_due(0), Some(TopicTime::ZERO));
+    let (mut group, mut ended) = (bench.group.clone(), Vec::new());
+    group.go_on(&bench, &mut 9, &mut Vec::new(), &mut ended);
+    bench.group = group;
     bench.ended.append(&mut ended);
-    bench.path.check(bench.last_seq());
+    bench.group.check(bench.last_seq());
     assert_eq!(bench.counters(), (1_000_000, 1, 999_999, 0));
-    assert_eq!(bench.path.dropped_by(DropReason::Purge), 999_999);
+    assert_eq!(bench.group.dropped_by(DropReason::Purge), 999_999);
     // Each live delivery ended once.
     let ended: Vec<u64> = bench.take_ended().iter().map(|(seq, _)| *seq).collect();
     assert_eq!(ended, [2, 4, 1, 3, 5, 6]);
@@ -1029,7 +1029,7 @@ fn p6_p7_what_a_seek_brings_back_says_so_and_what_is_acked_after_it_stays_settle
     assert_eq!(bench.lease_all(A), again);
     bench.settle(1, NACK);
     assert_eq!(bench.lease_all(A), [(1, Cause::Nacked, 2, 4)], "it follows the replay, not what was before");
-    assert_eq!(bench.path.retries_by(Cause::Replayed), 2);
+    assert_eq!(bench.group.retries_by(Cause::Replayed), 2);
     assert_eq!(bench.settle_as(1, 1, Settle::Ack), Ok(Settled::Again), "the ack before the seek is remembered");
     assert_eq!(bench.settle_as(2, 2, Settle::Release), Err(SettleError::Stale));
     for seq in [1, 2, 4] {
@@ -1058,7 +1058,7 @@ fn p8_a_replay_keeps_the_order_of_its_keys_and_waits_for_what_is_leased() {
 }
 
 #[test]
-fn p8_while_a_path_replays_a_retry_does_not_overtake_what_is_still_to_be_offered() {
+fn p8_while_a_group_replays_a_retry_does_not_overtake_what_is_still_to_be_offered() {
     let mut bench = Bench::with_keys(&[7, 7, 7]);
     bench.lease(A, 3);
     bench.settle(1, Settle::Ack);
@@ -1085,7 +1085,7 @@ fn p4_p9_several_seeks_in_a_row_owe_and_drop_each_message_once() {
     assert_eq!(bench.seek(5), (0, 0));
     assert_eq!(bench.seek(99), (0, 5), "5 and what was never offered; 6 is leased");
     assert_eq!(bench.counters(), (14, 5, 8, 1));
-    assert_eq!(bench.path.dropped_by(DropReason::Seek), 8);
+    assert_eq!(bench.group.dropped_by(DropReason::Seek), 8);
     bench.settle(6, NACK);
     assert_eq!(bench.lease(B, 9), [6], "what was leased goes on as usual");
     assert_eq!(bench.seek(1), (9, 0));
@@ -1094,12 +1094,12 @@ fn p4_p9_several_seeks_in_a_row_owe_and_drop_each_message_once() {
 }
 
 #[test]
-fn p9_a_path_that_began_late_owes_from_where_it_is_set_back_to() {
+fn p9_a_group_that_began_late_owes_from_where_it_is_set_back_to() {
     let mut bench = Bench::with_keys(&[0; 5]);
-    bench.path = PathPartition::new(Seq::new(4));
+    bench.group = GroupPartition::new(Seq::new(4));
     assert_eq!(bench.counters(), (2, 0, 0, 2));
     assert_eq!(bench.seek(2), (2, 0));
-    assert_eq!((bench.counters(), bench.path.start()), ((4, 0, 0, 4), Seq::new(2)));
+    assert_eq!((bench.counters(), bench.group.start()), ((4, 0, 0, 4), Seq::new(2)));
     let causes: Vec<Cause> = bench.lease_all(A).iter().map(|told| told.1).collect();
     assert_eq!(causes, [Cause::Replayed, Cause::Replayed, Cause::First, Cause::First]);
 }
@@ -1127,12 +1127,12 @@ fn p4_p9_a_purge_drops_what_is_delayed_and_it_never_comes_unless_a_seek_brings_i
     let told: Vec<_> = moved.iter().map(|range| (range.first.get(), range.count)).collect();
     assert_eq!((count, told), (4, vec![(1, 1), (3, 1), (2, 1)]), "each that was passed is a step");
     assert_eq!(bench.purge(9).0, 1);
-    assert_eq!((bench.counters(), bench.path.delayed()), ((4, 0, 4, 0), 0));
+    assert_eq!((bench.counters(), bench.group.delayed()), ((4, 0, 4, 0), 0));
     assert_eq!(lease_at(&mut bench, 50, 9), [0; 0], "1 has fallen due, and is settled");
     assert_eq!(bench.seek(1), (4, 0));
     let again: Vec<_> = bench.lease_all(A).iter().map(|told| (told.0, told.1)).collect();
     assert_eq!(again, [(1, Cause::Replayed), (2, Cause::Replayed), (4, Cause::Replayed)], "3 is not due yet");
-    assert_eq!((bench.counters(), bench.path.delayed()), ((8, 0, 4, 4), 1));
+    assert_eq!((bench.counters(), bench.group.delayed()), ((8, 0, 4, 4), 1));
     assert_eq!(lease_at(&mut bench, 60, 9), [3]);
 }
 
@@ -1143,11 +1143,11 @@ fn p4_p9_a_seek_drops_what_is_delayed_below_its_target_and_leaves_what_is_delaye
     assert_eq!(lease_at(&mut bench, 0, 2), [1, 3]);
     assert_eq!(bench.seek(5), (0, 2), "2 and 4; 1 and 3 are leased");
     assert_eq!(lease_at(&mut bench, 0, 9), [5]);
-    assert_eq!((bench.counters(), bench.path.delayed()), ((6, 0, 2, 4), 1));
+    assert_eq!((bench.counters(), bench.group.delayed()), ((6, 0, 2, 4), 1));
     bench.settle(5, Settle::Ack);
-    let (mut path, mut moved) = (bench.path.clone(), Vec::new());
-    let count = path.seek(Seq::new(5), bench.last_seq(), &bench, &mut 9, &mut moved, &mut Vec::new());
-    bench.path = path;
+    let (mut group, mut moved) = (bench.group.clone(), Vec::new());
+    let count = group.seek(Seq::new(5), bench.last_seq(), &bench, &mut 9, &mut moved, &mut Vec::new());
+    bench.group = group;
     bench.check();
     assert_eq!((count.unwrap().replayed, moved.len()), (1, 1), "5 only: 6 is owed already");
     assert_eq!(bench.lease(A, 9), [5]);
@@ -1202,17 +1202,17 @@ fn a_message_that_lost_two_workers_is_delivered_alone_until_one_says_something()
         assert_eq!(bench.lease(A, 2), [1, 2]);
         bench.end_member(A, Cause::ConsumerLost, 9);
     }
-    assert_eq!(bench.path.ready_alone(), 2);
-    assert!(bench.path.has_alone(&bench.rules, true));
+    assert_eq!(bench.group.ready_alone(), 2);
+    assert!(bench.group.has_alone(&bench.rules, true));
     // A request that does not ask for isolated messages gets the remaining one.
     assert_eq!(bench.lease(A, 9), [3]);
     assert_eq!(lease_alone(&mut bench, B, NO_LIMIT), (vec![1], LeaseStop::LimitReached));
-    assert!(bench.path.holds_alone(B) && !bench.path.holds_alone(A));
+    assert!(bench.group.holds_alone(B) && !bench.group.holds_alone(A));
     // A release keeps the message isolated. A nack ends the isolation.
     bench.settle(1, Settle::Release);
     assert_eq!(lease_alone(&mut bench, B, NO_LIMIT).0, [1]);
     bench.settle(1, NACK);
-    assert_eq!((bench.lease(A, 9), bench.path.ready_alone()), (vec![1], 1));
+    assert_eq!((bench.lease(A, 9), bench.group.ready_alone()), (vec![1], 1));
     assert_eq!(lease_alone(&mut bench, B, NO_LIMIT).0, [2]);
     bench.settle(2, Settle::Ack);
     assert_eq!(lease_alone(&mut bench, B, NO_LIMIT), (vec![], LeaseStop::NothingReady));
@@ -1229,11 +1229,11 @@ fn what_ran_out_twice_is_delivered_alone_and_what_was_refused_is_not() {
     bench.settle(2, NACK);
     bench.cluster_ms = 1000;
     bench.end_due(9);
-    assert_eq!((bench.lease(A, 9), bench.path.ready_alone()), (vec![1, 2], 0));
+    assert_eq!((bench.lease(A, 9), bench.group.ready_alone()), (vec![1, 2], 0));
     bench.cluster_ms = 2000;
     bench.end_due(9);
     // The lease on 1 expired twice. The lease on 2 expired once, on its third attempt.
-    assert_eq!((bench.lease(A, 9), bench.path.ready_alone()), (vec![], 2));
+    assert_eq!((bench.lease(A, 9), bench.group.ready_alone()), (vec![], 2));
 }
 
 #[test]
@@ -1244,7 +1244,7 @@ fn p8_a_key_waits_for_its_message_that_is_delivered_alone() {
         assert_eq!(bench.lease(A, 1), [1]);
         bench.end_member(A, Cause::ConsumerLost, 9);
     }
-    assert_eq!((bench.lease(A, 9), bench.path.ready_alone()), (vec![], 1), "its key waits behind it");
+    assert_eq!((bench.lease(A, 9), bench.group.ready_alone()), (vec![], 1), "its key waits behind it");
     assert_eq!(lease_alone(&mut bench, B, NO_LIMIT).0, [1], "and what is behind it does not leave with it");
     assert_eq!(lease_alone(&mut bench, B, NO_LIMIT).1, LeaseStop::NothingReady);
     bench.settle(1, Settle::Ack);
@@ -1253,7 +1253,7 @@ fn p8_a_key_waits_for_its_message_that_is_delivered_alone() {
     bench.end_member(A, Cause::ConsumerLost, 9);
     assert_eq!(bench.lease(A, 9), [2, 3, 4]);
     bench.end_member(A, Cause::ConsumerLost, 9);
-    assert_eq!((bench.lease(A, 9), bench.path.ready_alone()), (vec![], 1));
+    assert_eq!((bench.lease(A, 9), bench.group.ready_alone()), (vec![], 1));
     assert_eq!(lease_alone(&mut bench, A, NO_LIMIT).0, [2]);
     bench.settle(2, Settle::Ack);
     assert_eq!(bench.lease(A, 9), [3, 4]);
@@ -1273,10 +1273,10 @@ fn what_is_delivered_alone_keeps_to_all_limits_and_is_dropped_when_it_expires() 
     assert_eq!(lease_alone(&mut bench, B, LeaseLimits { messages: 0, ..NO_LIMIT }).1, LeaseStop::LimitReached);
     bench.rules.max_in_flight = 1;
     assert_eq!(bench.lease(A, 9), [3]);
-    assert!(!bench.path.has_alone(&bench.rules, true), "nobody is to be reserved for it while it cannot be leased");
+    assert!(!bench.group.has_alone(&bench.rules, true), "nobody is to be reserved for it while it cannot be leased");
     assert_eq!(lease_alone(&mut bench, B, NO_LIMIT), (vec![], LeaseStop::InFlightFull));
     bench.settle(3, Settle::Ack);
-    assert!(bench.path.has_alone(&bench.rules, true));
+    assert!(bench.group.has_alone(&bench.rules, true));
     bench.cluster_ms = 5000;
     assert_eq!(lease_alone(&mut bench, B, NO_LIMIT).0, [1]);
     bench.settle(1, Settle::Ack);
@@ -1294,8 +1294,8 @@ fn p4_what_is_delivered_alone_does_not_wait_for_a_replay_that_has_no_room() {
     assert_eq!(bench.lease(A, 9), [2]);
     bench.end_member(A, Cause::ConsumerLost, 9);
     bench.seek(1);
-    assert!(!bench.path.has_alone(&bench.rules, true), "1 comes before it");
-    assert!(bench.path.has_alone(&bench.rules, false));
+    assert!(!bench.group.has_alone(&bench.rules, true), "1 comes before it");
+    assert!(bench.group.has_alone(&bench.rules, false));
 }
 
 #[test]
@@ -1323,7 +1323,7 @@ fn p8_a_hot_key_never_stops_the_others_and_keeps_its_order() {
     }
     assert_eq!((others, bench.counters()), (100_000, (110_000, 100_000, 0, 10_000)), "P9");
     // 1 is leased. The key has 4096 / 64 entries in total, and the rest are packed.
-    assert_eq!((bench.path.passed_over(), bench.path.packed()), (64, 9936));
+    assert_eq!((bench.group.passed_over(), bench.group.packed()), (64, 9936));
     bench.settle(1, NACK);
     let mut order = Vec::new();
     while order.len() < 10_000 {
@@ -1335,7 +1335,7 @@ fn p8_a_hot_key_never_stops_the_others_and_keeps_its_order() {
         }
     }
     assert!(order.iter().copied().eq((1..100_000).step_by(10)), "P8");
-    assert_eq!((bench.counters(), bench.path.packed()), ((110_000, 110_000, 0, 0), 0));
+    assert_eq!((bench.counters(), bench.group.packed()), ((110_000, 110_000, 0, 0), 0));
 }
 
 #[test]
@@ -1346,7 +1346,7 @@ fn what_waits_behind_a_crowded_key_is_purged_sought_over_and_owed_again_like_all
         assert_eq!(bench.lease(A, 1), [1]);
         assert_eq!(bench.lease(B, 1), [3]);
         assert_eq!(bench.lease(B, 1), [6]);
-        assert_eq!((bench.path.passed_over(), bench.path.packed()), (3, 3));
+        assert_eq!((bench.group.passed_over(), bench.group.packed()), (3, 3));
         bench
     };
     let mut bench = crowded();
@@ -1364,7 +1364,7 @@ fn what_waits_behind_a_crowded_key_is_purged_sought_over_and_owed_again_like_all
     );
     assert_eq!((bench.seek(5), bench.counters()), ((0, 3), (7, 1, 3, 3)));
     bench.settle(1, Settle::Ack);
-    assert_eq!((bench.lease(A, 9), bench.path.lease_of(Seq::new(5)).unwrap().cause), (vec![5], Cause::First));
+    assert_eq!((bench.lease(A, 9), bench.group.lease_of(Seq::new(5)).unwrap().cause), (vec![5], Cause::First));
     // Turn ordering off.
     let mut bench = crowded();
     bench.rules.order = Order::None;
@@ -1373,7 +1373,7 @@ fn what_waits_behind_a_crowded_key_is_purged_sought_over_and_owed_again_like_all
     let mut bench = Bench::with_keys(&[7, 7, 7]);
     bench.rules.max_passed_over = 100;
     bench.facts[1].expires_at_ms = 10;
-    assert_eq!((bench.lease(A, 1), bench.lease(B, 9), bench.path.packed()), (vec![1], vec![], 2));
+    assert_eq!((bench.lease(A, 1), bench.lease(B, 9), bench.group.packed()), (vec![1], vec![], 2));
     bench.cluster_ms = 10;
     bench.settle(1, Settle::Ack);
     assert_eq!((bench.lease(A, 9), bench.dropped.clone(), bench.counters()), (vec![3], vec![2], (3, 1, 1, 1)));
@@ -1412,7 +1412,7 @@ fn p8_a_million_of_one_key_wait_while_all_others_pass_and_beyond_that_nothing_ne
         }
     };
     // With 1,024 entries and 1,048,576 packed messages, the next one blocks the group.
-    assert_eq!((stop, bench.path.passed_over(), bench.path.packed()), (LeaseStop::PassedOverFull, 1024, 1 << 20));
+    assert_eq!((stop, bench.group.passed_over(), bench.group.packed()), (LeaseStop::PassedOverFull, 1024, 1 << 20));
     assert_eq!(others, (1024 + (1 << 20)) / 10 - 1, "also the one right behind it");
     let counters = bench.counters();
     assert_eq!((counters.1, counters.3), (others, keys.len() as u64 - others), "P9");

@@ -2,8 +2,8 @@
 
 use bytes::BytesMut;
 use mortarmq_delivery::{
-    Grant, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, MessageIndex, MessageMeta, Now, Order, PathPartition,
-    PathRules, Settle,
+    Grant, GroupPartition, GroupRules, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, MessageIndex, MessageMeta,
+    Now, Order, Settle,
 };
 use mortarmq_types::{DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime};
 use proptest::{collection::vec, prelude::*};
@@ -20,8 +20,8 @@ impl MessageIndex for Keys {
 const LAST: Seq = Seq::new(60);
 const NOW: Now = Now { cluster: TopicTime::new(5000), lease: LeaseTime::new(5000), delay: TopicTime::new(5000) };
 
-const fn rules(order: Order, max_passed_over: u32) -> PathRules {
-    PathRules {
+const fn rules(order: Order, max_passed_over: u32) -> GroupRules {
+    GroupRules {
         order,
         lease_ms: 1000,
         backoff_base_ms: 0,
@@ -37,15 +37,15 @@ const fn rules(order: Order, max_passed_over: u32) -> PathRules {
 }
 
 struct TestRun {
-    path: PathPartition,
-    rules: PathRules,
+    group: GroupPartition,
+    rules: GroupRules,
     last: DeliveryId,
 }
 
 impl TestRun {
     fn new(max_passed_over: u32) -> Self {
         let rules = rules(Order::Key, max_passed_over);
-        Self { path: PathPartition::new(Seq::FIRST), rules, last: DeliveryId::ZERO }
+        Self { group: GroupPartition::new(Seq::FIRST), rules, last: DeliveryId::ZERO }
     }
 
     fn lease(&mut self, member: u64, messages: u32, steps: u32) -> (Vec<u64>, LeaseStop) {
@@ -64,32 +64,32 @@ impl TestRun {
             rivals: Default::default(),
         };
         let mut handed = LeaseOutcome::default();
-        let stop = self.path.lease(&request, &self.rules, &Keys, &mut self.last, &mut handed);
-        self.path.check(LAST);
+        let stop = self.group.lease(&request, &self.rules, &Keys, &mut self.last, &mut handed);
+        self.group.check(LAST);
         (handed.leased.iter().map(|leased| leased.seq.get()).collect(), stop)
     }
 
     fn settle(&mut self, which: usize, how: Settle) {
-        let leased: Vec<_> = self.path.unsettled().filter_map(|(seq, entry)| Some((seq, entry.lease()?))).collect();
+        let leased: Vec<_> = self.group.unsettled().filter_map(|(seq, entry)| Some((seq, entry.lease()?))).collect();
         if leased.is_empty() {
             return;
         }
         let (seq, lease) = leased[which % leased.len()];
-        self.path.settle(seq, lease.delivery_id, how, &self.rules, NOW, &mut Vec::new()).expect("it is leased");
-        self.path.check(LAST);
+        self.group.settle(seq, lease.delivery_id, how, &self.rules, NOW, &mut Vec::new()).expect("it is leased");
+        self.group.check(LAST);
     }
 
     fn go_on(&mut self, mut budget: u32) {
-        self.path.go_on(&Keys, &mut budget, &mut Vec::new(), &mut Vec::new());
-        self.path.check(LAST);
+        self.group.go_on(&Keys, &mut budget, &mut Vec::new(), &mut Vec::new());
+        self.group.check(LAST);
     }
 
     fn restore(&mut self) {
         let mut bytes = BytesMut::new();
-        self.path.snapshot().encode(&mut bytes);
-        let restored = PathPartition::decode(&mut bytes.freeze()).expect("its own bytes");
-        assert_eq!(restored, self.path, "a change of order goes on where it was");
-        self.path = restored;
+        self.group.snapshot().encode(&mut bytes);
+        let restored = GroupPartition::decode(&mut bytes.freeze()).expect("its own bytes");
+        assert_eq!(restored, self.group, "a change of order goes on where it was");
+        self.group = restored;
     }
 }
 
@@ -99,19 +99,19 @@ fn p8_a_change_of_order_takes_a_step_for_each_message_and_nothing_is_leased_mean
     assert_eq!(life.lease(1, 30, 1000).0.len(), 30);
     life.settle(3, Settle::Nack { delay_ms: 0 });
     let mut budget = 10;
-    life.path.follow_order(Order::None, &mut budget);
+    life.group.follow_order(Order::None, &mut budget);
     life.rules = rules(Order::None, 1000);
-    life.path.check(LAST);
-    assert_eq!((budget, life.path.is_moving()), (0, true), "ten of thirty");
-    assert_eq!(life.path.next_due(0), Some(TopicTime::ZERO), "it goes on with the next batch");
+    life.group.check(LAST);
+    assert_eq!((budget, life.group.is_moving()), (0, true), "ten of thirty");
+    assert_eq!(life.group.next_due(0), Some(TopicTime::ZERO), "it goes on with the next batch");
     assert_eq!(life.lease(2, 9, 5), (vec![], LeaseStop::StepsSpent), "a lease pays for it, too");
     life.restore();
     life.go_on(100);
-    assert!(!life.path.is_moving());
+    assert!(!life.group.is_moving());
     // The nack of 4 also ended the later leases of its key. Without ordering, all are delivered at once.
     let expected: Vec<u64> = (4..=30).step_by(3).chain([31]).collect();
     assert_eq!(life.lease(2, 10, 1000).0, expected);
-    life.path.follow_order(Order::Key, &mut 100);
+    life.group.follow_order(Order::Key, &mut 100);
     life.rules = rules(Order::Key, 1000);
     assert_eq!(life.lease(2, 9, 1000).0, [33, 36, 39, 42, 45, 48, 51, 54, 57], "keys wait for what is out of them");
 }
@@ -123,18 +123,18 @@ fn p8_a_change_of_order_takes_a_step_for_each_packed_message_too() {
     let mut life = TestRun::new(64);
     assert_eq!(life.lease(1, 2, 5).0, [1, 2]);
     assert_eq!(life.lease(1, 20, 1000).0.len(), 20, "all without a key");
-    assert_eq!((life.path.passed_over(), life.path.packed()), (22, 38));
+    assert_eq!((life.group.passed_over(), life.group.packed()), (22, 38));
     life.rules = rules(Order::None, 64);
-    life.path.follow_order(Order::None, &mut 3);
+    life.group.follow_order(Order::None, &mut 3);
     let mut calls = 1;
-    while life.path.is_moving() {
-        life.path.check(LAST);
-        assert!(life.path.passed_over() <= 22 + 3 * calls, "no more is unpacked than there are steps");
+    while life.group.is_moving() {
+        life.group.check(LAST);
+        assert!(life.group.passed_over() <= 22 + 3 * calls, "no more is unpacked than there are steps");
         life.restore();
         life.go_on(3);
         calls += 1;
     }
-    assert_eq!((calls, life.path.passed_over(), life.path.packed()), (20, 60, 0), "60 messages, three by three");
+    assert_eq!((calls, life.group.passed_over(), life.group.packed()), (20, 60, 0), "60 messages, three by three");
     let rest: Vec<u64> = (4..=60).filter(|seq| seq % 3 != 0).collect();
     assert_eq!(life.lease(2, 100, 1000).0, rest);
 }
@@ -174,8 +174,8 @@ proptest! {
         for step in steps {
             match step {
                 Step::Lease { member, messages, steps } => {
-                    let packed = (1..=LAST.get()).filter(|seq| life.path.is_packed(Seq::new(*seq)));
-                    let before: Vec<u64> = life.path.unsettled().map(|(seq, _)| seq.get()).chain(packed).collect();
+                    let packed = (1..=LAST.get()).filter(|seq| life.group.is_packed(Seq::new(*seq)));
+                    let before: Vec<u64> = life.group.unsettled().map(|(seq, _)| seq.get()).chain(packed).collect();
                     let (leased, _) = life.lease(member, messages, steps);
                     if life.rules.order == Order::Key {
                         for seq in leased.iter().filter(|seq| **seq % 3 != 0) {
@@ -191,28 +191,28 @@ proptest! {
                     life.settle(which, how);
                 }
                 Step::Change { order, budget } => {
-                    if !life.path.is_moving() {
+                    if !life.group.is_moving() {
                         life.rules = rules(if order { Order::Key } else { Order::None }, max_passed_over);
                     }
-                    life.path.follow_order(life.rules.order, &mut budget.clone());
-                    life.path.check(LAST);
+                    life.group.follow_order(life.rules.order, &mut budget.clone());
+                    life.group.check(LAST);
                 }
                 Step::GoOn { budget } => life.go_on(budget),
                 Step::Restore => life.restore(),
             }
         }
         let mut rounds = 0;
-        while life.path.counters(LAST).depth > 0 {
+        while life.group.counters(LAST).depth > 0 {
             life.lease(1, 100, 1000);
-            let held = life.path.in_flight();
+            let held = life.group.in_flight();
             for _ in 0..held {
                 life.settle(0, Settle::Ack);
             }
-            life.path.end_due(
+            life.group.end_due(
                 Now { cluster: TopicTime::new(1_000_000), ..NOW }, &mut 100, &life.rules, &mut Vec::new(),
             );
             rounds += 1;
-            prop_assert!(rounds < 200, "P4: {} messages never come", life.path.counters(LAST).depth);
+            prop_assert!(rounds < 200, "P4: {} messages never come", life.group.counters(LAST).depth);
         }
     }
 }

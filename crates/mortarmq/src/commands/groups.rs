@@ -56,16 +56,16 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
 
 /// A `TOPIC/GROUP` argument. The server validates the names.
 #[derive(Clone, Debug)]
-struct PathName {
+struct GroupName {
     topic: String,
     group: String,
 }
 
 /// Parses `TOPIC/GROUP`.
-fn path_name(text: &str) -> Result<PathName, String> {
+fn group_name(text: &str) -> Result<GroupName, String> {
     match text.split_once('/') {
         Some((topic, group)) if !topic.is_empty() && !group.is_empty() => {
-            Ok(PathName { topic: topic.to_owned(), group: group.to_owned() })
+            Ok(GroupName { topic: topic.to_owned(), group: group.to_owned() })
         }
         _ => Err("expected TOPIC/GROUP; the queue that HTTP, SQS and the clients use is TOPIC/default".to_owned()),
     }
@@ -92,14 +92,14 @@ pub(crate) fn state_cell(group: &GroupStats, is_table: bool) -> Cell {
 
 #[cfg(test)]
 mod tests {
-    use super::path_name;
+    use super::group_name;
 
     #[test]
     fn a_path_has_two_names() {
-        let path = path_name("orders/billing").expect("two names");
+        let path = group_name("orders/billing").expect("two names");
         assert_eq!((path.topic.as_str(), path.group.as_str()), ("orders", "billing"));
         for text in ["", "orders", "/billing", "orders/", "/"] {
-            assert!(path_name(text).is_err(), "{text}");
+            assert!(group_name(text).is_err(), "{text}");
         }
     }
 }

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use mortarmq_admin_api::GroupStats;
 use mortarmq_shard::state::PartitionState;
-use mortarmq_shard::{Path, State};
+use mortarmq_shard::{Group, State};
 use mortarmq_types::{MonotonicTime, Partition, Seq, TopicIncarnation, TopicTime};
 
 /// A partition of a topic.
@@ -100,16 +100,17 @@ impl Ages {
     }
 
     /// Fills in the ages of a group's oldest ready and leased messages, scanning `lease_scan_limit` messages per partition.
-    pub(crate) fn fill_ages(&self, state: &State, path: &Path, lease_scan_limit: usize, stats: &mut GroupStats) {
+    pub(crate) fn fill_ages(&self, state: &State, group: &Group, lease_scan_limit: usize, stats: &mut GroupStats) {
         let now = self.now;
-        let topic = &state.topics[&path.topic];
+        let topic = &state.topics[&group.topic];
         let clocks = state.now(topic);
 
         let mut ready_ms = 0;
         let mut leased_ms = 0;
-        for (number, (partition, found)) in path.partitions_of(topic).enumerate() {
+        for (number, (partition, found)) in group.partitions_of(topic).enumerate() {
             for (seq, fell_due) in partition.longest_ready(found.last_seq) {
-                let stored_ms = self.stored_ms((path.topic, Partition::from_index(number)), found, seq, clocks.cluster);
+                let stored_ms =
+                    self.stored_ms((group.topic, Partition::from_index(number)), found, seq, clocks.cluster);
                 let since_due = if fell_due == TopicTime::ZERO { u64::MAX } else { clocks.delay.since_ms(fell_due) };
                 ready_ms = ready_ms.max(stored_ms.min(since_due));
             }

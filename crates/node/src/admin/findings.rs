@@ -7,8 +7,8 @@ use mortarmq_calls::member_text;
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::names::source_name;
 use mortarmq_shard::queue::QUEUE_GROUP;
-use mortarmq_shard::{Path, Role, Setting, State, Topic};
-use mortarmq_types::{MonotonicTime, PathId, TopicIncarnation};
+use mortarmq_shard::{Group, Role, Setting, State, Topic};
+use mortarmq_types::{GroupId, MonotonicTime, TopicIncarnation};
 
 use crate::admin::Admin;
 use crate::admin::group_view::live_stats;
@@ -36,12 +36,12 @@ pub(crate) fn view(
         }
 
         findings.extend(unread(state, admin, *id, topic));
-        for &id in topic.paths.values() {
-            let path = &state.paths[&id];
-            if path.is_paused || state.counters(path).depth > 0 {
+        for &id in topic.groups.values() {
+            let group = &state.groups[&id];
+            if group.is_paused || state.counters(group).depth > 0 {
                 let stats = live_stats(id, &admin.ages, &diagnosis);
-                let group = Group { admin, diagnosis: &diagnosis, topic, id, path, stats };
-                findings.extend(group.findings(source.map(|(_, source)| source)));
+                let subject = Subject { admin, diagnosis: &diagnosis, topic, id, group, stats };
+                findings.extend(subject.findings(source.map(|(_, source)| source)));
             }
         }
     }
@@ -65,20 +65,20 @@ fn unread(state: &State, admin: &Admin, id: TopicIncarnation, topic: &Topic) -> 
 }
 
 /// A group that has unsettled messages, or is paused.
-struct Group<'a> {
+struct Subject<'a> {
     admin: &'a Admin,
     diagnosis: &'a Diagnosis<'a>,
     topic: &'a Topic,
-    id: PathId,
-    path: &'a Path,
+    id: GroupId,
+    group: &'a Group,
     stats: GroupStats,
 }
 
-impl Group<'_> {
+impl Subject<'_> {
     /// `source` is the topic whose dead letters this one holds.
     fn findings(&self, source: Option<&Topic>) -> Vec<Finding> {
-        let backlog = match source.filter(|_| self.path.group == DEAD_LETTER_GROUP) {
-            _ if self.path.is_paused => Some(self.paused()),
+        let backlog = match source.filter(|_| self.group.name == DEAD_LETTER_GROUP) {
+            _ if self.group.is_paused => Some(self.paused()),
             Some(source) => self.dead_letters(source),
             None => self.full().or_else(|| self.no_consumer()),
         };
@@ -87,7 +87,7 @@ impl Group<'_> {
 
     fn paused(&self) -> Finding {
         let detail = format!("it is paused, and keeps {}", count(self.stats.depth, "message"));
-        let remedy = format!("resume it: {}", group_command("resume", &self.topic.name, &self.path.group));
+        let remedy = format!("resume it: {}", group_command("resume", &self.topic.name, &self.group.name));
         Finding { age_s: 0, ..self.finding(FindingKind::Paused, detail, remedy) }
     }
 
@@ -121,7 +121,7 @@ impl Group<'_> {
 
         let detail = format!("it has {} and no consumer", count(messages, "ready message"));
         // A deleted group `default` would come back with the next consumer, and start with the oldest retained message.
-        let discard = match self.path.group.as_str() {
+        let discard = match self.group.name.as_str() {
             QUEUE_GROUP => format!("mortarmq topics purge --group {QUEUE_GROUP} {}", topic_argument(&self.topic.name)),
             group => group_command("delete", &self.topic.name, group),
         };
@@ -150,16 +150,16 @@ impl Group<'_> {
 
     fn old_lease(&self) -> Option<Finding> {
         let Diagnosis { engine, consumers, .. } = self.diagnosis;
-        let (lease, age_s) = self.admin.oldest_leases.hanging(self.id, self.path, engine.base.clock.last_turn())?;
+        let (lease, age_s) = self.admin.oldest_leases.hanging(self.id, self.group, engine.base.clock.last_turn())?;
         let worker = consumers.worker_of(self.id, lease.partition, lease.member);
-        let is_consumer = self.path.members.get(&lease.member).is_some_and(|member| member.terms.role.is_consumer());
+        let is_consumer = self.group.members.get(&lease.member).is_some_and(|member| member.terms.role.is_consumer());
         let member = is_consumer.then(|| member_text(lease.member));
 
         let detail =
             format!("message {} of partition {} has been running for over {age_s} s", lease.seq, lease.partition);
         let find = match &member {
             Some(member) => format!("mortarmq connections list --search {member}"),
-            None => group_command("describe", &self.topic.name, &self.path.group),
+            None => group_command("describe", &self.topic.name, &self.group.name),
         };
         let remedy = format!("restart its worker, unless the job is this long: {find}");
         Some(Finding {
@@ -175,13 +175,13 @@ impl Group<'_> {
 
     /// A client that polls with `basic.get` is a member, but not among the consumers.
     fn has_consumer(&self) -> bool {
-        self.stats.consumers > Some(0) || self.path.members.values().any(|member| member.terms.role != Role::Lock)
+        self.stats.consumers > Some(0) || self.group.members.values().any(|member| member.terms.role != Role::Lock)
     }
 
     fn finding(&self, kind: FindingKind, detail: String, remedy: String) -> Finding {
         Finding {
             topic: Some(self.topic.name.clone()),
-            group: Some(self.path.group.clone()),
+            group: Some(self.group.name.clone()),
             messages: self.stats.depth,
             age_s: self.stats.oldest_ready_s,
             ..Finding::new(kind, detail, remedy)

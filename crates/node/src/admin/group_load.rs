@@ -22,26 +22,26 @@ pub(crate) fn demand(base: &Base, topic: &Topic, group: &str, freshness: Freshne
         return Err(Failure::new(ErrorCode::ReadOnlyDegraded, text));
     }
 
-    let Some(id) = topic.paths.get(group) else {
+    let Some(id) = topic.groups.get(group) else {
         let runnable = topic.partitions.iter().any(|stored| stored.kept.first_seq <= stored.last_seq).into();
         return Ok(DemandView { demand: runnable, in_flight: 0, runnable, exists: false });
     };
-    let found = base.state().demand(&base.state().paths[id], base.time());
+    let found = base.state().demand(&base.state().groups[id], base.time());
     Ok(DemandView { demand: found.total(), in_flight: found.in_flight, runnable: found.runnable, exists: true })
 }
 
 /// The deepest keys of a fair group. The state has only their hashes, so a row with a key lacks its text.
-pub(crate) fn keys(state: &State, topic: &Topic, group: &str) -> Result<KeysView, Failure> {
-    let path = &state.paths[topic.paths.get(group).ok_or_else(|| unknown_group(&topic.name, group))?];
-    if !path.settings.is_fair() {
-        let command = group_set_command(&topic.name, group, &["fair=true".to_owned()]);
+pub(crate) fn keys(state: &State, topic: &Topic, group_name: &str) -> Result<KeysView, Failure> {
+    let group = &state.groups[topic.groups.get(group_name).ok_or_else(|| unknown_group(&topic.name, group_name))?];
+    if !group.settings.is_fair() {
+        let command = group_set_command(&topic.name, group_name, &["fair=true".to_owned()]);
         let text = format!("only a fair group counts its messages by key; to make this one fair: {command}");
         return Err(Failure::new(ErrorCode::GroupExistsMismatch, text));
     }
 
     let entries_max = ENTRIES_MAX / topic.partitions.len();
     let mut keys = Vec::new();
-    for (number, (own, stored)) in path.partitions_of(topic).enumerate() {
+    for (number, (own, stored)) in group.partitions_of(topic).enumerate() {
         let mut depths: Vec<_> = own.key_depths(entries_max).into_iter().collect();
         if !topic.has_keys {
             // Without keys, the position does not run ahead.

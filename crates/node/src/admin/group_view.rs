@@ -3,8 +3,8 @@
 use mortarmq_admin_api::{AssignmentView, GroupStats, GroupView, GroupsView, MemberView, OwnerView, total_backoff_ms};
 use mortarmq_calls::member_text;
 use mortarmq_shard::settings::Scope;
-use mortarmq_shard::{Assignment, Path, Setting, State, Topic};
-use mortarmq_types::PathId;
+use mortarmq_shard::{Assignment, Group, Setting, State, Topic};
+use mortarmq_types::GroupId;
 
 use crate::admin::ages::Ages;
 use crate::api::views::defaults;
@@ -12,37 +12,37 @@ use crate::api::views::stats::group_stats;
 use crate::waiting::Diagnosis;
 
 pub(crate) fn view(topic: &Topic, ages: &Ages, diagnosis: &Diagnosis<'_>) -> GroupsView {
-    GroupsView { groups: topic.paths.values().map(|id| group(*id, ages, diagnosis)).collect() }
+    GroupsView { groups: topic.groups.values().map(|id| group(*id, ages, diagnosis)).collect() }
 }
 
 /// A group's counters, with its ages and consumers, but without the reasons why its messages wait.
-pub(crate) fn live_stats(id: PathId, ages: &Ages, diagnosis: &Diagnosis<'_>) -> GroupStats {
+pub(crate) fn live_stats(id: GroupId, ages: &Ages, diagnosis: &Diagnosis<'_>) -> GroupStats {
     let base = &diagnosis.engine.base;
-    let path = &base.state().paths[&id];
+    let group = &base.state().groups[&id];
 
-    let mut stats = group_stats(base.state(), path, base.time());
+    let mut stats = group_stats(base.state(), group, base.time());
     diagnosis.consumers.fill_consumers(base, id, &mut stats);
-    ages.fill_ages(base.state(), path, diagnosis.scan_limit, &mut stats);
+    ages.fill_ages(base.state(), group, diagnosis.scan_limit, &mut stats);
     stats
 }
 
-pub(crate) fn group(id: PathId, ages: &Ages, diagnosis: &Diagnosis<'_>) -> GroupView {
+pub(crate) fn group(id: GroupId, ages: &Ages, diagnosis: &Diagnosis<'_>) -> GroupView {
     let Diagnosis { engine, consumers, .. } = diagnosis;
     let state = engine.base.state();
-    let path = &state.paths[&id];
+    let group = &state.groups[&id];
     let waiting = diagnosis.group_view(id);
 
     let mut stats = live_stats(id, ages, diagnosis);
     stats.waiting_by = waiting.iter().map(|wait| (wait.reason.clone(), wait.partitions)).collect();
     let value =
-        |setting| if setting == Setting::Fair { path.settings.is_fair().into() } else { path.settings.get(setting) };
+        |setting| if setting == Setting::Fair { group.settings.is_fair().into() } else { group.settings.get(setting) };
     let settings = Setting::ALL
         .iter()
         .filter(|setting| setting.scope() == Scope::Group && state.defaults().supports(**setting))
         .map(|setting| (setting.key().to_owned(), setting.show(value(*setting))))
         .collect();
-    let sources = defaults::sources(state, &settings, |setting| path.settings.source(setting));
-    let members = path
+    let sources = defaults::sources(state, &settings, |setting| group.settings.source(setting));
+    let members = group
         .members
         .iter()
         .filter(|(_, member)| member.terms.role.is_consumer())
@@ -62,14 +62,14 @@ pub(crate) fn group(id: PathId, ages: &Ages, diagnosis: &Diagnosis<'_>) -> Group
         sources,
         members,
         workers: consumers.worker_views(&engine.base, id),
-        assignment: assignment(state, path),
+        assignment: assignment(state, group),
         waiting,
     }
 }
 
-fn assignment(state: &State, path: &Path) -> Option<AssignmentView> {
-    let Assignment { membership_epoch, assignment_epoch, ref owners, .. } = **path.assignment.as_ref()?;
-    let partitions = (0..).zip(owners).zip(path.partitions_of(&state.topics[&path.topic]));
+fn assignment(state: &State, group: &Group) -> Option<AssignmentView> {
+    let Assignment { membership_epoch, assignment_epoch, ref owners, .. } = **group.assignment.as_ref()?;
+    let partitions = (0..).zip(owners).zip(group.partitions_of(&state.topics[&group.topic]));
     let partitions = partitions.map(|((partition, owner), (deliveries, stored))| OwnerView {
         partition,
         member: owner.map(|owner| member_text(owner.member)),

@@ -6,7 +6,7 @@ use mortarmq_shard::command::{ChangeGroup, SetPaused};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{ChangeQueue, Command, CreateGroup, Outcome, Refusal, SettingsPatch, StartPolicy, State, Topic};
-use mortarmq_types::{PathId, TopicIncarnation};
+use mortarmq_types::{GroupId, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::operations::{check_positions, find_group, unknown_group};
@@ -23,12 +23,12 @@ impl Admin {
         &self,
         engine: &Engine,
         consumers: &Consumers,
-        path: PathId,
+        group: GroupId,
     ) -> Result<QueryResponse, Failure> {
         let state = engine.base.state();
-        let found = state.paths.get(&path).ok_or_else(|| failure(&Refusal::UnknownGroup))?;
+        let found = state.groups.get(&group).ok_or_else(|| failure(&Refusal::UnknownGroup))?;
         let diagnosis = Diagnosis::for_topic(engine, consumers, &state.topics[&found.topic]);
-        Ok(QueryResponse::Group(group_view::group(path, &self.ages, &diagnosis)))
+        Ok(QueryResponse::Group(group_view::group(group, &self.ages, &diagnosis)))
     }
 
     pub(crate) fn describe_queue(
@@ -37,8 +37,8 @@ impl Admin {
         consumers: &Consumers,
         topic: TopicIncarnation,
     ) -> Result<QueryResponse, Failure> {
-        let path = engine.base.state().topics.get(&topic).and_then(|topic| topic.paths.get(QUEUE_GROUP));
-        self.describe_group(engine, consumers, path.copied().unwrap_or_default())
+        let group = engine.base.state().topics.get(&topic).and_then(|topic| topic.groups.get(QUEUE_GROUP));
+        self.describe_group(engine, consumers, group.copied().unwrap_or_default())
     }
 
     /// The response to a creation that apply has accepted.
@@ -49,15 +49,15 @@ impl Admin {
         outcome: &Outcome,
         settings: SettingsPatch,
     ) -> Result<QueryResponse, Failure> {
-        let Outcome::GroupDeclared { path, existed } = *outcome else {
+        let Outcome::GroupDeclared { group, existed } = *outcome else {
             unreachable!("CreateGroup ends in GroupDeclared or Refused, not {outcome:?}")
         };
         if existed {
-            compare_group(&engine.base, path, settings)?;
-            return self.describe_group(engine, consumers, path);
+            compare_group(&engine.base, group, settings)?;
+            return self.describe_group(engine, consumers, group);
         }
 
-        match self.describe_group(engine, consumers, path) {
+        match self.describe_group(engine, consumers, group) {
             Ok(QueryResponse::Group(view)) => Ok(QueryResponse::NewGroup(view)),
             _ => Err(unknown(ErrorCode::UnknownGroup, "the group was created, and another request deleted it at once")),
         }
@@ -88,12 +88,12 @@ pub(super) fn group_creation(
 pub(crate) fn group_change(
     state: &State,
     topic: &str,
-    group: &str,
+    group_name: &str,
     settings: &Settings,
 ) -> Result<(Command, Change), Failure> {
     let settings = options::change(settings, Scope::Group)?;
     if let Some((topic, found)) = state.topic_by_name(topic)
-        && implies_queue(found, group)
+        && implies_queue(found, group_name)
         && !settings.values.is_empty()
     {
         let change =
@@ -101,8 +101,8 @@ pub(crate) fn group_change(
         return Ok((Command::ChangeQueue(change), Change::NewQueue { topic }));
     }
 
-    let path = find_group(state, topic, group)?;
-    Ok((Command::ChangeGroup(ChangeGroup { path, settings }), Change::Group { path }))
+    let group = find_group(state, topic, group_name)?;
+    Ok((Command::ChangeGroup(ChangeGroup { group, settings }), Change::Group { group }))
 }
 
 pub(crate) fn pause_change(
@@ -113,7 +113,7 @@ pub(crate) fn pause_change(
 ) -> Result<(Command, Change), Failure> {
     let (topic, found) = state.topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
     let creates_queue = is_paused && implies_queue(found, group);
-    if !creates_queue && !found.paths.contains_key(group) {
+    if !creates_queue && !found.groups.contains_key(group) {
         return Err(unknown_group(name, group));
     }
 
@@ -122,5 +122,5 @@ pub(crate) fn pause_change(
 
 /// Whether a change creates its group. Beside other groups, a new queue would look like a success while their workers are unaffected.
 fn implies_queue(topic: &Topic, group: &str) -> bool {
-    group == QUEUE_GROUP && topic.paths.is_empty()
+    group == QUEUE_GROUP && topic.groups.is_empty()
 }

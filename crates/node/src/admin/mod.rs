@@ -18,7 +18,7 @@ pub(crate) mod traces;
 
 use std::collections::BTreeMap;
 
-use mortarmq_types::PathId;
+use mortarmq_types::GroupId;
 
 use crate::admin::ages::Ages;
 use crate::admin::oldest_leases::OldestLeases;
@@ -32,7 +32,7 @@ pub(crate) struct Admin {
     /// Responses about a job that wait for its history, by read ticket.
     jobs: BTreeMap<u64, jobs::PendingJob>,
     /// Seeks by time that wait for a disk read: the query and the group, by read ticket.
-    seeking: BTreeMap<u64, (u64, PathId)>,
+    seeking: BTreeMap<u64, (u64, GroupId)>,
     pub(crate) waiters: jobs::JobWaiters,
     pub(crate) ages: Ages,
     pub(crate) oldest_leases: OldestLeases,

@@ -8,13 +8,13 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_shard::{Path, State};
-use mortarmq_types::{DeliveryId, MemberId, MonotonicTime, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_shard::{Group, State};
+use mortarmq_types::{DeliveryId, GroupId, MemberId, MonotonicTime, Partition, Seq, TopicIncarnation};
 
 /// The oldest lease of each group, by sampling.
 #[derive(Debug, Default)]
 pub(crate) struct OldestLeases {
-    groups: BTreeMap<PathId, Watch>,
+    groups: BTreeMap<GroupId, Watch>,
     next_round_at: MonotonicTime,
     /// The next topic of this round; `None` once the round is complete.
     next_topic: Option<TopicIncarnation>,
@@ -46,7 +46,7 @@ impl OldestLeases {
     pub(crate) fn sample(&mut self, state: &State, now: MonotonicTime) {
         if now >= self.next_round_at && self.next_topic.is_none() {
             (self.next_round_at, self.next_topic) = (now.after_ms(ROUND_MS), Some(TopicIncarnation::ZERO));
-            self.groups.retain(|id, _| state.paths.contains_key(id));
+            self.groups.retain(|id, _| state.groups.contains_key(id));
         }
         let Some(from) = self.next_topic else { return };
 
@@ -55,25 +55,25 @@ impl OldestLeases {
         while steps < STEPS_PER_TICK
             && let Some((_, topic)) = topics.next()
         {
-            steps += GROUP_STEPS + topic.paths.values().map(|id| self.sample_group(state, *id, now)).sum::<u64>();
+            steps += GROUP_STEPS + topic.groups.values().map(|id| self.sample_group(state, *id, now)).sum::<u64>();
         }
         self.next_topic = topics.next().map(|(id, _)| *id);
     }
 
     /// A group's oldest lease if it seems to hang, and for how many seconds it has been the oldest.
-    pub(crate) fn hanging(&self, id: PathId, path: &Path, now: MonotonicTime) -> Option<(HeldLease, u64)> {
+    pub(crate) fn hanging(&self, id: GroupId, group: &Group, now: MonotonicTime) -> Option<(HeldLease, u64)> {
         let watch = self.groups.get(&id)?;
         let held_ms = now.since_ms(watch.oldest_since);
         let oldest = watch.oldest.filter(|_| held_ms >= HANGING_MS.max(2 * watch.usual_ms(now)))?;
 
-        let lease = path.partitions[oldest.partition.index()].lease_of(oldest.seq)?.lease()?;
+        let lease = group.partitions[oldest.partition.index()].lease_of(oldest.seq)?.lease()?;
         (lease.delivery_id == oldest.delivery_id).then_some((oldest, held_ms / 1000))
     }
 
     /// Returns the steps that it took.
-    fn sample_group(&mut self, state: &State, id: PathId, now: MonotonicTime) -> u64 {
-        let path = &state.paths[&id];
-        let busy = || path.partitions.made().filter(|(_, partition)| partition.in_flight() > 0);
+    fn sample_group(&mut self, state: &State, id: GroupId, now: MonotonicTime) -> u64 {
+        let group = &state.groups[&id];
+        let busy = || group.partitions.made().filter(|(_, partition)| partition.in_flight() > 0);
         let leases = busy().flat_map(|(number, partition)| {
             partition.leases().map(move |(seq, lease)| HeldLease {
                 delivery_id: lease.delivery_id,
@@ -85,17 +85,17 @@ impl OldestLeases {
 
         let oldest = leases.min();
         if oldest.is_some() || self.groups.get(&id).is_some_and(|watch| watch.oldest.is_some()) {
-            let counters = state.counters(path);
-            self.groups.entry(id).or_default().record(path, oldest, counters.dlq + counters.dropped, now);
+            let counters = state.counters(group);
+            self.groups.entry(id).or_default().record(group, oldest, counters.dlq + counters.dropped, now);
         }
         GROUP_STEPS + busy().map(|(_, partition)| partition.passed_over() - partition.scheduled()).sum::<u64>()
     }
 }
 
 impl Watch {
-    fn record(&mut self, path: &Path, oldest: Option<HeldLease>, unacked: u64, now: MonotonicTime) {
+    fn record(&mut self, group: &Group, oldest: Option<HeldLease>, unacked: u64, now: MonotonicTime) {
         if oldest != self.oldest {
-            let is_settled = |ended: HeldLease| !path.partitions[ended.partition.index()].owes(ended.seq, None);
+            let is_settled = |ended: HeldLease| !group.partitions[ended.partition.index()].owes(ended.seq, None);
             let held_ms = now.since_ms(self.oldest_since);
             if self.oldest.is_some_and(is_settled) && unacked == self.unacked && held_ms >= self.usual_ms(now) {
                 (self.longest_ms, self.longest_until) = (held_ms, now.after_ms(REMEMBERED_MS));

@@ -4,7 +4,7 @@ use mortarmq_admin_api::Moved;
 use mortarmq_calls::refusal::{failure, not_leader, unknown_topic};
 use mortarmq_calls::{Failure, QueryResponse};
 use mortarmq_shard::{Command, Outcome, Refusal, SeekTarget, State};
-use mortarmq_types::{Partition, PathId, Position, Seq, WallTime};
+use mortarmq_types::{GroupId, Partition, Position, Seq, WallTime};
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::Admin;
@@ -20,26 +20,26 @@ impl Admin {
         engine: &mut Engine,
         query_id: u64,
         name: &str,
-        group: &str,
+        group_name: &str,
         time: WallTime,
     ) -> Result<(), Failure> {
         let state = engine.base.state();
         let (topic, found) = state.topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
-        let path = found.paths.get(group).copied().ok_or_else(|| unknown_group(name, group))?;
+        let group = found.groups.get(group_name).copied().ok_or_else(|| unknown_group(name, group_name))?;
         let ends = found.partitions.iter().map(|partition| partition.last_seq.next()).collect();
         let ticket = engine.read(engine.base.segments.last_ticket(), ReadJob::Since { topic, ends, time });
-        self.seeking.insert(ticket, (query_id, path));
+        self.seeking.insert(ticket, (query_id, group));
         Ok(())
     }
 
     /// Proposes a seek by time once its sequences are found. Returns whether the read belonged to such a seek.
     pub(super) fn propose_seek(&mut self, engine: &mut Engine, ticket: u64, result: &ReadResult) -> bool {
-        let Some((query_id, path)) = self.seeking.remove(&ticket) else { return false };
+        let Some((query_id, group)) = self.seeking.remove(&ticket) else { return false };
         match result {
             _ if !engine.base.is_leader() => engine.base.reply(query_id, Err(not_leader(engine.base.leader()))),
             ReadResult::Since(seqs) => {
                 let positions = seqs.iter().enumerate().map(|(number, seq)| (Partition::from_index(number), *seq));
-                let command = Command::SeekPath { path, target: SeekTarget::At(positions.collect()) };
+                let command = Command::SeekGroup { group, target: SeekTarget::At(positions.collect()) };
                 engine.writes.add_commands(&[command], WaiterKind::Admin { query: query_id });
             }
             ReadResult::Failed(reason) => engine.base.reply(query_id, Err(unreadable(reason))),
@@ -66,30 +66,30 @@ pub(crate) fn propose_for_groups(engine: &mut Engine, query_id: u64, commands: V
     }
 }
 
-pub(crate) fn purge(state: &State, topic: &str, group: Option<&str>) -> Result<Vec<Command>, Failure> {
-    if let Some(group) = group {
-        return Ok(vec![Command::PurgePath { path: find_group(state, topic, group)? }]);
+pub(crate) fn purge(state: &State, topic: &str, group_name: Option<&str>) -> Result<Vec<Command>, Failure> {
+    if let Some(group_name) = group_name {
+        return Ok(vec![Command::PurgeGroup { group: find_group(state, topic, group_name)? }]);
     }
 
     let (_, found) = state.topic_by_name(topic).ok_or_else(|| unknown_topic(topic))?;
-    Ok(found.paths.values().map(|&path| Command::PurgePath { path }).collect())
+    Ok(found.groups.values().map(|&group| Command::PurgeGroup { group }).collect())
 }
 
-pub(crate) fn seek(state: &State, topic: &str, group: &str, target: SeekTarget) -> Result<Vec<Command>, Failure> {
-    let path = find_group(state, topic, group)?;
+pub(crate) fn seek(state: &State, topic: &str, group_name: &str, target: SeekTarget) -> Result<Vec<Command>, Failure> {
+    let group = find_group(state, topic, group_name)?;
     if let SeekTarget::At(positions) = &target {
-        check_positions(positions, state.topics[&state.paths[&path].topic].partitions.len())?;
+        check_positions(positions, state.topics[&state.groups[&group].topic].partitions.len())?;
     }
-    Ok(vec![Command::SeekPath { path, target }])
+    Ok(vec![Command::SeekGroup { group, target }])
 }
 
 pub(crate) fn group_deletion(state: &State, topic: &str, group: &str) -> Result<Vec<Command>, Failure> {
-    Ok(vec![Command::DeleteGroup { path: find_group(state, topic, group)? }])
+    Ok(vec![Command::DeleteGroup { group: find_group(state, topic, group)? }])
 }
 
-pub(super) fn find_group(state: &State, topic: &str, group: &str) -> Result<PathId, Failure> {
+pub(super) fn find_group(state: &State, topic: &str, group: &str) -> Result<GroupId, Failure> {
     let (_, found) = state.topic_by_name(topic).ok_or_else(|| unknown_topic(topic))?;
-    found.paths.get(group).copied().ok_or_else(|| unknown_group(topic, group))
+    found.groups.get(group).copied().ok_or_else(|| unknown_group(topic, group))
 }
 
 /// Responds to an operation whose commands have been applied; `position` is that of the last command.

@@ -100,11 +100,11 @@ impl Admin {
         let row = |(id, topic): (TopicIncarnation, &Topic)| {
             let mut row = stats::topic_stats(state, id, topic, leader, engine.base.time());
             row.schedules = publisher.schedule_stats(&engine.base, &topic.name);
-            for (path, group) in topic.paths.values().zip(&mut row.groups) {
-                self.ages.fill_ages(state, &state.paths[path], lease_scan_limit, group);
-                group.waiting_by = diagnosis.counts(*path);
+            for (group_id, group) in topic.groups.values().zip(&mut row.groups) {
+                self.ages.fill_ages(state, &state.groups[group_id], lease_scan_limit, group);
+                group.waiting_by = diagnosis.counts(*group_id);
                 mutant!(StatsMiscounted, group.scheduled += group.in_flight);
-                consumers.fill_consumers(&engine.base, *path, group);
+                consumers.fill_consumers(&engine.base, *group_id, group);
             }
             row
         };

@@ -39,7 +39,7 @@ pub(crate) fn view(engine: &Engine, consumers: &Consumers, ages: &Ages, selectio
             totals.bytes += own.bytes;
             totals.unreadable += own.unreadable;
             totals.dead_letters =
-                dead.paths.get(DEAD_LETTER_GROUP).map_or(0, |id| state.counters(&state.paths[id]).depth);
+                dead.groups.get(DEAD_LETTER_GROUP).map_or(0, |id| state.counters(&state.groups[id]).depth);
         }
         if let Some(link) = links::balance(state, *id, topic, engine.base.time()) {
             (totals.links, totals.link_due) = (u64::from(link.attached), link.due);
@@ -75,7 +75,7 @@ fn activity(id: TopicIncarnation, unread: u64, ages: &Ages, diagnosis: &Diagnosi
     let oldest_ready_s = if unread > 0 { ages.oldest_unread_s(state, id) } else { 0 };
 
     let mut activity = TopicActivity { ready: unread, oldest_ready_s, ..TopicActivity::default() };
-    for group in state.topics[&id].paths.values().map(|id| live_stats(*id, ages, diagnosis)) {
+    for group in state.topics[&id].groups.values().map(|id| live_stats(*id, ages, diagnosis)) {
         activity.consumers += group.consumers.unwrap_or(0);
         activity.ready += group.ready();
         activity.in_flight += group.in_flight;
@@ -130,11 +130,11 @@ fn sum_groups(state: &State, topic: &Topic, unbalanced: &mut Vec<String>) -> Top
         bytes: topic.partitions.iter().map(|partition| partition.kept_bytes()).sum(),
         ..TopicTotals::default()
     };
-    for (group, id) in &topic.paths {
-        let path = &state.paths[id];
-        let counters = state.counters(path);
+    for (group_name, id) in &topic.groups {
+        let group = &state.groups[id];
+        let counters = state.counters(group);
         if counters.produced != counters.delivered + counters.dropped + counters.dlq + counters.depth {
-            unbalanced.push(format!("{}/{group}", topic.name));
+            unbalanced.push(format!("{}/{group_name}", topic.name));
         }
         totals.groups += 1;
         totals.produced += counters.produced;
@@ -142,7 +142,7 @@ fn sum_groups(state: &State, topic: &Topic, unbalanced: &mut Vec<String>) -> Top
         totals.dropped += counters.dropped;
         totals.dlq += counters.dlq;
         totals.depth += counters.depth;
-        for (_, partition) in path.partitions.made() {
+        for (_, partition) in group.partitions.made() {
             let causes = Cause::ALL.iter().filter(|cause| **cause != Cause::First);
             totals.redeliveries += causes.map(|cause| partition.retries_by(*cause)).sum::<u64>();
             totals.unreadable += partition.unreadable();
@@ -152,19 +152,19 @@ fn sum_groups(state: &State, topic: &Topic, unbalanced: &mut Vec<String>) -> Top
 }
 
 fn add_stalled(state: &State, topic: &Topic, diagnosis: &Diagnosis<'_>, summary: &mut SummaryView) {
-    for (group, id) in &topic.paths {
-        let path = &state.paths[id];
+    for (group_name, id) in &topic.groups {
+        let group = &state.groups[id];
         // A group without messages has no waits.
-        let paused = path.is_paused.then_some(WaitReason::Paused);
+        let paused = group.is_paused.then_some(WaitReason::Paused);
         let reasons = diagnosis.waits(*id).into_iter().map(|wait| wait.reason).chain(paused);
         let Some(reason) = reasons.filter(|reason| reason.is_blocking()).min() else { continue };
 
         summary.stalled_count += 1;
         summary.stalled.push(StalledGroup {
             topic: topic.name.clone(),
-            group: group.clone(),
+            group: group_name.clone(),
             reason: reason.name().to_owned(),
-            depth: state.counters(path).depth,
+            depth: state.counters(group).depth,
         });
         keep_deepest(&mut summary.stalled);
     }

@@ -77,7 +77,7 @@ pub(super) fn trace_response(
 
     if let Some(topic) = engine.base.state().topics.get(&reading.topic) {
         let diagnosis = Diagnosis::for_topic(engine, consumers, topic);
-        for (row, id) in status.iter_mut().zip(topic.paths.values()) {
+        for (row, id) in status.iter_mut().zip(topic.groups.values()) {
             row.waiting = diagnosis.message_view(*id, reading.partition, seq, key);
         }
     }
@@ -98,13 +98,13 @@ fn add_due_times(base: &Base, view: &mut TraceView, at: mortarmq_shard::MessageL
         jobs::due_at_ms(state, at.topic, state.job(at.topic, group, at.partition, at.seq, base.time()).ok()?)
     };
 
-    if topic.paths.is_empty() {
+    if topic.groups.is_empty() {
         view.due_at_ms = due_in(QUEUE_GROUP);
     }
 
     // A link's delay counts from the publish, whose time is 0 if the record is unreadable.
     let stored = view.events.first().filter(|event| event.stage == "stored" && event.time_ms > 0);
-    let groups = topic.paths.keys().map(|group| due_in(group));
+    let groups = topic.groups.keys().map(|group| due_in(group));
     let links = state.links_from(topic).map(|link| Some(stored?.time_ms + link.delay_ms));
     for (row, due_at_ms) in view.standing.iter_mut().zip(groups.chain(links)) {
         if row.standing == JobState::Scheduled {
@@ -149,7 +149,8 @@ fn stored_event_without_record(detail: String) -> TraceEvent {
 }
 
 fn ledger_event(state: &State, topic: &str, event: &LedgerEvent) -> TraceEvent {
-    let group = state.paths.get(&event.path).map_or_else(|| format!("path-{}", event.path), |path| path.group.clone());
+    let group =
+        state.groups.get(&event.group).map_or_else(|| format!("path-{}", event.group), |group| group.name.clone());
     let (stage, cause) = match event.kind {
         LedgerKind::Leased(cause) => ("leased", Some(cause.word())),
         LedgerKind::Extended => ("extended", None),

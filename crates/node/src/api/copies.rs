@@ -138,7 +138,7 @@ mod tests {
     use mortarmq_shard::{CopyEffect, Envelope, MessageLocation};
     use mortarmq_storage::{MemoryDisk, SegmentOptions, SegmentWriter};
     use mortarmq_types::{
-        Attempt, Cause, CommitIndex, DeliveryId, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq,
+        Attempt, Cause, CommitIndex, DeliveryId, Epoch, GroupId, MemberId, Partition, ProducerId, ProducerSeq, Seq,
         TopicIncarnation, WallTime,
     };
     use mortarmq_wire::frame::{MAX_HEADERS, MAX_HEADERS_LEN, MAX_KEY_LEN, MAX_VALUE_LEN};
@@ -169,7 +169,7 @@ mod tests {
             source: None,
         };
         let envelope = Envelope::new(
-            (PathId::MAX, names.to_owned()),
+            (GroupId::MAX, names.to_owned()),
             None,
             Partition::new(1023),
             &ended,
@@ -236,8 +236,8 @@ mod tests {
                 crate::api::envelope::parse_dead_letter(Seq::new(3), &copied.record.record).expect("a dead letter");
             let dead_letter = opened.dead_letter.expect("it can be redriven");
             assert_eq!(
-                (dead_letter.path, dead_letter.origin, dead_letter.delivery),
-                (PathId::MAX, Seq::MAX, DeliveryId::new(9))
+                (dead_letter.group, dead_letter.origin, dead_letter.delivery),
+                (GroupId::MAX, Seq::MAX, DeliveryId::new(9))
             );
             assert_eq!((dead_letter.key_hash, opened.reason.as_str()), (key_hash(key), "consumer_lost"));
             let message = crate::api::envelope::unwrapped(&copied.record.record).expect("a message");

@@ -10,7 +10,7 @@ use mortarmq_shard::ledger::longest_start;
 use mortarmq_shard::metadata::body_of;
 use mortarmq_shard::record::{NewRecord, Record, key_hash, open_record, write_record};
 use mortarmq_shard::{Envelope, Forwarded};
-use mortarmq_types::{DeliveryId, KeyHash, PathId, ProducerId, ProducerSeq, Seq};
+use mortarmq_types::{DeliveryId, GroupId, KeyHash, ProducerId, ProducerSeq, Seq};
 use mortarmq_wire::frame::{MAX_ADDED_HEADERS, MAX_STORED_LEN};
 use mortarmq_wire::{RecordBody, write_body, write_body_with};
 
@@ -41,7 +41,7 @@ pub(crate) fn parse_dead_letter(seq: Seq, record: &Bytes) -> Result<ParsedDeadLe
     let delivery = DeliveryId::new(number(DELIVERY)?);
     let dead_letter = DeadLetter {
         seq,
-        path: PathId::new(number(PATH_ID)?),
+        group: GroupId::new(number(GROUP_ID)?),
         origin: Seq::new(number(SEQUENCE)?),
         delivery,
         key_hash: key_hash(body.key()),
@@ -219,4 +219,4 @@ const SEQUENCE: usize = 2;
 const REASON: usize = 4;
 const ERROR: usize = 5;
 const DELIVERY: usize = 6;
-const PATH_ID: usize = 7;
+const GROUP_ID: usize = 7;

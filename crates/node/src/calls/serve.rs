@@ -14,7 +14,7 @@ use mortarmq_calls::{
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::settings::LEASE_MAX_MS;
 use mortarmq_shard::{LeaseStyle, Outcome, Refusal, SettleCode, SettleItem, SettleKind, State};
-use mortarmq_types::{DeliveryId, MonotonicTime, Mutant, PathId, Position};
+use mortarmq_types::{DeliveryId, GroupId, MonotonicTime, Mutant, Position};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::address::{ReplySlot, StreamOutput};
@@ -332,12 +332,12 @@ fn translate(engine: &mut Engine, slot: u64, call: Call) -> Option<Work> {
             None
         }
         Call::Settle { group, items } => {
-            let (path, items) = settle_items(state, &group, items);
-            Some(Work::Request(to, Request::SettleGroup { path, items }))
+            let (group_id, items) = settle_items(state, &group, items);
+            Some(Work::Request(to, Request::SettleGroup { group: group_id, items }))
         }
         Call::Transaction { group, acks, run } => {
-            let (path, acks) = settle_items(state, &group, acks.into_iter().map(|ack| (ack, SettleKind::Ack)));
-            Some(Work::Request(to, Request::Transaction { source: Source::Group(path), acks, run }))
+            let (group_id, acks) = settle_items(state, &group, acks.into_iter().map(|ack| (ack, SettleKind::Ack)));
+            Some(Work::Request(to, Request::Transaction { source: Source::Group(group_id), acks, run }))
         }
         Call::Receive(receive) => Some(Work::Receive(slot, receive)),
         Call::Query(query) => Some(Work::Query(FIRST_ID + slot, query)),
@@ -355,9 +355,9 @@ fn settle_items(
     state: &State,
     group: &GroupName,
     items: impl IntoIterator<Item = (Receipt, SettleKind)>,
-) -> (PathId, Vec<SettleItem>) {
+) -> (GroupId, Vec<SettleItem>) {
     let topic = state.topics.get(&group.topic);
-    let path = topic.and_then(|topic| topic.paths.get(&group.name)).copied().unwrap_or_default();
+    let group_id = topic.and_then(|topic| topic.groups.get(&group.name)).copied().unwrap_or_default();
     let single = |(receipt, kind): (Receipt, SettleKind)| SingleSettle {
         partition: receipt.partition,
         seq: receipt.seq,
@@ -365,7 +365,7 @@ fn settle_items(
         delivery_id: delivery_of(state, group, receipt).unwrap_or(DeliveryId::ZERO),
         kind,
     };
-    (path, fold(items.into_iter().map(single)))
+    (group_id, fold(items.into_iter().map(single)))
 }
 
 fn delivery_of(state: &State, group: &GroupName, receipt: Receipt) -> Option<DeliveryId> {

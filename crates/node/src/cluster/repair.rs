@@ -250,8 +250,8 @@ impl Repairs {
     /// Whether retention has removed the record and nothing waits for it. Peers delete it too, so the repair would never end.
     fn is_obsolete(&self, state: &State, range: DamagedRange) -> bool {
         let DamagedRange::Records { topic, partition, seq } = range else { return false };
-        let is_settled = |(path, partition, seq): &Held| {
-            state.paths.get(path).and_then(|path| path.partitions.get(partition.index())?.lease_of(*seq)).is_none()
+        let is_settled = |(group, partition, seq): &Held| {
+            state.groups.get(group).and_then(|group| group.partitions.get(partition.index())?.lease_of(*seq)).is_none()
         };
         let found = state.topics.get(&topic).and_then(|topic| topic.partitions.get(partition.index()));
         found.is_some_and(|found| seq < found.kept.first_seq)
@@ -285,8 +285,8 @@ impl Repairs {
     /// Abandons a repair that nothing needs any more.
     fn end_repair(&mut self, base: &mut Base, range: DamagedRange) {
         let Some(repair) = self.open.remove(&range) else { return };
-        let paths = &base.state().paths;
-        let hold = |&(id, partition, seq): &Held| paths.get(&id)?.partitions.get(partition.index())?.hold_of(seq);
+        let groups = &base.state().groups;
+        let hold = |&(id, partition, seq): &Held| groups.get(&id)?.partitions.get(partition.index())?.hold_of(seq);
         assert_eq!(repair.held.iter().find_map(hold), None, "invariant 2: {range:?} is abandoned with a held message");
         if repair.copy.is_some() {
             base.outputs.push(Output::CatchUp { work: CatchUpWork::GiveUp { range } });
@@ -418,10 +418,10 @@ fn resume_held(engine: &mut Engine, consumers: &mut Consumers, mut held: BTreeSe
         // The next leader retries all held messages.
         return BTreeSet::new();
     }
-    let paths = &engine.base.state().paths;
+    let groups = &engine.base.state().groups;
     let mut resumed = Vec::new();
     held.retain(|&(id, partition, seq)| {
-        let Some(found) = paths.get(&id).and_then(|path| path.partitions.get(partition.index())) else {
+        let Some(found) = groups.get(&id).and_then(|group| group.partitions.get(partition.index())) else {
             return false;
         };
         resumed.extend(found.hold_of(seq).map(|delivery_id| (id, Unsent { partition, seq, delivery_id })));

@@ -14,7 +14,7 @@ use mortarmq_calls::refusal::back_pressure;
 use mortarmq_calls::{CallReply, Failure, Unsent};
 use mortarmq_shard::family::Key;
 use mortarmq_shard::{Outcome, Refusal, SettleCode, State};
-use mortarmq_types::{MemberId, PathId, Position};
+use mortarmq_types::{GroupId, MemberId, Position};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::address::{Address, Destination, ReplySlot};
@@ -56,8 +56,8 @@ struct Connection {
     /// Whether it is being evicted for reading too slowly.
     is_evicted: bool,
     /// Deliveries that it did not accept while closing. On eviction they are released; otherwise its members keep them.
-    refused: Vec<(PathId, Vec<Unsent>)>,
-    subscriptions: BTreeMap<u16, (PathId, MemberId)>,
+    refused: Vec<(GroupId, Vec<Unsent>)>,
+    subscriptions: BTreeMap<u16, (GroupId, MemberId)>,
 }
 
 /// A completed response that waits for earlier ones.
@@ -74,7 +74,7 @@ impl Connections {
     }
 
     /// Closes a connection and returns the members that were subscribed on it; `None` if it was not open.
-    pub(crate) fn close(&mut self, address: Address) -> Option<Vec<(PathId, MemberId)>> {
+    pub(crate) fn close(&mut self, address: Address) -> Option<Vec<(GroupId, MemberId)>> {
         self.with_replies.remove(&address);
         self.cuts.remove(&address);
         self.absent.remove(&address);
@@ -88,23 +88,23 @@ impl Connections {
     }
 
     /// The member behind a subscription.
-    pub(crate) fn member(&self, address: Address, subscription: u16) -> Option<(PathId, MemberId)> {
+    pub(crate) fn member(&self, address: Address, subscription: u16) -> Option<(GroupId, MemberId)> {
         self.open.get(&address)?.subscriptions.get(&subscription).copied()
     }
 
     /// As [`Self::member`], with the error for a request that names an unknown subscription.
-    pub(crate) fn find_member(&self, address: Address, subscription: u16) -> Result<(PathId, MemberId), Failure> {
+    pub(crate) fn find_member(&self, address: Address, subscription: u16) -> Result<(GroupId, MemberId), Failure> {
         self.member(address, subscription).ok_or_else(|| unknown_member(subscription))
     }
 
     /// All subscriptions of a connection, with their members.
-    pub(crate) fn subscriptions(&self, address: Address) -> Vec<(u16, (PathId, MemberId))> {
+    pub(crate) fn subscriptions(&self, address: Address) -> Vec<(u16, (GroupId, MemberId))> {
         let all = self.open.get(&address).into_iter().flat_map(|open| &open.subscriptions);
         all.map(|(subscription, member)| (*subscription, *member)).collect()
     }
 
     /// Adds a subscription. Returns whether the connection is open.
-    pub(crate) fn subscribe(&mut self, address: Address, subscription: u16, member: (PathId, MemberId)) -> bool {
+    pub(crate) fn subscribe(&mut self, address: Address, subscription: u16, member: (GroupId, MemberId)) -> bool {
         self.open.get_mut(&address).map(|open| open.subscriptions.insert(subscription, member)).is_some()
     }
 
@@ -120,14 +120,14 @@ impl Connections {
     }
 
     /// Remembers deliveries that a closing connection did not accept.
-    pub(crate) fn keep_refused(&mut self, address: Address, path: PathId, unsent: Vec<Unsent>) {
+    pub(crate) fn keep_refused(&mut self, address: Address, group: GroupId, unsent: Vec<Unsent>) {
         if let Some(open) = self.open.get_mut(&address) {
-            open.refused.push((path, unsent));
+            open.refused.push((group, unsent));
         }
     }
 
     /// Marks a connection as evicted for reading too slowly, and returns the deliveries that it did not accept.
-    pub(crate) fn evict(&mut self, address: Address) -> Option<Vec<(PathId, Vec<Unsent>)>> {
+    pub(crate) fn evict(&mut self, address: Address) -> Option<Vec<(GroupId, Vec<Unsent>)>> {
         let open = self.open.get_mut(&address)?;
         open.is_evicted = true;
         Some(std::mem::take(&mut open.refused))

@@ -1,8 +1,8 @@
 //! Prepares a queued batch of leased messages for sending: adds their records, and removes those that must not be sent.
 
 use mortarmq_calls::{Delivery, Unsent};
-use mortarmq_delivery::PathPartition;
-use mortarmq_shard::Path;
+use mortarmq_delivery::GroupPartition;
+use mortarmq_shard::Group;
 use mortarmq_shard::record::open_record;
 use mortarmq_types::{MonotonicTime, Partition, Seq, TopicIncarnation};
 
@@ -49,14 +49,14 @@ pub(super) fn complete(
     })
 }
 
-/// Whether several members share the records read for a path.
-pub(super) fn is_shared(path: Option<&Path>) -> bool {
-    path.is_some_and(|path| path.members.len() > 1)
+/// Whether several members share the records read for a group.
+pub(super) fn is_shared(group: Option<&Group>) -> bool {
+    group.is_some_and(|group| group.members.len() > 1)
 }
 
-/// Whether a path's keys take turns. Its leases then lie anywhere in the backlog, so one read fetches all that a batch lacks, and no more.
-pub(super) fn is_scattered(path: Option<&Path>) -> bool {
-    path.is_some_and(|path| path.settings.takes_turns())
+/// Whether a group's keys take turns. Its leases then lie anywhere in the backlog, so one read fetches all that a batch lacks, and no more.
+pub(super) fn is_scattered(group: Option<&Group>) -> bool {
+    group.is_some_and(|group| group.settings.takes_turns())
 }
 
 /// Fills a batch from the read-ahead cache. Returns the deliveries whose records are unreadable.
@@ -67,7 +67,7 @@ pub(super) fn fill(batch: &mut Batch, reads: &mut Reads, is_shared: bool) -> Vec
         if unread.location().in_dlq {
             continue;
         }
-        if let Some(stored) = reads.ahead.take((batch.path, batch.partition), unread.lease.seq, is_shared) {
+        if let Some(stored) = reads.ahead.take((batch.group, batch.partition), unread.lease.seq, is_shared) {
             *slot = complete(unread, batch.topic, batch.partition, &stored, &mut held);
         }
     }
@@ -81,7 +81,7 @@ pub(super) fn start_read(engine: &mut Engine, batch: &Batch, Missing { first, mu
     if first.in_dlq {
         // If the topic was deleted, there is nothing to read and no recipient.
         topic = engine.base.state().dead_letters_of(topic).unwrap_or_default();
-    } else if is_scattered(engine.base.state().paths.get(&batch.path)) {
+    } else if is_scattered(engine.base.state().groups.get(&batch.group)) {
         scattered.extend(batch.missing_in_topic().filter(|seq| !(first.seq..to).contains(seq)));
     } else if reads_ahead(engine, batch, first.seq) {
         to = to.plus(AHEAD_RECORDS);
@@ -101,16 +101,16 @@ fn read_bytes(batch: &Batch) -> u64 {
     batch.missing_sizes().sum::<u64>().min(READ_BYTES.max(first_bytes))
 }
 
-/// Whether a read from `first` should read ahead: the extra records would reach the path's position, and the missing
+/// Whether a read from `first` should read ahead: the extra records would reach the group's position, and the missing
 /// ones take at most a quarter of `read_ahead_bytes`.
 fn reads_ahead(engine: &Engine, batch: &Batch, first: Seq) -> bool {
     let bytes = engine.base.config.read_ahead_bytes;
-    let path = engine.base.state().paths.get(&batch.path);
-    let position = path.and_then(|path| path.partitions.get(batch.partition.index())).map(PathPartition::position);
+    let group = engine.base.state().groups.get(&batch.group);
+    let position = group.and_then(|group| group.partitions.get(batch.partition.index())).map(GroupPartition::position);
     bytes > 0
         && batch.missing_sizes().sum::<u64>() <= bytes / 4
         && position.is_some_and(|position| position.above(first) <= AHEAD_RECORDS)
-        && engine.reads.ahead.has_capacity((batch.path, batch.partition))
+        && engine.reads.ahead.has_capacity((batch.group, batch.partition))
 }
 
 /// Drops messages whose leases ended while they were queued; they are redelivered under new leases. The leases of
@@ -118,8 +118,8 @@ fn reads_ahead(engine: &Engine, batch: &Batch, first: Seq) -> bool {
 ///
 /// A call keeps the leases that expired by `keeps_until`. Its node then sees that the reply is late and receives again,
 /// whereas an empty reply would end the wait early. With a `lease_ms` of 0, the call wants such leases.
-pub(super) fn drop_ended(batch: &mut Batch, path: Option<&Path>, keeps_until: Option<MonotonicTime>) {
-    let partition = path.and_then(|path| path.partitions.get(batch.partition.index()));
+pub(super) fn drop_ended(batch: &mut Batch, group: Option<&Group>, keeps_until: Option<MonotonicTime>) {
+    let partition = group.and_then(|group| group.partitions.get(batch.partition.index()));
     let is_live = |delivery: &Delivery| {
         let entry = partition.and_then(|partition| partition.lease_of(delivery.seq));
         entry.and_then(|entry| entry.lease()).is_some_and(|lease| lease.delivery_id == delivery.delivery_id)
@@ -130,11 +130,11 @@ pub(super) fn drop_ended(batch: &mut Batch, path: Option<&Path>, keeps_until: Op
 
 /// Splits a batch into messages to send and leases to release. Later messages of the same key must not overtake one
 /// whose record is unreadable (P8), so they are released and delivered after it. All others are sent.
-pub(super) fn ready(batch: &mut Batch, path: Option<&Path>) -> (Vec<Delivery>, Vec<Unsent>) {
+pub(super) fn ready(batch: &mut Batch, group: Option<&Group>) -> (Vec<Delivery>, Vec<Unsent>) {
     let mut messages = Vec::with_capacity(batch.messages.len());
     let mut unsent = Vec::new();
     let mut held_keys = Vec::new();
-    let partition = path.and_then(|path| path.partitions.get(batch.partition.index()));
+    let partition = group.and_then(|group| group.partitions.get(batch.partition.index()));
     // Take the key from the state: a dead letter with a corrupt source is still ordered by its key, but lacks the key's bytes.
     let key_of = |seq| {
         let entry = partition.and_then(|partition| partition.lease_of(seq));
@@ -157,8 +157,8 @@ pub(super) fn ready(batch: &mut Batch, path: Option<&Path>) -> (Vec<Delivery>, V
 }
 
 /// The epoch of the ownership of a batch's partition; 0 in a shared group.
-pub(super) fn ownership_epoch(batch: &Batch, path: Option<&Path>) -> u64 {
-    let owner = path.and_then(|path| path.assignment.as_ref()?.owners[batch.partition.index()]);
+pub(super) fn ownership_epoch(batch: &Batch, group: Option<&Group>) -> u64 {
+    let owner = group.and_then(|group| group.assignment.as_ref()?.owners[batch.partition.index()]);
     owner.map_or(0, |owner| owner.epoch)
 }
 

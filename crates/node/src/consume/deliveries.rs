@@ -8,7 +8,7 @@ use mortarmq_delivery::Leased;
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::{DeliverEffect, Grant, Refusal, SettleKind};
 use mortarmq_storage::DamagedRange;
-use mortarmq_types::{Epoch, Mutant, Partition, PathId, TopicIncarnation};
+use mortarmq_types::{Epoch, GroupId, Mutant, Partition, TopicIncarnation};
 
 use crate::api::address::{Address, Destination, StreamOutput};
 use crate::api::output::ReadResult;
@@ -22,7 +22,7 @@ use crate::consume::sessions::SessionKey;
 use crate::consume::takes::take_failure;
 use crate::engine::Engine;
 use crate::read::Held;
-use crate::read::index_ranges::PathPartitionId;
+use crate::read::index_ranges::GroupPartitionId;
 use crate::read::recent::Stored;
 
 impl Consumers {
@@ -34,20 +34,20 @@ impl Consumers {
             return;
         }
         self.note_served(&engine.base, &deliver);
-        engine.reads.note_leased((deliver.path, deliver.partition), deliver.leases.len());
+        engine.reads.note_leased((deliver.group, deliver.partition), deliver.leases.len());
 
         let pull = match deliver.grant {
             Grant::Pull { node_incarnation, pull_id, .. }
                 if node_incarnation == engine.base.config.node_incarnation =>
             {
-                self.dispatch().pulls.by_deliver_id(deliver.path, pull_id)
+                self.dispatch().pulls.by_deliver_id(deliver.group, pull_id)
             }
             Grant::Take(_) => return self.dispatch_mut().takes.keep_granted(deliver),
             Grant::Push { .. } | Grant::Pull { .. } => None,
         };
         // If the pull has ended through a disconnect or a timeout, its leases stay with the member.
         let connected =
-            || self.dispatch().sessions.get((deliver.path, deliver.member)).and_then(|session| session.connection);
+            || self.dispatch().sessions.get((deliver.group, deliver.member)).and_then(|session| session.connection);
         let Some(destination) = pull.map(|(_, destination)| destination).or_else(connected) else { return };
         if engine.connections.is_evicted(destination.0) {
             let unsent = |lease: &Leased| Unsent {
@@ -56,7 +56,7 @@ impl Consumers {
                 delivery_id: lease.delivery_id,
             };
             let unsent: Vec<Unsent> = deliver.leases.iter().map(unsent).collect();
-            return engine.release_unsent(deliver.path, &unsent);
+            return engine.release_unsent(deliver.group, &unsent);
         }
         let pull = pull.map(|(id, _)| id);
         if let Some(id) = pull {
@@ -89,7 +89,7 @@ impl Consumers {
             }
         };
         let messages = deliver.leases.into_iter().map(unread).collect();
-        self.queue(engine, destination, deliver.topic, (deliver.path, deliver.partition), messages, pull);
+        self.queue(engine, destination, deliver.topic, (deliver.group, deliver.partition), messages, pull);
     }
 
     /// Appends messages of one partition to a subscription's queue, and sends what is ready.
@@ -98,30 +98,30 @@ impl Consumers {
         engine: &mut Engine,
         destination: Destination,
         topic: TopicIncarnation,
-        (path, partition): PathPartitionId,
+        (group, partition): GroupPartitionId,
         messages: Vec<Unread>,
         pull: Option<u64>,
     ) {
         let mut held = Vec::new();
-        let is_shared = is_shared(engine.base.state().paths.get(&path));
+        let is_shared = is_shared(engine.base.state().groups.get(&group));
         let messages = messages
             .into_iter()
             .map(|unread| match engine.reads.recent().get(topic, partition, unread.lease.seq) {
                 // Always read a redriven message from its dead letter, so that its content does not depend on the cache.
                 _ if unread.lease.source.is_some() => Slot::Missing(unread),
                 Some(stored) => complete(&unread, topic, partition, stored, &mut held),
-                None => match engine.reads.ahead.take((path, partition), unread.lease.seq, is_shared) {
+                None => match engine.reads.ahead.take((group, partition), unread.lease.seq, is_shared) {
                     Some(stored) => complete(&unread, topic, partition, &stored, &mut held),
                     None => Slot::Missing(unread),
                 },
             })
             .collect();
-        engine.hold(path, held);
-        let batch = Batch { path, topic, partition, messages, pull, read: None, has_waited: false };
+        engine.hold(group, held);
+        let batch = Batch { group, topic, partition, messages, pull, read: None, has_waited: false };
         self.sends.push(destination, Pending::Messages(batch));
         self.advance(engine, destination);
         self.sends.note_waiting(destination);
-        engine.reads.refill_read_ahead(&mut engine.base, topic, (path, partition));
+        engine.reads.refill_read_ahead(&mut engine.base, topic, (group, partition));
     }
 
     /// Stops or resumes leasing and sending to a connection.
@@ -130,8 +130,8 @@ impl Consumers {
             return;
         }
         let live = engine.connections.subscriptions(address);
-        for (_, (path, _)) in &live {
-            self.wake_path(*path);
+        for (_, (group, _)) in &live {
+            self.wake_group(*group);
         }
         for destination in self.sends.queued_destinations(address) {
             if !Mutant::LeaveKeepsQueue.is_on() || live.iter().any(|(subscription, _)| *subscription == destination.1) {
@@ -143,11 +143,11 @@ impl Consumers {
     /// Stops leasing to a connection for good, and releases its unsent messages.
     pub(crate) fn evict(&mut self, engine: &mut Engine, address: Address) {
         let Some(refused) = engine.connections.evict(address) else { return };
-        for (path, unsent) in refused {
-            engine.release_unsent(path, &unsent);
+        for (group, unsent) in refused {
+            engine.release_unsent(group, &unsent);
         }
         for batch in self.sends.drop_connection(address) {
-            engine.release_unsent(batch.path, &batch.unsent());
+            engine.release_unsent(batch.group, &batch.unsent());
         }
     }
 
@@ -201,7 +201,7 @@ impl Consumers {
             let wanted = batch.missing();
             // A record that was deleted with its topic is not corrupt.
             let is_there = engine.base.state().topics.contains_key(&batch.topic);
-            let is_shared = is_shared(engine.base.state().paths.get(&batch.path));
+            let is_shared = is_shared(engine.base.state().groups.get(&batch.group));
             for slot in &mut batch.messages {
                 let Slot::Missing(unread) = slot else { continue };
                 let (seq, location) = (unread.lease.seq, unread.location());
@@ -213,19 +213,19 @@ impl Consumers {
                     *slot = complete(unread, batch.topic, batch.partition, &found[at], &mut held);
                 } else if wanted.first == location && found.front().is_none_or(|first| first.seq >= wanted.to) {
                     // Requested but not returned: the record is corrupt. It is not served (P11), and the message is held.
-                    damaged.extend(location.damage(engine.base.state(), (batch.path, batch.partition, seq)));
+                    damaged.extend(location.damage(engine.base.state(), (batch.group, batch.partition, seq)));
                     *slot = unread.unreadable(batch.partition, reason.clone(), &mut held);
                 }
             }
-            let is_scattered = is_scattered(engine.base.state().paths.get(&batch.path));
+            let is_scattered = is_scattered(engine.base.state().groups.get(&batch.group));
             if let Some(wanted) = wanted.filter(|wanted| !wanted.first.in_dlq && !is_scattered) {
                 let ahead = found.split_off(found.partition_point(|stored| stored.seq < wanted.to));
                 if is_there && !ahead.is_empty() {
-                    engine.reads.ahead.keep((batch.path, batch.partition), ahead);
+                    engine.reads.ahead.keep((batch.group, batch.partition), ahead);
                 }
             }
             if is_there {
-                engine.hold(batch.path, held);
+                engine.hold(batch.group, held);
             }
         }
 
@@ -261,8 +261,8 @@ impl Consumers {
             let output = match pending {
                 Pending::Messages(batch) if batch.read.is_some() => break,
                 Pending::Messages(batch) => {
-                    let path = engine.base.state().paths.get(&batch.path);
-                    held.push((batch.path, fill(batch, &mut engine.reads, is_shared(path))));
+                    let group = engine.base.state().groups.get(&batch.group);
+                    held.push((batch.group, fill(batch, &mut engine.reads, is_shared(group))));
                     if let Some(missing) = batch.missing() {
                         // A pull or a call counts its batches, so those stay whole.
                         if batch.pull.is_none()
@@ -284,7 +284,7 @@ impl Consumers {
                     }
 
                     if batch.messages.iter().any(|slot| matches!(slot, Slot::UnreadableRepeat)) {
-                        let failure = match path {
+                        let failure = match group {
                             Some(_) => back_pressure(UNREADABLE_REPEAT),
                             None => take_failure(&engine.base, batch.topic, &Refusal::UnknownGroup),
                         };
@@ -292,16 +292,16 @@ impl Consumers {
                     }
                     if batch.has_waited && !Mutant::EndedLeaseSent.is_on() {
                         let applied_at = engine.base.clock.monotonic(engine.base.state().time);
-                        drop_ended(batch, path, matches!(address, Address::Call(_)).then_some(applied_at));
+                        drop_ended(batch, group, matches!(address, Address::Call(_)).then_some(applied_at));
                     }
-                    let (messages, unsent) = ready(batch, path);
+                    let (messages, unsent) = ready(batch, group);
                     pulled.extend(batch.pull.map(|id| (id, messages.len())));
-                    released.push((batch.path, unsent));
+                    released.push((batch.group, unsent));
                     if messages.is_empty() {
                         queue.pop_front();
                         continue;
                     }
-                    StreamOutput::Deliveries { subscription, ownership_epoch: ownership_epoch(batch, path), messages }
+                    StreamOutput::Deliveries { subscription, ownership_epoch: ownership_epoch(batch, group), messages }
                 }
                 Pending::Notice(notice) => StreamOutput::Notice { subscription, notice: *notice },
                 Pending::PullEnded(result) => {
@@ -313,11 +313,11 @@ impl Consumers {
         }
         self.sends.remove_if_empty(destination);
 
-        for (path, held) in held {
-            engine.hold(path, held);
+        for (group, held) in held {
+            engine.hold(group, held);
         }
-        for (path, unsent) in released {
-            engine.release_unsent(path, &unsent);
+        for (group, unsent) in released {
+            engine.release_unsent(group, &unsent);
         }
         for (id, count) in pulled {
             self.pull_sent(engine, id, count);
@@ -332,16 +332,16 @@ impl Consumers {
         engine.fail_call(slot, failure);
     }
 
-    /// Forgets a path that was deleted.
-    pub(crate) fn forget_path(&mut self, engine: &mut Engine, path: PathId) {
-        self.rotations.remove(&path);
+    /// Forgets a group that was deleted.
+    pub(crate) fn forget_group(&mut self, engine: &mut Engine, group: GroupId) {
+        self.rotations.remove(&group);
         let Some(dispatch) = &mut self.dispatch else { return };
 
-        dispatch.rate_timers.set(path, None);
-        self.end_takes_of(engine, path);
-        self.dispatch_mut().woken.remove(&path);
-        self.dispatch_mut().widened.remove(&path);
-        for key in self.dispatch().sessions.of_path(path) {
+        dispatch.rate_timers.set(group, None);
+        self.end_takes_of(engine, group);
+        self.dispatch_mut().woken.remove(&group);
+        self.dispatch_mut().widened.remove(&group);
+        for key in self.dispatch().sessions.of_group(group) {
             self.forget_member(engine, key);
         }
     }
@@ -357,8 +357,8 @@ impl Consumers {
 
     /// Queues all held messages for a retry on a new leader, whose disk may be intact or may have been repaired.
     pub(crate) fn begin_retries(&mut self, base: &Base) {
-        let paths = base.state().paths.iter();
-        let partitions = paths.flat_map(|(id, path)| path.partitions.made().map(|found| (*id, found)));
+        let groups = base.state().groups.iter();
+        let partitions = groups.flat_map(|(id, group)| group.partitions.made().map(|found| (*id, found)));
         let held = partitions.flat_map(|(id, (number, partition))| {
             let partition_number = Partition::from_index(number);
             let lease = move |(seq, delivery_id)| Unsent { partition: partition_number, seq, delivery_id };
@@ -372,16 +372,16 @@ impl Consumers {
         let mut budget = ITEMS_MAX;
         while budget > 0 && !engine.writes.batch().is_full() {
             let left = &mut self.dispatch_mut().retries;
-            let Some(&(path, _)) = left.front() else { return };
-            let of_path = left.iter().take(budget).take_while(|(of, _)| *of == path).count();
-            let tried: Vec<_> = left.drain(..of_path).map(|(_, lease)| (lease, SettleKind::Resume)).collect();
-            budget -= of_path;
-            engine.add_broker_settles(path, tried.into_iter());
+            let Some(&(group, _)) = left.front() else { return };
+            let of_group = left.iter().take(budget).take_while(|(of, _)| *of == group).count();
+            let tried: Vec<_> = left.drain(..of_group).map(|(_, lease)| (lease, SettleKind::Resume)).collect();
+            budget -= of_group;
+            engine.add_broker_settles(group, tried.into_iter());
         }
     }
 
     /// Queues held messages for a retry.
-    pub(crate) fn retry_held(&mut self, held: impl Iterator<Item = (PathId, Unsent)>) {
+    pub(crate) fn retry_held(&mut self, held: impl Iterator<Item = (GroupId, Unsent)>) {
         self.dispatch_mut().retries.extend(held);
     }
 }

@@ -1,6 +1,6 @@
 //! Introspection of waiting consumers, for the reasons why messages wait and the simulator's liveness check.
 
-use mortarmq_types::{MemberId, MonotonicTime, Partition, PathId};
+use mortarmq_types::{GroupId, MemberId, MonotonicTime, Partition};
 
 use crate::consume::sessions::Session;
 use crate::consume::{Consumers, Dispatch};
@@ -8,16 +8,16 @@ use crate::engine::Engine;
 
 impl Consumers {
     /// The members that have unused credit or a parked pull, on a connection that is not congested.
-    pub(crate) fn waiting_members(&self, engine: &Engine) -> Vec<(PathId, MemberId)> {
+    pub(crate) fn waiting_members(&self, engine: &Engine) -> Vec<(GroupId, MemberId)> {
         let Some(dispatch) = &self.dispatch else { return Vec::new() };
         let is_clear = |address| !engine.connections.is_congested(address);
         let pulls = dispatch.pulls.iter().filter(|pull| is_clear(pull.destination.0));
-        let mut waiting: Vec<_> = pulls.filter(|pull| pull.unsent == 0).map(|pull| (pull.path, pull.member)).collect();
-        for (id, path) in &engine.base.state().paths {
+        let mut waiting: Vec<_> = pulls.filter(|pull| pull.unsent == 0).map(|pull| (pull.group, pull.member)).collect();
+        for (id, group) in &engine.base.state().groups {
             for (member, session) in dispatch.sessions.pushable(*id) {
-                let has_credit = path.members.get(&member).is_some_and(|held| session.has_credit(held));
+                let has_credit = group.members.get(&member).is_some_and(|held| session.has_credit(held));
                 if has_credit
-                    && path.is_active(member)
+                    && group.is_active(member)
                     && session.connection.is_some_and(|(address, _)| is_clear(address))
                 {
                     waiting.push((*id, member));
@@ -25,22 +25,22 @@ impl Consumers {
             }
         }
 
-        waiting.retain(|(id, member)| engine.base.state().paths.get(id).is_none_or(|path| path.may_pull(*member)));
+        waiting.retain(|(id, member)| engine.base.state().groups.get(id).is_none_or(|group| group.may_pull(*member)));
         waiting
     }
 
     /// A member's session, on the leader.
-    pub(crate) fn session_of(&self, path: PathId, member: MemberId) -> Option<&Session> {
-        self.dispatch.as_ref()?.sessions.get((path, member))
+    pub(crate) fn session_of(&self, group: GroupId, member: MemberId) -> Option<&Session> {
+        self.dispatch.as_ref()?.sessions.get((group, member))
     }
 
     /// The group and member of each parked pull.
-    pub(crate) fn parked_pulls(&self) -> impl Iterator<Item = (PathId, MemberId)> {
-        self.dispatch.iter().flat_map(|dispatch| dispatch.pulls.iter()).map(|pull| (pull.path, pull.member))
+    pub(crate) fn parked_pulls(&self) -> impl Iterator<Item = (GroupId, MemberId)> {
+        self.dispatch.iter().flat_map(|dispatch| dispatch.pulls.iter()).map(|pull| (pull.group, pull.member))
     }
 
     /// The group of each parked receive, and its partition or [`Partition::ANY`].
-    pub(crate) fn waiting_receives(&self) -> impl Iterator<Item = (PathId, Partition)> {
+    pub(crate) fn waiting_receives(&self) -> impl Iterator<Item = (GroupId, Partition)> {
         self.dispatch.iter().flat_map(|dispatch| dispatch.takes.queues())
     }
 

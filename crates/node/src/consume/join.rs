@@ -3,7 +3,7 @@
 use mortarmq_calls::refusal::failure;
 use mortarmq_calls::{Failure, Subscribe};
 use mortarmq_shard::{Command, CreateGroup, JoinGroup, Outcome, Refusal, Rule, Setting, SettingsPatch, StartPolicy};
-use mortarmq_types::{MemberId, Mutant, PathId};
+use mortarmq_types::{GroupId, MemberId, Mutant};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::address::ReplySlot;
@@ -77,22 +77,22 @@ impl Consumers {
         wanted: &NewSession,
         outcome: Outcome,
     ) -> Result<Response, Failure> {
-        let (path, member) = match outcome {
-            Outcome::Joined { path, member } => (path, member),
-            Outcome::GroupDeclared { path, existed } => {
+        let (group, member) = match outcome {
+            Outcome::Joined { group, member } => (group, member),
+            Outcome::GroupDeclared { group, existed } => {
                 if existed {
                     let settings =
                         wanted.declared.clone().expect("only a request that does not join proposes CreateGroup");
-                    compare_group(&engine.base, path, *settings)?;
+                    compare_group(&engine.base, group, *settings)?;
                 }
                 // No member has this id, so no session opens.
-                (path, MemberId::ZERO)
+                (group, MemberId::ZERO)
             }
             Outcome::Refused(refusal) => return Err(failure(&refusal)),
             other => unreachable!("a join ends in Joined or Refused, not {other:?}"),
         };
         // The batch that created or resumed the member may also have ended it or deleted its topic. Then no session is needed.
-        let found = engine.base.state().paths.get(&path).filter(|found| found.members.contains_key(&member));
+        let found = engine.base.state().groups.get(&group).filter(|found| found.members.contains_key(&member));
         let assignment = found.and_then(|found| found.assignment.as_ref());
         let epochs = assignment.map_or((0, 0), |found| (found.membership_epoch, found.assignment_epoch));
         let resumable = found.and_then(|found| resumable(found, member, wanted.resumed.as_deref()));
@@ -105,21 +105,21 @@ impl Consumers {
         };
         let Some(settings) = found.map(|found| found.settings.clone()) else { return Ok(response) };
         if wanted.resumed.is_some() {
-            self.end_subscription(engine, (path, member));
+            self.end_subscription(engine, (group, member));
         }
-        let is_open = engine.connections.subscribe(to.address, wanted.subscription, (path, member));
+        let is_open = engine.connections.subscribe(to.address, wanted.subscription, (group, member));
         let destination = is_open.then_some((to.address, wanted.subscription));
         let mut session = Session::new(destination, settings.get(Setting::SessionMs), now.monotonic);
         session.set_messages(u32::from(wanted.credit_messages), wanted.credit_messages == u16::MAX);
         session.set_bytes(u64::from(wanted.credit_bytes), wanted.credit_bytes == u32::MAX);
         session.follow(&settings);
-        self.dispatch_mut().sessions.open((path, member), session);
-        self.wake_path(path);
+        self.dispatch_mut().sessions.open((group, member), session);
+        self.wake_group(group);
         if let Some(destination) = destination {
             self.sends.close_gate(destination, to.slot);
-            self.notify_again(&engine.base, (path, member), destination);
+            self.notify_again(&engine.base, (group, member), destination);
             if let Some(held) = wanted.resumed.as_ref().filter(|_| !Mutant::ResumeSendsNothing.is_on()) {
-                self.resend_leases(engine, (path, member), destination, |id| held.contains(&id));
+                self.resend_leases(engine, (group, member), destination, |id| held.contains(&id));
             }
         }
         Ok(response)
@@ -127,9 +127,9 @@ impl Consumers {
 
     /// Opens a session for a member whose join has no waiter any more, so that the member expires instead of staying forever.
     pub(crate) fn adopt(&mut self, base: &Base, now: Now, outcome: &Outcome) {
-        let Outcome::Joined { path, member } = outcome else { return };
-        let key = (*path, *member);
-        let found = base.state().paths.get(path).filter(|found| found.members.contains_key(member));
+        let Outcome::Joined { group, member } = outcome else { return };
+        let key = (*group, *member);
+        let found = base.state().groups.get(group).filter(|found| found.members.contains_key(member));
         let Some(found) = found.filter(|_| base.is_leader()) else { return };
         let session_ms = found.settings.get(Setting::SessionMs);
         if self.dispatch().sessions.get(key).is_none() {
@@ -139,11 +139,11 @@ impl Consumers {
 }
 
 /// Checks that an existing group has the settings of a request that does not join.
-pub(crate) fn compare_group(base: &Base, path: PathId, mut settings: SettingsPatch) -> Result<(), Failure> {
+pub(crate) fn compare_group(base: &Base, group_id: GroupId, mut settings: SettingsPatch) -> Result<(), Failure> {
     settings.add(Setting::Type, 0);
 
     // The same batch may have deleted the group.
-    if let Some(group) = base.state().paths.get(&path) {
+    if let Some(group) = base.state().groups.get(&group_id) {
         let differences = settings.differences(|setting| group.settings.show(setting));
         if !differences.is_empty() {
             return Err(failure(&Refusal::GroupMismatch { differences }));

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use mortarmq_calls::refusal::unknown;
 use mortarmq_calls::{Failure, Unsent};
 use mortarmq_shard::state::timers::Timers;
-use mortarmq_types::{PathId, TopicIncarnation, mutant};
+use mortarmq_types::{GroupId, TopicIncarnation, mutant};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::address::Address;
@@ -41,7 +41,7 @@ use crate::engine::Engine;
 #[derive(Debug, Default)]
 pub(crate) struct Consumers {
     sends: Sends,
-    rotations: BTreeMap<PathId, Rotation>,
+    rotations: BTreeMap<GroupId, Rotation>,
     /// The last id of a pull or of its `Deliver`. The state deduplicates by it, so a process must never reuse one.
     last_pull_id: u64,
     /// See [`crate::CallCounts::leases_recovered`].
@@ -59,18 +59,18 @@ struct Dispatch {
     workers: Workers,
     expiries: Expiries,
     /// Held messages that are queued for a retry.
-    retries: VecDeque<(PathId, Unsent)>,
-    /// Paths that may have something to deliver.
-    woken: BTreeSet<PathId>,
-    /// The least number of receivers for the next round of a path whose last round made no progress.
-    widened: BTreeMap<PathId, usize>,
-    in_flight: BTreeMap<PathId, InFlight>,
-    /// Paths whose last commands left the state at `state_entries_max`. They are checked again once it has capacity.
-    awaiting_capacity: BTreeSet<PathId>,
-    /// When each path that has reached its `rate_limit` may deliver again.
-    rate_timers: Timers<PathId>,
-    /// The path that the next batch serves first, because the last one had no capacity for it.
-    first_path: PathId,
+    retries: VecDeque<(GroupId, Unsent)>,
+    /// Groups that may have something to deliver.
+    woken: BTreeSet<GroupId>,
+    /// The least number of receivers for the next round of a group whose last round made no progress.
+    widened: BTreeMap<GroupId, usize>,
+    in_flight: BTreeMap<GroupId, InFlight>,
+    /// Groups whose last commands left the state at `state_entries_max`. They are checked again once it has capacity.
+    awaiting_capacity: BTreeSet<GroupId>,
+    /// When each group that has reached its `rate_limit` may deliver again.
+    rate_timers: Timers<GroupId>,
+    /// The group that the next batch serves first, because the last one had no capacity for it.
+    first_group: GroupId,
 }
 
 impl Consumers {
@@ -96,8 +96,8 @@ impl Consumers {
         }
     }
 
-    /// Forgets the paths of a state that a snapshot has replaced.
-    pub(crate) fn forget_paths(&mut self) {
+    /// Forgets the groups of a state that a snapshot has replaced.
+    pub(crate) fn forget_groups(&mut self) {
         self.rotations.clear();
     }
 
@@ -114,13 +114,13 @@ impl Consumers {
     }
 
     /// Interrupts the consumers of a group that is exported, as a change of leader would. They continue wherever it is adopted.
-    pub(crate) fn interrupt_path(&mut self, engine: &mut Engine, path: PathId) {
+    pub(crate) fn interrupt_group(&mut self, engine: &mut Engine, group: GroupId) {
         let Some(Dispatch { sessions, takes, .. }) = &mut self.dispatch else { return };
-        let streams = sessions.of_path(path).into_iter().filter_map(|key| Some(sessions.get(key)?.connection?.0));
+        let streams = sessions.of_group(group).into_iter().filter_map(|key| Some(sessions.get(key)?.connection?.0));
         let streams: BTreeSet<Address> = streams.collect();
 
         // The retry of such a receive collects its leases.
-        for slot in takes.stop_sending(path) {
+        for slot in takes.stop_sending(group) {
             self.sends.drop_connection(Address::Call(slot));
             engine.fail_call(slot, unknown(ErrorCode::QuorumLost, "the topic is moving to another shard: retry"));
         }
@@ -154,17 +154,17 @@ impl Consumers {
         }
     }
 
-    /// Marks a path as one that may have something to deliver. Only a leader delivers, so others ignore this.
-    pub(crate) fn wake_path(&mut self, path: PathId) {
+    /// Marks a group as one that may have something to deliver. Only a leader delivers, so others ignore this.
+    pub(crate) fn wake_group(&mut self, group: GroupId) {
         if let Some(dispatch) = &mut self.dispatch {
-            dispatch.woken.insert(path);
+            dispatch.woken.insert(group);
         }
     }
 
-    /// As [`Self::wake_path`], for every path of a topic.
+    /// As [`Self::wake_group`], for every group of a topic.
     pub(crate) fn wake_topic(&mut self, base: &Base, topic: TopicIncarnation) {
         if let (Some(dispatch), Some(topic)) = (&mut self.dispatch, base.state().topics.get(&topic)) {
-            dispatch.woken.extend(topic.paths.values());
+            dispatch.woken.extend(topic.groups.values());
         }
     }
 
@@ -174,8 +174,8 @@ impl Consumers {
         let state = base.state();
         let Some(topic) = state.topics.get(&topic) else { return };
 
-        for id in topic.paths.values() {
-            let mut has_members = !state.paths[id].members.is_empty();
+        for id in topic.groups.values() {
+            let mut has_members = !state.groups[id].members.is_empty();
             mutant!(LookedEarlyForgotten, has_members = false);
 
             if has_members || dispatch.takes.has_queued(*id) {

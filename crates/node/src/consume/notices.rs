@@ -3,7 +3,7 @@
 use mortarmq_calls::refusal::failure;
 use mortarmq_shard::command::EndRevocation;
 use mortarmq_shard::{Command, Notice, NoticeKind, Refusal};
-use mortarmq_types::PathId;
+use mortarmq_types::GroupId;
 
 use crate::api::address::{Destination, ReplySlot};
 use crate::api::reply::Response;
@@ -16,9 +16,9 @@ use crate::write::waiter::WaiterKind;
 
 impl Consumers {
     /// Queues a notice. A member without a connection gets its current notices when it resumes.
-    pub(crate) fn notify(&mut self, engine: &mut Engine, path: PathId, notice: Notice) {
-        self.wake_path(path);
-        let session = self.dispatch.as_ref().and_then(|dispatch| dispatch.sessions.get((path, notice.member)));
+    pub(crate) fn notify(&mut self, engine: &mut Engine, group: GroupId, notice: Notice) {
+        self.wake_group(group);
+        let session = self.dispatch.as_ref().and_then(|dispatch| dispatch.sessions.get((group, notice.member)));
         if let Some(destination) = session.and_then(|session| session.connection) {
             self.sends.push(destination, Pending::Notice(notice));
             self.advance(engine, destination);
@@ -26,8 +26,8 @@ impl Consumers {
     }
 
     /// Queues the current notices of a member that has joined or resumed.
-    pub(super) fn notify_again(&mut self, base: &Base, (path, member): SessionKey, destination: Destination) {
-        let Some(assignment) = &base.state().paths[&path].assignment else { return };
+    pub(super) fn notify_again(&mut self, base: &Base, (group, member): SessionKey, destination: Destination) {
+        let Some(assignment) = &base.state().groups[&group].assignment else { return };
         assignment.notices_for(member).for_each(|notice| self.sends.push(destination, Pending::Notice(notice)));
     }
 }
@@ -36,16 +36,16 @@ impl Consumers {
 pub(crate) fn confirm_notice(
     engine: &mut Engine,
     to: ReplySlot,
-    (path, member): SessionKey,
+    (group, member): SessionKey,
     kind: NoticeKind,
     ownership_epoch: u64,
 ) {
-    let assignment = engine.base.state().paths.get(&path).and_then(|path| path.assignment.as_ref());
+    let assignment = engine.base.state().groups.get(&group).and_then(|group| group.assignment.as_ref());
     let owner = assignment.and_then(|assignment| assignment.find(member, ownership_epoch));
     match (kind, owner.map(|(_, owner)| owner.ends_at.is_some())) {
         (NoticeKind::Assign, Some(false)) => engine.respond(to, Ok(Response::Heartbeat)),
         (NoticeKind::Revoke, Some(true)) => {
-            let command = Command::EndRevocation(EndRevocation { path, member, ownership_epoch });
+            let command = Command::EndRevocation(EndRevocation { group, member, ownership_epoch });
             engine.writes.add_command(&command, WaiterKind::Connection(to));
         }
         _ => engine.respond(to, Err(failure(&Refusal::StaleNotice))),

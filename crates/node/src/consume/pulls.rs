@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_calls::Failure;
 use mortarmq_shard::{DeliverEffect, Outcome};
-use mortarmq_types::{MemberId, MonotonicTime, PathId, mutant};
+use mortarmq_types::{GroupId, MemberId, MonotonicTime, mutant};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::address::{Address, Destination};
@@ -36,9 +36,9 @@ pub(crate) struct Pulls {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Index {
     by_member: BTreeMap<SessionKey, u64>,
-    /// By the path and the id of their in-flight `Deliver`.
-    proposed: BTreeMap<(PathId, u64), u64>,
-    unchecked: BTreeSet<(PathId, u64)>,
+    /// By the group and the id of their in-flight `Deliver`.
+    proposed: BTreeMap<(GroupId, u64), u64>,
+    unchecked: BTreeSet<(GroupId, u64)>,
     /// The pulls that can expire, by the end of their wait.
     deadlines: BTreeSet<(MonotonicTime, u64)>,
 }
@@ -47,7 +47,7 @@ struct Index {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pull {
     pub(crate) destination: Destination,
-    pub(crate) path: PathId,
+    pub(crate) group: GroupId,
     pub(crate) member: MemberId,
     pub(crate) max_messages: u32,
     pub(crate) max_bytes: u64,
@@ -61,7 +61,7 @@ pub(crate) struct Pull {
     pub(crate) proposed: Option<u64>,
     /// The number of its batches in the send queue.
     pub(crate) unsent: u32,
-    /// Whether a completed check of its path found nothing more for it. An empty response is based on a check, not only on a timeout.
+    /// Whether a completed check of its group found nothing more for it. An empty response is based on a check, not only on a timeout.
     pub(crate) is_checked: bool,
 }
 
@@ -78,7 +78,7 @@ impl Pull {
         self.proposed.is_none() && self.unsent == 0
     }
 
-    /// When its wait ends. An empty pull waits longer while its path is being checked.
+    /// When its wait ends. An empty pull waits longer while its group is being checked.
     fn ends_at(&self) -> MonotonicTime {
         if self.is_checked || self.sent_messages > 0 { self.deadline.at } else { self.deadline.latest() }
     }
@@ -86,12 +86,12 @@ impl Pull {
 
 impl Index {
     fn insert(&mut self, id: u64, pull: &Pull) {
-        self.by_member.insert((pull.path, pull.member), id);
+        self.by_member.insert((pull.group, pull.member), id);
         if let Some(number) = pull.proposed {
-            self.proposed.insert((pull.path, number), id);
+            self.proposed.insert((pull.group, number), id);
         }
         if !pull.is_checked {
-            self.unchecked.insert((pull.path, id));
+            self.unchecked.insert((pull.group, id));
         }
         if pull.is_idle() && pull.deadline.confirmation != Confirmation::Requested {
             self.deadlines.insert((pull.ends_at(), id));
@@ -99,11 +99,11 @@ impl Index {
     }
 
     fn remove(&mut self, id: u64, pull: &Pull) {
-        self.by_member.remove(&(pull.path, pull.member));
+        self.by_member.remove(&(pull.group, pull.member));
         if let Some(number) = pull.proposed {
-            self.proposed.remove(&(pull.path, number));
+            self.proposed.remove(&(pull.group, number));
         }
-        self.unchecked.remove(&(pull.path, id));
+        self.unchecked.remove(&(pull.group, id));
         self.deadlines.remove(&(pull.ends_at(), id));
     }
 }
@@ -111,7 +111,7 @@ impl Index {
 impl Pulls {
     /// Parks a pull and returns its id; `None` if its member already has one.
     pub(crate) fn park(&mut self, pull: Pull, last_id: &mut u64) -> Option<u64> {
-        if self.of_member((pull.path, pull.member)).is_some() {
+        if self.of_member((pull.group, pull.member)).is_some() {
             return None;
         }
 
@@ -156,8 +156,8 @@ impl Pulls {
     }
 
     /// The id and the destination of the pull that the `Deliver` with this id serves.
-    pub(crate) fn by_deliver_id(&self, path: PathId, number: u64) -> Option<(u64, Destination)> {
-        let id = *self.index.proposed.get(&(path, number))?;
+    pub(crate) fn by_deliver_id(&self, group: GroupId, number: u64) -> Option<(u64, Destination)> {
+        let id = *self.index.proposed.get(&(group, number))?;
         self.waiting.get(&id).map(|pull| (id, pull.destination))
     }
 
@@ -174,18 +174,18 @@ impl Pulls {
         self.index.by_member.get(&key).map(|id| (*id, &self.waiting[id]))
     }
 
-    /// Whether a pull of a path can be given a `Deliver`.
-    pub(crate) fn has_idle(&self, path: PathId) -> bool {
-        let mut pulls = self.index.by_member.range((path, MemberId::ZERO)..=(path, MemberId::MAX));
+    /// Whether a pull of a group can be given a `Deliver`.
+    pub(crate) fn has_idle(&self, group: GroupId) -> bool {
+        let mut pulls = self.index.by_member.range((group, MemberId::ZERO)..=(group, MemberId::MAX));
         pulls.any(|(_, id)| self.waiting[id].is_idle())
     }
 
-    /// Whether a pull of a path has a `Deliver` in flight.
-    pub(crate) fn has_proposed(&self, path: PathId) -> bool {
-        self.index.proposed.range((path, 0)..=(path, u64::MAX)).next().is_some()
+    /// Whether a pull of a group has a `Deliver` in flight.
+    pub(crate) fn has_proposed(&self, group: GroupId) -> bool {
+        self.index.proposed.range((group, 0)..=(group, u64::MAX)).next().is_some()
     }
 
-    /// Ends the wait of a connection's pulls. They still get the messages that are available when their path is checked.
+    /// Ends the wait of a connection's pulls. They still get the messages that are available when their group is checked.
     pub(crate) fn end_waits(&mut self, address: Address, now: MonotonicTime) {
         for id in self.matching(|pull| pull.destination.0 == address) {
             self.update(id, |pull| pull.deadline.at = pull.deadline.at.min(now));
@@ -197,9 +197,9 @@ impl Pulls {
         self.waiting.iter().filter(|(_, pull)| wanted(pull)).map(|(id, _)| *id).collect()
     }
 
-    /// Marks all pulls of a path as checked.
-    pub(crate) fn mark_checked(&mut self, path: PathId) {
-        while let Some(&(_, id)) = self.index.unchecked.range((path, 0)..=(path, u64::MAX)).next() {
+    /// Marks all pulls of a group as checked.
+    pub(crate) fn mark_checked(&mut self, group: GroupId) {
+        while let Some(&(_, id)) = self.index.unchecked.range((group, 0)..=(group, u64::MAX)).next() {
             self.set_checked(id, true);
         }
     }
@@ -249,8 +249,8 @@ impl Consumers {
         });
 
         if let Some(pull) = updated.filter(Pull::is_idle) {
-            // Checks of the path have skipped the pull while its messages were queued.
-            self.wake_path(pull.path);
+            // Checks of the group have skipped the pull while its messages were queued.
+            self.wake_group(pull.group);
             self.finish_pull_if_done(engine, engine.base.clock.last_turn(), pull_id);
         }
     }
@@ -278,7 +278,7 @@ impl Consumers {
 
     /// Ends a pull that has had a `Deliver`, if it is idle and either filled or past its wait.
     fn finish_pull_if_done(&mut self, engine: &mut Engine, now: MonotonicTime, pull_id: u64) {
-        let Some(id) = self.dispatch().pulls.get(pull_id).filter(|pull| pull.is_idle()).map(|pull| pull.path) else {
+        let Some(id) = self.dispatch().pulls.get(pull_id).filter(|pull| pull.is_idle()).map(|pull| pull.group) else {
             return;
         };
         // A `Deliver` can miss stored messages: it may have lacked their index entries, or run out of steps.

@@ -22,7 +22,7 @@ use crate::write::waiter::WaiterKind;
 impl Consumers {
     /// Renews a session.
     pub(crate) fn heartbeat(&mut self, engine: &mut Engine, now: Now, to: ReplySlot, key: SessionKey) {
-        let (path, member) = key;
+        let (group, member) = key;
         if !self.dispatch_mut().sessions.renew(key, now.monotonic) {
             if Mutant::HeartbeatUnconfirmed.is_on() {
                 return engine.respond(to, Ok(Response::Heartbeat));
@@ -32,13 +32,13 @@ impl Consumers {
         }
         // Its end is proposed but uncommitted. OK would confirm a session that ends with the next batch, and a
         // refusal would rely on an entry that may be lost. A second `EndMember` gets the refusal from the log.
-        let command = Command::EndMember(EndMember { path, member, lost: true });
+        let command = Command::EndMember(EndMember { group, member, lost: true });
         engine.writes.add_command(&command, WaiterKind::Connection(to));
     }
 
     /// Ends a subscription, and proposes the end of its member.
     pub(crate) fn leave(&mut self, engine: &mut Engine, to: ReplySlot, subscription: u16, key: SessionKey) {
-        let (path, member) = key;
+        let (group, member) = key;
         if Mutant::LeaveKeepsQueue.is_on() {
             self.sends.mark_fresh((to.address, subscription));
         } else {
@@ -50,7 +50,7 @@ impl Consumers {
             // Leases granted from now on are released with the others when the member ends.
             session.connection = None;
         }
-        let command = Command::EndMember(EndMember { path, member, lost: false });
+        let command = Command::EndMember(EndMember { group, member, lost: false });
         engine.writes.add_command(&command, WaiterKind::Connection(to));
     }
 
@@ -62,15 +62,15 @@ impl Consumers {
         messages: u16,
         bytes: u32,
     ) -> Result<Response, Failure> {
-        let (path, member) = key;
+        let (group_id, member) = key;
         let state = base.state();
-        let found = state.paths.get(&path).and_then(|path| Some((path, path.members.get(&member)?)));
-        let Some((of_path, held)) = found else { return Err(failure(&Refusal::UnknownMember)) };
-        let group = |setting| of_path.settings.get(setting);
+        let found = state.groups.get(&group_id).and_then(|group_id| Some((group_id, group_id.members.get(&member)?)));
+        let Some((group, held)) = found else { return Err(failure(&Refusal::UnknownMember)) };
+        let group_setting = |setting| group.settings.get(setting);
         let of_group = !add && messages == u16::MAX;
         let bytes_of_group = !add && bytes == u32::MAX;
-        let messages = if messages == u16::MAX { group(Setting::CreditCount) } else { u64::from(messages) };
-        let bytes = if bytes == u32::MAX { group(Setting::CreditBytes) } else { u64::from(bytes) };
+        let messages = if messages == u16::MAX { group_setting(Setting::CreditCount) } else { u64::from(messages) };
+        let bytes = if bytes == u32::MAX { group_setting(Setting::CreditBytes) } else { u64::from(bytes) };
         let dispatch = self.dispatch_mut();
         let session = dispatch.sessions.get_mut(key).ok_or_else(|| failure(&Refusal::UnknownMember))?;
         let (mut old_messages, old_bytes) =
@@ -82,7 +82,7 @@ impl Consumers {
         session.set_messages(messages, of_group);
         session.set_bytes(old_bytes.saturating_add(bytes).min(WINDOW_MAX_BYTES), bytes_of_group);
         session.credit_epoch += 1;
-        dispatch.woken.insert(path);
+        dispatch.woken.insert(group_id);
         Ok(Response::Credit(CreditGranted {
             window_messages: u16::try_from(session.window_messages).expect("bounded above"),
             window_bytes: u32::try_from(session.window_bytes).expect("bounded above"),
@@ -97,21 +97,21 @@ impl Consumers {
         if !engine.connections.is_open(address) || engine.connections.is_cut(address) {
             return;
         }
-        let (path, member) = match engine.connections.find_member(address, limits.subscription) {
+        let (group, member) = match engine.connections.find_member(address, limits.subscription) {
             Ok(key) => key,
             Err(failure) => return self.end_pull(engine, destination, Err(failure)),
         };
         if let Some(failure) = engine.refusal_to_serve() {
             return self.end_pull(engine, destination, Err(failure));
         }
-        self.dispatch_mut().sessions.renew((path, member), now.monotonic);
-        self.note_use(&engine.base, path);
+        self.dispatch_mut().sessions.renew((group, member), now.monotonic);
+        self.note_use(&engine.base, group);
 
         let mut wait_ms = u64::from(limits.wait_ms);
         mutant!(PullWaitsTooLong, wait_ms += 5000);
         let pull = Pull {
             destination,
-            path,
+            group,
             member,
             max_messages: u32::from(limits.max_messages),
             max_bytes: u64::from(limits.max_bytes),
@@ -125,7 +125,7 @@ impl Consumers {
         };
         let dispatch = self.dispatch.as_mut().expect("a node that is not the leader has already rejected the pull");
         match dispatch.pulls.park(pull, &mut self.last_pull_id) {
-            Some(_) => self.wake_path(path),
+            Some(_) => self.wake_group(group),
             None => {
                 let text = "this subscription already has a pull in flight: wait for its response";
                 self.end_pull(engine, destination, Err(Failure::new(ErrorCode::MaxWaitingPulls, text)));

@@ -11,7 +11,7 @@ use mortarmq_calls::refusal::failure;
 use mortarmq_calls::{Failure, Resume, Subscribe};
 use mortarmq_delivery::Leased;
 use mortarmq_shard::command::{ResumeMember, STEPS_MAX};
-use mortarmq_shard::{Command, NoticeKind, Outcome, Path, Refusal};
+use mortarmq_shard::{Command, Group, NoticeKind, Outcome, Refusal};
 use mortarmq_types::{CommitIndex, DeliveryId, MemberId, Partition, mutant};
 
 use crate::api::address::{Destination, ReplySlot};
@@ -36,8 +36,8 @@ impl Consumers {
     ) {
         let (topic, group, member) = (subscribe.topic, subscribe.group, resume.member);
         let secret_hash = secret_hash(resume.secret);
-        if let Some(path) = engine.base.state().path_of_member(topic, &group, member, secret_hash) {
-            self.dispatch_mut().sessions.renew((path, member), now.monotonic);
+        if let Some(group_id) = engine.base.state().group_of_member(topic, &group, member, secret_hash) {
+            self.dispatch_mut().sessions.renew((group_id, member), now.monotonic);
         }
         let session = NewSession {
             subscription: subscribe.subscription,
@@ -60,17 +60,17 @@ impl Consumers {
         outcome: &Outcome,
     ) -> Result<Response, Failure> {
         let topic = engine.base.state().topics.get(&resume.topic);
-        if resume.client.is_some() && topic.is_none_or(|topic| !topic.paths.contains_key(&resume.group)) {
+        if resume.client.is_some() && topic.is_none_or(|topic| !topic.groups.contains_key(&resume.group)) {
             return Err(failure(&Refusal::UnknownTopic));
         }
 
         let gone = || failure(&Refusal::UnknownMember);
-        let Outcome::Joined { path, member } = *outcome else { return Err(gone()) };
-        let key = (path, member);
+        let Outcome::Joined { group: group_id, member } = *outcome else { return Err(gone()) };
+        let key = (group_id, member);
         let destination = (to.address, resume.subscription);
 
         // The same batch may have ended the member.
-        let group = engine.base.state().paths.get(&path).filter(|group| group.members.contains_key(&member));
+        let group = engine.base.state().groups.get(&group_id).filter(|group| group.members.contains_key(&member));
         let group = group.ok_or_else(gone)?;
         let settings = group.settings.clone();
         let notices = group.assignment.iter().flat_map(|assignment| assignment.notices_for(member));
@@ -91,7 +91,7 @@ impl Consumers {
         session.follow(&settings);
         self.dispatch_mut().sessions.set_priority(key, resume.priority);
         engine.connections.subscribe(to.address, resume.subscription, key);
-        self.wake_path(path);
+        self.wake_group(group_id);
 
         // As on an unbroken stream, a partition's messages come between its two notices.
         self.sends.close_gate(destination, to.slot);
@@ -140,8 +140,8 @@ impl Consumers {
         let (id, member) = key;
         let state = engine.base.state();
         let applied_at = engine.base.clock.monotonic(state.time);
-        let Some(path) = state.paths.get(&id) else { return };
-        let now = state.path_now(id);
+        let Some(group) = state.groups.get(&id) else { return };
+        let now = state.group_now(id);
 
         let is_held = |id| {
             mutant!(HeldResent, return false);
@@ -149,7 +149,7 @@ impl Consumers {
         };
 
         let mut leases = Vec::new();
-        for (number, partition) in path.partitions.made() {
+        for (number, partition) in group.partitions.made() {
             for (seq, entry) in partition.held_by(member) {
                 let Some(lease) = entry.lease().filter(|lease| !is_held(lease.delivery_id)) else { continue };
                 let left_ms = lease.deadline.since_ms(now.lease);
@@ -173,7 +173,7 @@ impl Consumers {
         leases.sort_unstable_by_key(|(_, unread)| unread.lease.delivery_id);
         mutant!(ResumeByPartition, leases.sort_by_key(|(partition, _)| *partition));
 
-        let topic = path.topic;
+        let topic = group.topic;
         for (partition, batch) in into_batches(leases) {
             self.queue(engine, destination, topic, (id, partition), batch, None);
         }
@@ -212,13 +212,17 @@ fn into_batches(leases: Vec<(Partition, Unread)>) -> Vec<(Partition, Vec<Unread>
 }
 
 /// The deliveries in `held` that a member still leases, ascending. `None` if the member cannot be resumed automatically.
-pub(super) fn resumable(path: &Path, member: MemberId, held: Option<&BTreeSet<DeliveryId>>) -> Option<Vec<DeliveryId>> {
-    if path.members[&member].subscribed_at == CommitIndex::ZERO {
+pub(super) fn resumable(
+    group: &Group,
+    member: MemberId,
+    held: Option<&BTreeSet<DeliveryId>>,
+) -> Option<Vec<DeliveryId>> {
+    if group.members[&member].subscribed_at == CommitIndex::ZERO {
         return None;
     }
     let Some(held) = held else { return Some(Vec::new()) };
 
-    let entries = path.partitions.made().flat_map(|(_, partition)| partition.held_by(member));
+    let entries = group.partitions.made().flat_map(|(_, partition)| partition.held_by(member));
     let leased: BTreeSet<_> = entries.filter_map(|(_, entry)| Some(entry.lease()?.delivery_id)).collect();
     Some(leased.intersection(held).copied().collect())
 }

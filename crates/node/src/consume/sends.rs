@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use mortarmq_calls::{Delivery, Failure, Unsent};
 use mortarmq_shard::State;
 use mortarmq_storage::DamagedRange;
-use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{GroupId, Partition, Seq, TopicIncarnation};
 
 use crate::api::address::{Address, Destination};
 use crate::read::Held;
@@ -54,7 +54,7 @@ pub(crate) enum Pending {
 /// Leased messages of one partition.
 #[derive(Debug)]
 pub(crate) struct Batch {
-    pub(crate) path: PathId,
+    pub(crate) group: GroupId,
     pub(crate) topic: TopicIncarnation,
     pub(crate) partition: Partition,
     /// The messages; the record is missing until it is read.
@@ -108,8 +108,8 @@ pub(crate) struct Missing {
 impl RecordLocation {
     /// The range to repair for a message that is held because this record is corrupt; `None` if its topic or group is gone.
     pub(super) fn damage(self, state: &State, held: Held) -> Option<(DamagedRange, Held)> {
-        let (path, partition, _) = held;
-        let own = state.paths.get(&path).map(|path| path.topic).filter(|topic| state.topics.contains_key(topic))?;
+        let (group, partition, _) = held;
+        let own = state.groups.get(&group).map(|group| group.topic).filter(|topic| state.topics.contains_key(topic))?;
         let topic = if self.in_dlq { state.dead_letters_of(own)? } else { own };
         Some((DamagedRange::Records { topic, partition, seq: self.seq }, held))
     }

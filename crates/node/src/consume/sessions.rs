@@ -9,7 +9,7 @@ use mortarmq_admin_api::WorkerName;
 use mortarmq_shard::command::EndMember;
 use mortarmq_shard::state::Member;
 use mortarmq_shard::{Command, GroupSettings, Role, Setting};
-use mortarmq_types::{MemberId, MonotonicTime, PathId, mutant};
+use mortarmq_types::{GroupId, MemberId, MonotonicTime, mutant};
 
 use crate::api::address::Destination;
 use crate::api::config::Now;
@@ -18,8 +18,8 @@ use crate::consume::Consumers;
 use crate::engine::Engine;
 use crate::write::waiter::WaiterKind;
 
-/// A member of a path.
-pub(crate) type SessionKey = (PathId, MemberId);
+/// A member of a group.
+pub(crate) type SessionKey = (GroupId, MemberId);
 
 /// All sessions.
 ///
@@ -99,25 +99,25 @@ impl Sessions {
         self.priorities.get(&key).copied().unwrap_or(0)
     }
 
-    pub(crate) fn has_priorities(&self, path: PathId) -> bool {
-        self.priorities.range((path, MemberId::ZERO)..=(path, MemberId::MAX)).next().is_some()
+    pub(crate) fn has_priorities(&self, group: GroupId) -> bool {
+        self.priorities.range((group, MemberId::ZERO)..=(group, MemberId::MAX)).next().is_some()
     }
 
-    /// The sessions of one path that messages can be pushed to.
-    pub(crate) fn pushable(&self, path: PathId) -> impl Iterator<Item = (MemberId, &Session)> {
-        self.rotated(path, MemberId::ZERO).filter(|(_, session)| session.is_pushable())
+    /// The sessions of one group that messages can be pushed to.
+    pub(crate) fn pushable(&self, group: GroupId) -> impl Iterator<Item = (MemberId, &Session)> {
+        self.rotated(group, MemberId::ZERO).filter(|(_, session)| session.is_pushable())
     }
 
-    /// The sessions of one path: those from the member `first` on, followed by those below it.
-    pub(crate) fn rotated(&self, path: PathId, first: MemberId) -> impl Iterator<Item = (MemberId, &Session)> {
-        let later = self.all.range((path, first)..=(path, MemberId::MAX));
-        let earlier = self.all.range((path, MemberId::ZERO)..(path, first));
+    /// The sessions of one group: those from the member `first` on, followed by those below it.
+    pub(crate) fn rotated(&self, group: GroupId, first: MemberId) -> impl Iterator<Item = (MemberId, &Session)> {
+        let later = self.all.range((group, first)..=(group, MemberId::MAX));
+        let earlier = self.all.range((group, MemberId::ZERO)..(group, first));
         later.chain(earlier).map(|((_, member), session)| (*member, session))
     }
 
-    /// All sessions of one path.
-    pub(crate) fn of_path(&self, path: PathId) -> Vec<SessionKey> {
-        self.all.range((path, MemberId::ZERO)..=(path, MemberId::MAX)).map(|(key, _)| *key).collect()
+    /// All sessions of one group.
+    pub(crate) fn of_group(&self, group: GroupId) -> Vec<SessionKey> {
+        self.all.range((group, MemberId::ZERO)..=(group, MemberId::MAX)).map(|(key, _)| *key).collect()
     }
 
     /// Restarts a session's timeout. Returns `true` if it is too late, because the session's end is already proposed.
@@ -134,8 +134,8 @@ impl Sessions {
     }
 
     /// Applies a group's changed settings: updates the windows that follow the group, and restarts each session's timeout.
-    pub(crate) fn change(&mut self, path: PathId, settings: &GroupSettings, now: MonotonicTime) {
-        for key in self.of_path(path) {
+    pub(crate) fn change(&mut self, group: GroupId, settings: &GroupSettings, now: MonotonicTime) {
+        for key in self.of_group(group) {
             let session = self.all.get_mut(&key).expect("the group's index lists only existing sessions");
             session.follow(settings);
             session.session_ms = settings.get(Setting::SessionMs);
@@ -232,11 +232,11 @@ impl Consumers {
     pub(crate) fn begin_sessions(&mut self, base: &Base, now: Now) {
         let Some(dispatch) = &mut self.dispatch else { return };
         let sessions = &mut dispatch.sessions;
-        for (id, path) in &base.state().paths {
-            for member in path.members.keys() {
-                let mut session_ms = path.settings.get(Setting::SessionMs);
+        for (id, group) in &base.state().groups {
+            for member in group.members.keys() {
+                let mut session_ms = group.settings.get(Setting::SessionMs);
                 mutant!(MembersLostOnFailover, session_ms = 0);
-                mutant!(LockLostOnFailover, session_ms *= u64::from(path.role_of(*member) != Some(Role::Lock)));
+                mutant!(LockLostOnFailover, session_ms *= u64::from(group.role_of(*member) != Some(Role::Lock)));
 
                 if sessions.get((*id, *member)).is_none() {
                     sessions.open((*id, *member), Session::new(None, session_ms, now.monotonic));
@@ -245,18 +245,18 @@ impl Consumers {
         }
     }
 
-    /// Applies the changed settings of a path to its sessions.
-    pub(crate) fn follow_settings(&mut self, base: &Base, now: Now, path: PathId) {
-        if let (Some(dispatch), Some(found)) = (&mut self.dispatch, base.state().paths.get(&path)) {
-            dispatch.sessions.change(path, &found.settings, now.monotonic);
+    /// Applies the changed settings of a group to its sessions.
+    pub(crate) fn follow_settings(&mut self, base: &Base, now: Now, group: GroupId) {
+        if let (Some(dispatch), Some(found)) = (&mut self.dispatch, base.state().groups.get(&group)) {
+            dispatch.sessions.change(group, &found.settings, now.monotonic);
         }
     }
 
     /// Proposes the end of each member that was silent for its session time. Heartbeats themselves are not logged.
     pub(crate) fn add_lost_members(&mut self, engine: &mut Engine, now: Now) {
         while !engine.writes.batch().is_full() {
-            let Some((path, member)) = self.dispatch_mut().sessions.poll_lost(now.monotonic) else { return };
-            engine.writes.add_command(&Command::EndMember(EndMember { path, member, lost: true }), WaiterKind::Nobody);
+            let Some((group, member)) = self.dispatch_mut().sessions.poll_lost(now.monotonic) else { return };
+            engine.writes.add_command(&Command::EndMember(EndMember { group, member, lost: true }), WaiterKind::Nobody);
         }
     }
 }
@@ -264,13 +264,13 @@ impl Consumers {
 #[cfg(test)]
 mod tests {
     use super::{Session, Sessions};
-    use mortarmq_types::{MemberId, MonotonicTime, PathId};
+    use mortarmq_types::{GroupId, MemberId, MonotonicTime};
 
     #[test]
     fn session_expires_unless_renewed_or_extended() {
         let mut sessions = Sessions::default();
         let at = MonotonicTime::new;
-        let keys = [1, 2, 3].map(|member| (PathId::new(1), MemberId::new(member)));
+        let keys = [1, 2, 3].map(|member| (GroupId::new(1), MemberId::new(member)));
         for key in keys {
             sessions.open(key, Session::new(None, 1000, at(0)));
         }

@@ -16,7 +16,7 @@ use mortarmq_shard::{
     Command, CreateGroup, DeliverEffect, Grant, IndexRange, LeaseStyle, Outcome, Refusal, Rule, Setting, StartPolicy,
     Take,
 };
-use mortarmq_types::{CommitIndex, MemberId, MonotonicTime, Partition, PathId, TopicIncarnation};
+use mortarmq_types::{CommitIndex, GroupId, MemberId, MonotonicTime, Partition, TopicIncarnation};
 
 use crate::api::address::Address;
 use crate::api::config::Now;
@@ -51,7 +51,7 @@ pub(crate) struct Takes {
 }
 
 /// The queue in which a receive waits: its group, and its partition or [`Partition::ANY`].
-type QueueKey = (PathId, Partition);
+type QueueKey = (GroupId, Partition);
 
 #[derive(Debug)]
 struct Wait {
@@ -74,7 +74,7 @@ impl Takes {
 
     /// The first queued receive of a group, in this queue or a later one.
     fn first_from(&self, queue: QueueKey) -> Option<(QueueKey, u64)> {
-        self.queued.range((queue, 0)..).next().copied().filter(|((path, _), _)| *path == queue.0)
+        self.queued.range((queue, 0)..).next().copied().filter(|((group, _), _)| *group == queue.0)
     }
 
     /// The queued receives that repeat this one. Its client may have given up on it and wait for them instead.
@@ -92,13 +92,13 @@ impl Takes {
         self.queued.range((queue, 0)..=(queue, u64::MAX)).next().map(|(_, slot)| *slot)
     }
 
-    pub(super) fn has_queued(&self, path: PathId) -> bool {
-        self.first_from((path, Partition::ZERO)).is_some()
+    pub(super) fn has_queued(&self, group: GroupId) -> bool {
+        self.first_from((group, Partition::ZERO)).is_some()
     }
 
     /// Whether a command in flight is expected to lease messages of a group.
-    pub(super) fn has_reserved(&self, path: PathId) -> bool {
-        self.reserved.range((path, Partition::ZERO)..=(path, Partition::ANY)).next().is_some()
+    pub(super) fn has_reserved(&self, group: GroupId) -> bool {
+        self.reserved.range((group, Partition::ZERO)..=(group, Partition::ANY)).next().is_some()
     }
 
     /// The queue of each parked receive.
@@ -106,14 +106,14 @@ impl Takes {
         self.waits.values().map(|wait| wait.queue)
     }
 
-    pub(super) fn queued_in(&self, path: PathId) -> impl Iterator<Item = &Receive> {
-        let queued = self.queued.range(((path, Partition::ZERO), 0)..=((path, Partition::ANY), u64::MAX));
+    pub(super) fn queued_in(&self, group: GroupId) -> impl Iterator<Item = &Receive> {
+        let queued = self.queued.range(((group, Partition::ZERO), 0)..=((group, Partition::ANY), u64::MAX));
         queued.map(|(_, slot)| &self.waits[slot].receive)
     }
 
     /// Forgets the receives of a group whose messages are being read, and returns their slots.
-    pub(super) fn stop_sending(&mut self, path: PathId) -> Vec<u64> {
-        self.sending.extract_if(.., |_, wait| wait.queue.0 == path).map(|(slot, _)| slot).collect()
+    pub(super) fn stop_sending(&mut self, group: GroupId) -> Vec<u64> {
+        self.sending.extract_if(.., |_, wait| wait.queue.0 == group).map(|(slot, _)| slot).collect()
     }
 
     pub(super) fn keep_granted(&mut self, deliver: DeliverEffect) {
@@ -181,11 +181,11 @@ impl Consumers {
         if let Some(Err(failure)) = receive.partition.map(|partition| check_partition(topic, partition)) {
             return engine.fail_call(slot, failure);
         }
-        let path = topic.paths.get(&receive.group.name).copied();
-        if let Some(Err(refusal)) = path.map(|path| state.check_take(path)) {
+        let group_id = topic.groups.get(&receive.group.name).copied();
+        if let Some(Err(refusal)) = group_id.map(|group_id| state.check_take(group_id)) {
             return engine.fail_call(slot, failure(&refusal));
         }
-        let create = path.is_none().then(|| {
+        let create = group_id.is_none().then(|| {
             let group = receive.group.name.clone();
             let settings = state.implicit_settings(topic, &group, receive.keeps_order);
             Command::CreateGroup(CreateGroup {
@@ -196,16 +196,16 @@ impl Consumers {
             })
         });
         // Only a command counts as activity, so a group that is polled but empty needs one now and then.
-        let may_expire = path.map(|path| &state.paths[&path]).is_some_and(|path| {
-            let after_ms = path.settings.get(Setting::ExpireIdleMs);
-            let time = state.now_at(&state.topics[&path.topic], engine.base.clock.time(now.monotonic)).cluster;
-            let idle_ms = path.idle_since.map_or(0, |since| time.since_ms(since));
-            after_ms != 0 && !path.is_paused && idle_ms.saturating_add(receive.wait_ms) >= after_ms / 2
+        let may_expire = group_id.map(|group_id| &state.groups[&group_id]).is_some_and(|group_id| {
+            let after_ms = group_id.settings.get(Setting::ExpireIdleMs);
+            let time = state.now_at(&state.topics[&group_id.topic], engine.base.clock.time(now.monotonic)).cluster;
+            let idle_ms = group_id.idle_since.map_or(0, |since| time.since_ms(since));
+            after_ms != 0 && !group_id.is_paused && idle_ms.saturating_add(receive.wait_ms) >= after_ms / 2
         });
         // The log must show that the group has had a consumer, because retention depends on it.
-        let is_first = path.is_some_and(|path| state.paths[&path].is_unread);
+        let is_first = group_id.is_some_and(|group_id| state.groups[&group_id].is_unread);
         let is_retry = is_retry || receive.style == LeaseStyle::Repeatable;
-        let queue = (path.unwrap_or_default(), receive.partition.unwrap_or(Partition::ANY));
+        let queue = (group_id.unwrap_or_default(), receive.partition.unwrap_or(Partition::ANY));
         let deadline = Deadline::new(now.monotonic.after_ms(receive.wait_ms));
 
         let takes = self.takes_mut();
@@ -221,11 +221,11 @@ impl Consumers {
             None if is_retry || may_expire || is_first => {
                 let range = self.lookahead_range(engine, slot);
                 self.propose_take(engine, slot, 0, range);
-                self.wake_path(queue.0);
+                self.wake_group(queue.0);
             }
             None => {
                 self.takes_mut().requeue(slot);
-                self.wake_path(queue.0);
+                self.wake_group(queue.0);
             }
         }
     }
@@ -238,20 +238,20 @@ impl Consumers {
             return 0;
         }
 
-        let path = &state.paths[&wait.queue.0];
-        let rules = path.settings.rules();
-        lagging.iter().map(|partition| path.partitions[partition.index()].lookahead_missing(&rules)).max().unwrap_or(0)
+        let group = &state.groups[&wait.queue.0];
+        let rules = group.settings.rules();
+        lagging.iter().map(|partition| group.partitions[partition.index()].lookahead_missing(&rules)).max().unwrap_or(0)
     }
 
     /// The index entries for a receive that is proposed without being scheduled.
     fn lookahead_range(&mut self, engine: &mut Engine, slot: u64) -> Option<IndexRange> {
-        let (path, _) = self.takes().waits[&slot].queue;
-        let lagging = lagging(&supplies(engine, path).collect::<Vec<_>>());
+        let (group, _) = self.takes().waits[&slot].queue;
+        let lagging = lagging(&supplies(engine, group).collect::<Vec<_>>());
         let entries =
             usize::try_from(self.lookahead(&engine.base, slot, &lagging)).ok().filter(|entries| *entries > 0)?;
 
         // Slots ascend, so they rotate the partitions as the turns of the scheduler do.
-        let request = RangeRequest { path, turn: slot, messages: entries, ranges_max: 1, lagging: &lagging };
+        let request = RangeRequest { group, turn: slot, messages: entries, ranges_max: 1, lagging: &lagging };
         engine.reads.ranges_among(&mut engine.base, request).pop()
     }
 
@@ -265,13 +265,13 @@ impl Consumers {
         }
         let Receive { holder, max_messages, max_bytes, lease_ms, partition, style, .. } = wait.receive;
         let grant = Grant::Take(Take { max_bytes, lease_ms, partition, style });
-        let command = Command::Deliver(Deliver { path: wait.queue.0, member: holder, grant, max_messages, range });
+        let command = Command::Deliver(Deliver { group: wait.queue.0, member: holder, grant, max_messages, range });
         engine.writes.add_command(&command, WaiterKind::Take { slot });
     }
 
     /// Adds commands for the receives that a group has messages for, and returns how many.
     pub(super) fn add_takes(&mut self, engine: &mut Engine, round: &Round) -> usize {
-        if !self.takes().has_queued(round.path) {
+        if !self.takes().has_queued(round.group) {
             return 0;
         }
 
@@ -288,7 +288,7 @@ impl Consumers {
         let pinned = round.supplies.iter().map(|supply| (supply.partition, std::slice::from_ref(supply)));
         let queues: BTreeMap<_, _> = pinned
             .chain([(Partition::ANY, round.supplies.as_slice())])
-            .filter_map(|queue| Some((self.takes().first_in((round.path, queue.0))?, queue)))
+            .filter_map(|queue| Some((self.takes().first_in((round.group, queue.0))?, queue)))
             .collect();
 
         let mut added = 0;
@@ -307,7 +307,7 @@ impl Consumers {
         supplies: &[PartitionSupply],
         most: usize,
     ) -> usize {
-        let queue = (round.path, partition);
+        let queue = (round.group, partition);
         let supply: Supply = supplies.iter().sum();
         let reserved = self.takes().reserved.get(&queue).copied().unwrap_or(0);
         // The partitions of the open batch's publishes are not known yet. Pinned receives wait until it is applied.
@@ -323,7 +323,7 @@ impl Consumers {
             && let Some(slot) = self.takes().first_in(queue)
         {
             if added >= most || engine.writes.batch().is_full() {
-                self.wake_path(round.path);
+                self.wake_group(round.group);
                 break;
             }
 
@@ -349,11 +349,11 @@ impl Consumers {
         let topic = wait.receive.group.topic;
         match (outcome, granted) {
             (Outcome::Refused(refusal), _) => self.fail_take(engine, slot, take_failure(&engine.base, topic, &refusal)),
-            (Outcome::GroupDeclared { path, .. }, _) => {
+            (Outcome::GroupDeclared { group, .. }, _) => {
                 // Later commands of the same batch may have deleted the group. A take then reports that.
-                wait.queue.0 = path;
+                wait.queue.0 = group;
                 self.propose_take(engine, slot, 0, None);
-                self.wake_path(path);
+                self.wake_group(group);
             }
             (_, Some(granted)) => {
                 self.record_worker(&engine.base, slot, &granted);
@@ -367,7 +367,7 @@ impl Consumers {
                 self.leases_recovered += u64::from(is_recovered);
                 if is_recovered {
                     // Other receives can have the messages that this one was expected to lease.
-                    self.wake_path(granted[0].path);
+                    self.wake_group(granted[0].group);
                 }
                 for slot in repeats {
                     self.propose_take(engine, slot, 0, None);
@@ -381,13 +381,13 @@ impl Consumers {
             }
             _ if wait.receive.max_messages == 0 => self.finish_empty(engine, slot),
             _ => {
-                let path = wait.queue.0;
+                let group = wait.queue.0;
                 self.takes_mut().requeue(slot);
-                if engine.base.state().paths.get(&path).is_none() {
+                if engine.base.state().groups.get(&group).is_none() {
                     self.fail_take(engine, slot, take_failure(&engine.base, topic, &Refusal::UnknownGroup));
                 } else if !was_scheduled {
                     // The command carried no index entries, so it may have missed stored messages.
-                    self.wake_path(path);
+                    self.wake_group(group);
                 }
             }
         }
@@ -399,17 +399,17 @@ impl Consumers {
         let Some(Dispatch { takes, .. }) = &mut self.dispatch else { return false };
         let Some(wait) = takes.sending.remove(&slot) else { return false };
 
-        let (path, _) = wait.queue;
+        let (group, _) = wait.queue;
         let is_late = wait.deadline.latest() <= base.clock.last_turn();
         // A lease of 0 ms ends before its message can be held, so the receive would get the same message again.
         let wants_more = wait.receive.max_messages > 0 && wait.receive.lease_ms != Some(0);
-        if count > 0 || is_late || !wants_more || !base.state().paths.contains_key(&path) {
+        if count > 0 || is_late || !wants_more || !base.state().groups.contains_key(&group) {
             return false;
         }
         takes.deadlines.insert((wait.deadline.at, slot));
         takes.insert(slot, wait);
         takes.requeue(slot);
-        self.wake_path(path);
+        self.wake_group(group);
         true
     }
 
@@ -423,7 +423,7 @@ impl Consumers {
     /// Ends a receive with an error. Other receives may get the messages that it was promised.
     pub(crate) fn fail_take(&mut self, engine: &mut Engine, slot: u64, failure: Failure) {
         if let Some(wait) = self.takes_mut().remove(slot) {
-            self.wake_path(wait.queue.0);
+            self.wake_group(wait.queue.0);
             engine.fail_call(slot, failure);
         }
     }
@@ -457,8 +457,8 @@ impl Consumers {
     }
 
     /// Ends the queued receives of a group that was deleted.
-    pub(super) fn end_takes_of(&mut self, engine: &mut Engine, path: PathId) {
-        while let Some((_, slot)) = self.takes().first_from((path, Partition::ZERO)) {
+    pub(super) fn end_takes_of(&mut self, engine: &mut Engine, group: GroupId) {
+        while let Some((_, slot)) = self.takes().first_from((group, Partition::ZERO)) {
             let topic = self.takes().waits[&slot].receive.group.topic;
             self.fail_take(engine, slot, take_failure(&engine.base, topic, &Refusal::UnknownGroup));
         }
@@ -506,10 +506,10 @@ impl Consumers {
     /// Whether a queue has no messages, or the scheduler has done all that it can to lease them.
     fn has_nothing_for(&self, engine: &Engine, queue: QueueKey) -> bool {
         let is_busy = self.takes().reserved.contains_key(&queue) || self.will_check_again(engine, queue.0);
-        let (path, only) = queue;
+        let (group, only) = queue;
         !is_busy
-            || allowance(engine, path) == 0
-            || !supplies(engine, path).any(|supply| only == Partition::ANY || only == supply.partition)
+            || allowance(engine, group) == 0
+            || !supplies(engine, group).any(|supply| only == Partition::ANY || only == supply.partition)
     }
 
     /// The read index that an overdue receive asked for is confirmed.

@@ -11,8 +11,8 @@ use std::hash::{Hash, Hasher};
 
 use mortarmq_admin_api::{GroupStats, WorkerName, WorkerView};
 use mortarmq_calls::Worker;
-use mortarmq_shard::{DeliverEffect, Path, State};
-use mortarmq_types::{MemberId, MonotonicTime, Partition, PathId};
+use mortarmq_shard::{DeliverEffect, Group, State};
+use mortarmq_types::{GroupId, MemberId, MonotonicTime, Partition};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::api::config::Now;
@@ -23,9 +23,9 @@ use crate::consume::Consumers;
 #[derive(Debug, Default)]
 pub(crate) struct Workers {
     /// By group and the hash of the name.
-    names: BTreeMap<(PathId, u64), Activity>,
+    names: BTreeMap<(GroupId, u64), Activity>,
     holder_count: usize,
-    next_to_prune: (PathId, u64),
+    next_to_prune: (GroupId, u64),
 }
 
 /// The receives under one name.
@@ -54,7 +54,7 @@ impl Workers {
     pub(crate) fn record(
         &mut self,
         state: &State,
-        id: PathId,
+        id: GroupId,
         worker: &Worker,
         granted: &[DeliverEffect],
         now: MonotonicTime,
@@ -104,10 +104,10 @@ impl Workers {
 }
 
 impl Activity {
-    fn tally(&self, path: &Path, now: MonotonicTime) -> Tally<'_> {
+    fn tally(&self, group: &Group, now: MonotonicTime) -> Tally<'_> {
         let mut tally = Tally { idle_ms: now.since_ms(self.polled_at), ..Tally::new(&self.name) };
         for ((holder, partition), port) in &self.holders {
-            let leases = path.partitions[partition.index()].held_by(*holder).count();
+            let leases = group.partitions[partition.index()].held_by(*holder).count();
             if leases > 0 {
                 tally.leases += leases as u64;
                 tally.ports.insert(*port);
@@ -135,19 +135,19 @@ impl Consumers {
     }
 
     /// Fills in a group's number of consumers, and its state.
-    pub(crate) fn fill_consumers(&self, base: &Base, id: PathId, stats: &mut GroupStats) {
-        let path = &base.state().paths[&id];
+    pub(crate) fn fill_consumers(&self, base: &Base, id: GroupId, stats: &mut GroupStats) {
+        let group = &base.state().groups[&id];
         let workers: u64 = self.tally_workers(base, id).iter().map(Tally::count).sum();
         // A lease from an earlier leader shows that there is a worker, though not which.
-        let has_worker = stats.in_flight > 0 && path.members.is_empty();
-        let consumers = (path.consumers.len() as u64 + workers).max(u64::from(has_worker));
+        let has_worker = stats.in_flight > 0 && group.members.is_empty();
+        let consumers = (group.consumers.len() as u64 + workers).max(u64::from(has_worker));
 
         stats.consumers = Some(consumers);
         stats.state = String::from(if consumers == 0 { "empty" } else { "active" });
     }
 
     /// The name of a lease's holder, unless it uses the wire protocol or has not polled this leader yet.
-    pub(crate) fn worker_of(&self, id: PathId, partition: Partition, holder: MemberId) -> Option<WorkerName> {
+    pub(crate) fn worker_of(&self, id: GroupId, partition: Partition, holder: MemberId) -> Option<WorkerName> {
         if let Some(session) = self.session_of(id, holder) {
             return session.client.as_deref().cloned();
         }
@@ -158,7 +158,7 @@ impl Consumers {
     }
 
     /// The workers of a group that hold the most leases.
-    pub(crate) fn worker_views(&self, base: &Base, id: PathId) -> Vec<WorkerView> {
+    pub(crate) fn worker_views(&self, base: &Base, id: GroupId) -> Vec<WorkerView> {
         let mut tallies = self.tally_workers(base, id);
         tallies.extend(self.tally_members(base, id));
         tallies.sort_by_key(|tally| (std::cmp::Reverse(tally.leases), &tally.name.address, &tally.name.client));
@@ -174,14 +174,14 @@ impl Consumers {
     }
 
     /// The consumers that have both a session and a name. One with free credit counts as waiting.
-    fn tally_members(&self, base: &Base, id: PathId) -> impl Iterator<Item = Tally<'_>> {
-        let path = &base.state().paths[&id];
+    fn tally_members(&self, base: &Base, id: GroupId) -> impl Iterator<Item = Tally<'_>> {
+        let group = &base.state().groups[&id];
 
         let mut tallies = BTreeMap::new();
-        for (number, (_, member)) in (0..).zip(&path.consumers) {
+        for (number, (_, member)) in (0..).zip(&group.consumers) {
             let Some(session) = self.session_of(id, *member) else { continue };
             let Some(name) = session.client.as_deref() else { continue };
-            let held = &path.members[member];
+            let held = &group.members[member];
 
             let tally = tallies.entry(hash(name)).or_insert_with(|| Tally::new(name));
             tally.ports.insert(number);
@@ -191,13 +191,13 @@ impl Consumers {
         tallies.into_values()
     }
 
-    fn tally_workers(&self, base: &Base, id: PathId) -> Vec<Tally<'_>> {
+    fn tally_workers(&self, base: &Base, id: GroupId) -> Vec<Tally<'_>> {
         let Some(dispatch) = &self.dispatch else { return Vec::new() };
-        let path = &base.state().paths[&id];
+        let group = &base.state().groups[&id];
 
         let mut tallies = BTreeMap::new();
         for ((_, key), activity) in dispatch.workers.names.range((id, 0)..=(id, u64::MAX)) {
-            let tally = activity.tally(path, base.clock.last_turn());
+            let tally = activity.tally(group, base.clock.last_turn());
             if tally.leases > 0 || tally.idle_ms < RECENT_MS {
                 tallies.insert(*key, tally);
             }
@@ -213,8 +213,8 @@ impl Consumers {
     }
 }
 
-fn is_live(state: &State, id: PathId, (holder, partition): (MemberId, Partition)) -> bool {
-    state.paths.get(&id).is_some_and(|path| path.partitions[partition.index()].holds(holder))
+fn is_live(state: &State, id: GroupId, (holder, partition): (MemberId, Partition)) -> bool {
+    state.groups.get(&id).is_some_and(|group| group.partitions[partition.index()].holds(holder))
 }
 
 fn hash(name: &WorkerName) -> u64 {
@@ -234,7 +234,7 @@ const LISTED_MAX: usize = 100;
 
 #[cfg(test)]
 mod tests {
-    use super::{MonotonicTime, NAMES_MAX, NAMES_PER_TICK, PathId, RECENT_MS, State, Worker, Workers};
+    use super::{GroupId, MonotonicTime, NAMES_MAX, NAMES_PER_TICK, RECENT_MS, State, Worker, Workers};
 
     #[test]
     fn names_are_bounded_and_expire() {
@@ -243,7 +243,7 @@ mod tests {
         let mut worker = Worker::default();
         for number in 0..NAMES_MAX + 10 {
             worker.name.client = number.to_string();
-            workers.record(&state, PathId::default(), &worker, &[], MonotonicTime::new(0));
+            workers.record(&state, GroupId::default(), &worker, &[], MonotonicTime::new(0));
         }
 
         for (now_ms, kept) in [(RECENT_MS - 1, NAMES_MAX), (RECENT_MS, 0)] {

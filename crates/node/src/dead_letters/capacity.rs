@@ -2,7 +2,7 @@
 //! messages ahead of the consumers. It pauses there instead of skipping dead letters, which keeps their order (P8).
 
 use mortarmq_shard::state::ready::Volume;
-use mortarmq_shard::{DeadLetterCode, Path, State};
+use mortarmq_shard::{DeadLetterCode, Group, State};
 use mortarmq_types::{MonotonicTime, TopicIncarnation};
 
 use super::run::{Found, Run, count};
@@ -60,17 +60,17 @@ impl Run {
         }
 
         let is_full = self.code_of(state, next) == Some(DeadLetterCode::Full);
-        self.next_group(state).filter(|_| is_full).map(|path| path.group.clone())
+        self.next_group(state).filter(|_| is_full).map(|group| group.name.clone())
     }
 
     /// The dead letters that only a length limit can keep from returning now.
     pub(super) fn wanted_room(&self, state: &State) -> Option<(TopicIncarnation, Volume)> {
-        let path = self.next_group(state).filter(|path| self.may_wait && state.is_length_limited(path))?;
+        let group = self.next_group(state).filter(|group| self.may_wait && state.is_length_limited(group))?;
         let next = self.found.front()?;
-        let own = &path.partitions[next.partition.index()];
-        let bytes_of = |found: &Found| Some(state.returning_bytes(path, &found.dead_letter?));
+        let own = &group.partitions[next.partition.index()];
+        let bytes_of = |found: &Found| Some(state.returning_bytes(group, &found.dead_letter?));
         let fits = state.topics[&self.topic].can_hold(bytes_of(next)?);
-        if !fits || own.is_moving() || !own.has_room(&path.settings.rules()) {
+        if !fits || own.is_moving() || !own.has_room(&group.settings.rules()) {
             return None;
         }
 
@@ -79,14 +79,14 @@ impl Run {
     }
 
     /// The group that the next dead letter returns to.
-    fn next_group<'a>(&self, state: &'a State) -> Option<&'a Path> {
-        state.paths.get(&self.found.front()?.dead_letter?.path).filter(|path| path.topic == self.topic)
+    fn next_group<'a>(&self, state: &'a State) -> Option<&'a Group> {
+        state.groups.get(&self.found.front()?.dead_letter?.group).filter(|group| group.topic == self.topic)
     }
 
     fn free_entries(&self, state: &State) -> Option<u64> {
-        let path = self.next_group(state)?;
-        let rules = path.settings.rules();
-        let used = path.partitions[self.found.front()?.partition.index()].limited_entries(&rules);
+        let group = self.next_group(state)?;
+        let rules = group.settings.rules();
+        let used = group.partitions[self.found.front()?.partition.index()].limited_entries(&rules);
         Some(u64::from(rules.max_passed_over).saturating_sub(used))
     }
 }

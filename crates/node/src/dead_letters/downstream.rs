@@ -39,7 +39,7 @@ impl Run {
     ) -> Option<()> {
         let found = self.found.back().filter(|found| found.seq == seq)?;
         let source = state.topics.get(&self.topic).filter(|topic| topic.has_ttl)?;
-        state.paths.get(&found.dead_letter?.path).filter(|path| path.is_unread && state.forwards(path))?;
+        state.groups.get(&found.dead_letter?.group).filter(|group| group.is_unread && state.forwards(group))?;
 
         let hop = hop::build(state, source, found.partition, &open_record(record).ok()?, WallTime::ZERO)?;
         let evicts =
@@ -83,13 +83,13 @@ impl Run {
 
 /// The messages of this size that a topic can take without an eviction.
 fn room(state: &State, topic: &Topic, size_bytes: u32) -> u64 {
-    let groups = topic.paths.values().map(|id| &state.paths[id]).filter(|path| state.is_length_limited(path));
-    let unowed = topic.paths.is_empty().then(|| Volume { messages: state.ready_messages(topic), bytes: 0 });
+    let groups = topic.groups.values().map(|id| &state.groups[id]).filter(|group| state.is_length_limited(group));
+    let unowed = topic.groups.is_empty().then(|| Volume { messages: state.ready_messages(topic), bytes: 0 });
 
     let free = |ready: Volume| {
         let by_bytes =
             topic.settings.get(Setting::MaxReadyBytes).saturating_sub(ready.bytes) / u64::from(size_bytes.max(1));
         topic.settings.get(Setting::MaxReady).saturating_sub(ready.messages).min(by_bytes)
     };
-    groups.map(|path| state.ready(path)).chain(unowed).map(free).min().unwrap_or(u64::MAX)
+    groups.map(|group| state.ready(group)).chain(unowed).map(free).min().unwrap_or(u64::MAX)
 }

@@ -142,7 +142,7 @@ impl Movers {
 fn read_page(engine: &mut Engine, now: Now, topic: TopicIncarnation, task: &MoveTask) -> Step {
     let (state, (partition, range)) = (engine.base.state(), task.ranges[0].clone());
     let found = &state.topics[&topic].partitions[partition.index()];
-    let queue = state.topics[&topic].paths.get(QUEUE_GROUP).map(|id| &state.paths[id].partitions[partition.index()]);
+    let queue = state.topics[&topic].groups.get(QUEUE_GROUP).map(|id| &state.groups[id].partitions[partition.index()]);
     let first = queue.map_or(range.end, |queue| {
         // The floor includes redriven messages, which can be read only while their own record is retained.
         let floor = queue.floor(found.last_seq, None).max(found.kept.first_seq);
@@ -206,7 +206,7 @@ fn wanted_room(state: &State, command: &Command) -> Option<(TopicIncarnation, Vo
 
 fn is_visible(state: &State, source: TopicIncarnation, partition: Partition, seq: Seq) -> bool {
     let (topic, number) = (&state.topics[&source], partition.index());
-    let queue = topic.paths.get(QUEUE_GROUP).map(|id| &state.paths[id].partitions[number]);
+    let queue = topic.groups.get(QUEUE_GROUP).map(|id| &state.groups[id].partitions[number]);
     queue.is_some_and(|queue| topic.partitions[number].is_visible(queue, seq))
 }
 
@@ -222,8 +222,8 @@ fn destination(
     if let Some(name) = &task.destination {
         return Ok(listing(name)?.id);
     }
-    let path = forwarded.ok_or(MoveFault::UnknownOrigin)?.path;
-    let origin = listing(path.split_once('/').ok_or(MoveFault::UnknownOrigin)?.0)?;
+    let group = forwarded.ok_or(MoveFault::UnknownOrigin)?.group;
+    let origin = listing(group.split_once('/').ok_or(MoveFault::UnknownOrigin)?.0)?;
     let is_origin = origin.profile.dead_letter_topic.as_ref() == Some(&state.topics[&source].name);
     if is_origin { Ok(origin.id) } else { Err(MoveFault::UnknownOrigin) }
 }

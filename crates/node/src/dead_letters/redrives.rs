@@ -125,7 +125,7 @@ impl Redrives {
             position: None,
         };
         let topic = &state.topics[&dead_letters];
-        let group = &state.paths[&topic.paths[DEAD_LETTER_GROUP]];
+        let group = &state.groups[&topic.groups[DEAD_LETTER_GROUP]];
         if operation.sequences.is_empty() {
             let only = |number: &usize| operation.partition.is_none_or(|partition| partition.index() == *number);
             run.ranges = (0..count)
@@ -205,8 +205,10 @@ impl Redrives {
         let Some(&SeqRange { partition, from, to }) = run.ranges.front() else { return };
         let end = to.min(from.plus(DEAD_LETTERS_PER_COMMAND as u64));
         let state = base.state();
-        let group =
-            state.topics.get(&run.dead_letters).and_then(|topic| state.paths.get(topic.paths.get(DEAD_LETTER_GROUP)?));
+        let group = state
+            .topics
+            .get(&run.dead_letters)
+            .and_then(|topic| state.groups.get(topic.groups.get(DEAD_LETTER_GROUP)?));
         let Some(group) = group.map(|group| &group.partitions[partition.index()]) else {
             let failure = Failure::new(ErrorCode::UnknownTopic, "the topic was deleted during the operation");
             return self.end_run(base, query, failure);

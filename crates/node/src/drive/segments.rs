@@ -392,7 +392,7 @@ mod tests {
     use mortarmq_shard::{CopyEffect, Envelope, MessageLocation};
     use mortarmq_storage::{Disk, MemoryDisk, SegmentOptions, SegmentRecord, SegmentWriter};
     use mortarmq_types::{
-        Attempt, CommitIndex, DeliveryId, Epoch, KeyHash, Partition, PathId, ProducerId, ProducerSeq, Seq,
+        Attempt, CommitIndex, DeliveryId, Epoch, GroupId, KeyHash, Partition, ProducerId, ProducerSeq, Seq,
         TopicIncarnation, WallTime,
     };
     use std::path::Path;
@@ -424,14 +424,14 @@ mod tests {
 
     fn dead_letter(from: MessageLocation, to: MessageLocation) -> SegmentWork {
         let envelope = Envelope {
-            path: "orders/billing".to_owned(),
+            group: "orders/billing".to_owned(),
             partition: from.partition,
             seq: from.seq,
             attempts: Attempt::new(1),
             reason: Death::Rejected,
             error: String::new(),
             delivery: DeliveryId::new(1),
-            path_id: PathId::new(1),
+            group_id: GroupId::new(1),
             forwarded_from: None,
         };
         let (commit_index, key_hash, payload_bytes) = (CommitIndex::new(2), KeyHash::NONE, 0);

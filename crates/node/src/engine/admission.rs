@@ -109,11 +109,11 @@ impl Engine {
             return Err(failure);
         }
 
-        let path = match source {
-            Source::Group(path) => path,
+        let group = match source {
+            Source::Group(group) => group,
             Source::Subscription(id) => self.connections.find_member(to.address, id)?.0,
         };
-        self.writes.proposer_mut().open.add_transaction(&Settle { path, items }, run, WaiterKind::Connection(to));
+        self.writes.proposer_mut().open.add_transaction(&Settle { group, items }, run, WaiterKind::Connection(to));
         Ok(())
     }
 

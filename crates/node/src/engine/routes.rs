@@ -115,8 +115,8 @@ impl Engine {
 
 /// Returns `None` if the group was deleted, and its leases with it.
 fn resolve(state: &State, GroupSettles { group, items }: GroupSettles) -> Option<Settle> {
-    let path = *state.topics.get(&group.topic)?.paths.get(&group.name)?;
-    Some(Settle { path, items })
+    let group_id = *state.topics.get(&group.topic)?.groups.get(&group.name)?;
+    Some(Settle { group: group_id, items })
 }
 
 /// The charge for a matching step. Four of the costliest routes fill a batch.

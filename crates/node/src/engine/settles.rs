@@ -3,7 +3,7 @@
 use mortarmq_calls::Unsent;
 use mortarmq_shard::command::{ITEMS_MAX, Settle};
 use mortarmq_shard::{Command, SettleCode, SettleItem, SettleKind};
-use mortarmq_types::{Mutant, PathId, Seq};
+use mortarmq_types::{GroupId, Mutant, Seq};
 
 use crate::api::address::{Address, Destination, ReplySlot};
 use crate::api::reply::Response;
@@ -12,23 +12,23 @@ use crate::read::unreadable::HeldBack;
 use crate::write::waiter::WaiterKind;
 
 impl Engine {
-    pub(crate) fn add_settle(&mut self, to: ReplySlot, path: PathId, items: Vec<SettleItem>) {
+    pub(crate) fn add_settle(&mut self, to: ReplySlot, group: GroupId, items: Vec<SettleItem>) {
         let mut waiter = WaiterKind::Connection(to);
         let is_call = matches!(to.address, Address::Call(_));
         let mutant = if is_call { Mutant::CallAckBeforeCommit } else { Mutant::AckBeforeCommit };
-        if mutant.is_on() && self.would_ack(path, &items) {
+        if mutant.is_on() && self.would_ack(group, &items) {
             let codes = vec![SettleCode::Done; delivery_count(&items) as usize];
             self.respond(to, Ok(Response::Settled(codes)));
             waiter = WaiterKind::Nobody;
         }
-        self.writes.add_command(&Command::Settle(Settle { path, items }), waiter);
+        self.writes.add_command(&Command::Settle(Settle { group, items }), waiter);
     }
 
     /// Whether all items ack live leases in the current state. [`Mutant::AckBeforeCommit`] confirms those before the commit.
-    fn would_ack(&self, path: PathId, items: &[SettleItem]) -> bool {
-        let Some(path) = self.base.state().paths.get(&path) else { return false };
+    fn would_ack(&self, group: GroupId, items: &[SettleItem]) -> bool {
+        let Some(group) = self.base.state().groups.get(&group) else { return false };
         items.iter().all(|item| {
-            let Some(partition) = path.partitions.get(item.partition.index()) else { return false };
+            let Some(partition) = group.partitions.get(item.partition.index()) else { return false };
             let is_live = |offset: u64| {
                 let entry = partition.lease_of(Seq::new(item.first_seq.get() + offset));
                 let wanted = item.first_delivery.get() + offset;
@@ -38,25 +38,25 @@ impl Engine {
         })
     }
 
-    /// Holds messages of a path. Ended leases are skipped: their records may have been removed, which is not corruption.
-    pub(crate) fn hold(&mut self, path: PathId, mut held: Vec<HeldBack>) {
-        let found = self.base.state().paths.get(&path);
+    /// Holds messages of a group. Ended leases are skipped: their records may have been removed, which is not corruption.
+    pub(crate) fn hold(&mut self, group: GroupId, mut held: Vec<HeldBack>) {
+        let found = self.base.state().groups.get(&group);
         let is_live = |lease: &Unsent| {
-            let entry = found.and_then(|path| path.partitions.get(lease.partition.index())?.lease_of(lease.seq));
+            let entry = found.and_then(|group| group.partitions.get(lease.partition.index())?.lease_of(lease.seq));
             entry.and_then(|entry| entry.lease()).is_some_and(|live| live.delivery_id == lease.delivery_id)
         };
         held.retain(|held| is_live(&held.lease));
         self.reads.note_unreadable(held.len() as u64);
         let settles = held.into_iter().map(|held| (held.lease, SettleKind::Hold { error: held.reason }));
-        self.add_broker_settles(path, settles);
+        self.add_broker_settles(group, settles);
     }
 
-    pub(crate) fn release_unsent(&mut self, path: PathId, unsent: &[Unsent]) {
-        self.add_broker_settles(path, unsent.iter().map(|lease| (*lease, SettleKind::Release)));
+    pub(crate) fn release_unsent(&mut self, group: GroupId, unsent: &[Unsent]) {
+        self.add_broker_settles(group, unsent.iter().map(|lease| (*lease, SettleKind::Release)));
     }
 
-    /// Adds settles that the broker itself issues for deliveries of a path.
-    pub(crate) fn add_broker_settles(&mut self, path: PathId, settles: impl Iterator<Item = (Unsent, SettleKind)>) {
+    /// Adds settles that the broker itself issues for deliveries of a group.
+    pub(crate) fn add_broker_settles(&mut self, group: GroupId, settles: impl Iterator<Item = (Unsent, SettleKind)>) {
         let item = |(lease, kind): (Unsent, SettleKind)| SettleItem {
             partition: lease.partition,
             first_seq: lease.seq,
@@ -71,14 +71,14 @@ impl Engine {
         let mut settles = settles.map(item).peekable();
         while settles.peek().is_some() {
             let items = settles.by_ref().take(ITEMS_MAX).collect();
-            self.writes.add_command(&Command::Settle(Settle { path, items }), WaiterKind::Nobody);
+            self.writes.add_command(&Command::Settle(Settle { group, items }), WaiterKind::Nobody);
         }
     }
 
     /// Releases leases that could not be sent to a subscription, unless it has ended.
     pub(crate) fn release(&mut self, (address, subscription): Destination, unsent: &[Unsent]) {
-        if let Some((path, _)) = self.connections.member(address, subscription) {
-            self.release_unsent(path, unsent);
+        if let Some((group, _)) = self.connections.member(address, subscription) {
+            self.release_unsent(group, unsent);
         }
     }
 }

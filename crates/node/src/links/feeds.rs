@@ -11,19 +11,19 @@ use mortarmq_shard::apply::{BATCH_COPY_BYTES, COPY_OVERHEAD_BYTES};
 use mortarmq_shard::command::STEPS_MAX;
 use mortarmq_shard::state::ready::Volume;
 use mortarmq_shard::{Command, Feed, IndexRange, Outcome, Setting, State};
-use mortarmq_types::{CommitIndex, MonotonicTime, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{CommitIndex, GroupId, MonotonicTime, Partition, Seq, TopicIncarnation};
 
 use crate::api::config::Now;
 use crate::base::Base;
 use crate::engine::Engine;
-use crate::read::index_ranges::{PathPartitionId, READ_ENTRIES};
+use crate::read::index_ranges::{GroupPartitionId, READ_ENTRIES};
 use crate::write::proposer::FEED_COMMAND_BYTES;
 use crate::write::waiter::{RoundFeed, WaiterKind};
 
 /// The leader's rounds.
 #[derive(Debug, Default)]
 pub(crate) struct Feeds {
-    links: BTreeMap<PathId, Rounds>,
+    links: BTreeMap<GroupId, Rounds>,
     /// The number of unapplied batches that carry a round.
     batches: usize,
 }
@@ -64,7 +64,7 @@ impl Budget {
 
 impl Feeds {
     /// Whether a link may start a round.
-    fn is_ready(&self, state: &State, link: PathId, now: MonotonicTime) -> bool {
+    fn is_ready(&self, state: &State, link: GroupId, now: MonotonicTime) -> bool {
         let has_room = || {
             let child = state.links[link].child;
             let largest = Volume { messages: 1, bytes: state.topics[&child].settings.get(Setting::MaxReadyBytes) };
@@ -89,7 +89,7 @@ impl Feeds {
     }
 
     /// Forgets a link that has ended.
-    pub(crate) fn forget(&mut self, link: PathId) {
+    pub(crate) fn forget(&mut self, link: GroupId) {
         self.links.remove(&link);
     }
 
@@ -100,7 +100,7 @@ impl Feeds {
             return;
         }
         let time = engine.base.clock.time(now.monotonic);
-        let mut lagging: Vec<PathId> =
+        let mut lagging: Vec<GroupId> =
             state.due_links(time).filter(|id| self.is_ready(state, *id, now.monotonic)).collect();
         lagging.sort_by_key(|id| self.links.get(id).map(|rounds| rounds.served));
         let is_link = |id| state.links.get(id).is_some();
@@ -112,7 +112,7 @@ impl Feeds {
             has_round: false,
         };
         // A link without lag can copy only the unapplied publishes, so their size bounds its copies.
-        let keeps_up = |id: &PathId| {
+        let keeps_up = |id: &GroupId| {
             let link = &state.links[*id];
             link.delay_ms == 0 && link.lag(&state.topics[&link.parent]) == 0
         };
@@ -120,7 +120,7 @@ impl Feeds {
         let parents = engine.writes.batch().published().keys().filter_map(|topic| state.topics.get(topic));
         let children = parents.filter(|topic| pending_bytes * topic.children.len() as u64 <= backlog_max);
         let current = children.flat_map(|topic| &topic.children).copied().filter(keeps_up);
-        let current: Vec<PathId> = current.collect();
+        let current: Vec<GroupId> = current.collect();
         for id in lagging {
             if !budget.is_spent() {
                 let cached = self.start_round(engine, id, now.monotonic, &mut budget);
@@ -135,7 +135,7 @@ impl Feeds {
     }
 
     /// Feeds the open batch's publishes, and in a round, this many older messages whose index entries the state caches.
-    fn add_cached_feeds(&mut self, engine: &mut Engine, id: PathId, of_round: Option<u64>, budget: &mut Budget) {
+    fn add_cached_feeds(&mut self, engine: &mut Engine, id: GroupId, of_round: Option<u64>, budget: &mut Budget) {
         let link = &engine.base.state().links[id];
         let published = engine.writes.batch().published().get(&link.parent).copied().filter(|_| link.delay_ms == 0);
         let (child, messages) = (link.child, of_round.unwrap_or(0) + published.unwrap_or(0));
@@ -147,7 +147,7 @@ impl Feeds {
     }
 
     /// Feeds the due messages whose index entries the state does not cache, and returns the number of the other due messages.
-    fn start_round(&mut self, engine: &mut Engine, id: PathId, now: MonotonicTime, budget: &mut Budget) -> u64 {
+    fn start_round(&mut self, engine: &mut Engine, id: GroupId, now: MonotonicTime, budget: &mut Budget) -> u64 {
         self.rounds(id).has_copied = false;
         let state = engine.base.state();
         let link = &state.links[id];
@@ -180,7 +180,7 @@ impl Feeds {
     fn add_ranged_feeds(
         &mut self,
         engine: &mut Engine,
-        key: PathPartitionId,
+        key: GroupPartitionId,
         mut due: Range<Seq>,
         budget: &mut Budget,
     ) {
@@ -247,13 +247,13 @@ impl Feeds {
         if rounds.in_flight == 0 && rounds.paused_until > now.monotonic {
             // A blocked link must not hold the memory that other links need for their reads.
             rounds.reads.clear();
-            engine.reads.forget_path(feed.link);
+            engine.reads.forget_group(feed.link);
         } else if rounds.in_flight == 0 {
             engine.reads.forget_index_below(feed.link, |partition| link.partitions[partition.index()].position);
         }
     }
 
-    fn rounds(&mut self, link: PathId) -> &mut Rounds {
+    fn rounds(&mut self, link: GroupId) -> &mut Rounds {
         self.links.entry(link).or_default()
     }
 }

@@ -118,7 +118,7 @@ impl Node {
             Request::Member(request) => self.add_member_request(to, request)?,
             Request::Resume(resume) => add_auto_resume(engine, to, resume),
             Request::Settle { subscription, items } => engine.add_settle(to, member(subscription)?.0, items),
-            Request::SettleGroup { path, items } => engine.add_settle(to, path, items),
+            Request::SettleGroup { group, items } => engine.add_settle(to, group, items),
             Request::ConfirmNotice { subscription, kind, ownership_epoch } => {
                 confirm_notice(engine, to, member(subscription)?, kind, ownership_epoch);
             }

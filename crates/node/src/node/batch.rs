@@ -77,7 +77,7 @@ impl Node {
         let is_transferring = self.cluster.transfers.is_transferring();
         if is_transferring {
             // If the transfer fails, this leader must still deliver the batch's messages.
-            self.consumers.wake_batch_paths(&self.engine);
+            self.consumers.wake_batch_groups(&self.engine);
             self.engine.writes.release_deletions(self.engine.base.state(), MonotonicTime::MAX);
         } else {
             self.add_leader_commands(now);

@@ -61,8 +61,8 @@ impl Node {
                 }
             }
             StreamInput::Refused { subscription, unsent } if !engine.connections.is_evicted(address) => {
-                if let Some((path, _)) = engine.connections.member(address, subscription) {
-                    engine.connections.keep_refused(address, path, unsent);
+                if let Some((group, _)) = engine.connections.member(address, subscription) {
+                    engine.connections.keep_refused(address, group, unsent);
                 }
             }
             StreamInput::Unsent { subscription, unsent } | StreamInput::Refused { subscription, unsent } => {

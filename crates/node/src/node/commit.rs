@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use mortarmq_calls::Failure;
 use mortarmq_replica::{Entry, EntryKind};
 use mortarmq_shard::{AppendEffect, Applied, Effect, Gone, Outcome, State};
-use mortarmq_types::{CommitIndex, Epoch, PathId, Position, TopicIncarnation, WallTime, mutant};
+use mortarmq_types::{CommitIndex, Epoch, GroupId, Position, TopicIncarnation, WallTime, mutant};
 
 use crate::admin::operations::operation_applied;
 use crate::api::address::Address;
@@ -162,11 +162,13 @@ impl Node {
                     self.tasks.retention.note_trim();
                     self.admin.waiters.wake_topic(topic);
                 }
-                Effect::PathDeleted(path) => {
-                    self.admin.waiters.wake_path(path);
-                    self.path_deleted(path);
+                Effect::GroupDeleted(group) => {
+                    self.admin.waiters.wake_group(group);
+                    self.group_deleted(group);
                 }
-                Effect::MemberEnded { path, member } => self.consumers.forget_member(&mut self.engine, (path, member)),
+                Effect::MemberEnded { group, member } => {
+                    self.consumers.forget_member(&mut self.engine, (group, member))
+                }
                 // Only the leader reports it.
                 Effect::GroupExpired { .. } if !self.is_leader() => {}
                 Effect::GroupExpired { topic, ref group, dropped } => {
@@ -174,9 +176,9 @@ impl Node {
                     let (topic, group) = (topic.unwrap_or_default(), group.clone());
                     self.engine.base.outputs.push(Output::GroupExpired { topic, group, dropped });
                 }
-                Effect::Notice(path, notice) => self.consumers.notify(&mut self.engine, path, notice),
-                Effect::PathChanged(path) => self.consumers.follow_settings(&self.engine.base, now, path),
-                Effect::PathMoved(path) => self.wake_path(path),
+                Effect::Notice(group, notice) => self.consumers.notify(&mut self.engine, group, notice),
+                Effect::GroupChanged(group) => self.consumers.follow_settings(&self.engine.base, now, group),
+                Effect::GroupMoved(group) => self.wake_group(group),
                 Effect::TopicMoved(topic) => self.wake_topic(topic),
             }
             work.add(effect, self.engine.base.state(), self.engine.reads.recent_mut());
@@ -193,25 +195,25 @@ impl Node {
         self.tasks.wake_topic(&self.engine.base, topic);
     }
 
-    pub(super) fn wake_path(&mut self, path: PathId) {
-        self.consumers.wake_path(path);
-        self.tasks.wake_path(&self.engine.base, path);
+    pub(super) fn wake_group(&mut self, group: GroupId) {
+        self.consumers.wake_group(group);
+        self.tasks.wake_group(&self.engine.base, group);
     }
 
-    /// Forgets members and paths that were deleted with their topic. Until then they are treated like any missing path.
+    /// Forgets members and groups that were deleted with their topic. Until then they are treated like any missing group.
     pub(crate) fn forget_deleted(&mut self, gone: Vec<Gone>) {
         for one in gone {
             match one {
-                Gone::Member(path, member) => self.consumers.forget_member(&mut self.engine, (path, member)),
-                Gone::Path(path) => self.path_deleted(path),
+                Gone::Member(group, member) => self.consumers.forget_member(&mut self.engine, (group, member)),
+                Gone::Group(group) => self.group_deleted(group),
             }
         }
     }
 
-    pub(super) fn path_deleted(&mut self, path: PathId) {
-        self.engine.reads.forget_path(path);
-        self.consumers.forget_path(&mut self.engine, path);
-        self.feeds.forget(path);
+    pub(super) fn group_deleted(&mut self, group: GroupId) {
+        self.engine.reads.forget_group(group);
+        self.consumers.forget_group(&mut self.engine, group);
+        self.feeds.forget(group);
     }
 }
 

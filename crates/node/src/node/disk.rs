@@ -50,7 +50,7 @@ impl Node {
         let Some(effect) = self.engine.reads.finish(&mut self.engine.base, ticket, result) else { return };
 
         match effect {
-            ReadEffect::Wake(path) => self.wake_path(path),
+            ReadEffect::Wake(group) => self.wake_group(group),
             ReadEffect::Repair(range) => self.cluster.repairs.request_repair(&self.engine.base, range, None),
             ReadEffect::Unclaimed(result) if self.consumers.is_reading(ticket) => {
                 for (range, held) in self.consumers.records_read(&mut self.engine, ticket, result) {

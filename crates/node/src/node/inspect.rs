@@ -3,7 +3,7 @@
 use mortarmq_calls::Failure;
 use mortarmq_replica::{Conflict, Promise};
 use mortarmq_shard::{DefaultKey, Overview, Rule, Shard};
-use mortarmq_types::{ConnectionId, MemberId, NodeId, Partition, PathId, Position, ShardId, TopicIncarnation};
+use mortarmq_types::{ConnectionId, GroupId, MemberId, NodeId, Partition, Position, ShardId, TopicIncarnation};
 
 use crate::api::address::Address;
 use crate::base::fence::PeerFindings;
@@ -147,12 +147,12 @@ impl Node {
 
     /// The members that have unused credit or a parked pull, on a connection that is not congested.
     #[must_use]
-    pub fn waiting_members(&self) -> Vec<(PathId, MemberId)> {
+    pub fn waiting_members(&self) -> Vec<(GroupId, MemberId)> {
         self.consumers.waiting_members(&self.engine)
     }
 
     /// The group of each parked receive, and its partition or [`Partition::ANY`].
-    pub fn waiting_receives(&self) -> impl Iterator<Item = (PathId, Partition)> {
+    pub fn waiting_receives(&self) -> impl Iterator<Item = (GroupId, Partition)> {
         self.consumers.waiting_receives()
     }
 

@@ -60,8 +60,8 @@ impl Node {
         if let Outcome::Refused(refusal) = &outcome {
             return Err(self.refuse_or_defer(request.secret, refusal));
         }
-        if let Outcome::Joined { path, .. } = outcome {
-            return self.consumers.open_member(&mut self.engine, now, to, path, request);
+        if let Outcome::Joined { group, .. } = outcome {
+            return self.consumers.open_member(&mut self.engine, now, to, group, request);
         }
 
         let topic = self.engine.base.state().topic_by_name(&request.topic);
@@ -104,11 +104,11 @@ impl Node {
     /// The error for a refusal. A conflict is final only with a connected member: any other may be the sender's own former
     /// connection, and will soon resume or end.
     fn refuse_or_defer(&mut self, secret: u64, refusal: &Refusal) -> Failure {
-        let (Refusal::Locked { path, member } | Refusal::ConsumerConflict { path, member }) = *refusal else {
+        let (Refusal::Locked { group, member } | Refusal::ConsumerConflict { group, member }) = *refusal else {
             return failure(refusal);
         };
 
-        let is_connected = match self.consumers.session_of(path, member).and_then(|session| session.connection) {
+        let is_connected = match self.consumers.session_of(group, member).and_then(|session| session.connection) {
             Some((Address::Stream(stream), _)) => {
                 self.calls.followers.probe(self.engine.base.clock.last_turn(), stream, secret)
             }

@@ -55,8 +55,8 @@ impl Node {
             Address::Call(slot) => return self.calls.served.is_misplaced(&self.engine.base, slot),
             _ if connections.is_cut(address) && !Mutant::CutStreamServed.is_on() => return true,
             _ => request.subscription().and_then(|used| {
-                let (path, _) = connections.member(address, used)?;
-                Some(self.engine.base.state().paths.get(&path)?.topic)
+                let (group, _) = connections.member(address, used)?;
+                Some(self.engine.base.state().groups.get(&group)?.topic)
             }),
         };
 
@@ -83,9 +83,9 @@ impl Node {
 
     pub(super) fn family_exported(&mut self, image: &State) {
         self.calls.served.note_export(image);
-        for path in image.path_ids() {
-            self.consumers.interrupt_path(&mut self.engine, path);
-            self.path_deleted(path);
+        for group in image.group_ids() {
+            self.consumers.interrupt_group(&mut self.engine, group);
+            self.group_deleted(group);
         }
         for topic in image.topics.keys() {
             self.tasks.wake_topic(&self.engine.base, *topic);

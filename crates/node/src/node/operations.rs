@@ -192,8 +192,8 @@ impl Node {
             }
             (_, Change::Touch { topic }) => queue_status(self.engine.base.state(), topic),
             (_, Change::Topic { topic }) => describe_topic(&self.engine.base, topic),
-            (Outcome::GroupDeclared { path, .. }, Change::Pause) | (_, Change::Group { path }) => {
-                self.admin.describe_group(&self.engine, &self.consumers, path)
+            (Outcome::GroupDeclared { group, .. }, Change::Pause) | (_, Change::Group { group }) => {
+                self.admin.describe_group(&self.engine, &self.consumers, group)
             }
             (_, Change::NewQueue { topic }) => self.admin.describe_queue(&self.engine, &self.consumers, topic),
             (outcome, Change::Pause) => unreachable!("a pause ends in GroupDeclared or Refused, not {outcome:?}"),

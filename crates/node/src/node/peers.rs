@@ -244,7 +244,7 @@ impl Node {
         self.engine.base.shard = shard;
         self.engine.reads.forget_state(self.engine.base.config.recent_bytes);
         self.engine.base.segments.forget_unwritten();
-        self.consumers.forget_paths();
+        self.consumers.forget_groups();
         self.admin.ages = Ages::default();
         self.cluster.repairs.forget();
         self.tasks.checkpoints = Checkpoints::at(meta.log_index, meta.term).with_bytes(bytes);

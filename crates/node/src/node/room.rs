@@ -59,7 +59,7 @@ impl Node {
     /// The number of new messages that every group under a topic's limits will take at once.
     fn spare_credit(&self, topic: TopicIncarnation) -> u64 {
         let state = self.engine.base.state();
-        let limited = state.topics[&topic].paths.values().filter(|id| state.is_length_limited(&state.paths[id]));
+        let limited = state.topics[&topic].groups.values().filter(|id| state.is_length_limited(&state.groups[id]));
         limited.map(|id| self.consumers.spare_credit(&self.engine, *id)).min().unwrap_or(0)
     }
 }

@@ -1,13 +1,13 @@
-//! Read-ahead of segment index entries for backlogs. When a path lags beyond the index entries that the state keeps,
+//! Read-ahead of segment index entries for backlogs. When a group lags beyond the index entries that the state keeps,
 //! its `Deliver` commands carry the entries that they need, and so do the `Feed` commands of a link.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
-use mortarmq_delivery::{MessageMeta, PathPartition, PathRules};
+use mortarmq_delivery::{GroupPartition, GroupRules, MessageMeta};
 use mortarmq_shard::IndexRange;
 use mortarmq_shard::command::STEPS_MAX;
-use mortarmq_types::{Mutant, Partition, PathId, Seq, TopicIncarnation, TopicTime};
+use mortarmq_types::{GroupId, Mutant, Partition, Seq, TopicIncarnation, TopicTime};
 
 use crate::api::output::ReadJob;
 use crate::base::Base;
@@ -19,14 +19,14 @@ pub(crate) const READ_ENTRIES: u32 = 4096;
 /// The next read starts when fewer entries than this remain.
 const REFILL_BELOW: usize = 2048;
 
-/// One path in one partition.
-pub(crate) type PathPartitionId = (PathId, Partition);
+/// One group in one partition.
+pub(crate) type GroupPartitionId = (GroupId, Partition);
 
-/// Read-ahead of all lagging paths.
+/// Read-ahead of all lagging groups.
 #[derive(Debug, Default)]
 pub(crate) struct IndexRanges {
-    partitions: BTreeMap<PathPartitionId, Prefetched>,
-    scans: BTreeMap<PathPartitionId, Scan>,
+    partitions: BTreeMap<GroupPartitionId, Prefetched>,
+    scans: BTreeMap<GroupPartitionId, Scan>,
     reads: BTreeMap<u64, PendingRead>,
     /// The tickets of reads that fetch records instead, because the index is damaged.
     record_reads: BTreeSet<u64>,
@@ -35,14 +35,14 @@ pub(crate) struct IndexRanges {
 /// An in-flight read.
 #[derive(Clone, Copy, Debug)]
 struct PendingRead {
-    key: PathPartitionId,
+    key: GroupPartitionId,
     from: Seq,
 }
 
-/// The index ranges that a path needs for one receiver.
+/// The index ranges that a group needs for one receiver.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RangeRequest<'a> {
-    pub(crate) path: PathId,
+    pub(crate) group: GroupId,
     /// Rotates the partitions.
     pub(crate) turn: u64,
     /// The ranges cover only a little more than this many leasable messages, because all entries are written, synced and reread.
@@ -52,15 +52,15 @@ pub(crate) struct RangeRequest<'a> {
     pub(crate) lagging: &'a [Partition],
 }
 
-/// The consequence of a failed read for its path.
+/// The consequence of a failed read for its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FailedRead {
-    /// The index read failed and the path still needs it: read the records instead.
-    Index(PathPartitionId),
-    /// The path needs the entries from this sequence on, and neither the index nor the records are readable.
-    Records(PathPartitionId, Seq),
-    /// The path has moved meanwhile, and needs another read.
-    Moved(PathId),
+    /// The index read failed and the group still needs it: read the records instead.
+    Index(GroupPartitionId),
+    /// The group needs the entries from this sequence on, and neither the index nor the records are readable.
+    Records(GroupPartitionId, Seq),
+    /// The group has moved meanwhile, and needs another read.
+    Moved(GroupId),
 }
 
 #[derive(Debug, Default)]
@@ -76,7 +76,7 @@ impl IndexRanges {
     /// The index entries from `position` on, limited by [`take_leasable`]; `None` if none are cached yet.
     pub(crate) fn range(
         &mut self,
-        key: PathPartitionId,
+        key: GroupPartitionId,
         position: Seq,
         most: usize,
         now: TopicTime,
@@ -90,8 +90,8 @@ impl IndexRanges {
         Some(IndexRange { partition: key.1, first: position, facts: entries })
     }
 
-    /// Where the next read starts, for a path at `position` when the state has entries from `base` on; `None` if none is needed.
-    pub(crate) fn next_read(&mut self, key: PathPartitionId, position: Seq, base: Seq) -> Option<Seq> {
+    /// Where the next read starts, for a group at `position` when the state has entries from `base` on; `None` if none is needed.
+    pub(crate) fn next_read(&mut self, key: GroupPartitionId, position: Seq, base: Seq) -> Option<Seq> {
         let ahead = self.partitions.entry(key).or_default();
         ahead.drop_below(position);
         if ahead.entries.is_empty() || ahead.first != position {
@@ -103,19 +103,19 @@ impl IndexRanges {
     }
 
     /// Records an in-flight index read that starts at `from`.
-    pub(crate) fn reading(&mut self, ticket: u64, key: PathPartitionId, from: Seq) {
+    pub(crate) fn reading(&mut self, ticket: u64, key: GroupPartitionId, from: Seq) {
         self.partitions.entry(key).or_default().reading = true;
         self.reads.insert(ticket, PendingRead { key, from });
     }
 
     /// Records an in-flight read of records in place of the index.
-    pub(crate) fn reading_records(&mut self, ticket: u64, key: PathPartitionId, from: Seq) {
+    pub(crate) fn reading_records(&mut self, ticket: u64, key: GroupPartitionId, from: Seq) {
         self.reading(ticket, key, from);
         self.record_reads.insert(ticket);
     }
 
     /// Handles a failed read; `None` if the ticket belongs to another subsystem. A failed read of records has no
-    /// fallback, and is retried when the path is next checked.
+    /// fallback, and is retried when the group is next checked.
     pub(crate) fn read_failed(&mut self, ticket: u64) -> Option<FailedRead> {
         let read = self.reads.remove(&ticket)?;
         let record_reads = self.record_reads.remove(&ticket);
@@ -132,9 +132,9 @@ impl IndexRanges {
         })
     }
 
-    /// Whether a read is in flight for any partition of a path.
-    pub(crate) fn is_reading(&self, path: PathId) -> bool {
-        self.partitions.range((path, Partition::ZERO)..=(path, Partition::MAX)).any(|(_, ahead)| ahead.reading)
+    /// Whether a read is in flight for any partition of a group.
+    pub(crate) fn is_reading(&self, group: GroupId) -> bool {
+        self.partitions.range((group, Partition::ZERO)..=(group, Partition::MAX)).any(|(_, ahead)| ahead.reading)
     }
 
     /// Whether a read fetches records in place of the index.
@@ -143,24 +143,24 @@ impl IndexRanges {
     }
 
     /// The first sequence whose index entry is not cached.
-    pub(crate) fn next_unread(&self, key: PathPartitionId) -> Option<Seq> {
+    pub(crate) fn next_unread(&self, key: GroupPartitionId) -> Option<Seq> {
         let ahead = self.partitions.get(&key)?;
         Some(ahead.first.plus(ahead.entries.len() as u64))
     }
 
-    /// Whether the path now needs a different range than was read. If so it must be woken, because it could not start
-    /// another read while this one was in flight. Waking a path that has not moved would only repeat the same read.
+    /// Whether the group now needs a different range than was read. If so it must be woken, because it could not start
+    /// another read while this one was in flight. Waking a group that has not moved would only repeat the same read.
     fn has_moved(&self, read: PendingRead) -> bool {
         self.next_unread(read.key).is_some_and(|next| next != read.from)
     }
 
-    /// Caches the result of a read, and returns its path and partition if the path should be woken. Entries that do not
+    /// Caches the result of a read, and returns its group and partition if the group should be woken. Entries that do not
     /// continue the cached range are dropped and read again later.
     pub(crate) fn read_done(
         &mut self,
         ticket: u64,
         entries: &[mortarmq_storage::IndexEntry],
-    ) -> Option<PathPartitionId> {
+    ) -> Option<GroupPartitionId> {
         let read = self.reads.remove(&ticket)?;
         self.record_reads.remove(&ticket);
         let (key, has_moved) = (read.key, self.has_moved(read));
@@ -181,14 +181,14 @@ impl IndexRanges {
         (has_moved || !entries.is_empty()).then_some(key)
     }
 
-    /// Forgets a path that has caught up or was deleted.
-    pub(crate) fn forget(&mut self, key: PathPartitionId) {
+    /// Forgets a group that has caught up or was deleted.
+    pub(crate) fn forget(&mut self, key: GroupPartitionId) {
         self.partitions.remove(&key);
     }
 
-    pub(crate) fn forget_path(&mut self, path: PathId) {
-        self.partitions.extract_if((path, Partition::ZERO)..=(path, Partition::MAX), |_, _| true).for_each(drop);
-        self.scans.extract_if((path, Partition::ZERO)..=(path, Partition::MAX), |_, _| true).for_each(drop);
+    pub(crate) fn forget_group(&mut self, group: GroupId) {
+        self.partitions.extract_if((group, Partition::ZERO)..=(group, Partition::MAX), |_, _| true).for_each(drop);
+        self.scans.extract_if((group, Partition::ZERO)..=(group, Partition::MAX), |_, _| true).for_each(drop);
     }
 }
 
@@ -205,7 +205,7 @@ fn take_leasable(entries: impl Iterator<Item = MessageMeta>, most: usize, now: T
 }
 
 impl Prefetched {
-    /// Drops the entries that the path has passed. If an admin operation moved the path back before the cached range,
+    /// Drops the entries that the group has passed. If an admin operation moved the group back before the cached range,
     /// drops all of them.
     fn drop_below(&mut self, position: Seq) {
         let gone = usize::try_from(position.above(self.first)).unwrap_or(usize::MAX);
@@ -221,14 +221,14 @@ impl Prefetched {
 
 impl Reads {
     /// Records that a command has leased messages of a partition.
-    pub(crate) fn note_leased(&mut self, key: PathPartitionId, count: usize) {
+    pub(crate) fn note_leased(&mut self, key: GroupPartitionId, count: usize) {
         if let Some(scan) = self.ranges.scans.get_mut(&key) {
             scan.note_leased(count);
         }
     }
 
     /// Estimates how many messages of the longest range from `position` on can be leased; at least 1.
-    pub(crate) fn leasable_per_range(&self, key: PathPartitionId, position: Seq) -> u64 {
+    pub(crate) fn leasable_per_range(&self, key: GroupPartitionId, position: Seq) -> u64 {
         (FULL_STEP / self.ranges.scans.get(&key).map_or(1, |scan| scan.stride(position))) as u64
     }
 
@@ -236,7 +236,7 @@ impl Reads {
     pub(crate) fn next_index_read(
         &mut self,
         topic: TopicIncarnation,
-        key: PathPartitionId,
+        key: GroupPartitionId,
         position: Seq,
         end: Seq,
     ) -> Option<Seq> {
@@ -247,20 +247,20 @@ impl Reads {
         self.ranges.next_read(key, position, end)
     }
 
-    /// The message at which a path's last read of index entries failed.
-    pub(crate) fn unreadable_index(&self, key: PathPartitionId) -> Option<Seq> {
+    /// The message at which a group's last read of index entries failed.
+    pub(crate) fn unreadable_index(&self, key: GroupPartitionId) -> Option<Seq> {
         self.ranges.partitions.get(&key)?.unreadable
     }
 
     /// The number of index entries that some readers hold or are reading.
-    pub(crate) fn index_entries_held(&self, is_counted: impl Fn(PathId) -> bool) -> u64 {
+    pub(crate) fn index_entries_held(&self, is_counted: impl Fn(GroupId) -> bool) -> u64 {
         let held = |ahead: &Prefetched| ahead.entries.len() as u64 + u64::from(ahead.reading) * u64::from(READ_ENTRIES);
         self.ranges.partitions.iter().filter(|((id, _), _)| is_counted(*id)).map(|(_, ahead)| held(ahead)).sum()
     }
 
     /// Frees the index entries below a link's positions.
-    pub(crate) fn forget_index_below(&mut self, id: PathId, position: impl Fn(Partition) -> Seq) {
-        let is_spent = |(_, partition): &PathPartitionId, ahead: &mut Prefetched| {
+    pub(crate) fn forget_index_below(&mut self, id: GroupId, position: impl Fn(Partition) -> Seq) {
+        let is_spent = |(_, partition): &GroupPartitionId, ahead: &mut Prefetched| {
             ahead.drop_below(position(*partition));
             ahead.entries.is_empty() && !ahead.reading
         };
@@ -271,7 +271,7 @@ impl Reads {
     pub(crate) fn index_entries(
         &self,
         topic: TopicIncarnation,
-        key: PathPartitionId,
+        key: GroupPartitionId,
         first: Seq,
     ) -> impl Iterator<Item = MessageMeta> {
         let recent = self.recent.index_entries(topic, key.1, first);
@@ -285,7 +285,7 @@ impl Reads {
         &'a mut self,
         base: &mut Base,
         topic: TopicIncarnation,
-        key: PathPartitionId,
+        key: GroupPartitionId,
         among: Range<Seq>,
     ) -> impl Iterator<Item = MessageMeta> + use<'a> {
         if let Some(from) = self.next_index_read(topic, key, among.start, among.end) {
@@ -294,16 +294,16 @@ impl Reads {
         self.index_entries(topic, key, among.start)
     }
 
-    /// Returns index ranges for a path that lags beyond the state's entries, and starts reads where the cache runs low.
+    /// Returns index ranges for a group that lags beyond the state's entries, and starts reads where the cache runs low.
     pub(crate) fn ranges_among(&mut self, base: &mut Base, request: RangeRequest<'_>) -> Vec<IndexRange> {
-        let RangeRequest { path: id, turn, messages: mut most, ranges_max, lagging } = request;
-        let path = &base.state().paths[&id];
-        let topic = path.topic;
-        let now = base.state().path_now(id).cluster;
-        let rules = path.settings.rules();
+        let RangeRequest { group: id, turn, messages: mut most, ranges_max, lagging } = request;
+        let group = &base.state().groups[&id];
+        let topic = group.topic;
+        let now = base.state().group_now(id).cluster;
+        let rules = group.settings.rules();
         let stored = &base.state().topics[&topic].partitions;
         let describe = |partition: &Partition| {
-            let own = &path.partitions[partition.index()];
+            let own = &group.partitions[partition.index()];
             (*partition, own.position(), stored[partition.index()].facts.base(), is_blocked(own, &rules))
         };
 
@@ -350,12 +350,12 @@ impl Reads {
         ranges
     }
 
-    /// Starts reading index entries for a path or link.
+    /// Starts reading index entries for a group or link.
     pub(crate) fn read_index(
         &mut self,
         base: &mut Base,
         topic: TopicIncarnation,
-        key: PathPartitionId,
+        key: GroupPartitionId,
         from: Seq,
         max: u32,
     ) {
@@ -372,7 +372,7 @@ impl Reads {
 }
 
 /// Whether a partition can offer no new message until a settle or the end of a purge or seek.
-fn is_blocked(partition: &PathPartition, rules: &PathRules) -> bool {
+fn is_blocked(partition: &GroupPartition, rules: &GroupRules) -> bool {
     let is_at_limit = rules.max_in_flight != 0 && partition.in_flight() >= u64::from(rules.max_in_flight);
     is_at_limit || partition.is_moving() || !partition.may_offer(rules)
 }
@@ -383,7 +383,7 @@ const RANGE_MIN: usize = 16;
 #[cfg(test)]
 mod tests {
     use mortarmq_storage::IndexEntry;
-    use mortarmq_types::{KeyHash, Partition, PathId, Seq, TopicTime};
+    use mortarmq_types::{GroupId, KeyHash, Partition, Seq, TopicTime};
 
     use super::{FailedRead, IndexRanges};
 
@@ -395,14 +395,14 @@ mod tests {
     }
 
     fn keys(ranges: &mut IndexRanges, position: u64) -> Option<(u64, Vec<u64>)> {
-        let key = (PathId::new(1), Partition::ZERO);
+        let key = (GroupId::new(1), Partition::ZERO);
         let range = ranges.range(key, Seq::new(position), 10, TopicTime::ZERO)?;
         Some((range.first.get(), range.facts.iter().map(|entry| entry.key_hash.get()).collect()))
     }
 
     #[test]
     fn p8_prefetched_entries_stay_aligned_after_seek() {
-        let (mut ranges, key) = (IndexRanges::default(), (PathId::new(1), Partition::ZERO));
+        let (mut ranges, key) = (IndexRanges::default(), (GroupId::new(1), Partition::ZERO));
         let base = Seq::new(1000);
         assert_eq!(ranges.next_read(key, Seq::new(100), base), Some(Seq::new(100)));
         ranges.reading(7, key, Seq::new(100));
@@ -421,8 +421,8 @@ mod tests {
     }
 
     #[test]
-    fn p4_only_moved_path_retries_empty_read() {
-        let (key, base) = ((PathId::new(1), Partition::ZERO), Seq::new(1000));
+    fn p4_only_moved_group_retries_empty_read() {
+        let (key, base) = ((GroupId::new(1), Partition::ZERO), Seq::new(1000));
         // If the group has not moved, the same read would give the same result.
         for (moves_to, has_moved) in [(50, false), (60, true), (40, true)] {
             let reading = || {

@@ -10,11 +10,11 @@ pub(crate) mod unreadable;
 use std::collections::VecDeque;
 
 use mortarmq_storage::DamagedRange;
-use mortarmq_types::{MonotonicTime, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{GroupId, MonotonicTime, Partition, Seq, TopicIncarnation};
 
 use crate::api::output::{Output, ReadJob, ReadResult};
 use crate::base::Base;
-use crate::read::index_ranges::{IndexRanges, PathPartitionId};
+use crate::read::index_ranges::{GroupPartitionId, IndexRanges};
 use crate::read::read_ahead::{AHEAD_RECORDS, ReadAhead};
 use crate::read::read_index::ReadIndexQueue;
 use crate::read::recent::Recent;
@@ -36,8 +36,8 @@ pub(crate) struct Reads {
 
 /// The consequence of a finished read for the layers above.
 pub(crate) enum ReadEffect {
-    /// A path that waited for index entries can continue.
-    Wake(PathId),
+    /// A group that waited for index entries can continue.
+    Wake(GroupId),
     /// A range is corrupt.
     Repair(DamagedRange),
     /// Another subsystem started the read.
@@ -45,7 +45,7 @@ pub(crate) enum ReadEffect {
 }
 
 /// A message that is held because its record is unreadable.
-pub(crate) type Held = (PathId, Partition, Seq);
+pub(crate) type Held = (GroupId, Partition, Seq);
 
 impl Reads {
     pub(crate) fn new(recent_bytes: u64) -> Self {
@@ -78,9 +78,9 @@ impl Reads {
         self.recent.drop_topic(topic);
     }
 
-    pub(crate) fn forget_path(&mut self, path: PathId) {
-        self.ranges.forget_path(path);
-        self.ahead.forget_path(path);
+    pub(crate) fn forget_group(&mut self, group: GroupId) {
+        self.ranges.forget_group(group);
+        self.ahead.forget_group(group);
     }
 
     /// Forgets what was cached for a state that a snapshot has replaced.
@@ -88,9 +88,9 @@ impl Reads {
         (self.recent, self.ranges) = (Recent::new(recent_bytes), IndexRanges::default());
     }
 
-    /// Whether index entries are being read for a path.
-    pub(crate) fn is_reading_index(&self, path: PathId) -> bool {
-        self.ranges.is_reading(path)
+    /// Whether index entries are being read for a group.
+    pub(crate) fn is_reading_index(&self, group: GroupId) -> bool {
+        self.ranges.is_reading(group)
     }
 
     /// Whether a read waits for the segment writer.
@@ -128,8 +128,8 @@ impl Reads {
         }
     }
 
-    /// Starts the next read-ahead of a path if its records run low.
-    pub(crate) fn refill_read_ahead(&mut self, base: &mut Base, topic: TopicIncarnation, key: PathPartitionId) {
+    /// Starts the next read-ahead of a group if its records run low.
+    pub(crate) fn refill_read_ahead(&mut self, base: &mut Base, topic: TopicIncarnation, key: GroupPartitionId) {
         let Some(from) = self.ahead.take_refill(key) else { return };
         let (partition, to, max_bytes) = (key.1, from.plus(AHEAD_RECORDS), base.config.read_ahead_bytes);
         let ticket = self.start(base, 0, ReadJob::records(topic, partition, from..to, max_bytes));
@@ -146,6 +146,6 @@ impl Reads {
             }
             other => return Some(ReadEffect::Unclaimed(other)),
         };
-        self.ranges.read_done(ticket, &entries).map(|(path, _)| ReadEffect::Wake(path))
+        self.ranges.read_done(ticket, &entries).map(|(group, _)| ReadEffect::Wake(group))
     }
 }

@@ -1,20 +1,20 @@
-//! Record read-ahead for backlogs: a read fetches more than was requested, so a path's next messages are sent as soon
+//! Record read-ahead for backlogs: a read fetches more than was requested, so a group's next messages are sent as soon
 //! as their leases commit. The next read starts when half of a long read has been consumed.
 //!
 //! # Invariants
-//! 1. At most [`BUFFERS_MAX`] (path, partition) pairs have a buffer, each of at most 1.5 reads: memory is bounded for any lag.
+//! 1. At most [`BUFFERS_MAX`] (group, partition) pairs have a buffer, each of at most 1.5 reads: memory is bounded for any lag.
 //! 2. The records in a buffer are sorted by sequence.
 
-use mortarmq_types::{MonotonicTime, Partition, PathId, Seq};
+use mortarmq_types::{GroupId, MonotonicTime, Partition, Seq};
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::api::output::ReadResult;
-use crate::read::index_ranges::PathPartitionId;
+use crate::read::index_ranges::GroupPartitionId;
 use crate::read::recent::Stored;
 
 /// The most records that a read fetches beyond the requested ones.
 pub(crate) const AHEAD_RECORDS: u64 = 1024;
-/// The most buffers, which hold 32 MiB in total by default. Further lagging paths read only what they need.
+/// The most buffers, which hold 32 MiB in total by default. Further lagging groups read only what they need.
 const BUFFERS_MAX: usize = 64;
 /// A read with fewer records is not refilled early: it hit the end of the written data, or its records are worth a wait each.
 const LONG_READ_RECORDS: usize = 128;
@@ -24,13 +24,13 @@ const SWEEP_MS: u64 = 1000;
 /// The records that were read ahead.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAhead {
-    buffers: BTreeMap<PathPartitionId, Buffer>,
+    buffers: BTreeMap<GroupPartitionId, Buffer>,
     /// In-flight refill reads, by ticket. No delivery waits for them yet.
-    refills: BTreeMap<u64, PathPartitionId>,
+    refills: BTreeMap<u64, GroupPartitionId>,
     next_sweep: MonotonicTime,
 }
 
-/// The buffer of one path in one partition.
+/// The buffer of one group in one partition.
 #[derive(Debug, Default)]
 struct Buffer {
     records: VecDeque<Stored>,
@@ -43,13 +43,13 @@ struct Buffer {
 }
 
 impl ReadAhead {
-    /// Whether this path and partition has a buffer, or can get one.
-    pub(crate) fn has_capacity(&self, key: PathPartitionId) -> bool {
+    /// Whether this group and partition has a buffer, or can get one.
+    pub(crate) fn has_capacity(&self, key: GroupPartitionId) -> bool {
         self.buffers.len() < BUFFERS_MAX || self.buffers.contains_key(&key)
     }
 
     /// Replaces a buffer with these records, which must be sorted by sequence.
-    pub(crate) fn keep(&mut self, key: PathPartitionId, records: VecDeque<Stored>) {
+    pub(crate) fn keep(&mut self, key: GroupPartitionId, records: VecDeque<Stored>) {
         if records.is_empty() || !self.has_capacity(key) {
             self.buffers.remove(&key);
             return;
@@ -57,18 +57,22 @@ impl ReadAhead {
         let refill_below = refill_below(records.len());
         debug_assert!(records.iter().is_sorted_by_key(|record| record.seq), "invariant 2: records are in order");
         self.buffers.insert(key, Buffer { records, is_used: true, refill_below, refilled_from: Seq::ZERO });
-        assert!(self.buffers.len() <= BUFFERS_MAX, "invariant 1: {} paths have records read ahead", self.buffers.len());
+        assert!(
+            self.buffers.len() <= BUFFERS_MAX,
+            "invariant 1: {} groups have records read ahead",
+            self.buffers.len()
+        );
     }
 
     /// The sequence to refill from, if the buffer runs low. Each refill is returned only once.
-    pub(crate) fn take_refill(&mut self, key: PathPartitionId) -> Option<Seq> {
+    pub(crate) fn take_refill(&mut self, key: GroupPartitionId) -> Option<Seq> {
         let ahead = self.buffers.get_mut(&key).filter(|ahead| ahead.records.len() < ahead.refill_below)?;
         ahead.refill_below = 0;
         ahead.records.back().map(|last| last.seq.next())
     }
 
     /// Records an in-flight refill read.
-    pub(crate) fn refilling(&mut self, ticket: u64, key: PathPartitionId) {
+    pub(crate) fn refilling(&mut self, ticket: u64, key: GroupPartitionId) {
         self.refills.insert(ticket, key);
     }
 
@@ -89,7 +93,7 @@ impl ReadAhead {
 
     /// Takes a record if it is buffered. Earlier ones stay, because a FIFO receive skips other keys. With `is_shared` the record
     /// is copied, so that a slow member's queued messages do not each pin the buffer of a whole read.
-    pub(crate) fn take(&mut self, key: PathPartitionId, seq: Seq, is_shared: bool) -> Option<Stored> {
+    pub(crate) fn take(&mut self, key: GroupPartitionId, seq: Seq, is_shared: bool) -> Option<Stored> {
         let ahead = self.buffers.get_mut(&key)?;
         ahead.is_used = true;
         let index = ahead.records.binary_search_by_key(&seq, |record| record.seq).ok()?;
@@ -109,9 +113,9 @@ impl ReadAhead {
         self.buffers.retain(|_, ahead| std::mem::take(&mut ahead.is_used));
     }
 
-    /// Forgets a path that has caught up or was deleted.
-    pub(crate) fn forget_path(&mut self, path: PathId) {
-        self.buffers.extract_if((path, Partition::ZERO)..=(path, Partition::MAX), |_, _| true).for_each(drop);
+    /// Forgets a group that has caught up or was deleted.
+    pub(crate) fn forget_group(&mut self, group: GroupId) {
+        self.buffers.extract_if((group, Partition::ZERO)..=(group, Partition::MAX), |_, _| true).for_each(drop);
     }
 }
 
@@ -127,7 +131,7 @@ mod tests {
     use crate::read::recent::Stored;
     use bytes::Bytes;
     use mortarmq_storage::StoredRecord;
-    use mortarmq_types::{MonotonicTime, Partition, PathId, Position, Seq, WallTime};
+    use mortarmq_types::{GroupId, MonotonicTime, Partition, Position, Seq, WallTime};
     use std::collections::VecDeque;
 
     fn records(seqs: std::ops::Range<u64>) -> VecDeque<Stored> {
@@ -140,19 +144,19 @@ mod tests {
         seqs.map(stored).collect()
     }
 
-    fn key_of(path: u64) -> (PathId, Partition) {
-        (PathId::new(path), Partition::ZERO)
+    fn key_of(group: u64) -> (GroupId, Partition) {
+        (GroupId::new(group), Partition::ZERO)
     }
 
-    fn take(ahead: &mut ReadAhead, path: u64, seq: u64) -> Option<u64> {
-        ahead.take(key_of(path), Seq::new(seq), path == 2).map(|stored| stored.seq.get())
+    fn take(ahead: &mut ReadAhead, group: u64, seq: u64) -> Option<u64> {
+        ahead.take(key_of(group), Seq::new(seq), group == 2).map(|stored| stored.seq.get())
     }
 
     #[test]
     fn record_is_returned_once_by_sequence() {
         let mut ahead = ReadAhead::default();
         ahead.keep(key_of(1), records(10..20));
-        assert_eq!(take(&mut ahead, 2, 10), None, "that is another path");
+        assert_eq!(take(&mut ahead, 2, 10), None, "that is another group");
         assert_eq!(take(&mut ahead, 1, 9), None, "it was not read");
         assert_eq!((take(&mut ahead, 1, 10), take(&mut ahead, 1, 10)), (Some(10), None));
         assert_eq!((take(&mut ahead, 1, 15), take(&mut ahead, 1, 12)), (Some(15), Some(12)), "in any order");
@@ -192,8 +196,8 @@ mod tests {
     #[test]
     fn rule_9_buffers_are_bounded_and_swept() {
         let mut ahead = ReadAhead::default();
-        for path in 0..200 {
-            ahead.keep(key_of(path), records(1..9));
+        for group in 0..200 {
+            ahead.keep(key_of(group), records(1..9));
         }
         assert_eq!(ahead.buffers.len(), BUFFERS_MAX);
         assert!(ahead.has_capacity(key_of(0)) && !ahead.has_capacity(key_of(199)));
@@ -202,7 +206,7 @@ mod tests {
         assert_eq!(take(&mut ahead, 3, 1), Some(1));
         ahead.sweep(at(2));
         assert_eq!(ahead.buffers.len(), 1, "the others were not asked for");
-        ahead.forget_path(PathId::new(3));
+        ahead.forget_group(GroupId::new(3));
         assert!(ahead.has_capacity(key_of(199)));
     }
 }

@@ -42,7 +42,7 @@ impl From<StoredRecord> for Stored {
     }
 }
 
-/// A cached record, with the index entry that a path needs to lease it.
+/// A cached record, with the index entry that a group needs to lease it.
 #[derive(Debug)]
 struct Cached {
     stored: Stored,

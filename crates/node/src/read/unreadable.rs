@@ -8,7 +8,7 @@ use mortarmq_types::Seq;
 use crate::api::envelope::key_and_size;
 use crate::api::output::ReadJob;
 use crate::base::Base;
-use crate::read::index_ranges::{FailedRead, PathPartitionId};
+use crate::read::index_ranges::{FailedRead, GroupPartitionId};
 use crate::read::{ReadEffect, Reads};
 
 /// A delivery that was not sent because its record cannot be read.
@@ -20,10 +20,10 @@ pub(crate) struct HeldBack {
 }
 
 impl Reads {
-    /// Handles a failed read of a lagging path's index entries.
+    /// Handles a failed read of a lagging group's index entries.
     pub(super) fn handle_failed(&mut self, base: &mut Base, failed: FailedRead) -> Option<ReadEffect> {
-        let ((path, partition), seq) = match failed {
-            FailedRead::Moved(path) => return Some(ReadEffect::Wake(path)),
+        let ((group, partition), seq) = match failed {
+            FailedRead::Moved(group) => return Some(ReadEffect::Wake(group)),
             // The records serve this read; the index is repaired for later ones.
             FailedRead::Index(key) => (key, self.read_index_from_records(base, key)?),
             // Neither the index nor the record gives the message's key, so no later message may overtake it (P8, P11).
@@ -32,12 +32,12 @@ impl Reads {
                 (key, from)
             }
         };
-        let topic = base.state().topic_read_by(path)?;
+        let topic = base.state().topic_read_by(group)?;
         Some(ReadEffect::Repair(DamagedRange::Records { topic, partition, seq }))
     }
 
     /// Starts reading records in place of the index, and returns the first sequence.
-    fn read_index_from_records(&mut self, base: &mut Base, key: PathPartitionId) -> Option<Seq> {
+    fn read_index_from_records(&mut self, base: &mut Base, key: GroupPartitionId) -> Option<Seq> {
         let (id, partition) = key;
         let topic = base.state().topic_read_by(id)?;
         let from = self.ranges.next_unread(key)?;

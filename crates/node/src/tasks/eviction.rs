@@ -10,7 +10,7 @@ use mortarmq_shard::command::{Evict, STEPS_MAX};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::state::clock::ClockOffsets;
 use mortarmq_shard::{Command, IndexRange, State, Topic};
-use mortarmq_types::{ClusterTime, PathId, TopicIncarnation, TopicTime};
+use mortarmq_types::{ClusterTime, GroupId, TopicIncarnation, TopicTime};
 
 use crate::api::config::Now;
 use crate::base::Base;
@@ -34,7 +34,7 @@ pub(crate) struct Evictions {
 #[derive(Debug, Default)]
 struct Work {
     /// The group, unless it is `default`, for which every apply version has a command.
-    path: Option<PathId>,
+    group: Option<GroupId>,
     /// An estimate of the steps that commands can take now.
     steps: u64,
     /// The index entries from the position on, for the partitions in which the state lacks them.
@@ -59,12 +59,12 @@ impl Evictions {
     }
 
     /// Schedules a check of a group that has changed, if the leader evicts from it.
-    pub(crate) fn wake_path(&mut self, base: &Base, id: PathId) {
+    pub(crate) fn wake_group(&mut self, base: &Base, id: GroupId) {
         if base.is_ready()
-            && let Some(path) = base.state().paths.get(&id)
-            && base.state().is_evicted(path)
+            && let Some(group) = base.state().groups.get(&id)
+            && base.state().is_evicted(group)
         {
-            self.wake_topic(base, path.topic);
+            self.wake_topic(base, group.topic);
         }
     }
 
@@ -101,8 +101,8 @@ impl Evictions {
         }
 
         for (id, steps) in growing_queues(engine) {
-            for path in evicted_groups(engine.base.state(), id) {
-                let work = Work { steps, ..Work::of(engine.base.state(), path) };
+            for group in evicted_groups(engine.base.state(), id) {
+                let work = Work { steps, ..Work::of(engine.base.state(), group) };
                 budget.propose(engine, id, &work);
             }
         }
@@ -120,8 +120,8 @@ impl Evictions {
 }
 
 impl Work {
-    fn of(state: &State, id: PathId) -> Self {
-        Self { path: (state.paths[&id].group != QUEUE_GROUP).then_some(id), ..Self::default() }
+    fn of(state: &State, id: GroupId) -> Self {
+        Self { group: (state.groups[&id].name != QUEUE_GROUP).then_some(id), ..Self::default() }
     }
 
     fn retry(time: ClusterTime) -> Self {
@@ -167,8 +167,8 @@ impl Budget {
                 Some(IndexRange { partition: range.partition, first: range.first.plus((number * share) as u64), facts })
             };
             let evict = Evict { topic, ranges: work.ranges.iter().filter_map(part).collect() };
-            let command = match work.path {
-                Some(path) => Command::EvictGroup { path, evict },
+            let command = match work.group {
+                Some(group) => Command::EvictGroup { group, evict },
                 None => Command::Evict(evict),
             };
             engine.writes.add_command(&command, WaiterKind::Nobody);
@@ -184,7 +184,7 @@ fn growing_queues(engine: &Engine) -> BTreeMap<TopicIncarnation, u64> {
     let published = batch.published().iter().map(|(id, count)| (*id, *count));
     let settled = batch.settled().iter();
     let settled =
-        settled.filter_map(|(id, settles)| Some((state.paths.get(id)?.topic, settles.by_partition.values().sum())));
+        settled.filter_map(|(id, settles)| Some((state.groups.get(id)?.topic, settles.by_partition.values().sum())));
 
     let mut queues = BTreeMap::new();
     for (id, count) in published.chain(settled) {
@@ -195,8 +195,8 @@ fn growing_queues(engine: &Engine) -> BTreeMap<TopicIncarnation, u64> {
     queues
 }
 
-fn evicted_groups(state: &State, id: TopicIncarnation) -> Vec<PathId> {
-    state.topics[&id].paths.values().copied().filter(|path| state.is_evicted(&state.paths[path])).collect()
+fn evicted_groups(state: &State, id: TopicIncarnation) -> Vec<GroupId> {
+    state.topics[&id].groups.values().copied().filter(|group| state.is_evicted(&state.groups[group])).collect()
 }
 
 /// Finds the work in a queue.
@@ -216,21 +216,21 @@ fn check(engine: &mut Engine, id: TopicIncarnation, time: ClusterTime) -> Vec<Wo
         }
         return vec![work];
     }
-    evicted_groups(state, id).into_iter().map(|path| check_group(engine, path, time)).collect()
+    evicted_groups(state, id).into_iter().map(|group| check_group(engine, group, time)).collect()
 }
 
 /// Finds the work in a group, and starts the index reads that it needs.
-fn check_group(engine: &mut Engine, queue: PathId, time: ClusterTime) -> Work {
+fn check_group(engine: &mut Engine, queue: GroupId, time: ClusterTime) -> Work {
     let state = engine.base.state();
-    let id = state.paths[&queue].topic;
+    let id = state.groups[&queue].topic;
     let topic = &state.topics[&id];
     let clock = topic.clock;
     let now = state.now_at(topic, time).cluster;
 
-    let mut excess = state.overflow(&state.paths[&queue]);
+    let mut excess = state.overflow(&state.groups[&queue]);
     let mut work = Work::of(state, queue);
     let mut lagging = Vec::new();
-    for (partition, front) in state.fronts(&state.paths[&queue]) {
+    for (partition, front) in state.fronts(&state.groups[&queue]) {
         match front {
             // Each batch of a purge or seek wakes the queue.
             Front::Moving => return Work::retry(time),
@@ -239,7 +239,7 @@ fn check_group(engine: &mut Engine, queue: PathId, time: ClusterTime) -> Work {
             Front::Empty | Front::Unknown(_) => {}
         }
 
-        let uncached = state.paths[&queue].partitions[partition.index()].position()
+        let uncached = state.groups[&queue].partitions[partition.index()].position()
             ..topic.partitions[partition.index()].facts.base();
         let is_unknown = matches!(front, Front::Unknown(_));
         if !uncached.is_empty() && (!excess.is_zero() || (is_unknown && topic.has_ttl)) {
@@ -247,7 +247,7 @@ fn check_group(engine: &mut Engine, queue: PathId, time: ClusterTime) -> Work {
         }
     }
     if !excess.is_zero() {
-        let ready = state.ready(&state.paths[&queue]);
+        let ready = state.ready(&state.groups[&queue]);
         let average_bytes = ready.bytes / ready.messages.max(1);
         excess.messages = excess.messages.max(excess.bytes.div_ceil(average_bytes.max(1)));
         work.steps += excess.messages;
@@ -260,9 +260,9 @@ fn check_group(engine: &mut Engine, queue: PathId, time: ClusterTime) -> Work {
         let facts = take_evictable(facts, excess.messages, now);
 
         let state = engine.base.state();
-        let own = &state.paths[&queue].partitions[partition.index()];
+        let own = &state.groups[&queue].partitions[partition.index()];
         let reach = state.expiry_reach(&state.topics[&id], partition.index());
-        let rules = state.paths[&queue].settings.rules();
+        let rules = state.groups[&queue].settings.rules();
         let is_passed = |fact| own.deferred_until(first).is_some() || own.must_pass(fact, reach, &rules);
         match facts.first() {
             // A read that succeeds wakes the queue.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_shard::command::{LookAhead, STEPS_MAX};
 use mortarmq_shard::{Command, IndexRange};
-use mortarmq_types::{ClusterTime, Partition, PathId, TopicIncarnation};
+use mortarmq_types::{ClusterTime, GroupId, Partition, TopicIncarnation};
 
 use crate::base::Base;
 use crate::engine::Engine;
@@ -16,11 +16,11 @@ use crate::write::waiter::WaiterKind;
 /// The fair groups that the leader has to check.
 #[derive(Debug, Default)]
 pub(crate) struct LookAheads {
-    woken: BTreeSet<PathId>,
+    woken: BTreeSet<GroupId>,
     /// The next round starts at this group.
-    first: PathId,
+    first: GroupId,
     /// The groups that have unapplied commands, with the log index of those.
-    in_flight: BTreeMap<PathId, u64>,
+    in_flight: BTreeMap<GroupId, u64>,
     /// Until then, no command gets a batch of its own.
     not_before: ClusterTime,
 }
@@ -37,13 +37,13 @@ impl LookAheads {
     /// Schedules a check of the fair groups of a topic.
     pub(crate) fn wake_topic(&mut self, base: &Base, id: TopicIncarnation) {
         if let Some(topic) = base.state().topics.get(&id).filter(|topic| topic.has_keys) {
-            topic.paths.values().for_each(|path| self.wake_path(base, *path));
+            topic.groups.values().for_each(|group| self.wake_group(base, *group));
         }
     }
 
     /// Schedules a check of a group, if it is fair.
-    pub(crate) fn wake_path(&mut self, base: &Base, id: PathId) {
-        if base.is_ready() && base.state().paths.get(&id).is_some_and(|path| path.settings.takes_turns()) {
+    pub(crate) fn wake_group(&mut self, base: &Base, id: GroupId) {
+        if base.is_ready() && base.state().groups.get(&id).is_some_and(|group| group.settings.takes_turns()) {
             self.woken.insert(id);
         }
     }
@@ -89,7 +89,7 @@ impl Budget {
     }
 
     /// Adds the commands of one group. Its partitions share the steps, so that a flood in one hides no key of another.
-    fn add_group(&mut self, engine: &mut Engine, id: PathId) {
+    fn add_group(&mut self, engine: &mut Engine, id: GroupId) {
         let work = engine.base.state().lookahead_work(id);
         let share = (self.steps / work.len().max(1) as u64).max(STEPS_MAX.into());
 
@@ -101,7 +101,7 @@ impl Budget {
                 }
                 engine
                     .writes
-                    .add_command(&Command::LookAhead(LookAhead { path: id, partition, range }), WaiterKind::Nobody);
+                    .add_command(&Command::LookAhead(LookAhead { group: id, partition, range }), WaiterKind::Nobody);
                 self.commands -= 1;
                 self.steps = self.steps.saturating_sub(steps.min(STEPS_MAX.into()));
             }
@@ -110,10 +110,10 @@ impl Budget {
 }
 
 /// The index entries of each command for this many steps in a partition. There is always one, as due messages need none.
-fn ranges(engine: &mut Engine, id: PathId, partition: Partition, steps: u64) -> Vec<Option<IndexRange>> {
+fn ranges(engine: &mut Engine, id: GroupId, partition: Partition, steps: u64) -> Vec<Option<IndexRange>> {
     let state = engine.base.state();
-    let topic = state.paths[&id].topic;
-    let position = state.paths[&id].partitions[partition.index()].position();
+    let topic = state.groups[&id].topic;
+    let position = state.groups[&id].partitions[partition.index()].position();
     let uncached = position..state.topics[&topic].partitions[partition.index()].facts.base();
     if uncached.is_empty() {
         return vec![None; steps.div_ceil(STEPS_MAX.into()) as usize];

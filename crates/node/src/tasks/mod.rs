@@ -8,7 +8,7 @@ pub(crate) mod eviction;
 pub(crate) mod look_ahead;
 pub(crate) mod retention;
 
-use mortarmq_types::{PathId, TopicIncarnation};
+use mortarmq_types::{GroupId, TopicIncarnation};
 
 use crate::base::Base;
 use crate::tasks::apply_version::ApplyVersions;
@@ -35,8 +35,8 @@ impl Tasks {
     }
 
     /// Has the leader check a group that has changed.
-    pub(crate) fn wake_path(&mut self, base: &Base, id: PathId) {
-        self.evictions.wake_path(base, id);
-        self.look_aheads.wake_path(base, id);
+    pub(crate) fn wake_group(&mut self, base: &Base, id: GroupId) {
+        self.evictions.wake_group(base, id);
+        self.look_aheads.wake_group(base, id);
     }
 }

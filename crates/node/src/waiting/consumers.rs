@@ -3,16 +3,16 @@
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
-use mortarmq_shard::{Path, Setting};
-use mortarmq_types::{MemberId, Partition, PathId, Seq};
+use mortarmq_shard::{Group, Setting};
+use mortarmq_types::{GroupId, MemberId, Partition, Seq};
 
 use super::{Diagnosis, Wait, WaitReason};
 
 /// The readiness of a group's consumers, computed once for all its partitions.
 pub(super) struct Demand<'a> {
     diagnosis: &'a Diagnosis<'a>,
-    id: PathId,
-    path: &'a Path,
+    id: GroupId,
+    group: &'a Group,
     members: BTreeMap<MemberId, Readiness>,
     most_ready: Option<MemberId>,
     has_leases: bool,
@@ -47,24 +47,24 @@ enum Readiness {
 }
 
 impl<'a> Demand<'a> {
-    pub(super) fn new(diagnosis: &'a Diagnosis<'a>, id: PathId) -> Self {
-        let path = &diagnosis.engine.base.state().paths[&id];
-        let has_leases = path.partitions.made().any(|(_, partition)| partition.in_flight() > 0);
-        let has_isolated = path.partitions.made().any(|(_, partition)| partition.ready_alone() > 0);
-        let isolated_with = path.alone_with();
+    pub(super) fn new(diagnosis: &'a Diagnosis<'a>, id: GroupId) -> Self {
+        let group = &diagnosis.engine.base.state().groups[&id];
+        let has_leases = group.partitions.made().any(|(_, partition)| partition.in_flight() > 0);
+        let has_isolated = group.partitions.made().any(|(_, partition)| partition.ready_alone() > 0);
+        let isolated_with = group.alone_with();
 
         let mut members = BTreeMap::new();
-        for &member in path.members.keys() {
-            let is_pulling = path.may_pull(member) && diagnosis.pulls.contains(&(id, member));
-            if !path.is_active(member) && !is_pulling && path.assignment.is_none() {
+        for &member in group.members.keys() {
+            let is_pulling = group.may_pull(member) && diagnosis.pulls.contains(&(id, member));
+            if !group.is_active(member) && !is_pulling && group.assignment.is_none() {
                 continue;
             }
 
             let mut readiness = session_readiness(diagnosis, id, member);
             if matches!(readiness, Readiness::Bytes(_)) {
-                if has_isolated && isolated_with.is_none() && path.holds_nothing(member) {
+                if has_isolated && isolated_with.is_none() && group.holds_nothing(member) {
                     readiness = Readiness::Any;
-                } else if isolated_with == Some(member) || (has_isolated && path.is_reserved(member)) {
+                } else if isolated_with == Some(member) || (has_isolated && group.is_reserved(member)) {
                     readiness = Readiness::Isolating;
                 }
             }
@@ -75,11 +75,11 @@ impl<'a> Demand<'a> {
         Self {
             diagnosis,
             id,
-            path,
+            group,
             members,
             most_ready,
             has_leases,
-            limit: reached_limit(diagnosis, path),
+            limit: reached_limit(diagnosis, group),
             next_priority: OnceCell::new(),
         }
     }
@@ -101,7 +101,7 @@ impl<'a> Demand<'a> {
             return Some(Wait::new(reason, partition));
         };
 
-        if let Some(assignment) = &self.path.assignment {
+        if let Some(assignment) = &self.group.assignment {
             let Some(receiver) = assignment.receiver(partition.index()) else {
                 let member = assignment.owners[partition.index()].map(|owner| owner.member);
                 return Some(Wait { member, ..Wait::new(WaitReason::Handover, partition) });
@@ -125,24 +125,24 @@ impl<'a> Demand<'a> {
     }
 }
 
-fn reached_limit(diagnosis: &Diagnosis<'_>, path: &Path) -> Option<(WaitReason, Option<u64>)> {
-    if path.is_paused {
+fn reached_limit(diagnosis: &Diagnosis<'_>, group: &Group) -> Option<(WaitReason, Option<u64>)> {
+    if group.is_paused {
         Some((WaitReason::Paused, None))
-    } else if path.rate_limited_until(diagnosis.engine.base.topic_now(path.topic)).is_some() {
-        Some((WaitReason::RateLimit, Some(path.settings.get(Setting::RateLimit))))
-    } else if path.lease_allowance(0) == 0 {
-        Some((WaitReason::MaxLeases, Some(path.settings.get(Setting::MaxLeases))))
+    } else if group.rate_limited_until(diagnosis.engine.base.topic_now(group.topic)).is_some() {
+        Some((WaitReason::RateLimit, Some(group.settings.get(Setting::RateLimit))))
+    } else if group.lease_allowance(0) == 0 {
+        Some((WaitReason::MaxLeases, Some(group.settings.get(Setting::MaxLeases))))
     } else {
         None
     }
 }
 
 /// A member's readiness, leaving isolation aside.
-fn session_readiness(diagnosis: &Diagnosis<'_>, id: PathId, member: MemberId) -> Readiness {
+fn session_readiness(diagnosis: &Diagnosis<'_>, id: GroupId, member: MemberId) -> Readiness {
     let Diagnosis { engine, consumers, .. } = diagnosis;
     let Some(session) = consumers.session_of(id, member) else { return Readiness::Disconnected };
     let Some((connection, _)) = session.connection else { return Readiness::Disconnected };
-    let held = &engine.base.state().paths[&id].members[&member];
+    let held = &engine.base.state().groups[&id].members[&member];
 
     if engine.connections.is_congested(connection) {
         Readiness::Congested

@@ -14,7 +14,7 @@ mod view;
 use std::collections::BTreeSet;
 
 use mortarmq_shard::Topic;
-use mortarmq_types::{MemberId, Partition, PathId};
+use mortarmq_types::{GroupId, MemberId, Partition};
 
 use self::consumers::Demand;
 use self::partition::PartitionDiagnosis;
@@ -30,8 +30,8 @@ pub struct Diagnosis<'a> {
     pub(crate) scan_limit: usize,
     /// The reason why the node leases nothing to any group.
     outage: Option<WaitReason>,
-    pulls: BTreeSet<(PathId, MemberId)>,
-    receives: BTreeSet<(PathId, Partition)>,
+    pulls: BTreeSet<(GroupId, MemberId)>,
+    receives: BTreeSet<(GroupId, Partition)>,
 }
 
 impl<'a> Diagnosis<'a> {
@@ -58,13 +58,13 @@ impl<'a> Diagnosis<'a> {
     /// # Panics
     /// If the group does not exist.
     #[must_use]
-    pub fn waits(&self, id: PathId) -> Vec<Wait> {
+    pub fn waits(&self, id: GroupId) -> Vec<Wait> {
         let state = self.engine.base.state();
-        let path = &state.paths[&id];
+        let group = &state.groups[&id];
 
         let mut demand = None;
         let mut waits = Vec::new();
-        for (number, (deliveries, stored)) in path.partitions_of(&state.topics[&path.topic]).enumerate() {
+        for (number, (deliveries, stored)) in group.partitions_of(&state.topics[&group.topic]).enumerate() {
             if deliveries.counters(stored.last_seq).depth > 0 {
                 let demand = demand.get_or_insert_with(|| Demand::new(self, id));
                 waits.extend(PartitionDiagnosis::new(self, demand, id, Partition::from_index(number)).waits());
@@ -76,18 +76,18 @@ impl<'a> Diagnosis<'a> {
 
 /// The number of messages to scan for leases, per group and partition, in a response about these topics.
 pub(crate) fn lease_scan_limit<'a>(topics: impl Iterator<Item = &'a Topic>) -> usize {
-    let path_partitions = topics.map(|topic| topic.paths.len() * topic.partitions.len()).sum();
-    let each = share(path_partitions);
+    let group_partitions = topics.map(|topic| topic.groups.len() * topic.partitions.len()).sum();
+    let each = share(group_partitions);
     assert!(
-        each == LEASES_MIN || each * path_partitions <= LEASES_PER_RESPONSE,
-        "invariant 3: {each} messages in each of {path_partitions} partitions"
+        each == LEASES_MIN || each * group_partitions <= LEASES_PER_RESPONSE,
+        "invariant 3: {each} messages in each of {group_partitions} partitions"
     );
     each
 }
 
-/// Divides the scan budget among `path_partitions` group partitions.
-fn share(path_partitions: usize) -> usize {
-    (LEASES_PER_RESPONSE / path_partitions.max(1)).clamp(LEASES_MIN, LEASES_MAX)
+/// Divides the scan budget among `group_partitions` group partitions.
+fn share(group_partitions: usize) -> usize {
+    (LEASES_PER_RESPONSE / group_partitions.max(1)).clamp(LEASES_MIN, LEASES_MAX)
 }
 
 /// Maximum messages scanned for leases per group and partition, starting from the lowest sequence.
@@ -104,8 +104,8 @@ mod tests {
     #[test]
     fn lease_scan_is_bounded() {
         assert_eq!([share(0), share(1), share(16)], [LEASES_MAX; 3]);
-        for path_partitions in 17..LEASES_PER_RESPONSE / LEASES_MIN {
-            assert!(share(path_partitions) * path_partitions <= LEASES_PER_RESPONSE);
+        for group_partitions in 17..LEASES_PER_RESPONSE / LEASES_MIN {
+            assert!(share(group_partitions) * group_partitions <= LEASES_PER_RESPONSE);
         }
         assert_eq!(share(usize::MAX), LEASES_MIN);
     }

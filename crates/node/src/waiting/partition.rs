@@ -4,11 +4,11 @@
 //! lease. [`PartitionDiagnosis::obstacle`] finds what stops a candidate.
 
 use mortarmq_delivery::{
-    DuePosition, Limit, MessageIndex, MessageMeta, PathPartition, PathRules, State as MessageState,
+    DuePosition, GroupPartition, GroupRules, Limit, MessageIndex, MessageMeta, State as MessageState,
 };
 use mortarmq_shard::State;
 use mortarmq_shard::state::PartitionState;
-use mortarmq_types::{KeyHash, Partition, PathId, Seq, mutant};
+use mortarmq_types::{GroupId, KeyHash, Partition, Seq, mutant};
 
 use super::consumers::{Demand, Need};
 use super::{Diagnosis, Wait, WaitReason};
@@ -18,10 +18,10 @@ pub(super) struct PartitionDiagnosis<'a> {
     diagnosis: &'a Diagnosis<'a>,
     demand: &'a Demand<'a>,
     state: &'a State,
-    id: PathId,
+    id: GroupId,
     partition: Partition,
-    rules: PathRules,
-    deliveries: &'a PathPartition,
+    rules: GroupRules,
+    deliveries: &'a GroupPartition,
     stored: &'a PartitionState,
 }
 
@@ -39,12 +39,12 @@ enum Candidate {
 }
 
 impl<'a> PartitionDiagnosis<'a> {
-    pub(super) fn new(diagnosis: &'a Diagnosis<'a>, demand: &'a Demand<'a>, id: PathId, partition: Partition) -> Self {
+    pub(super) fn new(diagnosis: &'a Diagnosis<'a>, demand: &'a Demand<'a>, id: GroupId, partition: Partition) -> Self {
         let state = diagnosis.engine.base.state();
-        let path = &state.paths[&id];
-        let deliveries = &path.partitions[partition.index()];
-        let stored = &state.topics[&path.topic].partitions[partition.index()];
-        Self { diagnosis, demand, state, id, partition, rules: path.settings.rules(), deliveries, stored }
+        let group = &state.groups[&id];
+        let deliveries = &group.partitions[partition.index()];
+        let stored = &state.topics[&group.topic].partitions[partition.index()];
+        Self { diagnosis, demand, state, id, partition, rules: group.settings.rules(), deliveries, stored }
     }
 
     /// The reasons why the partition delivers nothing, each once; none if a consumer can be given a message.
@@ -99,7 +99,7 @@ impl<'a> PartitionDiagnosis<'a> {
             return Some(wait);
         }
 
-        if self.state.paths[&self.id].is_paused {
+        if self.state.groups[&self.id].is_paused {
             return Some(self.wait(WaitReason::Paused, None));
         }
 
@@ -139,7 +139,7 @@ impl<'a> PartitionDiagnosis<'a> {
             Some(MessageState::Waiting { .. }) => None,
             Some(MessageState::Deferred { .. }) | None => {
                 let due =
-                    self.deliveries.delayed_until(seq, self.stored.schedule.due_of(seq), self.state.path_now(self.id));
+                    self.deliveries.delayed_until(seq, self.stored.schedule.due_of(seq), self.state.group_now(self.id));
                 due.map(|_| WaitReason::Delayed)
             }
         }
@@ -211,7 +211,7 @@ impl<'a> PartitionDiagnosis<'a> {
     /// The wait for a higher priority, if one has messages to deliver.
     fn higher_priority(&self) -> Option<Wait> {
         let next = *self.demand.next_priority.get_or_init(|| {
-            let max_priority = self.state.topics[&self.state.paths[&self.id].topic].settings.max_priority();
+            let max_priority = self.state.topics[&self.state.groups[&self.id].topic].settings.max_priority();
             let diagnose = |number| Self::new(self.diagnosis, self.demand, self.id, Partition::from_index(number));
             (1..=usize::from(max_priority)).rfind(|number| diagnose(*number).holds_lower_priorities()).unwrap_or(0)
         });
@@ -256,7 +256,7 @@ impl<'a> PartitionDiagnosis<'a> {
 
     /// A message's index entry, if it is in memory.
     fn index_entry(&self, seq: Seq) -> Option<MessageMeta> {
-        let topic = self.state.paths[&self.id].topic;
+        let topic = self.state.groups[&self.id].topic;
         let read = || self.diagnosis.engine.reads.index_entries(topic, (self.id, self.partition), seq).next();
         self.stored.facts().fact(seq).or_else(read)
     }
@@ -281,7 +281,7 @@ impl<'a> PartitionDiagnosis<'a> {
     }
 
     fn is_due(&self, at: DuePosition) -> bool {
-        at.due <= self.state.path_now(self.id).delay
+        at.due <= self.state.group_now(self.id).delay
     }
 
     fn wait(&self, reason: WaitReason, seq: Option<Seq>) -> Wait {

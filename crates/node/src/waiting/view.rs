@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use mortarmq_admin_api::{WaitView, group_command, group_set_command};
 use mortarmq_calls::member_text;
 use mortarmq_delivery::State as MessageState;
-use mortarmq_shard::{Path, State};
-use mortarmq_types::{ClusterTime, KeyHash, MemberId, Partition, PathId, Seq};
+use mortarmq_shard::{Group, State};
+use mortarmq_types::{ClusterTime, GroupId, KeyHash, MemberId, Partition, Seq};
 
 use super::consumers::Demand;
 use super::partition::PartitionDiagnosis;
@@ -14,15 +14,15 @@ use super::{Diagnosis, Wait, WaitReason};
 
 impl Diagnosis<'_> {
     /// The number of a group's partitions that have each reason.
-    pub(crate) fn counts(&self, id: PathId) -> BTreeMap<String, u64> {
+    pub(crate) fn counts(&self, id: GroupId) -> BTreeMap<String, u64> {
         let reasons = self.by_reason(id).into_iter();
         reasons.map(|(reason, waits)| (reason.name().to_owned(), waits.len() as u64)).collect()
     }
 
     /// A group's reasons, most serious first. Each describes the partition whose wait ends first.
-    pub(crate) fn group_view(&self, id: PathId) -> Vec<WaitView> {
+    pub(crate) fn group_view(&self, id: GroupId) -> Vec<WaitView> {
         let state = self.engine.base.state();
-        let due = |wait: &&Wait| Awaited::new(state, &state.paths[&id], wait).due.map_or(u64::MAX, ClusterTime::get);
+        let due = |wait: &&Wait| Awaited::new(state, &state.groups[&id], wait).due.map_or(u64::MAX, ClusterTime::get);
 
         let mut views = Vec::new();
         for waits in self.by_reason(id).into_values() {
@@ -33,13 +33,13 @@ impl Diagnosis<'_> {
     }
 
     /// The reason why a message waits in a group. `key` is [`KeyHash::NONE`] if its record is unreadable.
-    pub(crate) fn message_view(&self, id: PathId, partition: Partition, seq: Seq, key: KeyHash) -> Option<WaitView> {
+    pub(crate) fn message_view(&self, id: GroupId, partition: Partition, seq: Seq, key: KeyHash) -> Option<WaitView> {
         let demand = Demand::new(self, id);
         let wait = PartitionDiagnosis::new(self, &demand, id, partition).message_wait(seq, key)?;
         Some(self.view(id, &wait))
     }
 
-    fn by_reason(&self, id: PathId) -> BTreeMap<WaitReason, Vec<Wait>> {
+    fn by_reason(&self, id: GroupId) -> BTreeMap<WaitReason, Vec<Wait>> {
         let mut reasons: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for wait in self.waits(id) {
             reasons.entry(wait.reason).or_default().push(wait);
@@ -47,10 +47,10 @@ impl Diagnosis<'_> {
         reasons
     }
 
-    fn view(&self, id: PathId, wait: &Wait) -> WaitView {
+    fn view(&self, id: GroupId, wait: &Wait) -> WaitView {
         let state = self.engine.base.state();
-        let path = &state.paths[&id];
-        let awaited = Awaited::new(state, path, wait);
+        let group = &state.groups[&id];
+        let awaited = Awaited::new(state, group, wait);
         let due_in_ms = awaited.due.map(|due| due.since_ms(self.engine.base.time()));
         let member = awaited.member.map(member_text);
 
@@ -72,7 +72,7 @@ impl Diagnosis<'_> {
             due_in_ms,
             due_at_ms: awaited.due.map(|due| state.wall.after_ms(due.since_ms(state.time)).get()),
             detail: format!("{}{subject}{}{time}", summary(wait), awaited.status),
-            remedy: remedy(wait, &state.topics[&path.topic].name, &path.group),
+            remedy: remedy(wait, &state.topics[&group.topic].name, &group.name),
         }
     }
 }
@@ -86,27 +86,27 @@ struct Awaited {
 }
 
 impl Awaited {
-    fn new(state: &State, path: &Path, wait: &Wait) -> Self {
+    fn new(state: &State, group: &Group, wait: &Wait) -> Self {
         let number = wait.partition.index();
         let untimed = |status| Self { status, due: None, member: wait.member };
-        let topic = &state.topics[&path.topic];
+        let topic = &state.topics[&group.topic];
         let now = state.now(topic);
         let timed = |status, due| Self { status, due: Some(topic.clock.cluster_time(due)), member: wait.member };
 
         if wait.reason == WaitReason::RateLimit
-            && let Some(until) = path.rate_limited_until(now)
+            && let Some(until) = group.rate_limited_until(now)
         {
             return timed("; the next one is allowed in ", until);
         }
 
         let Some(seq) = wait.seq else {
-            return match path.assignment.as_ref().and_then(|assignment| assignment.owners[number]?.ends_at) {
+            return match group.assignment.as_ref().and_then(|assignment| assignment.owners[number]?.ends_at) {
                 Some(end) if wait.reason == WaitReason::Handover => timed(" for at most ", now.when_lease(end)),
                 _ => untimed(""),
             };
         };
 
-        let deliveries = &path.partitions[number];
+        let deliveries = &group.partitions[number];
         if wait.reason == WaitReason::KeyInterval
             && let Some(end) = deliveries.lease_of(seq).and_then(|entry| deliveries.interval_end(entry.key_hash, now))
         {

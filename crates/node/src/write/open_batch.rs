@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use mortarmq_shard::command::{Commit, Settle};
 use mortarmq_shard::{BatchBuilder, Command, PublishRun, SettleItem, SettleKind};
-use mortarmq_types::{MonotonicTime, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{GroupId, MonotonicTime, Partition, Seq, TopicIncarnation};
 
 use crate::write::waiter::{Waiter, WaiterKind};
 
@@ -20,7 +20,7 @@ pub(crate) const BATCH_MAX_BYTES: usize = 4 << 20;
 /// A batch keeps its runs until it has this many publishes. Under a higher load, the next batch follows at once anyway.
 const KEPT_PUBLISHES_MAX: u64 = 64;
 
-/// The deliveries of one path that a batch ends.
+/// The deliveries of one group that a batch ends.
 #[derive(Debug, Default)]
 pub(crate) struct Settles {
     /// Their number, by partition.
@@ -51,8 +51,8 @@ pub(crate) struct OpenBatch {
     first_runs: Vec<PublishRun>,
     /// Whether it has anything but publishes and acks.
     has_others: bool,
-    /// The deliveries that it ends, by path. Applying it may free their credit.
-    settled: BTreeMap<PathId, Settles>,
+    /// The deliveries that it ends, by group. Applying it may free their credit.
+    settled: BTreeMap<GroupId, Settles>,
     /// When a tick first found a waiter in it.
     waited_since: Option<MonotonicTime>,
 }
@@ -128,7 +128,7 @@ impl OpenBatch {
                 continue;
             }
 
-            let settles = self.settled.entry(settle.path).or_default();
+            let settles = self.settled.entry(settle.group).or_default();
             *settles.by_partition.entry(partition.index()).or_default() += u64::from(*count);
             settles.runs.push(SettledRun { partition: *partition, first_seq: *first_seq, count: *count });
         }
@@ -183,8 +183,8 @@ impl OpenBatch {
         self.publishes
     }
 
-    /// The deliveries that it ends, by path.
-    pub(crate) const fn settled(&self) -> &BTreeMap<PathId, Settles> {
+    /// The deliveries that it ends, by group.
+    pub(crate) const fn settled(&self) -> &BTreeMap<GroupId, Settles> {
         &self.settled
     }
 

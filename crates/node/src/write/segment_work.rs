@@ -86,11 +86,11 @@ impl BatchWork {
             | Effect::Exported(_)
             | Effect::Adopted(_)
             | Effect::Chore(_)
-            | Effect::PathDeleted(_)
+            | Effect::GroupDeleted(_)
             | Effect::MemberEnded { .. }
-            | Effect::PathMoved(_)
+            | Effect::GroupMoved(_)
             | Effect::Notice(..)
-            | Effect::PathChanged(_)
+            | Effect::GroupChanged(_)
             | Effect::GroupExpired { .. }
             | Effect::TopicMoved(_) => {}
         }
@@ -180,7 +180,7 @@ impl BatchWork {
         let Some(limit) = self.limit else { return };
         let found = &state.topics[&topic];
         let messages = &found.partitions[partition.index()];
-        let readers = (found.paths.len() + found.children.len()).max(1) as u64;
+        let readers = (found.groups.len() + found.children.len()).max(1) as u64;
         let allowance = messages.last_seq.next().above(messages.kept.first_seq).saturating_mul(readers * HISTORY_BYTES);
         let keep_bytes = limit.max(FILE_BYTES_MIN).saturating_add(allowance);
         self.items.push(SegmentWork::TrimLedger { topic, partition, keep_bytes });

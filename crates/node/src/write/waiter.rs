@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mortarmq_shard::forwarding::ForwardKey;
 use mortarmq_shard::{JobAction, SettingsPatch};
-use mortarmq_types::{DeliveryId, MoveId, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{DeliveryId, GroupId, MoveId, Partition, Seq, TopicIncarnation};
 
 use crate::api::address::ReplySlot;
 
@@ -66,7 +66,7 @@ pub(crate) enum Change {
     /// Changes a topic's settings, or attaches a child to it.
     Topic { topic: TopicIncarnation },
     /// Changes a group's settings.
-    Group { path: PathId },
+    Group { group: GroupId },
     /// Changes the settings of a topic's group `default`, which did not exist.
     NewQueue { topic: TopicIncarnation },
     /// Pauses or resumes a group.
@@ -122,7 +122,7 @@ pub(crate) struct Job {
 /// Identifies a command of a round.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RoundFeed {
-    pub(crate) link: PathId,
+    pub(crate) link: GroupId,
     /// Whether it is the first such command of its batch.
     pub(crate) is_first: bool,
 }

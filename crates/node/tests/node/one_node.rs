@@ -139,8 +139,8 @@ fn p5_each_command_that_serves_a_pull_has_a_number_of_its_own() {
         rig.request(CONNECTION, vec![publish(topic, 9, seq..seq + 1, b"")]).expect("no crash");
         got.extend(rig.take_deliveries().iter().map(|delivery| delivery.seq.get()));
         let state = rig.node.shard().state();
-        let path = state.paths.values().next().expect("billing");
-        let pulled = path.members.values().next().and_then(|member| member.pulled).expect("it leased something");
+        let group = state.groups.values().next().expect("billing");
+        let pulled = group.members.values().next().and_then(|member| member.pulled).expect("it leased something");
         pulls.push(pulled.pull_id);
     }
     assert_eq!(got, [1, 2, 3]);

@@ -164,7 +164,7 @@ fn p4_a_member_that_joined_just_before_a_crash_is_lost_in_time() {
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10)]).expect("no crash");
     drop(rig);
     let mut rig = Rig::start(&disk, RigOptions::default()).expect("the journal is sound");
-    let members = |rig: &Rig| rig.node.shard().state().paths.values().map(|path| path.members.len()).sum::<usize>();
+    let members = |rig: &Rig| rig.node.shard().state().groups.values().map(|group| group.members.len()).sum::<usize>();
     assert_eq!(members(&rig), 1);
     rig.advance(11_000).expect("no crash");
     assert_eq!(members(&rig), 0, "its session time was 10 s");

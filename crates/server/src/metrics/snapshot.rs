@@ -124,7 +124,7 @@ fn enqueue_series(topics: &[TopicStats]) -> [Series; 2] {
     let mut before_start =
         Series::gauge("mortarmq_topic_messages_before_start", "Messages of the topic before the group's start");
 
-    for (topic, group) in paths(topics) {
+    for (topic, group) in groups(topics) {
         let labels = [("topic", topic.topic.as_str()), ("group", &group.group)];
         requeued.add(&labels, group.requeued);
         before_start.add(&labels, group.before_start);
@@ -172,7 +172,7 @@ fn path_series(topics: &[TopicStats]) -> Vec<Series> {
         .into_iter()
         .chain(gauges)
         .map(|(mut series, count)| {
-            for (topic, group) in paths(topics) {
+            for (topic, group) in groups(topics) {
                 series.add(&[("topic", &topic.topic), ("group", &group.group)], count(group));
             }
             series
@@ -198,7 +198,7 @@ fn unread_series(topics: &[TopicStats]) -> Series {
 
 /// Leaves out the groups whose leader is too old to report the value.
 fn optional_series(topics: &[TopicStats], mut series: Series, value: fn(&GroupStats) -> Option<u64>) -> Series {
-    for (topic, group) in paths(topics) {
+    for (topic, group) in groups(topics) {
         if let Some(value) = value(group) {
             series.add(&[("topic", &topic.topic), ("group", &group.group)], value);
         }
@@ -209,7 +209,7 @@ fn optional_series(topics: &[TopicStats], mut series: Series, value: fn(&GroupSt
 fn dropped_series(topics: &[TopicStats]) -> Series {
     let help = "Messages dropped for the group, by reason";
     let mut dropped = Series::counter("mortarmq_topic_messages_dropped", help);
-    for (topic, group) in paths(topics) {
+    for (topic, group) in groups(topics) {
         for reason in DropReason::ALL {
             let count = group.dropped_by.get(reason.word()).copied().unwrap_or(0);
             dropped.add(&[("topic", &topic.topic), ("group", &group.group), ("reason", reason.word())], count);
@@ -220,7 +220,7 @@ fn dropped_series(topics: &[TopicStats]) -> Series {
 
 fn retries_series(topics: &[TopicStats]) -> Series {
     let mut retries = Series::counter("mortarmq_group_retries", "Redeliveries, by cause");
-    for (topic, group) in paths(topics) {
+    for (topic, group) in groups(topics) {
         for cause in Cause::ALL.iter().filter(|cause| **cause != Cause::First) {
             let count = group.retries_by.get(cause.word()).copied().unwrap_or(0);
             retries.add(&[("topic", &topic.topic), ("group", &group.group), ("cause", cause.word())], count);
@@ -231,7 +231,7 @@ fn retries_series(topics: &[TopicStats]) -> Series {
 
 fn paused_series(topics: &[TopicStats]) -> Series {
     let mut paused = Series::gauge("mortarmq_group_paused", "1 if the group is paused, otherwise 0");
-    for (topic, group) in paths(topics) {
+    for (topic, group) in groups(topics) {
         paused.add(&[("topic", &topic.topic), ("group", &group.group)], u64::from(group.paused));
     }
     paused
@@ -240,7 +240,7 @@ fn paused_series(topics: &[TopicStats]) -> Series {
 fn waiting_series(topics: &[TopicStats]) -> Series {
     let help = "Partitions that have unsettled messages and deliver none, by reason; zeros are omitted";
     let mut waiting = Series::gauge("mortarmq_group_waiting_partitions", help);
-    for (topic, group) in paths(topics) {
+    for (topic, group) in groups(topics) {
         for (reason, count) in &group.waiting_by {
             waiting.add(&[("topic", &topic.topic), ("group", &group.group), ("reason", reason)], *count);
         }
@@ -311,7 +311,7 @@ fn partition_series(topics: &[TopicStats]) -> Vec<Series> {
         }
     }
     let mut depth = Series::gauge("mortarmq_partition_depth", "Unsettled messages of the group in the partition");
-    for (topic, group) in paths(topics) {
+    for (topic, group) in groups(topics) {
         for partition in &group.partitions {
             let number = partition.partition.to_string();
             let labels = [("topic", topic.topic.as_str()), ("partition", &number), ("group", &group.group)];
@@ -327,6 +327,6 @@ const DEMAND: &str = "Handlers that could be busy now: live leases, plus message
 const OLDEST_READY: &str = "Age of the oldest message that is ready for delivery; 0 if none";
 const OLDEST_LEASED: &str = "Age of the oldest active lease; 0 if none";
 
-fn paths(topics: &[TopicStats]) -> impl Iterator<Item = (&TopicStats, &GroupStats)> {
+fn groups(topics: &[TopicStats]) -> impl Iterator<Item = (&TopicStats, &GroupStats)> {
     topics.iter().flat_map(|topic| topic.groups.iter().map(move |group| (topic, group)))
 }

@@ -246,7 +246,11 @@ fn passed_in_own_process() -> bool {
     let thread = std::thread::current();
     let test = thread.name().expect("the harness names each thread after its test");
     let mut command = std::process::Command::new(std::env::current_exe().expect("the test binary"));
-    let output = command.args(["--exact", test, "--include-ignored", "--nocapture"]).env(CHILD, "1").output().expect("the child starts");
+    let output = command
+        .args(["--exact", test, "--include-ignored", "--nocapture"])
+        .env(CHILD, "1")
+        .output()
+        .expect("the child starts");
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     print!("{stdout}");
     assert!(stdout.contains("test result: ok. 1 passed"), "{stderr}");

@@ -38,7 +38,7 @@ pub(super) fn copy(
     topic.facts = topic.facts - before as u64 + after as u64;
     if Rule::TopicsTrackMessages.is_in_force(apply_version) {
         let stored = Stored { partition, fact, value_bytes: fact.size_bytes, is_delayed: delay_ms != 0 };
-        topic.note_stored(&mut state.paths, apply_version, stored);
+        topic.note_stored(&mut state.groups, apply_version, stored);
     }
     state.entries.count_facts((id, partition), before, after);
     seq

@@ -75,6 +75,6 @@ pub(super) fn insert(state: &mut State, child: TopicIncarnation, NewLink { paren
     }
     let starts = state.topics[&parent].partitions.iter().map(|partition| partition.last_seq.next());
     let partitions = starts.map(LinkPartition::new).collect();
-    state.last_path = state.last_path.next();
-    state.insert_link(state.last_path, Link { parent, child, delay_ms, copied: 0, partitions, cursor: 0 });
+    state.last_group_id = state.last_group_id.next();
+    state.insert_link(state.last_group_id, Link { parent, child, delay_ms, copied: 0, partitions, cursor: 0 });
 }

@@ -10,10 +10,10 @@ use crate::outcome::{Outcome, Refusal};
 use crate::rule::Rule;
 use crate::settings::{GroupSettings, Setting, SettingsPatch, Source};
 use crate::state::State;
-use mortarmq_types::{Mutant, Partition, PathId, TopicIncarnation};
+use mortarmq_types::{GroupId, Mutant, Partition, TopicIncarnation};
 
 pub(super) fn apply(state: &mut State, change: &ChangeGroup, effects: &mut Vec<Effect>) -> Outcome {
-    let Some(path) = state.paths.get(&change.path) else { return Outcome::Refused(Refusal::UnknownGroup) };
+    let Some(group) = state.groups.get(&change.group) else { return Outcome::Refused(Refusal::UnknownGroup) };
     let other = |(setting, _): &&(Setting, u64)| setting.is_fixed() || *setting == Setting::Partitions;
     if let Some((fixed, _)) = change.settings.values.iter().find(other) {
         return Outcome::Refused(Refusal::Fixed { key: fixed.key() });
@@ -21,47 +21,47 @@ pub(super) fn apply(state: &mut State, change: &ChangeGroup, effects: &mut Vec<E
     if Mutant::OrderChangeRefused.is_on() && change.settings.get(Setting::Order).is_some() {
         return Outcome::Refused(Refusal::Fixed { key: Setting::Order.key() });
     }
-    if path.assignment.is_some() && change.settings.get(Setting::SingleActive) == Some(1) {
+    if group.assignment.is_some() && change.settings.get(Setting::SingleActive) == Some(1) {
         return Outcome::Refused(Refusal::SingleActiveExclusive);
     }
     let has_limit = change.settings.get(Setting::MaxAttempts).is_some_and(|attempts| attempts != 0);
-    if has_limit && state.topics[&path.topic].holds_dead_letters() {
+    if has_limit && state.topics[&group.topic].holds_dead_letters() {
         return Outcome::Refused(Refusal::DeadLetterAttempts);
     }
-    if let Err(error) = change.settings.check_for_group_of(&state.topics[&path.topic].name) {
+    if let Err(error) = change.settings.check_for_group_of(&state.topics[&group.topic].name) {
         return Outcome::Refused(error.into());
     }
     let expires = change.settings.get(Setting::ExpireIdleMs).is_some_and(|after_ms| after_ms != 0);
-    if expires && !path.counts(&state.topics[&path.topic]) {
+    if expires && !group.counts(&state.topics[&group.topic]) {
         return Outcome::Refused(Refusal::DeadLetterGroup);
     }
 
-    let settings = state.changed_settings(path, &change.settings);
-    store(state, vec![(change.path, settings)], effects);
+    let settings = state.changed_settings(group, &change.settings);
+    store(state, vec![(change.group, settings)], effects);
     Outcome::Changed
 }
 
 /// Passes a topic's changed settings on to the groups that inherit them.
 pub(super) fn follow_topic(state: &mut State, topic: TopicIncarnation, effects: &mut Vec<Effect>) {
-    let groups = state.topics[&topic].paths.values();
-    let resolved = groups.map(|id| (*id, state.changed_settings(&state.paths[id], &SettingsPatch::default())));
-    let changes = resolved.filter(|(id, settings)| state.paths[id].settings != *settings).collect();
+    let groups = state.topics[&topic].groups.values();
+    let resolved = groups.map(|id| (*id, state.changed_settings(&state.groups[id], &SettingsPatch::default())));
+    let changes = resolved.filter(|(id, settings)| state.groups[id].settings != *settings).collect();
     store(state, changes, effects);
 }
 
 /// Puts the settings of existing groups into effect. They share the steps of one command.
-fn store(state: &mut State, changes: Vec<(PathId, GroupSettings)>, effects: &mut Vec<Effect>) {
-    let mut left = moves::left_of(changes.iter().map(|(id, _)| state.paths[id].partitions.made().count()).sum());
+fn store(state: &mut State, changes: Vec<(GroupId, GroupSettings)>, effects: &mut Vec<Effect>) {
+    let mut left = moves::left_of(changes.iter().map(|(id, _)| state.groups[id].partitions.made().count()).sum());
     for (id, settings) in changes {
         let rules = settings.rules();
-        let path = state.path_mut(id).expect("looked up by the caller");
-        let has_new_expiry = expiry(&path.settings) != expiry(&settings);
-        path.settings = settings;
+        let group = state.group_mut(id).expect("looked up by the caller");
+        let has_new_expiry = expiry(&group.settings) != expiry(&settings);
+        group.settings = settings;
 
-        let partitions: Vec<usize> = path.partitions.made().map(|(number, _)| number).collect();
+        let partitions: Vec<usize> = group.partitions.made().map(|(number, _)| number).collect();
         for number in partitions {
-            let path = state.path_mut(id).expect("looked up by the caller");
-            path.partitions.make(number).follow_rules(&rules, &mut left);
+            let group = state.group_mut(id).expect("looked up by the caller");
+            group.partitions.make(number).follow_rules(&rules, &mut left);
             state.retime(id, Partition::from_index(number));
         }
 
@@ -73,8 +73,8 @@ fn store(state: &mut State, changes: Vec<(PathId, GroupSettings)>, effects: &mut
         }
 
         // The new limits may allow more deliveries, and the session timeout may have changed.
-        effects.push(Effect::PathChanged(id));
-        effects.push(Effect::PathMoved(id));
+        effects.push(Effect::GroupChanged(id));
+        effects.push(Effect::GroupMoved(id));
     }
 }
 

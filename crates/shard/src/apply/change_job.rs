@@ -1,8 +1,8 @@
 //! `ChangeJob`: cancels or reschedules one message in one group. Other groups and links are unaffected.
 
 use mortarmq_delivery::admin::redrive::MARKS_MAX;
-use mortarmq_delivery::{Delay, DropReason, JobStatus, Now, PathPartition, Refused};
-use mortarmq_types::{Attempt, ClusterTime, DeliveryId, MemberId, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_delivery::{Delay, DropReason, GroupPartition, JobStatus, Now, Refused};
+use mortarmq_types::{Attempt, ClusterTime, DeliveryId, GroupId, MemberId, Partition, Seq, TopicIncarnation};
 
 use super::record::{Happened, record};
 use super::{capacity, drop_dead, queue};
@@ -33,9 +33,9 @@ impl State {
             return Err(Refusal::UnknownPartition { requested: partition, partitions });
         };
 
-        let own = match topic.paths.get(group) {
-            Some(id) => &self.paths[id].partitions[partition.index()],
-            None if group == QUEUE_GROUP => &PathPartition::new(stored.kept.first_seq),
+        let own = match topic.groups.get(group) {
+            Some(id) => &self.groups[id].partitions[partition.index()],
+            None if group == QUEUE_GROUP => &GroupPartition::new(stored.kept.first_seq),
             None => return Err(Refusal::UnknownGroup),
         };
         if seq < own.start() || seq > stored.last_seq {
@@ -49,12 +49,12 @@ impl State {
 pub(super) fn apply(state: &mut State, change: &ChangeJob, effects: &mut Vec<Effect>) -> Result<Outcome, Refusal> {
     let status = |state: &State| state.job(change.topic, &change.group, change.partition, change.seq, state.time);
     let before = status(state)?;
-    if !state.topics[&change.topic].paths.contains_key(&change.group) {
+    if !state.topics[&change.topic].groups.contains_key(&change.group) {
         queue::add_queue(state, change.topic, SettingsPatch::default())?;
     }
 
-    let id = state.topics[&change.topic].paths[&change.group];
-    if state.paths[&id].partitions[change.partition.index()].remembers_request(change.request_id) {
+    let id = state.topics[&change.topic].groups[&change.group];
+    if state.groups[&id].partitions[change.partition.index()].remembers_request(change.request_id) {
         return Ok(Outcome::Job { code: JobCode::Again, status: before });
     }
 
@@ -86,18 +86,23 @@ pub(super) const fn deferred(kind: LedgerKind, seq: Seq, detail: &str) -> Happen
     Happened { kind, seq, delivery_id: none, attempt: Attempt::ZERO, member: MemberId::ZERO, previous: none, detail }
 }
 
-fn change_message(state: &mut State, id: PathId, change: &ChangeJob, effects: &mut Vec<Effect>) -> Result<(), Refused> {
+fn change_message(
+    state: &mut State,
+    id: GroupId,
+    change: &ChangeJob,
+    effects: &mut Vec<Effect>,
+) -> Result<(), Refused> {
     let delay = match change.action {
         JobAction::Cancel => None,
         JobAction::Reschedule { delay_ms } => Some(Delay { ms: delay_ms, deferrals_max: deferrals_max(state) }),
     };
     let detail = delay.map(|delay| due_in(delay.ms)).unwrap_or_default();
 
-    let now = state.path_now(id);
+    let now = state.group_now(id);
     let number = change.partition.index();
-    let rules = state.rules(&state.paths[&id], number);
+    let rules = state.rules(&state.groups[&id], number);
     let index = state.topics[&change.topic].partitions[number].facts();
-    let own = state.paths.get_mut(&id).expect("looked up by the caller").partitions.make(number);
+    let own = state.groups.get_mut(&id).expect("looked up by the caller").partitions.make(number);
 
     let happened = if let Some(delay) = delay {
         own.reschedule(change.seq, delay, &rules, &index, now)?;
@@ -110,7 +115,7 @@ fn change_message(state: &mut State, id: PathId, change: &ChangeJob, effects: &m
 
     state.retime(id, change.partition);
     record(state, id, change.partition, std::iter::once(happened), effects);
-    effects.push(Effect::PathMoved(id));
+    effects.push(Effect::GroupMoved(id));
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 //! Settings apply from this command on. From apply version 3 on, they also reach the groups that do not set their own.
 //! The partition count only grows, and the dead-letter topic grows with it. Every group of both topics consumes the new
 //! partitions from their first message. A group with no state for a partition does so implicitly, so a new partition costs one
-//! step, however many groups there are (see [`crate::state::path_partitions`]). Exclusive groups assign it in the next batch.
+//! step, however many groups there are (see [`crate::state::group_partitions`]). Exclusive groups assign it in the next batch.
 
 use super::create_topic::empty_partition;
 use super::{attach, change_group, evict};
@@ -45,7 +45,7 @@ pub(super) fn check(state: &State, change: &ChangeTopic) -> Result<usize, Refusa
 
 /// The number of groups that gain a partition when the topic does. Its dead-letter topic grows too, so those groups count.
 pub(super) fn groups(state: &State, topic: TopicIncarnation) -> usize {
-    [Some(topic), state.dead_letters_of(topic)].into_iter().flatten().map(|id| state.topics[&id].counted_paths()).sum()
+    [Some(topic), state.dead_letters_of(topic)].into_iter().flatten().map(|id| state.topics[&id].counted_groups()).sum()
 }
 
 /// Applies a change that [`check`] has accepted.
@@ -110,14 +110,14 @@ fn grow(state: &mut State, id: TopicIncarnation, partitions: usize) {
         let patch = SettingsPatch::of(vec![(Setting::Partitions, partitions as u64)]);
         topic.settings = defaults.changed_topic(&topic.settings, &patch);
     }
-    state.path_partitions_total += (partitions - have) * topic.counted_paths();
+    state.group_partitions_total += (partitions - have) * topic.counted_groups();
     for link in &topic.children {
         state.links.make(*link).partitions.resize(partitions, LinkPartition::new(Seq::FIRST));
     }
-    for path in topic.paths.values().filter(|_| partitions > have).copied().collect::<Vec<_>>() {
-        if let Some(assignment) = state.path_mut(path).and_then(|path| path.assignment.as_mut()) {
+    for group in topic.groups.values().filter(|_| partitions > have).copied().collect::<Vec<_>>() {
+        if let Some(assignment) = state.group_mut(group).and_then(|group| group.assignment.as_mut()) {
             assignment.owners.resize(partitions, None);
-            state.retime_handover(path);
+            state.retime_handover(group);
         }
     }
 }

@@ -7,30 +7,30 @@ use crate::queue::QUEUE_GROUP;
 use crate::rule::Rule;
 use crate::settings::{GroupSettings, Setting};
 use crate::state::assignment::Assignment;
-use crate::state::path::limits::RateWindow;
-use crate::state::path_partitions::PathPartitions;
+use crate::state::group::limits::RateWindow;
+use crate::state::group_partitions::GroupPartitions;
 use crate::state::quota::Quota;
-use crate::state::{PATH_PARTITIONS_MAX, PATHS_MAX, Path, State, Topic, topic_of};
-use mortarmq_delivery::PathPartition;
-use mortarmq_types::{Mutant, Partition, PathId, Seq, TopicIncarnation};
+use crate::state::{GROUP_PARTITIONS_MAX, GROUPS_MAX, Group, State, Topic, topic_of};
+use mortarmq_delivery::GroupPartition;
+use mortarmq_types::{GroupId, Mutant, Partition, Seq, TopicIncarnation};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn apply(state: &mut State, create: CreateGroup) -> Outcome {
     let declared = find(state, create.topic, &create.group).and_then(|existing| match existing {
-        Some(path) => Ok(Outcome::GroupDeclared { path, existed: true }),
-        None => add(state, create).map(|path| Outcome::GroupDeclared { path, existed: false }),
+        Some(group) => Ok(Outcome::GroupDeclared { group, existed: true }),
+        None => add(state, create).map(|group| Outcome::GroupDeclared { group, existed: false }),
     });
     declared.unwrap_or_else(Outcome::Refused)
 }
 
 /// Validates a group's name and topic, and returns the group if it exists.
-pub(super) fn find(state: &State, topic: TopicIncarnation, group: &str) -> Result<Option<PathId>, Refusal> {
+pub(super) fn find(state: &State, topic: TopicIncarnation, group: &str) -> Result<Option<GroupId>, Refusal> {
     check_name(group).map_err(Refusal::Name)?;
-    Ok(state.topics.get(&topic).ok_or(Refusal::UnknownTopic)?.paths.get(group).copied())
+    Ok(state.topics.get(&topic).ok_or(Refusal::UnknownTopic)?.groups.get(group).copied())
 }
 
 /// Creates a group that [`find`] did not find, if its settings and the catalog's limits allow it.
-pub(super) fn add(state: &mut State, create: CreateGroup) -> Result<PathId, Refusal> {
+pub(super) fn add(state: &mut State, create: CreateGroup) -> Result<GroupId, Refusal> {
     let topic = state.topics.get(&create.topic).ok_or(Refusal::UnknownTopic)?;
     topic.check_lock(None)?;
 
@@ -50,14 +50,14 @@ pub(super) fn add(state: &mut State, create: CreateGroup) -> Result<PathId, Refu
     let lazy = state.counted_apart(unused.min(topic.settings.max_priority().into()));
 
     let kept = |number: usize| topic.partitions[number].kept.first_seq;
-    let partition = |number| PathPartition::kept(start(&create.start, topic, number), kept(number));
-    let partitions = PathPartitions::new((0..topic.partitions.len() - lazy).map(partition));
+    let partition = |number| GroupPartition::kept(start(&create.start, topic, number), kept(number));
+    let partitions = GroupPartitions::new((0..topic.partitions.len() - lazy).map(partition));
     let settings = state.defaults().new_group(&topic.settings, &create.group, &create.settings);
     let may_stand_in = state.has(Rule::FinishedWorkIsHistory) && !topic.has_read_group;
     let history = may_stand_in.then(|| state.finished_below(topic));
 
     let id = insert(state, create.topic, create.group, settings, partitions);
-    if let Some(ends) = history.filter(|_| state.is_worker(&state.paths[&id])) {
+    if let Some(ends) = history.filter(|_| state.is_worker(&state.groups[&id])) {
         state.begin_work(id, ends);
     }
     Ok(id)
@@ -67,13 +67,13 @@ pub(super) fn add(state: &mut State, create: CreateGroup) -> Result<PathId, Refu
 /// and links of new topics.
 fn check_quota(state: &State, topic: &Topic) -> Result<(), Refusal> {
     let partitions = topic.partitions.len();
-    let per_topic = PATHS_MAX.min(PATH_PARTITIONS_MAX / partitions) / 4;
+    let per_topic = GROUPS_MAX.min(GROUP_PARTITIONS_MAX / partitions) / 4;
     let limits = [
-        (topic.paths.len() + 1, per_topic, "groups on this topic"),
-        (state.used(Quota::Groups) + 1, PATHS_MAX / 16 * 15, "groups in the shard"),
+        (topic.groups.len() + 1, per_topic, "groups on this topic"),
+        (state.used(Quota::Groups) + 1, GROUPS_MAX / 16 * 15, "groups in the shard"),
         (
             state.used(Quota::GroupPartitions) + partitions,
-            PATH_PARTITIONS_MAX / 16 * 15,
+            GROUP_PARTITIONS_MAX / 16 * 15,
             "group partitions in the shard",
         ),
     ];
@@ -96,20 +96,20 @@ pub(super) fn check_room(state: &State, groups: usize, partitions: usize) -> Res
 pub(super) fn insert(
     state: &mut State,
     incarnation: TopicIncarnation,
-    group: String,
+    group_name: String,
     mut settings: GroupSettings,
-    partitions: PathPartitions,
-) -> PathId {
-    state.last_path = state.last_path.next();
+    partitions: GroupPartitions,
+) -> GroupId {
+    state.last_group_id = state.last_group_id.next();
     let topic = topic_of(&mut state.topics, incarnation).expect("looked up by the caller");
-    topic.paths.insert(group.clone(), state.last_path);
+    topic.groups.insert(group_name.clone(), state.last_group_id);
     settings.traits.has_keys = topic.has_keys;
     let owners = || Box::new(Assignment { owners: vec![None; topic.partitions.len()], ..Assignment::default() });
     let (assignment, topic) = ((settings.get(Setting::Type) == 1).then(owners), incarnation);
     let is_unread = state.has(Rule::DefaultsKeepUnfinishedWork);
-    let path = Path {
+    let group = Group {
         topic,
-        group,
+        name: group_name,
         settings,
         partitions,
         members: BTreeMap::new(),
@@ -124,14 +124,14 @@ pub(super) fn insert(
         reserved: None,
         assignment,
     };
-    if path.counts(&state.topics[&incarnation]) {
-        state.paths_total += 1;
-        state.path_partitions_total += state.topics[&incarnation].partitions.len();
+    if group.counts(&state.topics[&incarnation]) {
+        state.groups_total += 1;
+        state.group_partitions_total += state.topics[&incarnation].partitions.len();
     }
-    state.paths.insert(state.last_path, path);
-    state.retime_idle(state.last_path);
-    state.refresh_activity(state.last_path);
-    state.last_path
+    state.groups.insert(state.last_group_id, group);
+    state.retime_idle(state.last_group_id);
+    state.refresh_activity(state.last_group_id);
+    state.last_group_id
 }
 
 /// The group's first sequence in a partition. A start beyond the end becomes the next sequence to be published.

@@ -12,8 +12,8 @@ use crate::rule::Rule;
 use crate::schedule::Schedule;
 use crate::settings::{Preset, Setting, SettingsPatch, TopicSettings};
 use crate::state::clock::ClockOffsets;
+use crate::state::group_partitions::ChangedPartitions;
 use crate::state::index_window::IndexWindow;
-use crate::state::path_partitions::ChangedPartitions;
 use crate::state::queues::lifetime::Lifetime;
 use crate::state::quota::Quota;
 use crate::state::{PartitionState, State, Topic};
@@ -103,7 +103,7 @@ pub(super) fn insert(
         clock,
         lifetime: Lifetime::default(),
         partitions: vec![empty; partitions],
-        paths: BTreeMap::new(),
+        groups: BTreeMap::new(),
         children: Vec::new(),
         parent: None,
         is_delay_child: false,

@@ -1,4 +1,4 @@
-//! Dead-lettering: the command that settles a dead message on its path also stores its dead letter.
+//! Dead-lettering: the command that settles a dead message on its group also stores its dead letter.
 //!
 //! The dead-letter topic is created with the first dead letter. It has the same partitions as its source and is deleted with it.
 //! Neither it nor its group `default` counts toward the catalog limits, because a limit must never lose a message. Their number
@@ -13,10 +13,10 @@ use crate::ledger::DeathDetail;
 use crate::names::{dead_letter_name, name_key};
 use crate::rule::Rule;
 use crate::settings::{Preset, Setting, SettingsPatch};
-use crate::state::path_partitions::PathPartitions;
+use crate::state::group_partitions::GroupPartitions;
 use crate::state::{State, Topic, topic_of};
-use mortarmq_delivery::{Death, Ended, MessageMeta, PathPartition};
-use mortarmq_types::{KeyHash, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_delivery::{Death, Ended, GroupPartition, MessageMeta};
+use mortarmq_types::{GroupId, KeyHash, Partition, Seq, TopicIncarnation};
 
 /// Assigns a dead letter its sequence in the dead-letter topic, and returns the detail text for the ledger. The command
 /// that settles the message also stores its dead letter, so a crash cannot separate the two.
@@ -27,18 +27,18 @@ use mortarmq_types::{KeyHash, Partition, PathId, Seq, TopicIncarnation};
 /// P4.
 pub(super) fn store(
     state: &mut State,
-    id: PathId,
+    id: GroupId,
     partition: Partition,
     ended: &Ended,
     reason: Death,
     error: &str,
     effects: &mut Vec<Effect>,
 ) -> String {
-    let path = &state.paths[&id];
-    let source = path.topic;
-    let name = format!("{}/{}", state.topics[&source].name, path.group);
-    let forwards_to = state.forwards_to(path);
-    let has_exchange = state.forwards(path);
+    let group = &state.groups[&id];
+    let source = group.topic;
+    let name = format!("{}/{}", state.topics[&source].name, group.name);
+    let forwards_to = state.forwards_to(group);
+    let has_exchange = state.forwards(group);
     let envelope = Envelope::new((id, name), forwards_to.map(|_| source), partition, ended, reason, error);
     let payload_bytes = envelope.payload_bytes(ended.size_bytes);
     // A redriven message's own record may be gone. Its dead letter still exists: it is unpinned only after this copy.
@@ -115,7 +115,7 @@ fn topic_for(state: &mut State, source: TopicIncarnation) -> TopicIncarnation {
 
     let target = state.dead_letter_ids.remove(&source).unwrap_or_else(|| state.next_incarnation());
     create_topic::insert(state, target, name, settings, clock);
-    let path_partitions = PathPartitions::new((0..partitions).map(|_| PathPartition::new(Seq::FIRST)));
-    create_group::insert(state, target, DEAD_LETTER_GROUP.to_owned(), of_group, path_partitions);
+    let group_partitions = GroupPartitions::new((0..partitions).map(|_| GroupPartition::new(Seq::FIRST)));
+    create_group::insert(state, target, DEAD_LETTER_GROUP.to_owned(), of_group, group_partitions);
     target
 }

@@ -1,4 +1,4 @@
-//! Delayed messages that become due: notifies their topic once, and unschedules them when every path has passed them.
+//! Delayed messages that become due: notifies their topic once, and unschedules them when every group has passed them.
 
 use crate::command::STEPS_MAX;
 use crate::effect::Effect;
@@ -14,15 +14,15 @@ pub(super) fn tell_due(state: &mut State, budget: &mut u32, effects: &mut Vec<Ef
         let Some((id, number)) = state.delays.due(state.delay_time(state.time)) else { return };
         let now = state.now(&state.topics[&id]).delay;
         *budget -= 1;
-        let has_paths = !state.topics[&id].paths.is_empty();
-        if !has_paths {
+        let has_groups = !state.topics[&id].groups.is_empty();
+        if !has_groups {
             state.keep_due_times(id, number.index(), all_until(now), *budget);
         }
 
         let topic = topic_of(&mut state.topics, id).expect("invariant 6: timers are removed with their topic");
         let mut gone = 0;
         let partition = topic.partition_mut(number.index()).expect("invariant 6: timers refer to existing partitions");
-        if has_paths {
+        if has_groups {
             effects.push(Effect::TopicMoved(id));
         } else {
             let forgotten = partition.schedule.forget_to(all_until(now), *budget);
@@ -30,7 +30,7 @@ pub(super) fn tell_due(state: &mut State, budget: &mut u32, effects: &mut Vec<Ef
             state.delayed -= u64::from(forgotten);
             gone = u64::from(forgotten);
         }
-        if has_paths || !partition.schedule.has_due(now) {
+        if has_groups || !partition.schedule.has_due(now) {
             partition.schedule.tell(now);
         }
         topic.delayed -= gone;
@@ -40,8 +40,8 @@ pub(super) fn tell_due(state: &mut State, budget: &mut u32, effects: &mut Vec<Ef
 
 /// Removes the delayed messages that every group of the topic has seen fall due, at most [`STEPS_MAX`].
 pub(super) fn forget_passed(state: &mut State, id: TopicIncarnation, number: usize) {
-    let paths = state.topics[&id].paths.values();
-    let Some(lowest) = paths.map(|path| state.paths[path].partitions[number].due_position()).min() else { return };
+    let groups = state.topics[&id].groups.values();
+    let Some(lowest) = groups.map(|group| state.groups[group].partitions[number].due_position()).min() else { return };
     if state.topics[&id].partitions[number].schedule.next_after(Default::default()).is_none_or(|next| next.at > lowest)
     {
         return;
@@ -60,7 +60,7 @@ pub(super) fn forget_passed(state: &mut State, id: TopicIncarnation, number: usi
 /// announced again, so that the next batches remove them.
 pub(super) fn forget_without(state: &mut State, id: TopicIncarnation, number: usize) {
     let found = &state.topics[&id];
-    if !found.paths.is_empty() {
+    if !found.groups.is_empty() {
         return forget_passed(state, id, number);
     }
     if found.partitions[number].schedule.is_empty() {

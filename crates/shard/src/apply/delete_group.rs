@@ -1,4 +1,4 @@
-//! `DeleteGroup`: deletes a path and drops its unsettled messages. The name can be reused for a new path.
+//! `DeleteGroup`: deletes a group and drops its unsettled messages. The name can be reused for a new group.
 //!
 //! Its counters are deleted too, like those of a deleted topic. The ledger, which belongs to the topic, records all dropped
 //! messages that were never offered, and as many of the offered ones as the step budget allows.
@@ -10,39 +10,39 @@ use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
 use crate::queue::QueueSettingError;
 use crate::state::{State, topic_of};
-use mortarmq_types::{Partition, PathId, Seq};
+use mortarmq_types::{GroupId, Partition, Seq};
 
-pub(super) fn apply(state: &mut State, id: PathId, effects: &mut Vec<Effect>) -> Outcome {
-    let Some(path) = state.paths.get(&id) else { return Outcome::Refused(Refusal::UnknownGroup) };
-    if path.group == DEAD_LETTER_GROUP && state.topics[&path.topic].holds_dead_letters() {
+pub(super) fn apply(state: &mut State, id: GroupId, effects: &mut Vec<Effect>) -> Outcome {
+    let Some(group) = state.groups.get(&id) else { return Outcome::Refused(Refusal::UnknownGroup) };
+    if group.name == DEAD_LETTER_GROUP && state.topics[&group.topic].holds_dead_letters() {
         return Outcome::Refused(Refusal::DeadLetterGroup);
     }
-    if let Err(refusal) = state.topics[&path.topic].check_lock(None) {
+    if let Err(refusal) = state.topics[&group.topic].check_lock(None) {
         return Outcome::Refused(refusal);
     }
-    if state.has_byte_limit(path) {
+    if state.has_byte_limit(group) {
         return Outcome::Refused(QueueSettingError::PositionUnderByteLimit.into());
     }
-    if state.is_needed_queue(path) {
+    if state.is_needed_queue(group) {
         return Outcome::Refused(QueueSettingError::NeededQueue.into());
     }
 
-    let left = moves::left_of(state.topics[&path.topic].partitions.len());
+    let left = moves::left_of(state.topics[&group.topic].partitions.len());
     Outcome::Moved { replayed: 0, dropped: end(state, id, left, effects), is_partial: false }
 }
 
 /// Deletes an existing group and returns its number of unsettled messages. Offered messages are recorded in the ledger
 /// as far as the remaining steps allow.
-pub(super) fn end(state: &mut State, id: PathId, left: u32, effects: &mut Vec<Effect>) -> u64 {
+pub(super) fn end(state: &mut State, id: GroupId, left: u32, effects: &mut Vec<Effect>) -> u64 {
     let last_work = state.last_work(id);
     state.uncount(id);
-    let path = state.paths.get_mut(&id).expect("looked up by the caller");
-    let mut partitions = std::mem::take(&mut path.partitions);
-    let (incarnation, group) = (path.topic, path.group.clone());
+    let group = state.groups.get_mut(&id).expect("looked up by the caller");
+    let mut partitions = std::mem::take(&mut group.partitions);
+    let (incarnation, group_name) = (group.topic, group.name.clone());
     let count = state.topics[&incarnation].partitions.len();
-    if path.counts(&state.topics[&incarnation]) {
-        state.paths_total -= 1;
-        state.path_partitions_total -= count;
+    if group.counts(&state.topics[&incarnation]) {
+        state.groups_total -= 1;
+        state.group_partitions_total -= count;
     }
     let mut steps = Steps { left, ..Steps::default() };
     let (mut dropped, mut held) = (0, Vec::new());
@@ -58,11 +58,11 @@ pub(super) fn end(state: &mut State, id: PathId, left: u32, effects: &mut Vec<Ef
         state.timers.set(incarnation, (id, number), None);
         steps.book(state, id, number, effects);
     }
-    let had_consumers = state.paths.remove(&id).is_some_and(|path| !path.consumers.is_empty());
+    let had_consumers = state.groups.remove(&id).is_some_and(|group| !group.consumers.is_empty());
     state.idle.set(incarnation, id, None);
     state.handovers.set(incarnation, id, None);
     let topic = topic_of(&mut state.topics, incarnation).expect("invariant 1: a group's topic exists");
-    topic.paths.remove(&group);
+    topic.groups.remove(&group_name);
     if let Some(ends) = last_work {
         state.end_work(incarnation, ends);
         effects.push(Effect::TopicMoved(incarnation));
@@ -77,6 +77,6 @@ pub(super) fn end(state: &mut State, id: PathId, left: u32, effects: &mut Vec<Ef
     for number in held {
         trim::let_go(state, incarnation, Partition::from_index(number), effects);
     }
-    effects.push(Effect::PathDeleted(id));
+    effects.push(Effect::GroupDeleted(id));
     dropped
 }

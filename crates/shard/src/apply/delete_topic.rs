@@ -2,7 +2,7 @@
 //! immediately for a new incarnation.
 //!
 //! Deletion is one step regardless of size: from this command on, nothing of the topic is visible, counted or due. Its memory is
-//! freed incrementally afterwards (see [`crate::state::paths`]).
+//! freed incrementally afterwards (see [`crate::state::groups`]).
 
 use super::detach;
 use crate::effect::Effect;

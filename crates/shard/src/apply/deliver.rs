@@ -15,11 +15,11 @@ use mortarmq_delivery::{LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leas
 use mortarmq_types::{Partition, Position, Seq, TopicIncarnation, mutant, mutants};
 
 pub(super) fn apply(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effect>) -> Outcome {
-    state.refresh_activity(deliver.path);
+    state.refresh_activity(deliver.group);
 
     let nothing = Outcome::Delivered { count: 0, too_large: None };
-    let Some(path) = state.paths.get(&deliver.path) else { return nothing };
-    let Some(member) = path.members.get(&deliver.member) else { return nothing };
+    let Some(group) = state.groups.get(&deliver.group) else { return nothing };
+    let Some(member) = group.members.get(&deliver.member) else { return nothing };
     match member.asks(&deliver.grant) {
         GrantKind::New => {}
         GrantKind::Again(granted_at) => return pull_again::apply(state, deliver, granted_at, effects),
@@ -27,7 +27,7 @@ pub(super) fn apply(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effe
     }
 
     let is_pull = matches!(deliver.grant, Grant::Pull { .. });
-    let is_served = if is_pull { path.may_pull(deliver.member) } else { path.is_active(deliver.member) };
+    let is_served = if is_pull { group.may_pull(deliver.member) } else { group.is_active(deliver.member) };
     if !is_served {
         return nothing;
     }
@@ -49,22 +49,22 @@ pub(super) fn lease_next(
     mut budget: Budget,
     effects: &mut Vec<Effect>,
 ) -> Outcome {
-    let path = &state.paths[&deliver.path];
-    let topic = &state.topics[&path.topic];
-    let allowance = path.allowance(state.now(topic), 0);
+    let group = &state.groups[&deliver.group];
+    let topic = &state.topics[&group.topic];
+    let allowance = group.allowance(state.now(topic), 0);
     budget.messages = budget.messages.min(u32::try_from(allowance).unwrap_or(u32::MAX));
 
     let pinned = deliver.grant.as_take().and_then(|take| take.partition);
     let candidates = match pinned {
         Some(partition) => std::iter::once(partition.index()).collect(),
-        None => path.partitions_to_visit(topic, deliver.member),
+        None => group.partitions_to_visit(topic, deliver.member),
     };
     let is_by_priority = topic.has_priorities() && pinned.is_none();
-    let is_by_rank = path.settings.takes_turns() && !is_by_priority && !budget.is_isolated && !budget.is_spent();
-    let cursor = path.cursor_of(deliver.member);
+    let is_by_rank = group.settings.takes_turns() && !is_by_priority && !budget.is_isolated && !budget.is_spent();
+    let cursor = group.cursor_of(deliver.member);
 
     let numbers: &mut dyn Iterator<Item = usize> = if is_by_priority {
-        let lowest = if budget.is_isolated { state.lowest_isolating(path) } else { 0 };
+        let lowest = if budget.is_isolated { state.lowest_isolating(group) } else { 0 };
         &mut candidates.descending().take_while(move |number| *number >= lowest)
     } else {
         &mut candidates.rotated(cursor)
@@ -101,7 +101,7 @@ impl<'a> Leasing<'a> {
         budget: Budget,
         effects: &'a mut Vec<Effect>,
     ) -> Self {
-        Self { now: state.path_now(deliver.path), state, deliver, budget, count: 0, effects }
+        Self { now: state.group_now(deliver.group), state, deliver, budget, count: 0, effects }
     }
 
     /// Leases the next messages of one partition.
@@ -110,26 +110,26 @@ impl<'a> Leasing<'a> {
         let partition = Partition::from_index(number);
 
         let LeaseOutcome { leased, dropped, superseded, .. } = lease(state, deliver, number, *now, rivals, budget);
-        evict::report(state, deliver.path, partition, &dropped, effects);
-        superseded.into_iter().for_each(|one| ends::record_superseded(state, deliver.path, partition, one, effects));
+        evict::report(state, deliver.group, partition, &dropped, effects);
+        superseded.into_iter().for_each(|one| ends::record_superseded(state, deliver.group, partition, one, effects));
         if leased.is_empty() {
             return;
         }
         *count += u32::try_from(leased.len()).expect("at most STEPS_MAX messages");
 
         let (granted_at, partitions) =
-            (state.position(), state.topics[&state.paths[&deliver.path].topic].partitions.len());
-        let path = state.path_mut(deliver.path).expect("looked up by the caller; leasing removes no group");
-        path.count_deliveries(*now, leased.len() as u64);
+            (state.position(), state.topics[&state.groups[&deliver.group].topic].partitions.len());
+        let group = state.group_mut(deliver.group).expect("looked up by the caller; leasing removes no group");
+        group.count_deliveries(*now, leased.len() as u64);
         // Pinned takes leave the cursor alone, or they could starve the partitions that it keeps skipping.
         if deliver.grant.as_take().is_none_or(|take| take.partition.is_none()) {
-            path.set_cursor(deliver.member, (number + 1) % partitions);
+            group.set_cursor(deliver.member, (number + 1) % partitions);
         }
         if budget.is_isolated {
             // From now on, the lease identifies the consumer that must receive nothing else.
-            path.reserved = None;
+            group.reserved = None;
         }
-        if let Some(member) = path.members.get_mut(&deliver.member) {
+        if let Some(member) = group.members.get_mut(&deliver.member) {
             hold(member, deliver.grant, granted_at, &leased);
         }
         report(state, deliver, partition, leased, effects);
@@ -152,7 +152,7 @@ impl<'a> Leasing<'a> {
     pub(super) fn finish(self) -> Outcome {
         if self.budget.steps < STEPS_MAX {
             // Messages were leased or passed over, so more may be available for this consumer or another.
-            self.effects.push(Effect::PathMoved(self.deliver.path));
+            self.effects.push(Effect::GroupMoved(self.deliver.group));
         }
         Outcome::Delivered { count: self.count, too_large: self.budget.too_large.filter(|_| self.count == 0) }
     }
@@ -245,12 +245,12 @@ fn lease(
     budget: &mut Budget,
 ) -> LeaseOutcome {
     let (may_pass_over, may_look_ahead) = (state.has_room(), state.may_look_ahead());
-    let path = &state.paths[&deliver.path];
-    if budget.messages > 0 && !path.may_receive(deliver.member, number) {
+    let group = &state.groups[&deliver.group];
+    if budget.messages > 0 && !group.may_receive(deliver.member, number) {
         return LeaseOutcome::default();
     }
-    let partition = &state.topics[&path.topic].partitions[number];
-    let mut rules = state.rules(path, number);
+    let partition = &state.topics[&group.topic].partitions[number];
+    let mut rules = state.rules(group, number);
     if let Some(lease_ms) = deliver.grant.as_take().and_then(|take| take.lease_ms) {
         rules.lease_ms = u64::from(lease_ms);
     } else if budget.terms.lease_ms != 0 {
@@ -259,8 +259,8 @@ fn lease(
     let id = Partition::from_index(number);
     let range = deliver.range.as_ref().filter(|range| range.partition == id);
     let facts = IndexView { range, ..partition.facts() };
-    if !path.partitions[number].may_lease(partition.last_seq, &rules, &facts, now) {
-        budget.has_stopped_early = path.partitions[number].is_moving();
+    if !group.partitions[number].may_lease(partition.last_seq, &rules, &facts, now) {
+        budget.has_stopped_early = group.partitions[number].is_moving();
         return LeaseOutcome::default();
     }
     let request = LeaseRequest {
@@ -280,20 +280,20 @@ fn lease(
         visibility: visibility(deliver.grant, state),
         rivals,
     };
-    let topic = path.topic;
-    let unread = partition.last_seq.next().above(path.partitions[number].position());
+    let topic = group.topic;
+    let unread = partition.last_seq.next().above(group.partitions[number].position());
     let leased = Vec::with_capacity(unread.min(budget.messages.into()) as usize);
     let mut handed = LeaseOutcome { leased, ..LeaseOutcome::default() };
 
-    let path = state.paths.get_mut(&deliver.path).expect("looked up by the caller");
-    let path_partition = path.partitions.make(number);
-    let before = (path_partition.position(), path_partition.due_position());
-    let stop = path_partition.lease(&request, &rules, &facts, &mut state.last_delivery, &mut handed);
+    let group = state.groups.get_mut(&deliver.group).expect("looked up by the caller");
+    let group_partition = group.partitions.make(number);
+    let before = (group_partition.position(), group_partition.due_position());
+    let stop = group_partition.lease(&request, &rules, &facts, &mut state.last_delivery, &mut handed);
     budget.has_stopped_early = is_early(stop);
     if let LeaseStop::TooLarge { size_bytes } = stop {
         budget.too_large = Some(budget.too_large.map_or(size_bytes, |other| other.min(size_bytes)));
     }
-    let after = (path_partition.position(), path_partition.due_position());
+    let after = (group_partition.position(), group_partition.due_position());
     budget.steps -= handed.steps;
     budget.take(&handed.leased);
     if after.0 != before.0 {
@@ -302,7 +302,7 @@ fn lease(
     if after.1 != before.1 {
         delayed::forget_passed(state, topic, number);
     }
-    state.retime(deliver.path, id);
+    state.retime(deliver.group, id);
     handed
 }
 
@@ -351,7 +351,7 @@ fn lowest_position(state: &State, incarnation: TopicIncarnation, number: usize) 
         0 => link.partitions[number].position,
         _ => topic.partitions[number].last_seq.next(),
     });
-    topic.paths.values().map(|id| state.paths[id].partitions[number].position()).chain(of_links).min()
+    topic.groups.values().map(|id| state.groups[id].partitions[number].position()).chain(of_links).min()
 }
 
 fn hold(member: &mut Member, grant: Grant, granted_at: Position, leased: &[Leased]) {
@@ -368,7 +368,7 @@ fn hold(member: &mut Member, grant: Grant, granted_at: Position, leased: &[Lease
 }
 
 fn report(state: &State, deliver: &Deliver, partition: Partition, leased: Vec<Leased>, effects: &mut Vec<Effect>) {
-    let path = &state.paths[&deliver.path];
+    let group = &state.groups[&deliver.group];
     let happened = leased.iter().map(|lease| Happened {
         kind: LedgerKind::Leased(lease.cause),
         seq: lease.seq,
@@ -378,10 +378,10 @@ fn report(state: &State, deliver: &Deliver, partition: Partition, leased: Vec<Le
         previous: lease.previous,
         detail: "",
     });
-    record(state, deliver.path, partition, happened, effects);
+    record(state, deliver.group, partition, happened, effects);
     effects.push(Effect::Deliver(DeliverEffect {
-        topic: path.topic,
-        path: deliver.path,
+        topic: group.topic,
+        group: deliver.group,
         member: deliver.member,
         grant: deliver.grant,
         partition,

@@ -5,7 +5,7 @@ use crate::link_event::{LinkEvent, LinkEventKind};
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
 use crate::state::links::EndedLink;
-use mortarmq_types::{Partition, PathId, TopicIncarnation};
+use mortarmq_types::{GroupId, Partition, TopicIncarnation};
 use std::sync::Arc;
 
 pub(super) fn apply(
@@ -23,7 +23,7 @@ pub(super) fn apply(
 /// Ends the links of a topic that is about to be deleted.
 pub(super) fn all_of(state: &mut State, topic: TopicIncarnation, effects: &mut Vec<Effect>) {
     let found = &state.topics[&topic];
-    let links: Vec<PathId> = found.children.iter().copied().chain(found.parent).collect();
+    let links: Vec<GroupId> = found.children.iter().copied().chain(found.parent).collect();
     for id in links {
         end(state, id, effects);
     }
@@ -31,7 +31,7 @@ pub(super) fn all_of(state: &mut State, topic: TopicIncarnation, effects: &mut V
 }
 
 /// Ends a link, and returns the number of messages that it had not copied.
-fn end(state: &mut State, id: PathId, effects: &mut Vec<Effect>) -> u64 {
+fn end(state: &mut State, id: GroupId, effects: &mut Vec<Effect>) -> u64 {
     let link = state.remove_link(id);
     let parent = &state.topics[&link.parent];
     for (number, (own, of)) in link.partitions.iter().zip(&parent.partitions).enumerate() {
@@ -46,6 +46,6 @@ fn end(state: &mut State, id: PathId, effects: &mut Vec<Effect>) -> u64 {
     let dropped = link.lag(parent);
     let ended = EndedLink { parent: parent.name.clone(), copied: link.copied, dropped };
     state.links.ended.insert(link.child, Arc::new(ended));
-    effects.push(Effect::PathDeleted(id));
+    effects.push(Effect::GroupDeleted(id));
     dropped
 }

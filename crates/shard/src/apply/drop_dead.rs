@@ -26,10 +26,10 @@ pub(super) fn apply(state: &mut State, drop: &DropDead, effects: &mut Vec<Effect
             Err(refused) => refused.into(),
         });
     }
-    state.retime(book.path, book.partition);
+    state.retime(book.group, book.partition);
     let happened = dropped.iter().map(|(seq, previous)| happened(*seq, *previous, DropReason::Purge, ""));
-    record(state, book.path, book.partition, happened, effects);
-    effects.push(Effect::PathMoved(book.path));
+    record(state, book.group, book.partition, happened, effects);
+    effects.push(Effect::GroupMoved(book.group));
     Outcome::Letters(codes)
 }
 
@@ -41,8 +41,8 @@ pub(super) fn take_out(
     reason: DropReason,
 ) -> Result<DeliveryId, Refused> {
     let found = &state.topics[&book.topic].partitions[book.partition.index()];
-    let path = state.paths.get_mut(&book.path).expect("invariant 7: every dead-letter topic has its default group");
-    let partition = path.partitions.make(book.partition.index());
+    let group = state.groups.get_mut(&book.group).expect("invariant 7: every dead-letter topic has its default group");
+    let partition = group.partitions.make(book.partition.index());
     partition.drop_single(seq, reason, found.last_seq, &found.facts())
 }
 

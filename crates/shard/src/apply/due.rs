@@ -6,8 +6,8 @@ use crate::command::{BatchTime, STEPS_MAX};
 use crate::effect::Effect;
 use crate::rule::Rule;
 use crate::state::State;
-use mortarmq_delivery::PathPartition;
-use mortarmq_types::{MemberId, Partition, PathId, mutant};
+use mortarmq_delivery::GroupPartition;
+use mortarmq_types::{GroupId, MemberId, Partition, mutant};
 
 /// After a shorter outage, a wall clock that runs ahead is taken to be wrong.
 const OUTAGE_MS: u64 = 10_000;
@@ -46,13 +46,13 @@ pub(super) fn end_due(state: &mut State, effects: &mut Vec<Effect>) {
     while budget > 0 {
         let Some((_, (id, number))) = state.timers.due(state.time) else { break };
         budget -= 1;
-        let now = state.path_now(id);
-        let rules = state.rules(&state.paths[&id], number.index());
-        let path = state.paths.get_mut(&id).expect("invariant 5: timers are removed with their group");
-        let found = &state.topics[&path.topic].partitions[number.index()];
+        let now = state.group_now(id);
+        let rules = state.rules(&state.groups[&id], number.index());
+        let group = state.groups.get_mut(&id).expect("invariant 5: timers are removed with their group");
+        let found = &state.topics[&group.topic].partitions[number.index()];
         let mut ended = Vec::new();
         let mut steps = Steps { left: budget, ..Steps::default() };
-        let partition = path.partitions.make(number.index());
+        let partition = group.partitions.make(number.index());
         partition.go_on(&found.facts(), &mut steps.left, &mut steps.moved, &mut steps.ended);
         // The settings may have changed again since the last change began.
         partition.follow_rules(&rules, &mut steps.left);
@@ -62,7 +62,7 @@ pub(super) fn end_due(state: &mut State, effects: &mut Vec<Effect>) {
         steps.book(state, id, number, effects);
         ends::book(state, id, number, &ended, "", effects);
         // Retries may have become ready without any delivery ending.
-        effects.push(Effect::PathMoved(id));
+        effects.push(Effect::GroupMoved(id));
     }
     handover::end_due(state, &mut budget, effects);
     delayed::tell_due(state, &mut budget, effects);
@@ -73,36 +73,36 @@ pub(super) fn end_due(state: &mut State, effects: &mut Vec<Effect>) {
 /// the remaining steps. A consumer that joins in the same batch creates a new group.
 fn expire_idle(state: &mut State, budget: u32, effects: &mut Vec<Effect>) {
     let Some((_, id)) = state.idle.due(state.time).filter(|_| budget > 0) else { return };
-    let path = &state.paths[&id];
-    assert!(path.members.is_empty(), "invariant 9: group {id} expires while it has consumers");
-    if path.partitions.made().any(|(_, partition)| partition.in_flight() > 0) {
+    let group = &state.groups[&id];
+    assert!(group.members.is_empty(), "invariant 9: group {id} expires while it has consumers");
+    if group.partitions.made().any(|(_, partition)| partition.in_flight() > 0) {
         // The holder of a take is still working.
         return state.restart_idle(id);
     }
-    if state.outlasts_expiry(path) || state.has_byte_limit(path) || state.is_needed_queue(path) {
-        state.path_mut(id).expect("looked up above").is_spared = true;
+    if state.outlasts_expiry(group) || state.has_byte_limit(group) || state.is_needed_queue(group) {
+        state.group_mut(id).expect("looked up above").is_spared = true;
         return state.restart_idle(id);
     }
 
-    let (topic, group) = (path.topic, path.group.clone());
+    let (topic, group_name) = (group.topic, group.name.clone());
     let dropped = delete_group::end(state, id, budget, effects);
     state.groups_expired += 1;
-    effects.push(Effect::GroupExpired { topic, group, dropped });
+    effects.push(Effect::GroupExpired { topic, group: group_name, dropped });
 }
 
 /// Continues ending the leases of members whose sessions have ended.
 pub(super) fn finish_ending(state: &mut State, budget: &mut u32, effects: &mut Vec<Effect>) {
     while *budget > 0 {
         let Some(&(id, member, cause)) = state.ending.front() else { return };
-        let Some(path) = state.paths.get(&id) else {
+        let Some(group) = state.groups.get(&id) else {
             state.ending.pop_front();
             continue;
         };
-        let now = state.path_now(id);
-        let partitions: Vec<usize> = path.partitions.made().map(|(number, _)| number).collect();
+        let now = state.group_now(id);
+        let partitions: Vec<usize> = group.partitions.made().map(|(number, _)| number).collect();
         let mut all_done = true;
         for number in partitions {
-            let rules = state.rules(&state.paths[&id], number);
+            let rules = state.rules(&state.groups[&id], number);
             let Some(partition) = held_partition(state, id, member, number) else { continue };
             let mut ended = Vec::new();
             all_done &= partition.end_member(member, cause, budget, &rules, now, &mut ended);
@@ -122,7 +122,7 @@ pub(super) fn finish_ending(state: &mut State, budget: &mut u32, effects: &mut V
 }
 
 /// Mutable access to the group's state in one partition; `None` if the member holds nothing there.
-fn held_partition(state: &mut State, id: PathId, member: MemberId, number: usize) -> Option<&mut PathPartition> {
-    let holds = state.paths.get(&id)?.partitions.get(number)?.holds(member);
-    if holds { state.path_mut(id)?.partitions.get_mut(number) } else { None }
+fn held_partition(state: &mut State, id: GroupId, member: MemberId, number: usize) -> Option<&mut GroupPartition> {
+    let holds = state.groups.get(&id)?.partitions.get(number)?.holds(member);
+    if holds { state.group_mut(id)?.partitions.get_mut(number) } else { None }
 }

@@ -6,28 +6,28 @@ use crate::command::{EndMember, STEPS_MAX};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
-use mortarmq_types::{Cause, MemberId, PathId, mutant};
+use mortarmq_types::{Cause, GroupId, MemberId, mutant};
 
 pub(super) fn apply(state: &mut State, command: EndMember, effects: &mut Vec<Effect>) -> Outcome {
     let departure = if command.lost { Departure::Lost } else { Departure::Release };
-    end(state, command.path, command.member, departure, effects)
+    end(state, command.group, command.member, departure, effects)
 }
 
 pub(super) fn end(
     state: &mut State,
-    id: PathId,
+    id: GroupId,
     member: MemberId,
     departure: Departure,
     effects: &mut Vec<Effect>,
 ) -> Outcome {
-    let Some(path) = state.path_mut(id) else { return Outcome::Refused(Refusal::UnknownGroup) };
-    let Some(ended) = path.members.remove(&member) else { return Outcome::Refused(Refusal::UnknownMember) };
+    let Some(group) = state.group_mut(id) else { return Outcome::Refused(Refusal::UnknownGroup) };
+    let Some(ended) = group.members.remove(&member) else { return Outcome::Refused(Refusal::UnknownMember) };
 
-    let topic = path.topic;
-    path.consumers.remove(&(ended.joined_at, member));
-    path.reserved = path.reserved.filter(|reserved| reserved.member != member);
-    if path.is_single_active() {
-        effects.push(Effect::PathMoved(id));
+    let topic = group.topic;
+    group.consumers.remove(&(ended.joined_at, member));
+    group.reserved = group.reserved.filter(|reserved| reserved.member != member);
+    if group.is_single_active() {
+        effects.push(Effect::GroupMoved(id));
     }
     state.retime_idle(id);
 
@@ -40,7 +40,7 @@ pub(super) fn end(
 
     // Later batches end the leases that exceed this command's step budget.
     state.ending.push_back((id, member, cause));
-    effects.push(Effect::MemberEnded { path: id, member });
+    effects.push(Effect::MemberEnded { group: id, member });
     let mut budget = STEPS_MAX;
     due::finish_ending(state, &mut budget, effects);
     handover::membership_changed(state, id, member, effects);

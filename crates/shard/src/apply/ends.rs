@@ -6,7 +6,7 @@ use crate::effect::Effect;
 use crate::ledger::{LedgerKind, SUCCESSOR_PREFIX};
 use crate::state::State;
 use mortarmq_delivery::{Death, DropReason, End, Ended, Grant, Superseded};
-use mortarmq_types::{Attempt, Cause, DeliveryId, MemberId, Mutant, Partition, PathId, mutant};
+use mortarmq_types::{Attempt, Cause, DeliveryId, GroupId, MemberId, Mutant, Partition, mutant};
 
 /// Records the deliveries of one group and partition that ended in one step. `detail` is the error text or the result, if any.
 ///
@@ -14,7 +14,7 @@ use mortarmq_types::{Attempt, Cause, DeliveryId, MemberId, Mutant, Partition, Pa
 /// If the group does not exist.
 pub(super) fn book(
     state: &mut State,
-    id: PathId,
+    id: GroupId,
     partition: Partition,
     ended: &[Ended],
     detail: &str,
@@ -23,9 +23,9 @@ pub(super) fn book(
     if ended.is_empty() {
         return;
     }
-    let path = state.path_mut(id).expect("deliveries end only in an existing group");
+    let group = state.group_mut(id).expect("deliveries end only in an existing group");
     for end in ended {
-        let Some(member) = path.members.get_mut(&end.member) else { continue };
+        let Some(member) = group.members.get_mut(&end.member) else { continue };
         if end.grant == Grant::Push {
             // A consumer that is gone has no credit to return, hence the check above.
             member.held_messages =
@@ -36,7 +36,7 @@ pub(super) fn book(
                 .expect("invariant 3: a pushed message's bytes are counted as held");
         }
     }
-    let topic = path.topic;
+    let topic = group.topic;
 
     // The ledger has a detail of its own for each dead letter.
     let mut of_dead = Vec::new();
@@ -64,7 +64,7 @@ pub(super) fn book(
             );
         }
     }
-    effects.push(Effect::PathMoved(id));
+    effects.push(Effect::GroupMoved(id));
     mutant!(EndWakesNobody, effects.pop());
     trim::lease_ended(state, topic, partition, ended, effects);
 }
@@ -72,7 +72,7 @@ pub(super) fn book(
 /// Records the drop of a message in favor of a later one.
 pub(super) fn record_superseded(
     state: &State,
-    id: PathId,
+    id: GroupId,
     partition: Partition,
     one: Superseded,
     effects: &mut Vec<Effect>,

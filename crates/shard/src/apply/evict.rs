@@ -6,9 +6,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_delivery::{
-    Death, DropReason, Dropped, End, Ended, Front, Grant, LeaseOutcome, PathPartition, PathRules, Reach,
+    Death, DropReason, Dropped, End, Ended, Front, Grant, GroupPartition, GroupRules, LeaseOutcome, Reach,
 };
-use mortarmq_types::{DeliveryId, MemberId, Partition, PathId, Seq};
+use mortarmq_types::{DeliveryId, GroupId, MemberId, Partition, Seq};
 
 use super::record::record;
 use super::{COPY_OVERHEAD_BYTES, delayed, deliver, drop_dead, ends, queue};
@@ -23,12 +23,12 @@ use crate::state::{PartitionState, State, Topic};
 /// Evicts from a group of the command's topic, or else from its group `default`.
 pub(super) fn apply(
     state: &mut State,
-    path: Option<PathId>,
+    group: Option<GroupId>,
     command: &Evict,
     copy_bytes_left: &mut u64,
     effects: &mut Vec<Effect>,
 ) -> Outcome {
-    let id = match find_group(state, path, command, effects) {
+    let id = match find_group(state, group, command, effects) {
         Ok(id) => id,
         Err(refusal) => return Outcome::Refused(refusal),
     };
@@ -37,12 +37,12 @@ pub(super) fn apply(
     let mut walk = Walk {
         command,
         id,
-        rules: state.paths[&id].settings.rules(),
+        rules: state.groups[&id].settings.rules(),
         steps_left: STEPS_MAX,
-        copy_bytes_left: state.forwards(&state.paths[&id]).then_some(copy_bytes_left),
+        copy_bytes_left: state.forwards(&state.groups[&id]).then_some(copy_bytes_left),
         changed: BTreeMap::new(),
     };
-    for number in state.paths[&id].pending_partitions(&state.topics[&command.topic]).numbers() {
+    for number in state.groups[&id].pending_partitions(&state.topics[&command.topic]).numbers() {
         let reach = state.expiry_reach(&state.topics[&command.topic], number);
         walk.live_front(state, number, reach);
     }
@@ -55,7 +55,7 @@ pub(super) fn apply(
         report(state, id, Partition::from_index(number), &outcome.dropped, effects);
     }
     if !walk.changed.is_empty() {
-        effects.push(Effect::PathMoved(id));
+        effects.push(Effect::GroupMoved(id));
     }
     Outcome::Done
 }
@@ -63,13 +63,13 @@ pub(super) fn apply(
 /// A topic that has no working group yet gets its group `default` here, because only a group can count what leaves (P9).
 fn find_group(
     state: &mut State,
-    path: Option<PathId>,
+    group: Option<GroupId>,
     command: &Evict,
     effects: &mut Vec<Effect>,
-) -> Result<PathId, Refusal> {
+) -> Result<GroupId, Refusal> {
     let topic = state.topics.get(&command.topic).ok_or(Refusal::UnknownTopic)?;
-    if let Some(id) = path {
-        let is_evicted = state.paths.get(&id).is_some_and(|it| it.topic == command.topic && state.is_evicted(it));
+    if let Some(id) = group {
+        let is_evicted = state.groups.get(&id).is_some_and(|it| it.topic == command.topic && state.is_evicted(it));
         return if is_evicted { Ok(id) } else { Err(Refusal::UnknownGroup) };
     }
 
@@ -77,13 +77,13 @@ fn find_group(
         queue::add_queue(state, command.topic, SettingsPatch::default())?;
         effects.push(Effect::TopicMoved(command.topic));
     }
-    state.topics[&command.topic].paths.get(QUEUE_GROUP).copied().ok_or(Refusal::UnknownGroup)
+    state.topics[&command.topic].groups.get(QUEUE_GROUP).copied().ok_or(Refusal::UnknownGroup)
 }
 
 /// Records the expired or evicted messages of any command. With a dead-letter exchange, they can become dead letters.
 pub(super) fn report(
     state: &mut State,
-    id: PathId,
+    id: GroupId,
     partition: Partition,
     dropped: &[Dropped],
     effects: &mut Vec<Effect>,
@@ -92,7 +92,7 @@ pub(super) fn report(
         return;
     }
     let (dead, lost): (Vec<&Dropped>, Vec<&Dropped>) =
-        dropped.iter().partition(|one| state.becomes_dead_letter(&state.paths[&id], partition, one));
+        dropped.iter().partition(|one| state.becomes_dead_letter(&state.groups[&id], partition, one));
     if !lost.is_empty() {
         let happened = lost.into_iter().map(|one| drop_dead::happened(one.seq, one.previous, one.reason, ""));
         record(state, id, partition, happened, effects);
@@ -101,7 +101,7 @@ pub(super) fn report(
         return;
     }
 
-    let own = state.paths.get_mut(&id).expect("looked up above").partitions.make(partition.index());
+    let own = state.groups.get_mut(&id).expect("looked up above").partitions.make(partition.index());
     let mut ended = Vec::with_capacity(dead.len());
     for one in dead {
         own.count_as_dead(one);
@@ -125,10 +125,10 @@ pub(super) fn follow_settings(state: &mut State, change: &ChangeTopic, effects: 
     }
 
     if change.settings.entry(Setting::MaxReadyBytes) == Some(UNSET) {
-        for id in topic.paths.values() {
-            let path = state.paths.get_mut(id).expect("invariant 1: a topic's groups exist");
+        for id in topic.groups.values() {
+            let group = state.groups.get_mut(id).expect("invariant 1: a topic's groups exist");
             for number in 0..topic.partitions.len() {
-                if let Some(own) = path.partitions.get_mut(number) {
+                if let Some(own) = group.partitions.get_mut(number) {
                     own.forget_sizes();
                 }
             }
@@ -139,8 +139,8 @@ pub(super) fn follow_settings(state: &mut State, change: &ChangeTopic, effects: 
 /// One command's progress through a group.
 struct Walk<'a> {
     command: &'a Evict,
-    id: PathId,
-    rules: PathRules,
+    id: GroupId,
+    rules: GroupRules,
     steps_left: u32,
     /// The batch's budget for copies, if removed messages become dead letters. The last one may exceed it.
     copy_bytes_left: Option<&'a mut u64>,
@@ -151,10 +151,10 @@ struct Walk<'a> {
 impl<'a> Walk<'a> {
     /// Removes and passes messages until a live one is at the front of a partition, as far as the steps allow.
     fn live_front(&mut self, state: &mut State, number: usize, mut reach: Reach) -> Front {
-        let now = state.path_now(self.id);
+        let now = state.group_now(self.id);
         loop {
             let stored = &state.topics[&self.command.topic].partitions[number];
-            let own = &state.paths[&self.id].partitions[number];
+            let own = &state.groups[&self.id].partitions[number];
             let front = own.front(reach, stored.last_seq, &self.rules, &self.index(stored, number), now);
 
             match front {
@@ -185,7 +185,7 @@ impl<'a> Walk<'a> {
     /// Removes the oldest messages while the queue is over a limit. It stops if it cannot tell which one is next.
     fn remove_overflow(&mut self, state: &mut State) {
         let topic = self.command.topic;
-        let mut excess = state.overflow(&state.paths[&self.id]);
+        let mut excess = state.overflow(&state.groups[&self.id]);
         if excess.is_zero() {
             return;
         }
@@ -205,17 +205,17 @@ impl<'a> Walk<'a> {
                 fronts.insert((age_rank(&state.topics[&topic], number, seq), number, seq, is_ready));
             }
             if self.steps_left != steps_before {
-                excess = state.overflow(&state.paths[&self.id]);
+                excess = state.overflow(&state.groups[&self.id]);
             }
             if excess.is_zero() || self.steps_left == 0 {
                 return;
             }
 
             let Some((_, number, seq, true)) = fronts.pop_first() else { return };
-            let bytes_before = state.paths[&self.id].partitions[number].ready_bytes();
+            let bytes_before = state.groups[&self.id].partitions[number].ready_bytes();
             self.remove(state, number, seq, DropReason::Overflow);
 
-            let freed = bytes_before.saturating_sub(state.paths[&self.id].partitions[number].ready_bytes());
+            let freed = bytes_before.saturating_sub(state.groups[&self.id].partitions[number].ready_bytes());
             excess.messages = excess.messages.saturating_sub(1);
             excess.bytes = excess.bytes.saturating_sub(freed);
             unknown.push((number, seq));
@@ -223,7 +223,7 @@ impl<'a> Walk<'a> {
     }
 
     fn remove(&mut self, state: &mut State, number: usize, seq: Seq, reason: DropReason) {
-        let now = state.path_now(self.id);
+        let now = state.group_now(self.id);
         let (own, index) = self.step(state, number);
         let dropped = own.evict(seq, reason, &self.rules, &index, now);
         self.changed.entry(number).or_default().dropped.push(dropped);
@@ -237,13 +237,13 @@ impl<'a> Walk<'a> {
     }
 
     /// Spends a step, and returns the queue's state in a partition with that partition's index.
-    fn step<'b>(&mut self, state: &'b mut State, number: usize) -> (&'b mut PathPartition, IndexView<'b>)
+    fn step<'b>(&mut self, state: &'b mut State, number: usize) -> (&'b mut GroupPartition, IndexView<'b>)
     where
         'a: 'b,
     {
         self.steps_left -= 1;
         let index = self.index(&state.topics[&self.command.topic].partitions[number], number);
-        (state.paths.get_mut(&self.id).expect("looked up by the caller").partitions.make(number), index)
+        (state.groups.get_mut(&self.id).expect("looked up by the caller").partitions.make(number), index)
     }
 
     fn index<'b>(&self, stored: &'b PartitionState, number: usize) -> IndexView<'b>

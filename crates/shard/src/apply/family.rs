@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use mortarmq_types::{ClusterTime, MoveId, Mutant, Partition, PathId, ShardId, TopicIncarnation, mutant};
+use mortarmq_types::{ClusterTime, GroupId, MoveId, Mutant, Partition, ShardId, TopicIncarnation, mutant};
 
 use super::{finish_batch, import, trim};
 use crate::command::{FamilyCommand, MoveStep};
@@ -15,7 +15,7 @@ use crate::family::{
 use crate::outcome::{Outcome, Refusal};
 use crate::snapshot;
 use crate::state::State;
-use crate::state::path::ids::before_first;
+use crate::state::group::ids::before_first;
 
 pub(super) fn apply(state: &mut State, command: FamilyCommand, effects: &mut Vec<Effect>) -> Result<Outcome, Refusal> {
     match command {
@@ -41,11 +41,11 @@ pub(super) fn apply(state: &mut State, command: FamilyCommand, effects: &mut Vec
 }
 
 fn set_shard_id(state: &mut State, id: ShardId) -> Result<(), MoveError> {
-    if state.last_path != PathId::ZERO || state.last_topic != TopicIncarnation::ZERO {
+    if state.last_group_id != GroupId::ZERO || state.last_topic != TopicIncarnation::ZERO {
         return Err(MoveError::NotNew);
     }
 
-    state.last_path = before_first(id);
+    state.last_group_id = before_first(id);
     Ok(())
 }
 

@@ -12,7 +12,7 @@ use crate::state::index_window::IndexView;
 use crate::state::ready::Volume;
 use crate::state::{State, topic_of};
 use mortarmq_delivery::{DuePosition, MessageIndex as _, MessageMeta};
-use mortarmq_types::{KeyHash, Partition, PathId, TopicIncarnation, TopicTime, mutant};
+use mortarmq_types::{GroupId, KeyHash, Partition, TopicIncarnation, TopicTime, mutant};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -78,7 +78,7 @@ fn swap_copies(effects: &mut Vec<Effect>) {
 /// Stores copies of the next messages of one partition of the parent, as far as they are due and their index entries are known.
 fn copy_run(
     state: &mut State,
-    id: PathId,
+    id: GroupId,
     number: usize,
     range: Option<&IndexRange>,
     progress: &mut Progress<'_>,
@@ -151,7 +151,7 @@ fn store(
     let topic = &state.topics[&child];
     let number = fixed.unwrap_or_else(|| (topic.round_robin as usize + 1) % topic.partitions.len());
     if delay_ms > 0 {
-        let is_full = !topic.has_delay_room(&state.paths, state.defaults(), state.entries(), (number, 1));
+        let is_full = !topic.has_delay_room(&state.groups, state.defaults(), state.entries(), (number, 1));
         capacity::make(state, 1);
         if is_full || !state.has_room() {
             return None;

@@ -93,7 +93,8 @@ enum Step {
 
 fn decide(state: &State, book: &DeadLetterPartition, seq: Seq, hop: &Hop) -> Step {
     let stored = &state.topics[&book.topic].partitions[book.partition.index()];
-    match state.paths[&book.path].partitions[book.partition.index()].check_drop(seq, stored.last_seq, &stored.facts()) {
+    match state.groups[&book.group].partitions[book.partition.index()].check_drop(seq, stored.last_seq, &stored.facts())
+    {
         // A dead letter that cannot be dropped must not leave either, or a redrive would repeat it.
         Err(Refused::Full) if state.has(Rule::FullGroupKeepsDeadLetter) => return Step::Stay,
         Ok(()) | Err(Refused::Full) => {}
@@ -127,7 +128,7 @@ fn is_evicted(hop: &Hop) -> bool {
 /// Exempts the dead letters of a range from the limit on evicted ones, unless it has only one and that has left.
 fn protect_staying(state: &mut State, book: &DeadLetterPartition, range: &Range<Seq>) {
     let number = book.partition.index();
-    if range.end != range.start.next() || state.paths[&book.path].partitions[number].owes(range.start, None) {
+    if range.end != range.start.next() || state.groups[&book.group].partitions[number].owes(range.start, None) {
         let topic = topic_of(&mut state.topics, book.topic).expect("looked up by the caller");
         let stored = topic.partition_mut(number).expect("checked by the caller");
         stored.kept.evicted_from = stored.kept.evicted_from.max(range.end.min(stored.last_seq.next()));
@@ -138,17 +139,17 @@ fn protect_staying(state: &mut State, book: &DeadLetterPartition, range: &Range<
 /// one would leave a mark, and at the limit on marks all would stay.
 fn offer_staying(state: &mut State, book: &DeadLetterPartition, end: Seq, effects: &mut Vec<Effect>) {
     let number = book.partition.index();
-    let is_behind = state.paths[&book.path].partitions[number].position() < end;
+    let is_behind = state.groups[&book.group].partitions[number].position() < end;
     if !is_behind || state.entries() >= state.defaults().state_entries_max / 2 {
         return;
     }
 
-    let path = state.paths.get_mut(&book.path).expect("invariant 7: every dead-letter topic has its default group");
-    let rules = path.settings.rules();
-    path.partitions.make(number).offer_below(end, &rules, &state.topics[&book.topic].partitions[number].facts());
+    let group = state.groups.get_mut(&book.group).expect("invariant 7: every dead-letter topic has its default group");
+    let rules = group.settings.rules();
+    group.partitions.make(number).offer_below(end, &rules, &state.topics[&book.topic].partitions[number].facts());
 
-    state.retime(book.path, book.partition);
-    effects.push(Effect::PathMoved(book.path));
+    state.retime(book.group, book.partition);
+    effects.push(Effect::GroupMoved(book.group));
 }
 
 /// The detail for the ledger; `None` if there is no target.
@@ -169,16 +170,17 @@ fn drop_forwarded(state: &mut State, book: &DeadLetterPartition, seq: Seq, detai
     // Before apply version 4, a group at its limit of marks kept the dead letter too.
     let Ok(previous) = drop_dead::take_out(state, book, seq, DropReason::Redriven) else { return };
     let happened = drop_dead::happened(seq, previous, DropReason::Redriven, detail);
-    record(state, book.path, book.partition, [happened].into_iter(), effects);
+    record(state, book.group, book.partition, [happened].into_iter(), effects);
 
     let number = book.partition.index();
     if state.entries() < state.defaults().state_entries_max / 2 {
-        let path = state.paths.get_mut(&book.path).expect("invariant 7: every dead-letter topic has its default group");
-        let rules = path.settings.rules();
-        path.partitions.make(number).drain_marks(&rules, &state.topics[&book.topic].partitions[number].facts());
+        let group =
+            state.groups.get_mut(&book.group).expect("invariant 7: every dead-letter topic has its default group");
+        let rules = group.settings.rules();
+        group.partitions.make(number).drain_marks(&rules, &state.topics[&book.topic].partitions[number].facts());
     }
 
-    state.retime(book.path, book.partition);
+    state.retime(book.group, book.partition);
     deliver::forget_facts(state, book.topic, number);
-    effects.push(Effect::PathMoved(book.path));
+    effects.push(Effect::GroupMoved(book.group));
 }

@@ -10,16 +10,16 @@ use crate::outcome::{Outcome, Refusal};
 use crate::settings::Setting;
 use crate::state::State;
 use crate::state::assignment::Assignment;
-use mortarmq_types::{Cause, MemberId, Mutant, Partition, PathId};
+use mortarmq_types::{Cause, GroupId, MemberId, Mutant, Partition};
 
 pub(super) fn end_revocation(state: &mut State, end: EndRevocation, effects: &mut Vec<Effect>) -> Outcome {
-    if !state.paths.contains_key(&end.path) {
+    if !state.groups.contains_key(&end.group) {
         return Outcome::Refused(Refusal::UnknownGroup);
     }
 
-    let now = state.path_now(end.path).lease;
-    let path = state.path_mut(end.path).expect("checked above");
-    let owner = path.assignment.as_mut().and_then(|assignment| {
+    let now = state.group_now(end.group).lease;
+    let group = state.group_mut(end.group).expect("checked above");
+    let owner = group.assignment.as_mut().and_then(|assignment| {
         let (partition, _) = assignment.find(end.member, end.ownership_epoch)?;
         assignment.owners[partition].as_mut()
     });
@@ -27,14 +27,14 @@ pub(super) fn end_revocation(state: &mut State, end: EndRevocation, effects: &mu
         return Outcome::Refused(Refusal::StaleNotice);
     };
     *ends_at = now.min(*ends_at);
-    rebalance(state, end.path, &mut { STEPS_MAX }, effects);
+    rebalance(state, end.group, &mut { STEPS_MAX }, effects);
     Outcome::Done
 }
 
 /// Accounts for a member that has joined or ended. The partitions of an ended member need no revocation.
-pub(super) fn membership_changed(state: &mut State, id: PathId, member: MemberId, effects: &mut Vec<Effect>) {
-    let path = state.path_mut(id).expect("looked up by the caller");
-    let Some(assignment) = &mut path.assignment else { return };
+pub(super) fn membership_changed(state: &mut State, id: GroupId, member: MemberId, effects: &mut Vec<Effect>) {
+    let group = state.group_mut(id).expect("looked up by the caller");
+    let Some(assignment) = &mut group.assignment else { return };
     assignment.membership_epoch = assignment.membership_epoch.wrapping_add(1);
     assignment.cursors.remove(&member);
     let owned: Vec<_> = assignment.ownerships().filter(|(_, owner)| owner.member == member).collect();
@@ -52,11 +52,11 @@ pub(super) fn end_due(state: &mut State, budget: &mut u32, effects: &mut Vec<Eff
     }
 }
 
-fn rebalance(state: &mut State, id: PathId, budget: &mut u32, effects: &mut Vec<Effect>) {
-    let now = state.path_now(id).lease;
-    let path = &state.paths[&id];
-    let members: Vec<MemberId> = path.members.keys().copied().collect();
-    let ends_at = now.after_ms(path.settings.get(Setting::SessionMs));
+fn rebalance(state: &mut State, id: GroupId, budget: &mut u32, effects: &mut Vec<Effect>) {
+    let now = state.group_now(id).lease;
+    let group = &state.groups[&id];
+    let members: Vec<MemberId> = group.members.keys().copied().collect();
+    let ends_at = now.after_ms(group.settings.get(Setting::SessionMs));
     let revoked = assignment_of(state, id).revoke_excess(&members, ends_at);
     effects.extend(revoked.into_iter().map(|notice| Effect::Notice(id, notice)));
 
@@ -68,10 +68,10 @@ fn rebalance(state: &mut State, id: PathId, budget: &mut u32, effects: &mut Vec<
         }
     }
 
-    let path = &state.paths[&id];
-    let owners = path.assignment.iter().flat_map(|assignment| assignment.owners.iter().enumerate());
+    let group = &state.groups[&id];
+    let owners = group.assignment.iter().flat_map(|assignment| assignment.owners.iter().enumerate());
     let free =
-        owners.filter(|(number, owner)| owner.is_none() && (path.partitions[*number].in_flight() == 0 || is_hasty));
+        owners.filter(|(number, owner)| owner.is_none() && (group.partitions[*number].in_flight() == 0 || is_hasty));
     let free: Vec<usize> = free.map(|(number, _)| number).collect();
     let assigned = assignment_of(state, id).assign(&members, &free);
     effects.extend(assigned.into_iter().map(|notice| Effect::Notice(id, notice)));
@@ -81,15 +81,15 @@ fn rebalance(state: &mut State, id: PathId, budget: &mut u32, effects: &mut Vec<
 /// Releases a member's leases in a partition, as far as the budget allows. Returns whether none is left.
 fn release(
     state: &mut State,
-    id: PathId,
+    id: GroupId,
     number: usize,
     member: MemberId,
     budget: &mut u32,
     effects: &mut Vec<Effect>,
 ) -> bool {
-    let now = state.path_now(id);
-    let rules = state.rules(&state.paths[&id], number);
-    let Some(partition) = state.path_mut(id).and_then(|path| path.partitions.get_mut(number)) else { return true };
+    let now = state.group_now(id);
+    let rules = state.rules(&state.groups[&id], number);
+    let Some(partition) = state.group_mut(id).and_then(|group| group.partitions.get_mut(number)) else { return true };
     let mut ended = Vec::new();
     let is_done = partition.end_member(member, Cause::Released, budget, &rules, now, &mut ended);
     state.retime(id, Partition::from_index(number));
@@ -97,6 +97,6 @@ fn release(
     is_done
 }
 
-fn assignment_of(state: &mut State, id: PathId) -> &mut Assignment {
-    state.path_mut(id).and_then(|path| path.assignment.as_mut()).expect("invariant 13: the group is exclusive")
+fn assignment_of(state: &mut State, id: GroupId) -> &mut Assignment {
+    state.group_mut(id).and_then(|group| group.assignment.as_mut()).expect("invariant 13: the group is exclusive")
 }

@@ -1,7 +1,7 @@
 //! Poison message isolation: chooses the member that receives an isolated message (wire rule 6).
 //!
 //! A message that may crash its consumer is leased to a member that holds nothing, and that member gets nothing else until the
-//! message is settled. At most one member per path is in this state at a time; the others continue with all other messages.
+//! message is settled. At most one member per group is in this state at a time; the others continue with all other messages.
 //!
 //! Some member must drain first, so one is *reserved*: the member that holds the fewest messages, with ties going to the lowest
 //! id. It gets no more messages until it is empty. That alone could wait forever on a member that requests nothing or works for
@@ -16,7 +16,7 @@
 use crate::command::Deliver;
 use crate::effect::Effect;
 use crate::settings::Setting;
-use crate::state::{Path, Reserved, State};
+use crate::state::{Group, Reserved, State};
 use mortarmq_types::{LeaseTime, MemberId};
 use std::collections::BTreeSet;
 
@@ -33,65 +33,65 @@ pub(super) enum Share {
 
 /// Decides which messages the member may receive, and updates the reservation.
 pub(super) fn share(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effect>) -> Share {
-    let now = state.path_now(deliver.path).lease;
+    let now = state.group_now(deliver.group).lease;
     let has_room = state.has_room();
-    let lowest = state.lowest_isolating(&state.paths[&deliver.path]);
-    let path = state.path_mut(deliver.path).expect("looked up by the caller");
-    let before = path.reserved.map(|reserved| reserved.member);
-    let (share, reserved) = decide(path, deliver.member, now, has_room, lowest);
-    path.reserved = reserved;
+    let lowest = state.lowest_isolating(&state.groups[&deliver.group]);
+    let group = state.group_mut(deliver.group).expect("looked up by the caller");
+    let before = group.reserved.map(|reserved| reserved.member);
+    let (share, reserved) = decide(group, deliver.member, now, has_room, lowest);
+    group.reserved = reserved;
     if reserved.map(|reserved| reserved.member) != before {
         // The previously reserved member may be able to receive messages again.
-        effects.push(Effect::PathMoved(deliver.path));
+        effects.push(Effect::GroupMoved(deliver.group));
     }
     share
 }
 
-fn decide(path: &Path, asking: MemberId, now: LeaseTime, has_room: bool, lowest: usize) -> (Share, Option<Reserved>) {
+fn decide(group: &Group, asking: MemberId, now: LeaseTime, has_room: bool, lowest: usize) -> (Share, Option<Reserved>) {
     let of = |member: MemberId| if member == asking { Share::Nothing } else { Share::Others };
-    if let Some(alone) = path.alone_with() {
+    if let Some(alone) = group.alone_with() {
         return (of(alone), None);
     }
-    let rules = path.settings.rules();
-    let mut isolating = path
+    let rules = group.settings.rules();
+    let mut isolating = group
         .partitions
         .isolating()
         .filter(|(number, partition)| *number >= lowest && partition.has_alone(&rules, has_room));
-    let owners: Option<BTreeSet<MemberId>> = match &path.assignment {
+    let owners: Option<BTreeSet<MemberId>> = match &group.assignment {
         Some(assignment) => Some(isolating.filter_map(|(number, _)| assignment.receiver(number)).collect()),
         None if isolating.next().is_some() => None,
         None => return (Share::Others, None),
     };
     let takes_part = |member: &MemberId| {
-        owners.as_ref().map_or_else(|| path.members.contains_key(member), |owners| owners.contains(member))
+        owners.as_ref().map_or_else(|| group.members.contains_key(member), |owners| owners.contains(member))
     };
-    let reserved = path.reserved.filter(|reserved| takes_part(&reserved.member));
+    let reserved = group.reserved.filter(|reserved| takes_part(&reserved.member));
     if !takes_part(&asking) {
         return (Share::Others, reserved);
     }
-    if path.holds_nothing(asking) {
+    if group.holds_nothing(asking) {
         return (Share::Alone, reserved);
     }
-    let reserved = reserve(path, reserved, path.members.keys().copied().filter(takes_part), asking, now);
+    let reserved = reserve(group, reserved, group.members.keys().copied().filter(takes_part), asking, now);
     (of(reserved.member), Some(reserved))
 }
 
 /// Chooses the member that must drain, from `candidates` in ascending order.
 fn reserve(
-    path: &Path,
+    group: &Group,
     reserved: Option<Reserved>,
     mut candidates: impl Iterator<Item = MemberId> + Clone,
     asking: MemberId,
     now: LeaseTime,
 ) -> Reserved {
     let Some(reserved) = reserved else {
-        let least = candidates.min_by_key(|member| (path.members[member].held_messages, *member));
+        let least = candidates.min_by_key(|member| (group.members[member].held_messages, *member));
         return Reserved { member: least.unwrap_or(asking), since: now };
     };
-    if reserved.member != asking && path.holds_nothing(reserved.member) {
+    if reserved.member != asking && group.holds_nothing(reserved.member) {
         return Reserved { member: asking, since: now };
     }
-    if now < reserved.since.after_ms(path.settings.get(Setting::LeaseMs)) {
+    if now < reserved.since.after_ms(group.settings.get(Setting::LeaseMs)) {
         return reserved;
     }
     let next = candidates.clone().find(|member| *member > reserved.member).or_else(|| candidates.next());

@@ -8,13 +8,13 @@ use crate::rule::Rule;
 use crate::settings::{Setting, SettingsPatch};
 use crate::state::assignment::EXCLUSIVE_MEMBERS_MAX;
 use crate::state::{MEMBERS_MAX, Member, MemberTerms, State};
-use mortarmq_types::{CommitIndex, MemberId, PathId, mutant};
+use mortarmq_types::{CommitIndex, GroupId, MemberId, mutant};
 use std::collections::btree_map::Entry;
 
 pub(super) fn apply(state: &mut State, command: JoinGroup, effects: &mut Vec<Effect>) -> Outcome {
     let member = command.member;
     join(state, command, MemberTerms::default(), effects)
-        .map_or_else(Outcome::Refused, |path| Outcome::Joined { path, member })
+        .map_or_else(Outcome::Refused, |group| Outcome::Joined { group, member })
 }
 
 /// Validates everything before it creates the group, so that a rejected join changes nothing (P2).
@@ -23,7 +23,7 @@ pub(super) fn join(
     command: JoinGroup,
     terms: MemberTerms,
     effects: &mut Vec<Effect>,
-) -> Result<PathId, Refusal> {
+) -> Result<GroupId, Refusal> {
     let JoinGroup { topic, group, settings, start, member, secret_hash } = command;
     let id = match create_group::find(state, topic, &group)? {
         Some(id) => {
@@ -43,19 +43,19 @@ pub(super) fn join(
 /// Adds a member to an existing group, without validation.
 pub(super) fn insert(
     state: &mut State,
-    id: PathId,
+    id: GroupId,
     member: MemberId,
     secret_hash: u64,
     terms: MemberTerms,
     effects: &mut Vec<Effect>,
 ) {
     let joined_at = if state.has(Rule::ConsumersInJoinOrder) { state.commit_index } else { CommitIndex::ZERO };
-    let path = state.path_mut(id).expect("looked up by the caller");
-    let topic = path.topic;
-    if let Entry::Vacant(place) = path.members.entry(member) {
+    let group = state.group_mut(id).expect("looked up by the caller");
+    let topic = group.topic;
+    if let Entry::Vacant(place) = group.members.entry(member) {
         place.insert(Member { secret_hash, terms, joined_at, ..Member::default() });
         if terms.role.is_consumer() {
-            path.consumers.insert((joined_at, member));
+            group.consumers.insert((joined_at, member));
         }
         handover::membership_changed(state, id, member, effects);
     }
@@ -67,21 +67,21 @@ pub(super) fn insert(
 }
 
 /// Checks that a member may join an existing group.
-fn check_join(state: &State, id: PathId, member: MemberId, settings: &SettingsPatch) -> Result<(), Refusal> {
-    let path = &state.paths[&id];
-    let mut limit = if path.assignment.is_some() { EXCLUSIVE_MEMBERS_MAX } else { MEMBERS_MAX };
+fn check_join(state: &State, id: GroupId, member: MemberId, settings: &SettingsPatch) -> Result<(), Refusal> {
+    let group = &state.groups[&id];
+    let mut limit = if group.assignment.is_some() { EXCLUSIVE_MEMBERS_MAX } else { MEMBERS_MAX };
     mutant!(SecondMemberRefused, limit = 1);
-    if path.members.len() >= limit {
+    if group.members.len() >= limit {
         return Err(Refusal::MemberLimit { limit });
     }
     // A new member must not inherit leases, either from its ended session or from a take with the same id.
-    let inherits = state.is_ending(id, member) || !(path.members.contains_key(&member) || path.holds_nothing(member));
+    let inherits = state.is_ending(id, member) || !(group.members.contains_key(&member) || group.holds_nothing(member));
     if inherits || member == MemberId::ZERO {
         return Err(Refusal::UnknownMember);
     }
     // A member that names no type expects a shared group.
     let mut settings = settings.clone();
     settings.add(Setting::Type, 0);
-    let differences = settings.differences(|setting| path.settings.show(setting));
+    let differences = settings.differences(|setting| group.settings.show(setting));
     if differences.is_empty() { Ok(()) } else { Err(Refusal::GroupMismatch { differences }) }
 }

@@ -43,7 +43,7 @@ mod placement_moves;
 mod plan;
 mod publish;
 mod pull_again;
-mod purge_path;
+mod purge_group;
 mod queue;
 mod raise_apply_version;
 mod record;
@@ -53,7 +53,7 @@ mod redrive;
 mod restored;
 mod resume_member;
 mod route;
-mod seek_path;
+mod seek_group;
 mod set_cluster_id;
 mod set_defaults;
 mod set_nodes;
@@ -70,7 +70,7 @@ use crate::defaults::Defaults;
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
-use crate::state::paths::Gone;
+use crate::state::groups::Gone;
 use bytes::Bytes;
 use mortarmq_types::{CommitIndex, Epoch, TopicIncarnation};
 
@@ -150,7 +150,7 @@ impl Shard {
     /// Whether any data of deleted topics is still in memory. [`Self::give_back`] frees it.
     #[must_use]
     pub fn has_remains(&self) -> bool {
-        self.state.paths.has_remains()
+        self.state.groups.has_remains()
     }
 
     /// Frees memory of deleted topics for up to [`STEPS_MAX`] steps, and returns the freed groups and members. This is for an
@@ -233,13 +233,13 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         },
         Command::LookAhead(command) => turns::look_ahead(state, command, effects),
         Command::Settle(settle) => settle::apply(state, settle, effects),
-        Command::PurgePath { path } => purge_path::apply(state, path, effects),
-        Command::SeekPath { path, target } => seek_path::apply(state, path, &target, effects),
-        Command::DeleteGroup { path } => delete_group::apply(state, path, effects),
+        Command::PurgeGroup { group } => purge_group::apply(state, group, effects),
+        Command::SeekGroup { group, target } => seek_group::apply(state, group, &target, effects),
+        Command::DeleteGroup { group } => delete_group::apply(state, group, effects),
         Command::ResumeMember(resume) => resume_member::apply(state, &resume),
         Command::Trim(trim) => trim::apply(state, trim, effects),
         Command::Evict(evict) => evict::apply(state, None, &evict, copy_bytes_left, effects),
-        Command::EvictGroup { path, evict } => evict::apply(state, Some(path), &evict, copy_bytes_left, effects),
+        Command::EvictGroup { group, evict } => evict::apply(state, Some(group), &evict, copy_bytes_left, effects),
         Command::SetRoom { topic, room } => {
             state.room.insert(topic, room);
             Outcome::Done

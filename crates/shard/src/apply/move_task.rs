@@ -14,7 +14,7 @@ use crate::settings::SettingsPatch;
 use crate::state::State;
 use crate::state::quota::Quota;
 use mortarmq_delivery::{DropReason, LeaseOutcome, Refused};
-use mortarmq_types::{Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation, mutant};
+use mortarmq_types::{GroupId, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation, mutant};
 
 pub(super) fn start(state: &mut State, start: StartMove) -> Result<Outcome, Refusal> {
     let StartMove { topic: id, destination, rate } = start;
@@ -26,11 +26,11 @@ pub(super) fn start(state: &mut State, start: StartMove) -> Result<Outcome, Refu
         return Err(Refusal::MoveTaskRunning);
     }
     state.check_quota(Quota::MoveTasks, 1)?;
-    if !topic.paths.contains_key(QUEUE_GROUP) {
+    if !topic.groups.contains_key(QUEUE_GROUP) {
         queue::add_queue(state, id, SettingsPatch::default())?;
     }
     let topic = &state.topics[&id];
-    let partitions = state.paths[&topic.paths[QUEUE_GROUP]].partitions_of(topic).enumerate();
+    let partitions = state.groups[&topic.groups[QUEUE_GROUP]].partitions_of(topic).enumerate();
     let ranges = partitions
         .map(|(number, (own, found))| {
             let mut first = found.settled_below(own);
@@ -70,7 +70,7 @@ pub(super) fn messages(
 ) -> Result<Outcome, Refusal> {
     let MoveMessages { topic, task, partition, mut end, messages } = command;
     let (at, mut range) = running(state, topic, task)?.ranges[0].clone();
-    let Some(queue) = state.topics[&topic].paths.get(QUEUE_GROUP).copied() else {
+    let Some(queue) = state.topics[&topic].groups.get(QUEUE_GROUP).copied() else {
         // The group was deleted, and its messages with it.
         state.move_tasks.change(topic, |task| task.ranges.clear());
         return Ok(Outcome::Done);
@@ -110,14 +110,14 @@ pub(super) fn messages(
         task.ranges[0].1.start = next;
         (task.moved, task.status) = (task.moved + moved, status);
     });
-    effects.push(Effect::PathMoved(queue));
+    effects.push(Effect::GroupMoved(queue));
     Ok(Outcome::Done)
 }
 
 /// Makes due messages below `end` visible, as a receive would. Returns the lowest of them.
-fn offer_due(state: &mut State, id: PathId, partition: Partition, end: Seq, effects: &mut Vec<Effect>) -> Option<Seq> {
-    let now = state.path_now(id);
-    let queue = state.paths.get_mut(&id).expect("looked up by the caller");
+fn offer_due(state: &mut State, id: GroupId, partition: Partition, end: Seq, effects: &mut Vec<Effect>) -> Option<Seq> {
+    let now = state.group_now(id);
+    let queue = state.groups.get_mut(&id).expect("looked up by the caller");
     let topic = queue.topic;
     let rules = queue.settings.rules();
     let index = state.topics[&topic].partitions[partition.index()].facts();
@@ -150,13 +150,13 @@ enum Step {
 
 fn move_one(
     state: &mut State,
-    id: PathId,
+    id: GroupId,
     partition: Partition,
     message: MovedMessage,
     effects: &mut Vec<Effect>,
 ) -> Step {
-    let (source, number, seq, to) = (state.paths[&id].topic, partition.index(), message.seq, message.to);
-    let (own, found) = (&state.paths[&id].partitions[number], &state.topics[&source].partitions[number]);
+    let (source, number, seq, to) = (state.groups[&id].topic, partition.index(), message.seq, message.to);
+    let (own, found) = (&state.groups[&id].partitions[number], &state.topics[&source].partitions[number]);
     match own.check_drop(seq, found.last_seq, &found.facts()) {
         Ok(()) if found.is_visible(own, seq) => {}
         Err(Refused::Moving | Refused::Full) => return Step::Blocked { at: seq },
@@ -165,7 +165,7 @@ fn move_one(
         }
     }
     // It must not overtake a hidden message of its key (P8). The task goes back, and waits until that one is visible or settled.
-    let order = state.paths[&id].settings.rules().order;
+    let order = state.groups[&id].settings.rules().order;
     if let Some(at) = own.possible_predecessor(seq, message.key_hash, order, &found.facts()) {
         return Step::Blocked { at };
     }
@@ -197,7 +197,7 @@ fn move_one(
     mutant!(MoveKeepsSource, return Step::Moved);
 
     let found = &state.topics[&source].partitions[number];
-    let own = state.paths.get_mut(&id).expect("looked up above").partitions.make(number);
+    let own = state.groups.get_mut(&id).expect("looked up above").partitions.make(number);
     let previous = own.drop_single(seq, DropReason::Redriven, found.last_seq, &found.facts()).expect("checked above");
     state.retime(id, partition);
     let detail = format!("sequence {} of partition {} of {}", stored.seq, stored.partition, state.topics[&to].name);

@@ -6,27 +6,27 @@ use crate::effect::{Effect, LedgerEffect};
 use crate::ledger::{LedgerEvent, LedgerKind};
 use crate::outcome::{Outcome, Refusal};
 use crate::state::{PartitionState, State};
-use mortarmq_delivery::{Ended, Fate, MoveCount, Moved, PathPartition};
-use mortarmq_types::{Attempt, DeliveryId, MemberId, Partition, PathId};
+use mortarmq_delivery::{Ended, Fate, GroupPartition, MoveCount, Moved};
+use mortarmq_types::{Attempt, DeliveryId, GroupId, MemberId, Partition};
 
 /// Starts a purge or seek in these partitions, which must exist, and counts the affected messages.
 ///
 /// Each partition and each offered message costs one step. The remaining work continues in later batches.
 pub(super) fn begin(
     state: &mut State,
-    id: PathId,
+    id: GroupId,
     partitions: &[Partition],
     effects: &mut Vec<Effect>,
-    mut start: impl FnMut(&mut PathPartition, &PartitionState, Partition, &mut Steps) -> MoveCount,
+    mut start: impl FnMut(&mut GroupPartition, &PartitionState, Partition, &mut Steps) -> MoveCount,
 ) -> Outcome {
-    let Some(path) = state.paths.get(&id) else { return Outcome::Refused(Refusal::UnknownGroup) };
-    let topic = path.topic;
+    let Some(group) = state.groups.get(&id) else { return Outcome::Refused(Refusal::UnknownGroup) };
+    let topic = group.topic;
     let mut steps = Steps { left: left_of(partitions.len()), ..Steps::default() };
     let mut sum = MoveCount::default();
     for number in partitions {
         let found = &state.topics[&topic].partitions[number.index()];
-        let path = state.paths.get_mut(&id).expect("looked up above");
-        let partition = path.partitions.make(number.index());
+        let group = state.groups.get_mut(&id).expect("looked up above");
+        let partition = group.partitions.make(number.index());
         let count = start(partition, found, *number, &mut steps);
         sum.replayed += count.replayed;
         sum.dropped += count.dropped;
@@ -34,7 +34,7 @@ pub(super) fn begin(
         state.retime(id, *number);
         steps.book(state, id, *number, effects);
     }
-    effects.push(Effect::PathMoved(id));
+    effects.push(Effect::GroupMoved(id));
     Outcome::Moved { replayed: sum.replayed, dropped: sum.dropped, is_partial: sum.is_partial }
 }
 
@@ -53,7 +53,7 @@ pub(super) struct Steps {
 
 impl Steps {
     /// Records the results in one partition: first the ended deliveries, then the dropped or replayed messages.
-    pub(super) fn book(&mut self, state: &mut State, id: PathId, partition: Partition, effects: &mut Vec<Effect>) {
+    pub(super) fn book(&mut self, state: &mut State, id: GroupId, partition: Partition, effects: &mut Vec<Effect>) {
         ends::book(state, id, partition, &self.ended, "", effects);
         self.ended.clear();
         for moved in self.moved.drain(..) {
@@ -63,8 +63,8 @@ impl Steps {
 }
 
 /// Records a range of dropped or replayed messages in the ledger, in as many events as their count requires.
-fn tell(state: &State, id: PathId, partition: Partition, moved: &Moved, effects: &mut Vec<Effect>) {
-    let topic = state.paths[&id].topic;
+fn tell(state: &State, id: GroupId, partition: Partition, moved: &Moved, effects: &mut Vec<Effect>) {
+    let topic = state.groups[&id].topic;
     let kind = match moved.fate {
         Fate::Dropped(reason) => LedgerKind::Dropped(reason),
         Fate::Replayed => LedgerKind::Replayed,
@@ -74,7 +74,7 @@ fn tell(state: &State, id: PathId, partition: Partition, moved: &Moved, effects:
     while left > 0 {
         let count = u32::try_from(left).unwrap_or(u32::MAX);
         let event = LedgerEvent {
-            path: id,
+            group: id,
             kind,
             first_seq,
             count,

@@ -1,4 +1,4 @@
-//! `Publish` and `PublishBatch`: deduplicate, choose a partition and assign a sequence. Publishing visits no path: a path's
+//! `Publish` and `PublishBatch`: deduplicate, choose a partition and assign a sequence. Publishing visits no group: a group's
 //! backlog is derived from the partition's last sequence.
 
 use super::capacity::{self, IDLE_LEAST_MS};
@@ -11,9 +11,9 @@ use crate::retention::marked_time;
 use crate::rule::Rule;
 use crate::settings::{Defaults, Setting};
 use crate::state::entries::Entries;
+use crate::state::group_partitions::PartitionSet;
+use crate::state::groups::Groups;
 use crate::state::marks::MarkSteps;
-use crate::state::path_partitions::PartitionSet;
-use crate::state::paths::Paths;
 use crate::state::ready::{Queues, Stored, Volume};
 use crate::state::timers::ByTopic;
 use crate::state::{State, Topic, topic_of};
@@ -179,7 +179,7 @@ struct Admission<'a> {
     delayed: &'a mut u64,
     delays: &'a mut ByTopic<Partition>,
     entries: &'a mut Entries,
-    paths: &'a mut Paths,
+    groups: &'a mut Groups,
     room: &'a BTreeMap<TopicIncarnation, Room>,
     incarnation: TopicIncarnation,
     requested: Partition,
@@ -210,7 +210,7 @@ impl<'a> Admission<'a> {
             delayed: &mut state.delayed,
             delays: &mut state.delays,
             entries: &mut state.entries,
-            paths: &mut state.paths,
+            groups: &mut state.groups,
             room: &state.room,
             incarnation,
             requested,
@@ -225,7 +225,7 @@ impl<'a> Admission<'a> {
 
     /// The number of entries that count toward the shard's limit.
     fn kept(&self) -> u64 {
-        *self.producer_entries + *self.delayed + self.entries.keys + self.entries.facts + self.entries.paths
+        *self.producer_entries + *self.delayed + self.entries.keys + self.entries.facts + self.entries.groups
     }
 
     /// Whether a record is new (`None`), has an already stored sequence number, or is rejected. Changes nothing.
@@ -329,7 +329,7 @@ impl<'a> Admission<'a> {
             delayed += 1;
             let count = added.entry(partition).or_default();
             *count += 1;
-            if !self.topic.has_delay_room(self.paths, self.limits, self.kept(), (partition.index(), *count)) {
+            if !self.topic.has_delay_room(self.groups, self.limits, self.kept(), (partition.index(), *count)) {
                 return Err(Refusal::DelayedFull { partition, limit: self.limits.max_delayed_per_partition });
             }
         }
@@ -356,7 +356,7 @@ impl<'a> Admission<'a> {
         }
 
         let room = self.room.get(&self.incarnation).copied().unwrap_or_default();
-        self.topic.check_ready_room(Queues { paths: self.paths, apply_version, now: self.now.delay, room }, added)
+        self.topic.check_ready_room(Queues { groups: self.groups, apply_version, now: self.now.delay, room }, added)
     }
 
     /// Stores a record, or returns the original result if its idempotency key was used within the window. Either way, the
@@ -411,7 +411,7 @@ impl<'a> Admission<'a> {
         self.topic.facts = self.topic.facts - facts_before as u64 + facts as u64;
         if self.limits.has(Rule::TopicsTrackMessages) {
             let stored = Stored { partition, fact, value_bytes: record.value_bytes, is_delayed };
-            self.topic.note_stored(self.paths, self.limits.apply_version, stored);
+            self.topic.note_stored(self.groups, self.limits.apply_version, stored);
         }
         self.remember(&record, partition, seq);
         self.remember_key(&record, partition, seq);

@@ -14,10 +14,10 @@ use mortarmq_types::{Partition, Position};
 /// At most [`STEPS_MAX`] of the consumer's leases are examined, the highest first in each partition. The others are not
 /// reported, and run until they end.
 pub(super) fn apply(state: &State, deliver: &Deliver, granted_at: Position, effects: &mut Vec<Effect>) -> Outcome {
-    let path = &state.paths[&deliver.path];
+    let group = &state.groups[&deliver.group];
     let (mut steps, mut count) = (STEPS_MAX, 0);
     let first_effect = effects.len();
-    for (number, partition) in path.partitions.made() {
+    for (number, partition) in group.partitions.made() {
         let mut leases = Vec::new();
         for (seq, entry) in partition.held_by(deliver.member).rev() {
             if steps == 0 {
@@ -35,8 +35,8 @@ pub(super) fn apply(state: &State, deliver: &Deliver, granted_at: Position, effe
         count += u32::try_from(leases.len()).expect("at most STEPS_MAX messages");
         leases.sort_unstable_by_key(|lease| lease.delivery_id);
         effects.push(Effect::Deliver(DeliverEffect {
-            topic: path.topic,
-            path: deliver.path,
+            topic: group.topic,
+            group: deliver.group,
             member: deliver.member,
             grant: deliver.grant,
             partition: Partition::from_index(number),
@@ -46,7 +46,7 @@ pub(super) fn apply(state: &State, deliver: &Deliver, granted_at: Position, effe
         }));
     }
 
-    if state.topics[&path.topic].has_priorities() {
+    if state.topics[&group.topic].has_priorities() {
         effects[first_effect..].reverse();
     }
     Outcome::Delivered { count, too_large: None }

@@ -98,11 +98,11 @@ pub(super) fn change(state: &mut State, change: ChangeQueue, effects: &mut Vec<E
         check_profile(state, &state.listing(topic).profile, profile)?;
     }
     // The queue comes first, because it is the only step left that can still be rejected.
-    match state.topics[&topic].paths.get(QUEUE_GROUP).copied() {
+    match state.topics[&topic].groups.get(QUEUE_GROUP).copied() {
         _ if queue.values.is_empty() => {}
-        Some(path) => {
+        Some(group) => {
             if let Outcome::Refused(refusal) =
-                change_group::apply(state, &ChangeGroup { path, settings: queue }, effects)
+                change_group::apply(state, &ChangeGroup { group, settings: queue }, effects)
             {
                 return Err(refusal);
             }

@@ -39,15 +39,15 @@ pub(super) fn upgrade_topic(state: &mut State, id: TopicIncarnation, old_version
         // Any stored message may have a key.
         let topic = topic_of(&mut state.topics, id).expect("looked up by the caller");
         if topic.partitions.iter().any(|stored| stored.last_seq > Seq::ZERO) {
-            topic.note_first_key(&mut state.paths);
+            topic.note_first_key(&mut state.groups);
         }
     }
 
     if state.has_gained(Rule::RetriesAreExempt, old_version) {
-        for path in state.topics[&id].paths.values() {
-            let settings = &mut state.paths.get_mut(path).expect("invariant 1: a topic's groups exist").settings;
+        for group in state.topics[&id].groups.values() {
+            let settings = &mut state.groups.get_mut(group).expect("invariant 1: a topic's groups exist").settings;
             settings.traits.exempts_retries = true;
-            effects.push(Effect::PathMoved(*path));
+            effects.push(Effect::GroupMoved(*group));
         }
     }
 }

@@ -3,7 +3,7 @@
 use crate::effect::{Effect, LedgerEffect};
 use crate::ledger::{LedgerEvent, LedgerKind, detail_bytes_max, longest_start};
 use crate::state::State;
-use mortarmq_types::{Attempt, DeliveryId, MemberId, Mutant, Partition, PathId, Seq, TopicTime};
+use mortarmq_types::{Attempt, DeliveryId, GroupId, MemberId, Mutant, Partition, Seq, TopicTime};
 
 /// An event in the history of one delivery.
 pub(super) struct Happened<'a> {
@@ -22,19 +22,19 @@ pub(super) struct Happened<'a> {
 /// If the group does not exist. Deliveries begin, change and end only in existing groups.
 pub(super) fn record<'a>(
     state: &State,
-    path: PathId,
+    group: GroupId,
     partition: Partition,
     happened: impl Iterator<Item = Happened<'a>>,
     effects: &mut Vec<Effect>,
 ) {
-    let topic = state.paths[&path].topic;
+    let topic = state.groups[&group].topic;
     let time = state.now(&state.topics[&topic]).cluster;
     let start = effects.len();
     for one in happened {
         if Mutant::RetryNotInLedger.is_on() && one.attempt > Attempt::FIRST {
             continue;
         }
-        let event = event(state, path, time, &one);
+        let event = event(state, group, time, &one);
         if let [.., Effect::Ledger(last)] = &mut effects[start..]
             && last.event.absorb(&event)
         {
@@ -44,9 +44,9 @@ pub(super) fn record<'a>(
     }
 }
 
-fn event(state: &State, path: PathId, time: TopicTime, happened: &Happened<'_>) -> LedgerEvent {
+fn event(state: &State, group: GroupId, time: TopicTime, happened: &Happened<'_>) -> LedgerEvent {
     LedgerEvent {
-        path,
+        group,
         kind: happened.kind,
         first_seq: happened.seq,
         count: 1,

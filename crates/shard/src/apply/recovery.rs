@@ -14,7 +14,7 @@ use crate::outcome::Refusal;
 use crate::placement::{AppliedPlacement, PlacementError, ShardRow};
 use crate::rule::Rule;
 use crate::state::State;
-use crate::state::path::ids::before_first;
+use crate::state::group::ids::before_first;
 
 /// In shard 0: gives up a shard's replicas and pending instructions. The restore compares its data with the rows instead.
 pub(super) fn abandon(state: &mut State, shard: ShardId, node: NodeId) -> Result<(), PlacementError> {
@@ -68,8 +68,8 @@ pub(super) fn rejoin(state: &mut State, command: Rejoin, effects: &mut Vec<Effec
     rehome(state, command.replica, command.lineage, effects);
 
     // Groups of the lost replicas may live on in other shards.
-    let first_path = before_first(state.shard_id()).plus(u64::from(command.recovery) * PATH_IDS_PER_RECOVERY);
-    state.last_path = state.last_path.max(first_path);
+    let first_group = before_first(state.shard_id()).plus(u64::from(command.recovery) * GROUP_IDS_PER_RECOVERY);
+    state.last_group_id = state.last_group_id.max(first_group);
     state.last_delivery = state.last_delivery.plus(command.random % SKIPPED_IDS_MAX);
     disown_consumers(state, effects);
 
@@ -87,4 +87,4 @@ fn record_rewinds(state: &mut State, salt: u32) {
     }
 }
 
-const PATH_IDS_PER_RECOVERY: u64 = 1 << 38;
+const GROUP_IDS_PER_RECOVERY: u64 = 1 << 38;

@@ -1,7 +1,7 @@
-//! `Redrive`: returns dead letters to the paths on which they were dead-lettered.
+//! `Redrive`: returns dead letters to the groups on which they were dead-lettered.
 //!
 //! For each one, a single step settles the dead letter in the dead-letter topic's `default` group (`dropped`, reason `redriven`),
-//! enqueues the message again on its original path, and pins the dead letter, which holds the payload until the message is
+//! enqueues the message again on its original group, and pins the dead letter, which holds the payload until the message is
 //! settled there. Each dead letter is validated separately, and a rejection carries a reason.
 
 use super::drop_dead::{happened, take_out};
@@ -16,9 +16,9 @@ use crate::outcome::{DeadLetterCode, Outcome, Refusal};
 use crate::queue::QUEUE_GROUP;
 use crate::rule::Rule;
 use crate::state::ready::Volume;
-use crate::state::{Path, State, topic_of};
+use crate::state::{Group, State, topic_of};
 use mortarmq_delivery::{DropReason, Redriven, Refused};
-use mortarmq_types::{Attempt, DeliveryId, MemberId, Partition, PathId, TopicIncarnation};
+use mortarmq_types::{Attempt, DeliveryId, GroupId, MemberId, Partition, TopicIncarnation};
 use std::collections::BTreeSet;
 
 /// A partition of a dead-letter topic, with the topic's `default` group.
@@ -26,7 +26,7 @@ use std::collections::BTreeSet;
 pub(super) struct DeadLetterPartition {
     pub(super) topic: TopicIncarnation,
     pub(super) source: TopicIncarnation,
-    pub(super) path: PathId,
+    pub(super) group: GroupId,
     pub(super) partition: Partition,
 }
 
@@ -45,7 +45,7 @@ pub(super) fn book_of(
         let partitions = u16::try_from(count).expect("at most 1024 partitions");
         return Err(Refusal::UnknownPartition { requested: partition, partitions });
     }
-    Ok(DeadLetterPartition { topic: id, source, path: topic.paths[DEAD_LETTER_GROUP], partition })
+    Ok(DeadLetterPartition { topic: id, source, group: topic.groups[DEAD_LETTER_GROUP], partition })
 }
 
 pub(super) fn apply(state: &mut State, redrive: &Redrive, effects: &mut Vec<Effect>) -> Outcome {
@@ -53,17 +53,17 @@ pub(super) fn apply(state: &mut State, redrive: &Redrive, effects: &mut Vec<Effe
         Ok(book) => book,
         Err(refusal) => return Outcome::Refused(refusal),
     };
-    let mut moved = BTreeSet::from([book.path]);
+    let mut moved = BTreeSet::from([book.group]);
     let mut codes = Vec::with_capacity(redrive.letters.len());
     for letter in &redrive.letters {
         let code = code_of(state, &book, letter);
         if code == DeadLetterCode::Done {
             bring_back(state, &book, letter, effects);
-            moved.insert(letter.path);
+            moved.insert(letter.group);
         }
         codes.push(code);
     }
-    effects.extend(moved.into_iter().map(Effect::PathMoved));
+    effects.extend(moved.into_iter().map(Effect::GroupMoved));
     Outcome::Letters(codes)
 }
 
@@ -93,8 +93,8 @@ impl State {
     ) -> Result<DeadLetterCode, Refusal> {
         let book = book_of(self, topic, partition)?;
         let found = &self.topics[&book.topic].partitions[partition.index()];
-        let path = &self.paths[&book.path].partitions[partition.index()];
-        Ok(path
+        let group = &self.groups[&book.group].partitions[partition.index()];
+        Ok(group
             .check_drop(seq, found.last_seq, &found.facts())
             .map_or_else(DeadLetterCode::from, |()| DeadLetterCode::Done))
     }
@@ -104,21 +104,21 @@ impl State {
 fn code_of(state: &State, book: &DeadLetterPartition, letter: &DeadLetter) -> DeadLetterCode {
     let number = book.partition.index();
     let found = &state.topics[&book.topic].partitions[number];
-    let in_book = &state.paths[&book.path].partitions[number];
+    let in_book = &state.groups[&book.group].partitions[number];
     if let Err(refused) = in_book.check_drop(letter.seq, found.last_seq, &found.facts()) {
         return refused.into();
     }
-    let Some(path) = state.paths.get(&letter.path).filter(|path| path.topic == book.source) else {
+    let Some(group) = state.groups.get(&letter.group).filter(|group| group.topic == book.source) else {
         return DeadLetterCode::GroupGone;
     };
     if letter.delivery > state.last_delivery {
         return DeadLetterCode::Unreadable;
     }
     let facts = state.topics[&book.source].partitions[number].facts();
-    match path.partitions[number].check_redrive(&redriven(state, letter), &path.settings.rules(), &facts) {
+    match group.partitions[number].check_redrive(&redriven(state, letter), &group.settings.rules(), &facts) {
         // The dead letter already backs a redriven message, so its envelope must have changed.
         Ok(()) if found.is_pinned(letter.seq) => DeadLetterCode::Unreadable,
-        Ok(()) if !has_room(state, path, letter) => DeadLetterCode::Full,
+        Ok(()) if !has_room(state, group, letter) => DeadLetterCode::Full,
         Ok(()) => DeadLetterCode::Done,
         // The message cannot have failed in that group, so the envelope is corrupt.
         Err(Refused::Unknown) => DeadLetterCode::Unreadable,
@@ -127,37 +127,38 @@ fn code_of(state: &State, book: &DeadLetterPartition, letter: &DeadLetter) -> De
 }
 
 /// Whether the length limits let a group take a message. From apply version 4 on, a redrive never causes an eviction.
-fn has_room(state: &State, path: &Path, letter: &DeadLetter) -> bool {
+fn has_room(state: &State, group: &Group, letter: &DeadLetter) -> bool {
     if !state.has(Rule::RedriveNeverEvicts) {
-        return path.group != QUEUE_GROUP || state.check_ready_room(path.topic, Volume::one(letter.size_bytes)).is_ok();
+        return group.name != QUEUE_GROUP
+            || state.check_ready_room(group.topic, Volume::one(letter.size_bytes)).is_ok();
     }
-    state.check_free_room(path, state.returning_bytes(path, letter)).is_ok()
+    state.check_free_room(group, state.returning_bytes(group, letter)).is_ok()
 }
 
 fn bring_back(state: &mut State, book: &DeadLetterPartition, letter: &DeadLetter, effects: &mut Vec<Effect>) {
     let redriven = redriven(state, letter);
     let number = book.partition.index();
     let last = take_out(state, book, letter.seq, DropReason::Redriven).expect("checked by the caller");
-    let counted_bytes = state.returning_bytes(&state.paths[&letter.path], letter);
+    let counted_bytes = state.returning_bytes(&state.groups[&letter.group], letter);
     let facts = state.topics[&book.source].partitions[number].facts();
-    let path = state.paths.get_mut(&letter.path).expect("checked by the caller");
-    let group = path.group.clone();
-    let rules = path.settings.rules();
-    let partition = path.partitions.make(number);
+    let group = state.groups.get_mut(&letter.group).expect("checked by the caller");
+    let group_name = group.name.clone();
+    let rules = group.settings.rules();
+    let partition = group.partitions.make(number);
     partition.redrive(&redriven, &rules, &facts).expect("checked by the caller");
     partition.discount(letter.origin, letter.size_bytes - counted_bytes);
     let topic = topic_of(&mut state.topics, book.topic).expect("the dead-letter topic was looked up by the caller");
     let name = topic.name.clone();
     let pins = &mut topic.partition_mut(number).expect("the partition was checked by the caller").pins;
-    let pinned = pins.insert(letter.seq, letter.path);
+    let pinned = pins.insert(letter.seq, letter.group);
     assert_eq!(pinned, None, "invariant 8: dead letter {} is the source of two messages", letter.seq);
-    state.retime(book.path, book.partition);
-    state.retime(letter.path, book.partition);
+    state.retime(book.group, book.partition);
+    state.retime(letter.group, book.partition);
 
     let source = &state.topics[&book.source].name;
-    let to = format!("to {source}/{group} {}:{}", book.partition, letter.origin);
+    let to = format!("to {source}/{group_name} {}:{}", book.partition, letter.origin);
     let left = happened(letter.seq, last, DropReason::Redriven, &to);
-    record(state, book.path, book.partition, [left].into_iter(), effects);
+    record(state, book.group, book.partition, [left].into_iter(), effects);
     let from = format!("from sequence {} of {name}", letter.seq);
     let owed = Happened {
         kind: LedgerKind::Redriven,
@@ -168,17 +169,17 @@ fn bring_back(state: &mut State, book: &DeadLetterPartition, letter: &DeadLetter
         previous: letter.delivery,
         detail: &from,
     };
-    record(state, letter.path, book.partition, [owed].into_iter(), effects);
+    record(state, letter.group, book.partition, [owed].into_iter(), effects);
 }
 
 /// A group that has never had a consumer only delays messages for the dead-letter exchange. From apply version 4 on, a message
 /// that returns to it therefore expires at once, and is forwarded again.
 fn redriven(state: &State, letter: &DeadLetter) -> Redriven {
-    let path = &state.paths[&letter.path];
-    let expires = state.has(Rule::RedriveExpiresInUnreadGroup) && path.is_unread && state.forwards_expired(path);
+    let group = &state.groups[&letter.group];
+    let expires = state.has(Rule::RedriveExpiresInUnreadGroup) && group.is_unread && state.forwards_expired(group);
 
     Redriven {
-        expires_at_ms: if expires { state.path_now(letter.path).cluster.get().clamp(1, EXPIRY_MAX_MS) } else { 0 },
+        expires_at_ms: if expires { state.group_now(letter.group).cluster.get().clamp(1, EXPIRY_MAX_MS) } else { 0 },
         seq: letter.origin,
         key_hash: letter.key_hash,
         size_bytes: letter.size_bytes,

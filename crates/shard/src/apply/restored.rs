@@ -17,7 +17,7 @@ use crate::placement::{Instruction, PlacementError};
 use crate::restore::ABORT_REASON;
 use crate::state::State;
 use bytes::BytesMut;
-use mortarmq_types::{DeliveryId, NodeId, PathId, ShardId, TopicIncarnation};
+use mortarmq_types::{DeliveryId, GroupId, NodeId, ShardId, TopicIncarnation};
 use std::sync::Arc;
 
 /// More ids than the original is likely to have assigned since.
@@ -40,16 +40,16 @@ pub(super) fn apply(state: &mut State, effects: &mut Vec<Effect>) -> Outcome {
 /// Ends all sessions, and skips the ids that consumers may hold.
 pub(super) fn disown_consumers(state: &mut State, effects: &mut Vec<Effect>) {
     state.last_delivery = DeliveryId::new(state.last_delivery.get() + SKIPPED_IDS);
-    state.last_path = PathId::new(state.last_path.get() + SKIPPED_IDS);
-    for id in state.paths.keys().copied().collect::<Vec<_>>() {
-        if let Some(assignment) = state.path_mut(id).and_then(|path| path.assignment.as_mut()) {
+    state.last_group_id = GroupId::new(state.last_group_id.get() + SKIPPED_IDS);
+    for id in state.groups.keys().copied().collect::<Vec<_>>() {
+        if let Some(assignment) = state.group_mut(id).and_then(|group| group.assignment.as_mut()) {
             assignment.last_ownership_epoch += SKIPPED_IDS;
         }
     }
 
-    let members = state.paths.iter().flat_map(|(path, found)| found.members.keys().map(|member| (*path, *member)));
-    for (path, member) in members.collect::<Vec<_>>() {
-        end_member::apply(state, EndMember { path, member, lost: false }, effects);
+    let members = state.groups.iter().flat_map(|(group, found)| found.members.keys().map(|member| (*group, *member)));
+    for (group, member) in members.collect::<Vec<_>>() {
+        end_member::apply(state, EndMember { group, member, lost: false }, effects);
     }
 }
 

@@ -7,8 +7,8 @@ use crate::effect::Effect;
 use crate::ledger::LedgerKind;
 use crate::outcome::{Outcome, Refusal, SettleCode};
 use crate::state::State;
-use mortarmq_delivery::{Delay, Ended, PathRules, Settle as Action, SettleError, Settled};
-use mortarmq_types::{Attempt, DeliveryId, MemberId, Partition, PathId, Seq};
+use mortarmq_delivery::{Delay, Ended, GroupRules, Settle as Action, SettleError, Settled};
+use mortarmq_types::{Attempt, DeliveryId, GroupId, MemberId, Partition, Seq};
 
 pub(super) fn apply(state: &mut State, settle: Settle, effects: &mut Vec<Effect>) -> Outcome {
     apply_with_ack(state, settle, Action::Ack, effects)
@@ -16,13 +16,13 @@ pub(super) fn apply(state: &mut State, settle: Settle, effects: &mut Vec<Effect>
 
 /// Applies a settle in which each plain ack stands for the action `ack`.
 pub(super) fn apply_with_ack(state: &mut State, settle: Settle, ack: Action, effects: &mut Vec<Effect>) -> Outcome {
-    if !state.paths.contains_key(&settle.path) {
+    if !state.groups.contains_key(&settle.group) {
         return Outcome::Refused(Refusal::UnknownGroup);
     }
     let mut codes = Vec::with_capacity(settle.items.iter().map(|item| item.count as usize).sum());
     let mut ended = Vec::new();
     for item in &settle.items {
-        apply_item(state, settle.path, item, ack, &mut codes, &mut ended, effects);
+        apply_item(state, settle.group, item, ack, &mut codes, &mut ended, effects);
     }
     Outcome::Settled(codes)
 }
@@ -30,7 +30,7 @@ pub(super) fn apply_with_ack(state: &mut State, settle: Settle, ack: Action, eff
 /// `ended` is only a buffer, which the items share.
 fn apply_item(
     state: &mut State,
-    id: PathId,
+    id: GroupId,
     item: &SettleItem,
     ack: Action,
     codes: &mut Vec<SettleCode>,
@@ -40,19 +40,19 @@ fn apply_item(
     let is_postponed = matches!(item.kind, SettleKind::Postpone { delay_ms: 1.. });
     let deferrals_max = if is_postponed { change_job::deferrals_max(state) } else { 0 };
 
-    let path = &state.paths[&id];
-    let topic = &state.topics[&path.topic];
+    let group = &state.groups[&id];
+    let topic = &state.topics[&group.topic];
     let now = state.now(topic);
     let is_dead_letter = topic.holds_dead_letters();
-    let rules = state.rules(path, item.partition.index());
-    let path = state.path_mut(id).expect("checked by the caller; settling removes no group");
+    let rules = state.rules(group, item.partition.index());
+    let group = state.group_mut(id).expect("checked by the caller; settling removes no group");
     let rules = match item.kind {
         SettleKind::ExtendFor { lease_ms: 0 } => rules.without_backoff(),
-        SettleKind::ExtendFor { lease_ms } => PathRules { lease_ms: u64::from(lease_ms), ..rules },
+        SettleKind::ExtendFor { lease_ms } => GroupRules { lease_ms: u64::from(lease_ms), ..rules },
         _ => rules,
     };
     let number = item.partition.index();
-    let Some(partition) = path.partitions.get_mut(number) else {
+    let Some(partition) = group.partitions.get_mut(number) else {
         codes.extend((0..item.count).map(|_| SettleCode::Unknown));
         return;
     };
@@ -92,23 +92,23 @@ fn apply_item(
         record(state, id, item.partition, happened, effects);
     }
     if has_made_room || matches!(item.kind, SettleKind::Resume | SettleKind::Hide { for_ms: 0 }) {
-        effects.push(Effect::PathMoved(id));
+        effects.push(Effect::GroupMoved(id));
     }
 }
 
 /// Whether an item's first delivery is remembered to have ended with the item's action.
-pub(super) fn was_applied(state: &State, id: PathId, item: &SettleItem) -> bool {
-    let path = &state.paths[&id];
-    let Some(partition) = path.partitions.get(item.partition.index()) else { return false };
+pub(super) fn was_applied(state: &State, id: GroupId, item: &SettleItem) -> bool {
+    let group = &state.groups[&id];
+    let Some(partition) = group.partitions.get(item.partition.index()) else { return false };
 
-    let how = action(&item.kind, Action::Ack, state.topics[&path.topic].holds_dead_letters(), 0);
-    partition.answer_settled(item.first_seq, item.first_delivery, how, state.path_now(id)).is_ok()
+    let how = action(&item.kind, Action::Ack, state.topics[&group.topic].holds_dead_letters(), 0);
+    partition.answer_settled(item.first_seq, item.first_delivery, how, state.group_now(id)).is_ok()
 }
 
 /// Records in the ledger that these deliveries have a new deadline.
 pub(super) fn record_extended(
     state: &State,
-    id: PathId,
+    id: GroupId,
     partition: Partition,
     extended: Vec<(Seq, DeliveryId)>,
     effects: &mut Vec<Effect>,

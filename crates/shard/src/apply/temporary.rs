@@ -2,7 +2,7 @@
 
 use mortarmq_types::TopicIncarnation;
 
-use super::{delete_topic, queue, seek_path};
+use super::{delete_topic, queue, seek_group};
 use crate::command::SeekTarget;
 use crate::command::members::{QueueAction, QueueCommand};
 use crate::effect::Effect;
@@ -29,12 +29,12 @@ pub(super) fn apply(state: &mut State, command: QueueCommand, effects: &mut Vec<
         QueueAction::Purge { secret_hash } => {
             topic.check_lock(Some(secret_hash))?;
             let ready = state.ready_messages(topic);
-            if !topic.paths.contains_key(QUEUE_GROUP) {
+            if !topic.groups.contains_key(QUEUE_GROUP) {
                 queue::add_queue(state, id, SettingsPatch::default())?;
             }
 
-            let path = state.topics[&id].paths[QUEUE_GROUP];
-            counted(seek_path::apply(state, path, &SeekTarget::Latest, effects), ready)
+            let group = state.topics[&id].groups[QUEUE_GROUP];
+            counted(seek_group::apply(state, group, &SeekTarget::Latest, effects), ready)
         }
         QueueAction::Delete { secret_hash, conditions } => {
             topic.check_lock(Some(secret_hash))?;

@@ -12,8 +12,8 @@ use crate::outcome::{Outcome, Published, Refusal, SettleCode};
 use crate::record::NewRecord;
 use crate::settings::{Setting, SettingsPatch};
 use mortarmq_types::{
-    Cause, ClusterTime, DeliveryId, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
-    WallTime,
+    Cause, ClusterTime, DeliveryId, Epoch, GroupId, MemberId, Partition, ProducerId, ProducerSeq, Seq,
+    TopicIncarnation, WallTime,
 };
 
 mod catalog;
@@ -31,7 +31,7 @@ mod takes;
 mod turns;
 
 const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
-const PATH: PathId = PathId::new(1);
+const GROUP: GroupId = GroupId::new(1);
 const MEMBER: MemberId = MemberId::new(70);
 
 /// A shard with a clock of its own.
@@ -72,7 +72,7 @@ impl Bench {
 
     fn deliver(&mut self, member: MemberId, window: u32) -> Vec<DeliverEffect> {
         let grant = Grant::Push { window_messages: window, window_bytes: 1 << 20 };
-        let deliver = Deliver { path: PATH, member, grant, max_messages: 1024, range: None };
+        let deliver = Deliver { group: GROUP, member, grant, max_messages: 1024, range: None };
         delivered(self.run(&[Command::Deliver(deliver)]))
     }
 
@@ -84,7 +84,7 @@ impl Bench {
             count: 1,
             kind,
         };
-        match &self.run(&[Command::Settle(Settle { path: PATH, items: vec![item] })]).outcomes[..] {
+        match &self.run(&[Command::Settle(Settle { group: GROUP, items: vec![item] })]).outcomes[..] {
             [Outcome::Settled(codes)] => codes[0],
             other => panic!("a settle is answered with codes, not {other:?}"),
         }
@@ -136,7 +136,7 @@ fn p2_a_join_that_is_refused_makes_no_group() {
     let mut bench = Bench::ready();
     let applied = bench.run(&[join("refunds", MemberId::ZERO)]);
     assert_eq!(applied.outcomes, [Outcome::Refused(Refusal::UnknownMember)]);
-    assert_eq!(bench.shard.state().paths.len(), 1);
+    assert_eq!(bench.shard.state().groups.len(), 1);
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn one_batch_publishes_delivers_and_counts_every_command() {
     let mut builder = BatchBuilder::default();
     builder.add_run(&run(1..4, b"", b"a").take().expect("three"));
     let grant = Grant::Push { window_messages: 2, window_bytes: 100 };
-    builder.add(&Command::Deliver(Deliver { path: PATH, member: MEMBER, grant, max_messages: 9, range: None }));
+    builder.add(&Command::Deliver(Deliver { group: GROUP, member: MEMBER, grant, max_messages: 9, range: None }));
     let applied = bench.apply(&mut builder, 0);
     assert_eq!(applied.first_index, before.next());
     assert_eq!(bench.shard.state().commit_index, before.plus(4), "each command has an index of its own");
@@ -206,7 +206,7 @@ fn p6_an_ack_is_final_and_its_repeat_is_ok() {
     assert_eq!(bench.settle(1, lease.delivery_id, SettleKind::Release), SettleCode::Unknown);
     bench.time_ms += 3_600_000;
     assert!(bench.deliver(MEMBER, 9).is_empty());
-    assert_eq!(bench.shard.state().counters(&bench.shard.state().paths[&PATH]).delivered, 1);
+    assert_eq!(bench.shard.state().counters(&bench.shard.state().groups[&GROUP]).delivered, 1);
 }
 
 #[test]
@@ -242,9 +242,9 @@ fn p12_hiding_a_waiting_message_wakes_its_group() {
         count: 1,
         kind,
     };
-    let applied = bench.run(&[Command::Settle(Settle { path: PATH, items: vec![item] })]);
+    let applied = bench.run(&[Command::Settle(Settle { group: GROUP, items: vec![item] })]);
     assert_eq!(applied.outcomes, [Outcome::Settled(vec![SettleCode::Done])]);
-    assert!(applied.effects.contains(&Effect::PathMoved(PATH)), "{:?}", applied.effects);
+    assert!(applied.effects.contains(&Effect::GroupMoved(GROUP)), "{:?}", applied.effects);
 }
 
 #[test]
@@ -265,11 +265,11 @@ fn a_lost_member_counts_an_attempt_and_one_that_left_does_not() {
         bench.run(&[join("billing", other)]);
         bench.publish(1..2, b"", b"a");
         bench.deliver(MEMBER, 9);
-        bench.run(&[Command::EndMember(EndMember { path: PATH, member: MEMBER, lost })]);
+        bench.run(&[Command::EndMember(EndMember { group: GROUP, member: MEMBER, lost })]);
         bench.time_ms += 60_000;
         let again = bench.deliver(other, 9)[0].leases[0];
         assert_eq!((again.cause, again.attempt.get()), (cause, attempt));
-        let refused = bench.run(&[Command::EndMember(EndMember { path: PATH, member: MEMBER, lost })]).outcomes;
+        let refused = bench.run(&[Command::EndMember(EndMember { group: GROUP, member: MEMBER, lost })]).outcomes;
         assert_eq!(refused, [Outcome::Refused(Refusal::UnknownMember)]);
     }
 }
@@ -290,7 +290,7 @@ fn p9_a_group_that_comes_late_owes_from_its_start_and_both_books_balance() {
     bench.run(&[Command::JoinGroup(latest)]);
     bench.publish(4..5, b"", b"a");
     let state = bench.shard.state();
-    let produced: Vec<u64> = state.paths.values().map(|path| state.counters(path).produced).collect();
+    let produced: Vec<u64> = state.groups.values().map(|group| state.counters(group).produced).collect();
     assert_eq!(produced, [4, 4, 1]);
 }
 
@@ -349,7 +349,7 @@ fn a_member_whose_leases_are_still_being_ended_cannot_come_back() {
     for _ in 0..3 {
         bench.deliver(MEMBER, 3000);
     }
-    let end = Command::EndMember(EndMember { path: PATH, member: MEMBER, lost: false });
+    let end = Command::EndMember(EndMember { group: GROUP, member: MEMBER, lost: false });
     let applied = bench.run(&[end, join("billing", MEMBER)]);
     assert_eq!(applied.outcomes[1], Outcome::Refused(Refusal::UnknownMember));
     bench.run(&[]);
@@ -368,7 +368,7 @@ fn a_member_is_found_again_by_its_secret_and_a_guesser_learns_nothing() {
     };
     let before = bench.shard.state().clone();
     let outcome = bench.run(&[resume(1, "billing", 70, 1)]).outcomes.remove(0);
-    assert_eq!(outcome, Outcome::Joined { path: PATH, member: MEMBER });
+    assert_eq!(outcome, Outcome::Joined { group: GROUP, member: MEMBER });
     let wrong =
         [(1, "billing", 70, 2), (1, "billing", 71, 1), (1, "audit", 70, 1), (1, "none", 70, 1), (1, "billing", 0, 1)];
     let commands: Vec<_> = wrong.map(|(topic, group, member, secret)| resume(topic, group, member, secret)).into();
@@ -376,8 +376,12 @@ fn a_member_is_found_again_by_its_secret_and_a_guesser_learns_nothing() {
     assert_eq!(outcomes, vec![Outcome::Refused(Refusal::UnknownMember); wrong.len()]);
     assert_eq!(bench.run(&[resume(9, "billing", 70, 1)]).outcomes, [Outcome::Refused(Refusal::UnknownTopic)]);
     let after = bench.shard.state();
-    assert_eq!((&after.paths, after.last_path), (&before.paths, before.last_path), "it neither makes nor changes");
-    bench.run(&[Command::EndMember(EndMember { path: PATH, member: MEMBER, lost: true })]);
+    assert_eq!(
+        (&after.groups, after.last_group_id),
+        (&before.groups, before.last_group_id),
+        "it neither makes nor changes"
+    );
+    bench.run(&[Command::EndMember(EndMember { group: GROUP, member: MEMBER, lost: true })]);
     assert_eq!(bench.run(&[resume(1, "billing", 70, 1)]).outcomes, [Outcome::Refused(Refusal::UnknownMember)]);
 }
 
@@ -395,7 +399,7 @@ fn a_pull_whose_bytes_hold_no_message_is_told_how_large_the_next_one_is() {
     let mut pull = |max_bytes| {
         pull_id += 1;
         let grant = Grant::Pull { node_incarnation: 1, pull_id, max_bytes };
-        Command::Deliver(Deliver { path: PATH, member: MEMBER, grant, max_messages: 10, range: None })
+        Command::Deliver(Deliver { group: GROUP, member: MEMBER, grant, max_messages: 10, range: None })
     };
     let (under, exact, none) = (pull(99), pull(100), pull(0));
     let outcomes = bench.run(&[under, exact, none, pull(0)]).outcomes;

@@ -25,7 +25,7 @@ pub(super) fn apply(state: &mut State, both: Transaction, effects: &mut Vec<Effe
     check_leases(state, &acks)?;
     publish::check_room(state, &batch)?;
     if state.has(Rule::SharedWritesTieTopics) {
-        state.ties.tie(state.topic_read_by(acks.path).into_iter().chain([batch.topic]));
+        state.ties.tie(state.topic_read_by(acks.group).into_iter().chain([batch.topic]));
     }
 
     let ack = if state.has(Rule::TransactionAcksAreMarked) { Action::Commit } else { Action::Ack };
@@ -47,14 +47,14 @@ pub(super) fn commit(state: &mut State, commit: Commit, effects: &mut Vec<Effect
     check_settles(state, &singles, &routes)?;
     let plans = route::check_all(state, &routes)?;
 
-    let settled = settles.iter().filter_map(|settle| state.topic_read_by(settle.path));
+    let settled = settles.iter().filter_map(|settle| state.topic_read_by(settle.group));
     let topics: Vec<_> = settled.chain(plans.iter().flat_map(|plan| plan.targets.iter().copied())).collect();
     state.ties.tie(topics);
 
     singles.retain(|single| check_leases(state, single).is_ok());
     // A failure also ends the later leases of its key, so those are settled first.
     singles.sort_by_cached_key(|single| {
-        let keeps_order = state.paths[&single.path].settings.rules().order == Order::Key;
+        let keeps_order = state.groups[&single.group].settings.rules().order == Order::Key;
         keeps_order.then_some(Reverse(single.items[0].first_seq))
     });
     for single in singles {
@@ -68,15 +68,15 @@ fn check_settles(state: &State, singles: &[Settle], routes: &[Route]) -> Result<
     let mut named = BTreeSet::new();
     for (index, single) in singles.iter().enumerate() {
         let item = &single.items[0];
-        if !state.paths.contains_key(&single.path) {
-            state.check_not_moving(|image| image.paths.contains_key(&single.path))?;
+        if !state.groups.contains_key(&single.group) {
+            state.check_not_moving(|image| image.groups.contains_key(&single.group))?;
             continue;
         }
 
         let takes_effect = item.kind != SettleKind::Resume && check_leases(state, single).is_ok();
         // Without routes, nothing can be stored twice, and only the settles show that the command is a repeat.
-        let is_repeat = routes.is_empty() && settle::was_applied(state, single.path, item);
-        if !named.insert((single.path, item.first_delivery)) || !(takes_effect || is_repeat) {
+        let is_repeat = routes.is_empty() && settle::was_applied(state, single.group, item);
+        if !named.insert((single.group, item.first_delivery)) || !(takes_effect || is_repeat) {
             return Err(Refusal::LeaseGone { item: index, are_all_acked: false, is_committed: None });
         }
     }
@@ -87,7 +87,7 @@ fn check_settles(state: &State, singles: &[Settle], routes: &[Route]) -> Result<
 fn split(settle: &Settle) -> impl Iterator<Item = Settle> {
     settle.items.iter().flat_map(|item| {
         deliveries_of(item).map(|(_, first_seq, first_delivery)| Settle {
-            path: settle.path,
+            group: settle.group,
             items: vec![SettleItem { first_seq, first_delivery, count: 1, ..item.clone() }],
         })
     })
@@ -95,10 +95,10 @@ fn split(settle: &Settle) -> impl Iterator<Item = Settle> {
 
 /// Checks that each item names a live lease of its own. An acked delivery fails too, or its output would be stored twice.
 fn check_leases(state: &State, acks: &Settle) -> Result<(), Refusal> {
-    let group = state.paths.get(&acks.path).map(|path| (path, state.now(&state.topics[&path.topic])));
+    let found = state.groups.get(&acks.group).map(|group| (group, state.now(&state.topics[&group.topic])));
     let partition = |number: Partition| {
-        let (path, now) = group?;
-        Some((path.partitions.get(number.index())?, now))
+        let (group, now) = found?;
+        Some((group.partitions.get(number.index())?, now))
     };
 
     let mut named = BTreeSet::new();

@@ -1,7 +1,7 @@
 //! `Trim`: removes a partition's oldest messages, as far as the topic's settings allow when the command is applied (P4).
 //!
-//! Each path first drops those that it has not settled, as `retention` or `ttl`; then the partition discards everything below the
-//! lowest bound of all paths. Each path, offered message and delayed message costs one step. Work beyond the step budget is left
+//! Each group first drops those that it has not settled, as `retention` or `ttl`; then the partition discards everything below the
+//! lowest bound of all groups. Each group, offered message and delayed message costs one step. Work beyond the step budget is left
 //! for the next command; no progress state is kept between commands.
 //!
 //! Records are deleted with their files once they are no longer needed. A live lease, or a redriven message whose payload they
@@ -17,7 +17,7 @@ use crate::retention::delays::has_expired_in_delay;
 use crate::rule::Rule;
 use crate::state::{State, topic_of};
 use mortarmq_delivery::{DropReason, DuePosition, Ended};
-use mortarmq_types::{Mutant, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{GroupId, Mutant, Partition, Seq, TopicIncarnation};
 
 pub(super) fn apply(state: &mut State, trim: Trim, effects: &mut Vec<Effect>) -> Outcome {
     let Some(topic) = state.topics.get(&trim.topic) else { return Outcome::Refused(Refusal::UnknownTopic) };
@@ -44,11 +44,11 @@ pub(super) fn apply(state: &mut State, trim: Trim, effects: &mut Vec<Effect>) ->
         .collect();
 
     let mut steps = Steps { left: STEPS_MAX, ..Steps::default() };
-    let paths: Vec<PathId> = state.topics[&trim.topic].paths.values().copied().collect();
+    let groups: Vec<GroupId> = state.topics[&trim.topic].groups.values().copied().collect();
     let mut lowest = below;
-    for id in paths {
+    for id in groups {
         pass(state, id, trim.partition, below, &expired, &mut steps, effects);
-        lowest = lowest.min(state.paths[&id].partitions[number].kept_from());
+        lowest = lowest.min(state.groups[&id].partitions[number].kept_from());
     }
     deliver::forget_facts(state, trim.topic, number);
     raise(state, trim.topic, trim.partition, lowest, &mut steps.left, effects);
@@ -87,21 +87,21 @@ pub(super) fn let_go(state: &State, topic: TopicIncarnation, partition: Partitio
 /// Drops a group's unsettled messages below a sequence, as far as the steps allow. The `expired` ones count as `ttl`.
 fn pass(
     state: &mut State,
-    id: PathId,
+    id: GroupId,
     partition: Partition,
     below: Seq,
     expired: &[Seq],
     steps: &mut Steps,
     effects: &mut Vec<Effect>,
 ) {
-    let path = state.paths.get_mut(&id).expect("invariant 1: a topic's groups exist");
-    let found = &state.topics[&path.topic].partitions[partition.index()];
-    let here = &path.partitions[partition.index()];
+    let group = state.groups.get_mut(&id).expect("invariant 1: a topic's groups exist");
+    let found = &state.topics[&group.topic].partitions[partition.index()];
+    let here = &group.partitions[partition.index()];
     if here.kept_from() >= below || here.is_moving() || steps.left == 0 {
         return;
     }
     steps.left -= 1;
-    let passed = path.partitions.make(partition.index());
+    let passed = group.partitions.make(partition.index());
     let first = expired.partition_point(|seq| *seq < passed.kept_from());
     let runs = expired[first..].iter().flat_map(|seq| [(DropReason::Retention, *seq), (DropReason::Ttl, seq.next())]);
     for (reason, end) in runs.chain([(DropReason::Retention, below)]) {
@@ -115,7 +115,7 @@ fn pass(
     state.retime(id, partition);
     if !steps.moved.is_empty() {
         steps.book(state, id, partition, effects);
-        effects.push(Effect::PathMoved(id));
+        effects.push(Effect::GroupMoved(id));
     }
 }
 
@@ -158,13 +158,13 @@ fn raise(
 
 /// Lets the groups forget the canceled and rescheduled messages that have left the schedule.
 fn forget_withdrawn(state: &mut State, topic: TopicIncarnation, partition: Partition, gone: &[DuePosition]) {
-    let paths: Vec<PathId> = state.topics[&topic].paths.values().copied().collect();
-    for id in paths {
-        if state.paths[&id].partitions[partition.index()].withdrawn_after(DuePosition::default()) == 0 {
+    let groups: Vec<GroupId> = state.topics[&topic].groups.values().copied().collect();
+    for id in groups {
+        if state.groups[&id].partitions[partition.index()].withdrawn_after(DuePosition::default()) == 0 {
             continue;
         }
 
-        let own = state.path_mut(id).expect("invariant 1: a topic's groups exist").partitions.make(partition.index());
+        let own = state.group_mut(id).expect("invariant 1: a topic's groups exist").partitions.make(partition.index());
         for at in gone {
             own.forget_withdrawn(*at);
         }

@@ -1,7 +1,7 @@
 //! Fair groups: the turns of keys across partitions, and `LookAhead`, which finds the keys in a backlog without a consumer.
 
 use mortarmq_delivery::{Rank, Rivals};
-use mortarmq_types::{MemberId, PathId};
+use mortarmq_types::{GroupId, MemberId};
 
 use super::deliver::{Budget, Leasing};
 use crate::command::{Deliver, Grant, LookAhead, STEPS_MAX};
@@ -11,16 +11,16 @@ use crate::state::{Member, State};
 
 /// Looks ahead in one partition, as a `Deliver` for no messages does.
 pub(super) fn look_ahead(state: &mut State, command: LookAhead, effects: &mut Vec<Effect>) -> Outcome {
-    let LookAhead { path: id, partition, range } = command;
-    let Some(path) = state.paths.get(&id) else { return Outcome::Refused(Refusal::UnknownGroup) };
-    if path.settings.rules().fair.is_none() || partition.index() >= state.topics[&path.topic].partitions.len() {
+    let LookAhead { group: id, partition, range } = command;
+    let Some(group) = state.groups.get(&id) else { return Outcome::Refused(Refusal::UnknownGroup) };
+    if group.settings.rules().fair.is_none() || partition.index() >= state.topics[&group.topic].partitions.len() {
         return Outcome::Done;
     }
     state.refresh_activity(id);
     super::capacity::make(state, 1);
 
     let grant = Grant::Push { window_messages: 0, window_bytes: 0 };
-    let deliver = Deliver { path: id, member: MemberId::ZERO, grant, max_messages: 0, range };
+    let deliver = Deliver { group: id, member: MemberId::ZERO, grant, max_messages: 0, range };
     let mut leasing = Leasing::new(state, &deliver, Budget::of(&deliver, &Member::default()), effects);
     leasing.visit(partition.index(), Rivals::default());
     leasing.finish();
@@ -31,7 +31,7 @@ pub(super) fn look_ahead(state: &mut State, command: LookAhead, effects: &mut Ve
 /// their rotation, which decides between equal ranks and serves whatever is left.
 pub(super) fn lease_by_rank(leasing: &mut Leasing<'_>, numbers: impl Iterator<Item = usize>) {
     let contenders = find_contenders(leasing, numbers);
-    let id = leasing.deliver.path;
+    let id = leasing.deliver.group;
 
     while !leasing.budget.is_spent() {
         let (order, bound) = plan_round(leasing.state, id, &contenders, leasing.budget.messages as usize);
@@ -59,11 +59,11 @@ fn find_contenders(leasing: &mut Leasing<'_>, numbers: impl Iterator<Item = usiz
     for number in numbers {
         steps_left -= leasing.visit_within(number, 0, share.min(steps_left));
 
-        let path = &leasing.state.paths[&leasing.deliver.path];
-        let (own, rules) = (&path.partitions[number], path.settings.rules());
+        let group = &leasing.state.groups[&leasing.deliver.group];
+        let (own, rules) = (&group.partitions[number], group.settings.rules());
         if own.ranks(&rules).next().is_some() || own.keyless_rank(&rules).1 {
             contenders.push(number);
-        } else if is_first && own.position() <= leasing.state.topics[&path.topic].partitions[number].last_seq {
+        } else if is_first && own.position() <= leasing.state.topics[&group.topic].partitions[number].last_seq {
             // Its next keys are unknown, for example because a limit forbids looking ahead. It must not starve.
             steps_left -= leasing.visit_within(number, 1, share.min(steps_left));
         }
@@ -80,15 +80,15 @@ fn find_contenders(leasing: &mut Leasing<'_>, numbers: impl Iterator<Item = usiz
 ///
 /// A round covers the best `messages` keys, so that a batch visits a partition once and not for each lease. It ends before a key that
 /// has just had a lease would be next again.
-fn plan_round(state: &State, id: PathId, contenders: &[usize], messages: usize) -> (Vec<usize>, Option<Rank>) {
-    let path = &state.paths[&id];
-    let rules = path.settings.rules();
+fn plan_round(state: &State, id: GroupId, contenders: &[usize], messages: usize) -> (Vec<usize>, Option<Rank>) {
+    let group = &state.groups[&id];
+    let rules = group.settings.rules();
 
     let mut ranks: Vec<(Rank, usize)> = Vec::new();
     for &number in contenders {
-        ranks.extend(path.partitions[number].ranks(&rules).take(messages).map(|rank| (rank, number)));
+        ranks.extend(group.partitions[number].ranks(&rules).take(messages).map(|rank| (rank, number)));
     }
-    let keyless = contenders.iter().find(|number| path.partitions[**number].keyless_rank(&rules).1);
+    let keyless = contenders.iter().find(|number| group.partitions[**number].keyless_rank(&rules).1);
     ranks.extend(keyless.map(|number| (keyless_rank(state, id, contenders.iter()), *number)));
 
     let Some(&(_, first)) = ranks.first() else { return (Vec::new(), None) };
@@ -110,10 +110,10 @@ fn plan_round(state: &State, id: PathId, contenders: &[usize], messages: usize) 
 }
 
 /// Messages without a key take turns as one key, however many partitions they are in.
-fn keyless_rank<'a>(state: &State, id: PathId, numbers: impl Iterator<Item = &'a usize>) -> Rank {
-    let path = &state.paths[&id];
-    let rules = path.settings.rules();
-    numbers.map(|number| path.partitions[*number].keyless_rank(&rules).0).fold(Rank::default(), Rank::merge)
+fn keyless_rank<'a>(state: &State, id: GroupId, numbers: impl Iterator<Item = &'a usize>) -> Rank {
+    let group = &state.groups[&id];
+    let rules = group.settings.rules();
+    numbers.map(|number| group.partitions[*number].keyless_rank(&rules).0).fold(Rank::default(), Rank::merge)
 }
 
 /// The most partitions whose keys one command compares.

@@ -4,7 +4,7 @@
 
 use super::field::{Omitted, Truncated, fields};
 use super::{ITEMS_MAX, STEPS_MAX};
-use mortarmq_types::{DeliveryId, KeyHash, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{DeliveryId, GroupId, KeyHash, Partition, Seq, TopicIncarnation};
 
 /// Returns dead letters to the groups in which they failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub struct DeadLetter {
     /// Its sequence in the dead-letter topic.
     pub seq: Seq,
     /// The group in which the message failed.
-    pub path: PathId,
+    pub group: GroupId,
     /// The message's sequence in the source topic.
     pub origin: Seq,
     /// The delivery that ended in dead-lettering.
@@ -53,7 +53,7 @@ impl Redrive {
 }
 
 fields!(Redrive { topic, partition, letters as Truncated });
-fields!(DeadLetter { seq, path, origin, delivery, key_hash, size_bytes, metadata_bytes as Omitted });
+fields!(DeadLetter { seq, group, origin, delivery, key_hash, size_bytes, metadata_bytes as Omitted });
 fields!(DropDead { topic, partition, seqs as Truncated });
 
 const _: () = assert!(ITEMS_MAX == STEPS_MAX as usize, "the limit of a list bounds the steps of these commands");

@@ -5,13 +5,13 @@ use super::codec::{CommandError, Fields};
 use super::field::{Field, fields};
 use bytes::{BufMut, BytesMut};
 use mortarmq_delivery::MessageMeta;
-use mortarmq_types::{KeyHash, MemberId, Partition, PathId, Seq};
+use mortarmq_types::{GroupId, KeyHash, MemberId, Partition, Seq};
 
 /// Leases a group's next messages to a consumer. It names no sequences: apply chooses the messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deliver {
     /// The group.
-    pub path: PathId,
+    pub group: GroupId,
     /// The member, or the holder of a [`Take`].
     pub member: MemberId,
     /// The terms of the leases.
@@ -26,13 +26,13 @@ pub struct Deliver {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LookAhead {
     /// The group.
-    pub path: PathId,
+    pub group: GroupId,
     pub partition: Partition,
     /// As in [`Deliver`].
     pub range: Option<IndexRange>,
 }
 
-fields!(LookAhead { path, partition, range });
+fields!(LookAhead { group, partition, range });
 
 /// The terms on which messages are leased.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,7 +104,7 @@ pub struct IndexRange {
 
 impl Field for Deliver {
     fn write(&self, out: &mut BytesMut) {
-        out.put_u64(self.path.get());
+        out.put_u64(self.group.get());
         out.put_u64(self.member.get());
         match self.grant {
             Grant::Push { window_messages, window_bytes } => {
@@ -135,7 +135,7 @@ impl Field for Deliver {
     }
 
     fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
-        let path = PathId::new(fields.u64()?);
+        let group = GroupId::new(fields.u64()?);
         let member = MemberId::new(fields.u64()?);
         let grant = match fields.u8()? {
             0 => Grant::Push { window_messages: fields.u32()?, window_bytes: fields.u64()? },
@@ -148,7 +148,7 @@ impl Field for Deliver {
             }),
             found => return Err(CommandError::Field { field: "grant", found: u64::from(found) }),
         };
-        Ok(Self { path, member, grant, max_messages: fields.u32()?, range: fields.read("range")? })
+        Ok(Self { group, member, grant, max_messages: fields.u32()?, range: fields.read("range")? })
     }
 }
 

@@ -7,7 +7,7 @@ use super::Import;
 use super::codec::{CommandError, Fields};
 use super::field::{Field, variants};
 use crate::family::{Entity, Family};
-use crate::state::path::ids::SHARD_ID_MAX;
+use crate::state::group::ids::SHARD_ID_MAX;
 
 /// A command about families.
 #[derive(Clone, Debug, PartialEq, Eq)]

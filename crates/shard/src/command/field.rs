@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use mortarmq_types::{
-    CommitIndex, DeliveryId, Epoch, KeyHash, MemberId, MoveId, Partition, PathId, Seq, TopicIncarnation, TopicTime,
+    CommitIndex, DeliveryId, Epoch, GroupId, KeyHash, MemberId, MoveId, Partition, Seq, TopicIncarnation, TopicTime,
     WallTime,
 };
 
@@ -142,7 +142,7 @@ newtypes!(
     MemberId,
     MoveId,
     Partition,
-    PathId,
+    GroupId,
     Seq,
     TopicIncarnation,
     TopicTime,

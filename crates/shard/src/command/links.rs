@@ -2,7 +2,7 @@
 
 use super::IndexRange;
 use super::field::fields;
-use mortarmq_types::{PathId, TopicIncarnation};
+use mortarmq_types::{GroupId, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
 /// The parent of a new link, and the link's terms.
@@ -20,7 +20,7 @@ pub struct NewLink {
 /// Copies a link's next messages. It names no sequences, so it can follow their publishes in the same batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Feed {
-    pub link: PathId,
+    pub link: GroupId,
     /// The maximum number of messages.
     pub max_messages: u32,
     /// Index entries of the parent that the state does not cache. With them, only their partition is copied.

@@ -38,7 +38,7 @@ use crate::settings::SettingsPatch;
 use bytes::Bytes;
 use field::{Omitted, Truncated, fields, variants};
 use mortarmq_types::{
-    CommitIndex, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
+    CommitIndex, GroupId, KeyHash, MemberId, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation,
 };
 use table::commands;
 
@@ -96,21 +96,21 @@ commands! {
     /// Ends or extends deliveries.
     9 => Settle(Settle), since 1;
     /// Drops all unsettled messages of a group.
-    10 => PurgePath {
+    10 => PurgeGroup {
         /// The group.
-        path: PathId,
+        group: GroupId,
     }, since 1;
     /// Moves a group's position.
-    11 => SeekPath {
+    11 => SeekGroup {
         /// The group.
-        path: PathId,
+        group: GroupId,
         /// The new position.
         target: SeekTarget,
     }, since 1;
     /// Deletes a group and drops its unsettled messages.
     12 => DeleteGroup {
         /// The group.
-        path: PathId,
+        group: GroupId,
     }, since 1;
     /// Looks up a member in order to resume its session. An automatic resume is stored as kind 50.
     13 => ResumeMember(ResumeMember), since 1;
@@ -195,7 +195,7 @@ commands! {
     /// Changes the placement table, or applies its instructions.
     64 => Placement(Box<PlacementCommand>), since 3;
     /// As [`Self::Evict`], in any group of the topic.
-    65 => EvictGroup { path: PathId, evict: Evict }, since 4;
+    65 => EvictGroup { group: GroupId, evict: Evict }, since 4;
     /// Corrects the room in a topic's queue for the rest of the batch.
     66 => SetRoom { topic: TopicIncarnation, room: Room }, since 4;
     /// Moves the position of a fair group ahead.
@@ -212,7 +212,7 @@ impl Command {
     }
 
     /// An upper bound on the objects that the command can allocate for an existing topic, in the units in which
-    /// [`crate::state::paths`] frees them.
+    /// [`crate::state::groups`] frees them.
     pub(crate) fn pieces_max(&self) -> usize {
         let all = STEPS_MAX as usize;
         match self {
@@ -249,7 +249,7 @@ impl Command {
             Self::Settle(settle) => 3 * settle.items.len() + 3,
             Self::Commit(commit) => OF_A_MESSAGE.max(6) * commit.item_count(),
             Self::Transaction(both) => 3 * both.acks.items.len() + 3 + OF_A_MESSAGE * both.batch.records.len(),
-            Self::Redrive(_) | Self::DropDead(_) | Self::PurgePath { .. } | Self::SeekPath { .. } => all,
+            Self::Redrive(_) | Self::DropDead(_) | Self::PurgeGroup { .. } | Self::SeekGroup { .. } => all,
             Self::SetDefaults(_)
             | Self::CreateTopic(_)
             | Self::DeleteTopic { .. }
@@ -325,12 +325,12 @@ fields!(ChangeTopic { topic, settings });
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeGroup {
     /// The group.
-    pub path: PathId,
+    pub group: GroupId,
     /// The settings to change; the others keep their values.
     pub settings: SettingsPatch,
 }
 
-fields!(ChangeGroup { path, settings });
+fields!(ChangeGroup { group, settings });
 
 /// Pauses or resumes a group. Pausing a topic's queue creates it if needed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -494,23 +494,23 @@ fields!(ResumeMember { topic, group, member, secret_hash, subscribed_at as Omitt
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EndMember {
     /// The group.
-    pub path: PathId,
+    pub group: GroupId,
     pub member: MemberId,
     /// Whether it was lost (its leases end as `consumer_lost`) or left (`released`).
     pub lost: bool,
 }
 
-fields!(EndMember { path, member, lost });
+fields!(EndMember { group, member, lost });
 
 /// Confirms that a member of an exclusive group has stopped using a revoked partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EndRevocation {
     /// The group.
-    pub path: PathId,
+    pub group: GroupId,
     /// The owner.
     pub member: MemberId,
     /// The ownership, which also identifies the partition.
     pub ownership_epoch: u64,
 }
 
-fields!(EndRevocation { path, member, ownership_epoch });
+fields!(EndRevocation { group, member, ownership_epoch });

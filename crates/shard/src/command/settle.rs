@@ -4,13 +4,13 @@ use super::ITEMS_MAX;
 use super::codec::{CommandError, Fields, put_text};
 use super::field::Field;
 use bytes::{BufMut, BytesMut};
-use mortarmq_types::{DeliveryId, Partition, PathId, Seq};
+use mortarmq_types::{DeliveryId, GroupId, Partition, Seq};
 
 /// Ends or extends deliveries of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settle {
     /// The group.
-    pub path: PathId,
+    pub group: GroupId,
     /// The items, in order. Together they name at most [`ITEMS_MAX`] deliveries.
     pub items: Vec<SettleItem>,
 }
@@ -107,7 +107,7 @@ impl SettleKind {
 
 impl Field for Settle {
     fn write(&self, out: &mut BytesMut) {
-        out.put_u64(self.path.get());
+        out.put_u64(self.group.get());
         out.put_u16(u16::try_from(self.items.len()).expect("a settle has at most ITEMS_MAX items"));
         for item in &self.items {
             out.put_u16(item.partition.get());
@@ -155,7 +155,7 @@ impl Field for Settle {
     }
 
     fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
-        let path = PathId::new(fields.u64()?);
+        let group = GroupId::new(fields.u64()?);
         let count = fields.count("items", ITEMS_MAX)?;
         let mut items = Vec::with_capacity(count);
         let mut deliveries = 0_usize;
@@ -188,7 +188,7 @@ impl Field for Settle {
             }
             items.push(item);
         }
-        Ok(Self { path, items })
+        Ok(Self { group, items })
     }
 }
 
@@ -201,7 +201,7 @@ mod tests {
     fn ack_with_a_result_keeps_its_bytes() {
         let kind = SettleKind::AckWith { result: "[]".to_owned() };
         let item = SettleItem { partition: 2.into(), first_seq: 3.into(), first_delivery: 4.into(), count: 1, kind };
-        let command = Command::Settle(Settle { path: 1.into(), items: vec![item] });
+        let command = Command::Settle(Settle { group: 1.into(), items: vec![item] });
         let mut encoded = BytesMut::new();
         codec::encode(&mut encoded, &command);
 

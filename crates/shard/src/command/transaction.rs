@@ -98,7 +98,7 @@ mod tests {
         let record =
             NewRecord { producer_id: 0.into(), producer_seq: 0.into(), key: b"", has_headers: false, body: &[0; 6] };
         let route = Route::new(&NewRoute::new("x", &[], record, RecordSizes::of_value(0))).unwrap();
-        Commit { settles: vec![Settle { path: 1.into(), items: vec![item] }], routes: vec![route] }
+        Commit { settles: vec![Settle { group: 1.into(), items: vec![item] }], routes: vec![route] }
     }
 
     /// The command without its length.

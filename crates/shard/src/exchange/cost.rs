@@ -100,10 +100,10 @@ impl Shape {
         };
 
         let rest = &words[first + 1..];
-        let paths = if rest.contains(&Word::Any) { keys.count } else { 1 };
+        let groups = if rest.contains(&Word::Any) { keys.count } else { 1 };
         let matches = if rest.contains(&Word::Any) { keys.count } else { WORDS_MAX };
         first as u64 * WORD_STEPS
-            + paths * rest.len() as u64 * FLOATING_WORD_STEPS
+            + groups * rest.len() as u64 * FLOATING_WORD_STEPS
             + keys.bindings.min(matches * widest)
     }
 }

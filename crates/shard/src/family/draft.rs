@@ -5,14 +5,14 @@
 //!
 //! # Encoding
 //! A count (8), and then for each partition of a group that has waiting rows, ascending: the group's id (8), the partition (2), and
-//! its snapshot. An image has a list of the same form, with what [reducing](PathPartitionSnapshot::reduce) each partition has written.
+//! its snapshot. An image has a list of the same form, with what [reducing](GroupPartitionSnapshot::reduce) each partition has written.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use mortarmq_delivery::{PathPartition, PathPartitionSnapshot, Unchanged};
-use mortarmq_types::{Partition, PathId};
+use mortarmq_delivery::{GroupPartition, GroupPartitionSnapshot, Unchanged};
+use mortarmq_types::{GroupId, Partition};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::cache::Cache;
@@ -20,12 +20,13 @@ use super::{Family, Image};
 use crate::command::DraftPiece;
 use crate::snapshot::image;
 use crate::state::State;
+use crate::state::timers::GroupPartitionId;
 
 /// The source's side of a draft. The default is no draft. It belongs to one move, because it also caches the encoding of the image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Draft {
-    /// Each with the number of its [waiting rows](PathPartition::waiting_rows).
-    partitions: Arc<BTreeMap<GroupPartition, (PathPartitionSnapshot, u64)>>,
+    /// Each with the number of its [waiting rows](GroupPartition::waiting_rows).
+    partitions: Arc<BTreeMap<GroupPartitionId, (GroupPartitionSnapshot, u64)>>,
     /// Its id and its bytes.
     encoded: Cache<(u64, Bytes)>,
     image: Cache<Bytes>,
@@ -44,17 +45,15 @@ pub(crate) struct ReceivedDraft {
 }
 
 /// The rows of a draft that its image omits.
-pub(crate) type UnchangedRows = BTreeMap<GroupPartition, Unchanged>;
-type Partitions = BTreeMap<GroupPartition, PathPartition>;
-type GroupPartition = (PathId, Partition);
-
+pub(crate) type UnchangedRows = BTreeMap<GroupPartitionId, Unchanged>;
+type Partitions = BTreeMap<GroupPartitionId, GroupPartition>;
 impl Draft {
     /// The draft of a family that a state holds. It shares its rows with the state.
     #[must_use]
     pub fn of(state: &State, family: &Family) -> Self {
         let mut partitions = BTreeMap::new();
-        for id in family.topics().flat_map(|id| state.topics[&id].paths.values()) {
-            for (number, partition) in state.paths[id].partitions.made().filter(|(_, it)| it.waiting_rows() > 0) {
+        for id in family.topics().flat_map(|id| state.topics[&id].groups.values()) {
+            for (number, partition) in state.groups[id].partitions.made().filter(|(_, it)| it.waiting_rows() > 0) {
                 partitions
                     .insert((*id, Partition::from_index(number)), (partition.snapshot(), partition.waiting_rows()));
             }
@@ -85,7 +84,7 @@ impl Draft {
         let encode = || {
             let mut out = BytesMut::new();
             let list = self.partitions.iter().map(|(place, (snapshot, _))| (*place, snapshot));
-            put_list(&mut out, list.collect(), PathPartitionSnapshot::encode);
+            put_list(&mut out, list.collect(), GroupPartitionSnapshot::encode);
             (id_of(&out), out.freeze())
         };
         if self.partitions.is_empty() { (0, Bytes::new()) } else { self.encoded.0.get_or_init(encode).clone() }
@@ -101,7 +100,7 @@ impl Draft {
     /// Reduces the later snapshots of its partitions to their changes, and appends the lists of what has gone.
     pub(crate) fn reduce<'a>(
         &self,
-        snapshots: impl Iterator<Item = (GroupPartition, &'a mut PathPartitionSnapshot)>,
+        snapshots: impl Iterator<Item = (GroupPartitionId, &'a mut GroupPartitionSnapshot)>,
         out: &mut BytesMut,
     ) {
         let pairs = snapshots.filter_map(|(place, later)| {
@@ -151,7 +150,7 @@ impl ReceivedDraft {
         let mut bytes = Bytes::from(self.parts.concat());
         match self.id {
             0 => Some(Partitions::new()),
-            id if id == id_of(&bytes) => take_list(&mut bytes, |_, fields| PathPartition::decode(fields).ok()),
+            id if id == id_of(&bytes) => take_list(&mut bytes, |_, fields| GroupPartition::decode(fields).ok()),
             _ => None,
         }
     }
@@ -160,17 +159,17 @@ impl ReceivedDraft {
 /// Reads a list of partitions. `take` reads what follows the group's id and the partition's number.
 fn take_list<T>(
     fields: &mut Bytes,
-    mut take: impl FnMut(GroupPartition, &mut Bytes) -> Option<T>,
-) -> Option<BTreeMap<GroupPartition, T>> {
+    mut take: impl FnMut(GroupPartitionId, &mut Bytes) -> Option<T>,
+) -> Option<BTreeMap<GroupPartitionId, T>> {
     let count = fields.try_get_u64().ok()?;
     let take_one = |_| {
-        let place = (PathId::new(fields.try_get_u64().ok()?), Partition::new(fields.try_get_u16().ok()?));
+        let place = (GroupId::new(fields.try_get_u64().ok()?), Partition::new(fields.try_get_u16().ok()?));
         Some((place, take(place, fields)?))
     };
     (0..count).map(take_one).collect()
 }
 
-fn put_list<T>(out: &mut BytesMut, list: Vec<(GroupPartition, T)>, put: impl Fn(T, &mut BytesMut)) {
+fn put_list<T>(out: &mut BytesMut, list: Vec<(GroupPartitionId, T)>, put: impl Fn(T, &mut BytesMut)) {
     out.put_u64(list.len() as u64);
     for ((group, partition), item) in list {
         out.put_u64(group.get());

@@ -133,7 +133,7 @@ impl State {
         if let Some(what) = others.into_iter().find_map(|other| other.conflict_with(image)) {
             return Err(MoveError::Conflict(what).into());
         }
-        if let Some(id) = image.path_ids().find(|id| !self.may_have_assigned(*id)) {
+        if let Some(id) = image.group_ids().find(|id| !self.may_have_assigned(*id)) {
             return Err(MoveError::Invalid(format!("the shard has yet to assign the group id {id}")).into());
         }
 
@@ -166,7 +166,7 @@ impl State {
         if let Some(id) = ids.find(|id| self.topics.contains_key(id) || reserved.contains(id)) {
             return Some(format!("topic id {}", id.to_hex()));
         }
-        if let Some(id) = image.path_ids().find(|id| self.topic_read_by(*id).is_some()) {
+        if let Some(id) = image.group_ids().find(|id| self.topic_read_by(*id).is_some()) {
             return Some(format!("group id {id}"));
         }
 

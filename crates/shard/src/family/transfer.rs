@@ -47,7 +47,7 @@ impl State {
             gaps_ms: self.gaps_ms,
             missed_ms: self.missed_ms,
             defaults: self.defaults.clone(),
-            last_path: self.last_path,
+            last_group_id: self.last_group_id,
             ..Self::default()
         };
         image.copy_family(self, family, Pause::default());
@@ -81,8 +81,8 @@ impl State {
             self.links.ended.remove(&id);
         }
 
-        let groups: BTreeSet<_> = family.topics().flat_map(|id| self.topics[&id].paths.values().copied()).collect();
-        self.ending.retain(|(path, ..)| !groups.contains(path));
+        let groups: BTreeSet<_> = family.topics().flat_map(|id| self.topics[&id].groups.values().copied()).collect();
+        self.ending.retain(|(group, ..)| !groups.contains(group));
 
         // In descending order, no topic's removal changes the label of the others.
         for id in family.topics().collect::<Vec<_>>().into_iter().rev() {
@@ -127,10 +127,10 @@ impl State {
             partition.facts.clear(partition.last_seq);
         }
 
-        for path_id in topic.paths.values() {
-            let path = from.paths[path_id].clone();
-            self.entries.count_paths(id, 0, path.partitions.counted());
-            self.paths.insert(*path_id, path);
+        for group_id in topic.groups.values() {
+            let group = from.groups[group_id].clone();
+            self.entries.count_groups(id, 0, group.partitions.counted());
+            self.groups.insert(*group_id, group);
         }
 
         self.dead_letter_ids.extend(from.dead_letter_ids.get(&id).map(|reserved| (id, *reserved)));
@@ -155,8 +155,8 @@ impl State {
 
     /// Copies the members whose leases are still being ended.
     fn copy_ending(&mut self, from: &Self, family: &Family) {
-        let groups: BTreeSet<_> = family.topics().flat_map(|id| from.topics[&id].paths.values()).collect();
-        self.ending.extend(from.ending.iter().filter(|(path, ..)| groups.contains(path)));
+        let groups: BTreeSet<_> = family.topics().flat_map(|id| from.topics[&id].groups.values()).collect();
+        self.ending.extend(from.ending.iter().filter(|(group, ..)| groups.contains(group)));
     }
 
     fn copy_schedules(&mut self, from: &Self, family: &Family) {

@@ -4,7 +4,7 @@ use crate::exchange::ExchangeError;
 use crate::family::MoveError;
 use crate::names::NameError;
 use crate::state::links::{CHILDREN_MAX, LINK_DELAY_MAX_MS, RETENTION_MARGIN_MS};
-use mortarmq_types::{MemberId, Partition, PathId, ProducerSeq};
+use mortarmq_types::{GroupId, MemberId, Partition, ProducerSeq};
 
 /// The reason that a command was rejected. Every rejection is final: nothing was stored (P2).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -70,7 +70,7 @@ pub enum Refusal {
     #[error("the queue is exclusive to another connection; use another queue, or wait until that connection closes")]
     Locked {
         /// The group of the lock.
-        path: PathId,
+        group: GroupId,
         /// The member that holds it.
         member: MemberId,
     },
@@ -78,7 +78,7 @@ pub enum Refusal {
     #[error("the queue has a consumer, and either that or the new one needs exclusive use; stop that consumer first")]
     ConsumerConflict {
         /// The group.
-        path: PathId,
+        group: GroupId,
         /// Its oldest consumer.
         member: MemberId,
     },

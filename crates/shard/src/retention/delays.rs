@@ -7,7 +7,7 @@
 //! # Invariants
 //! 1. [`DueTimes`] ascend in sequence and in time, and there are at most [`DUE_TIMES_MAX`].
 
-use mortarmq_delivery::{Delayed, DuePosition, Now, PathPartition, Phase};
+use mortarmq_delivery::{Delayed, DuePosition, GroupPartition, Now, Phase};
 use mortarmq_types::{Seq, TopicIncarnation, TopicTime};
 
 use super::Stop;
@@ -53,8 +53,8 @@ impl State {
     /// The lowest scheduled or deferred message that is due after `cutoff` and can still be received.
     pub(super) fn first_due_after(&self, topic: &Topic, number: usize, cutoff: TopicTime, now: Now) -> Option<Stop> {
         let scheduled = topic.partitions[number].schedule.messages_from(self.awaited_from(topic, number));
-        let groups = || topic.paths.values().map(|id| &self.paths[id].partitions[number]);
-        let is_awaited = |at| topic.paths.is_empty() || groups().any(|own| own.follows_schedule(at));
+        let groups = || topic.groups.values().map(|id| &self.groups[id].partitions[number]);
+        let is_awaited = |at| topic.groups.is_empty() || groups().any(|own| own.follows_schedule(at));
         let holds = |message: &Delayed| {
             now.when_delay(message.at.due) > cutoff && !expires_first(message, now) && is_awaited(message.at)
         };
@@ -117,14 +117,14 @@ impl State {
 
     /// The sequence below which no group waits for a delayed message. A topic without groups waits for its first.
     fn awaited_from(&self, topic: &Topic, number: usize) -> Seq {
-        let starts = topic.paths.values().map(|id| self.paths[id].partitions[number].due_start());
+        let starts = topic.groups.values().map(|id| self.groups[id].partitions[number].due_start());
         starts.min().unwrap_or(topic.partitions[number].kept.abandoned_below)
     }
 }
 
 /// The lowest of a group's deferrals that is due after `cutoff` and can still be received. A redriven message holds nothing, because
 /// it is read from its dead letter.
-fn first_deferred_after(own: &PathPartition, cutoff: TopicTime, now: Now) -> Option<Stop> {
+fn first_deferred_after(own: &GroupPartition, cutoff: TopicTime, now: Now) -> Option<Stop> {
     let holds = |seq: Seq, phase: Phase| {
         let due = match phase {
             Phase::Pending { due, .. } => now.when_delay(due).max(now.cluster),

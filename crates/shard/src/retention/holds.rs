@@ -1,6 +1,6 @@
 //! Reports the messages that keep a partition's data past `retention_ms`.
 
-use mortarmq_types::{ClusterTime, PathId, Seq};
+use mortarmq_types::{ClusterTime, GroupId, Seq};
 
 use super::Stop;
 use crate::state::{PartitionState, State, Topic};
@@ -22,7 +22,7 @@ pub enum HoldReason {
     /// It is not due yet.
     Delayed,
     /// This group has not settled it, or it is a dead letter in a topic without groups.
-    Unsettled(Option<PathId>),
+    Unsettled(Option<GroupId>),
 }
 
 impl State {

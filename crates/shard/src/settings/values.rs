@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mortarmq_delivery::{FairRules, Order, PathRules};
+use mortarmq_delivery::{FairRules, GroupRules, Order};
 use serde_json::Value;
 
 use super::{Range, Setting, SettingsPatch};
@@ -257,7 +257,7 @@ impl GroupSettings {
 
     /// The group's delivery rules.
     #[must_use]
-    pub fn rules(&self) -> PathRules {
+    pub fn rules(&self) -> GroupRules {
         let small = |setting| u32::try_from(self.get(setting)).expect("the ranges of these settings fit 32 bits");
         let keeps_latest = self.traits.has_keys && self.get(Setting::KeepLatest) != 0;
         let fair = || FairRules {
@@ -266,7 +266,7 @@ impl GroupSettings {
             keeps_latest,
         };
 
-        PathRules {
+        GroupRules {
             order: if self.get(Setting::Order) == 0 && !keeps_latest { Order::None } else { Order::Key },
             lease_ms: self.get(Setting::LeaseMs),
             backoff_base_ms: self.get(Setting::RetryBackoffBaseMs),

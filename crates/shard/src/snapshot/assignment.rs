@@ -1,4 +1,4 @@
-//! The end of an exclusive group's path section. Only version 2 has such groups.
+//! The end of the section of an exclusive group. Only version 2 has such groups.
 //!
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|

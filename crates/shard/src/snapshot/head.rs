@@ -1,4 +1,4 @@
-//! The shard section of a snapshot: clocks, counters, cluster defaults, and the lists of topics and paths.
+//! The shard section of a snapshot: clocks, counters, cluster defaults, and the lists of topics and groups.
 //!
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|
@@ -9,7 +9,7 @@
 //! | gaps | 8 | total downtime, ms, at most `time` | leases ended by an outage (P5) |
 //! | last_delivery | 8 | the last delivery id assigned | a reused delivery id (P10) |
 //! | last_topic | 8 | the last incarnation assigned | a reused incarnation |
-//! | last_path | 8 | the last path id assigned | a reused path id |
+//! | last_group_id | 8 | the last group id assigned | a reused group id |
 //! | has_defaults | 1 | 1 if the defaults follow | |
 //! | apply_version, producer_window | 4, 4 | version of the apply rules; publishes remembered per producer | diverging replicas |
 //! | producer_idle | 8 | ms | as above |
@@ -20,9 +20,9 @@
 //! | missed | 8 | from version 2 on: delay time minus cluster time, ms | a delay that starts over |
 //! | groups_expired | 8 | number of groups deleted for being idle | a decreasing counter (P10) |
 //! | ending count | 8 | number of members that are leaving | |
-//! | ending | n × 17 | path (8), member (8), cause number (1), in FIFO order | leases held by departed members |
+//! | ending | n × 17 | group (8), member (8), cause number (1), in FIFO order | leases held by departed members |
 //! | topic count, topics | 8, n × 8 | incarnations, ascending | a lost or duplicate topic |
-//! | path count, paths | 8, n × 8 | path ids, ascending | a lost or duplicate path (P4) |
+//! | group count, groups | 8, n × 8 | group ids, ascending | a lost or duplicate group (P4) |
 //! | node table | n | only if it is in use: see [`crate::nodes`] | |
 
 use super::SnapshotError;
@@ -30,11 +30,11 @@ use super::section::{Body, NUMBER_MAX, put_settings};
 use crate::nodes::NodeTable;
 use crate::settings::{Defaults, TopicSettings};
 use crate::state::clock::ClockOffsets;
-use crate::state::{PATHS_MAX, State};
+use crate::state::{GROUPS_MAX, State};
 use bytes::{BufMut, BytesMut};
 use mortarmq_delivery::Now;
 use mortarmq_types::{
-    Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, MemberId, PathId, TopicIncarnation, WallTime,
+    Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, GroupId, MemberId, TopicIncarnation, WallTime,
 };
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -50,10 +50,10 @@ pub(super) struct Head {
     pub(super) missed_ms: u64,
     pub(super) last_delivery: DeliveryId,
     pub(super) last_topic: TopicIncarnation,
-    pub(super) last_path: PathId,
+    pub(super) last_group_id: GroupId,
     pub(super) defaults: Option<Defaults>,
     pub(super) groups_expired: u64,
-    pub(super) ending: VecDeque<(PathId, MemberId, Cause)>,
+    pub(super) ending: VecDeque<(GroupId, MemberId, Cause)>,
     pub(super) nodes: Arc<NodeTable>,
 }
 
@@ -88,7 +88,7 @@ impl Head {
             missed_ms: state.missed_ms,
             last_delivery: state.last_delivery,
             last_topic: state.last_topic,
-            last_path: state.last_path,
+            last_group_id: state.last_group_id,
             defaults: state.defaults.clone(),
             groups_expired: state.groups_expired,
             ending: state.ending.clone(),
@@ -101,7 +101,7 @@ pub(super) fn put<'a>(
     out: &mut BytesMut,
     head: &Head,
     topics: impl ExactSizeIterator<Item = &'a TopicIncarnation>,
-    paths: impl ExactSizeIterator<Item = &'a PathId>,
+    groups: impl ExactSizeIterator<Item = &'a GroupId>,
 ) {
     out.put_u64(head.commit_index.get());
     out.put_u64(head.epoch.get());
@@ -110,7 +110,7 @@ pub(super) fn put<'a>(
     out.put_u64(head.gaps_ms);
     out.put_u64(head.last_delivery.get());
     out.put_u64(head.last_topic.get());
-    out.put_u64(head.last_path.get());
+    out.put_u64(head.last_group_id.get());
     out.put_u8(u8::from(head.defaults.is_some()));
     if let Some(defaults) = &head.defaults {
         out.put_u32(defaults.apply_version);
@@ -127,21 +127,21 @@ pub(super) fn put<'a>(
     }
     out.put_u64(head.groups_expired);
     out.put_u64(head.ending.len() as u64);
-    for (path, member, cause) in &head.ending {
-        out.put_u64(path.get());
+    for (group, member, cause) in &head.ending {
+        out.put_u64(group.get());
         out.put_u64(member.get());
         out.put_u8(cause.number());
     }
     out.put_u64(topics.len() as u64);
     topics.for_each(|id| out.put_u64(id.get()));
-    out.put_u64(paths.len() as u64);
-    paths.for_each(|id| out.put_u64(id.get()));
+    out.put_u64(groups.len() as u64);
+    groups.for_each(|id| out.put_u64(id.get()));
     if head.nodes.is_in_use() {
         head.nodes.encode(out);
     }
 }
 
-pub(super) fn take(body: &mut Body) -> Result<(Head, Vec<TopicIncarnation>, Vec<PathId>), SnapshotError> {
+pub(super) fn take(body: &mut Body) -> Result<(Head, Vec<TopicIncarnation>, Vec<GroupId>), SnapshotError> {
     let mut head = Head {
         commit_index: CommitIndex::new(body.u64_in("commit_index", 0, NUMBER_MAX)?),
         epoch: Epoch::new(body.u64()?),
@@ -152,7 +152,7 @@ pub(super) fn take(body: &mut Body) -> Result<(Head, Vec<TopicIncarnation>, Vec<
     head.gaps_ms = body.u64_in("gaps", 0, head.time.get())?;
     head.last_delivery = DeliveryId::new(body.u64_in("last_delivery", 0, NUMBER_MAX)?);
     head.last_topic = TopicIncarnation::new(body.u64_in("last_topic", 0, NUMBER_MAX)?);
-    head.last_path = PathId::new(body.u64_in("last_path", 0, NUMBER_MAX)?);
+    head.last_group_id = GroupId::new(body.u64_in("last_group_id", 0, NUMBER_MAX)?);
     head.defaults = match body.u8()? {
         0 => None,
         1 => Some(Defaults {
@@ -171,13 +171,13 @@ pub(super) fn take(body: &mut Body) -> Result<(Head, Vec<TopicIncarnation>, Vec<
     head.groups_expired = body.u64_in("groups_expired", 0, NUMBER_MAX)?;
     head.ending = take_ending(body, &head)?;
     let topics = take_rising(body, "topics", head.last_topic.get())?;
-    let mut paths: Vec<PathId> = Vec::new();
-    for _ in 0..body.count("paths", 8)? {
-        paths.push(body.path_id("paths", paths.last().copied().unwrap_or_default(), head.last_path)?);
+    let mut groups: Vec<GroupId> = Vec::new();
+    for _ in 0..body.count("groups", 8)? {
+        groups.push(body.group_id("groups", groups.last().copied().unwrap_or_default(), head.last_group_id)?);
     }
     // The `default` groups of dead-letter topics, at most one per topic, do not count toward the limit.
-    if paths.len() > PATHS_MAX + topics.len() {
-        return Err(body.wrong("paths", paths.len() as u64));
+    if groups.len() > GROUPS_MAX + topics.len() {
+        return Err(body.wrong("groups", groups.len() as u64));
     }
     if head.layout_version() >= 2
         && let Some(rest) = body.rest()
@@ -185,26 +185,26 @@ pub(super) fn take(body: &mut Body) -> Result<(Head, Vec<TopicIncarnation>, Vec<
         let table = NodeTable::decode(&rest).filter(|table| (1..=head.commit_index.get()).contains(&table.version));
         head.nodes = Arc::new(table.ok_or_else(|| body.wrong("node table", rest.len() as u64))?);
     }
-    Ok((head, topics.into_iter().map(TopicIncarnation::new).collect(), paths))
+    Ok((head, topics.into_iter().map(TopicIncarnation::new).collect(), groups))
 }
 
 /// Decodes the queue of consumers that are being ended. Their group may already be deleted; they are still removed in
 /// turn.
-fn take_ending(body: &mut Body, head: &Head) -> Result<VecDeque<(PathId, MemberId, Cause)>, SnapshotError> {
+fn take_ending(body: &mut Body, head: &Head) -> Result<VecDeque<(GroupId, MemberId, Cause)>, SnapshotError> {
     let count = body.count("ending", 17)?;
     let (mut ending, mut seen) = (VecDeque::with_capacity(count), BTreeSet::new());
     for _ in 0..count {
-        let path = body.path_id("ending group", PathId::ZERO, head.last_path)?;
+        let group = body.group_id("ending group", GroupId::ZERO, head.last_group_id)?;
         let member = MemberId::new(body.u64_in("ending consumer", 1, u64::MAX)?);
         let cause = match Cause::from_number(body.u8()?) {
             Some(cause @ (Cause::ConsumerLost | Cause::Released)) => cause,
             Some(Cause::Nacked) if head.layout_version() >= 3 => Cause::Nacked,
             other => return Err(body.wrong("ending cause", other.map_or(u64::MAX, |cause| u64::from(cause.number())))),
         };
-        if !seen.insert((path, member)) {
+        if !seen.insert((group, member)) {
             return Err(body.wrong("ending consumer", member.get()));
         }
-        ending.push_back((path, member, cause));
+        ending.push_back((group, member, cause));
     }
     Ok(ending)
 }

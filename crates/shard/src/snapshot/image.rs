@@ -14,8 +14,8 @@
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use mortarmq_delivery::PathPartitionSnapshot;
-use mortarmq_types::{Partition, PathId, Seq};
+use mortarmq_delivery::GroupPartitionSnapshot;
+use mortarmq_types::{GroupId, Partition, Seq};
 
 use super::head::Head;
 use super::section::Reader;
@@ -80,10 +80,10 @@ pub(crate) fn decode(mut bytes: Bytes, copied: Tables, draft: &ReceivedDraft) ->
 }
 
 impl StateSnapshot {
-    fn deliveries_mut(&mut self) -> impl Iterator<Item = ((PathId, Partition), &mut PathPartitionSnapshot)> {
-        self.paths
+    fn deliveries_mut(&mut self) -> impl Iterator<Item = ((GroupId, Partition), &mut GroupPartitionSnapshot)> {
+        self.groups
             .iter_mut()
-            .flat_map(|(id, path)| path.partitions.iter_mut().map(|(number, partition)| ((*id, *number), partition)))
+            .flat_map(|(id, group)| group.partitions.iter_mut().map(|(number, partition)| ((*id, *number), partition)))
     }
 
     fn remove_tables(&mut self) {

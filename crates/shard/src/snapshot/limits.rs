@@ -4,32 +4,32 @@
 //!
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
-//! | path | 8 | the group | |
+//! | group | 8 | the group | |
 //! | is_paused | 1 | 1 if it is paused | a restart that resumes it |
 //! | buckets | 8 + n × 24 | cluster time, lease time and deliveries, oldest first | a second burst after a restart |
 
 use bytes::{BufMut, BytesMut};
 use mortarmq_delivery::Now;
-use mortarmq_types::{LeaseTime, PathId, TopicTime};
+use mortarmq_types::{GroupId, LeaseTime, TopicTime};
 
 use super::section::{self, Body, Reader, Section};
 use super::{SnapshotError, StateSnapshot};
-use crate::state::path::limits::{BUCKETS_MAX, Bucket, RateWindow};
-use crate::state::{Path, State};
+use crate::state::group::limits::{BUCKETS_MAX, Bucket, RateWindow};
+use crate::state::{Group, State};
 
 pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
-    let groups: Vec<_> = snapshot.paths.iter().filter(|(_, group)| is_listed(&group.path)).collect();
+    let groups: Vec<_> = snapshot.groups.iter().filter(|(_, saved)| is_listed(&saved.group)).collect();
     if groups.is_empty() {
         return;
     }
 
     section::put(out, Section::Limits, |out| {
         out.put_u64(groups.len() as u64);
-        for (id, group) in groups {
+        for (id, saved) in groups {
             out.put_u64(id.get());
-            out.put_u8(group.path.is_paused.into());
-            out.put_u64(group.path.rate.buckets.len() as u64);
-            for bucket in &group.path.rate.buckets {
+            out.put_u8(saved.group.is_paused.into());
+            out.put_u64(saved.group.rate.buckets.len() as u64);
+            for bucket in &saved.group.rate.buckets {
                 out.put_u64(bucket.time.get());
                 out.put_u64(bucket.lease_time.get());
                 out.put_u64(bucket.deliveries);
@@ -41,22 +41,22 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
 pub(super) fn take(reader: &mut Reader, state: &mut State) -> Result<(), SnapshotError> {
     let Some(mut body) = reader.optional_section(Section::Limits)? else { return Ok(()) };
 
-    let mut id = PathId::ZERO;
+    let mut id = GroupId::ZERO;
     for _ in 0..body.count("groups", 17)? {
-        id = body.path_id("path", id, state.last_path)?;
-        if !state.paths.contains_key(&id) {
-            return Err(body.wrong("path", id.get()));
+        id = body.group_id("group", id, state.last_group_id)?;
+        if !state.groups.contains_key(&id) {
+            return Err(body.wrong("group", id.get()));
         }
 
-        let now = state.path_now(id);
-        let path = state.path_mut(id).expect("checked above");
-        path.is_paused = match body.u8()? {
+        let now = state.group_now(id);
+        let group = state.group_mut(id).expect("checked above");
+        group.is_paused = match body.u8()? {
             flag @ (0 | 1) => flag == 1,
             found => return Err(body.wrong("is_paused", found.into())),
         };
-        path.rate = take_window(&mut body, now)?;
-        if !is_listed(path) {
-            return Err(body.wrong("path", id.get()));
+        group.rate = take_window(&mut body, now)?;
+        if !is_listed(group) {
+            return Err(body.wrong("group", id.get()));
         }
         state.retime_idle(id);
     }
@@ -76,6 +76,6 @@ fn take_window(body: &mut Body, now: Now) -> Result<RateWindow, SnapshotError> {
     Ok(window)
 }
 
-fn is_listed(path: &Path) -> bool {
-    path.is_paused || !path.rate.buckets.is_empty()
+fn is_listed(group: &Group) -> bool {
+    group.is_paused || !group.rate.buckets.is_empty()
 }

@@ -15,9 +15,9 @@
 use super::SnapshotError;
 use super::section::{Body, NUMBER_MAX, put_text};
 use crate::state::links::{CHILDREN_MAX, DueMark, EndedLink, LINK_DELAY_MAX_MS, Link, LinkPartition, Links};
-use crate::state::{PATH_PARTITIONS_MAX, PATHS_MAX, PRIORITIES_MAX, PartitionState, State};
+use crate::state::{GROUP_PARTITIONS_MAX, GROUPS_MAX, PRIORITIES_MAX, PartitionState, State};
 use bytes::{BufMut, BytesMut};
-use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation, TopicTime};
+use mortarmq_types::{GroupId, Partition, Seq, TopicIncarnation, TopicTime};
 use std::sync::Arc;
 
 pub(super) fn put(out: &mut BytesMut, links: &Links) {
@@ -42,13 +42,13 @@ pub(super) fn put(out: &mut BytesMut, links: &Links) {
 
 /// Adds the links to a state that is otherwise complete.
 pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotError> {
-    let mut id = PathId::ZERO;
+    let mut id = GroupId::ZERO;
     for _ in 0..body.count("links", 4 * 8 + 2)? {
-        id = body.path_id("link", id, state.last_path)?;
+        id = body.group_id("link", id, state.last_group_id)?;
         let link = take_link(body, state)?;
-        let is_full = state.path_partitions_total + link.partitions.len()
-            > PATH_PARTITIONS_MAX + state.counted_apart(PRIORITIES_MAX);
-        if state.paths.get(&id).is_some() || state.paths_total >= PATHS_MAX || is_full {
+        let is_full = state.group_partitions_total + link.partitions.len()
+            > GROUP_PARTITIONS_MAX + state.counted_apart(PRIORITIES_MAX);
+        if state.groups.get(&id).is_some() || state.groups_total >= GROUPS_MAX || is_full {
             return Err(body.wrong("link", id.get()));
         }
         state.insert_link(id, link);

@@ -14,7 +14,7 @@
 //! | returned count | 8 | from version 4 on: number of ranges | |
 //! | returned | n × 16 | start (8) and end (8) of messages from another queue; ascending | a new value superseded by an old one |
 //!
-//! # Path
+//! # Group
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
 //! | is_unread | 1 | 1 if it has never had a consumer | unfinished work dropped by a default (P4) |
@@ -29,7 +29,7 @@ use super::section::Body;
 use crate::retention::Kept;
 use crate::retention::delays::DUE_TIMES_MAX;
 use crate::retention::unfinished::TtlRun;
-use crate::state::Path;
+use crate::state::Group;
 use crate::state::returned::RANGES_MAX;
 
 pub(super) fn put_partition(out: &mut BytesMut, kept: &Kept) {
@@ -95,14 +95,14 @@ pub(super) fn take_partition_v4(body: &mut Body, kept: &mut Kept, last_seq: Seq)
     Ok(())
 }
 
-pub(super) fn put_path(out: &mut BytesMut, path: &Path) {
-    out.put_u8(path.is_unread.into());
-    out.put_u8(path.is_spared.into());
+pub(super) fn put_group(out: &mut BytesMut, group: &Group) {
+    out.put_u8(group.is_unread.into());
+    out.put_u8(group.is_spared.into());
 }
 
-pub(super) fn take_path(body: &mut Body, path: &mut Path) -> Result<(), SnapshotError> {
-    path.is_unread = take_flag(body, "is_unread")?;
-    path.is_spared = take_flag(body, "is_spared")?;
+pub(super) fn take_group(body: &mut Body, group: &mut Group) -> Result<(), SnapshotError> {
+    group.is_unread = take_flag(body, "is_unread")?;
+    group.is_spared = take_flag(body, "is_spared")?;
     Ok(())
 }
 

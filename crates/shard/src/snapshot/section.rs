@@ -2,10 +2,10 @@
 
 use super::{SNAPSHOT_MAGIC, SNAPSHOT_VERSION};
 use crate::settings::{Setting, SettingsPatch};
-use crate::state::path::ids::is_future;
+use crate::state::group::ids::is_future;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use mortarmq_delivery::{PathPartition, Unchanged};
-use mortarmq_types::{DeliveryId, Partition, PathId, TopicIncarnation};
+use mortarmq_delivery::{GroupPartition, Unchanged};
+use mortarmq_types::{DeliveryId, GroupId, Partition, TopicIncarnation};
 
 /// A part of a snapshot with its own checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,9 +19,9 @@ pub enum Section {
     /// The producer windows of a topic.
     Producers(TopicIncarnation),
     /// A group.
-    Path(PathId),
+    Group(GroupId),
     /// A group's state in one partition.
-    PathPartition(PathId, Partition),
+    GroupPartition(GroupId, Partition),
     /// Owners, schemas and users.
     Catalog,
     /// Exchanges, bindings and their traffic.
@@ -59,8 +59,8 @@ impl std::fmt::Display for Section {
             Self::Topic(topic) => write!(formatter, "topic {}", topic.to_hex()),
             Self::Partition(topic, number) => write!(formatter, "partition {number} of topic {}", topic.to_hex()),
             Self::Producers(topic) => write!(formatter, "the producers of topic {}", topic.to_hex()),
-            Self::Path(path) => write!(formatter, "group {path}"),
-            Self::PathPartition(path, number) => write!(formatter, "partition {number} of group {path}"),
+            Self::Group(group) => write!(formatter, "group {group}"),
+            Self::GroupPartition(group, number) => write!(formatter, "partition {number} of group {group}"),
             Self::Catalog => write!(formatter, "the catalog"),
             Self::Exchanges => write!(formatter, "the exchanges"),
             Self::Links => write!(formatter, "the links"),
@@ -146,10 +146,10 @@ pub enum SnapshotError {
         source: mortarmq_delivery::SnapshotError,
     },
     /// A redriven message's dead letter is missing, or is also the source of another message.
-    #[error("group {path}: dead letter {letter} is missing, or is the source of more than one redriven message")]
+    #[error("group {group}: dead letter {letter} is missing, or is the source of more than one redriven message")]
     Source {
         /// The group.
-        path: PathId,
+        group: GroupId,
         /// The dead letter.
         letter: mortarmq_types::Seq,
     },
@@ -173,8 +173,8 @@ impl Section {
             Self::Topic(topic) => (2, topic.get(), 0),
             Self::Partition(topic, number) => (3, topic.get(), number.get()),
             Self::Producers(topic) => (4, topic.get(), 0),
-            Self::Path(path) => (5, path.get(), 0),
-            Self::PathPartition(path, number) => (6, path.get(), number.get()),
+            Self::Group(group) => (5, group.get(), 0),
+            Self::GroupPartition(group, number) => (6, group.get(), number.get()),
             Self::Catalog => (7, 0, 0),
             Self::Exchanges => (20, 0, 0),
             Self::Links => (8, 0, 0),
@@ -354,9 +354,9 @@ impl Body {
     }
 
     /// Reads a group's delivery state, which the delivery crate decodes from the front of the body.
-    pub(super) fn deliveries(&mut self, unchanged: Unchanged) -> Result<PathPartition, SnapshotError> {
+    pub(super) fn deliveries(&mut self, unchanged: Unchanged) -> Result<GroupPartition, SnapshotError> {
         let (section, offset) = (self.section, self.offset);
-        PathPartition::decode_around(&mut self.bytes, unchanged).map_err(|source| SnapshotError::Deliveries {
+        GroupPartition::decode_around(&mut self.bytes, unchanged).map_err(|source| SnapshotError::Deliveries {
             section,
             offset,
             source,
@@ -364,13 +364,13 @@ impl Body {
     }
 
     /// Reads the id of a group or link that follows `previous`. `last` is the last one that the shard has assigned.
-    pub(super) fn path_id(
+    pub(super) fn group_id(
         &mut self,
         field: &'static str,
-        previous: PathId,
-        last: PathId,
-    ) -> Result<PathId, SnapshotError> {
-        let id = PathId::new(self.u64_in(field, previous.get() + 1, NUMBER_MAX)?);
+        previous: GroupId,
+        last: GroupId,
+    ) -> Result<GroupId, SnapshotError> {
+        let id = GroupId::new(self.u64_in(field, previous.get() + 1, NUMBER_MAX)?);
         if is_future(id, last) { Err(self.wrong(field, id.get())) } else { Ok(id) }
     }
 

@@ -6,7 +6,7 @@
 //! |---|---|---|---|
 //! | defaults | 23 | the list of the cluster defaults | an explicit value taken for an unset one |
 //! | topics | n × (1 + 23 + m) | flags, list and queue settings, by ascending incarnation | as above |
-//! | paths | n × 23 | lists, by ascending id | a group that disagrees with its topic |
+//! | groups | n × 23 | lists, by ascending id | a group that disagrees with its topic |
 //!
 //! Bits 0 and 1 of the flags are the preset. Bit 2 says that the partitions are priorities, and bit 3 that queue settings follow:
 //! for each of [`Setting::OF_QUEUE`] its value (8; all ones if unset), and then its text if it has one. Bit 4 says that the topic
@@ -43,8 +43,8 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
             put_queue(out, queue);
         }
     }
-    for (_, group) in &snapshot.paths {
-        put_list(out, &group.path.settings.values);
+    for (_, saved) in &snapshot.groups {
+        put_list(out, &saved.group.settings.values);
     }
 }
 
@@ -66,7 +66,7 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
         Arc::make_mut(topic).has_ttl = flags & FLAG_TTL != 0;
         Arc::make_mut(topic).has_read_group = flags & FLAG_READ != 0;
         if flags & FLAG_KEYS != 0 {
-            Arc::make_mut(topic).note_first_key(&mut state.paths);
+            Arc::make_mut(topic).note_first_key(&mut state.groups);
         }
         let values = &mut Arc::make_mut(topic).settings.values;
         values.set(Setting::Preset, preset, if flags & FLAG_NAMED != 0 { Source::Topic } else { Source::Stored });
@@ -99,11 +99,11 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
         return Err(body.wrong("sizes", id.get()));
     }
 
-    for id in state.paths.keys().copied().collect::<Vec<_>>() {
-        take_list(body, version, &mut state.path_mut(id).expect("listed above").settings.values, &SOURCES)?;
+    for id in state.groups.keys().copied().collect::<Vec<_>>() {
+        take_list(body, version, &mut state.group_mut(id).expect("listed above").settings.values, &SOURCES)?;
 
-        let path = &state.paths[&id];
-        if state.changed_settings(path, &SettingsPatch::default()) != path.settings {
+        let group = &state.groups[&id];
+        if state.changed_settings(group, &SettingsPatch::default()) != group.settings {
             return Err(body.wrong("inherited settings", id.get()));
         }
     }

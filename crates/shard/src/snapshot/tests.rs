@@ -19,14 +19,14 @@ use crate::{ChangeQueue, EndMove, LeaseStyle, MoveStatus, Profile, StartMove, Ta
 use bytes::{Bytes, BytesMut};
 use mortarmq_delivery::{DuePosition, MessageMeta};
 use mortarmq_types::{
-    Cause, ClusterTime, DeliveryId, Epoch, KeyHash, LeaseTime, MemberId, Partition, PathId, ProducerId, ProducerSeq,
+    Cause, ClusterTime, DeliveryId, Epoch, GroupId, KeyHash, LeaseTime, MemberId, Partition, ProducerId, ProducerSeq,
     Seq, TopicIncarnation, TopicTime, WallTime,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
-const PATH: PathId = PathId::new(1);
+const GROUP: GroupId = GroupId::new(1);
 const MEMBER: MemberId = MemberId::new(70);
 /// The size of a section header: kind, owner, number and length.
 const HEADER_BYTES: usize = 1 + 8 + 2 + 8;
@@ -52,7 +52,7 @@ fn small() -> Shard {
     builder.add(&deliver(2));
     builder.add(&deliver(2));
     builder.add(&Command::Settle(Settle {
-        path: PATH,
+        group: GROUP,
         items: vec![
             item(0, 1, 1, SettleKind::Ack),
             item(0, 2, 2, SettleKind::Nack { delay_ms: 9, error: String::new() }),
@@ -61,8 +61,8 @@ fn small() -> Shard {
     let mut shard = Shard::default();
     apply(&mut shard, &mut builder);
     let mut state = shard.state().clone();
-    state.ending.push_back((PATH, MemberId::new(71), Cause::ConsumerLost));
-    state.path_mut(PATH).expect("joined above").reserved =
+    state.ending.push_back((GROUP, MemberId::new(71), Cause::ConsumerLost));
+    state.group_mut(GROUP).expect("joined above").reserved =
         Some(Reserved { member: MEMBER, since: LeaseTime::new(900) });
     let shard = Shard::of(state);
     shard.check();
@@ -107,7 +107,7 @@ fn with_links() -> Shard {
     }
     builder.add_run(&run(5..7).take().expect("two"));
     for link in [3, 7] {
-        builder.add(&Command::Feed(Feed { link: PathId::new(link), max_messages: 1, range: None }));
+        builder.add(&Command::Feed(Feed { link: GroupId::new(link), max_messages: 1, range: None }));
     }
     apply(&mut shard, &mut builder);
     builder.add_run(&run(7..8).take().expect("one"));
@@ -155,7 +155,7 @@ fn with_queues() -> Shard {
             status: MoveStatus::Canceled,
         }),
         start,
-        Command::Deliver(Deliver { path: PathId::new(2), member: MEMBER, grant, max_messages: 1, range: None }),
+        Command::Deliver(Deliver { group: GroupId::new(2), member: MEMBER, grant, max_messages: 1, range: None }),
     ] {
         builder.add(&command);
     }
@@ -198,7 +198,7 @@ fn run(numbers: std::ops::Range<u64>) -> PublishRunBuilder {
 
 fn deliver(max_messages: u32) -> Command {
     let grant = Grant::Push { window_messages: 2000, window_bytes: 1 << 20 };
-    Command::Deliver(Deliver { path: PATH, member: MEMBER, grant, max_messages, range: None })
+    Command::Deliver(Deliver { group: GROUP, member: MEMBER, grant, max_messages, range: None })
 }
 
 fn item(partition: u16, seq: u64, delivery: u64, kind: SettleKind) -> SettleItem {
@@ -352,7 +352,7 @@ fn p4_p11_a_link_that_contradicts_its_topics_is_rejected() {
         partition.last_seq = Seq::FIRST;
         partition.facts = IndexWindow::restore(Seq::FIRST, 10, Vec::new()).expect("none");
         partition.kept.first_seq = Seq::new(2);
-        state.paths.remove(&PATH);
+        state.groups.remove(&GROUP);
     };
     assert_eq!(rejected(trimmed), "position", "the next message to copy is gone");
 }
@@ -418,11 +418,11 @@ fn what_is_kept_of_a_partition_is_refused_where_it_contradicts_itself() {
     assert_eq!(kept(emptied), (section, "first_seq"), "4 is delayed");
     let passed =
         |kept: &mut Kept| *kept = Kept { first_seq: Seq::new(2), stored_at: kept.stored_at, ..Kept::default() };
-    assert_eq!(kept(passed), (Section::PathPartition(PATH, Partition::ZERO), "kept_from"), "the path is behind");
+    assert_eq!(kept(passed), (Section::GroupPartition(GROUP, Partition::ZERO), "kept_from"), "the group is behind");
 }
 
 #[test]
-fn p4_p11_a_path_without_a_partition_of_which_messages_are_gone_is_refused() {
+fn p4_p11_a_group_without_a_partition_of_which_messages_are_gone_is_refused() {
     // Goal: every accepted snapshot passes the check. Method: omit the group's state for the second partition. Missing state
     // would mean "start at the first message".
     let left_out = |first_seq: u64| {
@@ -431,13 +431,13 @@ fn p4_p11_a_path_without_a_partition_of_which_messages_are_gone_is_refused() {
         partition.last_seq = Seq::new(2);
         partition.facts = IndexWindow::restore(Seq::new(2), 10, Vec::new()).expect("none");
         partition.kept.first_seq = Seq::new(first_seq);
-        assert_eq!(state.path_mut(PATH).expect("billing").partitions.pop(), Some(0));
+        assert_eq!(state.group_mut(GROUP).expect("billing").partitions.pop(), Some(0));
         Shard::from_snapshot(encoded(&Shard::of(state)))
     };
     left_out(1).expect("a partition in which nothing happened").check();
     match left_out(2) {
         Err(SnapshotError::Field { section, field, .. }) => {
-            assert_eq!((section, field), (Section::Path(PATH), "omitted partition"));
+            assert_eq!((section, field), (Section::Group(GROUP), "omitted partition"));
         }
         other => panic!("the damage is not seen: {other:?}"),
     }
@@ -481,54 +481,54 @@ fn p11_damage_is_named_by_its_section() {
 
 #[test]
 fn what_contradicts_another_section_is_refused() {
-    let change_path =
-        |change: fn(&mut crate::state::Path)| refused(|state| change(state.path_mut(PATH).expect("it is there")));
-    let path = Section::Path(PATH);
-    let member = |path: &mut crate::state::Path, change: fn(&mut crate::state::Member)| {
-        change(path.members.get_mut(&MEMBER).expect("it is there"));
+    let change_group =
+        |change: fn(&mut crate::state::Group)| refused(|state| change(state.group_mut(GROUP).expect("it is there")));
+    let group = Section::Group(GROUP);
+    let member = |group: &mut crate::state::Group, change: fn(&mut crate::state::Member)| {
+        change(group.members.get_mut(&MEMBER).expect("it is there"));
     };
-    assert_eq!(change_path(|path| path.cursor = 2), (path, "cursor"));
-    let stranger = |path: &mut crate::state::Path| {
-        path.reserved = path.reserved.map(|it| Reserved { member: MemberId::new(9), ..it })
+    assert_eq!(change_group(|group| group.cursor = 2), (group, "cursor"));
+    let stranger = |group: &mut crate::state::Group| {
+        group.reserved = group.reserved.map(|it| Reserved { member: MemberId::new(9), ..it })
     };
-    assert_eq!(change_path(stranger), (path, "reserved"));
-    assert_eq!(change_path(|path| path.topic = TOPIC.next()), (path, "topic"));
-    assert_eq!(change_path(|path| "$no".clone_into(&mut path.group)), (path, "group"));
-    assert_eq!(change_path(|path| path.members.clear()), (path, "holder"));
+    assert_eq!(change_group(stranger), (group, "reserved"));
+    assert_eq!(change_group(|group| group.topic = TOPIC.next()), (group, "topic"));
+    assert_eq!(change_group(|group| "$no".clone_into(&mut group.name)), (group, "group"));
+    assert_eq!(change_group(|group| group.members.clear()), (group, "holder"));
     assert_eq!(
-        refused(|state| member(state.path_mut(PATH).expect("there"), |it| it.held_bytes = 1)),
-        (path, "held_bytes")
+        refused(|state| member(state.group_mut(GROUP).expect("there"), |it| it.held_bytes = 1)),
+        (group, "held_bytes")
     );
-    let messages = refused(|state| member(state.path_mut(PATH).expect("there"), |it| it.held_messages = 9));
-    assert_eq!(messages, (path, "held_messages"));
+    let messages = refused(|state| member(state.group_mut(GROUP).expect("there"), |it| it.held_messages = 9));
+    assert_eq!(messages, (group, "held_messages"));
     let twin = |state: &mut State| {
-        state.last_path = PathId::new(2);
-        state.paths.insert(PathId::new(2), state.paths[&PATH].clone());
+        state.last_group_id = GroupId::new(2);
+        state.groups.insert(GroupId::new(2), state.groups[&GROUP].clone());
     };
-    assert_eq!(refused(twin), (Section::Path(PathId::new(2)), "group"));
-    let in_partition = Section::PathPartition(PATH, Partition::ZERO);
+    assert_eq!(refused(twin), (Section::Group(GroupId::new(2)), "group"));
+    let in_partition = Section::GroupPartition(GROUP, Partition::ZERO);
     assert_eq!(refused(|state| state.last_delivery = DeliveryId::new(2)), (in_partition, "delivery_id"));
     let beyond = refused(|state| {
         // After a seek to the start, the group remembers a position that the partition never had.
         let (far, moved, ended) = (Seq::new(9), &mut Vec::new(), &mut Vec::new());
         let (window, schedule) = (IndexWindow::new(1), state.topics[&TOPIC].partitions[0].schedule.clone());
         let facts = IndexView { range: None, window: &window, schedule: &schedule, returned: &Default::default() };
-        let place = state.path_mut(PATH).expect("there").partitions.make(0);
+        let place = state.group_mut(GROUP).expect("there").partitions.make(0);
         place.seek(far, far, &facts, &mut 9, moved, ended).expect("nothing moves");
         place.seek(Seq::FIRST, far, &facts, &mut 9, moved, ended).expect("nothing moves");
     });
     assert_eq!(beyond, (in_partition, "position"));
-    assert_eq!(refused(|state| state.ending[0].1 = MEMBER), (path, "member"));
+    assert_eq!(refused(|state| state.ending[0].1 = MEMBER), (group, "member"));
     assert_eq!(refused(|state| state.ending.push_back(state.ending[0])), (Section::Shard, "ending consumer"));
     assert_eq!(refused(|state| state.ending[0].2 = Cause::Nacked), (Section::Shard, "ending cause"));
-    assert_eq!(refused(|state| state.last_path = PathId::ZERO), (Section::Shard, "ending group"));
+    assert_eq!(refused(|state| state.last_group_id = GroupId::ZERO), (Section::Shard, "ending group"));
     assert_eq!(refused(|state| state.last_topic = TopicIncarnation::ZERO), (Section::Shard, "topics"));
     assert_eq!(refused(|state| state.gaps_ms = 1001), (Section::Shard, "gaps"));
     assert_eq!(refused(|state| state.epoch = Epoch::new(2)), (Section::Topic(TOPIC), "created_epoch"));
 }
 
 #[test]
-fn p4_a_schedule_that_contradicts_its_partition_or_its_paths_is_refused() {
+fn p4_a_schedule_that_contradicts_its_partition_or_its_groups_is_refused() {
     let change = |change: fn(&mut Schedule)| {
         refused(|state| {
             let topic = crate::state::topic_of(&mut state.topics, TOPIC).expect("it is there");
@@ -539,13 +539,14 @@ fn p4_a_schedule_that_contradicts_its_partition_or_its_paths_is_refused() {
         let fact = MessageMeta { key_hash: KeyHash::NONE, size_bytes: 1, expires_at_ms: 0 };
         schedule.add(DuePosition { due: TopicTime::new(due), seq: Seq::new(seq) }, fact);
     }
-    let (partition, path) = (Section::Partition(TOPIC, Partition::ZERO), Section::PathPartition(PATH, Partition::ZERO));
+    let (partition, group) =
+        (Section::Partition(TOPIC, Partition::ZERO), Section::GroupPartition(GROUP, Partition::ZERO));
     assert_eq!(change(|schedule| schedule.tell(TopicTime::new(1001))), (partition, "told"));
     assert_eq!(change(|schedule| add(schedule, 2000, 5)), (partition, "delayed seq"), "there is no such message");
-    assert_eq!(change(|schedule| add(schedule, 2000, 2)), (path, "delayed"), "the path has it among the passed");
-    assert_eq!(change(|schedule| add(schedule, 2000, 1)), (path, "delayed"), "it is settled");
+    assert_eq!(change(|schedule| add(schedule, 2000, 2)), (group, "delayed"), "the group has it among the passed");
+    assert_eq!(change(|schedule| add(schedule, 2000, 1)), (group, "delayed"), "it is settled");
     let forgotten = change(|schedule| _ = schedule.forget_to(crate::schedule::all_until(TopicTime::MAX), 9));
-    assert_eq!(forgotten, (path, "delayed"), "the path has skipped it");
+    assert_eq!(forgotten, (group, "delayed"), "the group has skipped it");
 }
 
 #[test]
@@ -558,10 +559,10 @@ fn p7_members_that_are_leaving_go_on_leaving_after_a_restart() {
         apply(&mut shard, &mut builder);
     }
     let mut builder = BatchBuilder::default();
-    builder.add(&Command::Settle(Settle { path: PATH, items: vec![item(0, 3, 3, SettleKind::Ack)] }));
+    builder.add(&Command::Settle(Settle { group: GROUP, items: vec![item(0, 3, 3, SettleKind::Ack)] }));
     builder.add(&deliver(1024));
     builder.add(&deliver(1024));
-    builder.add(&Command::EndMember(EndMember { path: PATH, member: MEMBER, lost: true }));
+    builder.add(&Command::EndMember(EndMember { group: GROUP, member: MEMBER, lost: true }));
     apply(&mut shard, &mut builder);
     let mut restored = Shard::from_snapshot(encoded(&shard)).expect("just written");
     assert_eq!(restored.state(), shard.state());
@@ -581,8 +582,8 @@ fn p7_members_that_are_leaving_go_on_leaving_after_a_restart() {
 /// [`small`] with its leased message dead-lettered.
 fn with_a_dead_letter() -> Shard {
     let mut shard = small();
-    let path = &shard.state().paths[&PATH];
-    let held = path.partitions.made().find_map(|(number, partition)| {
+    let group = &shard.state().groups[&GROUP];
+    let held = group.partitions.made().find_map(|(number, partition)| {
         let live = |(seq, entry): (Seq, mortarmq_delivery::Entry)| Some((number, seq, entry.lease()?.delivery_id));
         partition.unsettled().find_map(live)
     });
@@ -590,7 +591,8 @@ fn with_a_dead_letter() -> Shard {
     let partition = u16::try_from(partition).expect("few");
     let mut builder = BatchBuilder::default();
     let kind = SettleKind::DeadLetter { error: String::new() };
-    builder.add(&Command::Settle(Settle { path: PATH, items: vec![item(partition, seq.get(), delivery.get(), kind)] }));
+    builder
+        .add(&Command::Settle(Settle { group: GROUP, items: vec![item(partition, seq.get(), delivery.get(), kind)] }));
     apply(&mut shard, &mut builder);
     shard.check();
     shard
@@ -621,11 +623,11 @@ fn p11_a_dead_letter_topic_that_does_not_fit_its_source_is_refused() {
     assert_eq!(refused(&limited), "max_attempts");
     let of_group = |state: &mut State| {
         let topic = TopicSettings::new(&TopicSettings::BUILD, &SettingsPatch::of(vec![(Setting::MaxAttempts, 3)]));
-        state.paths.get_mut(&PATH.next()).expect("its own book").settings =
+        state.groups.get_mut(&GROUP.next()).expect("its own book").settings =
             GroupSettings::new(&topic, &SettingsPatch::default());
     };
     assert_eq!(refused(&of_group), "max_attempts of a group");
-    let without_book = |state: &mut State| drop(state.paths.remove(&PATH.next()));
+    let without_book = |state: &mut State| drop(state.groups.remove(&GROUP.next()));
     assert_eq!(refused(&without_book), "group");
 }
 
@@ -663,7 +665,7 @@ fn sources_keep_their_encoding() {
     let upgraded = [vec![0; 19], vec![1; 4]].concat();
     let old_topics = [&[0], &upgraded[..]].concat().repeat(state.topics.len() - 1);
     let new_topic = from_hex("01 010101010101 03010101010101010101010101 01010101").to_vec();
-    let groups = upgraded.repeat(state.paths.keys().count());
+    let groups = upgraded.repeat(state.groups.keys().count());
     assert_eq!(section, [upgraded, old_topics, new_topic, groups].concat());
 
     let mut bytes = BytesMut::new();

@@ -1,5 +1,5 @@
-//! The snapshot sections of a topic: the topic itself, its partitions and its producers. Its groups are derived from the paths,
-//! as are its pinned dead letters, which are the sources of the paths' redriven messages. Times are the topic's cluster time in ms unless
+//! The snapshot sections of a topic: the topic itself, its partitions and its producers. Its list of groups is derived from their sections,
+//! as are its pinned dead letters, which are the sources of the groups' redriven messages. Times are the topic's cluster time in ms unless
 //! noted; `told` and due times are delay time.
 //!
 //! # Topic
@@ -57,9 +57,9 @@ use crate::retention::Kept;
 use crate::schedule::Schedule;
 use crate::settings::{Setting, TopicSettings};
 use crate::state::clock::ClockOffsets;
+use crate::state::group_partitions::ChangedPartitions;
 use crate::state::index_window::IndexWindow;
 use crate::state::marks::{Mark, Marks};
-use crate::state::path_partitions::ChangedPartitions;
 use crate::state::queues::lifetime::Lifetime;
 use crate::state::{PartitionState, Topic};
 use bytes::{BufMut, BytesMut};
@@ -129,7 +129,7 @@ pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError>
         clock: ClockOffsets::default(),
         lifetime: Lifetime::default(),
         partitions: Vec::with_capacity(usize::from(partitions)),
-        paths: BTreeMap::new(),
+        groups: BTreeMap::new(),
         children: Vec::new(),
         parent: None,
         is_delay_child: false,

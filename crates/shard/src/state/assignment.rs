@@ -8,7 +8,7 @@ use mortarmq_types::{LeaseTime, MemberId, Partition};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Path;
+use super::Group;
 
 /// The maximum number of members in an exclusive group.
 pub const EXCLUSIVE_MEMBERS_MAX: usize = 1024;
@@ -137,7 +137,7 @@ impl Assignment {
     }
 
     /// The invariant that the assignment of this group violates, if any.
-    pub(crate) fn fault(&self, path: &Path) -> Option<&'static str> {
+    pub(crate) fn fault(&self, group: &Group) -> Option<&'static str> {
         let mut epochs = BTreeSet::new();
         if !self
             .ownerships()
@@ -146,14 +146,14 @@ impl Assignment {
             return Some("ownership_epoch");
         }
         let mut named = self.ownerships().map(|(_, owner)| owner.member).chain(self.cursors.keys().copied());
-        if path.members.len() > EXCLUSIVE_MEMBERS_MAX || !named.all(|member| path.members.contains_key(&member)) {
+        if group.members.len() > EXCLUSIVE_MEMBERS_MAX || !named.all(|member| group.members.contains_key(&member)) {
             return Some("owner");
         }
-        let has_other_holder = path.partitions.made().any(|(number, partition)| {
+        let has_other_holder = group.partitions.made().any(|(number, partition)| {
             let mut holders = partition.leases().map(|(_, lease)| partition.granted(&lease).member);
             match self.owners[number] {
                 Some(owner) => holders.any(|holder| holder != owner.member),
-                None => holders.any(|holder| path.members.contains_key(&holder)),
+                None => holders.any(|holder| group.members.contains_key(&holder)),
             }
         });
         has_other_holder.then_some("lease of a member that does not own the partition")

@@ -6,7 +6,7 @@
 //! Timers compare different topics, so they hold the shard's times.
 
 use mortarmq_delivery::Now;
-use mortarmq_types::{ClusterTime, LeaseTime, PathId, TopicIncarnation, TopicTime};
+use mortarmq_types::{ClusterTime, GroupId, LeaseTime, TopicIncarnation, TopicTime};
 
 use super::{State, Topic};
 
@@ -93,8 +93,8 @@ impl State {
     /// If the group does not exist.
     #[must_use]
     #[inline]
-    pub fn path_now(&self, id: PathId) -> Now {
-        self.now(&self.topics[&self.paths[&id].topic])
+    pub fn group_now(&self, id: GroupId) -> Now {
+        self.now(&self.topics[&self.groups[&id].topic])
     }
 
     /// The offsets of a topic's clocks; zero if it has been deleted.

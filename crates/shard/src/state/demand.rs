@@ -3,10 +3,10 @@
 //! It is never 0 while a lease is live or a consumer could get a message. It can be too high, because the key and the expiry of a
 //! message are unknown until the position reaches it. The work grows with the partitions, and not with the backlog.
 
-use mortarmq_delivery::{Now, PathPartition, PathRules};
+use mortarmq_delivery::{GroupPartition, GroupRules, Now};
 use mortarmq_types::{ClusterTime, mutant};
 
-use super::{PartitionState, Path, State};
+use super::{Group, PartitionState, State};
 use crate::schedule::all_until;
 use crate::settings::Setting;
 
@@ -30,24 +30,24 @@ impl Demand {
 impl State {
     /// The demand of a group at `time`, which may be later than the last batch.
     #[must_use]
-    pub fn demand(&self, path: &Path, time: ClusterTime) -> Demand {
-        let topic = &self.topics[&path.topic];
-        let (rules, now) = (path.settings.rules(), self.now_at(topic, time));
+    pub fn demand(&self, group: &Group, time: ClusterTime) -> Demand {
+        let topic = &self.topics[&group.topic];
+        let (rules, now) = (group.settings.rules(), self.now_at(topic, time));
 
         let mut demand = Demand::default();
-        for (own, stored) in path.partitions_of(topic) {
+        for (own, stored) in group.partitions_of(topic) {
             demand.in_flight += own.in_flight();
             demand.runnable += runnable(own, stored, &rules, now);
         }
 
         // The allowance that is left of the rate would stop and start the workers in each window.
-        let by_rate = Some(path.settings.get(Setting::RateLimit)).filter(|limit| *limit != 0).unwrap_or(u64::MAX);
-        let allowed = if path.is_paused { 0 } else { by_rate.min(path.lease_allowance(0)) };
+        let by_rate = Some(group.settings.get(Setting::RateLimit)).filter(|limit| *limit != 0).unwrap_or(u64::MAX);
+        let allowed = if group.is_paused { 0 } else { by_rate.min(group.lease_allowance(0)) };
         Demand { runnable: demand.runnable.min(allowed), ..demand }
     }
 }
 
-fn runnable(own: &PathPartition, stored: &PartitionState, rules: &PathRules, now: Now) -> u64 {
+fn runnable(own: &GroupPartition, stored: &PartitionState, rules: &GroupRules, now: Now) -> u64 {
     let depth = own.counters(stored.last_seq).depth;
     if depth == own.in_flight() || own.lease_limit(rules).is_some() {
         return 0;

@@ -3,35 +3,35 @@
 use super::clock::ClockOffsets;
 use super::{State, Topic, topic_of};
 use crate::catalog::Listing;
-use mortarmq_delivery::PathPartition;
-use mortarmq_types::{ClusterTime, Partition, PathId, TopicIncarnation, TopicTime};
+use mortarmq_delivery::GroupPartition;
+use mortarmq_types::{ClusterTime, GroupId, Partition, TopicIncarnation, TopicTime};
 use std::sync::Arc;
 
 impl State {
     /// Updates a group's timer in one partition and unpins the dead letters that it no longer needs. Must be called after
     /// every change to the group's state in that partition.
-    pub(crate) fn retime(&mut self, path: PathId, partition: Partition) {
-        self.unpin_freed(path, partition);
-        let (place, number) = ((path, partition), partition.index());
-        let Some(path) = self.paths.get_mut(&path) else { return };
-        let Some(partition) = path.partitions.get(number) else { return };
+    pub(crate) fn retime(&mut self, group: GroupId, partition: Partition) {
+        self.unpin_freed(group, partition);
+        let (place, number) = ((group, partition), partition.index());
+        let Some(group) = self.groups.get_mut(&group) else { return };
+        let Some(partition) = group.partitions.get(number) else { return };
 
-        let topic = path.topic;
+        let topic = group.topic;
         let clock = self.topics[&topic].clock;
         self.timers.set(topic, place, next_timer(partition, clock, self.gaps_ms, self.missed_ms));
         self.entries.run_ages.set(topic, place, clock.timer(partition.oldest_run()));
 
         let entries = partition.kept_entries();
-        let before = path.partitions.count(number, entries);
-        self.entries.count_paths(topic, before, entries);
+        let before = group.partitions.count(number, entries);
+        self.entries.count_groups(topic, before, entries);
     }
 
     /// Removes a group's entries from the counts, before the group is deleted.
-    pub(crate) fn uncount(&mut self, id: PathId) {
-        let Some(path) = self.paths.get(&id) else { return };
-        self.entries.count_paths(path.topic, path.partitions.counted(), 0);
-        for (number, _) in path.partitions.made() {
-            self.entries.run_ages.set(path.topic, (id, Partition::from_index(number)), None);
+    pub(crate) fn uncount(&mut self, id: GroupId) {
+        let Some(group) = self.groups.get(&id) else { return };
+        self.entries.count_groups(group.topic, group.partitions.counted(), 0);
+        for (number, _) in group.partitions.made() {
+            self.entries.run_ages.set(group.topic, (id, Partition::from_index(number)), None);
         }
     }
 
@@ -43,26 +43,26 @@ impl State {
     }
 
     /// Updates a group's idle state and expiry timer. The `default` group of a dead-letter topic never expires.
-    pub(crate) fn retime_idle(&mut self, id: PathId) {
-        let Some(path) = self.paths.get_mut(&id) else { return };
-        let topic = &self.topics[&path.topic];
+    pub(crate) fn retime_idle(&mut self, id: GroupId) {
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        let topic = &self.topics[&group.topic];
         let now = topic.clock.read(self.time, self.gaps_ms, self.missed_ms).cluster;
 
-        path.idle_since = if path.members.is_empty() { path.idle_since.or(Some(now)) } else { None };
-        self.idle.set(path.topic, id, path.expiry_timer(topic));
+        group.idle_since = if group.members.is_empty() { group.idle_since.or(Some(now)) } else { None };
+        self.idle.set(group.topic, id, group.expiry_timer(topic));
     }
 
     /// Updates the timer of an exclusive group. Must be called after every change to its members or owners.
-    pub(crate) fn retime_handover(&mut self, id: PathId) {
-        if let Some(path) = self.paths.get(&id).filter(|path| path.assignment.is_some()) {
-            self.handovers.set(path.topic, id, path.handover_timer(&self.topics[&path.topic], self.gaps_ms));
+    pub(crate) fn retime_handover(&mut self, id: GroupId) {
+        if let Some(group) = self.groups.get(&id).filter(|group| group.assignment.is_some()) {
+            self.handovers.set(group.topic, id, group.handover_timer(&self.topics[&group.topic], self.gaps_ms));
         }
     }
 
     /// Records activity in a group, which restarts its `expire_idle_ms`.
-    pub(crate) fn restart_idle(&mut self, id: PathId) {
-        if let Some(path) = self.paths.get_mut(&id) {
-            path.idle_since = None;
+    pub(crate) fn restart_idle(&mut self, id: GroupId) {
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.idle_since = None;
         }
         self.retime_idle(id);
     }
@@ -77,13 +77,13 @@ impl State {
 
     /// Recomputes the timers of a topic and its groups.
     pub(crate) fn retime_topic(&mut self, id: TopicIncarnation) {
-        for path in self.topics[&id].paths.values().copied().collect::<Vec<_>>() {
-            for number in self.paths[&path].partitions.made().map(|(number, _)| number).collect::<Vec<_>>() {
-                self.retime(path, Partition::from_index(number));
+        for group in self.topics[&id].groups.values().copied().collect::<Vec<_>>() {
+            for number in self.groups[&group].partitions.made().map(|(number, _)| number).collect::<Vec<_>>() {
+                self.retime(group, Partition::from_index(number));
             }
-            self.retime_idle(path);
-            self.retime_handover(path);
-            self.refresh_activity(path);
+            self.retime_idle(group);
+            self.retime_handover(group);
+            self.refresh_activity(group);
         }
 
         for number in 0..self.topics[&id].partitions.len() {
@@ -123,7 +123,7 @@ impl State {
 
 /// When a group next has work in a partition, given the shard's downtime and missed time.
 pub(super) fn next_timer(
-    partition: &PathPartition,
+    partition: &GroupPartition,
     clock: ClockOffsets,
     gaps_ms: u64,
     missed_ms: u64,

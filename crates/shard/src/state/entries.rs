@@ -2,7 +2,7 @@
 //! themselves, and of which entries are oldest. All of it is derived from the rest of the state.
 
 use super::Topic;
-use super::timers::{ByTopic, PathPartitionId, Timers};
+use super::timers::{ByTopic, GroupPartitionId, Timers};
 use mortarmq_types::{Partition, TopicIncarnation};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,9 +14,9 @@ pub struct Entries {
     /// Idempotency keys of all topics.
     pub keys: u64,
     /// Offered but unsettled messages, and settle runs, of all groups, and the due marks of all links.
-    pub paths: u64,
-    /// Each topic's share of `paths`. Topics with none are absent.
-    pub(crate) of_paths: BTreeMap<TopicIncarnation, u64>,
+    pub groups: u64,
+    /// Each topic's share of `groups`. Topics with none are absent.
+    pub(crate) of_groups: BTreeMap<TopicIncarnation, u64>,
     /// Partitions with cached index entries, by topic.
     pub(crate) with_facts: BTreeMap<TopicIncarnation, BTreeSet<Partition>>,
     /// When the oldest idempotency key of each topic was first used.
@@ -24,7 +24,7 @@ pub struct Entries {
     /// The last use of each topic's longest-idle producer.
     pub(crate) producer_ages: Timers<TopicIncarnation>,
     /// The start time of the oldest settle run, per group and partition.
-    pub(crate) run_ages: ByTopic<PathPartitionId>,
+    pub(crate) run_ages: ByTopic<GroupPartitionId>,
 }
 
 impl Entries {
@@ -43,18 +43,18 @@ impl Entries {
     }
 
     /// Records a change in the number of entries held by a topic's groups and links.
-    pub(crate) fn count_paths(&mut self, topic: TopicIncarnation, before: u64, after: u64) {
+    pub(crate) fn count_groups(&mut self, topic: TopicIncarnation, before: u64, after: u64) {
         if before == after {
             return;
         }
-        self.paths = self.paths - before + after;
-        let Some(of_topic) = self.of_paths.get_mut(&topic) else {
-            self.of_paths.insert(topic, after);
+        self.groups = self.groups - before + after;
+        let Some(of_topic) = self.of_groups.get_mut(&topic) else {
+            self.of_groups.insert(topic, after);
             return;
         };
         *of_topic = *of_topic - before + after;
         if *of_topic == 0 {
-            self.of_paths.remove(&topic);
+            self.of_groups.remove(&topic);
         }
     }
 

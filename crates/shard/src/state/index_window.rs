@@ -1,4 +1,4 @@
-//! In-memory index entries of a partition's newest messages, so that a path can assign and order them without a disk read.
+//! In-memory index entries of a partition's newest messages, so that a group can assign and order them without a disk read.
 
 use super::returned::Returned;
 use crate::command::IndexRange;

@@ -12,7 +12,7 @@
 use super::timers::Timers;
 use super::{State, Topic};
 use imbl::Vector;
-use mortarmq_types::{ClusterTime, PathId, Seq, TopicIncarnation, TopicTime};
+use mortarmq_types::{ClusterTime, GroupId, Seq, TopicIncarnation, TopicTime};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -26,10 +26,10 @@ pub const RETENTION_MARGIN_MS: u64 = 3_600_000;
 /// The links of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Links {
-    pub(crate) live: BTreeMap<PathId, Arc<Link>>,
+    pub(crate) live: BTreeMap<GroupId, Arc<Link>>,
     /// The final counters of each former child's last link, until the topic is attached again or deleted.
     pub(crate) ended: BTreeMap<TopicIncarnation, Arc<EndedLink>>,
-    pub(crate) timers: Timers<PathId>,
+    pub(crate) timers: Timers<GroupId>,
 }
 
 /// A link from a parent to one child.
@@ -81,7 +81,7 @@ pub struct EndedLink {
 impl Links {
     /// The link with this id.
     #[must_use]
-    pub fn get(&self, id: PathId) -> Option<&Link> {
+    pub fn get(&self, id: GroupId) -> Option<&Link> {
         self.live.get(&id).map(Arc::as_ref)
     }
 
@@ -98,15 +98,15 @@ impl Links {
     }
 
     /// Mutable access to a link that exists.
-    pub(crate) fn make(&mut self, id: PathId) -> &mut Link {
+    pub(crate) fn make(&mut self, id: GroupId) -> &mut Link {
         Arc::make_mut(self.live.get_mut(&id).expect("looked up by the caller"))
     }
 }
 
-impl std::ops::Index<PathId> for Links {
+impl std::ops::Index<GroupId> for Links {
     type Output = Link;
 
-    fn index(&self, id: PathId) -> &Link {
+    fn index(&self, id: GroupId) -> &Link {
         &self.live[&id]
     }
 }
@@ -200,50 +200,50 @@ impl State {
     }
 
     /// The links that have a message to copy at this time.
-    pub fn due_links(&self, time: ClusterTime) -> impl Iterator<Item = PathId> {
+    pub fn due_links(&self, time: ClusterTime) -> impl Iterator<Item = GroupId> {
         self.links.timers.all_due(self.delay_time(time))
     }
 
     /// The topic that a group or link reads.
     #[must_use]
-    pub fn topic_read_by(&self, id: PathId) -> Option<TopicIncarnation> {
-        self.paths.get(&id).map(|path| path.topic).or_else(|| self.links.get(id).map(|link| link.parent))
+    pub fn topic_read_by(&self, id: GroupId) -> Option<TopicIncarnation> {
+        self.groups.get(&id).map(|group| group.topic).or_else(|| self.links.get(id).map(|link| link.parent))
     }
 
     /// Changes a link's progress, and keeps its timer and the entry count consistent with it.
-    pub(crate) fn change_link(&mut self, id: PathId, change: impl FnOnce(&mut Link, &Topic)) {
+    pub(crate) fn change_link(&mut self, id: GroupId, change: impl FnOnce(&mut Link, &Topic)) {
         let link = self.links.make(id);
         let (parent, before) = (&self.topics[&link.parent], link.marks());
         change(link, parent);
-        self.entries.count_paths(link.parent, before, link.marks());
+        self.entries.count_groups(link.parent, before, link.marks());
         let due = link.timer(parent);
         self.links.timers.set(id, due);
     }
 
     /// Adds a validated link to its topics, and to every count.
-    pub(crate) fn insert_link(&mut self, id: PathId, link: Link) {
+    pub(crate) fn insert_link(&mut self, id: GroupId, link: Link) {
         let child = super::topic_of(&mut self.topics, link.child).expect("validated by the caller");
         (child.parent, child.is_delay_child) = (Some(id), link.delay_ms > 0);
         let parent = super::topic_of(&mut self.topics, link.parent).expect("validated by the caller");
         parent.children.insert(parent.children.partition_point(|other| *other < id), id);
-        self.paths_total += 1;
-        self.path_partitions_total += link.partitions.len();
-        self.entries.count_paths(link.parent, 0, link.marks());
+        self.groups_total += 1;
+        self.group_partitions_total += link.partitions.len();
+        self.entries.count_groups(link.parent, 0, link.marks());
         self.links.timers.set(id, link.timer(parent));
         self.links.ended.remove(&link.child);
         self.links.live.insert(id, Arc::new(link));
     }
 
     /// The reverse of [`Self::insert_link`].
-    pub(crate) fn remove_link(&mut self, id: PathId) -> Arc<Link> {
+    pub(crate) fn remove_link(&mut self, id: GroupId) -> Arc<Link> {
         let link = self.links.live.remove(&id).expect("looked up by the caller");
         let child = super::topic_of(&mut self.topics, link.child).expect("a link ends before its topics do");
         (child.parent, child.is_delay_child) = (None, false);
         let parent = super::topic_of(&mut self.topics, link.parent).expect("a link ends before its topics do");
         parent.children.retain(|other| *other != id);
-        self.paths_total -= 1;
-        self.path_partitions_total -= link.partitions.len();
-        self.entries.count_paths(link.parent, link.marks(), 0);
+        self.groups_total -= 1;
+        self.group_partitions_total -= link.partitions.len();
+        self.entries.count_groups(link.parent, link.marks(), 0);
         self.links.timers.set(id, None);
         link
     }
@@ -252,7 +252,7 @@ impl State {
         self.links.timers.check();
         for (id, link) in &self.links.live {
             let (parent, child) = (&self.topics[&link.parent], &self.topics[&link.child]);
-            assert!(self.may_have_assigned(*id) && self.paths.get(id).is_none(), "link {id} shares its id");
+            assert!(self.may_have_assigned(*id) && self.groups.get(id).is_none(), "link {id} shares its id");
             assert!(parent.children.contains(id) && parent.parent.is_none(), "link invariant 1: the parent of {id}");
             assert_eq!((child.parent, child.is_delay_child), (Some(*id), link.delay_ms > 0), "link invariant 1");
             assert_eq!(child.schema_version, parent.schema_version, "link invariant 1: the schemas of {id}");

@@ -1,4 +1,4 @@
-//! A member of a path, and its most recent pull that was granted leases.
+//! A member of a group, and its most recent pull that was granted leases.
 
 pub(super) mod roles;
 
@@ -6,7 +6,7 @@ use self::roles::MemberTerms;
 use crate::command::Grant;
 use crate::rule::Rule;
 use crate::state::State;
-use mortarmq_types::{CommitIndex, MemberId, PathId, Position};
+use mortarmq_types::{CommitIndex, GroupId, MemberId, Position};
 use std::cmp::Ordering;
 
 /// One consumer's session in a group.
@@ -68,13 +68,13 @@ impl Member {
 
 impl State {
     /// Records the current command as the latest SUB of an existing member.
-    pub(crate) fn note_subscribed(&mut self, path: PathId, member: MemberId) {
+    pub(crate) fn note_subscribed(&mut self, group: GroupId, member: MemberId) {
         if !self.has(Rule::MembersRecordSubscribe) {
             return;
         }
 
         let commit_index = self.commit_index;
-        let member = self.path_mut(path).and_then(|path| path.members.get_mut(&member));
+        let member = self.group_mut(group).and_then(|group| group.members.get_mut(&member));
         member.expect("looked up by the caller").subscribed_at = commit_index;
     }
 }

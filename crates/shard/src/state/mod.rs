@@ -1,20 +1,20 @@
-//! The state of a shard: its clock and counters, the topic catalog, the paths and the [`links`].
+//! The state of a shard: its clock and counters, the topic catalog, the groups and the [`links`].
 //!
 //! # Invariants
-//! 1. Names and topics map one to one; each path belongs to exactly one topic, under its group's name.
-//! 2. Counters never decrease: commit index, delivery ids, incarnations, path ids (P10).
+//! 1. Names and topics map one to one; each group belongs to exactly one topic, under its name.
+//! 2. Counters never decrease: commit index, delivery ids, incarnations, group ids (P10).
 //! 3. A member's held message and byte counts equal those of its pushed deliveries.
-//! 4. On every path: produced = delivered + dropped + dlq + depth (P9).
-//! 5. The timer of each (path, partition) is the path's next due time in that partition.
+//! 4. On every group: produced = delivered + dropped + dlq + depth (P9).
+//! 5. The timer of each (group, partition) is the group's next due time in that partition.
 //! 6. A partition's delay timer is the next due time among its delayed messages that have not been announced as due. The delayed
 //!    messages of all partitions are counted.
-//! 7. A dead-letter topic has a source with the same partition count, and a group `default`; none of its paths limits attempts.
-//! 8. A topic's pinned dead letters are exactly the sources of its paths' redriven messages, each the source of one message.
-//! 9. A path is idle exactly while it has no members; its idle timer fires `expire_idle_ms` after its last activity.
-//! 10. All entries are counted: producers' publishes, delayed messages, idempotency keys, index entries and path entries.
-//! 11. A member that holds an isolated message holds nothing else. A path has at most one such member, and while it has one, no
+//! 7. A dead-letter topic has a source with the same partition count, and a group `default`; none of its groups limits attempts.
+//! 8. A topic's pinned dead letters are exactly the sources of its groups' redriven messages, each the source of one message.
+//! 9. A group is idle exactly while it has no members; its idle timer fires `expire_idle_ms` after its last activity.
+//! 10. All entries are counted: producers' publishes, delayed messages, idempotency keys, index entries and group entries.
+//! 11. A member that holds an isolated message holds nothing else. A group has at most one such member, and while it has one, no
 //!     member is reserved. A reserved member is a current member.
-//! 12. Nothing remains of a deleted topic except memory waiting to be freed ([`paths`]).
+//! 12. Nothing remains of a deleted topic except memory waiting to be freed ([`groups`]).
 //! 13. Exactly the exclusive groups have an [`assignment`], with one place per partition and a timer for its next change.
 //! 14. The settings that a group inherits agree with its topic's.
 //!
@@ -28,14 +28,14 @@ pub mod clock;
 pub mod demand;
 mod derive;
 pub mod entries;
+pub(crate) mod group;
+pub mod group_partitions;
+pub mod groups;
 pub mod index_window;
 pub mod links;
 mod look_ahead;
 pub mod marks;
 mod member;
-pub(crate) mod path;
-pub mod path_partitions;
-pub mod paths;
 pub(crate) mod pins;
 mod priority;
 pub mod queues;
@@ -66,25 +66,25 @@ use crate::settings::{Defaults, GroupSettings, Setting, SettingsPatch, TopicSett
 use crate::state::index_window::{IndexView, IndexWindow};
 use clock::ClockOffsets;
 use entries::Entries;
+use group_partitions::ChangedPartitions;
+use groups::Groups;
 use imbl::OrdMap;
 use links::Links;
-use mortarmq_delivery::{Counters, DuePosition, PathPartition};
+use mortarmq_delivery::{Counters, DuePosition, GroupPartition};
 use mortarmq_types::{
-    Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, KeyHash, MemberId, MoveId, Partition, PathId, Position, Seq,
+    Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, GroupId, KeyHash, MemberId, MoveId, Partition, Position, Seq,
     TopicIncarnation, WallTime, mutant,
 };
-use path_partitions::ChangedPartitions;
-use paths::Paths;
 use queues::lifetime::Lifetime;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use timers::{ByTopic, PathPartitionId, Timers};
+use timers::{ByTopic, GroupPartitionId, Timers};
 
+pub use group::Group;
+pub(crate) use group::Reserved;
 pub(crate) use member::GrantKind;
 pub use member::roles::{MemberTerms, Role, Seniority};
 pub use member::{Member, Pulled};
-pub use path::Path;
-pub(crate) use path::Reserved;
 
 /// The maximum number of members in a group.
 pub const MEMBERS_MAX: usize = 4096;
@@ -94,10 +94,10 @@ pub const PARTITIONS_MAX: usize = 65_536;
 /// other limit, apart from those of a topic's further groups and links.
 pub const PRIORITIES_MAX: usize = 393_216;
 /// The maximum number of groups and links across all topics of a shard.
-pub const PATHS_MAX: usize = 16_384;
+pub const GROUPS_MAX: usize = 16_384;
 
 /// The maximum number of (group or link, partition) pairs in a shard. Each has its own positions and leases.
-pub const PATH_PARTITIONS_MAX: usize = 262_144;
+pub const GROUP_PARTITIONS_MAX: usize = 262_144;
 
 /// The complete state of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -125,7 +125,7 @@ pub struct State {
     /// Owners, schemas, exchanges and users. The pointer changes whenever a shared catalog does.
     pub catalog: Arc<Catalog>,
     /// Groups by id.
-    pub paths: Paths,
+    pub groups: Groups,
     /// Links from parents to children.
     pub links: Links,
     /// The tasks that move messages between queues.
@@ -148,23 +148,23 @@ pub struct State {
     /// The highest incarnation that the shard has created or been sent, even if it was deleted since.
     pub last_topic: TopicIncarnation,
     /// The id of the group or link that this shard created last.
-    pub last_path: PathId,
+    pub last_group_id: GroupId,
     pub(crate) routing: Routing,
-    pub(crate) timers: ByTopic<PathPartitionId>,
+    pub(crate) timers: ByTopic<GroupPartitionId>,
     /// The next due time of each partition's delayed messages, in the shard's delay time.
     pub(crate) delays: ByTopic<Partition>,
     /// The number of delayed messages in all partitions.
     pub(crate) delayed: u64,
     /// The expiry times of idle groups.
-    pub(crate) idle: ByTopic<PathId>,
+    pub(crate) idle: ByTopic<GroupId>,
     /// When a partition of each exclusive group next needs to change hands.
-    pub(crate) handovers: ByTopic<PathId>,
+    pub(crate) handovers: ByTopic<GroupId>,
     /// When each temporary topic is to be deleted, in the shard's lease time.
     pub(crate) deletions: Timers<TopicIncarnation>,
     /// The number of groups that have expired.
     pub groups_expired: u64,
     /// Members whose leases are still being ended, a bounded number per batch.
-    pub(crate) ending: VecDeque<(PathId, MemberId, Cause)>,
+    pub(crate) ending: VecDeque<(GroupId, MemberId, Cause)>,
     pub(crate) producer_entries: u64,
     /// Counts and ages of the other state entries.
     pub(crate) entries: Entries,
@@ -173,9 +173,9 @@ pub struct State {
     /// The number of those that are for a priority above 0.
     pub(crate) priorities_total: usize,
     /// The number of groups and links that count toward the catalog limits.
-    pub(crate) paths_total: usize,
+    pub(crate) groups_total: usize,
     /// The total number of partitions of those groups and links.
-    pub(crate) path_partitions_total: usize,
+    pub(crate) group_partitions_total: usize,
     /// Partitions in which this batch unpinned an already trimmed record. Its file may be deleted at the end of the batch.
     pub(crate) unpinned: BTreeSet<(TopicIncarnation, Partition)>,
     /// The leader's corrections to the room in queues, which last until the end of this batch.
@@ -198,11 +198,11 @@ pub struct Topic {
     pub lifetime: Lifetime,
     pub partitions: Vec<Arc<PartitionState>>,
     /// Its groups by name.
-    pub paths: BTreeMap<String, PathId>,
+    pub groups: BTreeMap<String, GroupId>,
     /// The links to its children, ascending.
-    pub children: Vec<PathId>,
+    pub children: Vec<GroupId>,
     /// The link from its parent.
-    pub parent: Option<PathId>,
+    pub parent: Option<GroupId>,
     /// Whether that link has a delay, which every publish checks.
     pub(crate) is_delay_child: bool,
     /// Whether it has ever stored a message with a TTL, from apply version 3 on.
@@ -239,7 +239,7 @@ pub struct PartitionState {
     /// Delayed messages that some group has not yet seen become due.
     pub schedule: Schedule,
     /// Dead letters that hold a redriven message's payload, each with the group that must settle it. Their segments are kept.
-    pub(crate) pins: OrdMap<Seq, PathId>,
+    pub(crate) pins: OrdMap<Seq, GroupId>,
     /// The retention state.
     pub kept: Kept,
 }
@@ -259,7 +259,7 @@ impl State {
     /// index entries, offered but unsettled messages, settle runs and due marks. Topics and groups themselves do not count.
     #[must_use]
     pub fn entries(&self) -> u64 {
-        self.producer_entries + self.delayed + self.entries.keys + self.entries.facts + self.entries.paths
+        self.producer_entries + self.delayed + self.entries.keys + self.entries.facts + self.entries.groups
     }
 
     /// Whether the number of entries is below the limit.
@@ -328,17 +328,17 @@ impl State {
     /// The group of a member, if `secret_hash` matches. An unknown group, an unknown member and a wrong secret all return
     /// `None`, so guessing reveals nothing.
     #[must_use]
-    pub fn path_of_member(
+    pub fn group_of_member(
         &self,
         topic: TopicIncarnation,
-        group: &str,
+        group_name: &str,
         member: MemberId,
         secret_hash: u64,
-    ) -> Option<PathId> {
-        let path = *self.topics.get(&topic)?.paths.get(group)?;
-        let found = self.paths[&path].members.get(&member)?;
-        mutant!(SecretIgnored, return Some(path));
-        (found.secret_hash == secret_hash).then_some(path)
+    ) -> Option<GroupId> {
+        let group = *self.topics.get(&topic)?.groups.get(group_name)?;
+        let found = self.groups[&group].members.get(&member)?;
+        mutant!(SecretIgnored, return Some(group));
+        (found.secret_hash == secret_hash).then_some(group)
     }
 
     /// The dead-letter topic of a topic, once it has one.
@@ -350,9 +350,9 @@ impl State {
 
     /// A group's counters, summed over its partitions.
     #[must_use]
-    pub fn counters(&self, path: &Path) -> Counters {
-        let topic = &self.topics[&path.topic];
-        path.partitions_of(topic).map(|(partition, state)| partition.counters(state.last_seq)).fold(
+    pub fn counters(&self, group: &Group) -> Counters {
+        let topic = &self.topics[&group.topic];
+        group.partitions_of(topic).map(|(partition, state)| partition.counters(state.last_seq)).fold(
             Counters::default(),
             |sum, counters| Counters {
                 produced: sum.produced + counters.produced,
@@ -365,18 +365,18 @@ impl State {
     }
 
     /// The settings that a group has after a change, given its topic's current ones.
-    pub(crate) fn changed_settings(&self, path: &Path, patch: &SettingsPatch) -> GroupSettings {
-        self.defaults().changed_group(&self.topics[&path.topic].settings, &path.group, &path.settings, patch)
+    pub(crate) fn changed_settings(&self, group: &Group, patch: &SettingsPatch) -> GroupSettings {
+        self.defaults().changed_group(&self.topics[&group.topic].settings, &group.name, &group.settings, patch)
     }
 
     /// Mutable access to a group.
-    pub(crate) fn path_mut(&mut self, id: PathId) -> Option<&mut Path> {
-        self.paths.get_mut(&id)
+    pub(crate) fn group_mut(&mut self, id: GroupId) -> Option<&mut Group> {
+        self.groups.get_mut(&id)
     }
 
     /// Whether a member's session has ended and its leases are still being ended.
-    pub(crate) fn is_ending(&self, id: PathId, member: MemberId) -> bool {
-        self.ending.iter().any(|(path, other, _)| (*path, *other) == (id, member))
+    pub(crate) fn is_ending(&self, id: GroupId, member: MemberId) -> bool {
+        self.ending.iter().any(|(group, other, _)| (*group, *other) == (id, member))
     }
 }
 
@@ -389,43 +389,43 @@ impl PartitionState {
 
     /// The lowest sequence that a group has not settled in this partition; `last_seq` + 1 if there is none.
     #[must_use]
-    pub fn floor(&self, path: &PathPartition) -> Seq {
-        let skipped = |at: &DuePosition| path.is_delayed(at.due, at.seq);
+    pub fn floor(&self, group: &GroupPartition) -> Seq {
+        let skipped = |at: &DuePosition| group.is_delayed(at.due, at.seq);
         // Messages that this group has taken may stay scheduled for other groups, so scan past them one by one.
-        let delayed = if path.delayed() == 0 { None } else { self.schedule.from_seq(path.due_start()).find(skipped) };
-        path.floor(self.last_seq, delayed.map(|at| at.seq))
+        let delayed = if group.delayed() == 0 { None } else { self.schedule.from_seq(group.due_start()).find(skipped) };
+        group.floor(self.last_seq, delayed.map(|at| at.seq))
     }
 
     /// A sequence below which a group has settled everything: the lowest offered or possibly delayed one, or its position.
     /// Unlike [`Self::floor`], this examines a bounded number of messages and may underestimate.
     #[must_use]
-    pub fn settled_below(&self, path: &PathPartition) -> Seq {
-        let delayed = if path.delayed() == 0 { None } else { self.schedule.from_seq(path.due_start()).next() };
-        let lowest = path.lowest_offered().into_iter().chain(delayed.map(|at| at.seq));
-        lowest.fold(path.position(), Seq::min)
+    pub fn settled_below(&self, group: &GroupPartition) -> Seq {
+        let delayed = if group.delayed() == 0 { None } else { self.schedule.from_seq(group.due_start()).next() };
+        let lowest = group.lowest_offered().into_iter().chain(delayed.map(|at| at.seq));
+        lowest.fold(group.position(), Seq::min)
     }
 
     /// The number of scheduled and deferred messages still ahead of a group: unsettled, and not yet due for it.
     #[must_use]
-    pub fn delayed(&self, path: &PathPartition) -> u64 {
-        self.delayed_after(path, path.due_position())
+    pub fn delayed(&self, group: &GroupPartition) -> u64 {
+        self.delayed_after(group, group.due_position())
     }
 
-    fn delayed_after(&self, path: &PathPartition, after: DuePosition) -> u64 {
-        if self.schedule.lowest().is_none_or(|lowest| path.due_start() <= lowest) {
-            return self.schedule.count_after(after) as u64 - path.withdrawn_after(after) + path.deferred();
+    fn delayed_after(&self, group: &GroupPartition, after: DuePosition) -> u64 {
+        if self.schedule.lowest().is_none_or(|lowest| group.due_start() <= lowest) {
+            return self.schedule.count_after(after) as u64 - group.withdrawn_after(after) + group.deferred();
         }
 
         // The group has dropped some of the schedule. A queue limit counts for every publish, so visit the shorter list.
         let ahead = self.schedule.count_after(after);
-        if self.schedule.len() - ahead + path.withdrawn_after(after) as usize > ahead {
-            let delayed = self.schedule.places_after(after).filter(|at| path.is_delayed(at.due, at.seq));
-            return delayed.count() as u64 + path.deferred();
+        if self.schedule.len() - ahead + group.withdrawn_after(after) as usize > ahead {
+            let delayed = self.schedule.places_after(after).filter(|at| group.is_delayed(at.due, at.seq));
+            return delayed.count() as u64 + group.deferred();
         }
 
         let due = self.schedule.places().take_while(|at| *at <= after);
-        let others = due.chain(path.withdrawn_from(after)).filter(|at| at.seq >= path.due_start());
-        (self.schedule.count_from(path.due_start()) - others.count()) as u64 + path.deferred()
+        let others = due.chain(group.withdrawn_from(after)).filter(|at| at.seq >= group.due_start());
+        (self.schedule.count_from(group.due_start()) - others.count()) as u64 + group.deferred()
     }
 }
 
@@ -434,27 +434,27 @@ pub(crate) fn dead_letters_fault<T: std::borrow::Borrow<Topic>>(
     topic: &Topic,
     topics: &BTreeMap<TopicIncarnation, T>,
     names: &BTreeMap<String, TopicIncarnation>,
-    paths: &Paths,
+    groups: &Groups,
 ) -> Option<&'static str> {
     let source = source_name(&topic.name)?;
     let source = names.get(&name_key(source)).and_then(|id| topics.get(id)).map(std::borrow::Borrow::borrow);
-    let limits = |path: &PathId| paths[path].settings.get(Setting::MaxAttempts) != 0;
+    let limits = |group: &GroupId| groups[group].settings.get(Setting::MaxAttempts) != 0;
     match source {
         Some(found) if Some(found.name.as_str()) != source_name(&topic.name) => Some("source"),
         None => Some("source"),
         Some(found) if found.partitions.len() != topic.partitions.len() => Some("partitions"),
-        Some(_) if !topic.paths.contains_key(DEAD_LETTER_GROUP) => Some("group"),
+        Some(_) if !topic.groups.contains_key(DEAD_LETTER_GROUP) => Some("group"),
         Some(_) if topic.settings.get(Setting::MaxAttempts) != 0 => Some("max_attempts"),
-        Some(_) if topic.paths.values().any(limits) => Some("max_attempts of a group"),
+        Some(_) if topic.groups.values().any(limits) => Some("max_attempts of a group"),
         Some(_) => None,
     }
 }
 
 impl Topic {
-    /// The number of its groups and links that count toward the catalog limits: see [`Path::counts`].
-    pub(crate) fn counted_paths(&self) -> usize {
-        let exempt = usize::from(self.holds_dead_letters() && self.paths.contains_key(DEAD_LETTER_GROUP));
-        self.paths.len() + self.children.len() - exempt
+    /// The number of its groups and links that count toward the catalog limits: see [`Group::counts`].
+    pub(crate) fn counted_groups(&self) -> usize {
+        let exempt = usize::from(self.holds_dead_letters() && self.groups.contains_key(DEAD_LETTER_GROUP));
+        self.groups.len() + self.children.len() - exempt
     }
 
     /// The partition that a key selects.

@@ -1,14 +1,14 @@
 //! Pinned dead letters: those whose payload a redriven message still needs.
 
-use super::paths::Paths;
+use super::groups::Groups;
 use super::{PartitionState, State, Topic, topic_of};
 use crate::names::{dead_letter_name, name_key};
 use imbl::OrdMap;
-use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation, mutant};
+use mortarmq_types::{GroupId, Partition, Seq, TopicIncarnation, mutant};
 use std::collections::BTreeMap;
 
 /// The pinned dead letters of one partition of one dead-letter topic, by sequence.
-pub(crate) type Pins = OrdMap<Seq, PathId>;
+pub(crate) type Pins = OrdMap<Seq, GroupId>;
 
 impl PartitionState {
     /// The lowest dead letter that a redriven message is read from. Its segment and all later ones must be kept.
@@ -29,13 +29,13 @@ impl PartitionState {
 
 impl State {
     /// Unpins the dead letters of the redriven messages that a group has settled in a partition since the last call.
-    pub(super) fn unpin_freed(&mut self, id: PathId, number: Partition) {
-        let Some(path) = self.paths.get_mut(&id) else { return };
+    pub(super) fn unpin_freed(&mut self, id: GroupId, number: Partition) {
+        let Some(group) = self.groups.get_mut(&id) else { return };
         // Mutable access would copy a partition that the image of a move shares.
-        if !path.partitions[number.index()].has_freed() {
+        if !group.partitions[number.index()].has_freed() {
             return;
         }
-        let (freed, topic) = (path.partitions.make(number.index()).take_freed(), path.topic);
+        let (freed, topic) = (group.partitions.make(number.index()).take_freed(), group.topic);
         mutant!(PinKept, return);
         self.unpin(topic, number, &freed);
     }
@@ -51,8 +51,8 @@ impl State {
         let partition =
             topic.partition_mut(number.index()).expect("invariant 7: a dead-letter topic has its source's partitions");
         for seq in freed {
-            let path = partition.pins.remove(seq);
-            assert!(path.is_some(), "invariant 8: dead letter {seq} is unpinned but was not pinned");
+            let group = partition.pins.remove(seq);
+            assert!(group.is_some(), "invariant 8: dead letter {seq} is unpinned but was not pinned");
             if *seq < partition.kept.first_seq {
                 self.unpinned.insert((dead_letters, number));
             }
@@ -62,16 +62,16 @@ impl State {
     pub(super) fn check_pins(&self) {
         let pinned = self.topics.iter().flat_map(|(id, topic)| {
             (0..).zip(&topic.partitions).flat_map(move |(number, partition)| {
-                partition.pins.iter().map(move |(seq, path)| ((*id, number, *seq), *path))
+                partition.pins.iter().map(move |(seq, group)| ((*id, number, *seq), *group))
             })
         });
-        let pinned: BTreeMap<(TopicIncarnation, usize, Seq), PathId> = pinned.collect();
+        let pinned: BTreeMap<(TopicIncarnation, usize, Seq), GroupId> = pinned.collect();
         let mut needed = BTreeMap::new();
-        for (id, path) in self.paths.iter() {
-            for (number, partition) in path.partitions.made() {
+        for (id, group) in self.groups.iter() {
+            for (number, partition) in group.partitions.made() {
                 for (seq, source) in partition.sources() {
                     let dead_letters =
-                        self.dead_letters_of(path.topic).expect("invariant 8: the dead-letter topic exists");
+                        self.dead_letters_of(group.topic).expect("invariant 8: the dead-letter topic exists");
                     let twice = needed.insert((dead_letters, number, source), *id);
                     assert_eq!(twice, None, "invariant 8: {source} is the source of {seq} and of another message");
                 }
@@ -85,13 +85,13 @@ impl State {
 pub(crate) fn pins_of<T: std::borrow::Borrow<Topic>>(
     topics: &BTreeMap<TopicIncarnation, T>,
     names: &BTreeMap<String, TopicIncarnation>,
-    paths: &Paths,
-) -> Result<BTreeMap<(TopicIncarnation, usize), Pins>, (PathId, Seq)> {
+    groups: &Groups,
+) -> Result<BTreeMap<(TopicIncarnation, usize), Pins>, (GroupId, Seq)> {
     let mut pins: BTreeMap<(TopicIncarnation, usize), Pins> = BTreeMap::new();
-    for (id, path) in paths.iter() {
-        for (number, partition) in path.partitions.made() {
+    for (id, group) in groups.iter() {
+        for (number, partition) in group.partitions.made() {
             for (_, source) in partition.sources() {
-                let name = name_key(&dead_letter_name(&topics[&path.topic].borrow().name));
+                let name = name_key(&dead_letter_name(&topics[&group.topic].borrow().name));
                 let dead_letters = names.get(&name).ok_or((*id, source))?;
                 let last = topics[dead_letters].borrow().partitions.get(number).map(|partition| partition.last_seq);
                 let is_there = last.is_some_and(|last| source <= last);

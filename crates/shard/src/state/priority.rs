@@ -1,9 +1,9 @@
 //! Priorities: a topic with `max_priority` has one partition for each priority, and delivers from the highest down.
 
-use mortarmq_delivery::{PathPartition, PathRules};
+use mortarmq_delivery::{GroupPartition, GroupRules};
 use mortarmq_types::{Partition, TopicTime};
 
-use super::{PartitionState, Path, State, Topic};
+use super::{Group, PartitionState, State, Topic};
 use crate::command::STEPS_MAX;
 use crate::outcome::Refusal;
 use crate::settings::{Setting, SettingsPatch, TopicSettings};
@@ -45,22 +45,22 @@ impl TopicSettings {
 
 impl State {
     /// The lowest partition whose isolated messages may be leased. They precede other messages, but not those of a higher priority.
-    pub(crate) fn lowest_isolating(&self, path: &Path) -> usize {
-        let topic = &self.topics[&path.topic];
-        if !topic.has_priorities() || path.partitions.isolating().next().is_none() {
+    pub(crate) fn lowest_isolating(&self, group: &Group) -> usize {
+        let topic = &self.topics[&group.topic];
+        if !topic.has_priorities() || group.partitions.isolating().next().is_none() {
             return 0;
         }
 
-        let rules = path.settings.rules();
+        let rules = group.settings.rules();
         let now = self.now(topic).delay;
         let goes_first =
-            |number: &usize| may_deliver(&path.partitions[*number], &topic.partitions[*number], &rules, now);
-        path.pending_partitions(topic).descending().find(goes_first).unwrap_or(0)
+            |number: &usize| may_deliver(&group.partitions[*number], &topic.partitions[*number], &rules, now);
+        group.pending_partitions(topic).descending().find(goes_first).unwrap_or(0)
     }
 }
 
 /// Whether a partition may have a message to lease that is not isolated. If it has none, a `Deliver` finds that out.
-fn may_deliver(deliveries: &PathPartition, stored: &PartitionState, rules: &PathRules, now: TopicTime) -> bool {
+fn may_deliver(deliveries: &GroupPartition, stored: &PartitionState, rules: &GroupRules, now: TopicTime) -> bool {
     if deliveries.is_moving() {
         return true;
     }

@@ -3,10 +3,10 @@
 pub mod lifetime;
 pub mod workers;
 
-use mortarmq_delivery::{PathPartition, PathRules};
+use mortarmq_delivery::{GroupPartition, GroupRules};
 use mortarmq_types::{Seq, TopicIncarnation};
 
-use super::{PartitionState, Path, State, Topic};
+use super::{Group, PartitionState, State, Topic};
 use crate::queue::{QUEUE_GROUP, complete_v2};
 use crate::rule::Rule;
 use crate::schedule::all_until;
@@ -27,8 +27,8 @@ impl State {
     /// The settings of a topic's queue, or those that it will get.
     #[must_use]
     pub fn queue_settings(&self, topic: &Topic) -> GroupSettings {
-        if let Some(id) = topic.paths.get(QUEUE_GROUP) {
-            return self.paths[id].settings.clone();
+        if let Some(id) = topic.groups.get(QUEUE_GROUP) {
+            return self.groups[id].settings.clone();
         }
         self.defaults().new_group(&topic.settings, QUEUE_GROUP, &self.implicit_settings(topic, QUEUE_GROUP, false))
     }
@@ -50,10 +50,10 @@ impl State {
     /// Counts the messages of a topic's queue. A queue that does not exist yet will start at the earliest message.
     #[must_use]
     pub fn queue_counts(&self, topic: &Topic) -> QueueCounts {
-        let queue = topic.paths.get(QUEUE_GROUP).map(|id| &self.paths[id]);
+        let queue = topic.groups.get(QUEUE_GROUP).map(|id| &self.groups[id]);
         let (due, mut counts) = (all_until(self.now(topic).delay), QueueCounts::default());
         for (number, found) in topic.partitions.iter().enumerate() {
-            let future = PathPartition::new(found.kept.first_seq);
+            let future = GroupPartition::new(found.kept.first_seq);
             let own = queue.map_or(&future, |queue| &queue.partitions[number]);
             let (hidden, delayed) = (own.in_flight() + own.scheduled(), found.delayed_after(own, due));
             counts.visible += own.counters(found.last_seq).depth.saturating_sub(hidden + delayed);
@@ -73,7 +73,7 @@ impl State {
 
         let (partition, range) = self.move_tasks.running_of(source)?.ranges.front()?;
         let topic = &self.topics[&source];
-        let queue = &self.paths[topic.paths.get(QUEUE_GROUP)?];
+        let queue = &self.groups[topic.groups.get(QUEUE_GROUP)?];
         let index = topic.partitions[partition.index()].facts();
 
         let own = &queue.partitions[partition.index()];
@@ -81,37 +81,37 @@ impl State {
     }
 
     /// A group's delivery rules in a partition. A queue whose dead letters cannot reach their topic keeps its messages instead.
-    pub(crate) fn rules(&self, path: &Path, number: usize) -> PathRules {
-        let mut rules = path.settings.rules();
+    pub(crate) fn rules(&self, group: &Group, number: usize) -> GroupRules {
+        let mut rules = group.settings.rules();
         if self.has(Rule::FailingMessagesRequeue) {
-            rules.queue_end = self.topics[&path.topic].partitions.get(number).map(|it| it.last_seq.next());
+            rules.queue_end = self.topics[&group.topic].partitions.get(number).map(|it| it.last_seq.next());
         }
 
         let is_missing =
-            rules.max_attempts != 0 && self.dead_letter_name(path).is_some() && self.forwards_to(path).is_none();
-        if is_missing { PathRules { max_attempts: 0, ..rules } } else { rules }
+            rules.max_attempts != 0 && self.dead_letter_name(group).is_some() && self.forwards_to(group).is_none();
+        if is_missing { GroupRules { max_attempts: 0, ..rules } } else { rules }
     }
 
     /// The topic that the group's profile sends dead letters to, if it can take them: apply validates no schema, and only their
     /// source writes to dead-letter topics and delay children. From apply version 3 on, it must also allow the source.
-    pub(crate) fn forwards_to(&self, path: &Path) -> Option<TopicIncarnation> {
-        let (id, target) = self.topic_by_name(self.dead_letter_name(path)?)?;
+    pub(crate) fn forwards_to(&self, group: &Group) -> Option<TopicIncarnation> {
+        let (id, target) = self.topic_by_name(self.dead_letter_name(group)?)?;
         let is_closed = target.holds_dead_letters() || target.is_delay_child || target.schema_version != 0;
         let is_excluded = self.has(Rule::DeadLetterTargetChecksSource)
-            && target.allowed_sources.as_ref().is_some_and(|names| !names.contains(&self.topics[&path.topic].name));
+            && target.allowed_sources.as_ref().is_some_and(|names| !names.contains(&self.topics[&group.topic].name));
 
-        (id != path.topic && !is_closed && !is_excluded).then_some(id)
+        (id != group.topic && !is_closed && !is_excluded).then_some(id)
     }
 
-    fn dead_letter_name(&self, path: &Path) -> Option<&str> {
-        self.topics[&path.topic].dead_letter_topic.as_deref().filter(|_| path.group == QUEUE_GROUP)
+    fn dead_letter_name(&self, group: &Group) -> Option<&str> {
+        self.topics[&group.topic].dead_letter_topic.as_deref().filter(|_| group.name == QUEUE_GROUP)
     }
 }
 
 impl PartitionState {
     /// Whether a message is unsettled in a group, and neither leased, hidden, delayed nor unreadable.
     #[must_use]
-    pub fn is_visible(&self, path: &PathPartition, seq: Seq) -> bool {
-        seq <= self.last_seq && path.is_visible(seq, &self.facts())
+    pub fn is_visible(&self, group: &GroupPartition, seq: Seq) -> bool {
+        seq <= self.last_seq && group.is_visible(seq, &self.facts())
     }
 }

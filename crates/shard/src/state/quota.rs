@@ -1,6 +1,6 @@
 //! The limits on a shard's catalog as a whole. Every checkpoint contains all of it.
 
-use super::{PARTITIONS_MAX, PATH_PARTITIONS_MAX, PATHS_MAX, PRIORITIES_MAX, State};
+use super::{GROUP_PARTITIONS_MAX, GROUPS_MAX, PARTITIONS_MAX, PRIORITIES_MAX, State};
 use crate::catalog::SCHEMA_BYTES_MAX;
 use crate::exchange::{BINDINGS_MAX, EXCHANGES_MAX, TABLE_BYTES_MAX};
 use crate::move_task::RUNNING_MAX;
@@ -33,8 +33,8 @@ impl Quota {
         let (limit, what) = match self {
             Self::Partitions => (PARTITIONS_MAX, "partitions"),
             Self::Priorities => (PRIORITIES_MAX, "priorities of all topics together"),
-            Self::Groups => (PATHS_MAX, "groups"),
-            Self::GroupPartitions => (PATH_PARTITIONS_MAX, "group partitions"),
+            Self::Groups => (GROUPS_MAX, "groups"),
+            Self::GroupPartitions => (GROUP_PARTITIONS_MAX, "group partitions"),
             Self::SchemaBytes => (SCHEMA_BYTES_MAX, "bytes of schemas in the shard"),
             Self::ProfileBytes => (PROFILES_BYTES_MAX, "bytes of attributes and tags"),
             Self::Exchanges => (EXCHANGES_MAX, "exchanges"),
@@ -74,8 +74,8 @@ impl State {
         match quota {
             Quota::Partitions => self.partitions_total - priorities,
             Quota::Priorities => priorities,
-            Quota::Groups => self.paths_total,
-            Quota::GroupPartitions => self.path_partitions_total.saturating_sub(priorities),
+            Quota::Groups => self.groups_total,
+            Quota::GroupPartitions => self.group_partitions_total.saturating_sub(priorities),
             Quota::SchemaBytes => self.catalog.schema_bytes,
             Quota::ProfileBytes => self.catalog.profile_bytes,
             Quota::Exchanges => self.catalog.exchanges.len(),

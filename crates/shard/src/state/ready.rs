@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use mortarmq_delivery::{Front, MessageIndex as _, MessageMeta, PathPartition, Reach};
+use mortarmq_delivery::{Front, GroupPartition, MessageIndex as _, MessageMeta, Reach};
 use mortarmq_types::{Partition, Seq, TopicIncarnation, TopicTime};
 
-use super::paths::Paths;
-use super::{PartitionState, Path, State, Topic};
+use super::groups::Groups;
+use super::{Group, PartitionState, State, Topic};
 use crate::command::{DeadLetter, RecordSizes, Room};
 use crate::outcome::Refusal;
 use crate::queue::QUEUE_GROUP;
@@ -37,7 +37,7 @@ pub(crate) struct Stored {
 /// What a check of a topic's limits needs from the rest of the state.
 #[derive(Clone, Copy)]
 pub(crate) struct Queues<'a> {
-    pub(crate) paths: &'a Paths,
+    pub(crate) groups: &'a Groups,
     pub(crate) apply_version: u32,
     /// The topic's delay time.
     pub(crate) now: TopicTime,
@@ -100,7 +100,7 @@ impl Topic {
     /// Whether the state should cache the index entries of new messages. Without a group, they tell when the first one expires.
     #[inline]
     pub(crate) fn needs_index(&self, apply_version: u32) -> bool {
-        !self.paths.is_empty()
+        !self.groups.is_empty()
             || !self.children.is_empty()
             || (Rule::IndexCachedForExpiry.is_in_force(apply_version) && self.keeps_expired())
     }
@@ -128,34 +128,34 @@ impl Topic {
 
     /// Records the newest message of a partition, from apply version 3 on.
     #[inline]
-    pub(crate) fn note_stored(&mut self, paths: &mut Paths, apply_version: u32, stored: Stored) {
+    pub(crate) fn note_stored(&mut self, groups: &mut Groups, apply_version: u32, stored: Stored) {
         self.has_ttl |= stored.fact.expires_at_ms != 0;
         if !self.has_keys && stored.fact.key_hash.is_some() && Rule::TopicsTrackKeys.is_in_force(apply_version) {
-            self.note_first_key(paths);
+            self.note_first_key(groups);
         }
         if self.limits_bytes() {
-            self.add_size(paths, apply_version, stored);
+            self.add_size(groups, apply_version, stored);
         }
     }
 
     /// From now on, the keys of its fair groups take turns. Each partition of theirs follows when it is next used.
     #[cold]
-    pub(crate) fn note_first_key(&mut self, paths: &mut Paths) {
+    pub(crate) fn note_first_key(&mut self, groups: &mut Groups) {
         self.has_keys = true;
-        for id in self.paths.values() {
-            paths.get_mut(id).expect("invariant 1: a topic's groups exist").settings.traits.has_keys = true;
+        for id in self.groups.values() {
+            groups.get_mut(id).expect("invariant 1: a topic's groups exist").settings.traits.has_keys = true;
         }
     }
 
     #[cold]
-    fn add_size(&self, paths: &mut Paths, apply_version: u32, stored: Stored) {
+    fn add_size(&self, groups: &mut Groups, apply_version: u32, stored: Stored) {
         let Stored { partition, fact, value_bytes, is_delayed } = stored;
         let counted_bytes =
             self.counted_bytes(RecordSizes { payload_bytes: fact.size_bytes, value_bytes }, apply_version);
 
-        for id in self.paths.values() {
-            if self.records_sizes(&paths[id]) {
-                let own = paths.get_mut(id).expect("looked up above").partitions.make(partition.index());
+        for id in self.groups.values() {
+            if self.records_sizes(&groups[id]) {
+                let own = groups.get_mut(id).expect("looked up above").partitions.make(partition.index());
                 own.add_size(counted_bytes, fact.size_bytes - counted_bytes, is_delayed);
                 if Rule::RecordedSizesAreBounded.is_in_force(apply_version) {
                     own.limit_sizes(SIZES_MAX);
@@ -165,8 +165,8 @@ impl Topic {
     }
 
     /// Whether a group records the size of each message.
-    fn records_sizes(&self, path: &Path) -> bool {
-        self.limits_bytes() && (path.group == QUEUE_GROUP || (self.has_read_group && !path.is_unread))
+    fn records_sizes(&self, group: &Group) -> bool {
+        self.limits_bytes() && (group.name == QUEUE_GROUP || (self.has_read_group && !group.is_unread))
     }
 
     /// Checks that each of its working groups can take more ready messages.
@@ -175,45 +175,45 @@ impl Topic {
             return Ok(());
         }
 
-        let check = |path: Option<&Path>| {
-            let needed = self.ready(path, queues.now).plus(added);
+        let check = |group: Option<&Group>| {
+            let needed = self.ready(group, queues.now).plus(added);
             if self.limits_bytes() && needed.messages > SIZES_MAX {
-                return Err(self.full(path, "messages under a byte limit", SIZES_MAX));
+                return Err(self.full(group, "messages under a byte limit", SIZES_MAX));
             }
-            if self.evicts_overflow() { Ok(()) } else { self.check_limits(path, queues.room.correct(needed)) }
+            if self.evicts_overflow() { Ok(()) } else { self.check_limits(group, queues.room.correct(needed)) }
         };
         self.limited_groups(queues).try_for_each(check)
     }
 
     /// The groups to which the limits apply. `None` stands for a group `default` that is yet to be created.
-    fn limited_groups<'a>(&'a self, queues: Queues<'a>) -> impl Iterator<Item = Option<&'a Path>> {
+    fn limited_groups<'a>(&'a self, queues: Queues<'a>) -> impl Iterator<Item = Option<&'a Group>> {
         let groups = self
-            .working_groups(queues.paths, queues.apply_version)
-            .filter(move |path| self.limits(path, queues.paths, queues.apply_version));
+            .working_groups(queues.groups, queues.apply_version)
+            .filter(move |group| self.limits(group, queues.groups, queues.apply_version));
         groups.map(Some).chain(self.awaits_queue(queues.apply_version).then_some(None))
     }
 
-    fn check_limits(&self, path: Option<&Path>, needed: Volume) -> Result<(), Refusal> {
+    fn check_limits(&self, group: Option<&Group>, needed: Volume) -> Result<(), Refusal> {
         for (setting, needed) in [(Setting::MaxReady, needed.messages), (Setting::MaxReadyBytes, needed.bytes)] {
             let limit = self.settings.get(setting);
             if needed > limit {
-                return Err(self.full(path, setting.key(), limit));
+                return Err(self.full(group, setting.key(), limit));
             }
         }
         Ok(())
     }
 
-    fn full(&self, path: Option<&Path>, key: &'static str, limit: u64) -> Refusal {
-        let group = path.map(|path| path.group.clone()).filter(|group| group != QUEUE_GROUP);
-        Refusal::QueueFull { topic: self.name.clone(), group, key, limit }
+    fn full(&self, group: Option<&Group>, key: &'static str, limit: u64) -> Refusal {
+        let group_name = group.map(|group| group.name.clone()).filter(|group_name| group_name != QUEUE_GROUP);
+        Refusal::QueueFull { topic: self.name.clone(), group: group_name, key, limit }
     }
 
     /// The ready messages of a group at the delay time `now`. Their bytes are complete only under a byte limit.
-    fn ready(&self, path: Option<&Path>, now: TopicTime) -> Volume {
+    fn ready(&self, group: Option<&Group>, now: TopicTime) -> Volume {
         let due = all_until(now);
         let mut ready = Volume::default();
 
-        let Some(path) = path else {
+        let Some(group) = group else {
             // The group will owe every message that no other has finished.
             for stored in &self.partitions {
                 let unfinished = stored.last_seq.next().above(stored.kept.first_seq.max(stored.kept.finished_below));
@@ -222,7 +222,7 @@ impl Topic {
             return ready;
         };
 
-        for (own, stored) in path.partitions_of(self) {
+        for (own, stored) in group.partitions_of(self) {
             let depth = own.counters(stored.last_seq).depth;
             if depth > 0 {
                 let delayed = stored.delayed_after(own, due) + own.withdrawn_to_replay(due);
@@ -235,7 +235,7 @@ impl Topic {
     }
 
     /// Whether a partition can take this many more delayed messages. `entries` are those of the whole shard.
-    pub(crate) fn has_delay_room(&self, paths: &Paths, limits: &Defaults, entries: u64, added: (usize, u64)) -> bool {
+    pub(crate) fn has_delay_room(&self, groups: &Groups, limits: &Defaults, entries: u64, added: (usize, u64)) -> bool {
         let (number, count) = added;
         let stored = &self.partitions[number];
         let fits = |waiting: u64| waiting + count <= limits.max_delayed_per_partition;
@@ -244,12 +244,12 @@ impl Topic {
         }
 
         // A canceled message stays scheduled for later groups. It may take spare memory, but not that of other topics.
-        let mut groups =
-            self.working_groups(paths, limits.apply_version).map(|path| &path.partitions[number]).peekable();
+        let mut working =
+            self.working_groups(groups, limits.apply_version).map(|group| &group.partitions[number]).peekable();
         limits.has(Rule::CanceledJobsFreeDelayLimit)
             && entries < limits.state_entries_max / 2
-            && groups.peek().is_some()
-            && groups.all(|own| fits(stored.delayed(own) - own.deferred()))
+            && working.peek().is_some()
+            && working.all(|own| fits(stored.delayed(own) - own.deferred()))
     }
 }
 
@@ -266,7 +266,7 @@ impl State {
     /// The number of ready messages in a topic's group `default`.
     #[must_use]
     pub fn ready_messages(&self, topic: &Topic) -> u64 {
-        topic.ready(topic.paths.get(QUEUE_GROUP).map(|id| &self.paths[id]), self.now(topic).delay).messages
+        topic.ready(topic.groups.get(QUEUE_GROUP).map(|id| &self.groups[id]), self.now(topic).delay).messages
     }
 
     /// When a topic without a group first has to remove a message, and thus needs a group to count it. 0 if that is unknown.
@@ -286,9 +286,9 @@ impl State {
 
     /// The ready messages of a group. Their bytes are complete only under a byte limit.
     #[must_use]
-    pub fn ready(&self, path: &Path) -> Volume {
-        let topic = &self.topics[&path.topic];
-        topic.ready(Some(path), self.now(topic).delay)
+    pub fn ready(&self, group: &Group) -> Volume {
+        let topic = &self.topics[&group.topic];
+        topic.ready(Some(group), self.now(topic).delay)
     }
 
     /// Checks that a topic can take more ready messages.
@@ -303,21 +303,21 @@ impl State {
 
     /// The bytes that a redriven message takes of its group's limit.
     #[must_use]
-    pub fn returning_bytes(&self, path: &Path, letter: &DeadLetter) -> u32 {
+    pub fn returning_bytes(&self, group: &Group, letter: &DeadLetter) -> u32 {
         let value_bytes = letter.size_bytes.saturating_sub(letter.metadata_bytes);
         let sizes = RecordSizes { payload_bytes: letter.size_bytes, value_bytes };
-        self.topics[&path.topic].counted_bytes(sizes, self.defaults().apply_version)
+        self.topics[&group.topic].counted_bytes(sizes, self.defaults().apply_version)
     }
 
     /// Checks that a group can take a message without evicting another.
     ///
     /// # Errors
     /// If it would exceed a limit.
-    pub fn check_free_room(&self, path: &Path, size_bytes: u32) -> Result<(), Refusal> {
-        if !self.is_trimmed_to_limit(path) && !self.is_length_limited(path) {
+    pub fn check_free_room(&self, group: &Group, size_bytes: u32) -> Result<(), Refusal> {
+        if !self.is_trimmed_to_limit(group) && !self.is_length_limited(group) {
             return Ok(());
         }
-        self.topics[&path.topic].check_limits(Some(path), self.ready(path).plus(Volume::one(size_bytes)))
+        self.topics[&group.topic].check_limits(Some(group), self.ready(group).plus(Volume::one(size_bytes)))
     }
 
     /// As [`Self::check_free_room`], for all working groups of a topic.
@@ -328,13 +328,13 @@ impl State {
         let Some(topic) = self.topics.get(&id).filter(|topic| topic.limits_ready()) else { return Ok(()) };
 
         let queues = self.queues(id);
-        let check = |path| topic.check_limits(path, topic.ready(path, queues.now).plus(Volume::one(size_bytes)));
+        let check = |group| topic.check_limits(group, topic.ready(group, queues.now).plus(Volume::one(size_bytes)));
         topic.limited_groups(queues).try_for_each(check)
     }
 
     fn queues(&self, id: TopicIncarnation) -> Queues<'_> {
         Queues {
-            paths: &self.paths,
+            groups: &self.groups,
             apply_version: self.defaults().apply_version,
             now: self.now(&self.topics[&id]).delay,
             room: self.room.get(&id).copied().unwrap_or_default(),
@@ -343,25 +343,25 @@ impl State {
 
     /// Whether the leader evicts from a group. It does so from `default` even if others do the work, which frees the disk.
     #[must_use]
-    pub fn is_evicted(&self, path: &Path) -> bool {
-        let topic = &self.topics[&path.topic];
+    pub fn is_evicted(&self, group: &Group) -> bool {
+        let topic = &self.topics[&group.topic];
         let has_rules = topic.limits_ready() || topic.keeps_expired();
-        topic.needs_eviction() && (path.group == QUEUE_GROUP || (has_rules && self.is_worker(path)))
+        topic.needs_eviction() && (group.name == QUEUE_GROUP || (has_rules && self.is_worker(group)))
     }
 
-    fn is_trimmed_to_limit(&self, path: &Path) -> bool {
-        self.topics[&path.topic].evicts_overflow() && (path.group == QUEUE_GROUP || self.is_length_limited(path))
+    fn is_trimmed_to_limit(&self, group: &Group) -> bool {
+        self.topics[&group.topic].evicts_overflow() && (group.name == QUEUE_GROUP || self.is_length_limited(group))
     }
 
     /// How far a group exceeds the limits of a topic that evicts overflow.
     #[must_use]
-    pub fn overflow(&self, path: &Path) -> Volume {
-        let topic = &self.topics[&path.topic];
-        if !self.is_trimmed_to_limit(path) {
+    pub fn overflow(&self, group: &Group) -> Volume {
+        let topic = &self.topics[&group.topic];
+        if !self.is_trimmed_to_limit(group) {
             return Volume::default();
         }
 
-        let ready = self.ready(path);
+        let ready = self.ready(group);
         Volume {
             messages: ready.messages.saturating_sub(topic.settings.get(Setting::MaxReady)),
             bytes: ready.bytes.saturating_sub(topic.settings.get(Setting::MaxReadyBytes)),
@@ -381,35 +381,35 @@ impl State {
     }
 
     /// The front of a group in each partition that may have one, as an `Evict` without index entries checks it for expiry.
-    pub fn fronts(&self, path: &Path) -> impl Iterator<Item = (Partition, Front)> {
-        let topic = &self.topics[&path.topic];
-        let rules = path.settings.rules();
+    pub fn fronts(&self, group: &Group) -> impl Iterator<Item = (Partition, Front)> {
+        let topic = &self.topics[&group.topic];
+        let rules = group.settings.rules();
         let now = self.now(topic);
 
-        path.pending_partitions(topic).numbers().map(move |number| {
+        group.pending_partitions(topic).numbers().map(move |number| {
             let stored = &topic.partitions[number];
             let reach = self.expiry_reach(topic, number);
-            let front = path.partitions[number].front(reach, stored.last_seq, &rules, &stored.facts(), now);
+            let front = group.partitions[number].front(reach, stored.last_seq, &rules, &stored.facts(), now);
             (Partition::from_index(number), front)
         })
     }
 
     /// Whether a group is the `default` of a topic with a byte limit, from which later groups take their sizes.
-    pub(crate) fn has_byte_limit(&self, path: &Path) -> bool {
-        path.group == QUEUE_GROUP && self.topics[&path.topic].limits_bytes()
+    pub(crate) fn has_byte_limit(&self, group: &Group) -> bool {
+        group.name == QUEUE_GROUP && self.topics[&group.topic].limits_bytes()
     }
 
     /// Whether a group is a `default` that its topic's settings rely on.
-    pub(crate) fn is_needed_queue(&self, path: &Path) -> bool {
-        path.group == QUEUE_GROUP && self.topics[&path.topic].needs_queue() && self.is_worker(path)
+    pub(crate) fn is_needed_queue(&self, group: &Group) -> bool {
+        group.name == QUEUE_GROUP && self.topics[&group.topic].needs_queue() && self.is_worker(group)
     }
 
     /// Whether exactly the groups that record sizes have them, up to the newest message.
     pub(crate) fn has_valid_sizes(&self, topic: &Topic) -> bool {
-        let is_valid = |path: &Path| {
-            let is_complete = |own: &PathPartition, end| own.sizes_end().unwrap_or(own.position()) == end;
-            path.partitions_of(topic).all(|(own, stored)| {
-                if topic.records_sizes(path) {
+        let is_valid = |group: &Group| {
+            let is_complete = |own: &GroupPartition, end| own.sizes_end().unwrap_or(own.position()) == end;
+            group.partitions_of(topic).all(|(own, stored)| {
+                if topic.records_sizes(group) {
                     is_complete(own, stored.last_seq.next())
                 } else {
                     own.sizes_end().is_none()
@@ -417,8 +417,8 @@ impl State {
             })
         };
 
-        (!topic.limits_bytes() || topic.paths.contains_key(QUEUE_GROUP))
-            && topic.paths.values().all(|id| is_valid(&self.paths[id]))
+        (!topic.limits_bytes() || topic.groups.contains_key(QUEUE_GROUP))
+            && topic.groups.values().all(|id| is_valid(&self.groups[id]))
     }
 }
 

@@ -1,11 +1,11 @@
-//! Timer queues: the next time at which each path or partition has an expiry, wake-up or notification due.
+//! Timer queues: the next time at which each group or partition has an expiry, wake-up or notification due.
 
-use mortarmq_types::{ClusterTime, Partition, PathId, TopicIncarnation};
+use mortarmq_types::{ClusterTime, GroupId, Partition, TopicIncarnation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 /// One group in one partition.
-pub type PathPartitionId = (PathId, Partition);
+pub type GroupPartitionId = (GroupId, Partition);
 
 /// One time per key, ordered by time.
 ///

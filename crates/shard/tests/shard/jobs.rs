@@ -1,7 +1,7 @@
 //! Changes to single jobs where the model's histories do not reach: large numbers, outages, a full shard and damaged snapshots.
 
 use bytes::BytesMut;
-use mortarmq_delivery::{JobState, Leased, PathPartition};
+use mortarmq_delivery::{GroupPartition, JobState, Leased};
 use mortarmq_shard::command::{CreateTopic, Deliver, Settle};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
@@ -10,12 +10,12 @@ use mortarmq_shard::{
     StartPolicy, Take, Times, Trim,
 };
 use mortarmq_types::{
-    Cause, ClusterTime, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation, TopicTime,
+    Cause, ClusterTime, Epoch, GroupId, MemberId, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation, TopicTime,
     WallTime,
 };
 
 const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
-const GROUP: PathId = PathId::new(1);
+const GROUP: GroupId = GroupId::new(1);
 const DAY_MS: u64 = 86_400_000;
 
 /// A topic with one partition, and its queue.
@@ -74,7 +74,7 @@ impl Queue {
     fn take(&mut self) -> Vec<Leased> {
         let member = MemberId::new(self.shard.state().commit_index.get());
         let take =
-            Deliver { path: GROUP, member, grant: Grant::Take(Take::default()), max_messages: 1024, range: None };
+            Deliver { group: GROUP, member, grant: Grant::Take(Take::default()), max_messages: 1024, range: None };
         let leases = |effect| if let Effect::Deliver(deliver) = effect { deliver.leases } else { Vec::new() };
         self.run([Command::Deliver(take)]).effects.into_iter().flat_map(leases).collect()
     }
@@ -87,8 +87,8 @@ impl Queue {
         self.shard.state().topics[&TOPIC].partitions[0].kept.first_seq.get()
     }
 
-    fn group(&self) -> &PathPartition {
-        &self.shard.state().paths[&GROUP].partitions[0]
+    fn group(&self) -> &GroupPartition {
+        &self.shard.state().groups[&GROUP].partitions[0]
     }
 }
 
@@ -117,7 +117,7 @@ fn postpone(lease: &Leased, delay_ms: u64) -> Command {
         count: 1,
         kind,
     };
-    Command::Settle(Settle { path: GROUP, items: vec![item] })
+    Command::Settle(Settle { group: GROUP, items: vec![item] })
 }
 
 #[test]
@@ -236,7 +236,7 @@ fn p11_damaged_jobs_are_rejected() {
     for bit in 0..bytes.len() * 8 {
         let mut damaged = bytes.clone();
         damaged[bit / 8] ^= 1 << (bit % 8);
-        if let Ok(restored) = PathPartition::decode(&mut damaged.freeze()) {
+        if let Ok(restored) = GroupPartition::decode(&mut damaged.freeze()) {
             assert_ne!(&restored, queue.group(), "bit {bit} is ignored");
             restored.check(restored.reached());
         }

@@ -1,5 +1,5 @@
 //! Goal: a backlog has bounded memory cost (failure rule 9). A million ready messages cost almost nothing, and each message that
-//! a path has passed over costs at most 128 bytes including indexes, in any waiting state. A million messages in a
+//! a group has passed over costs at most 128 bytes including indexes, in any waiting state. A million messages in a
 //! delay link cost under 8 MiB. Method: measure the resident set size, with one process per case so that no case reuses
 //! memory freed by another.
 //!
@@ -14,12 +14,12 @@ use mortarmq_shard::{
     SettingsPatch, SettleItem, SettleKind, Shard, StartPolicy,
 };
 use mortarmq_types::{
-    ClusterTime, DeliveryId, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
+    ClusterTime, DeliveryId, Epoch, GroupId, MemberId, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation,
     WallTime,
 };
 
 const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
-const PATH: PathId = PathId::new(1);
+const GROUP: GroupId = GroupId::new(1);
 const MEMBER: MemberId = MemberId::new(70);
 /// The default of `max_passed_over`.
 const PASSED: u64 = 65_536;
@@ -110,7 +110,7 @@ fn publish(batch: &mut BatchBuilder, numbers: std::ops::Range<u64>, key: impl Fn
 
 fn deliver(batch: &mut BatchBuilder, member: MemberId, max_messages: u32) {
     let grant = Grant::Push { window_messages: u32::MAX, window_bytes: u64::MAX };
-    batch.add(&Command::Deliver(Deliver { path: PATH, member, grant, max_messages, range: None }));
+    batch.add(&Command::Deliver(Deliver { group: GROUP, member, grant, max_messages, range: None }));
 }
 
 /// Measures the bytes used by consecutive passed-over messages. With few keys, each key's messages wait for its first one.
@@ -149,10 +149,10 @@ fn passed_over(case: Case) -> u64 {
     deliver(&mut batch, MEMBER, case.most);
     apply(&mut shard, &mut batch, case.messages);
     let bytes = resident_bytes().saturating_sub(before);
-    let path = &shard.state().paths[&PATH].partitions[0];
-    assert_eq!(path.passed_over() + path.packed(), case.messages);
+    let group = &shard.state().groups[&GROUP].partitions[0];
+    assert_eq!(group.passed_over() + group.packed(), case.messages);
     let all_leased = case.ends == Ends::Not && (case.keys == 0 || case.keys == PASSED);
-    assert_eq!(path.in_flight() == case.messages, all_leased);
+    assert_eq!(group.in_flight() == case.messages, all_leased);
     shard.check();
     bytes
 }
@@ -161,7 +161,7 @@ fn passed_over(case: Case) -> u64 {
 fn settle(batch: &mut BatchBuilder, first: u64, kind: SettleKind) {
     let (first_seq, first_delivery) = (Seq::new(first + 1), DeliveryId::new(first + 1));
     let item = SettleItem { partition: Partition::ZERO, first_seq, first_delivery, count: 1024, kind };
-    batch.add(&Command::Settle(Settle { path: PATH, items: vec![item] }));
+    batch.add(&Command::Settle(Settle { group: GROUP, items: vec![item] }));
 }
 
 fn key(case: Case, number: u64) -> String {
@@ -175,7 +175,7 @@ fn ready() -> u64 {
         publish(&mut batch, first..first + 1000, |number| number.to_string());
         apply(&mut shard, &mut batch, 0);
     }
-    assert_eq!(shard.state().counters(&shard.state().paths[&PATH]).depth, 1_000_000);
+    assert_eq!(shard.state().counters(&shard.state().groups[&GROUP]).depth, 1_000_000);
     resident_bytes()
 }
 
@@ -313,7 +313,7 @@ fn per_entry(kind: usize) -> u64 {
                 let (partition, first_seq) = (Partition::new(((number + 1) % 128) as u16), Seq::new(number / 128 + 1));
                 let (first_delivery, kind) = (DeliveryId::new(number + 1), SettleKind::Ack);
                 let item = SettleItem { partition, first_seq, first_delivery, count: 1, kind };
-                batch.add(&Command::Settle(Settle { path: PATH, items: vec![item] }));
+                batch.add(&Command::Settle(Settle { group: GROUP, items: vec![item] }));
             }
         }
         apply(&mut shard, &mut batch, 0);

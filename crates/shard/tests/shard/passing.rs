@@ -9,12 +9,12 @@ use mortarmq_shard::{
     RecordSizes, Setting, SettingsPatch, SettleItem, SettleKind, Shard, StartPolicy, Times,
 };
 use mortarmq_types::{
-    ClusterTime, DeliveryId, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
+    ClusterTime, DeliveryId, Epoch, GroupId, MemberId, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation,
     WallTime,
 };
 
 const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
-const PATH: PathId = PathId::new(1);
+const GROUP: GroupId = GroupId::new(1);
 const SLOW: MemberId = MemberId::new(70);
 const FAST: MemberId = MemberId::new(71);
 const HOUR_MS: u64 = 3_600_000;
@@ -52,7 +52,7 @@ impl Leader {
     /// Delivers up to `max_messages` to a member, and returns each as (sequence, delivery).
     fn deliver(&mut self, member: MemberId, max_messages: u32) -> Vec<(Seq, DeliveryId)> {
         let grant = Grant::Push { window_messages: 1024, window_bytes: u64::MAX };
-        self.batch.add(&Command::Deliver(Deliver { path: PATH, member, grant, max_messages, range: None }));
+        self.batch.add(&Command::Deliver(Deliver { group: GROUP, member, grant, max_messages, range: None }));
         let of = |effect| if let Effect::Deliver(deliver) = effect { Some(deliver) } else { None };
         let given: Vec<DeliverEffect> = self.apply().effects.into_iter().filter_map(of).collect();
         given.iter().flat_map(|it| it.leases.iter().map(|lease| (lease.seq, lease.delivery_id))).collect()
@@ -62,7 +62,7 @@ impl Leader {
         let (partition, (first_seq, first_delivery)) = (Partition::ZERO, first);
         let count = u32::try_from(count).expect("a thousand");
         let item = SettleItem { partition, first_seq, first_delivery, count, kind };
-        self.batch.add(&Command::Settle(Settle { path: PATH, items: vec![item] }));
+        self.batch.add(&Command::Settle(Settle { group: GROUP, items: vec![item] }));
         self.apply();
     }
 }
@@ -91,11 +91,11 @@ fn p4_a_million_messages_pass_one_that_is_delayed_one_that_was_nacked_and_one_th
         passed += 1000;
     }
     leader.shard.check();
-    let partition = &leader.shard.state().paths[&PATH].partitions[0];
+    let partition = &leader.shard.state().groups[&GROUP].partitions[0];
     assert_eq!((partition.in_flight(), partition.scheduled(), partition.delayed()), (1, 1, 1));
     assert_eq!(partition.passed_over(), 2, "the state knows of nothing that is done");
     assert_eq!(leader.shard.state().topics[&TOPIC].partitions[0].facts.len(), 0);
-    let counters = leader.shard.state().counters(&leader.shard.state().paths[&PATH]);
+    let counters = leader.shard.state().counters(&leader.shard.state().groups[&GROUP]);
     assert_eq!((counters.produced, counters.delivered, counters.depth), (MILLION + 3, MILLION, 3), "P9");
     // Each arrives on time: the retry after an hour, the expired lease after six, the delayed message after a day.
     for (hours, expected) in [(1, 2), (7, 3), (25, 1)] {
@@ -108,6 +108,6 @@ fn p4_a_million_messages_pass_one_that_is_delayed_one_that_was_nacked_and_one_th
         leader.settle(given[0], 1, SettleKind::Ack);
     }
     leader.shard.check();
-    let counters = leader.shard.state().counters(&leader.shard.state().paths[&PATH]);
+    let counters = leader.shard.state().counters(&leader.shard.state().groups[&GROUP]);
     assert_eq!((counters.delivered, counters.depth), (MILLION + 3, 0));
 }

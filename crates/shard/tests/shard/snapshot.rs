@@ -4,7 +4,7 @@
 //! `MORTARMQ_SEED=N` sets the first seed.
 
 use bytes::{Bytes, BytesMut};
-use mortarmq_delivery::{DropReason, DuePosition, PathPartition};
+use mortarmq_delivery::{DropReason, DuePosition, GroupPartition};
 use mortarmq_shard::state::clock::ClockOffsets;
 use mortarmq_shard::{Shard, StateSnapshot};
 use mortarmq_types::Epoch;
@@ -36,17 +36,17 @@ fn lived(seed: u64, batches: u32) -> (Shard, Rng, u64) {
 /// Reports which kinds of snapshot content this shard has.
 fn reached(shard: &Shard) -> [(&'static str, bool); 28] {
     let state = shard.state();
-    let any = |test: fn(&PathPartition) -> bool| {
-        state.paths.values().flat_map(|path| path.partitions.made()).any(|(_, it)| test(it))
+    let any = |test: fn(&GroupPartition) -> bool| {
+        state.groups.values().flat_map(|group| group.partitions.made()).any(|(_, it)| test(it))
     };
     let partitions = state.topics.values().flat_map(|topic| &topic.partitions);
     let delayed: usize = partitions.map(|partition| partition.schedule.len()).sum();
     let mut topics = state.topics.values();
-    let mut held = state.paths.values().flat_map(|path| path.members.values());
+    let mut held = state.groups.values().flat_map(|group| group.members.values());
     let links = || state.topics.values().flat_map(|parent| state.links_from(parent).map(move |link| (link, parent)));
     [
         ("several topics", state.topics.len() > 1),
-        ("several paths", state.paths.len() > 1),
+        ("several groups", state.groups.len() > 1),
         ("facts", topics.any(|topic| topic.partitions.iter().any(|partition| !partition.facts.is_empty()))),
         ("credit taken", held.any(|member| member.held_messages > 0)),
         ("several leases", any(|partition| partition.in_flight() > 1)),
@@ -62,7 +62,7 @@ fn reached(shard: &Shard) -> [(&'static str, bool); 28] {
         ("dead letters", state.topics.values().any(|topic| topic.holds_dead_letters())),
         ("gaps", state.gaps_ms > 0),
         ("delayed messages", delayed > 0),
-        ("delayed messages that a path has skipped", any(|partition| partition.delayed() > 0)),
+        ("delayed messages that a group has skipped", any(|partition| partition.delayed() > 0)),
         ("messages that fell due", any(|partition| partition.due_position() != DuePosition::default())),
         ("dropped messages", any(|partition| partition.dropped_by(DropReason::Ttl) > 0)),
         (

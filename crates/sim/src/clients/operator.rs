@@ -52,7 +52,7 @@ impl Operator {
 
     /// Whether an admin operation may have ended a lease on `topic` that began at `since_us`.
     pub(crate) fn may_move(&self, topic: usize, since_us: u64) -> bool {
-        let is_at_it = self.act.as_ref().is_some_and(|asked| asked.topic == topic && moves_paths(asked.action));
+        let is_at_it = self.act.as_ref().is_some_and(|asked| asked.topic == topic && repositions_groups(asked.action));
         is_at_it || self.moved_us.get(&topic).is_some_and(|moved_us| moved_us + TAKES_EFFECT_US >= since_us)
     }
 }
@@ -219,7 +219,7 @@ impl World {
         {
             self.operator.queue.push_front(Action::Redrive { topic, count: count - 1 });
         }
-        if moves_paths(action) {
+        if repositions_groups(action) {
             self.operator.moved_us.insert(topic, self.now_us);
         }
         let call = self.now_ns();
@@ -298,7 +298,7 @@ impl World {
 
     /// Handles the end of an admin operation, whose outcome may be unknown.
     fn done(&mut self, asked: &PendingOperation, reply: Option<QueryReply>) {
-        if moves_paths(asked.action) {
+        if repositions_groups(asked.action) {
             self.operator.moved_us.insert(asked.topic, self.now_us);
         }
         let answer: Option<Position> = reply
@@ -378,8 +378,8 @@ impl World {
         let state = node.shard().state();
         let mut all = Vec::new();
         for topic in state.topics.values() {
-            for (group, id) in &topic.paths {
-                let counters = state.counters(&state.paths[id]);
+            for (group, id) in &topic.groups {
+                let counters = state.counters(&state.groups[id]);
                 let counters = Counters {
                     produced: counters.produced,
                     delivered: counters.delivered,
@@ -409,7 +409,7 @@ fn topic_of(action: Action) -> u64 {
 }
 
 /// Whether the action ends leases in a topic's groups.
-fn moves_paths(action: Action) -> bool {
+fn repositions_groups(action: Action) -> bool {
     matches!(action, Action::Purge { .. } | Action::Replay { .. } | Action::Skip { .. } | Action::Delete { .. })
 }
 

@@ -13,7 +13,7 @@ pub(super) mod windows;
 use std::collections::BTreeSet;
 
 use mortarmq_node::{Delivery, Output};
-use mortarmq_shard::{Path, State};
+use mortarmq_shard::{Group, State};
 use mortarmq_types::{ConnectionId, DeliveryId, MemberId, Partition, Seq};
 
 use super::World;
@@ -100,14 +100,14 @@ impl World {
         if !process.node.is_leader() || process.node.position().commit_index != process.turn_began_at {
             return;
         }
-        let paths = &process.node.shard().state().paths;
-        let is_live = |path: &Path, found: &Delivery| {
+        let groups = &process.node.shard().state().groups;
+        let is_live = |group: &Group, found: &Delivery| {
             let entry =
-                path.partitions.get(found.partition.index()).and_then(|partition| partition.lease_of(found.seq));
+                group.partitions.get(found.partition.index()).and_then(|partition| partition.lease_of(found.seq));
             entry.and_then(|entry| entry.lease()).is_some_and(|lease| lease.delivery_id == found.delivery_id)
         };
         let is_ended = |found: &&Delivery| {
-            !paths.values().filter(|path| path.topic == found.topic).any(|path| is_live(path, found))
+            !groups.values().filter(|group| group.topic == found.topic).any(|group| is_live(group, found))
         };
         if let Some(ended) = messages.iter().find(is_ended) {
             let text = format!("P5: delivery {} was sent after its lease ended", ended.delivery_id);
@@ -134,8 +134,9 @@ impl World {
     /// The live leases of a member.
     fn leased_to(&self, node: usize, member: MemberId) -> BTreeSet<DeliveryId> {
         let Some(process) = &self.nodes[node].process else { return BTreeSet::new() };
-        let of_member = process.node.shard().state().paths.values().filter(|path| path.members.contains_key(&member));
-        let made = of_member.flat_map(|path| path.partitions.made());
+        let of_member =
+            process.node.shard().state().groups.values().filter(|group| group.members.contains_key(&member));
+        let made = of_member.flat_map(|group| group.partitions.made());
         made.flat_map(|(_, partition)| partition.held_by(member))
             .filter_map(|(_, entry)| entry.lease().map(|lease| lease.delivery_id))
             .collect()
@@ -154,10 +155,10 @@ pub(crate) fn check_letters(state: &State) {
         let letters = state.dead_letters_of(*id).and_then(|letters| state.topics.get(&letters));
         for number in 0..topic.partitions.len() {
             let stored = letters.map_or(Seq::ZERO, |letters| letters.partitions[number].last_seq);
-            let of_path = |path| state.paths[path].partitions.get(number);
+            let of_group = |group| state.groups[group].partitions.get(number);
             let last_seq = topic.partitions[number].last_seq;
             let died: u64 =
-                topic.paths.values().filter_map(of_path).map(|partition| partition.counters(last_seq).dlq).sum();
+                topic.groups.values().filter_map(of_group).map(|partition| partition.counters(last_seq).dlq).sum();
             let place = Partition::from_index(number);
             assert_eq!(
                 died,

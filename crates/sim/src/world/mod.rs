@@ -31,7 +31,7 @@ mod turn;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::path::PathBuf;
 
-use mortarmq_types::{ConnectionId, PathId, Seq, ShardId, TopicIncarnation};
+use mortarmq_types::{ConnectionId, GroupId, Seq, ShardId, TopicIncarnation};
 use mortarmq_util::Rng;
 
 pub(crate) use calls::{Caller, Replied};
@@ -115,7 +115,7 @@ pub(crate) struct World {
     /// The earliest allowed delivery time of each delayed message.
     pub(crate) not_before: BTreeMap<u64, u64>,
     /// Where each fan-out link began, as first seen on any node.
-    link_origins: BTreeMap<PathId, copies::Origin>,
+    link_origins: BTreeMap<GroupId, copies::Origin>,
     /// Whether the run is in the healing phase: faults have stopped, and all work must finish.
     pub(crate) is_healing: bool,
     pub(crate) drained_looks: u64,

@@ -263,9 +263,9 @@ impl World {
         let state = node.shard().state();
         for consumer in &self.consumers {
             // A consumer that just learned of a new topic incarnation has yet to create its group there.
-            let (plan, Some(group)) = (self.topics.get(consumer.topic), consumer.group) else { continue };
-            let name = &plan.groups[group].name;
-            let is_it = |topic| state.paths.values().any(|path| path.topic == topic && path.group == *name);
+            let (plan, Some(index)) = (self.topics.get(consumer.topic), consumer.group) else { continue };
+            let name = &plan.groups[index].name;
+            let is_it = |topic| state.groups.values().any(|group| group.topic == topic && group.name == *name);
             if plan.current.is_some_and(|topic| !is_it(topic)) {
                 open.push(format!("group {name} of {} has not been created", plan.name));
             }
@@ -274,10 +274,10 @@ impl World {
             let lags = state.links_from(topic).map(|link| link.lag(topic)).filter(|lag| *lag > 0);
             open.extend(lags.map(|lag| format!("a link of {} has {lag} messages to copy", topic.name)));
         }
-        for path in state.paths.values() {
-            let counters = state.counters(path);
+        for group in state.groups.values() {
+            let counters = state.counters(group);
             if counters.depth > 0 {
-                let topic = state.topics.get(&path.topic).map_or("", |topic| topic.name.as_str());
+                let topic = state.topics.get(&group.topic).map_or("", |topic| topic.name.as_str());
                 open.push(format!("a group of {topic} has {} unsettled messages", counters.depth));
             }
         }

@@ -400,12 +400,12 @@ impl World {
         let Some(process) = &self.nodes[node].process else { return };
         process.node.check();
         let state = process.node.shard().state();
-        for path in state.paths.values() {
-            let counters = state.counters(path);
+        for group in state.groups.values() {
+            let counters = state.counters(group);
             let sum = counters.delivered + counters.dropped + counters.dlq + counters.depth;
             assert_eq!(counters.produced, sum, "P9: {counters:?}");
 
-            for (_, partition) in path.partitions.made() {
+            for (_, partition) in group.partitions.made() {
                 self.tally.reach_times("hot key packed", partition.packed().min(1));
                 self.tally.reach_times("message delivered in isolation", partition.alone_with().count() as u64);
             }

@@ -10,7 +10,7 @@ use mortarmq_node::{
 use mortarmq_shard::{SettleItem, SettleKind};
 use mortarmq_sim::plan::{Settings, Shape};
 use mortarmq_sim::script::{Load, Script};
-use mortarmq_types::{ConnectionId, DeliveryId, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{ConnectionId, DeliveryId, GroupId, Partition, Seq, TopicIncarnation};
 use mortarmq_util::testing::{Sample, is_full_search};
 
 use crate::support::{followers, idle, message, message_with, node_id, subscribe};
@@ -298,14 +298,14 @@ fn owners_wait_for_version_3() {
 fn p11_undecodable_settles_are_refused() {
     let mut cluster = Cluster::new(Script::settings(55));
     cluster.connection = cluster.sim.connect(cluster.leader);
-    let path = PathId::new(1);
+    let group = GroupId::new(1);
     let first_delivery = DeliveryId::new(1);
 
     for (count, kind) in [(1025, SettleKind::Ack), (1, SettleKind::Hide { for_ms: u32::MAX })] {
         let items = vec![SettleItem { partition: Partition::ZERO, first_seq: Seq::FIRST, first_delivery, count, kind }];
         let run = message(cluster.topic, 7, 1);
-        cluster.send(Request::Transaction { source: Source::Group(path), acks: items.clone(), run });
-        cluster.send(Request::SettleGroup { path, items });
+        cluster.send(Request::Transaction { source: Source::Group(group), acks: items.clone(), run });
+        cluster.send(Request::SettleGroup { group, items });
         assert_eq!(cluster.errors(2), [Some((ErrorCode::MalformedPayload, Outcome::Refused)); 2]);
     }
 }

@@ -109,7 +109,7 @@ impl View<'_> {
     ) -> [(&'static str, Option<String>); 9] {
         let Stored { envelope, forwarded, .. } = message;
         let earlier_receives = forwarded.as_ref().map_or(0, |forwarded| u64::from(forwarded.attempts));
-        let source = forwarded.as_ref().and_then(|forwarded| forwarded.path.split('/').next());
+        let source = forwarded.as_ref().and_then(|forwarded| forwarded.group.split('/').next());
         let is_copy = forwarded.is_some() || message.is_moved;
         let deduplication_id = if is_copy { Some(id) } else { envelope.deduplication_id.map(str::to_owned) };
         [

@@ -6,10 +6,10 @@ use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, LeaseTime, MemberId, P
 use super::{Redriven, Refused};
 use crate::admin::drop_reason::DropReason;
 use crate::ending::{End, Ended};
+use crate::group_partition::GroupPartition;
 use crate::lease::{LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased};
 use crate::message_index::{MessageIndex, MessageMeta};
-use crate::path_partition::PathPartition;
-use crate::rules::{Grant, Now, Order, PathRules};
+use crate::rules::{Grant, GroupRules, Now, Order};
 use crate::settle::{Settle, Settled};
 
 /// Odd messages have one key, even ones none.
@@ -23,7 +23,7 @@ impl MessageIndex for Keys {
 }
 
 const KEY: KeyHash = KeyHash::new(7);
-const RULES: PathRules = PathRules {
+const RULES: GroupRules = GroupRules {
     max_acked_ahead: 0,
     order: Order::Key,
     lease_ms: 1000,
@@ -40,13 +40,13 @@ const NOW: Now = Now { cluster: TopicTime::new(50), lease: LeaseTime::new(40), d
 const LAST: Seq = Seq::new(9);
 
 struct Rig {
-    path: PathPartition,
+    group: GroupPartition,
     last_delivery: DeliveryId,
 }
 
 impl Rig {
     fn new() -> Self {
-        Self { path: PathPartition::new(Seq::FIRST), last_delivery: DeliveryId::ZERO }
+        Self { group: GroupPartition::new(Seq::FIRST), last_delivery: DeliveryId::ZERO }
     }
 
     fn lease(&mut self, messages: u32) -> Vec<Leased> {
@@ -69,7 +69,7 @@ impl Rig {
             rivals: Default::default(),
         };
         let mut handed = LeaseOutcome::default();
-        let stop = self.path.lease(&request, &RULES, &Keys, &mut self.last_delivery, &mut handed);
+        let stop = self.group.lease(&request, &RULES, &Keys, &mut self.last_delivery, &mut handed);
         assert!(matches!(stop, LeaseStop::NothingReady | LeaseStop::LimitReached), "{stop:?}");
         self.check();
         handed.leased
@@ -77,14 +77,14 @@ impl Rig {
 
     fn settle(&mut self, lease: &Leased, how: Settle) -> Vec<Ended> {
         let mut ended = Vec::new();
-        let done = self.path.settle(lease.seq, lease.delivery_id, how, &RULES, NOW, &mut ended);
+        let done = self.group.settle(lease.seq, lease.delivery_id, how, &RULES, NOW, &mut ended);
         assert_eq!(done, Ok(Settled::Done));
         self.check();
         ended
     }
 
     fn drop_single(&mut self, seq: u64) -> Result<DeliveryId, Refused> {
-        let done = self.path.drop_single(Seq::new(seq), DropReason::Redriven, LAST, &Keys);
+        let done = self.group.drop_single(Seq::new(seq), DropReason::Redriven, LAST, &Keys);
         self.check();
         done
     }
@@ -99,20 +99,20 @@ impl Rig {
             previous: DeliveryId::new(previous),
             source: Seq::new(100).plus(seq.get()),
         };
-        let done = self.path.redrive(&redriven, &RULES, &Keys);
+        let done = self.group.redrive(&redriven, &RULES, &Keys);
         self.check();
         done
     }
 
     /// Checks every invariant, and that a snapshot restores the same state.
     fn check(&mut self) {
-        self.path.check(LAST);
+        self.group.check(LAST);
         let mut bytes = BytesMut::new();
-        self.path.snapshot().encode(&mut bytes);
-        let freed = self.path.take_freed();
-        let restored = PathPartition::decode(&mut bytes.freeze()).expect("just written");
-        assert_eq!(restored, self.path);
-        self.path.freed = freed;
+        self.group.snapshot().encode(&mut bytes);
+        let freed = self.group.take_freed();
+        let restored = GroupPartition::decode(&mut bytes.freeze()).expect("just written");
+        assert_eq!(restored, self.group);
+        self.group.freed = freed;
     }
 }
 
@@ -128,22 +128,22 @@ fn p9_a_message_that_was_never_offered_is_dropped_and_skipped() {
     for seq in [5, 2, 1] {
         assert_eq!(rig.drop_single(seq), Ok(DeliveryId::ZERO));
     }
-    assert_eq!(rig.path.position(), Seq::new(3), "marks at the position go at once");
+    assert_eq!(rig.group.position(), Seq::new(3), "marks at the position go at once");
     assert_eq!(rig.drop_single(5), Err(Refused::Settled));
     assert_eq!(rig.drop_single(1), Err(Refused::Settled));
     assert_eq!(rig.drop_single(10), Err(Refused::Unknown));
     assert_eq!(rig.drop_single(0), Err(Refused::Unknown));
-    let counters = rig.path.counters(LAST);
+    let counters = rig.group.counters(LAST);
     assert_eq!((counters.produced, counters.dropped, counters.depth), (9, 3, 6));
     let leased = rig.lease(100);
     assert_eq!(seqs(&leased), [3, 4, 6, 7, 8, 9]);
     assert!(leased.iter().all(|lease| lease.cause == Cause::First));
     assert_eq!(rig.drop_single(4), Err(Refused::Leased));
     let (mut steps, mut moved, mut ended) = (100, Vec::new(), Vec::new());
-    let count = rig.path.seek(Seq::FIRST, LAST, &Keys, &mut steps, &mut moved, &mut ended).expect("nothing moves");
+    let count = rig.group.seek(Seq::FIRST, LAST, &Keys, &mut steps, &mut moved, &mut ended).expect("nothing moves");
     assert_eq!((count.replayed, count.is_partial), (3, false));
     rig.check();
-    assert_eq!(rig.path.counters(LAST).produced, 12);
+    assert_eq!(rig.group.counters(LAST).produced, 12);
 }
 
 #[test]
@@ -152,17 +152,17 @@ fn p9_a_purge_or_seek_over_marks_counts_each_message_once() {
         let mut rig = Rig::new();
         assert_eq!((rig.drop_single(5), rig.drop_single(8)), (Ok(DeliveryId::ZERO), Ok(DeliveryId::ZERO)));
         let (mut steps, mut moved, mut ended) = (100, Vec::new(), Vec::new());
-        rig.path.seek(to, LAST, &Keys, &mut steps, &mut moved, &mut ended).expect("nothing moves");
+        rig.group.seek(to, LAST, &Keys, &mut steps, &mut moved, &mut ended).expect("nothing moves");
         rig.check();
         let told: u64 = moved.iter().map(|moved| moved.count).sum();
-        assert_eq!(told + 2, rig.path.counters(LAST).dropped, "to {to}");
-        let dropped = rig.path.purge(LAST, &Keys, &mut steps, &mut moved, &mut ended);
+        assert_eq!(told + 2, rig.group.counters(LAST).dropped, "to {to}");
+        let dropped = rig.group.purge(LAST, &Keys, &mut steps, &mut moved, &mut ended);
         rig.check();
-        assert_eq!((rig.path.counters(LAST).depth, rig.path.counters(LAST).dropped), (0, 9));
+        assert_eq!((rig.group.counters(LAST).depth, rig.group.counters(LAST).dropped), (0, 9));
         assert_eq!(told + 2 + dropped, 9);
-        rig.path.seek(Seq::FIRST, LAST, &Keys, &mut steps, &mut moved, &mut ended).expect("nothing moves");
+        rig.group.seek(Seq::FIRST, LAST, &Keys, &mut steps, &mut moved, &mut ended).expect("nothing moves");
         rig.check();
-        assert_eq!(rig.path.counters(LAST).depth, 9);
+        assert_eq!(rig.group.counters(LAST).depth, 9);
     }
 }
 
@@ -180,20 +180,20 @@ fn p7_a_redriven_message_starts_again_and_follows_the_delivery_that_it_died_by()
     assert_eq!(rig.redrive(2, 0), Err(Refused::Unknown), "it was never delivered");
     assert_eq!(rig.redrive(2, died_by), Ok(()));
     assert_eq!(rig.redrive(2, died_by), Err(Refused::Unsettled), "a second redrive waits for the first");
-    let counters = rig.path.counters(LAST);
+    let counters = rig.group.counters(LAST);
     assert_eq!((counters.produced, counters.dlq, counters.depth), (10, 1, 9));
     let again = rig.lease(1)[0];
     assert_eq!((again.seq.get(), again.attempt, again.cause), (2, Attempt::FIRST, Cause::Redriven));
     assert_eq!((again.previous.get(), again.source), (died_by, Some(Seq::new(102))));
-    assert!(rig.path.take_freed().is_empty());
+    assert!(rig.group.take_freed().is_empty());
     let dead = rig.settle(&again, Settle::DeadLetter);
     assert_eq!(dead[0].source, Some(Seq::new(102)), "the next dead letter is copied from this one");
-    assert_eq!((rig.path.take_freed(), rig.path.source_of(Seq::new(2))), (vec![Seq::new(102)], None));
+    assert_eq!((rig.group.take_freed(), rig.group.source_of(Seq::new(2))), (vec![Seq::new(102)], None));
     assert_eq!(rig.redrive(2, again.delivery_id.get()), Ok(()));
     let last = rig.lease(1)[0];
     rig.settle(&last, Settle::Ack);
-    assert_eq!(rig.path.take_freed(), [Seq::new(102)]);
-    let counters = rig.path.counters(LAST);
+    assert_eq!(rig.group.take_freed(), [Seq::new(102)]);
+    let counters = rig.group.counters(LAST);
     assert_eq!((counters.produced, counters.delivered, counters.dlq, counters.depth), (11, 1, 2, 8));
 }
 
@@ -228,7 +228,7 @@ fn p6_what_was_replayed_and_acked_since_it_died_can_be_redriven_and_survives_a_r
     let leased = rig.lease(2);
     rig.settle(&leased[1], Settle::DeadLetter);
     let (mut steps, mut moved, mut ended) = (100, Vec::new(), Vec::new());
-    rig.path.seek(Seq::new(2), LAST, &Keys, &mut steps, &mut moved, &mut ended).expect("nothing moves");
+    rig.group.seek(Seq::new(2), LAST, &Keys, &mut steps, &mut moved, &mut ended).expect("nothing moves");
     assert_eq!(rig.redrive(2, 2), Err(Refused::Unsettled), "it is to be replayed");
     let replayed = rig.lease(1)[0];
     assert_eq!((replayed.seq.get(), replayed.cause, replayed.source), (2, Cause::Replayed, None));
@@ -255,24 +255,24 @@ fn p4_a_redriven_message_above_the_position_is_skipped_there_and_its_source_is_f
         }
     }
     let mut rest: Vec<Leased> =
-        leased[1..].iter().filter(|lease| rig.path.lease_of(lease.seq).is_some()).copied().collect();
-    rest.retain(|lease| rig.path.lease_of(lease.seq).is_some_and(|entry| entry.lease().is_some()));
+        leased[1..].iter().filter(|lease| rig.group.lease_of(lease.seq).is_some()).copied().collect();
+    rest.retain(|lease| rig.group.lease_of(lease.seq).is_some_and(|entry| entry.lease().is_some()));
     for lease in &rest {
         rig.settle(lease, Settle::DeadLetter);
     }
     let (mut steps, mut moved, mut ended) = (100, Vec::new(), Vec::new());
     assert_eq!(rig.redrive(4, leased[3].delivery_id.get()), Ok(()));
-    rig.path.seek(Seq::new(2), LAST, &Keys, &mut steps, &mut moved, &mut ended).expect("nothing moves");
+    rig.group.seek(Seq::new(2), LAST, &Keys, &mut steps, &mut moved, &mut ended).expect("nothing moves");
     rig.check();
-    assert_eq!(rig.path.source_of(Seq::new(4)), Some(Seq::new(104)), "a replay changes nothing of it");
+    assert_eq!(rig.group.source_of(Seq::new(4)), Some(Seq::new(104)), "a replay changes nothing of it");
     assert_eq!(rig.drop_single(2), Ok(DeliveryId::ZERO));
     assert_eq!(rig.redrive(2, leased[1].delivery_id.get()), Ok(()), "its mark or its place below the position is free");
     let mut all = seqs(&rig.lease(100));
     all.sort_unstable();
     assert!(all.contains(&2) && all.contains(&4), "{all:?}");
-    rig.path.purge(LAST, &Keys, &mut steps, &mut moved, &mut ended);
+    rig.group.purge(LAST, &Keys, &mut steps, &mut moved, &mut ended);
     rig.check();
-    let mut freed = rig.path.take_freed();
+    let mut freed = rig.group.take_freed();
     freed.sort_unstable();
     assert_eq!(freed, [Seq::new(102), Seq::new(104)]);
 }
@@ -283,14 +283,14 @@ fn p8_p9_a_message_behind_a_crowded_key_is_dropped_alone_and_one_that_comes_back
     let mut rig = Rig::new();
     let first = rig.lease(1);
     let others = rig.lease(9);
-    assert_eq!((seqs(&others), rig.path.packed()), (vec![2, 4, 6, 8], 4));
+    assert_eq!((seqs(&others), rig.group.packed()), (vec![2, 4, 6, 8], 4));
     assert_eq!(rig.redrive(5, 1), Err(Refused::Unsettled));
     assert_eq!(rig.drop_single(5), Ok(DeliveryId::ZERO));
-    assert_eq!((rig.drop_single(5), rig.path.packed()), (Err(Refused::Settled), 3));
+    assert_eq!((rig.drop_single(5), rig.group.packed()), (Err(Refused::Settled), 3));
     // Dropping a message above the position leaves a mark.
-    rig.path.seek(Seq::FIRST, LAST, &Keys, &mut 100, &mut Vec::new(), &mut Vec::new()).expect("nothing moves");
+    rig.group.seek(Seq::FIRST, LAST, &Keys, &mut 100, &mut Vec::new(), &mut Vec::new()).expect("nothing moves");
     rig.check();
-    assert_eq!((rig.drop_single(7), rig.path.packed()), (Ok(DeliveryId::ZERO), 2));
+    assert_eq!((rig.drop_single(7), rig.group.packed()), (Ok(DeliveryId::ZERO), 2));
     assert_eq!(rig.redrive(7, 1), Ok(()), "it is settled");
     others.iter().for_each(|lease| _ = rig.settle(lease, Settle::Ack));
     let mut order: Vec<u64> = Vec::new();
@@ -304,5 +304,5 @@ fn p8_p9_a_message_behind_a_crowded_key_is_dropped_alone_and_one_that_comes_back
         leased.iter().for_each(|lease| _ = rig.settle(lease, Settle::Ack));
     }
     assert_eq!(order, [3, 5, 7, 9], "5 was owed once more by the seek, 7 by the redrive");
-    assert_eq!((rig.path.packed(), rig.path.counters(LAST).depth), (0, 0));
+    assert_eq!((rig.group.packed(), rig.group.counters(LAST).depth), (0, 0));
 }

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
 use mortarmq_delivery::{
-    End, Ended, Entry, FairRules, Grant, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, MessageIndex,
-    MessageMeta, Now, Order, PathPartition, PathRules, Settle, State, Visibility,
+    End, Ended, Entry, FairRules, Grant, GroupPartition, GroupRules, LeaseLimits, LeaseOutcome, LeaseRequest,
+    LeaseStop, Leased, MessageIndex, MessageMeta, Now, Order, Settle, State, Visibility,
 };
 use mortarmq_types::{Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime, WallTime, mutants};
 use proptest::collection::vec;
@@ -29,10 +29,10 @@ enum Step {
 }
 
 struct Run<'a> {
-    real: PathPartition,
+    real: GroupPartition,
     /// The naive model, of which only the list of messages is used.
     stored: Model,
-    rules: PathRules,
+    rules: GroupRules,
     /// Whether sizes are recorded, as under a byte limit. A seek ends that.
     has_sizes: bool,
     cluster_ms: u64,
@@ -79,7 +79,7 @@ impl Run<'_> {
                     self.last_leases.clear();
                 }
                 self.rules =
-                    PathRules { fair: *fair, order: if keeps_latest { Order::Key } else { *order }, ..self.rules };
+                    GroupRules { fair: *fair, order: if keeps_latest { Order::Key } else { *order }, ..self.rules };
                 self.real.follow_rules(&self.rules, &mut budget.clone());
                 self.overtaken_by.clear();
                 self.note(self.real.is_moving(), "change goes on");
@@ -144,7 +144,7 @@ impl Run<'_> {
             Command::Restore => {
                 let mut bytes = BytesMut::new();
                 self.real.snapshot().encode(&mut bytes);
-                assert_eq!(PathPartition::decode(&mut bytes.freeze()).as_ref(), Ok(&self.real), "the restored state");
+                assert_eq!(GroupPartition::decode(&mut bytes.freeze()).as_ref(), Ok(&self.real), "the restored state");
             }
             Command::SetOrder { .. } | Command::Upgrade => {}
         }
@@ -356,7 +356,7 @@ fn run_histories(config: Config) -> Result<BTreeSet<&'static str>, String> {
     let verdict =
         TestRunner::new(seeded(config)).run(&(rules(), set(), vec(step, 30..120)), |(rules, first, steps)| {
             let mut run = Run {
-                real: PathPartition::new(Seq::FIRST),
+                real: GroupPartition::new(Seq::FIRST),
                 stored: Model::new(1),
                 rules,
                 has_sizes: true,

@@ -1,6 +1,6 @@
 //! Cancel, reschedule and postpone in the naive model, and the histories that use them.
 
-use mortarmq_delivery::{Delay, DropReason, JobState, PathRules, Refused, Settle};
+use mortarmq_delivery::{Delay, DropReason, GroupRules, JobState, Refused, Settle};
 use mortarmq_types::{Cause, KeyHash, Mutant, Seq, TopicTime, mutants};
 use proptest::prelude::{Just, Strategy, any};
 use proptest::prop_oneof;
@@ -29,7 +29,7 @@ impl Message {
 }
 
 impl Model {
-    pub(crate) fn limited_entries(&self, rules: &PathRules) -> u32 {
+    pub(crate) fn limited_entries(&self, rules: &GroupRules) -> u32 {
         let count = |is_counted: fn(&Message) -> bool| {
             self.entries().into_iter().filter(|seq| is_counted(self.message(*seq))).count() as u32
         };
@@ -74,7 +74,7 @@ impl Model {
         }
     }
 
-    pub(crate) fn end_deferrals(&mut self, now: u64, budget: &mut u32, rules: &PathRules) {
+    pub(crate) fn end_deferrals(&mut self, now: u64, budget: &mut u32, rules: &GroupRules) {
         for (due, seq) in self.deferred() {
             if due <= now && *budget > 0 && self.moving.is_none() {
                 *budget -= 1;
@@ -95,7 +95,7 @@ impl Model {
         }
     }
 
-    fn change(&mut self, seq: u64, delay: Option<Delay>, rules: &PathRules, now: u64) -> Result<(), Refused> {
+    fn change(&mut self, seq: u64, delay: Option<Delay>, rules: &GroupRules, now: u64) -> Result<(), Refused> {
         match (self.job(seq, now).0, delay) {
             _ if self.moving.is_some() => return Err(Refused::Moving),
             (JobState::Leased, _) => return Err(Refused::Leased),
@@ -133,7 +133,7 @@ impl Model {
         }
     }
 
-    fn reschedule(&mut self, seq: u64, delay_ms: u64, rules: &PathRules, now: u64) {
+    fn reschedule(&mut self, seq: u64, delay_ms: u64, rules: &GroupRules, now: u64) {
         let is_delayed = self.delayed_until(seq, now).is_some();
         let is_passed = seq < self.position;
         let is_replayed = !is_passed && seq < self.replay_end;
@@ -148,7 +148,7 @@ impl Model {
 
         self.defer(seq, now + delay_ms);
         if delay_ms == 0 {
-            self.end_deferral(seq, &PathRules { queue_end: None, ..*rules });
+            self.end_deferral(seq, &GroupRules { queue_end: None, ..*rules });
         }
     }
 
@@ -171,7 +171,7 @@ impl Model {
         }
     }
 
-    fn end_deferral(&mut self, seq: u64, rules: &PathRules) {
+    fn end_deferral(&mut self, seq: u64, rules: &GroupRules) {
         let message = self.message_mut(seq);
         let due = message.job.due.take().unwrap();
         message.job.is_outside = false;

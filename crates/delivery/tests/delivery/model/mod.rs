@@ -1,4 +1,4 @@
-//! Model-based test: runs the same random commands on [`PathPartition`] and a naive model of the contract, and compares every
+//! Model-based test: runs the same random commands on [`GroupPartition`] and a naive model of the contract, and compares every
 //! response, lease, ended delivery and counter. The real state is occasionally encoded and restored, and continues from the copy.
 //!
 //! A failure prints the shortest failing history found. `PROPTEST_RNG_SEED=N` tries other histories.
@@ -14,8 +14,8 @@ use std::{collections::BTreeMap, ops::Range};
 
 use bytes::BytesMut;
 use mortarmq_delivery::{
-    Delay, Delayed, DropReason, DuePosition, Ended, Fate, Grant, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop,
-    MessageIndex, MessageMeta, MoveCount, MoveInProgress, Moved, Now, Order, PathPartition, PathRules, Settle,
+    Delay, Delayed, DropReason, DuePosition, Ended, Fate, Grant, GroupPartition, GroupRules, LeaseLimits, LeaseOutcome,
+    LeaseRequest, LeaseStop, MessageIndex, MessageMeta, MoveCount, MoveInProgress, Moved, Now, Order, Settle,
     SettleError, Settled, State, Visibility,
 };
 use mortarmq_types::{Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime, WallTime};
@@ -148,9 +148,9 @@ fn each_of(moved: &[Moved]) -> Vec<(u64, Fate)> {
 }
 
 struct Pair<'a> {
-    real: PathPartition,
+    real: GroupPartition,
     model: Model,
-    rules: PathRules,
+    rules: GroupRules,
     cluster_ms: u64,
     gaps_ms: u64,
     real_last: DeliveryId,
@@ -227,8 +227,8 @@ impl Pair<'_> {
             Command::SetMaxAttempts { max_attempts } => self.rules.max_attempts = *max_attempts,
             // A group never starts beyond the next message.
             Command::Purge { .. } | Command::Seek { .. } if self.model.last_seq() + 1 < self.model.start => {}
-            Command::Purge { budget } => self.move_path(None, *budget),
-            Command::Seek { to, budget } => self.move_path(Some(*to), *budget),
+            Command::Purge { budget } => self.move_group(None, *budget),
+            Command::Seek { to, budget } => self.move_group(Some(*to), *budget),
             Command::GoOn { budget } => {
                 let (mut real, mut moved, mut ended) = (*budget, Vec::new(), Vec::new());
                 let facts = Known { model: &self.model, to: 0 };
@@ -244,7 +244,7 @@ impl Pair<'_> {
     }
 
     /// Purges, or seeks.
-    fn move_path(&mut self, to: Option<u64>, budget: u32) {
+    fn move_group(&mut self, to: Option<u64>, budget: u32) {
         let last_seq = Seq::new(self.model.last_seq());
         if self.real.is_moving() && to.is_none() {
             self.saw("purged while moving".to_owned());
@@ -330,7 +330,7 @@ impl Pair<'_> {
         self.real.snapshot().encode(&mut bytes);
         bytes.extend_from_slice(b"what follows");
         let mut bytes = bytes.freeze();
-        let restored = PathPartition::decode(&mut bytes).expect("these bytes were just written");
+        let restored = GroupPartition::decode(&mut bytes).expect("these bytes were just written");
         assert_eq!(bytes, b"what follows"[..], "decode takes its own bytes and no more");
         assert_eq!(restored, self.real);
         self.real = restored;
@@ -638,7 +638,7 @@ fn command() -> impl Strategy<Value = Command> {
     ]
 }
 
-fn rules() -> impl Strategy<Value = PathRules> {
+fn rules() -> impl Strategy<Value = GroupRules> {
     let order = prop_oneof![4 => Just(Order::Key), 1 => Just(Order::None)];
     let base = prop_oneof![Just(0_u64), Just(1), Just(100), Just(1000)];
     // These limits allow 15, 1 to 3, or 1 entries per key.
@@ -647,18 +647,20 @@ fn rules() -> impl Strategy<Value = PathRules> {
     let ahead = prop_oneof![3 => Just(0_u32), 1 => 1_u32..5];
     let attempts = 0_u32..5;
     (order, base, 0_u64..5000, passed_over, in_flight, attempts, ahead, 0_u32..3).prop_map(
-        |(order, base, max, max_passed_over, max_in_flight, max_attempts, max_acked_ahead, exempt_retries)| PathRules {
-            order,
-            lease_ms: 1000,
-            backoff_base_ms: base,
-            backoff_max_ms: max,
-            max_passed_over,
-            max_acked_ahead,
-            max_in_flight,
-            max_attempts,
-            queue_end: None,
-            fair: None,
-            exempt_retries,
+        |(order, base, max, max_passed_over, max_in_flight, max_attempts, max_acked_ahead, exempt_retries)| {
+            GroupRules {
+                order,
+                lease_ms: 1000,
+                backoff_base_ms: base,
+                backoff_max_ms: max,
+                max_passed_over,
+                max_acked_ahead,
+                max_in_flight,
+                max_attempts,
+                queue_end: None,
+                fair: None,
+                exempt_retries,
+            }
         },
     )
 }
@@ -688,7 +690,7 @@ fn run_histories(config: Config, command: impl Strategy<Value = Command>) -> Res
     let history = (1_u64..4, rules(), vec(command, 30..90));
     let verdict = TestRunner::new(seeded(config)).run(&history, |(start, rules, commands)| {
         let mut pair = Pair {
-            real: PathPartition::new(Seq::new(start)),
+            real: GroupPartition::new(Seq::new(start)),
             model: Model::new(start),
             rules,
             cluster_ms: 5000,

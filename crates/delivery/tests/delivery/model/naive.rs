@@ -1,9 +1,9 @@
-//! Naive reference model of the contract for one path in one partition: one list of messages, each with a list of its deliveries.
+//! Naive reference model of the contract for one group in one partition: one list of messages, each with a list of its deliveries.
 //! Every query is a full scan.
 
 use mortarmq_delivery::{
-    Death, DropReason, Dropped, End, Ended, Grant, LeaseOutcome, LeaseRequest, LeaseStop, Leased, MessageMeta, Now,
-    Order, PathPartition, PathRules, Settle, SettleError, Settled, State,
+    Death, DropReason, Dropped, End, Ended, Grant, GroupPartition, GroupRules, LeaseOutcome, LeaseRequest, LeaseStop,
+    Leased, MessageMeta, Now, Order, Settle, SettleError, Settled, State,
 };
 use mortarmq_types::{Attempt, Cause, DeliveryId, LeaseTime, MemberId, Seq, TopicTime};
 
@@ -198,7 +198,7 @@ impl Model {
 
     /// If the key is at its entry limit, packs the message that was just passed over, or another message of the same
     /// key instead.
-    pub(crate) fn pass_over(&mut self, seq: u64, rules: &PathRules, call_from: u64) {
+    pub(crate) fn pass_over(&mut self, seq: u64, rules: &GroupRules, call_from: u64) {
         let key = self.message(seq).key().get();
         if self.order == Order::None || key == 0 {
             return;
@@ -325,7 +325,7 @@ impl Model {
     pub(crate) fn lease(
         &mut self,
         request: &LeaseRequest,
-        rules: &PathRules,
+        rules: &GroupRules,
         known_to: u64,
         last_id: &mut u64,
         handed: &mut LeaseOutcome,
@@ -342,7 +342,7 @@ impl Model {
     fn serve(
         &mut self,
         request: &LeaseRequest,
-        rules: &PathRules,
+        rules: &GroupRules,
         known_to: u64,
         last_id: &mut u64,
         steps: &mut u32,
@@ -423,7 +423,7 @@ impl Model {
         &mut self,
         left_behind: bool,
         known_to: u64,
-        rules: &PathRules,
+        rules: &GroupRules,
         now: u64,
         handed: &mut LeaseOutcome,
     ) -> bool {
@@ -447,7 +447,7 @@ impl Model {
         left_behind: bool,
         call_from: u64,
         known_to: u64,
-        rules: &PathRules,
+        rules: &GroupRules,
         now: u64,
         handed: &mut LeaseOutcome,
     ) -> Result<Option<(u64, bool)>, LeaseStop> {
@@ -466,7 +466,7 @@ impl Model {
         }
     }
 
-    fn next_alone(&self, rules: &PathRules) -> Option<u64> {
+    fn next_alone(&self, rules: &GroupRules) -> Option<u64> {
         let is_full = self.full(false, rules).is_some();
         self.ready_alone()
             .first()
@@ -475,7 +475,7 @@ impl Model {
     }
 
     /// The reason why no new message may be offered, if any.
-    pub(crate) fn full(&self, left_behind: bool, rules: &PathRules) -> Option<LeaseStop> {
+    pub(crate) fn full(&self, left_behind: bool, rules: &GroupRules) -> Option<LeaseStop> {
         if left_behind || self.limited_entries(rules) >= rules.max_passed_over {
             return Some(LeaseStop::PassedOverFull);
         }
@@ -505,7 +505,7 @@ impl Model {
     fn fall_due(
         &mut self,
         now: u64,
-        rules: &PathRules,
+        rules: &GroupRules,
         steps: &mut u32,
         handed: &mut LeaseOutcome,
     ) -> Result<bool, LeaseStop> {
@@ -575,7 +575,7 @@ impl Model {
         &mut self,
         call_from: u64,
         known: Result<u64, LeaseStop>,
-        rules: &PathRules,
+        rules: &GroupRules,
         now: u64,
         handed: &mut LeaseOutcome,
     ) -> Result<Option<u64>, LeaseStop> {
@@ -625,7 +625,7 @@ impl Model {
         });
     }
 
-    fn grant(&mut self, seq: u64, id: u64, request: &LeaseRequest, rules: &PathRules) -> Leased {
+    fn grant(&mut self, seq: u64, id: u64, request: &LeaseRequest, rules: &GroupRules) -> Leased {
         let together = (self.order == Order::Key).then_some(self.calls);
         let deadline = request.now.lease.get() + rules.lease_ms;
         let message = self.message_mut(seq);
@@ -657,9 +657,9 @@ impl Model {
         &mut self,
         (seq, id): (u64, u64),
         how: Settle,
-        rules: &PathRules,
+        rules: &GroupRules,
         now: Now,
-        real: &PathPartition,
+        real: &GroupPartition,
         ended: &mut Vec<Ended>,
     ) -> Vec<Result<Settled, SettleError>> {
         self.adopt(rules.order);
@@ -718,8 +718,8 @@ impl Model {
         &mut self,
         now: Now,
         budget: &mut u32,
-        rules: &PathRules,
-        real: &PathPartition,
+        rules: &GroupRules,
+        real: &GroupPartition,
         ended: &mut Vec<Ended>,
     ) {
         self.adopt(rules.order);
@@ -748,9 +748,9 @@ impl Model {
         member: MemberId,
         why: Why,
         budget: &mut u32,
-        rules: &PathRules,
+        rules: &GroupRules,
         now: Now,
-        real: &PathPartition,
+        real: &GroupPartition,
         ended: &mut Vec<Ended>,
     ) -> bool {
         self.adopt(rules.order);
@@ -770,9 +770,9 @@ impl Model {
         &mut self,
         seq: u64,
         why: Why,
-        rules: &PathRules,
+        rules: &GroupRules,
         now: Now,
-        real: &PathPartition,
+        real: &GroupPartition,
         budget: &mut u32,
         ended: &mut Vec<Ended>,
     ) {
@@ -781,7 +781,15 @@ impl Model {
         *budget = budget.saturating_sub((ended.len() - before) as u32);
     }
 
-    fn fail(&mut self, seq: u64, why: Why, rules: &PathRules, now: Now, real: &PathPartition, ended: &mut Vec<Ended>) {
+    fn fail(
+        &mut self,
+        seq: u64,
+        why: Why,
+        rules: &GroupRules,
+        now: Now,
+        real: &GroupPartition,
+        ended: &mut Vec<Ended>,
+    ) {
         let message = self.message(seq);
         let key = message.key();
         let together = message.deliveries.last().unwrap().together;
@@ -810,9 +818,9 @@ impl Model {
         &mut self,
         seq: u64,
         why: Why,
-        rules: &PathRules,
+        rules: &GroupRules,
         now: Now,
-        real: &PathPartition,
+        real: &GroupPartition,
         ended: &mut Vec<Ended>,
     ) {
         let counts = matches!(why, Why::Expired | Why::Lost | Why::Nacked(_));
@@ -951,7 +959,7 @@ fn kind(how: Settle) -> u8 {
 }
 
 /// The model does not know the jitter hash. It checks that the real backoff is in range, then adopts it.
-fn backed_off(now: u64, wait: u64, rules: &PathRules, seq: u64, real: &PathPartition) -> Status {
+fn backed_off(now: u64, wait: u64, rules: &GroupRules, seq: u64, real: &GroupPartition) -> Status {
     let full = wait.min(rules.backoff_max_ms);
     match &real.lease_of(Seq::new(seq)).expect("a failed message stays").state {
         State::Scheduled { due } => {

@@ -1,13 +1,13 @@
 //! Naive model of requeued retries and of batches by key. The histories are too short to reach the limits of 1,000 messages.
 
-use mortarmq_delivery::{LeaseOutcome, LeaseRequest, LeaseStop, Order, PathRules};
+use mortarmq_delivery::{GroupRules, LeaseOutcome, LeaseRequest, LeaseStop, Order};
 use mortarmq_types::Cause;
 
 use super::naive::{Model, Status};
 
 impl Model {
     /// Makes a message wait for its next delivery.
-    pub(crate) fn retry(&mut self, seq: u64, rules: &PathRules) {
+    pub(crate) fn retry(&mut self, seq: u64, rules: &GroupRules) {
         let end = self.last_seq() + 1;
         let message = self.message_mut(seq);
         message.status = Status::Waiting;
@@ -37,13 +37,13 @@ impl Model {
         all
     }
 
-    pub(crate) fn has_turn(&self, seq: u64, rules: &PathRules, call_from: u64) -> bool {
+    pub(crate) fn has_turn(&self, seq: u64, rules: &GroupRules, call_from: u64) -> bool {
         let next_new = if self.full(false, rules).is_some() { u64::MAX } else { self.position };
         self.message(seq).behind <= self.offered(call_from, false).unwrap_or(next_new)
             && self.first_requeued(call_from).is_none_or(|first| self.turn(seq) <= self.turn(first))
     }
 
-    pub(crate) fn looks_ahead(&self, rules: &PathRules) -> bool {
+    pub(crate) fn looks_ahead(&self, rules: &GroupRules) -> bool {
         let is_limited = (1..1000).contains(&rules.max_acked_ahead);
         self.order == Order::Key && !is_limited && self.limited_entries(rules) < rules.max_passed_over / 2
     }
@@ -52,7 +52,7 @@ impl Model {
     pub(crate) fn preferred(
         &self,
         request: &LeaseRequest,
-        rules: &PathRules,
+        rules: &GroupRules,
         call_from: u64,
         outcome: &LeaseOutcome,
     ) -> Option<u64> {

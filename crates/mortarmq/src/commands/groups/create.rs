@@ -2,7 +2,7 @@
 
 use mortarmq_client::{Client, ConsumerOptions, ErrorCode, StartPolicy};
 
-use super::{PathName, path_name};
+use super::{GroupName, group_name};
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows};
 use crate::session::{self, ServerArgs};
@@ -15,8 +15,8 @@ use crate::settings::{self, Setting};
 #[command(after_help = "Examples:\n  mortarmq groups create orders/billing --set lease_ms=2m --tail")]
 pub(crate) struct Args {
     /// Topic and group name
-    #[arg(value_name = "TOPIC/GROUP", value_parser = path_name)]
-    path: PathName,
+    #[arg(value_name = "TOPIC/GROUP", value_parser = group_name)]
+    path: GroupName,
     /// Start after the newest message instead of at the earliest
     #[arg(long)]
     tail: bool,

@@ -1,6 +1,6 @@
 //! `groups delete TOPIC/GROUP`.
 
-use super::{Moved, PathName, path_name};
+use super::{GroupName, Moved, group_name};
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::confirm::ConfirmArgs;
 use crate::errors::Failure;
@@ -14,8 +14,8 @@ use crate::output::{RowArgs, note};
 #[command(after_help = "Examples:\n  mortarmq groups delete orders/billing")]
 pub(crate) struct Args {
     /// Topic and group name
-    #[arg(value_name = "TOPIC/GROUP", value_parser = path_name)]
-    path: PathName,
+    #[arg(value_name = "TOPIC/GROUP", value_parser = group_name)]
+    path: GroupName,
     #[command(flatten)]
     confirm: ConfirmArgs,
     #[command(flatten)]
@@ -26,7 +26,7 @@ pub(crate) struct Args {
 
 /// Prints the number of dropped messages.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    let PathName { topic, group } = &args.path;
+    let GroupName { topic, group } = &args.path;
     args.confirm.ask(&format!("Delete group {topic}/{group} and drop its unsettled messages"), &args.admin.admin)?;
     let route = Route { path: &["v1", "topics", topic, "groups", group], query: &[] };
     let moved: Moved = Admin::new(&args.admin)?.delete_of_topic(topic, route)?;

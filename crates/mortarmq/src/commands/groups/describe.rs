@@ -4,7 +4,7 @@ use std::io::{Write, stderr};
 
 use mortarmq_admin_api::{AssignmentView, GroupStats, GroupView, MemberView, WorkerView};
 
-use super::{PathName, path_name, state_cell};
+use super::{GroupName, group_name, state_cell};
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, note, note_wait};
@@ -21,8 +21,8 @@ use crate::settings;
 #[command(after_help = "Examples:\n  mortarmq groups describe orders/billing")]
 pub(crate) struct Args {
     /// Topic and group name
-    #[arg(value_name = "TOPIC/GROUP", value_parser = path_name)]
-    path: PathName,
+    #[arg(value_name = "TOPIC/GROUP", value_parser = group_name)]
+    path: GroupName,
     /// Print only the settings, which otherwise go to stderr. Columns: setting, value, source
     #[arg(long, group = "part")]
     settings: bool,
@@ -41,7 +41,7 @@ pub(crate) struct Args {
 
 /// Prints the consumers, and then the reasons why messages wait.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    let PathName { topic, group } = &args.path;
+    let GroupName { topic, group } = &args.path;
     let route = Route { path: &["v1", "topics", topic, "groups", group], query: &[] };
     let found: GroupView = Admin::new(&args.admin)?.get_of_topic(topic, route)?;
     if args.settings {

@@ -2,7 +2,7 @@
 
 use mortarmq_admin_api::KeysView;
 
-use super::{PathName, path_name};
+use super::{GroupName, group_name};
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows};
@@ -14,8 +14,8 @@ use crate::output::{Cell, RowArgs, Rows};
 #[command(after_help = "Examples:\n  mortarmq groups keys mail/default")]
 pub(crate) struct Args {
     /// Topic and group name
-    #[arg(value_name = "TOPIC/GROUP", value_parser = path_name)]
-    path: PathName,
+    #[arg(value_name = "TOPIC/GROUP", value_parser = group_name)]
+    path: GroupName,
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
@@ -24,7 +24,7 @@ pub(crate) struct Args {
 
 /// Prints a row per key, largest backlog first.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    let PathName { topic, group } = &args.path;
+    let GroupName { topic, group } = &args.path;
     let route = Route { path: &["v1", "topics", topic, "groups", group, "keys"], query: &[] };
     let view: KeysView = Admin::new(&args.admin)?.get_of_topic(topic, route)?;
 

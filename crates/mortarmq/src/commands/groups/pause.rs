@@ -3,7 +3,7 @@
 use mortarmq_admin_api::GroupView;
 use serde_json::json;
 
-use super::{PathName, path_name};
+use super::{GroupName, group_name};
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows};
@@ -11,8 +11,8 @@ use crate::output::{Cell, RowArgs, Rows};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Topic and group name
-    #[arg(value_name = "TOPIC/GROUP", value_parser = path_name)]
-    path: PathName,
+    #[arg(value_name = "TOPIC/GROUP", value_parser = group_name)]
+    path: GroupName,
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
@@ -21,7 +21,7 @@ pub(crate) struct Args {
 
 /// Posts `action` to the group's route, and prints the group afterward.
 pub(crate) fn run(args: &Args, action: &str) -> Result<(), Failure> {
-    let PathName { topic, group } = &args.path;
+    let GroupName { topic, group } = &args.path;
     let route = Route { path: &["v1", "topics", topic, "groups", group, action], query: &[] };
     let GroupView { stats, .. } = Admin::new(&args.admin)?.post_of_topic(topic, route, &json!({}))?;
 

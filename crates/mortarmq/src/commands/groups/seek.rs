@@ -3,7 +3,7 @@
 use mortarmq_admin_api::SeekRequest;
 use serde_json::json;
 
-use super::{Moved, PathName, path_name};
+use super::{GroupName, Moved, group_name};
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::confirm::ConfirmArgs;
 use crate::errors::Failure;
@@ -19,8 +19,8 @@ use crate::output::{RowArgs, utc};
 )]
 pub(crate) struct Args {
     /// Topic and group name
-    #[arg(value_name = "TOPIC/GROUP", value_parser = path_name)]
-    path: PathName,
+    #[arg(value_name = "TOPIC/GROUP", value_parser = group_name)]
+    path: GroupName,
     /// earliest, latest, PARTITION:SEQ, an age such as 2h, an RFC 3339 time, or a Unix time in milliseconds
     #[arg(long, value_name = "POSITION", value_parser = place, allow_hyphen_values = true)]
     to: SeekRequest,
@@ -34,7 +34,7 @@ pub(crate) struct Args {
 
 /// Prints the numbers of replayed and dropped messages.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    let PathName { topic, group } = &args.path;
+    let GroupName { topic, group } = &args.path;
     args.confirm.ask(&format!("Move group {topic}/{group} to {}", describe(&args.to)), &args.admin.admin)?;
     let route = Route { path: &["v1", "topics", topic, "groups", group, "seek"], query: &[] };
     let moved: Moved = Admin::new(&args.admin)?.post_of_topic(topic, route, &json!(args.to))?;

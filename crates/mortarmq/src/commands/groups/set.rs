@@ -3,7 +3,7 @@
 use mortarmq_admin_api::{Committed, GroupView};
 use mortarmq_wire::ErrorCode;
 
-use super::{PathName, path_name};
+use super::{GroupName, group_name};
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::confirm::ConfirmArgs;
 use crate::errors::Failure;
@@ -17,8 +17,8 @@ use crate::settings::{self, Setting};
 #[command(after_help = "Examples:\n  mortarmq groups set orders/billing max_attempts=10")]
 pub(crate) struct Args {
     /// Topic and group name
-    #[arg(value_name = "TOPIC/GROUP", value_parser = path_name)]
-    path: PathName,
+    #[arg(value_name = "TOPIC/GROUP", value_parser = group_name)]
+    path: GroupName,
     /// Settings to change
     #[arg(value_name = "KEY=VALUE", required = true, value_parser = settings::parse_change)]
     settings: Vec<Setting>,
@@ -32,7 +32,7 @@ pub(crate) struct Args {
 
 /// Prints the new value of each given setting.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    let PathName { topic, group } = &args.path;
+    let GroupName { topic, group } = &args.path;
     let route = Route { path: &["v1", "topics", topic, "groups", group], query: &[] };
     let body = settings::to_object(&args.settings)?;
     let admin = Admin::new(&args.admin)?;
@@ -46,7 +46,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 }
 
 fn confirm_dropping(args: &Args, admin: &Admin, route: Route<'_>) -> Result<(), Failure> {
-    let PathName { topic, group } = &args.path;
+    let GroupName { topic, group } = &args.path;
     let view: GroupView = match admin.get_of_topic(topic, route) {
         // The change creates the group `default` of a topic without messages, and reports any other missing group.
         Err(failure) if failure.code() == Some(ErrorCode::UnknownGroup) => return Ok(()),

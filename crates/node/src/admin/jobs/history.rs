@@ -7,13 +7,13 @@ use mortarmq_delivery::DropReason;
 use mortarmq_shard::ledger::{DeathDetail, LedgerError, LedgerEvent, LedgerKind, SUCCESSOR_PREFIX};
 use mortarmq_shard::link_event::LinkEvent;
 use mortarmq_shard::names::dead_letter_name;
-use mortarmq_types::{CommitIndex, PathId, Seq};
+use mortarmq_types::{CommitIndex, GroupId, Seq};
 
 /// Adds a group's events up to a commit index to the view of that moment.
 pub(super) fn add(
     response: &mut JobResponse,
     ledger: Vec<Bytes>,
-    path: Option<PathId>,
+    group: Option<GroupId>,
     through: CommitIndex,
 ) -> Result<(), LedgerError> {
     let view = &mut response.view;
@@ -25,7 +25,7 @@ pub(super) fn add(
             continue;
         }
         let Some(event) = LedgerEvent::decode(payload)?.of_message(Seq::new(view.sequence)) else { continue };
-        if Some(event.path) != path || event.commit_index > through {
+        if Some(event.group) != group || event.commit_index > through {
             continue;
         }
 

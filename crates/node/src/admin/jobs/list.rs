@@ -1,7 +1,7 @@
 //! Finds the jobs of a group that are in one state, without reading the disk.
 
 use mortarmq_calls::{Failure, JobAddress, JobFilter, JobPositions, QueryResponse};
-use mortarmq_delivery::{DropReason, JobState as DeliveryState, PathPartition};
+use mortarmq_delivery::{DropReason, GroupPartition, JobState as DeliveryState};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::state::PartitionState;
 use mortarmq_types::{Partition, Seq};
@@ -20,18 +20,18 @@ pub(crate) fn list_jobs(
     let job = Job::resolve(state, first)?;
     let mut list = JobPositions { topic: job.topic, group: job.group.clone(), found: Vec::new(), next: None };
 
-    let (id, group) = match (filter, state.dead_letters_of(job.topic)) {
+    let (id, group_name) = match (filter, state.dead_letters_of(job.topic)) {
         (JobFilter::Dead, Some(dead_letters)) => (dead_letters, DEAD_LETTER_GROUP),
         (JobFilter::Dead, None) => return Ok(QueryResponse::JobPositions(list)),
         (JobFilter::Delayed | JobFilter::Retrying | JobFilter::Running, _) => (job.topic, job.group.as_str()),
     };
     let topic = &state.topics[&id];
-    let path = topic.paths.get(group).map(|path| &state.paths[path]);
+    let group = topic.groups.get(group_name).map(|group| &state.groups[group]);
 
     let mut steps = 0;
     'search: for (index, stored) in topic.partitions.iter().enumerate().skip(job.partition.index()) {
         let partition = Partition::from_index(index);
-        let own = path.map(|path| &path.partitions[index]);
+        let own = group.map(|group| &group.partitions[index]);
 
         let mut from = if partition == job.partition { job.seq } else { Seq::FIRST };
         while let Some(seq) = next_candidate(stored, own, filter, from) {
@@ -41,7 +41,7 @@ pub(crate) fn list_jobs(
             }
             steps += 1;
 
-            if state.job(id, group, partition, seq, base.time()).is_ok_and(|job| is_listed(filter, job.state)) {
+            if state.job(id, group_name, partition, seq, base.time()).is_ok_and(|job| is_listed(filter, job.state)) {
                 list.found.push((partition, seq));
             }
             from = seq.next();
@@ -58,19 +58,19 @@ pub(crate) fn maybe_canceled(
 ) -> Result<QueryResponse, Failure> {
     let state = base.state();
     let job = Job::resolve(state, of)?;
-    let path = job.path(state).map(|id| &state.paths[&id]);
+    let group = job.group(state).map(|id| &state.groups[&id]);
 
     let found = jobs.iter().copied().filter(|&(partition, seq)| {
         let status = state.job(job.topic, &job.group, partition, seq, base.time());
         status.is_ok_and(|status| status.state == DeliveryState::Settled)
-            && path.is_some_and(|path| path.partitions[partition.index()].dropped_by(DropReason::Canceled) > 0)
+            && group.is_some_and(|group| group.partitions[partition.index()].dropped_by(DropReason::Canceled) > 0)
     });
     let found = found.collect();
     Ok(QueryResponse::JobPositions(JobPositions { topic: job.topic, group: job.group, found, next: None }))
 }
 
 /// The first message from `from` on that may be in the list. A backlog is never visited, except that of dead letters.
-fn next_candidate(stored: &PartitionState, own: Option<&PathPartition>, filter: JobFilter, from: Seq) -> Option<Seq> {
+fn next_candidate(stored: &PartitionState, own: Option<&GroupPartition>, filter: JobFilter, from: Seq) -> Option<Seq> {
     let tracked = own.and_then(|own| own.next_tracked(from));
     let untracked = match filter {
         JobFilter::Running => return tracked.filter(|_| own.is_some_and(|own| own.in_flight() > 0)),

@@ -14,7 +14,7 @@ use mortarmq_calls::{Failure, JobAddress, JobChange, JobResponse, JobSummary, Qu
 use mortarmq_delivery::{DropReason, JobState as DeliveryState, JobStatus};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, State};
-use mortarmq_types::{ClusterTime, KeyHash, PathId, Seq};
+use mortarmq_types::{ClusterTime, GroupId, KeyHash, Seq};
 use mortarmq_wire::ErrorCode;
 
 pub(crate) use self::list::{list_jobs, maybe_canceled};
@@ -61,18 +61,18 @@ impl Job {
             return Err(Failure::new(ErrorCode::UnknownJob, "the topic of this job has been deleted"));
         }
 
-        let group = match (&address.group, topic.paths.keys().next()) {
+        let group = match (&address.group, topic.groups.keys().next()) {
             (Some(named), _) => named.as_str(),
-            (None, Some(only)) if topic.paths.len() == 1 => only.as_str(),
+            (None, Some(only)) if topic.groups.len() == 1 => only.as_str(),
             (None, _) => QUEUE_GROUP,
         };
 
-        let is_known = topic.paths.contains_key(group) || (topic.paths.is_empty() && group == QUEUE_GROUP);
+        let is_known = topic.groups.contains_key(group) || (topic.groups.is_empty() && group == QUEUE_GROUP);
         if !is_known && address.group.is_some() {
             return Err(unknown_group(&topic.name, group));
         }
         if !is_known {
-            let groups = view::list(topic.paths.keys());
+            let groups = view::list(topic.groups.keys());
             return Err(group_required(&format!("topic {:?} has the groups {groups}", topic.name)));
         }
 
@@ -104,13 +104,13 @@ impl Job {
     /// Rejects a change that would go to an unused queue by default, while a group with consumers still has the job. Any other
     /// group only causes a warning, so that adding one does not break an application's cancels.
     fn check_implied_group(&self, state: &State, now: ClusterTime) -> Result<(), Failure> {
-        if self.is_group_named || self.path(state).is_some_and(|id| !state.paths[&id].is_unread) {
+        if self.is_group_named || self.group(state).is_some_and(|id| !state.groups[&id].is_unread) {
             return Ok(());
         }
 
-        for (group, id) in &state.topics[&self.topic].paths {
+        for (group, id) in &state.topics[&self.topic].groups {
             let status = state.job(self.topic, group, self.partition, self.seq, now);
-            if !state.paths[id].is_unread && status.is_ok_and(|status| status.state != DeliveryState::Settled) {
+            if !state.groups[id].is_unread && status.is_ok_and(|status| status.state != DeliveryState::Settled) {
                 let cause = format!("group {:?} has never had a consumer, and {group:?} also has the job", self.group);
                 return Err(group_required(&cause));
             }
@@ -123,8 +123,8 @@ impl Job {
     }
 
     /// The group, unless it is yet to be created or has been deleted.
-    fn path(&self, state: &State) -> Option<PathId> {
-        state.topics.get(&self.topic)?.paths.get(&self.group).copied()
+    fn group(&self, state: &State) -> Option<GroupId> {
+        state.topics.get(&self.topic)?.groups.get(&self.group).copied()
     }
 }
 
@@ -145,7 +145,7 @@ impl Admin {
             && status.state != DeliveryState::Settled
             && requester.freshness == Freshness::Confirmed
         {
-            self.waiters.add(requester.query_id, address, &job, job.path(state));
+            self.waiters.add(requester.query_id, address, &job, job.group(state));
             return Ok(());
         }
 
@@ -220,7 +220,7 @@ impl Admin {
 
         let mut is_complete = false;
         if let ReadResult::Trace { record, ledger } = result {
-            is_complete = history::add(response, ledger, job.path(state), requester.position.commit_index).is_ok();
+            is_complete = history::add(response, ledger, job.group(state), requester.position.commit_index).is_ok();
             if let Some(successor) = &mut response.view.superseded_by {
                 successor.id = message_id(state, job.topic, job.partition, Seq::new(successor.sequence));
             }

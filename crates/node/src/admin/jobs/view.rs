@@ -60,7 +60,7 @@ pub(super) fn explain(
     }
 
     let state = engine.base.state();
-    view.waiting = match job.path(state) {
+    view.waiting = match job.group(state) {
         Some(id) => {
             let diagnosis = Diagnosis::for_topic(engine, consumers, &state.topics[&job.topic]);
             diagnosis.message_view(id, job.partition, job.seq, key)
@@ -84,8 +84,8 @@ pub(super) fn explain(
 }
 
 fn worker(state: &State, consumers: &Consumers, job: &Job) -> Option<WorkerName> {
-    let id = job.path(state)?;
-    let partition = &state.paths[&id].partitions[job.partition.index()];
+    let id = job.group(state)?;
+    let partition = &state.groups[&id].partitions[job.partition.index()];
     consumers.worker_of(id, job.partition, partition.granted(&partition.lease_of(job.seq)?.lease()?).member)
 }
 
@@ -120,7 +120,7 @@ fn command(verb: &str, job: &Job, sequence: u64) -> String {
 
 /// Whether the job's record must be read to find out if it waits for its key.
 pub(super) fn needs_key(state: &State, job: &Job, status: JobStatus) -> bool {
-    let rules = job.path(state).map(|id| state.paths[&id].settings.rules());
+    let rules = job.group(state).map(|id| state.groups[&id].settings.rules());
     let can_wait =
         rules.is_some_and(|rules| rules.order == Order::Key || rules.fair.is_some_and(FairRules::is_limited));
     status.state == DeliveryState::Ready && can_wait && cached_key(state, job).is_none()
@@ -143,7 +143,7 @@ fn others(engine: &Engine, job: &Job) -> Vec<TraceStanding> {
 
 /// Warns that a status is that of only one of several groups, which the caller did not choose.
 pub(super) fn group_warning(state: &State, job: &Job) -> Option<String> {
-    let groups = &state.topics[&job.topic].paths;
+    let groups = &state.topics[&job.topic].groups;
     if job.is_group_named || groups.len() < 2 {
         return None;
     }
@@ -155,7 +155,7 @@ pub(super) fn group_warning(state: &State, job: &Job) -> Option<String> {
 pub(super) fn scope_warning(state: &State, job: &Job, view: &JobView) -> Option<String> {
     let scope = if !view.others.is_empty() {
         format!("not to {}", list(view.others.iter().map(|other| &other.path)))
-    } else if !job.is_group_named && state.paths[&job.path(state)?].is_unread {
+    } else if !job.is_group_named && state.groups[&job.group(state)?].is_unread {
         "which has had no consumer yet, and not to a group that is created later".to_owned()
     } else {
         return None;

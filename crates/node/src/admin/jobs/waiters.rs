@@ -11,7 +11,7 @@ use std::ops::RangeBounds;
 
 use mortarmq_calls::JobAddress;
 use mortarmq_shard::effect::LedgerEffect;
-use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{GroupId, Partition, Seq, TopicIncarnation};
 
 use crate::write::waiter::Job;
 
@@ -29,17 +29,17 @@ type Key = (TopicIncarnation, Partition, Seq, u64);
 #[derive(Debug)]
 struct Waiter {
     address: JobAddress,
-    path: Option<PathId>,
+    group: Option<GroupId>,
 }
 
 impl JobWaiters {
-    pub(super) fn add(&mut self, query: u64, address: &JobAddress, job: &Job, path: Option<PathId>) {
+    pub(super) fn add(&mut self, query: u64, address: &JobAddress, job: &Job, group: Option<GroupId>) {
         let key = (job.topic, job.partition, job.seq, query);
         // The name may pass to another topic during the wait.
         let address = JobAddress { incarnation: Some(job.topic), ..address.clone() };
 
         assert!(self.by_query.insert(query, key).is_none(), "invariant 1: query {query} waits twice");
-        self.by_message.insert(key, Waiter { address, path });
+        self.by_message.insert(key, Waiter { address, group });
     }
 
     /// Wakes the waiters of the messages that an event settles.
@@ -60,8 +60,8 @@ impl JobWaiters {
     }
 
     /// Wakes the waiters of a group that was deleted.
-    pub(crate) fn wake_path(&mut self, path: PathId) {
-        self.wake(.., |waiter| waiter.path == Some(path));
+    pub(crate) fn wake_group(&mut self, group: GroupId) {
+        self.wake(.., |waiter| waiter.group == Some(group));
     }
 
     /// The next query to run again.

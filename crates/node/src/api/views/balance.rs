@@ -7,11 +7,11 @@ use mortarmq_types::ClusterTime;
 /// The balance of one topic, or of all topics.
 pub(crate) fn view(state: &State, topic: Option<&str>, now: ClusterTime) -> BalanceView {
     let topics: Vec<_> = state.topics.values().filter(|found| topic.is_none_or(|name| name == found.name)).collect();
-    let mut paths = Vec::new();
+    let mut groups = Vec::new();
     for topic in &topics {
-        for (group, id) in &topic.paths {
-            let counters = state.counters(&state.paths[id]);
-            paths.push(PathBalance {
+        for (group, id) in &topic.groups {
+            let counters = state.counters(&state.groups[id]);
+            groups.push(PathBalance {
                 shard: super::shards::id(state),
                 topic: topic.name.clone(),
                 group: group.clone(),
@@ -25,7 +25,7 @@ pub(crate) fn view(state: &State, topic: Option<&str>, now: ClusterTime) -> Bala
     }
     let without_group = topics
         .iter()
-        .filter(|topic| topic.paths.is_empty())
+        .filter(|topic| topic.groups.is_empty())
         .map(|topic| TopicWithoutGroup { topic: topic.name.clone(), messages: super::topics::retained_messages(topic) })
         .collect();
     let links = super::links::balances(state, topic, now);
@@ -33,7 +33,7 @@ pub(crate) fn view(state: &State, topic: Option<&str>, now: ClusterTime) -> Bala
         shards: super::shards::positions(state),
         commit_index: state.commit_index.get(),
         epoch: state.epoch.get(),
-        paths,
+        paths: groups,
         links,
         exchanges: if topic.is_none() { super::exchanges::balances(state) } else { Vec::new() },
         without_group,

@@ -4,7 +4,7 @@ use mortarmq_admin_api::{DeadLetterInfo, JobState, Origin};
 use mortarmq_calls::{DeadLetterView, DeadLettersView, PeekedMessage};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::names::source_name;
-use mortarmq_shard::{Path, State};
+use mortarmq_shard::{Group, State};
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
 use super::trace::{group_status, message_id};
@@ -17,10 +17,10 @@ pub(crate) fn view(
     messages: Vec<PeekedMessage>,
 ) -> DeadLettersView {
     let topic = state.topics.get(&topic);
-    let path = topic.and_then(|topic| state.paths.get(topic.paths.get(DEAD_LETTER_GROUP)?));
+    let group = topic.and_then(|topic| state.groups.get(topic.groups.get(DEAD_LETTER_GROUP)?));
     let source = topic.and_then(|topic| state.topic_by_name(source_name(&topic.name)?));
 
-    let mut dead_letters: Vec<_> = messages.into_iter().map(|message| dead_letter(path, message)).collect();
+    let mut dead_letters: Vec<_> = messages.into_iter().map(|message| dead_letter(group, message)).collect();
     for DeadLetterView { info, .. } in &mut dead_letters {
         let Origin { partition, sequence, .. } = info.origin;
         let source = source.filter(|_| sequence != 0);
@@ -29,14 +29,14 @@ pub(crate) fn view(
     DeadLettersView { topic: name, dead_letters }
 }
 
-fn dead_letter(path: Option<&Path>, message: PeekedMessage) -> DeadLetterView {
+fn dead_letter(group: Option<&Group>, message: PeekedMessage) -> DeadLetterView {
     // The last header with a name is the broker's: a client may have republished a dead letter, which then failed again.
     let header = |name: &str| {
         let found = message.headers.iter().rev().find(|(found, _)| found == name.as_bytes());
         found.map(|(_, value)| String::from_utf8_lossy(value).into_owned()).unwrap_or_default()
     };
     let seq = Seq::new(message.sequence);
-    let partition = path.map(|path| &path.partitions[usize::from(message.partition)]);
+    let partition = group.map(|group| &group.partitions[usize::from(message.partition)]);
     let info = DeadLetterInfo {
         origin: Origin {
             path: header("mortarmq-dlq-path"),

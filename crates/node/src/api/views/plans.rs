@@ -49,8 +49,8 @@ pub(crate) fn loads(state: &State) -> Vec<FamilyLoad> {
 fn traffic(state: &State, topic: &Topic) -> u64 {
     let mut traffic = super::topics::messages(topic);
     for (number, partition) in topic.partitions.iter().enumerate() {
-        for id in topic.paths.values() {
-            traffic += state.paths[id].partitions[number].counters(partition.last_seq).delivered;
+        for id in topic.groups.values() {
+            traffic += state.groups[id].partitions[number].counters(partition.last_seq).delivered;
         }
     }
     traffic

@@ -41,7 +41,7 @@ pub(crate) fn queue_status(state: &State, id: TopicIncarnation) -> Result<QueryR
     Ok(QueryResponse::QueueStatus(QueueStatus {
         topic: id,
         ready: state.ready_messages(topic),
-        consumers: topic.paths.get(QUEUE_GROUP).map_or(0, |path| state.paths[path].consumers.len() as u64),
+        consumers: topic.groups.get(QUEUE_GROUP).map_or(0, |group| state.groups[group].consumers.len() as u64),
         is_locked: topic.lifetime.lock.is_some(),
         settings,
         profile: (*listing.profile).clone(),

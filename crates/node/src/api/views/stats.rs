@@ -6,7 +6,7 @@ use mortarmq_admin_api::{ForwardingStats, GroupPartitionStats, GroupStats, Parti
 use mortarmq_delivery::DropReason;
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::retention::holds::HoldReason;
-use mortarmq_shard::{Path, Setting, State, Topic};
+use mortarmq_shard::{Group, Setting, State, Topic};
 use mortarmq_types::{Cause, ClusterTime, Partition, TopicIncarnation};
 
 pub(crate) fn topic_stats(
@@ -38,7 +38,7 @@ pub(crate) fn topic_stats(
         retention_holds: retention_holds(state, topic, now),
         partitions,
         unread: super::topics::unread_messages(topic),
-        groups: topic.paths.values().map(|id| group_stats(state, &state.paths[id], now)).collect(),
+        groups: topic.groups.values().map(|id| group_stats(state, &state.groups[id], now)).collect(),
         forwarding: topic.settings.dead_letter_exchange().map(|_| ForwardingStats {
             ttl_ms: topic.settings.get(Setting::TtlMs),
             unforwarded: state.dead_letters_of(id).map_or(0, |dead_letters| unforwarded(state, dead_letters)),
@@ -55,17 +55,17 @@ fn unforwarded(state: &State, id: TopicIncarnation) -> u64 {
         passed += position.map_or(partition.last_seq.get(), |next| next.get() - 1);
     }
 
-    let partitions = topic.paths.get(QUEUE_GROUP).into_iter().flat_map(|queue| state.paths[queue].partitions.made());
+    let partitions = topic.groups.get(QUEUE_GROUP).into_iter().flat_map(|queue| state.groups[queue].partitions.made());
     passed.saturating_sub(partitions.map(|(_, partition)| partition.dropped_by(DropReason::Redriven)).sum())
 }
 
-pub(crate) fn group_stats(state: &State, path: &Path, now: ClusterTime) -> GroupStats {
-    let topic = &state.topics[&path.topic];
-    let counters = state.counters(path);
+pub(crate) fn group_stats(state: &State, group: &Group, now: ClusterTime) -> GroupStats {
+    let topic = &state.topics[&group.topic];
+    let counters = state.counters(group);
     let dropped =
-        |reason: DropReason| path.partitions.made().map(|(_, partition)| partition.dropped_by(reason)).sum::<u64>();
-    let retries = |cause: Cause| path.partitions.made().map(|(_, partition)| partition.retries_by(cause)).sum::<u64>();
-    let partitions = path
+        |reason: DropReason| group.partitions.made().map(|(_, partition)| partition.dropped_by(reason)).sum::<u64>();
+    let retries = |cause: Cause| group.partitions.made().map(|(_, partition)| partition.retries_by(cause)).sum::<u64>();
+    let partitions = group
         .partitions_of(topic)
         .enumerate()
         .map(|(number, (partition, found))| GroupPartitionStats {
@@ -75,10 +75,10 @@ pub(crate) fn group_stats(state: &State, path: &Path, now: ClusterTime) -> Group
         })
         .collect();
     GroupStats {
-        group: path.group.clone(),
+        group: group.name.clone(),
         produced: counters.produced,
-        requeued: path.partitions.made().map(|(_, partition)| partition.requeued()).sum(),
-        before_start: path.partitions.made().map(|(_, partition)| partition.before_start()).sum(),
+        requeued: group.partitions.made().map(|(_, partition)| partition.requeued()).sum(),
+        before_start: group.partitions.made().map(|(_, partition)| partition.before_start()).sum(),
         delivered: counters.delivered,
         dropped: counters.dropped,
         dlq: counters.dlq,
@@ -88,15 +88,15 @@ pub(crate) fn group_stats(state: &State, path: &Path, now: ClusterTime) -> Group
             .filter(|reason| dropped(**reason) > 0)
             .map(|reason| (reason.word().to_owned(), dropped(*reason)))
             .collect(),
-        paused: path.is_paused,
-        full: !topic.evicts_overflow() && state.check_free_room(path, 1).is_err(),
-        in_flight: path.partitions.made().map(|(_, partition)| partition.in_flight()).sum(),
-        scheduled: path
+        paused: group.is_paused,
+        full: !topic.evicts_overflow() && state.check_free_room(group, 1).is_err(),
+        in_flight: group.partitions.made().map(|(_, partition)| partition.in_flight()).sum(),
+        scheduled: group
             .partitions_of(topic)
             .map(|(partition, found)| partition.scheduled() + found.delayed(partition))
             .sum(),
-        retrying: path.partitions.made().map(|(_, partition)| partition.scheduled()).sum(),
-        unreadable: path.partitions.made().map(|(_, partition)| partition.unreadable()).sum(),
+        retrying: group.partitions.made().map(|(_, partition)| partition.scheduled()).sum(),
+        unreadable: group.partitions.made().map(|(_, partition)| partition.unreadable()).sum(),
         // The state has no clock and no connections, so the caller fills these in.
         oldest_ready_s: 0,
         oldest_leased_s: 0,
@@ -107,7 +107,7 @@ pub(crate) fn group_stats(state: &State, path: &Path, now: ClusterTime) -> Group
             .map(|cause| (cause.word().to_owned(), retries(*cause)))
             .collect(),
         consumers: None,
-        demand: Some(state.demand(path, now).total()),
+        demand: Some(state.demand(group, now).total()),
         state: String::new(),
         partitions,
     }
@@ -129,7 +129,7 @@ fn retention_holds(state: &State, topic: &Topic, now: ClusterTime) -> Vec<Retent
         };
         let row = rows.entry(hold.reason).or_insert_with(|| RetentionHold {
             reason: reason.to_owned(),
-            group: group.map(|id| state.paths[&id].group.clone()),
+            group: group.map(|id| state.groups[&id].name.clone()),
             partition: Partition::from_index(number).get(),
             seq: hold.seq.get(),
             bytes: 0,

@@ -18,7 +18,7 @@ pub(crate) fn retained_messages(topic: &Topic) -> u64 {
 
 /// Messages that wait for a topic's first group. A parent has none, because its links read it.
 pub(crate) fn unread_messages(topic: &Topic) -> u64 {
-    if topic.paths.is_empty() && topic.children.is_empty() { retained_messages(topic) } else { 0 }
+    if topic.groups.is_empty() && topic.children.is_empty() { retained_messages(topic) } else { 0 }
 }
 
 pub(crate) fn list(state: &State) -> TopicsView {
@@ -76,7 +76,7 @@ pub(crate) fn family(state: &State, id: TopicIncarnation) -> Vec<String> {
 
 fn partition(state: &State, topic: &Topic, number: usize, leader: Option<u16>) -> TopicPartitionView {
     let found = &topic.partitions[number];
-    let depths = topic.paths.values().map(|id| state.paths[id].partitions[number].counters(found.last_seq).depth);
+    let depths = topic.groups.values().map(|id| state.groups[id].partitions[number].counters(found.last_seq).depth);
     TopicPartitionView {
         index: u16::try_from(number).expect("at most 1024 partitions"),
         leader,

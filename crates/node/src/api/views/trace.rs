@@ -1,7 +1,7 @@
 //! Builds a message's current status in each consumer group and link, for `GET /v1/topics/{topic}/trace` (P7).
 
 use mortarmq_admin_api::{JobState, TraceEvent, TraceStanding, link_name};
-use mortarmq_delivery::{PathPartition, State as Standing};
+use mortarmq_delivery::{GroupPartition, State as Standing};
 use mortarmq_shard::{Link, State};
 use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation, TopicTime, mutant};
 
@@ -40,8 +40,8 @@ pub(crate) fn statuses(
     let Some(topic) = state.topics.get(&topic) else { return Vec::new() };
     let number = partition.index();
     let due = topic.partitions[number].schedule.due_of(seq);
-    let groups = topic.paths.iter().map(|(group, id)| {
-        (format!("{}/{group}", topic.name), group_status(&state.paths[id].partitions[number], seq, due))
+    let groups = topic.groups.iter().map(|(group, id)| {
+        (format!("{}/{group}", topic.name), group_status(&state.groups[id].partitions[number], seq, due))
     });
     let in_link = |link: &Link| match &link.partitions[number] {
         own if seq < own.start => JobState::NotOwed,
@@ -58,17 +58,17 @@ pub(crate) fn statuses(
 }
 
 /// A message's status in one group. `due` is its due time, if it is in the partition's schedule.
-pub(crate) fn group_status(path: &PathPartition, seq: Seq, due: Option<TopicTime>) -> JobState {
-    match path.lease_of(seq).map(|entry| entry.state) {
+pub(crate) fn group_status(group: &GroupPartition, seq: Seq, due: Option<TopicTime>) -> JobState {
+    match group.lease_of(seq).map(|entry| entry.state) {
         Some(Standing::Waiting { .. }) => JobState::Pending,
         Some(Standing::Scheduled { .. } | Standing::Deferred { .. }) => JobState::Scheduled,
         Some(Standing::Leased(_)) => JobState::Leased,
         Some(Standing::Held) => JobState::Unreadable,
-        None if due.is_some_and(|due| path.is_delayed(due, seq)) || path.deferred_until(seq).is_some() => {
+        None if due.is_some_and(|due| group.is_delayed(due, seq)) || group.deferred_until(seq).is_some() => {
             JobState::Scheduled
         }
-        None if path.owes(seq, due) => JobState::Pending,
-        None if seq < path.start() => JobState::NotOwed,
+        None if group.owes(seq, due) => JobState::Pending,
+        None if seq < group.start() => JobState::NotOwed,
         None => JobState::Settled,
     }
 }

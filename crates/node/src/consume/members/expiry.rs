@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use mortarmq_shard::Command;
 use mortarmq_shard::command::members::{QueueAction, QueueCommand};
-use mortarmq_types::{PathId, TopicIncarnation};
+use mortarmq_types::{GroupId, TopicIncarnation};
 
 use crate::base::Base;
 use crate::consume::Consumers;
@@ -22,13 +22,13 @@ pub(crate) struct Expiries {
 
 impl Consumers {
     /// Records a pull or receive. If it finds no message, it has no command of its own.
-    pub(in crate::consume) fn note_use(&mut self, base: &Base, path: PathId) {
+    pub(in crate::consume) fn note_use(&mut self, base: &Base, group: GroupId) {
         let state = base.state();
         if let Some(dispatch) = &mut self.dispatch
-            && let Some(path) = state.paths.get(&path)
-            && state.needs_touch(&state.topics[&path.topic], base.topic_now(path.topic).lease)
+            && let Some(group) = state.groups.get(&group)
+            && state.needs_touch(&state.topics[&group.topic], base.topic_now(group.topic).lease)
         {
-            dispatch.expiries.used.insert(path.topic);
+            dispatch.expiries.used.insert(group.topic);
         }
     }
 
@@ -59,7 +59,7 @@ impl Consumers {
     fn action_when_due(&self, base: &Base, id: TopicIncarnation) -> Option<QueueAction> {
         let state = base.state();
         let topic = &state.topics[&id];
-        let is_polled = topic.paths.values().any(|path| self.dispatch().takes.has_queued(*path));
+        let is_polled = topic.groups.values().any(|group| self.dispatch().takes.has_queued(*group));
         if is_polled && topic.lifetime.ended_at.is_none() {
             return Some(QueueAction::Touch);
         }

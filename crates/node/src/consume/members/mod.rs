@@ -7,7 +7,7 @@ use std::sync::Arc;
 use mortarmq_calls::refusal::failure;
 use mortarmq_calls::{Failure, MemberRequest};
 use mortarmq_shard::{Outcome, Refusal, Setting};
-use mortarmq_types::PathId;
+use mortarmq_types::GroupId;
 
 use crate::api::address::{Address, ReplySlot, StreamOutput};
 use crate::api::config::Now;
@@ -25,11 +25,11 @@ impl Consumers {
         engine: &mut Engine,
         now: Now,
         to: ReplySlot,
-        path: PathId,
+        group_id: GroupId,
         request: &MemberRequest,
     ) -> Result<Response, Failure> {
         // The same batch may have deleted the queue.
-        let group = engine.base.state().paths.get(&path).ok_or_else(|| failure(&Refusal::UnknownTopic))?;
+        let group = engine.base.state().groups.get(&group_id).ok_or_else(|| failure(&Refusal::UnknownTopic))?;
         let response = Response::Joined { topic: group.topic, session_ms: group.settings.get(Setting::SessionMs) };
 
         let MemberRequest { subscription, member, secret, .. } = *request;
@@ -43,11 +43,11 @@ impl Consumers {
             resumed: Some(Arc::default()),
             declared: None,
         };
-        self.open_session(engine, now, to, &wanted, Outcome::Joined { path, member })?;
+        self.open_session(engine, now, to, &wanted, Outcome::Joined { group: group_id, member })?;
 
-        if let Some(session) = self.dispatch_mut().sessions.get_mut((path, member)) {
+        if let Some(session) = self.dispatch_mut().sessions.get_mut((group_id, member)) {
             session.client = Some(client);
-            self.dispatch_mut().sessions.set_priority((path, member), request.priority());
+            self.dispatch_mut().sessions.set_priority((group_id, member), request.priority());
         }
         Ok(response)
     }
@@ -60,7 +60,7 @@ impl Consumers {
         // The loss of a consumer must not cost these an attempt.
         for pending in self.sends.queue_mut((address, request.subscription)).into_iter().flatten() {
             if let Pending::Messages(batch) = pending {
-                engine.release_unsent(batch.path, &batch.unsent());
+                engine.release_unsent(batch.group, &batch.unsent());
             }
         }
 
@@ -75,7 +75,7 @@ impl Consumers {
     pub(super) fn report_deletion(&self, engine: &mut Engine, key: SessionKey) {
         let Some(session) = self.dispatch().sessions.get(key) else { return };
         let Some((address, subscription)) = session.connection else { return };
-        if session.client.is_none() || session.ending || engine.base.state().paths.contains_key(&key.0) {
+        if session.client.is_none() || session.ending || engine.base.state().groups.contains_key(&key.0) {
             return;
         }
 

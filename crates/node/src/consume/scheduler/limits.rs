@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use mortarmq_shard::Setting;
-use mortarmq_shard::{DeliverEffect, Grant, Path};
-use mortarmq_types::{ClusterTime, MemberId, MonotonicTime, Partition, PathId};
+use mortarmq_shard::{DeliverEffect, Grant, Group};
+use mortarmq_types::{ClusterTime, GroupId, MemberId, MonotonicTime, Partition};
 
 use super::receivers::Receiver;
 use super::{DELIVERS_MAX, Round, wanted_receivers};
@@ -19,7 +19,7 @@ use crate::engine::Engine;
 
 impl Consumers {
     /// Adds the commands of a limited group that has messages and consumers, and returns how many.
-    pub(super) fn add_limited_round(&mut self, engine: &mut Engine, id: PathId, min_receivers: usize) -> usize {
+    pub(super) fn add_limited_round(&mut self, engine: &mut Engine, id: GroupId, min_receivers: usize) -> usize {
         // The allowance is unknown while earlier commands may still use it.
         if self.defer_round(id) {
             return 0;
@@ -34,8 +34,8 @@ impl Consumers {
         }
 
         let turn = self.rotation(id).turn;
-        let published = engine.writes.batch().published_to(engine.base.state().paths[&id].topic);
-        let round = Round { path: id, turn, supplies: supplies(engine, id).collect(), published, allowance };
+        let published = engine.writes.batch().published_to(engine.base.state().groups[&id].topic);
+        let round = Round { group: id, turn, supplies: supplies(engine, id).collect(), published, allowance };
 
         // Receives and members take turns at going first. The others get whatever is left.
         let members_first = self.rotation(id).members_first;
@@ -63,10 +63,10 @@ impl Consumers {
         round: &Round,
         min_receivers: usize,
     ) -> (usize, Option<usize>) {
-        let id = round.path;
-        let path = &engine.base.state().paths[&id];
+        let id = round.group;
+        let group = &engine.base.state().groups[&id];
         let owners =
-            path.assignment.as_ref().map(|assignment| supplied_owners(engine, path, assignment, &round.supplies));
+            group.assignment.as_ref().map(|assignment| supplied_owners(engine, group, assignment, &round.supplies));
 
         let supplied = if owners.is_some() { usize::MAX } else { wanted_receivers(&engine.base, round, min_receivers) };
         let wanted = usize::try_from(round.allowance).unwrap_or(usize::MAX).max(min_receivers).min(supplied);
@@ -96,14 +96,14 @@ impl Consumers {
     fn receivers_in_turn(
         &mut self,
         engine: &Engine,
-        id: PathId,
+        id: GroupId,
         owners: Option<&BTreeMap<MemberId, Vec<Partition>>>,
         count: usize,
     ) -> Vec<Receiver> {
         let first = self.rotation(id).first_member;
         let sessions = self.dispatch().sessions.rotated(id, first);
         let supplied = sessions.filter(|(member, _)| owners.is_none_or(|owners| owners.contains_key(member)));
-        if engine.base.state().paths[&id].settings.get(Setting::MaxLeases) == 0 {
+        if engine.base.state().groups[&id].settings.get(Setting::MaxLeases) == 0 {
             return self.receivers(engine, id, supplied).take(count).collect();
         }
 
@@ -116,12 +116,12 @@ impl Consumers {
 
     /// Moves the turn past a consumer that got messages. In a limited group, a command that leases nothing costs no turn.
     pub(in crate::consume) fn note_served(&mut self, base: &Base, deliver: &DeliverEffect) {
-        if !base.state().paths.get(&deliver.path).is_some_and(Path::is_limited) {
+        if !base.state().groups.get(&deliver.group).is_some_and(Group::is_limited) {
             return;
         }
 
         let is_receive = matches!(deliver.grant, Grant::Take(_));
-        let rotation = self.rotation(deliver.path);
+        let rotation = self.rotation(deliver.group);
         if std::mem::take(&mut rotation.is_unserved) {
             rotation.members_first = is_receive;
         }
@@ -131,11 +131,11 @@ impl Consumers {
     }
 
     /// Has a group woken when its rate allows the next delivery, if it allows none at `time`.
-    pub(in crate::consume) fn set_rate_timer(&mut self, base: &Base, id: PathId, time: ClusterTime) {
+    pub(in crate::consume) fn set_rate_timer(&mut self, base: &Base, id: GroupId, time: ClusterTime) {
         let state = base.state();
-        let until = state.paths.get(&id).and_then(|path| {
-            let topic = &state.topics[&path.topic];
-            topic.clock.timer(path.rate_limited_until(state.now_at(topic, time)))
+        let until = state.groups.get(&id).and_then(|group| {
+            let topic = &state.topics[&group.topic];
+            topic.clock.timer(group.rate_limited_until(state.now_at(topic, time)))
         });
         self.dispatch_mut().rate_timers.set(id, until);
     }
@@ -157,7 +157,7 @@ impl Consumers {
 }
 
 /// The number of messages that a group's limits are expected to allow once the open batch is applied.
-pub(in crate::consume) fn allowance(engine: &Engine, id: PathId) -> u64 {
+pub(in crate::consume) fn allowance(engine: &Engine, id: GroupId) -> u64 {
     let freed = engine.writes.batch().settled().get(&id).map_or(0, |settles| settles.by_partition.values().sum());
-    engine.base.state().paths.get(&id).map_or(0, |path| path.allowance(engine.base.topic_now(path.topic), freed))
+    engine.base.state().groups.get(&id).map_or(0, |group| group.allowance(engine.base.topic_now(group.topic), freed))
 }

@@ -1,7 +1,7 @@
 //! Lease scheduling: proposes `Deliver` commands for members with credit and for parked pulls. A `Deliver` shares a batch with
 //! the publishes that feed it and the settles that free its credit, so a message costs one fsync from producer to consumer.
 //!
-//! A woken path gets one round of commands per batch. Their number follows its messages, not its consumers.
+//! A woken group gets one round of commands per batch. Their number follows its messages, not its consumers.
 
 pub(super) mod in_flight;
 pub(super) mod limits;
@@ -15,7 +15,7 @@ use mortarmq_delivery::Order;
 use mortarmq_shard::command::{Deliver, STEPS_MAX};
 use mortarmq_shard::state::Seniority;
 use mortarmq_shard::{Command, Grant, IndexRange};
-use mortarmq_types::{MemberId, Partition, PathId};
+use mortarmq_types::{GroupId, MemberId, Partition};
 
 use self::receivers::Receiver;
 use self::supply::{PartitionSupply, Supply, lagging};
@@ -28,13 +28,13 @@ use crate::engine::Engine;
 use crate::read::index_ranges::RangeRequest;
 use crate::write::waiter::WaiterKind;
 
-/// A batch with this many `Deliver` commands serves no further path. It is also the limit for the receives, and for the
+/// A batch with this many `Deliver` commands serves no further group. It is also the limit for the receives, and for the
 /// members, of one shared group.
 pub(super) const DELIVERS_MAX: usize = 256;
 /// Extra index entries to include beyond the messages to lease, because some messages are skipped.
 const RANGE_MARGIN: usize = 64;
 
-/// The round-robin positions of one path.
+/// The round-robin positions of one group.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Rotation {
     /// The number of rounds that have added commands. It rotates the lagging partitions.
@@ -49,12 +49,12 @@ pub(super) struct Rotation {
     is_unserved: bool,
 }
 
-/// The scheduling of one path in one batch.
+/// The scheduling of one group in one batch.
 pub(super) struct Round {
-    pub(super) path: PathId,
+    pub(super) group: GroupId,
     pub(super) turn: u64,
     pub(super) supplies: Vec<PartitionSupply>,
-    /// The open batch's publishes to the path's topic.
+    /// The open batch's publishes to the group's topic.
     pub(super) published: u64,
     /// The most messages that the limits of the whole group allow it to lease.
     pub(super) allowance: u64,
@@ -67,26 +67,26 @@ impl Round {
         ranges_max: usize,
         lagging: &'a [Partition],
     ) -> RangeRequest<'a> {
-        RangeRequest { path: self.path, turn: self.turn, messages, ranges_max, lagging }
+        RangeRequest { group: self.group, turn: self.turn, messages, ranges_max, lagging }
     }
 }
 
 impl Consumers {
-    /// Wakes the paths to which the open batch may give something to deliver.
-    pub(crate) fn wake_batch_paths(&mut self, engine: &Engine) {
+    /// Wakes the groups to which the open batch may give something to deliver.
+    pub(crate) fn wake_batch_groups(&mut self, engine: &Engine) {
         let Some(dispatch) = &mut self.dispatch else { return };
         for topic in engine.writes.batch().published().keys() {
             if let Some(topic) = engine.base.state().topics.get(topic) {
-                dispatch.woken.extend(topic.paths.values());
+                dispatch.woken.extend(topic.groups.values());
             }
         }
         dispatch.woken.extend(engine.writes.batch().settled().keys());
     }
 
-    /// Adds a round of `Deliver` commands for every path that may have something to deliver.
+    /// Adds a round of `Deliver` commands for every group that may have something to deliver.
     pub(crate) fn add_delivers(&mut self, engine: &mut Engine) {
         self.expire_rate_timers(&engine.base);
-        self.wake_batch_paths(engine);
+        self.wake_batch_groups(engine);
         if engine.base.fence().is_some() {
             return;
         }
@@ -95,32 +95,32 @@ impl Consumers {
             return;
         }
         let dispatch = self.dispatch_mut();
-        let mut paths = std::mem::take(&mut dispatch.woken);
-        let mut paths = paths.split_off(&dispatch.first_path).into_iter().chain(paths).peekable();
+        let mut groups = std::mem::take(&mut dispatch.woken);
+        let mut groups = groups.split_off(&dispatch.first_group).into_iter().chain(groups).peekable();
         let mut total = 0;
-        while let Some(id) = paths.next_if(|_| total < DELIVERS_MAX && !engine.writes.batch().is_full()) {
+        while let Some(id) = groups.next_if(|_| total < DELIVERS_MAX && !engine.writes.batch().is_full()) {
             self.keep_wakeup(id);
             total += self.add_round(engine, id);
         }
-        // The remaining paths go first next time, so that busy ones cannot starve them.
-        self.dispatch_mut().first_path = paths.peek().copied().unwrap_or_default();
-        self.dispatch_mut().woken.extend(paths);
+        // The remaining groups go first next time, so that busy ones cannot starve them.
+        self.dispatch_mut().first_group = groups.peek().copied().unwrap_or_default();
+        self.dispatch_mut().woken.extend(groups);
     }
 
-    /// Adds the commands of one path, and returns how many. Leftover messages are scheduled later: every `Deliver` that makes
-    /// progress wakes its path when it is applied.
-    fn add_round(&mut self, engine: &mut Engine, id: PathId) -> usize {
+    /// Adds the commands of one group, and returns how many. Leftover messages are scheduled later: every `Deliver` that makes
+    /// progress wakes its group when it is applied.
+    fn add_round(&mut self, engine: &mut Engine, id: GroupId) -> usize {
         let min_receivers = self.dispatch_mut().widened.remove(&id).unwrap_or(0);
-        let Some(path) = engine.base.state().paths.get(&id) else { return 0 };
-        let is_exclusive = path.assignment.is_some();
-        let has_members = !path.members.is_empty();
-        let is_limited = path.is_limited();
-        let published = engine.writes.batch().published_to(path.topic);
+        let Some(group) = engine.base.state().groups.get(&id) else { return 0 };
+        let is_exclusive = group.assignment.is_some();
+        let has_members = !group.members.is_empty();
+        let is_limited = group.is_limited();
+        let published = engine.writes.batch().published_to(group.topic);
 
         if published == 0 && !has_supply(engine, id) {
             self.dispatch_mut().pulls.mark_checked(id);
             if !needs_backlog(&engine.base, id) {
-                engine.reads.forget_path(id);
+                engine.reads.forget_group(id);
             }
             return 0;
         }
@@ -132,7 +132,7 @@ impl Consumers {
         }
 
         let turn = self.rotation(id).turn;
-        let round = Round { path: id, turn, supplies: supplies(engine, id).collect(), published, allowance: u64::MAX };
+        let round = Round { group: id, turn, supplies: supplies(engine, id).collect(), published, allowance: u64::MAX };
         let mut added = self.add_takes(engine, &round);
         let mut widen_to = None;
         if is_exclusive {
@@ -165,7 +165,7 @@ impl Consumers {
     }
 
     /// Takes the next receivers of a shared group in turn. Also returns whether it has more.
-    fn next_receivers(&mut self, engine: &Engine, id: PathId, wanted: usize) -> (Vec<Receiver>, bool) {
+    fn next_receivers(&mut self, engine: &Engine, id: GroupId, wanted: usize) -> (Vec<Receiver>, bool) {
         let first = self.rotation(id).first_member;
         let mut receivers: Vec<_> =
             self.receivers(engine, id, self.dispatch().sessions.rotated(id, first)).take(wanted + 1).collect();
@@ -194,7 +194,7 @@ impl Consumers {
                 break;
             }
             if engine.writes.batch().is_full() {
-                self.wake_path(round.path);
+                self.wake_group(round.group);
                 break;
             }
 
@@ -202,17 +202,17 @@ impl Consumers {
             let max_messages = receiver.max_messages.min(share);
             planned += receiver.capacity.min(u64::from(max_messages));
             let ranges = ranges_for(engine, round, receiver, &lagging, planned, DELIVERS_MAX - added);
-            added += self.add_deliver(engine, round.path, receiver, max_messages, ranges);
+            added += self.add_deliver(engine, round.group, receiver, max_messages, ranges);
         }
         added
     }
 
     /// Serves each owner of a partition that has messages, as nobody else can lease them. Returns the number of commands.
     fn add_exclusive(&mut self, engine: &mut Engine, round: &Round) -> usize {
-        let id = round.path;
-        let path = &engine.base.state().paths[&id];
-        let assignment = path.assignment.as_ref().expect("checked by the caller");
-        let owners = supplied_owners(engine, path, assignment, &round.supplies);
+        let id = round.group;
+        let group = &engine.base.state().groups[&id];
+        let assignment = group.assignment.as_ref().expect("checked by the caller");
+        let owners = supplied_owners(engine, group, assignment, &round.supplies);
         let sessions = owners.keys().filter_map(|member| Some((*member, self.dispatch().sessions.get((id, *member))?)));
         let mut receivers: Vec<_> = self.receivers(engine, id, sessions).collect();
 
@@ -231,13 +231,13 @@ impl Consumers {
         receivers: &[Receiver],
         owners: &BTreeMap<MemberId, Vec<Partition>>,
     ) -> usize {
-        let id = round.path;
+        let id = round.group;
         self.await_checks(receivers);
 
         let mut added = 0;
         for receiver in receivers {
             if engine.writes.batch().is_full() {
-                self.wake_path(id);
+                self.wake_group(id);
                 break;
             }
 
@@ -257,14 +257,14 @@ impl Consumers {
         }
     }
 
-    fn rotation(&mut self, id: PathId) -> &mut Rotation {
+    fn rotation(&mut self, id: GroupId) -> &mut Rotation {
         self.rotations.entry(id).or_default()
     }
 
     fn add_deliver(
         &mut self,
         engine: &mut Engine,
-        path: PathId,
+        group: GroupId,
         receiver: &Receiver,
         max_messages: u32,
         ranges: Vec<IndexRange>,
@@ -279,7 +279,7 @@ impl Consumers {
         }
         let command = |range| {
             let member = receiver.member;
-            Command::Deliver(Deliver { path, member, grant, max_messages, range })
+            Command::Deliver(Deliver { group, member, grant, max_messages, range })
         };
         let mut ranges = ranges.into_iter();
         let first = ranges.next();
@@ -287,7 +287,7 @@ impl Consumers {
         let mut added = 1;
         for range in ranges {
             if engine.writes.batch().is_full() {
-                self.wake_path(path);
+                self.wake_group(group);
                 break;
             }
             engine.writes.add_command(&command(Some(range)), WaiterKind::Nobody);
@@ -297,15 +297,15 @@ impl Consumers {
     }
 
     /// The number of new messages that the consumers of a group will take at once. It is 0 if anything but credit could stop them.
-    pub(crate) fn spare_credit(&self, engine: &Engine, id: PathId) -> u64 {
-        let path = &engine.base.state().paths[&id];
-        let rules = path.settings.rules();
+    pub(crate) fn spare_credit(&self, engine: &Engine, id: GroupId) -> u64 {
+        let group = &engine.base.state().groups[&id];
+        let rules = group.settings.rules();
         let is_free = rules.order == Order::None && rules.max_in_flight == 0 && rules.max_acked_ahead == 0;
-        let limits_keys = path.settings.limits_keys();
+        let limits_keys = group.settings.limits_keys();
         if !is_free
             || limits_keys
-            || path.is_limited()
-            || path.assignment.is_some()
+            || group.is_limited()
+            || group.assignment.is_some()
             || engine.base.is_segment_writer_behind()
         {
             return 0;
@@ -316,36 +316,36 @@ impl Consumers {
     }
 
     /// Whether a consumer with credit waits for stored messages, or for messages that an ack in the open batch unblocks. With
-    /// many candidate paths this is assumed, not checked.
+    /// many candidate groups this is assumed, not checked.
     pub(crate) fn has_waiting_consumer(&self, engine: &Engine) -> bool {
         let (attention, settled) = (&self.dispatch().woken, engine.writes.batch().settled());
-        attention.len() + settled.len() > PATHS_CHECKED_MAX
+        attention.len() + settled.len() > GROUPS_CHECKED_MAX
             || attention.iter().chain(settled.keys()).any(|id| self.is_awaited(engine, *id))
     }
 
-    /// Whether a consumer waits for messages that the path already has, regardless of further publishes. Any parked
+    /// Whether a consumer waits for messages that the group already has, regardless of further publishes. Any parked
     /// pull counts, even if no message is available.
-    fn is_awaited(&self, engine: &Engine, id: PathId) -> bool {
-        let Some(path) = engine.base.state().paths.get(&id) else { return false };
+    fn is_awaited(&self, engine: &Engine, id: GroupId) -> bool {
+        let Some(group) = engine.base.state().groups.get(&id) else { return false };
         if self.dispatch().pulls.has_idle(id) {
             return true;
         }
-        if path.members.is_empty() || !has_supply(engine, id) || (path.is_limited() && allowance(engine, id) == 0) {
+        if group.members.is_empty() || !has_supply(engine, id) || (group.is_limited() && allowance(engine, id) == 0) {
             return false;
         }
 
         let freed = u64::from(engine.writes.batch().settled().contains_key(&id));
         let mut sessions = self.dispatch().sessions.pushable(id);
-        path.members.len() > MEMBERS_CHECKED_MAX
-            || sessions.any(|(member, session)| push_receiver(engine, path, member, session, freed).is_some())
+        group.members.len() > MEMBERS_CHECKED_MAX
+            || sessions.any(|(member, session)| push_receiver(engine, group, member, session, freed).is_some())
     }
 }
 
 /// Whether evicting or looking ahead may need the index entries that were read for a group, even if it can lease nothing.
-fn needs_backlog(base: &Base, id: PathId) -> bool {
+fn needs_backlog(base: &Base, id: GroupId) -> bool {
     let state = base.state();
-    let path = &state.paths[&id];
-    (state.is_evicted(path) || path.settings.takes_turns()) && in_flight::lagging_partitions(base, id) > 0
+    let group = &state.groups[&id];
+    (state.is_evicted(group) || group.settings.takes_turns()) && in_flight::lagging_partitions(base, id) > 0
 }
 
 /// The number of receivers that a shared group has messages for.
@@ -353,7 +353,7 @@ fn wanted_receivers(base: &Base, round: &Round, min_receivers: usize) -> usize {
     let supply: Supply = round.supplies.iter().sum();
     let mut wanted = supply.consumers + round.published;
     // Only one member at a time holds an isolated message.
-    if supply.isolated > 0 && base.state().paths[&round.path].alone_with().is_none() {
+    if supply.isolated > 0 && base.state().groups[&round.group].alone_with().is_none() {
         wanted += 1;
     }
 
@@ -376,8 +376,8 @@ fn ranges_for(
     engine.reads.ranges_among(&mut engine.base, round.range_request(messages, ranges_max, lagging))
 }
 
-/// Before a batch lingers, a path with more members than this is assumed to have one with credit, without checking.
+/// Before a batch lingers, a group with more members than this is assumed to have one with credit, without checking.
 const MEMBERS_CHECKED_MAX: usize = 64;
 
-/// Before a batch lingers, at most this many paths are checked for waiting consumers.
-const PATHS_CHECKED_MAX: usize = 16;
+/// Before a batch lingers, at most this many groups are checked for waiting consumers.
+const GROUPS_CHECKED_MAX: usize = 16;

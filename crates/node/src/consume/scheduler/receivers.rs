@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use mortarmq_shard::command::STEPS_MAX;
-use mortarmq_shard::{Assignment, Grant, Path};
-use mortarmq_types::{MemberId, Partition, PathId};
+use mortarmq_shard::{Assignment, Grant, Group};
+use mortarmq_types::{GroupId, MemberId, Partition};
 
 use super::supply::PartitionSupply;
 use crate::consume::Consumers;
@@ -29,7 +29,7 @@ impl Consumers {
     pub(super) fn receivers<'a>(
         &'a self,
         engine: &'a Engine,
-        id: PathId,
+        id: GroupId,
         members: impl Iterator<Item = (MemberId, &'a Session)>,
     ) -> impl Iterator<Item = Receiver> {
         let sessions = &self.dispatch().sessions;
@@ -49,15 +49,15 @@ impl Consumers {
     pub(super) fn ready_receivers<'a>(
         &'a self,
         engine: &'a Engine,
-        id: PathId,
+        id: GroupId,
         members: impl Iterator<Item = (MemberId, &'a Session)>,
     ) -> impl Iterator<Item = Receiver> {
-        let path = &engine.base.state().paths[&id];
-        let freed = freed_credit(engine, id, path);
+        let group = &engine.base.state().groups[&id];
+        let freed = freed_credit(engine, id, group);
 
         members.flat_map(move |(member, session)| {
-            let push = push_receiver(engine, path, member, session, freed.get(&member).copied().unwrap_or(0));
-            let pull = if path.may_pull(member) { self.pull_receiver(engine, (id, member)) } else { None };
+            let push = push_receiver(engine, group, member, session, freed.get(&member).copied().unwrap_or(0));
+            let pull = if group.may_pull(member) { self.pull_receiver(engine, (id, member)) } else { None };
             pull.into_iter().chain(push)
         })
     }
@@ -84,20 +84,20 @@ impl Consumers {
 /// The members of an exclusive group that may have something to receive, each with its lagging partitions.
 pub(super) fn supplied_owners(
     engine: &Engine,
-    path: &Path,
+    group: &Group,
     assignment: &Assignment,
     supplies: &[PartitionSupply],
 ) -> BTreeMap<MemberId, Vec<Partition>> {
     let mut owners = BTreeMap::new();
 
-    let published = engine.writes.batch().published_to(path.topic);
-    if published >= path.members.len() as u64 {
+    let published = engine.writes.batch().published_to(group.topic);
+    if published >= group.members.len() as u64 {
         // One command for each member is cheaper than decoding this many publishes.
-        owners.extend(path.members.keys().map(|member| (*member, Vec::new())));
+        owners.extend(group.members.keys().map(|member| (*member, Vec::new())));
     } else if published > 0 {
         // A message that is placed elsewhere is delivered one batch later, because its append wakes the group.
         let expected =
-            engine.base.state().topics[&path.topic].expected_partitions(engine.writes.batch().first_runs(path.topic));
+            engine.base.state().topics[&group.topic].expected_partitions(engine.writes.batch().first_runs(group.topic));
         owners.extend(expected.numbers().filter_map(|number| Some((assignment.receiver(number)?, Vec::new()))));
     }
 
@@ -114,16 +114,16 @@ pub(super) fn supplied_owners(
 /// A member's credit, if it has any once `freed` of its deliveries are settled.
 pub(super) fn push_receiver(
     engine: &Engine,
-    path: &Path,
+    group: &Group,
     member: MemberId,
     session: &Session,
     freed: u64,
 ) -> Option<Receiver> {
-    if !session.is_pushable() || !path.is_active(member) {
+    if !session.is_pushable() || !group.is_active(member) {
         return None;
     }
 
-    let held = path.members.get(&member)?;
+    let held = group.members.get(&member)?;
     let (address, _) = session.connection?;
     if (freed == 0 && !session.has_credit(held)) || engine.connections.is_congested(address) {
         return None;
@@ -141,10 +141,10 @@ pub(super) fn push_receiver(
 }
 
 /// The number of deliveries that the open batch settles, by the member that holds them.
-fn freed_credit(engine: &Engine, id: PathId, path: &Path) -> BTreeMap<MemberId, u64> {
+fn freed_credit(engine: &Engine, id: GroupId, group: &Group) -> BTreeMap<MemberId, u64> {
     let mut freed = BTreeMap::new();
     for run in engine.writes.batch().settled().get(&id).into_iter().flat_map(|settles| &settles.runs) {
-        if let Some(partition) = path.partitions.get(run.partition.index())
+        if let Some(partition) = group.partitions.get(run.partition.index())
             && let Some(entry) = partition.lease_of(run.first_seq)
             && let Some(lease) = entry.lease()
         {

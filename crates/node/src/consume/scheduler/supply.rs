@@ -5,9 +5,9 @@
 
 use std::iter::Sum;
 
-use mortarmq_shard::Path;
+use mortarmq_shard::Group;
 use mortarmq_shard::command::STEPS_MAX;
-use mortarmq_types::{Partition, PathId};
+use mortarmq_types::{GroupId, Partition};
 
 use crate::engine::Engine;
 
@@ -44,11 +44,11 @@ impl<'a> Sum<&'a PartitionSupply> for Supply {
 }
 
 /// The partitions in which a group may be able to lease stored messages, in ascending order.
-pub(crate) fn supplies(engine: &Engine, id: PathId) -> impl Iterator<Item = PartitionSupply> {
+pub(crate) fn supplies(engine: &Engine, id: GroupId) -> impl Iterator<Item = PartitionSupply> {
     let state = engine.base.state();
-    state.paths.get(&id).into_iter().flat_map(move |path| {
-        let topic = &state.topics[&path.topic];
-        let mut candidates = path.pending_partitions(topic);
+    state.groups.get(&id).into_iter().flat_map(move |group| {
+        let topic = &state.topics[&group.topic];
+        let mut candidates = group.pending_partitions(topic);
         if let Some(settles) = engine.writes.batch().settled().get(&id) {
             // A client can name a partition that does not exist.
             for (number, _) in settles.by_partition.range(..topic.partitions.len()) {
@@ -56,20 +56,20 @@ pub(crate) fn supplies(engine: &Engine, id: PathId) -> impl Iterator<Item = Part
             }
         }
 
-        candidates.numbers().filter_map(move |number| supply_in(engine, id, path, number))
+        candidates.numbers().filter_map(move |number| supply_in(engine, id, group, number))
     })
 }
 
 /// Whether a group may be able to lease a stored message.
-pub(crate) fn has_supply(engine: &Engine, id: PathId) -> bool {
+pub(crate) fn has_supply(engine: &Engine, id: GroupId) -> bool {
     supplies(engine, id).next().is_some()
 }
 
-fn supply_in(engine: &Engine, id: PathId, path: &Path, number: usize) -> Option<PartitionSupply> {
+fn supply_in(engine: &Engine, id: GroupId, group: &Group, number: usize) -> Option<PartitionSupply> {
     let state = engine.base.state();
-    let stored = &state.topics[&path.topic].partitions[number];
-    let own = &path.partitions[number];
-    let rules = path.settings.rules();
+    let stored = &state.topics[&group.topic].partitions[number];
+    let own = &group.partitions[number];
+    let rules = group.settings.rules();
     let settles = engine.writes.batch().settled().get(&id);
     let settled = settles.and_then(|settles| settles.by_partition.get(&number)).copied().unwrap_or(0);
 
@@ -85,7 +85,7 @@ fn supply_in(engine: &Engine, id: PathId, path: &Path, number: usize) -> Option<
     let isolated = own.leasable_alone();
     let mut messages = own.leasable_together() + isolated;
     if own.has_room(&rules) {
-        let now = state.now(&state.topics[&path.topic]).delay;
+        let now = state.now(&state.topics[&group.topic]).delay;
         let due = stored.schedule.places_after(own.due_position()).take_while(|at| at.due <= now);
         messages += due.take(STEPS_MAX as usize).count() as u64;
     }

@@ -4,7 +4,7 @@
 
 use std::ops::Bound::{Excluded, Unbounded};
 
-use mortarmq_types::PathId;
+use mortarmq_types::GroupId;
 
 use super::Round;
 use super::receivers::Receiver;
@@ -16,20 +16,20 @@ use crate::engine::Engine;
 impl Consumers {
     /// Whether a group has several consumers, the oldest of which joined in a role, and needs only plain pushes.
     pub(super) fn takes_strict_turns(&self, base: &Base, round: &Round) -> bool {
-        let path = &base.state().paths[&round.path];
-        let oldest = || self.session_of(round.path, path.oldest_consumer()?);
+        let group = &base.state().groups[&round.group];
+        let oldest = || self.session_of(round.group, group.oldest_consumer()?);
 
-        path.consumers.len() > 1
+        group.consumers.len() > 1
             && oldest().is_some_and(|session| session.client.is_some())
-            && !path.is_single_active()
-            && !self.dispatch().pulls.has_idle(round.path)
+            && !group.is_single_active()
+            && !self.dispatch().pulls.has_idle(round.group)
             && round.supplies.iter().all(|it| !it.is_lagging && it.supply.isolated == 0)
     }
 
     /// The next consumers with credit, and whether there are more.
-    pub(super) fn next_consumers(&mut self, engine: &Engine, id: PathId, wanted: usize) -> (Vec<Receiver>, bool) {
+    pub(super) fn next_consumers(&mut self, engine: &Engine, id: GroupId, wanted: usize) -> (Vec<Receiver>, bool) {
         let last = self.rotation(id).last_served;
-        let consumers = &engine.base.state().paths[&id].consumers;
+        let consumers = &engine.base.state().groups[&id].consumers;
         let in_turn = consumers.range((Excluded(last), Unbounded)).chain(consumers.range(..=last));
         let sessions = in_turn.filter_map(|(_, member)| Some((*member, self.session_of(id, *member)?)));
 
@@ -58,9 +58,9 @@ impl Consumers {
                 left -= count;
 
                 let count = u32::try_from(count).expect("at most max_messages");
-                added += self.add_deliver(engine, round.path, receiver, count, Vec::new());
-                let joined_at = engine.base.state().paths[&round.path].members[&receiver.member].joined_at;
-                self.rotation(round.path).last_served = (joined_at, receiver.member);
+                added += self.add_deliver(engine, round.group, receiver, count, Vec::new());
+                let joined_at = engine.base.state().groups[&round.group].members[&receiver.member].joined_at;
+                self.rotation(round.group).last_served = (joined_at, receiver.member);
             }
             receivers.retain(|receiver| receiver.capacity > 0);
         }

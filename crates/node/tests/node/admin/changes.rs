@@ -123,8 +123,8 @@ fn windows_sessions_and_limits_of_a_group_follow_its_settings() {
     assert_eq!((&view.settings["credit_count"], view.members.len()), (&5.into(), 2));
     rig.request(CONNECTION, vec![publish(topic, 9, 1..31, b"")]).expect("no crash");
     let held = |rig: &Rig| -> Vec<u32> {
-        let path = rig.node.shard().state().paths.values().next().expect("a path");
-        path.members.values().map(|member| member.held_messages).collect()
+        let group = rig.node.shard().state().groups.values().next().expect("a group");
+        group.members.values().map(|member| member.held_messages).collect()
     };
     assert_eq!(held(&rig).iter().sum::<u32>(), 6, "max_in_flight");
     rig.admin(set_group(r#"{"max_in_flight":0}"#)).expect("no crash");
@@ -262,7 +262,7 @@ fn p10_recreated_topic_starts_empty() {
         rig.catch_up().expect("no crash");
         rig.take_deliveries();
         let state = rig.node.shard().state();
-        assert!(state.topics.is_empty() && state.paths.is_empty(), "its dead letters went with it");
+        assert!(state.topics.is_empty() && state.groups.is_empty(), "its dead letters went with it");
         rig.node.shard().check();
         if round % 4 == 0 {
             drop(rig);
@@ -316,14 +316,14 @@ fn p4_unused_group_expires_across_restart() {
     rig.admin(set_group(r#"{"expire_idle_ms":60000}"#)).expect("no crash");
     // A silent member's session expires after 10 s. The group is idle from then on.
     rig.advance(65_000).expect("no crash");
-    assert_eq!(rig.node.shard().state().paths.len(), 1, "it has been idle for 55 s");
+    assert_eq!(rig.node.shard().state().groups.len(), 1, "it has been idle for 55 s");
     let now = rig.now;
     drop(rig);
     let mut rig = Rig::start(&disk, RigOptions { now, ..RigOptions::default() }).expect("it recovers");
-    assert_eq!((rig.node.shard().state().paths.len(), rig.expired.len()), (1, 0));
+    assert_eq!((rig.node.shard().state().groups.len(), rig.expired.len()), (1, 0));
     rig.advance(6000).expect("no crash");
     assert_eq!(rig.expired, [("orders".to_owned(), "billing".to_owned(), 10)], "nobody had to ask");
-    assert_eq!((rig.node.shard().state().paths.len(), rig.node.shard().state().groups_expired), (0, 1));
+    assert_eq!((rig.node.shard().state().groups.len(), rig.node.shard().state().groups_expired), (0, 1));
     // The trace shows what happened to the message.
     let query = Query::Trace { topic: "orders".to_owned(), partition: Partition::ZERO, seq: Seq::new(9) };
     let Ok(QueryResponse::Trace(view)) = rig.query(query).expect("no crash").result else { panic!("a trace") };

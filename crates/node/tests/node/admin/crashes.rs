@@ -288,8 +288,8 @@ impl RandomRun {
             }
             15..20 => {
                 let to = 1 + self.random.below(confirmed + 1);
-                let path = self.rig.node.shard().state().paths.values().next().expect("somebody has joined");
-                let is_back = Seq::new(to) < path.partitions[0].position();
+                let group = self.rig.node.shard().state().groups.values().next().expect("somebody has joined");
+                let is_back = Seq::new(to) < group.partitions[0].position();
                 self.replays += u32::from(is_back);
                 self.record.seek(&mut self.rig, to, is_back)?;
             }

@@ -65,7 +65,7 @@ fn p2_p9_large_topic_deletion_is_incremental() {
     assert!(codes[10..13].iter().all(|code| matches!(code, Ok(Response::Published(_)))), "{codes:?}");
     assert!(matches!(codes[13], Ok(Response::Declared { existed: false, .. })), "the name is free at once: {codes:?}");
     let state = rig.node.shard().state();
-    assert_eq!((state.topics.len(), state.paths.len()), (2, 1), "all that is known is the others'");
+    assert_eq!((state.topics.len(), state.groups.len()), (2, 1), "all that is known is the others'");
     assert!(rig.node.shard().has_remains(), "and that was not all of the work");
     assert_eq!(rig.deliveries.iter().filter(|(_, _, it)| it.topic == small).count(), 6, "others are served meanwhile");
     let ended = rig.pulls.len();
@@ -119,8 +119,8 @@ fn p1_p10_deletion_completes_after_restart() {
         let mut rig = Rig::start(&disk.after_power_loss(3), options).expect("it recovers");
         assert_eq!(rig.from_checkpoint, with_checkpoint);
         let (again, topic) = rig.node.shard().state().topic_by_name("orders").expect("it was made again");
-        assert!(again > large && topic.partitions.len() == 2 && topic.paths.is_empty(), "P10");
-        assert_eq!(rig.node.shard().state().paths, before.paths);
+        assert!(again > large && topic.partitions.len() == 2 && topic.groups.is_empty(), "P10");
+        assert_eq!(rig.node.shard().state().groups, before.groups);
         rig.connect(CONNECTION);
         rig.request(CONNECTION, vec![subscribe(again, "g1", 1, 9001, 100), publish(again, 9, 1..4, b"")])
             .expect("no crash");

@@ -117,7 +117,7 @@ fn p4_p9_large_purge_continues_in_background() {
     }
     rig.catch_up().expect("no crash");
     let offered =
-        |rig: &Rig| rig.node.shard().state().paths.values().next().expect("a path").partitions[0].passed_over();
+        |rig: &Rig| rig.node.shard().state().groups.values().next().expect("a group").partitions[0].passed_over();
     assert_eq!(offered(&rig), 2500);
     rig.slow = true;
     let ask = rig.begin_admin(purge()).expect("no crash");
@@ -243,7 +243,7 @@ fn p4_recreated_group_starts_over() {
     let more = rig.take_deliveries();
     let old = rig.node.shard().state().last_delivery;
     assert_eq!(counts(&rig.admin(delete()).expect("no crash")), (0, 45));
-    assert!(rig.node.shard().state().paths.is_empty());
+    assert!(rig.node.shard().state().groups.is_empty());
     let reply = rig.admin(delete()).expect("no crash");
     let failure = reply.result.expect_err("there is no such group");
     assert_eq!((failure.code, failure.outcome), (ErrorCode::UnknownGroup, Outcome::Refused));
@@ -256,7 +256,7 @@ fn p4_recreated_group_starts_over() {
     let again = rig.take_deliveries();
     assert_eq!(again.iter().map(number_of).collect::<BTreeSet<_>>(), (1..61).collect());
     for delivery in &again {
-        assert_eq!((delivery.cause, delivery.attempt.get()), (Cause::First, 1), "a path of its own");
+        assert_eq!((delivery.cause, delivery.attempt.get()), (Cause::First, 1), "a group of its own");
         assert!(delivery.delivery_id > old, "P10");
     }
     // Handles from the old group cannot settle messages in the new one.

@@ -4,7 +4,7 @@
 mod limits;
 
 use mortarmq_node::{Call, CallResponse, Delivery, GroupName, Receive, Request};
-use mortarmq_shard::{LeaseStyle, NoticeKind, Path, SettleKind, Times};
+use mortarmq_shard::{LeaseStyle, NoticeKind, SettleKind, Times};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{MemberId, Partition, TopicIncarnation};
 
@@ -73,7 +73,7 @@ impl Group {
     }
 
     fn next_revocation(&self) -> Option<Request> {
-        let (_, owner) = self.path().assignment.as_ref()?.ownerships().find(|(_, owner)| owner.ends_at.is_some())?;
+        let (_, owner) = self.stored().assignment.as_ref()?.ownerships().find(|(_, owner)| owner.ends_at.is_some())?;
         let subscription = u16::try_from(owner.member.get()).expect("a small id");
         Some(Request::ConfirmNotice { subscription, kind: NoticeKind::Revoke, ownership_epoch: owner.epoch })
     }
@@ -105,8 +105,8 @@ impl Group {
         self.rig.pump().expect("no crash");
     }
 
-    fn path(&self) -> &Path {
-        self.rig.node.shard().state().paths.values().next().expect("a group")
+    fn stored(&self) -> &mortarmq_shard::Group {
+        self.rig.node.shard().state().groups.values().next().expect("a group")
     }
 
     fn commands(&self) -> u64 {
@@ -179,10 +179,10 @@ fn idle_partitions_are_not_visited() {
         let delivery = group.deliveries().pop().expect("a delivery");
         group.request(settle(1, &delivery, SettleKind::Ack));
 
-        let path = group.path();
-        let pending = path.pending_partitions(&group.rig.node.shard().state().topics[&group.topic]);
+        let stored = group.stored();
+        let pending = stored.pending_partitions(&group.rig.node.shard().state().topics[&group.topic]);
         let visited =
-            [pending.numbers().count(), path.partitions.leased().count(), path.partitions.isolating().count()];
+            [pending.numbers().count(), stored.partitions.leased().count(), stored.partitions.isolating().count()];
         assert_eq!(visited, [1; 3], "only the partition that has just changed");
     }
 }
@@ -194,7 +194,7 @@ fn new_group_has_no_pending_partitions() {
     group.add(Waiting::ExclusivePull, 1);
 
     let topic = &group.rig.node.shard().state().topics[&group.topic];
-    assert_eq!(group.path().pending_partitions(topic).numbers().count(), 0);
+    assert_eq!(group.stored().pending_partitions(topic).numbers().count(), 0);
 }
 
 #[test]

@@ -99,9 +99,9 @@ fn check_others_pass(others: u64) {
     }
     assert_eq!(came, others);
     let state = rig.node.shard().state();
-    let path = state.paths.values().next().expect("the group");
-    assert_eq!((path.partitions[0].passed_over(), path.partitions[0].delayed()), (0, 1));
-    assert_eq!((state.counters(path).delivered, state.counters(path).depth), (others, 1), "P9");
+    let group = state.groups.values().next().expect("the group");
+    assert_eq!((group.partitions[0].passed_over(), group.partitions[0].delayed()), (0, 1));
+    assert_eq!((state.counters(group).delivered, state.counters(group).depth), (others, 1), "P9");
     assert_eq!(delivered_within(&mut rig, 1, DAY_MS - 1), [0_u64; 0]);
     assert_eq!(delivered_within(&mut rig, 1, 1), [0], "and not a millisecond later");
 }
@@ -128,7 +128,7 @@ fn p4_messages_come_in_the_order_of_their_due_times_and_sequences() {
     join(&mut rig, topic, "billing", 1, 1);
     assert_eq!(delivered_within(&mut rig, 1, 6000), [6]);
     let mut order = Vec::new();
-    let held = rig.node.shard().state().paths.values().next().expect("the group").partitions[0].unsettled().next();
+    let held = rig.node.shard().state().groups.values().next().expect("the group").partitions[0].unsettled().next();
     let (seq, delivery_id) = held.map(|(seq, entry)| (seq, entry.lease().expect("6").delivery_id)).expect("6");
     let ack = crate::support::settle_named(1, Partition::ZERO, seq, delivery_id, SettleKind::Ack);
     rig.request(CONNECTION, vec![ack]).expect("no crash");
@@ -198,8 +198,8 @@ fn p4_a_restart_delivers_nothing_early_and_forgets_nothing() {
         assert_eq!(ack_all(&mut rig, 2), [1]);
         assert_eq!(delivered_within(&mut rig, 2, 60_000), [0_u64; 0], "4 has expired before it was due");
         let state = rig.node.shard().state();
-        let path = state.paths.values().next().expect("the group");
-        assert_eq!(path.partitions[0].dropped_by(DropReason::Ttl), 1);
+        let group = state.groups.values().next().expect("the group");
+        assert_eq!(group.partitions[0].dropped_by(DropReason::Ttl), 1);
     }
 }
 
@@ -293,7 +293,7 @@ fn check_expired_drops(messages: u64) {
     let before = rig.node.shard().state().commit_index;
     join(&mut rig, topic, "billing", 1, 1);
     let state = rig.node.shard().state();
-    let counters = state.counters(state.paths.values().next().expect("the group"));
+    let counters = state.counters(state.groups.values().next().expect("the group"));
     assert_eq!((counters.dropped, counters.depth), (messages, 0));
     let commands = state.commit_index.above(before);
     assert!(commands >= messages.div_ceil(1024), "{commands} commands dropped {messages} messages");

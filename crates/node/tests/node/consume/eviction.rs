@@ -8,7 +8,7 @@ use std::ops::Range;
 use mortarmq_admin_api::DeadLetterAction;
 use mortarmq_delivery::{Counters, DropReason};
 use mortarmq_node::{AdminOperation, CatalogChange, DeadLetterOperation, ErrorCode, QueryResponse, Request, TICK_MS};
-use mortarmq_shard::{Path, SeekTarget, SettleKind, StartMove, Times};
+use mortarmq_shard::{Group, SeekTarget, SettleKind, StartMove, Times};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::TopicIncarnation;
 use serde_json::{Value, json};
@@ -98,9 +98,9 @@ impl Queue {
         self.admin(AdminOperation::Seek { topic: "orders".to_owned(), group: "default".to_owned(), to })
     }
 
-    fn group(&self) -> &Path {
+    fn group(&self) -> &Group {
         let state = self.rig.node.shard().state();
-        &state.paths[&state.topics[&self.topic].paths["default"]]
+        &state.groups[&state.topics[&self.topic].groups["default"]]
     }
 
     fn counters(&self) -> Counters {

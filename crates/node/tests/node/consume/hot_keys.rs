@@ -66,7 +66,7 @@ fn hot_key(count: u64, options: RigOptions, checkpoint: bool) {
     let others = consume(&mut rig, OTHER);
     assert!(others.iter().copied().eq(1_000_001..1_000_001 + count), "all others, in their order: {}", others.len());
     assert_eq!(depth(&mut rig), (count, count + 1), "P9");
-    let packed = |rig: &Rig| rig.node.shard().state().paths.values().next().expect("a path").partitions[0].packed();
+    let packed = |rig: &Rig| rig.node.shard().state().groups.values().next().expect("a group").partitions[0].packed();
     assert_eq!(packed(&rig), count - 1023, "1,023 of them are entries behind the first, the rest is packed");
     // The last 50 hot messages precede the last 50 others.
     for (seq, expected) in [(1, "leased"), (2, "pending"), (2 * count - 50, "pending"), (2 * count, "acked")] {

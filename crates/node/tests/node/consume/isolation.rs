@@ -34,17 +34,17 @@ fn subscribe(topic: TopicIncarnation, member: u64, window: u16, options: &str) -
     })
 }
 
-struct Path {
+struct Counters {
     produced: u64,
     delivered: u64,
     dlq: u64,
 }
 
-fn counters(rig: &mut Rig) -> Path {
+fn counters(rig: &mut Rig) -> Counters {
     let query = Query::Stats { topic: Some("orders".to_owned()) };
     let Ok(QueryResponse::Stats(view)) = rig.query(query).expect("no crash").result else { panic!("stats") };
     let counters = &view.topics[0].groups[0];
-    Path { produced: counters.produced, delivered: counters.delivered, dlq: counters.dlq }
+    Counters { produced: counters.produced, delivered: counters.delivered, dlq: counters.dlq }
 }
 
 /// Adds workers until the pool is full.

@@ -118,7 +118,7 @@ fn p5_queued_deliveries_wait_for_resume() {
     while rig.finish_journal().expect("no crash") {
         rig.pump().expect("no crash");
     }
-    assert_eq!(rig.node.shard().state().paths.values().next().expect("a path").partitions[0].in_flight(), 8);
+    assert_eq!(rig.node.shard().state().groups.values().next().expect("a group").partitions[0].in_flight(), 8);
     assert!(rig.take_deliveries().is_empty(), "the records are not read yet");
     reconnect(&mut rig);
     rig.catch_up().expect("no crash");

@@ -45,8 +45,8 @@ fn set_group(rig: &mut Rig, text: &str) {
 
 /// Pushed messages and bytes that each member holds, in member order.
 fn held(rig: &Rig) -> Vec<(u32, u64)> {
-    let path = rig.node.shard().state().paths.values().next().expect("a path");
-    path.members.values().map(|member| (member.held_messages, member.held_bytes)).collect()
+    let group = rig.node.shard().state().groups.values().next().expect("a group");
+    group.members.values().map(|member| (member.held_messages, member.held_bytes)).collect()
 }
 
 fn members(rig: &Rig) -> usize {
@@ -152,7 +152,7 @@ fn orphaned_member_expires() {
         rig.advance(6000).expect("no crash");
         let replies = rig.replies.remove(&CONNECTION).expect("it is answered by now");
         assert_eq!(replies[0].result.as_ref().expect_err("nobody knows").code, ErrorCode::QuorumLost);
-        assert!(rig.node.shard().state().paths.is_empty());
+        assert!(rig.node.shard().state().groups.is_empty());
         rig.slow = false;
         rig.catch_up().expect("no crash");
         assert_eq!(members(&rig), 1);

@@ -64,7 +64,7 @@ fn counters(rig: &mut Rig, topic: &str, group: &str) -> [u64; 4] {
     let Ok(QueryResponse::Balance(view)) = rig.query(query).expect("no crash").result else {
         panic!("the books are told")
     };
-    let path = view.paths.iter().find(|path| path.group == group).expect("the path is there");
+    let path = view.paths.iter().find(|path| path.group == group).expect("the group is there");
     assert_eq!(path.produced, path.delivered + path.dropped + path.dlq + path.depth, "P9: {path:?}");
     [path.produced, path.delivered, path.dlq, path.depth]
 }
@@ -130,8 +130,8 @@ fn p4_poison_message_is_dead_lettered_intact() {
         ("mortarmq-dlq-error", "no such customer"),
     ];
     let mut headers = added(&found[0]);
-    let (delivery, path_id) = (headers.remove(6), headers.remove(6));
-    assert_eq!((delivery.0.as_str(), path_id.0.as_str()), ("mortarmq-dlq-delivery", "mortarmq-dlq-path-id"));
+    let (delivery, group_id) = (headers.remove(6), headers.remove(6));
+    assert_eq!((delivery.0.as_str(), group_id.0.as_str()), ("mortarmq-dlq-delivery", "mortarmq-dlq-path-id"));
     assert_eq!(headers, expected.map(|(name, value)| (name.to_owned(), value.to_owned())));
     assert_eq!(counters(&mut rig, "orders", "billing"), [3, 1, 1, 1]);
     assert_eq!(counters(&mut rig, "$dlq.orders", "default"), [1, 0, 0, 1]);
@@ -429,7 +429,7 @@ fn verify(rig: &mut Rig, log: &ScriptLog) {
     for number in origins.keys() {
         assert!(log.failed.contains(number), "nobody said that {number} is to die");
     }
-    if rig.node.shard().state().topic_by_name("orders").is_none() || rig.node.shard().state().paths.is_empty() {
+    if rig.node.shard().state().topic_by_name("orders").is_none() || rig.node.shard().state().groups.is_empty() {
         return;
     }
     let [produced, delivered, dlq, depth] = counters(rig, "orders", "billing");

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use mortarmq_delivery::PathPartition;
+use mortarmq_delivery::GroupPartition;
 use mortarmq_node::views::PeekedMessage;
 use mortarmq_node::{AdminOperation, CatalogChange, Query, QueryResponse, Request};
 use mortarmq_shard::deaths::{DeathReason, Deaths};
@@ -121,9 +121,9 @@ impl Queues {
         self.dead_letters(source).counters(topic.partitions[0].last_seq).depth
     }
 
-    fn dead_letters(&self, source: &str) -> &PathPartition {
+    fn dead_letters(&self, source: &str) -> &GroupPartition {
         let topic = &self.state().topics[&self.id(&format!("$dlq.{source}"))];
-        &self.state().paths[&topic.paths["default"]].partitions[0]
+        &self.state().groups[&topic.groups["default"]].partitions[0]
     }
 
     fn id(&self, topic: &str) -> TopicIncarnation {

@@ -90,7 +90,7 @@ fn counters(rig: &mut Rig, topic: &str, group: &str) -> [u64; 5] {
     let Ok(QueryResponse::Balance(view)) = rig.query(query).expect("no crash").result else {
         panic!("the books are told")
     };
-    let path = view.paths.iter().find(|path| path.group == group).expect("the path is there");
+    let path = view.paths.iter().find(|path| path.group == group).expect("the group is there");
     assert_eq!(path.produced, path.delivered + path.dropped + path.dlq + path.depth, "P9: {path:?}");
     [path.produced, path.delivered, path.dropped, path.dlq, path.depth]
 }
@@ -619,7 +619,7 @@ fn produced_and_dropped(rig: &Rig) -> (u64, u64) {
     let state = rig.node.shard().state();
     let counters = |topic: &str, group: &str| {
         let (_, topic) = state.topic_by_name(topic)?;
-        Some(state.counters(&state.paths[topic.paths.get(group)?]))
+        Some(state.counters(&state.groups[topic.groups.get(group)?]))
     };
     let produced = counters("orders", "billing").map_or(0, |counters| counters.produced);
     (produced, counters("$dlq.orders", "default").map_or(0, |counters| counters.dropped))

@@ -28,7 +28,7 @@ const REACHED: &[&str] = &[
     "redriven and acked",
     "redriven and released",
     "redriven once more",
-    "redriven above the position of its path",
+    "redriven above the position of its group",
     "redriven after a replay",
     "refused: unsettled",
     "refused: settled",
@@ -37,7 +37,7 @@ const REACHED: &[&str] = &[
     "refused: leased",
     "purged",
     "group deleted",
-    "path purged",
+    "group purged",
     "start from a checkpoint",
     "death",
     "settings changed",
@@ -241,12 +241,12 @@ impl RandomRun {
         }
         let new: Vec<u64> = self.sources().difference(before).copied().collect();
         let state = self.rig.node.shard().state();
-        let above = state.paths.values().any(|path| {
-            let partition = &path.partitions[0];
-            new.iter().any(|seq| path.topic == self.topic && Seq::new(*seq) >= partition.position())
+        let above = state.groups.values().any(|group| {
+            let partition = &group.partitions[0];
+            new.iter().any(|seq| group.topic == self.topic && Seq::new(*seq) >= partition.position())
         });
         if above {
-            self.record.reach("redriven above the position of its path");
+            self.record.reach("redriven above the position of its group");
         }
         if self.record.replayed {
             self.record.reach("redriven after a replay");
@@ -260,8 +260,8 @@ impl RandomRun {
 
     /// Messages that are redriven and not settled.
     fn sources(&self) -> BTreeSet<u64> {
-        let paths = self.rig.node.shard().state().paths.values();
-        paths.flat_map(|path| path.partitions[0].sources().map(|(seq, _)| seq.get())).collect()
+        let groups = self.rig.node.shard().state().groups.values();
+        groups.flat_map(|group| group.partitions[0].sources().map(|(seq, _)| seq.get())).collect()
     }
 
     fn seek(&mut self) -> Result<(), Crashed> {
@@ -305,7 +305,7 @@ impl RandomRun {
             32 if self.drops && self.random.below(4) == 0 => {
                 self.record.may_be_settled.extend(1..=self.record.sent);
                 self.rig.admin(AdminOperation::Purge { topic: "orders".to_owned(), group: None })?;
-                self.record.reach("path purged");
+                self.record.reach("group purged");
                 self.rig.take_deliveries().iter().for_each(|delivery| _ = self.record.deliver(delivery));
                 self.held.clear();
             }

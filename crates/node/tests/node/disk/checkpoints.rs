@@ -54,7 +54,7 @@ fn p1_restart_uses_checkpoint_and_releases_journal() {
     assert!(rig.from_checkpoint);
     let after = rig.node.shard().state();
     let counters =
-        |state: &mortarmq_shard::State| state.paths.values().map(|path| state.counters(path)).collect::<Vec<_>>();
+        |state: &mortarmq_shard::State| state.groups.values().map(|group| state.counters(group)).collect::<Vec<_>>();
     assert_eq!(counters(after), counters(&before), "P9");
     assert_eq!(after.last_delivery, before.last_delivery, "P10");
     rig.connect(CONNECTION);

@@ -195,8 +195,8 @@ fn p5_leased_message_is_retained() {
     store(&mut rig, topic, 201..211);
     assert_eq!(rig.take_deliveries()[0].seq, Seq::new(201), "2 does not come again");
     let state = rig.node.shard().state();
-    let path = state.paths.values().next().expect("billing");
-    assert_eq!((state.counters(path).delivered, path.partitions[0].dropped_by(DropReason::Retention)), (1, 199));
+    let group = state.groups.values().next().expect("billing");
+    assert_eq!((state.counters(group).delivered, group.partitions[0].dropped_by(DropReason::Retention)), (1, 199));
     assert_eq!(rig.node.gauges().unreadable, 0);
 }
 
@@ -254,7 +254,7 @@ fn rule_8_low_disk_trims_settled_messages() {
     advance(&mut rig, 100, &[1]);
     assert!(segments(&rig.disk, topic)[1] > first, "with a checkpoint of its own");
     assert_eq!(segments(&rig.disk, other)[0], 1);
-    let counters = rig.node.shard().state().counters(rig.node.shard().state().paths.values().next().expect("billing"));
+    let counters = rig.node.shard().state().counters(rig.node.shard().state().groups.values().next().expect("billing"));
     assert_eq!((counters.dropped, counters.depth), (0, 50), "nothing is lost by it");
 }
 
@@ -416,9 +416,9 @@ fn check_delayed_trim(count: u64) {
     rig.catch_up().expect("no crash");
     assert!(batches * 2048 >= count, "each takes a bounded part");
     let state = rig.node.shard().state();
-    let path = state.paths.values().next().expect("billing");
-    assert_eq!(path.partitions[0].dropped_by(DropReason::Retention), count);
-    assert_eq!(state.counters(path).difference(), 0);
+    let group = state.groups.values().next().expect("billing");
+    assert_eq!(group.partitions[0].dropped_by(DropReason::Retention), count);
+    assert_eq!(state.counters(group).difference(), 0);
 }
 
 #[test]
@@ -566,7 +566,7 @@ fn verify(rig: &mut Rig, record: &mut Record) {
         assert!(record.may_be_settled.contains(&number), "P4: {number} is owed and never came");
     }
     let state = rig.node.shard().state();
-    let counters = state.counters(state.paths.values().next().expect("billing"));
+    let counters = state.counters(state.groups.values().next().expect("billing"));
     assert_eq!((counters.depth, counters.produced), (0, counters.delivered + counters.dropped), "P9: {counters:?}");
     let kept: Vec<u64> = (record.first_seq..=record.confirmed).collect();
     assert_eq!(peek(rig, 1), kept, "P1: all that is kept is there");
@@ -581,7 +581,7 @@ impl Record {
     fn ack_all_held(&mut self, rig: &mut Rig) -> Result<(), Crashed> {
         for delivery in std::mem::take(&mut self.held) {
             // Leases from before the crash belong to another member and end with its session.
-            let partition = &rig.node.shard().state().paths.values().next().expect("billing").partitions[0];
+            let partition = &rig.node.shard().state().groups.values().next().expect("billing").partitions[0];
             let live = partition.lease_of(delivery.seq).and_then(|entry| entry.lease());
             let is_held = live.is_some_and(|lease| {
                 lease.delivery_id == delivery.delivery_id && partition.granted(&lease).member == MemberId::new(99)

@@ -307,7 +307,8 @@ fn p4_seek_past_corruption_resumes_delivery() {
     while rig.finish_journal().expect("no crash") {
         rig.pump().expect("no crash");
     }
-    let position = |rig: &Rig| rig.node.shard().state().paths.values().next().expect("a path").partitions[0].position();
+    let position =
+        |rig: &Rig| rig.node.shard().state().groups.values().next().expect("a group").partitions[0].position();
     assert_eq!((position(&rig), rig.record_reads), (Seq::new(4), 1), "it moved while the read is under way");
     assert_eq!(numbers(&mut rig), [0_u64; 0]);
     rig.slow = false;

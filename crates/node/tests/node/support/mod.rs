@@ -358,7 +358,7 @@ impl Rig {
         self.unchecked += 1;
         let state = self.node.shard().state();
         // A check visits every entry, and every group in every partition.
-        let slots: usize = state.topics.values().map(|topic| topic.paths.len() * topic.partitions.len()).sum();
+        let slots: usize = state.topics.values().map(|topic| topic.groups.len() * topic.partitions.len()).sum();
         if self.unchecked >= (state.entries() + 50 * slots as u64) / CHECKED_PER_OUTPUT {
             self.unchecked = 0;
             self.node.check();

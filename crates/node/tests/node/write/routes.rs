@@ -261,7 +261,7 @@ fn stored(rig: &Rig, topic: TopicIncarnation) -> u64 {
 /// The numbers of acks and dead letters.
 fn ended(rig: &Rig, topic: TopicIncarnation) -> (u64, u64) {
     let state = rig.node.shard().state();
-    let counters = state.counters(&state.paths[&state.topics[&topic].paths[GROUP]]);
+    let counters = state.counters(&state.groups[&state.topics[&topic].groups[GROUP]]);
     (counters.delivered, counters.dlq)
 }
 

@@ -12,12 +12,12 @@ use crate::record::NewRecord;
 use crate::settings::{Defaults, Setting, SettingsPatch};
 use mortarmq_delivery::{Counters, DropReason, Leased, MessageMeta};
 use mortarmq_types::{
-    ClusterTime, Epoch, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation, WallTime,
+    ClusterTime, Epoch, GroupId, KeyHash, MemberId, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation, WallTime,
 };
 
 const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
-const PATH: PathId = PathId::new(1);
-const LATER: PathId = PathId::new(2);
+const GROUP: GroupId = GroupId::new(1);
+const LATER: GroupId = GroupId::new(2);
 
 /// A shard with a clock of its own.
 struct Bench {
@@ -83,31 +83,31 @@ impl Bench {
         self.apply(&mut builder).outcomes.remove(0)
     }
 
-    fn deliver_effects(&mut self, path: PathId) -> Vec<Effect> {
+    fn deliver_effects(&mut self, group: GroupId) -> Vec<Effect> {
         let grant = Grant::Push { window_messages: 5000, window_bytes: 1 << 20 };
-        let deliver = Deliver { path, member: MemberId::new(70), grant, max_messages: 1024, range: None };
+        let deliver = Deliver { group, member: MemberId::new(70), grant, max_messages: 1024, range: None };
         self.run(&[Command::Deliver(deliver)]).effects
     }
 
-    fn deliver(&mut self, path: PathId) -> Vec<Leased> {
+    fn deliver(&mut self, group: GroupId) -> Vec<Leased> {
         let leases = |effect| if let Effect::Deliver(deliver) = effect { deliver.leases } else { Vec::new() };
-        self.deliver_effects(path).into_iter().flat_map(leases).collect()
+        self.deliver_effects(group).into_iter().flat_map(leases).collect()
     }
 
-    fn deliver_at(&mut self, ms: u64, path: PathId) -> Vec<u64> {
+    fn deliver_at(&mut self, ms: u64, group: GroupId) -> Vec<u64> {
         self.time_ms = ms;
-        self.deliver(path).iter().map(|lease| lease.seq.get()).collect()
+        self.deliver(group).iter().map(|lease| lease.seq.get()).collect()
     }
 
-    fn ack(&mut self, path: PathId, lease: Leased) {
+    fn ack(&mut self, group: GroupId, lease: Leased) {
         let (partition, kind) = (Partition::ZERO, SettleKind::Ack);
         let item = SettleItem { partition, first_seq: lease.seq, first_delivery: lease.delivery_id, count: 1, kind };
-        self.run(&[Command::Settle(Settle { path, items: vec![item] })]);
+        self.run(&[Command::Settle(Settle { group, items: vec![item] })]);
     }
 
-    fn counters(&self, path: PathId) -> Counters {
+    fn counters(&self, group: GroupId) -> Counters {
         let state = self.shard.state();
-        state.counters(&state.paths[&path])
+        state.counters(&state.groups[&group])
     }
 
     fn delayed(&self) -> usize {
@@ -139,17 +139,17 @@ fn p4_a_delayed_message_has_its_sequence_at_once_and_is_delivered_when_it_is_due
     let mut bench = Bench::ready();
     assert_eq!(bench.publish(0, b"", 500, 0), stored(1, false));
     assert_eq!(bench.publish(0, b"", 0, 0), stored(2, false));
-    assert_eq!(bench.deliver(PATH).iter().map(|lease| lease.seq.get()).collect::<Vec<_>>(), [2]);
-    assert_eq!((bench.counters(PATH).produced, bench.counters(PATH).depth), (2, 2), "P9");
+    assert_eq!(bench.deliver(GROUP).iter().map(|lease| lease.seq.get()).collect::<Vec<_>>(), [2]);
+    assert_eq!((bench.counters(GROUP).produced, bench.counters(GROUP).depth), (2, 2), "P9");
     assert_eq!(bench.next_due(), Some(500));
-    assert_eq!(bench.deliver_at(499, PATH), [0; 0]);
+    assert_eq!(bench.deliver_at(499, GROUP), [0; 0]);
     bench.time_ms = 500;
     let applied = bench.run(&[]);
     assert!(applied.effects.contains(&Effect::TopicMoved(TOPIC)), "the driver is told to look: {applied:?}");
-    assert_eq!(bench.delayed(), 1, "it stays until the path has taken it");
+    assert_eq!(bench.delayed(), 1, "it stays until the group has taken it");
     assert_ne!(bench.next_due(), Some(500), "but it is told once");
-    assert_eq!(bench.deliver_at(501, PATH), [1]);
-    assert_eq!((bench.delayed(), bench.counters(PATH).depth), (0, 2));
+    assert_eq!(bench.deliver_at(501, GROUP), [1]);
+    assert_eq!((bench.delayed(), bench.counters(GROUP).depth), (0, 2));
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn p3_a_repeated_delayed_publish_is_answered_as_before_also_when_no_more_may_wai
     bench.time_ms = 900;
     assert_eq!(bench.publish(3, b"", 500, 0), stored(3, true), "and delays nothing anew");
     assert_eq!(bench.publish(4, b"", 500, 0), Outcome::Refused(full), "due messages keep their place until taken");
-    assert_eq!(bench.deliver_at(900, PATH), [1, 2, 3]);
+    assert_eq!(bench.deliver_at(900, GROUP), [1, 2, 3]);
     assert_eq!(
         bench.publish(4, b"", 500, 0),
         stored(4, false),
@@ -177,7 +177,7 @@ fn p2_a_batch_that_would_have_too_many_wait_is_refused_whole() {
     let mut bench = Bench::ready();
     let full = Refusal::DelayedFull { partition: Partition::ZERO, limit: 3 };
     assert_eq!(bench.publish_batch(&[5, 0, 5, 5, 5]), Outcome::Refused(full));
-    assert_eq!((bench.delayed(), bench.counters(PATH).produced), (0, 0));
+    assert_eq!((bench.delayed(), bench.counters(GROUP).produced), (0, 0));
     assert!(matches!(bench.publish_batch(&[5, 0, 5, 5]), Outcome::PublishedBatch(stored) if stored.len() == 4));
     assert_eq!(bench.delayed(), 3);
 }
@@ -204,16 +204,16 @@ fn p4_a_group_that_comes_later_gets_what_is_delayed_when_it_is_due_and_not_befor
     bench.publish(0, b"", 0, 0);
     bench.join("earliest", StartPolicy::Earliest);
     bench.join("latest", StartPolicy::Latest);
-    let latest = PathId::new(3);
+    let latest = GroupId::new(3);
     assert_eq!(bench.deliver_at(100, LATER), [2]);
     bench.publish(0, b"", 0, 0);
-    assert_eq!((bench.deliver_at(100, latest), bench.deliver_at(100, PATH)), (vec![3], vec![2, 3]));
-    assert_eq!(bench.deliver_at(500, PATH), [1]);
+    assert_eq!((bench.deliver_at(100, latest), bench.deliver_at(100, GROUP)), (vec![3], vec![2, 3]));
+    assert_eq!(bench.deliver_at(500, GROUP), [1]);
     assert_eq!(bench.delayed(), 1, "it stays for the others");
     assert_eq!(bench.deliver_at(500, latest), [0; 0], "what lies below its start is nothing to it");
     assert_eq!(bench.deliver_at(500, LATER), [1, 3]);
     assert_eq!(bench.delayed(), 0);
-    let produced: Vec<u64> = [PATH, LATER, latest].iter().map(|path| bench.counters(*path).produced).collect();
+    let produced: Vec<u64> = [GROUP, LATER, latest].iter().map(|group| bench.counters(*group).produced).collect();
     assert_eq!(produced, [3, 3, 1]);
 }
 
@@ -231,11 +231,11 @@ fn p4_without_a_group_what_is_due_becomes_a_message_like_any_other() {
     let facts = vec![MessageMeta { key_hash: KeyHash::NONE, size_bytes: 10, expires_at_ms: 0 }];
     let range = IndexRange { partition: Partition::ZERO, first: Seq::FIRST, facts };
     let grant = Grant::Push { window_messages: 9, window_bytes: 99 };
-    let deliver = Deliver { path: PATH, member: MemberId::new(70), grant, max_messages: 9, range: Some(range) };
+    let deliver = Deliver { group: GROUP, member: MemberId::new(70), grant, max_messages: 9, range: Some(range) };
     bench.run(&[Command::Deliver(deliver)]);
-    let path = &bench.shard.state().paths[&PATH].partitions[0];
-    assert_eq!((path.in_flight(), path.delayed()), (1, 1));
-    assert_eq!(bench.deliver_at(900, PATH), [2]);
+    let group = &bench.shard.state().groups[&GROUP].partitions[0];
+    assert_eq!((group.in_flight(), group.delayed()), (1, 1));
+    assert_eq!(bench.deliver_at(900, GROUP), [2]);
 }
 
 #[test]
@@ -244,13 +244,13 @@ fn p8_a_delayed_message_joins_its_key_when_it_is_due_and_waits_for_an_earlier_on
     bench.publish(0, b"k", 0, 0);
     bench.publish(0, b"k", 500, 0);
     bench.publish(0, b"k", 0, 0);
-    let leases = bench.deliver(PATH);
+    let leases = bench.deliver(GROUP);
     assert_eq!(leases.iter().map(|lease| lease.seq.get()).collect::<Vec<_>>(), [1, 3], "its key does not wait for it");
-    assert_eq!(bench.deliver_at(600, PATH), [0; 0], "2 is due, and 1 and 3 are out");
-    bench.ack(PATH, leases[0]);
-    assert_eq!(bench.deliver_at(600, PATH), [0; 0]);
-    bench.ack(PATH, leases[1]);
-    assert_eq!(bench.deliver_at(600, PATH), [2]);
+    assert_eq!(bench.deliver_at(600, GROUP), [0; 0], "2 is due, and 1 and 3 are out");
+    bench.ack(GROUP, leases[0]);
+    assert_eq!(bench.deliver_at(600, GROUP), [0; 0]);
+    bench.ack(GROUP, leases[1]);
+    assert_eq!(bench.deliver_at(600, GROUP), [2]);
 }
 
 #[test]
@@ -262,11 +262,11 @@ fn p4_messages_without_a_life_of_their_own_have_the_topics_and_all_expire_in_clu
     bench.publish(0, b"", 0, 500);
     bench.publish(0, b"", 0, u64::MAX);
     bench.time_ms = 1000;
-    let events = dropped(bench.deliver_effects(PATH));
+    let events = dropped(bench.deliver_effects(GROUP));
     let told: Vec<_> = events.iter().map(|event| (event.first_seq.get(), event.count)).collect();
     assert_eq!(told, [(1, 1), (3, 1)], "2 is leased, and 4 never expires");
     let expected = Counters { produced: 4, dropped: 2, depth: 2, ..Counters::default() };
-    assert_eq!(bench.counters(PATH), expected);
+    assert_eq!(bench.counters(GROUP), expected);
 }
 
 #[test]
@@ -278,13 +278,13 @@ fn p4_an_expired_backlog_is_dropped_in_bounded_steps_as_one_event_each() {
     }
     bench.time_ms = 10;
     for (count, first_seq) in [(1024, 1), (1024, 1025), (952, 2049)] {
-        let effects = bench.deliver_effects(PATH);
-        assert!(effects.contains(&Effect::PathMoved(PATH)), "there may be more");
+        let effects = bench.deliver_effects(GROUP);
+        assert!(effects.contains(&Effect::GroupMoved(GROUP)), "there may be more");
         let events = dropped(effects);
         assert_eq!(events.len(), 1);
         assert_eq!((events[0].count, events[0].first_seq.get()), (count, first_seq));
     }
-    assert_eq!(bench.counters(PATH), Counters { produced: 3000, dropped: 3000, ..Counters::default() });
+    assert_eq!(bench.counters(GROUP), Counters { produced: 3000, dropped: 3000, ..Counters::default() });
 }
 
 #[test]
@@ -294,25 +294,25 @@ fn p4_p9_what_a_purge_drops_of_the_delayed_never_comes_and_a_seek_back_brings_it
     bench.publish(0, b"", 600, 0);
     bench.publish(0, b"", 0, 0);
     bench.join("other", StartPolicy::Earliest);
-    assert_eq!((bench.deliver_at(0, PATH), bench.deliver_at(0, LATER)), (vec![3], vec![3]));
-    let purged = bench.run(&[Command::PurgePath { path: PATH }]);
+    assert_eq!((bench.deliver_at(0, GROUP), bench.deliver_at(0, LATER)), (vec![3], vec![3]));
+    let purged = bench.run(&[Command::PurgeGroup { group: GROUP }]);
     assert_eq!(purged.outcomes, [Outcome::Moved { replayed: 0, dropped: 3, is_partial: false }]);
-    assert_eq!((bench.counters(PATH).depth, bench.counters(LATER).depth, bench.delayed()), (0, 3, 2));
+    assert_eq!((bench.counters(GROUP).depth, bench.counters(LATER).depth, bench.delayed()), (0, 3, 2));
     assert_eq!(
-        (bench.deliver_at(500, PATH), bench.deliver_at(500, LATER)),
+        (bench.deliver_at(500, GROUP), bench.deliver_at(500, LATER)),
         (vec![], vec![1]),
         "for the other it is due"
     );
-    let sought = bench.run(&[Command::SeekPath { path: PATH, target: SeekTarget::Earliest }]);
+    let sought = bench.run(&[Command::SeekGroup { group: GROUP, target: SeekTarget::Earliest }]);
     assert_eq!(sought.outcomes, [Outcome::Moved { replayed: 3, dropped: 0, is_partial: false }]);
     let facts = vec![MessageMeta { key_hash: KeyHash::NONE, size_bytes: 1, expires_at_ms: 0 }; 3];
     let range = Some(IndexRange { partition: Partition::ZERO, first: Seq::FIRST, facts });
     let grant = Grant::Push { window_messages: 5000, window_bytes: 1 << 20 };
     let member = MemberId::new(70);
-    let applied = bench.run(&[Command::Deliver(Deliver { path: PATH, member, grant, max_messages: 9, range })]);
+    let applied = bench.run(&[Command::Deliver(Deliver { group: GROUP, member, grant, max_messages: 9, range })]);
     assert_eq!(applied.outcomes, [Outcome::Delivered { count: 2, too_large: None }], "1 and 3: 2 is not due");
-    assert_eq!(bench.counters(PATH).depth, 3);
-    assert_eq!((bench.deliver_at(600, PATH), bench.deliver_at(600, LATER)), (vec![2], vec![2]));
+    assert_eq!(bench.counters(GROUP).depth, 3);
+    assert_eq!((bench.deliver_at(600, GROUP), bench.deliver_at(600, LATER)), (vec![2], vec![2]));
     assert_eq!(bench.delayed(), 0);
 }
 
@@ -323,15 +323,15 @@ fn rule_9_a_group_that_is_deleted_releases_what_only_it_had_still_to_see_fall_du
     bench.publish_batch(&[500, 600, 9000]);
     bench.time_ms = 700;
     bench.run(&[]);
-    assert_eq!((bench.deliver_at(700, PATH), bench.delayed()), (vec![1, 2], 3));
-    let deleted = bench.run(&[Command::DeleteGroup { path: LATER }]);
+    assert_eq!((bench.deliver_at(700, GROUP), bench.delayed()), (vec![1, 2], 3));
+    let deleted = bench.run(&[Command::DeleteGroup { group: LATER }]);
     assert_eq!(deleted.outcomes, [Outcome::Moved { replayed: 0, dropped: 3, is_partial: false }]);
     assert_eq!(bench.delayed(), 1, "the others stayed for it alone");
     bench.publish_batch(&[100]);
     bench.time_ms = 800;
     bench.run(&[]);
     assert_eq!(bench.delayed(), 2, "told, and waits for the group that is left");
-    bench.run(&[Command::DeleteGroup { path: PATH }]);
+    bench.run(&[Command::DeleteGroup { group: GROUP }]);
     assert_eq!(bench.next_due(), Some(800), "nobody is left: it goes with the next batch");
     bench.run(&[]);
     assert_eq!((bench.delayed(), bench.next_due()), (1, Some(9000)));
@@ -351,7 +351,7 @@ fn p4_a_message_that_is_due_in_a_new_partition_stays_for_the_group_that_has_not_
     builder.add_run(&run.take().expect("one"));
     bench.apply(&mut builder);
     let waits = |bench: &Bench| bench.shard.state().topics[&TOPIC].partitions[1].schedule.len();
-    assert_eq!((bench.deliver_at(99, PATH), bench.deliver_at(100, PATH)), (vec![], vec![1]));
+    assert_eq!((bench.deliver_at(99, GROUP), bench.deliver_at(100, GROUP)), (vec![], vec![1]));
     assert_eq!(waits(&bench), 1, "the other group is owed it");
     assert_eq!(bench.deliver_at(101, LATER), [1]);
     assert_eq!(waits(&bench), 0, "and then nobody");

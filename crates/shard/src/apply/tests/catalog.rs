@@ -9,7 +9,7 @@ use crate::command::{
 use crate::outcome::{Outcome, Refusal};
 use crate::record::NewRecord;
 use crate::settings::{Defaults, Setting, SettingsPatch};
-use crate::state::{PARTITIONS_MAX, PATH_PARTITIONS_MAX, PATHS_MAX};
+use crate::state::{GROUP_PARTITIONS_MAX, GROUPS_MAX, PARTITIONS_MAX};
 use crate::{Shard, State};
 use mortarmq_types::{Epoch, Partition, ProducerId, ProducerSeq, TopicIncarnation};
 
@@ -99,8 +99,8 @@ fn p2_a_change_with_one_invalid_part_applies_no_part() {
 #[ignore = "slow"]
 fn p2_nothing_changes_at_the_group_limit() {
     let mut bench = Bench::upgraded();
-    bench.accepts(groups(PATHS_MAX - 2).chain([create("last", 1, 1)]));
-    let full = || Refusal::CatalogQuota { what: "groups", limit: PATHS_MAX };
+    bench.accepts(groups(GROUPS_MAX - 2).chain([create("last", 1, 1)]));
+    let full = || Refusal::CatalogQuota { what: "groups", limit: GROUPS_MAX };
     bench.rejects(create("jobs", 1, 1), full());
     bench.rejects(change(2, 0, 1), full());
 }
@@ -151,13 +151,13 @@ fn p2_a_missing_queue_counts_with_the_new_partitions_toward_the_group_partition_
     // The 256 groups fit with 1,024 partitions each. With the queue, only 1,020 partitions fit, and 4 are left.
     let mut bench = Bench::upgraded();
     bench.accepts(groups(255));
-    let full = || Refusal::CatalogQuota { what: "group partitions", limit: PATH_PARTITIONS_MAX };
+    let full = || Refusal::CatalogQuota { what: "group partitions", limit: GROUP_PARTITIONS_MAX };
     bench.rejects(change(1021, 0, 1), full());
     bench.accepts([change(1020, 0, 1)]);
     bench.rejects(change(1021, 1, 1), full());
     bench.rejects(create("jobs", 5, 1), full());
     bench.accepts([create("jobs", 4, 1)]);
-    assert_eq!(bench.shard.state().path_partitions_total, PATH_PARTITIONS_MAX);
+    assert_eq!(bench.shard.state().group_partitions_total, GROUP_PARTITIONS_MAX);
 }
 
 #[test]

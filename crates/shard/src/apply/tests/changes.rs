@@ -1,6 +1,6 @@
 //! Tests of changing settings while a topic and its groups are in use: what changes, what is unaffected, and the cost per batch.
 
-use super::{Bench, MEMBER, PATH, TOPIC, join, run_to};
+use super::{Bench, GROUP, MEMBER, TOPIC, join, run_to};
 use crate::command::{
     BatchBuilder, ChangeGroup, ChangeTopic, Command, CreateTopic, EndMember, STEPS_MAX, SettleKind, StartPolicy,
 };
@@ -8,8 +8,8 @@ use crate::defaults::{DefaultKey, Defaults, DefaultsPatch};
 use crate::effect::{AppendEffect, Effect};
 use crate::outcome::{Outcome, Refusal, SettleCode};
 use crate::settings::{Setting, SettingsPatch};
-use crate::state::PATH_PARTITIONS_MAX;
-use mortarmq_types::{Cause, ClusterTime, KeyHash, PathId, Seq, TopicIncarnation};
+use crate::state::GROUP_PARTITIONS_MAX;
+use mortarmq_types::{Cause, ClusterTime, GroupId, KeyHash, Seq, TopicIncarnation};
 
 const DEAD_LETTERS: TopicIncarnation = TopicIncarnation::new(2);
 
@@ -18,7 +18,7 @@ fn change_topic(topic: TopicIncarnation, values: &[(Setting, u64)]) -> Command {
 }
 
 fn change_group(values: &[(Setting, u64)]) -> Command {
-    Command::ChangeGroup(ChangeGroup { path: PATH, settings: SettingsPatch::of(values.to_vec()) })
+    Command::ChangeGroup(ChangeGroup { group: GROUP, settings: SettingsPatch::of(values.to_vec()) })
 }
 
 const DONE: Outcome = Outcome::Changed;
@@ -68,8 +68,8 @@ fn p4_p8_a_topic_that_grows_goes_on_and_every_group_owes_the_new_partitions_from
     let state = bench.shard.state();
     let count = |id| (state.topics[&id].partitions.len(), state.topics[&id].settings.get(Setting::Partitions));
     assert_eq!((count(TOPIC), count(DEAD_LETTERS)), ((4, 4), (4, 4)), "the dead letters grow with it");
-    for path in state.paths.values() {
-        assert!((1..4).all(|number| path.partitions[number].start() == Seq::FIRST), "{}", path.group);
+    for group in state.groups.values() {
+        assert!((1..4).all(|number| group.partitions[number].start() == Seq::FIRST), "{}", group.name);
     }
     // Keyed messages are hashed over the new partition count. The producer stream continues.
     let stored = bench.publish_keyed(3..40);
@@ -107,23 +107,27 @@ fn p4_p9_a_topic_grows_without_a_step_for_any_group_and_every_group_owes_what_is
     // Goal: adding partitions costs the same for any number of groups and loses nothing. Method: create 2,000 groups, count their
     // partitions, then inspect one of them, a later group and a deleted group.
     let mut bench = Bench::ready();
-    for group in 1..2000 {
-        bench.run(&[join(&format!("g{group}"), MEMBER)]);
+    for group_name in 1..2000 {
+        bench.run(&[join(&format!("g{group_name}"), MEMBER)]);
     }
     let made =
-        |bench: &Bench| bench.shard.state().paths.values().map(|path| path.partitions.made_count()).sum::<usize>();
+        |bench: &Bench| bench.shard.state().groups.values().map(|group| group.partitions.made_count()).sum::<usize>();
     assert_eq!(made(&bench), 2000);
     assert_eq!(bench.change(change_topic(TOPIC, &[(Setting::Partitions, 65)])), DONE);
     assert_eq!((bench.shard.state().topics[&TOPIC].partitions.len(), made(&bench)), (65, 2000));
-    assert_eq!(bench.shard.state().path_partitions_total, 65 * 2000, "they count for the catalog's limit all the same");
+    assert_eq!(
+        bench.shard.state().group_partitions_total,
+        65 * 2000,
+        "they count for the catalog's limit all the same"
+    );
     let refused = bench.change(change_topic(TOPIC, &[(Setting::Partitions, 1024)]));
     assert!(matches!(refused, Outcome::Refused(Refusal::CatalogQuota { .. })), "{refused:?}");
     bench.run(&[join("later", MEMBER)]);
     let stored = bench.publish_keyed(1..200);
     let of_later = made(&bench);
-    assert_eq!(of_later, 2000 + 65, "publishing visits no path");
+    assert_eq!(of_later, 2000 + 65, "publishing visits no group");
     let state = bench.shard.state();
-    assert!(state.paths.values().all(|path| state.counters(path).depth == 199), "P9: everybody owes everything");
+    assert!(state.groups.values().all(|group| state.counters(group).depth == 199), "P9: everybody owes everything");
     let got = bench.deliver_places(500);
     let mut expected: Vec<_> = stored.iter().map(|append| (append.partition.get(), append.seq.get())).collect();
     expected.sort_unstable();
@@ -131,9 +135,9 @@ fn p4_p9_a_topic_grows_without_a_step_for_any_group_and_every_group_owes_what_is
     let touched = got.iter().map(|(partition, _)| *partition).filter(|partition| *partition > 0);
     assert_eq!(made(&bench), of_later + touched.collect::<std::collections::BTreeSet<_>>().len());
     // Purge, seek, trim and delete also work on untouched partitions.
-    let purged = bench.run(&[Command::PurgePath { path: PathId::new(2) }]).outcomes;
+    let purged = bench.run(&[Command::PurgeGroup { group: GroupId::new(2) }]).outcomes;
     assert_eq!(purged, [Outcome::Moved { replayed: 0, dropped: 199, is_partial: false }]);
-    let ended = bench.run(&[Command::DeleteGroup { path: PathId::new(3) }]);
+    let ended = bench.run(&[Command::DeleteGroup { group: GroupId::new(3) }]);
     assert_eq!(ended.outcomes, [Outcome::Moved { replayed: 0, dropped: 199, is_partial: false }]);
     let told = ended.effects.iter().filter(|effect| {
         matches!(effect, Effect::Ledger(ledger)
@@ -162,14 +166,14 @@ fn rule_9_a_topic_that_grows_with_its_dead_letters_stays_within_what_a_start_acc
         }
         bench.run(&[reader]);
     }
-    assert_eq!(bench.shard.state().path_partitions_total, 257);
-    let refused = Outcome::Refused(Refusal::CatalogQuota { what: "group partitions", limit: PATH_PARTITIONS_MAX });
+    assert_eq!(bench.shard.state().group_partitions_total, 257);
+    let refused = Outcome::Refused(Refusal::CatalogQuota { what: "group partitions", limit: GROUP_PARTITIONS_MAX });
     for partitions in [1024, 1021] {
         assert_eq!(bench.change(change_topic(TOPIC, &[(Setting::Partitions, partitions)])), refused);
     }
-    assert_eq!(bench.shard.state().path_partitions_total, 257, "what is refused changes nothing");
+    assert_eq!(bench.shard.state().group_partitions_total, 257, "what is refused changes nothing");
     assert_eq!(bench.change(change_topic(TOPIC, &[(Setting::Partitions, 1020)])), DONE);
-    assert_eq!(bench.shard.state().path_partitions_total, 257 * 1020);
+    assert_eq!(bench.shard.state().group_partitions_total, 257 * 1020);
     let mut snapshot = bytes::BytesMut::new();
     bench.shard.snapshot().encode(&mut snapshot);
     let restored = crate::Shard::from_snapshot(snapshot.freeze()).expect("what was accepted is restored");
@@ -181,13 +185,13 @@ fn group_keys_of_a_topic_are_the_defaults_of_groups_made_later() {
     let mut bench = Bench::ready();
     assert_eq!(bench.change(change_topic(TOPIC, &[(Setting::TtlMs, 500), (Setting::LeaseMs, 2000)])), DONE);
     bench.run(&[join("later", MEMBER)]);
-    let lease = |path| bench.shard.state().paths[&PathId::new(path)].settings.get(Setting::LeaseMs);
+    let lease = |group| bench.shard.state().groups[&GroupId::new(group)].settings.get(Setting::LeaseMs);
     assert_eq!((lease(1), lease(2)), (30_000, 2000));
     let fixed = bench.change(change_group(&[(Setting::LeaseMs, 1000), (Setting::Type, 0)]));
     assert_eq!(fixed, Outcome::Refused(Refusal::Fixed { key: "type" }));
     let fixed = bench.change(change_group(&[(Setting::Partitions, 9)]));
     assert_eq!(fixed, Outcome::Refused(Refusal::Fixed { key: "partitions" }));
-    let gone = ChangeGroup { path: PathId::new(77), settings: SettingsPatch::default() };
+    let gone = ChangeGroup { group: GroupId::new(77), settings: SettingsPatch::default() };
     assert_eq!(bench.change(Command::ChangeGroup(gone)), Outcome::Refused(Refusal::UnknownGroup));
     let gone = change_topic(TopicIncarnation::new(77), &[]);
     assert_eq!(bench.change(gone), Outcome::Refused(Refusal::UnknownTopic));
@@ -214,10 +218,10 @@ fn p5_p7_leases_attempts_and_backoff_follow_the_settings_from_the_change_on() {
     let letters = state.topics.get(&DEAD_LETTERS).map(|topic| topic.partitions[0].last_seq.get());
     assert_eq!(letters, Some(1), "one attempt is the last now");
     assert_eq!(bench.settle(1, before.delivery_id, SettleKind::Extend), SettleCode::Done);
-    let entry = bench.shard.state().paths[&PATH].partitions[0].lease_of(Seq::new(1)).and_then(|entry| entry.lease());
+    let entry = bench.shard.state().groups[&GROUP].partitions[0].lease_of(Seq::new(1)).and_then(|entry| entry.lease());
     assert_eq!(entry.map(|lease| lease.deadline.get()), Some(3000), "an extension has the new length");
     let letters = Command::ChangeGroup(ChangeGroup {
-        path: PathId::new(2),
+        group: GroupId::new(2),
         settings: SettingsPatch::of(vec![(Setting::MaxAttempts, 3)]),
     });
     assert_eq!(bench.change(letters), Outcome::Refused(Refusal::DeadLetterAttempts));
@@ -236,13 +240,13 @@ fn p8_a_change_of_order_under_load_goes_on_with_the_next_batches_and_its_keys_st
         held.extend(bench.deliver(MEMBER, 3000).remove(0).leases);
     }
     assert_eq!(held.len(), 3000, "nothing waits");
-    let key = |bench: &Bench| bench.shard.state().paths[&PATH].partitions[0].lease_of(Seq::new(9)).unwrap().key_hash;
+    let key = |bench: &Bench| bench.shard.state().groups[&GROUP].partitions[0].lease_of(Seq::new(9)).unwrap().key_hash;
     assert_ne!(key(&bench), KeyHash::NONE);
     for lease in held.iter().filter(|lease| lease.seq.get() > 1) {
         bench.settle(lease.seq.get(), lease.delivery_id, SettleKind::Release);
     }
     assert_eq!(bench.change(change_group(&[(Setting::Order, 1)])), DONE);
-    let is_moving = |bench: &Bench| bench.shard.state().paths[&PATH].partitions[0].is_moving();
+    let is_moving = |bench: &Bench| bench.shard.state().groups[&GROUP].partitions[0].is_moving();
     assert!(is_moving(&bench));
     assert_eq!(bench.shard.state().next_due(), Some(ClusterTime::ZERO), "the leader goes on");
     let mut batches = 0;
@@ -285,7 +289,7 @@ fn initial_values_count_for_what_is_made_later_and_for_the_bounds_at_once() {
     let state = bench.shard.state();
     let topics: Vec<_> = state.topics.values().map(|topic| topic.partitions.len()).collect();
     assert_eq!(topics, [1, 2], "a topic that is there keeps what it has");
-    assert_eq!(state.paths[&PathId::new(2)].settings.get(Setting::LeaseMs), 30_000, "its groups, too");
+    assert_eq!(state.groups[&GroupId::new(2)].settings.get(Setting::LeaseMs), 30_000, "its groups, too");
     assert_eq!(state.topics[&TopicIncarnation::new(2)].settings.get(Setting::LeaseMs), 5000);
     bench.publish(1..101, b"", b"x");
     assert_eq!(bench.publish(100..101, b"", b"x"), [super::stored(100, true)]);
@@ -316,7 +320,7 @@ fn p4_a_group_that_nobody_uses_expires_after_its_time_is_counted_and_never_while
     };
     bench.time_ms = 100_000;
     assert_eq!(expired(&bench.run(&[])), None, "a member is joined");
-    let leave = || Command::EndMember(EndMember { path: PATH, member: MEMBER, lost: false });
+    let leave = || Command::EndMember(EndMember { group: GROUP, member: MEMBER, lost: false });
     bench.run(&[leave()]);
     assert_eq!(bench.shard.state().next_due(), Some(ClusterTime::new(105_000)), "the leader comes back to it");
     bench.time_ms = 104_000;
@@ -332,10 +336,10 @@ fn p4_a_group_that_nobody_uses_expires_after_its_time_is_counted_and_never_while
     bench.time_ms = 111_000;
     let applied = bench.run(&[join("billing", MEMBER)]);
     assert_eq!(expired(&applied), Some(("billing".to_owned(), 2)), "two of three were not settled");
-    assert!(applied.effects.contains(&Effect::PathDeleted(PATH)));
+    assert!(applied.effects.contains(&Effect::GroupDeleted(GROUP)));
     let state = bench.shard.state();
-    assert_eq!((state.groups_expired, state.paths.len()), (1, 1));
-    assert_eq!(applied.outcomes, [Outcome::Joined { path: PathId::new(2), member: MEMBER }], "another group");
+    assert_eq!((state.groups_expired, state.groups.len()), (1, 1));
+    assert_eq!(applied.outcomes, [Outcome::Joined { group: GroupId::new(2), member: MEMBER }], "another group");
 }
 
 #[test]
@@ -350,18 +354,18 @@ fn groups_that_expire_at_once_go_one_in_a_batch_and_the_book_of_dead_letters_sta
     for group in ["a", "b", "c"] {
         bench.run(&[join(group, MEMBER)]);
     }
-    for path in 3..6 {
-        bench.run(&[Command::EndMember(EndMember { path: PathId::new(path), member: MEMBER, lost: true })]);
+    for group in 3..6 {
+        bench.run(&[Command::EndMember(EndMember { group: GroupId::new(group), member: MEMBER, lost: true })]);
     }
     bench.time_ms = 1000;
     let mut left = Vec::new();
     for _ in 0..4 {
         bench.run(&[]);
-        left.push(bench.shard.state().paths.len());
+        left.push(bench.shard.state().groups.len());
     }
     assert_eq!(left, [4, 3, 2, 2], "the own book of the dead letters, and the group that has a member");
     let letters =
-        ChangeGroup { path: PathId::new(2), settings: SettingsPatch::of(vec![(Setting::ExpireIdleMs, 1000)]) };
+        ChangeGroup { group: GroupId::new(2), settings: SettingsPatch::of(vec![(Setting::ExpireIdleMs, 1000)]) };
     assert_eq!(bench.change(Command::ChangeGroup(letters)), Outcome::Refused(Refusal::DeadLetterGroup));
 }
 

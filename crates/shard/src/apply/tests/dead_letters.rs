@@ -1,6 +1,6 @@
 //! Tests of dead-lettering: where messages go, which events are reported, and how the dead-letter topic behaves.
 
-use super::{Bench, MEMBER, PATH, TOPIC, join};
+use super::{Bench, GROUP, MEMBER, TOPIC, join};
 use crate::command::{BatchBuilder, Command, CreateTopic, Deliver, EndMember, Grant, JoinGroup, Settle, SettleItem};
 use crate::command::{SettleKind, StartPolicy};
 use crate::dead_letter::DEAD_LETTER_GROUP;
@@ -8,12 +8,12 @@ use crate::effect::{CopyEffect, DeliverEffect, Effect, MessageLocation};
 use crate::ledger::LedgerKind;
 use crate::outcome::{Outcome, Refusal, SettleCode};
 use crate::settings::{Setting, SettingsPatch};
-use crate::state::{PARTITIONS_MAX, Path, Topic};
+use crate::state::{Group, PARTITIONS_MAX, Topic};
 use mortarmq_delivery::{Counters, Death};
-use mortarmq_types::{Cause, DeliveryId, MemberId, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{Cause, DeliveryId, GroupId, MemberId, Partition, Seq, TopicIncarnation};
 
 pub(super) const DEAD_LETTERS: TopicIncarnation = TopicIncarnation::new(2);
-pub(super) const OWN_BOOK: PathId = PathId::new(2);
+pub(super) const OWN_BOOK: GroupId = GroupId::new(2);
 
 fn nack(error: &str) -> SettleKind {
     SettleKind::Nack { delay_ms: 1, error: error.to_owned() }
@@ -32,14 +32,14 @@ impl Bench {
     /// Settles one delivery in a group, and returns the result code and effects.
     pub(super) fn settle_on(
         &mut self,
-        path: PathId,
+        group: GroupId,
         seq: u64,
         delivery: DeliveryId,
         kind: SettleKind,
     ) -> (SettleCode, Vec<Effect>) {
         let (partition, first_seq) = (Partition::ZERO, Seq::new(seq));
         let items = vec![SettleItem { partition, first_seq, first_delivery: delivery, count: 1, kind }];
-        let applied = self.run(&[Command::Settle(Settle { path, items })]);
+        let applied = self.run(&[Command::Settle(Settle { group, items })]);
         match &applied.outcomes[..] {
             [Outcome::Settled(codes)] => (codes[0], applied.effects),
             other => panic!("a settle is answered with codes, not {other:?}"),
@@ -49,17 +49,17 @@ impl Bench {
     /// Dead-letters one message by rejecting it, and returns its delivery ID and copy effects.
     pub(super) fn kill(&mut self, error: &str) -> (DeliveryId, Vec<CopyEffect>) {
         let lease = self.deliver(MEMBER, 1)[0].leases[0];
-        let (code, effects) = self.settle_on(PATH, lease.seq.get(), lease.delivery_id, reject(error));
+        let (code, effects) = self.settle_on(GROUP, lease.seq.get(), lease.delivery_id, reject(error));
         assert_eq!(code, SettleCode::Done);
         (lease.delivery_id, copies(effects))
     }
 
-    pub(super) fn path(&self, id: PathId) -> &Path {
-        &self.shard.state().paths[&id]
+    pub(super) fn group(&self, id: GroupId) -> &Group {
+        &self.shard.state().groups[&id]
     }
 
-    pub(super) fn counters_of(&self, id: PathId) -> Counters {
-        self.shard.state().counters(self.path(id))
+    pub(super) fn counters_of(&self, id: GroupId) -> Counters {
+        self.shard.state().counters(self.group(id))
     }
 
     pub(super) fn topic(&self, id: TopicIncarnation) -> &Topic {
@@ -68,7 +68,7 @@ impl Bench {
 
     pub(super) fn deliver_dead(&mut self, member: MemberId) -> Vec<DeliverEffect> {
         let grant = Grant::Push { window_messages: 9, window_bytes: 1 << 20 };
-        let deliver = Deliver { path: OWN_BOOK, member, grant, max_messages: 9, range: None };
+        let deliver = Deliver { group: OWN_BOOK, member, grant, max_messages: 9, range: None };
         super::delivered(self.run(&[Command::Deliver(deliver)]))
     }
 
@@ -82,7 +82,7 @@ impl Bench {
             secret_hash: 0,
         };
         let joined = self.run(&[Command::JoinGroup(join)]).outcomes;
-        assert_eq!(joined, [Outcome::Joined { path: OWN_BOOK, member: MemberId::new(member) }]);
+        assert_eq!(joined, [Outcome::Joined { group: OWN_BOOK, member: MemberId::new(member) }]);
     }
 }
 
@@ -97,7 +97,7 @@ fn p4_the_command_that_settles_a_dead_message_stores_its_dead_letter() {
         let lease = bench.deliver(MEMBER, 1)[0].leases[0];
         assert_eq!((lease.seq, lease.attempt.get()), (Seq::FIRST, attempt));
         assert_eq!(bench.shard.state().topics.len(), 1, "the dead-letter topic comes with the first dead letter");
-        let (code, effects) = bench.settle_on(PATH, 1, lease.delivery_id, nack("no such customer"));
+        let (code, effects) = bench.settle_on(GROUP, 1, lease.delivery_id, nack("no such customer"));
         assert_eq!(code, SettleCode::Done);
         if attempt < 5 {
             assert_eq!(copies(effects), []);
@@ -121,7 +121,7 @@ fn p4_the_command_that_settles_a_dead_message_stores_its_dead_letter() {
         assert_eq!(copy.payload_bytes as usize, 10 + added, "its size is its source's and what is added");
     }
     let expected = Counters { produced: 2, dlq: 1, depth: 1, ..Counters::default() };
-    assert_eq!(bench.counters_of(PATH), expected, "P9");
+    assert_eq!(bench.counters_of(GROUP), expected, "P9");
     assert_eq!(
         bench.counters_of(OWN_BOOK),
         Counters { produced: 1, depth: 1, ..Counters::default() },
@@ -135,7 +135,7 @@ fn p8_what_is_leased_behind_a_dead_message_is_given_back_without_its_error_text(
     let mut bench = Bench::ready();
     bench.publish(1..3, b"k", b"poison");
     let leases = bench.deliver(MEMBER, 9)[0].leases.clone();
-    let (_, effects) = bench.settle_on(PATH, 1, leases[0].delivery_id, reject("broken"));
+    let (_, effects) = bench.settle_on(GROUP, 1, leases[0].delivery_id, reject("broken"));
     let told: Vec<_> = effects
         .iter()
         .filter_map(|effect| if let Effect::Ledger(ledger) = effect { Some(&ledger.event) } else { None })
@@ -158,7 +158,7 @@ fn p4_leases_that_end_by_themselves_use_attempts_up_too() {
             assert_eq!(bench.deliver(member, 1)[0].leases[0].attempt.get(), u32::try_from(attempt).expect("small"));
             assert_eq!(copies(std::mem::take(&mut effects)), []);
             if lost {
-                effects = bench.run(&[Command::EndMember(EndMember { path: PATH, member, lost })]).effects;
+                effects = bench.run(&[Command::EndMember(EndMember { group: GROUP, member, lost })]).effects;
             } else {
                 bench.time_ms += 30_000;
                 effects = bench.run(&[]).effects;
@@ -167,7 +167,7 @@ fn p4_leases_that_end_by_themselves_use_attempts_up_too() {
         let copies = copies(effects);
         assert_eq!((copies.len(), copies[0].envelope.reason), (1, Death::Exhausted(cause)));
         assert_eq!(copies[0].envelope.error, "", "nobody said anything");
-        assert_eq!(bench.counters_of(PATH), Counters { produced: 1, dlq: 1, ..Counters::default() });
+        assert_eq!(bench.counters_of(GROUP), Counters { produced: 1, dlq: 1, ..Counters::default() });
     }
 }
 
@@ -180,12 +180,12 @@ fn p6_a_rejected_message_is_dead_once_however_often_that_is_said() {
         (first.len(), first[0].envelope.reason.word(), first[0].envelope.error.as_str()),
         (1, "rejected", "broken")
     );
-    let (code, effects) = bench.settle_on(PATH, 1, delivery, reject("broken"));
+    let (code, effects) = bench.settle_on(GROUP, 1, delivery, reject("broken"));
     assert_eq!((code, copies(effects)), (SettleCode::Again, Vec::new()), "a repeat is OK and stores nothing");
     for late in [SettleKind::Ack, nack("late"), SettleKind::Release, SettleKind::Extend] {
-        assert_eq!(bench.settle_on(PATH, 1, delivery, late).0, SettleCode::Unknown);
+        assert_eq!(bench.settle_on(GROUP, 1, delivery, late).0, SettleCode::Unknown);
     }
-    assert_eq!(bench.counters_of(PATH).dlq, 1);
+    assert_eq!(bench.counters_of(GROUP).dlq, 1);
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn a_dead_letter_topic_is_the_brokers_and_goes_with_its_source() {
         assert!(deleted.effects.contains(&Effect::TopicDeleted(topic)), "its files go too");
     }
     let state = bench.shard.state();
-    assert_eq!((state.topics.len(), state.names.len(), state.paths.len()), (0, 0, 0));
+    assert_eq!((state.topics.len(), state.names.len(), state.groups.len()), (0, 0, 0));
     assert_eq!(state.partitions_total, 0);
 }
 
@@ -271,9 +271,9 @@ fn the_book_of_dead_letters_can_be_purged_and_not_deleted() {
     let mut bench = Bench::ready();
     bench.publish(1..2, b"", b"");
     bench.kill("no such customer");
-    let refused = bench.run(&[Command::DeleteGroup { path: OWN_BOOK }]).outcomes;
+    let refused = bench.run(&[Command::DeleteGroup { group: OWN_BOOK }]).outcomes;
     assert_eq!(refused, [Outcome::Refused(Refusal::DeadLetterGroup)]);
-    let purged = bench.run(&[Command::PurgePath { path: OWN_BOOK }]).outcomes;
+    let purged = bench.run(&[Command::PurgeGroup { group: OWN_BOOK }]).outcomes;
     assert!(matches!(purged[..], [Outcome::Moved { dropped: 1, .. }]), "{purged:?}");
     bench.shard.check();
 }

@@ -2,11 +2,11 @@
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_types::{
-    DeliveryId, MemberId, MoveId, Mutant, Partition, PathId, Seq, ShardId, TopicIncarnation, mutants,
+    DeliveryId, GroupId, MemberId, MoveId, Mutant, Partition, Seq, ShardId, TopicIncarnation, mutants,
 };
 
 use super::routes::{bind, exchange, keyed, topic};
-use super::{Bench, MEMBER, PATH, Shard, TOPIC, join, run_to};
+use super::{Bench, GROUP, MEMBER, Shard, TOPIC, join, run_to};
 use crate::command::{
     BatchBuilder, ChangeQueue, ChangeTopic, Command, Commit, Deliver, Editor, FamilyCommand, Feed, Grant, Import,
     MoveStep, NewLink, NewRoute, PublishRunBuilder, RecordSizes, RecurringAction, RecurringCommand, Route, Settle,
@@ -96,14 +96,20 @@ impl Bench {
         self.run(&[Command::JoinGroup(crate::JoinGroup { topic, ..group })]);
         self.publish_timed(topic, Times::default());
 
-        let path = self.shard.state().topics[&topic].paths["default"];
+        let group_id = self.shard.state().topics[&topic].groups["default"];
         let grant = Grant::Take(Take::default());
-        self.run(&[Command::Deliver(Deliver { path, member: MemberId::new(1), grant, max_messages: 1, range: None })]);
+        self.run(&[Command::Deliver(Deliver {
+            group: group_id,
+            member: MemberId::new(1),
+            grant,
+            max_messages: 1,
+            range: None,
+        })]);
 
         let first_delivery = self.shard.state().last_delivery;
         let kind = SettleKind::Ack;
         let item = SettleItem { partition: Partition::ZERO, first_seq: Seq::FIRST, first_delivery, count: 1, kind };
-        Settle { path, items: vec![item] }
+        Settle { group: group_id, items: vec![item] }
     }
 }
 
@@ -368,7 +374,7 @@ fn prepare_refuses_what_adoption_could_not_take() {
     assert_eq!(prepare(1, &[Command::Restored, topic("A", &[])]), conflict("topic \"a\""));
     assert_eq!(prepare(1, &[topic("c", &[])]), conflict("topic id 0000000000000001"));
     assert_eq!(prepare(1, &[exchange("x", ExchangeType::Direct)]), conflict("exchange \"x\""));
-    assert!(matches!(prepare(0, &[]), Outcome::Refused(Refusal::Move(MoveError::Invalid(_)))), "{PATH} is not past");
+    assert!(matches!(prepare(0, &[]), Outcome::Refused(Refusal::Move(MoveError::Invalid(_)))), "{GROUP} is not past");
 
     let wide = (0..64).map(|number| topic(&format!("t{number}"), &[(Setting::Partitions, 1024)]));
     let full = Refusal::CatalogQuota { what: "partitions", limit: PARTITIONS_MAX };
@@ -443,14 +449,14 @@ fn p5_equal_delivery_ids_meet_in_one_commit() {
     source.move_to(&mut target, SECOND);
     let settles = vec![source.lease_first(TOPIC), target.lease_first(SECOND)];
     assert!(settles.iter().all(|settle| settle.items[0].first_delivery == DeliveryId::new(1)));
-    assert_eq!(settles[1].path, PathId::new((1 << 48) + 1));
+    assert_eq!(settles[1].group, GroupId::new((1 << 48) + 1));
 
     source.move_to(&mut target, TOPIC);
     let commit = Command::Commit(Commit { settles, routes: Vec::new() }.into());
     assert_eq!(target.outcome(commit), Outcome::Committed(Vec::new()));
 
     let state = target.shard.state();
-    assert!(state.paths.values().all(|path| state.counters(path).delivered == 1));
+    assert!(state.groups.values().all(|group| state.counters(group).delivered == 1));
     assert_eq!(state.families().len(), 1);
 }
 

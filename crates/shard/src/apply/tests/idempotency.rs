@@ -1,7 +1,7 @@
 //! Tests of idempotency keys and the shard's entry limit: deduplication, rejections, and that nothing is evicted within its
 //! guaranteed window (P3, failure rule 9).
 
-use super::{Bench, MEMBER, PATH, TOPIC, join, stored};
+use super::{Bench, GROUP, MEMBER, TOPIC, join, stored};
 use crate::apply::Shard;
 use crate::command::{
     BatchBuilder, Command, CreateTopic, PublishExtras, PublishRunBuilder, RecordSizes, SettleKind, Times,
@@ -215,7 +215,7 @@ fn p3_a_shorter_idle_time_of_producers_counts_from_its_change_on() {
 
 #[test]
 #[ignore = "slow"]
-fn rule_9_at_the_bound_facts_go_first_and_a_path_passes_nothing_over_and_settles_go_on() {
+fn rule_9_at_the_bound_facts_go_first_and_a_group_passes_nothing_over_and_settles_go_on() {
     let mut bench = Bench::ready();
     bench.run(&[Command::SetDefaults(Box::new(Defaults { state_entries_max: 12, ..Defaults::BUILD }))]);
     bench.publish(1..2, b"k", b"x");
@@ -241,7 +241,7 @@ fn rule_9_at_the_bound_facts_go_first_and_a_path_passes_nothing_over_and_settles
         bench.publish_once(&format!("k{number}"), (0, 0), b"x");
     }
     assert!(bench.shard.state().entries() >= 1000);
-    let passed = |bench: &Bench| bench.shard.state().paths[&PATH].partitions[0].passed_over();
+    let passed = |bench: &Bench| bench.shard.state().groups[&GROUP].partitions[0].passed_over();
     let before = passed(&bench);
     let more = bench.deliver(MEMBER, 100);
     assert_eq!((more.len(), passed(&bench)), (0, before), "2 waits for its key, and is not passed over");

@@ -56,7 +56,7 @@ impl Restarting {
                 crate::ledger::LedgerKind::Dead(_) => true,
                 _ => false,
             };
-            if counts && ledger.event.path == PATH {
+            if counts && ledger.event.group == GROUP {
                 for seq in 0..u64::from(ledger.event.count) {
                     *self.charged.entry(ledger.event.first_seq.get() + seq).or_default() += 1;
                 }
@@ -70,13 +70,13 @@ impl Restarting {
     }
 
     fn lose(&mut self, member: MemberId) {
-        self.run(Command::EndMember(EndMember { path: PATH, member, lost: true }));
+        self.run(Command::EndMember(EndMember { group: GROUP, member, lost: true }));
     }
 
     /// Delivers to a member, and returns each lease as (partition, sequence, delivery).
     fn deliver(&mut self, member: MemberId, grant: Grant) -> Vec<(Partition, Seq, DeliveryId)> {
         let grant = if let Grant::Pull { max_bytes, .. } = grant { pull(max_bytes) } else { grant };
-        let deliver = Deliver { path: PATH, member, grant, max_messages: 1024, range: None };
+        let deliver = Deliver { group: GROUP, member, grant, max_messages: 1024, range: None };
         let given = delivered(self.run(Command::Deliver(deliver)));
         let one = |it: &DeliverEffect| -> Vec<_> {
             it.leases.iter().map(|lease| (it.partition, lease.seq, lease.delivery_id)).collect()
@@ -89,11 +89,11 @@ impl Restarting {
     }
 
     fn settle(&mut self, seq: u64, kind: SettleKind) {
-        let entry = self.state().paths[&PATH].partitions[0].lease_of(Seq::new(seq));
+        let entry = self.state().groups[&GROUP].partitions[0].lease_of(Seq::new(seq));
         let first_delivery = entry.and_then(|entry| entry.lease()).expect("it is leased").delivery_id;
         let (partition, first_seq) = (Partition::ZERO, Seq::new(seq));
         let item = SettleItem { partition, first_seq, first_delivery, count: 1, kind };
-        self.run(Command::Settle(Settle { path: PATH, items: vec![item] }));
+        self.run(Command::Settle(Settle { group: GROUP, items: vec![item] }));
     }
 
     fn ack(&mut self, seqs: impl IntoIterator<Item = u64>) {
@@ -105,7 +105,7 @@ impl Restarting {
     }
 
     fn counters(&self) -> Counters {
-        self.state().counters(&self.state().paths[&PATH])
+        self.state().counters(&self.state().groups[&GROUP])
     }
 
     /// Messages 1 and 2, held by two workers that crashed. `MEMBER` is gone.
@@ -157,9 +157,9 @@ fn work_until_done(lives: &mut Restarting, grant: Grant, is_poison: impl Fn(u64)
             count: 1,
             kind: SettleKind::Ack,
         };
-        lives.run(Command::Settle(Settle { path: PATH, items: given.iter().map(item).collect() }));
+        lives.run(Command::Settle(Settle { group: GROUP, items: given.iter().map(item).collect() }));
     }
-    panic!("the path does not come to an end: {:?}", lives.counters());
+    panic!("the group does not come to an end: {:?}", lives.counters());
 }
 
 #[test]
@@ -306,7 +306,7 @@ fn a_reserved_member_that_leaves_or_dies_makes_room_for_another() {
             lives.lose(worker);
         }
         assert_eq!(lives.push(MEMBER), [0; 0], "it is reserved");
-        lives.run(Command::EndMember(EndMember { path: PATH, member: MEMBER, lost }));
+        lives.run(Command::EndMember(EndMember { group: GROUP, member: MEMBER, lost }));
         lives.bench.time_ms += 1;
         // Its messages are redelivered, but B is the only member left and must hold the isolated one by itself.
         assert_eq!(lives.push(B), [0; 0]);
@@ -337,7 +337,7 @@ fn a_purge_of_what_is_alone_sets_its_member_free() {
     let mut lives = Restarting::suspects(&[]);
     lives.join(MEMBER);
     assert_eq!(lives.push(MEMBER), [1]);
-    lives.run(Command::PurgePath { path: PATH });
+    lives.run(Command::PurgeGroup { group: GROUP });
     lives.bench.publish(3..5, b"", b"order");
     assert_eq!(lives.push(MEMBER), [3, 4]);
 }
@@ -345,7 +345,7 @@ fn a_purge_of_what_is_alone_sets_its_member_free() {
 impl Restarting {
     /// Acks every leased message except `kept`.
     fn settle_all_but(&mut self, kept: u64) {
-        let partition = &self.state().paths[&PATH].partitions[0];
+        let partition = &self.state().groups[&GROUP].partitions[0];
         let leased: Vec<u64> =
             partition.unsettled().filter(|(_, entry)| entry.lease().is_some()).map(|(seq, _)| seq.get()).collect();
         self.ack(leased.into_iter().filter(|seq| *seq != kept));

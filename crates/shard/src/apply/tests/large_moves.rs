@@ -150,8 +150,8 @@ fn p3_copy_with_a_missing_or_repeated_row_is_refused() {
 #[test]
 fn export_and_adoption_copy_no_group() {
     let (mut source, mut target) = open_move();
-    let group = source.lease_first(TOPIC).path;
-    let address = |state: &State| std::ptr::from_ref(&state.paths[&group].partitions[0]);
+    let group = source.lease_first(TOPIC).group;
+    let address = |state: &State| std::ptr::from_ref(&state.groups[&group].partitions[0]);
     let in_image = |bench: &Bench| address(&bench.shard.state().moves[&MOVE].image().unwrap().state);
 
     let live = address(source.shard.state());

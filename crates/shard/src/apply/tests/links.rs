@@ -7,7 +7,7 @@ use crate::defaults::{DefaultKey, DefaultsPatch};
 use crate::outcome::{LinkError, Outcome, Refusal};
 use crate::record::NewRecord;
 use crate::state::links::Link;
-use crate::state::{PATH_PARTITIONS_MAX, PATHS_MAX};
+use crate::state::{GROUP_PARTITIONS_MAX, GROUPS_MAX};
 use mortarmq_delivery::MessageMeta;
 use mortarmq_types::{ClusterTime, Epoch, KeyHash, Partition, ProducerId, ProducerSeq, TopicIncarnation};
 
@@ -146,8 +146,8 @@ fn at_the_entry_limit_a_delay_link_uses_16_intervals_and_no_publish_is_rejected(
 #[ignore = "slow"]
 fn p2_a_link_counts_toward_the_group_limit() {
     let mut bench = Bench::upgraded();
-    bench.accepts(groups(PATHS_MAX - 4).chain([create("other", 1, 0), create("last", 1, 0)]));
-    let full = || Refusal::CatalogQuota { what: "groups", limit: PATHS_MAX };
+    bench.accepts(groups(GROUPS_MAX - 4).chain([create("other", 1, 0), create("last", 1, 0)]));
+    let full = || Refusal::CatalogQuota { what: "groups", limit: GROUPS_MAX };
     bench.rejects(child(0, 0), full());
     bench.accepts([Command::Attach { child: OTHER.next(), link: link(0) }]);
     bench.rejects(attach(), full());
@@ -161,7 +161,7 @@ fn p2_a_link_counts_its_parents_partitions_toward_the_group_partition_limit() {
     // With the queue and the link, the parent has 256 readers. The child's queue takes one more partition.
     let mut bench = Bench::upgraded();
     bench.accepts(groups(253).chain([create("other", 1, 0), attach(), change(1023, 0, 1)]));
-    let full = || Refusal::CatalogQuota { what: "group partitions", limit: PATH_PARTITIONS_MAX };
+    let full = || Refusal::CatalogQuota { what: "group partitions", limit: GROUP_PARTITIONS_MAX };
     bench.rejects(change(1024, 1, 1), full());
     bench.rejects(child(0, 0), full());
     bench.accepts([detach(2), change(1024, 1, 1), create("last", 1, 0)]);

@@ -1,20 +1,20 @@
 //! Tests of the admin operations purge, seek and delete: cost per batch, counters and ledger events.
 
-use super::{Bench, MEMBER, PATH, TOPIC, delivered, join};
+use super::{Bench, GROUP, MEMBER, TOPIC, delivered, join};
 use crate::apply::Shard;
 use crate::command::{Command, Deliver, EndMember, Grant, IndexRange, STEPS_MAX, SeekTarget, SettleKind};
 use crate::effect::Effect;
 use crate::ledger::LedgerKind;
 use crate::outcome::{Outcome, Refusal, SettleCode};
 use bytes::BytesMut;
-use mortarmq_delivery::{Counters, DropReason, Leased, MessageMeta, PathPartition};
-use mortarmq_types::{Cause, DeliveryId, KeyHash, MemberId, Partition, PathId, Seq};
+use mortarmq_delivery::{Counters, DropReason, GroupPartition, Leased, MessageMeta};
+use mortarmq_types::{Cause, DeliveryId, GroupId, KeyHash, MemberId, Partition, Seq};
 
-const PURGE: Command = Command::PurgePath { path: PATH };
-const DELETE: Command = Command::DeleteGroup { path: PATH };
+const PURGE: Command = Command::PurgeGroup { group: GROUP };
+const DELETE: Command = Command::DeleteGroup { group: GROUP };
 
 fn seek(target: SeekTarget) -> Command {
-    Command::SeekPath { path: PATH, target }
+    Command::SeekGroup { group: GROUP, target }
 }
 
 fn at(seq: u64) -> SeekTarget {
@@ -35,13 +35,13 @@ fn told(effects: &[Effect]) -> Vec<(LedgerKind, u64, u32)> {
 }
 
 impl Bench {
-    fn partition(&self) -> &PathPartition {
-        &self.shard.state().paths[&PATH].partitions[0]
+    fn partition(&self) -> &GroupPartition {
+        &self.shard.state().groups[&GROUP].partitions[0]
     }
 
     fn counters(&self) -> Counters {
         let state = self.shard.state();
-        state.counters(&state.paths[&PATH])
+        state.counters(&state.groups[&GROUP])
     }
 
     /// Publishes 100,000 messages and leases 3 × 1,024 of them to a member.
@@ -62,7 +62,7 @@ impl Bench {
         let fact = MessageMeta { key_hash: KeyHash::NONE, size_bytes: 10, expires_at_ms: 0 };
         let range = Some(IndexRange { partition: Partition::ZERO, first: Seq::new(first), facts: vec![fact; 100] });
         let grant = Grant::Push { window_messages: 9000, window_bytes: 1 << 20 };
-        let deliver = Deliver { path: PATH, member: MEMBER, grant, max_messages: 50, range };
+        let deliver = Deliver { group: GROUP, member: MEMBER, grant, max_messages: 50, range };
         let delivered = delivered(self.run(&[Command::Deliver(deliver)]));
         delivered.into_iter().flat_map(|deliver| deliver.leases).collect()
     }
@@ -104,7 +104,7 @@ fn p4_p9_a_purge_of_a_large_backlog_takes_no_more_steps_in_a_batch_than_any_comm
     assert!(bench.finish() > 0, "a few are left for a batch of their own");
     let counters = bench.counters();
     assert_eq!((counters.produced, counters.delivered, counters.dropped, counters.depth), (100_000, 0, 100_000, 0));
-    let member = bench.shard.state().paths[&PATH].members[&MEMBER];
+    let member = bench.shard.state().groups[&GROUP].members[&MEMBER];
     assert_eq!((member.held_messages, member.held_bytes), (0, 0), "its credit is back");
     bench.publish(100_001..100_002, b"", b"x");
     assert_eq!(bench.deliver(MEMBER, 5000)[0].leases[0].seq, Seq::new(100_001), "what comes after it is owed as ever");
@@ -125,7 +125,7 @@ fn p9_a_seek_forwards_leaves_what_is_leased_and_drops_the_rest() {
     assert!(!bench.partition().is_moving(), "1,500 are dropped, and as many leases looked at");
     assert_eq!(bench.counters().depth, 1572);
     assert_eq!(bench.settle(1501, DeliveryId::new(1501), SettleKind::Ack), SettleCode::Done);
-    bench.run(&[Command::EndMember(EndMember { path: PATH, member: MEMBER, lost: false })]);
+    bench.run(&[Command::EndMember(EndMember { group: GROUP, member: MEMBER, lost: false })]);
     let other = MemberId::new(71);
     bench.run(&[join("billing", other)]);
     assert_eq!(bench.deliver(other, 9)[0].leases[0].seq, Seq::new(1502));
@@ -167,7 +167,7 @@ fn p9_a_seek_over_many_unsettled_messages_goes_on_and_its_count_is_right_in_the_
     }
     let outcome = bench.run(&[seek(at(101))]).outcomes.remove(0);
     assert_eq!(outcome, Outcome::Moved { replayed: 1022, dropped: 0, is_partial: true });
-    assert!(bench.deliver_from(1025).is_empty(), "nothing is offered before the path stands where it is to be");
+    assert!(bench.deliver_from(1025).is_empty(), "nothing is offered before the group stands where it is to be");
     assert!(!bench.partition().is_moving());
     assert_eq!(bench.partition().position(), Seq::new(101));
     let counters = bench.counters();
@@ -186,29 +186,29 @@ fn p4_a_deleted_group_is_gone_with_its_timers_and_one_of_its_name_begins_anew() 
     let mut bench = Bench::with_a_backlog();
     let applied = bench.run(&[DELETE]);
     assert_eq!(applied.outcomes, [moved(0, 100_000)]);
-    assert!(applied.effects.contains(&Effect::PathDeleted(PATH)));
+    assert!(applied.effects.contains(&Effect::GroupDeleted(GROUP)));
     let events = told(&applied.effects);
     assert!(events.contains(&(LedgerKind::Dropped(DropReason::GroupDeleted), 3073, 96_928)));
     let steps: u64 = events.iter().map(|(_, _, count)| u64::from(*count)).sum::<u64>() - 96_928;
     assert_eq!(steps, 2 * 1023, "so many leases ended, and their messages were dropped, before the steps were spent");
     let state = bench.shard.state();
-    assert!(state.paths.is_empty() && state.topics[&TOPIC].paths.is_empty());
+    assert!(state.groups.is_empty() && state.topics[&TOPIC].groups.is_empty());
     assert_eq!(state.next_due(), None);
     for command in [PURGE, DELETE, seek(SeekTarget::Latest)] {
         assert_eq!(bench.run(&[command]).outcomes, [Outcome::Refused(Refusal::UnknownGroup)]);
     }
-    let id = PathId::new(2);
-    assert_eq!(bench.run(&[join("billing", MEMBER)]).outcomes, [Outcome::Joined { path: id, member: MEMBER }]);
-    assert!(bench.deliver(MEMBER, 9).is_empty(), "the number of the old path is nobody's");
+    let id = GroupId::new(2);
+    assert_eq!(bench.run(&[join("billing", MEMBER)]).outcomes, [Outcome::Joined { group: id, member: MEMBER }]);
+    assert!(bench.deliver(MEMBER, 9).is_empty(), "the number of the old group is nobody's");
     let state = bench.shard.state();
-    assert_eq!(state.counters(&state.paths[&id]).depth, 100_000);
+    assert_eq!(state.counters(&state.groups[&id]).depth, 100_000);
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_group_is_deleted_while_its_purge_goes_on_and_its_members_leave() {
     let mut bench = Bench::with_a_backlog();
-    let leave = Command::EndMember(EndMember { path: PATH, member: MEMBER, lost: true });
+    let leave = Command::EndMember(EndMember { group: GROUP, member: MEMBER, lost: true });
     assert_eq!(bench.run(&[leave, PURGE]).outcomes[1], moved(0, 100_000));
     assert!(matches!(bench.run(&[DELETE]).outcomes[..], [Outcome::Moved { .. }]));
     bench.run(&[]);

@@ -8,7 +8,7 @@ const OTHER: MemberId = MemberId::new(71);
 
 fn pull(member: MemberId, node_incarnation: u64, pull_id: u64, max_messages: u32) -> Command {
     let grant = Grant::Pull { node_incarnation, pull_id, max_bytes: 0 };
-    Command::Deliver(Deliver { path: PATH, member, grant, max_messages, range: None })
+    Command::Deliver(Deliver { group: GROUP, member, grant, max_messages, range: None })
 }
 
 /// Runs a command and returns its leases as (sequence, delivery, granting command).

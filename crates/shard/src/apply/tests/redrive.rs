@@ -1,7 +1,7 @@
 //! Tests of redriving and dropping single dead letters.
 
 use super::dead_letters::{DEAD_LETTERS, OWN_BOOK, copies, reject};
-use super::{Bench, MEMBER, PATH, TOPIC, join};
+use super::{Bench, GROUP, MEMBER, TOPIC, join};
 use crate::apply::Shard;
 use crate::command::{Command, DeadLetter, DropDead, Redrive, SeekTarget, SettleKind};
 use crate::effect::{Effect, MessageLocation};
@@ -10,13 +10,13 @@ use crate::outcome::{DeadLetterCode, Outcome, Refusal, SettleCode};
 use crate::snapshot::SnapshotError;
 use bytes::BytesMut;
 use mortarmq_delivery::{Counters, DropReason};
-use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, MemberId, Partition, PathId, Seq};
+use mortarmq_types::{Attempt, Cause, DeliveryId, GroupId, KeyHash, MemberId, Partition, Seq};
 
 /// The envelope of dead letter `seq`, for message `origin` that failed on `delivery`.
 fn letter(seq: u64, origin: u64, delivery: DeliveryId) -> DeadLetter {
     DeadLetter {
         seq: Seq::new(seq),
-        path: PATH,
+        group: GROUP,
         origin: Seq::new(origin),
         delivery,
         key_hash: KeyHash::NONE,
@@ -66,13 +66,13 @@ impl Bench {
     }
 }
 
-fn told(effects: &[Effect]) -> Vec<(PathId, LedgerKind, u64, u64, &str)> {
+fn told(effects: &[Effect]) -> Vec<(GroupId, LedgerKind, u64, u64, &str)> {
     let mut told = Vec::new();
     for effect in effects {
         let Effect::Ledger(ledger) = effect else { continue };
         let event = &ledger.event;
         let (seq, previous) = (event.first_seq.get(), event.previous.get());
-        told.push((event.path, event.kind, seq, previous, event.detail.as_str()));
+        told.push((event.group, event.kind, seq, previous, event.detail.as_str()));
     }
     told
 }
@@ -85,13 +85,13 @@ fn p9_a_redrive_settles_the_dead_letter_and_owes_its_message_again_in_one_comman
     let deliveries = bench.kill_all(3);
     let (codes, effects) = bench.redrive(vec![letter(2, 2, deliveries[1])]);
     assert_eq!(codes, [DeadLetterCode::Done]);
-    assert_eq!(bench.counters_of(PATH), Counters { produced: 4, dlq: 3, depth: 1, ..Counters::default() });
+    assert_eq!(bench.counters_of(GROUP), Counters { produced: 4, dlq: 3, depth: 1, ..Counters::default() });
     assert_eq!(bench.counters_of(OWN_BOOK), Counters { produced: 3, dropped: 1, depth: 2, ..Counters::default() });
-    assert_eq!(bench.path(OWN_BOOK).partitions[0].dropped_by(DropReason::Redriven), 1);
+    assert_eq!(bench.group(OWN_BOOK).partitions[0].dropped_by(DropReason::Redriven), 1);
     let left = (OWN_BOOK, LedgerKind::Dropped(DropReason::Redriven), 2, 0, "to orders/billing 0:2");
-    let owed = (PATH, LedgerKind::Redriven, 2, deliveries[1].get(), "from sequence 2 of $dlq.orders");
+    let owed = (GROUP, LedgerKind::Redriven, 2, deliveries[1].get(), "from sequence 2 of $dlq.orders");
     assert_eq!(told(&effects), [left, owed]);
-    assert!(effects.contains(&Effect::PathMoved(PATH)) && effects.contains(&Effect::PathMoved(OWN_BOOK)));
+    assert!(effects.contains(&Effect::GroupMoved(GROUP)) && effects.contains(&Effect::GroupMoved(OWN_BOOK)));
     assert_eq!((bench.lowest_pin(), copies(effects)), (Some(2), Vec::new()));
 
     let lease = bench.deliver(MEMBER, 9)[0].leases[0];
@@ -102,7 +102,7 @@ fn p9_a_redrive_settles_the_dead_letter_and_owes_its_message_again_in_one_comman
     assert_eq!(bench.settle(2, lease.delivery_id, SettleKind::Ack), SettleCode::Done);
     assert_eq!(bench.lowest_pin(), None);
     let expected = Counters { produced: 4, delivered: 1, dlq: 3, ..Counters::default() };
-    assert_eq!(bench.counters_of(PATH), expected);
+    assert_eq!(bench.counters_of(GROUP), expected);
     bench.restart();
 }
 
@@ -111,7 +111,7 @@ fn a_second_redrive_waits_until_the_first_is_settled() {
     let mut bench = Bench::ready();
     let died_by = bench.kill_all(1)[0];
     assert_eq!(bench.redrive(vec![letter(1, 1, died_by); 2]).0, [DeadLetterCode::Done, DeadLetterCode::Settled]);
-    let moved = bench.run(&[Command::SeekPath { path: OWN_BOOK, target: SeekTarget::Earliest }]);
+    let moved = bench.run(&[Command::SeekGroup { group: OWN_BOOK, target: SeekTarget::Earliest }]);
     assert!(matches!(moved.outcomes[0], Outcome::Moved { replayed: 1, .. }), "{:?}", moved.outcomes);
     assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [DeadLetterCode::Unsettled], "it waits there");
     let lease = bench.deliver(MEMBER, 1)[0].leases[0];
@@ -119,7 +119,7 @@ fn a_second_redrive_waits_until_the_first_is_settled() {
     assert_eq!(bench.settle(1, lease.delivery_id, SettleKind::Ack), SettleCode::Done);
     assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [DeadLetterCode::Done]);
     assert_eq!(
-        bench.counters_of(PATH),
+        bench.counters_of(GROUP),
         Counters { produced: 3, delivered: 1, dlq: 1, depth: 1, ..Counters::default() }
     );
     assert_eq!(bench.counters_of(OWN_BOOK), Counters { produced: 2, dropped: 2, ..Counters::default() });
@@ -131,7 +131,7 @@ fn p4_a_redriven_message_that_dies_again_is_copied_from_its_dead_letter_which_is
     let died_by = bench.kill_all(1)[0];
     bench.redrive(vec![letter(1, 1, died_by)]);
     let lease = bench.deliver(MEMBER, 1)[0].leases[0];
-    let (code, effects) = bench.settle_on(PATH, 1, lease.delivery_id, reject("still broken"));
+    let (code, effects) = bench.settle_on(GROUP, 1, lease.delivery_id, reject("still broken"));
     assert_eq!(code, SettleCode::Done);
     let copy = copies(effects).remove(0);
     let place = |seq| MessageLocation { topic: DEAD_LETTERS, partition: Partition::ZERO, seq: Seq::new(seq) };
@@ -139,11 +139,11 @@ fn p4_a_redriven_message_that_dies_again_is_copied_from_its_dead_letter_which_is
     assert_eq!((copy.envelope.seq.get(), copy.envelope.delivery), (1, lease.delivery_id));
     assert_eq!(copy.payload_bytes, copy.envelope.payload_bytes(10), "the first envelope is not part of it");
     assert_eq!(bench.lowest_pin(), None);
-    assert_eq!(bench.counters_of(PATH), Counters { produced: 2, dlq: 2, ..Counters::default() });
+    assert_eq!(bench.counters_of(GROUP), Counters { produced: 2, dlq: 2, ..Counters::default() });
     assert_eq!(bench.redrive(vec![letter(2, 1, lease.delivery_id)]).0, [DeadLetterCode::Done]);
     assert_eq!(bench.lowest_pin(), Some(2));
     // An older dead letter of the same message cannot bypass the check.
-    bench.run(&[Command::SeekPath { path: OWN_BOOK, target: SeekTarget::Earliest }]);
+    bench.run(&[Command::SeekGroup { group: OWN_BOOK, target: SeekTarget::Earliest }]);
     assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [DeadLetterCode::Unsettled]);
 }
 
@@ -157,8 +157,8 @@ fn each_letter_that_cannot_be_redriven_is_refused_by_name_and_the_others_go() {
     for lease in &held[1..] {
         bench.settle_on(OWN_BOOK, lease.seq.get(), lease.delivery_id, SettleKind::Release);
     }
-    let gone = DeadLetter { path: PathId::new(77), ..letter(2, 2, deliveries[1]) };
-    let own = DeadLetter { path: OWN_BOOK, ..letter(2, 2, deliveries[1]) };
+    let gone = DeadLetter { group: GroupId::new(77), ..letter(2, 2, deliveries[1]) };
+    let own = DeadLetter { group: OWN_BOOK, ..letter(2, 2, deliveries[1]) };
     let future = letter(2, 2, DeliveryId::MAX);
     let letters = vec![
         letter(1, 1, deliveries[0]),
@@ -197,9 +197,9 @@ fn each_letter_that_cannot_be_redriven_is_refused_by_name_and_the_others_go() {
 fn p4_every_end_of_a_redriven_message_frees_its_dead_letter() {
     // Goal: a pin is neither leaked nor released early. Method: purge, seek forward, delete the group and delete the topic. A
     // backward seek releases nothing.
-    let purge = Command::PurgePath { path: PATH };
-    let seek = |target| Command::SeekPath { path: PATH, target };
-    for end in [purge, seek(SeekTarget::Latest), Command::DeleteGroup { path: PATH }] {
+    let purge = Command::PurgeGroup { group: GROUP };
+    let seek = |target| Command::SeekGroup { group: GROUP, target };
+    for end in [purge, seek(SeekTarget::Latest), Command::DeleteGroup { group: GROUP }] {
         let mut bench = Bench::ready();
         let deliveries = bench.kill_all(3);
         let letters = (0..3).map(|at| letter(at + 1, at + 1, deliveries[usize::try_from(at).expect("small")]));
@@ -222,7 +222,7 @@ fn p4_every_end_of_a_redriven_message_frees_its_dead_letter() {
 fn p4_a_group_of_the_same_name_is_not_the_one_that_it_died_on() {
     let mut bench = Bench::ready();
     let died_by = bench.kill_all(1)[0];
-    bench.run(&[Command::DeleteGroup { path: PATH }]);
+    bench.run(&[Command::DeleteGroup { group: GROUP }]);
     bench.run(&[join("billing", MEMBER)]);
     assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [DeadLetterCode::GroupGone]);
     assert_eq!(bench.counters_of(OWN_BOOK).depth, 1);
@@ -247,10 +247,10 @@ fn p11_an_image_whose_sources_cannot_be_is_refused() {
         partition.last_seq = Seq::FIRST;
         partition.facts = crate::state::index_window::IndexWindow::new(1);
         partition.facts.push(Seq::FIRST, partition_fact(), false);
-        *state.paths.get_mut(&OWN_BOOK).expect("there").partitions.make(0) =
-            mortarmq_delivery::PathPartition::new(Seq::FIRST);
+        *state.groups.get_mut(&OWN_BOOK).expect("there").partitions.make(0) =
+            mortarmq_delivery::GroupPartition::new(Seq::FIRST);
     };
-    assert_eq!(damaged(cut), Some(SnapshotError::Source { path: PATH, letter: Seq::new(2) }));
+    assert_eq!(damaged(cut), Some(SnapshotError::Source { group: GROUP, letter: Seq::new(2) }));
 }
 
 const fn partition_fact() -> mortarmq_delivery::MessageMeta {

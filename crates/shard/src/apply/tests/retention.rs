@@ -3,7 +3,7 @@
 mod delays;
 mod unfinished;
 
-use super::{Bench, MEMBER, PATH, TOPIC, join};
+use super::{Bench, GROUP, MEMBER, TOPIC, join};
 use crate::apply::{Applied, Shard};
 use crate::command::{
     BatchBuilder, Command, CreateTopic, DeadLetter, EndMember, PublishRunBuilder, RecordSizes, Redrive,
@@ -16,9 +16,9 @@ use crate::record::NewRecord;
 use crate::retention::{Kept, TrimPace};
 use crate::settings::{Defaults, Setting, SettingsPatch};
 use bytes::BytesMut;
-use mortarmq_delivery::{Counters, DropReason, Leased, PathPartition};
+use mortarmq_delivery::{Counters, DropReason, GroupPartition, Leased};
 use mortarmq_types::{
-    Cause, DeliveryId, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
+    Cause, DeliveryId, GroupId, KeyHash, MemberId, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation,
 };
 
 const WEEK_MS: u64 = 604_800_000;
@@ -103,17 +103,17 @@ impl Bench {
         self.kept(TOPIC).first_seq.get()
     }
 
-    fn path_of(&self, id: PathId) -> &PathPartition {
-        &self.shard.state().paths[&id].partitions[0]
+    fn group_of(&self, id: GroupId) -> &GroupPartition {
+        &self.shard.state().groups[&id].partitions[0]
     }
 
     fn by_retention(&self) -> u64 {
-        self.path_of(PATH).dropped_by(DropReason::Retention)
+        self.group_of(GROUP).dropped_by(DropReason::Retention)
     }
 
-    fn counters_by(&self, id: PathId) -> Counters {
+    fn counters_by(&self, id: GroupId) -> Counters {
         let state = self.shard.state();
-        state.counters(&state.paths[&id])
+        state.counters(&state.groups[&id])
     }
 
     /// Leases at a timestamp at which nothing has expired, regardless of the clock.
@@ -156,8 +156,8 @@ fn p4_p9_messages_go_at_their_age_and_not_before_whatever_a_command_says() {
     let dropped = LedgerKind::Dropped(DropReason::Retention);
     assert_eq!(told(&applied.effects), [(dropped, 1, 3), (dropped, 4, 7)], "no further than the command says");
     assert_eq!(files(&applied), [4, 11]);
-    assert_eq!((bench.first_seq(), bench.path_of(PATH).position()), (11, Seq::new(11)));
-    let counters = bench.counters_by(PATH);
+    assert_eq!((bench.first_seq(), bench.group_of(GROUP).position()), (11, Seq::new(11)));
+    let counters = bench.counters_by(GROUP);
     assert_eq!((counters.produced, counters.dropped, counters.depth, counters.difference()), (20, 10, 10, 0));
     let partition = &bench.shard.state().topics[&TOPIC].partitions[0];
     assert_eq!((partition.kept_bytes() * 2, partition.bytes), (partition.bytes, partition.bytes));
@@ -192,22 +192,22 @@ fn p5_p6_what_is_leased_stays_until_its_lease_ends_and_holds_back_the_files() {
     let applied = bench.run(&[trim()]);
     assert_eq!((files(&applied), bench.first_seq()), (vec![1], 9), "the record of 1 is still needed");
     assert_eq!(told(&applied.effects), [(LedgerKind::Dropped(DropReason::Retention), 6, 3)]);
-    assert_eq!(bench.counters_by(PATH).depth, 5);
+    assert_eq!(bench.counters_by(GROUP).depth, 5);
     bench.restore();
     assert_eq!(bench.settle(2, id(2), SettleKind::Extend), SettleCode::Done);
     assert_eq!(bench.settle(1, id(1), SettleKind::Ack), SettleCode::Done, "P6: it may be acked");
-    assert_eq!(bench.counters_by(PATH).delivered, 1);
+    assert_eq!(bench.counters_by(GROUP).delivered, 1);
     let nack = SettleKind::Nack { delay_ms: 0, error: "later".to_owned() };
     assert_eq!(bench.settle(2, id(2), nack.clone()), SettleCode::Done);
     assert_eq!(bench.settle(2, id(2), nack), SettleCode::Again, "and a settle may be repeated");
-    assert_eq!((bench.by_retention(), bench.path_of(PATH).passed_over()), (4, 3), "it does not come again");
+    assert_eq!((bench.by_retention(), bench.group_of(GROUP).passed_over()), (4, 3), "it does not come again");
     let held = bench.settle(3, id(3), SettleKind::Hold { error: "damaged".to_owned() });
-    assert_eq!((held, bench.path_of(PATH).unreadable(), bench.by_retention()), (SettleCode::Done, 0, 5));
-    let lost = bench.run(&[Command::EndMember(EndMember { path: PATH, member: MEMBER, lost: true })]);
+    assert_eq!((held, bench.group_of(GROUP).unreadable(), bench.by_retention()), (SettleCode::Done, 0, 5));
+    let lost = bench.run(&[Command::EndMember(EndMember { group: GROUP, member: MEMBER, lost: true })]);
     let (ended, dropped) = (LedgerKind::LeaseEnded(Cause::ConsumerLost), LedgerKind::Dropped(DropReason::Retention));
     assert_eq!(told(&lost.effects), [(ended, 4, 1), (dropped, 4, 1), (ended, 5, 1), (dropped, 5, 1)]);
     assert_eq!(files(&lost), [9], "nobody needs any of them");
-    let counters = bench.counters_by(PATH);
+    let counters = bench.counters_by(GROUP);
     assert_eq!((counters.produced, counters.delivered, counters.dropped, counters.depth), (8, 1, 7, 0));
     assert_eq!(bench.shard.state().next_due(), None);
 }
@@ -228,7 +228,7 @@ fn p4_a_lease_that_runs_out_ends_its_message_and_a_last_attempt_makes_a_dead_let
     let freed = place(|effect| matches!(effect, Effect::Trim { topic: TOPIC, .. }));
     assert!(place(copied) < freed && freed.is_some(), "the copy is made before its source may go");
     assert_eq!(files(&applied), [4]);
-    let counters = bench.counters_by(PATH);
+    let counters = bench.counters_by(GROUP);
     assert_eq!(
         (counters.dropped, counters.dlq, counters.depth),
         (1, 2, 0),
@@ -267,14 +267,14 @@ fn p4_p9_a_trim_takes_no_more_steps_than_any_command_and_leaves_nothing_half_don
     bench.stand_still(WEEK_MS);
     let mut commands = 0;
     while bench.trimmable().is_some() {
-        let before = (bench.first_seq(), bench.path_of(PATH).passed_over());
+        let before = (bench.first_seq(), bench.group_of(GROUP).passed_over());
         bench.run(&[trim()]);
-        let steps = before.1 - bench.path_of(PATH).passed_over();
+        let steps = before.1 - bench.group_of(GROUP).passed_over();
         assert!(steps < u64::from(STEPS_MAX), "{steps} messages by one command");
         assert!(bench.first_seq() > before.0, "each goes on");
         assert!(
             bench
-                .path_of(PATH)
+                .group_of(GROUP)
                 .unsettled()
                 .all(|(seq, entry)| { entry.lease().is_some() || seq >= Seq::new(bench.first_seq()) })
         );
@@ -295,25 +295,25 @@ fn p4_p9_what_is_delayed_goes_too_step_by_step_and_stops_nobody() {
     bench.store(1, b"b", Times::default());
     let seen: Vec<Leased> = (0..3).flat_map(|_| bench.lease(5)).collect();
     assert_eq!(seen[0].seq, Seq::new(3001), "what is delayed is skipped");
-    assert_eq!((bench.path_of(PATH).delayed(), bench.shard.state().delayed), (3000, 3000));
+    assert_eq!((bench.group_of(GROUP).delayed(), bench.shard.state().delayed), (3000, 3000));
     bench.stand_still(WEEK_MS);
     let mut commands = 0;
     while bench.trimmable().is_some() {
-        let (before, delayed) = (bench.path_of(PATH).delayed(), bench.shard.state().delayed);
+        let (before, delayed) = (bench.group_of(GROUP).delayed(), bench.shard.state().delayed);
         bench.store(1, b"c", Times::default());
         bench.run(&[trim()]);
-        let steps = before - bench.path_of(PATH).delayed() + delayed - bench.shard.state().delayed;
+        let steps = before - bench.group_of(GROUP).delayed() + delayed - bench.shard.state().delayed;
         assert!(steps <= u64::from(STEPS_MAX), "{steps} by one command");
         let leased: Vec<u64> = bench.lease(100).iter().map(|lease| lease.seq.get()).collect();
         assert!(commands > 2 || leased == [3002 + commands], "it goes on meanwhile: {leased:?}");
         commands += 1;
     }
-    assert!(commands >= 6, "{commands}: each message is a step for one path, and one when it leaves the schedule");
+    assert!(commands >= 6, "{commands}: each message is a step for one group, and one when it leaves the schedule");
     let state = bench.shard.state();
     assert_eq!((state.delayed, bench.first_seq()), (0, 3002));
     assert!(state.topics[&TOPIC].partitions[0].schedule.is_empty());
     assert_eq!(bench.by_retention(), 3000, "3001 is leased");
-    assert_eq!(bench.path_of(PathId::new(2)).dropped_by(DropReason::Retention), 3001);
+    assert_eq!(bench.group_of(GroupId::new(2)).dropped_by(DropReason::Retention), 3001);
 }
 
 #[test]
@@ -328,28 +328,28 @@ fn p10_no_group_and_no_seek_goes_below_what_is_kept() {
     bench.run(&[trim()]);
     assert_eq!((bench.first_seq(), bench.by_retention()), (6, 0), "what is settled is no loss");
     bench.run(&[join("audit", MemberId::new(71))]);
-    assert_eq!(bench.counters_by(PathId::new(2)).produced, 5);
-    let seek = |target| Command::SeekPath { path: PATH, target };
+    assert_eq!(bench.counters_by(GroupId::new(2)).produced, 5);
+    let seek = |target| Command::SeekGroup { group: GROUP, target };
     let outcome = bench.run(&[seek(SeekTarget::Latest), seek(SeekTarget::Earliest)]).outcomes.remove(1);
     assert_eq!(outcome, Outcome::Moved { replayed: 5, dropped: 0, is_partial: false });
     let target = SeekTarget::At(vec![(Partition::ZERO, Seq::new(2))]);
     assert_eq!(bench.run(&[seek(target)]).outcomes, [Outcome::Moved { replayed: 0, dropped: 0, is_partial: false }]);
-    assert_eq!(bench.path_of(PATH).position(), Seq::new(6));
+    assert_eq!(bench.group_of(GROUP).position(), Seq::new(6));
 }
 
 #[test]
 #[ignore = "slow"]
-fn p4_a_path_that_an_operator_moves_arrives_first() {
+fn p4_a_group_that_an_operator_moves_arrives_first() {
     let mut bench = Bench::with(&[]);
     bench.store(3000, b"a", Times::default());
     (0..3).for_each(|_| _ = bench.lease(5000));
     (1..=3000).for_each(|seq| _ = bench.settle(seq, DeliveryId::new(seq), SettleKind::Release));
     bench.stand_still(WEEK_MS);
-    bench.run(&[Command::SeekPath { path: PATH, target: SeekTarget::Latest }, trim()]);
-    assert!(bench.path_of(PATH).is_moving());
+    bench.run(&[Command::SeekGroup { group: GROUP, target: SeekTarget::Latest }, trim()]);
+    assert!(bench.group_of(GROUP).is_moving());
     assert_eq!((bench.first_seq(), bench.by_retention()), (1, 0));
     assert_eq!(bench.trimmable(), None, "nothing would come of it");
-    while bench.path_of(PATH).is_moving() {
+    while bench.group_of(GROUP).is_moving() {
         bench.run(&[]);
     }
     assert_eq!(bench.trimmable(), Some(Seq::new(3001)));
@@ -371,28 +371,28 @@ fn p4_by_bytes_at_least_what_the_setting_promises_stays() {
         assert!(kept <= keep + 8192 && partition.kept_bytes() == kept, "{kept} bytes, told {}", partition.kept_bytes());
     }
     assert!(bench.first_seq() > 700);
-    assert_eq!(bench.counters_by(PATH).dropped, bench.first_seq() - 1);
+    assert_eq!(bench.counters_by(GROUP).dropped, bench.first_seq() - 1);
 }
 
 #[test]
 fn p4_settled_messages_may_go_at_once_and_others_never_by_that_rule() {
     let mut bench = Bench::with(&[(Setting::RetentionMs, 0), (Setting::KeepSettled, 0)]);
-    let audit = PathId::new(2);
+    let audit = GroupId::new(2);
     bench.store(100, &[7; 1000], Times::default());
     bench.lease(100);
     (1..=100).for_each(|seq| _ = bench.settle(seq, DeliveryId::new(seq), SettleKind::Ack));
     bench.run(&[join("audit", MemberId::new(71)), trim()]);
     assert_eq!(bench.first_seq(), 1, "another group has settled nothing");
-    bench.run(&[Command::PurgePath { path: audit }]);
+    bench.run(&[Command::PurgeGroup { group: audit }]);
     bench.store(100, &[7; 1000], Times::default());
     bench.run(&[trim()]);
     assert_eq!(bench.first_seq(), 1, "there is no mark yet: a step is a quarter of a segment");
     bench.time_ms += 60_000;
     bench.run(&[trim()]);
     assert_eq!(bench.first_seq(), 1, "101 is not settled");
-    bench.run(&[Command::PurgePath { path: PATH }, Command::PurgePath { path: audit }, trim()]);
+    bench.run(&[Command::PurgeGroup { group: GROUP }, Command::PurgeGroup { group: audit }, trim()]);
     assert_eq!((bench.first_seq(), bench.by_retention()), (201, 0), "nothing is stored any more, and all is settled");
-    bench.run(&[Command::DeleteGroup { path: PATH }, Command::DeleteGroup { path: audit }]);
+    bench.run(&[Command::DeleteGroup { group: GROUP }, Command::DeleteGroup { group: audit }]);
     bench.store(1, b"a", Times::default());
     bench.time_ms += 60_000;
     bench.run(&[trim()]);
@@ -410,13 +410,13 @@ fn p4_what_one_group_has_settled_stays_for_the_others() {
     bench.run(&[trim()]);
     assert_eq!(bench.first_seq(), 1, "audit has settled nothing");
     let target = SeekTarget::At(vec![(Partition::ZERO, Seq::new(101))]);
-    bench.run(&[Command::SeekPath { path: PathId::new(2), target }, trim()]);
+    bench.run(&[Command::SeekGroup { group: GroupId::new(2), target }, trim()]);
     let first = bench.first_seq();
     assert!(first > 80 && first <= 101, "{first}: up to a mark, of which a segment has four");
-    bench.run(&[Command::DeleteGroup { path: PathId::new(2) }, trim()]);
+    bench.run(&[Command::DeleteGroup { group: GroupId::new(2) }, trim()]);
     let first = bench.first_seq();
     assert!(first > 130 && first <= 151, "{first}");
-    assert_eq!((bench.by_retention(), bench.counters_by(PATH).depth), (0, 50));
+    assert_eq!((bench.by_retention(), bench.counters_by(GROUP).depth), (0, 50));
 }
 
 #[test]
@@ -432,9 +432,9 @@ fn p4_dead_letters_are_kept_as_long_as_the_messages_of_their_source() {
     bench.time_ms += 1;
     bench.run(&[trim]);
     assert_eq!(bench.kept(DEAD).first_seq, Seq::new(2));
-    let counters = bench.counters_by(PathId::new(2));
+    let counters = bench.counters_by(GroupId::new(2));
     assert_eq!((counters.produced, counters.dropped, counters.depth), (1, 1, 0), "its own book is right");
-    assert_eq!(bench.counters_by(PATH).dlq, 1, "and so is that of its origin");
+    assert_eq!(bench.counters_by(GROUP).dlq, 1, "and so is that of its origin");
 }
 
 #[test]
@@ -443,8 +443,8 @@ fn p4_a_redriven_message_outlasts_retention_and_its_dead_letter_holds_back_the_f
     bench.store(2, b"a", Times::default());
     let lease = bench.lease(1)[0];
     bench.settle(1, lease.delivery_id, SettleKind::DeadLetter { error: String::new() });
-    let (path, origin, delivery, key_hash) = (PATH, Seq::new(1), lease.delivery_id, KeyHash::NONE);
-    let letter = DeadLetter { seq: Seq::new(1), path, origin, delivery, key_hash, size_bytes: 10, metadata_bytes: 0 };
+    let (group, origin, delivery, key_hash) = (GROUP, Seq::new(1), lease.delivery_id, KeyHash::NONE);
+    let letter = DeadLetter { seq: Seq::new(1), group, origin, delivery, key_hash, size_bytes: 10, metadata_bytes: 0 };
     bench.run(&[Command::Redrive(Redrive { topic: DEAD, partition: Partition::ZERO, letters: vec![letter] })]);
     bench.time_ms = WEEK_MS;
     let dead = Command::Trim(Trim { topic: DEAD, partition: Partition::ZERO, below: Seq::MAX });
@@ -459,7 +459,7 @@ fn p4_a_redriven_message_outlasts_retention_and_its_dead_letter_holds_back_the_f
         applied.effects.iter().filter_map(of).collect::<Vec<_>>()
     };
     assert_eq!(freed(&applied), [1], "the dead letter is pinned");
-    assert_eq!((bench.counters_by(PATH).depth, bench.by_retention()), (1, 1));
+    assert_eq!((bench.counters_by(GROUP).depth, bench.by_retention()), (1, 1));
     bench.restore();
     let again = bench.lease(9)[0];
     assert_eq!((again.seq, again.cause, again.source), (origin, Cause::Redriven, Some(Seq::new(1))));
@@ -475,9 +475,9 @@ fn p4_a_redriven_message_outlasts_retention_and_its_dead_letter_holds_back_the_f
         count: 1,
         kind: SettleKind::Ack,
     };
-    let applied = bench.run(&[Command::Settle(Settle { path: PATH, items: vec![item] })]);
+    let applied = bench.run(&[Command::Settle(Settle { group: GROUP, items: vec![item] })]);
     assert_eq!(freed(&applied), [2], "and then nobody needs the dead letter");
-    assert_eq!((bench.counters_by(PATH).delivered, bench.counters_by(PATH).depth), (1, 0));
+    assert_eq!((bench.counters_by(GROUP).delivered, bench.counters_by(GROUP).depth), (1, 0));
 }
 
 #[test]
@@ -494,7 +494,7 @@ fn p4_a_group_that_is_deleted_gives_the_files_free_that_its_leases_held_back() {
         (0..4).for_each(|_| _ = bench.run(std::slice::from_ref(&trim)));
         assert_eq!(state(&bench, partition), Seq::FIRST);
     }
-    let applied = bench.run(&[Command::DeleteGroup { path: PATH }]);
+    let applied = bench.run(&[Command::DeleteGroup { group: GROUP }]);
     for number in partitions {
         let is_its = |effect: &&Effect| matches!(effect, Effect::Trim { partition, .. } if *partition == number);
         let freed = Effect::Trim { topic: TOPIC, partition: number, below: Seq::new(1025) };

@@ -14,7 +14,7 @@ fn bench() -> Bench {
 
 fn take(holder: u64, lease_ms: Option<u32>) -> Command {
     let grant = Grant::Take(Take { lease_ms, ..Take::default() });
-    Command::Deliver(Deliver { path: PATH, member: MemberId::new(holder), grant, max_messages: 2, range: None })
+    Command::Deliver(Deliver { group: GROUP, member: MemberId::new(holder), grant, max_messages: 2, range: None })
 }
 
 /// Runs a take, and returns the sequence, delivery id and cause of each lease.
@@ -79,14 +79,14 @@ fn a_duration_of_0_returns_the_message_without_backoff() {
 fn a_group_without_members_expires_only_after_its_last_take_and_lease() {
     let mut bench = bench();
     let settings = SettingsPatch::of(vec![(Setting::ExpireIdleMs, 1000)]);
-    let leave = Command::EndMember(EndMember { path: PATH, member: MEMBER, lost: false });
-    bench.run(&[Command::ChangeGroup(ChangeGroup { path: PATH, settings }), leave]);
+    let leave = Command::EndMember(EndMember { group: GROUP, member: MEMBER, lost: false });
+    bench.run(&[Command::ChangeGroup(ChangeGroup { group: GROUP, settings }), leave]);
     bench.time_ms = 900;
     taken(&mut bench, 1, Some(1500));
     // The idle time ends at 1900, during the lease, and starts again.
     for (time_ms, exists) in [(1000, true), (1900, true), (2899, true), (2900, false)] {
         bench.time_ms = time_ms;
         bench.run(&[]);
-        assert_eq!(bench.shard.state().paths.contains_key(&PATH), exists, "at {time_ms} ms");
+        assert_eq!(bench.shard.state().groups.contains_key(&GROUP), exists, "at {time_ms} ms");
     }
 }

@@ -30,7 +30,7 @@ impl Queue {
 
     fn set(&mut self, setting: Setting, value: u64) {
         let settings = SettingsPatch::of(vec![(setting, value)]);
-        self.bench.run(&[Command::ChangeGroup(ChangeGroup { path: PATH, settings })]);
+        self.bench.run(&[Command::ChangeGroup(ChangeGroup { group: GROUP, settings })]);
     }
 
     /// Publishes one message for each letter, which is its key.
@@ -45,7 +45,7 @@ impl Queue {
     fn take(&mut self, max_messages: u32, settle: Option<&SettleKind>) -> Vec<u64> {
         self.last_holder += 1;
         let grant = Grant::Take(Take { style: self.style, lease_ms: self.lease_ms, ..Take::default() });
-        let take = Deliver { path: PATH, member: MemberId::new(self.last_holder), grant, max_messages, range: None };
+        let take = Deliver { group: GROUP, member: MemberId::new(self.last_holder), grant, max_messages, range: None };
 
         let mut seqs = Vec::new();
         for lease in delivered(self.bench.run(&[Command::Deliver(take)])).into_iter().flat_map(|it| it.leases) {
@@ -75,7 +75,7 @@ fn ten_receives_get_one_key_each() {
     for first in 1..=10 {
         assert_eq!(queue.take(10, None), (first..=100).step_by(10).collect::<Vec<u64>>());
     }
-    assert_eq!(queue.bench.shard.state().paths[&PATH].partitions[0].passed_over(), 1009, "the lookahead is bounded");
+    assert_eq!(queue.bench.shard.state().groups[&GROUP].partitions[0].passed_over(), 1009, "the lookahead is bounded");
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::{EndMove, LeaseStyle, MoveMessages, MoveStatus, MovedMessage, Profile
 use bytes::Bytes;
 use mortarmq_delivery::MessageMeta;
 use mortarmq_types::{
-    ClusterTime, DeliveryId, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
+    ClusterTime, DeliveryId, GroupId, KeyHash, MemberId, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation,
     WallTime,
 };
 use proptest::prelude::{any, prop, proptest};
@@ -56,23 +56,23 @@ fn others() -> Vec<Command> {
             member: MemberId::new(77),
             secret_hash: 78,
         }),
-        Command::EndMember(EndMember { path: PathId::new(2), member: MemberId::new(77), lost: true }),
+        Command::EndMember(EndMember { group: GroupId::new(2), member: MemberId::new(77), lost: true }),
         Command::Deliver(Deliver {
-            path: PathId::new(2),
+            group: GroupId::new(2),
             member: MemberId::new(77),
             grant: Grant::Push { window_messages: 256, window_bytes: 1 << 21 },
             max_messages: 16,
             range: Some(range),
         }),
         Command::Deliver(Deliver {
-            path: PathId::new(2),
+            group: GroupId::new(2),
             member: MemberId::new(77),
             grant: Grant::Pull { node_incarnation: 1, pull_id: 2, max_bytes: 3 },
             max_messages: 1,
             range: None,
         }),
         Command::Settle(Settle {
-            path: PathId::new(2),
+            group: GroupId::new(2),
             items: vec![
                 item(SettleKind::Ack),
                 item(nack),
@@ -83,10 +83,10 @@ fn others() -> Vec<Command> {
                 item(SettleKind::DeadLetter { error: "never again".to_owned() }),
             ],
         }),
-        Command::PurgePath { path: PathId::new(2) },
-        Command::SeekPath { path: PathId::new(2), target: SeekTarget::Latest },
-        Command::SeekPath { path: PathId::new(2), target: SeekTarget::At(vec![(Partition::new(3), Seq::new(41))]) },
-        Command::DeleteGroup { path: PathId::new(2) },
+        Command::PurgeGroup { group: GroupId::new(2) },
+        Command::SeekGroup { group: GroupId::new(2), target: SeekTarget::Latest },
+        Command::SeekGroup { group: GroupId::new(2), target: SeekTarget::At(vec![(Partition::new(3), Seq::new(41))]) },
+        Command::DeleteGroup { group: GroupId::new(2) },
         Command::ResumeMember(ResumeMember {
             topic: TopicIncarnation::new(1),
             group: "billing".to_owned(),
@@ -106,7 +106,7 @@ fn letters() -> Vec<Command> {
             partition: Partition::new(3),
             letters: vec![DeadLetter {
                 seq: Seq::new(4),
-                path: PathId::new(2),
+                group: GroupId::new(2),
                 origin: Seq::new(41),
                 delivery: DeliveryId::new(11),
                 key_hash: KeyHash::new(5),
@@ -129,7 +129,7 @@ fn changes() -> Vec<Command> {
             settings: patch(&[(Setting::Partitions, 9), (Setting::TtlMs, 60_000)]),
         }),
         Command::ChangeGroup(ChangeGroup {
-            path: PathId::new(2),
+            group: GroupId::new(2),
             settings: patch(&[(Setting::LeaseMs, 2000), (Setting::Order, 0)]),
         }),
         Command::ChangeDefaults(DefaultsPatch {
@@ -145,14 +145,14 @@ fn all_samples() -> Vec<Command> {
 
 /// The commands on leases and groups that apply version 2 adds.
 fn version_2(lease_ms: u32) -> Vec<Command> {
-    let (path, member) = (PathId::new(2), MemberId::new(77));
+    let (group, member) = (GroupId::new(2), MemberId::new(77));
     let take =
-        |take| Command::Deliver(Deliver { path, member, grant: Grant::Take(take), max_messages: 10, range: None });
+        |take| Command::Deliver(Deliver { group, member, grant: Grant::Take(take), max_messages: 10, range: None });
     let (partition, first_seq, first_delivery) = (Partition::new(3), Seq::new(9), DeliveryId::new(11));
     let item = SettleItem { partition, first_seq, first_delivery, count: 1, kind: SettleKind::ExtendFor { lease_ms } };
     vec![
         take(Take { max_bytes: 4096, lease_ms: Some(lease_ms), partition: Some(partition), style: LeaseStyle::Plain }),
-        Command::Settle(Settle { path, items: vec![item] }),
+        Command::Settle(Settle { group, items: vec![item] }),
         take(Take::default()),
         Command::CreateGroup(CreateGroup {
             topic: TopicIncarnation::new(1),
@@ -211,7 +211,7 @@ fn links() -> Vec<Command> {
     let link = NewLink { parent, delay_ms: 1500, equal_schemas: 3 };
     let fact = MessageMeta { key_hash: KeyHash::new(5), size_bytes: 7, expires_at_ms: 9 };
     let range = IndexRange { partition: Partition::new(1), first: Seq::new(41), facts: vec![fact] };
-    let feed = |range| Command::Feed(Feed { link: PathId::new(4), max_messages: 16, range });
+    let feed = |range| Command::Feed(Feed { link: GroupId::new(4), max_messages: 16, range });
     let (name, settings, queue) = ("jobs".to_owned(), patch(&[]), patch(&[]));
     let create = CreateQueue {
         name,
@@ -234,10 +234,10 @@ fn links() -> Vec<Command> {
 
 /// Visibility timeouts, a profile, and the commands of move tasks.
 fn queues() -> Vec<Command> {
-    let (topic, path, text) = (TopicIncarnation::new(1), PathId::new(2), str::to_owned);
+    let (topic, group, text) = (TopicIncarnation::new(1), GroupId::new(2), str::to_owned);
     let take = |style| {
         let grant = Grant::Take(Take { style, ..Take::default() });
-        Command::Deliver(Deliver { path, member: MemberId::new(77), grant, max_messages: 10, range: None })
+        Command::Deliver(Deliver { group, member: MemberId::new(77), grant, max_messages: 10, range: None })
     };
     let (partition, first_seq, first_delivery) = (Partition::new(3), Seq::new(9), DeliveryId::new(11));
     let item = |kind| SettleItem { partition, first_seq, first_delivery, count: 1, kind };
@@ -256,7 +256,7 @@ fn queues() -> Vec<Command> {
     vec![
         take(LeaseStyle::Visibility),
         take(LeaseStyle::Repeatable),
-        Command::Settle(Settle { path, items }),
+        Command::Settle(Settle { group, items }),
         Command::ChangeQueue(ChangeQueue { topic, settings, queue: patch(&[]), schema: None, profile }),
         Command::StartMove(StartMove { topic, destination: Some(text("jobs")), rate: Some(50) }),
         Command::MoveMessages(MoveMessages { topic, task: 6, partition, end: Seq::new(12), messages: vec![message] }),
@@ -270,8 +270,8 @@ fn queues() -> Vec<Command> {
 fn batch_of_version_2() -> Bytes {
     let mut builder = BatchBuilder::default();
     [version_2(500), catalog(), links(), queues()].concat().iter().for_each(|command| builder.add(command));
-    let (path, member) = (PathId::new(2), MemberId::new(77));
-    builder.add(&Command::EndRevocation(EndRevocation { path, member, ownership_epoch: 9 }));
+    let (group, member) = (GroupId::new(2), MemberId::new(77));
+    builder.add(&Command::EndRevocation(EndRevocation { group, member, ownership_epoch: 9 }));
     add_transaction(&mut builder, SettleKind::Ack);
     let (topic, partition, plain) = (TopicIncarnation::new(1), Some(Partition::new(3)), PublishExtras::default());
     let mut run = PublishRunBuilder::default();
@@ -289,7 +289,7 @@ fn add_transaction(builder: &mut BatchBuilder, kind: SettleKind) {
     let items = vec![SettleItem { partition, first_seq, first_delivery, count: 1, kind }];
     let mut run = PublishRunBuilder::default();
     run.add_batch(TopicIncarnation::new(1), Partition::ANY, ProducerId::new(9), [(3, 2, record(2))].into_iter());
-    builder.add_transaction(&Settle { path: PathId::new(2), items }, &run.take().expect("a batch was added"));
+    builder.add_transaction(&Settle { group: GroupId::new(2), items }, &run.take().expect("a batch was added"));
 }
 
 fn record(number: u64) -> NewRecord<'static> {
@@ -445,7 +445,7 @@ fn pause_keeps_its_encoding() {
 fn look_ahead_keeps_its_encoding() {
     let golden: &[u8] = b"\x43\0\0\0\0\0\0\0\x07\0\x02\0";
     let command = Command::LookAhead(crate::command::LookAhead {
-        path: PathId::new(7),
+        group: GroupId::new(7),
         partition: Partition::new(2),
         range: None,
     });

@@ -1,11 +1,11 @@
 //! The roles of members, and the rules for who may join a group and receive from it.
 
-use mortarmq_types::{CommitIndex, MemberId, PathId};
+use mortarmq_types::{CommitIndex, GroupId, MemberId};
 use serde::{Deserialize, Serialize};
 
 use crate::outcome::Refusal;
 use crate::settings::Setting;
-use crate::state::{Member, Path, State};
+use crate::state::{Group, Member, State};
 
 /// The purpose of a member. The numbers are stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Deserialize, Serialize, strum::FromRepr)]
@@ -43,7 +43,7 @@ impl Role {
     }
 }
 
-impl Path {
+impl Group {
     /// The consumer that joined first.
     #[must_use]
     pub fn oldest_consumer(&self) -> Option<MemberId> {
@@ -77,7 +77,7 @@ impl Path {
         self.members.get(&member).map(|found| found.terms.role)
     }
 
-    /// Computes [`Path::consumers`] from the members.
+    /// Computes [`Group::consumers`] from the members.
     pub(crate) fn find_consumers(&self) -> impl Iterator<Item = Seniority> {
         let is_consumer = |(_, member): &(_, &Member)| member.terms.role.is_consumer();
         self.members.iter().filter(is_consumer).map(|(id, member)| (member.joined_at, *id))
@@ -89,24 +89,24 @@ impl State {
     ///
     /// # Errors
     /// If its messages are reserved for some of its members.
-    pub fn check_take(&self, id: PathId) -> Result<(), Refusal> {
-        let path = &self.paths[&id];
-        if path.assignment.is_some() {
+    pub fn check_take(&self, id: GroupId) -> Result<(), Refusal> {
+        let group = &self.groups[&id];
+        if group.assignment.is_some() {
             return Err(Refusal::ExclusiveGroup);
         }
 
-        self.topics[&path.topic].check_lock(None)?;
+        self.topics[&group.topic].check_lock(None)?;
         // A receive cannot queue behind the active consumer, so it needs a group without any.
-        self.check_role(id, if path.is_single_active() { Role::Sole } else { Role::Consumer })
+        self.check_role(id, if group.is_single_active() { Role::Sole } else { Role::Consumer })
     }
 
     /// Checks that a new member with this role fits a group's consumers.
-    pub(crate) fn check_role(&self, id: PathId, role: Role) -> Result<(), Refusal> {
-        let path = &self.paths[&id];
-        let Some(member) = path.oldest_consumer() else { return Ok(()) };
+    pub(crate) fn check_role(&self, id: GroupId, role: Role) -> Result<(), Refusal> {
+        let group = &self.groups[&id];
+        let Some(member) = group.oldest_consumer() else { return Ok(()) };
 
-        if role == Role::Sole || (role == Role::Consumer && path.role_of(member) == Some(Role::Sole)) {
-            return Err(Refusal::ConsumerConflict { path: id, member });
+        if role == Role::Sole || (role == Role::Consumer && group.role_of(member) == Some(Role::Sole)) {
+            return Err(Refusal::ConsumerConflict { group: id, member });
         }
         Ok(())
     }

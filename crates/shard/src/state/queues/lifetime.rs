@@ -47,8 +47,8 @@ impl Topic {
             return Ok(());
         }
 
-        let path = self.paths.get(QUEUE_GROUP).copied().unwrap_or_default();
-        Err(Refusal::Locked { path, member: lock.member })
+        let group = self.groups.get(QUEUE_GROUP).copied().unwrap_or_default();
+        Err(Refusal::Locked { group, member: lock.member })
     }
 
     /// The time up to which the last recorded use also stands for later ones, so that few uses need a command.
@@ -61,7 +61,7 @@ impl State {
     /// Whether any group of a topic has a consumer with a session.
     #[must_use]
     pub fn has_consumer(&self, topic: &Topic) -> bool {
-        topic.paths.values().any(|id| !self.paths[id].consumers.is_empty())
+        topic.groups.values().any(|id| !self.groups[id].consumers.is_empty())
     }
 
     /// Whether a use of a topic at this time must be logged, or else `delete_idle_ms` would end too early.

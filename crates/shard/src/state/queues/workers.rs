@@ -10,20 +10,24 @@
 
 use std::sync::Arc;
 
-use mortarmq_delivery::{DropReason, Dropped, PathPartition};
-use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_delivery::{DropReason, Dropped, GroupPartition};
+use mortarmq_types::{GroupId, Partition, Seq, TopicIncarnation};
 
 use crate::queue::QUEUE_GROUP;
 use crate::rule::Rule;
-use crate::state::paths::Paths;
-use crate::state::{PartitionState, Path, State, Topic, topic_of};
+use crate::state::groups::Groups;
+use crate::state::{Group, PartitionState, State, Topic, topic_of};
 
 impl Topic {
     /// The topic's working groups under an apply version.
-    pub(crate) fn working_groups<'a>(&'a self, paths: &'a Paths, apply_version: u32) -> impl Iterator<Item = &'a Path> {
-        let stand_in = self.stand_in(apply_version).map(|id| &paths[id]);
-        let groups = self.has_read_group.then(|| self.paths.values()).into_iter().flatten();
-        groups.map(|id| &paths[id]).filter(|path| !path.is_unread).chain(stand_in)
+    pub(crate) fn working_groups<'a>(
+        &'a self,
+        groups: &'a Groups,
+        apply_version: u32,
+    ) -> impl Iterator<Item = &'a Group> {
+        let stand_in = self.stand_in(apply_version).map(|id| &groups[id]);
+        let ids = self.has_read_group.then(|| self.groups.values()).into_iter().flatten();
+        ids.map(|id| &groups[id]).filter(|group| !group.is_unread).chain(stand_in)
     }
 
     /// Whether its messages count although it has no working group. They then wait for a group `default`.
@@ -34,26 +38,26 @@ impl Topic {
 
     /// Whether its length limits apply to one of its working groups. If they refuse messages, the only such group cannot lift them
     /// with a seek.
-    pub(crate) fn limits(&self, path: &Path, paths: &Paths, apply_version: u32) -> bool {
-        let is_own = |(own, stored): (&PathPartition, &PartitionState)| own.position() >= stored.kept.finished_below;
-        path.has_passed_history()
+    pub(crate) fn limits(&self, group: &Group, groups: &Groups, apply_version: u32) -> bool {
+        let is_own = |(own, stored): (&GroupPartition, &PartitionState)| own.position() >= stored.kept.finished_below;
+        group.has_passed_history()
             || (!self.evicts_overflow()
-                && self.working_groups(paths, apply_version).count() == 1
-                && path.partitions_of(self).all(is_own))
+                && self.working_groups(groups, apply_version).count() == 1
+                && group.partitions_of(self).all(is_own))
     }
 
-    fn stand_in(&self, apply_version: u32) -> Option<&PathId> {
+    fn stand_in(&self, apply_version: u32) -> Option<&GroupId> {
         if self.has_read_group {
             return None;
         }
-        if let Some(default) = self.paths.get(QUEUE_GROUP) {
+        if let Some(default) = self.groups.get(QUEUE_GROUP) {
             return Some(default);
         }
-        if Rule::OldestGroupStandsIn.is_in_force(apply_version) { self.paths.values().min() } else { None }
+        if Rule::OldestGroupStandsIn.is_in_force(apply_version) { self.groups.values().min() } else { None }
     }
 }
 
-impl Path {
+impl Group {
     /// Whether its position has passed its history.
     pub(crate) fn has_passed_history(&self) -> bool {
         self.history_ends.iter().all(|(partition, end)| self.partitions[partition.index()].position() >= *end)
@@ -73,58 +77,60 @@ impl Path {
 impl State {
     /// Whether a group is one of its topic's working groups.
     #[must_use]
-    pub fn is_worker(&self, path: &Path) -> bool {
-        let topic = &self.topics[&path.topic];
+    pub fn is_worker(&self, group: &Group) -> bool {
+        let topic = &self.topics[&group.topic];
         match topic.stand_in(self.defaults().apply_version) {
-            Some(id) => topic.paths.get(&path.group) == Some(id),
-            None => topic.has_read_group && !path.is_unread,
+            Some(id) => topic.groups.get(&group.name) == Some(id),
+            None => topic.has_read_group && !group.is_unread,
         }
     }
 
     /// Whether its topic's length limits apply to a group.
     #[must_use]
-    pub fn is_length_limited(&self, path: &Path) -> bool {
-        let topic = &self.topics[&path.topic];
-        topic.limits_ready() && self.is_worker(path) && topic.limits(path, &self.paths, self.defaults().apply_version)
+    pub fn is_length_limited(&self, group: &Group) -> bool {
+        let topic = &self.topics[&group.topic];
+        topic.limits_ready()
+            && self.is_worker(group)
+            && topic.limits(group, &self.groups, self.defaults().apply_version)
     }
 
     /// Whether a group's dead letters go to its topic's dead-letter exchange, and include its expired and evicted messages.
     #[must_use]
-    pub fn forwards(&self, path: &Path) -> bool {
-        self.topics[&path.topic].keeps_expired() && self.is_worker(path)
+    pub fn forwards(&self, group: &Group) -> bool {
+        self.topics[&group.topic].keeps_expired() && self.is_worker(group)
     }
 
     /// Whether a group's messages become dead letters when they expire, so that retention must not drop them first.
-    pub(crate) fn forwards_expired(&self, path: &Path) -> bool {
-        self.topics[&path.topic].has_ttl && self.forwards(path)
+    pub(crate) fn forwards_expired(&self, group: &Group) -> bool {
+        self.topics[&group.topic].has_ttl && self.forwards(group)
     }
 
     /// Whether a message that has expired or was evicted in a group becomes a dead letter.
-    pub(crate) fn becomes_dead_letter(&self, path: &Path, partition: Partition, dropped: &Dropped) -> bool {
+    pub(crate) fn becomes_dead_letter(&self, group: &Group, partition: Partition, dropped: &Dropped) -> bool {
         let apply_version = self.defaults().apply_version;
-        if !self.forwards(path) {
+        if !self.forwards(group) {
             return false;
         }
         if !self.has(Rule::DroppedMessagesForwardOnce) || dropped.source.is_some() {
             return true;
         }
-        if path.is_history(partition, dropped.seq) {
+        if group.is_history(partition, dropped.seq) {
             return false;
         }
 
         // A message expires in all groups at once. Only the last of them reports it, so that it is forwarded once.
-        let topic = &self.topics[&path.topic];
+        let topic = &self.topics[&group.topic];
         let index = topic.partitions[partition.index()].facts();
-        let will_report = |other: &Path| {
+        let will_report = |other: &Group| {
             !other.is_history(partition, dropped.seq)
                 && other.partitions[partition.index()].is_expiring(dropped.seq, &index, self.now(topic))
         };
-        dropped.reason != DropReason::Ttl || !topic.working_groups(&self.paths, apply_version).any(will_report)
+        dropped.reason != DropReason::Ttl || !topic.working_groups(&self.groups, apply_version).any(will_report)
     }
 
     /// Makes a group a working group, as it gets its first consumer.
-    pub(crate) fn add_worker(&mut self, id: PathId) {
-        let incarnation = self.paths[&id].topic;
+    pub(crate) fn add_worker(&mut self, id: GroupId) {
+        let incarnation = self.groups[&id].topic;
         let topic = &self.topics[&incarnation];
         // Groups that keep working report what they still owe below their positions. A stand-in does not.
         let ends =
@@ -135,14 +141,14 @@ impl State {
     }
 
     /// Prepares the deletion of a group. If it is the only working group, returns what it has finished.
-    pub(crate) fn last_work(&self, id: PathId) -> Option<Vec<Seq>> {
-        let path = &self.paths[&id];
-        let topic = &self.topics[&path.topic];
+    pub(crate) fn last_work(&self, id: GroupId) -> Option<Vec<Seq>> {
+        let group = &self.groups[&id];
+        let topic = &self.topics[&group.topic];
         let apply_version = self.defaults().apply_version;
 
         let is_last = self.has(Rule::FinishedWorkIsHistory)
-            && self.is_worker(path)
-            && topic.working_groups(&self.paths, apply_version).count() == 1;
+            && self.is_worker(group)
+            && topic.working_groups(&self.groups, apply_version).count() == 1;
         is_last.then(|| self.finished_below(topic))
     }
 
@@ -166,10 +172,10 @@ impl State {
     }
 
     /// For each partition, the lowest of a sequence among the working groups, or what a deleted one has finished.
-    fn lowest(&self, topic: &Topic, seq_of: fn(&PartitionState, &PathPartition) -> Seq) -> Vec<Seq> {
+    fn lowest(&self, topic: &Topic, seq_of: fn(&PartitionState, &GroupPartition) -> Seq) -> Vec<Seq> {
         let end = |(number, stored): (usize, &Arc<PartitionState>)| {
-            let groups = topic.working_groups(&self.paths, self.defaults().apply_version);
-            let lowest = groups.map(|path| seq_of(stored, &path.partitions[number])).min();
+            let groups = topic.working_groups(&self.groups, self.defaults().apply_version);
+            let lowest = groups.map(|group| seq_of(stored, &group.partitions[number])).min();
             lowest.unwrap_or_default().max(stored.kept.finished_below)
         };
         topic.partitions.iter().enumerate().map(end).collect()
@@ -179,18 +185,18 @@ impl State {
     /// is history, so that the upgrade neither evicts a backlog nor forwards anything twice.
     pub(crate) fn add_stored_workers(&mut self, incarnation: TopicIncarnation) {
         let topic = &self.topics[&incarnation];
-        let read: Vec<PathId> = topic.paths.values().copied().filter(|id| !self.paths[id].is_unread).collect();
-        let queue = topic.paths.get(QUEUE_GROUP).map(|id| &self.paths[id]);
+        let read: Vec<GroupId> = topic.groups.values().copied().filter(|id| !self.groups[id].is_unread).collect();
+        let queue = topic.groups.get(QUEUE_GROUP).map(|id| &self.groups[id]);
         let mut ends = Vec::new();
         if let Some(queue) = queue {
-            let end = |(own, stored): (&PathPartition, &PartitionState)| {
+            let end = |(own, stored): (&GroupPartition, &PartitionState)| {
                 if queue.is_unread { stored.settled_below(own) } else { own.position() }
             };
             ends.extend(queue.partitions_of(topic).map(end));
         }
 
         for id in read {
-            if self.paths[&id].group != QUEUE_GROUP {
+            if self.groups[&id].name != QUEUE_GROUP {
                 self.begin_work(id, ends.clone());
             }
             topic_of(&mut self.topics, incarnation).expect("looked up above").has_read_group = true;
@@ -198,19 +204,19 @@ impl State {
     }
 
     /// Records a group's history, which ends at these sequences by partition. Under a byte limit, it begins to record sizes.
-    pub(crate) fn begin_work(&mut self, id: PathId, ends: Vec<Seq>) {
-        let path = self.paths.get_mut(&id).expect("looked up by the caller");
-        let topic = &self.topics[&path.topic];
+    pub(crate) fn begin_work(&mut self, id: GroupId, ends: Vec<Seq>) {
+        let group = self.groups.get_mut(&id).expect("looked up by the caller");
+        let topic = &self.topics[&group.topic];
         for (number, end) in ends.into_iter().enumerate() {
-            if path.partitions[number].position() < end {
-                path.extend_history(Partition::from_index(number), end);
+            if group.partitions[number].position() < end {
+                group.extend_history(Partition::from_index(number), end);
             }
         }
 
-        if topic.limits_bytes() && path.group != QUEUE_GROUP {
+        if topic.limits_bytes() && group.name != QUEUE_GROUP {
             for number in 0..topic.partitions.len() {
-                let sizes = self.paths[&topic.paths[QUEUE_GROUP]].partitions[number].sizes();
-                self.paths.get_mut(&id).expect("looked up above").partitions.make(number).copy_sizes(sizes);
+                let sizes = self.groups[&topic.groups[QUEUE_GROUP]].partitions[number].sizes();
+                self.groups.get_mut(&id).expect("looked up above").partitions.make(number).copy_sizes(sizes);
             }
         }
     }

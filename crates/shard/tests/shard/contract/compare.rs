@@ -1,9 +1,9 @@
-//! Compares the shard with the model: every (message, path) pair, every counter (P9), the catalog and the next wake-up time.
+//! Compares the shard with the model: every (message, group) pair, every counter (P9), the catalog and the next wake-up time.
 
-use crate::contract::model::{Fate, Model, Obligation, Open, Path, Stands, Verdict, allowed};
-use mortarmq_delivery::{Counters, DropReason, DuePosition, Entry, Grant, Now, PathPartition};
+use crate::contract::model::{Fate, Group, Model, Obligation, Open, Stands, Verdict, allowed};
+use mortarmq_delivery::{Counters, DropReason, DuePosition, Entry, Grant, GroupPartition, Now};
 use mortarmq_shard::{Effect, Listing, Setting, State, Topic};
-use mortarmq_types::{Cause, KeyHash, Partition, PathId, Seq, TopicIncarnation, TopicTime};
+use mortarmq_types::{Cause, GroupId, KeyHash, Partition, Seq, TopicIncarnation, TopicTime};
 use std::collections::BTreeMap;
 
 /// The most messages that one command adds, including dead letters.
@@ -40,11 +40,11 @@ pub(crate) fn compare(model: &mut Model, state: &State, home: &State) -> Verdict
     for (id, number, base) in learned {
         model.topics.get_mut(&id).expect("the topics are the same").partitions[number].known_from = base;
     }
-    let paths: Vec<_> = state.paths.iter().map(|(id, path)| (*id, path.topic, path.group.as_str())).collect();
-    let expected: Vec<_> = model.paths.iter().map(|(id, path)| (*id, path.topic, path.group.as_str())).collect();
-    allowed!(paths == expected, "paths {paths:?}, expected {expected:?}");
-    for id in state.paths.keys() {
-        compare_path(model, state, *id).map_err(|text| format!("path {id}: {text}"))?;
+    let groups: Vec<_> = state.groups.iter().map(|(id, group)| (*id, group.topic, group.name.as_str())).collect();
+    let expected: Vec<_> = model.groups.iter().map(|(id, group)| (*id, group.topic, group.name.as_str())).collect();
+    allowed!(groups == expected, "groups {groups:?}, expected {expected:?}");
+    for id in state.groups.keys() {
+        compare_group(model, state, *id).map_err(|text| format!("group {id}: {text}"))?;
     }
     allowed!(*home.nodes == model.nodes, "node table {:?}", home.nodes);
     let users = home.catalog.users().map(|(name, user)| (name, &**user));
@@ -101,60 +101,60 @@ fn compare_catalog(model: &Model, state: &State) -> Verdict {
             "{schedules:?}, expected {:?}",
             topic.schedules
         );
-        if let Some(queue) = model.path_of(*id, "default") {
+        if let Some(queue) = model.group_of(*id, "default") {
             let (found, expected) = (state.queue_counts(&state.topics[id]), model.queue_counts(queue));
             allowed!([found.visible, found.hidden, found.delayed] == expected, "P9: {found:?}, counted {expected:?}");
         }
         let found = &state.topics[id].settings;
         allowed!(*found == topic.settings, "{} has {found:?}, expected {:?}", topic.name, topic.settings);
     }
-    for (id, path) in &model.paths {
-        allowed!(state.paths[id].is_paused == path.is_paused, "path {id}: expected paused = {}", path.is_paused);
+    for (id, group) in &model.groups {
+        allowed!(state.groups[id].is_paused == group.is_paused, "group {id}: expected paused = {}", group.is_paused);
         for setting in Setting::ALL.iter().filter(|setting| **setting >= Setting::LeaseMs) {
-            let (found, expected) = (state.paths[id].settings.get(*setting), path.get(*setting));
-            allowed!(found == expected, "path {id} has {setting:?} {found}, expected {expected}");
+            let (found, expected) = (state.groups[id].settings.get(*setting), group.get(*setting));
+            allowed!(found == expected, "group {id} has {setting:?} {found}, expected {expected}");
         }
     }
     Ok(())
 }
 
-fn compare_path(model: &mut Model, state: &State, id: PathId) -> Verdict {
-    let found = &state.paths[&id];
+fn compare_group(model: &mut Model, state: &State, id: GroupId) -> Verdict {
+    let found = &state.groups[&id];
     let topic = &model.topics[&found.topic];
     let members: Vec<_> = found.members.iter().map(|(member, it)| (*member, it.secret_hash)).collect();
-    let expected: Vec<_> = model.paths[&id].members.iter().map(|(member, secret)| (*member, *secret)).collect();
+    let expected: Vec<_> = model.groups[&id].members.iter().map(|(member, secret)| (*member, *secret)).collect();
     allowed!(members == expected, "members {members:?}, expected {expected:?}");
     let owners = found.assignment.iter().flat_map(|assignment| assignment.ownerships());
     let owners: Vec<_> =
         owners.map(|(number, it)| (number, it.member, it.epoch, it.ends_at.map(|at| at.get()))).collect();
-    let expected = model.paths[&id].owners.by_partition.iter();
+    let expected = model.groups[&id].owners.by_partition.iter();
     let expected: Vec<_> = expected.map(|(number, it)| (*number, it.member, it.epoch, it.ends_at)).collect();
     allowed!(owners == expected, "owners {owners:?}, expected {expected:?}");
     for (member, it) in &found.members {
         allowed!(it.subscribed_at.get() == model.subscribed_at[&(id, *member)], "the latest SUB of {it:?}");
         let held = (u64::from(it.held_messages), it.held_bytes);
-        let counted = model.paths[&id].pushed_to(*member, topic);
+        let counted = model.groups[&id].pushed_to(*member, topic);
         allowed!(held == counted, "wire rule 8: {member} holds {held:?} by pushes, counted {counted:?}");
     }
     for (number, (partition, _)) in found.partitions_of(&state.topics[&found.topic]).enumerate() {
         let messages = topic.partitions[number].clone();
         let last = Seq::new(messages.last());
         let schedule = &state.topics[&found.topic].partitions[number];
-        let path = model.paths.get_mut(&id).expect("the paths are the same");
+        let group = model.groups.get_mut(&id).expect("the groups are the same");
         let key = |seq: u64| messages.get(seq).key;
         let in_partition = |text: String| format!("partition {number}: {text}");
-        compare_pairs(path, number, partition, |seq| schedule.schedule.due_of(seq), last).map_err(in_partition)?;
-        compare_counters(path, number, partition, key, last, &state.paths[&id].settings.rules())
+        compare_pairs(group, number, partition, |seq| schedule.schedule.due_of(seq), last).map_err(in_partition)?;
+        compare_counters(group, number, partition, key, last, &state.groups[&id].settings.rules())
             .map_err(in_partition)?;
         for member in found.members.keys() {
             let resent: Vec<_> = partition.held_by(*member).map(|(seq, _)| seq.get()).collect();
-            let leases = path.partitions[number].leases().filter(|(_, lease)| lease.member == *member);
+            let leases = group.partitions[number].leases().filter(|(_, lease)| lease.member == *member);
             let held: Vec<_> = leases.map(|(seq, _)| seq).collect();
             allowed!(resent == held, "wire rule 6: a resume sends {resent:?} again, {member} holds {held:?}");
         }
         let kept = partition.kept_from().get();
         allowed!(kept == messages.kept_from, "partition {number}: kept from {kept}, expected {}", messages.kept_from);
-        let floor = path.partitions[number].unsettled().map(|(seq, _)| seq).next().unwrap_or(last.get() + 1);
+        let floor = group.partitions[number].unsettled().map(|(seq, _)| seq).next().unwrap_or(last.get() + 1);
         let found = schedule.floor(partition).get();
         allowed!(found == floor, "partition {number}: floor {found}, expected {floor}");
     }
@@ -162,13 +162,13 @@ fn compare_path(model: &mut Model, state: &State, id: PathId) -> Verdict {
 }
 
 fn compare_pairs(
-    path: &mut Path,
+    group: &mut Group,
     number: usize,
-    partition: &PathPartition,
+    partition: &GroupPartition,
     due_of: impl Fn(Seq) -> Option<TopicTime>,
     last: Seq,
 ) -> Verdict {
-    let obligation = &mut path.partitions[number];
+    let obligation = &mut group.partitions[number];
     let at = (partition.position().get(), partition.replay_end().get());
     let expected = (obligation.position, obligation.offered_to);
     allowed!(at == expected, "P10: position and furthest position {at:?}, expected {expected:?}");
@@ -191,7 +191,7 @@ fn compare_pairs(
     Ok(())
 }
 
-fn compare_entry(open: &mut Open, seq: Seq, entry: &Entry, partition: &PathPartition) -> bool {
+fn compare_entry(open: &mut Open, seq: Seq, entry: &Entry, partition: &GroupPartition) -> bool {
     use mortarmq_delivery::State;
     let of_entry = (entry.attempt.get(), entry.cause, entry.previous.get(), entry.fell_due().get());
     // A leased message is already ordered, so its due time no longer matters.
@@ -227,14 +227,14 @@ fn compare_entry(open: &mut Open, seq: Seq, entry: &Entry, partition: &PathParti
 }
 
 fn compare_counters(
-    path: &Path,
+    group: &Group,
     number: usize,
-    partition: &PathPartition,
+    partition: &GroupPartition,
     key: impl Fn(u64) -> KeyHash,
     last: Seq,
-    rules: &mortarmq_delivery::PathRules,
+    rules: &mortarmq_delivery::GroupRules,
 ) -> Verdict {
-    let obligation = &path.partitions[number];
+    let obligation = &group.partitions[number];
     let count = |test: &dyn Fn(&Open) -> bool| obligation.unsettled().filter(|(_, open)| test(open)).count() as u64;
     let dropped = |reason: &DropReason| obligation.count(Fate::Dropped(*reason));
     let expected = Counters {
@@ -257,7 +257,7 @@ fn compare_counters(
         allowed!(found == counted, "P7: {found} deliveries {cause}, counted {counted}");
     }
     let skipped = obligation.unsettled().filter(|(seq, open)| !open.offered && *seq < obligation.position).count();
-    let ready = ready(obligation, path.keeps_order(), key);
+    let ready = ready(obligation, group.keeps_order(), key);
     for (what, found, counted) in [
         ("offered and not settled", partition.passed_over(), obligation.passed_over()),
         ("under max_passed_over", partition.limited_entries(rules), obligation.limited_entries()),
@@ -291,25 +291,25 @@ fn ready(obligation: &Obligation, in_order: bool, key: impl Fn(u64) -> KeyHash) 
 
 /// Checks that waiters are notified: for a group when messages become ready, for a topic when some fall due.
 pub(crate) fn compare_words(before: &State, after: &State, effects: &[Effect]) -> Verdict {
-    let ready = |path: &mortarmq_shard::Path| path.partitions.made().map(|(_, it)| it.ready_messages()).sum::<u64>();
-    for (id, path) in &after.paths {
-        let was_ready = before.paths.get(id).map_or(0, ready);
-        let told = effects.contains(&Effect::PathMoved(*id));
-        allowed!(told || ready(path) <= was_ready, "P4: messages of path {id} came free, and nobody is told");
-        for (number, partition) in path.partitions.made() {
-            let Some(earlier) = before.paths.get(id).and_then(|path| path.partitions.get(number)) else { continue };
-            let rules = path.settings.rules();
+    let ready = |group: &mortarmq_shard::Group| group.partitions.made().map(|(_, it)| it.ready_messages()).sum::<u64>();
+    for (id, group) in &after.groups {
+        let was_ready = before.groups.get(id).map_or(0, ready);
+        let told = effects.contains(&Effect::GroupMoved(*id));
+        allowed!(told || ready(group) <= was_ready, "P4: messages of group {id} came free, and nobody is told");
+        for (number, partition) in group.partitions.made() {
+            let Some(earlier) = before.groups.get(id).and_then(|group| group.partitions.get(number)) else { continue };
+            let rules = group.settings.rules();
             let has_made_room = partition.limited_entries(&rules) < earlier.limited_entries(&rules);
-            allowed!(told || !has_made_room, "P12: path {id} may pass over more messages, and nobody is told");
+            allowed!(told || !has_made_room, "P12: group {id} may pass over more messages, and nobody is told");
         }
     }
-    for (id, path) in &after.paths {
-        let is_changed = before.paths.get(id).is_some_and(|before| before.settings != path.settings);
-        let told = effects.contains(&Effect::PathChanged(*id));
-        allowed!(told || !is_changed, "path {id} has other settings, and nobody is told");
+    for (id, group) in &after.groups {
+        let is_changed = before.groups.get(id).is_some_and(|before| before.settings != group.settings);
+        let told = effects.contains(&Effect::GroupChanged(*id));
+        allowed!(told || !is_changed, "group {id} has other settings, and nobody is told");
     }
     for id in before.topics.values().filter_map(|topic| topic.parent) {
-        let is_reported = effects.contains(&Effect::PathDeleted(id));
+        let is_reported = effects.contains(&Effect::GroupDeleted(id));
         allowed!(is_reported == after.links.get(id).is_none(), "the end of link {id} is reported: {is_reported}");
     }
     let segment_bytes = after.defaults().segment_max_bytes;
@@ -321,7 +321,7 @@ pub(crate) fn compare_words(before: &State, after: &State, effects: &[Effect]) -
     for (id, topic) in &after.topics {
         let due = |at: DuePosition| before.now(topic).delay < at.due && at.due <= after.now(topic).delay;
         let fell_due = topic.partitions.iter().any(|partition| partition.schedule.places().any(due));
-        let told = topic.paths.is_empty() || effects.contains(&Effect::TopicMoved(*id));
+        let told = topic.groups.is_empty() || effects.contains(&Effect::TopicMoved(*id));
         allowed!(told || !fell_due, "P4: messages of topic {id} fell due, and nobody is told");
     }
     Ok(())
@@ -354,7 +354,7 @@ pub(crate) fn compare_files(
 /// Checks that the next wakeup misses no deadline and is not spurious.
 fn compare_next_due(model: &Model, state: &State) -> Verdict {
     let mut dues = Vec::new();
-    for obligation in model.paths.values().flat_map(|path| &path.partitions) {
+    for obligation in model.groups.values().flat_map(|group| &group.partitions) {
         dues.extend(obligation.unsettled().filter_map(|(_, open)| match open.stands {
             Stands::Leased(lease) => Some(lease.deadline + model.gaps),
             Stands::Scheduled { latest, .. } => Some(latest),
@@ -365,12 +365,12 @@ fn compare_next_due(model: &Model, state: &State) -> Verdict {
         let kept = messages.list.iter().skip(usize::try_from(messages.kept_from - 1).expect("small"));
         dues.extend(kept.map(|message| message.due).filter(|due| *due > model.time));
     }
-    dues.extend(model.paths.keys().filter_map(|id| model.expires_at(*id)));
-    for path in model.paths.values().filter(|path| path.is_exclusive()) {
-        let owners = &path.owners.by_partition;
+    dues.extend(model.groups.keys().filter_map(|id| model.expires_at(*id)));
+    for group in model.groups.values().filter(|group| group.is_exclusive()) {
+        let owners = &group.owners.by_partition;
         dues.extend(owners.values().filter_map(|owner| Some(owner.ends_at? + model.gaps)));
         // Partitions that were added are assigned at once.
-        dues.extend((owners.len() < path.partitions.len() && !path.members.is_empty()).then_some(model.gaps));
+        dues.extend((owners.len() < group.partitions.len() && !group.members.is_empty()).then_some(model.gaps));
     }
 
     // In another shard, a deadline that has passed can be before the start of its clock.

@@ -17,7 +17,7 @@ use mortarmq_shard::{
     SettingsPatch, SettleItem, SettleKind, Shard, StartPolicy, Take, Times, Topic, Trim,
 };
 use mortarmq_types::{
-    ClusterTime, DeliveryId, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
+    ClusterTime, DeliveryId, Epoch, GroupId, MemberId, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation,
     TopicTime, WallTime,
 };
 use mortarmq_util::Rng;
@@ -25,7 +25,7 @@ use mortarmq_util::Rng;
 use crate::contract::families::{assert_movable, restart};
 
 const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
-const QUEUE: PathId = PathId::new(1);
+const QUEUE: GroupId = GroupId::new(1);
 
 type Messages = BTreeMap<(Partition, Seq), MessageMeta>;
 
@@ -153,9 +153,9 @@ impl History {
         let recent = Seq::new(last_seq.get().saturating_sub(self.rng.below(5)).max(1));
 
         match self.rng.below(30) {
-            0 if self.rng.coin() => Command::PurgePath { path: QUEUE },
-            0 | 1 => Command::SeekPath {
-                path: QUEUE,
+            0 if self.rng.coin() => Command::PurgeGroup { group: QUEUE },
+            0 | 1 => Command::SeekGroup {
+                group: QUEUE,
                 target: self.rng.pick(&[SeekTarget::Latest, SeekTarget::Earliest]).clone(),
             },
             2 => {
@@ -190,12 +190,12 @@ impl History {
                 ];
                 let kind = self.rng.pick(&kinds).clone();
                 Command::Settle(Settle {
-                    path: QUEUE,
+                    group: QUEUE,
                     items: vec![SettleItem { partition, first_seq, first_delivery, count: 1, kind }],
                 })
             }
             _ => Command::Deliver(Deliver {
-                path: QUEUE,
+                group: QUEUE,
                 member: MemberId::new(self.shard.state().commit_index.get()),
                 grant: Grant::Take(Take::default()),
                 max_messages: 2,
@@ -227,7 +227,7 @@ impl History {
             }
         }
         self.check_counts(&after);
-        if !applied.effects.contains(&Effect::PathMoved(QUEUE)) {
+        if !applied.effects.contains(&Effect::GroupMoved(QUEUE)) {
             self.check_idle();
         }
         if evicted.is_empty() {
@@ -245,7 +245,7 @@ impl History {
 
         // Delayed and requeued messages have other places than their sequences.
         let has_place = |&(partition, seq): &(Partition, Seq)| {
-            let entry = self.shard.state().paths[&QUEUE].partitions[partition.index()].lease_of(seq);
+            let entry = self.shard.state().groups[&QUEUE].partitions[partition.index()].lease_of(seq);
             !had_delays && entry.is_none_or(|entry| entry.requeued().is_none() && entry.fell_due() == TopicTime::ZERO)
         };
         for (gone, kept) in evicted.keys().flat_map(|gone| after.keys().map(move |kept| (gone, kept))) {
@@ -257,7 +257,7 @@ impl History {
     fn check_counts(&self, ready: &Messages) {
         let state = self.shard.state();
         assert_eq!(state.ready_messages(self.topic()), ready.len() as u64, "{ready:?}");
-        let queue = &state.paths[&QUEUE];
+        let queue = &state.groups[&QUEUE];
         assert!(state.overflow(queue).is_zero(), "{ready:?}");
         if self.has_passed_due() {
             let has_sizes = self.topic().settings.get(Setting::MaxReadyBytes) != UNSET;
@@ -269,7 +269,7 @@ impl History {
     /// Checks that the leader would propose no further command.
     fn check_idle(&self) {
         let state = self.shard.state();
-        for (_, front) in state.fronts(&state.paths[&QUEUE]) {
+        for (_, front) in state.fronts(&state.groups[&QUEUE]) {
             let has_expired = matches!(front, Front::Ready { expires_at_ms: at @ 1.., .. } if at <= self.now.get());
             assert!(front != Front::Obstructed && !has_expired, "{front:?}");
         }
@@ -292,7 +292,7 @@ impl History {
 
     /// Whether no due message waits for an entry. Its bytes count only afterward.
     fn has_passed_due(&self) -> bool {
-        let mut partitions = self.shard.state().paths[&QUEUE].partitions_of(self.topic());
+        let mut partitions = self.shard.state().groups[&QUEUE].partitions_of(self.topic());
         partitions.all(|(own, stored)| {
             stored.schedule.next_after(own.due_position()).is_none_or(|next| next.at.due.get() > self.now.get())
         })
@@ -351,7 +351,7 @@ impl History {
             let MessageMeta { key_hash, size_bytes, .. } = self.stored[&(copy.to.partition, copy.envelope.seq)];
             let letter = DeadLetter {
                 seq: copy.to.seq,
-                path: copy.envelope.path_id,
+                group: copy.envelope.group_id,
                 origin: copy.envelope.seq,
                 delivery: copy.envelope.delivery,
                 key_hash,

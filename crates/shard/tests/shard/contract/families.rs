@@ -190,7 +190,10 @@ pub(crate) fn assert_movable(shard: &Shard) {
             .collect()
     };
     let [before, after] = [shard.state(), copy.state()];
-    assert_eq!((&after.paths, &after.forwarding, &after.catalog), (&before.paths, &before.forwarding, &before.catalog));
+    assert_eq!(
+        (&after.groups, &after.forwarding, &after.catalog),
+        (&before.groups, &before.forwarding, &before.catalog)
+    );
     assert_eq!(stored(after), stored(before));
 }
 

@@ -1,5 +1,5 @@
 //! Goal: P3 to P10, as stated in `docs/guarantees.md`, hold for every history. Method: the shard (as the leader's encoded batches)
-//! and the model run the same random commands; after each batch, every response, delivery, (message, path) pair and counter is
+//! and the model run the same random commands; after each batch, every response, delivery, (message, group) pair and counter is
 //! compared. The shard is occasionally restored from its own snapshot. A failing history is shrunk before it is reported.
 //!
 //! `MORTARMQ_SEED=N` sets the first seed, and `MORTARMQ_CASES=N` the number of histories.
@@ -9,7 +9,7 @@ use crate::contract::families::{Mover, compare_reach, restamp, restart};
 use crate::contract::model::Model;
 use crate::contract::op::{DELAYED_MAX, Op, WINDOW};
 use bytes::Bytes;
-use mortarmq_delivery::{Entry, PathPartition};
+use mortarmq_delivery::{Entry, GroupPartition};
 use mortarmq_shard::command::{STEPS_MAX, batch::Batch};
 use mortarmq_shard::{Applied, BatchBuilder, BatchTime, Command, Defaults, Shard, State};
 use mortarmq_types::{ClusterTime, Epoch, Mutant, Seq, WallTime, mutants};
@@ -277,8 +277,8 @@ impl ModelRun {
         }
 
         self.model.reach(match commands {
-            [Command::PurgePath { .. }] => "purge of packed messages",
-            [Command::SeekPath { .. }] => "seek over packed messages",
+            [Command::PurgeGroup { .. }] => "purge of packed messages",
+            [Command::SeekGroup { .. }] => "seek over packed messages",
             [Command::Trim(_)] => "trim of packed messages",
             [Command::ChangeGroup(_)] => "change of order that unpacks",
             [Command::ChangeJob(_)] => "job change that unpacks",
@@ -291,17 +291,21 @@ impl ModelRun {
     /// it checks the combined effects.
     fn finish_moves(&mut self, stamp: BatchTime, applied: &mut Applied) -> Result<(), String> {
         let partitions = |state: &State| {
-            state.paths.values().flat_map(|path| path.partitions.made().map(|(_, it)| it.clone())).collect::<Vec<_>>()
+            state
+                .groups
+                .values()
+                .flat_map(|group| group.partitions.made().map(|(_, it)| it.clone()))
+                .collect::<Vec<_>>()
         };
-        while partitions(self.shard.state()).iter().any(PathPartition::is_moving) {
+        while partitions(self.shard.state()).iter().any(GroupPartition::is_moving) {
             let before = partitions(self.shard.state());
             self.go_on_from_snapshot()?;
             let bytes = BatchBuilder::default().close(stamp);
             let went_on = self.shard.apply(bytes, Epoch::new(1)).map_err(|error| error.to_string())?;
             self.shard.check();
             applied.effects.extend(went_on.effects);
-            let offered = |it: &PathPartition| it.passed_over() + it.packed();
-            let gone = |(before, after): (&PathPartition, &PathPartition)| offered(before).abs_diff(offered(after));
+            let offered = |it: &GroupPartition| it.passed_over() + it.packed();
+            let gone = |(before, after): (&GroupPartition, &GroupPartition)| offered(before).abs_diff(offered(after));
             let steps: u64 = before.iter().zip(&partitions(self.shard.state())).map(gone).sum();
             if steps > u64::from(STEPS_MAX) {
                 return Err(format!("a move took {steps} steps in one batch"));
@@ -351,20 +355,20 @@ impl ModelRun {
 
 /// The number of packed messages in all groups.
 fn packed(state: &State) -> u64 {
-    state.paths.values().flat_map(|path| path.partitions.made()).map(|(_, partition)| partition.packed()).sum()
+    state.groups.values().flat_map(|group| group.partitions.made()).map(|(_, partition)| partition.packed()).sum()
 }
 
 /// Summarizes a state for the report of a failed history.
 fn told(state: &State) -> String {
     let mut lines = vec![format!("before that, at {}:", state.time)];
-    for (id, path) in &state.paths {
-        for (number, partition) in path.partitions.made() {
+    for (id, group) in &state.groups {
+        for (number, partition) in group.partitions.made() {
             let (at, furthest) = (partition.position(), partition.replay_end());
             let (due_at, due_start) = (partition.due_position(), partition.due_start());
             lines.push(format!(
-                "path {id} partition {number} at {at}, furthest {furthest}, {due_at:?} from {due_start}:"
+                "group {id} partition {number} at {at}, furthest {furthest}, {due_at:?} from {due_start}:"
             ));
-            let schedule = &state.topics[&path.topic].partitions[number].schedule;
+            let schedule = &state.topics[&group.topic].partitions[number].schedule;
             lines.push(format!("  schedule {:?}", schedule.places().collect::<Vec<_>>()));
             let entry = |(seq, entry): (Seq, Entry)| {
                 let key = entry.key_hash.get() % 1000;
@@ -895,12 +899,12 @@ fn p8_one_key_with_ten_thousand_waiting_behind_a_lease_goes_on_as_the_model_says
     let waits = |life: &ModelRun| {
         life.shard
             .state()
-            .paths
+            .groups
             .values()
-            .any(|path| path.partitions.made().any(|(_, it)| it.passed_over() + it.packed() >= 10_000))
+            .any(|group| group.partitions.made().any(|(_, it)| it.passed_over() + it.packed() >= 10_000))
     };
     let position = |life: &ModelRun| {
-        life.shard.state().paths.values().next().map_or(0, |path| path.partitions[0].position().get())
+        life.shard.state().groups.values().next().map_or(0, |group| group.partitions[0].position().get())
     };
     for number in 0..110 {
         let before = position(&life);

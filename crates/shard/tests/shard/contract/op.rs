@@ -31,7 +31,7 @@ use mortarmq_shard::{
     SettleItem, SettleKind, StartPolicy, Take, Times,
 };
 use mortarmq_types::{
-    CommitIndex, DeliveryId, MemberId, NodeId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
+    CommitIndex, DeliveryId, GroupId, MemberId, NodeId, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation,
 };
 use mortarmq_util::Rng;
 use queues::{QueueOp, late_kind};
@@ -60,22 +60,22 @@ pub(crate) enum Op {
     EndMember { member: u64, lost: bool },
     Resume { member: u64, secret: u64 },
     Deliver { member: u64, grant: Grant, messages: u32, range: u64 },
-    Take { path: u64, holder: u64, take: Take, messages: u32, range: u64 },
+    Take { group: u64, holder: u64, take: Take, messages: u32, range: u64 },
     CreateGroup { topic: u64, group: u64, settings: SettingsPatch, start: StartPolicy },
     RaiseApplyVersion,
     SetNodes { node: u16, is_stale: bool },
     Restored,
     Fixed(Box<Command>),
-    Settle { path: u64, items: Vec<(Pick, SettleKind)> },
-    Purge { path: u64 },
-    Seek { path: u64, target: SeekTarget },
-    DeleteGroup { path: u64 },
+    Settle { group: u64, items: Vec<(Pick, SettleKind)> },
+    Purge { group: u64 },
+    Seek { group: u64, target: SeekTarget },
+    DeleteGroup { group: u64 },
     Redrive { topic: u64, partition: Partition, letters: Vec<u64> },
     DropDead { topic: u64, partition: Partition, letters: Vec<u64> },
     Trim { topic: u64, partition: Partition, below: u64 },
     ChangeTopic { topic: u64, settings: SettingsPatch, more: bool },
-    ChangeGroup { path: u64, settings: SettingsPatch },
-    SetPaused { path: u64, names_queue: bool, is_paused: bool },
+    ChangeGroup { group: u64, settings: SettingsPatch },
+    SetPaused { group: u64, names_queue: bool, is_paused: bool },
     ChangeDefaults { values: Vec<(DefaultKey, u64)> },
     Catalog(CatalogOp),
     Recurring { seed: u64 },
@@ -137,7 +137,7 @@ impl Op {
             30..58 => deliver(random),
             58..80 => {
                 let items = (0..1 + random.below(3)).map(|_| (pick(random), kind(random))).collect();
-                Self::Settle { path: any, items }
+                Self::Settle { group: any, items }
             }
             80..85 => Self::Join {
                 topic: any,
@@ -148,20 +148,20 @@ impl Op {
             },
             85..87 => Self::EndMember { member: any, lost: random.below(2) == 0 },
             87..90 => Self::Resume { member: any, secret: random.below(4) },
-            90..94 => Self::Seek { path: any, target: target(random) },
-            94 | 130 => Self::Purge { path: any },
+            90..94 => Self::Seek { group: any, target: target(random) },
+            94 | 130 => Self::Purge { group: any },
             96 => Self::Redrive { topic: any, partition: partition(random), letters: picks(random) },
             95 if random.below(2) == 0 => {
                 Self::DropDead { topic: any, partition: partition(random), letters: picks(random) }
             }
-            97 if random.below(2) == 0 => Self::DeleteGroup { path: any },
+            97 if random.below(2) == 0 => Self::DeleteGroup { group: any },
             98 if random.below(3) == 0 => Self::DeleteTopic { name: random.below(5) },
             99 => Self::CreateTopic { name: random.below(4), settings: settings(random, true) },
             100..106 => {
                 let below = if random.below(4) == 0 { random.below(25) } else { u64::MAX };
                 Self::Trim { topic: any, partition: partition(random), below }
             }
-            106..110 => Self::ChangeGroup { path: any, settings: changes(random, false) },
+            106..110 => Self::ChangeGroup { group: any, settings: changes(random, false) },
             110..112 => {
                 let more = random.below(2) == 0;
                 Self::ChangeTopic { topic: any, settings: changes(random, true), more }
@@ -193,13 +193,13 @@ impl Op {
     /// Seeks a group back, settles a message above its position, and seeks back again. This rarely happens by chance.
     pub(crate) fn back_twice(seed: u64) -> Vec<Self> {
         let random = &mut Rng::new(seed);
-        let path = random.below(1 << 20);
+        let group = random.below(1 << 20);
         let back = |random: &mut Rng| Self::Seek {
-            path,
+            group,
             target: SeekTarget::At(vec![(Partition::ZERO, Seq::new(1 + random.below(4)))]),
         };
         let items = (0..3).map(|_| (Pick::Live(random.below(1 << 16)), kind(random))).collect();
-        vec![back(random), Self::Settle { path, items }, back(random)]
+        vec![back(random), Self::Settle { group, items }, back(random)]
     }
 
     /// Four batches: dead-letters messages, delivers others with their keys, and redrives the dead letters.
@@ -211,7 +211,7 @@ impl Op {
             let pick = random.below(1 << 16);
             (if random.below(2) == 0 { Pick::FirstOfKey(pick) } else { Pick::Live(pick) }, kind)
         };
-        let die = Self::Settle { path: 0, items: (0..3).map(|_| reject(random)).collect() };
+        let die = Self::Settle { group: 0, items: (0..3).map(|_| reject(random)).collect() };
         let redrive = |number, letters| Self::Redrive { topic: 0, partition: Partition::new(number), letters };
         let mut back = vec![redrive(0, picks(random)), redrive(1, picks(random))];
         if random.below(4) == 0 {
@@ -247,14 +247,14 @@ impl Op {
     /// All members of a group leave. Sometimes a take holds a lease beyond the idle time.
     pub(crate) fn abandon(seed: u64) -> Vec<Self> {
         let random = &mut Rng::new(seed);
-        let path = random.below(1 << 20);
+        let group = random.below(1 << 20);
         let settings = SettingsPatch::of(vec![(Setting::ExpireIdleMs, 2000)]);
-        let mut ops = vec![Self::ChangeGroup { path, settings }];
+        let mut ops = vec![Self::ChangeGroup { group, settings }];
         if random.below(4) != 0 {
             let take = Take { lease_ms: Some(5000), ..Take::default() };
-            ops.push(Self::Take { path, holder: 7, take, messages: 1, range: 2 });
+            ops.push(Self::Take { group, holder: 7, take, messages: 1, range: 2 });
         }
-        ops.extend((0..4).map(|_| Self::EndMember { member: path, lost: random.below(2) == 0 }));
+        ops.extend((0..4).map(|_| Self::EndMember { member: group, lost: random.below(2) == 0 }));
         ops
     }
 
@@ -284,8 +284,8 @@ impl Op {
             publish(random),
             trim(0),
             trim(1),
-            Self::Settle { path: 0, items: items(random) },
-            Self::Settle { path: 0, items: items(random) },
+            Self::Settle { group: 0, items: items(random) },
+            Self::Settle { group: 0, items: items(random) },
         ]
     }
 
@@ -300,13 +300,20 @@ impl Op {
         let random = &mut Rng::new(seed);
         let settings = SettingsPatch::of(vec![(Setting::MaxAttempts, 0)]);
         let of = |lease_ms| Self::Take {
-            path: 0,
+            group: 0,
             holder: 6,
             take: Take { lease_ms, ..Take::default() },
             messages: 2,
             range: 2,
         };
-        vec![Self::ChangeGroup { path: 0, settings }, of(Some(0)), of(Some(0)), take(random), of(None), deliver(random)]
+        vec![
+            Self::ChangeGroup { group: 0, settings },
+            of(Some(0)),
+            of(Some(0)),
+            take(random),
+            of(None),
+            deliver(random),
+        ]
     }
 
     /// The start of every history: two topics, and a group with two members on the first. Most histories raise the apply version.
@@ -346,7 +353,7 @@ impl Op {
             ]),
             start: StartPolicy::Latest,
         };
-        let purge = Self::DeleteGroup { path: 0 };
+        let purge = Self::DeleteGroup { group: 0 };
         let deliver = || Self::Deliver { member: 0, grant: HOT, messages: 2, range: 2 };
         let mut ops = vec![purge, join, publish(1), deliver()];
         ops.extend((0..thousands).map(|_| publish(1010)));
@@ -356,11 +363,11 @@ impl Op {
 
     /// Moves of the group that [`Self::hot_key`] set up, each over thousands of messages.
     pub(crate) fn moves_of_thousands() -> Vec<Self> {
-        let seek = |seq: u64| Self::Seek { path: 0, target: SeekTarget::At(vec![(Partition::ZERO, Seq::new(seq))]) };
+        let seek = |seq: u64| Self::Seek { group: 0, target: SeekTarget::At(vec![(Partition::ZERO, Seq::new(seq))]) };
         let deliver = || Self::Deliver { member: 0, grant: HOT, messages: 2, range: 2 };
         let fill = || [deliver(), deliver(), deliver(), deliver()];
         let nack = Self::Settle {
-            path: 0,
+            group: 0,
             items: vec![(Pick::Live(0), SettleKind::Nack { delay_ms: 0, error: String::new() })],
         };
         let back_over_what_waits = [seek(1000), seek(500), seek(1)];
@@ -370,15 +377,15 @@ impl Op {
         ops.extend(forwards);
         ops.push(seek(1));
         ops.extend(fill());
-        ops.extend([nack, Self::Purge { path: 0 }, seek(1)]);
+        ops.extend([nack, Self::Purge { group: 0 }, seek(1)]);
         ops.extend(fill());
-        ops.push(Self::DeleteGroup { path: 0 });
+        ops.push(Self::DeleteGroup { group: 0 });
         ops
     }
 
     /// An operation to run while the hot key is blocked. Usually nothing can be delivered.
     pub(crate) fn on_hot_key(number: u64) -> Self {
-        let settle = |kind| Self::Settle { path: 0, items: vec![(Pick::Live(number), kind)] };
+        let settle = |kind| Self::Settle { group: 0, items: vec![(Pick::Live(number), kind)] };
         let record = Record { key: if number.is_multiple_of(2) { b"" } else { b"b" }, size: 2, ..Record::default() };
         match number % 10 {
             0 => Self::Publish {
@@ -399,8 +406,8 @@ impl Op {
     /// Adds the operation's command for the current state, if there is one.
     pub(crate) fn add(&self, model: &Model, builder: &mut BatchBuilder) {
         let command = match self {
-            Self::SetPaused { path, names_queue, is_paused } => {
-                limits::set_paused(model, *path, *names_queue, *is_paused)
+            Self::SetPaused { group, names_queue, is_paused } => {
+                limits::set_paused(model, *group, *names_queue, *is_paused)
             }
             Self::CreateTopic { name, settings } => {
                 Command::CreateTopic(CreateTopic { name: topic_name(*name), settings: settings.clone() })
@@ -421,33 +428,35 @@ impl Op {
                 secret_hash: *member,
             }),
             Self::EndMember { member, lost } => {
-                let (path, member) = pick_member(model, *member);
-                Command::EndMember(EndMember { path, member, lost: *lost })
+                let (group, member) = pick_member(model, *member);
+                Command::EndMember(EndMember { group, member, lost: *lost })
             }
             Self::Resume { member, secret } => resume(model, *member, *secret),
             Self::Deliver { member, grant, messages, range } => {
-                let (path, member) = pick_member(model, *member);
-                let range = range_of(model, path, *range);
-                Command::Deliver(Deliver { path, member, grant: *grant, max_messages: *messages, range })
+                let (group, member) = pick_member(model, *member);
+                let range = range_of(model, group, *range);
+                Command::Deliver(Deliver { group, member, grant: *grant, max_messages: *messages, range })
             }
-            Self::Take { path, holder, take, messages, range } => {
-                let (path, member, grant) = (pick_path(model, *path), MemberId::new(*holder), Grant::Take(*take));
+            Self::Take { group, holder, take, messages, range } => {
+                let (group, member, grant) = (pick_group(model, *group), MemberId::new(*holder), Grant::Take(*take));
                 Command::Deliver(Deliver {
-                    path,
+                    group,
                     member,
                     grant,
                     max_messages: *messages,
-                    range: range_of(model, path, *range),
+                    range: range_of(model, group, *range),
                 })
             }
-            Self::Settle { path, items } => {
-                let path = pick_path(model, *path);
-                let items = items.iter().map(|(pick, kind)| item(model, path, *pick, kind)).collect();
-                Command::Settle(Settle { path, items })
+            Self::Settle { group, items } => {
+                let group = pick_group(model, *group);
+                let items = items.iter().map(|(pick, kind)| item(model, group, *pick, kind)).collect();
+                Command::Settle(Settle { group, items })
             }
-            Self::Purge { path } => Command::PurgePath { path: pick_path(model, *path) },
-            Self::Seek { path, target } => Command::SeekPath { path: pick_path(model, *path), target: target.clone() },
-            Self::DeleteGroup { path } => Command::DeleteGroup { path: pick_path(model, *path) },
+            Self::Purge { group } => Command::PurgeGroup { group: pick_group(model, *group) },
+            Self::Seek { group, target } => {
+                Command::SeekGroup { group: pick_group(model, *group), target: target.clone() }
+            }
+            Self::DeleteGroup { group } => Command::DeleteGroup { group: pick_group(model, *group) },
             Self::Redrive { topic, partition, letters } => {
                 let (topic, partition) = (pick_letters(model, *topic), *partition);
                 let letter = |pick: &u64| letter_of(model, topic, partition, *pick);
@@ -485,12 +494,12 @@ impl Op {
                 }
                 Command::ChangeTopic(ChangeTopic { topic, settings })
             }
-            Self::ChangeGroup { path, settings } => {
+            Self::ChangeGroup { group, settings } => {
                 let mut settings = settings.clone();
-                if model.defaults().apply_version >= 3 && path % 3 == 1 {
+                if model.defaults().apply_version >= 3 && group % 3 == 1 {
                     settings.add(Setting::Order, mortarmq_shard::settings::UNSET);
                 }
-                Command::ChangeGroup(ChangeGroup { path: pick_path(model, *path), settings })
+                Command::ChangeGroup(ChangeGroup { group: pick_group(model, *group), settings })
             }
             Self::ChangeDefaults { values } => Command::ChangeDefaults(DefaultsPatch { values: values.clone() }),
             Self::CreateGroup { topic, group, settings, start } => Command::CreateGroup(CreateGroup {
@@ -572,7 +581,7 @@ fn pick_letters(model: &Model, pick: u64) -> TopicIncarnation {
 /// A dead letter, mostly one that was not redriven.
 fn letter_of(model: &Model, topic: TopicIncarnation, partition: Partition, pick: u64) -> Option<DeadLetter> {
     let messages = model.topics.get(&topic)?.partitions.get(partition.index())?;
-    let book = model.path_of(topic, "default").and_then(|path| model.paths.get(&path));
+    let book = model.group_of(topic, "default").and_then(|group| model.groups.get(&group));
     let is_open = |seq: &u64| book.is_some_and(|book| book.partitions[partition.index()].open(*seq).is_some());
     let open = messages.origins.keys().copied().filter(is_open);
     let any = || nth(pick / 5, messages.origins.keys().copied());
@@ -580,21 +589,21 @@ fn letter_of(model: &Model, topic: TopicIncarnation, partition: Partition, pick:
     model.letter(topic, partition, seq?).ok()
 }
 
-fn pick_path(model: &Model, pick: u64) -> PathId {
+fn pick_group(model: &Model, pick: u64) -> GroupId {
     if (EXCLUSIVE..=EXCLUSIVE + 600).contains(&pick) {
-        return model.paths.iter().find(|(_, path)| path.is_exclusive()).map_or(PathId::new(77), |(id, _)| *id);
+        return model.groups.iter().find(|(_, group)| group.is_exclusive()).map_or(GroupId::new(77), |(id, _)| *id);
     }
     if pick == NEWEST {
-        return model.paths.keys().next_back().copied().unwrap_or(model.last_path);
+        return model.groups.keys().next_back().copied().unwrap_or(model.last_group_id);
     }
-    let found = if pick % 50 == 49 { None } else { mostly_first(pick / 50, model.paths.keys().copied()) };
-    found.unwrap_or(PathId::new(77))
+    let found = if pick % 50 == 49 { None } else { mostly_first(pick / 50, model.groups.keys().copied()) };
+    found.unwrap_or(GroupId::new(77))
 }
 
-fn pick_member(model: &Model, pick: u64) -> (PathId, MemberId) {
-    let path = pick_path(model, pick);
-    let members = model.paths.get(&path).into_iter().flat_map(|path| path.members.keys().copied());
-    (path, nth(pick / 150, members).unwrap_or(MemberId::new(9)))
+fn pick_member(model: &Model, pick: u64) -> (GroupId, MemberId) {
+    let group = pick_group(model, pick);
+    let members = model.groups.get(&group).into_iter().flat_map(|group| group.members.keys().copied());
+    (group, nth(pick / 150, members).unwrap_or(MemberId::new(9)))
 }
 
 fn settings(random: &mut Rng, of_topic: bool) -> SettingsPatch {
@@ -788,14 +797,14 @@ fn take(random: &mut Rng) -> Op {
         style: *random.pick(&[LeaseStyle::Plain, LeaseStyle::Plain, LeaseStyle::Visibility, LeaseStyle::Repeatable]),
     };
     let (holder, messages) = (*random.pick(&[0, 1, 3, 4, 4, 4, 5, 5, 6, 7]), *random.pick(&[1, 1, 3, 20]));
-    Op::Take { path: random.below(1 << 20), holder, take, messages, range: random.below(1 << 10) }
+    Op::Take { group: random.below(1 << 20), holder, take, messages, range: random.below(1 << 10) }
 }
 
 /// Correct index entries of a partition: usually from the group's position, sometimes from elsewhere, sometimes none.
-fn range_of(model: &Model, path: PathId, pick: u64) -> Option<IndexRange> {
-    let path = model.paths.get(&path)?;
-    let number = index(pick, path.partitions.len());
-    range_from(&model.topics[&path.topic].partitions[number], number, path.partitions[number].position, pick)
+fn range_of(model: &Model, group: GroupId, pick: u64) -> Option<IndexRange> {
+    let group = model.groups.get(&group)?;
+    let number = index(pick, group.partitions.len());
+    range_from(&model.topics[&group.topic].partitions[number], number, group.partitions[number].position, pick)
 }
 
 fn range_from(messages: &Messages, number: usize, position: u64, pick: u64) -> Option<IndexRange> {
@@ -840,8 +849,8 @@ fn kind(random: &mut Rng) -> SettleKind {
     }
 }
 
-fn item(model: &Model, path: PathId, pick: Pick, kind: &SettleKind) -> SettleItem {
-    let (partition, seq, delivery) = delivery_of(model, path, pick).unwrap_or((0, 1, 1));
+fn item(model: &Model, group: GroupId, pick: Pick, kind: &SettleKind) -> SettleItem {
+    let (partition, seq, delivery) = delivery_of(model, group, pick).unwrap_or((0, 1, 1));
     // Resume held messages, and only those.
     let kind = match (pick, kind) {
         (Pick::Held(_), _) => &SettleKind::Resume,
@@ -857,9 +866,9 @@ fn item(model: &Model, path: PathId, pick: Pick, kind: &SettleKind) -> SettleIte
     }
 }
 
-fn delivery_of(model: &Model, path: PathId, pick: Pick) -> Option<(usize, u64, u64)> {
-    let path = model.paths.get(&path)?;
-    let partitions = || path.partitions.iter().enumerate();
+fn delivery_of(model: &Model, group: GroupId, pick: Pick) -> Option<(usize, u64, u64)> {
+    let group = model.groups.get(&group)?;
+    let partitions = || group.partitions.iter().enumerate();
     let leases = || {
         let of = |(number, obligation): (usize, &'_ crate::contract::model::Obligation)| {
             let leases: Vec<_> = obligation.leases().map(|(seq, lease)| (number, seq, lease.delivery)).collect();
@@ -870,7 +879,7 @@ fn delivery_of(model: &Model, path: PathId, pick: Pick) -> Option<(usize, u64, u
     match pick {
         Pick::Live(pick) => nth(pick, leases()),
         Pick::FirstOfKey(pick) => {
-            let messages = &model.topics[&path.topic].partitions;
+            let messages = &model.topics[&group.topic].partitions;
             let key = |(number, seq, _): &(usize, u64, u64)| (*number, messages[*number].get(*seq).key);
             let mut keyed = leases();
             keyed.retain(|lease| key(lease).1.is_some());
@@ -900,17 +909,17 @@ fn delivery_of(model: &Model, path: PathId, pick: Pick) -> Option<(usize, u64, u
 
 fn resume(model: &Model, member: u64, secret: u64) -> Command {
     // Few members hold leases, so most resumes look for one that does.
-    let holders = model.paths.iter().flat_map(|(id, path)| {
-        let holders = path.partitions.iter().flat_map(|part| part.leases()).map(|(_, lease)| lease.member);
-        holders.filter(|holder| path.members.contains_key(holder)).map(|holder| (*id, holder))
+    let holders = model.groups.iter().flat_map(|(id, group)| {
+        let holders = group.partitions.iter().flat_map(|part| part.leases()).map(|(_, lease)| lease.member);
+        holders.filter(|holder| group.members.contains_key(holder)).map(|holder| (*id, holder))
     });
-    let (path, member) =
+    let (group, member) =
         nth(member, holders).filter(|_| !member.is_multiple_of(8)).unwrap_or_else(|| pick_member(model, member));
 
-    let (topic, group) = model.paths.get(&path).map_or_else(Default::default, |it| (it.topic, it.group.clone()));
+    let (topic, group_name) = model.groups.get(&group).map_or_else(Default::default, |it| (it.topic, it.name.clone()));
     let secret_hash = if secret == 0 { 99 } else { member.get() };
     // From 2 on, the resume is automatic. With 3, it is stale.
-    let latest = model.subscribed_at.get(&(path, member)).copied().unwrap_or(0);
+    let latest = model.subscribed_at.get(&(group, member)).copied().unwrap_or(0);
     let subscribed_at = secret.checked_sub(2).map(|age| CommitIndex::new(latest.saturating_sub(age)));
-    Command::ResumeMember(ResumeMember { topic, group, member, secret_hash, subscribed_at })
+    Command::ResumeMember(ResumeMember { topic, group: group_name, member, secret_hash, subscribed_at })
 }

@@ -6,7 +6,7 @@
 //! Each configuration is searched exhaustively, with two members and up to 10 commands, and prints its state count: three
 //! messages, two with the same key, acked, nacked and lost (10 commands, 5 deliveries); the first of three delayed (10, 4); purge
 //! and seek (8, 3); three messages of one key released, extended, unreadable and retried, including the middle one (9, 5); dead
-//! letters redriven or dropped (10, 4); retention overtaking the path, including an hour in which lease time is paused (9, 4).
+//! letters redriven or dropped (10, 4); retention overtaking the group, including an hour in which lease time is paused (9, 4).
 //!
 //! `MORTARMQ_STEPS=12` searches histories of 12 commands; each extra command roughly triples the run time.
 //!
@@ -26,7 +26,7 @@ use mortarmq_shard::{
     Times,
 };
 use mortarmq_types::{
-    Cause, ClusterTime, DeliveryId, Epoch, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq,
+    Cause, ClusterTime, DeliveryId, Epoch, GroupId, KeyHash, MemberId, Partition, ProducerId, ProducerSeq, Seq,
     TopicIncarnation, WallTime,
 };
 use mortarmq_util::testing::is_full_search;
@@ -183,11 +183,11 @@ impl Hash for Moment {
     }
 }
 
-const PATH: PathId = PathId::new(1);
+const GROUP: GroupId = GroupId::new(1);
 
 /// The dead-letter topic and its group, each the second to be created.
 const DEAD_LETTERS: TopicIncarnation = TopicIncarnation::new(2);
-const BOOK: PathId = PathId::new(2);
+const BOOK: GroupId = GroupId::new(2);
 
 const LEASE_MS: u64 = 1000;
 const HOUR_MS: u64 = 3_600_000;
@@ -211,7 +211,7 @@ impl World {
                 let grant = Grant::Push { window_messages: 9, window_bytes: 1000 };
                 let member = MemberId::new(member);
                 builder.add(&Command::Deliver(Deliver {
-                    path: PATH,
+                    group: GROUP,
                     member,
                     grant,
                     max_messages: messages,
@@ -222,17 +222,17 @@ impl World {
                 let kind = word.kind();
                 let (first_seq, first_delivery) = (Seq::new(seq), DeliveryId::new(delivery));
                 let item = SettleItem { partition: Partition::ZERO, first_seq, first_delivery, count: 1, kind };
-                builder.add(&Command::Settle(Settle { path: PATH, items: vec![item] }));
+                builder.add(&Command::Settle(Settle { group: GROUP, items: vec![item] }));
             }
             Action::Wait => {}
             Action::Lose { member } => {
-                builder.add(&Command::EndMember(EndMember { path: PATH, member: MemberId::new(member), lost: true }));
+                builder.add(&Command::EndMember(EndMember { group: GROUP, member: MemberId::new(member), lost: true }));
             }
             Action::Join { member } => builder.add(&join(member)),
-            Action::Purge => builder.add(&Command::PurgePath { path: PATH }),
+            Action::Purge => builder.add(&Command::PurgeGroup { group: GROUP }),
             Action::Seek { to } => {
                 let target = SeekTarget::At(vec![(Partition::ZERO, Seq::new(to))]);
-                builder.add(&Command::SeekPath { path: PATH, target });
+                builder.add(&Command::SeekGroup { group: GROUP, target });
             }
             Action::Redrive { letter } => {
                 if let Ok(letter) = moment.model.letter(DEAD_LETTERS, Partition::ZERO, letter) {
@@ -293,7 +293,7 @@ impl Witness {
     fn hear(&mut self, applied: &Applied, world: &World) {
         for effect in &applied.effects {
             match effect {
-                Effect::Ledger(ledger) if ledger.event.path == PATH => {
+                Effect::Ledger(ledger) if ledger.event.group == GROUP => {
                     for place in 0..u64::from(ledger.event.count) {
                         let event = &ledger.event;
                         let previous = event.previous.get();
@@ -502,7 +502,7 @@ impl Witness {
     /// Checks that no lease is shortened, and that an extended lease runs its full duration from now.
     fn judge_leases(&mut self, action: Action, before: &State, after: &State) {
         let lease = |state: &State, seq: u64| {
-            let entry = state.paths.get(&PATH)?.partitions[0].lease_of(Seq::new(seq))?;
+            let entry = state.groups.get(&GROUP)?.partitions[0].lease_of(Seq::new(seq))?;
             entry.lease().map(|lease| (lease.delivery_id, lease.deadline.get() + state.gaps_ms))
         };
         for seq in 1..=self.keys.len() as u64 {
@@ -568,15 +568,15 @@ impl Witness {
 
     fn judge_counters(&mut self, shard: &Shard) {
         let state = shard.state();
-        let Some(path) = state.paths.get(&PATH) else { return };
-        let counters = state.counters(path);
+        let Some(group) = state.groups.get(&GROUP) else { return };
+        let counters = state.counters(group);
         let stored = self.keys.len() as u64;
         let depth = (stored + self.again) - (self.acked + self.dead + self.dropped);
         let expected = (stored + self.again, self.acked, self.dropped, self.dead, depth);
         if (counters.produced, counters.delivered, counters.dropped, counters.dlq, counters.depth) != expected {
             self.broken.insert("P9 balance");
         }
-        if let Some(book) = state.paths.get(&BOOK) {
+        if let Some(book) = state.groups.get(&BOOK) {
             let (counters, taken) = (state.counters(book), self.taken.len() as u64);
             let expected = (self.dead, taken, self.dead - taken);
             if (counters.produced, counters.dropped, counters.depth) != expected
@@ -586,7 +586,7 @@ impl Witness {
             }
         }
         let partition = &state.topics[&TopicIncarnation::new(1)].partitions[0];
-        let owes = |seq: u64| path.partitions[0].owes(Seq::new(seq), partition.schedule.due_of(Seq::new(seq)));
+        let owes = |seq: u64| group.partitions[0].owes(Seq::new(seq), partition.schedule.due_of(Seq::new(seq)));
         if (1..=stored).any(|seq| owes(seq) == self.is_settled(seq)) {
             self.broken.insert("P4 delivery");
         }
@@ -672,7 +672,7 @@ impl stateright::Model for World {
             }
         }
         for member in [1, 2] {
-            if !moment.shard.state().paths[&PATH].members.contains_key(&MemberId::new(member)) {
+            if !moment.shard.state().groups[&GROUP].members.contains_key(&MemberId::new(member)) {
                 actions.push(Action::Join { member });
                 continue;
             }
@@ -708,12 +708,12 @@ impl stateright::Model for World {
             promise!("P10 monotonic"),
             Property::<Self>::always("the model agrees", |_, moment| moment.fault.is_none()),
             Property::<Self>::sometimes("both members hold something, unless all is of one key", |world, moment| {
-                let partition = &moment.shard.state().paths[&PATH].partitions[0];
+                let partition = &moment.shard.state().groups[&GROUP].partitions[0];
                 let is_one_key = world.messages.iter().all(|(key, _)| !key.is_empty() && *key == world.messages[0].0);
                 is_one_key || (partition.holds(MemberId::new(1)) && partition.holds(MemberId::new(2)))
             }),
             Property::<Self>::sometimes("a message waits for its key", |_, moment| {
-                let partition = &moment.shard.state().paths[&PATH].partitions[0];
+                let partition = &moment.shard.state().groups[&GROUP].partitions[0];
                 let stirs = partition.in_flight() + partition.scheduled() + partition.ready_messages();
                 partition.passed_over() > stirs && partition.in_flight() > 0
             }),
@@ -750,8 +750,8 @@ fn search(name: &str, world: World, must_meet: &[&'static str]) {
         checker.state_count(),
         checker.unique_state_count()
     );
-    for (property, path) in checker.discoveries() {
-        if let Some(text) = path.last_state().fault.as_ref().filter(|_| property == "the model agrees") {
+    for (property, group) in checker.discoveries() {
+        if let Some(text) = group.last_state().fault.as_ref().filter(|_| property == "the model agrees") {
             println!("{property}: {text}");
         }
     }
@@ -805,7 +805,7 @@ fn p8_holds_in_every_history_in_which_a_message_is_delayed() {
 
 #[test]
 #[ignore = "slow"]
-fn p4_to_p9_hold_in_every_history_in_which_an_operator_moves_the_path() {
+fn p4_to_p9_hold_in_every_history_in_which_an_operator_moves_the_group() {
     let world = World {
         messages: &[(b"a", 0), (b"a", 0), (b"", 0)],
         settings: &[(Setting::LeaseMs, LEASE_MS), (Setting::MaxAttempts, 2), (Setting::RetryBackoffBaseMs, 0)],
@@ -863,7 +863,7 @@ fn p4_p6_p7_p9_hold_in_every_history_in_which_dead_letters_come_back_or_are_drop
 
 #[test]
 #[ignore = "slow"]
-fn p4_p5_p9_p10_hold_in_every_history_in_which_retention_passes_the_path() {
+fn p4_p5_p9_p10_hold_in_every_history_in_which_retention_passes_the_group() {
     let world = World {
         messages: &[(b"a", 0), (b"a", 500)],
         settings: &[

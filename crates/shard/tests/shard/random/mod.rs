@@ -15,7 +15,7 @@ use mortarmq_shard::{
     Times, Trim, UserChange,
 };
 use mortarmq_types::{
-    ClusterTime, DeliveryId, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
+    ClusterTime, DeliveryId, GroupId, KeyHash, MemberId, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation,
     WallTime,
 };
 use mortarmq_util::Rng;
@@ -43,7 +43,7 @@ impl Fields for Rng {
 }
 
 fn command(random: &mut Rng) -> Command {
-    let path = PathId::new(random.below(5));
+    let group = GroupId::new(random.below(5));
     let member = MemberId::new(random.below(4));
     let name = ["orders", "Orders", "parcels", "$no"][usize::try_from(random.below(4)).expect("small")].to_owned();
     match random.below(21) {
@@ -64,12 +64,12 @@ fn command(random: &mut Rng) -> Command {
                 (DefaultKey::StateEntriesMax, 1000 + random.below(9)),
             ],
         }),
-        0 if random.below(3) == 0 => Command::ChangeGroup(ChangeGroup { path, settings: settings(random, false) }),
+        0 if random.below(3) == 0 => Command::ChangeGroup(ChangeGroup { group, settings: settings(random, false) }),
         0 => Command::CreateTopic(CreateTopic { name, settings: settings(random, true) }),
         1 if random.below(20) == 0 => Command::DeleteTopic { name },
-        1 if random.below(4) == 0 => Command::PurgePath { path },
-        1 if random.below(8) == 0 => Command::DeleteGroup { path },
-        2 if random.below(2) == 0 => Command::SeekPath { path, target: target(random) },
+        1 if random.below(4) == 0 => Command::PurgeGroup { group },
+        1 if random.below(8) == 0 => Command::DeleteGroup { group },
+        2 if random.below(2) == 0 => Command::SeekGroup { group, target: target(random) },
         3..6 => Command::JoinGroup(JoinGroup {
             topic: TopicIncarnation::new(random.below(4)),
             group: ["a", "b"][usize::try_from(random.below(2)).expect("small")].to_owned(),
@@ -85,15 +85,15 @@ fn command(random: &mut Rng) -> Command {
             secret_hash: random.below(2),
             subscribed_at: None,
         }),
-        6 => Command::EndMember(EndMember { path, member, lost: random.below(2) == 0 }),
+        6 => Command::EndMember(EndMember { group, member, lost: random.below(2) == 0 }),
         7..14 => Command::Deliver(Deliver {
-            path,
+            group,
             member,
             grant: grant(random),
             max_messages: random.number_32(40),
             range: (random.below(3) == 0).then(|| range(random)),
         }),
-        _ => Command::Settle(Settle { path, items: (0..random.below(5)).map(|_| item(random)).collect() }),
+        _ => Command::Settle(Settle { group, items: (0..random.below(5)).map(|_| item(random)).collect() }),
     }
 }
 
@@ -157,7 +157,7 @@ fn link(random: &mut Rng, state: &State) -> Command {
     let delay_ms = if random.below(2) == 0 { 0 } else { random.number(30_000) };
     let new = NewLink { parent, delay_ms, equal_schemas: random.number_32(3) };
     let links = state.topics.values().filter_map(|topic| topic.parent);
-    let links: Vec<_> = links.chain([PathId::new(random.number(9))]).collect();
+    let links: Vec<_> = links.chain([GroupId::new(random.number(9))]).collect();
     let id = *random.pick(&links);
     match (random.below(12), state.links.get(id)) {
         (0, Some(link)) => Command::Detach { parent: link.parent, child: link.child },
@@ -410,31 +410,31 @@ fn publish_next(random: &mut Rng, state: &State, builder: &mut BatchBuilder) {
 /// Delivers to an existing member, or takes from its group.
 fn deliver_live(random: &mut Rng, state: &State) -> Option<Command> {
     let members: Vec<_> =
-        state.paths.iter().flat_map(|(id, path)| path.members.keys().map(|member| (*id, *member))).collect();
+        state.groups.iter().flat_map(|(id, group)| group.members.keys().map(|member| (*id, *member))).collect();
     let place = usize::try_from(random.below(members.len().max(1) as u64)).expect("small");
-    let (path, member) = *members.get(place)?;
+    let (group, member) = *members.get(place)?;
     let (member, grant) = match random.below(4) {
         0 => {
             (MemberId::new(random.below(8)), Grant::Take(Take { lease_ms: Some(lease_ms(random)), ..Take::default() }))
         }
         _ => (member, Grant::Push { window_messages: 30, window_bytes: 1000 }),
     };
-    Some(Command::Deliver(Deliver { path, member, grant, max_messages: random.number_32(8), range: None }))
+    Some(Command::Deliver(Deliver { group, member, grant, max_messages: random.number_32(8), range: None }))
 }
 
 /// Settles a live delivery, if there is one. Random IDs would rarely hit one.
 fn settle_live(random: &mut Rng, state: &State) -> Option<Command> {
     let mut live = Vec::new();
-    for (id, path) in &state.paths {
-        for (number, partition) in path.partitions.made() {
+    for (id, group) in &state.groups {
+        for (number, partition) in group.partitions.made() {
             let leases = partition.unsettled().filter_map(|(seq, entry)| Some((seq, entry.lease()?.delivery_id)));
             live.extend(leases.map(|(seq, delivery)| (*id, Partition::from_index(number), seq, delivery)));
         }
     }
     let place = usize::try_from(random.below(live.len().max(1) as u64)).expect("small");
-    let (path, partition, first_seq, first_delivery) = *live.get(place)?;
+    let (group, partition, first_seq, first_delivery) = *live.get(place)?;
     Some(Command::Settle(Settle {
-        path,
+        group,
         items: vec![SettleItem { partition, first_seq, first_delivery, ..item(random) }],
     }))
 }
@@ -468,7 +468,7 @@ fn letters(random: &mut Rng, state: &State) -> Command {
     }
     let letter = |random: &mut Rng| DeadLetter {
         seq: Seq::new(random.number(last + 2)),
-        path: PathId::new(random.below(1 + state.paths.keys().next_back().map_or(0, |path| path.get()))),
+        group: GroupId::new(random.below(1 + state.groups.keys().next_back().map_or(0, |group| group.get()))),
         origin: Seq::new(random.number(12)),
         delivery: DeliveryId::new(random.number(state.last_delivery.get().clamp(1, 1000))),
         key_hash: KeyHash::new(random.below(3)),
@@ -480,9 +480,9 @@ fn letters(random: &mut Rng, state: &State) -> Command {
 
 /// Seeks an existing group, if there is one.
 fn seek_live(random: &mut Rng, state: &State) -> Option<Command> {
-    let place = usize::try_from(random.below(state.paths.len().max(1) as u64)).expect("small");
-    let (path, _) = state.paths.iter().nth(place)?;
-    Some(Command::SeekPath { path: *path, target: target(random) })
+    let place = usize::try_from(random.below(state.groups.len().max(1) as u64)).expect("small");
+    let (group, _) = state.groups.iter().nth(place)?;
+    Some(Command::SeekGroup { group: *group, target: target(random) })
 }
 
 /// A tie, or usually the next step of a move. An image can also be prepared again, as if it came from another shard.

@@ -18,7 +18,7 @@ use mortarmq_amqp::connection::{Connection, Request};
 use mortarmq_node::{CatalogChange, FromConnection, NewQueue, Settings, StreamInput, ToConnection};
 use mortarmq_pipeline::PipelineEvent;
 use mortarmq_shard::queue::QUEUE_GROUP;
-use mortarmq_shard::{Path, Setting, State};
+use mortarmq_shard::{Group, Setting, State};
 use mortarmq_types::{CommitIndex, ConnectionId, Seq, ShardId, TopicIncarnation};
 use mortarmq_util::Rng;
 
@@ -269,8 +269,8 @@ impl World {
     }
 }
 
-fn shared_group(state: &State) -> Option<&Path> {
-    state.paths.get(state.topic_by_name(QUEUE)?.1.paths.get(QUEUE_GROUP)?)
+fn shared_group(state: &State) -> Option<&Group> {
+    state.groups.get(state.topic_by_name(QUEUE)?.1.groups.get(QUEUE_GROUP)?)
 }
 
 fn queue_settings() -> Settings {

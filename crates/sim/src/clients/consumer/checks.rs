@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use mortarmq_delivery::DropReason;
 use mortarmq_node::{Delivery, ErrorCode, Failure};
-use mortarmq_shard::{Path, State};
+use mortarmq_shard::{Group, State};
 use mortarmq_types::{Cause, CommitIndex, LeaseTime, Position, TopicIncarnation, TopicTime};
 
 use super::{PendingSettle, What};
@@ -79,7 +79,7 @@ impl World {
         if matches!(said.what, What::Ack | What::Nack { .. } | What::Dead | What::Release)
             && let Some((state, group)) = self.group_of(number, topic)
         {
-            let retry = Retry::Settle(topic, state.topics[&topic].paths[&group.group], said.single());
+            let retry = Retry::Settle(topic, state.topics[&topic].groups[&group.name], said.single());
             self.retries.keep(Window::Settle, said.held.received_us, retry);
         }
     }
@@ -142,9 +142,9 @@ impl World {
             // A later hide may already have shortened the lease, so this is left to the checker.
             What::AckMessage | What::AckHidden | What::Hide { .. } => return None,
         };
-        let (_, path) =
+        let (_, group) =
             self.group_of(number, said.held.topic).filter(|(state, _)| state.commit_index >= position.commit_index)?;
-        let lease = path.partitions.get(said.held.partition.index())?.lease_of(said.held.seq)?.lease()?;
+        let lease = group.partitions.get(said.held.partition.index())?.lease_of(said.held.seq)?.lease()?;
         (lease.delivery_id.get() == said.delivery_id)
             .then(|| said.lease_time.after_ms(lease_ms).since_ms(lease.deadline))
     }
@@ -173,9 +173,9 @@ impl World {
 
     fn broken_limit(&self, number: usize, delivery: &Delivery) -> Option<String> {
         let (consumer, plan) = (&self.consumers[number], self.plan_of(number)?);
-        let (_, path) = self.group_of(number, delivery.topic)?;
-        let partition = path.partitions.get(delivery.partition.index())?;
-        if path.members.values().any(|member| member.held_messages > u32::from(plan.window)) {
+        let (_, group) = self.group_of(number, delivery.topic)?;
+        let partition = group.partitions.get(delivery.partition.index())?;
+        if group.members.values().any(|member| member.held_messages > u32::from(plan.window)) {
             return Some(format!("a consumer holds more than its credit of {} messages", plan.window));
         }
         let limit = self.fixed_plan_of(number).map_or(0, |plan| plan.max_in_flight);
@@ -203,10 +203,10 @@ impl World {
         self.plan_of(number).filter(|plan| !plan.may_have_changed && !plan.is_queue())
     }
 
-    pub(super) fn group_of(&self, number: usize, topic: TopicIncarnation) -> Option<(&State, &Path)> {
+    pub(super) fn group_of(&self, number: usize, topic: TopicIncarnation) -> Option<(&State, &Group)> {
         let state = self.newest_state()?;
-        let id = state.topics.get(&topic)?.paths.get(&self.plan_of(number)?.name)?;
-        Some((state, state.paths.get(id)?))
+        let id = state.topics.get(&topic)?.groups.get(&self.plan_of(number)?.name)?;
+        Some((state, state.groups.get(id)?))
     }
 }
 

@@ -91,8 +91,9 @@ impl World {
         if !self.consumers[number].partitions.notices.contains_key(&delivery.partition) {
             return self.fail(format!("delivery {} arrived before its partition was assigned", delivery.delivery_id));
         }
-        let found =
-            self.group_of(number, delivery.topic).and_then(|(_, path)| path.partitions.get(delivery.partition.index()));
+        let found = self
+            .group_of(number, delivery.topic)
+            .and_then(|(_, group)| group.partitions.get(delivery.partition.index()));
         let Some(partition) = found else { return };
         let mut holders =
             partition.unsettled().filter_map(|(_, entry)| Some(partition.granted(&entry.lease()?).member));

@@ -120,12 +120,12 @@ impl World {
             return false;
         };
         let (call, lease_time) = timeouts.sent;
-        let is_too_short = self.group_of(number, received.group.topic).is_some_and(|(_, path)| {
+        let is_too_short = self.group_of(number, received.group.topic).is_some_and(|(_, group)| {
             // The group's duration may have grown since.
             let planned_ms =
-                self.plan_of(number).map_or(0, |plan| plan.lease_ms).min(path.settings.get(Setting::LeaseMs));
+                self.plan_of(number).map_or(0, |plan| plan.lease_ms).min(group.settings.get(Setting::LeaseMs));
             let least = lease_time.after_ms(receive.lease_ms.map_or(planned_ms, u64::from));
-            let entry = path.partitions.get(held.partition.index()).and_then(|found| found.lease_of(held.seq));
+            let entry = group.partitions.get(held.partition.index()).and_then(|found| found.lease_of(held.seq));
             let lease = entry.and_then(|entry| entry.lease()).filter(|lease| lease.delivery_id == delivery.delivery_id);
             lease.is_some_and(|lease| lease.is_repeatable && lease.deadline < least)
         });
@@ -155,8 +155,8 @@ impl World {
             What::AckHidden => {}
             _ => return Handle::Other,
         }
-        let path = self.group_of(number, held.topic).map(|(_, path)| path);
-        let entry = path.and_then(|path| path.partitions.get(held.partition.index())?.lease_of(held.seq));
+        let group = self.group_of(number, held.topic).map(|(_, group)| group);
+        let entry = group.and_then(|group| group.partitions.get(held.partition.index())?.lease_of(held.seq));
         match entry.map(|entry| entry.lease()) {
             Some(None) => Handle::Ended,
             Some(Some(lease)) if lease.delivery_id.get() > id => Handle::Followed,

@@ -69,9 +69,9 @@ impl Mover {
         }
         for (name, expected) in QUEUES.into_iter().zip(ends) {
             let Some((_, topic)) = state.topic_by_name(name) else { continue };
-            let path = &state.paths[&topic.paths[QUEUE_GROUP]];
-            let moved = path.partitions.made().map(|(_, partition)| partition.dropped_by(DropReason::Redriven)).sum();
-            let counters = state.counters(path);
+            let group = &state.groups[&topic.groups[QUEUE_GROUP]];
+            let moved = group.partitions.made().map(|(_, partition)| partition.dropped_by(DropReason::Redriven)).sum();
+            let counters = state.counters(group);
             let found = [counters.delivered, counters.dlq, moved];
             if found != expected || counters.dropped != moved {
                 return Err(format!(

@@ -100,7 +100,7 @@ impl World {
         let topics = self.main_node().into_iter().flat_map(|node| node.shard().state().topics.values());
         let mut deletes = Vec::new();
         for topic in topics {
-            for group in topic.paths.keys().filter(|group| [SCRATCH_GROUP, LATE_GROUP].contains(&group.as_str())) {
+            for group in topic.groups.keys().filter(|group| [SCRATCH_GROUP, LATE_GROUP].contains(&group.as_str())) {
                 deletes.push(AdminOperation::DeleteGroup { topic: topic.name.clone(), group: group.clone() });
             }
         }

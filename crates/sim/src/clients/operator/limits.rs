@@ -89,9 +89,9 @@ impl World {
         let Some(state) = self.main_node().map(|node| node.shard().state()) else { return };
         let has_intervals = state.defaults().supports(Setting::KeyIntervalMs);
         let limited =
-            state.paths.values().filter(|path| path.is_limited() || path.settings.get(Setting::KeyIntervalMs) != 0);
+            state.groups.values().filter(|group| group.is_limited() || group.settings.get(Setting::KeyIntervalMs) != 0);
         let limited: Vec<_> = limited
-            .map(|path| (path.topic, state.topics[&path.topic].name.clone(), path.group.clone(), path.is_paused))
+            .map(|group| (group.topic, state.topics[&group.topic].name.clone(), group.name.clone(), group.is_paused))
             .collect();
 
         for (incarnation, topic, group, is_paused) in limited {

@@ -53,8 +53,8 @@ impl World {
     pub(super) fn detach(&mut self, child: u64) {
         let Some((topic, _)) = self.child_and_parent(child) else { return };
         let Some((parent, child)) = self.link_of(topic) else { return };
-        let paths = self.newest_state().into_iter().flat_map(|state| state.paths.values());
-        let mut partitions = paths.filter(|path| path.topic == child).flat_map(|path| path.partitions.made());
+        let groups = self.newest_state().into_iter().flat_map(|state| state.groups.values());
+        let mut partitions = groups.filter(|group| group.topic == child).flat_map(|group| group.partitions.made());
         let is_leased =
             partitions.any(|(_, partition)| partition.unsettled().any(|(_, entry)| entry.lease().is_some()));
         drop(partitions);

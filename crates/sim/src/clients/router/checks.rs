@@ -58,7 +58,7 @@ impl Router {
             checked.map_err(|fault| format!("P4: a route {fault}: {message:?} is in the queues {queues:?}"))?;
         }
 
-        let evicting = &state.paths[&state.topics[&self.topics[EVICTING]].paths[QUEUE_GROUP]];
+        let evicting = &state.groups[&state.topics[&self.topics[EVICTING]].groups[QUEUE_GROUP]];
         let ends = state.counters(evicting);
         if ends.dlq != forwarded || ends.dropped != 0 {
             return Err(format!("P4: {forwarded} dead letters were forwarded, but their queue counts {ends:?}"));

@@ -2,7 +2,7 @@
 //! out.
 
 use mortarmq_node::{CallReply, CallResponse, Delivery, Now, ReadJob, Receive, TICK_MS};
-use mortarmq_shard::{LeaseStyle, Path, State};
+use mortarmq_shard::{Group, LeaseStyle, State};
 use mortarmq_types::{Cause, Position, Seq};
 
 use super::Open;
@@ -64,14 +64,14 @@ impl World {
         }
         self.tally.reach_times("receive checked for an available message", u64::from(!open.available.is_empty()));
         let state = self.newest_state().filter(|state| state.commit_index >= reply.position.commit_index)?;
-        let path = path_of(state, receive)?;
+        let group = group_of(state, receive)?;
         // An abandoned repeat may lease messages to the same holder while this call is open.
         let is_own = |granted_at: Position| {
             receive.style != LeaseStyle::Repeatable
                 || granted_at.commit_index <= open.began_commit
                 || messages.iter().any(|found| found.position == granted_at)
         };
-        let leases = path.partitions.made().flat_map(|(_, partition)| {
+        let leases = group.partitions.made().flat_map(|(_, partition)| {
             let leases = partition.held_by(receive.holder).filter_map(|(_, entry)| entry.lease());
             leases.map(|lease| (lease.delivery_id, is_own(partition.granted(&lease).granted_at)))
         });
@@ -94,16 +94,16 @@ impl World {
         calls
             .filter_map(|open| open.receive.as_ref())
             .filter(|receive| receive.group.topic == topic && receive.lease_ms != Some(0))
-            .filter_map(|receive| path_of(self.newest_state()?, receive)?.partitions.get(message.partition))
+            .filter_map(|receive| group_of(self.newest_state()?, receive)?.partitions.get(message.partition))
             .filter_map(|partition| partition.lease_of(from))
             .any(|entry| entry.cause == Cause::LeaseExpired)
     }
 
     /// Whether any of these deliveries is leased to another holder than that of its receive.
     fn has_other_holder(&self, receive: &Receive, messages: &[Delivery]) -> bool {
-        let Some(path) = self.newest_state().and_then(|state| path_of(state, receive)) else { return false };
+        let Some(group) = self.newest_state().and_then(|state| group_of(state, receive)) else { return false };
         messages.iter().any(|found| {
-            let Some(partition) = path.partitions.get(found.partition.index()) else { return false };
+            let Some(partition) = group.partitions.get(found.partition.index()) else { return false };
             let lease = partition.lease_of(found.seq).and_then(|entry| entry.lease());
             lease.is_some_and(|lease| {
                 lease.delivery_id == found.delivery_id && partition.granted(&lease).member != receive.holder
@@ -114,13 +114,13 @@ impl World {
     /// The messages that are plainly available to a receive.
     pub(super) fn available_to(&self, receive: &Receive) -> Vec<Available> {
         let Some(state) = self.newest_state() else { return Vec::new() };
-        let Some(path) = path_of(state, receive) else { return Vec::new() };
-        let stored = &state.topics[&path.topic].partitions;
-        let found = path.partitions.all(stored.len()).enumerate().filter(|(number, partition)| {
+        let Some(group) = group_of(state, receive) else { return Vec::new() };
+        let stored = &state.topics[&group.topic].partitions;
+        let found = group.partitions.all(stored.len()).enumerate().filter(|(number, partition)| {
             receive.partition.is_none_or(|only| only.index() == *number)
                 && partition.position() <= stored[*number].last_seq
                 && partition.unsettled().next().is_none()
-                && partition.may_offer(&path.settings.rules())
+                && partition.may_offer(&group.settings.rules())
                 && !partition.is_moving()
         });
         found.map(|(number, partition)| Available { partition: number, seq: partition.position() }).collect()
@@ -137,9 +137,9 @@ impl World {
         }
 
         let state = self.newest_state()?;
-        let id = *state.topics.get(&receive.group.topic)?.paths.get(&receive.group.name)?;
-        if state.paths[&id].is_limited()
-            || state.paths[&id].settings.limits_keys()
+        let id = *state.topics.get(&receive.group.topic)?.groups.get(&receive.group.name)?;
+        if state.groups[&id].is_limited()
+            || state.groups[&id].settings.limits_keys()
             || self.limit_watch.was_limited(id, open.began_us)
         {
             return None;
@@ -156,8 +156,8 @@ impl World {
     }
 }
 
-fn path_of<'a>(state: &'a State, receive: &Receive) -> Option<&'a Path> {
-    state.paths.get(state.topics.get(&receive.group.topic)?.paths.get(&receive.group.name)?)
+fn group_of<'a>(state: &'a State, receive: &Receive) -> Option<&'a Group> {
+    state.groups.get(state.topics.get(&receive.group.topic)?.groups.get(&receive.group.name)?)
 }
 
 /// A leader gives up on messages that it could not lease within a second after the wait, as on a slow disk.

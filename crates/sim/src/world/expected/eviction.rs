@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use mortarmq_delivery::{DropReason, JobState};
 use mortarmq_shard::command::Evict;
 use mortarmq_shard::queue::QUEUE_GROUP;
-use mortarmq_shard::{BatchBuilder, BatchTime, ChangeTopic, Command, Path, Rule, Setting, SettingsPatch, Shard, State};
+use mortarmq_shard::{
+    BatchBuilder, BatchTime, ChangeTopic, Command, Group, Rule, Setting, SettingsPatch, Shard, State,
+};
 use mortarmq_types::Seq;
 
 use crate::world::World;
@@ -23,7 +25,7 @@ impl World {
             return;
         }
 
-        for (id, queue) in state.paths.iter().filter(|(_, path)| path.group == QUEUE_GROUP) {
+        for (id, queue) in state.groups.iter().filter(|(_, group)| group.name == QUEUE_GROUP) {
             let topic = &state.topics[&queue.topic];
             if queue.partitions.made().any(|(_, partition)| partition.dropped_by(DropReason::Overflow) > 0) {
                 self.tally.reach("message evicted from a full queue");
@@ -36,14 +38,14 @@ impl World {
             }
 
             let emptied = evict_all(shard, queue);
-            let (_, spared) = unsettled(emptied.state(), &emptied.state().paths[id]);
+            let (_, spared) = unsettled(emptied.state(), &emptied.state().groups[id]);
             assert_eq!(spared, others, "P4: eviction would take a message of {} that is not ready", topic.name);
         }
     }
 }
 
 /// The number of ready messages, and the state of every other unsettled one.
-fn unsettled(state: &State, queue: &Path) -> (u64, BTreeMap<(usize, Seq), JobState>) {
+fn unsettled(state: &State, queue: &Group) -> (u64, BTreeMap<(usize, Seq), JobState>) {
     let topic = &state.topics[&queue.topic];
     let mut ready = 0;
     let mut others = BTreeMap::new();
@@ -59,7 +61,7 @@ fn unsettled(state: &State, queue: &Path) -> (u64, BTreeMap<(usize, Seq), JobSta
     (ready, others)
 }
 
-fn evict_all(shard: &Shard, queue: &Path) -> Shard {
+fn evict_all(shard: &Shard, queue: &Group) -> Shard {
     let settings = SettingsPatch::of(vec![(Setting::MaxReady, 0), (Setting::Overflow, 1)]);
     let mut batch = BatchBuilder::default();
     batch.add(&Command::ChangeTopic(ChangeTopic { topic: queue.topic, settings }));

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_delivery::{Entry, FairRules, PathPartition};
+use mortarmq_delivery::{Entry, FairRules, GroupPartition};
 use mortarmq_node::Node;
-use mortarmq_shard::{Path, Setting};
-use mortarmq_types::{ClusterTime, CommitIndex, DeliveryId, KeyHash, PathId};
+use mortarmq_shard::{Group, Setting};
+use mortarmq_types::{ClusterTime, CommitIndex, DeliveryId, GroupId, KeyHash};
 
 use super::reasons::Waiter;
 use crate::world::World;
@@ -17,11 +17,11 @@ pub(in crate::world) struct LimitWatch {
     commit_index: CommitIndex,
     time: ClusterTime,
     last_delivery: DeliveryId,
-    groups: BTreeMap<PathId, Group>,
+    groups: BTreeMap<GroupId, WatchedGroup>,
 }
 
 #[derive(Default)]
-struct Group {
+struct WatchedGroup {
     limits: [u64; 3],
     /// For each delivery under these limits, the earliest time at which it can have been leased.
     deliveries: Vec<ClusterTime>,
@@ -34,7 +34,7 @@ struct Group {
 
 impl LimitWatch {
     /// Whether a group has been paused or limited at any time since `since_us`.
-    pub(in crate::world) fn was_limited(&self, id: PathId, since_us: u64) -> bool {
+    pub(in crate::world) fn was_limited(&self, id: GroupId, since_us: u64) -> bool {
         self.groups.get(&id).is_some_and(|group| group.limited_until_us >= since_us)
     }
 }
@@ -50,15 +50,18 @@ impl World {
         }
 
         let mut fault = None;
-        for (id, path) in state.paths.iter() {
-            fault = fault.or_else(|| check_demand(&process.node, path));
-            if path.is_limited() || path.settings.limits_keys() {
-                let group = watch.groups.entry(*id).or_default();
-                group.limited_until_us = u64::MAX;
-                fault = fault.or(group.check(path, watch.last_delivery, watch.time, state.time));
-                fault = fault.or(group.check_keys(path, watch.last_delivery, watch.time, state.time));
-            } else if let Some(group) = watch.groups.get_mut(id) {
-                *group = Group { limited_until_us: group.limited_until_us.min(self.now_us), ..Group::default() };
+        for (id, group) in state.groups.iter() {
+            fault = fault.or_else(|| check_demand(&process.node, group));
+            if group.is_limited() || group.settings.limits_keys() {
+                let watched = watch.groups.entry(*id).or_default();
+                watched.limited_until_us = u64::MAX;
+                fault = fault.or(watched.check(group, watch.last_delivery, watch.time, state.time));
+                fault = fault.or(watched.check_keys(group, watch.last_delivery, watch.time, state.time));
+            } else if let Some(watched) = watch.groups.get_mut(id) {
+                *watched = WatchedGroup {
+                    limited_until_us: watched.limited_until_us.min(self.now_us),
+                    ..WatchedGroup::default()
+                };
             }
         }
 
@@ -71,18 +74,18 @@ impl World {
     }
 }
 
-impl Group {
+impl WatchedGroup {
     /// Counts the leases after `known`, which were granted from `since` to `now`. Describes a limit that they exceed.
-    fn check(&mut self, path: &Path, known: DeliveryId, since: ClusterTime, now: ClusterTime) -> Option<String> {
-        let limits =
-            [Setting::RateLimit, Setting::RateIntervalMs, Setting::MaxLeases].map(|setting| path.settings.get(setting));
+    fn check(&mut self, group: &Group, known: DeliveryId, since: ClusterTime, now: ClusterTime) -> Option<String> {
+        let limits = [Setting::RateLimit, Setting::RateIntervalMs, Setting::MaxLeases]
+            .map(|setting| group.settings.get(setting));
         if std::mem::replace(&mut self.limits, limits) != limits {
             self.deliveries.clear();
             return None;
         }
 
         let [rate_limit, interval_ms, max_leases] = limits;
-        let new = leases(path).filter(|id| *id > known).count();
+        let new = leases(group).filter(|id| *id > known).count();
         self.deliveries.extend(std::iter::repeat_n(since, new));
         self.deliveries.retain(|time| now.since_ms(*time) < interval_ms);
 
@@ -93,21 +96,21 @@ impl Group {
             ));
         }
 
-        let leased = leases(path).count() as u64;
+        let leased = leases(group).count() as u64;
         (new > 0 && max_leases != 0 && leased > max_leases)
             .then(|| format!("a group has {leased} leases, but max_leases is {max_leases}"))
     }
 
     /// As [`Self::check`], for each key.
-    fn check_keys(&mut self, path: &Path, known: DeliveryId, since: ClusterTime, now: ClusterTime) -> Option<String> {
-        let rules = path.settings.rules().fair;
+    fn check_keys(&mut self, group: &Group, known: DeliveryId, since: ClusterTime, now: ClusterTime) -> Option<String> {
+        let rules = group.settings.rules().fair;
         if std::mem::replace(&mut self.key_rules, rules) != rules {
             self.last_leases.clear();
             return None;
         }
         let FairRules { max_leases, interval_ms, .. } = rules?;
 
-        for (number, partition) in path.partitions.made() {
+        for (number, partition) in group.partitions.made() {
             let is_new =
                 |entry: &Entry| entry.key_hash.is_some() && entry.lease().is_some_and(|it| it.delivery_id > known);
             for key in partition.unsettled().filter(|(_, entry)| is_new(entry)).map(|(_, entry)| entry.key_hash) {
@@ -129,31 +132,31 @@ impl Group {
 }
 
 /// Describes a lease or a message that a demand of 0 leaves out.
-fn check_demand(node: &Node, path: &Path) -> Option<String> {
+fn check_demand(node: &Node, group: &Group) -> Option<String> {
     let state = node.shard().state();
-    let (topic, rules) = (&state.topics[&path.topic], path.settings.rules());
-    if state.demand(path, state.time).total() > 0 {
+    let (topic, rules) = (&state.topics[&group.topic], group.settings.rules());
+    if state.demand(group, state.time).total() > 0 {
         return None;
     }
-    if leases(path).next().is_some() {
+    if leases(group).next().is_some() {
         return Some("a group has a lease, but its demand is 0".to_owned());
     }
 
-    let free = path.partitions_of(topic).filter(|_| !path.is_paused).find_map(|(deliveries, stored)| {
-        let waiter = Waiter { node, path, deliveries, stored, member: None, is_corrupt: false };
+    let free = group.partitions_of(topic).filter(|_| !group.is_paused).find_map(|(deliveries, stored)| {
+        let waiter = Waiter { node, group, deliveries, stored, member: None, is_corrupt: false };
         waiter
             .first_free()
             .filter(|seq| !deliveries.is_moving() && (*seq < deliveries.position() || deliveries.may_offer(&rules)))
     });
-    free.map(|seq| format!("message {seq} of {}/{} can be leased, but the demand is 0", topic.name, path.group))
+    free.map(|seq| format!("message {seq} of {}/{} can be leased, but the demand is 0", topic.name, group.name))
 }
 
-pub(super) fn leases_of_key(partition: &PathPartition, key: KeyHash) -> u64 {
+pub(super) fn leases_of_key(partition: &GroupPartition, key: KeyHash) -> u64 {
     partition.unsettled().filter(|(_, entry)| entry.key_hash == key && entry.lease().is_some()).count() as u64
 }
 
 /// The live leases of a group, from the states of its messages.
-pub(super) fn leases(path: &Path) -> impl Iterator<Item = DeliveryId> {
-    let entries = path.partitions.made().flat_map(|(_, partition)| partition.unsettled());
+pub(super) fn leases(group: &Group) -> impl Iterator<Item = DeliveryId> {
+    let entries = group.partitions.made().flat_map(|(_, partition)| partition.unsettled());
     entries.filter_map(|(_, entry)| Some(entry.lease()?.delivery_id))
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use mortarmq_node::{Delivery, ErrorCode, Reply, Request, Response, StreamInput};
-use mortarmq_shard::{Path, State};
+use mortarmq_shard::{Group, State};
 use mortarmq_types::{CommitIndex, ConnectionId, DeliveryId, MemberId};
 
 use crate::world::World;
@@ -57,8 +57,8 @@ impl World {
     /// Checks that an automatic resume succeeds exactly if the session exists and has not moved.
     fn check_resume(&mut self, connection: ConnectionId, reply: &Reply) {
         let Subscription { member, subscribed_at, .. } = self.links[&connection].subscription;
-        let Some((_, path)) = self.group_with(member) else { return };
-        let latest = path.members[&member].subscribed_at;
+        let Some((_, group)) = self.group_with(member) else { return };
+        let latest = group.members[&member].subscribed_at;
 
         match &reply.result {
             Ok(_) if subscribed_at < latest && latest < reply.position.commit_index => {
@@ -69,7 +69,7 @@ impl World {
             Ok(_) => self.tally.reach("resumed automatically"),
             Err(failure) if failure.code != ErrorCode::UnknownMember => {}
             Err(_) if subscribed_at < latest => self.tally.reach("stale resume refused"),
-            Err(_) if path.assignment.is_some() => self.tally.reach("partition lost without a notice"),
+            Err(_) if group.assignment.is_some() => self.tally.reach("partition lost without a notice"),
             Err(_) => self.fail(format!("P12: the live session of consumer {member} was not resumed")),
         }
     }
@@ -112,9 +112,9 @@ impl World {
         }
 
         // The state's time is that of its last batch, so the lease has at most this much left.
-        let (state, path) = self.group_with(subscription.member)?;
-        let lease = path.partitions.get(delivery.partition.index())?.lease_of(delivery.seq)?.lease()?;
-        let now = state.now(&state.topics[&path.topic]).lease;
+        let (state, group) = self.group_with(subscription.member)?;
+        let lease = group.partitions.get(delivery.partition.index())?.lease_of(delivery.seq)?.lease()?;
+        let now = state.now(&state.topics[&group.topic]).lease;
         let left_ms = lease.deadline.since_ms(now);
         if lease.delivery_id == delivery.delivery_id && lease_ms > left_ms + CLOCK_ERROR_MS {
             return Some(format!("promises a lease of {lease_ms} ms, but only {left_ms} are left (failure rule 7)"));
@@ -131,13 +131,13 @@ impl World {
         }
 
         let held = subscription.held.as_ref()?;
-        let (state, path) = self.group_with(subscription.member)?;
-        path.partitions.get(delivery.partition.index())?.lease_of(delivery.seq)?.lease()?;
-        let now = state.now(&state.topics[&path.topic]).lease;
+        let (state, group) = self.group_with(subscription.member)?;
+        group.partitions.get(delivery.partition.index())?.lease_of(delivery.seq)?.lease()?;
+        let now = state.now(&state.topics[&group.topic]).lease;
 
         let mut skipped = Vec::new();
-        for (number, partition) in path.partitions.made() {
-            let dir = format!("{}/{number}", path.topic.to_hex());
+        for (number, partition) in group.partitions.made() {
+            let dir = format!("{}/{number}", group.topic.to_hex());
             let is_ruined = self.ruined_dir.as_ref().is_some_and(|ruined| ruined.ends_with(&dir));
 
             for lease in partition.held_by(subscription.member).filter_map(|(_, entry)| entry.lease()) {
@@ -151,9 +151,9 @@ impl World {
     }
 
     /// A member's group, if a running node has the latest state.
-    fn group_with(&self, member: MemberId) -> Option<(&State, &Path)> {
+    fn group_with(&self, member: MemberId) -> Option<(&State, &Group)> {
         let state = self.newest_state().filter(|state| state.commit_index >= self.samples.newest())?;
-        Some((state, state.paths.values().find(|path| path.members.contains_key(&member))?))
+        Some((state, state.groups.values().find(|group| group.members.contains_key(&member))?))
     }
 }
 

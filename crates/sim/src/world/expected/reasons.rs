@@ -5,17 +5,17 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_delivery::{Entry, Now, Order, PathPartition, State as MessageState};
+use mortarmq_delivery::{Entry, GroupPartition, Now, Order, State as MessageState};
 use mortarmq_node::{Node, Wait, WaitReason};
 use mortarmq_shard::state::PartitionState;
-use mortarmq_shard::{Path, Setting};
+use mortarmq_shard::{Group, Setting};
 use mortarmq_types::{KeyHash, MemberId, Seq};
 
 /// A consumer that waits for the messages of one partition.
 pub(super) struct Waiter<'a> {
     pub(super) node: &'a Node,
-    pub(super) path: &'a Path,
-    pub(super) deliveries: &'a PathPartition,
+    pub(super) group: &'a Group,
+    pub(super) deliveries: &'a GroupPartition,
     pub(super) stored: &'a PartitionState,
     /// `None` for a receive.
     pub(super) member: Option<MemberId>,
@@ -29,7 +29,7 @@ impl Waiter<'_> {
         let state = self.node.shard().state();
         let named = wait.seq.and_then(|seq| self.deliveries.lease_of(seq)).map(|entry| entry.state);
         let leases = || self.entries().filter(|entry| entry.lease().is_some()).count() as u64;
-        let setting = |setting| self.path.settings.get(setting);
+        let setting = |setting| self.group.settings.get(setting);
         let reaches = |count, limit| limit != 0 && count >= limit && wait.limit == Some(limit) && named.is_some();
 
         match wait.reason {
@@ -45,18 +45,18 @@ impl Waiter<'_> {
             }
             WaitReason::HotKeyLimit => reaches(self.deliveries.packed(), 1 << 20),
             WaitReason::HolderLimit => reaches(leases(), 1 << 16),
-            WaitReason::Paused => self.path.is_paused,
+            WaitReason::Paused => self.group.is_paused,
             WaitReason::RateLimit => {
                 // The shard's model checks the window itself.
-                wait.limit == Some(setting(Setting::RateLimit)) && self.path.rate_limited_until(self.now()).is_some()
+                wait.limit == Some(setting(Setting::RateLimit)) && self.group.rate_limited_until(self.now()).is_some()
             }
             WaitReason::MaxLeases => {
                 let limit = setting(Setting::MaxLeases);
-                wait.limit == Some(limit) && (1..=super::limits::leases(self.path).count() as u64).contains(&limit)
+                wait.limit == Some(limit) && (1..=super::limits::leases(self.group).count() as u64).contains(&limit)
             }
             WaitReason::MaxInFlight => reaches(leases(), setting(Setting::MaxInFlight)),
             WaitReason::Moving => self.deliveries.is_moving(),
-            WaitReason::Handover => self.path.assignment.as_ref().is_some_and(|assignment| {
+            WaitReason::Handover => self.group.assignment.as_ref().is_some_and(|assignment| {
                 assignment.owners[wait.partition.index()].is_none_or(|owner| owner.ends_at.is_some())
             }),
             WaitReason::Priority => wait.limit.is_some_and(|higher| {
@@ -67,7 +67,7 @@ impl Waiter<'_> {
             WaitReason::KeyOrder => wait.seq.is_some_and(|seq| self.blocks_key(seq)),
             WaitReason::Backoff => {
                 let has_timer = |due| {
-                    state.next_due().is_some_and(|timer| timer <= state.clock_of(self.path.topic).cluster_time(due))
+                    state.next_due().is_some_and(|timer| timer <= state.clock_of(self.group.topic).cluster_time(due))
                 };
                 matches!(named, Some(MessageState::Scheduled { due }) if has_timer(due))
             }
@@ -98,7 +98,7 @@ impl Waiter<'_> {
     pub(super) fn first_free(&self) -> Option<Seq> {
         // The first message of each key, unless the key is busy.
         let mut heads: BTreeMap<KeyHash, Option<Seq>> = BTreeMap::new();
-        let is_ordered = self.path.settings.rules().order == Order::Key;
+        let is_ordered = self.group.settings.rules().order == Order::Key;
         for (seq, entry) in self.deliveries.unsettled() {
             let is_waiting = matches!(entry.state, MessageState::Waiting { .. })
                 && !self.is_at_lease_limit(entry.key_hash)
@@ -126,7 +126,7 @@ impl Waiter<'_> {
 
     /// Whether the key of the message that a wait names is at the limit that it states.
     fn limits_key(&self, wait: &Wait) -> bool {
-        let Some(rules) = self.path.settings.rules().fair else { return false };
+        let Some(rules) = self.group.settings.rules().fair else { return false };
         let key = wait.seq.and_then(|seq| self.deliveries.lease_of(seq)).map(|entry| entry.key_hash);
 
         if wait.reason == WaitReason::MaxLeasesPerKey {
@@ -138,21 +138,21 @@ impl Waiter<'_> {
     }
 
     fn is_at_lease_limit(&self, key: KeyHash) -> bool {
-        let limit = self.path.settings.rules().fair.map_or(0, |rules| u64::from(rules.max_leases));
+        let limit = self.group.settings.rules().fair.map_or(0, |rules| u64::from(rules.max_leases));
         limit != 0 && key.is_some() && super::limits::leases_of_key(self.deliveries, key) >= limit
     }
 
     /// Whether a key's interval is running, with a timer that will end it.
     fn is_in_interval(&self, key: KeyHash) -> bool {
         let state = self.node.shard().state();
-        let end = state.clock_of(self.path.topic).timer(self.deliveries.interval_end(key, self.now()));
+        let end = state.clock_of(self.group.topic).timer(self.deliveries.interval_end(key, self.now()));
         end.is_some_and(|end| state.next_due().is_some_and(|timer| timer <= end))
     }
 
     /// Whether a partition holds back lower priorities although it delivers nothing to this consumer.
     fn is_stuck(&self, number: usize) -> bool {
-        let topic = &self.node.shard().state().topics[&self.path.topic];
-        let deliveries = &self.path.partitions[number];
+        let topic = &self.node.shard().state().topics[&self.group.topic];
+        let deliveries = &self.group.partitions[number];
         let is_unreadable = self.is_corrupt && deliveries.position() < topic.partitions[number].facts.base();
 
         topic.has_priorities() && (deliveries.is_moving() || is_unreadable || self.is_excluded_by_isolation(false))
@@ -171,7 +171,7 @@ impl Waiter<'_> {
 
     fn now(&self) -> Now {
         let state = self.node.shard().state();
-        state.now(&state.topics[&self.path.topic])
+        state.now(&state.topics[&self.group.topic])
     }
 
     /// Whether another message of the same key waits. The keys of packed messages are not visible here.
@@ -186,8 +186,8 @@ impl Waiter<'_> {
     /// An isolated message also waits while another is leased.
     fn is_excluded_by_isolation(&self, is_message_isolated: bool) -> bool {
         let Some(member) = self.member else { return false };
-        let partitions = || self.path.partitions.made().map(|(_, partition)| partition);
-        let mut isolated = partitions().flat_map(PathPartition::unsettled).filter(|(_, entry)| entry.alone);
+        let partitions = || self.group.partitions.made().map(|(_, partition)| partition);
+        let mut isolated = partitions().flat_map(GroupPartition::unsettled).filter(|(_, entry)| entry.alone);
 
         if partitions().any(|partition| partition.holds(member)) {
             return isolated.next().is_some();

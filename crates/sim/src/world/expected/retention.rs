@@ -3,7 +3,7 @@
 //! A run is far shorter than that retention, so the check lets a month pass on a copy of a node's state, and trims the copy.
 
 use mortarmq_delivery::DropReason;
-use mortarmq_shard::{BatchBuilder, BatchTime, Command, Path, Rule, Trim};
+use mortarmq_shard::{BatchBuilder, BatchTime, Command, Group, Rule, Trim};
 use mortarmq_types::{Partition, Seq};
 
 use crate::plan::{Action, Change, Plan};
@@ -28,22 +28,22 @@ impl World {
         let mut later = process.node.shard().clone();
         later.apply(batch.close(stamp), state.epoch).expect("this build encoded the batch");
 
-        for (id, path) in state.paths.iter() {
-            let topic = &state.topics[&path.topic];
-            let counters = state.counters(path);
-            let is_protected = topic.holds_dead_letters() || !path.members.is_empty() || counters.delivered > 0;
+        for (id, group) in state.groups.iter() {
+            let topic = &state.topics[&group.topic];
+            let counters = state.counters(group);
+            let is_protected = topic.holds_dead_letters() || !group.members.is_empty() || counters.delivered > 0;
             if !is_protected || counters.depth == 0 || !state.has_default_retention(topic) {
                 continue;
             }
 
             self.tally.reach("unfinished work outlasted the default retention");
-            let dropped_later = later.state().paths.get(id).map(dropped);
+            let dropped_later = later.state().groups.get(id).map(dropped);
             assert_eq!(
                 dropped_later,
-                Some(dropped(path)),
+                Some(dropped(group)),
                 "P4: the default retention would drop messages of {}/{}",
                 topic.name,
-                path.group
+                group.name
             );
         }
     }
@@ -57,8 +57,8 @@ pub(in crate::world) fn has_limits(plan: &Plan) -> bool {
     plan.settings.retention_bytes > 0 || plan.steps.iter().any(|step| sets_limit(step.what))
 }
 
-fn dropped(path: &Path) -> u64 {
-    path.partitions.made().map(|(_, partition)| partition.dropped_by(DropReason::Retention)).sum()
+fn dropped(group: &Group) -> u64 {
+    group.partitions.made().map(|(_, partition)| partition.dropped_by(DropReason::Retention)).sum()
 }
 
 const MONTH_MS: u64 = 30 * 86_400_000;

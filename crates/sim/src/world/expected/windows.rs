@@ -12,7 +12,7 @@ use mortarmq_shard::{
     BatchBuilder, BatchTime, ChangeJob, Command, DefaultKey, Defaults, DefaultsPatch, IdempotencyKey, JobCode, Outcome,
     PublishExtras, PublishRun, Published, SettleCode, Shard, State,
 };
-use mortarmq_types::{ClusterTime, Partition, PathId, ProducerId, TopicIncarnation};
+use mortarmq_types::{ClusterTime, GroupId, Partition, ProducerId, TopicIncarnation};
 
 use crate::clients::value::filler;
 use crate::world::World;
@@ -29,7 +29,7 @@ pub(crate) enum Window {
 /// A confirmed request.
 pub(crate) enum Retry {
     Publish(PublishRun, Published),
-    Settle(TopicIncarnation, PathId, SingleSettle),
+    Settle(TopicIncarnation, GroupId, SingleSettle),
 }
 
 /// The requests to retry.
@@ -94,8 +94,8 @@ impl Retry {
                 batch.add_run(run);
                 Outcome::Published(Published { deduplicated: true, ..*first })
             }
-            Self::Settle(_, path, settle) => {
-                batch.add(&Command::Settle(Settle { path: *path, items: fold([settle.clone()]) }));
+            Self::Settle(_, group, settle) => {
+                batch.add(&Command::Settle(Settle { group: *group, items: fold([settle.clone()]) }));
                 Outcome::Settled(vec![SettleCode::Again])
             }
         };

@@ -264,22 +264,24 @@ impl World {
         let Some(process) = &self.nodes[0].process else { return };
         let state = process.node.shard().state();
         let mut actions = Vec::new();
-        for path in state.paths.values() {
-            let nobody_mends = self.settings.mends == 0 || self.may_have_unreadable_copies(path.topic);
-            let is_held = path.partitions.made().any(|(_, partition)| {
+        for group in state.groups.values() {
+            let nobody_mends = self.settings.mends == 0 || self.may_have_unreadable_copies(group.topic);
+            let is_held = group.partitions.made().any(|(_, partition)| {
                 let is_redriven = |seq| partition.sources().any(|(redriven, _)| redriven == seq);
                 partition.held().any(|(seq, _)| nobody_mends || is_redriven(seq))
             });
-            let Some(topic) = state.topics.get(&path.topic).filter(|_| is_held) else { continue };
+            let Some(topic) = state.topics.get(&group.topic).filter(|_| is_held) else { continue };
             let name = topic.name.strip_prefix("$dlq.").unwrap_or(&topic.name);
             let places = 0..self.topics.len();
             let Some(place) = places.into_iter().find(|place| self.topics.get(*place).name == name) else { continue };
             let mut groups = self.topics.get(place).groups.iter();
-            let group =
-                topic.paths.iter().find(|(_, id)| state.paths.get(id).is_some_and(|found| std::ptr::eq(found, path)));
-            let number = group.and_then(|(group, _)| groups.position(|known| known.name == **group));
+            let named = topic
+                .groups
+                .iter()
+                .find(|(_, id)| state.groups.get(id).is_some_and(|found| std::ptr::eq(found, group)));
+            let number = named.and_then(|(named, _)| groups.position(|known| known.name == **named));
             actions.push(match number {
-                Some(group) if name == topic.name => Action::Purge { topic: place as u64, group: group as u64 },
+                Some(named) if name == topic.name => Action::Purge { topic: place as u64, group: named as u64 },
                 _ => Action::PurgeLetters { topic: place as u64, count: 10_000 },
             });
         }

@@ -86,7 +86,7 @@ impl World {
     /// Returns a dead-letter segment that is identical on all nodes, provided that no redrive is in progress.
     fn segment_of_letters(&self) -> Option<PathBuf> {
         let state = self.main_node()?.shard().state();
-        let mut partitions = state.paths.values().flat_map(|path| path.partitions.made());
+        let mut partitions = state.groups.values().flat_map(|path| path.partitions.made());
         if partitions.any(|(_, partition)| partition.sources().next().is_some()) {
             return None;
         }

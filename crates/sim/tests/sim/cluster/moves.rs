@@ -227,7 +227,7 @@ fn p4_retries_travel_ahead_of_the_pause() {
         assert_eq!(fleet.finish_move(id), Decision::Done);
 
         let state = leader_state(&fleet, 1).unwrap();
-        let group = &state.paths[&state.topics[&topic].paths["default"]];
+        let group = &state.groups[&state.topics[&topic].groups["default"]];
         assert_eq!(group.partitions.made().map(|(_, partition)| partition.scheduled()).sum::<u64>(), 501);
     }
 }

@@ -52,7 +52,7 @@ fn p3_interrupted_commit_takes_effect_once() {
     }
 
     let state = sim.node(origin).shard().state();
-    let counters = state.counters(&state.paths[&state.topics[&topic].paths["workers"]]);
+    let counters = state.counters(&state.groups[&state.topics[&topic].groups["workers"]]);
     assert_eq!((counters.produced, counters.delivered), (11, 10));
     assert!(were_repeats.contains(&true) && were_repeats.contains(&false), "{were_repeats:?}");
 }

@@ -28,7 +28,7 @@ fn abandoned_members() -> (Script, TopicIncarnation, usize) {
 }
 
 fn members(sim: &Script, node: usize) -> usize {
-    sim.node(node).shard().state().paths.values().map(|path| path.members.len()).sum()
+    sim.node(node).shard().state().groups.values().map(|group| group.members.len()).sum()
 }
 
 /// Publishes one message to the leader, as a batch whose entry is `entry_bytes` long. The message is too large to be stored.

@@ -231,5 +231,5 @@ fn limits_need_apply_version_3() {
 
     let mut group = group.restarted(RigOptions::DEFAULT);
     group.set(limit).expect("the node is upgraded");
-    assert!(group.path().is_limited(), "an older group inherits the new setting");
+    assert!(group.stored().is_limited(), "an older group inherits the new setting");
 }

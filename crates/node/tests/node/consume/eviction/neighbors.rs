@@ -32,7 +32,7 @@ impl Queue {
 
     fn depth_of(&self, group: &str) -> u64 {
         let state = self.rig.node.shard().state();
-        state.counters(&state.paths[&state.topics[&self.topic].paths[group]]).depth
+        state.counters(&state.groups[&state.topics[&self.topic].groups[group]]).depth
     }
 
     fn leave(&mut self, subscription: u16) {
@@ -74,7 +74,7 @@ fn p6_finished_jobs_are_never_forwarded() {
     queue.rig.advance(2000).unwrap();
 
     assert_eq!(queue.stored_in("late"), 0);
-    assert_eq!(queue.rig.node.shard().state().topics[&queue.topic].paths.len(), 2, "no group default");
+    assert_eq!(queue.rig.node.shard().state().topics[&queue.topic].groups.len(), 2, "no group default");
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn consumer_that_comes_in_time_leaves_no_other_group() {
     queue.join_group("senders", 1, 10);
     assert_eq!(queue.settle_all(1, &SettleKind::Ack).len(), 5);
     queue.rig.advance(5000).unwrap();
-    assert_eq!(queue.rig.node.shard().state().topics[&queue.topic].paths.len(), 1);
+    assert_eq!(queue.rig.node.shard().state().topics[&queue.topic].groups.len(), 1);
 }
 
 #[test]

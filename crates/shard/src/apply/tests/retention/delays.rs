@@ -31,17 +31,17 @@ fn p4_live_delay_ages_from_due_time() {
 
 #[test]
 fn dropped_delay_holds_nothing() {
-    let drops: [fn(PathId) -> Command; 3] = [
-        |path| Command::PurgePath { path },
-        |path| Command::SeekPath { path, target: SeekTarget::Latest },
-        |path| Command::DeleteGroup { path },
+    let drops: [fn(GroupId) -> Command; 3] = [
+        |group| Command::PurgeGroup { group },
+        |group| Command::SeekGroup { group, target: SeekTarget::Latest },
+        |group| Command::DeleteGroup { group },
     ];
     for drop_all in drops {
         let mut bench = delayed(3, 0);
-        bench.run(&[join("billing", MEMBER), join("audit", MEMBER), drop_all(PATH)]);
+        bench.run(&[join("billing", MEMBER), join("audit", MEMBER), drop_all(GROUP)]);
         assert_eq!(bench.trim_at(WEEK_MS), 2, "another group waits");
 
-        bench.run(&[drop_all(PATH.next())]);
+        bench.run(&[drop_all(GROUP.next())]);
         assert_eq!(bench.trim_at(WEEK_MS), END);
         assert_eq!(bench.shard.state().delayed, 0);
     }
@@ -59,8 +59,8 @@ fn expired_delay_holds_nothing() {
 #[test]
 fn p4_replayed_delay_holds_again() {
     let mut bench = delayed(3, 0);
-    bench.run(&[join("billing", MEMBER), Command::PurgePath { path: PATH }]);
-    bench.run(&[Command::SeekPath { path: PATH, target: SeekTarget::Earliest }]);
+    bench.run(&[join("billing", MEMBER), Command::PurgeGroup { group: GROUP }]);
+    bench.run(&[Command::SeekGroup { group: GROUP, target: SeekTarget::Earliest }]);
     assert_eq!(bench.trim_at(WEEK_MS), 2);
 }
 

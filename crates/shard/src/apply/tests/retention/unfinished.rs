@@ -38,8 +38,8 @@ fn p4_default_retention_waits_for_consumer() {
     bench.settle(3, lease.delivery_id, SettleKind::Release);
     settle_next(&mut bench, 9, &SettleKind::Ack);
     assert_eq!(bench.trim_at(YEAR_MS), 6);
-    assert_eq!(bench.counters_by(PATH).delivered, 5);
-    assert_eq!(bench.counters_by(PATH.next()).dropped, 5);
+    assert_eq!(bench.counters_by(GROUP).delivered, 5);
+    assert_eq!(bench.counters_by(GROUP.next()).dropped, 5);
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn expired_delay_frees_settled_messages() {
 
     assert_eq!(bench.trim_at(89_999), 1);
     assert_eq!(bench.trim_at(90_000), 7);
-    assert_eq!(bench.shard.state().paths[&PATH].partitions[0].dropped_by(mortarmq_delivery::DropReason::Ttl), 1);
+    assert_eq!(bench.shard.state().groups[&GROUP].partitions[0].dropped_by(mortarmq_delivery::DropReason::Ttl), 1);
 }
 
 #[test]
@@ -132,18 +132,18 @@ fn p4_default_expiry_waits_for_backlog() {
         Command::ChangeDefaults(DefaultsPatch { values: vec![(DefaultKey::Setting(Setting::ExpireIdleMs), 1)] });
     for (settings, groups) in [(&[][..], 1), (&[(Setting::ExpireIdleMs, 1)], 0)] {
         let mut bench = Bench::without_groups(&[version(3), expire.clone()], settings);
-        let leave = Command::EndMember(EndMember { path: PATH, member: MEMBER, lost: false });
+        let leave = Command::EndMember(EndMember { group: GROUP, member: MEMBER, lost: false });
         bench.run(&[join("billing", MEMBER), create_unread(), leave]);
         bench.store(1, b"a", Times::default());
 
         bench.trim_at(1);
         bench.trim_at(2);
-        assert_eq!(bench.shard.state().paths.len(), groups);
+        assert_eq!(bench.shard.state().groups.len(), groups);
         assert!(bench.shard.state().next_due().is_none_or(|due| due.get() > 60_000), "it must not spin");
 
-        bench.run(&[Command::PurgePath { path: PATH }]);
+        bench.run(&[Command::PurgeGroup { group: GROUP }]);
         bench.trim_at(60_001);
-        assert_eq!(bench.shard.state().paths.len(), 0);
+        assert_eq!(bench.shard.state().groups.len(), 0);
     }
 }
 
@@ -151,16 +151,16 @@ fn p4_default_expiry_waits_for_backlog() {
 fn p4_new_expiry_counts_from_the_change() {
     for (apply_version, groups) in [(2, 0), (3, 1)] {
         let mut bench = Bench::without_groups(&[version(apply_version)], &[]);
-        let leave = Command::EndMember(EndMember { path: PATH, member: MEMBER, lost: false });
+        let leave = Command::EndMember(EndMember { group: GROUP, member: MEMBER, lost: false });
         bench.run(&[join("billing", MEMBER), leave]);
 
         bench.time_ms = 100_000;
         let settings = SettingsPatch::of(vec![(Setting::ExpireIdleMs, 3000)]);
-        bench.run(&[Command::ChangeGroup(crate::command::ChangeGroup { path: PATH, settings })]);
+        bench.run(&[Command::ChangeGroup(crate::command::ChangeGroup { group: GROUP, settings })]);
 
         bench.trim_at(102_999);
-        assert_eq!(bench.shard.state().paths.len(), groups);
+        assert_eq!(bench.shard.state().groups.len(), groups);
         bench.trim_at(103_000);
-        assert_eq!(bench.shard.state().paths.len(), 0);
+        assert_eq!(bench.shard.state().groups.len(), 0);
     }
 }

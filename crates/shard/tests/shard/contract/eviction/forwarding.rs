@@ -66,11 +66,11 @@ impl Model {
         assert!(has_exchange || state.forwarding.is_empty());
         let (Some(topic), true) = (state.dead_letters_of(TOPIC), has_exchange) else { return };
 
-        let path = state.topics[&topic].paths["default"];
+        let group = state.topics[&topic].groups["default"];
         let partition = history.any_partition();
         match history.rng.below(20) {
-            0 => drop(history.run(&Command::PurgePath { path })),
-            1 => drop(history.run(&Command::SeekPath { path, target: SeekTarget::Earliest })),
+            0 => drop(history.run(&Command::PurgeGroup { group })),
+            1 => drop(history.run(&Command::SeekGroup { group, target: SeekTarget::Earliest })),
             2..6 => drop(history.run(&Command::Trim(Trim { topic, partition, below: Seq::MAX }))),
             _ => self.forward(topic, partition),
         }

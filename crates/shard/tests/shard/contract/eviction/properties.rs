@@ -12,7 +12,7 @@ use mortarmq_shard::{
     JobAction, NewRoute, Outcome, RecordSizes, Route, RouteResult, Setting, SettingsPatch, SettleCode, SettleItem,
     SettleKind, Take, Times,
 };
-use mortarmq_types::{MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq};
+use mortarmq_types::{GroupId, MemberId, Partition, ProducerId, ProducerSeq, Seq};
 
 use super::forwarding::hop;
 use super::{History, TOPIC, create_group, removals};
@@ -38,7 +38,7 @@ enum Property {
 struct World {
     history: History,
     /// The messages that each group with a consumer has acked.
-    acked: BTreeMap<PathId, BTreeSet<(Partition, Seq)>>,
+    acked: BTreeMap<GroupId, BTreeSet<(Partition, Seq)>>,
     /// The last sequence number of the publisher's session.
     number: u64,
     keyed_delays: u64,
@@ -119,7 +119,7 @@ impl World {
         self.run(&create_group(group));
         if self.is_fair() {
             let settings = SettingsPatch::of(vec![(Setting::KeepLatest, self.history.rng.below(2))]);
-            self.run(&Command::ChangeGroup(ChangeGroup { path: self.history.topic().paths[group], settings }));
+            self.run(&Command::ChangeGroup(ChangeGroup { group: self.history.topic().groups[group], settings }));
         }
     }
 
@@ -159,17 +159,17 @@ impl World {
     }
 
     /// Takes and settles a few messages.
-    fn work(&mut self, group: &str) {
-        self.run(&create_group(group));
-        let path = self.history.topic().paths[group];
-        self.acked.entry(path).or_default();
+    fn work(&mut self, group_name: &str) {
+        self.run(&create_group(group_name));
+        let group = self.history.topic().groups[group_name];
+        self.acked.entry(group).or_default();
 
         self.history.leases.clear();
         let member = MemberId::new(self.history.shard.state().commit_index.get());
         let partition = self.history.any_partition();
         let range = Some(self.history.range(partition));
         self.run(&Command::Deliver(Deliver {
-            path,
+            group,
             member,
             grant: Grant::Take(Take::default()),
             max_messages: 3,
@@ -182,12 +182,12 @@ impl World {
                 1 => SettleKind::Nack { delay_ms: 300, error: String::new() },
                 _ => SettleKind::Ack,
             };
-            self.settle(path, SettleItem { partition, first_seq, first_delivery, count: 1, kind });
+            self.settle(group, SettleItem { partition, first_seq, first_delivery, count: 1, kind });
         }
     }
 
     /// Settles a delivery, with a result if that is an ack, and then tries to ack it with another result.
-    fn settle(&mut self, path: PathId, mut item: SettleItem) {
+    fn settle(&mut self, group: GroupId, mut item: SettleItem) {
         let result = "r".repeat(*self.history.rng.pick(&[1, TEXT_BYTES_MAX]));
         let rival = SettleItem { kind: SettleKind::AckWith { result: "rival".to_owned() }, ..item.clone() };
         let is_ack = item.kind == SettleKind::Ack;
@@ -196,13 +196,13 @@ impl World {
         }
 
         let at = (item.partition, item.first_seq);
-        let first = self.run(&Command::Settle(Settle { path, items: vec![item] }));
+        let first = self.run(&Command::Settle(Settle { group, items: vec![item] }));
         let is_done = first.outcomes == [Outcome::Settled(vec![SettleCode::Done])];
         // The ack is refused if the failure of an earlier message of its key has ended the lease.
         if is_ack && is_done {
-            self.acked.entry(path).or_default().insert(at);
+            self.acked.entry(group).or_default().insert(at);
         }
-        let second = self.run(&Command::Settle(Settle { path, items: vec![rival] }));
+        let second = self.run(&Command::Settle(Settle { group, items: vec![rival] }));
 
         let kept = first.effects.iter().chain(&second.effects).filter_map(|effect| match effect {
             Effect::Ledger(it) if it.event.kind == LedgerKind::Acked => Some(&it.event.detail),
@@ -226,10 +226,10 @@ impl World {
 
     /// Does the leader's work: looks ahead, evicts, and forwards the dead letters. Most of them have no target, and stay.
     fn lead(&mut self) {
-        for path in self.history.topic().paths.clone().into_values() {
-            for (partition, _) in self.history.shard.state().lookahead_work(path) {
+        for group in self.history.topic().groups.clone().into_values() {
+            for (partition, _) in self.history.shard.state().lookahead_work(group) {
                 self.run(&Command::LookAhead(LookAhead {
-                    path,
+                    group,
                     partition,
                     range: Some(self.history.range(partition)),
                 }));
@@ -253,8 +253,8 @@ impl World {
         let evict = Evict { topic: TOPIC, ranges: partitions.map(|partition| self.history.range(partition)).collect() };
 
         let mut all = vec![self.run(&Command::Evict(evict.clone()))];
-        for path in self.history.topic().paths.clone().into_values() {
-            all.push(self.run(&Command::EvictGroup { path, evict: evict.clone() }));
+        for group in self.history.topic().groups.clone().into_values() {
+            all.push(self.run(&Command::EvictGroup { group, evict: evict.clone() }));
         }
         all
     }
@@ -273,13 +273,13 @@ impl World {
             self.expect(Property::Progress, !self.history.stored.iter().any(has_expired));
         }
 
-        for path in self.acked.keys().copied().collect::<Vec<_>>() {
-            let group = self.history.shard.state().paths[&path].group.clone();
+        for group in self.acked.keys().copied().collect::<Vec<_>>() {
+            let group_name = self.history.shard.state().groups[&group].name.clone();
             for (partition, seq) in self.history.stored.clone().into_keys() {
                 let action = JobAction::Cancel;
                 self.run(&Command::ChangeJob(ChangeJob {
                     topic: TOPIC,
-                    group: group.clone(),
+                    group: group_name.clone(),
                     partition,
                     seq,
                     action,
@@ -287,7 +287,7 @@ impl World {
                 }));
             }
             let state = self.history.shard.state();
-            assert_eq!(state.counters(&state.paths[&path]).depth, 0);
+            assert_eq!(state.counters(&state.groups[&group]).depth, 0);
         }
 
         if !self.acked.is_empty() && self.history.topic().can_hold(SIZE_BYTES) {
@@ -297,11 +297,11 @@ impl World {
     }
 
     /// Whether a message is ready in a group, and was not redriven, which would have ended its TTL.
-    fn waits(&self, id: PathId, (partition, seq): (Partition, Seq)) -> bool {
+    fn waits(&self, id: GroupId, (partition, seq): (Partition, Seq)) -> bool {
         let state = self.history.shard.state();
-        let path = &state.paths[&id];
-        let job = state.job(TOPIC, &path.group, partition, seq, self.history.now).unwrap();
-        job.state == JobState::Ready && path.partitions[partition.index()].source_of(seq).is_none()
+        let group = &state.groups[&id];
+        let job = state.job(TOPIC, &group.name, partition, seq, self.history.now).unwrap();
+        job.state == JobState::Ready && group.partitions[partition.index()].source_of(seq).is_none()
     }
 
     fn run(&mut self, command: &Command) -> Applied {

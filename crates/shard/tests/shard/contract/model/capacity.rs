@@ -3,9 +3,9 @@
 //! The entry count is read from the shard before and after the command, which then gets a batch of its own. The shard asserts as
 //! an invariant that the count is correct; the model checks the consequences that the contract specifies.
 
-use super::{Model, Obligation, Path, Verdict, allowed};
+use super::{Group, Model, Obligation, Verdict, allowed};
 use mortarmq_shard::{Refusal, State};
-use mortarmq_types::PathId;
+use mortarmq_types::GroupId;
 use std::collections::BTreeMap;
 
 /// Nothing younger than these ages is evicted to free space (P3, P6).
@@ -22,9 +22,9 @@ pub(super) struct Bound {
     before: u64,
     after: u64,
     /// The part of `after` used by delayed messages and groups.
-    of_paths_and_delays: u64,
+    of_groups_and_delays: u64,
     /// Group positions after the command.
-    positions: BTreeMap<(PathId, usize), u64>,
+    positions: BTreeMap<(GroupId, usize), u64>,
     /// Whether evicting index entries was not enough.
     is_pressed: bool,
 }
@@ -32,20 +32,20 @@ pub(super) struct Bound {
 impl Model {
     /// Records the shard's entry usage before and after the next command.
     pub(crate) fn observe_bound(&mut self, before: &State, after: &State) {
-        let of_path = |(id, path): (&PathId, &mortarmq_shard::Path)| {
-            let all = path.partitions_of(&after.topics[&path.topic]);
+        let of_group = |(id, group): (&GroupId, &mortarmq_shard::Group)| {
+            let all = group.partitions_of(&after.topics[&group.topic]);
             let positions: Vec<_> = all.map(|(it, _)| it.position().get()).collect();
             let id = *id;
             positions.into_iter().enumerate().map(move |(number, position)| ((id, number), position))
         };
-        let paths: u64 =
-            after.paths.values().flat_map(|path| path.partitions.made()).map(|(_, it)| it.kept_entries()).sum();
+        let groups: u64 =
+            after.groups.values().flat_map(|group| group.partitions.made()).map(|(_, it)| it.kept_entries()).sum();
         let delayed: usize = after.topics.values().flat_map(|it| &it.partitions).map(|it| it.schedule.len()).sum();
         self.bound = Some(Bound {
             before: before.entries(),
             after: after.entries(),
-            of_paths_and_delays: paths + delayed as u64,
-            positions: after.paths.iter().flat_map(of_path).collect(),
+            of_groups_and_delays: groups + delayed as u64,
+            positions: after.groups.iter().flat_map(of_group).collect(),
             is_pressed: false,
         });
     }
@@ -130,7 +130,7 @@ impl Model {
         let facts: u64 =
             self.topics.values().flat_map(|topic| &topic.partitions).map(|it| it.last() + 1 - it.known_from).sum();
         allowed!(facts == 0, "{facts} facts stay, and {wants} entries are refused");
-        let rest = bound.after - bound.of_paths_and_delays;
+        let rest = bound.after - bound.of_groups_and_delays;
         let protected = self.protected();
         allowed!(
             rest <= protected,
@@ -169,7 +169,7 @@ impl Model {
         let topics = || self.topics.values();
         let lines = topics().flat_map(|it| it.lines.values()).filter(|line| now - line.used >= IDLE_LEAST_MS);
         let keys = topics().flat_map(|it| it.keys.values().filter(|first| now - first.at >= it.key_ms(KEY_LEAST_MS)));
-        let obligations = || self.paths.values().flat_map(|path| &path.partitions);
+        let obligations = || self.groups.values().flat_map(|group| &group.partitions);
         let settles = obligations().flat_map(|it| it.pairs.values()).flat_map(|pair| &pair.settles);
         let old = settles.filter(|settled| now - settled.at >= RUN_MS - 10_000).count() as u64;
         lines.map(|line| line.stored.len() as u64).sum::<u64>() + keys.count() as u64 + old
@@ -195,21 +195,21 @@ impl Model {
     }
 
     /// Whether a group's positions match the shard's.
-    pub(super) fn stands_as_seen(&self, id: PathId, path: &Path) -> bool {
+    pub(super) fn stands_as_seen(&self, id: GroupId, group: &Group) -> bool {
         let is_there = |(number, it): (usize, &Obligation)| {
             self.bound.as_ref().is_none_or(|bound| bound.positions.get(&(id, number)) == Some(&it.position))
         };
-        path.partitions.iter().enumerate().all(is_there)
+        group.partitions.iter().enumerate().all(is_there)
     }
 }
 
 /// The number of entries that a group's messages use.
-pub(super) fn entries_of(path: &Path) -> u64 {
+pub(super) fn entries_of(group: &Group) -> u64 {
     let of = |it: &Obligation| {
         let packed = it.unsettled().filter(|(_, open)| open.packed).count() as u64;
         it.passed_over() + packed.div_ceil(16)
     };
-    path.partitions.iter().map(of).sum()
+    group.partitions.iter().map(of).sum()
 }
 
 /// The most entries that one `Deliver` adds.

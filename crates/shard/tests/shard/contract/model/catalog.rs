@@ -60,7 +60,7 @@ impl Model {
         let Some(topic) = self.topics.get(&change.topic) else {
             return seen.expect(&Outcome::Refused(Refusal::UnknownTopic));
         };
-        let queue = self.path_of(change.topic, QUEUE);
+        let queue = self.group_of(change.topic, QUEUE);
         let mut reasons = self.change_refusals(change.topic, &change.settings);
         if queue.is_some() {
             reasons.extend(group_change_refusals(topic, QUEUE, &change.queue));
@@ -85,8 +85,8 @@ impl Model {
         }
         match queue {
             _ if change.queue.values.is_empty() => {}
-            Some(path) => {
-                self.set_group_settings(path, &change.queue);
+            Some(group) => {
+                self.set_group_settings(group, &change.queue);
                 self.reach("queue changed");
             }
             None => {
@@ -128,7 +128,7 @@ impl Model {
             GroupSettings::new(&topic.settings, &SettingsPatch::of(values))
         };
         let partitions = obligations(topic, &StartPolicy::Earliest);
-        self.add_path(id, QUEUE.to_owned(), settings, partitions);
+        self.add_group(id, QUEUE.to_owned(), settings, partitions);
     }
 
     pub(super) fn change_user(&mut self, ChangeUser { name, change }: &ChangeUser, seen: &Seen<'_>) -> Verdict {

@@ -5,7 +5,7 @@ use super::priority::partitions_refusal;
 use super::{Messages, Model, Obligation, Seen, Stands, Topic, Verdict, allowed};
 use mortarmq_shard::command::{ChangeGroup, ChangeTopic};
 use mortarmq_shard::{Applied, DefaultsPatch, Effect, GroupSettings, Outcome, Refusal, Setting, SettingsPatch};
-use mortarmq_types::{PathId, TopicIncarnation};
+use mortarmq_types::{GroupId, TopicIncarnation};
 
 impl Model {
     pub(super) fn change_topic(&mut self, change: &ChangeTopic, seen: &Seen<'_>) -> Verdict {
@@ -32,18 +32,18 @@ impl Model {
             self.grow(id, wanted);
         }
 
-        let groups: Vec<_> = self.paths.iter().filter(|(_, path)| path.topic == id).map(|(id, _)| *id).collect();
+        let groups: Vec<_> = self.groups.iter().filter(|(_, group)| group.topic == id).map(|(id, _)| *id).collect();
         for group in groups {
-            if self.changed_settings(group, &SettingsPatch::default()) != self.paths[&group].settings {
+            if self.changed_settings(group, &SettingsPatch::default()) != self.groups[&group].settings {
                 self.set_group_settings(group, &SettingsPatch::default());
                 self.reach("group follows its topic");
             }
         }
     }
 
-    fn changed_settings(&self, id: PathId, patch: &SettingsPatch) -> GroupSettings {
-        let path = &self.paths[&id];
-        self.defaults().changed_group(&self.topics[&path.topic].settings, &path.group, &path.settings, patch)
+    fn changed_settings(&self, id: GroupId, patch: &SettingsPatch) -> GroupSettings {
+        let group = &self.groups[&id];
+        self.defaults().changed_group(&self.topics[&group.topic].settings, &group.name, &group.settings, patch)
     }
 
     /// Adds partitions. Every group reads them from their first message.
@@ -58,10 +58,10 @@ impl Model {
         topic.settings = defaults.changed_topic(&topic.settings, &patch);
         topic.partitions.resize(count, Messages::new());
         let (mut under_load, mut has_groups) = (false, false);
-        for path in self.paths.values_mut().filter(|path| path.topic == id) {
-            under_load |= path.partitions.iter().any(|it| it.unsettled().next().is_some());
+        for group in self.groups.values_mut().filter(|group| group.topic == id) {
+            under_load |= group.partitions.iter().any(|it| it.unsettled().next().is_some());
             has_groups = true;
-            path.partitions.resize(count, Obligation::new(1, 0));
+            group.partitions.resize(count, Obligation::new(1, 0));
         }
         if has_groups && under_load {
             self.reach("partition added under load");
@@ -72,40 +72,40 @@ impl Model {
     }
 
     pub(super) fn change_group(&mut self, change: &ChangeGroup, seen: &Seen<'_>) -> Verdict {
-        let Some(path) = self.paths.get(&change.path) else {
+        let Some(group) = self.groups.get(&change.group) else {
             return seen.expect(&Outcome::Refused(Refusal::UnknownGroup));
         };
-        let reasons = group_change_refusals(&self.topics[&path.topic], &path.group, &change.settings);
+        let reasons = group_change_refusals(&self.topics[&group.topic], &group.name, &change.settings);
         if !reasons.is_empty() {
             return refused(seen, &reasons);
         }
-        self.set_group_settings(change.path, &change.settings);
+        self.set_group_settings(change.group, &change.settings);
         seen.expect(&Outcome::Changed)
     }
 
-    pub(super) fn set_group_settings(&mut self, id: PathId, patch: &SettingsPatch) {
+    pub(super) fn set_group_settings(&mut self, id: GroupId, patch: &SettingsPatch) {
         let settings = self.changed_settings(id, patch);
         let version = self.defaults().apply_version;
-        let path = self.paths.get_mut(&id).expect("the caller found it");
+        let group = self.groups.get_mut(&id).expect("the caller found it");
 
         let expiry = |of: &GroupSettings| (of.get(Setting::ExpireIdleMs), of.source(Setting::ExpireIdleMs));
-        if version >= 3 && expiry(&path.settings) != expiry(&settings) {
-            path.idle_since = self.time;
+        if version >= 3 && expiry(&group.settings) != expiry(&settings) {
+            group.idle_since = self.time;
         }
 
-        let keeps_order = path.keeps_order();
-        path.settings = settings;
+        let keeps_order = group.keeps_order();
+        group.settings = settings;
         let (mut leases, mut retries) = (false, false);
         for open in
-            path.partitions.iter_mut().flat_map(|it| it.pairs.values_mut()).filter_map(|pair| pair.open.as_mut())
+            group.partitions.iter_mut().flat_map(|it| it.pairs.values_mut()).filter_map(|pair| pair.open.as_mut())
         {
             leases |= matches!(open.stands, Stands::Leased(_));
             retries |= matches!(open.stands, Stands::Scheduled { .. });
         }
-        let gives_up_order = keeps_order && !path.keeps_order();
-        let changes_order = keeps_order != path.keeps_order();
+        let gives_up_order = keeps_order && !group.keeps_order();
+        let changes_order = keeps_order != group.keeps_order();
         if gives_up_order {
-            path.give_up_order();
+            group.give_up_order();
         }
         for (is_met, what) in [
             (leases, "setting changed while leases are live"),
@@ -136,35 +136,35 @@ impl Model {
     }
 
     /// The time at which an idle group expires.
-    pub(crate) fn expires_at(&self, id: PathId) -> Option<u64> {
-        let path = &self.paths[&id];
-        let after_ms = path.get(Setting::ExpireIdleMs);
-        let is_book = path.group == "default" && self.topics[&path.topic].holds_dead_letters();
-        let least_ms = if path.is_spared { 60_000 } else { 0 };
-        (path.members.is_empty() && after_ms != 0 && !is_book && !path.is_paused)
-            .then(|| path.idle_since + after_ms.max(least_ms))
+    pub(crate) fn expires_at(&self, id: GroupId) -> Option<u64> {
+        let group = &self.groups[&id];
+        let after_ms = group.get(Setting::ExpireIdleMs);
+        let is_book = group.name == "default" && self.topics[&group.topic].holds_dead_letters();
+        let least_ms = if group.is_spared { 60_000 } else { 0 };
+        (group.members.is_empty() && after_ms != 0 && !is_book && !group.is_paused)
+            .then(|| group.idle_since + after_ms.max(least_ms))
     }
 
     /// Deletes the group that is most overdue for expiry, unless it has a live lease.
     pub(super) fn expire_idle(&mut self, applied: &Applied) -> Verdict {
-        let expiries = self.paths.keys().filter_map(|id| Some((self.expires_at(*id)?, *id)));
-        let mut due = expiries.min_by_key(|(at, id)| (*at, self.paths[id].topic));
-        let is_leased = |id: PathId| self.paths[&id].partitions.iter().any(|it| it.leases().next().is_some());
+        let expiries = self.groups.keys().filter_map(|id| Some((self.expires_at(*id)?, *id)));
+        let mut due = expiries.min_by_key(|(at, id)| (*at, self.groups[id].topic));
+        let is_leased = |id: GroupId| self.groups[&id].partitions.iter().any(|it| it.leases().next().is_some());
         if let Some((_, id)) = due.take_if(|(at, id)| *at <= self.time && is_leased(*id)) {
-            self.paths.get_mut(&id).expect("it is due").idle_since = self.time;
+            self.groups.get_mut(&id).expect("it is due").idle_since = self.time;
             self.reach("idle group kept for a lease");
         }
         if let Some((_, id)) = due.take_if(|(at, id)| *at <= self.time && self.outlasts_expiry(*id)) {
-            let path = self.paths.get_mut(&id).expect("it is due");
-            path.idle_since = self.time;
-            path.is_spared = true;
+            let group = self.groups.get_mut(&id).expect("it is due");
+            group.idle_since = self.time;
+            group.is_spared = true;
             self.reach("idle group kept for unfinished work");
         }
         let mut expected = Vec::new();
         if let Some((_, id)) = due.filter(|(due, _)| *due <= self.time) {
-            let (topic, group) = (self.paths[&id].topic, self.paths[&id].group.clone());
+            let (topic, group_name) = (self.groups[&id].topic, self.groups[&id].name.clone());
             let dropped = self.end_group(id);
-            expected.push(Effect::GroupExpired { topic, group, dropped });
+            expected.push(Effect::GroupExpired { topic, group: group_name, dropped });
             self.reach("group that nobody uses expires");
         }
         let found: Vec<_> = applied.effects.iter().filter(|it| matches!(it, Effect::GroupExpired { .. })).collect();
@@ -198,7 +198,7 @@ impl Model {
     }
 }
 
-impl super::Path {
+impl super::Group {
     /// Turns key ordering off: no message waits for its key, and ending one lease ends no other.
     fn give_up_order(&mut self) {
         for open in

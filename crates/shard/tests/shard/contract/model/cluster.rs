@@ -3,7 +3,7 @@
 use super::{Model, Seen, Verdict, allowed};
 use mortarmq_shard::command::EndMember;
 use mortarmq_shard::{NodeTable, Outcome, Refusal, State};
-use mortarmq_types::{PathId, TopicIncarnation};
+use mortarmq_types::{GroupId, TopicIncarnation};
 
 impl Model {
     /// Continues in another shard, whose state was `before`. If it has adopted anything, its counters must be past the model's.
@@ -11,7 +11,7 @@ impl Model {
         let commit_index = after.commit_index.get();
         allowed!(!has_adopted || commit_index >= self.commit_index, "P10: commit index {commit_index} after a move");
         self.commit_index = commit_index;
-        self.last_path = before.last_path;
+        self.last_group_id = before.last_group_id;
 
         let (last_delivery, last_topic) =
             if has_adopted { (self.last_delivery, self.last_topic) } else { Default::default() };
@@ -37,12 +37,12 @@ impl Model {
     pub(super) fn restored(&mut self, seen: &Seen<'_>) -> Verdict {
         self.nodes = NodeTable::default();
         self.last_delivery += 1 << 32;
-        self.paths.values_mut().for_each(|path| path.owners.last_epoch += 1 << 32);
+        self.groups.values_mut().for_each(|group| group.owners.last_epoch += 1 << 32);
         self.last_topic = TopicIncarnation::new(self.last_topic.get() + (1 << 32));
-        self.last_path = PathId::new(self.last_path.get() + (1 << 32));
-        let members = self.paths.iter().flat_map(|(id, path)| path.members.keys().map(|member| (*id, *member)));
-        for (path, member) in members.collect::<Vec<_>>() {
-            self.end_member(&EndMember { path, member, lost: false }, seen)?;
+        self.last_group_id = GroupId::new(self.last_group_id.get() + (1 << 32));
+        let members = self.groups.iter().flat_map(|(id, group)| group.members.keys().map(|member| (*id, *member)));
+        for (group, member) in members.collect::<Vec<_>>() {
+            self.end_member(&EndMember { group, member, lost: false }, seen)?;
         }
         seen.expect(&Outcome::Done)
     }

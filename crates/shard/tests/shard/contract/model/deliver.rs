@@ -1,4 +1,4 @@
-//! Model of `Deliver`: selects the next messages of a path. Due retries come first, lowest sequence first; then delayed messages
+//! Model of `Deliver`: selects the next messages of a group. Due retries come first, lowest sequence first; then delayed messages
 //! that are due, by due time; then messages never offered, from the position on. During a replay, the messages to be offered
 //! again precede those waiting at higher sequences. `turns` has the exceptions.
 
@@ -7,12 +7,14 @@ mod turns;
 use self::turns::Queue;
 use super::capacity::entries_of;
 use super::pulls::check_granted_at;
-use super::{Fate, Lease, LedgerRow, Message, Messages, Model, Obligation, Open, Path, Seen, Stands, Verdict, allowed};
+use super::{
+    Fate, Group, Lease, LedgerRow, Message, Messages, Model, Obligation, Open, Seen, Stands, Verdict, allowed,
+};
 use mortarmq_delivery::{DropReason, Leased};
 use mortarmq_shard::command::Deliver;
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::{DeliverEffect, Effect, Grant, IndexRange, LeaseStyle, Outcome, Setting, Take};
-use mortarmq_types::{Attempt, Cause, DeliveryId, LeaseTime, MemberId, Partition, PathId, Seq};
+use mortarmq_types::{Attempt, Cause, DeliveryId, GroupId, LeaseTime, MemberId, Partition, Seq};
 
 /// The most messages that one command examines.
 const STEPS_MAX: u64 = 1024;
@@ -33,7 +35,7 @@ struct Budget {
 /// State shared by all partitions during one command.
 #[derive(Clone, Debug)]
 struct Call {
-    id: PathId,
+    id: GroupId,
     member: MemberId,
     pull: bool,
     /// The only partition to lease from, if any.
@@ -75,12 +77,12 @@ struct Limits {
 }
 
 impl Limits {
-    fn of(path: &Path) -> Self {
+    fn of(group: &Group) -> Self {
         Self {
-            order: path.keeps_order(),
-            passed: path.get(Setting::MaxPassedOver),
-            in_flight: path.get(Setting::MaxInFlight),
-            acked_ahead: path.get(Setting::MaxAckedAhead),
+            order: group.keeps_order(),
+            passed: group.get(Setting::MaxPassedOver),
+            in_flight: group.get(Setting::MaxInFlight),
+            acked_ahead: group.get(Setting::MaxAckedAhead),
         }
     }
 }
@@ -108,17 +110,17 @@ impl Model {
         if let Grant::Take(take) = deliver.grant {
             return self.take(deliver, take, seen);
         }
-        let member = self.paths.get(&deliver.path).filter(|path| path.members.contains_key(&deliver.member));
-        let Some(path) = member.cloned() else {
+        let member = self.groups.get(&deliver.group).filter(|group| group.members.contains_key(&deliver.member));
+        let Some(group) = member.cloned() else {
             return seen.expect(&Outcome::Delivered { count: 0, too_large: None });
         };
-        if self.pulled_again(deliver, &path, seen)? { Ok(()) } else { self.lease_next(deliver, &path, seen) }
+        if self.pulled_again(deliver, &group, seen)? { Ok(()) } else { self.lease_next(deliver, &group, seen) }
     }
 
     /// Checks the new leases of a command.
-    pub(super) fn lease_next(&mut self, deliver: &Deliver, path: &Path, seen: &Seen<'_>) -> Verdict {
+    pub(super) fn lease_next(&mut self, deliver: &Deliver, group: &Group, seen: &Seen<'_>) -> Verdict {
         let &Outcome::Delivered { count, too_large } = seen.outcome else { return Err("expected a count".to_owned()) };
-        let found = handed(seen, deliver, path, self)?;
+        let found = handed(seen, deliver, group, self)?;
         check_granted_at(seen, Some(self.commit_index))?;
         self.make_room(1);
         let expired = seen.effects.iter().map(|effect| match effect {
@@ -127,8 +129,8 @@ impl Model {
         });
         let expired = expired.sum();
         let mut first = None;
-        for passing in self.passing_choices(path.partitions.len()) {
-            let result = self.deliver_so(deliver, path.clone(), passing, &found, (count, too_large, expired));
+        for passing in self.passing_choices(group.partitions.len()) {
+            let result = self.deliver_so(deliver, group.clone(), passing, &found, (count, too_large, expired));
             match result {
                 Ok(()) => return Ok(()),
                 Err(text) => _ = first.get_or_insert(text),
@@ -141,34 +143,34 @@ impl Model {
     fn deliver_so(
         &mut self,
         deliver: &Deliver,
-        mut path: Path,
+        mut group: Group,
         passing: Vec<bool>,
         found: &Hand,
         (count, too_large, expired): (u32, Option<u32>, usize),
     ) -> Verdict {
-        let mut call = Call { passing, ..self.call(deliver, &path) };
+        let mut call = Call { passing, ..self.call(deliver, &group) };
         let (share, reserved) = match deliver.grant {
-            Grant::Take(_) if self.has_lone(&path, &call.passing, call.pinned) => (Share::Alone, path.reserved),
-            Grant::Take(_) => (Share::Others, path.reserved),
-            Grant::Push { .. } | Grant::Pull { .. } => self.share(&path, deliver.member, &call.passing),
+            Grant::Take(_) if self.has_lone(&group, &call.passing, call.pinned) => (Share::Alone, group.reserved),
+            Grant::Take(_) => (Share::Others, group.reserved),
+            Grant::Push { .. } | Grant::Pull { .. } => self.share(&group, deliver.member, &call.passing),
         };
-        path.reserved = reserved;
+        group.reserved = reserved;
         let hand = match share {
             Share::Nothing => Hand::new(),
-            Share::Others => self.hand_over(&mut path, &mut call, deliver)?,
+            Share::Others => self.hand_over(&mut group, &mut call, deliver)?,
             Share::Alone => {
                 call.lone = true;
                 call.room.messages = call.room.messages.min(1);
-                self.hand_over(&mut path, &mut call, deliver)?
+                self.hand_over(&mut group, &mut call, deliver)?
             }
         };
         if call.lone && !hand.is_empty() {
-            path.reserved = None;
+            group.reserved = None;
         }
         let counted: usize = hand.iter().map(|(_, leased)| leased.len()).sum();
         let refused = call.room.too_large.filter(|_| counted == 0);
         allowed!(hand == *found, "P4, P5, P7, P8: handed over {found:?}\n  expected {hand:?}");
-        allowed!(self.stands_as_seen(deliver.path, &path), "rule 9: another place than the shard's");
+        allowed!(self.stands_as_seen(deliver.group, &group), "rule 9: another place than the shard's");
         // Two choices can differ only in whether they reach an isolated message whose TTL has passed.
         let expected = call.told.iter().filter(|row| row.kind == EXPIRED).count();
         allowed!(expired == expected, "P4: {expired} messages expired, expected {expected}");
@@ -176,49 +178,49 @@ impl Model {
         if counted > 0 {
             self.note_pull(deliver);
         }
-        self.count_deliveries(&mut path, counted);
+        self.count_deliveries(&mut group, counted);
         self.last_delivery = call.last_delivery;
         self.told.append(&mut call.told);
         for (times, what) in [
             (call.due_behind_lease, "delay due while its key is leased"),
             (call.packed, "packed"),
             (u64::from(call.room.steps == 0), "delivery that spends its steps"),
-            (u64::from(self.has_priorities(path.topic) && call.lacks_index), "priority without index entries"),
-            (u64::from(self.has_priorities(path.topic) && hand.len() > 1), "several priorities in one delivery"),
-            (u64::from(self.has_priorities(path.topic) && call.lone), "isolated message with a priority"),
+            (u64::from(self.has_priorities(group.topic) && call.lacks_index), "priority without index entries"),
+            (u64::from(self.has_priorities(group.topic) && hand.len() > 1), "several priorities in one delivery"),
+            (u64::from(self.has_priorities(group.topic) && call.lone), "isolated message with a priority"),
             (call.stayed, "not passed over at the bound"),
             (u64::from(call.lone && counted > 0), "delivered alone"),
             (
                 u64::from(call.lone && counted > 0 && matches!(deliver.grant, Grant::Take(_))),
                 "take of an isolated message",
             ),
-            (u64::from(call.lone && counted > 0 && path.is_exclusive()), "isolated message in an exclusive group"),
+            (u64::from(call.lone && counted > 0 && group.is_exclusive()), "isolated message in an exclusive group"),
             (u64::from(share == Share::Nothing), "nothing for who is to become empty, or holds what is alone"),
         ] {
             (0..times).for_each(|_| self.reach(what));
         }
-        let before = self.paths.insert(deliver.path, path).expect("looked up above");
-        self.forget_facts(deliver.path, &before);
+        let before = self.groups.insert(deliver.group, group).expect("looked up above");
+        self.forget_facts(deliver.group, &before);
         Ok(())
     }
 
     /// Queues due messages up to a due time and sequence, as a take would, but leases nothing.
-    pub(super) fn offer_due(&mut self, id: PathId, number: usize, until: (u64, u64)) {
+    pub(super) fn offer_due(&mut self, id: GroupId, number: usize, until: (u64, u64)) {
         let grant = Grant::Take(Take::default());
-        let take = Deliver { path: id, member: MemberId::ZERO, grant, max_messages: 0, range: None };
-        let mut call = self.call(&take, &self.paths[&id]);
+        let take = Deliver { group: id, member: MemberId::ZERO, grant, max_messages: 0, range: None };
+        let mut call = self.call(&take, &self.groups[&id]);
 
-        let path = self.paths.get_mut(&id).expect("looked up above");
-        let limits = Limits::of(path);
-        let messages = &self.topics[&path.topic].partitions[number];
-        let obligation = &mut path.partitions[number];
+        let group = self.groups.get_mut(&id).expect("looked up above");
+        let limits = Limits::of(group);
+        let messages = &self.topics[&group.topic].partitions[number];
+        let obligation = &mut group.partitions[number];
         InPartition { number, limits, messages, range: None, obligation }.fall_due(&mut call, until);
         self.told.append(&mut call.told);
     }
 
-    fn call(&self, deliver: &Deliver, path: &Path) -> Call {
-        let (held, held_bytes) = path.pushed_to(deliver.member, &self.topics[&path.topic]);
-        let asked = u64::from(deliver.max_messages).min(STEPS_MAX).min(self.allowance(path));
+    fn call(&self, deliver: &Deliver, group: &Group) -> Call {
+        let (held, held_bytes) = group.pushed_to(deliver.member, &self.topics[&group.topic]);
+        let asked = u64::from(deliver.max_messages).min(STEPS_MAX).min(self.allowance(group));
         let (messages, bytes, alone) = match deliver.grant {
             Grant::Push { window_messages, window_bytes } => (
                 asked.min(u64::from(window_messages).saturating_sub(held)),
@@ -230,16 +232,16 @@ impl Model {
             Grant::Take(take) => (asked, if take.max_bytes == 0 { u64::MAX } else { take.max_bytes }, true),
         };
         let take = if let Grant::Take(take) = deliver.grant { take } else { Take::default() };
-        let own_lease_ms = Some(self.terms(deliver.path, deliver.member).lease_ms).filter(|ms| *ms != 0);
+        let own_lease_ms = Some(self.terms(deliver.group, deliver.member).lease_ms).filter(|ms| *ms != 0);
         let is_visibility = matches!(deliver.grant, Grant::Take(take) if take.style != LeaseStyle::Plain);
         Call {
             received_at: if is_visibility { self.wall.get() as u32 } else { 0 },
-            by_key: is_visibility && path.keeps_order() && self.defaults().apply_version >= 3,
-            id: deliver.path,
+            by_key: is_visibility && group.keeps_order() && self.defaults().apply_version >= 3,
+            id: deliver.group,
             member: deliver.member,
             pull: !matches!(deliver.grant, Grant::Push { .. }),
             pinned: take.partition.map(Partition::index),
-            lease_ms: take.lease_ms.or(own_lease_ms).map_or(path.get(Setting::LeaseMs), u64::from),
+            lease_ms: take.lease_ms.or(own_lease_ms).map_or(group.get(Setting::LeaseMs), u64::from),
             now: self.time,
             lease_now: self.lease_time(),
             granted_at: self.commit_index,
@@ -250,41 +252,41 @@ impl Model {
             due_behind_lease: 0,
             lone: false,
             packed: 0,
-            passing: vec![true; path.partitions.len()],
+            passing: vec![true; group.partitions.len()],
             stayed: 0,
             lacks_index: false,
         }
     }
 
     /// Visits the partitions round-robin, starting after the last one that delivered, or from the highest priority down.
-    fn hand_over(&self, path: &mut Path, call: &mut Call, deliver: &Deliver) -> Verdict<Hand> {
-        let partitions = path.partitions.len();
-        let limits = Limits::of(path);
+    fn hand_over(&self, group: &mut Group, call: &mut Call, deliver: &Deliver) -> Verdict<Hand> {
+        let partitions = group.partitions.len();
+        let limits = Limits::of(group);
         let mut hand = Hand::new();
-        let own_turn = path.owners.turns.get(&call.member).copied().unwrap_or(0);
-        let (first, entries) = (if path.is_exclusive() { own_turn } else { path.turn }, entries_of(path));
-        let due = self.due_of(path);
-        let has_priorities = self.has_priorities(path.topic);
-        let lowest = if call.lone && call.pinned.is_none() { self.next_priority(path) } else { 0 };
+        let own_turn = group.owners.turns.get(&call.member).copied().unwrap_or(0);
+        let (first, entries) = (if group.is_exclusive() { own_turn } else { group.turn }, entries_of(group));
+        let due = self.due_of(group);
+        let has_priorities = self.has_priorities(group.topic);
+        let lowest = if call.lone && call.pinned.is_none() { self.next_priority(group) } else { 0 };
         for offset in 0..partitions - lowest {
             let number = if has_priorities { partitions - 1 - offset } else { (first + offset) % partitions };
             if call.room.is_spent() || (has_priorities && (call.lacks_index || call.room.too_large.is_some())) {
                 break;
             }
-            if call.pinned.is_some_and(|pinned| pinned != number) || !path.may_receive(call.member, number) {
+            if call.pinned.is_some_and(|pinned| pinned != number) || !group.may_receive(call.member, number) {
                 continue;
             }
-            let (added, choice) = (entries_of(path).saturating_sub(entries), call.passing[number]);
-            let passed = self.facts_passed(call.id, path);
+            let (added, choice) = (entries_of(group).saturating_sub(entries), call.passing[number]);
+            let passed = self.facts_passed(call.id, group);
             allowed!(self.may_pass(choice, (added, passed), due), "rule 9: whether messages may be passed over");
-            let messages = &self.topics[&path.topic].partitions[number];
+            let messages = &self.topics[&group.topic].partitions[number];
             let range = deliver.range.as_ref().filter(|range| range.partition.index() == number);
             let mut partition =
-                InPartition { number, limits, messages, range, obligation: &mut path.partitions[number] };
+                InPartition { number, limits, messages, range, obligation: &mut group.partitions[number] };
             let leased = partition.lease(call);
             if !leased.is_empty() {
-                path.turn = if call.pinned.is_some() { first } else { (number + 1) % partitions };
-                path.owners.turns.insert(call.member, path.turn);
+                group.turn = if call.pinned.is_some() { first } else { (number + 1) % partitions };
+                group.owners.turns.insert(call.member, group.turn);
                 hand.push((number, leased));
             }
         }
@@ -292,44 +294,44 @@ impl Model {
     }
 
     /// Counts index entries that every group and link has now passed. They are dropped immediately.
-    fn facts_passed(&self, id: PathId, path: &Path) -> u64 {
+    fn facts_passed(&self, id: GroupId, group: &Group) -> u64 {
         let others = |number: usize| {
-            let others = self.paths.iter().filter(move |(other, it)| **other != id && it.topic == path.topic);
+            let others = self.groups.iter().filter(move |(other, it)| **other != id && it.topic == group.topic);
             let positions = others.map(move |(_, it)| it.partitions[number].position);
-            positions.chain(self.cached_for_links(path.topic, number)).min().unwrap_or(u64::MAX)
+            positions.chain(self.cached_for_links(group.topic, number)).min().unwrap_or(u64::MAX)
         };
-        let lowest = |number: usize| path.partitions[number].position.min(others(number));
-        let all = self.topics[&path.topic].partitions.iter().enumerate();
+        let lowest = |number: usize| group.partitions[number].position.min(others(number));
+        let all = self.topics[&group.topic].partitions.iter().enumerate();
         all.map(|(number, messages)| lowest(number).saturating_sub(messages.known_from)).sum()
     }
 
     /// Counts the due delayed messages of a group's topic, which may leave the schedule.
-    fn due_of(&self, path: &Path) -> u64 {
-        let messages = self.topics[&path.topic].partitions.iter().flat_map(|it| &it.list);
+    fn due_of(&self, group: &Group) -> u64 {
+        let messages = self.topics[&group.topic].partitions.iter().flat_map(|it| &it.list);
         messages.filter(|message| message.due != 0 && message.due <= self.time).count() as u64
     }
 
     /// Wire rule 6: the member's share, and the member that is now reserved to drain.
-    fn share(&self, path: &Path, asking: MemberId, passing: &[bool]) -> (Share, Option<(MemberId, u64)>) {
+    fn share(&self, group: &Group, asking: MemberId, passing: &[bool]) -> (Share, Option<(MemberId, u64)>) {
         let of = |member: MemberId| if member == asking { Share::Nothing } else { Share::Others };
         let held = |member: MemberId| {
-            let leases = path.partitions.iter().flat_map(|it| it.leases());
+            let leases = group.partitions.iter().flat_map(|it| it.leases());
             leases.filter(|(_, lease)| lease.member == member).count()
         };
         // A member with an isolated message gets nothing else, and a group leases one isolated message at a time.
         let is_alone = |obligation: &Obligation, seq: u64| obligation.open(seq).is_some_and(|open| open.alone);
-        let alone = path.partitions.iter().flat_map(|it| it.leases().filter(|(seq, _)| is_alone(it, *seq)));
-        if let Some((_, lease)) = alone.into_iter().find(|(_, lease)| path.members.contains_key(&lease.member)) {
+        let alone = group.partitions.iter().flat_map(|it| it.leases().filter(|(seq, _)| is_alone(it, *seq)));
+        if let Some((_, lease)) = alone.into_iter().find(|(_, lease)| group.members.contains_key(&lease.member)) {
             return (of(lease.member), None);
         }
         // In an exclusive group, only the owner of its partition can receive an isolated message.
-        let can_have = |member: &&MemberId| match path.is_exclusive() {
-            true => (0..path.partitions.len())
-                .any(|number| path.may_receive(**member, number) && self.has_lone(path, passing, Some(number))),
-            false => self.has_lone(path, passing, None),
+        let can_have = |member: &&MemberId| match group.is_exclusive() {
+            true => (0..group.partitions.len())
+                .any(|number| group.may_receive(**member, number) && self.has_lone(group, passing, Some(number))),
+            false => self.has_lone(group, passing, None),
         };
-        let candidates: Vec<&MemberId> = path.members.keys().filter(can_have).collect();
-        let before = path.reserved.filter(|(member, _)| candidates.contains(&member));
+        let candidates: Vec<&MemberId> = group.members.keys().filter(can_have).collect();
+        let before = group.reserved.filter(|(member, _)| candidates.contains(&member));
         if !candidates.contains(&&asking) {
             return (Share::Others, before);
         }
@@ -337,15 +339,15 @@ impl Model {
             return (Share::Alone, before);
         }
         let now = self.lease_time();
-        let topic = &self.topics[&path.topic];
+        let topic = &self.topics[&group.topic];
         let reserved = match before {
             None => {
                 let least =
-                    candidates.iter().copied().min_by_key(|member| (path.pushed_to(**member, topic).0, **member));
+                    candidates.iter().copied().min_by_key(|member| (group.pushed_to(**member, topic).0, **member));
                 (*least.expect("one asks"), now)
             }
             Some((member, _)) if member != asking && held(member) == 0 => (asking, now),
-            Some((member, since)) if now < since + path.get(Setting::LeaseMs) => (member, since),
+            Some((member, since)) if now < since + group.get(Setting::LeaseMs) => (member, since),
             Some((member, _)) => {
                 let next = candidates.iter().copied().find(|other| **other > member).or(candidates.first().copied());
                 (*next.expect("one asks"), now)
@@ -355,13 +357,13 @@ impl Model {
     }
 
     /// Whether an isolated message could be leased now, from the pinned partition if there is one.
-    fn has_lone(&self, path: &Path, passing: &[bool], pinned: Option<usize>) -> bool {
-        let limits = Limits::of(path);
+    fn has_lone(&self, group: &Group, passing: &[bool], pinned: Option<usize>) -> bool {
+        let limits = Limits::of(group);
         // Before any partition had its turn.
-        let first = if self.has_priorities(path.topic) { passing.len() - 1 } else { path.turn };
+        let first = if self.has_priorities(group.topic) { passing.len() - 1 } else { group.turn };
         let may_pass = passing[pinned.unwrap_or(first) % passing.len()];
-        let all = path.partitions.iter().zip(&self.topics[&path.topic].partitions).enumerate();
-        let lowest = self.next_priority(path);
+        let all = group.partitions.iter().zip(&self.topics[&group.topic].partitions).enumerate();
+        let lowest = self.next_priority(group);
         all.filter(|(number, _)| pinned.map_or(*number >= lowest, |pinned| pinned == *number)).any(
             |(_, (obligation, messages))| {
                 let is_full = limits.in_flight != 0 && obligation.leases().count() as u64 >= limits.in_flight;
@@ -371,11 +373,11 @@ impl Model {
     }
 
     /// The highest priority that has a ready, due or unexamined message within its limits, or 0.
-    fn next_priority(&self, path: &Path) -> usize {
-        let limits = Limits::of(path);
-        let topic = &self.topics[&path.topic];
+    fn next_priority(&self, group: &Group) -> usize {
+        let limits = Limits::of(group);
+        let topic = &self.topics[&group.topic];
         let has_work = |number: &usize| {
-            let obligation = &path.partitions[*number];
+            let obligation = &group.partitions[*number];
             let messages = &topic.partitions[*number];
             if limits.in_flight != 0 && obligation.leases().count() as u64 >= limits.in_flight {
                 return false;
@@ -392,9 +394,9 @@ impl Model {
     }
 
     /// Drops the index entries that are no longer needed in the partitions where the group has moved.
-    fn forget_facts(&mut self, id: PathId, before: &Path) {
+    fn forget_facts(&mut self, id: GroupId, before: &Group) {
         for (number, was) in before.partitions.iter().enumerate() {
-            if self.paths[&id].partitions[number].position != was.position {
+            if self.groups[&id].partitions[number].position != was.position {
                 self.forget_passed_facts(before.topic, number);
             }
         }
@@ -712,16 +714,16 @@ fn is_full(obligation: &Obligation, limits: Limits) -> bool {
 }
 
 /// Returns the command's observed leases by partition, and checks the rest of its effect.
-pub(super) fn handed(seen: &Seen<'_>, deliver: &Deliver, path: &Path, model: &Model) -> Verdict<Hand> {
+pub(super) fn handed(seen: &Seen<'_>, deliver: &Deliver, group: &Group, model: &Model) -> Verdict<Hand> {
     let mut hand = Hand::new();
     for effect in &seen.effects {
         let Effect::Deliver(found) = effect else { continue };
         let expected = DeliverEffect {
-            topic: path.topic,
-            path: deliver.path,
+            topic: group.topic,
+            group: deliver.group,
             member: deliver.member,
             grant: deliver.grant,
-            partition: Partition::from_index(found.partition.index().min(path.partitions.len() - 1)),
+            partition: Partition::from_index(found.partition.index().min(group.partitions.len() - 1)),
             commit_index: model.commit_index.into(),
             granted_at: found.granted_at,
             leases: found.leases.clone(),

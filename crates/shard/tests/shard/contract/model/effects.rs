@@ -3,18 +3,18 @@
 use super::links::LinkRow;
 use super::profiles::Route;
 use super::redrive::Origin;
-use super::{Message, Messages, Model, Obligation, Pair, Path, Topic, Verdict, allowed};
+use super::{Group, Message, Messages, Model, Obligation, Pair, Topic, Verdict, allowed};
 use mortarmq_delivery::DropReason;
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::record::RECORD_OVERHEAD_BYTES;
 use mortarmq_shard::{CopyEffect, Effect, GroupSettings, Preset, Profile, Setting, SettingsPatch, TopicSettings};
-use mortarmq_types::{MemberId, Partition, PathId, TopicIncarnation};
+use mortarmq_types::{GroupId, MemberId, Partition, TopicIncarnation};
 use std::collections::BTreeMap;
 
 /// One message in one event of the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LedgerRow {
-    pub(super) path: PathId,
+    pub(super) group: GroupId,
     pub(super) partition: usize,
     pub(super) kind: LedgerKind,
     pub(super) seq: u64,
@@ -25,12 +25,12 @@ pub(crate) struct LedgerRow {
 }
 
 impl LedgerRow {
-    pub(super) fn new(path: PathId, partition: usize, kind: LedgerKind, seq: u64, delivery: u64) -> Self {
-        Self { path, partition, kind, seq, delivery, attempt: 0, member: MemberId::ZERO, previous: 0 }
+    pub(super) fn new(group: GroupId, partition: usize, kind: LedgerKind, seq: u64, delivery: u64) -> Self {
+        Self { group, partition, kind, seq, delivery, attempt: 0, member: MemberId::ZERO, previous: 0 }
     }
 
-    fn order(&self) -> (PathId, usize, u64, u64, String) {
-        (self.path, self.partition, self.seq, self.delivery, format!("{:?}", self.kind))
+    fn order(&self) -> (GroupId, usize, u64, u64, String) {
+        (self.group, self.partition, self.seq, self.delivery, format!("{:?}", self.kind))
     }
 }
 
@@ -46,12 +46,12 @@ pub(super) fn of_command(effects: &[Effect], index: u64) -> Vec<&Effect> {
         Effect::SegmentBytes(_)
         | Effect::Trim { .. }
         | Effect::GroupExpired { .. }
-        | Effect::PathChanged(_)
+        | Effect::GroupChanged(_)
         | Effect::TopicDeleted(_)
-        | Effect::PathDeleted(_)
+        | Effect::GroupDeleted(_)
         | Effect::MemberEnded { .. }
         | Effect::Notice(..)
-        | Effect::PathMoved(_)
+        | Effect::GroupMoved(_)
         | Effect::Arriving(..)
         | Effect::Import(_)
         | Effect::Exported(_)
@@ -70,12 +70,12 @@ impl Model {
         for effect in effects {
             match effect {
                 // Ledger events for a deleted group are bounded, and nothing depends on them.
-                Effect::Ledger(ledger) if !self.paths.contains_key(&ledger.event.path) => {}
+                Effect::Ledger(ledger) if !self.groups.contains_key(&ledger.event.group) => {}
                 Effect::Ledger(ledger) if ledger.event.kind == LedgerKind::Dropped(DropReason::GroupDeleted) => {}
                 Effect::Ledger(ledger) => {
                     let event = &ledger.event;
                     heard.extend((0..u64::from(event.count)).map(|place| LedgerRow {
-                        path: event.path,
+                        group: event.group,
                         partition: ledger.partition.index(),
                         kind: event.kind,
                         seq: event.first_seq.get() + place,
@@ -116,19 +116,20 @@ impl Model {
         let envelope = &copy.envelope;
         let (partition, seq) = (envelope.partition.index(), envelope.seq.get());
         let is_it = |dead: &super::ends::DeadMessage| {
-            (dead.path, dead.partition, dead.seq) == (envelope.path_id, partition, seq)
+            (dead.group, dead.partition, dead.seq) == (envelope.group_id, partition, seq)
         };
         let place = self.deaths.iter().position(is_it);
         let Some(place) = place else { return Err(format!("P4: a dead letter of what did not die: {copy:?}")) };
         let dead = self.deaths.remove(place);
-        let path = &self.paths[&dead.path];
-        let topic = path.topic;
-        let name = format!("{}/{}", self.topics[&topic].name, path.group);
-        let said = (&envelope.path, envelope.attempts.get(), envelope.reason, &envelope.error, envelope.delivery.get());
+        let group = &self.groups[&dead.group];
+        let topic = group.topic;
+        let name = format!("{}/{}", self.topics[&topic].name, group.name);
+        let said =
+            (&envelope.group, envelope.attempts.get(), envelope.reason, &envelope.error, envelope.delivery.get());
         let expected = (&name, dead.attempts, dead.reason, &dead.error, dead.delivery);
         allowed!(said == expected, "the dead letter of {dead:?} says {envelope:?}");
         let source = self.topics[&topic].partitions[dead.partition].get(dead.seq);
-        let named = if let Route::Named(target) = self.route(dead.path) { Some(target) } else { None };
+        let named = if let Route::Named(target) = self.route(dead.group) { Some(target) } else { None };
         allowed!(envelope.forwarded_from == named.map(|_| topic), "the dead letter of {dead:?} says {envelope:?}");
         let target = named.unwrap_or_else(|| self.dead_letters_of(topic));
         let from = (copy.from.topic, copy.from.partition.index(), copy.from.seq.get(), copy.unwraps);
@@ -137,7 +138,7 @@ impl Model {
             None => (topic, dead.partition, dead.seq, false),
         };
         allowed!(from == expected, "the dead letter of {dead:?} is copied from {from:?}, expected {expected:?}");
-        let added: usize = header_lengths(&envelope.path, &dead, envelope.forwarded_from);
+        let added: usize = header_lengths(&envelope.group, &dead, envelope.forwarded_from);
         let size = source.size + u32::try_from(added).expect("small");
         let placing =
             if named.is_some() && source.key.is_some() { source.key.get() as u32 as usize } else { dead.partition };
@@ -153,7 +154,7 @@ impl Model {
         let message =
             Message { key: source.key, size, due: 0, expiry: 0, stored_at: self.time, ages_from: self.time, bytes };
         self.store(target, Partition::from_index(number), message);
-        self.requeue_behind((dead.path, dead.partition), target, number);
+        self.requeue_behind((dead.group, dead.partition), target, number);
         if self.defaults().apply_version >= 3 {
             self.topics.get_mut(&target).expect("found or made").partitions[number].has_dead_letters = true;
         }
@@ -161,7 +162,7 @@ impl Model {
             self.reach("dead letter in a named topic");
             return Ok(());
         }
-        let origin = Origin { path: dead.path, seq: dead.seq, delivery: dead.delivery, size: source.size };
+        let origin = Origin { group: dead.group, seq: dead.seq, delivery: dead.delivery, size: source.size };
         let stored = &mut self.topics.get_mut(&target).expect("found or made").partitions[dead.partition];
         stored.origins.insert(seq, origin);
         Ok(())
@@ -183,19 +184,19 @@ impl Model {
         let of_group =
             self.defaults().new_group(&settings, "default", &SettingsPatch::of(vec![(Setting::ExpireIdleMs, 0)]));
         let id = self.add_topic(Topic::new(name, settings));
-        self.add_path(id, "default".to_owned(), of_group, vec![Obligation::new(1, 0); partitions]);
+        self.add_group(id, "default".to_owned(), of_group, vec![Obligation::new(1, 0); partitions]);
         id
     }
 
     /// Appends a message to a partition and enqueues it for every group and link of the topic.
     pub(super) fn store(&mut self, topic: TopicIncarnation, partition: Partition, message: Message) -> u64 {
-        let paths = self.paths.values_mut().filter(|path| path.topic == topic);
+        let groups = self.groups.values_mut().filter(|group| group.topic == topic);
         let found = &mut self.topics.get_mut(&topic).expect("the caller knows it").partitions[partition.index()];
         found.list.push(message);
         let seq = found.last();
         let mut is_wanted = false;
-        for path in paths {
-            path.partitions[partition.index()].pairs.insert(seq, Pair::owed());
+        for group in groups {
+            group.partitions[partition.index()].pairs.insert(seq, Pair::owed());
             is_wanted = true;
         }
         for link in self.links.values_mut().filter(|link| link.parent == topic) {
@@ -214,18 +215,18 @@ impl Model {
         self.last_topic
     }
 
-    pub(super) fn add_path(
+    pub(super) fn add_group(
         &mut self,
         topic: TopicIncarnation,
-        group: String,
+        group_name: String,
         settings: GroupSettings,
         partitions: Vec<Obligation>,
-    ) -> PathId {
-        self.last_path = self.last_path.next();
+    ) -> GroupId {
+        self.last_group_id = self.last_group_id.next();
         let idle_since = self.time;
-        let path = Path {
+        let group = Group {
             topic,
-            group,
+            name: group_name,
             settings,
             partitions,
             turn: 0,
@@ -238,8 +239,8 @@ impl Model {
             idle_since,
             owners: Default::default(),
         };
-        self.paths.insert(self.last_path, path);
-        self.last_path
+        self.groups.insert(self.last_group_id, group);
+        self.last_group_id
     }
 }
 
@@ -272,9 +273,9 @@ impl Topic {
 }
 
 /// Bytes of the headers that a dead letter adds, as `docs/reference/wire-protocol.md` lists them.
-fn header_lengths(path: &str, dead: &super::ends::DeadMessage, forwarded_from: Option<TopicIncarnation>) -> usize {
+fn header_lengths(group: &str, dead: &super::ends::DeadMessage, forwarded_from: Option<TopicIncarnation>) -> usize {
     let mut headers = vec![
-        ("mortarmq-dlq-path", path.to_owned()),
+        ("mortarmq-dlq-path", group.to_owned()),
         ("mortarmq-dlq-attempts", dead.attempts.to_string()),
         ("mortarmq-dlq-reason", dead.reason.word().to_owned()),
         ("mortarmq-dlq-error", dead.error.clone()),
@@ -287,7 +288,7 @@ fn header_lengths(path: &str, dead: &super::ends::DeadMessage, forwarded_from: O
             ("mortarmq-dlq-partition", dead.partition.to_string()),
             ("mortarmq-dlq-sequence", dead.seq.to_string()),
             ("mortarmq-dlq-delivery", dead.delivery.to_string()),
-            ("mortarmq-dlq-path-id", dead.path.to_string()),
+            ("mortarmq-dlq-path-id", dead.group.to_string()),
         ]),
     }
     headers.iter().map(|(name, value)| name.len() + value.len()).sum()

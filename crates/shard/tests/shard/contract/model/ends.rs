@@ -4,7 +4,7 @@ use super::profiles::Route;
 use super::{Fate, Lease, LedgerRow, Model, Stands};
 use mortarmq_delivery::{Death, DropReason};
 use mortarmq_shard::{Setting, ledger::LedgerKind};
-use mortarmq_types::{Cause, PathId};
+use mortarmq_types::{Cause, GroupId};
 
 /// Why a delivery ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub(super) enum Failure {
 /// A message whose dead letter is still to be created.
 #[derive(Clone, Debug)]
 pub(super) struct DeadMessage {
-    pub(super) path: PathId,
+    pub(super) group: GroupId,
     pub(super) partition: usize,
     pub(super) seq: u64,
     pub(super) attempts: u32,
@@ -54,14 +54,14 @@ impl Failure {
 
 impl Model {
     /// Ends a lease and the later leases of the same key (P8).
-    pub(super) fn fail(&mut self, id: PathId, number: usize, seq: u64, failure: Failure, error: &str) {
-        let path = &self.paths[&id];
-        let messages = &self.topics[&path.topic].partitions[number];
+    pub(super) fn fail(&mut self, id: GroupId, number: usize, seq: u64, failure: Failure, error: &str) {
+        let group = &self.groups[&id];
+        let messages = &self.topics[&group.topic].partitions[number];
         let key = messages.get(seq).key;
         let behind =
-            |other: &u64| *other > seq && path.keeps_order() && key.is_some() && messages.get(*other).key == key;
+            |other: &u64| *other > seq && group.keeps_order() && key.is_some() && messages.get(*other).key == key;
         // Only leases granted under key ordering end with others of their key.
-        let ordered = path.partitions[number].leases().filter(|(_, lease)| lease.ordered).map(|(other, _)| other);
+        let ordered = group.partitions[number].leases().filter(|(_, lease)| lease.ordered).map(|(other, _)| other);
         let followers: Vec<u64> = ordered.filter(behind).collect();
         if !followers.is_empty() && matches!(failure, Failure::Nacked { .. }) {
             self.reach("nack of a key's first with followers leased");
@@ -85,16 +85,16 @@ impl Model {
     }
 
     /// As [`Self::fail`], but the message is available again at once.
-    pub(super) fn fail_without_backoff(&mut self, id: PathId, number: usize, seq: u64, failure: Failure) {
+    pub(super) fn fail_without_backoff(&mut self, id: GroupId, number: usize, seq: u64, failure: Failure) {
         self.fail(id, number, seq, failure, "");
         self.retry(id, number, seq);
     }
 
     /// Makes a message wait for its next delivery, unless it is settled. One that keeps failing goes behind all stored messages.
-    pub(super) fn retry(&mut self, id: PathId, number: usize, seq: u64) {
+    pub(super) fn retry(&mut self, id: GroupId, number: usize, seq: u64) {
         let end = self.topic_of(id).partitions[number].last() + 1;
         let requeues = self.defaults().apply_version >= 3;
-        let has_limit = self.paths[&id].get(Setting::MaxAttempts) != 0 && self.route(id) != Route::Missing;
+        let has_limit = self.groups[&id].get(Setting::MaxAttempts) != 0 && self.route(id) != Route::Missing;
         let Some(open) = &mut self.pair_mut(id, number, seq).open else { return };
         open.stands = Stands::Waiting;
 
@@ -111,9 +111,9 @@ impl Model {
     }
 
     /// Why a failed delivery dead-letters its message, if it does.
-    fn death(&mut self, id: PathId, attempts: u32, failure: Failure) -> Option<Death> {
+    fn death(&mut self, id: GroupId, attempts: u32, failure: Failure) -> Option<Death> {
         let is_last =
-            failure.counts() && (1..=u64::from(attempts)).contains(&self.paths[&id].get(Setting::MaxAttempts));
+            failure.counts() && (1..=u64::from(attempts)).contains(&self.groups[&id].get(Setting::MaxAttempts));
         match failure {
             Failure::Rejected => Some(Death::Rejected),
             _ if is_last && self.route(id) == Route::Missing => {
@@ -124,15 +124,15 @@ impl Model {
         }
     }
 
-    fn end_one(&mut self, id: PathId, number: usize, seq: u64, failure: Failure, error: &str) {
-        let death = self.death(id, self_attempt(&self.paths[&id], number, seq), failure);
-        let path = &self.paths[&id];
+    fn end_one(&mut self, id: GroupId, number: usize, seq: u64, failure: Failure, error: &str) {
+        let death = self.death(id, self_attempt(&self.groups[&id], number, seq), failure);
+        let group = &self.groups[&id];
         let backoff =
-            |nth: u64| backoff(path.get(Setting::RetryBackoffBaseMs), path.get(Setting::RetryBackoffMaxMs), nth);
+            |nth: u64| backoff(group.get(Setting::RetryBackoffBaseMs), group.get(Setting::RetryBackoffMaxMs), nth);
         let retry = |attempt: u32| backoff(u64::from(attempt) + 1);
-        let waits = [retry(self_attempt(path, number, seq)), backoff(given_back(path, number, seq) + 1)];
+        let waits = [retry(self_attempt(group, number, seq)), backoff(given_back(group, number, seq) + 1)];
         let now = self.time;
-        let pair = &path.partitions[number].pairs[&seq];
+        let pair = &group.partitions[number].pairs[&seq];
         let lease = pair.lease().expect("the caller found the lease there");
         let open = pair.open.as_ref().expect("it is leased");
         let attempts = open.attempt;
@@ -141,7 +141,7 @@ impl Model {
             self.end_life(id, number, seq, Fate::Dead);
             let text = if matches!(failure, Failure::Nacked { .. } | Failure::Rejected) { error } else { "" };
             self.deaths.push(DeadMessage {
-                path: id,
+                group: id,
                 partition: number,
                 seq,
                 attempts,
@@ -193,8 +193,8 @@ impl Model {
     }
 
     /// Drops a trimmed message when its lease ends.
-    fn end_trimmed(&mut self, id: PathId, number: usize, seq: u64, lease: Lease, ended: LedgerKind) {
-        let attempt = self_attempt(&self.paths[&id], number, seq);
+    fn end_trimmed(&mut self, id: GroupId, number: usize, seq: u64, lease: Lease, ended: LedgerKind) {
+        let attempt = self_attempt(&self.groups[&id], number, seq);
         self.end_life(id, number, seq, Fate::Dropped(DropReason::Retention));
         self.tell_end(id, number, seq, lease, attempt, ended);
         let kind = LedgerKind::Dropped(DropReason::Retention);
@@ -205,7 +205,7 @@ impl Model {
     /// Expects a ledger event for the end of a delivery.
     pub(super) fn tell_end(
         &mut self,
-        id: PathId,
+        id: GroupId,
         number: usize,
         seq: u64,
         lease: Lease,
@@ -220,12 +220,12 @@ impl Model {
 /// From this attempt on, a message is isolated if its last lease ended without a settle.
 const ALONE_FROM: u32 = 3;
 
-fn self_attempt(path: &super::Path, number: usize, seq: u64) -> u32 {
-    path.partitions[number].open(seq).map_or(0, |open| open.attempt)
+fn self_attempt(group: &super::Group, number: usize, seq: u64) -> u32 {
+    group.partitions[number].open(seq).map_or(0, |open| open.attempt)
 }
 
-fn given_back(path: &super::Path, number: usize, seq: u64) -> u64 {
-    path.partitions[number].open(seq).map_or(0, |open| open.given_back)
+fn given_back(group: &super::Group, number: usize, seq: u64) -> u64 {
+    group.partitions[number].open(seq).map_or(0, |open| open.given_back)
 }
 
 /// The shortest and the longest wait before attempt `nth`: half to all of min(max, base · 2^(nth − 2)); none if that is 0.

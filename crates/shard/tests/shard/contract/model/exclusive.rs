@@ -1,10 +1,10 @@
 //! Model of exclusive groups: which member owns each partition, and when a partition moves.
 
 use super::ends::Failure;
-use super::{Model, Path, Seen, Verdict, allowed};
+use super::{Group, Model, Seen, Verdict, allowed};
 use mortarmq_shard::command::EndRevocation;
 use mortarmq_shard::{Effect, NoticeKind, Outcome, Refusal, Setting};
-use mortarmq_types::{MemberId, PathId};
+use mortarmq_types::{GroupId, MemberId};
 use std::collections::BTreeMap;
 
 /// The owners of a group's partitions. A shared group has none.
@@ -25,9 +25,9 @@ pub(crate) struct Owner {
 }
 
 /// A notice: its group, member, kind, partition and ownership epoch.
-pub(super) type Told = (PathId, MemberId, NoticeKind, usize, u64);
+pub(super) type Told = (GroupId, MemberId, NoticeKind, usize, u64);
 
-impl Path {
+impl Group {
     pub(crate) fn is_exclusive(&self) -> bool {
         self.get(Setting::Type) == 1
     }
@@ -46,26 +46,26 @@ impl Path {
 impl Model {
     pub(super) fn end_revocation(&mut self, end: &EndRevocation, seen: &Seen<'_>) -> Verdict {
         let now = self.lease_time();
-        let Some(path) = self.paths.get_mut(&end.path) else {
+        let Some(group) = self.groups.get_mut(&end.group) else {
             return seen.expect(&Outcome::Refused(Refusal::UnknownGroup));
         };
         let is_named = |owner: &&mut Owner| (owner.member, owner.epoch) == (end.member, end.ownership_epoch);
-        let Some(ends_at) = path.owners.by_partition.values_mut().find(is_named).and_then(|it| it.ends_at.as_mut())
+        let Some(ends_at) = group.owners.by_partition.values_mut().find(is_named).and_then(|it| it.ends_at.as_mut())
         else {
             self.reach("confirmation of a notice that is not current");
             return seen.expect(&Outcome::Refused(Refusal::StaleNotice));
         };
         *ends_at = now;
         self.reach("revocation confirmed");
-        self.rebalance(end.path);
+        self.rebalance(end.group);
         seen.expect(&Outcome::Done)
     }
 
     /// Moves the partitions whose revocation has timed out, and assigns those that were added.
     pub(super) fn hand_over_due(&mut self) {
         let now = self.lease_time();
-        for id in self.paths.keys().copied().collect::<Vec<_>>() {
-            let Path { owners, partitions, members, .. } = &self.paths[&id];
+        for id in self.groups.keys().copied().collect::<Vec<_>>() {
+            let Group { owners, partitions, members, .. } = &self.groups[&id];
             if owners.by_partition.values().any(|owner| owner.ends_at.is_some_and(|at| at <= now)) {
                 self.reach("revocation timed out");
                 self.rebalance(id);
@@ -76,20 +76,20 @@ impl Model {
     }
 
     /// Revokes what members have beyond their share, ends the revocations that are over, and assigns the free partitions.
-    pub(super) fn rebalance(&mut self, id: PathId) {
-        let (now, path) = (self.lease_time(), self.paths.get_mut(&id).expect("the caller found it"));
-        if !path.is_exclusive() {
+    pub(super) fn rebalance(&mut self, id: GroupId) {
+        let (now, group) = (self.lease_time(), self.groups.get_mut(&id).expect("the caller found it"));
+        if !group.is_exclusive() {
             return;
         }
-        path.owners.by_partition.retain(|_, owner| path.members.contains_key(&owner.member));
-        path.owners.turns.retain(|member, _| path.members.contains_key(member));
-        let (count, ends_at) = (path.partitions.len(), now + path.get(Setting::SessionMs));
-        let mut members: Vec<MemberId> = path.members.keys().copied().collect();
-        members.sort_by_key(|member| count - path.kept_by(*member).len());
+        group.owners.by_partition.retain(|_, owner| group.members.contains_key(&owner.member));
+        group.owners.turns.retain(|member, _| group.members.contains_key(member));
+        let (count, ends_at) = (group.partitions.len(), now + group.get(Setting::SessionMs));
+        let mut members: Vec<MemberId> = group.members.keys().copied().collect();
+        members.sort_by_key(|member| count - group.kept_by(*member).len());
         for (rank, member) in members.iter().enumerate() {
             let share = count / members.len() + usize::from(rank < count % members.len());
-            for number in path.kept_by(*member).into_iter().skip(share) {
-                let owner = path.owners.by_partition.get_mut(&number).expect("it is kept");
+            for number in group.kept_by(*member).into_iter().skip(share) {
+                let owner = group.owners.by_partition.get_mut(&number).expect("it is kept");
                 owner.ends_at = Some(ends_at);
                 self.notices.push((id, *member, NoticeKind::Revoke, number, owner.epoch));
             }
@@ -97,20 +97,23 @@ impl Model {
         for number in 0..count {
             self.end_ownership(id, number);
         }
-        let path = self.paths.get_mut(&id).expect("the caller found it");
+        let group = self.groups.get_mut(&id).expect("the caller found it");
         for number in 0..count {
-            let fewest = path.members.keys().copied().min_by_key(|member| path.kept_by(*member).len());
-            if let Some(member) = fewest.filter(|_| !path.owners.by_partition.contains_key(&number)) {
-                path.owners.last_epoch += 1;
-                path.owners.by_partition.insert(number, Owner { member, epoch: path.owners.last_epoch, ends_at: None });
-                self.notices.push((id, member, NoticeKind::Assign, number, path.owners.last_epoch));
+            let fewest = group.members.keys().copied().min_by_key(|member| group.kept_by(*member).len());
+            if let Some(member) = fewest.filter(|_| !group.owners.by_partition.contains_key(&number)) {
+                group.owners.last_epoch += 1;
+                group
+                    .owners
+                    .by_partition
+                    .insert(number, Owner { member, epoch: group.owners.last_epoch, ends_at: None });
+                self.notices.push((id, member, NoticeKind::Assign, number, group.owners.last_epoch));
             }
         }
     }
 
     /// Frees a partition whose revocation is over, and releases its leases.
-    fn end_ownership(&mut self, id: PathId, number: usize) {
-        let (now, owners) = (self.lease_time(), &mut self.paths.get_mut(&id).expect("the caller found it").owners);
+    fn end_ownership(&mut self, id: GroupId, number: usize) {
+        let (now, owners) = (self.lease_time(), &mut self.groups.get_mut(&id).expect("the caller found it").owners);
         let Some(owner) = owners.by_partition.get(&number).filter(|it| it.ends_at.is_some_and(|at| at <= now)).copied()
         else {
             return;

@@ -6,7 +6,7 @@ use mortarmq_delivery::MessageMeta;
 use mortarmq_shard::link_event::LinkEventKind;
 use mortarmq_shard::record::RECORD_OVERHEAD_BYTES;
 use mortarmq_shard::{Effect, Feed, Outcome, PlacedCopy, Refusal, Setting};
-use mortarmq_types::{PathId, TopicIncarnation};
+use mortarmq_types::{GroupId, TopicIncarnation};
 
 /// The most messages that one command copies.
 const COPIES_MAX: u32 = 1024;
@@ -75,7 +75,7 @@ impl Model {
     }
 
     /// Checks the copy of a partition's next waiting message, and stores it.
-    fn copy(&mut self, id: PathId, number: usize, copy: &PlacedCopy) -> Verdict {
+    fn copy(&mut self, id: GroupId, number: usize, copy: &PlacedCopy) -> Verdict {
         let link = &self.links[&id];
         let (parent, child) = (link.parent, link.child);
         let seq = link.next(number).ok_or("P4: a copy of nothing")?;

@@ -3,7 +3,7 @@
 use mortarmq_delivery::{DropReason, JobState};
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, SettleKind};
-use mortarmq_types::{Cause, PathId, TopicIncarnation, TopicTime};
+use mortarmq_types::{Cause, GroupId, TopicIncarnation, TopicTime};
 
 use super::ends::Failure;
 use super::{LedgerRow, Message, Model, Obligation, Open, Seen, Stands, Verdict, allowed};
@@ -22,7 +22,7 @@ pub(crate) struct Job {
 }
 
 /// A message of a group: the group, the partition and the sequence.
-type Place = (PathId, usize, u64);
+type Place = (GroupId, usize, u64);
 
 pub(super) fn is_job_command(command: &Command) -> bool {
     match command {
@@ -119,11 +119,11 @@ impl Model {
     /// The first deferred message that a retention of `ms` must keep, and the first that it may keep.
     pub(super) fn kept_by_deferrals(&self, topic: TopicIncarnation, number: usize, ms: u64) -> (u64, u64) {
         let messages = &self.topics[&topic].partitions[number];
-        let paths = self.paths.values().filter(|path| path.topic == topic);
+        let groups = self.groups.values().filter(|group| group.topic == topic);
 
         let mut must_keep = u64::MAX;
         let mut may_keep = u64::MAX;
-        for (seq, open) in paths.flat_map(|path| path.partitions[number].unsettled()) {
+        for (seq, open) in groups.flat_map(|group| group.partitions[number].unsettled()) {
             if let Some(start) = open.job.ages_from
                 && start + ms > self.time
                 && seq >= messages.kept_from
@@ -147,7 +147,7 @@ impl Model {
             return Err(Refusal::UnknownPartition { requested: change.partition, partitions });
         };
 
-        if change.group == "default" && self.path_of(change.topic, "default").is_none() {
+        if change.group == "default" && self.group_of(change.topic, "default").is_none() {
             if !(messages.kept_from..=messages.last()).contains(&seq) {
                 return Err(Refusal::UnknownJob);
             }
@@ -155,8 +155,8 @@ impl Model {
             self.reach("job changed before its queue exists");
         }
 
-        let id = self.path_of(change.topic, &change.group).ok_or(Refusal::UnknownGroup)?;
-        match self.paths[&id].partitions[number].pairs.get(&seq) {
+        let id = self.group_of(change.topic, &change.group).ok_or(Refusal::UnknownGroup)?;
+        match self.groups[&id].partitions[number].pairs.get(&seq) {
             Some(pair) if pair.open.is_some() || !pair.past.is_empty() => Ok((id, number, seq)),
             _ => Err(Refusal::UnknownJob),
         }
@@ -173,7 +173,7 @@ impl Model {
             return Ok(JobCode::Conflict);
         }
 
-        let open = self.paths[&id].partitions[number].open(seq).expect("it is unsettled");
+        let open = self.groups[&id].partitions[number].open(seq).expect("it is unsettled");
         self.reach(match state {
             _ if open.source.is_some() => "redriven job changed",
             JobState::Retrying if open.first_received != 0 => "hidden job changed",
@@ -201,7 +201,7 @@ impl Model {
     fn reschedule(&mut self, place @ (id, number, seq): Place, delay_ms: u64, is_delayed: bool) {
         self.told.push(LedgerRow::new(id, number, LedgerKind::Rescheduled, seq, 0));
         let due = self.time + delay_ms;
-        let is_passed = seq < self.paths[&id].partitions[number].position;
+        let is_passed = seq < self.groups[&id].partitions[number].position;
 
         let open = self.pair_mut(id, number, seq).open.as_mut().expect("it is unsettled");
         if is_delayed || delay_ms > 0 {
@@ -222,7 +222,7 @@ impl Model {
     }
 
     fn may_defer(&self, (id, number, seq): Place) -> bool {
-        let unsettled = self.paths[&id].partitions[number].unsettled();
+        let unsettled = self.groups[&id].partitions[number].unsettled();
         let deferred: Vec<u64> =
             unsettled.filter(|(_, open)| open.job.ages_from.is_some()).map(|(seq, _)| seq).collect();
         (deferred.len() as u64) < self.defaults().max_delayed_per_partition || deferred.contains(&seq)
@@ -230,7 +230,7 @@ impl Model {
 
     /// A message's state, its due time if it is delayed, and its attempts.
     fn status(&self, (id, number, seq): Place) -> (JobState, Option<TopicTime>, u32) {
-        let Some(open) = self.paths[&id].partitions[number].open(seq) else { return (JobState::Settled, None, 0) };
+        let Some(open) = self.groups[&id].partitions[number].open(seq) else { return (JobState::Settled, None, 0) };
         let due = open.delayed_until(self.topic_of(id).partitions[number].get(seq), self.time);
 
         let state = match open.stands {

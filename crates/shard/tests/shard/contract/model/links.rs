@@ -5,7 +5,7 @@ use super::{Model, Seen, Verdict};
 use mortarmq_shard::link_event::LinkEventKind;
 use mortarmq_shard::state::links::EndedLink;
 use mortarmq_shard::{LinkEffect, LinkError, NewLink, Outcome, Refusal, Setting};
-use mortarmq_types::{PathId, Seq, TopicIncarnation};
+use mortarmq_types::{GroupId, Seq, TopicIncarnation};
 use std::collections::BTreeSet;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -94,9 +94,9 @@ impl Model {
         }
         self.topics.get_mut(&child).expect("the caller found it").schemas = schemas;
         self.ended_links.remove(&child);
-        self.last_path = self.last_path.next();
+        self.last_group_id = self.last_group_id.next();
         self.links
-            .insert(self.last_path, Link { parent, child, delay_ms, waiting: BTreeSet::new(), copied: 0, turn: 0 });
+            .insert(self.last_group_id, Link { parent, child, delay_ms, waiting: BTreeSet::new(), copied: 0, turn: 0 });
     }
 
     pub(super) fn detach(&mut self, parent: TopicIncarnation, child: TopicIncarnation, seen: &Seen<'_>) -> Verdict {
@@ -120,7 +120,7 @@ impl Model {
     }
 
     /// Drops a link's waiting messages and returns their number. If there are any, it counts a hit of `case`.
-    fn end_link(&mut self, id: PathId, case: &'static str) -> u64 {
+    fn end_link(&mut self, id: GroupId, case: &'static str) -> u64 {
         let Link { parent, child, waiting, copied, .. } = self.links.remove(&id).expect("the caller found it");
         let (kind, dropped) = (LinkEventKind::Dropped as u8, waiting.len() as u64);
         let row = |message| LinkRow { topic: parent, message, kind, other: child, counterpart: None };

@@ -1,7 +1,7 @@
 //! Reference model of the contract, in plain maps and lists. It is written from the guarantees in `docs/guarantees.md` and
 //! `docs/reference/wire-protocol.md`, not from the implementation.
 //!
-//! A path has a `Pair` for every message of its topic. A pair keeps its full history: the outcome of each finished enqueue and
+//! A group has a `Pair` for every message of its topic. A pair keeps its full history: the outcome of each finished enqueue and
 //! the state of the open one. Counters are computed, never stored. Where the contract leaves a choice (the backoff within its
 //! range, how soon an idle producer or an expired idempotency key is forgotten, how soon retention removes eligible messages, the
 //! order of dead letters created at one timestamp), the model checks that the shard's choice is allowed and adopts it.
@@ -47,7 +47,7 @@ use mortarmq_shard::{
     Setting, State, StoredUser, TopicSettings,
 };
 use mortarmq_types::{
-    Cause, ClusterTime, KeyHash, MemberId, Partition, PathId, ProducerId, TopicIncarnation, WallTime,
+    Cause, ClusterTime, GroupId, KeyHash, MemberId, Partition, ProducerId, TopicIncarnation, WallTime,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,27 +76,27 @@ pub(crate) struct Model {
     pub(crate) commit_index: u64,
     pub(crate) last_delivery: u64,
     pub(crate) last_topic: TopicIncarnation,
-    pub(crate) last_path: PathId,
+    pub(crate) last_group_id: GroupId,
     pub(crate) defaults: Option<Defaults>,
     pub(crate) topics: BTreeMap<TopicIncarnation, Topic>,
-    pub(crate) paths: BTreeMap<PathId, Path>,
-    pub(crate) links: BTreeMap<PathId, Link>,
+    pub(crate) groups: BTreeMap<GroupId, Group>,
+    pub(crate) links: BTreeMap<GroupId, Link>,
     /// The final counters of each former child.
     pub(crate) ended_links: BTreeMap<TopicIncarnation, EndedLink>,
     pub(crate) routing: exchanges::Routing,
     pub(crate) users: BTreeMap<String, StoredUser>,
     pub(crate) nodes: NodeTable,
     /// The request ids of changes to jobs, by group and partition.
-    job_requests: BTreeSet<(PathId, usize, u64)>,
+    job_requests: BTreeSet<(GroupId, usize, u64)>,
     /// The names of deleted topics.
     deleted: BTreeMap<TopicIncarnation, String>,
     roles: roles::Roles,
     /// Each member's last nonempty pull.
-    pulled: BTreeMap<(PathId, MemberId), pulls::Pulled>,
+    pulled: BTreeMap<(GroupId, MemberId), pulls::Pulled>,
     /// The commit index of each member's latest SUB.
-    pub(crate) subscribed_at: BTreeMap<(PathId, MemberId), u64>,
+    pub(crate) subscribed_at: BTreeMap<(GroupId, MemberId), u64>,
     /// The deliveries of each holder's last repeatable take.
-    repeatable: BTreeMap<(PathId, MemberId), visibility::Deliveries>,
+    repeatable: BTreeMap<(GroupId, MemberId), visibility::Deliveries>,
     /// The shard's running move tasks after this batch. It may start a task at any settled message.
     tasks_after: BTreeMap<TopicIncarnation, MoveTask>,
     /// For each task that ran before this batch, the time and sequence of its queue's due position afterwards.
@@ -111,7 +111,7 @@ pub(crate) struct Model {
     /// Deliveries that expired at this batch's timestamp.
     expired_now: BTreeSet<u64>,
     /// The deadlines that the timestamp has reached, while its dead letters are stored.
-    due_now: Vec<(u64, PathId, usize, u64)>,
+    due_now: Vec<(u64, GroupId, usize, u64)>,
     /// The shortest producer idle timeout ever in effect.
     idle_least_ms: Option<u64>,
     /// The shard's first sequence per partition after this batch. Retention may trim later than it could.
@@ -210,9 +210,9 @@ struct FirstUse {
 
 /// One consumer group.
 #[derive(Clone, Debug)]
-pub(crate) struct Path {
+pub(crate) struct Group {
     pub(crate) topic: TopicIncarnation,
-    pub(crate) group: String,
+    pub(crate) name: String,
     pub(crate) settings: GroupSettings,
     pub(crate) partitions: Vec<Obligation>,
     /// The partition that `Deliver` begins with.
@@ -421,9 +421,9 @@ impl Model {
             Command::Queue(command) => self.run_queue(*command, seen),
             Command::Deliver(deliver) => self.deliver(deliver, seen),
             Command::Settle(settle) => self.settle(settle, seen),
-            Command::PurgePath { path } => self.purge(*path, seen),
-            Command::SeekPath { path, target } => self.seek(*path, target, seen),
-            Command::DeleteGroup { path } => self.delete_group(*path, seen),
+            Command::PurgeGroup { group } => self.purge(*group, seen),
+            Command::SeekGroup { group, target } => self.seek(*group, target, seen),
+            Command::DeleteGroup { group } => self.delete_group(*group, seen),
             Command::ResumeMember(resume) => self.resume(resume, seen),
             Command::Redrive(redrive) => self.redrive(redrive, seen),
             Command::DropDead(drop) => self.drop_dead(drop, seen),
@@ -482,7 +482,7 @@ impl Model {
         };
         self.kept_after = after.topics.iter().flat_map(of_topic).collect();
         let due_position = |(id, task): (&TopicIncarnation, &MoveTask)| {
-            let queue = &after.paths[after.topics.get(id)?.paths.get("default")?];
+            let queue = &after.groups[after.topics.get(id)?.groups.get("default")?];
             let at = queue.partitions[task.ranges[0].0.index()].due_position();
             Some((*id, (at.due.get(), at.seq.get())))
         };
@@ -513,20 +513,20 @@ impl Model {
     }
 
     /// Settles an unsettled message with `fate`.
-    fn end_life(&mut self, id: PathId, number: usize, seq: u64, fate: Fate) {
-        let path = self.paths.get_mut(&id).expect("the caller knows it");
-        let in_order = path.keeps_order();
-        let messages = &self.topics[&path.topic].partitions[number];
-        path.partitions[number].end(seq, fate, in_order, messages);
+    fn end_life(&mut self, id: GroupId, number: usize, seq: u64, fate: Fate) {
+        let group = self.groups.get_mut(&id).expect("the caller knows it");
+        let in_order = group.keeps_order();
+        let messages = &self.topics[&group.topic].partitions[number];
+        group.partitions[number].end(seq, fate, in_order, messages);
     }
 
-    fn pair_mut(&mut self, path: PathId, number: usize, seq: u64) -> &mut Pair {
-        let path = self.paths.get_mut(&path).expect("the caller knows it");
-        path.partitions[number].pairs.get_mut(&seq).expect("the caller knows it")
+    fn pair_mut(&mut self, group: GroupId, number: usize, seq: u64) -> &mut Pair {
+        let group = self.groups.get_mut(&group).expect("the caller knows it");
+        group.partitions[number].pairs.get_mut(&seq).expect("the caller knows it")
     }
 
-    pub(crate) fn topic_of(&self, path: PathId) -> &Topic {
-        &self.topics[&self.paths[&path].topic]
+    pub(crate) fn topic_of(&self, group: GroupId) -> &Topic {
+        &self.topics[&self.groups[&group].topic]
     }
 }
 
@@ -549,7 +549,7 @@ impl Message {
     }
 }
 
-impl Path {
+impl Group {
     pub(crate) fn get(&self, setting: Setting) -> u64 {
         self.settings.get(setting)
     }

@@ -7,7 +7,7 @@ use mortarmq_shard::{
     Effect, EndMove, MoveFault, MoveMessages, MoveStatus, MoveTask, MovedMessage, Outcome, Published, Refusal,
     StartMove, Times,
 };
-use mortarmq_types::{Partition, PathId, ProducerId, ProducerSeq, TopicIncarnation};
+use mortarmq_types::{GroupId, Partition, ProducerId, ProducerSeq, TopicIncarnation};
 
 impl Model {
     pub(super) fn start_move(&mut self, start: &StartMove, seen: &Seen<'_>) -> Verdict {
@@ -18,12 +18,12 @@ impl Model {
             self.reach("second move task of a queue");
             return seen.expect(&Outcome::Refused(Refusal::MoveTaskRunning));
         }
-        if self.path_of(start.topic, "default").is_none() {
+        if self.group_of(start.topic, "default").is_none() {
             self.add_queue(start.topic, |_| None);
         }
-        let queue = self.path_of(start.topic, "default").expect("found or created");
+        let queue = self.group_of(start.topic, "default").expect("found or created");
         let ranges = self.tasks_after.get(&start.topic).map(|task| task.ranges.clone()).unwrap_or_default();
-        for (number, obligation) in self.paths[&queue].partitions.iter().enumerate() {
+        for (number, obligation) in self.groups[&queue].partitions.iter().enumerate() {
             let range = ranges.iter().find(|(partition, _)| partition.index() == number).map(|(_, range)| range);
             let covers = |seq: u64| range.is_some_and(|range| range.contains(&seq.into()));
             // Version 2 left out the redriven messages at the start, and must replay so.
@@ -63,7 +63,7 @@ impl Model {
         let Some(mut task) = self.running(next.topic, next.task).cloned() else {
             return seen.expect(&Outcome::Refused(Refusal::UnknownMoveTask));
         };
-        match self.path_of(next.topic, "default") {
+        match self.group_of(next.topic, "default") {
             None => task.ranges.clear(),
             Some(queue) if task.ranges[0].0 == next.partition => self.move_page(queue, next, &mut task, seen)?,
             Some(_) => {}
@@ -77,7 +77,7 @@ impl Model {
         seen.expect(&Outcome::Done)
     }
 
-    fn move_page(&mut self, queue: PathId, next: &MoveMessages, task: &mut MoveTask, seen: &Seen<'_>) -> Verdict {
+    fn move_page(&mut self, queue: GroupId, next: &MoveMessages, task: &mut MoveTask, seen: &Seen<'_>) -> Verdict {
         let (mut moved, mut end) = (Vec::new(), next.end);
         let (number, mut range) = (next.partition.index(), task.ranges[0].1.clone());
         for message in &next.messages {
@@ -86,7 +86,7 @@ impl Model {
                 continue;
             }
             range.start = message.seq.next();
-            let open = self.paths[&queue].partitions[number].open(message.seq.get());
+            let open = self.groups[&queue].partitions[number].open(message.seq.get());
             let due = self.topic_of(queue).partitions[number].get(message.seq.get()).due;
             if !open.is_some_and(|open| {
                 open.stands == Stands::Waiting && open.job.due.is_none() && (open.offered || due == 0)
@@ -94,14 +94,14 @@ impl Model {
                 self.reach("move of a message that is not visible");
                 continue;
             }
-            let (path, stored) = (&self.paths[&queue], &self.topic_of(queue).partitions[number]);
-            let is_ordered = path.keeps_order() && message.key_hash.is_some();
+            let (group, stored) = (&self.groups[&queue], &self.topic_of(queue).partitions[number]);
+            let is_ordered = group.keeps_order() && message.key_hash.is_some();
             let is_ahead = |seq: u64| is_ordered && seq < message.seq.get() && stored.get(seq).key == message.key_hash;
             let is_earlier = |seq: u64| is_ordered && seq < message.seq.get() && stored.get(seq).due == 0;
-            let rescheduled = path.partitions[number]
+            let rescheduled = group.partitions[number]
                 .unsettled()
                 .find(|(seq, open)| !open.offered && open.job.ages_from.is_some() && is_earlier(*seq));
-            let head = path.partitions[number]
+            let head = group.partitions[number]
                 .unsettled()
                 .find(|(seq, open)| open.is_queued() && is_ahead(*seq))
                 .or(rescheduled)
@@ -182,9 +182,9 @@ impl Model {
     }
 
     /// The visible, hidden and delayed messages of a group.
-    pub(crate) fn queue_counts(&self, id: PathId) -> [u64; 3] {
+    pub(crate) fn queue_counts(&self, id: GroupId) -> [u64; 3] {
         let mut counts = [0; 3];
-        for (obligation, messages) in self.paths[&id].partitions.iter().zip(&self.topic_of(id).partitions) {
+        for (obligation, messages) in self.groups[&id].partitions.iter().zip(&self.topic_of(id).partitions) {
             for (seq, open) in obligation.unsettled() {
                 let is_hidden = matches!(open.stands, Stands::Leased(_) | Stands::Scheduled { .. });
                 let is_delayed = messages.get(seq).due > self.time && !obligation.pairs[&seq].is_withdrawn;

@@ -4,7 +4,7 @@ use super::{Fate, LedgerRow, Model, Open, Seen, Stands, Verdict, allowed};
 use mortarmq_delivery::DropReason;
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::{Outcome, Refusal, SeekTarget};
-use mortarmq_types::{Cause, Partition, PathId};
+use mortarmq_types::{Cause, GroupId, Partition};
 use std::collections::BTreeMap;
 
 /// The most messages that a move examines in one batch.
@@ -12,27 +12,27 @@ const STEPS_MAX: usize = 1024;
 
 impl Model {
     /// Drops every unsettled message, leased or not.
-    pub(super) fn purge(&mut self, id: PathId, seen: &Seen<'_>) -> Verdict {
-        let Some(path) = self.paths.get(&id) else { return seen.expect(&Outcome::Refused(Refusal::UnknownGroup)) };
+    pub(super) fn purge(&mut self, id: GroupId, seen: &Seen<'_>) -> Verdict {
+        let Some(group) = self.groups.get(&id) else { return seen.expect(&Outcome::Refused(Refusal::UnknownGroup)) };
         let mut dropped = 0;
-        for number in 0..path.partitions.len() {
+        for number in 0..group.partitions.len() {
             let last = self.topic_of(id).partitions[number].last();
-            if self.paths[&id].partitions[number].leases().next().is_some() {
+            if self.groups[&id].partitions[number].leases().next().is_some() {
                 self.reach("purge while leased");
             }
             dropped += self.skip_to(id, number, last + 1, DropReason::Purge);
         }
-        let path = &self.paths[&id];
-        let topic = self.topics.get_mut(&path.topic).expect("a group has a topic");
-        if topic.profile.has_strict_keys && path.group == "default" {
+        let group = &self.groups[&id];
+        let topic = self.topics.get_mut(&group.topic).expect("a group has a topic");
+        if topic.profile.has_strict_keys && group.name == "default" {
             topic.keys.values_mut().for_each(|first| first.is_cleared = true);
         }
         seen.expect(&Outcome::Moved { replayed: 0, dropped, is_partial: false })
     }
 
-    pub(super) fn seek(&mut self, id: PathId, target: &SeekTarget, seen: &Seen<'_>) -> Verdict {
-        let Some(path) = self.paths.get(&id) else { return seen.expect(&Outcome::Refused(Refusal::UnknownGroup)) };
-        let count = path.partitions.len();
+    pub(super) fn seek(&mut self, id: GroupId, target: &SeekTarget, seen: &Seen<'_>) -> Verdict {
+        let Some(group) = self.groups.get(&id) else { return seen.expect(&Outcome::Refused(Refusal::UnknownGroup)) };
+        let count = group.partitions.len();
         let all = |seq: u64| (0..count).map(|number| (number, seq)).collect::<BTreeMap<_, _>>();
         let places = match target {
             SeekTarget::Earliest => all(1),
@@ -43,12 +43,12 @@ impl Model {
             let (requested, partitions) = (Partition::from_index(*unknown), u16::try_from(count).expect("small"));
             return seen.expect(&Outcome::Refused(Refusal::UnknownPartition { requested, partitions }));
         }
-        let offered = path.partitions.iter().map(|it| it.unsettled().count()).sum::<usize>();
+        let offered = group.partitions.iter().map(|it| it.unsettled().count()).sum::<usize>();
         let (mut replayed, mut dropped) = (0, 0);
         for (number, to) in places {
             let messages = &self.topic_of(id).partitions[number];
             let to = to.min(messages.last() + 1).max(messages.kept_from);
-            if to < self.paths[&id].partitions[number].position {
+            if to < self.groups[&id].partitions[number].position {
                 replayed += self.go_back(id, number, to);
             } else {
                 dropped += self.skip_to(id, number, to, DropReason::Seek);
@@ -64,9 +64,9 @@ impl Model {
     }
 
     /// Drops the unsettled messages below `to`. A seek keeps leases; a purge ends them.
-    fn skip_to(&mut self, id: PathId, number: usize, to: u64, reason: DropReason) -> u64 {
+    fn skip_to(&mut self, id: GroupId, number: usize, to: u64, reason: DropReason) -> u64 {
         let (mut dropped, mut ended) = (0, Vec::new());
-        let all: Vec<u64> = self.paths[&id].partitions[number].pairs.range(..to).map(|(seq, _)| *seq).collect();
+        let all: Vec<u64> = self.groups[&id].partitions[number].pairs.range(..to).map(|(seq, _)| *seq).collect();
         for seq in &all {
             let pair = self.pair_mut(id, number, *seq);
             let Some(open) = &pair.open else { continue };
@@ -79,7 +79,7 @@ impl Model {
             dropped += 1;
             self.told.push(LedgerRow::new(id, number, LedgerKind::Dropped(reason), *seq, 0));
         }
-        let obligation = &mut self.paths.get_mut(&id).expect("the caller knows it").partitions[number];
+        let obligation = &mut self.groups.get_mut(&id).expect("the caller knows it").partitions[number];
         obligation.advance(to.max(obligation.position));
         obligation.skipped_below = to;
         for (seq, lease, attempt) in ended {
@@ -92,8 +92,8 @@ impl Model {
     }
 
     /// Enqueues settled messages again, from `to` up to the highest one ever offered.
-    fn go_back(&mut self, id: PathId, number: usize, to: u64) -> u64 {
-        let obligation = &mut self.paths.get_mut(&id).expect("the caller knows it").partitions[number];
+    fn go_back(&mut self, id: GroupId, number: usize, to: u64) -> u64 {
+        let obligation = &mut self.groups.get_mut(&id).expect("the caller knows it").partitions[number];
         let mut replayed = 0;
         let above = obligation.position;
         let mut settled_above = false;

@@ -2,7 +2,7 @@
 
 use super::{Model, Topic};
 use mortarmq_shard::{Profile, Refusal};
-use mortarmq_types::{PathId, TopicIncarnation};
+use mortarmq_types::{GroupId, TopicIncarnation};
 
 /// Where a group's dead letters go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,13 +15,13 @@ pub(super) enum Route {
 }
 
 impl Model {
-    pub(super) fn route(&self, id: PathId) -> Route {
-        let path = &self.paths[&id];
-        let Some(name) = self.topic_of(id).profile.dead_letter_topic.as_ref().filter(|_| path.group == "default")
+    pub(super) fn route(&self, id: GroupId) -> Route {
+        let group = &self.groups[&id];
+        let Some(name) = self.topic_of(id).profile.dead_letter_topic.as_ref().filter(|_| group.name == "default")
         else {
             return Route::Own;
         };
-        let target = self.topic_named(name).filter(|target| *target != path.topic && self.takes_copies(*target));
+        let target = self.topic_named(name).filter(|target| *target != group.topic && self.takes_copies(*target));
 
         // The only policy in the histories is `denyAll`.
         let is_denied = target.is_some_and(|id| self.topics[&id].profile.attributes.contains_key("RedriveAllowPolicy"));

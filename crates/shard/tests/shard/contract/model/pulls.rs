@@ -1,7 +1,7 @@
 //! Model of repeated pulls: they get the same leases, never new ones.
 
 use super::deliver::{Hand, handed};
-use super::{Model, Path, Seen, Stands, Verdict, allowed};
+use super::{Group, Model, Seen, Stands, Verdict, allowed};
 use mortarmq_delivery::Leased;
 use mortarmq_shard::command::Deliver;
 use mortarmq_shard::{Effect, Grant, Outcome};
@@ -17,14 +17,14 @@ pub(crate) struct Pulled {
 
 impl Model {
     /// Checks the leases of a repeated pull. Returns whether the command is one.
-    pub(super) fn pulled_again(&mut self, deliver: &Deliver, path: &Path, seen: &Seen<'_>) -> Verdict<bool> {
+    pub(super) fn pulled_again(&mut self, deliver: &Deliver, group: &Group, seen: &Seen<'_>) -> Verdict<bool> {
         let Grant::Pull { node_incarnation, pull_id, .. } = deliver.grant else { return Ok(false) };
-        let Some(last) = self.pulled.get(&(deliver.path, deliver.member)).copied() else { return Ok(false) };
+        let Some(last) = self.pulled.get(&(deliver.group, deliver.member)).copied() else { return Ok(false) };
         if last.node_incarnation != node_incarnation || last.pull_id < pull_id {
             return Ok(false);
         }
         let granted_at = (last.pull_id == pull_id).then_some(last.granted_at);
-        let count = self.expect_same_leases(deliver, path, granted_at, seen)?;
+        let count = self.expect_same_leases(deliver, group, granted_at, seen)?;
         self.reach(if count > 0 { "a pull came again" } else { "a pull came again, and nothing of it is live" });
         Ok(true)
     }
@@ -33,14 +33,14 @@ impl Model {
     pub(super) fn expect_same_leases(
         &self,
         deliver: &Deliver,
-        path: &Path,
+        group: &Group,
         granted_at: Option<u64>,
         seen: &Seen<'_>,
     ) -> Verdict<u32> {
-        let found = handed(seen, deliver, path, self)?;
+        let found = handed(seen, deliver, group, self)?;
         let mut expected = Hand::new();
-        for (number, obligation) in path.partitions.iter().enumerate() {
-            let messages = &self.topics[&path.topic].partitions[number];
+        for (number, obligation) in group.partitions.iter().enumerate() {
+            let messages = &self.topics[&group.topic].partitions[number];
             let mut leased = Vec::new();
             for (seq, lease) in obligation.leases() {
                 if lease.member != deliver.member || Some(lease.granted_at) != granted_at {
@@ -65,7 +65,7 @@ impl Model {
                 expected.push((number, leased));
             }
         }
-        if self.has_priorities(path.topic) {
+        if self.has_priorities(group.topic) {
             expected.reverse();
         }
         allowed!(found == expected, "P5: a repeated request got {found:?}\n  expected {expected:?}");
@@ -79,7 +79,7 @@ impl Model {
     pub(super) fn note_pull(&mut self, deliver: &Deliver) {
         if let Grant::Pull { node_incarnation, pull_id, .. } = deliver.grant {
             let pulled = Pulled { node_incarnation, pull_id, granted_at: self.commit_index };
-            self.pulled.insert((deliver.path, deliver.member), pulled);
+            self.pulled.insert((deliver.group, deliver.member), pulled);
         }
     }
 }

@@ -1,16 +1,16 @@
-//! Model of admin operations on single dead letters: redrive to the original path, or drop.
+//! Model of admin operations on single dead letters: redrive to the original group, or drop.
 
 use super::{Fate, LedgerRow, Model, Open, Seen, Verdict, allowed};
 use mortarmq_delivery::DropReason;
 use mortarmq_shard::command::{DeadLetter, DropDead, Redrive};
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::{DeadLetterCode, Outcome, Refusal, Setting};
-use mortarmq_types::{Cause, Partition, PathId, TopicIncarnation};
+use mortarmq_types::{Cause, GroupId, Partition, TopicIncarnation};
 
 /// The origin of a dead letter's message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Origin {
-    pub(crate) path: PathId,
+    pub(crate) group: GroupId,
     pub(crate) seq: u64,
     pub(crate) delivery: u64,
     pub(crate) size: u32,
@@ -58,17 +58,17 @@ impl Model {
     }
 
     /// The `default` group of a dead-letter topic, which tracks its pending dead letters.
-    fn book_of(&self, id: TopicIncarnation, partition: Partition) -> Result<PathId, Refusal> {
+    fn book_of(&self, id: TopicIncarnation, partition: Partition) -> Result<GroupId, Refusal> {
         let topic = self.topics.get(&id).filter(|topic| topic.holds_dead_letters()).ok_or(Refusal::UnknownTopic)?;
         if partition.index() >= topic.partitions.len() {
             let partitions = u16::try_from(topic.partitions.len()).expect("small");
             return Err(Refusal::UnknownPartition { requested: partition, partitions });
         }
-        Ok(self.path_of(id, "default").expect("every dead-letter topic has its book"))
+        Ok(self.group_of(id, "default").expect("every dead-letter topic has its book"))
     }
 
-    fn drop_code(&self, book: PathId, number: usize, seq: u64) -> DeadLetterCode {
-        match self.paths[&book].partitions[number].pairs.get(&seq) {
+    fn drop_code(&self, book: GroupId, number: usize, seq: u64) -> DeadLetterCode {
+        match self.groups[&book].partitions[number].pairs.get(&seq) {
             None => DeadLetterCode::Unknown,
             Some(pair) if pair.lease().is_some() => DeadLetterCode::Leased,
             Some(pair) if pair.open.is_none() => DeadLetterCode::Settled,
@@ -76,17 +76,17 @@ impl Model {
         }
     }
 
-    fn redrive_code(&self, book: PathId, number: usize, letter: &DeadLetter) -> DeadLetterCode {
+    fn redrive_code(&self, book: GroupId, number: usize, letter: &DeadLetter) -> DeadLetterCode {
         let code = self.drop_code(book, number, letter.seq.get());
         if code != DeadLetterCode::Done {
             return code;
         }
-        let Some(path) = self.paths.get(&letter.path) else { return DeadLetterCode::GroupGone };
-        let obligation = &path.partitions[number];
+        let Some(group) = self.groups.get(&letter.group) else { return DeadLetterCode::GroupGone };
+        let obligation = &group.partitions[number];
         if obligation.open(letter.origin.get()).is_some() {
             return DeadLetterCode::Unsettled;
         }
-        if obligation.limited_entries() >= path.get(Setting::MaxPassedOver) {
+        if obligation.limited_entries() >= group.get(Setting::MaxPassedOver) {
             DeadLetterCode::Full
         } else {
             DeadLetterCode::Done
@@ -94,11 +94,11 @@ impl Model {
     }
 
     /// Removes a dead letter from `book`, and advances the position past settled messages, up to the per-command limit.
-    pub(super) fn take_out(&mut self, book: PathId, number: usize, seq: u64, reason: DropReason) {
-        let open = self.paths[&book].partitions[number].open(seq).expect("the caller found it");
+    pub(super) fn take_out(&mut self, book: GroupId, number: usize, seq: u64, reason: DropReason) {
+        let open = self.groups[&book].partitions[number].open(seq).expect("the caller found it");
         let (offered, previous) = (open.offered, open.previous);
         self.end_life(book, number, seq, Fate::Dropped(reason));
-        let obligation = &mut self.paths.get_mut(&book).expect("the caller found it").partitions[number];
+        let obligation = &mut self.groups.get_mut(&book).expect("the caller found it").partitions[number];
         let is_passed = offered || seq < obligation.position;
         for _ in 0..SKIPPED_MAX {
             let position = obligation.position;
@@ -114,15 +114,15 @@ impl Model {
     /// Enqueues a dead letter's message again. It rejoins its key's order, and its TTL no longer applies.
     fn bring_back(&mut self, number: usize, letter: &DeadLetter) {
         let (seq, previous) = (letter.origin.get(), letter.delivery.get());
-        let path = self.paths.get_mut(&letter.path).expect("the caller found it");
-        let messages = &self.topics[&path.topic].partitions[number];
+        let group = self.groups.get_mut(&letter.group).expect("the caller found it");
+        let messages = &self.topics[&group.topic].partitions[number];
         let key = messages.get(seq).key;
         let is_key_leased = |(other, _): (u64, super::Lease)| messages.get(other).key == key;
-        let behind_lease = key.is_some() && path.partitions[number].leases().any(is_key_leased);
-        let pair = path.partitions[number].pairs.get_mut(&seq).expect("it died there");
+        let behind_lease = key.is_some() && group.partitions[number].leases().any(is_key_leased);
+        let pair = group.partitions[number].pairs.get_mut(&seq).expect("it died there");
         let source = Some(letter.seq.get());
         pair.open = Some(Open { offered: true, cause: Cause::Redriven, previous, source, ..Open::new() });
-        self.told.push(LedgerRow { previous, ..LedgerRow::new(letter.path, number, LedgerKind::Redriven, seq, 0) });
+        self.told.push(LedgerRow { previous, ..LedgerRow::new(letter.group, number, LedgerKind::Redriven, seq, 0) });
         self.reach("redrive");
         if behind_lease {
             self.reach("redrive while its key is leased");
@@ -130,9 +130,9 @@ impl Model {
     }
 
     /// Whether a message's TTL has expired in a group. A redriven message never expires.
-    pub(super) fn has_expired(&self, id: PathId, number: usize, seq: u64) -> bool {
+    pub(super) fn has_expired(&self, id: GroupId, number: usize, seq: u64) -> bool {
         let message = self.topic_of(id).partitions[number].get(seq);
-        let is_redriven = self.paths[&id].partitions[number].open(seq).is_some_and(|open| open.source.is_some());
+        let is_redriven = self.groups[&id].partitions[number].open(seq).is_some_and(|open| open.source.is_some());
         !is_redriven && message.has_expired(self.time)
     }
 
@@ -145,7 +145,7 @@ impl Model {
         let key_hash = messages.expect("looked at above").get(seq).key;
         Ok(DeadLetter {
             seq: seq.into(),
-            path: origin.path,
+            group: origin.group,
             origin: origin.seq.into(),
             delivery: origin.delivery.into(),
             key_hash,

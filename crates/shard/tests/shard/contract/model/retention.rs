@@ -7,7 +7,7 @@ use mortarmq_shard::command::Trim;
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::settings::Source;
 use mortarmq_shard::{Outcome, Refusal, Setting};
-use mortarmq_types::{PathId, TopicIncarnation};
+use mortarmq_types::{GroupId, TopicIncarnation};
 use std::collections::BTreeMap;
 
 /// Retention may keep extra: about 1/64 of the limit, and at least `COARSE_LEAST_BYTES`.
@@ -55,9 +55,9 @@ impl Model {
                 self.reach("trim of a delayed message that nobody will receive");
             }
             self.topics.get_mut(&trim.topic).expect("looked up above").partitions[number].kept_from = kept;
-            let paths: Vec<_> =
-                self.paths.iter().filter(|(_, path)| path.topic == trim.topic).map(|(id, _)| *id).collect();
-            for id in paths {
+            let groups: Vec<_> =
+                self.groups.iter().filter(|(_, group)| group.topic == trim.topic).map(|(id, _)| *id).collect();
+            for id in groups {
                 self.drop_trimmed(id, number, kept);
             }
         }
@@ -86,15 +86,15 @@ impl Model {
                 must = must.max((1..=end).rev().find(|first| from(*first) >= bytes + coarse).unwrap_or(1));
             }
         }
-        let paths = self.paths.values().filter(|path| path.topic == id);
+        let groups = self.groups.values().filter(|group| group.topic == id);
         // A redriven message is read from its dead letter, so it survives any trim.
-        let open = |path: &super::Path| {
-            let mut own = path.partitions[number].unsettled().filter(|(_, open)| open.source.is_none());
+        let open = |group: &super::Group| {
+            let mut own = group.partitions[number].unsettled().filter(|(_, open)| open.source.is_none());
             own.next().map_or(end, |(seq, _)| seq)
         };
-        if let Some(settled) = paths.clone().map(open).min().filter(|_| !keep_settled) {
+        if let Some(settled) = groups.clone().map(open).min().filter(|_| !keep_settled) {
             let expires = |seq: u64| self.has_expired_in_delay(messages.get(seq));
-            let open = paths.flat_map(|path| path.partitions[number].unsettled());
+            let open = groups.flat_map(|group| group.partitions[number].unsettled());
             let needed = open.filter(|(seq, open)| {
                 open.source.is_none() && (open.offered || open.job.ages_from.is_some() || !expires(*seq))
             });
@@ -151,15 +151,15 @@ impl Model {
             return (u64::MAX, u64::MAX);
         }
         let messages = &self.topics[&id].partitions[number];
-        let paths = self.paths.values().filter(|path| path.topic == id);
-        if messages.has_dead_letters && paths.clone().next().is_none() {
+        let groups = self.groups.values().filter(|group| group.topic == id);
+        if messages.has_dead_letters && groups.clone().next().is_none() {
             return (1, 1);
         }
 
-        let protected = paths.filter(|path| !path.is_unread || messages.has_dead_letters);
+        let protected = groups.filter(|group| !group.is_unread || messages.has_dead_letters);
         let mut must_keep = u64::MAX;
         let mut may_keep = u64::MAX;
-        for (seq, open) in protected.flat_map(|path| path.partitions[number].unsettled()) {
+        for (seq, open) in protected.flat_map(|group| group.partitions[number].unsettled()) {
             may_keep = may_keep.min(seq);
             if open.source.is_none() && !self.expires_first(messages.get(seq)) {
                 must_keep = must_keep.min(seq);
@@ -168,20 +168,20 @@ impl Model {
         (must_keep, may_keep)
     }
 
-    pub(super) fn note_consumer(&mut self, id: PathId) {
-        let path = self.paths.get_mut(&id).expect("the caller knows it");
-        path.is_unread = false;
-        path.is_spared = false;
+    pub(super) fn note_consumer(&mut self, id: GroupId) {
+        let group = self.groups.get_mut(&id).expect("the caller knows it");
+        group.is_unread = false;
+        group.is_spared = false;
     }
 
     /// Whether only the cluster's default would delete an idle group, and with it unfinished work.
-    pub(super) fn outlasts_expiry(&self, id: PathId) -> bool {
-        let path = &self.paths[&id];
-        let partitions = path.partitions.iter().zip(&self.topic_of(id).partitions);
+    pub(super) fn outlasts_expiry(&self, id: GroupId) -> bool {
+        let group = &self.groups[&id];
+        let partitions = group.partitions.iter().zip(&self.topic_of(id).partitions);
         let mut unsettled = partitions.filter(|(own, _)| own.unsettled().next().is_some());
 
-        path.settings.source(Setting::ExpireIdleMs) == Source::Cluster
-            && unsettled.any(|(_, messages)| !path.is_unread || messages.has_dead_letters)
+        group.settings.source(Setting::ExpireIdleMs) == Source::Cluster
+            && unsettled.any(|(_, messages)| !group.is_unread || messages.has_dead_letters)
     }
 
     fn has_expired_in_delay(&self, message: Message) -> bool {
@@ -200,8 +200,8 @@ impl Model {
             return false;
         }
 
-        let paths = self.paths.values().filter(|path| path.topic == id);
-        let is_ignored = paths.map(|path| path.partitions[number].ignores_delay(seq)).min();
+        let groups = self.groups.values().filter(|group| group.topic == id);
+        let is_ignored = groups.map(|group| group.partitions[number].ignores_delay(seq)).min();
         is_ignored.unwrap_or(seq < messages.abandoned_below) || self.expires_first(message)
     }
 
@@ -247,10 +247,10 @@ impl Model {
     }
 
     /// Drops a group's unsettled messages below `below`, except leased and redriven ones.
-    fn drop_trimmed(&mut self, id: PathId, number: usize, below: u64) {
-        let open: Vec<u64> = self.paths[&id].partitions[number].unsettled().map(|(seq, _)| seq).collect();
+    fn drop_trimmed(&mut self, id: GroupId, number: usize, below: u64) {
+        let open: Vec<u64> = self.groups[&id].partitions[number].unsettled().map(|(seq, _)| seq).collect();
         for seq in open.into_iter().take_while(|seq| *seq < below) {
-            let open = self.paths[&id].partitions[number].open(seq).expect("it was open above");
+            let open = self.groups[&id].partitions[number].open(seq).expect("it was open above");
             if matches!(open.stands, Stands::Leased(_)) {
                 self.reach("trim while leased");
                 continue;
@@ -259,7 +259,7 @@ impl Model {
                 self.reach("trim over a redriven message");
                 continue;
             }
-            if !open.offered && seq < self.paths[&id].partitions[number].position {
+            if !open.offered && seq < self.groups[&id].partitions[number].position {
                 self.reach("trim of what is delayed");
             }
             let message = self.topic_of(id).partitions[number].get(seq);
@@ -267,14 +267,14 @@ impl Model {
             self.end_life(id, number, seq, Fate::Dropped(reason));
             self.told.push(LedgerRow::new(id, number, LedgerKind::Dropped(reason), seq, 0));
         }
-        let obligation = &mut self.paths.get_mut(&id).expect("the caller knows it").partitions[number];
+        let obligation = &mut self.groups.get_mut(&id).expect("the caller knows it").partitions[number];
         obligation.advance(below.max(obligation.position));
     }
 
     /// The lowest position of all groups and links of a topic.
     pub(crate) fn lowest_position(&self, id: TopicIncarnation, number: usize) -> Option<u64> {
-        let paths = self.paths.values().filter(|path| path.topic == id);
-        paths.map(|path| path.partitions[number].position).chain(self.cached_for_links(id, number)).min()
+        let groups = self.groups.values().filter(|group| group.topic == id);
+        groups.map(|group| group.partitions[number].position).chain(self.cached_for_links(id, number)).min()
     }
 
     /// For each link of a topic, the first message whose index entry it keeps in memory. A delay link keeps none.
@@ -291,24 +291,24 @@ impl Model {
     }
 
     /// Whether retention has passed a leased message, so that it is dropped when its lease ends.
-    pub(super) fn goes_with_its_lease(&self, id: PathId, number: usize, seq: u64) -> bool {
+    pub(super) fn goes_with_its_lease(&self, id: GroupId, number: usize, seq: u64) -> bool {
         let kept = self.topic_of(id).partitions[number].kept_from;
-        seq < kept && self.paths[&id].partitions[number].open(seq).is_some_and(|open| open.source.is_none())
+        seq < kept && self.groups[&id].partitions[number].open(seq).is_some_and(|open| open.source.is_none())
     }
 
     /// The lowest sequence of a partition that is still needed: a retained message, one on its last lease, or the dead letter of
     /// a redriven message.
     pub(crate) fn needed_from(&self, id: TopicIncarnation, number: usize) -> u64 {
         let topic = &self.topics[&id];
-        let of_path = |path: &super::Path| {
-            let open = path.partitions[number].unsettled().find(|(_, open)| open.offered && open.source.is_none());
+        let of_group = |group: &super::Group| {
+            let open = group.partitions[number].unsettled().find(|(_, open)| open.offered && open.source.is_none());
             open.map(|(seq, _)| seq)
         };
-        let offered = self.paths.values().filter(|path| path.topic == id).filter_map(of_path);
+        let offered = self.groups.values().filter(|group| group.topic == id).filter_map(of_group);
         let source = topic.name.strip_prefix("$dlq.");
-        let of_source = |path: &&super::Path| Some(self.topics[&path.topic].name.as_str()) == source;
-        let pins = self.paths.values().filter(of_source).flat_map(|path| {
-            let open = path.partitions[number].unsettled();
+        let of_source = |group: &&super::Group| Some(self.topics[&group.topic].name.as_str()) == source;
+        let pins = self.groups.values().filter(of_source).flat_map(|group| {
+            let open = group.partitions[number].unsettled();
             open.filter_map(|(_, open)| open.source)
         });
         offered.chain(pins).fold(topic.partitions[number].kept_from, u64::min)

@@ -8,7 +8,7 @@ use mortarmq_shard::{
     Command, Departure, Grant, JoinGroup, MemberTerms, Outcome, Refusal, Role, SeekTarget, Setting, SettingsPatch,
     StartPolicy,
 };
-use mortarmq_types::{MemberId, PathId, TopicIncarnation};
+use mortarmq_types::{GroupId, MemberId, TopicIncarnation};
 
 use super::ends::Failure;
 use super::{Model, Seen, Verdict};
@@ -16,7 +16,7 @@ use super::{Model, Seen, Verdict};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Roles {
     /// The commit index and terms of each member's last join in a role.
-    joins: BTreeMap<(PathId, MemberId), (u64, MemberTerms)>,
+    joins: BTreeMap<(GroupId, MemberId), (u64, MemberTerms)>,
     /// The lease time of each topic's last use.
     used_at: BTreeMap<TopicIncarnation, u64>,
     /// The topics that the current command deletes.
@@ -30,47 +30,53 @@ impl Model {
             MemberChange::Join(name, _) | MemberChange::Cancel(name) | MemberChange::Leave(name, _) => name,
             MemberChange::Lock(create) => &create.name,
         };
-        let queue = self.topic_named(name).and_then(|topic| self.path_of(topic, "default"));
-        let is_member = queue.is_some_and(|id| self.paths[&id].members.get(&member) == Some(&secret_hash));
+        let queue = self.topic_named(name).and_then(|topic| self.group_of(topic, "default"));
+        let is_member = queue.is_some_and(|id| self.groups[&id].members.get(&member) == Some(&secret_hash));
 
         match (change, queue) {
-            (MemberChange::Join(..) | MemberChange::Lock(_), Some(path)) if is_member => {
+            (MemberChange::Join(..) | MemberChange::Lock(_), Some(group)) if is_member => {
                 self.reach("repeated join");
-                seen.expect(&Outcome::Joined { path, member })
+                seen.expect(&Outcome::Joined { group, member })
             }
-            (MemberChange::Join(_, terms), Some(path)) => self.join_in_role(path, command, *terms, seen),
+            (MemberChange::Join(_, terms), Some(group)) => self.join_in_role(group, command, *terms, seen),
             (MemberChange::Join(..), None) => seen.expect(&Outcome::Refused(Refusal::UnknownTopic)),
             (MemberChange::Lock(_), Some(_)) => seen.expect(&Outcome::Refused(Refusal::TopicExists)),
             (MemberChange::Lock(create), None) => {
                 let declared = Outcome::TopicDeclared { topic: self.last_topic.next(), partitions: 1, existed: false };
                 self.create_queue(create, &implied(&declared))?;
                 self.join_in_role(
-                    self.last_path,
+                    self.last_group_id,
                     command,
                     MemberTerms { role: Role::Lock, ..MemberTerms::default() },
                     seen,
                 )
             }
-            (MemberChange::Cancel(_), Some(path)) if is_member && self.consumers(path).contains(&member) => {
-                self.note_departure(path, member);
-                self.roles.joins.get_mut(&(path, member)).expect("it has joined").1.role = Role::Passive;
+            (MemberChange::Cancel(_), Some(group)) if is_member && self.consumers(group).contains(&member) => {
+                self.note_departure(group, member);
+                self.roles.joins.get_mut(&(group, member)).expect("it has joined").1.role = Role::Passive;
                 seen.expect(&Outcome::Done)
             }
-            (MemberChange::Leave(_, departure), Some(path)) if is_member => {
+            (MemberChange::Leave(_, departure), Some(group)) if is_member => {
                 while *departure == Departure::Nack
-                    && let Some((seq, _)) = self.first_held(path, 0, member)
+                    && let Some((seq, _)) = self.first_held(group, 0, member)
                 {
-                    self.fail(path, 0, seq, Failure::Nacked { delay_ms: 0 }, "");
+                    self.fail(group, 0, seq, Failure::Nacked { delay_ms: 0 }, "");
                 }
-                self.end_member(&EndMember { path, member, lost: *departure == Departure::Lost }, seen)
+                self.end_member(&EndMember { group, member, lost: *departure == Departure::Lost }, seen)
             }
             (MemberChange::Cancel(_) | MemberChange::Leave(..), _) => seen.expect(&Outcome::Done),
         }
     }
 
-    fn join_in_role(&mut self, path: PathId, command: &MemberCommand, terms: MemberTerms, seen: &Seen<'_>) -> Verdict {
+    fn join_in_role(
+        &mut self,
+        group: GroupId,
+        command: &MemberCommand,
+        terms: MemberTerms,
+        seen: &Seen<'_>,
+    ) -> Verdict {
         let MemberCommand { member, secret_hash, .. } = *command;
-        if let Some(refusal) = self.conflict(path, Some(secret_hash), terms.role) {
+        if let Some(refusal) = self.conflict(group, Some(secret_hash), terms.role) {
             self.reach(if matches!(refusal, Refusal::Locked { .. }) {
                 "join of a locked queue"
             } else {
@@ -79,9 +85,9 @@ impl Model {
             return seen.expect(&Outcome::Refused(refusal));
         }
 
-        self.note_use(path);
-        self.roles.joins.insert((path, member), (self.commit_index, terms));
-        let topic = self.paths[&path].topic;
+        self.note_use(group);
+        self.roles.joins.insert((group, member), (self.commit_index, terms));
+        let topic = self.groups[&group].topic;
         let settings = SettingsPatch::default();
         self.join(
             &JoinGroup {
@@ -98,15 +104,15 @@ impl Model {
 
     pub(super) fn run_queue(&mut self, QueueCommand { topic, action }: QueueCommand, seen: &Seen<'_>) -> Verdict {
         let refused = |refusal| seen.expect(&Outcome::Refused(refusal));
-        let Some(path) = self.path_of(topic, "default") else { return refused(Refusal::UnknownTopic) };
-        let is_used = !self.consumers(path).is_empty();
+        let Some(group) = self.group_of(topic, "default") else { return refused(Refusal::UnknownTopic) };
+        let is_used = !self.consumers(group).is_empty();
         // These histories have no delays.
-        let queue = &self.paths[&path].partitions[0];
+        let queue = &self.groups[&group].partitions[0];
         let ready = (queue.unsettled().count() - queue.leases().count()) as u64;
 
         match action {
             QueueAction::Touch => {
-                self.note_use(path);
+                self.note_use(group);
                 seen.expect(&Outcome::Done)
             }
             QueueAction::Expire => {
@@ -118,11 +124,11 @@ impl Model {
                 self.delete_incarnation(topic, seen)
             }
             QueueAction::Purge { secret_hash } | QueueAction::Delete { secret_hash, .. }
-                if let Some(refusal) = self.conflict(path, Some(secret_hash), Role::Passive) =>
+                if let Some(refusal) = self.conflict(group, Some(secret_hash), Role::Passive) =>
             {
                 refused(refusal)
             }
-            QueueAction::Purge { .. } => self.seek(path, &SeekTarget::Latest, seen),
+            QueueAction::Purge { .. } => self.seek(group, &SeekTarget::Latest, seen),
             QueueAction::Delete { conditions, .. } if conditions.empty && ready > 0 => refused(Refusal::NotEmpty),
             QueueAction::Delete { conditions, .. } if conditions.unused && is_used => refused(Refusal::HasConsumers),
             QueueAction::Delete { .. } => {
@@ -135,16 +141,16 @@ impl Model {
     /// The outcome of a `Deliver` that the roles forbid.
     pub(super) fn outcome_by_role(&mut self, command: &Command) -> Option<Outcome> {
         let Command::Deliver(deliver) = command else { return None };
-        let is_single = self.paths.get(&deliver.path)?.get(Setting::SingleActive) == 1;
+        let is_single = self.groups.get(&deliver.group)?.get(Setting::SingleActive) == 1;
         let nothing = Some(Outcome::Delivered { count: 0, too_large: None });
 
-        match (deliver.grant, self.terms(deliver.path, deliver.member).role) {
+        match (deliver.grant, self.terms(deliver.group, deliver.member).role) {
             (Grant::Take(_), _) => self
-                .conflict(deliver.path, None, if is_single { Role::Sole } else { Role::Consumer })
+                .conflict(deliver.group, None, if is_single { Role::Sole } else { Role::Consumer })
                 .map(Outcome::Refused),
             (Grant::Pull { .. }, Role::Passive) => None,
             (_, Role::Passive | Role::Lock) => nothing,
-            _ if is_single && *self.consumers(deliver.path).first()? != deliver.member => {
+            _ if is_single && *self.consumers(deliver.group).first()? != deliver.member => {
                 self.reach("deliver to an inactive consumer");
                 nothing
             }
@@ -152,28 +158,28 @@ impl Model {
         }
     }
 
-    pub(super) fn terms(&self, path: PathId, member: MemberId) -> MemberTerms {
-        self.roles.joins.get(&(path, member)).map(|(_, terms)| *terms).unwrap_or_default()
+    pub(super) fn terms(&self, group: GroupId, member: MemberId) -> MemberTerms {
+        self.roles.joins.get(&(group, member)).map(|(_, terms)| *terms).unwrap_or_default()
     }
 
-    pub(super) fn note_use(&mut self, path: PathId) {
-        self.roles.used_at.insert(self.paths[&path].topic, self.lease_time());
+    pub(super) fn note_use(&mut self, group: GroupId) {
+        self.roles.used_at.insert(self.groups[&group].topic, self.lease_time());
     }
 
     /// Call this before a member ends or is canceled.
-    pub(super) fn note_departure(&mut self, path: PathId, member: MemberId) {
-        if !self.paths.get(&path).is_some_and(|found| found.members.contains_key(&member)) {
+    pub(super) fn note_departure(&mut self, group: GroupId, member: MemberId) {
+        if !self.groups.get(&group).is_some_and(|found| found.members.contains_key(&member)) {
             return;
         }
 
-        let is_last = self.consumers(path) == [member];
+        let is_last = self.consumers(group) == [member];
         if is_last {
-            self.note_use(path);
+            self.note_use(group);
         }
-        let is_abandoned = is_last && self.topic_of(path).settings.get(Setting::AutoDelete) == 1;
-        if is_abandoned || self.terms(path, member).role == Role::Lock {
+        let is_abandoned = is_last && self.topic_of(group).settings.get(Setting::AutoDelete) == 1;
+        if is_abandoned || self.terms(group, member).role == Role::Lock {
             self.reach(if is_abandoned { "last consumer ended" } else { "lock ended" });
-            self.roles.ended.insert(self.paths[&path].topic);
+            self.roles.ended.insert(self.groups[&group].topic);
         }
     }
 
@@ -188,23 +194,23 @@ impl Model {
         Ok(())
     }
 
-    fn conflict(&self, path: PathId, secret_hash: Option<u64>, role: Role) -> Option<Refusal> {
-        for (&member, &hash) in &self.paths[&path].members {
-            if self.terms(path, member).role == Role::Lock && Some(hash) != secret_hash {
-                return Some(Refusal::Locked { path, member });
+    fn conflict(&self, group: GroupId, secret_hash: Option<u64>, role: Role) -> Option<Refusal> {
+        for (&member, &hash) in &self.groups[&group].members {
+            if self.terms(group, member).role == Role::Lock && Some(hash) != secret_hash {
+                return Some(Refusal::Locked { group, member });
             }
         }
 
         let is_rival =
-            |member: &MemberId| role != Role::Passive && [role, self.terms(path, *member).role].contains(&Role::Sole);
-        self.consumers(path).into_iter().find(is_rival).map(|member| Refusal::ConsumerConflict { path, member })
+            |member: &MemberId| role != Role::Passive && [role, self.terms(group, *member).role].contains(&Role::Sole);
+        self.consumers(group).into_iter().find(is_rival).map(|member| Refusal::ConsumerConflict { group, member })
     }
 
     /// A group's consumers, oldest first.
-    fn consumers(&self, path: PathId) -> Vec<MemberId> {
-        let mut members: Vec<_> = self.paths[&path].members.keys().copied().collect();
-        members.retain(|member| matches!(self.terms(path, *member).role, Role::Consumer | Role::Sole));
-        members.sort_by_key(|member| self.roles.joins.get(&(path, *member)).map(|(index, _)| *index));
+    fn consumers(&self, group: GroupId) -> Vec<MemberId> {
+        let mut members: Vec<_> = self.groups[&group].members.keys().copied().collect();
+        members.retain(|member| matches!(self.terms(group, *member).role, Role::Consumer | Role::Sole));
+        members.sort_by_key(|member| self.roles.joins.get(&(group, *member)).map(|(index, _)| *index));
         members
     }
 }

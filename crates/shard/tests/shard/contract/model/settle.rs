@@ -5,7 +5,7 @@ use super::{Fate, Lease, LedgerRow, Model, Seen, SettleVerb, Settled, Stands, Ve
 use mortarmq_shard::command::{Settle, SettleItem};
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::{Outcome, Refusal, Setting, SettleCode, SettleKind};
-use mortarmq_types::PathId;
+use mortarmq_types::GroupId;
 
 /// The minimum time for which a settle is remembered.
 const REMEMBERED_MS: u64 = 60_000;
@@ -15,7 +15,7 @@ const TOGETHER_MS: u64 = 10_000;
 
 impl Model {
     pub(super) fn settle(&mut self, settle: &Settle, seen: &Seen<'_>) -> Verdict {
-        if !self.paths.contains_key(&settle.path) {
+        if !self.groups.contains_key(&settle.group) {
             return seen.expect(&Outcome::Refused(Refusal::UnknownGroup));
         }
         let Outcome::Settled(codes) = seen.outcome else { return Err("expected codes".to_owned()) };
@@ -25,7 +25,7 @@ impl Model {
                 let Some(code) = codes.next() else { return Err("a code is missing".to_owned()) };
                 let seq = item.first_seq.get().wrapping_add(place);
                 let delivery = item.first_delivery.get().wrapping_add(place);
-                let may = self.settle_one(settle.path, item, seq, delivery);
+                let may = self.settle_one(settle.group, item, seq, delivery);
                 allowed!(may.contains(code), "{seq} by {delivery} as {:?} is {code:?}, allowed {may:?}", item.kind);
             }
         }
@@ -34,19 +34,20 @@ impl Model {
     }
 
     /// Settles one delivery and returns the valid result codes.
-    fn settle_one(&mut self, id: PathId, item: &SettleItem, seq: u64, delivery: u64) -> Vec<SettleCode> {
+    fn settle_one(&mut self, id: GroupId, item: &SettleItem, seq: u64, delivery: u64) -> Vec<SettleCode> {
         let nothing_dies = self.topic_of(id).holds_dead_letters();
         let number = item.partition.index();
         let now = self.time;
         if matches!(item.kind, SettleKind::AckMessage | SettleKind::AckHidden | SettleKind::Hide { .. })
-            && number < self.paths[&id].partitions.len()
+            && number < self.groups[&id].partitions.len()
             && let Some(answers) = self.settle_message((id, number, seq), delivery, &item.kind)
         {
             // The shard may have no state for a partition in which nothing was delivered.
-            let is_untouched = self.paths[&id].partitions[number].pairs.values().all(|pair| pair.deliveries.is_empty());
+            let is_untouched =
+                self.groups[&id].partitions[number].pairs.values().all(|pair| pair.deliveries.is_empty());
             return answers.into_iter().chain(is_untouched.then_some(SettleCode::Unknown)).collect();
         }
-        let Some(obligation) = self.paths.get_mut(&id).expect("looked up").partitions.get_mut(number) else {
+        let Some(obligation) = self.groups.get_mut(&id).expect("looked up").partitions.get_mut(number) else {
             return vec![SettleCode::Unknown];
         };
         let Some(pair) = obligation.pairs.get_mut(&seq) else { return vec![SettleCode::Unknown] };
@@ -91,7 +92,7 @@ impl Model {
             }
             SettleKind::Postpone { delay_ms } => self.postpone((id, number, seq), *delay_ms),
             SettleKind::Hold { error } => self.fail(id, number, seq, Failure::Held, error),
-            SettleKind::Extend => self.extend(id, number, seq, lease, self.paths[&id].get(Setting::LeaseMs)),
+            SettleKind::Extend => self.extend(id, number, seq, lease, self.groups[&id].get(Setting::LeaseMs)),
             SettleKind::ExtendFor { lease_ms: 0 } => {
                 self.reach("extension by 0 ms");
                 self.fail_without_backoff(id, number, seq, Failure::Nacked { delay_ms: 0 });
@@ -104,7 +105,7 @@ impl Model {
         vec![SettleCode::Done]
     }
 
-    pub(super) fn extend(&mut self, id: PathId, number: usize, seq: u64, lease: Lease, lease_ms: u64) {
+    pub(super) fn extend(&mut self, id: GroupId, number: usize, seq: u64, lease: Lease, lease_ms: u64) {
         let deadline = self.lease_time() + lease_ms;
         self.repeatable.entry((id, lease.member)).or_default().insert((number, None));
         if deadline < lease.deadline {

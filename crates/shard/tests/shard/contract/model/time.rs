@@ -2,19 +2,19 @@
 
 use super::{Model, Stands, ends::Failure};
 use mortarmq_shard::Applied;
-use mortarmq_types::{PathId, TopicIncarnation};
+use mortarmq_types::{GroupId, TopicIncarnation};
 
 impl Model {
     /// Requeues messages behind a new dead letter if their timer runs after that of the group in which it died.
-    pub(super) fn requeue_behind(&mut self, died_in: (PathId, usize), topic: TopicIncarnation, partition: usize) {
+    pub(super) fn requeue_behind(&mut self, died_in: (GroupId, usize), topic: TopicIncarnation, partition: usize) {
         let mut due = self.due_now.clone();
-        due.sort_by_key(|(at, id, ..)| (*at, self.paths[id].topic));
+        due.sort_by_key(|(at, id, ..)| (*at, self.groups[id].topic));
         let timer = |owner| due.iter().position(|(_, id, number, _)| (*id, *number) == owner);
         let end = self.topics[&topic].partitions[partition].last() + 1;
 
         for &(_, id, number, seq) in &due {
             let is_later =
-                (self.paths[&id].topic, number) == (topic, partition) && timer((id, number)) > timer(died_in);
+                (self.groups[&id].topic, number) == (topic, partition) && timer((id, number)) > timer(died_in);
             if is_later && let Some(open) = self.pair_mut(id, number, seq).open.as_mut().filter(|open| open.behind > 0)
             {
                 open.behind = end;
@@ -36,8 +36,8 @@ impl Model {
         let mut retries = Vec::new();
         let mut deferrals = Vec::new();
         let mut over = Vec::new();
-        for (id, path) in &self.paths {
-            for (number, obligation) in path.partitions.iter().enumerate() {
+        for (id, group) in &self.groups {
+            for (number, obligation) in group.partitions.iter().enumerate() {
                 for (seq, pair) in &obligation.pairs {
                     let Some(open) = &pair.open else { continue };
                     if let Some(due) = open.job.due.filter(|due| *due <= now) {
@@ -72,7 +72,7 @@ impl Model {
         for (_, id, number, seq, delivery) in over {
             self.expired_now.insert(delivery);
             // The lease may have ended with an earlier one of its key.
-            if self.paths[&id].partitions[number].pairs[&seq].lease().is_some_and(|lease| lease.delivery == delivery) {
+            if self.groups[&id].partitions[number].pairs[&seq].lease().is_some_and(|lease| lease.delivery == delivery) {
                 self.fail(id, number, seq, Failure::Expired, "");
             }
         }

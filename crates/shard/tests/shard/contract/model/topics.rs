@@ -114,11 +114,11 @@ impl Model {
     }
 
     fn remove_topic(&mut self, id: TopicIncarnation) {
-        let leases = |path: &super::Path| path.partitions.iter().any(|part| part.leases().next().is_some());
-        if self.paths.values().any(|path| path.topic == id && leases(path)) {
+        let leases = |group: &super::Group| group.partitions.iter().any(|part| part.leases().next().is_some());
+        if self.groups.values().any(|group| group.topic == id && leases(group)) {
             self.reach("deletion while leased");
         }
-        self.paths.retain(|_, path| path.topic != id);
+        self.groups.retain(|_, group| group.topic != id);
         self.deleted.extend(self.topics.remove(&id).map(|topic| (id, topic.name)));
     }
 }

@@ -18,8 +18,8 @@ impl Model {
         let ids: Vec<u8> = deliveries.iter().flat_map(|(.., delivery)| delivery.to_le_bytes()).collect();
         batch.records.iter_mut().for_each(|record| record.content_hash ^= xxh3_64(&ids));
 
-        let (path, mut named) = (self.paths.get(&acks.path), BTreeSet::new());
-        let pair = |(number, seq, _): &(usize, u64, u64)| path?.partitions.get(*number)?.pairs.get(seq);
+        let (group, mut named) = (self.groups.get(&acks.group), BTreeSet::new());
+        let pair = |(number, seq, _): &(usize, u64, u64)| group?.partitions.get(*number)?.pairs.get(seq);
         let is_live =
             |it: &(usize, u64, u64)| pair(it).and_then(|pair| pair.lease()).is_some_and(|lease| lease.delivery == it.2);
         let gone = deliveries.iter().position(|it| !is_live(it) || !named.insert(it.2));
@@ -93,8 +93,9 @@ impl Model {
 
     /// Every settle must take effect, or without routes, have done so before.
     fn settle_all(&mut self, mut singles: Vec<Settle>, may_repeat: bool) -> Verdict {
-        singles.retain(|single| self.paths.contains_key(&single.path));
-        singles.sort_by_key(|single| self.paths[&single.path].keeps_order().then(|| !single.items[0].first_seq.get()));
+        singles.retain(|single| self.groups.contains_key(&single.group));
+        singles
+            .sort_by_key(|single| self.groups[&single.group].keeps_order().then(|| !single.items[0].first_seq.get()));
 
         let were_live: Vec<_> = singles.iter().map(|single| self.is_live(single)).collect();
         for (single, was_live) in singles.iter().zip(were_live) {
@@ -128,7 +129,7 @@ impl Model {
         let is_lost = last.items[0].kind == SettleKind::Resume || (!self.is_live(last) && (!may_repeat || may_fail));
 
         self.reach("commit with a lost lease");
-        allowed!(self.paths.contains_key(&last.path) && (is_named_twice || is_lost), "{last:?} is valid");
+        allowed!(self.groups.contains_key(&last.group) && (is_named_twice || is_lost), "{last:?} is valid");
         Ok(())
     }
 
@@ -151,9 +152,9 @@ impl Model {
         Ok(())
     }
 
-    fn is_live(&self, Settle { path, items }: &Settle) -> bool {
+    fn is_live(&self, Settle { group, items }: &Settle) -> bool {
         let pair =
-            || self.paths.get(path)?.partitions.get(items[0].partition.index())?.pairs.get(&items[0].first_seq.get());
+            || self.groups.get(group)?.partitions.get(items[0].partition.index())?.pairs.get(&items[0].first_seq.get());
         pair().and_then(|pair| pair.lease()).is_some_and(|lease| lease.delivery == items[0].first_delivery.get())
     }
 
@@ -180,7 +181,7 @@ fn singles(settles: &[Settle]) -> Vec<Settle> {
                 let first_seq = (item.first_seq.get() + offset).into();
                 let first_delivery = (item.first_delivery.get() + offset).into();
                 let items = vec![SettleItem { first_seq, first_delivery, count: 1, ..item.clone() }];
-                singles.push(Settle { path: settle.path, items });
+                singles.push(Settle { group: settle.group, items });
             }
         }
     }

@@ -5,7 +5,7 @@ use super::{Fate, Lease, LedgerRow, Model, SettleVerb, Settled, Stands};
 use mortarmq_shard::command::Deliver;
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::{Setting, SettleCode, SettleKind, Take};
-use mortarmq_types::{Cause, MemberId, PathId};
+use mortarmq_types::{Cause, GroupId, MemberId};
 use std::collections::BTreeSet;
 
 /// Deliveries with their partitions. `None` stands for an extension in that partition.
@@ -16,11 +16,11 @@ impl Model {
     /// if the settle is treated like any other that comes too late.
     pub(super) fn settle_message(
         &mut self,
-        (id, number, seq): (PathId, usize, u64),
+        (id, number, seq): (GroupId, usize, u64),
         delivery: u64,
         kind: &SettleKind,
     ) -> Option<Vec<SettleCode>> {
-        let (now, pair) = (self.time, self.paths[&id].partitions[number].pairs.get(&seq));
+        let (now, pair) = (self.time, self.groups[&id].partitions[number].pairs.get(&seq));
         let (open, lease) = (pair.and_then(|pair| pair.open.clone()), pair.and_then(super::Pair::lease));
         // Deliveries from before a replay or a redrive belong to a message that is settled.
         let is_fresh = |cause| matches!(cause, Cause::First | Cause::Replayed | Cause::Redriven);
@@ -78,12 +78,12 @@ impl Model {
     }
 
     /// The partition and delivery of each lease of a holder.
-    pub(super) fn held(&self, id: PathId, holder: MemberId) -> Deliveries {
+    pub(super) fn held(&self, id: GroupId, holder: MemberId) -> Deliveries {
         self.leases_of(id, holder).into_iter().map(|(number, _, lease)| (number, Some(lease.delivery))).collect()
     }
 
     /// Whether a holder's leases are exactly those of its repeatable take, in each partition where it has any.
-    pub(super) fn is_unchanged(&self, id: PathId, holder: MemberId) -> bool {
+    pub(super) fn is_unchanged(&self, id: GroupId, holder: MemberId) -> bool {
         let held = self.held(id, holder);
         let granted = self.repeatable.get(&(id, holder)).into_iter().flatten();
         granted.filter(|(number, _)| held.iter().any(|(other, _)| other == number)).eq(&held)
@@ -91,8 +91,8 @@ impl Model {
 
     /// Restarts the leases of a repeated take. That does not count as a change.
     pub(super) fn restart(&mut self, deliver: &Deliver, take: Take) {
-        let (id, repeatable) = (deliver.path, self.repeatable.clone());
-        let lease_ms = take.lease_ms.map_or(self.paths[&id].get(Setting::LeaseMs), u64::from);
+        let (id, repeatable) = (deliver.group, self.repeatable.clone());
+        let lease_ms = take.lease_ms.map_or(self.groups[&id].get(Setting::LeaseMs), u64::from);
         for (number, seq, lease) in self.leases_of(id, deliver.member) {
             self.extend(id, number, seq, lease, lease_ms);
         }
@@ -100,8 +100,8 @@ impl Model {
         self.reach("repeated take that restarts its leases");
     }
 
-    fn leases_of(&self, id: PathId, holder: MemberId) -> Vec<(usize, u64, Lease)> {
-        let partitions = self.paths[&id].partitions.iter().enumerate();
+    fn leases_of(&self, id: GroupId, holder: MemberId) -> Vec<(usize, u64, Lease)> {
+        let partitions = self.groups[&id].partitions.iter().enumerate();
         let all = partitions.flat_map(|(number, it)| it.leases().map(move |(seq, lease)| (number, seq, lease)));
         all.filter(|(.., lease)| lease.member == holder).collect()
     }

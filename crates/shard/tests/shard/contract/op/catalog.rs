@@ -77,7 +77,7 @@ impl Op {
                 number: Number::None,
                 records: records(random),
             },
-            Self::Take { path: NEWEST, holder: 7, take: Take::default(), messages: 2, range: 2 },
+            Self::Take { group: NEWEST, holder: 7, take: Take::default(), messages: 2, range: 2 },
             Self::Catalog(change_queue(random, NEWEST)),
             Self::Catalog(change_queue(random, NEWEST)),
             Self::Catalog(CatalogOp::DeleteIncarnation { back: 0 }),

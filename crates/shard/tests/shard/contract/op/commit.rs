@@ -6,7 +6,7 @@ use mortarmq_shard::{BatchBuilder, Command, NewRoute, RecordSizes, Route};
 use mortarmq_types::ProducerId;
 use mortarmq_util::Rng;
 
-use super::{HOT, Op, Pick, item, kind, pick_path, routing};
+use super::{HOT, Op, Pick, item, kind, pick_group, routing};
 use crate::contract::model::Model;
 
 impl Op {
@@ -31,15 +31,15 @@ pub(super) fn add(model: &Model, seed: u64, builder: &mut BatchBuilder) {
 }
 
 fn settle(model: &Model, random: &mut Rng) -> Settle {
-    let path = pick_path(model, if random.coin() { 0 } else { random.below(1000) });
+    let group = pick_group(model, if random.coin() { 0 } else { random.below(1000) });
     let first = random.below(100);
 
     let mut items = Vec::new();
     for offset in 0..random.between(1, 3) {
         let pick = if random.one_in(12) { Pick::Ever(random.next_u64()) } else { Pick::Live(first + offset) };
-        items.push(item(model, path, pick, &kind(random)));
+        items.push(item(model, group, pick, &kind(random)));
     }
-    Settle { path, items }
+    Settle { group, items }
 }
 
 fn route(producer_id: ProducerId, number: u64, random: &mut Rng) -> Route {

@@ -1,6 +1,6 @@
 //! Operations on exclusive groups, and transactions.
 
-use super::{HOT, NEWEST, Number, Op, Pick, Record, item, nth, pick_path, pick_topic, publish_run, records};
+use super::{HOT, NEWEST, Number, Op, Pick, Record, item, nth, pick_group, pick_topic, publish_run, records};
 use crate::contract::model::Model;
 use mortarmq_shard::command::{EndRevocation, Settle};
 use mortarmq_shard::{BatchBuilder, Command, Setting, SettingsPatch, SettleKind, StartPolicy};
@@ -37,9 +37,9 @@ impl TransactionOp {
     }
 
     pub(super) fn add(&self, model: &Model, builder: &mut BatchBuilder, may_repeat: bool) {
-        let path = pick_path(model, 0);
+        let group = pick_group(model, 0);
         let acks =
-            Settle { path, items: self.acks.iter().map(|pick| item(model, path, *pick, &SettleKind::Ack)).collect() };
+            Settle { group, items: self.acks.iter().map(|pick| item(model, group, *pick, &SettleKind::Ack)).collect() };
         let run =
             publish_run(model, (pick_topic(model, self.topic), Partition::ANY, 1), self.number, &self.records, true);
         (0..if may_repeat { self.times } else { 1 }).for_each(|_| builder.add_transaction(&acks, &run));
@@ -100,11 +100,11 @@ impl Op {
 
 /// Usually confirms a current revocation.
 pub(super) fn end_revocation(model: &Model, pick: u64) -> Command {
-    let path = pick_path(model, EXCLUSIVE);
-    let owners = model.paths.get(&path).into_iter().flat_map(|path| path.owners.by_partition.values());
+    let group = pick_group(model, EXCLUSIVE);
+    let owners = model.groups.get(&group).into_iter().flat_map(|group| group.owners.by_partition.values());
     let owner = nth(pick / 4, owners.filter(|owner| owner.ends_at.is_some() || pick.is_multiple_of(4)));
     let (member, ownership_epoch) = owner.map_or((MemberId::new(1), 1), |owner| (owner.member, owner.epoch));
-    Command::EndRevocation(EndRevocation { path, member, ownership_epoch })
+    Command::EndRevocation(EndRevocation { group, member, ownership_epoch })
 }
 
 /// This number and the 600 after it pick the first exclusive group.

@@ -14,19 +14,19 @@ impl Op {
         let settings = SettingsPatch::of(vec![(Setting::Order, 1), limit]);
         let records = vec![Record { key: b"a", size: 2, ..Record::default() }; 6];
         let mut ops = vec![
-            Self::ChangeGroup { path: 0, settings },
+            Self::ChangeGroup { group: 0, settings },
             Self::Publish { topic: 0, to: Partition::ZERO, producer: 1, number: Number::None, records },
             Self::Deliver { member: 0, grant: HOT, messages: 1, range: 2 },
             Self::Deliver { member: 0, grant: HOT, messages: 20, range: 2 },
         ];
 
         match random.below(8) {
-            0 => ops.push(Self::Purge { path: 0 }),
-            1 | 2 => ops.push(Self::Seek { path: 0, target: target(random) }),
-            3 => ops.push(Self::ChangeGroup { path: 0, settings: SettingsPatch::of(vec![(Setting::Order, 0)]) }),
+            0 => ops.push(Self::Purge { group: 0 }),
+            1 | 2 => ops.push(Self::Seek { group: 0, target: target(random) }),
+            3 => ops.push(Self::ChangeGroup { group: 0, settings: SettingsPatch::of(vec![(Setting::Order, 0)]) }),
             4 => ops.extend((0..4).map(|_| Self::job(random))),
-            5 => ops.push(Self::Settle { path: 0, items: vec![(Pick::FirstOfKey(0), SettleKind::Ack)] }),
-            6 => ops.push(Self::Settle { path: 0, items: vec![(Pick::Live(random.below(9)), kind(random))] }),
+            5 => ops.push(Self::Settle { group: 0, items: vec![(Pick::FirstOfKey(0), SettleKind::Ack)] }),
+            6 => ops.push(Self::Settle { group: 0, items: vec![(Pick::Live(random.below(9)), kind(random))] }),
             _ => {
                 let settings = SettingsPatch::of(vec![(Setting::RetentionBytes, 60)]);
                 ops.push(Self::ChangeTopic { topic: 0, settings, more: false });

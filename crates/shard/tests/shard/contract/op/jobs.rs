@@ -4,13 +4,13 @@ use mortarmq_shard::{ChangeJob, Command, JobAction, SettleKind};
 use mortarmq_types::{Partition, Seq};
 use mortarmq_util::Rng;
 
-use super::{NEWEST, Op, Pick, nth, pick_path};
+use super::{NEWEST, Op, Pick, nth, pick_group};
 use crate::contract::model::{Model, Stands};
 
 /// A change to a message that `pick` selects, mostly an unsettled one.
 #[derive(Clone, Debug)]
 pub(crate) struct JobOp {
-    path: u64,
+    group: u64,
     pick: u64,
     action: JobAction,
     request_id: u64,
@@ -19,16 +19,16 @@ pub(crate) struct JobOp {
 impl Op {
     pub(crate) fn job(random: &mut Rng) -> Self {
         let other = random.below(1 << 20);
-        let path = *random.pick(&[0, NEWEST, other]);
+        let group = *random.pick(&[0, NEWEST, other]);
         let pick = random.below(1 << 20);
         let delay_ms = *random.pick(&[0, 0, 1, 300, 2000, 2_000_000_000]);
 
         let action = match random.below(4) {
-            0 => return Self::Settle { path, items: vec![(Pick::Live(pick), SettleKind::Postpone { delay_ms })] },
+            0 => return Self::Settle { group, items: vec![(Pick::Live(pick), SettleKind::Postpone { delay_ms })] },
             1 => JobAction::Cancel,
             _ => JobAction::Reschedule { delay_ms },
         };
-        Self::Job(JobOp { path, pick, action, request_id: random.below(100) })
+        Self::Job(JobOp { group, pick, action, request_id: random.below(100) })
     }
 }
 
@@ -42,10 +42,10 @@ impl JobOp {
             action: self.action,
             request_id: self.request_id,
         };
-        let Some(path) = model.paths.get(&pick_path(model, self.path)) else { return Command::ChangeJob(change) };
+        let Some(group) = model.groups.get(&pick_group(model, self.group)) else { return Command::ChangeJob(change) };
 
         let mut unsettled = Vec::new();
-        for (number, obligation) in path.partitions.iter().enumerate() {
+        for (number, obligation) in group.partitions.iter().enumerate() {
             for (seq, open) in obligation.unsettled() {
                 let is_rare =
                     open.source.is_some() || matches!(open.stands, Stands::Scheduled { .. } | Stands::Deferred);
@@ -53,9 +53,9 @@ impl JobOp {
             }
         }
 
-        change.topic = path.topic;
+        change.topic = group.topic;
         if !self.pick.is_multiple_of(31) {
-            change.group.clone_from(&path.group);
+            change.group.clone_from(&group.name);
         }
         if !self.pick.is_multiple_of(10)
             && let Some((number, seq)) = nth(self.pick / 10, unsettled)

@@ -6,7 +6,7 @@ use crate::contract::model::{Link, Model};
 use mortarmq_shard::{
     Command, CreateQueue, DefaultKey, Feed, NewLink, NextSchema, Setting, SettingsPatch, Take, Times,
 };
-use mortarmq_types::{Partition, PathId, TopicIncarnation};
+use mortarmq_types::{GroupId, Partition, TopicIncarnation};
 use mortarmq_util::Rng;
 
 /// The number of the name that only children are created with.
@@ -78,7 +78,11 @@ impl LinkOp {
                     range_from(&partitions[number], number, model.link_position(link, number), range)
                 });
                 // Without a link, it names a group or a link that has ended.
-                Command::Feed(Feed { link: found.map_or(model.last_path, |(id, _)| id), max_messages: messages, range })
+                Command::Feed(Feed {
+                    link: found.map_or(model.last_group_id, |(id, _)| id),
+                    max_messages: messages,
+                    range,
+                })
             }
         }
     }
@@ -155,12 +159,12 @@ fn disturbance(random: &mut Rng) -> Vec<Op> {
             vec![Op::Link(LinkOp::Attach { parent, child, delay_ms: 0 })]
         }
         8 => vec![publish(CHILD, records(random))],
-        _ => vec![Op::Take { path: NEWEST, holder: 7, take: Take::default(), messages: 3, range: 3 }],
+        _ => vec![Op::Take { group: NEWEST, holder: 7, take: Take::default(), messages: 3, range: 3 }],
     }
 }
 
 /// Picks a link, or the newest.
-pub(super) fn pick_link(model: &Model, pick: u64) -> Option<(PathId, &Link)> {
+pub(super) fn pick_link(model: &Model, pick: u64) -> Option<(GroupId, &Link)> {
     let mut links = model.links.iter().map(|(id, link)| (*id, link));
     if pick == NEWEST { links.next_back() } else { nth(pick, links) }
 }

@@ -120,9 +120,9 @@ impl Op {
             let style = *random.pick(&[LeaseStyle::Visibility, LeaseStyle::Repeatable, LeaseStyle::Repeatable]);
             let take = Take { lease_ms: Some(*random.pick(&[0, 300, 300, 900])), style, ..Take::default() };
             let (holder, messages) = (4 + random.below(2), 1 + random.below(3) as u32);
-            let take = Self::Take { path: NEWEST, holder, take, messages, range: 2 };
+            let take = Self::Take { group: NEWEST, holder, take, messages, range: 2 };
             let pick = if random.below(3) == 0 { Pick::Live } else { Pick::Ever };
-            let settle = Self::Settle { path: NEWEST, items: vec![(pick(random.below(1 << 16)), late_kind(random))] };
+            let settle = Self::Settle { group: NEWEST, items: vec![(pick(random.below(1 << 16)), late_kind(random))] };
             let later_ms = *random.pick(&[0, 0, 300]);
             ops.extend([(0, take.clone()), (random.below(2), take), (later_ms, settle)]);
         }
@@ -130,7 +130,7 @@ impl Op {
         ops.extend((0..2).map(|_| (0, Self::Queue(move_next(random, NEWEST)))));
         ops.extend((random.below(3) == 0).then_some((0, Self::Queue(QueueOp::StartMove { topic: NEWEST }))));
         ops.extend((random.below(2) == 0).then_some((0, Self::Queue(QueueOp::EndMove { task: NEWEST }))));
-        ops.extend((random.below(2) == 0).then_some((0, Self::Purge { path: NEWEST })));
+        ops.extend((random.below(2) == 0).then_some((0, Self::Purge { group: NEWEST })));
         ops.push((*random.pick(&[0, 61_000, 100_000, 300_000]), keyed()));
         ops
     }

@@ -43,14 +43,14 @@ impl Op {
 }
 
 fn work(random: &mut Rng) -> Vec<Op> {
-    let path = NEWEST;
-    let take = Op::Take { path, holder: 7, take: Take::default(), messages: 2, range: 2 };
-    let settle = |kind| Op::Settle { path, items: vec![(Pick::Live(0), kind)] };
+    let group = NEWEST;
+    let take = Op::Take { group, holder: 7, take: Take::default(), messages: 2, range: 2 };
+    let settle = |kind| Op::Settle { group, items: vec![(Pick::Live(0), kind)] };
 
     match random.below(12) {
-        0 => vec![Op::Purge { path }],
-        1 => vec![Op::Seek { path, target: SeekTarget::Earliest }],
-        2 => vec![Op::DeleteGroup { path }],
+        0 => vec![Op::Purge { group }],
+        1 => vec![Op::Seek { group, target: SeekTarget::Earliest }],
+        2 => vec![Op::DeleteGroup { group }],
         3 => vec![create_group(1)],
         4 => vec![take, settle(SettleKind::DeadLetter { error: String::new() })],
         5 | 6 => vec![publish(random)],

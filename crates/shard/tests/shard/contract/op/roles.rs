@@ -41,7 +41,7 @@ impl Op {
                     QueueAction::Delete { secret_hash, conditions },
                 ]))
             }
-            15 => Self::Take { path: 0, holder: 7, take: Take::default(), messages: 1, range: 2 },
+            15 => Self::Take { group: 0, holder: 7, take: Take::default(), messages: 1, range: 2 },
             16..20 => Self::Publish {
                 topic: 0,
                 to: Partition::ANY,
@@ -55,7 +55,7 @@ impl Op {
                 } else {
                     SettleKind::Nack { delay_ms: 0, error: String::new() }
                 };
-                Self::Settle { path: 0, items: vec![(Pick::Live(random.below(9)), kind)] }
+                Self::Settle { group: 0, items: vec![(Pick::Live(random.below(9)), kind)] }
             }
             _ => {
                 let pull = Grant::Pull { node_incarnation: 1, pull_id: model.commit_index, max_bytes: 0 };

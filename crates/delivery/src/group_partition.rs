@@ -1,4 +1,4 @@
-//! The state of one path in one partition.
+//! The state of one group in one partition.
 //!
 //! # Invariants
 //! 1. All entries lie between `start` and `replay_end`, which is at least the position and not beyond the published messages
@@ -21,7 +21,7 @@
 //!     entries at or above the position are exactly the ones that the position will skip.
 //! 12. `key_queues` marks exactly the keyed messages leased in key order, and no message is in both parts of a queue.
 //! 13. `delayed` counts the skipped delayed messages: those in the partition's schedule after the due position, with a sequence
-//!     in `due_start..position`. They have no entry (P4, P9). [`PathPartition::check_delayed`] asserts this, because the schedule
+//!     in `due_start..position`. They have no entry (P4, P9). [`GroupPartition::check_delayed`] asserts this, because the schedule
 //!     is not part of this state. `due_start` lies between `start` and the position. [Withdrawn](crate::jobs) messages do not count.
 //! 14. Every message in `sources` has an entry: it was redriven and is not yet settled.
 //! 15. The retention bound is not above `due_start`, and only leased and redriven messages are unsettled below it.
@@ -52,7 +52,7 @@ use crate::message_index::{DuePosition, MessageIndex};
 use crate::ordering::hot_keys::Packed;
 use crate::ordering::key_queues::KeyQueues;
 use crate::ordering::ready::Turn;
-use crate::rules::{Now, Order, PathRules};
+use crate::rules::{GroupRules, Now, Order};
 use crate::runs::Runs;
 use crate::tenure::Granted;
 
@@ -65,7 +65,7 @@ use crate::tenure::Granted;
 /// Entries and runs are persistent data structures that [`Self::snapshot`] shares. A change while a snapshot exists copies only
 /// the affected nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PathPartition {
+pub struct GroupPartition {
     /// The first sequence that the group must deliver.
     pub(crate) start: Seq,
     /// All messages below were offered, dropped, or skipped as delayed. Only a seek moves it back.
@@ -133,7 +133,7 @@ pub struct PathPartition {
     pub(crate) retries_by: [u64; Cause::ALL.len()],
 }
 
-impl PathPartition {
+impl GroupPartition {
     /// Creates a group that must deliver every message from `start` on.
     #[must_use]
     pub fn new(start: Seq) -> Self {
@@ -272,7 +272,7 @@ impl PathPartition {
 
     /// Whether the group's limits allow a new message to be offered.
     #[must_use]
-    pub fn may_offer(&self, rules: &PathRules) -> bool {
+    pub fn may_offer(&self, rules: &GroupRules) -> bool {
         self.has_room(rules) && !self.is_far_ahead(rules)
     }
 
@@ -280,7 +280,7 @@ impl PathPartition {
     ///
     /// Delayed and deferred messages block nothing and are not inspected individually. All are assumed to be unsettled and
     /// after the oldest one, so the limit can be exceeded slightly.
-    pub(crate) fn is_far_ahead(&self, rules: &PathRules) -> bool {
+    pub(crate) fn is_far_ahead(&self, rules: &GroupRules) -> bool {
         let limit = u64::from(rules.max_acked_ahead);
         if limit == 0 {
             return false;
@@ -376,7 +376,7 @@ impl PathPartition {
 
     /// Whether [`Self::lease`] has any work. If not, it would lease nothing and change nothing.
     #[must_use]
-    pub fn may_lease(&self, last_seq: Seq, rules: &PathRules, facts: &dyn MessageIndex, now: Now) -> bool {
+    pub fn may_lease(&self, last_seq: Seq, rules: &GroupRules, facts: &dyn MessageIndex, now: Now) -> bool {
         let is_something_due = || {
             self.entries.retries().earliest().is_some_and(|(due, _)| due <= now.cluster)
                 || facts.next_delayed(self.due_position).is_some_and(|next| next.at.due <= now.delay)

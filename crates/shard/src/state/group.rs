@@ -1,26 +1,26 @@
-//! A path: the durable state of one consumer group.
+//! The durable state of one consumer group.
 
 pub(crate) mod ids;
 pub(crate) mod limits;
 
 use self::limits::RateWindow;
 use super::assignment::Assignment;
-use super::path_partitions::PathPartitions;
+use super::group_partitions::GroupPartitions;
 use super::{Member, PartitionState, Seniority, Topic};
 use crate::dead_letter::DEAD_LETTER_GROUP;
 use crate::settings::{GroupSettings, Setting};
-use mortarmq_delivery::PathPartition;
+use mortarmq_delivery::GroupPartition;
 use mortarmq_types::{ClusterTime, LeaseTime, MemberId, Partition, Seq, TopicIncarnation, TopicTime};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The durable state of one consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Path {
+pub struct Group {
     pub topic: TopicIncarnation,
-    pub group: String,
+    pub name: String,
     pub settings: GroupSettings,
     /// Its deliveries, by partition of the topic.
-    pub partitions: PathPartitions,
+    pub partitions: GroupPartitions,
     pub members: BTreeMap<MemberId, Member>,
     /// The members that count as consumers.
     pub consumers: BTreeSet<Seniority>,
@@ -52,7 +52,7 @@ pub(crate) struct Reserved {
     pub(crate) since: LeaseTime,
 }
 
-impl Path {
+impl Group {
     /// Whether a member may be given the messages of a partition.
     #[must_use]
     pub fn may_receive(&self, member: MemberId, partition: usize) -> bool {
@@ -79,7 +79,7 @@ impl Path {
 
     /// Whether the group counts toward the catalog limits. All do, except the `default` group of a dead-letter topic.
     pub(crate) fn counts(&self, topic: &Topic) -> bool {
-        !(self.group == DEAD_LETTER_GROUP && topic.holds_dead_letters())
+        !(self.name == DEAD_LETTER_GROUP && topic.holds_dead_letters())
     }
 
     /// The time at which the group expires, if it is idle and `expire_idle_ms` is set.
@@ -96,9 +96,9 @@ impl Path {
     /// A copy of the group without its partitions, which a snapshot stores separately.
     pub(crate) fn without_partitions(&self) -> Self {
         Self {
-            group: self.group.clone(),
+            name: self.name.clone(),
             settings: self.settings.clone(),
-            partitions: PathPartitions::default(),
+            partitions: GroupPartitions::default(),
             members: self.members.clone(),
             consumers: self.consumers.clone(),
             assignment: self.assignment.clone(),
@@ -148,7 +148,7 @@ impl Path {
     pub fn partitions_of<'a>(
         &'a self,
         topic: &'a Topic,
-    ) -> impl Iterator<Item = (&'a PathPartition, &'a PartitionState)> {
+    ) -> impl Iterator<Item = (&'a GroupPartition, &'a PartitionState)> {
         let found = topic.partitions.iter().map(|state| &**state);
         self.partitions.all(topic.partitions.len()).zip(found)
     }

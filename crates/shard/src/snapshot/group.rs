@@ -1,17 +1,17 @@
-//! The snapshot sections of a path: one for the path and its members, and one for its state in each partition.
+//! The snapshot sections of a group: one for the group and its members, and one for its state in each partition.
 //!
-//! The path section:
+//! The group section:
 //!
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|
-//! | topic | 8 | incarnation of its topic | a path attached to the wrong topic (P4) |
-//! | group | 2 + n | length-prefixed UTF-8 | two paths for one group |
+//! | topic | 8 | incarnation of its topic | a group attached to the wrong topic (P4) |
+//! | name | 2 + n | length-prefixed UTF-8 | two groups with one name |
 //! | settings | 1 + n × 9 | count, then (number, value) pairs, ascending; unlisted ones are the topic's | values out of range |
 //! | idle_since | 8 | cluster time, ms, since which it has no members; 0 if it has some | a group that expires early or never |
 //! | cursor | 8 | the partition that the next `Deliver` tries first | replicas that deliver differently |
 //! | reserved | 8 | the member being drained for an isolated message; 0 = none | a poison message leased along with others |
 //! | since | 8 | only if a member is reserved: since when, lease time, ms | a member kept empty forever |
-//! | partition count | 2 | partitions with stored state; in the topic's other partitions the path has its initial state | |
+//! | partition count | 2 | partitions with stored state; in the topic's other partitions the group has its initial state | |
 //! | partitions | n × 2 | their numbers, ascending | state lost or attributed to the wrong partition (P4) |
 //! | member count | 8 | number of members, which follow by ascending id | |
 //! | member | 8 | the member's id, not 0 | a lost or duplicate session |
@@ -33,29 +33,29 @@ use super::section::{Body, put_settings, put_text};
 use super::{SnapshotError, assignment};
 use crate::names::check_name;
 use crate::settings::{GroupSettings, GroupTraits, Setting};
-use crate::state::path::limits::RateWindow;
-use crate::state::path_partitions::PathPartitions;
-use crate::state::{MEMBERS_MAX, Member, MemberTerms, PartitionState, Path, Pulled, Reserved, Role, Topic};
+use crate::state::group::limits::RateWindow;
+use crate::state::group_partitions::GroupPartitions;
+use crate::state::{Group, MEMBERS_MAX, Member, MemberTerms, PartitionState, Pulled, Reserved, Role, Topic};
 use bytes::{BufMut, BytesMut};
-use mortarmq_delivery::{Now, PathPartition};
+use mortarmq_delivery::{GroupPartition, Now};
 use mortarmq_types::{CommitIndex, Epoch, LeaseTime, MemberId, Partition, Position, Seq, TopicIncarnation, TopicTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub(super) fn put(out: &mut BytesMut, path: &Path, numbers: impl ExactSizeIterator<Item = Partition>) {
-    out.put_u64(path.topic.get());
-    put_text(out, &path.group);
-    put_settings(out, |setting| path.settings.get(setting));
-    out.put_u64(path.idle_since.map_or(0, TopicTime::get));
-    out.put_u64(path.cursor as u64);
-    out.put_u64(path.reserved.map_or(0, |reserved| reserved.member.get()));
-    if let Some(reserved) = path.reserved {
+pub(super) fn put(out: &mut BytesMut, group: &Group, numbers: impl ExactSizeIterator<Item = Partition>) {
+    out.put_u64(group.topic.get());
+    put_text(out, &group.name);
+    put_settings(out, |setting| group.settings.get(setting));
+    out.put_u64(group.idle_since.map_or(0, TopicTime::get));
+    out.put_u64(group.cursor as u64);
+    out.put_u64(group.reserved.map_or(0, |reserved| reserved.member.get()));
+    if let Some(reserved) = group.reserved {
         out.put_u64(reserved.since.get());
     }
     out.put_u16(u16::try_from(numbers.len()).expect("at most 1024 partitions"));
     numbers.for_each(|number| out.put_u16(number.get()));
-    out.put_u64(path.members.len() as u64);
-    for (id, member) in &path.members {
+    out.put_u64(group.members.len() as u64);
+    for (id, member) in &group.members {
         out.put_u64(id.get());
         out.put_u64(member.secret_hash);
         out.put_u32(member.held_messages);
@@ -67,41 +67,41 @@ pub(super) fn put(out: &mut BytesMut, path: &Path, numbers: impl ExactSizeIterat
         out.put_u64(granted_at.epoch.get());
         out.put_u64(granted_at.commit_index.get());
     }
-    if let Some(found) = &path.assignment {
-        assignment::put(out, found, path.members.keys());
+    if let Some(found) = &group.assignment {
+        assignment::put(out, found, group.members.keys());
     }
 }
 
-pub(super) fn put_version_3(out: &mut BytesMut, path: &Path) {
-    super::retention::put_path(out, path);
-    for member in path.members.values() {
+pub(super) fn put_version_3(out: &mut BytesMut, group: &Group) {
+    super::retention::put_group(out, group);
+    for member in group.members.values() {
         out.put_u64(member.subscribed_at.get());
         out.put_u64(member.joined_at.get());
         member.terms.encode(out);
     }
 }
 
-pub(super) fn put_version_4(out: &mut BytesMut, path: &Path) {
-    out.put_u8(path.settings.traits.is_ordered.into());
-    out.put_u64(path.history_ends.len() as u64);
-    for (partition, end) in &path.history_ends {
+pub(super) fn put_version_4(out: &mut BytesMut, group: &Group) {
+    out.put_u8(group.settings.traits.is_ordered.into());
+    out.put_u64(group.history_ends.len() as u64);
+    for (partition, end) in &group.history_ends {
         out.put_u16(partition.get());
         out.put_u64(end.get());
     }
 }
 
-fn take_version_4(body: &mut Body, topic: &Topic, path: &mut Path) -> Result<(), SnapshotError> {
+fn take_version_4(body: &mut Body, topic: &Topic, group: &mut Group) -> Result<(), SnapshotError> {
     let is_ordered = super::retention::take_flag(body, "is_ordered")?;
-    path.settings.traits = GroupTraits { is_ordered, exempts_retries: true, has_keys: false };
+    group.settings.traits = GroupTraits { is_ordered, exempts_retries: true, has_keys: false };
 
     for _ in 0..body.count("history", 10)? {
         let partition = Partition::new(body.u16()?);
-        let follows = path.history_ends.last_key_value().is_none_or(|(last, _)| *last < partition);
+        let follows = group.history_ends.last_key_value().is_none_or(|(last, _)| *last < partition);
         let Some(stored) = topic.partitions.get(partition.index()).filter(|_| follows) else {
             return Err(body.wrong("history partition", partition.get().into()));
         };
         let end = body.u64_in("history end", 1, stored.last_seq.next().get())?;
-        path.history_ends.insert(partition, Seq::new(end));
+        group.history_ends.insert(partition, Seq::new(end));
     }
     Ok(())
 }
@@ -111,12 +111,12 @@ pub(super) fn take(
     body: &mut Body,
     topics: &BTreeMap<TopicIncarnation, Topic>,
     head: &Head,
-) -> Result<(Path, Vec<Partition>), SnapshotError> {
+) -> Result<(Group, Vec<Partition>), SnapshotError> {
     let incarnation = TopicIncarnation::new(body.u64()?);
     let topic = topics.get(&incarnation).ok_or_else(|| body.wrong("topic", incarnation.get()))?;
-    let group = body.text("group")?;
-    if check_name(&group).is_err() {
-        return Err(body.wrong("group", group.len() as u64));
+    let group_name = body.text("group")?;
+    if check_name(&group_name).is_err() {
+        return Err(body.wrong("group", group_name.len() as u64));
     }
     let settings = GroupSettings::new(&topic.settings, &body.settings()?);
     let idle_since = TopicTime::new(body.u64_in("idle_since", 0, head.now(topic.clock).cluster.get())?);
@@ -137,11 +137,11 @@ pub(super) fn take(
         found if head.layout_version() < 2 => return Err(body.wrong("type", found)),
         _ => Some(Box::new(assignment::take(body, topic.partitions.len(), members.keys())?)),
     };
-    let mut path = Path {
+    let mut group = Group {
         topic: incarnation,
-        group,
+        name: group_name,
         settings,
-        partitions: PathPartitions::default(),
+        partitions: GroupPartitions::default(),
         members,
         consumers: BTreeSet::new(),
         idle_since,
@@ -155,19 +155,19 @@ pub(super) fn take(
         assignment,
     };
     if head.layout_version() >= 3 {
-        super::retention::take_path(body, &mut path)?;
-        for member in path.members.values_mut() {
+        super::retention::take_group(body, &mut group)?;
+        for member in group.members.values_mut() {
             member.subscribed_at = CommitIndex::new(body.u64_in("subscribed_at", 0, head.commit_index.get())?);
             member.joined_at = CommitIndex::new(body.u64_in("joined_at", 0, head.commit_index.get())?);
             member.terms = take_terms(body)?;
         }
     }
     if head.layout_version() >= 4 {
-        take_version_4(body, topic, &mut path)?;
+        take_version_4(body, topic, &mut group)?;
     }
 
-    path.consumers = path.find_consumers().collect();
-    Ok((path, numbers))
+    group.consumers = group.find_consumers().collect();
+    Ok((group, numbers))
 }
 
 fn take_terms(body: &mut Body) -> Result<MemberTerms, SnapshotError> {
@@ -244,7 +244,7 @@ fn take_pulled(body: &mut Body, head: &Head) -> Result<Option<Pulled>, SnapshotE
 /// Checks a group's state in one partition against the rest of the shard.
 pub(super) fn check_partition(
     body: &Body,
-    partition: &PathPartition,
+    partition: &GroupPartition,
     found: &PartitionState,
     head: &Head,
     now: Now,

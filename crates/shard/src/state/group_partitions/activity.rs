@@ -7,11 +7,11 @@
 //! # Invariants
 //! 1. Each set, together with the changed partitions, contains every partition that meets its condition.
 
-use mortarmq_delivery::{Now, Order, PathPartition, PathRules};
-use mortarmq_types::{LeaseTime, MemberId, PathId, TopicTime};
+use mortarmq_delivery::{GroupPartition, GroupRules, Now, Order};
+use mortarmq_types::{GroupId, LeaseTime, MemberId, TopicTime};
 
-use super::{PartitionSet, PathPartitions};
-use crate::state::{PartitionState, Path, State, Topic, topic_of};
+use super::{GroupPartitions, PartitionSet};
+use crate::state::{Group, PartitionState, State, Topic, topic_of};
 
 /// The index of one group.
 #[derive(Clone, Debug, Default)]
@@ -30,7 +30,7 @@ pub(super) struct Activity {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ChangedPartitions(pub(crate) PartitionSet);
 
-impl Path {
+impl Group {
     /// The partitions that may have messages to lease, now or once they are due.
     #[must_use]
     pub fn pending_partitions(&self, topic: &Topic) -> PartitionSet {
@@ -73,55 +73,55 @@ impl Path {
     }
 }
 
-impl PathPartitions {
+impl GroupPartitions {
     /// The partitions that may have a live lease, in ascending order.
-    pub fn leased(&self) -> impl Iterator<Item = (usize, &PathPartition)> {
+    pub fn leased(&self) -> impl Iterator<Item = (usize, &GroupPartition)> {
         self.changed_or_in(self.activity.leased)
     }
 
     /// The partitions in which an isolated message may be ready or leased, in ascending order.
-    pub fn isolating(&self) -> impl Iterator<Item = (usize, &PathPartition)> {
+    pub fn isolating(&self) -> impl Iterator<Item = (usize, &GroupPartition)> {
         self.changed_or_in(self.activity.isolating)
     }
 
-    fn changed_or_in(&self, set: PartitionSet) -> impl Iterator<Item = (usize, &PathPartition)> {
+    fn changed_or_in(&self, set: PartitionSet) -> impl Iterator<Item = (usize, &GroupPartition)> {
         (set | self.activity.changed).numbers().map(|number| (number, &self[number]))
     }
 }
 
 impl State {
     /// Classifies the changed partitions of a group, if it exists.
-    pub(crate) fn refresh_activity(&mut self, id: PathId) {
-        let Some(incarnation) = self.paths.get(&id).map(|path| path.topic) else { return };
+    pub(crate) fn refresh_activity(&mut self, id: GroupId) {
+        let Some(incarnation) = self.groups.get(&id).map(|group| group.topic) else { return };
 
         if !self.topics[&incarnation].changed.0.is_empty() {
             let topic = topic_of(&mut self.topics, incarnation).expect("looked up above");
             let changed = std::mem::take(&mut topic.changed.0);
-            for sibling in topic.paths.values() {
-                let activity = &mut self.paths.get_mut(sibling).expect("a topic's groups exist").partitions.activity;
+            for sibling in topic.groups.values() {
+                let activity = &mut self.groups.get_mut(sibling).expect("a topic's groups exist").partitions.activity;
                 activity.changed = activity.changed | changed;
             }
         }
 
         let topic = &self.topics[&incarnation];
-        let path = self.paths.get_mut(&id).expect("looked up above");
-        let rules = path.settings.rules();
-        for number in path.changed_partitions(topic).numbers() {
-            let partition = &path.partitions[number];
+        let group = self.groups.get_mut(&id).expect("looked up above");
+        let rules = group.settings.rules();
+        for number in group.changed_partitions(topic).numbers() {
+            let partition = &group.partitions[number];
             let to_visit = has_work(partition, &topic.partitions[number], &rules);
             let pending = to_visit && is_pending(partition, &topic.partitions[number], &rules);
             let leased = partition.in_flight() > 0;
             let isolating = is_isolating(partition);
 
-            let activity = &mut path.partitions.activity;
+            let activity = &mut group.partitions.activity;
             activity.pending.set(number, pending);
             activity.to_visit.set(number, to_visit);
             activity.leased.set(number, leased);
             activity.isolating.set(number, isolating);
         }
 
-        path.partitions.activity.changed = PartitionSet::default();
-        path.partitions.activity.built_for = Some((rules.order, topic.partitions.len()));
+        group.partitions.activity.changed = PartitionSet::default();
+        group.partitions.activity.built_for = Some((rules.order, topic.partitions.len()));
     }
 }
 
@@ -135,16 +135,16 @@ impl PartialEq for ChangedPartitions {
 impl Eq for ChangedPartitions {}
 
 /// Whether a partition has work other than a change of order.
-fn is_pending(partition: &PathPartition, stored: &PartitionState, rules: &PathRules) -> bool {
-    [Order::Key, Order::None].into_iter().all(|order| has_work(partition, stored, &PathRules { order, ..*rules }))
+fn is_pending(partition: &GroupPartition, stored: &PartitionState, rules: &GroupRules) -> bool {
+    [Order::Key, Order::None].into_iter().all(|order| has_work(partition, stored, &GroupRules { order, ..*rules }))
 }
 
-fn has_work(partition: &PathPartition, stored: &PartitionState, rules: &PathRules) -> bool {
+fn has_work(partition: &GroupPartition, stored: &PartitionState, rules: &GroupRules) -> bool {
     // Time passes without marking a partition, so messages that become due later count already.
     let end_of_time = Now { cluster: TopicTime::MAX, lease: LeaseTime::MAX, delay: TopicTime::MAX };
     partition.is_moving() || partition.may_lease(stored.last_seq, rules, &stored.facts(), end_of_time)
 }
 
-fn is_isolating(partition: &PathPartition) -> bool {
+fn is_isolating(partition: &GroupPartition) -> bool {
     partition.ready_alone() > 0 || partition.alone_with().next().is_some()
 }

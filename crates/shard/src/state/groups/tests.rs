@@ -14,7 +14,7 @@ use crate::settings::{Setting, SettingsPatch};
 use crate::{PublishExtras, Times};
 use bytes::BytesMut;
 use mortarmq_types::{
-    ClusterTime, DeliveryId, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
+    ClusterTime, DeliveryId, Epoch, GroupId, MemberId, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation,
     WallTime,
 };
 use std::collections::BTreeSet;
@@ -66,26 +66,26 @@ impl Bench {
     fn full(groups: u64, partitions: u64) -> Self {
         let mut bench = Self { shard: Shard::default(), time_ms: 1000 };
         bench.run(&[create("orders", partitions), create("kept", 2), join(KEPT, "kept", 1)]);
-        for group in 0..groups {
-            bench.run(&[join(OLD, &format!("g{group}"), 1), join(OLD, &format!("g{group}"), 2)]);
+        for number in 0..groups {
+            bench.run(&[join(OLD, &format!("g{number}"), 1), join(OLD, &format!("g{number}"), 2)]);
         }
         // An idle group that eventually expires.
-        let end = EndMember { path: PathId::new(groups + 2), member: MemberId::new(1), lost: false };
+        let end = EndMember { group: GroupId::new(groups + 2), member: MemberId::new(1), lost: false };
         bench.run(&[join(OLD, "idle", 1), Command::EndMember(end)]);
         assert!(bench.shard.state().idle.earliest().is_some());
         bench.publish(OLD, 400);
         bench.publish(KEPT, 9);
-        let path = PathId::new(2);
+        let group = GroupId::new(2);
         for member in [1, 2] {
-            bench.run(&[deliver(path, member)]);
+            bench.run(&[deliver(group, member)]);
         }
         let kind = SettleKind::DeadLetter { error: String::new() };
-        let lease = bench.shard.state().paths[&path].partitions[1]
+        let lease = bench.shard.state().groups[&group].partitions[1]
             .unsettled()
             .find_map(|(seq, entry)| entry.lease().map(|lease| (seq, lease.delivery_id)));
         let (first_seq, first_delivery) = lease.expect("some are leased");
         let item = SettleItem { partition: Partition::new(1), first_seq, first_delivery, count: 1, kind };
-        bench.run(&[Command::Settle(Settle { path, items: vec![item] })]);
+        bench.run(&[Command::Settle(Settle { group, items: vec![item] })]);
         assert_eq!(bench.shard.state().topics.len(), 3, "a dead letter is there");
         bench
     }
@@ -96,19 +96,19 @@ impl Bench {
 
     /// The number of pieces still to be freed.
     fn pieces(&self) -> usize {
-        let paths = &self.shard.state().paths;
-        let hidden = paths.all.values().filter(|path| paths.gone.contains(&path.topic));
-        let hidden: usize = hidden.map(|path| 2 + path.members.len() + path.partitions.made_count()).sum();
+        let groups = &self.shard.state().groups;
+        let hidden = groups.all.values().filter(|group| groups.gone.contains(&group.topic));
+        let hidden: usize = hidden.map(|group| 2 + group.members.len() + group.partitions.made_count()).sum();
         let of_topic = |remains: &Remains| {
             let topic = &remains.topic;
-            let path =
-                remains.path.as_ref().map_or(0, |(_, path)| 1 + path.members.len() + path.partitions.made_count());
+            let group =
+                remains.group.as_ref().map_or(0, |(_, group)| 1 + group.members.len() + group.partitions.made_count());
             let timers = remains.timers.len() + remains.run_ages.len() + remains.idle.len() + remains.delays.len();
             let producers = topic.producers.lines().len();
             let kept = usize::try_from(topic.keys.len()).expect("few") + producers + topic.partitions.len();
-            path + timers + remains.with_facts.len() + kept + topic.paths.len()
+            group + timers + remains.with_facts.len() + kept + topic.groups.len()
         };
-        hidden + paths.remains.iter().map(of_topic).sum::<usize>()
+        hidden + groups.remains.iter().map(of_topic).sum::<usize>()
     }
 
     fn snapshot(&self) -> BytesMut {
@@ -134,9 +134,9 @@ fn join(topic: TopicIncarnation, group: &str, member: u64) -> Command {
     })
 }
 
-fn deliver(path: PathId, member: u64) -> Command {
+fn deliver(group: GroupId, member: u64) -> Command {
     let grant = Grant::Push { window_messages: 100, window_bytes: 1 << 20 };
-    Command::Deliver(Deliver { path, member: MemberId::new(member), grant, max_messages: 100, range: None })
+    Command::Deliver(Deliver { group, member: MemberId::new(member), grant, max_messages: 100, range: None })
 }
 
 #[test]
@@ -153,8 +153,8 @@ fn p9_a_topic_is_gone_with_its_command_whatever_hangs_on_it_and_memory_follows_i
     assert_eq!(files, [&Effect::TopicDeleted(OLD), &Effect::TopicDeleted(KEPT.next())], "once each");
     // The deletion is visible immediately, although most of the topic is still in memory.
     let state = bench.shard.state();
-    assert_eq!((state.topics.len(), state.names.len(), state.paths.len()), (1, 1, 1));
-    assert_eq!((state.partitions_total, state.paths_total, state.path_partitions_total), (2, 1, 2));
+    assert_eq!((state.topics.len(), state.names.len(), state.groups.len()), (1, 1, 1));
+    assert_eq!((state.partitions_total, state.groups_total, state.group_partitions_total), (2, 1, 2));
     assert_eq!(state.entries(), 9 + 9 + 9 + 3, "numbers, keys, facts and delayed messages of the other topic");
     assert!(state.timers.earliest().is_none(), "no lease of it ends");
     assert!(state.idle.earliest().is_none(), "no group of it expires");
@@ -172,11 +172,11 @@ fn p9_a_topic_is_gone_with_its_command_whatever_hangs_on_it_and_memory_follows_i
     assert_eq!(left, 0);
     assert!((4..9).contains(&turns), "{turns} turns");
     // Each group and member is reported gone exactly once, and a group after its members.
-    let paths: Vec<_> = gone.iter().filter(|it| matches!(it, Gone::Path(_))).collect();
-    assert_eq!((paths.len(), gone.len()), (32, 32 + 60));
-    assert_eq!(paths.iter().collect::<BTreeSet<_>>().len(), 32);
+    let groups: Vec<_> = gone.iter().filter(|it| matches!(it, Gone::Group(_))).collect();
+    assert_eq!((groups.len(), gone.len()), (32, 32 + 60));
+    assert_eq!(groups.iter().collect::<BTreeSet<_>>().len(), 32);
     let at = |one: Gone| gone.iter().position(|it| *it == one).expect("told");
-    assert!(at(Gone::Member(PathId::new(2), MemberId::new(2))) < at(Gone::Path(PathId::new(2))));
+    assert!(at(Gone::Member(GroupId::new(2), MemberId::new(2))) < at(Gone::Group(GroupId::new(2))));
 }
 
 #[test]
@@ -194,12 +194,12 @@ fn replicas_that_give_back_at_other_times_or_begin_from_an_image_stay_the_same()
     }
     let snapshot = Shard::from_snapshot(kept.snapshot().freeze()).expect("it was just encoded");
     let mut from_snapshot = Bench { shard: snapshot, time_ms: kept.time_ms };
-    let stranger = PathId::new(2);
+    let stranger = GroupId::new(2);
     for time_ms in [1000, 6000, 40_000, 70_000, 700_000] {
         let mut seen = vec![];
         for bench in [&mut kept, &mut given_back, &mut from_snapshot] {
             bench.time_ms = time_ms;
-            let commands = [create("orders", 4), join(OLD, "g1", 7), deliver(stranger, 1), deliver(PathId::new(1), 1)];
+            let commands = [create("orders", 4), join(OLD, "g1", 7), deliver(stranger, 1), deliver(GroupId::new(1), 1)];
             let applied = bench.run(&commands);
             seen.push((applied.outcomes, applied.effects, bench.shard.state().next_due(), bench.snapshot()));
         }
@@ -230,7 +230,7 @@ fn a_topic_made_again_at_once_begins_empty_and_memory_does_not_pile_up() {
     assert!(most < 20_000, "{most} pieces of a hundred topics");
     bench.run(&[create("orders", 4)]);
     let made = &bench.shard.state().topics[&TopicIncarnation::new(101)];
-    assert!(made.partitions.iter().all(|partition| partition.last_seq == Seq::ZERO) && made.paths.is_empty());
+    assert!(made.partitions.iter().all(|partition| partition.last_seq == Seq::ZERO) && made.groups.is_empty());
 }
 
 #[test]
@@ -280,7 +280,7 @@ fn rule_9_every_command_gives_back_as_much_as_it_may_make() {
     let mut builder = BatchBuilder::default();
     builder.add_run(&run.take().expect("some"));
     assert!(gone(&mut builder) >= 400, "a line and a key each");
-    assert!(of(&deliver(PathId::new(1), 1)) >= 200, "a partition and a timer each");
+    assert!(of(&deliver(GroupId::new(1), 1)) >= 200, "a partition and a timer each");
     let item = |seq| SettleItem {
         partition: Partition::ZERO,
         first_seq: Seq::new(seq),
@@ -288,7 +288,7 @@ fn rule_9_every_command_gives_back_as_much_as_it_may_make() {
         count: 1,
         kind: SettleKind::Ack,
     };
-    let settle = Settle { path: PathId::new(1), items: (1..=50).map(item).collect() };
+    let settle = Settle { group: GroupId::new(1), items: (1..=50).map(item).collect() };
     assert!(of(&Command::Settle(settle)) >= 100, "a timer and a run each");
     assert!(of(&create("large", 1000)) >= 1000);
     assert!(of(&join(KEPT, "more", 3)) >= STEPS_MAX as usize, "as many partitions as a topic may have");
@@ -303,12 +303,12 @@ fn rule_9_a_partition_costs_as_many_steps_as_its_entries_take() {
     bench.publish(OLD, 9000);
     let grant = Grant::Push { window_messages: 5000, window_bytes: 1 << 30 };
     for _ in 0..4 {
-        let (path, member) = (PathId::new(1), MemberId::new(1));
-        bench.run(&[Command::Deliver(Deliver { path, member, grant, max_messages: 1024, range: None })]);
+        let (group, member) = (GroupId::new(1), MemberId::new(1));
+        bench.run(&[Command::Deliver(Deliver { group, member, grant, max_messages: 1024, range: None })]);
     }
     let state = bench.shard.state();
-    let (topic, path) = (&state.topics[&OLD].partitions[0], &state.paths[&PathId::new(1)].partitions[0]);
-    let (stored, held) = ((topic.facts.len() + topic.schedule.len()) / 1024, path.kept_entries() / 1024);
+    let (topic, group) = (&state.topics[&OLD].partitions[0], &state.groups[&GroupId::new(1)].partitions[0]);
+    let (stored, held) = ((topic.facts.len() + topic.schedule.len()) / 1024, group.kept_entries() / 1024);
     assert!(stored >= 7 && held >= 2, "{stored} and {held}");
     // No snapshot or other owner shares the topic now, and nothing has been freed yet.
     let mut state = state.clone();

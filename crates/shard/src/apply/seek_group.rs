@@ -1,4 +1,4 @@
-//! `SeekPath`: moves a path's position. Seeking forwards drops the skipped messages; seeking backwards enqueues messages again.
+//! `SeekGroup`: moves a group's position. Seeking forwards drops the skipped messages; seeking backwards enqueues messages again.
 
 use super::moves;
 use crate::command::SeekTarget;
@@ -7,16 +7,16 @@ use crate::outcome::{Outcome, Refusal};
 use crate::queue::QueueSettingError;
 use crate::rule::Rule;
 use crate::state::State;
-use mortarmq_types::{Partition, PathId, Seq};
+use mortarmq_types::{GroupId, Partition, Seq};
 use std::collections::BTreeMap;
 
-pub(super) fn apply(state: &mut State, id: PathId, target: &SeekTarget, effects: &mut Vec<Effect>) -> Outcome {
-    let Some(path) = state.paths.get(&id) else { return Outcome::Refused(Refusal::UnknownGroup) };
-    if state.has_byte_limit(path) && !matches!(target, SeekTarget::Latest) {
+pub(super) fn apply(state: &mut State, id: GroupId, target: &SeekTarget, effects: &mut Vec<Effect>) -> Outcome {
+    let Some(group) = state.groups.get(&id) else { return Outcome::Refused(Refusal::UnknownGroup) };
+    if state.has_byte_limit(group) && !matches!(target, SeekTarget::Latest) {
         return Outcome::Refused(QueueSettingError::PositionUnderByteLimit.into());
     }
 
-    let count = state.topics[&path.topic].partitions.len();
+    let count = state.topics[&group.topic].partitions.len();
     let all = |seq: Seq| (0..count).map(|number| (Partition::from_index(number), seq)).collect();
     // If a partition is listed twice, the last sequence wins.
     let places: BTreeMap<Partition, Seq> = match target {
@@ -31,7 +31,7 @@ pub(super) fn apply(state: &mut State, id: PathId, target: &SeekTarget, effects:
         return Outcome::Refused(Refusal::UnknownPartition { requested: *unknown, partitions });
     }
     let partitions: Vec<Partition> = places.keys().copied().collect();
-    if partitions.iter().any(|number| path.partitions[number.index()].is_moving()) {
+    if partitions.iter().any(|number| group.partitions[number.index()].is_moving()) {
         return Outcome::Refused(Refusal::MoveUnderWay);
     }
 
@@ -46,13 +46,13 @@ pub(super) fn apply(state: &mut State, id: PathId, target: &SeekTarget, effects:
 }
 
 /// Makes the settled messages that a seek brings back the group's history.
-fn note_replay(state: &mut State, id: PathId, places: &BTreeMap<Partition, Seq>) {
-    let path = state.paths.get_mut(&id).expect("looked up by the caller");
+fn note_replay(state: &mut State, id: GroupId, places: &BTreeMap<Partition, Seq>) {
+    let group = state.groups.get_mut(&id).expect("looked up by the caller");
     for (partition, to) in places {
-        let stored = &state.topics[&path.topic].partitions[partition.index()];
-        let settled_below = stored.settled_below(&path.partitions[partition.index()]);
+        let stored = &state.topics[&group.topic].partitions[partition.index()];
+        let settled_below = stored.settled_below(&group.partitions[partition.index()]);
         if *to < settled_below {
-            path.extend_history(*partition, settled_below);
+            group.extend_history(*partition, settled_below);
         }
     }
 }

@@ -1,24 +1,24 @@
-//! All paths by id, and deferred freeing of the paths of deleted topics.
+//! All groups by id, and deferred freeing of the groups of deleted topics.
 //!
-//! A deleted topic leaves the state in one step, regardless of size: its paths are hidden from then on and appear in no counter,
+//! A deleted topic leaves the state in one step, regardless of size: its groups are hidden from then on and appear in no counter,
 //! timer or snapshot. Their memory is freed incrementally ([`Shard::give_back`](crate::Shard::give_back)). This garbage is not
 //! part of the state: states that differ only in it are equal, snapshots exclude it, and no outcome or effect depends on it.
 //!
 //! # Invariants
-//! 1. A path is hidden exactly while its deleted topic's data is waiting to be freed.
+//! 1. A group is hidden exactly while its deleted topic's data is waiting to be freed.
 
-use super::timers::{PathPartitionId, Timers};
-use super::{Path, State, Topic};
+use super::timers::{GroupPartitionId, Timers};
+use super::{Group, State, Topic};
 use crate::names::name_key;
-use mortarmq_types::{MemberId, Partition, PathId, TopicIncarnation, TopicTime};
+use mortarmq_types::{GroupId, MemberId, Partition, TopicIncarnation, TopicTime};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Bound, Index};
 use std::sync::Arc;
 
 /// Groups by id.
 #[derive(Clone, Debug, Default)]
-pub struct Paths {
-    all: BTreeMap<PathId, Path>,
+pub struct Groups {
+    all: BTreeMap<GroupId, Group>,
     /// Deleted topics whose groups are hidden.
     gone: BTreeSet<TopicIncarnation>,
     remains: VecDeque<Remains>,
@@ -28,9 +28,9 @@ pub struct Paths {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Gone {
     /// A member of a group.
-    Member(PathId, MemberId),
+    Member(GroupId, MemberId),
     /// A group, with all its members.
-    Path(PathId),
+    Group(GroupId),
 }
 
 /// The data of a deleted topic that is not yet freed.
@@ -41,47 +41,47 @@ struct Remains {
     /// The name of the last group removed.
     last_group: Option<String>,
     /// The group that is being freed.
-    path: Option<(PathId, Path)>,
-    timers: Timers<PathPartitionId>,
-    run_ages: Timers<PathPartitionId>,
-    idle: Timers<PathId>,
+    group: Option<(GroupId, Group)>,
+    timers: Timers<GroupPartitionId>,
+    run_ages: Timers<GroupPartitionId>,
+    idle: Timers<GroupId>,
     delays: Timers<Partition>,
     with_facts: BTreeSet<Partition>,
 }
 
-impl Paths {
+impl Groups {
     /// The group with this id.
     #[must_use]
-    pub fn get(&self, id: &PathId) -> Option<&Path> {
-        self.all.get(id).filter(|path| !self.is_hidden(path))
+    pub fn get(&self, id: &GroupId) -> Option<&Group> {
+        self.all.get(id).filter(|group| !self.is_hidden(group))
     }
 
     /// Mutable access to the group with this id.
     #[must_use]
-    pub fn get_mut(&mut self, id: &PathId) -> Option<&mut Path> {
+    pub fn get_mut(&mut self, id: &GroupId) -> Option<&mut Group> {
         let gone = &self.gone;
-        self.all.get_mut(id).filter(|path| gone.is_empty() || !gone.contains(&path.topic))
+        self.all.get_mut(id).filter(|group| gone.is_empty() || !gone.contains(&group.topic))
     }
 
     /// Whether a group with this id exists.
     #[must_use]
-    pub fn contains_key(&self, id: &PathId) -> bool {
+    pub fn contains_key(&self, id: &GroupId) -> bool {
         self.get(id).is_some()
     }
 
     /// All ids and groups, in ascending id order.
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&PathId, &Path)> {
-        self.all.iter().filter(|(_, path)| !self.is_hidden(path))
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&GroupId, &Group)> {
+        self.all.iter().filter(|(_, group)| !self.is_hidden(group))
     }
 
     /// All ids, in ascending order.
-    pub fn keys(&self) -> impl DoubleEndedIterator<Item = &PathId> {
+    pub fn keys(&self) -> impl DoubleEndedIterator<Item = &GroupId> {
         self.iter().map(|(id, _)| id)
     }
 
     /// All groups, in ascending id order.
-    pub fn values(&self) -> impl DoubleEndedIterator<Item = &Path> {
-        self.iter().map(|(_, path)| path)
+    pub fn values(&self) -> impl DoubleEndedIterator<Item = &Group> {
+        self.iter().map(|(_, group)| group)
     }
 
     /// The number of groups.
@@ -101,22 +101,22 @@ impl Paths {
         !self.remains.is_empty()
     }
 
-    pub(crate) fn insert(&mut self, id: PathId, path: Path) {
-        self.all.insert(id, path);
+    pub(crate) fn insert(&mut self, id: GroupId, group: Group) {
+        self.all.insert(id, group);
     }
 
-    pub(crate) fn remove(&mut self, id: &PathId) -> Option<Path> {
+    pub(crate) fn remove(&mut self, id: &GroupId) -> Option<Group> {
         self.get(id)?;
         self.all.remove(id)
     }
 
-    fn is_hidden(&self, path: &Path) -> bool {
-        !self.gone.is_empty() && self.gone.contains(&path.topic)
+    fn is_hidden(&self, group: &Group) -> bool {
+        !self.gone.is_empty() && self.gone.contains(&group.topic)
     }
 }
 
-impl<'a> IntoIterator for &'a Paths {
-    type Item = (&'a PathId, &'a Path);
+impl<'a> IntoIterator for &'a Groups {
+    type Item = (&'a GroupId, &'a Group);
     type IntoIter = Box<dyn Iterator<Item = Self::Item> + 'a>;
 
     fn into_iter(self) -> Self::IntoIter {
@@ -124,22 +124,22 @@ impl<'a> IntoIterator for &'a Paths {
     }
 }
 
-impl Index<&PathId> for Paths {
-    type Output = Path;
+impl Index<&GroupId> for Groups {
+    type Output = Group;
 
-    fn index(&self, id: &PathId) -> &Path {
+    fn index(&self, id: &GroupId) -> &Group {
         self.get(id).expect("no group has this id")
     }
 }
 
 /// Ignores hidden groups, which are not part of the state.
-impl PartialEq for Paths {
+impl PartialEq for Groups {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
     }
 }
 
-impl Eq for Paths {}
+impl Eq for Groups {}
 
 impl State {
     /// Adds a topic that has no links and no cached index entries. The caller adds its listing and its groups.
@@ -148,8 +148,8 @@ impl State {
             self.partitions_total += topic.partitions.len();
             self.priorities_total += usize::from(topic.settings.max_priority());
         }
-        self.paths_total += topic.counted_paths();
-        self.path_partitions_total += topic.counted_paths() * topic.partitions.len();
+        self.groups_total += topic.counted_groups();
+        self.group_partitions_total += topic.counted_groups() * topic.partitions.len();
         self.producer_entries += topic.producers.entries();
         self.entries.keys += topic.keys.len();
         self.delayed += topic.delayed;
@@ -163,14 +163,14 @@ impl State {
     /// Removes a topic that has no links, with its groups. Its memory is freed later.
     pub(crate) fn remove_topic(&mut self, id: TopicIncarnation) {
         let remains = self.unlink(id);
-        self.paths.gone.insert(id);
-        self.paths.remains.push_back(remains);
+        self.groups.gone.insert(id);
+        self.groups.remains.push_back(remains);
     }
 
     /// The same, but frees its memory now, and reports no [`Gone`].
     pub(crate) fn remove_topic_now(&mut self, id: TopicIncarnation) {
-        for path in self.unlink(id).topic.paths.values() {
-            self.paths.all.remove(path);
+        for group in self.unlink(id).topic.groups.values() {
+            self.groups.all.remove(group);
         }
     }
 
@@ -192,7 +192,7 @@ impl State {
             id,
             topic,
             last_group: None,
-            path: None,
+            group: None,
             timers: self.timers.remove(id),
             run_ages: self.entries.run_ages.remove(id),
             idle: self.idle.remove(id),
@@ -206,8 +206,8 @@ impl State {
             self.partitions_total -= topic.partitions.len();
             self.priorities_total -= usize::from(topic.settings.max_priority());
         }
-        self.paths_total -= topic.counted_paths();
-        self.path_partitions_total -= topic.counted_paths() * topic.partitions.len();
+        self.groups_total -= topic.counted_groups();
+        self.group_partitions_total -= topic.counted_groups() * topic.partitions.len();
         self.producer_entries -= topic.producers.entries();
         self.entries.keys -= topic.keys.len();
         self.entries.facts -= topic.facts;
@@ -215,8 +215,8 @@ impl State {
 
         self.entries.key_ages.set(id, None);
         self.entries.producer_ages.set(id, None);
-        let of_paths = self.entries.of_paths.get(&id).copied().unwrap_or_default();
-        self.entries.count_paths(id, of_paths, 0);
+        let of_groups = self.entries.of_groups.get(&id).copied().unwrap_or_default();
+        self.entries.count_groups(id, of_groups, 0);
     }
 
     /// Frees the memory of deleted topics incrementally. A partition of a topic or group, a consumer, a timer, a
@@ -225,36 +225,36 @@ impl State {
     /// than the remaining steps.
     pub(crate) fn free(&mut self, steps: &mut usize, told: &mut Vec<Gone>) {
         while *steps > 0 {
-            let Some(remains) = self.paths.remains.front_mut() else { break };
-            if remains.step(&mut self.paths.all, steps, told) {
+            let Some(remains) = self.groups.remains.front_mut() else { break };
+            if remains.step(&mut self.groups.all, steps, told) {
                 continue;
             }
-            let done = self.paths.remains.pop_front().expect("checked above");
-            self.paths.gone.remove(&done.id);
+            let done = self.groups.remains.pop_front().expect("checked above");
+            self.groups.gone.remove(&done.id);
         }
     }
 }
 
 impl Remains {
     /// Frees some data, at a cost of at least one step. Returns `false` if nothing was left.
-    fn step(&mut self, all: &mut BTreeMap<PathId, Path>, steps: &mut usize, told: &mut Vec<Gone>) -> bool {
-        if let Some((id, path)) = &mut self.path {
+    fn step(&mut self, all: &mut BTreeMap<GroupId, Group>, steps: &mut usize, told: &mut Vec<Gone>) -> bool {
+        if let Some((id, group)) = &mut self.group {
             *steps -= 1;
-            if let Some((member, _)) = path.members.pop_first() {
+            if let Some((member, _)) = group.members.pop_first() {
                 told.push(Gone::Member(*id, member));
-            } else if let Some(entries) = path.partitions.pop() {
+            } else if let Some(entries) = group.partitions.pop() {
                 *steps = steps.saturating_sub(steps_of(entries));
             } else {
-                told.push(Gone::Path(*id));
-                self.path = None;
+                told.push(Gone::Group(*id));
+                self.group = None;
             }
             return true;
         }
         let behind = self.last_group.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        if let Some((group, id)) = self.topic.paths.range::<str, _>((behind, Bound::Unbounded)).next() {
+        if let Some((group_name, id)) = self.topic.groups.range::<str, _>((behind, Bound::Unbounded)).next() {
             *steps -= 1;
-            self.path = all.remove(id).map(|path| (*id, path));
-            self.last_group = Some(group.clone());
+            self.group = all.remove(id).map(|group| (*id, group));
+            self.last_group = Some(group_name.clone());
             return true;
         }
         let gone = self.timers.take_apart(*steps);
@@ -283,7 +283,7 @@ impl Topic {
         let mut gone = self.producers.take_apart(limit);
         let keys = u32::try_from(limit - gone).unwrap_or(u32::MAX);
         gone += self.keys.forget(TopicTime::MAX, 0, keys) as usize;
-        while gone < limit && self.paths.pop_first().is_some() {
+        while gone < limit && self.groups.pop_first().is_some() {
             gone += 1;
         }
         while gone < limit

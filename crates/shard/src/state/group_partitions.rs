@@ -1,7 +1,7 @@
-//! The per-partition state of a path, created lazily.
+//! The per-partition state of a group, created lazily.
 //!
-//! For a partition added after the path was created, state is allocated only when something first happens to the path there.
-//! Until then, readers see a default state: the path starts at the partition's first message and has settled nothing. Adding
+//! For a partition added after the group was created, state is allocated only when something first happens to the group there.
+//! Until then, readers see a default state: the group starts at the partition's first message and has settled nothing. Adding
 //! partitions to a topic therefore costs no step per group, however many groups there are.
 //!
 //! # Invariants
@@ -11,7 +11,7 @@ mod activity;
 mod partition_set;
 
 use activity::Activity;
-use mortarmq_delivery::PathPartition;
+use mortarmq_delivery::GroupPartition;
 use mortarmq_types::Seq;
 use std::collections::BTreeMap;
 use std::ops::Index;
@@ -22,7 +22,7 @@ pub use partition_set::PartitionSet;
 
 /// The per-partition state of one group.
 #[derive(Clone, Debug, Default)]
-pub struct PathPartitions {
+pub struct GroupPartitions {
     /// The partitions that the topic had when the group was created.
     first: Vec<Materialized>,
     /// The partitions added since then for which state has been allocated.
@@ -34,45 +34,45 @@ pub struct PathPartitions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Materialized {
     /// A family that moves shares it with its image, so that neither the export nor the adoption copies its indexes.
-    here: Arc<PathPartition>,
+    here: Arc<GroupPartition>,
     /// The number of entries that it contributes to the shard's count.
     counted: u64,
 }
 
 /// A group's state in a partition where nothing has happened yet.
-static UNTOUCHED: LazyLock<PathPartition> = LazyLock::new(|| PathPartition::new(Seq::FIRST));
+static UNTOUCHED: LazyLock<GroupPartition> = LazyLock::new(|| GroupPartition::new(Seq::FIRST));
 
-impl PathPartitions {
+impl GroupPartitions {
     /// Creates the state of a new group.
-    pub(crate) fn new(first: impl Iterator<Item = PathPartition>) -> Self {
+    pub(crate) fn new(first: impl Iterator<Item = GroupPartition>) -> Self {
         Self { first: first.map(Materialized::new).collect(), ..Self::default() }
     }
 
     /// The allocated partitions with their numbers, in ascending order.
-    pub fn made(&self) -> impl Iterator<Item = (usize, &PathPartition)> {
+    pub fn made(&self) -> impl Iterator<Item = (usize, &GroupPartition)> {
         let first = self.first.iter().enumerate();
         first.chain(self.later.iter().map(|(number, made)| (*number, made))).map(|(number, made)| (number, &*made.here))
     }
 
     /// All `count` partitions of the topic, allocated or not.
-    pub fn all(&self, count: usize) -> impl Iterator<Item = &PathPartition> {
+    pub fn all(&self, count: usize) -> impl Iterator<Item = &GroupPartition> {
         (0..count).map(|number| &self[number])
     }
 
     /// A partition's state, if it is allocated.
     #[must_use]
-    pub fn get(&self, number: usize) -> Option<&PathPartition> {
+    pub fn get(&self, number: usize) -> Option<&GroupPartition> {
         self.made_at(number).map(|made| &*made.here)
     }
 
     /// Mutable access to a partition's state, if it is allocated.
-    pub(crate) fn get_mut(&mut self, number: usize) -> Option<&mut PathPartition> {
+    pub(crate) fn get_mut(&mut self, number: usize) -> Option<&mut GroupPartition> {
         self.made_at(number)?;
         Some(self.make(number))
     }
 
     /// Mutable access to a partition's state, allocating it if needed. The caller ensures that the partition exists.
-    pub(crate) fn make(&mut self, number: usize) -> &mut PathPartition {
+    pub(crate) fn make(&mut self, number: usize) -> &mut GroupPartition {
         self.activity.changed.insert(number);
         if number < self.first.len() {
             return Arc::make_mut(&mut self.first[number].here);
@@ -81,7 +81,7 @@ impl PathPartitions {
     }
 
     /// Adds a partition restored from a snapshot. Partitions must be added in ascending order.
-    pub(crate) fn push(&mut self, number: usize, partition: PathPartition) {
+    pub(crate) fn push(&mut self, number: usize, partition: GroupPartition) {
         self.activity.changed.insert(number);
         if number == self.first.len() && self.later.is_empty() {
             self.first.push(Materialized::new(partition));
@@ -91,7 +91,7 @@ impl PathPartitions {
     }
 
     /// Permanently removes and returns a partition's state.
-    pub(crate) fn take(&mut self, number: usize) -> PathPartition {
+    pub(crate) fn take(&mut self, number: usize) -> GroupPartition {
         std::mem::replace(self.make(number), UNTOUCHED.clone())
     }
 
@@ -136,24 +136,24 @@ impl PathPartitions {
 }
 
 impl Materialized {
-    fn new(here: PathPartition) -> Self {
+    fn new(here: GroupPartition) -> Self {
         Self { here: Arc::new(here), counted: 0 }
     }
 }
 
-impl Index<usize> for PathPartitions {
-    type Output = PathPartition;
+impl Index<usize> for GroupPartitions {
+    type Output = GroupPartition;
 
-    fn index(&self, number: usize) -> &PathPartition {
+    fn index(&self, number: usize) -> &GroupPartition {
         self.made_at(number).map_or(&*UNTOUCHED, |made| &made.here)
     }
 }
 
 /// Ignores the split between `first` and `later`: restoring a snapshot puts all leading consecutive partitions in `first`.
-impl PartialEq for PathPartitions {
+impl PartialEq for GroupPartitions {
     fn eq(&self, other: &Self) -> bool {
         self.made().eq(other.made()) && self.counted() == other.counted()
     }
 }
 
-impl Eq for PathPartitions {}
+impl Eq for GroupPartitions {}

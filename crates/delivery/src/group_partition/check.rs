@@ -1,16 +1,16 @@
-//! Assertions of the `PathPartition` invariants.
+//! Assertions of the `GroupPartition` invariants.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, Seq, TopicTime};
 
-use super::PathPartition;
+use super::GroupPartition;
 use crate::counters::end_of;
 use crate::entry::State;
 use crate::message_index::DuePosition;
 use crate::ordering::key_order::Ahead;
 
-impl PathPartition {
+impl GroupPartition {
     /// Checks every numbered invariant. Costs far more than any other call: for tests and the simulator.
     ///
     /// # Panics

@@ -10,7 +10,7 @@
 use mortarmq_delivery::{DOWNTIME_MAX_MS, Now};
 use mortarmq_types::{LeaseTime, TopicTime, mutant};
 
-use super::Path;
+use super::Group;
 use crate::settings::Setting;
 
 /// The recent deliveries of a group with a `rate_limit`.
@@ -35,7 +35,7 @@ struct Rate {
     interval_ms: u64,
 }
 
-impl Path {
+impl Group {
     /// Whether the group is paused, or has a `rate_limit` or `max_leases`.
     #[must_use]
     pub fn is_limited(&self) -> bool {

@@ -1,0 +1,23 @@
+//! `PurgeGroup`: drops all unsettled messages of a group. Messages published afterwards are delivered as usual.
+
+use super::moves;
+use crate::effect::Effect;
+use crate::outcome::{Outcome, Refusal};
+use crate::queue::QUEUE_GROUP;
+use crate::state::{State, topic_of};
+use mortarmq_delivery::MoveCount;
+use mortarmq_types::{GroupId, Partition};
+
+pub(super) fn apply(state: &mut State, id: GroupId, effects: &mut Vec<Effect>) -> Outcome {
+    let Some(group) = state.groups.get(&id) else { return Outcome::Refused(Refusal::UnknownGroup) };
+    let partitions: Vec<Partition> =
+        (0..state.topics[&group.topic].partitions.len()).map(Partition::from_index).collect();
+    if group.name == QUEUE_GROUP && state.topics[&group.topic].keys.is_strict {
+        topic_of(&mut state.topics, group.topic).expect("looked up above").keys.cleared_at = state.commit_index;
+    }
+    moves::begin(state, id, &partitions, effects, |partition, found, _, steps| {
+        let facts = found.facts();
+        let dropped = partition.purge(found.last_seq, &facts, &mut steps.left, &mut steps.moved, &mut steps.ended);
+        MoveCount { dropped, ..MoveCount::default() }
+    })
+}
