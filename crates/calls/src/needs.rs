@@ -130,8 +130,8 @@ impl Needs {
             | CatalogChange::CreateGroup { topic, .. }
             | CatalogChange::Schedule { topic, .. }
             | CatalogChange::Detach { parent: topic, .. } => Self::id(*topic),
-            CatalogChange::EndMove(end) => Self::id(end.topic),
-            CatalogChange::StartMove(start) => Self::id(start.topic).with(start.destination.clone().map(Key::Name)),
+            CatalogChange::EndMoveTask(end) => Self::id(end.topic),
+            CatalogChange::StartMoveTask(start) => Self::id(start.topic).with(start.destination.clone().map(Key::Name)),
             CatalogChange::Attach { child, link } => Self::id(link.parent).with(Some(Key::Id(*child))),
             CatalogChange::Exchange(command) => Self::of_exchange(command),
             CatalogChange::User(_) => return None,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use mortarmq_admin_api::Moved;
 use mortarmq_calls::{CatalogChange, Failure, FromResponse as _, QueueView, Settings, operations, queries};
 use mortarmq_shard::queue::QUEUE_GROUP;
-use mortarmq_shard::{Catalog, EndMove, Listing, MoveStatus, Profile, Setting, StartMove};
+use mortarmq_shard::{Catalog, EndMoveTask, Listing, MoveTaskStatus, Profile, Setting, StartMoveTask};
 use mortarmq_wire::{ErrorCode, Outcome};
 use serde_json::json;
 
@@ -128,7 +128,7 @@ impl Queue {
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC` if the source does not exist; `MALFORMED_PAYLOAD` if it has a running task.
-    pub async fn start_move(
+    pub async fn start_move_task(
         &self,
         caller: &Caller,
         source: &str,
@@ -148,7 +148,8 @@ impl Queue {
         }
 
         let audit = Audit::new(&caller.rights, "start move task", source).with(&json!({"destination": destination}));
-        let start = CatalogChange::StartMove(StartMove { topic, destination: destination.map(str::to_owned), rate });
+        let start =
+            CatalogChange::StartMoveTask(StartMoveTask { topic, destination: destination.map(str::to_owned), rate });
         Ok(self.change_catalog(start, audit).await?.0.commit_index.get())
     }
 
@@ -156,12 +157,12 @@ impl Queue {
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC` if the source does not exist.
-    pub async fn cancel_move(&self, caller: &Caller, source: &str, id: u64) -> Result<Option<u64>, Failure> {
+    pub async fn cancel_move_task(&self, caller: &Caller, source: &str, id: u64) -> Result<Option<u64>, Failure> {
         let topic = self.managed_listing(caller, source).await?.id;
 
         let audit = Audit::new(&caller.rights, "cancel move task", source).with(&json!({"task": id}));
-        let end = EndMove { topic, task: id, status: MoveStatus::Canceled };
-        match self.change_catalog(CatalogChange::EndMove(end), audit).await {
+        let end = EndMoveTask { topic, task: id, status: MoveTaskStatus::Canceled };
+        match self.change_catalog(CatalogChange::EndMoveTask(end), audit).await {
             Ok((_, response)) => Ok(Some(Moved::from_response(response)?.dropped)),
             Err(failure) if failure.code == ErrorCode::UnknownGroup => Ok(None),
             Err(failure) => Err(failure),

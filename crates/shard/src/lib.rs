@@ -52,9 +52,10 @@ pub use catalog::{Catalog, Listing, StoredUser};
 pub use command::members::{DeleteIf, Departure};
 pub use command::{
     BatchBuilder, BatchTime, ChangeGroup, ChangeJob, ChangeQueue, ChangeTopic, ChangeUser, Command, CommandError,
-    CreateGroup, CreateQueue, DeadLetter, DropDead, EndMove, Feed, Grant, IndexRange, JobAction, JoinGroup, LeaseStyle,
-    MoveMessages, MovedMessage, NewLink, NextSchema, PublishExtras, PublishRun, PublishRunBuilder, RecordSizes,
-    Redrive, SeekTarget, SettleItem, SettleKind, StartMove, StartPolicy, Take, Times, Trim, UserChange,
+    CreateGroup, CreateQueue, DeadLetter, DropDead, EndMoveTask, Feed, Grant, IndexRange, JobAction, JoinGroup,
+    LeaseStyle, MoveTaskMessage, MoveTaskPage, NewLink, NextSchema, PublishExtras, PublishRun, PublishRunBuilder,
+    RecordSizes, Redrive, SeekTarget, SettleItem, SettleKind, StartMoveTask, StartPolicy, Take, Times, Trim,
+    UserChange,
 };
 pub use command::{ExchangeCommand, NewRoute, Route};
 pub use dead_letter::{Envelope, Forwarded};
@@ -65,7 +66,7 @@ pub use effect::{
 pub use exchange::{ExchangeError, RouteResult, Routed};
 pub use idempotency::IdempotencyKey;
 pub use mortarmq_delivery::DropReason;
-pub use move_task::{MOVED_AT_HEADER, MoveFault, MoveStatus, MoveTask};
+pub use move_task::{MOVED_AT_HEADER, MoveTask, MoveTaskFault, MoveTaskStatus};
 pub use nodes::{NodeAddresses, NodeRow, NodeStatus, NodeTable};
 pub use outcome::{DeadLetterCode, JobCode, LinkError, Outcome, Published, Refusal, SettleCode};
 pub use overview::Overview;

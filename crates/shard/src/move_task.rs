@@ -1,7 +1,7 @@
 //! Move tasks: each moves the visible messages of one queue to others, oldest first.
 //!
 //! The task and its position are replicated, so a new leader continues it. The leader reads the messages and proposes them in
-//! [`MoveMessages`](crate::command::MoveMessages), which drops each from its source and stores its copy in one step (P4).
+//! [`MoveTaskPage`](crate::command::MoveTaskPage), which drops each from its source and stores its copy in one step (P4).
 //!
 //! # Invariants
 //! 1. Tasks belong to existing topics. A topic has 1 to [`HISTORY_MAX`] of them, newest first, and only the first can be running.
@@ -32,7 +32,7 @@ pub struct MoveTask {
     /// The number of messages moved so far.
     pub moved: u64,
     /// Whether it is running, or how it ended.
-    pub status: MoveStatus,
+    pub status: MoveTaskStatus,
     /// The messages that it has yet to consider, by ascending partition.
     #[serde(skip)]
     pub ranges: VecDeque<(Partition, Range<Seq>)>,
@@ -40,7 +40,7 @@ pub struct MoveTask {
 
 /// The status of a move task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub enum MoveStatus {
+pub enum MoveTaskStatus {
     /// It has messages left to consider.
     Running,
     /// It has considered all its messages.
@@ -48,12 +48,12 @@ pub enum MoveStatus {
     /// An operator ended it.
     Canceled,
     /// It ended at a message that it could not move, which stays in the source.
-    Failed(MoveFault),
+    Failed(MoveTaskFault),
 }
 
 /// The reason why a message cannot be moved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub enum MoveFault {
+pub enum MoveTaskFault {
     /// The destination does not exist.
     DestinationGone,
     /// The task has no destination, and the message did not come from a queue whose dead letters go to the source.
@@ -64,16 +64,16 @@ pub enum MoveFault {
     Unreadable,
 }
 
-impl MoveStatus {
+impl MoveTaskStatus {
     /// Every status. Its index is its number in commands and snapshots.
     const ALL: [Self; 7] = [
         Self::Running,
         Self::Completed,
         Self::Canceled,
-        Self::Failed(MoveFault::DestinationGone),
-        Self::Failed(MoveFault::UnknownOrigin),
-        Self::Failed(MoveFault::Rejected),
-        Self::Failed(MoveFault::Unreadable),
+        Self::Failed(MoveTaskFault::DestinationGone),
+        Self::Failed(MoveTaskFault::UnknownOrigin),
+        Self::Failed(MoveTaskFault::Rejected),
+        Self::Failed(MoveTaskFault::Unreadable),
     ];
 
     pub(crate) fn number(self) -> u8 {
@@ -102,7 +102,7 @@ impl MoveTasks {
     /// The running task of a source.
     #[must_use]
     pub fn running_of(&self, source: TopicIncarnation) -> Option<&MoveTask> {
-        self.of(source).first().filter(|task| task.status == MoveStatus::Running)
+        self.of(source).first().filter(|task| task.status == MoveTaskStatus::Running)
     }
 
     /// The sources that have a running task.
@@ -122,13 +122,13 @@ impl MoveTasks {
     pub(crate) fn change(&mut self, source: TopicIncarnation, change: impl FnOnce(&mut MoveTask)) {
         let task = &mut Arc::make_mut(&mut self.by_source[&source])[0];
         change(task);
-        task.ranges.retain(|(_, range)| task.status == MoveStatus::Running && !range.is_empty());
+        task.ranges.retain(|(_, range)| task.status == MoveTaskStatus::Running && !range.is_empty());
         if !task.ranges.is_empty() {
             self.running.insert(source);
             return;
         }
-        if task.status == MoveStatus::Running {
-            task.status = MoveStatus::Completed;
+        if task.status == MoveTaskStatus::Running {
+            task.status = MoveTaskStatus::Completed;
         }
         self.running.remove(&source);
     }
@@ -143,7 +143,7 @@ impl MoveTasks {
         for (source, tasks) in &self.by_source {
             assert!(exists(*source) && (1..=HISTORY_MAX).contains(&tasks.len()), "invariant 1: tasks of {source}");
             for (index, task) in tasks.iter().enumerate() {
-                let is_running = task.status == MoveStatus::Running;
+                let is_running = task.status == MoveTaskStatus::Running;
                 assert!(index == 0 || !is_running, "invariant 1: {task:?} is not the newest");
                 let has_ranges = !task.ranges.is_empty() && task.ranges.iter().all(|(_, range)| !range.is_empty());
                 assert_eq!(has_ranges, is_running, "invariant 2: {task:?}");

@@ -1,7 +1,7 @@
 //! The changes of the catalog, which [`operations::Catalog`](super::operations::Catalog) carries.
 
 use mortarmq_shard::command::ExchangeCommand;
-use mortarmq_shard::{ChangeUser, EndMove, NewLink, NextSchema, Profile, StartMove};
+use mortarmq_shard::{ChangeUser, EndMoveTask, NewLink, NextSchema, Profile, StartMoveTask};
 use mortarmq_types::TopicIncarnation;
 use serde::{Deserialize, Serialize};
 
@@ -90,9 +90,11 @@ pub enum CatalogChange {
         change: ScheduleChange,
     },
     /// Starts a move task. Its id is the commit index of the response.
-    StartMove(StartMove),
+    #[serde(rename = "StartMove")]
+    StartMoveTask(StartMoveTask),
     /// Ends a move task. The response counts the messages that it moved as dropped.
-    EndMove(EndMove),
+    #[serde(rename = "EndMove")]
+    EndMoveTask(EndMoveTask),
 }
 
 impl CatalogChange {
@@ -110,8 +112,8 @@ impl CatalogChange {
             | Self::Attach { .. }
             | Self::Detach { .. }
             | Self::User(_)
-            | Self::StartMove(_)
-            | Self::EndMove(_) => 1,
+            | Self::StartMoveTask(_)
+            | Self::EndMoveTask(_) => 1,
             Self::CreateTopic { omits_queue: true, .. }
             | Self::Queue { .. }
             | Self::SetOwner { .. }

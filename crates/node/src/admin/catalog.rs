@@ -6,7 +6,9 @@ use mortarmq_shard::command::members::{QueueAction, QueueCommand};
 use mortarmq_shard::command::{OwnerAction, OwnerCommand};
 use mortarmq_shard::profile::PROFILE_BYTES_MAX;
 use mortarmq_shard::settings::Scope;
-use mortarmq_shard::{ChangeQueue, Command, CreateQueue, MoveStatus, Profile, Refusal, Rule, Setting, SettingsPatch};
+use mortarmq_shard::{
+    ChangeQueue, Command, CreateQueue, MoveTaskStatus, Profile, Refusal, Rule, Setting, SettingsPatch,
+};
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::groups::group_creation;
@@ -47,11 +49,11 @@ pub(crate) fn catalog_change(base: &Base, change: CatalogChange) -> Result<(Comm
             (Command::ChangeQueue(ChangeQueue { topic, settings, queue, schema, profile }), Change::Topic { topic })
         }
         CatalogChange::CreateGroup { topic, group, options } => group_creation(base.state(), topic, group, options)?,
-        CatalogChange::StartMove(start) => (Command::StartMove(start), Change::Other),
-        CatalogChange::EndMove(end) if end.status == MoveStatus::Running => {
+        CatalogChange::StartMoveTask(start) => (Command::StartMoveTask(start), Change::Other),
+        CatalogChange::EndMoveTask(end) if end.status == MoveTaskStatus::Running => {
             return Err(Failure::new(ErrorCode::MalformedPayload, "a move task cannot end as running"));
         }
-        CatalogChange::EndMove(end) => (Command::EndMove(end), Change::Other),
+        CatalogChange::EndMoveTask(end) => (Command::EndMoveTask(end), Change::Other),
         CatalogChange::DeleteTopic { topic, name } => (Command::DeleteIncarnation { topic }, Change::Delete { name }),
         CatalogChange::Queue { secret, operation } => queue_change(base, secret_hash(secret), operation)?,
         CatalogChange::SetOwner { topic, owner } => {

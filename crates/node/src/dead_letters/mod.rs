@@ -5,7 +5,7 @@ mod downstream;
 pub(crate) mod forwarder;
 mod hop;
 mod missing;
-pub(crate) mod moves;
+pub(crate) mod move_tasks;
 mod page;
 pub(crate) mod redrives;
 mod run;

@@ -59,7 +59,7 @@ enum TaskCall {
     Command(PlacementCommand),
     /// Lists the voters of the shard that receives the call.
     QueryShards,
-    MoveStatus(MoveId),
+    MoveTaskStatus(MoveId),
 }
 
 /// A state in which a move may stay only for a limited time.
@@ -76,7 +76,7 @@ impl TaskCall {
         match self {
             Self::Command(command) => Call::Admin(AdminOperation::Placement(command)),
             Self::QueryShards => Call::Query(Query::Shards),
-            Self::MoveStatus(id) => Call::Admin(AdminOperation::Move(id, MoveCall::Status)),
+            Self::MoveTaskStatus(id) => Call::Admin(AdminOperation::Move(id, MoveCall::Status)),
         }
     }
 }
@@ -245,7 +245,7 @@ impl Controller {
             if stalled_ms >= stall.limit_ms() {
                 tasks.push((ControllerTask::Abort(id), TaskCall::Command(PlacementCommand::AbortMove(id, reason))));
             } else if is_paused && stalled_ms >= LONG_PAUSE_MS {
-                tasks.push((ControllerTask::CountPieces(id, row.to), TaskCall::MoveStatus(id)));
+                tasks.push((ControllerTask::CountPieces(id, row.to), TaskCall::MoveTaskStatus(id)));
             }
         }
     }

@@ -37,7 +37,7 @@ use crate::cluster::Cluster;
 use crate::cluster::peers::note_timestamps;
 use crate::consume::Consumers;
 use crate::dead_letters::forwarder::Forwarder;
-use crate::dead_letters::moves::Movers;
+use crate::dead_letters::move_tasks::MoveTaskRunners;
 use crate::dead_letters::redrives::Redrives;
 use crate::engine::Engine;
 use crate::links::feeds::Feeds;
@@ -62,7 +62,7 @@ pub struct Node {
     feeds: Feeds,
     redrives: Redrives,
     forwarder: Forwarder,
-    movers: Movers,
+    move_tasks: MoveTaskRunners,
     outgoing_moves: OutgoingMoves,
     publisher: Publisher,
     backups: Backups,
@@ -81,7 +81,7 @@ impl Node {
             feeds: Feeds::default(),
             redrives: Redrives::default(),
             forwarder: Forwarder::default(),
-            movers: Movers::default(),
+            move_tasks: MoveTaskRunners::default(),
             outgoing_moves: OutgoingMoves::default(),
             publisher: Publisher::default(),
             backups: Backups::default(),
@@ -114,7 +114,7 @@ impl Node {
             .map(|time| self.engine.base.clock.monotonic(time));
         // Work that needs a batch has to wait for the journal anyway.
         let forwards = self.forwarder.next_wake(self.engine.base.clock.last_turn());
-        let moves = self.movers.next_wake(self.engine.base.clock.last_turn());
+        let moves = self.move_tasks.next_wake(self.engine.base.clock.last_turn());
         let batch = [due, self.consumers.next_session_deadline(), self.redrives.next_wake(), forwards, moves]
             .into_iter()
             .flatten()

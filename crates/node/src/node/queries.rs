@@ -105,7 +105,7 @@ impl Node {
         if self.redrives.is_reading(ticket) {
             return self.redrives.handle_read(&mut self.engine.base, ticket, result);
         }
-        if !self.movers.keep_page(ticket, &result) && !self.forwarder.keep_page(ticket, &result) {
+        if !self.move_tasks.keep_page(ticket, &result) && !self.forwarder.keep_page(ticket, &result) {
             self.admin.handle_read(&mut self.engine, &self.consumers, ticket, result);
         }
     }

@@ -8,7 +8,7 @@ use crate::api::output::Output;
 use crate::base::{Leadership, Role};
 use crate::cluster::drain::Drain;
 use crate::dead_letters::forwarder::Forwarder;
-use crate::dead_letters::moves::Movers;
+use crate::dead_letters::move_tasks::MoveTaskRunners;
 use crate::links::feeds::Feeds;
 use crate::node::Node;
 use crate::schedules::publisher::Publisher;
@@ -92,7 +92,7 @@ impl Node {
         self.tasks.look_aheads = LookAheads::default();
         self.feeds = Feeds::default();
         self.forwarder = Forwarder::default();
-        self.movers = Movers::default();
+        self.move_tasks = MoveTaskRunners::default();
         self.publisher = Publisher::default();
         let redrives = std::mem::take(&mut self.redrives);
         let membership = &self.cluster.membership;

@@ -45,8 +45,8 @@ impl Node {
     /// The messages that wait inside the broker, by the topic that they are to enter.
     fn wanted_room(&self, now: Now) -> BTreeMap<TopicIncarnation, Volume> {
         let state = self.engine.base.state();
-        let movers = self.movers.wanted_room(state).filter(|_| may_copy(&self.engine.base));
-        let all = self.redrives.wanted_room(state).chain(movers).chain(self.feeds.wanted_room(state, now));
+        let move_tasks = self.move_tasks.wanted_room(state).filter(|_| may_copy(&self.engine.base));
+        let all = self.redrives.wanted_room(state).chain(move_tasks).chain(self.feeds.wanted_room(state, now));
 
         let mut wanted = BTreeMap::<_, Volume>::new();
         for (topic, volume) in all.chain(self.publisher.wanted_room(state)) {

@@ -23,7 +23,7 @@ impl Node {
         self.redrives.advance_runs(&mut self.engine, now);
         self.engine.writes.release_deletions(self.engine.base.state(), now.monotonic);
         let damaged = self.forwarder.add_forwards(&mut self.engine, now.monotonic);
-        for range in damaged.into_iter().chain(self.movers.add_moves(&mut self.engine, now)) {
+        for range in damaged.into_iter().chain(self.move_tasks.add_pages(&mut self.engine, now)) {
             self.cluster.repairs.request_repair(&self.engine.base, range, None);
         }
         self.publisher.add_scheduled_messages(&mut self.engine, now);

@@ -223,9 +223,9 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::Detach { parent, child } => detach::apply(state, parent, child, effects),
         Command::Feed(feed) => feed::apply(state, &feed, copy_bytes_left, effects),
         Command::Forward(next) => forward::apply(state, *next, effects).unwrap_or_else(Outcome::Refused),
-        Command::StartMove(start) => move_task::start(state, start).unwrap_or_else(Outcome::Refused),
-        Command::MoveMessages(next) => move_task::messages(state, next, effects).unwrap_or_else(Outcome::Refused),
-        Command::EndMove(end) => move_task::end(state, end).unwrap_or_else(Outcome::Refused),
+        Command::StartMoveTask(start) => move_task::start(state, start).unwrap_or_else(Outcome::Refused),
+        Command::MoveTaskPage(next) => move_task::messages(state, next, effects).unwrap_or_else(Outcome::Refused),
+        Command::EndMoveTask(end) => move_task::end(state, end).unwrap_or_else(Outcome::Refused),
         Command::Recurring(command) => recurring::apply(state, *command, effects).unwrap_or_else(Outcome::Refused),
         Command::Deliver(deliver) => match deliver.grant {
             Grant::Push { .. } | Grant::Pull { .. } => deliver::apply(state, &deliver, effects),

@@ -1,10 +1,12 @@
-//! `StartMove`, `MoveMessages` and `EndMove`: the commands of [move tasks](crate::move_task).
+//! `StartMoveTask`, `MoveTaskPage` and `EndMoveTask`: the commands of [move tasks](crate::move_task).
 
 use super::record::record;
 use super::{delayed, drop_dead, evict, publish, queue};
-use crate::command::{EndMove, MoveMessages, MovedMessage, Publish, PublishRecord, STEPS_MAX, StartMove, Times};
+use crate::command::{
+    EndMoveTask, MoveTaskMessage, MoveTaskPage, Publish, PublishRecord, STEPS_MAX, StartMoveTask, Times,
+};
 use crate::effect::Effect;
-use crate::move_task::{MoveFault, MoveStatus, MoveTask};
+use crate::move_task::{MoveTask, MoveTaskFault, MoveTaskStatus};
 use crate::names::check_topic_name_at;
 use crate::outcome::{Outcome, Refusal};
 use crate::queue::QUEUE_GROUP;
@@ -16,8 +18,8 @@ use crate::state::quota::Quota;
 use mortarmq_delivery::{DropReason, LeaseOutcome, Refused};
 use mortarmq_types::{GroupId, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation, mutant};
 
-pub(super) fn start(state: &mut State, start: StartMove) -> Result<Outcome, Refusal> {
-    let StartMove { topic: id, destination, rate } = start;
+pub(super) fn start(state: &mut State, start: StartMoveTask) -> Result<Outcome, Refusal> {
+    let StartMoveTask { topic: id, destination, rate } = start;
     let topic = state.topics.get(&id).ok_or(Refusal::UnknownTopic)?;
     if let Some(name) = &destination {
         check_topic_name_at(state.defaults().apply_version, name).map_err(Refusal::Name)?;
@@ -41,7 +43,7 @@ pub(super) fn start(state: &mut State, start: StartMove) -> Result<Outcome, Refu
             (Partition::from_index(number), first..found.last_seq.next())
         })
         .collect();
-    let (to_move, status) = (state.queue_counts(topic).visible, MoveStatus::Running);
+    let (to_move, status) = (state.queue_counts(topic).visible, MoveTaskStatus::Running);
     let task = MoveTask {
         id: state.commit_index.get(),
         destination,
@@ -56,7 +58,7 @@ pub(super) fn start(state: &mut State, start: StartMove) -> Result<Outcome, Refu
     Ok(Outcome::Changed)
 }
 
-pub(super) fn end(state: &mut State, end: EndMove) -> Result<Outcome, Refusal> {
+pub(super) fn end(state: &mut State, end: EndMoveTask) -> Result<Outcome, Refusal> {
     let dropped = running(state, end.topic, end.task)?.moved;
     state.move_tasks.change(end.topic, |task| task.status = end.status);
     Ok(Outcome::Moved { replayed: 0, dropped, is_partial: false })
@@ -65,10 +67,10 @@ pub(super) fn end(state: &mut State, end: EndMove) -> Result<Outcome, Refusal> {
 /// Messages that the task has passed or moved are ignored, so a command that is proposed twice moves nothing twice.
 pub(super) fn messages(
     state: &mut State,
-    command: MoveMessages,
+    command: MoveTaskPage,
     effects: &mut Vec<Effect>,
 ) -> Result<Outcome, Refusal> {
-    let MoveMessages { topic, task, partition, mut end, messages } = command;
+    let MoveTaskPage { topic, task, partition, mut end, messages } = command;
     let (at, mut range) = running(state, topic, task)?.ranges[0].clone();
     let Some(queue) = state.topics[&topic].groups.get(QUEUE_GROUP).copied() else {
         // The group was deleted, and its messages with it.
@@ -78,7 +80,7 @@ pub(super) fn messages(
     if at != partition {
         return Ok(Outcome::Done);
     }
-    let (mut moved, mut status) = (0, MoveStatus::Running);
+    let (mut moved, mut status) = (0, MoveTaskStatus::Running);
     for message in messages {
         if !range.contains(&message.seq) {
             continue;
@@ -92,7 +94,7 @@ pub(super) fn messages(
                 break;
             }
             Step::Failed(fault) => {
-                status = MoveStatus::Failed(fault);
+                status = MoveTaskStatus::Failed(fault);
                 break;
             }
         }
@@ -145,14 +147,14 @@ enum Step {
     Blocked {
         at: Seq,
     },
-    Failed(MoveFault),
+    Failed(MoveTaskFault),
 }
 
 fn move_one(
     state: &mut State,
     id: GroupId,
     partition: Partition,
-    message: MovedMessage,
+    message: MoveTaskMessage,
     effects: &mut Vec<Effect>,
 ) -> Step {
     let (source, number, seq, to) = (state.groups[&id].topic, partition.index(), message.seq, message.to);
@@ -178,16 +180,16 @@ fn move_one(
         return if refusal.is_full_for_now(size_bytes) {
             Step::Blocked { at: seq }
         } else {
-            Step::Failed(MoveFault::Rejected)
+            Step::Failed(MoveTaskFault::Rejected)
         };
     }
 
     let value_max = state.topics.get(&to).map_or(0, |target| target.settings.get(Setting::MaxMessageBytes));
     let stored = match publish::apply(state, as_publish(message, priority, value_max), effects) {
         Outcome::Published(stored) => stored,
-        Outcome::Refused(Refusal::UnknownTopic) => return Step::Failed(MoveFault::DestinationGone),
+        Outcome::Refused(Refusal::UnknownTopic) => return Step::Failed(MoveTaskFault::DestinationGone),
         Outcome::Refused(refusal) if refusal.is_full_for_now(size_bytes) => return Step::Blocked { at: seq },
-        _ => return Step::Failed(MoveFault::Rejected),
+        _ => return Step::Failed(MoveTaskFault::Rejected),
     };
     state.note_returned(to, stored.partition, key);
     // Without a destination, a task names no topic, so its ties do not follow from the state.
@@ -213,7 +215,7 @@ fn move_one(
 
 /// The destination's `max_message_bytes` does not apply, because the message was already accepted. A schema does: it rejects the copy.
 fn as_publish(
-    MovedMessage { to, key_hash, payload_bytes, record, .. }: MovedMessage,
+    MoveTaskMessage { to, key_hash, payload_bytes, record, .. }: MoveTaskMessage,
     partition: Option<Partition>,
     value_max: u64,
 ) -> Publish {

@@ -54,7 +54,7 @@ pub use forward::{Forward, Hop};
 pub use import::{Chunk, DelayedRows, DraftPiece, Import, ImportedEvent, ImportedRecord, KeyRows, Rows, StatePiece};
 pub use job::{ChangeJob, JobAction};
 pub use links::{Feed, NewLink};
-pub use move_tasks::{EndMove, MoveMessages, MovedMessage, StartMove};
+pub use move_tasks::{EndMoveTask, MoveTaskMessage, MoveTaskPage, StartMoveTask};
 pub use owner::{OwnerAction, OwnerCommand};
 pub use placement::{PlacementCommand, Rejoin};
 pub use publish::{PublishRun, PublishRunBuilder, RecordSizes};
@@ -153,11 +153,11 @@ commands! {
     /// Copies a link's next messages.
     28 => Feed(Feed), since 2;
     /// Starts a move task.
-    29 => StartMove(StartMove), since 2;
+    29 => StartMoveTask(StartMoveTask), since 2;
     /// Moves the next messages of a move task.
-    30 => MoveMessages(MoveMessages), since 2;
+    30 => MoveTaskPage(MoveTaskPage), since 2;
     /// Cancels a move task, or marks it as failed.
-    31 => EndMove(EndMove), since 2;
+    31 => EndMoveTask(EndMoveTask), since 2;
     /// Replaces the node table. The version is that of the table to be replaced.
     32 => SetNodes(NodeTable), since 2;
     /// Marks the start of a cluster that was restored from another one's data.
@@ -224,7 +224,7 @@ impl Command {
             | Self::SetPaused(_)
             | Self::Attach { .. }
             | Self::ChangeJob(_)
-            | Self::StartMove(_) => all + 5,
+            | Self::StartMoveTask(_) => all + 5,
             // The partitions of the topic and of its dead-letter topic.
             Self::ChangeTopic(_) => 2 * all,
             Self::SetRoom { .. } => 0,
@@ -237,7 +237,7 @@ impl Command {
             | Self::Queue(_) => 3 * all + 5,
             Self::Publish(_) | Self::Route(_) | Self::Recurring(_) => OF_A_MESSAGE,
             Self::PublishBatch(batch) => OF_A_MESSAGE * batch.records.len(),
-            Self::MoveMessages(next) => (OF_A_MESSAGE + 1) * next.messages.len() + all,
+            Self::MoveTaskPage(next) => (OF_A_MESSAGE + 1) * next.messages.len() + all,
             Self::Forward(_) => OF_A_MESSAGE * crate::exchange::COPIES_MAX + all,
             Self::Feed(feed) => OF_A_MESSAGE * (feed.max_messages as usize).min(all),
             // Per message: the group's partition state, its timer and the entry. A lease that expires at once also costs a settle.
@@ -260,7 +260,7 @@ impl Command {
             | Self::Family(_)
             | Self::Placement(_)
             | Self::Detach { .. }
-            | Self::EndMove(_)
+            | Self::EndMoveTask(_)
             | Self::EndMember(_)
             | Self::EndRevocation(_)
             | Self::DeleteGroup { .. }

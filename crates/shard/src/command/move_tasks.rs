@@ -2,14 +2,14 @@
 
 use super::codec::{CommandError, Fields};
 use super::field::{Encoding, ZeroIsNone, fields};
-use crate::move_task::MoveStatus;
+use crate::move_task::MoveTaskStatus;
 use bytes::{BufMut, Bytes, BytesMut};
 use mortarmq_types::{KeyHash, Partition, Seq, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
 /// Starts a task that moves the messages which are visible in a topic's queue. A missing queue is created.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub struct StartMove {
+pub struct StartMoveTask {
     /// The source.
     pub topic: TopicIncarnation,
     /// See [`MoveTask::destination`](crate::MoveTask::destination).
@@ -20,7 +20,7 @@ pub struct StartMove {
 
 /// Moves the next messages of a running task.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MoveMessages {
+pub struct MoveTaskPage {
     /// The source.
     pub topic: TopicIncarnation,
     /// The task's id.
@@ -30,12 +30,12 @@ pub struct MoveMessages {
     /// The task's next position. Messages below it that are not listed stay in the source.
     pub end: Seq,
     /// At most [`ITEMS_MAX`](super::ITEMS_MAX) messages, by ascending sequence.
-    pub messages: Vec<MovedMessage>,
+    pub messages: Vec<MoveTaskMessage>,
 }
 
 /// A message of the source, and the record that replaces it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MovedMessage {
+pub struct MoveTaskMessage {
     /// Its sequence in the source.
     pub seq: Seq,
     /// The destination.
@@ -50,31 +50,31 @@ pub struct MovedMessage {
 
 /// Ends a running task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub struct EndMove {
+pub struct EndMoveTask {
     /// The source.
     pub topic: TopicIncarnation,
     /// The task's id.
     pub task: u64,
     /// Its final status.
-    pub status: MoveStatus,
+    pub status: MoveTaskStatus,
 }
 
-fields!(StartMove { topic, destination as ZeroIsNone, rate as ZeroIsNone });
-fields!(MoveMessages { topic, task, partition, end, messages });
-fields!(MovedMessage { seq, to, key_hash, payload_bytes, record });
-fields!(EndMove { topic, task, status as NotRunning });
+fields!(StartMoveTask { topic, destination as ZeroIsNone, rate as ZeroIsNone });
+fields!(MoveTaskPage { topic, task, partition, end, messages });
+fields!(MoveTaskMessage { seq, to, key_hash, payload_bytes, record });
+fields!(EndMoveTask { topic, task, status as NotRunning });
 
 /// Stores the number of a status that ends a task.
 struct NotRunning;
 
-impl Encoding<MoveStatus> for NotRunning {
-    fn write(status: &MoveStatus, out: &mut BytesMut) {
+impl Encoding<MoveTaskStatus> for NotRunning {
+    fn write(status: &MoveTaskStatus, out: &mut BytesMut) {
         out.put_u8(status.number());
     }
 
-    fn read(fields: &mut Fields, name: &'static str) -> Result<MoveStatus, CommandError> {
+    fn read(fields: &mut Fields, name: &'static str) -> Result<MoveTaskStatus, CommandError> {
         let number = fields.u8()?;
-        let status = MoveStatus::from_number(number).filter(|status| *status != MoveStatus::Running);
+        let status = MoveTaskStatus::from_number(number).filter(|status| *status != MoveTaskStatus::Running);
         status.ok_or(CommandError::Field { field: name, found: number.into() })
     }
 }

@@ -23,7 +23,7 @@ use mortarmq_types::{CommitIndex, Partition, Seq, TopicIncarnation, WallTime};
 
 use super::SnapshotError;
 use super::section::{Body, NUMBER_MAX, put_text};
-use crate::move_task::{HISTORY_MAX, MoveStatus, MoveTask, RUNNING_MAX};
+use crate::move_task::{HISTORY_MAX, MoveTask, MoveTaskStatus, RUNNING_MAX};
 use crate::profile::Profile;
 use crate::state::{State, Topic, topic_of};
 
@@ -115,7 +115,9 @@ fn take_task(body: &mut Body, state: &State, source: TopicIncarnation) -> Result
         started_at: WallTime::new(body.u64()?),
         to_move: body.u64()?,
         moved: body.u64_in("moved", 0, NUMBER_MAX)?,
-        status: body.u8().and_then(|it| MoveStatus::from_number(it).ok_or_else(|| body.wrong("status", it.into())))?,
+        status: body
+            .u8()
+            .and_then(|it| MoveTaskStatus::from_number(it).ok_or_else(|| body.wrong("status", it.into())))?,
         ranges: [].into(),
     };
     for _ in 0..body.count("ranges", 18)? {
@@ -128,7 +130,7 @@ fn take_task(body: &mut Body, state: &State, source: TopicIncarnation) -> Result
         let end = body.u64_in("range end", start + 1, found.last_seq.next().get())?;
         task.ranges.push_back((partition, Seq::new(start)..Seq::new(end)));
     }
-    if task.ranges.is_empty() == (task.status == MoveStatus::Running) {
+    if task.ranges.is_empty() == (task.status == MoveTaskStatus::Running) {
         return Err(body.wrong("ranges", task.ranges.len() as u64));
     }
     Ok(task)

@@ -15,7 +15,7 @@ use crate::settings::{Defaults, GroupSettings, Setting, SettingsPatch, TopicSett
 use crate::state::index_window::{IndexView, IndexWindow};
 use crate::state::marks::{Mark, Marks};
 use crate::state::{Reserved, State, Topic, topic_of};
-use crate::{ChangeQueue, EndMove, LeaseStyle, MoveStatus, Profile, StartMove, Take};
+use crate::{ChangeQueue, EndMoveTask, LeaseStyle, MoveTaskStatus, Profile, StartMoveTask, Take};
 use bytes::{Bytes, BytesMut};
 use mortarmq_delivery::{DuePosition, MessageMeta};
 use mortarmq_types::{
@@ -143,16 +143,16 @@ fn with_queues() -> Shard {
         ..Profile::default()
     };
     let (settings, queue, profile) = (SettingsPatch::default(), SettingsPatch::default(), Some(Box::new(profile)));
-    let start = Command::StartMove(StartMove { topic: TOPIC, destination: Some(text("jobs")), rate: Some(7) });
+    let start = Command::StartMoveTask(StartMoveTask { topic: TOPIC, destination: Some(text("jobs")), rate: Some(7) });
     let grant = Grant::Take(Take { style: LeaseStyle::Repeatable, ..Take::default() });
     for command in [
         Command::RaiseApplyVersion { version: 2 },
         Command::ChangeQueue(ChangeQueue { topic: TOPIC, settings, queue, schema: None, profile }),
         start.clone(),
-        Command::EndMove(EndMove {
+        Command::EndMoveTask(EndMoveTask {
             topic: TOPIC,
             task: shard.state().commit_index.get() + 3,
-            status: MoveStatus::Canceled,
+            status: MoveTaskStatus::Canceled,
         }),
         start,
         Command::Deliver(Deliver { group: GroupId::new(2), member: MEMBER, grant, max_messages: 1, range: None }),

@@ -63,7 +63,7 @@ impl State {
         counts
     }
 
-    /// A due message that the topic's running move task must make visible before it continues. Any `MoveMessages` does that,
+    /// A due message that the topic's running move task must make visible before it continues. Any `MoveTaskPage` does that,
     /// from apply version 3 on.
     #[must_use]
     pub fn move_awaits_due(&self, source: TopicIncarnation) -> Option<Seq> {

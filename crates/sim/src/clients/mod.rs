@@ -5,7 +5,7 @@ pub(crate) mod amqp;
 pub(crate) mod consumer;
 pub(crate) mod inspector;
 pub(crate) mod jobs;
-pub(crate) mod mover;
+pub(crate) mod move_tasks;
 pub(crate) mod operator;
 pub(crate) mod producer;
 pub(crate) mod results;

@@ -77,7 +77,7 @@ pub(crate) enum Event {
     /// Checks that a resumed consumer's outstanding deliveries were resent.
     LookResumed { connection: ConnectionId, era: u64, member: MemberId, owed: Vec<DeliveryId> },
     /// The client of move tasks takes its next step.
-    Mover,
+    MoveTaskClient,
     /// The routing client takes its next step.
     Router,
     /// The operator who changes the membership looks at the cluster.

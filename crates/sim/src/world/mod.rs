@@ -46,7 +46,7 @@ pub(crate) use setup::NODES_MAX;
 use crate::clients::amqp::Amqp;
 use crate::clients::consumer::Consumer;
 use crate::clients::jobs::Jobs;
-use crate::clients::mover::Mover;
+use crate::clients::move_tasks::MoveTaskClient;
 use crate::clients::operator::Operator;
 use crate::clients::producer::Producer;
 use crate::clients::results::Results;
@@ -79,7 +79,7 @@ pub(crate) struct World {
     pub(crate) results: Results,
     pub(crate) amqp: Amqp,
     pub(crate) operator: Operator,
-    pub(crate) mover: Mover,
+    pub(crate) move_tasks: MoveTaskClient,
     pub(crate) router: Router,
     resizer: resize::Resizer,
     backups: backup::Backups,

@@ -98,7 +98,7 @@ impl World {
             Event::LookResumed { connection, era, member, owed } => {
                 self.look_resumed(connection, era, member, &owed);
             }
-            Event::Mover => self.mover_acts(),
+            Event::MoveTaskClient => self.move_task_client_acts(),
             Event::Router => self.router_acts(),
             Event::Resize => self.resize(),
             Event::Amqp { client } => self.amqp_acts(client),
@@ -214,7 +214,7 @@ impl World {
                 for node in 0..self.nodes.len() {
                     self.expect_readable_children(node);
                     self.compare_copies(node);
-                    self.check_moves(node);
+                    self.check_move_tasks(node);
                     self.check_routes(node);
                 }
                 let Some(process) = &self.nodes[self.next_in_use(0)].process else { return };

@@ -17,7 +17,7 @@ use super::{Machine, MachineClock, Samples, World};
 use crate::clients::amqp::Amqp;
 use crate::clients::consumer::Consumer;
 use crate::clients::jobs::Jobs;
-use crate::clients::mover::Mover;
+use crate::clients::move_tasks::MoveTaskClient;
 use crate::clients::operator::Operator;
 use crate::clients::producer::Producer;
 use crate::clients::results::Results;
@@ -56,7 +56,7 @@ impl World {
             results: Results::default(),
             amqp: Amqp::new(Rng::stream(seed, 205)),
             operator: Operator::default(),
-            mover: Mover::new(Rng::stream(seed, 81)),
+            move_tasks: MoveTaskClient::new(Rng::stream(seed, 81)),
             router: Router::new(Rng::stream(seed, 200)),
             resizer: Resizer::new(Rng::stream(seed, 91)),
             backups: Backups::new(Rng::stream(seed, 92)),
@@ -112,7 +112,7 @@ impl World {
             }
         }
         if self.settings.move_tasks > 0 {
-            self.at(5000, Event::Mover);
+            self.at(5000, Event::MoveTaskClient);
         }
         if self.settings.routing > 0 {
             self.at(5000, Event::Router);

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use mortarmq_calls::Failure;
-use mortarmq_shard::{Catalog, MoveFault, MoveStatus, MoveTask};
+use mortarmq_shard::{Catalog, MoveTask, MoveTaskFault, MoveTaskStatus};
 use serde::{Deserialize, Serialize};
 
 use crate::api::Api;
@@ -39,7 +39,7 @@ pub(super) async fn start(request: &Request<'_>, output: &mut Output) -> Result<
             return Err(Error::invalid("the destination must be a FIFO queue exactly if the source is one"));
         }
     }
-    let id = service.start_move(&request.caller, source, destination, rate).await.map_err(about(source))?;
+    let id = service.start_move_task(&request.caller, source, destination, rate).await.map_err(about(source))?;
     output.text("TaskHandle", &handle(request.api, source, id));
     Ok(())
 }
@@ -72,23 +72,23 @@ pub(super) async fn cancel(request: &Request<'_>, output: &mut Output) -> Result
         return Err(no_task());
     }
 
-    let moved = request.service().cancel_move(&request.caller, source, id).await.map_err(about(source))?;
+    let moved = request.service().cancel_move_task(&request.caller, source, id).await.map_err(about(source))?;
     output.literal("ApproximateNumberOfMessagesMoved", moved.ok_or_else(no_task)?);
     Ok(())
 }
 
 fn write_task(output: &mut Output, api: &Api, source: &str, task: &MoveTask) {
     let (status, failure) = match task.status {
-        MoveStatus::Running => {
+        MoveTaskStatus::Running => {
             output.text("TaskHandle", &handle(api, source, task.id));
             ("RUNNING", None)
         }
-        MoveStatus::Completed => ("COMPLETED", None),
-        MoveStatus::Canceled => ("CANCELLED", None),
-        MoveStatus::Failed(MoveFault::DestinationGone) => ("FAILED", Some(Code::NonExistentQueue.name())),
-        MoveStatus::Failed(MoveFault::UnknownOrigin) => ("FAILED", Some("CouldNotDetermineMessageSource")),
-        MoveStatus::Failed(MoveFault::Rejected) => ("FAILED", Some(Code::InvalidParameterValue.name())),
-        MoveStatus::Failed(MoveFault::Unreadable) => ("FAILED", Some(Code::InternalError.name())),
+        MoveTaskStatus::Completed => ("COMPLETED", None),
+        MoveTaskStatus::Canceled => ("CANCELLED", None),
+        MoveTaskStatus::Failed(MoveTaskFault::DestinationGone) => ("FAILED", Some(Code::NonExistentQueue.name())),
+        MoveTaskStatus::Failed(MoveTaskFault::UnknownOrigin) => ("FAILED", Some("CouldNotDetermineMessageSource")),
+        MoveTaskStatus::Failed(MoveTaskFault::Rejected) => ("FAILED", Some(Code::InvalidParameterValue.name())),
+        MoveTaskStatus::Failed(MoveTaskFault::Unreadable) => ("FAILED", Some(Code::InternalError.name())),
     };
     output.text("Status", status);
     output.text("SourceArn", &api.arn(source));

@@ -8,7 +8,7 @@ use std::ops::Range;
 use mortarmq_admin_api::DeadLetterAction;
 use mortarmq_delivery::{Counters, DropReason};
 use mortarmq_node::{AdminOperation, CatalogChange, DeadLetterOperation, ErrorCode, QueryResponse, Request, TICK_MS};
-use mortarmq_shard::{Group, SeekTarget, SettleKind, StartMove, Times};
+use mortarmq_shard::{Group, SeekTarget, SettleKind, StartMoveTask, Times};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::TopicIncarnation;
 use serde_json::{Value, json};
@@ -212,8 +212,8 @@ fn p4_links_and_moves_wait_for_capacity() {
         }
         assert_eq!(queue.request(publish(topic, 0, 0..5, b"")), []);
         if !is_link {
-            let start = StartMove { topic, destination: Some("orders".to_owned()), rate: None };
-            queue.admin(AdminOperation::Catalog(CatalogChange::StartMove(start))).unwrap();
+            let start = StartMoveTask { topic, destination: Some("orders".to_owned()), rate: None };
+            queue.admin(AdminOperation::Catalog(CatalogChange::StartMoveTask(start))).unwrap();
         }
         queue.rig.advance(3000).unwrap();
         assert_eq!(queue.ready(), 2);

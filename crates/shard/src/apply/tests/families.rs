@@ -10,7 +10,7 @@ use super::{Bench, GROUP, MEMBER, Shard, TOPIC, join, run_to};
 use crate::command::{
     BatchBuilder, ChangeQueue, ChangeTopic, Command, Commit, Deliver, Editor, FamilyCommand, Feed, Grant, Import,
     MoveStep, NewLink, NewRoute, PublishRunBuilder, RecordSizes, RecurringAction, RecurringCommand, Route, Settle,
-    SettleItem, SettleKind, StartMove, Take, Times,
+    SettleItem, SettleKind, StartMoveTask, Take, Times,
 };
 use crate::exchange::{ExchangeType, Routed};
 use crate::family::{Entity, Family, Image, MOVES_MAX, MoveError};
@@ -155,7 +155,7 @@ fn schedule(topic: TopicIncarnation) -> Command {
 #[test]
 fn each_tie_joins_two_families() {
     let policy = Profile { dead_letter_topic: Some("b".to_owned()), ..Profile::default() };
-    let task = StartMove { topic: TOPIC, destination: Some("b".to_owned()), rate: None };
+    let task = StartMoveTask { topic: TOPIC, destination: Some("b".to_owned()), rate: None };
     let Command::Exchange(mut first) = exchange("w", ExchangeType::Direct) else { unreachable!() };
     if let crate::ExchangeCommand::Create(definition) = &mut *first {
         definition.settings.alternate = Some("x".to_owned());
@@ -164,7 +164,7 @@ fn each_tie_joins_two_families() {
     for commands in [
         vec![attach(TOPIC, SECOND, 0)],
         vec![set_profile(TOPIC, policy)],
-        vec![Command::StartMove(task)],
+        vec![Command::StartMoveTask(task)],
         vec![family(FamilyCommand::Tie(SECOND, TOPIC))],
         vec![dead_letters_to("", "b")],
         vec![exchange("x", ExchangeType::Fanout), bind("a", ""), bind("b", "")],

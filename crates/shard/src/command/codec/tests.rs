@@ -10,7 +10,7 @@ use crate::defaults::{DefaultKey, DefaultsPatch};
 use crate::idempotency::IdempotencyKey;
 use crate::record::NewRecord;
 use crate::settings::{Defaults, Setting, SettingsPatch};
-use crate::{EndMove, LeaseStyle, MoveMessages, MoveStatus, MovedMessage, Profile, StartMove};
+use crate::{EndMoveTask, LeaseStyle, MoveTaskMessage, MoveTaskPage, MoveTaskStatus, Profile, StartMoveTask};
 use bytes::Bytes;
 use mortarmq_delivery::MessageMeta;
 use mortarmq_types::{
@@ -252,15 +252,15 @@ fn queues() -> Vec<Command> {
     }));
     let settings = patch(&[(Setting::RetentionMs, 60_000)]);
     let (to, key_hash) = (TopicIncarnation::new(2), KeyHash::new(5));
-    let message = MovedMessage { seq: first_seq, to, key_hash, payload_bytes: 2, record: Bytes::from_static(b"hi") };
+    let message = MoveTaskMessage { seq: first_seq, to, key_hash, payload_bytes: 2, record: Bytes::from_static(b"hi") };
     vec![
         take(LeaseStyle::Visibility),
         take(LeaseStyle::Repeatable),
         Command::Settle(Settle { group, items }),
         Command::ChangeQueue(ChangeQueue { topic, settings, queue: patch(&[]), schema: None, profile }),
-        Command::StartMove(StartMove { topic, destination: Some(text("jobs")), rate: Some(50) }),
-        Command::MoveMessages(MoveMessages { topic, task: 6, partition, end: Seq::new(12), messages: vec![message] }),
-        Command::EndMove(EndMove { topic, task: 6, status: MoveStatus::Canceled }),
+        Command::StartMoveTask(StartMoveTask { topic, destination: Some(text("jobs")), rate: Some(50) }),
+        Command::MoveTaskPage(MoveTaskPage { topic, task: 6, partition, end: Seq::new(12), messages: vec![message] }),
+        Command::EndMoveTask(EndMoveTask { topic, task: 6, status: MoveTaskStatus::Canceled }),
         Command::SetNodes(crate::NodeTable { version: 7, ..Default::default() }),
         Command::Restored,
     ]

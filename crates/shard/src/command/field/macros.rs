@@ -3,7 +3,7 @@
 /// Stores a struct as its fields, in the order listed. The list must name every field.
 ///
 /// ```text
-/// fields!(StartMove { topic, destination as ZeroIsNone, rate as ZeroIsNone });
+/// fields!(StartMoveTask { topic, destination as ZeroIsNone, rate as ZeroIsNone });
 /// ```
 macro_rules! fields {
     ($type:ty { $($field:ident $(as $encoding:ty)?),+ $(,)? }) => {

@@ -292,7 +292,7 @@ impl Op {
     /// Whether the operation needs its own batch: the shard chooses how far to trim and where a move task starts, and the
     /// model reads that after the batch.
     pub(crate) const fn stands_alone(&self) -> bool {
-        matches!(self, Self::Trim { .. } | Self::Queue(QueueOp::StartMove { .. }))
+        matches!(self, Self::Trim { .. } | Self::Queue(QueueOp::StartMoveTask { .. }))
     }
 
     /// Takes with leases of 0 ms until a message is isolated, then one that keeps it, and a delivery to a member meanwhile.

@@ -9,9 +9,9 @@ use mortarmq_shard::family::{Entity, Move};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
     BatchBuilder, BatchTime, ChangeGroup, ChangeQueue, ChangeTopic, ChangeUser, Command, CreateGroup, CreateQueue,
-    DefaultKey, Defaults, DefaultsPatch, EndMove, Feed, Grant, IdempotencyKey, IndexRange, JoinGroup, LeaseStyle,
-    MoveMessages, MoveStatus, MovedMessage, NewLink, NextSchema, Profile, PublishExtras, PublishRunBuilder,
-    RecordSizes, SeekTarget, Setting, SettingsPatch, SettleItem, SettleKind, StartMove, StartPolicy, State, Take,
+    DefaultKey, Defaults, DefaultsPatch, EndMoveTask, Feed, Grant, IdempotencyKey, IndexRange, JoinGroup, LeaseStyle,
+    MoveTaskMessage, MoveTaskPage, MoveTaskStatus, NewLink, NextSchema, Profile, PublishExtras, PublishRunBuilder,
+    RecordSizes, SeekTarget, Setting, SettingsPatch, SettleItem, SettleKind, StartMoveTask, StartPolicy, State, Take,
     Times, Trim, UserChange,
 };
 use mortarmq_types::{
@@ -248,12 +248,12 @@ fn target(random: &mut Rng) -> SeekTarget {
 /// A command of a move task, mostly of one that is running.
 fn move_task(random: &mut Rng, state: &State, topic: TopicIncarnation) -> Command {
     let Some(task) = state.move_tasks.running_of(topic).map(|task| task.id).filter(|_| random.below(9) != 0) else {
-        return Command::StartMove(StartMove { topic, destination: None, rate: None });
+        return Command::StartMoveTask(StartMoveTask { topic, destination: None, rate: None });
     };
     if random.below(9) == 0 {
-        return Command::EndMove(EndMove { topic, task, status: MoveStatus::Canceled });
+        return Command::EndMoveTask(EndMoveTask { topic, task, status: MoveTaskStatus::Canceled });
     }
-    let message = |random: &mut Rng| MovedMessage {
+    let message = |random: &mut Rng| MoveTaskMessage {
         seq: Seq::new(random.number(10)),
         to: TopicIncarnation::new(random.below(4)),
         key_hash: random.below(3).into(),
@@ -261,7 +261,7 @@ fn move_task(random: &mut Rng, state: &State, topic: TopicIncarnation) -> Comman
         record: "moved".into(),
     };
     let messages = (0..random.below(5)).map(|_| message(random)).collect();
-    Command::MoveMessages(MoveMessages {
+    Command::MoveTaskPage(MoveTaskPage {
         topic,
         task,
         partition: random.partition(),

@@ -15,7 +15,7 @@ use super::World;
 use super::event::{Client, Event, Input};
 use super::fleet::HostInput;
 use crate::clients::inspector::Inspection;
-use crate::clients::mover::MoverCall;
+use crate::clients::move_tasks::MoveTaskCall;
 use crate::clients::operator::limits::GroupCall;
 use crate::clients::router::RouterCall;
 use checks::Available;
@@ -52,7 +52,7 @@ pub(crate) enum Caller {
     Link {
         change: usize,
     },
-    Mover(MoverCall),
+    MoveTaskClient(MoveTaskCall),
     Router(RouterCall),
     Group(GroupCall),
     Inspector(Inspection),
@@ -284,7 +284,7 @@ impl World {
             Caller::Link { change } => self.link_changed(change, &replied.reply),
             Caller::Group(call) => self.group_changed(call, &replied),
             Caller::Router(call) => self.router_replied(call, replied),
-            Caller::Mover(call) => self.mover_replied(call, replied.reply.result),
+            Caller::MoveTaskClient(call) => self.move_task_client_replied(call, replied.reply.result),
             Caller::Client(Client::Script) | Caller::Nobody => {}
         }
     }

@@ -1,7 +1,7 @@
 //! Queue settings beside named groups, redrives, links and other consumers.
 
 use mortarmq_node::{AdminOperation, CatalogChange, ErrorCode, Request, TICK_MS};
-use mortarmq_shard::{SeekTarget, SettleKind, StartMove};
+use mortarmq_shard::{SeekTarget, SettleKind, StartMoveTask};
 use serde_json::json;
 
 use super::{FROM_DISK, Queue};
@@ -236,8 +236,8 @@ fn waiting_messages_get_room_before_publishes() {
         }
         assert_eq!(queue.request(publish(other, 0, 0..10, b"")), []);
         if source == "move task" {
-            let start = StartMove { topic: other, destination: Some("orders".to_owned()), rate: None };
-            queue.admin(AdminOperation::Catalog(CatalogChange::StartMove(start))).unwrap();
+            let start = StartMoveTask { topic: other, destination: Some("orders".to_owned()), rate: None };
+            queue.admin(AdminOperation::Catalog(CatalogChange::StartMoveTask(start))).unwrap();
         }
         queue.rig.advance(100).unwrap();
 

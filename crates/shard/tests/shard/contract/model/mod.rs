@@ -100,7 +100,7 @@ pub(crate) struct Model {
     /// The shard's running move tasks after this batch. It may start a task at any settled message.
     tasks_after: BTreeMap<TopicIncarnation, MoveTask>,
     /// For each task that ran before this batch, the time and sequence of its queue's due position afterwards.
-    due_after_move: BTreeMap<TopicIncarnation, (u64, u64)>,
+    due_after_move_task: BTreeMap<TopicIncarnation, (u64, u64)>,
     /// The ledger events expected from the current command.
     told: Vec<LedgerRow>,
     link_rows: Vec<links::LinkRow>,
@@ -458,9 +458,9 @@ impl Model {
             Command::Attach { child, link } => self.attach(*child, *link, seen),
             Command::Detach { parent, child } => self.detach(*parent, *child, seen),
             Command::Feed(feed) => self.feed(feed, seen),
-            Command::StartMove(start) => self.start_move(start, seen),
-            Command::MoveMessages(next) => self.move_messages(next, seen),
-            Command::EndMove(end) => self.end_move(end, seen),
+            Command::StartMoveTask(start) => self.start_move_task(start, seen),
+            Command::MoveTaskPage(next) => self.continue_move_task(next, seen),
+            Command::EndMoveTask(end) => self.end_move_task(end, seen),
             Command::Recurring(command) => self.run_recurring(command, seen),
             Command::SetNodes(table) => self.set_nodes(table, seen),
             Command::Restored => self.restored(seen),
@@ -486,7 +486,7 @@ impl Model {
             let at = queue.partitions[task.ranges[0].0.index()].due_position();
             Some((*id, (at.due.get(), at.seq.get())))
         };
-        self.due_after_move = self.tasks_after.iter().filter_map(due_position).collect();
+        self.due_after_move_task = self.tasks_after.iter().filter_map(due_position).collect();
         let running = |id| Some((id, after.move_tasks.running_of(id)?.clone()));
         self.tasks_after = after.move_tasks.running().filter_map(running).collect();
     }

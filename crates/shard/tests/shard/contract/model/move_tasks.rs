@@ -4,17 +4,17 @@ use super::{Model, Seen, Stands, Verdict, allowed};
 use mortarmq_delivery::DropReason;
 use mortarmq_shard::command::{PublishBatch, PublishRecord};
 use mortarmq_shard::{
-    Effect, EndMove, MoveFault, MoveMessages, MoveStatus, MoveTask, MovedMessage, Outcome, Published, Refusal,
-    StartMove, Times,
+    Effect, EndMoveTask, MoveTask, MoveTaskFault, MoveTaskMessage, MoveTaskPage, MoveTaskStatus, Outcome, Published,
+    Refusal, StartMoveTask, Times,
 };
 use mortarmq_types::{GroupId, Partition, ProducerId, ProducerSeq, TopicIncarnation};
 
 impl Model {
-    pub(super) fn start_move(&mut self, start: &StartMove, seen: &Seen<'_>) -> Verdict {
+    pub(super) fn start_move_task(&mut self, start: &StartMoveTask, seen: &Seen<'_>) -> Verdict {
         let Some(topic) = self.topics.get(&start.topic) else {
             return seen.expect(&Outcome::Refused(Refusal::UnknownTopic));
         };
-        if topic.tasks.first().is_some_and(|task| task.status == MoveStatus::Running) {
+        if topic.tasks.first().is_some_and(|task| task.status == MoveTaskStatus::Running) {
             self.reach("second move task of a queue");
             return seen.expect(&Outcome::Refused(Refusal::MoveTaskRunning));
         }
@@ -40,7 +40,7 @@ impl Model {
             started_at: self.wall,
             to_move: self.queue_counts(queue)[0],
             moved: 0,
-            status: if ranges.is_empty() { MoveStatus::Completed } else { MoveStatus::Running },
+            status: if ranges.is_empty() { MoveTaskStatus::Completed } else { MoveTaskStatus::Running },
             ranges,
         };
         let tasks = &mut self.topics.get_mut(&start.topic).expect("looked up above").tasks;
@@ -49,7 +49,7 @@ impl Model {
         seen.expect(&Outcome::Changed)
     }
 
-    pub(super) fn end_move(&mut self, end: &EndMove, seen: &Seen<'_>) -> Verdict {
+    pub(super) fn end_move_task(&mut self, end: &EndMoveTask, seen: &Seen<'_>) -> Verdict {
         let Some(task) = self.running(end.topic, end.task) else {
             return seen.expect(&Outcome::Refused(Refusal::UnknownMoveTask));
         };
@@ -59,7 +59,7 @@ impl Model {
         seen.expect(&Outcome::Moved { replayed: 0, dropped, is_partial: false })
     }
 
-    pub(super) fn move_messages(&mut self, next: &MoveMessages, seen: &Seen<'_>) -> Verdict {
+    pub(super) fn continue_move_task(&mut self, next: &MoveTaskPage, seen: &Seen<'_>) -> Verdict {
         let Some(mut task) = self.running(next.topic, next.task).cloned() else {
             return seen.expect(&Outcome::Refused(Refusal::UnknownMoveTask));
         };
@@ -69,15 +69,15 @@ impl Model {
             Some(_) => {}
         }
         task.ranges.retain(|(_, range)| !range.is_empty());
-        if task.ranges.is_empty() && task.status == MoveStatus::Running {
-            task.status = MoveStatus::Completed;
+        if task.ranges.is_empty() && task.status == MoveTaskStatus::Running {
+            task.status = MoveTaskStatus::Completed;
             self.reach("move task completed");
         }
         self.topics.get_mut(&next.topic).expect("it has a task").tasks[0] = task;
         seen.expect(&Outcome::Done)
     }
 
-    fn move_page(&mut self, queue: GroupId, next: &MoveMessages, task: &mut MoveTask, seen: &Seen<'_>) -> Verdict {
+    fn move_page(&mut self, queue: GroupId, next: &MoveTaskPage, task: &mut MoveTask, seen: &Seen<'_>) -> Verdict {
         let (mut moved, mut end) = (Vec::new(), next.end);
         let (number, mut range) = (next.partition.index(), task.ranges[0].1.clone());
         for message in &next.messages {
@@ -113,7 +113,11 @@ impl Model {
             }
             if !self.topics.contains_key(&message.to) || !self.takes_copies(message.to) {
                 let exists = self.topics.contains_key(&message.to);
-                task.status = MoveStatus::Failed(if exists { MoveFault::Rejected } else { MoveFault::DestinationGone });
+                task.status = MoveTaskStatus::Failed(if exists {
+                    MoveTaskFault::Rejected
+                } else {
+                    MoveTaskFault::DestinationGone
+                });
                 self.reach("move task failed");
                 break;
             }
@@ -125,15 +129,15 @@ impl Model {
         task.ranges[0].1.start = range.start.max(end);
         self.publish_moved(next, &moved, seen)?;
         if self.defaults().apply_version >= 3 {
-            self.offer_due(queue, number, self.due_after_move[&next.topic]);
+            self.offer_due(queue, number, self.due_after_move_task[&next.topic]);
             self.return_to_due(next, task);
         }
-        task.ranges.retain(|_| task.status == MoveStatus::Running);
+        task.ranges.retain(|_| task.status == MoveTaskStatus::Running);
         Ok(())
     }
 
     /// A task may go back to a delayed message that is due, and to no other.
-    fn return_to_due(&self, next: &MoveMessages, task: &mut MoveTask) {
+    fn return_to_due(&self, next: &MoveTaskPage, task: &mut MoveTask) {
         let Some((partition, found)) = self.tasks_after.get(&next.topic).map(|task| &task.ranges[0]) else { return };
         let due = self.topics[&next.topic].partitions[partition.index()].get(found.start.get()).due;
         if *partition == next.partition && (1..=self.time).contains(&due) {
@@ -143,7 +147,7 @@ impl Model {
     }
 
     /// Checks that exactly these messages, which have one destination, are stored as a plain batch would be.
-    fn publish_moved(&mut self, next: &MoveMessages, moved: &[&MovedMessage], seen: &Seen<'_>) -> Verdict {
+    fn publish_moved(&mut self, next: &MoveTaskPage, moved: &[&MoveTaskMessage], seen: &Seen<'_>) -> Verdict {
         let stored = |effect: &&Effect| match effect {
             Effect::Append(it) => Some(Published { partition: it.partition, seq: it.seq, deduplicated: false }),
             _ => None,
@@ -155,7 +159,7 @@ impl Model {
             moved.len()
         );
         let Some(topic) = moved.first().map(|message| message.to) else { return Ok(()) };
-        let record = |message: &&MovedMessage| PublishRecord {
+        let record = |message: &&MoveTaskMessage| PublishRecord {
             producer_seq: ProducerSeq::ZERO,
             key_hash: message.key_hash,
             content_hash: 0,
@@ -178,7 +182,7 @@ impl Model {
             .get_mut(&topic)?
             .tasks
             .first_mut()
-            .filter(|task| task.id == id && task.status == MoveStatus::Running)
+            .filter(|task| task.id == id && task.status == MoveTaskStatus::Running)
     }
 
     /// The visible, hidden and delayed messages of a group.

@@ -12,9 +12,9 @@ pub(super) fn is_of_version_2(command: &Command) -> bool {
         | Command::CreateQueue(_)
         | Command::ChangeQueue(_)
         | Command::DeleteIncarnation { .. }
-        | Command::StartMove(_)
-        | Command::MoveMessages(_)
-        | Command::EndMove(_)
+        | Command::StartMoveTask(_)
+        | Command::MoveTaskPage(_)
+        | Command::EndMoveTask(_)
         | Command::SetNodes(_)
         | Command::Restored
         | Command::Transaction(_)

@@ -5,8 +5,8 @@ use super::{NEWEST, Number, Op, Pick, Record, any_topic, nth, pick_topic, record
 use crate::contract::model::Model;
 use bytes::Bytes;
 use mortarmq_shard::{
-    ChangeQueue, Command, CreateQueue, EndMove, LeaseStyle, MoveMessages, MoveStatus, MovedMessage, Profile, Setting,
-    SettingsPatch, SettleKind, StartMove, Take,
+    ChangeQueue, Command, CreateQueue, EndMoveTask, LeaseStyle, MoveTaskMessage, MoveTaskPage, MoveTaskStatus, Profile,
+    Setting, SettingsPatch, SettleKind, StartMoveTask, Take,
 };
 use mortarmq_types::{Partition, Seq};
 use mortarmq_util::Rng;
@@ -19,17 +19,17 @@ pub(crate) enum QueueOp {
         topic: u64,
         profile: Profile,
     },
-    StartMove {
+    StartMoveTask {
         topic: u64,
     },
     /// Moves `count` messages of a task, from `back` before its position.
-    MoveNext {
+    MoveTaskPage {
         task: u64,
         back: u64,
         count: u64,
         to: u64,
     },
-    EndMove {
+    EndMoveTask {
         task: u64,
     },
 }
@@ -39,8 +39,8 @@ impl QueueOp {
         let any = random.below(1 << 20);
         match random.below(8) {
             0..3 => Self::SetProfile { topic: any, profile: profile(random) },
-            3 | 4 => Self::StartMove { topic: any },
-            5 => Self::EndMove { task: any },
+            3 | 4 => Self::StartMoveTask { topic: any },
+            5 => Self::EndMoveTask { task: any },
             _ => move_next(random, any),
         }
     }
@@ -48,7 +48,7 @@ impl QueueOp {
     pub(super) fn command(&self, model: &Model) -> Command {
         let task = |pick: u64| {
             let running = model.topics.iter().filter_map(|(id, topic)| Some((*id, topic.tasks.first()?)));
-            let running: Vec<_> = running.filter(|(_, task)| task.status == MoveStatus::Running).collect();
+            let running: Vec<_> = running.filter(|(_, task)| task.status == MoveTaskStatus::Running).collect();
             if pick == NEWEST { running.last().copied() } else { nth(pick, running) }
         };
         match *self {
@@ -58,10 +58,12 @@ impl QueueOp {
                 let profile = Some(Box::new(Profile { version, ..profile.clone() }));
                 Command::ChangeQueue(ChangeQueue { topic, queue: settings.clone(), settings, schema: None, profile })
             }
-            Self::StartMove { topic } => {
-                Command::StartMove(StartMove { topic: pick_topic(model, topic), destination: None, rate: Some(5) })
-            }
-            Self::MoveNext { task: pick, back, count, to } if let Some((topic, task)) = task(pick) => {
+            Self::StartMoveTask { topic } => Command::StartMoveTask(StartMoveTask {
+                topic: pick_topic(model, topic),
+                destination: None,
+                rate: Some(5),
+            }),
+            Self::MoveTaskPage { task: pick, back, count, to } if let Some((topic, task)) = task(pick) => {
                 // The model follows the evictions of one publish per command.
                 let count = if model.defaults().state_entries_max < 100 { 1 } else { count };
                 let (partition, range) = task.ranges[0].clone();
@@ -72,14 +74,14 @@ impl QueueOp {
                     |seq: &u64| messages.get(*seq).due == 0 || messages.get(*seq).due > model.time + 100_000_000;
                 let moved = |seq: u64| {
                     let (key_hash, record) = (messages.get(seq).key, Bytes::from_static(b"moved"));
-                    MovedMessage { seq: Seq::new(seq), to, key_hash, payload_bytes: 5, record }
+                    MoveTaskMessage { seq: Seq::new(seq), to, key_hash, payload_bytes: 5, record }
                 };
                 let messages = (first..first + count)
                     .filter(|seq| *seq <= messages.last())
                     .filter(is_certain)
                     .map(moved)
                     .collect();
-                Command::MoveMessages(MoveMessages {
+                Command::MoveTaskPage(MoveTaskPage {
                     topic,
                     task: task.id,
                     partition,
@@ -87,9 +89,9 @@ impl QueueOp {
                     messages,
                 })
             }
-            Self::MoveNext { task: pick, .. } | Self::EndMove { task: pick } => {
+            Self::MoveTaskPage { task: pick, .. } | Self::EndMoveTask { task: pick } => {
                 let (topic, task) = task(pick).map_or((model.last_topic, 1), |(topic, task)| (topic, task.id));
-                Command::EndMove(EndMove { topic, task, status: MoveStatus::Canceled })
+                Command::EndMoveTask(EndMoveTask { topic, task, status: MoveTaskStatus::Canceled })
             }
         }
     }
@@ -126,10 +128,10 @@ impl Op {
             let later_ms = *random.pick(&[0, 0, 300]);
             ops.extend([(0, take.clone()), (random.below(2), take), (later_ms, settle)]);
         }
-        ops.push((0, Self::Queue(QueueOp::StartMove { topic: NEWEST })));
+        ops.push((0, Self::Queue(QueueOp::StartMoveTask { topic: NEWEST })));
         ops.extend((0..2).map(|_| (0, Self::Queue(move_next(random, NEWEST)))));
-        ops.extend((random.below(3) == 0).then_some((0, Self::Queue(QueueOp::StartMove { topic: NEWEST }))));
-        ops.extend((random.below(2) == 0).then_some((0, Self::Queue(QueueOp::EndMove { task: NEWEST }))));
+        ops.extend((random.below(3) == 0).then_some((0, Self::Queue(QueueOp::StartMoveTask { topic: NEWEST }))));
+        ops.extend((random.below(2) == 0).then_some((0, Self::Queue(QueueOp::EndMoveTask { task: NEWEST }))));
         ops.extend((random.below(2) == 0).then_some((0, Self::Purge { group: NEWEST })));
         ops.push((*random.pick(&[0, 61_000, 100_000, 300_000]), keyed()));
         ops
@@ -146,7 +148,7 @@ pub(super) fn late_kind(random: &mut Rng) -> SettleKind {
 }
 
 fn move_next(random: &mut Rng, task: u64) -> QueueOp {
-    QueueOp::MoveNext { task, back: random.below(2), count: 1 + random.below(6), to: random.below(1 << 20) }
+    QueueOp::MoveTaskPage { task, back: random.below(2), count: 1 + random.below(6), to: random.below(1 << 20) }
 }
 
 fn profile(random: &mut Rng) -> Profile {

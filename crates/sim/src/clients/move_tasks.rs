@@ -2,7 +2,7 @@
 //! tasks that take them back or on to the third.
 //!
 //! A move stores a message again as a new one. A history cannot express that, so these queues are left out of it and
-//! `mover/checks.rs` checks them.
+//! `move_tasks/checks.rs` checks them.
 
 mod checks;
 
@@ -14,8 +14,8 @@ use mortarmq_node::{
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::record::{NewRecord, Record};
 use mortarmq_shard::{
-    EndMove, IdempotencyKey, LeaseStyle, MoveStatus, MoveTask, Profile, PublishExtras, PublishRun, PublishRunBuilder,
-    Published, RecordSizes, Setting, SettleKind, StartMove,
+    EndMoveTask, IdempotencyKey, LeaseStyle, MoveTask, MoveTaskStatus, Profile, PublishExtras, PublishRun,
+    PublishRunBuilder, Published, RecordSizes, Setting, SettleKind, StartMoveTask,
 };
 use mortarmq_types::{Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation};
 use mortarmq_util::Rng;
@@ -25,7 +25,7 @@ use super::value::{body_of, hash_of, read_value, value_of};
 use crate::world::{Caller, Event, Retry, Window, World};
 
 /// The client's state.
-pub(crate) struct Mover {
+pub(crate) struct MoveTaskClient {
     rng: Rng,
     /// Each queue's incarnation, once it exists.
     topics: [Option<TopicIncarnation>; 3],
@@ -42,13 +42,13 @@ pub(crate) struct Mover {
 
 /// A call of this client.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum MoverCall {
+pub(crate) enum MoveTaskCall {
     Publish { message: u64, call_us: u64 },
     Receive { queue: usize },
     Ack { message: u64, place: (usize, Partition, Seq) },
 }
 
-impl Mover {
+impl MoveTaskClient {
     pub(crate) fn new(rng: Rng) -> Self {
         let (unsent, confirmed, acked) = Default::default();
         Self { rng, topics: [None; 3], is_receiving: [false; 3], last_message: 0, unsent, confirmed, acked }
@@ -57,31 +57,31 @@ impl Mover {
 
 impl World {
     /// Makes the client's next calls. Whatever fails is tried again by a later step.
-    pub(crate) fn mover_acts(&mut self) {
+    pub(crate) fn move_task_client_acts(&mut self) {
         let pause_us = if self.is_healing { 20_000 } else { self.settings.work_ms * 1000 / STEPS };
-        let at_us = self.now_us + self.mover.rng.between(pause_us / 2, pause_us * 3 / 2);
-        self.at(at_us, Event::Mover);
+        let at_us = self.now_us + self.move_tasks.rng.between(pause_us / 2, pause_us * 3 / 2);
+        self.at(at_us, Event::MoveTaskClient);
         if self.calls.are_paused {
             return;
         }
         (0..QUEUES.len()).for_each(|queue| self.find_queue(queue));
-        let Some(source) = self.mover.topics[SOURCE] else { return };
-        if !self.is_healing && self.mover.unsent.len() < 20 && self.mover.rng.coin() {
-            self.mover.last_message += 1;
-            self.mover.unsent.insert(self.mover.last_message);
+        let Some(source) = self.move_tasks.topics[SOURCE] else { return };
+        if !self.is_healing && self.move_tasks.unsent.len() < 20 && self.move_tasks.rng.coin() {
+            self.move_tasks.last_message += 1;
+            self.move_tasks.unsent.insert(self.move_tasks.last_message);
         }
-        let mut messages = std::mem::take(&mut self.mover.unsent);
-        if !self.is_healing && self.mover.rng.one_in(20) {
+        let mut messages = std::mem::take(&mut self.move_tasks.unsent);
+        if !self.is_healing && self.move_tasks.rng.one_in(20) {
             // It is recent, so its key is still known.
-            messages.extend(self.mover.confirmed.last_key_value().map(|(message, _)| *message));
+            messages.extend(self.move_tasks.confirmed.last_key_value().map(|(message, _)| *message));
         }
         for message in messages {
-            let caller = Caller::Mover(MoverCall::Publish { message, call_us: self.now_us });
+            let caller = Caller::MoveTaskClient(MoveTaskCall::Publish { message, call_us: self.now_us });
             self.call(caller, Call::Publish(job_publish(source, message)));
         }
         // At the end, a task must finish by itself, and not because its messages are consumed.
-        let reads_dead = if self.is_healing { self.running_move().is_none() } else { self.mover.rng.one_in(30) };
-        for (queue, is_read) in [(SOURCE, true), (DEAD, reads_dead), (DESTINATION, self.mover.rng.one_in(4))] {
+        let reads_dead = if self.is_healing { self.running_move().is_none() } else { self.move_tasks.rng.one_in(30) };
+        for (queue, is_read) in [(SOURCE, true), (DEAD, reads_dead), (DESTINATION, self.move_tasks.rng.one_in(4))] {
             self.receive_jobs(queue, is_read);
         }
         if !self.is_healing {
@@ -91,12 +91,14 @@ impl World {
 
     /// Learns a queue's incarnation, or creates it. The second and third are missing for a while.
     fn find_queue(&mut self, queue: usize) {
-        if self.mover.topics[queue].is_some() {
+        if self.move_tasks.topics[queue].is_some() {
             return;
         }
-        self.mover.topics[queue] = self.newest_state().and_then(|state| Some(state.topic_by_name(QUEUES[queue])?.0));
-        let rng = &mut self.mover.rng;
-        if self.mover.topics[queue].is_some() || !rng.one_in(if self.is_healing { 2 } else { [2, 40, 100][queue] }) {
+        self.move_tasks.topics[queue] =
+            self.newest_state().and_then(|state| Some(state.topic_by_name(QUEUES[queue])?.0));
+        let rng = &mut self.move_tasks.rng;
+        if self.move_tasks.topics[queue].is_some() || !rng.one_in(if self.is_healing { 2 } else { [2, 40, 100][queue] })
+        {
             return;
         }
         let max_attempts = if queue == SOURCE { MAX_ATTEMPTS } else { 0 };
@@ -120,35 +122,37 @@ impl World {
     }
 
     fn receive_jobs(&mut self, queue: usize, is_read: bool) {
-        let Some(topic) = self.mover.topics[queue].filter(|_| is_read && !self.mover.is_receiving[queue]) else {
+        let Some(topic) = self.move_tasks.topics[queue].filter(|_| is_read && !self.move_tasks.is_receiving[queue])
+        else {
             return;
         };
-        self.mover.is_receiving[queue] = true;
+        self.move_tasks.is_receiving[queue] = true;
         let receive = Receive {
             group: GroupName { topic, name: QUEUE_GROUP.to_owned() },
             holder: self.calls.new_holder(),
             max_messages: if queue == DEAD && !self.is_healing { 2 } else { 10 },
             max_bytes: 0,
             wait_ms: 0,
-            lease_ms: Some(if self.is_healing { 5_000 } else { *self.mover.rng.pick(&[0, 100, 500]) }),
+            lease_ms: Some(if self.is_healing { 5_000 } else { *self.move_tasks.rng.pick(&[0, 100, 500]) }),
             partition: None,
             style: LeaseStyle::Visibility,
             keeps_order: false,
             worker: None,
         };
-        self.call(Caller::Mover(MoverCall::Receive { queue }), Call::Receive(receive));
+        self.call(Caller::MoveTaskClient(MoveTaskCall::Receive { queue }), Call::Receive(receive));
     }
 
     /// Sometimes starts or cancels a task, or changes the name of the dead-letter topic to or from one that does not exist.
     fn operate_queues(&mut self, source: TopicIncarnation) {
         let running = self.running_move().map(|task| task.id);
         let listing = self.newest_state().and_then(|state| state.catalog.topic(QUEUES[SOURCE]));
-        let (Some(topic), Some(profile)) = (self.mover.topics[DEAD], listing.map(|found| (*found.profile).clone()))
+        let (Some(topic), Some(profile)) =
+            (self.move_tasks.topics[DEAD], listing.map(|found| (*found.profile).clone()))
         else {
             return;
         };
         let is_named = profile.dead_letter_topic.as_deref() == Some(QUEUES[DEAD]);
-        let rng = &mut self.mover.rng;
+        let rng = &mut self.move_tasks.rng;
         let change = if rng.one_in(if is_named { 300 } else { 30 }) {
             let dead_letter_topic = Some(if is_named { "missing" } else { QUEUES[DEAD] }.to_owned());
             let profile = Some(Box::new(Profile { dead_letter_topic, ..profile }));
@@ -160,10 +164,10 @@ impl World {
                 profile,
             }
         } else if let Some(task) = running.filter(|_| rng.one_in(200)) {
-            CatalogChange::EndMove(EndMove { topic, task, status: MoveStatus::Canceled })
+            CatalogChange::EndMoveTask(EndMoveTask { topic, task, status: MoveTaskStatus::Canceled })
         } else if rng.one_in(40) {
             let destination = rng.coin().then(|| QUEUES[DESTINATION].to_owned());
-            CatalogChange::StartMove(StartMove {
+            CatalogChange::StartMoveTask(StartMoveTask {
                 topic,
                 destination,
                 rate: *rng.pick(&[None, None, Some(5), Some(50)]),
@@ -175,26 +179,28 @@ impl World {
     }
 
     fn running_move(&self) -> Option<&MoveTask> {
-        self.newest_state()?.move_tasks.running_of(self.mover.topics[DEAD]?)
+        self.newest_state()?.move_tasks.running_of(self.move_tasks.topics[DEAD]?)
     }
 
     /// Handles the reply to a call of this client.
-    pub(crate) fn mover_replied(&mut self, call: MoverCall, result: Result<CallResponse, Failure>) {
-        if let MoverCall::Receive { queue } = call {
-            self.mover.is_receiving[queue] = false;
+    pub(crate) fn move_task_client_replied(&mut self, call: MoveTaskCall, result: Result<CallResponse, Failure>) {
+        if let MoveTaskCall::Receive { queue } = call {
+            self.move_tasks.is_receiving[queue] = false;
         }
         match (call, result) {
-            (MoverCall::Publish { message, .. }, Err(_)) => {
-                self.mover.unsent.extend((!self.mover.confirmed.contains_key(&message)).then_some(message));
+            (MoveTaskCall::Publish { message, .. }, Err(_)) => {
+                self.move_tasks.unsent.extend((!self.move_tasks.confirmed.contains_key(&message)).then_some(message));
             }
             (_, Err(_)) => {}
-            (MoverCall::Publish { message, call_us }, Ok(CallResponse::Published(all))) => {
+            (MoveTaskCall::Publish { message, call_us }, Ok(CallResponse::Published(all))) => {
                 self.job_confirmed(message, all[0], call_us)
             }
-            (MoverCall::Receive { queue }, Ok(CallResponse::Received(received))) => self.settle_jobs(queue, &received),
-            (MoverCall::Ack { message, place }, Ok(CallResponse::Settled(results))) => {
+            (MoveTaskCall::Receive { queue }, Ok(CallResponse::Received(received))) => {
+                self.settle_jobs(queue, &received)
+            }
+            (MoveTaskCall::Ack { message, place }, Ok(CallResponse::Settled(results))) => {
                 let is_acked = matches!(results[0], Settlement::Done | Settlement::Retried | Settlement::Duplicate);
-                if is_acked && *self.mover.acked.entry(message).or_insert(place) != place {
+                if is_acked && *self.move_tasks.acked.entry(message).or_insert(place) != place {
                     self.fail(format!("P4: job {message} was acked at two positions"));
                 }
             }
@@ -203,13 +209,13 @@ impl World {
     }
 
     fn job_confirmed(&mut self, message: u64, published: Published, call_us: u64) {
-        if let (Some(topic), false) = (self.mover.topics[SOURCE], published.deduplicated) {
+        if let (Some(topic), false) = (self.move_tasks.topics[SOURCE], published.deduplicated) {
             self.retries.keep(Window::StrictKey, call_us, Retry::Publish(job_publish(topic, message), published));
         }
 
         let place = (published.partition, published.seq);
         self.tally.reach_times("strict key deduplicated", u64::from(published.deduplicated));
-        if *self.mover.confirmed.entry(message).or_insert(place) != place {
+        if *self.move_tasks.confirmed.entry(message).or_insert(place) != place {
             self.fail(format!("P3: job {message} was stored twice under one strict key"));
         }
     }
@@ -222,10 +228,10 @@ impl World {
             };
             let is_over_limit = queue == SOURCE && delivery.attempt.get() > MAX_ATTEMPTS;
             self.tally.reach_times("message kept for a missing dead-letter topic", u64::from(is_over_limit));
-            let (caller, kind) = if self.is_healing || self.mover.rng.one_in(if queue == SOURCE { 5 } else { 2 }) {
+            let (caller, kind) = if self.is_healing || self.move_tasks.rng.one_in(if queue == SOURCE { 5 } else { 2 }) {
                 let place = (queue, delivery.partition, delivery.seq);
-                (Caller::Mover(MoverCall::Ack { message, place }), SettleKind::AckHidden)
-            } else if self.mover.rng.one_in(5) {
+                (Caller::MoveTaskClient(MoveTaskCall::Ack { message, place }), SettleKind::AckHidden)
+            } else if self.move_tasks.rng.one_in(5) {
                 continue;
             } else {
                 (Caller::Nobody, SettleKind::Hide { for_ms: 0 })
@@ -237,7 +243,7 @@ impl World {
 
     /// Describes the client's unfinished work.
     pub(crate) fn open_moves(&self) -> impl Iterator<Item = String> {
-        let unconfirmed = self.mover.last_message - self.mover.confirmed.len() as u64;
+        let unconfirmed = self.move_tasks.last_message - self.move_tasks.confirmed.len() as u64;
         let task = self.running_move().map(|task| format!("a move task is still running: {task:?}"));
         task.into_iter().chain((unconfirmed > 0).then(|| format!("{unconfirmed} jobs are unconfirmed")))
     }

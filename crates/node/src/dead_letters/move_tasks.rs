@@ -12,7 +12,8 @@ use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::record::{key_hash, open_record};
 use mortarmq_shard::state::ready::Volume;
 use mortarmq_shard::{
-    Command, EndMove, Forwarded, MOVED_AT_HEADER, MoveFault, MoveMessages, MoveStatus, MoveTask, MovedMessage, State,
+    Command, EndMoveTask, Forwarded, MOVED_AT_HEADER, MoveTask, MoveTaskFault, MoveTaskMessage, MoveTaskPage,
+    MoveTaskStatus, State,
 };
 use mortarmq_storage::DamagedRange;
 use mortarmq_types::{MonotonicTime, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation, WallTime};
@@ -28,10 +29,10 @@ use crate::write::waiter::WaiterKind;
 
 /// The leader's progress with each running task, by source.
 #[derive(Debug, Default)]
-pub(crate) struct Movers(BTreeMap<TopicIncarnation, Mover>);
+pub(crate) struct MoveTaskRunners(BTreeMap<TopicIncarnation, MoveTaskRunner>);
 
 #[derive(Debug)]
-struct Mover {
+struct MoveTaskRunner {
     /// The task's position when the current step began.
     cursor: Cursor,
     step: Step,
@@ -67,20 +68,20 @@ enum Step {
     },
 }
 
-impl Movers {
+impl MoveTaskRunners {
     /// The earliest time at which a rate limit allows a read.
     pub(crate) fn next_wake(&self, after: MonotonicTime) -> Option<MonotonicTime> {
-        self.0.values().map(|mover| mover.next_at).filter(|at| *at > after).min()
+        self.0.values().map(|runner| runner.next_at).filter(|at| *at > after).min()
     }
 
     /// The messages that wait for room in a queue.
     pub(crate) fn wanted_room(&self, state: &State) -> impl Iterator<Item = (TopicIncarnation, Volume)> {
         let running = self.0.iter().filter(|(source, _)| state.move_tasks.running_of(**source).is_some());
-        running.filter_map(|(_, mover)| mover.wanted_room)
+        running.filter_map(|(_, runner)| runner.wanted_room)
     }
 
     /// Advances every running move task. Like links, they wait while the disk is full or behind. Returns the damage that they found.
-    pub(crate) fn add_moves(&mut self, engine: &mut Engine, now: Now) -> Vec<DamagedRange> {
+    pub(crate) fn add_pages(&mut self, engine: &mut Engine, now: Now) -> Vec<DamagedRange> {
         let tasks = &engine.base.state().move_tasks;
         self.0.retain(|source, _| tasks.running_of(*source).is_some());
         if tasks.running().len() == 0 || !may_copy(&engine.base) {
@@ -94,24 +95,24 @@ impl Movers {
             let awaited_due = engine.base.state().move_awaits_due(source);
             let cursor = Cursor { task_id: task.id, partition: *partition, next_seq: range.start, awaited_due };
 
-            let mut mover = self.0.remove(&source).unwrap_or(Mover {
+            let mut runner = self.0.remove(&source).unwrap_or(MoveTaskRunner {
                 cursor,
                 step: Step::Idle,
                 next_at: now.monotonic,
                 wanted_room: None,
             });
-            if std::mem::replace(&mut mover.cursor, cursor) != cursor {
-                mover.step = Step::Idle;
+            if std::mem::replace(&mut runner.cursor, cursor) != cursor {
+                runner.step = Step::Idle;
             }
-            mover.step = match mover.step {
-                Step::Idle if mover.next_at <= now.monotonic => read_page(engine, now, source, &task),
+            runner.step = match runner.step {
+                Step::Idle if runner.next_at <= now.monotonic => read_page(engine, now, source, &task),
                 Step::Read(page) if page.fits(engine, MESSAGE_OVERHEAD_BYTES) => {
                     let (command, damage) = next_command(engine.base.state(), source, &task, &page, now.wall);
                     damaged.extend(damage);
-                    mover.wanted_room = wanted_room(engine.base.state(), &command);
-                    if let (Command::MoveMessages(next), Some(rate)) = (&command, task.rate) {
+                    runner.wanted_room = wanted_room(engine.base.state(), &command);
+                    if let (Command::MoveTaskPage(next), Some(rate)) = (&command, task.rate) {
                         let pause_ms = (next.messages.len() as u64 * 1000).div_ceil(u64::from(rate));
-                        mover.next_at = now.monotonic.after_ms(pause_ms);
+                        runner.next_at = now.monotonic.after_ms(pause_ms);
                     }
                     engine.writes.add_command(&command, WaiterKind::Nobody);
                     Step::Proposed { at: now.monotonic }
@@ -119,19 +120,19 @@ impl Movers {
                 Step::Proposed { at } if at.after_ms(REPEAT_AFTER_MS) <= now.monotonic => Step::Idle,
                 step => step,
             };
-            self.0.insert(source, mover);
+            self.0.insert(source, runner);
         }
         damaged
     }
 
     /// Keeps the result of a read if a move task started it, and returns whether one did.
     pub(crate) fn keep_page(&mut self, finished: u64, result: &ReadResult) -> bool {
-        for mover in self.0.values_mut() {
-            let Step::Reading { ticket, from, end } = mover.step else { continue };
+        for runner in self.0.values_mut() {
+            let Step::Reading { ticket, from, end } = runner.step else { continue };
             if ticket != finished {
                 continue;
             }
-            mover.step = Step::Read(Page::new(from..end, result));
+            runner.step = Step::Read(Page::new(from..end, result));
             return true;
         }
         false
@@ -154,8 +155,8 @@ fn read_page(engine: &mut Engine, now: Now, topic: TopicIncarnation, task: &Move
     let limit = start.plus(scan).min(range.end);
     let mut nearby = (start.get()..limit.get()).map(Seq::new);
     let Some(from) = nearby.find(|seq| is_visible(state, topic, partition, *seq)) else {
-        let skip = MoveMessages { topic, task: task.id, partition, end: limit, messages: Vec::new() };
-        engine.writes.add_command(&Command::MoveMessages(skip), WaiterKind::Nobody);
+        let skip = MoveTaskPage { topic, task: task.id, partition, end: limit, messages: Vec::new() };
+        engine.writes.add_command(&Command::MoveTaskPage(skip), WaiterKind::Nobody);
         return Step::Proposed { at: now.monotonic };
     };
     let count = task.rate.map_or(u64::MAX, |rate| u64::from(rate).div_ceil(STEPS_PER_SECOND));
@@ -176,14 +177,14 @@ fn next_command(
     let (mut messages, mut end) = (Vec::new(), page.range.end);
     for seq in (page.range.start.get()..end.get()).map(Seq::new).filter(|seq| is_visible(state, topic, partition, *seq))
     {
-        let found = page.records.get(&seq).and_then(|it| moved(seq, &it.record, wall)).ok_or(MoveFault::Unreadable);
-        match found.and_then(|(from, it)| Ok(MovedMessage { to: destination(state, topic, task, from)?, ..it })) {
+        let found = page.records.get(&seq).and_then(|it| moved(seq, &it.record, wall)).ok_or(MoveTaskFault::Unreadable);
+        match found.and_then(|(from, it)| Ok(MoveTaskMessage { to: destination(state, topic, task, from)?, ..it })) {
             Ok(message) => messages.push(message),
             Err(fault) if messages.is_empty() => {
                 let damage =
-                    (fault == MoveFault::Unreadable).then_some(DamagedRange::Records { topic, partition, seq });
-                let end = EndMove { topic, task: task.id, status: MoveStatus::Failed(fault) };
-                return (Command::EndMove(end), damage);
+                    (fault == MoveTaskFault::Unreadable).then_some(DamagedRange::Records { topic, partition, seq });
+                let end = EndMoveTask { topic, task: task.id, status: MoveTaskStatus::Failed(fault) };
+                return (Command::EndMoveTask(end), damage);
             }
             Err(_) => {
                 end = seq;
@@ -191,12 +192,12 @@ fn next_command(
             }
         }
     }
-    (Command::MoveMessages(MoveMessages { topic, task: task.id, partition, end, messages }), None)
+    (Command::MoveTaskPage(MoveTaskPage { topic, task: task.id, partition, end, messages }), None)
 }
 
 /// The room that a command lacks. A task that waits for anything else sees the queue drain, and then claims nothing.
 fn wanted_room(state: &State, command: &Command) -> Option<(TopicIncarnation, Volume)> {
-    let Command::MoveMessages(MoveMessages { messages, .. }) = command else { return None };
+    let Command::MoveTaskPage(MoveTaskPage { messages, .. }) = command else { return None };
     let first = messages.first()?;
     state.check_all_free_room(first.to, first.payload_bytes).err()?;
 
@@ -217,20 +218,20 @@ fn destination(
     source: TopicIncarnation,
     task: &MoveTask,
     forwarded: Option<Forwarded>,
-) -> Result<TopicIncarnation, MoveFault> {
-    let listing = |name: &str| state.catalog.topic(name).ok_or(MoveFault::DestinationGone);
+) -> Result<TopicIncarnation, MoveTaskFault> {
+    let listing = |name: &str| state.catalog.topic(name).ok_or(MoveTaskFault::DestinationGone);
     if let Some(name) = &task.destination {
         return Ok(listing(name)?.id);
     }
-    let group = forwarded.ok_or(MoveFault::UnknownOrigin)?.group;
-    let origin = listing(group.split_once('/').ok_or(MoveFault::UnknownOrigin)?.0)?;
+    let group = forwarded.ok_or(MoveTaskFault::UnknownOrigin)?.group;
+    let origin = listing(group.split_once('/').ok_or(MoveTaskFault::UnknownOrigin)?.0)?;
     let is_origin = origin.profile.dead_letter_topic.as_ref() == Some(&state.topics[&source].name);
-    if is_origin { Ok(origin.id) } else { Err(MoveFault::UnknownOrigin) }
+    if is_origin { Ok(origin.id) } else { Err(MoveTaskFault::UnknownOrigin) }
 }
 
 /// Builds the new message, without its destination: it loses the headers of a dead letter, and gains the time of the move if
 /// there is space for it. `None` if the record is corrupt, or exceeds the limits of a publish.
-fn moved(seq: Seq, record: &Bytes, wall: WallTime) -> Option<(Option<Forwarded>, MovedMessage)> {
+fn moved(seq: Seq, record: &Bytes, wall: WallTime) -> Option<(Option<Forwarded>, MoveTaskMessage)> {
     let record = open_record(record).ok()?;
     let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers).ok()?;
     let all: Vec<Header<'_>> = body.headers().into_iter().flatten().collect();
@@ -245,7 +246,7 @@ fn moved(seq: Seq, record: &Bytes, wall: WallTime) -> Option<(Option<Forwarded>,
     let record = encode_record(ProducerId::ZERO, ProducerSeq::ZERO, body.key(), &out);
     Some((
         forwarded,
-        MovedMessage { seq, to: TopicIncarnation::ZERO, key_hash: key_hash(body.key()), payload_bytes, record },
+        MoveTaskMessage { seq, to: TopicIncarnation::ZERO, key_hash: key_hash(body.key()), payload_bytes, record },
     ))
 }
 

@@ -9,11 +9,11 @@ use mortarmq_shard::dead_letter::Header;
 use mortarmq_shard::move_task::HISTORY_MAX;
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::record::Record;
-use mortarmq_shard::{Forwarded, MOVED_AT_HEADER, MessageLocation, MoveFault, MoveStatus, MoveTask, State};
+use mortarmq_shard::{Forwarded, MOVED_AT_HEADER, MessageLocation, MoveTask, MoveTaskFault, MoveTaskStatus, State};
 use mortarmq_storage::SegmentReader;
 use mortarmq_wire::RecordBody;
 
-use super::{DEAD, DESTINATION, Mover, QUEUES, SOURCE, job_of};
+use super::{DEAD, DESTINATION, MoveTaskClient, QUEUES, SOURCE, job_of};
 use crate::clients::stored::{StoredRecord, read_queues};
 use crate::world::World;
 
@@ -32,22 +32,22 @@ type Ends = [[u64; 3]; 3];
 
 impl World {
     /// At the end, checks a node's records and counters of the three queues (P3, P4, P9).
-    pub(crate) fn check_moves(&mut self, node: usize) {
+    pub(crate) fn check_move_tasks(&mut self, node: usize) {
         let Some(process) = self.nodes[node].process.as_ref().filter(|_| self.settings.move_tasks > 0) else { return };
         let state = process.node.shard().state();
         let failure = match read_all(&process.reader, state) {
-            Ok(records) => self.mover.check(&records, state).err(),
+            Ok(records) => self.move_tasks.check(&records, state).err(),
             // The other nodes have the same state, and intact records.
             Err(error) if self.is_rotten(node, &error) => return,
             Err(error) => Some(error),
         };
-        for task in self.mover.topics[DEAD].map_or(&[][..], |id| state.move_tasks.of(id)) {
+        for task in self.move_tasks.topics[DEAD].map_or(&[][..], |id| state.move_tasks.of(id)) {
             self.tally.reach(match task {
-                MoveTask { status: MoveStatus::Canceled, .. } => "move task canceled",
-                MoveTask { status: MoveStatus::Failed(MoveFault::DestinationGone), .. } => {
+                MoveTask { status: MoveTaskStatus::Canceled, .. } => "move task canceled",
+                MoveTask { status: MoveTaskStatus::Failed(MoveTaskFault::DestinationGone), .. } => {
                     "move without its destination"
                 }
-                MoveTask { status: MoveStatus::Failed(_), .. } => "move without its origin",
+                MoveTask { status: MoveTaskStatus::Failed(_), .. } => "move without its origin",
                 MoveTask { moved: 0, .. } => continue,
                 MoveTask { destination: Some(_), .. } => "messages moved to a destination",
                 MoveTask { destination: None, .. } => "messages moved back",
@@ -57,7 +57,7 @@ impl World {
     }
 }
 
-impl Mover {
+impl MoveTaskClient {
     fn check(&self, records: &BTreeMap<u64, Vec<Stored>>, state: &State) -> Result<(), String> {
         if !records.keys().eq(self.confirmed.keys()) {
             return Err("P1: the stored jobs differ from the confirmed ones".to_owned());
