@@ -166,7 +166,8 @@ pub struct SeekRequest {
 
 /// The result of a seek.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
-pub struct Moved {
+#[schema(as = Moved)]
+pub struct Repositioned {
     /// Messages that will be delivered again.
     #[serde(default)]
     pub replayed: u64,

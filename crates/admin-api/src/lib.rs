@@ -52,8 +52,8 @@ pub use exchanges::{
 };
 pub use findings::{Finding, FindingKind, FindingsView};
 pub use groups::{
-    AssignmentView, DemandView, Dropped, GroupView, GroupsView, KeyView, KeysView, MemberView, Moved, OwnerView,
-    PurgeRequest, SeekRequest, WorkerName, WorkerView, group_command, group_set_command, topic_argument,
+    AssignmentView, DemandView, Dropped, GroupView, GroupsView, KeyView, KeysView, MemberView, OwnerView, PurgeRequest,
+    Repositioned, SeekRequest, WorkerName, WorkerView, group_command, group_set_command, topic_argument,
 };
 pub use job_state::JobState;
 pub use jobs::{JobChanged, JobChanges, JobPage, JobView, Successor};

@@ -128,7 +128,8 @@ responses! {
         Leader(api::LeaderView),
         #[serde(rename = "Members")]
         Nodes(api::ClusterView),
-        Moved(api::Moved),
+        #[serde(rename = "Moved")]
+    Repositioned(api::Repositioned),
         Defaults(api::DefaultsView),
         Queue(crate::QueueView),
         QueueStatus(crate::QueueStatus),

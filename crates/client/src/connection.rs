@@ -285,8 +285,8 @@ async fn serve(shared: &Shared, connected: &mut Connected, options: &ClientOptio
         let moved = poll_fn(|context| poll_moved(context, stream, read, has_more));
         tokio::select! {
             moved = moved => match moved.map_err(|error| error.to_string())? {
-                Moved::Read(0) => return Err("the broker closed the connection".to_owned()),
-                Moved::Read(_) => {
+                Polled::Read(0) => return Err("the broker closed the connection".to_owned()),
+                Polled::Read(_) => {
                     *heard_at = Instant::now();
                     let taken = take_in(shared, read, *heard_at)?;
                     if taken.is_to_be_left && options.servers.len() > 1 {
@@ -297,8 +297,8 @@ async fn serve(shared: &Shared, connected: &mut Connected, options: &ClientOptio
                     }
                 }
                 // The send buffer was full and has drained, so the peer is alive.
-                Moved::Writable => *heard_at = Instant::now(),
-                Moved::Nothing => {}
+                Polled::Writable => *heard_at = Instant::now(),
+                Polled::Nothing => {}
             },
             // Yield so that other tasks can add frames to the same write.
             () = shared.wake.notified(), if write.is_empty() => tokio::task::yield_now().await,
@@ -345,7 +345,7 @@ fn write_out(shared: &Shared, stream: &mut Stream, write: &mut BytesMut) -> Resu
 }
 
 /// The result of polling the stream.
-enum Moved {
+enum Polled {
     /// The number of bytes read; 0 at end of stream.
     Read(usize),
     /// The stream is writable again.
@@ -361,12 +361,12 @@ fn poll_moved(
     stream: &mut Stream,
     read: &mut BytesMut,
     has_more: bool,
-) -> Poll<io::Result<Moved>> {
+) -> Poll<io::Result<Polled>> {
     let room_bytes = if read.capacity() - read.len() < READ_CHUNK / 4 { READ_CHUNK } else { 0 };
     match stream.poll_read_buf(context, room_bytes, read) {
-        Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => Poll::Ready(Ok(Moved::Nothing)),
-        Poll::Ready(read) => Poll::Ready(read.map(Moved::Read)),
-        Poll::Pending if has_more => stream.poll_writable(context).map_ok(|()| Moved::Writable),
+        Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => Poll::Ready(Ok(Polled::Nothing)),
+        Poll::Ready(read) => Poll::Ready(read.map(Polled::Read)),
+        Poll::Pending if has_more => stream.poll_writable(context).map_ok(|()| Polled::Writable),
         Poll::Pending => Poll::Pending,
     }
 }

@@ -40,7 +40,7 @@ use imbl::{OrdMap, OrdSet};
 use mortarmq_types::{Cause, CommitIndex, DeliveryId, MemberId, Seq, TopicTime};
 
 use crate::admin::drop_reason::DropReason;
-use crate::admin::moves::Moving;
+use crate::admin::reposition::Reposition;
 use crate::collections::pair_set::PairSet;
 use crate::entries::Entries;
 use crate::entry::{Entry, Lease};
@@ -87,7 +87,7 @@ pub struct GroupPartition {
     /// The retention bound: unsettled messages below it were dropped, unless leased or redriven. It never decreases.
     pub(crate) kept_from: Seq,
     /// The purge or seek in progress.
-    pub(crate) moving: Option<Moving>,
+    pub(crate) reposition: Option<Reposition>,
     /// The unsettled messages that were offered, or became due below the position.
     pub(crate) entries: Entries,
     /// The packed messages of hot keys.
@@ -156,7 +156,7 @@ impl GroupPartition {
             due_start: start,
             delayed: 0,
             kept_from,
-            moving: None,
+            reposition: None,
             entries: Entries::default(),
             packed: Packed::default(),
             order: Order::Key,
@@ -334,12 +334,12 @@ impl GroupPartition {
         self.runs.forget(now, at_most);
     }
 
-    /// When the next lease expires, retry is due or interval of a key ends, given the total downtime. Immediately during a move or change of order.
+    /// When the next lease expires, retry is due or interval of a key ends, given the total downtime. Immediately during a reposition or change of order.
     ///
     /// Old settles are not considered: forgetting them can wait for the next event.
     #[must_use]
     pub fn next_due(&self, gaps_ms: u64) -> Option<TopicTime> {
-        if self.is_moving() {
+        if self.is_repositioning() {
             return Some(TopicTime::ZERO);
         }
         let lease = self.lease_index.earliest().map(|(deadline, _)| TopicTime::new(deadline.get()).after_ms(gaps_ms));
@@ -381,7 +381,7 @@ impl GroupPartition {
             self.entries.retries().earliest().is_some_and(|(due, _)| due <= now.cluster)
                 || facts.next_delayed(self.due_position).is_some_and(|next| next.at.due <= now.delay)
         };
-        !self.is_moving()
+        !self.is_repositioning()
             && (self.ready_messages() > 0
                 || self.order != rules.order
                 || self.position <= last_seq

@@ -59,13 +59,13 @@ impl GroupPartition {
         last_delivery_id: &mut DeliveryId,
         handed: &mut LeaseOutcome,
     ) -> LeaseStop {
-        if self.moving.is_some() {
+        if self.reposition.is_some() {
             // Delivery resumes when the purge or seek is complete.
             return LeaseStop::NothingReady;
         }
         let mut call = Call::new(request, rules, *last_delivery_id);
         self.follow_rules(rules, &mut call.steps_left);
-        if self.is_moving() {
+        if self.is_repositioning() {
             handed.steps += request.limits.steps - call.steps_left;
             return LeaseStop::StepsSpent;
         }

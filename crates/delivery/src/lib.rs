@@ -40,8 +40,8 @@ pub mod snapshot;
 pub mod visibility;
 
 pub use admin::drop_reason::DropReason;
-pub use admin::moves::{Fate, MoveCount, MoveInProgress, Moved};
 pub use admin::redrive::{Redriven, Refused};
+pub use admin::reposition::{Fate, RepositionCount, RepositionInProgress, Repositioned};
 pub use collections::chunked::ChunkedMap;
 pub use counters::Counters;
 pub use ending::{Death, End, Ended};

@@ -28,9 +28,9 @@
 //! | runs | n × 33 | settles that may be repeated, by ascending delivery id | a repeated ack rejected after a restart (P6) |
 //! | mark count | 8 | number of marks | truncated marks |
 //! | marks | n × 8 | sequences ≥ `position` settled singly or since a seek back, ascending | offering a settled message (P6) |
-//! | move | 1 | move in progress: 0 none, 1 purge, 2 seek forwards, 3 seek backwards | a purge that stops halfway (P4) |
-//! | to | 8 | during a move only: its target | as above |
-//! | from | 8 | during a move only: all sequences below were processed | as above |
+//! | reposition | 1 | reposition in progress: 0 none, 1 purge, 2 seek forwards, 3 seek backwards | a purge that stops halfway (P4) |
+//! | to | 8 | during a reposition only: its target | as above |
+//! | from | 8 | during a reposition only: all sequences below were processed | as above |
 //! | reordering | 8 | if `order` is 2 or 3: the new order applies below, the old one from here | reordering in a key (P8) |
 //! | source count | 8 | number of sources | truncated sources |
 //! | sources | n × 16 | redriven entries and their dead letters, by ascending sequence | a payload deleted while unsettled (P4) |
@@ -92,8 +92,8 @@ mod entries;
 mod fair;
 mod fields;
 mod jobs;
-mod moves;
 mod packed;
+mod reposition;
 mod restore;
 mod sizes;
 mod sources;
@@ -107,7 +107,7 @@ use mortarmq_types::{Cause, DeliveryId, Seq, TopicTime};
 use self::changes::Parts;
 use self::fields::Fields;
 use crate::admin::drop_reason::DropReason;
-use crate::admin::moves::Moving;
+use crate::admin::reposition::Reposition;
 use crate::entries::Entries;
 use crate::entry::Entry;
 use crate::eviction::sizes::BacklogSizes;
@@ -159,7 +159,7 @@ pub struct GroupPartitionSnapshot {
     position: Seq,
     replay_end: Seq,
     settled_ahead: OrdSet<Seq>,
-    moving: Option<Moving>,
+    reposition: Option<Reposition>,
     reordering: Option<Seq>,
     due_position: DuePosition,
     due_start: Seq,
@@ -215,7 +215,7 @@ impl GroupPartitionSnapshot {
         for (first, run) in &self.runs {
             put_run(out, *first, run);
         }
-        moves::put(out, &self.settled_ahead, self.moving);
+        reposition::put(out, &self.settled_ahead, self.reposition);
         if let Some(from) = self.reordering {
             out.put_u64(from.get());
         }
@@ -268,7 +268,7 @@ impl GroupPartition {
             position: self.position,
             replay_end: self.replay_end,
             settled_ahead: self.settled_ahead.clone(),
-            moving: self.moving,
+            reposition: self.reposition,
             reordering: self.reordering,
             due_position: self.due_position,
             due_start: self.due_start,
@@ -340,9 +340,9 @@ impl GroupPartition {
         unchanged.reopen_queues(&mut entries);
         packed::take(fields, start..replay_end, due_position.due, &mut unchanged.group.packed)?;
         let runs = Runs::restore(take_runs(fields, start, replay_end)?);
-        let settled_ahead = moves::take_marks(fields, position)?;
-        let moving = moves::take_moving(fields, position)?;
-        let mut group = Self { start, position, replay_end, moving, order, runs, delivered, ..unchanged.group };
+        let settled_ahead = reposition::take_marks(fields, position)?;
+        let reposition = reposition::take_reposition(fields, position)?;
+        let mut group = Self { start, position, replay_end, reposition, order, runs, delivered, ..unchanged.group };
         if is_reordering {
             group.reordering = Some(Seq::new(fields.u64_in("reordering", 0, NUMBER_MAX)?));
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mortarmq_admin_api::{Moved, TopicView};
+use mortarmq_admin_api::{Repositioned, TopicView};
 use mortarmq_calls::{CatalogChange, Failure, FromResponse as _};
 use mortarmq_schema::is_same_value;
 use mortarmq_shard::state::links::LINK_DELAY_MAX_MS;
@@ -67,7 +67,7 @@ impl Queue {
 
         let audit = Audit::new(&caller.rights, "detach", names[0]).with(&json!({"child": names[1]}));
         let (_, response) = self.change_catalog(CatalogChange::Detach { parent, child }, audit).await?;
-        Ok(Moved::from_response(response)?.dropped)
+        Ok(Repositioned::from_response(response)?.dropped)
     }
 
     /// Checks the parts of a link that depend on no state, then looks up a parent that the caller may change.

@@ -5,7 +5,7 @@ mod locks;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mortarmq_admin_api::Moved;
+use mortarmq_admin_api::Repositioned;
 use mortarmq_calls::{CatalogChange, Failure, FromResponse as _, QueueView, Settings, operations, queries};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{Catalog, EndMoveTask, Listing, MoveTaskStatus, Profile, Setting, StartMoveTask};
@@ -163,7 +163,7 @@ impl Queue {
         let audit = Audit::new(&caller.rights, "cancel move task", source).with(&json!({"task": id}));
         let end = EndMoveTask { topic, task: id, status: MoveTaskStatus::Canceled };
         match self.change_catalog(CatalogChange::EndMoveTask(end), audit).await {
-            Ok((_, response)) => Ok(Some(Moved::from_response(response)?.dropped)),
+            Ok((_, response)) => Ok(Some(Repositioned::from_response(response)?.dropped)),
             Err(failure) if failure.code == ErrorCode::UnknownGroup => Ok(None),
             Err(failure) => Err(failure),
         }

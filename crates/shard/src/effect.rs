@@ -49,7 +49,7 @@ pub enum Effect {
     /// Tell a member of an exclusive group that it gains or loses a partition.
     Notice(GroupId, Notice),
     /// A group's deliveries ended, by timeout or by a settle: credit may be free, and retries may be ready.
-    GroupMoved(GroupId),
+    GroupRepositioned(GroupId),
     /// An idle group was deleted, along with its unsettled messages.
     GroupExpired {
         topic: TopicIncarnation,

@@ -84,7 +84,7 @@ pub enum Outcome {
         status: JobStatus,
     },
     /// An operator purged, repositioned or deleted a group, detached a child, or ended a move task.
-    Moved {
+    Repositioned {
         /// The number of messages enqueued again.
         replayed: u64,
         /// The number of messages dropped.
@@ -150,7 +150,8 @@ pub enum DeadLetterCode {
     /// Its record is unreadable, or does not identify its origin.
     Unreadable,
     /// A purge or seek is in progress in the original group or in `default`.
-    Moving,
+    #[strum(serialize = "moving")]
+    Repositioning,
     /// The original group or `default` is at its limit of unsettled or ready messages.
     Full,
 }

@@ -308,7 +308,7 @@ impl State {
         let mut lowest = below;
         for id in found.groups.values() {
             let group = &self.groups[id].partitions[number];
-            if group.kept_from() < below && !group.is_moving() {
+            if group.kept_from() < below && !group.is_repositioning() {
                 return Some(below);
             }
             lowest = lowest.min(group.kept_from());

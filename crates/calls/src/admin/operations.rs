@@ -1,8 +1,8 @@
 //! Every operation of an operator. `node/src/node/operations.rs` runs them.
 
 use mortarmq_admin_api::{
-    ClusterView, DeadLetterAction, DeadLetterCounts, DefaultsView, GroupView, LeaderView, Moved, Objection, PlanSteps,
-    ShardView, ShardsView, TopicMoveView, TopicView,
+    ClusterView, DeadLetterAction, DeadLetterCounts, DefaultsView, GroupView, LeaderView, Objection, PlanSteps,
+    Repositioned, ShardView, ShardsView, TopicMoveView, TopicView,
 };
 use mortarmq_shard::SeekTarget;
 use mortarmq_shard::command::{JobAction, PlacementCommand};
@@ -26,28 +26,28 @@ table! {
     pub fn audit(&self) -> Option<AuditEntry>;
 
     /// Drops the unsettled messages of one group, or of all groups of a topic.
-    Purge { topic: String, group: Option<String> } -> Moved {
+    Purge { topic: String, group: Option<String> } -> Repositioned {
         apply_version: 1,
         target: Target::Topic(topic),
         audit: logged("purge", json!({"group": group})),
     }
 
     /// Moves a group to another position.
-    Seek { topic: String, group: String, to: SeekTarget } -> Moved {
+    Seek { topic: String, group: String, to: SeekTarget } -> Repositioned {
         apply_version: 1,
         target: Target::Topic(topic),
         audit: logged("seek", json!({"group": group, "to": to})),
     }
 
     /// Moves a group to the first messages published at or after a time, by the leader's wall clock.
-    SeekTime { topic: String, group: String, time: WallTime } -> Moved {
+    SeekTime { topic: String, group: String, time: WallTime } -> Repositioned {
         apply_version: 1,
         target: Target::Topic(topic),
         audit: logged("seek", json!({"group": group, "time_ms": time})),
     }
 
     /// Deletes a group and drops its unsettled messages.
-    DeleteGroup { topic: String, group: String } -> Moved {
+    DeleteGroup { topic: String, group: String } -> Repositioned {
         apply_version: 1,
         target: Target::Topic(topic),
         audit: logged("delete group", json!({"group": group})),

@@ -38,7 +38,7 @@ pub struct Redriven {
 pub enum Refused {
     /// A purge or seek of the group is in progress.
     #[error("a purge or seek of the group is still in progress")]
-    Moving,
+    Repositioning,
     /// The message does not exist, or cannot have been dead-lettered by this group.
     #[error("no such message")]
     Unknown,
@@ -62,8 +62,8 @@ impl GroupPartition {
     /// # Errors
     /// The reason why it would not.
     pub fn check_drop(&self, seq: Seq, last_seq: Seq, facts: &dyn MessageIndex) -> Result<(), Refused> {
-        if self.is_moving() {
-            return Err(Refused::Moving);
+        if self.is_repositioning() {
+            return Err(Refused::Repositioning);
         }
         if seq < self.start || seq >= end_of(last_seq) {
             return Err(Refused::Unknown);
@@ -138,7 +138,7 @@ impl GroupPartition {
     pub fn offer_below(&mut self, end: Seq, rules: &GroupRules, facts: &dyn MessageIndex) {
         for _ in 0..SKIPPED_PER_DROP {
             let seq = self.position;
-            if seq >= end || self.is_moving() {
+            if seq >= end || self.is_repositioning() {
                 return;
             }
             if self.skip_at_position() {
@@ -185,8 +185,8 @@ impl GroupPartition {
         facts: &dyn MessageIndex,
     ) -> Result<(), Refused> {
         let seq = redriven.seq;
-        if self.is_moving() {
-            return Err(Refused::Moving);
+        if self.is_repositioning() {
+            return Err(Refused::Repositioning);
         }
         let was_offered = seq >= self.start && seq < self.replay_end;
         if !was_offered || redriven.previous == DeliveryId::ZERO || redriven.source == Seq::ZERO {

@@ -13,7 +13,7 @@
 use mortarmq_types::{Mutant, Seq};
 
 use crate::admin::drop_reason::DropReason;
-use crate::admin::moves::{Moved, Steps};
+use crate::admin::reposition::{Repositioned, Steps};
 use crate::counters::end_of;
 use crate::group_partition::GroupPartition;
 use crate::message_index::MessageIndex;
@@ -52,9 +52,9 @@ impl GroupPartition {
         last_seq: Seq,
         facts: &dyn MessageIndex,
         budget: &mut u32,
-        moved: &mut Vec<Moved>,
+        affected: &mut Vec<Repositioned>,
     ) {
-        self.trim_as(DropReason::Retention, below, last_seq, facts, budget, moved);
+        self.trim_as(DropReason::Retention, below, last_seq, facts, budget, affected);
     }
 
     /// As [`Self::trim`], with another reason for the drops.
@@ -65,15 +65,15 @@ impl GroupPartition {
         last_seq: Seq,
         facts: &dyn MessageIndex,
         budget: &mut u32,
-        moved: &mut Vec<Moved>,
+        affected: &mut Vec<Repositioned>,
     ) {
         let below = below.min(end_of(last_seq));
-        if self.moving.is_some() || below <= self.kept_from {
+        if self.reposition.is_some() || below <= self.kept_from {
             return;
         }
         let below = self.affordable(below, facts, *budget);
         let mut ended = Vec::new();
-        let mut steps = Steps { facts, left: budget, moved, ended: &mut ended };
+        let mut steps = Steps { facts, left: budget, affected, ended: &mut ended };
         let is_done =
             self.drop_delayed(below.min(self.position), reason, &mut steps) && self.drop_new(below, reason, &mut steps);
         assert!(is_done, "the steps up to {below} were budgeted above");

@@ -22,7 +22,7 @@ pub enum Front {
     /// No message is ready.
     Empty,
     /// A purge, seek or change of order must end first.
-    Moving,
+    Repositioning,
     /// The group must first take in a message that has become due, or pass one that is not ready.
     Obstructed,
     /// The index entry of the message at the position is not available.
@@ -53,8 +53,8 @@ impl GroupPartition {
     /// Finds the first ready message.
     #[must_use]
     pub fn front(&self, reach: Reach, last_seq: Seq, rules: &GroupRules, index: &dyn MessageIndex, now: Now) -> Front {
-        if self.is_moving() {
-            return Front::Moving;
+        if self.is_repositioning() {
+            return Front::Repositioning;
         }
         let due = self.first_due(index, now);
         if due.is_some_and(|due| self.has_room_for_due(due, rules, now)) {
@@ -89,7 +89,7 @@ impl GroupPartition {
     pub fn clear_front(&mut self, rules: &GroupRules, index: &dyn MessageIndex, now: Now, outcome: &mut LeaseOutcome) {
         // A partition adopts the group's order when it is first used.
         self.follow_rules(rules, &mut 0);
-        if self.is_moving() {
+        if self.is_repositioning() {
             return;
         }
 
@@ -116,7 +116,7 @@ impl GroupPartition {
     /// Whether a message whose TTL has ended is ready, and was not redriven. It can then only expire.
     #[must_use]
     pub fn is_expiring(&self, seq: Seq, index: &dyn MessageIndex, now: Now) -> bool {
-        self.source_of(seq).is_none() && !self.is_moving() && self.job(seq, index, now).state == JobState::Ready
+        self.source_of(seq).is_none() && !self.is_repositioning() && self.job(seq, index, now).state == JobState::Ready
     }
 
     /// Drops the message that is [ready](Front::Ready) at the front.

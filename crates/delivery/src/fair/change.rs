@@ -13,7 +13,7 @@ use crate::rules::GroupRules;
 
 impl GroupPartition {
     /// Switches to the order and the fairness that the group's settings now specify. Each offered, unsettled message costs up to
-    /// three steps. The call must be repeated while the partition [is moving](Self::is_moving).
+    /// three steps. The call must be repeated while the partition [is repositioning](Self::is_repositioning).
     #[inline]
     pub fn follow_rules(&mut self, rules: &GroupRules, budget: &mut u32) {
         if self.fair.is_none() && rules.fair.is_none() {

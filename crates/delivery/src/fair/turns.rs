@@ -85,7 +85,7 @@ impl Fair {
 impl GroupPartition {
     /// The ranks of the keys that can get a lease, best first. Messages without a key are not included.
     pub fn ranks(&self, rules: &GroupRules) -> impl Iterator<Item = Rank> {
-        let is_open = !self.is_moving() && !self.is_in_flight_full(rules);
+        let is_open = !self.is_repositioning() && !self.is_in_flight_full(rules);
         self.eligible_keys().take_while(move |_| is_open).map(|(rank, _)| rank)
     }
 
@@ -93,7 +93,7 @@ impl GroupPartition {
     #[must_use]
     pub fn keyless_rank(&self, rules: &GroupRules) -> (Rank, bool) {
         let state = self.fair.as_ref().map(|fair| fair.key(KeyHash::NONE)).unwrap_or_default();
-        (state.rank, state.ready > 0 && !self.is_moving() && !self.is_in_flight_full(rules))
+        (state.rank, state.ready > 0 && !self.is_repositioning() && !self.is_in_flight_full(rules))
     }
 
     /// The number of offered messages that separate consumers could lease now. It is exact without limits per key. With them, it can
@@ -115,7 +115,7 @@ impl GroupPartition {
         let ready = self.ready_messages() - self.ready_alone();
         let Some(fair) = &self.fair else { return ready };
         let all = ready + self.packed_outside_queues();
-        if !fair.stored.rules.is_limited() || self.is_moving() {
+        if !fair.stored.rules.is_limited() || self.is_repositioning() {
             return all;
         }
 

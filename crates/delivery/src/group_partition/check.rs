@@ -65,8 +65,8 @@ impl GroupPartition {
         assert_eq!(self.ahead, skipped, "invariant 11: messages that the position will skip");
         let sourceless = self.sources.keys().find(|seq| !self.entries.contains(**seq));
         assert_eq!(sourceless, None, "invariant 14: a dead letter is pinned for a settled message");
-        if let Some(moving) = &self.moving {
-            moving.check(position, end);
+        if let Some(reposition) = &self.reposition {
+            reposition.check(position, end);
         }
     }
 

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime};
 
 use super::GroupPartition;
-use crate::admin::moves::{MoveKind, Moving};
+use crate::admin::reposition::{Reposition, RepositionKind};
 use crate::collections::pair_set::PairSet;
 use crate::entry::State;
 use crate::lease::{LeaseLimits, LeaseOutcome, LeaseRequest};
@@ -102,10 +102,10 @@ fn check_finds_a_replay_that_is_not_what_it_was() {
     found("invariant 12", |group| *group.key_queues.leased_mut() = PairSet::new());
     found("invariant 12", |group| _ = group.key_queues.leased_mut().insert((KeyHash::new(1), seq(9))));
     found("invalid purge or seek", |group| {
-        group.moving = Some(Moving { kind: MoveKind::Backwards, to: seq(1), from: seq(1) })
+        group.reposition = Some(Reposition { kind: RepositionKind::Backwards, to: seq(1), from: seq(1) })
     });
     found("invalid purge or seek", |group| {
-        group.moving = Some(Moving { kind: MoveKind::Purge, to: seq(22), from: seq(1) })
+        group.reposition = Some(Reposition { kind: RepositionKind::Purge, to: seq(22), from: seq(1) })
     });
     found("invariant 7, P9", |group| group.again += 1);
     found("invariant 8, P7", |group| group.entry_mut(seq(3)).cause = Cause::Replayed);

@@ -178,12 +178,12 @@ impl GroupPartition {
         None
     }
 
-    /// Ends the deferrals that are due, one per step. They wait for a move or a change of order, during which no key can be joined.
+    /// Ends the deferrals that are due, one per step. They wait for a reposition or a change of order, during which no key can be joined.
     pub(crate) fn end_deferrals(&mut self, now: Now, budget: &mut u32, rules: &GroupRules) {
         while let Some(at) = self.next_deferred()
             && at.due <= now.delay
             && *budget > 0
-            && !self.is_moving()
+            && !self.is_repositioning()
         {
             self.end_deferral(at, rules, now);
             *budget -= 1;

@@ -122,7 +122,7 @@ impl GroupPartition {
     /// Drops a published message that is not leased, and unblocks its key. Returns its last delivery, or 0 if none.
     ///
     /// # Errors
-    /// If the message is leased or settled, a move is in progress, or the group is at [`MARKS_MAX`]; nothing changes.
+    /// If the message is leased or settled, a reposition is in progress, or the group is at [`MARKS_MAX`]; nothing changes.
     /// # Source
     /// P4, P9.
     pub fn cancel(&mut self, seq: Seq, index: &dyn MessageIndex, now: Now) -> Result<DeliveryId, Refused> {
@@ -151,7 +151,7 @@ impl GroupPartition {
     /// Makes a published message that is not leased due after a delay. A delay of 0 also ends a backoff or a requeue.
     ///
     /// # Errors
-    /// If the message is leased or settled, a move is in progress, or the group may defer no more messages; nothing changes.
+    /// If the message is leased or settled, a reposition is in progress, or the group may defer no more messages; nothing changes.
     /// # Source
     /// P4, P8.
     pub fn reschedule(
@@ -267,7 +267,7 @@ impl GroupPartition {
     /// The state of a message that can be changed.
     fn check_change(&self, seq: Seq, index: &dyn MessageIndex, now: Now) -> Result<JobState, Refused> {
         match self.job(seq, index, now).state {
-            _ if self.is_moving() => Err(Refused::Moving),
+            _ if self.is_repositioning() => Err(Refused::Repositioning),
             JobState::Leased => Err(Refused::Leased),
             JobState::Settled => Err(Refused::Settled),
             state @ (JobState::Ready | JobState::Delayed | JobState::Retrying | JobState::Unreadable) => Ok(state),

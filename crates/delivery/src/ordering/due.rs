@@ -14,7 +14,7 @@ impl GroupPartition {
     pub fn next_due_below(&self, end: Seq, rules: &GroupRules, facts: &dyn MessageIndex, now: Now) -> Option<Delayed> {
         let next = facts.next_delayed(self.due_position)?;
         let is_wanted = next.at.due <= now.delay && next.at.seq < end;
-        (is_wanted && !self.is_moving() && self.has_room_for_due(next, rules, now)).then_some(next)
+        (is_wanted && !self.is_repositioning() && self.has_room_for_due(next, rules, now)).then_some(next)
     }
 
     /// Makes up to `steps` due messages below `end` visible without leasing them. Returns the lowest of them.
@@ -31,7 +31,7 @@ impl GroupPartition {
         self.follow_rules(rules, &mut steps);
 
         while steps > 0
-            && !self.is_moving()
+            && !self.is_repositioning()
             && let Some(next) = self.next_due_below(end, rules, facts, now)
         {
             steps -= 1;

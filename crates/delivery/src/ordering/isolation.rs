@@ -25,7 +25,7 @@ impl GroupPartition {
     /// `may_pass_over` is the value that the request would have.
     #[must_use]
     pub fn has_alone(&self, rules: &GroupRules, may_pass_over: bool) -> bool {
-        let is_free = || !self.is_moving() && !self.is_in_flight_full(rules);
+        let is_free = || !self.is_repositioning() && !self.is_in_flight_full(rules);
         self.next_alone(rules, may_pass_over).is_some() && is_free()
     }
 

@@ -7,8 +7,8 @@ use mortarmq_types::{
 
 use super::{GroupPartition, NUMBER_MAX, SNAPSHOT_VERSION, SnapshotError};
 use crate::admin::drop_reason::DropReason;
-use crate::admin::moves::{MoveKind, Moving};
 use crate::admin::redrive::Redriven;
+use crate::admin::reposition::{Reposition, RepositionKind};
 use crate::entry::{Lease, State};
 use crate::lease::{LeaseLimits, LeaseOutcome, LeaseRequest};
 use crate::message_index::{DuePosition, MessageIndex, MessageMeta};
@@ -73,12 +73,12 @@ pub(super) fn group() -> GroupPartition {
 }
 
 /// The state of [`group`] after a seek to its start. 6 was acked since, and a purge has just begun.
-fn moved() -> GroupPartition {
+fn repositioned() -> GroupPartition {
     let (mut group, id) = (group(), DeliveryId::new(6));
-    let (moved, ended) = (&mut Vec::new(), &mut Vec::new());
-    group.seek(Seq::FIRST, LAST_SEQ, &Keys, &mut 100, moved, ended).expect("nothing moves");
+    let (affected, ended) = (&mut Vec::new(), &mut Vec::new());
+    group.seek(Seq::FIRST, LAST_SEQ, &Keys, &mut 100, affected, ended).expect("nothing moves");
     group.settle(Seq::new(6), id, Settle::Ack, &RULES, NOW, ended).expect("it is leased");
-    group.purge(LAST_SEQ, &Keys, &mut 0, moved, ended);
+    group.purge(LAST_SEQ, &Keys, &mut 0, affected, ended);
     group.check(LAST_SEQ);
     group
 }
@@ -272,7 +272,7 @@ fn lost_isolation_flag_is_refused() {
 
 #[test]
 fn p6_damage_that_would_replay_or_purge_something_else_is_named_by_field() {
-    let refused = |damage: fn(&mut GroupPartition)| refused_of(moved(), damage);
+    let refused = |damage: fn(&mut GroupPartition)| refused_of(repositioned(), damage);
     assert_eq!(refused(|group| _ = group.settled_ahead.insert(Seq::new(1))), "mark", "1 is owed");
     assert_eq!(refused(|group| _ = group.settled_ahead.insert(Seq::new(10))), "delivered", "10 is not settled");
     assert_eq!(refused(|group| _ = group.settled_ahead.insert(Seq::ZERO)), "mark", "0 lies below the position");
@@ -282,12 +282,16 @@ fn p6_damage_that_would_replay_or_purge_something_else_is_named_by_field() {
     assert_eq!(refused(|group| _ = group.sources.insert(Seq::new(2), Seq::FIRST)), "redriven sequence", "2 is settled");
     assert_eq!(refused(|group| _ = group.sources.insert(Seq::new(3), Seq::ZERO)), "source", "0 is no dead letter");
     let set = |group: &mut GroupPartition, kind, to, from| {
-        group.moving = Some(Moving { kind, to: Seq::new(to), from: Seq::new(from) });
+        group.reposition = Some(Reposition { kind, to: Seq::new(to), from: Seq::new(from) });
     };
-    assert_eq!(refused_of(moved(), |group| set(group, MoveKind::Backwards, 1, 1)), "to", "it stands there already");
-    assert_eq!(refused_of(moved(), |group| set(group, MoveKind::Forwards, 0, 1)), "to");
-    assert_eq!(refused_of(moved(), |group| set(group, MoveKind::Purge, 5, 6)), "from");
-    assert_eq!(refused_of(moved(), |group| set(group, MoveKind::Purge, 5, 0)), "from");
+    assert_eq!(
+        refused_of(repositioned(), |group| set(group, RepositionKind::Backwards, 1, 1)),
+        "to",
+        "it stands there already"
+    );
+    assert_eq!(refused_of(repositioned(), |group| set(group, RepositionKind::Forwards, 0, 1)), "to");
+    assert_eq!(refused_of(repositioned(), |group| set(group, RepositionKind::Purge, 5, 6)), "from");
+    assert_eq!(refused_of(repositioned(), |group| set(group, RepositionKind::Purge, 5, 0)), "from");
     // An acked message can be enqueued again only if none of its state predates the ack.
     let acked = |group: &mut GroupPartition, delivery| {
         group.runs.remember(Seq::new(3), DeliveryId::new(delivery), Kind::Ack, NOW.cluster);
@@ -297,13 +301,13 @@ fn p6_damage_that_would_replay_or_purge_something_else_is_named_by_field() {
 
 #[test]
 fn p6_what_was_set_going_goes_on_after_a_restart() {
-    let mut restored = GroupPartition::decode(&mut encoded(&moved())).expect("just written");
-    assert_eq!(restored, moved());
+    let mut restored = GroupPartition::decode(&mut encoded(&repositioned())).expect("just written");
+    assert_eq!(restored, repositioned());
     assert_eq!(restored.reached(), Seq::new(11));
-    let (mut moved, mut ended) = (Vec::new(), Vec::new());
-    restored.go_on(&Keys, &mut 100, &mut moved, &mut ended);
+    let (mut affected, mut ended) = (Vec::new(), Vec::new());
+    restored.go_on(&Keys, &mut 100, &mut affected, &mut ended);
     restored.check(LAST_SEQ);
-    assert!(!restored.is_moving());
+    assert!(!restored.is_repositioning());
     let counters = restored.counters(LAST_SEQ);
     assert_eq!((counters.produced, counters.delivered, counters.dropped, counters.depth), (12, 3, 9, 0));
 }
@@ -373,7 +377,8 @@ fn no_prefix_and_no_changed_byte_panics_and_what_is_accepted_is_consistent() {
     // Goal: decoding is safe without a checksum. Method: try every prefix, and set every byte to several values. Any
     // accepted state must pass `check`, round-trip through encoding and remain usable.
     let mut accepted = 0;
-    for whole in [encoded(&group()), encoded(&moved()), encoded(&redriven()), encoded(&trimmed()), encoded(&crowded())]
+    for whole in
+        [encoded(&group()), encoded(&repositioned()), encoded(&redriven()), encoded(&trimmed()), encoded(&crowded())]
     {
         accepted += damage_everywhere(&whole);
     }
@@ -413,12 +418,13 @@ fn damage_everywhere(whole: &Bytes) -> u32 {
 fn version_1_has_these_bytes() {
     // Frozen: checkpoints store these bytes. A layout change needs a new version.
     let all =
-        [encoded(&group()), encoded(&moved()), encoded(&redriven()), encoded(&trimmed()), encoded(&crowded())].concat();
+        [encoded(&group()), encoded(&repositioned()), encoded(&redriven()), encoded(&trimmed()), encoded(&crowded())]
+            .concat();
     let hex: String = all.iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(hex, include_str!("v1.hex").split_whitespace().collect::<String>());
     let mut bytes = Bytes::from(all);
     assert_eq!(GroupPartition::decode(&mut bytes), Ok(group()));
-    assert_eq!(GroupPartition::decode(&mut bytes), Ok(moved()));
+    assert_eq!(GroupPartition::decode(&mut bytes), Ok(repositioned()));
     assert_eq!(GroupPartition::decode(&mut bytes), Ok(redriven()));
     assert_eq!(GroupPartition::decode(&mut bytes), Ok(trimmed()));
     assert_eq!(GroupPartition::decode(&mut bytes), Ok(crowded()));

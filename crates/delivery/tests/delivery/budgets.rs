@@ -6,7 +6,7 @@
 
 use mortarmq_delivery::{
     Delayed, DuePosition, Ended, Fate, Grant, GroupPartition, GroupRules, LeaseLimits, LeaseOutcome, LeaseRequest,
-    MessageIndex, MessageMeta, MoveCount, Moved, Now, Order, Settle,
+    MessageIndex, MessageMeta, Now, Order, RepositionCount, Repositioned, Settle,
 };
 use mortarmq_types::{Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime};
 use mortarmq_util::Rng;
@@ -48,8 +48,8 @@ struct TestRun {
     group: GroupPartition,
     last_delivery: DeliveryId,
     ended: Vec<Ended>,
-    moved: Vec<(Seq, Fate)>,
-    /// Whether a move finishes before the next step.
+    affected: Vec<(Seq, Fate)>,
+    /// Whether a reposition finishes before the next step.
     finishes: bool,
 }
 
@@ -82,7 +82,7 @@ const RULES: GroupRules = GroupRules {
 impl TestRun {
     fn new(finishes: bool) -> Self {
         let group = GroupPartition::new(Seq::FIRST);
-        Self { group, last_delivery: DeliveryId::ZERO, ended: Vec::new(), moved: Vec::new(), finishes }
+        Self { group, last_delivery: DeliveryId::ZERO, ended: Vec::new(), affected: Vec::new(), finishes }
     }
 
     /// Runs a step with `budget` per call and returns the number of calls.
@@ -90,7 +90,7 @@ impl TestRun {
         let now =
             Now { cluster: TopicTime::new(time_ms), lease: LeaseTime::new(time_ms), delay: TopicTime::new(time_ms) };
         let last_seq = Seq::new(messages.facts.len() as u64);
-        let (mut moved, mut calls) = (Vec::new(), 1);
+        let (mut affected, mut calls) = (Vec::new(), 1);
         self.ended.clear();
         match step {
             Step::Lease { member, messages: count } => {
@@ -133,25 +133,26 @@ impl TestRun {
                     calls += 1;
                 }
             }
-            Step::Purge => _ = self.group.purge(last_seq, messages, &mut { budget }, &mut moved, &mut self.ended),
+            Step::Purge => _ = self.group.purge(last_seq, messages, &mut { budget }, &mut affected, &mut self.ended),
             Step::Seek { to } => {
-                let was_moving = self.group.is_moving();
-                let count = self.group.seek(to, last_seq, messages, &mut { budget }, &mut moved, &mut self.ended);
-                assert_eq!(count.is_err(), was_moving, "a seek waits for the move before it, and for nothing else");
-                let is_partial = count.is_ok_and(|MoveCount { is_partial, .. }| is_partial);
-                assert!(!is_partial || self.group.is_moving(), "a seek that is done knows what it did");
+                let was_repositioning = self.group.is_repositioning();
+                let count = self.group.seek(to, last_seq, messages, &mut { budget }, &mut affected, &mut self.ended);
+                assert_eq!(count.is_err(), was_repositioning, "a seek waits only for the reposition before it");
+                let is_partial = count.is_ok_and(|RepositionCount { is_partial, .. }| is_partial);
+                assert!(!is_partial || self.group.is_repositioning(), "a seek that is done knows what it did");
             }
-            Step::GoOn => self.group.go_on(messages, &mut { budget }, &mut moved, &mut self.ended),
+            Step::GoOn => self.group.go_on(messages, &mut { budget }, &mut affected, &mut self.ended),
         }
-        while self.finishes && self.group.is_moving() {
+        while self.finishes && self.group.is_repositioning() {
             calls += 1;
-            self.group.go_on(messages, &mut { budget }, &mut moved, &mut self.ended);
+            self.group.go_on(messages, &mut { budget }, &mut affected, &mut self.ended);
             self.group.check(last_seq);
         }
-        let each =
-            |moved: &Moved| (0..moved.count).map(|place| (moved.first.plus(place), moved.fate)).collect::<Vec<_>>();
-        self.moved = moved.iter().flat_map(each).collect();
-        self.moved.sort_by_key(|(seq, _)| *seq);
+        let each = |affected: &Repositioned| {
+            (0..affected.count).map(|place| (affected.first.plus(place), affected.fate)).collect::<Vec<_>>()
+        };
+        self.affected = affected.iter().flat_map(each).collect();
+        self.affected.sort_by_key(|(seq, _)| *seq);
         self.ended.sort_by_key(|ended| ended.delivery_id);
         self.group.check(last_seq);
         calls
@@ -214,7 +215,7 @@ fn p4_p9_a_budget_of_steps_only_delays_what_is_done() {
             let told = format!("seed {seed}: {step:?} in steps of {budget} at {time_ms}");
             assert_eq!(in_steps.group, at_once.group, "{told}");
             assert_eq!(in_steps.ended, at_once.ended, "{told}");
-            assert_eq!(in_steps.moved, at_once.moved, "{told}");
+            assert_eq!(in_steps.affected, at_once.affected, "{told}");
         }
     }
     println!("{calls_of_several} steps took more than one call");
@@ -225,7 +226,7 @@ fn p4_p9_a_budget_of_steps_only_delays_what_is_done() {
 #[ignore = "slow"]
 fn p4_p9_whatever_comes_between_the_steps_of_a_move_it_ends_where_it_was_to_end() {
     // Goal: an incremental purge drops everything that was unsettled when it was requested, and the invariants hold.
-    // Method: the same histories as above, with other steps interleaved with those of a move.
+    // Method: the same histories as above, with other steps interleaved with those of a reposition.
     let (mut between, mut purges): (u32, u32) = (0, 0);
     for seed in first_seed()..first_seed() + 1000 {
         let random = &mut Rng::new(seed);
@@ -235,14 +236,14 @@ fn p4_p9_whatever_comes_between_the_steps_of_a_move_it_ends_where_it_was_to_end(
         for _ in 0..90 {
             publish(random, &mut messages, time_ms);
             let next = step(random, &mut messages, &mut time_ms);
-            let next = if life.group.is_moving() && random.below(3) == 0 { Step::GoOn } else { next };
-            between += u32::from(life.group.is_moving() && !matches!(next, Step::GoOn));
+            let next = if life.group.is_repositioning() && random.below(3) == 0 { Step::GoOn } else { next };
+            between += u32::from(life.group.is_repositioning() && !matches!(next, Step::GoOn));
             if matches!(next, Step::Purge) {
                 purged_to = Some(messages.facts.len() as u64 + 1);
             }
             life.take(next, u32::try_from(1 + random.below(3)).expect("small"), &messages, time_ms);
             life.group.check_delayed(messages.schedule.keys().copied());
-            if let Some(end) = purged_to.filter(|_| !life.group.is_moving()) {
+            if let Some(end) = purged_to.filter(|_| !life.group.is_repositioning()) {
                 let owed = (1..end).find(|seq| life.group.owes(Seq::new(*seq), messages.due_of(Seq::new(*seq))));
                 assert_eq!(owed, None, "seed {seed}: a purge up to {end} is done, and a message is owed");
                 purges += 1;
@@ -250,6 +251,6 @@ fn p4_p9_whatever_comes_between_the_steps_of_a_move_it_ends_where_it_was_to_end(
             }
         }
     }
-    println!("{between} steps between those of a move, {purges} purges");
+    println!("{between} steps between those of a reposition, {purges} purges");
     assert!(between > 2000 && purges > 1000, "a test of nothing: {between}, {purges}");
 }

@@ -8,8 +8,8 @@ use std::{
 
 use mortarmq_delivery::{
     Counters, Death, Delayed, DropReason, DuePosition, End, Ended, Fate, Grant, GroupPartition, GroupRules,
-    LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, MessageIndex, MessageMeta, MoveInProgress, Moved, Now,
-    Order, Settle, SettleError, Settled, State,
+    LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, MessageIndex, MessageMeta, Now, Order,
+    RepositionInProgress, Repositioned, Settle, SettleError, Settled, State,
 };
 use mortarmq_types::{Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime};
 
@@ -186,14 +186,14 @@ impl Bench {
         done
     }
 
-    fn purge(&mut self, mut budget: u32) -> (u64, Vec<Moved>) {
-        let (last_seq, mut moved) = (self.last_seq(), Vec::new());
+    fn purge(&mut self, mut budget: u32) -> (u64, Vec<Repositioned>) {
+        let (last_seq, mut affected) = (self.last_seq(), Vec::new());
         let (mut group, mut ended) = (self.group.clone(), Vec::new());
-        let count = group.purge(last_seq, &*self, &mut budget, &mut moved, &mut ended);
+        let count = group.purge(last_seq, &*self, &mut budget, &mut affected, &mut ended);
         self.group = group;
         self.ended.append(&mut ended);
         self.check();
-        (count, moved)
+        (count, affected)
     }
 
     fn seek(&mut self, to: u64) -> (u64, u64) {
@@ -986,18 +986,18 @@ fn p4_p9_a_purge_drops_all_of_any_backlog_by_arithmetic_and_what_was_offered_ste
     assert_eq!(bench.lease(A, 6), [1, 2, 3, 4, 5, 6]);
     bench.settle(2, Settle::Ack);
     bench.settle(4, NACK);
-    let (count, moved) = bench.purge(3);
+    let (count, affected) = bench.purge(3);
     assert_eq!(count, 999_999);
     let fate = Fate::Dropped(DropReason::Purge);
-    let told: Vec<_> = moved.iter().map(|range| (range.first.get(), range.count)).collect();
+    let told: Vec<_> = affected.iter().map(|range| (range.first.get(), range.count)).collect();
     assert_eq!(told, [(7, 999_994), (1, 1), (3, 2)]);
-    assert!(moved.iter().all(|range| range.fate == fate));
+    assert!(affected.iter().all(|range| range.fate == fate));
     assert_eq!(bench.counters(), (1_000_000, 1, 999_997, 2));
     // Until the purge finishes, nothing is leased, no other move starts, and a settle finds no delivery.
     assert_eq!(bench.lease(A, 9), [0; 0]);
     let refused =
         bench.group.clone().seek(Seq::FIRST, bench.last_seq(), &bench, &mut 9, &mut Vec::new(), &mut Vec::new());
-    assert_eq!(refused, Err(MoveInProgress));
+    assert_eq!(refused, Err(RepositionInProgress));
     let id = bench.live_id(5);
     assert_eq!(bench.settle_as(5, id, Settle::Ack), Err(SettleError::Unknown));
     assert_eq!(bench.group.next_due(0), Some(TopicTime::ZERO));
@@ -1123,8 +1123,8 @@ fn p4_p9_a_purge_drops_what_is_delayed_and_it_never_comes_unless_a_seek_brings_i
     let mut bench = Bench::with_keys(&[7, 7, 0, 0]);
     bench.delay(&[(1, 50), (3, 60)]);
     assert_eq!(lease_at(&mut bench, 0, 9), [2, 4]);
-    let (count, moved) = bench.purge(3);
-    let told: Vec<_> = moved.iter().map(|range| (range.first.get(), range.count)).collect();
+    let (count, affected) = bench.purge(3);
+    let told: Vec<_> = affected.iter().map(|range| (range.first.get(), range.count)).collect();
     assert_eq!((count, told), (4, vec![(1, 1), (3, 1), (2, 1)]), "each that was passed is a step");
     assert_eq!(bench.purge(9).0, 1);
     assert_eq!((bench.counters(), bench.group.delayed()), ((4, 0, 4, 0), 0));
@@ -1145,11 +1145,11 @@ fn p4_p9_a_seek_drops_what_is_delayed_below_its_target_and_leaves_what_is_delaye
     assert_eq!(lease_at(&mut bench, 0, 9), [5]);
     assert_eq!((bench.counters(), bench.group.delayed()), ((6, 0, 2, 4), 1));
     bench.settle(5, Settle::Ack);
-    let (mut group, mut moved) = (bench.group.clone(), Vec::new());
-    let count = group.seek(Seq::new(5), bench.last_seq(), &bench, &mut 9, &mut moved, &mut Vec::new());
+    let (mut group, mut affected) = (bench.group.clone(), Vec::new());
+    let count = group.seek(Seq::new(5), bench.last_seq(), &bench, &mut 9, &mut affected, &mut Vec::new());
     bench.group = group;
     bench.check();
-    assert_eq!((count.unwrap().replayed, moved.len()), (1, 1), "5 only: 6 is owed already");
+    assert_eq!((count.unwrap().replayed, affected.len()), (1, 1), "5 only: 6 is owed already");
     assert_eq!(bench.lease(A, 9), [5]);
     assert_eq!(lease_at(&mut bench, 60, 9), [0; 0]);
     assert_eq!(lease_at(&mut bench, 70, 9), [6]);

@@ -102,12 +102,12 @@ fn p8_a_change_of_order_takes_a_step_for_each_message_and_nothing_is_leased_mean
     life.group.follow_order(Order::None, &mut budget);
     life.rules = rules(Order::None, 1000);
     life.group.check(LAST);
-    assert_eq!((budget, life.group.is_moving()), (0, true), "ten of thirty");
+    assert_eq!((budget, life.group.is_repositioning()), (0, true), "ten of thirty");
     assert_eq!(life.group.next_due(0), Some(TopicTime::ZERO), "it goes on with the next batch");
     assert_eq!(life.lease(2, 9, 5), (vec![], LeaseStop::StepsSpent), "a lease pays for it, too");
     life.restore();
     life.go_on(100);
-    assert!(!life.group.is_moving());
+    assert!(!life.group.is_repositioning());
     // The nack of 4 also ended the later leases of its key. Without ordering, all are delivered at once.
     let expected: Vec<u64> = (4..=30).step_by(3).chain([31]).collect();
     assert_eq!(life.lease(2, 10, 1000).0, expected);
@@ -127,7 +127,7 @@ fn p8_a_change_of_order_takes_a_step_for_each_packed_message_too() {
     life.rules = rules(Order::None, 64);
     life.group.follow_order(Order::None, &mut 3);
     let mut calls = 1;
-    while life.group.is_moving() {
+    while life.group.is_repositioning() {
         life.group.check(LAST);
         assert!(life.group.passed_over() <= 22 + 3 * calls, "no more is unpacked than there are steps");
         life.restore();
@@ -191,7 +191,7 @@ proptest! {
                     life.settle(which, how);
                 }
                 Step::Change { order, budget } => {
-                    if !life.group.is_moving() {
+                    if !life.group.is_repositioning() {
                         life.rules = rules(if order { Order::Key } else { Order::None }, max_passed_over);
                     }
                     life.group.follow_order(life.rules.order, &mut budget.clone());

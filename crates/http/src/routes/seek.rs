@@ -1,6 +1,6 @@
 //! `POST /v1/topics/{topic}/groups/{group}/seek`: moves a consumer group to another position.
 
-use mortarmq_admin_api::{Committed, Moved, SeekRequest};
+use mortarmq_admin_api::{Committed, Repositioned, SeekRequest};
 use mortarmq_calls::operations;
 use mortarmq_shard::SeekTarget;
 use mortarmq_types::{Partition, Position, Seq, WallTime};
@@ -14,7 +14,7 @@ use crate::response::{RouteResult, change, committed, json};
 /// Move a group
 #[utoipa::path(post, path = "/v1/topics/{topic}/groups/{group}/seek", operation_id = "seek", tag = "groups",
     request_body = SeekRequest,
-    responses((status = 200, description = "The numbers of messages replayed and dropped.", body = Committed<Moved>)),
+    responses((status = 200, description = "The numbers of messages replayed and dropped.", body = Committed<Repositioned>)),
 )]
 pub(crate) async fn answer(
     node: Context,
@@ -30,7 +30,7 @@ async fn seek(
     request: &SeekRequest,
     topic: String,
     group: String,
-) -> Result<(Position, Moved), Refusal> {
+) -> Result<(Position, Repositioned), Refusal> {
     let to = match (request.to.as_deref(), request.partition, request.sequence, request.time_ms) {
         (Some("earliest"), None, None, None) => SeekTarget::Earliest,
         (Some("latest"), None, None, None) => SeekTarget::Latest,

@@ -11,7 +11,7 @@ mod set;
 
 pub(crate) use create::declare;
 use mortarmq_admin_api::GroupStats;
-use mortarmq_admin_api::Moved;
+use mortarmq_admin_api::Repositioned;
 
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, note};
@@ -71,11 +71,11 @@ fn group_name(text: &str) -> Result<GroupName, String> {
     }
 }
 
-fn print_moved(moved: &Moved, args: RowArgs) -> Result<(), Failure> {
+fn print_repositioned(counts: &Repositioned, args: RowArgs) -> Result<(), Failure> {
     let mut rows = Rows::listed(&["replayed", "dropped"], args);
-    rows.push(vec![Cell::Number(moved.replayed), Cell::Number(moved.dropped)])?;
+    rows.push(vec![Cell::Number(counts.replayed), Cell::Number(counts.dropped)])?;
     rows.finish()?;
-    if moved.partial {
+    if counts.partial {
         note("the operation is still in progress and these counts are partial; see: mortarmq balance");
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! Seeks, purges and deletions of groups. Each responds with the number of messages that it replayed or dropped.
 
-use mortarmq_admin_api::Moved;
+use mortarmq_admin_api::Repositioned;
 use mortarmq_calls::refusal::{failure, not_leader, unknown_topic};
 use mortarmq_calls::{Failure, QueryResponse};
 use mortarmq_shard::{Command, Outcome, Refusal, SeekTarget, State};
@@ -60,7 +60,7 @@ impl Admin {
 /// Proposes one command for each group that an operation affects.
 pub(crate) fn propose_for_groups(engine: &mut Engine, query_id: u64, commands: Vec<Command>) {
     if commands.is_empty() {
-        engine.base.reply(query_id, Ok(QueryResponse::Moved(Moved::default())));
+        engine.base.reply(query_id, Ok(QueryResponse::Repositioned(Repositioned::default())));
     } else {
         engine.writes.add_commands(&commands, WaiterKind::Admin { query: query_id });
     }
@@ -95,10 +95,10 @@ pub(super) fn find_group(state: &State, topic: &str, group: &str) -> Result<Grou
 /// Responds to an operation whose commands have been applied; `position` is that of the last command.
 pub(crate) fn operation_applied(base: &mut Base, query_id: u64, outcomes: Vec<Outcome>, position: Position) {
     let is_one = outcomes.len() == 1;
-    let mut sum = Moved::default();
+    let mut sum = Repositioned::default();
     for outcome in outcomes {
         match outcome {
-            Outcome::Moved { replayed, dropped, is_partial } => {
+            Outcome::Repositioned { replayed, dropped, is_partial } => {
                 sum.replayed += replayed;
                 sum.dropped += dropped;
                 sum.partial |= is_partial;
@@ -108,10 +108,10 @@ pub(crate) fn operation_applied(base: &mut Base, query_id: u64, outcomes: Vec<Ou
             Outcome::Refused(refusal) => {
                 return base.reply_at(query_id, position, Err(failure(&refusal)));
             }
-            other => unreachable!("a purge or seek ends in Moved or Refused, not {other:?}"),
+            other => unreachable!("a purge or seek ends in Repositioned or Refused, not {other:?}"),
         }
     }
-    base.reply_at(query_id, position, Ok(QueryResponse::Moved(sum)));
+    base.reply_at(query_id, position, Ok(QueryResponse::Repositioned(sum)));
 }
 
 /// Rejects a position in an unknown partition before it is proposed.

@@ -28,7 +28,7 @@ pub(crate) fn common_response(outcome: Outcome, state: &State) -> Result<Respons
         | Outcome::Joined { .. }
         | Outcome::Delivered { .. }
         | Outcome::Fed { .. }
-        | Outcome::Moved { .. }
+        | Outcome::Repositioned { .. }
         | Outcome::Letters(_)
         | Outcome::Job { .. }
         | Outcome::MoveBegun(_)

@@ -20,7 +20,7 @@ impl Run {
     pub(super) fn is_retryable(&self, state: &State, found: &Found, code: DeadLetterCode) -> bool {
         // The dead-letter topic can be full too, of marks behind a dead letter that stays. Waiting would not free those.
         let can_leave = || state.drop_code(self.dead_letters, found.partition, found.seq) != Ok(DeadLetterCode::Full);
-        self.may_wait && (code == DeadLetterCode::Moving || (code == DeadLetterCode::Full && can_leave()))
+        self.may_wait && (code == DeadLetterCode::Repositioning || (code == DeadLetterCode::Full && can_leave()))
     }
 
     /// How many of the next dead letters are worth proposing now. Starts and ends the wait.
@@ -70,7 +70,7 @@ impl Run {
         let own = &group.partitions[next.partition.index()];
         let bytes_of = |found: &Found| Some(state.returning_bytes(group, &found.dead_letter?));
         let fits = state.topics[&self.topic].can_hold(bytes_of(next)?);
-        if !fits || own.is_moving() || !own.has_room(&group.settings.rules()) {
+        if !fits || own.is_repositioning() || !own.has_room(&group.settings.rules()) {
             return None;
         }
 

@@ -178,7 +178,7 @@ impl Node {
                 }
                 Effect::Notice(group, notice) => self.consumers.notify(&mut self.engine, group, notice),
                 Effect::GroupChanged(group) => self.consumers.follow_settings(&self.engine.base, now, group),
-                Effect::GroupMoved(group) => self.wake_group(group),
+                Effect::GroupRepositioned(group) => self.wake_group(group),
                 Effect::TopicMoved(topic) => self.wake_topic(topic),
             }
             work.add(effect, self.engine.base.state(), self.engine.reads.recent_mut());

@@ -1,6 +1,6 @@
 //! Dispatch of admin operations, and of their outcomes.
 
-use mortarmq_admin_api::Moved;
+use mortarmq_admin_api::Repositioned;
 use mortarmq_calls::refusal::{back_pressure, failure, unknown, unknown_topic};
 use mortarmq_calls::{AdminOperation, CatalogChange, Failure, QueryResponse, ShardBackup};
 use mortarmq_shard::command::PlacementCommand;
@@ -181,7 +181,9 @@ impl Node {
                 self.admin.group_created(&self.engine, &self.consumers, &outcome, settings)
             }
             (Outcome::Exchange { existed }, _) => Ok(QueryResponse::ExchangeChanged { existed }),
-            (Outcome::Moved { dropped, .. }, _) => Ok(QueryResponse::Moved(Moved { dropped, ..Moved::default() })),
+            (Outcome::Repositioned { dropped, .. }, _) => {
+                Ok(QueryResponse::Repositioned(Repositioned { dropped, ..Repositioned::default() }))
+            }
             (_, Change::Delete { .. } | Change::Create | Change::Other) => Ok(QueryResponse::Done),
             (_, Change::Defaults) => Ok(QueryResponse::Defaults(defaults::view(self.engine.base.state()))),
             (_, Change::Nodes) => Ok(QueryResponse::Nodes(self.cluster.cluster_view(&self.engine.base))),

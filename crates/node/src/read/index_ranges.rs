@@ -60,7 +60,7 @@ pub(crate) enum FailedRead {
     /// The group needs the entries from this sequence on, and neither the index nor the records are readable.
     Records(GroupPartitionId, Seq),
     /// The group has moved meanwhile, and needs another read.
-    Moved(GroupId),
+    Repositioned(GroupId),
 }
 
 #[derive(Debug, Default)]
@@ -126,7 +126,7 @@ impl IndexRanges {
             }
         }
         Some(match record_reads {
-            _ if self.has_moved(read) => FailedRead::Moved(read.key.0),
+            _ if self.is_repositioned(read) => FailedRead::Repositioned(read.key.0),
             true => FailedRead::Records(read.key, read.from),
             false => FailedRead::Index(read.key),
         })
@@ -150,7 +150,7 @@ impl IndexRanges {
 
     /// Whether the group now needs a different range than was read. If so it must be woken, because it could not start
     /// another read while this one was in flight. Waking a group that has not moved would only repeat the same read.
-    fn has_moved(&self, read: PendingRead) -> bool {
+    fn is_repositioned(&self, read: PendingRead) -> bool {
         self.next_unread(read.key).is_some_and(|next| next != read.from)
     }
 
@@ -163,7 +163,7 @@ impl IndexRanges {
     ) -> Option<GroupPartitionId> {
         let read = self.reads.remove(&ticket)?;
         self.record_reads.remove(&ticket);
-        let (key, has_moved) = (read.key, self.has_moved(read));
+        let (key, is_repositioned) = (read.key, self.is_repositioned(read));
         let ahead = self.partitions.get_mut(&key)?;
         ahead.reading = false;
         ahead.unreadable = entries.is_empty().then_some(read.from);
@@ -178,7 +178,7 @@ impl IndexRanges {
                 });
             }
         }
-        (has_moved || !entries.is_empty()).then_some(key)
+        (is_repositioned || !entries.is_empty()).then_some(key)
     }
 
     /// Forgets a group that has caught up or was deleted.
@@ -374,7 +374,7 @@ impl Reads {
 /// Whether a partition can offer no new message until a settle or the end of a purge or seek.
 fn is_blocked(partition: &GroupPartition, rules: &GroupRules) -> bool {
     let is_at_limit = rules.max_in_flight != 0 && partition.in_flight() >= u64::from(rules.max_in_flight);
-    is_at_limit || partition.is_moving() || !partition.may_offer(rules)
+    is_at_limit || partition.is_repositioning() || !partition.may_offer(rules)
 }
 
 /// The minimum entries for each lagging partition, so that one with nothing leasable cannot starve the others.
@@ -424,7 +424,7 @@ mod tests {
     fn p4_only_moved_group_retries_empty_read() {
         let (key, base) = ((GroupId::new(1), Partition::ZERO), Seq::new(1000));
         // If the group has not moved, the same read would give the same result.
-        for (moves_to, has_moved) in [(50, false), (60, true), (40, true)] {
+        for (moves_to, is_repositioned) in [(50, false), (60, true), (40, true)] {
             let reading = || {
                 let mut ranges = IndexRanges::default();
                 assert_eq!(ranges.next_read(key, Seq::new(50), base), Some(Seq::new(50)));
@@ -433,13 +433,14 @@ mod tests {
                 ranges
             };
             let mut ranges = reading();
-            assert_eq!(ranges.read_done(7, &[]), has_moved.then_some(key), "to {moves_to}");
+            assert_eq!(ranges.read_done(7, &[]), is_repositioned.then_some(key), "to {moves_to}");
             assert_eq!(ranges.next_read(key, Seq::new(moves_to), base), Some(Seq::new(moves_to)));
-            let failed = if has_moved { FailedRead::Moved(key.0) } else { FailedRead::Index(key) };
+            let failed = if is_repositioned { FailedRead::Repositioned(key.0) } else { FailedRead::Index(key) };
             assert_eq!(reading().read_failed(7), Some(failed), "to {moves_to}");
             let mut ranges = reading();
             ranges.reading_records(7, key, Seq::new(50));
-            let failed = if has_moved { FailedRead::Moved(key.0) } else { FailedRead::Records(key, Seq::new(50)) };
+            let failed =
+                if is_repositioned { FailedRead::Repositioned(key.0) } else { FailedRead::Records(key, Seq::new(50)) };
             assert_eq!(ranges.read_failed(7), Some(failed), "to {moves_to}");
         }
     }

@@ -23,7 +23,7 @@ impl Reads {
     /// Handles a failed read of a lagging group's index entries.
     pub(super) fn handle_failed(&mut self, base: &mut Base, failed: FailedRead) -> Option<ReadEffect> {
         let ((group, partition), seq) = match failed {
-            FailedRead::Moved(group) => return Some(ReadEffect::Wake(group)),
+            FailedRead::Repositioned(group) => return Some(ReadEffect::Wake(group)),
             // The records serve this read; the index is repaired for later ones.
             FailedRead::Index(key) => (key, self.read_index_from_records(base, key)?),
             // Neither the index nor the record gives the message's key, so no later message may overtake it (P8, P11).

@@ -233,7 +233,7 @@ fn check_group(engine: &mut Engine, queue: GroupId, time: ClusterTime) -> Work {
     for (partition, front) in state.fronts(&state.groups[&queue]) {
         match front {
             // Each batch of a purge or seek wakes the queue.
-            Front::Moving => return Work::retry(time),
+            Front::Repositioning => return Work::retry(time),
             Front::Obstructed => work.steps += 1,
             Front::Ready { expires_at_ms, .. } => work.note_expiry(expires_at_ms, now, clock),
             Front::Empty | Front::Unknown(_) => {}

@@ -126,7 +126,8 @@ impl<'a> PartitionDiagnosis<'a> {
 
     /// The reason that stops the whole partition, whatever its messages and consumers.
     fn pause(&self) -> Option<Wait> {
-        let reason = self.diagnosis.outage.or(self.deliveries.is_moving().then_some(WaitReason::Moving))?;
+        let reason =
+            self.diagnosis.outage.or(self.deliveries.is_repositioning().then_some(WaitReason::Repositioning))?;
         Some(self.wait(reason, None))
     }
 
@@ -221,7 +222,7 @@ impl<'a> PartitionDiagnosis<'a> {
 
     /// Whether a `Deliver` must finish with this partition before it visits a lower one.
     fn holds_lower_priorities(&self) -> bool {
-        if self.deliveries.is_moving() {
+        if self.deliveries.is_repositioning() {
             return true;
         }
 

@@ -34,7 +34,8 @@ pub enum WaitReason {
     /// The setting of this name is reached.
     MaxInFlight,
     /// A seek, purge, trim or change of order is in progress.
-    Moving,
+    #[strum(serialize = "moving")]
+    Repositioning,
     /// The partition of an exclusive group is between two owners.
     Handover,
     /// Messages of a higher priority go first.

@@ -153,7 +153,9 @@ fn summary(wait: &Wait) -> String {
         WaitReason::RateLimit => limit("the group's deliveries per rate_interval_ms"),
         WaitReason::MaxLeases => limit("the leased messages of the whole group"),
         WaitReason::MaxInFlight => limit("leased messages"),
-        WaitReason::Moving => "a seek, a purge, retention or a change of order or fairness is being applied".into(),
+        WaitReason::Repositioning => {
+            "a seek, a purge, retention or a change of order or fairness is being applied".into()
+        }
         WaitReason::Handover => format!("partition {} is moving to another consumer", wait.partition),
         WaitReason::Priority => format!("messages of priority {} go first", wait.limit.unwrap_or_default()),
         WaitReason::Isolation => "a message that may crash its consumer needs a consumer to itself".into(),
@@ -205,7 +207,7 @@ fn remedy(wait: &Wait, topic: &str, group: &str) -> Option<String> {
             "add consumers, or raise their credit: credit_count and credit_bytes, or the prefetch count of basic.qos".into()
         }
         WaitReason::Isolation | WaitReason::NotPolling => "add consumers".into(),
-        WaitReason::Moving | WaitReason::Handover | WaitReason::Backoff | WaitReason::Delayed | WaitReason::Leased => {
+        WaitReason::Repositioning | WaitReason::Handover | WaitReason::Backoff | WaitReason::Delayed | WaitReason::Leased => {
             return None;
         }
     })

@@ -88,7 +88,7 @@ impl BatchWork {
             | Effect::Chore(_)
             | Effect::GroupDeleted(_)
             | Effect::MemberEnded { .. }
-            | Effect::GroupMoved(_)
+            | Effect::GroupRepositioned(_)
             | Effect::Notice(..)
             | Effect::GroupChanged(_)
             | Effect::GroupExpired { .. }

@@ -68,7 +68,7 @@ impl Queue {
         let (_, counts) = typed::<DeadLetterCounts>(self.run_operation(operation, audit).await?)?;
 
         let was_refused = |code: DeadLetterCode| counts.refused.contains_key(code.word());
-        if was_refused(DeadLetterCode::Full) || was_refused(DeadLetterCode::Moving) {
+        if was_refused(DeadLetterCode::Full) || was_refused(DeadLetterCode::Repositioning) {
             return Err(back_pressure("the group is full, or being purged or moved; nothing was changed: retry later"));
         }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mortarmq_admin_api::Moved;
+use mortarmq_admin_api::Repositioned;
 use mortarmq_calls::{
     AdminOperation, CatalogChange, Failure, FromResponse as _, QueryResponse, QueueOperation, QueueStatus,
 };
@@ -40,8 +40,10 @@ impl Queue {
     ) -> Result<u64, Failure> {
         let topic = self.managed_listing(caller, name).await?.id;
         let audit = || Some(Audit::new(&caller.rights, "delete topic", name));
-        Ok(Moved::from_response(self.use_queue(secret, QueueOperation::Delete(topic, conditions), audit).await?)?
-            .dropped)
+        Ok(Repositioned::from_response(
+            self.use_queue(secret, QueueOperation::Delete(topic, conditions), audit).await?,
+        )?
+        .dropped)
     }
 
     /// Drops a queue's messages, except leased ones, and returns the number that were ready. The caller must manage the topic.
@@ -51,7 +53,7 @@ impl Queue {
     pub async fn purge_ready(&self, caller: &Caller, name: &str, secret: u64) -> Result<u64, Failure> {
         let topic = self.managed_listing(caller, name).await?.id;
         let audit = || Some(Audit::new(&caller.rights, "purge", name));
-        Ok(Moved::from_response(self.use_queue(secret, QueueOperation::Purge(topic), audit).await?)?.dropped)
+        Ok(Repositioned::from_response(self.use_queue(secret, QueueOperation::Purge(topic), audit).await?)?.dropped)
     }
 
     /// Repeats an operation while the leader defers it, as it does until a disconnected holder of the lock resumes or ends.

@@ -3,7 +3,7 @@
 //! Existing leases are unaffected; attempts, backoff and limits are read when next needed. Changing the order or fairness costs one step per
 //! offered, unsettled message and continues in later batches (see `follow_rules` in the delivery crate).
 
-use super::moves;
+use super::reposition;
 use crate::command::ChangeGroup;
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
@@ -51,7 +51,7 @@ pub(super) fn follow_topic(state: &mut State, topic: TopicIncarnation, effects: 
 
 /// Puts the settings of existing groups into effect. They share the steps of one command.
 fn store(state: &mut State, changes: Vec<(GroupId, GroupSettings)>, effects: &mut Vec<Effect>) {
-    let mut left = moves::left_of(changes.iter().map(|(id, _)| state.groups[id].partitions.made().count()).sum());
+    let mut left = reposition::left_of(changes.iter().map(|(id, _)| state.groups[id].partitions.made().count()).sum());
     for (id, settings) in changes {
         let rules = settings.rules();
         let group = state.group_mut(id).expect("looked up by the caller");
@@ -74,7 +74,7 @@ fn store(state: &mut State, changes: Vec<(GroupId, GroupSettings)>, effects: &mu
 
         // The new limits may allow more deliveries, and the session timeout may have changed.
         effects.push(Effect::GroupChanged(id));
-        effects.push(Effect::GroupMoved(id));
+        effects.push(Effect::GroupRepositioned(id));
     }
 }
 

@@ -64,7 +64,7 @@ pub(super) fn apply(state: &mut State, change: &ChangeJob, effects: &mut Vec<Eff
             Ok(Outcome::Job { code: JobCode::Conflict, status: before })
         }
         Err(Refused::Unknown) => Err(Refusal::UnknownJob),
-        Err(Refused::Moving) => Err(Refusal::MoveUnderWay),
+        Err(Refused::Repositioning) => Err(Refusal::RepositionInProgress),
         Err(Refused::Full) => Err(reached_limit(state, change)),
     }
 }
@@ -115,7 +115,7 @@ fn change_message(
 
     state.retime(id, change.partition);
     record(state, id, change.partition, std::iter::once(happened), effects);
-    effects.push(Effect::GroupMoved(id));
+    effects.push(Effect::GroupRepositioned(id));
     Ok(())
 }
 

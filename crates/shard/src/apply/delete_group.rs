@@ -3,7 +3,7 @@
 //! Its counters are deleted too, like those of a deleted topic. The ledger, which belongs to the topic, records all dropped
 //! messages that were never offered, and as many of the offered ones as the step budget allows.
 
-use super::moves::{self, Steps};
+use super::reposition::{self, Steps};
 use super::{delayed, trim};
 use crate::dead_letter::DEAD_LETTER_GROUP;
 use crate::effect::Effect;
@@ -27,8 +27,8 @@ pub(super) fn apply(state: &mut State, id: GroupId, effects: &mut Vec<Effect>) -
         return Outcome::Refused(QueueSettingError::NeededQueue.into());
     }
 
-    let left = moves::left_of(state.topics[&group.topic].partitions.len());
-    Outcome::Moved { replayed: 0, dropped: end(state, id, left, effects), is_partial: false }
+    let left = reposition::left_of(state.topics[&group.topic].partitions.len());
+    Outcome::Repositioned { replayed: 0, dropped: end(state, id, left, effects), is_partial: false }
 }
 
 /// Deletes an existing group and returns its number of unsettled messages. Offered messages are recorded in the ledger
@@ -53,7 +53,7 @@ pub(super) fn end(state: &mut State, id: GroupId, left: u32, effects: &mut Vec<E
         let found = &state.topics[&incarnation].partitions[number];
         held.extend(partition.lowest_offered().filter(|seq| *seq < found.kept.first_seq).map(|_| number));
         dropped +=
-            partition.delete(found.last_seq, &found.facts(), &mut steps.left, &mut steps.moved, &mut steps.ended);
+            partition.delete(found.last_seq, &found.facts(), &mut steps.left, &mut steps.affected, &mut steps.ended);
         let number = Partition::from_index(number);
         state.timers.set(incarnation, (id, number), None);
         steps.book(state, id, number, effects);

@@ -152,7 +152,7 @@ impl<'a> Leasing<'a> {
     pub(super) fn finish(self) -> Outcome {
         if self.budget.steps < STEPS_MAX {
             // Messages were leased or passed over, so more may be available for this consumer or another.
-            self.effects.push(Effect::GroupMoved(self.deliver.group));
+            self.effects.push(Effect::GroupRepositioned(self.deliver.group));
         }
         Outcome::Delivered { count: self.count, too_large: self.budget.too_large.filter(|_| self.count == 0) }
     }
@@ -260,7 +260,7 @@ fn lease(
     let range = deliver.range.as_ref().filter(|range| range.partition == id);
     let facts = IndexView { range, ..partition.facts() };
     if !group.partitions[number].may_lease(partition.last_seq, &rules, &facts, now) {
-        budget.has_stopped_early = group.partitions[number].is_moving();
+        budget.has_stopped_early = group.partitions[number].is_repositioning();
         return LeaseOutcome::default();
     }
     let request = LeaseRequest {

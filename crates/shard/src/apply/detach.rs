@@ -15,7 +15,7 @@ pub(super) fn apply(
     effects: &mut Vec<Effect>,
 ) -> Outcome {
     match state.topics.get(&child).and_then(|child| child.parent).filter(|id| state.links[*id].parent == parent) {
-        Some(id) => Outcome::Moved { replayed: 0, dropped: end(state, id, effects), is_partial: false },
+        Some(id) => Outcome::Repositioned { replayed: 0, dropped: end(state, id, effects), is_partial: false },
         None => Outcome::Refused(Refusal::UnknownLink),
     }
 }

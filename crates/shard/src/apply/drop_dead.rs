@@ -29,7 +29,7 @@ pub(super) fn apply(state: &mut State, drop: &DropDead, effects: &mut Vec<Effect
     state.retime(book.group, book.partition);
     let happened = dropped.iter().map(|(seq, previous)| happened(*seq, *previous, DropReason::Purge, ""));
     record(state, book.group, book.partition, happened, effects);
-    effects.push(Effect::GroupMoved(book.group));
+    effects.push(Effect::GroupRepositioned(book.group));
     Outcome::Letters(codes)
 }
 
@@ -62,7 +62,7 @@ pub(super) fn happened(seq: Seq, previous: DeliveryId, reason: DropReason, detai
 impl From<Refused> for DeadLetterCode {
     fn from(refused: Refused) -> Self {
         match refused {
-            Refused::Moving => Self::Moving,
+            Refused::Repositioning => Self::Repositioning,
             Refused::Unknown => Self::Unknown,
             Refused::Settled => Self::Settled,
             Refused::Leased => Self::Leased,

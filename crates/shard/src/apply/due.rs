@@ -1,6 +1,6 @@
 //! Applies a batch's timestamp: advances the clock and processes the deadlines that are due.
 
-use super::moves::Steps;
+use super::reposition::Steps;
 use super::{delayed, delete_group, ends, handover};
 use crate::command::{BatchTime, STEPS_MAX};
 use crate::effect::Effect;
@@ -53,7 +53,7 @@ pub(super) fn end_due(state: &mut State, effects: &mut Vec<Effect>) {
         let mut ended = Vec::new();
         let mut steps = Steps { left: budget, ..Steps::default() };
         let partition = group.partitions.make(number.index());
-        partition.go_on(&found.facts(), &mut steps.left, &mut steps.moved, &mut steps.ended);
+        partition.go_on(&found.facts(), &mut steps.left, &mut steps.affected, &mut steps.ended);
         // The settings may have changed again since the last change began.
         partition.follow_rules(&rules, &mut steps.left);
         budget = steps.left;
@@ -62,7 +62,7 @@ pub(super) fn end_due(state: &mut State, effects: &mut Vec<Effect>) {
         steps.book(state, id, number, effects);
         ends::book(state, id, number, &ended, "", effects);
         // Retries may have become ready without any delivery ending.
-        effects.push(Effect::GroupMoved(id));
+        effects.push(Effect::GroupRepositioned(id));
     }
     handover::end_due(state, &mut budget, effects);
     delayed::tell_due(state, &mut budget, effects);

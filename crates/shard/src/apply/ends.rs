@@ -64,7 +64,7 @@ pub(super) fn book(
             );
         }
     }
-    effects.push(Effect::GroupMoved(id));
+    effects.push(Effect::GroupRepositioned(id));
     mutant!(EndWakesNobody, effects.pop());
     trim::lease_ended(state, topic, partition, ended, effects);
 }

@@ -55,7 +55,7 @@ pub(super) fn apply(
         report(state, id, Partition::from_index(number), &outcome.dropped, effects);
     }
     if !walk.changed.is_empty() {
-        effects.push(Effect::GroupMoved(id));
+        effects.push(Effect::GroupRepositioned(id));
     }
     Outcome::Done
 }
@@ -177,7 +177,7 @@ impl<'a> Walk<'a> {
                         *from = seq;
                     }
                 }
-                Front::Ready { .. } | Front::Empty | Front::Moving | Front::Unknown(_) => return front,
+                Front::Ready { .. } | Front::Empty | Front::Repositioning | Front::Unknown(_) => return front,
             }
         }
     }
@@ -200,7 +200,7 @@ impl<'a> Walk<'a> {
                     Front::Ready { seq, .. } => (seq, true),
                     Front::Unknown(seq) => (seq, false),
                     Front::Empty => continue,
-                    Front::Moving | Front::Obstructed => return,
+                    Front::Repositioning | Front::Obstructed => return,
                 };
                 fronts.insert((age_rank(&state.topics[&topic], number, seq), number, seq, is_ready));
             }

@@ -98,7 +98,7 @@ fn decide(state: &State, book: &DeadLetterPartition, seq: Seq, hop: &Hop) -> Ste
         // A dead letter that cannot be dropped must not leave either, or a redrive would repeat it.
         Err(Refused::Full) if state.has(Rule::FullGroupKeepsDeadLetter) => return Step::Stay,
         Ok(()) | Err(Refused::Full) => {}
-        Err(Refused::Moving) => return Step::Wait,
+        Err(Refused::Repositioning) => return Step::Wait,
         Err(Refused::Unknown | Refused::Settled | Refused::Leased | Refused::Unsettled) => return Step::Stay,
     }
 
@@ -149,7 +149,7 @@ fn offer_staying(state: &mut State, book: &DeadLetterPartition, end: Seq, effect
     group.partitions.make(number).offer_below(end, &rules, &state.topics[&book.topic].partitions[number].facts());
 
     state.retime(book.group, book.partition);
-    effects.push(Effect::GroupMoved(book.group));
+    effects.push(Effect::GroupRepositioned(book.group));
 }
 
 /// The detail for the ledger; `None` if there is no target.
@@ -182,5 +182,5 @@ fn drop_forwarded(state: &mut State, book: &DeadLetterPartition, seq: Seq, detai
 
     state.retime(book.group, book.partition);
     deliver::forget_facts(state, book.topic, number);
-    effects.push(Effect::GroupMoved(book.group));
+    effects.push(Effect::GroupRepositioned(book.group));
 }

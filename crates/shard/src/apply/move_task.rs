@@ -61,7 +61,7 @@ pub(super) fn start(state: &mut State, start: StartMoveTask) -> Result<Outcome, 
 pub(super) fn end(state: &mut State, end: EndMoveTask) -> Result<Outcome, Refusal> {
     let dropped = running(state, end.topic, end.task)?.moved;
     state.move_tasks.change(end.topic, |task| task.status = end.status);
-    Ok(Outcome::Moved { replayed: 0, dropped, is_partial: false })
+    Ok(Outcome::Repositioned { replayed: 0, dropped, is_partial: false })
 }
 
 /// Messages that the task has passed or moved are ignored, so a command that is proposed twice moves nothing twice.
@@ -112,7 +112,7 @@ pub(super) fn messages(
         task.ranges[0].1.start = next;
         (task.moved, task.status) = (task.moved + moved, status);
     });
-    effects.push(Effect::GroupMoved(queue));
+    effects.push(Effect::GroupRepositioned(queue));
     Ok(Outcome::Done)
 }
 
@@ -161,7 +161,7 @@ fn move_one(
     let (own, found) = (&state.groups[&id].partitions[number], &state.topics[&source].partitions[number]);
     match own.check_drop(seq, found.last_seq, &found.facts()) {
         Ok(()) if found.is_visible(own, seq) => {}
-        Err(Refused::Moving | Refused::Full) => return Step::Blocked { at: seq },
+        Err(Refused::Repositioning | Refused::Full) => return Step::Blocked { at: seq },
         Ok(()) | Err(Refused::Unknown | Refused::Settled | Refused::Leased | Refused::Unsettled) => {
             return Step::Skipped;
         }

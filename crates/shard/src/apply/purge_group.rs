@@ -1,11 +1,11 @@
 //! `PurgeGroup`: drops all unsettled messages of a group. Messages published afterwards are delivered as usual.
 
-use super::moves;
+use super::reposition;
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
 use crate::queue::QUEUE_GROUP;
 use crate::state::{State, topic_of};
-use mortarmq_delivery::MoveCount;
+use mortarmq_delivery::RepositionCount;
 use mortarmq_types::{GroupId, Partition};
 
 pub(super) fn apply(state: &mut State, id: GroupId, effects: &mut Vec<Effect>) -> Outcome {
@@ -15,9 +15,9 @@ pub(super) fn apply(state: &mut State, id: GroupId, effects: &mut Vec<Effect>) -
     if group.name == QUEUE_GROUP && state.topics[&group.topic].keys.is_strict {
         topic_of(&mut state.topics, group.topic).expect("looked up above").keys.cleared_at = state.commit_index;
     }
-    moves::begin(state, id, &partitions, effects, |partition, found, _, steps| {
+    reposition::begin(state, id, &partitions, effects, |partition, found, _, steps| {
         let facts = found.facts();
-        let dropped = partition.purge(found.last_seq, &facts, &mut steps.left, &mut steps.moved, &mut steps.ended);
-        MoveCount { dropped, ..MoveCount::default() }
+        let dropped = partition.purge(found.last_seq, &facts, &mut steps.left, &mut steps.affected, &mut steps.ended);
+        RepositionCount { dropped, ..RepositionCount::default() }
     })
 }

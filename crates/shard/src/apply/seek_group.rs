@@ -1,6 +1,6 @@
 //! `SeekGroup`: moves a group's position. Seeking forwards drops the skipped messages; seeking backwards enqueues messages again.
 
-use super::moves;
+use super::reposition;
 use crate::command::SeekTarget;
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
@@ -31,16 +31,16 @@ pub(super) fn apply(state: &mut State, id: GroupId, target: &SeekTarget, effects
         return Outcome::Refused(Refusal::UnknownPartition { requested: *unknown, partitions });
     }
     let partitions: Vec<Partition> = places.keys().copied().collect();
-    if partitions.iter().any(|number| group.partitions[number.index()].is_moving()) {
-        return Outcome::Refused(Refusal::MoveUnderWay);
+    if partitions.iter().any(|number| group.partitions[number.index()].is_repositioning()) {
+        return Outcome::Refused(Refusal::RepositionInProgress);
     }
 
     if state.has(Rule::ReplayIsHistory) {
         note_replay(state, id, &places);
     }
-    moves::begin(state, id, &partitions, effects, |partition, found, number, steps| {
+    reposition::begin(state, id, &partitions, effects, |partition, found, number, steps| {
         let (to, facts) = (places[&number], found.facts());
-        let seek = partition.seek(to, found.last_seq, &facts, &mut steps.left, &mut steps.moved, &mut steps.ended);
+        let seek = partition.seek(to, found.last_seq, &facts, &mut steps.left, &mut steps.affected, &mut steps.ended);
         seek.expect("no purge or seek is in progress, see above")
     })
 }

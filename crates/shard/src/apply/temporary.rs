@@ -71,5 +71,5 @@ fn counted(outcome: Outcome, ready: u64) -> Result<Outcome, Refusal> {
     if let Outcome::Refused(refusal) = outcome {
         return Err(refusal);
     }
-    Ok(Outcome::Moved { replayed: 0, dropped: ready, is_partial: false })
+    Ok(Outcome::Repositioned { replayed: 0, dropped: ready, is_partial: false })
 }

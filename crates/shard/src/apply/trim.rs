@@ -8,7 +8,7 @@
 //! hold, delays file deletion but not the trim.
 
 use super::deliver;
-use super::moves::Steps;
+use super::reposition::Steps;
 use crate::command::{STEPS_MAX, Trim};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
@@ -97,7 +97,7 @@ fn pass(
     let group = state.groups.get_mut(&id).expect("invariant 1: a topic's groups exist");
     let found = &state.topics[&group.topic].partitions[partition.index()];
     let here = &group.partitions[partition.index()];
-    if here.kept_from() >= below || here.is_moving() || steps.left == 0 {
+    if here.kept_from() >= below || here.is_repositioning() || steps.left == 0 {
         return;
     }
     steps.left -= 1;
@@ -105,7 +105,7 @@ fn pass(
     let first = expired.partition_point(|seq| *seq < passed.kept_from());
     let runs = expired[first..].iter().flat_map(|seq| [(DropReason::Retention, *seq), (DropReason::Ttl, seq.next())]);
     for (reason, end) in runs.chain([(DropReason::Retention, below)]) {
-        passed.trim_as(reason, end, found.last_seq, &found.facts(), &mut steps.left, &mut steps.moved);
+        passed.trim_as(reason, end, found.last_seq, &found.facts(), &mut steps.left, &mut steps.affected);
         steps.left = steps.left.saturating_sub(u32::from(reason == DropReason::Ttl));
         if passed.kept_from() < end || steps.left == 0 {
             break;
@@ -113,9 +113,9 @@ fn pass(
     }
 
     state.retime(id, partition);
-    if !steps.moved.is_empty() {
+    if !steps.affected.is_empty() {
         steps.book(state, id, partition, effects);
-        effects.push(Effect::GroupMoved(id));
+        effects.push(Effect::GroupRepositioned(id));
     }
 }
 

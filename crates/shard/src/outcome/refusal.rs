@@ -43,7 +43,7 @@ pub enum Refusal {
     Placement(#[from] crate::placement::PlacementError),
     /// An earlier purge, seek or change of order is still in progress for the group.
     #[error("a purge, seek or change of order is still in progress for this group; nothing was changed")]
-    MoveUnderWay,
+    RepositionInProgress,
     /// The member's session has ended.
     #[error("the subscription has ended")]
     UnknownMember,

@@ -22,7 +22,7 @@ impl State {
             let unread = topic.partitions[number].last_seq.next().above(own.position());
             let ahead = if self.may_look_ahead() { unread.min(own.lookahead_room(&rules)) } else { 0 };
             let behind = if self.has_work_behind_position(id, partition) { STEPS_MAX - 1 } else { 0 };
-            Some((partition, ahead + u64::from(behind))).filter(|(_, steps)| *steps > 0 && !own.is_moving())
+            Some((partition, ahead + u64::from(behind))).filter(|(_, steps)| *steps > 0 && !own.is_repositioning())
         };
         group.pending_partitions(topic).numbers().filter_map(steps_in).collect()
     }

@@ -61,7 +61,7 @@ impl State {
 
 /// Whether a partition may have a message to lease that is not isolated. If it has none, a `Deliver` finds that out.
 fn may_deliver(deliveries: &GroupPartition, stored: &PartitionState, rules: &GroupRules, now: TopicTime) -> bool {
-    if deliveries.is_moving() {
+    if deliveries.is_repositioning() {
         return true;
     }
     if deliveries.lease_limit(rules).is_some() {

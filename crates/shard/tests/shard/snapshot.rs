@@ -67,7 +67,7 @@ fn reached(shard: &Shard) -> [(&'static str, bool); 28] {
         ("dropped messages", any(|partition| partition.dropped_by(DropReason::Ttl) > 0)),
         (
             "single messages that are settled ahead",
-            any(|partition| partition.reached() > partition.replay_end() && !partition.is_moving()),
+            any(|partition| partition.reached() > partition.replay_end() && !partition.is_repositioning()),
         ),
         ("dropped dead letters", any(|partition| partition.dropped_by(DropReason::Redriven) > 0)),
         ("redriven messages", any(|partition| partition.sources().next().is_some())),

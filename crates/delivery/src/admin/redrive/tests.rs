@@ -139,8 +139,8 @@ fn p9_a_message_that_was_never_offered_is_dropped_and_skipped() {
     assert_eq!(seqs(&leased), [3, 4, 6, 7, 8, 9]);
     assert!(leased.iter().all(|lease| lease.cause == Cause::First));
     assert_eq!(rig.drop_single(4), Err(Refused::Leased));
-    let (mut steps, mut moved, mut ended) = (100, Vec::new(), Vec::new());
-    let count = rig.group.seek(Seq::FIRST, LAST, &Keys, &mut steps, &mut moved, &mut ended).expect("nothing moves");
+    let (mut steps, mut affected, mut ended) = (100, Vec::new(), Vec::new());
+    let count = rig.group.seek(Seq::FIRST, LAST, &Keys, &mut steps, &mut affected, &mut ended).expect("nothing moves");
     assert_eq!((count.replayed, count.is_partial), (3, false));
     rig.check();
     assert_eq!(rig.group.counters(LAST).produced, 12);
@@ -151,16 +151,16 @@ fn p9_a_purge_or_seek_over_marks_counts_each_message_once() {
     for to in [Seq::new(4), Seq::new(6), Seq::new(10)] {
         let mut rig = Rig::new();
         assert_eq!((rig.drop_single(5), rig.drop_single(8)), (Ok(DeliveryId::ZERO), Ok(DeliveryId::ZERO)));
-        let (mut steps, mut moved, mut ended) = (100, Vec::new(), Vec::new());
-        rig.group.seek(to, LAST, &Keys, &mut steps, &mut moved, &mut ended).expect("nothing moves");
+        let (mut steps, mut affected, mut ended) = (100, Vec::new(), Vec::new());
+        rig.group.seek(to, LAST, &Keys, &mut steps, &mut affected, &mut ended).expect("nothing moves");
         rig.check();
-        let told: u64 = moved.iter().map(|moved| moved.count).sum();
+        let told: u64 = affected.iter().map(|affected| affected.count).sum();
         assert_eq!(told + 2, rig.group.counters(LAST).dropped, "to {to}");
-        let dropped = rig.group.purge(LAST, &Keys, &mut steps, &mut moved, &mut ended);
+        let dropped = rig.group.purge(LAST, &Keys, &mut steps, &mut affected, &mut ended);
         rig.check();
         assert_eq!((rig.group.counters(LAST).depth, rig.group.counters(LAST).dropped), (0, 9));
         assert_eq!(told + 2 + dropped, 9);
-        rig.group.seek(Seq::FIRST, LAST, &Keys, &mut steps, &mut moved, &mut ended).expect("nothing moves");
+        rig.group.seek(Seq::FIRST, LAST, &Keys, &mut steps, &mut affected, &mut ended).expect("nothing moves");
         rig.check();
         assert_eq!(rig.group.counters(LAST).depth, 9);
     }
@@ -227,8 +227,8 @@ fn p6_what_was_replayed_and_acked_since_it_died_can_be_redriven_and_survives_a_r
     let mut rig = Rig::new();
     let leased = rig.lease(2);
     rig.settle(&leased[1], Settle::DeadLetter);
-    let (mut steps, mut moved, mut ended) = (100, Vec::new(), Vec::new());
-    rig.group.seek(Seq::new(2), LAST, &Keys, &mut steps, &mut moved, &mut ended).expect("nothing moves");
+    let (mut steps, mut affected, mut ended) = (100, Vec::new(), Vec::new());
+    rig.group.seek(Seq::new(2), LAST, &Keys, &mut steps, &mut affected, &mut ended).expect("nothing moves");
     assert_eq!(rig.redrive(2, 2), Err(Refused::Unsettled), "it is to be replayed");
     let replayed = rig.lease(1)[0];
     assert_eq!((replayed.seq.get(), replayed.cause, replayed.source), (2, Cause::Replayed, None));
@@ -260,9 +260,9 @@ fn p4_a_redriven_message_above_the_position_is_skipped_there_and_its_source_is_f
     for lease in &rest {
         rig.settle(lease, Settle::DeadLetter);
     }
-    let (mut steps, mut moved, mut ended) = (100, Vec::new(), Vec::new());
+    let (mut steps, mut affected, mut ended) = (100, Vec::new(), Vec::new());
     assert_eq!(rig.redrive(4, leased[3].delivery_id.get()), Ok(()));
-    rig.group.seek(Seq::new(2), LAST, &Keys, &mut steps, &mut moved, &mut ended).expect("nothing moves");
+    rig.group.seek(Seq::new(2), LAST, &Keys, &mut steps, &mut affected, &mut ended).expect("nothing moves");
     rig.check();
     assert_eq!(rig.group.source_of(Seq::new(4)), Some(Seq::new(104)), "a replay changes nothing of it");
     assert_eq!(rig.drop_single(2), Ok(DeliveryId::ZERO));
@@ -270,7 +270,7 @@ fn p4_a_redriven_message_above_the_position_is_skipped_there_and_its_source_is_f
     let mut all = seqs(&rig.lease(100));
     all.sort_unstable();
     assert!(all.contains(&2) && all.contains(&4), "{all:?}");
-    rig.group.purge(LAST, &Keys, &mut steps, &mut moved, &mut ended);
+    rig.group.purge(LAST, &Keys, &mut steps, &mut affected, &mut ended);
     rig.check();
     let mut freed = rig.group.take_freed();
     freed.sort_unstable();

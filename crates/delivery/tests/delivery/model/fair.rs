@@ -82,7 +82,7 @@ impl Run<'_> {
                     GroupRules { fair: *fair, order: if keeps_latest { Order::Key } else { *order }, ..self.rules };
                 self.real.follow_rules(&self.rules, &mut budget.clone());
                 self.overtaken_by.clear();
-                self.note(self.real.is_moving(), "change goes on");
+                self.note(self.real.is_repositioning(), "change goes on");
             }
         }
 
@@ -94,7 +94,7 @@ impl Run<'_> {
 
         let eligible = self.eligible();
         self.overtaken_by.retain(|key, _| eligible.contains_key(key));
-        if !self.real.is_moving() {
+        if !self.real.is_repositioning() {
             assert_eq!(self.real.leasable_together() > 0, !eligible.is_empty(), "the supply, with {eligible:?}");
         }
     }
@@ -102,7 +102,7 @@ impl Run<'_> {
     fn apply(&mut self, command: &Command) {
         let (now, last_seq, rules) = (self.now(), self.last_seq(), self.rules);
         let index = Known { model: &self.stored, to: 0 };
-        let (mut moved, mut ended) = (Vec::new(), Vec::new());
+        let (mut affected, mut ended) = (Vec::new(), Vec::new());
 
         match *command {
             Command::Publish { key, size_bytes, delay_ms, ttl_ms } => self.publish(key, size_bytes, delay_ms, ttl_ms),
@@ -120,18 +120,20 @@ impl Run<'_> {
                 self.real.end_member(MemberId::new(member), cause, &mut budget, &rules, now, &mut ended);
             }
             Command::SetMaxAttempts { max_attempts } => self.rules.max_attempts = max_attempts,
-            Command::Purge { mut budget } => _ = self.real.purge(last_seq, &index, &mut budget, &mut moved, &mut ended),
+            Command::Purge { mut budget } => {
+                _ = self.real.purge(last_seq, &index, &mut budget, &mut affected, &mut ended)
+            }
             Command::Seek { to, mut budget } => {
                 self.has_sizes = false;
                 self.real.forget_sizes();
-                _ = self.real.seek(Seq::new(to), last_seq, &index, &mut budget, &mut moved, &mut ended);
+                _ = self.real.seek(Seq::new(to), last_seq, &index, &mut budget, &mut affected, &mut ended);
             }
             Command::GoOn { mut budget } => {
-                self.real.go_on(&index, &mut budget, &mut moved, &mut ended);
+                self.real.go_on(&index, &mut budget, &mut affected, &mut ended);
                 self.real.follow_rules(&rules, &mut budget);
             }
             Command::Trim { below, mut budget } => {
-                self.real.trim(Seq::new(below), last_seq, &index, &mut budget, &mut moved)
+                self.real.trim(Seq::new(below), last_seq, &index, &mut budget, &mut affected)
             }
             Command::ChangeJob { .. } if last_seq == Seq::ZERO => {}
             Command::ChangeJob { which, delay } => {
@@ -178,7 +180,7 @@ impl Run<'_> {
         // Looking ahead first shows the keys that compete for the lease.
         self.call(&looking, known);
         let eligible = self.eligible();
-        let is_prepared = limits.steps > 100 && !self.real.is_moving();
+        let is_prepared = limits.steps > 100 && !self.real.is_repositioning();
         let is_complete = is_prepared && self.real.position() > self.last_seq();
 
         let (stop, outcome) = self.call(&leasing, known);

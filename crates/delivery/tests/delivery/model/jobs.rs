@@ -76,7 +76,7 @@ impl Model {
 
     pub(crate) fn end_deferrals(&mut self, now: u64, budget: &mut u32, rules: &GroupRules) {
         for (due, seq) in self.deferred() {
-            if due <= now && *budget > 0 && self.moving.is_none() {
+            if due <= now && *budget > 0 && self.reposition.is_none() {
                 *budget -= 1;
                 self.end_deferral(seq, rules);
             }
@@ -84,7 +84,9 @@ impl Model {
     }
 
     fn job(&self, seq: u64, now: u64) -> (JobState, Option<u64>) {
-        let is_purged = self.moving.is_some_and(|moving| moving.reason == Some(DropReason::Purge) && seq < moving.to);
+        let is_purged = self
+            .reposition
+            .is_some_and(|reposition| reposition.reason == Some(DropReason::Purge) && seq < reposition.to);
         match (self.message(seq).status, self.delayed_until(seq, now)) {
             (status, _) if status.is_settled() || is_purged || seq < self.start => (JobState::Settled, None),
             (Status::Leased, _) => (JobState::Leased, None),
@@ -97,7 +99,7 @@ impl Model {
 
     fn change(&mut self, seq: u64, delay: Option<Delay>, rules: &GroupRules, now: u64) -> Result<(), Refused> {
         match (self.job(seq, now).0, delay) {
-            _ if self.moving.is_some() => return Err(Refused::Moving),
+            _ if self.reposition.is_some() => return Err(Refused::Repositioning),
             (JobState::Leased, _) => return Err(Refused::Leased),
             (JobState::Settled, _) => return Err(Refused::Settled),
             (_, None) => self.cancel(seq),
@@ -250,7 +252,7 @@ fn p4_jobs_match_the_model() {
     let config = Config { cases: 16_000, ..Config::default() };
     let seen = run_histories(config, job_command()).unwrap_or_else(|failure| panic!("{failure}"));
 
-    let others = ["job Moving", "job Leased", "job Settled", "job Full", "postpone done", "postpone again"];
+    let others = ["job Repositioning", "job Leased", "job Settled", "job Full", "postpone done", "postpone again"];
     let mut cases = Vec::from(others.map(str::to_owned));
     for place in ["packed", "requeued", "backlog", "skipped", "delayed", "retry", "deferred", "replayed", "offered"] {
         cases.extend([format!("cancel {place}"), format!("reschedule {place}")]);

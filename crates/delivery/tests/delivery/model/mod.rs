@@ -6,8 +6,8 @@
 mod drafts;
 mod fair;
 mod jobs;
-mod moves;
 mod naive;
+mod reposition;
 mod turns;
 
 use std::{collections::BTreeMap, ops::Range};
@@ -15,8 +15,8 @@ use std::{collections::BTreeMap, ops::Range};
 use bytes::BytesMut;
 use mortarmq_delivery::{
     Delay, Delayed, DropReason, DuePosition, Ended, Fate, Grant, GroupPartition, GroupRules, LeaseLimits, LeaseOutcome,
-    LeaseRequest, LeaseStop, MessageIndex, MessageMeta, MoveCount, MoveInProgress, Moved, Now, Order, Settle,
-    SettleError, Settled, State, Visibility,
+    LeaseRequest, LeaseStop, MessageIndex, MessageMeta, Now, Order, RepositionCount, RepositionInProgress,
+    Repositioned, Settle, SettleError, Settled, State, Visibility,
 };
 use mortarmq_types::{Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime, WallTime};
 use naive::{Model, Status, Why};
@@ -140,9 +140,9 @@ fn places(model: &Model) -> Vec<DuePosition> {
 }
 
 /// The fate of each message in sequence order.
-fn each_of(moved: &[Moved]) -> Vec<(u64, Fate)> {
-    let each = |range: &Moved| (0..range.count).map(|place| (range.first.get() + place, range.fate)).collect();
-    let mut each: Vec<(u64, Fate)> = moved.iter().flat_map(|range| -> Vec<_> { each(range) }).collect();
+fn each_of(affected: &[Repositioned]) -> Vec<(u64, Fate)> {
+    let each = |range: &Repositioned| (0..range.count).map(|place| (range.first.get() + place, range.fate)).collect();
+    let mut each: Vec<(u64, Fate)> = affected.iter().flat_map(|range| -> Vec<_> { each(range) }).collect();
     each.sort_unstable_by_key(|(seq, _)| *seq);
     each
 }
@@ -227,13 +227,13 @@ impl Pair<'_> {
             Command::SetMaxAttempts { max_attempts } => self.rules.max_attempts = *max_attempts,
             // A group never starts beyond the next message.
             Command::Purge { .. } | Command::Seek { .. } if self.model.last_seq() + 1 < self.model.start => {}
-            Command::Purge { budget } => self.move_group(None, *budget),
-            Command::Seek { to, budget } => self.move_group(Some(*to), *budget),
+            Command::Purge { budget } => self.reposition_group(None, *budget),
+            Command::Seek { to, budget } => self.reposition_group(Some(*to), *budget),
             Command::GoOn { budget } => {
-                let (mut real, mut moved, mut ended) = (*budget, Vec::new(), Vec::new());
+                let (mut real, mut affected, mut ended) = (*budget, Vec::new(), Vec::new());
                 let facts = Known { model: &self.model, to: 0 };
-                self.real.go_on(&facts, &mut real, &mut moved, &mut ended);
-                self.compare_moved(*budget, real, &moved, &ended);
+                self.real.go_on(&facts, &mut real, &mut affected, &mut ended);
+                self.compare_repositioned(*budget, real, &affected, &ended);
             }
             Command::Trim { below, budget } => self.trim(*below, *budget),
             Command::ChangeJob { which, delay } => self.change_job(*which, *delay),
@@ -244,74 +244,80 @@ impl Pair<'_> {
     }
 
     /// Purges, or seeks.
-    fn move_group(&mut self, to: Option<u64>, budget: u32) {
+    fn reposition_group(&mut self, to: Option<u64>, budget: u32) {
         let last_seq = Seq::new(self.model.last_seq());
-        if self.real.is_moving() && to.is_none() {
+        if self.real.is_repositioning() && to.is_none() {
             self.saw("purged while moving".to_owned());
         }
-        let (mut real, mut moved, mut ended) = (budget, Vec::new(), Vec::new());
+        let (mut real, mut affected, mut ended) = (budget, Vec::new(), Vec::new());
         let facts = Known { model: &self.model, to: 0 };
         let delayed = self.real.delayed();
         let count = match to {
             None => {
-                let dropped = self.real.purge(last_seq, &facts, &mut real, &mut moved, &mut ended);
-                Ok(MoveCount { dropped, ..MoveCount::default() })
+                let dropped = self.real.purge(last_seq, &facts, &mut real, &mut affected, &mut ended);
+                Ok(RepositionCount { dropped, ..RepositionCount::default() })
             }
-            Some(to) => self.real.seek(Seq::new(to), last_seq, &facts, &mut real, &mut moved, &mut ended),
+            Some(to) => self.real.seek(Seq::new(to), last_seq, &facts, &mut real, &mut affected, &mut ended),
         };
         let Some(all) = self.model.begin(to) else {
-            assert_eq!(count, Err(MoveInProgress));
-            return self.saw("move refused".to_owned());
+            assert_eq!(count, Err(RepositionInProgress));
+            return self.saw("reposition refused".to_owned());
         };
         let count = count.expect("nothing moves");
         if self.real.delayed() < delayed {
-            self.saw(if moved.iter().any(|range| range.fate == Fate::Replayed) || moved.is_empty() {
+            self.saw(if affected.iter().any(|range| range.fate == Fate::Replayed) || affected.is_empty() {
                 "went back over what is delayed".to_owned()
             } else {
                 "dropped what is delayed".to_owned()
             });
         }
-        self.compare_moved(budget, real, &moved, &ended);
+        self.compare_repositioned(budget, real, &affected, &ended);
         if count.is_partial {
             let sum = |is_replay: bool| -> u64 {
-                moved.iter().filter(|range| (range.fate == Fate::Replayed) == is_replay).map(|range| range.count).sum()
+                affected
+                    .iter()
+                    .filter(|range| (range.fate == Fate::Replayed) == is_replay)
+                    .map(|range| range.count)
+                    .sum()
             };
             assert_eq!((count.replayed, count.dropped), (sum(true), sum(false)), "what the first steps did");
-            assert!(self.real.is_moving());
-            self.saw("move counted in part".to_owned());
+            assert!(self.real.is_repositioning());
+            self.saw("reposition counted in part".to_owned());
         } else {
-            assert_eq!((count.replayed, count.dropped), all, "what the move amounts to");
-            self.saw(if self.real.is_moving() { "move counted ahead" } else { "move counted" }.to_owned());
+            assert_eq!((count.replayed, count.dropped), all, "what the reposition amounts to");
+            self.saw(
+                if self.real.is_repositioning() { "reposition counted ahead" } else { "reposition counted" }.to_owned(),
+            );
         }
     }
 
     /// Runs the same steps on the model and compares the results.
-    fn compare_moved(&mut self, budget: u32, left: u32, moved: &[Moved], ended: &[Ended]) {
+    fn compare_repositioned(&mut self, budget: u32, left: u32, affected: &[Repositioned], ended: &[Ended]) {
         let (mut model, mut model_ended) = (budget, Vec::new());
-        let model_moved = self.model.go_on(&mut model, &mut model_ended);
-        assert_eq!((left, ended), (model, &model_ended[..]), "steps left, and what the move ended");
-        assert_eq!(each_of(moved), model_moved, "what moved");
-        assert_eq!(self.real.is_moving(), self.model.moving.is_some());
-        for range in moved {
+        let model_affected = self.model.go_on(&mut model, &mut model_ended);
+        assert_eq!((left, ended), (model, &model_ended[..]), "steps left, and what the reposition ended");
+        assert_eq!(each_of(affected), model_affected, "what moved");
+        assert_eq!(self.real.is_repositioning(), self.model.reposition.is_some());
+        for range in affected {
             self.saw(format!("moved {:?}", range.fate));
         }
-        self.saw_ended("move", ended);
-        if self.real.is_moving() {
-            self.saw("move goes on".to_owned());
+        self.saw_ended("reposition", ended);
+        if self.real.is_repositioning() {
+            self.saw("reposition goes on".to_owned());
         }
     }
 
     fn trim(&mut self, below: u64, budget: u32) {
-        let (mut real, mut moved, mut model) = (budget, Vec::new(), budget);
+        let (mut real, mut affected, mut model) = (budget, Vec::new(), budget);
         let last_seq = Seq::new(self.model.last_seq());
         let (leased, delayed, position) = (self.real.in_flight(), self.real.delayed(), self.real.position());
-        self.real.trim(Seq::new(below), last_seq, &Known { model: &self.model, to: 0 }, &mut real, &mut moved);
-        let model_moved = self.model.trim(below, &mut model);
+        self.real.trim(Seq::new(below), last_seq, &Known { model: &self.model, to: 0 }, &mut real, &mut affected);
+        let model_affected = self.model.trim(below, &mut model);
         assert_eq!(real, model, "steps left");
-        assert_eq!(each_of(&moved), model_moved, "what retention dropped");
+        assert_eq!(each_of(&affected), model_affected, "what retention dropped");
         assert_eq!(self.real.in_flight(), leased, "P5: no lease ends by retention");
         if self.real.kept_from() < Seq::new(below).min(last_seq.next()) {
-            self.saw(if self.real.is_moving() { "trim waits" } else { "trim goes on" }.to_owned());
+            self.saw(if self.real.is_repositioning() { "trim waits" } else { "trim goes on" }.to_owned());
         }
         if self.real.lowest_offered().is_some_and(|seq| seq < self.real.kept_from()) {
             self.saw("trim leaves what is leased".to_owned());
@@ -319,7 +325,7 @@ impl Pair<'_> {
         if self.real.delayed() < delayed {
             self.saw("trim drops what is delayed".to_owned());
         }
-        if !moved.is_empty() {
+        if !affected.is_empty() {
             self.saw(if self.real.position() > position { "trim moves on" } else { "trim drops" }.to_owned());
         }
     }
@@ -337,8 +343,8 @@ impl Pair<'_> {
         if self.real.in_flight() > 0 && self.real.scheduled() > 0 && self.real.settled_runs() > 0 {
             self.saw("restored a full state".to_owned());
         }
-        if self.real.is_moving() {
-            self.saw("restored a move".to_owned());
+        if self.real.is_repositioning() {
+            self.saw("restored a reposition".to_owned());
         }
     }
 
@@ -498,8 +504,8 @@ impl Pair<'_> {
         let deadline = |seq: &u64| model.message(*seq).deliveries.last().unwrap().deadline + self.gaps_ms;
         let next_lease = model.leased().iter().map(deadline).min();
         let next_retry = model.scheduled().first().map(|(due, _)| *due);
-        let moving = model.moving.map(|_| 0);
-        let next_due = moving.into_iter().chain(next_lease).chain(next_retry).min();
+        let reposition = model.reposition.map(|_| 0);
+        let next_due = reposition.into_iter().chain(next_lease).chain(next_retry).min();
         assert_eq!(real.next_due(self.gaps_ms).map(TopicTime::get), next_due);
         for seq in 1..=model.last_seq() {
             assert_eq!(
@@ -766,18 +772,18 @@ const REACHED: &[&str] = &[
     "member Ended(LeaseExpired)",
     "member done false",
     "restored a full state",
-    "restored a move",
+    "restored a reposition",
     "leased replayed",
-    "move refused",
+    "reposition refused",
     "purged while moving",
-    "move counted",
-    "move counted ahead",
-    "move counted in part",
-    "move goes on",
+    "reposition counted",
+    "reposition counted ahead",
+    "reposition counted in part",
+    "reposition goes on",
     "moved Dropped(Purge)",
     "moved Dropped(Seek)",
     "moved Replayed",
-    "move Ended(Released)",
+    "reposition Ended(Released)",
     "went back over what is delayed",
     "dropped what is delayed",
     "nothing to look at",

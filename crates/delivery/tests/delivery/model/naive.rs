@@ -20,7 +20,7 @@ pub(crate) struct Model {
     pub(crate) due_start: u64,
     /// Retention has removed the messages below this sequence.
     pub(crate) kept_from: u64,
-    pub(crate) moving: Option<Moving>,
+    pub(crate) reposition: Option<Reposition>,
     /// Message `n` has sequence `n + 1`.
     pub(crate) messages: Vec<Message>,
     pub(crate) order: Order,
@@ -60,7 +60,7 @@ pub(crate) struct Message {
 
 /// A purge or seek in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Moving {
+pub(crate) struct Reposition {
     pub(crate) to: u64,
     pub(crate) from: u64,
     /// The reason for dropping the messages below `to`; `None` for a seek back.
@@ -128,7 +128,7 @@ impl Model {
             fallen: (0, 0),
             due_start: start,
             kept_from: 1,
-            moving: None,
+            reposition: None,
             messages: Vec::new(),
             order: Order::Key,
             calls: 0,
@@ -330,7 +330,7 @@ impl Model {
         last_id: &mut u64,
         handed: &mut LeaseOutcome,
     ) -> LeaseStop {
-        if self.moving.is_some() {
+        if self.reposition.is_some() {
             return LeaseStop::NothingReady;
         }
         let mut steps = request.limits.steps;
@@ -666,7 +666,9 @@ impl Model {
         if seq < self.start || seq >= self.replay_end {
             return vec![Err(SettleError::Unknown)];
         }
-        let is_purged = self.moving.is_some_and(|moving| moving.reason == Some(DropReason::Purge) && seq < moving.to);
+        let is_purged = self
+            .reposition
+            .is_some_and(|reposition| reposition.reason == Some(DropReason::Purge) && seq < reposition.to);
         let message = self.message_mut(seq);
         if how == Settle::Resume {
             let is_held = message.status == Status::Held && message.deliveries.last().is_some_and(|last| last.id == id);

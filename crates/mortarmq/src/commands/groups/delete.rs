@@ -1,6 +1,6 @@
 //! `groups delete TOPIC/GROUP`.
 
-use super::{GroupName, Moved, group_name};
+use super::{GroupName, Repositioned, group_name};
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::confirm::ConfirmArgs;
 use crate::errors::Failure;
@@ -29,9 +29,9 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let GroupName { topic, group } = &args.path;
     args.confirm.ask(&format!("Delete group {topic}/{group} and drop its unsettled messages"), &args.admin.admin)?;
     let route = Route { path: &["v1", "topics", topic, "groups", group], query: &[] };
-    let moved: Moved = Admin::new(&args.admin)?.delete_of_topic(topic, route)?;
+    let counts: Repositioned = Admin::new(&args.admin)?.delete_of_topic(topic, route)?;
     note(
         "a consumer that uses this name again starts a new group, and receives the retained messages, also acked ones",
     );
-    super::print_moved(&moved, args.rows)
+    super::print_repositioned(&counts, args.rows)
 }

@@ -3,7 +3,7 @@
 use mortarmq_admin_api::SeekRequest;
 use serde_json::json;
 
-use super::{GroupName, Moved, group_name};
+use super::{GroupName, Repositioned, group_name};
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::confirm::ConfirmArgs;
 use crate::errors::Failure;
@@ -37,8 +37,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let GroupName { topic, group } = &args.path;
     args.confirm.ask(&format!("Move group {topic}/{group} to {}", describe(&args.to)), &args.admin.admin)?;
     let route = Route { path: &["v1", "topics", topic, "groups", group, "seek"], query: &[] };
-    let moved: Moved = Admin::new(&args.admin)?.post_of_topic(topic, route, &json!(args.to))?;
-    super::print_moved(&moved, args.rows)
+    let counts: Repositioned = Admin::new(&args.admin)?.post_of_topic(topic, route, &json!(args.to))?;
+    super::print_repositioned(&counts, args.rows)
 }
 
 /// Parses a position into the request body.

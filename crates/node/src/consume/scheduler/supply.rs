@@ -78,7 +78,7 @@ fn supply_in(engine: &Engine, id: GroupId, group: &Group, number: usize) -> Opti
         limit => (u64::from(limit) + settled).saturating_sub(own.in_flight()),
     };
     // A partition leases nothing until its move is complete, which wakes the group again.
-    if capacity == 0 || own.is_moving() {
+    if capacity == 0 || own.is_repositioning() {
         return None;
     }
 

@@ -96,7 +96,7 @@ impl Record {
     fn admin(&mut self, rig: &mut Rig, operation: AdminOperation, may: &[u64], does: &[u64]) -> Result<(), Crashed> {
         self.may_be_settled.extend(may);
         let reply = rig.admin(operation)?;
-        assert!(matches!(&reply.result, Ok(QueryResponse::Moved(_))), "{reply:?}");
+        assert!(matches!(&reply.result, Ok(QueryResponse::Repositioned(_))), "{reply:?}");
         assert!(reply.position.commit_index > self.commit_index, "P10: {reply:?}");
         self.commit_index = reply.position.commit_index;
         self.settled.extend(does);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mortarmq_admin_api::Moved;
+use mortarmq_admin_api::Repositioned;
 use mortarmq_node::{
     AdminOperation, Delivery, ErrorCode, Outcome, Query, QueryReply, QueryResponse, Request, Response, SeekTarget,
 };
@@ -37,7 +37,7 @@ fn delete() -> AdminOperation {
 /// The replayed and dropped counts.
 fn counts(reply: &QueryReply) -> (u64, u64) {
     match &reply.result {
-        Ok(QueryResponse::Moved(Moved { replayed, dropped, partial: false })) => (*replayed, *dropped),
+        Ok(QueryResponse::Repositioned(Repositioned { replayed, dropped, partial: false })) => (*replayed, *dropped),
         other => panic!("an act is answered with counts, not {other:?}"),
     }
 }

@@ -60,7 +60,7 @@ fn lock(rig: &mut Rig) -> TopicIncarnation {
 fn operate(rig: &mut Rig, secret: u64, operation: QueueOperation) -> Result<u64, ErrorCode> {
     match rig.admin(AdminOperation::Catalog(CatalogChange::Queue { secret, operation })).expect("no crash").result {
         Ok(QueryResponse::QueueStatus(status)) => Ok(status.ready),
-        Ok(QueryResponse::Moved(moved)) => Ok(moved.dropped),
+        Ok(QueryResponse::Repositioned(moved)) => Ok(moved.dropped),
         other => Err(other.unwrap_err().code),
     }
 }

@@ -279,7 +279,7 @@ fn p4_an_expired_backlog_is_dropped_in_bounded_steps_as_one_event_each() {
     bench.time_ms = 10;
     for (count, first_seq) in [(1024, 1), (1024, 1025), (952, 2049)] {
         let effects = bench.deliver_effects(GROUP);
-        assert!(effects.contains(&Effect::GroupMoved(GROUP)), "there may be more");
+        assert!(effects.contains(&Effect::GroupRepositioned(GROUP)), "there may be more");
         let events = dropped(effects);
         assert_eq!(events.len(), 1);
         assert_eq!((events[0].count, events[0].first_seq.get()), (count, first_seq));
@@ -296,7 +296,7 @@ fn p4_p9_what_a_purge_drops_of_the_delayed_never_comes_and_a_seek_back_brings_it
     bench.join("other", StartPolicy::Earliest);
     assert_eq!((bench.deliver_at(0, GROUP), bench.deliver_at(0, LATER)), (vec![3], vec![3]));
     let purged = bench.run(&[Command::PurgeGroup { group: GROUP }]);
-    assert_eq!(purged.outcomes, [Outcome::Moved { replayed: 0, dropped: 3, is_partial: false }]);
+    assert_eq!(purged.outcomes, [Outcome::Repositioned { replayed: 0, dropped: 3, is_partial: false }]);
     assert_eq!((bench.counters(GROUP).depth, bench.counters(LATER).depth, bench.delayed()), (0, 3, 2));
     assert_eq!(
         (bench.deliver_at(500, GROUP), bench.deliver_at(500, LATER)),
@@ -304,7 +304,7 @@ fn p4_p9_what_a_purge_drops_of_the_delayed_never_comes_and_a_seek_back_brings_it
         "for the other it is due"
     );
     let sought = bench.run(&[Command::SeekGroup { group: GROUP, target: SeekTarget::Earliest }]);
-    assert_eq!(sought.outcomes, [Outcome::Moved { replayed: 3, dropped: 0, is_partial: false }]);
+    assert_eq!(sought.outcomes, [Outcome::Repositioned { replayed: 3, dropped: 0, is_partial: false }]);
     let facts = vec![MessageMeta { key_hash: KeyHash::NONE, size_bytes: 1, expires_at_ms: 0 }; 3];
     let range = Some(IndexRange { partition: Partition::ZERO, first: Seq::FIRST, facts });
     let grant = Grant::Push { window_messages: 5000, window_bytes: 1 << 20 };
@@ -325,7 +325,7 @@ fn rule_9_a_group_that_is_deleted_releases_what_only_it_had_still_to_see_fall_du
     bench.run(&[]);
     assert_eq!((bench.deliver_at(700, GROUP), bench.delayed()), (vec![1, 2], 3));
     let deleted = bench.run(&[Command::DeleteGroup { group: LATER }]);
-    assert_eq!(deleted.outcomes, [Outcome::Moved { replayed: 0, dropped: 3, is_partial: false }]);
+    assert_eq!(deleted.outcomes, [Outcome::Repositioned { replayed: 0, dropped: 3, is_partial: false }]);
     assert_eq!(bench.delayed(), 1, "the others stayed for it alone");
     bench.publish_batch(&[100]);
     bench.time_ms = 800;

@@ -136,9 +136,9 @@ fn p4_p9_a_topic_grows_without_a_step_for_any_group_and_every_group_owes_what_is
     assert_eq!(made(&bench), of_later + touched.collect::<std::collections::BTreeSet<_>>().len());
     // Purge, seek, trim and delete also work on untouched partitions.
     let purged = bench.run(&[Command::PurgeGroup { group: GroupId::new(2) }]).outcomes;
-    assert_eq!(purged, [Outcome::Moved { replayed: 0, dropped: 199, is_partial: false }]);
+    assert_eq!(purged, [Outcome::Repositioned { replayed: 0, dropped: 199, is_partial: false }]);
     let ended = bench.run(&[Command::DeleteGroup { group: GroupId::new(3) }]);
-    assert_eq!(ended.outcomes, [Outcome::Moved { replayed: 0, dropped: 199, is_partial: false }]);
+    assert_eq!(ended.outcomes, [Outcome::Repositioned { replayed: 0, dropped: 199, is_partial: false }]);
     let told = ended.effects.iter().filter(|effect| {
         matches!(effect, Effect::Ledger(ledger)
         if ledger.event.kind == crate::ledger::LedgerKind::Dropped(crate::DropReason::GroupDeleted))
@@ -246,11 +246,11 @@ fn p8_a_change_of_order_under_load_goes_on_with_the_next_batches_and_its_keys_st
         bench.settle(lease.seq.get(), lease.delivery_id, SettleKind::Release);
     }
     assert_eq!(bench.change(change_group(&[(Setting::Order, 1)])), DONE);
-    let is_moving = |bench: &Bench| bench.shard.state().groups[&GROUP].partitions[0].is_moving();
-    assert!(is_moving(&bench));
+    let is_repositioning = |bench: &Bench| bench.shard.state().groups[&GROUP].partitions[0].is_repositioning();
+    assert!(is_repositioning(&bench));
     assert_eq!(bench.shard.state().next_due(), Some(ClusterTime::ZERO), "the leader goes on");
     let mut batches = 0;
-    while is_moving(&bench) {
+    while is_repositioning(&bench) {
         assert_eq!(bench.deliver_places(10), [], "nothing is leased meanwhile");
         batches += 1;
     }
@@ -264,7 +264,7 @@ fn p8_a_change_of_order_under_load_goes_on_with_the_next_batches_and_its_keys_st
     // If the setting changes twice before the first change completes, the last value wins.
     assert_eq!(bench.change(change_group(&[(Setting::Order, 0)])), DONE);
     assert_eq!(bench.change(change_group(&[(Setting::Order, 1)])), DONE);
-    while is_moving(&bench) {
+    while is_repositioning(&bench) {
         bench.run(&[]);
     }
     assert_eq!(bench.deliver_places(10), [], "the key is out, so what is behind it waits");

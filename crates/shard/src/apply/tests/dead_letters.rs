@@ -274,6 +274,6 @@ fn the_book_of_dead_letters_can_be_purged_and_not_deleted() {
     let refused = bench.run(&[Command::DeleteGroup { group: OWN_BOOK }]).outcomes;
     assert_eq!(refused, [Outcome::Refused(Refusal::DeadLetterGroup)]);
     let purged = bench.run(&[Command::PurgeGroup { group: OWN_BOOK }]).outcomes;
-    assert!(matches!(purged[..], [Outcome::Moved { dropped: 1, .. }]), "{purged:?}");
+    assert!(matches!(purged[..], [Outcome::Repositioned { dropped: 1, .. }]), "{purged:?}");
     bench.shard.check();
 }

@@ -22,7 +22,7 @@ fn at(seq: u64) -> SeekTarget {
 }
 
 const fn moved(replayed: u64, dropped: u64) -> Outcome {
-    Outcome::Moved { replayed, dropped, is_partial: false }
+    Outcome::Repositioned { replayed, dropped, is_partial: false }
 }
 
 /// The ledger events, as (kind, first sequence, count).
@@ -71,7 +71,7 @@ impl Bench {
     /// messages from the group. The state round-trips through a snapshot after each.
     fn finish(&mut self) -> u32 {
         let mut batches = 0;
-        while self.partition().is_moving() {
+        while self.partition().is_repositioning() {
             assert_eq!(self.shard.state().next_due().map(|due| due <= self.shard.state().time), Some(true));
             let before = self.partition().passed_over();
             self.run(&[]);
@@ -99,7 +99,7 @@ fn p4_p9_a_purge_of_a_large_backlog_takes_no_more_steps_in_a_batch_than_any_comm
     // While the move is in progress, a settle has no effect and no other move can start.
     assert_eq!(bench.settle(3072, DeliveryId::new(3072), SettleKind::Ack), SettleCode::Unknown);
     let others = [seek(SeekTarget::Earliest), seek(SeekTarget::Latest)];
-    let refused = || Outcome::Refused(Refusal::MoveUnderWay);
+    let refused = || Outcome::Refused(Refusal::RepositionInProgress);
     assert_eq!(bench.run(&others).outcomes, [refused(), refused()]);
     assert!(bench.finish() > 0, "a few are left for a batch of their own");
     let counters = bench.counters();
@@ -122,7 +122,7 @@ fn p9_a_seek_forwards_leaves_what_is_leased_and_drops_the_rest() {
     bench.run(&[]);
     bench.run(&[]);
     bench.run(&[]);
-    assert!(!bench.partition().is_moving(), "1,500 are dropped, and as many leases looked at");
+    assert!(!bench.partition().is_repositioning(), "1,500 are dropped, and as many leases looked at");
     assert_eq!(bench.counters().depth, 1572);
     assert_eq!(bench.settle(1501, DeliveryId::new(1501), SettleKind::Ack), SettleCode::Done);
     bench.run(&[Command::EndMember(EndMember { group: GROUP, member: MEMBER, lost: false })]);
@@ -166,16 +166,16 @@ fn p9_a_seek_over_many_unsettled_messages_goes_on_and_its_count_is_right_in_the_
         bench.settle(seq, DeliveryId::new(seq), SettleKind::Ack);
     }
     let outcome = bench.run(&[seek(at(101))]).outcomes.remove(0);
-    assert_eq!(outcome, Outcome::Moved { replayed: 1022, dropped: 0, is_partial: true });
+    assert_eq!(outcome, Outcome::Repositioned { replayed: 1022, dropped: 0, is_partial: true });
     assert!(bench.deliver_from(1025).is_empty(), "nothing is offered before the group stands where it is to be");
-    assert!(!bench.partition().is_moving());
+    assert!(!bench.partition().is_repositioning());
     assert_eq!(bench.partition().position(), Seq::new(101));
     let counters = bench.counters();
     assert_eq!((counters.produced, counters.depth), (101_486, 100_000 - 1536 + 1486));
     // If every unsettled message is above the target, the count is known immediately.
     assert_eq!(
         bench.run(&[seek(SeekTarget::Earliest)]).outcomes,
-        [Outcome::Moved { replayed: 50, dropped: 0, is_partial: false }]
+        [Outcome::Repositioned { replayed: 50, dropped: 0, is_partial: false }]
     );
     assert_eq!(bench.deliver_from(1).len(), 50);
 }
@@ -210,7 +210,7 @@ fn a_group_is_deleted_while_its_purge_goes_on_and_its_members_leave() {
     let mut bench = Bench::with_a_backlog();
     let leave = Command::EndMember(EndMember { group: GROUP, member: MEMBER, lost: true });
     assert_eq!(bench.run(&[leave, PURGE]).outcomes[1], moved(0, 100_000));
-    assert!(matches!(bench.run(&[DELETE]).outcomes[..], [Outcome::Moved { .. }]));
+    assert!(matches!(bench.run(&[DELETE]).outcomes[..], [Outcome::Repositioned { .. }]));
     bench.run(&[]);
     assert_eq!(bench.shard.state().next_due(), None);
 }

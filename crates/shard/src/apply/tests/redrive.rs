@@ -91,7 +91,9 @@ fn p9_a_redrive_settles_the_dead_letter_and_owes_its_message_again_in_one_comman
     let left = (OWN_BOOK, LedgerKind::Dropped(DropReason::Redriven), 2, 0, "to orders/billing 0:2");
     let owed = (GROUP, LedgerKind::Redriven, 2, deliveries[1].get(), "from sequence 2 of $dlq.orders");
     assert_eq!(told(&effects), [left, owed]);
-    assert!(effects.contains(&Effect::GroupMoved(GROUP)) && effects.contains(&Effect::GroupMoved(OWN_BOOK)));
+    assert!(
+        effects.contains(&Effect::GroupRepositioned(GROUP)) && effects.contains(&Effect::GroupRepositioned(OWN_BOOK))
+    );
     assert_eq!((bench.lowest_pin(), copies(effects)), (Some(2), Vec::new()));
 
     let lease = bench.deliver(MEMBER, 9)[0].leases[0];
@@ -112,7 +114,7 @@ fn a_second_redrive_waits_until_the_first_is_settled() {
     let died_by = bench.kill_all(1)[0];
     assert_eq!(bench.redrive(vec![letter(1, 1, died_by); 2]).0, [DeadLetterCode::Done, DeadLetterCode::Settled]);
     let moved = bench.run(&[Command::SeekGroup { group: OWN_BOOK, target: SeekTarget::Earliest }]);
-    assert!(matches!(moved.outcomes[0], Outcome::Moved { replayed: 1, .. }), "{:?}", moved.outcomes);
+    assert!(matches!(moved.outcomes[0], Outcome::Repositioned { replayed: 1, .. }), "{:?}", moved.outcomes);
     assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [DeadLetterCode::Unsettled], "it waits there");
     let lease = bench.deliver(MEMBER, 1)[0].leases[0];
     assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [DeadLetterCode::Unsettled], "it is leased there");

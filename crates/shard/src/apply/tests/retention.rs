@@ -331,9 +331,12 @@ fn p10_no_group_and_no_seek_goes_below_what_is_kept() {
     assert_eq!(bench.counters_by(GroupId::new(2)).produced, 5);
     let seek = |target| Command::SeekGroup { group: GROUP, target };
     let outcome = bench.run(&[seek(SeekTarget::Latest), seek(SeekTarget::Earliest)]).outcomes.remove(1);
-    assert_eq!(outcome, Outcome::Moved { replayed: 5, dropped: 0, is_partial: false });
+    assert_eq!(outcome, Outcome::Repositioned { replayed: 5, dropped: 0, is_partial: false });
     let target = SeekTarget::At(vec![(Partition::ZERO, Seq::new(2))]);
-    assert_eq!(bench.run(&[seek(target)]).outcomes, [Outcome::Moved { replayed: 0, dropped: 0, is_partial: false }]);
+    assert_eq!(
+        bench.run(&[seek(target)]).outcomes,
+        [Outcome::Repositioned { replayed: 0, dropped: 0, is_partial: false }]
+    );
     assert_eq!(bench.group_of(GROUP).position(), Seq::new(6));
 }
 
@@ -346,10 +349,10 @@ fn p4_a_group_that_an_operator_moves_arrives_first() {
     (1..=3000).for_each(|seq| _ = bench.settle(seq, DeliveryId::new(seq), SettleKind::Release));
     bench.stand_still(WEEK_MS);
     bench.run(&[Command::SeekGroup { group: GROUP, target: SeekTarget::Latest }, trim()]);
-    assert!(bench.group_of(GROUP).is_moving());
+    assert!(bench.group_of(GROUP).is_repositioning());
     assert_eq!((bench.first_seq(), bench.by_retention()), (1, 0));
     assert_eq!(bench.trimmable(), None, "nothing would come of it");
-    while bench.group_of(GROUP).is_moving() {
+    while bench.group_of(GROUP).is_repositioning() {
         bench.run(&[]);
     }
     assert_eq!(bench.trimmable(), Some(Seq::new(3001)));

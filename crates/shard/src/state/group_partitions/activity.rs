@@ -142,7 +142,7 @@ fn is_pending(partition: &GroupPartition, stored: &PartitionState, rules: &Group
 fn has_work(partition: &GroupPartition, stored: &PartitionState, rules: &GroupRules) -> bool {
     // Time passes without marking a partition, so messages that become due later count already.
     let end_of_time = Now { cluster: TopicTime::MAX, lease: LeaseTime::MAX, delay: TopicTime::MAX };
-    partition.is_moving() || partition.may_lease(stored.last_seq, rules, &stored.facts(), end_of_time)
+    partition.is_repositioning() || partition.may_lease(stored.last_seq, rules, &stored.facts(), end_of_time)
 }
 
 fn is_isolating(partition: &GroupPartition) -> bool {

@@ -241,7 +241,7 @@ impl ModelRun {
         let stamp = BatchTime { time: before.time.after_ms(advance_ms), ..stamp };
         let applied = self.shard.apply(restamp(bytes, stamp.time), Epoch::new(1));
         let mut applied = applied.map_err(|error| error.to_string())?;
-        self.finish_moves(stamp, &mut applied)?;
+        self.finish_repositions(stamp, &mut applied)?;
 
         let expected = BatchTime { gap_ms: stamp.gap_ms.min(advance_ms), ..stamp };
         if applied.stamp != expected {
@@ -289,7 +289,7 @@ impl ModelRun {
 
     /// A large move continues over later batches in bounded steps, even after a snapshot restore. The model moves in one step, so
     /// it checks the combined effects.
-    fn finish_moves(&mut self, stamp: BatchTime, applied: &mut Applied) -> Result<(), String> {
+    fn finish_repositions(&mut self, stamp: BatchTime, applied: &mut Applied) -> Result<(), String> {
         let partitions = |state: &State| {
             state
                 .groups
@@ -297,7 +297,7 @@ impl ModelRun {
                 .flat_map(|group| group.partitions.made().map(|(_, it)| it.clone()))
                 .collect::<Vec<_>>()
         };
-        while partitions(self.shard.state()).iter().any(GroupPartition::is_moving) {
+        while partitions(self.shard.state()).iter().any(GroupPartition::is_repositioning) {
             let before = partitions(self.shard.state());
             self.go_on_from_snapshot()?;
             let bytes = BatchBuilder::default().close(stamp);

@@ -83,7 +83,7 @@ impl World {
             Ok(response) => {
                 (record.outcome, record.answer) = (Outcome::Ok, Some((now_ns, reply.position)));
                 let has_dropped = matches!(response, CallResponse::Query(found)
-                    if matches!(&**found, QueryResponse::Moved(moved) if moved.dropped > 0));
+                    if matches!(&**found, QueryResponse::Repositioned(moved) if moved.dropped > 0));
                 self.tally.reach_times("detach with lag", u64::from(has_dropped));
                 self.tally.reach_times("topic created as a child", u64::from(record.child.is_none()));
                 return self

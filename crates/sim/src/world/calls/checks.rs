@@ -121,7 +121,7 @@ impl World {
                 && partition.position() <= stored[*number].last_seq
                 && partition.unsettled().next().is_none()
                 && partition.may_offer(&group.settings.rules())
-                && !partition.is_moving()
+                && !partition.is_repositioning()
         });
         found.map(|(number, partition)| Available { partition: number, seq: partition.position() }).collect()
     }

@@ -144,9 +144,9 @@ fn check_demand(node: &Node, group: &Group) -> Option<String> {
 
     let free = group.partitions_of(topic).filter(|_| !group.is_paused).find_map(|(deliveries, stored)| {
         let waiter = Waiter { node, group, deliveries, stored, member: None, is_corrupt: false };
-        waiter
-            .first_free()
-            .filter(|seq| !deliveries.is_moving() && (*seq < deliveries.position() || deliveries.may_offer(&rules)))
+        waiter.first_free().filter(|seq| {
+            !deliveries.is_repositioning() && (*seq < deliveries.position() || deliveries.may_offer(&rules))
+        })
     });
     free.map(|seq| format!("message {seq} of {}/{} can be leased, but the demand is 0", topic.name, group.name))
 }

@@ -55,7 +55,7 @@ impl Waiter<'_> {
                 wait.limit == Some(limit) && (1..=super::limits::leases(self.group).count() as u64).contains(&limit)
             }
             WaitReason::MaxInFlight => reaches(leases(), setting(Setting::MaxInFlight)),
-            WaitReason::Moving => self.deliveries.is_moving(),
+            WaitReason::Repositioning => self.deliveries.is_repositioning(),
             WaitReason::Handover => self.group.assignment.as_ref().is_some_and(|assignment| {
                 assignment.owners[wait.partition.index()].is_none_or(|owner| owner.ends_at.is_some())
             }),
@@ -155,7 +155,8 @@ impl Waiter<'_> {
         let deliveries = &self.group.partitions[number];
         let is_unreadable = self.is_corrupt && deliveries.position() < topic.partitions[number].facts.base();
 
-        topic.has_priorities() && (deliveries.is_moving() || is_unreadable || self.is_excluded_by_isolation(false))
+        topic.has_priorities()
+            && (deliveries.is_repositioning() || is_unreadable || self.is_excluded_by_isolation(false))
     }
 
     fn entries(&self) -> impl Iterator<Item = Entry> {

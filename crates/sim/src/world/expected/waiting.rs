@@ -40,7 +40,8 @@ impl World {
             let group =
                 state.groups.get(&id).filter(|group| group.allowance(process.node.topic_now(group.topic), 0) > 0)?;
             let topic = &state.topics[&group.topic];
-            let is_stuck = |number: &usize| !is_readable(group, *number) || group.partitions[*number].is_moving();
+            let is_stuck =
+                |number: &usize| !is_readable(group, *number) || group.partitions[*number].is_repositioning();
             let priorities = if only == Partition::ANY { topic.settings.max_priority() } else { 0 };
             let lowest = (1..=usize::from(priorities)).rfind(is_stuck).unwrap_or(0);
 
@@ -104,7 +105,11 @@ fn is_deliverable(state: &State, group: &Group, number: usize, member: Option<Me
     let limits = [rules.max_in_flight, if rules.fair.is_some() { rules.max_passed_over } else { 0 }];
     let is_at_limit = limits.into_iter().any(|limit| limit != 0 && partition.in_flight() >= u64::from(limit));
     let is_of_another = member.is_some_and(|member| !group.may_receive(member, number));
-    if is_at_limit || is_of_another || partition.is_moving() || state.entries() >= state.defaults().state_entries_max {
+    if is_at_limit
+        || is_of_another
+        || partition.is_repositioning()
+        || state.entries() >= state.defaults().state_entries_max
+    {
         return false;
     }
     let partitions = || group.partitions.made().map(|(_, partition)| partition);

@@ -51,7 +51,7 @@ pub(super) fn of_command(effects: &[Effect], index: u64) -> Vec<&Effect> {
         | Effect::GroupDeleted(_)
         | Effect::MemberEnded { .. }
         | Effect::Notice(..)
-        | Effect::GroupMoved(_)
+        | Effect::GroupRepositioned(_)
         | Effect::Arriving(..)
         | Effect::Import(_)
         | Effect::Exported(_)

@@ -143,7 +143,7 @@ impl Model {
             return seen.expect(&Outcome::Refused(Refusal::DeadLetterGroup));
         }
         let dropped = self.end_group(id);
-        seen.expect(&Outcome::Moved { replayed: 0, dropped, is_partial: false })
+        seen.expect(&Outcome::Repositioned { replayed: 0, dropped, is_partial: false })
     }
 
     /// Deletes a group and drops all its unsettled messages.

@@ -104,7 +104,7 @@ impl Model {
             return seen.expect(&Outcome::Refused(Refusal::UnknownLink));
         };
         let dropped = self.end_link(*id, "detach that drops");
-        seen.expect(&Outcome::Moved { replayed: 0, dropped, is_partial: false })
+        seen.expect(&Outcome::Repositioned { replayed: 0, dropped, is_partial: false })
     }
 
     /// Ends the links of a topic that is being deleted.

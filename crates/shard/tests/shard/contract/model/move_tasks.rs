@@ -56,7 +56,7 @@ impl Model {
         (task.status, task.ranges) = (end.status, [].into());
         let dropped = task.moved;
         self.reach("move task canceled");
-        seen.expect(&Outcome::Moved { replayed: 0, dropped, is_partial: false })
+        seen.expect(&Outcome::Repositioned { replayed: 0, dropped, is_partial: false })
     }
 
     pub(super) fn continue_move_task(&mut self, next: &MoveTaskPage, seen: &Seen<'_>) -> Verdict {

@@ -133,7 +133,7 @@ impl Model {
             QueueAction::Delete { conditions, .. } if conditions.unused && is_used => refused(Refusal::HasConsumers),
             QueueAction::Delete { .. } => {
                 self.roles.ended.insert(topic);
-                seen.expect(&Outcome::Moved { replayed: 0, dropped: ready, is_partial: false })
+                seen.expect(&Outcome::Repositioned { replayed: 0, dropped: ready, is_partial: false })
             }
         }
     }

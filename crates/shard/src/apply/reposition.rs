@@ -1,4 +1,4 @@
-//! Shared code of purge and seek: counts the moved messages, records them in the ledger, and continues in later batches.
+//! Shared code of purge and seek: counts the affected messages, records them in the ledger, and continues in later batches.
 
 use super::ends;
 use crate::command::STEPS_MAX;
@@ -6,7 +6,7 @@ use crate::effect::{Effect, LedgerEffect};
 use crate::ledger::{LedgerEvent, LedgerKind};
 use crate::outcome::{Outcome, Refusal};
 use crate::state::{PartitionState, State};
-use mortarmq_delivery::{Ended, Fate, GroupPartition, MoveCount, Moved};
+use mortarmq_delivery::{Ended, Fate, GroupPartition, RepositionCount, Repositioned};
 use mortarmq_types::{Attempt, DeliveryId, GroupId, MemberId, Partition};
 
 /// Starts a purge or seek in these partitions, which must exist, and counts the affected messages.
@@ -17,12 +17,12 @@ pub(super) fn begin(
     id: GroupId,
     partitions: &[Partition],
     effects: &mut Vec<Effect>,
-    mut start: impl FnMut(&mut GroupPartition, &PartitionState, Partition, &mut Steps) -> MoveCount,
+    mut start: impl FnMut(&mut GroupPartition, &PartitionState, Partition, &mut Steps) -> RepositionCount,
 ) -> Outcome {
     let Some(group) = state.groups.get(&id) else { return Outcome::Refused(Refusal::UnknownGroup) };
     let topic = group.topic;
     let mut steps = Steps { left: left_of(partitions.len()), ..Steps::default() };
-    let mut sum = MoveCount::default();
+    let mut sum = RepositionCount::default();
     for number in partitions {
         let found = &state.topics[&topic].partitions[number.index()];
         let group = state.groups.get_mut(&id).expect("looked up above");
@@ -34,8 +34,8 @@ pub(super) fn begin(
         state.retime(id, *number);
         steps.book(state, id, *number, effects);
     }
-    effects.push(Effect::GroupMoved(id));
-    Outcome::Moved { replayed: sum.replayed, dropped: sum.dropped, is_partial: sum.is_partial }
+    effects.push(Effect::GroupRepositioned(id));
+    Outcome::Repositioned { replayed: sum.replayed, dropped: sum.dropped, is_partial: sum.is_partial }
 }
 
 /// The steps that a command has left after visiting this many partitions.
@@ -47,7 +47,7 @@ pub(super) fn left_of(partitions: usize) -> u32 {
 #[derive(Debug, Default)]
 pub(super) struct Steps {
     pub(super) left: u32,
-    pub(super) moved: Vec<Moved>,
+    pub(super) affected: Vec<Repositioned>,
     pub(super) ended: Vec<Ended>,
 }
 
@@ -56,21 +56,21 @@ impl Steps {
     pub(super) fn book(&mut self, state: &mut State, id: GroupId, partition: Partition, effects: &mut Vec<Effect>) {
         ends::book(state, id, partition, &self.ended, "", effects);
         self.ended.clear();
-        for moved in self.moved.drain(..) {
-            tell(state, id, partition, &moved, effects);
+        for range in self.affected.drain(..) {
+            tell(state, id, partition, &range, effects);
         }
     }
 }
 
 /// Records a range of dropped or replayed messages in the ledger, in as many events as their count requires.
-fn tell(state: &State, id: GroupId, partition: Partition, moved: &Moved, effects: &mut Vec<Effect>) {
+fn tell(state: &State, id: GroupId, partition: Partition, range: &Repositioned, effects: &mut Vec<Effect>) {
     let topic = state.groups[&id].topic;
-    let kind = match moved.fate {
+    let kind = match range.fate {
         Fate::Dropped(reason) => LedgerKind::Dropped(reason),
         Fate::Replayed => LedgerKind::Replayed,
     };
     // No real partition comes near the bound, but a corrupt snapshot with a valid checksum could claim to.
-    let (mut first_seq, mut left) = (moved.first, moved.count.min(TOLD_MAX));
+    let (mut first_seq, mut left) = (range.first, range.count.min(TOLD_MAX));
     while left > 0 {
         let count = u32::try_from(left).unwrap_or(u32::MAX);
         let event = LedgerEvent {

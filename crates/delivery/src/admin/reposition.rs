@@ -2,14 +2,14 @@
 //!
 //! Messages that were never offered are dropped or enqueued again by arithmetic: the position moves and the counters follow. Each
 //! offered, unsettled message costs one step, and a call has a step budget. [`GroupPartition::go_on`] continues the remainder in
-//! later batches. The group grants no leases until the move is complete.
+//! later batches. The group grants no leases until the reposition is complete.
 //!
 //! - **Purge** drops every unsettled message up to the end. Live deliveries end and a late settle has no effect, so one purge is
 //!   enough to empty the group.
 //! - **Seek forwards** drops the messages below the target that are not leased. A leased message continues as usual: it can be
-//!   acked, and is redelivered otherwise. It is dropped only if its delivery fails before the move reaches it.
+//!   acked, and is redelivered otherwise. It is dropped only if its delivery fails before the reposition reaches it.
 //! - **Seek backwards** enqueues again, at attempt 1, every settled message from the target up to the highest one ever offered,
-//!   including those settled while the move is in progress. Unsettled messages and leases are unchanged. The position passes the
+//!   including those settled while the reposition is in progress. Unsettled messages and leases are unchanged. The position passes the
 //!   range again in sequence order, and a message joins its key's queue when the position reaches it: it waits for leased
 //!   messages of its key, and the messages queued after it wait for it (P8).
 //!
@@ -33,7 +33,7 @@ use crate::message_index::{DuePosition, MessageIndex};
 
 /// The effect of a purge, seek or trim on a range of consecutive messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Moved {
+pub struct Repositioned {
     /// The first sequence of the range.
     pub first: Seq,
     /// The number of messages.
@@ -51,14 +51,14 @@ pub enum Fate {
     Replayed,
 }
 
-/// The number of messages that a move affects.
+/// The number of messages that a reposition affects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MoveCount {
+pub struct RepositionCount {
     /// Messages enqueued again.
     pub replayed: u64,
     /// Messages dropped.
     pub dropped: u64,
-    /// Whether the move is still in progress and the counts cover only its first steps. Computing the totals would have required
+    /// Whether the reposition is still in progress and the counts cover only its first steps. Computing the totals would have required
     /// visiting every message.
     pub is_partial: bool,
 }
@@ -66,36 +66,36 @@ pub struct MoveCount {
 /// A purge or seek is still in progress; a new seek must wait for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a purge or seek of this group is still in progress")]
-pub struct MoveInProgress;
+pub struct RepositionInProgress;
 
 /// A purge or seek in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Moving {
-    pub(crate) kind: MoveKind,
+pub(crate) struct Reposition {
+    pub(crate) kind: RepositionKind,
     /// The target: the exclusive end of the affected range, or its inclusive start for a seek backwards.
     pub(crate) to: Seq,
-    /// Progress of a forward move: all sequences below have been processed.
+    /// Progress of a forward reposition: all sequences below have been processed.
     pub(crate) from: Seq,
 }
 
-/// The kind of move.
+/// The kind of reposition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MoveKind {
+pub(crate) enum RepositionKind {
     Purge,
     Forwards,
     Backwards,
 }
 
-/// The step budget and output buffers for one call of a move.
+/// The step budget and output buffers for one call of a reposition.
 pub(crate) struct Steps<'a> {
     pub(crate) facts: &'a dyn MessageIndex,
     pub(crate) left: &'a mut u32,
-    pub(crate) moved: &'a mut Vec<Moved>,
+    pub(crate) affected: &'a mut Vec<Repositioned>,
     pub(crate) ended: &'a mut Vec<Ended>,
 }
 
 impl GroupPartition {
-    /// Drops every unsettled message up to the partition's last sequence, and returns how many. A move in progress
+    /// Drops every unsettled message up to the partition's last sequence, and returns how many. A reposition in progress
     /// stops where it is: messages that it would still have dropped are dropped, and those that it would have replayed
     /// are not replayed. Work beyond the step budget continues in later batches.
     ///
@@ -106,18 +106,18 @@ impl GroupPartition {
         last_seq: Seq,
         facts: &dyn MessageIndex,
         budget: &mut u32,
-        moved: &mut Vec<Moved>,
+        affected: &mut Vec<Repositioned>,
         ended: &mut Vec<Ended>,
     ) -> u64 {
         let dropped = self.counters(last_seq).depth;
-        self.begin(self.over_all(last_seq), &mut Steps { facts, left: budget, moved, ended });
+        self.begin(self.over_all(last_seq), &mut Steps { facts, left: budget, affected, ended });
         dropped
     }
 
     /// Moves the position to a sequence, clamped between the first retained message and the next one to be published.
     ///
     /// # Errors
-    /// If another move is in progress.
+    /// If another reposition is in progress.
     /// # Source
     /// P4, P8, P9.
     pub fn seek(
@@ -126,25 +126,31 @@ impl GroupPartition {
         last_seq: Seq,
         facts: &dyn MessageIndex,
         budget: &mut u32,
-        moved: &mut Vec<Moved>,
+        affected: &mut Vec<Repositioned>,
         ended: &mut Vec<Ended>,
-    ) -> Result<MoveCount, MoveInProgress> {
-        if self.moving.is_some() {
-            return Err(MoveInProgress);
+    ) -> Result<RepositionCount, RepositionInProgress> {
+        if self.reposition.is_some() {
+            return Err(RepositionInProgress);
         }
         let to = to.min(end_of(last_seq)).max(self.kept_from);
-        let told = moved.len();
+        let told = affected.len();
         let (kind, known) = if to < self.position {
-            (MoveKind::Backwards, self.settled_from(to).map(|replayed| MoveCount { replayed, ..MoveCount::default() }))
+            (
+                RepositionKind::Backwards,
+                self.settled_from(to).map(|replayed| RepositionCount { replayed, ..RepositionCount::default() }),
+            )
         } else {
-            (MoveKind::Forwards, self.free_below(to).map(|dropped| MoveCount { dropped, ..MoveCount::default() }))
+            (
+                RepositionKind::Forwards,
+                self.free_below(to).map(|dropped| RepositionCount { dropped, ..RepositionCount::default() }),
+            )
         };
-        self.begin(Moving { kind, to, from: Seq::FIRST }, &mut Steps { facts, left: budget, moved, ended });
+        self.begin(Reposition { kind, to, from: Seq::FIRST }, &mut Steps { facts, left: budget, affected, ended });
         if let Some(count) = known {
             return Ok(count);
         }
-        let mut count = MoveCount { is_partial: self.moving.is_some(), ..MoveCount::default() };
-        for range in &moved[told..] {
+        let mut count = RepositionCount { is_partial: self.reposition.is_some(), ..RepositionCount::default() };
+        for range in &affected[told..] {
             match range.fate {
                 Fate::Dropped(_) => count.dropped += range.count,
                 Fate::Replayed => count.replayed += range.count,
@@ -160,68 +166,70 @@ impl GroupPartition {
         last_seq: Seq,
         facts: &dyn MessageIndex,
         budget: &mut u32,
-        moved: &mut Vec<Moved>,
+        affected: &mut Vec<Repositioned>,
         ended: &mut Vec<Ended>,
     ) -> u64 {
         let dropped = self.counters(last_seq).depth;
-        let moving = self.over_all(last_seq);
-        self.go_forwards(moving, DropReason::GroupDeleted, &mut Steps { facts, left: budget, moved, ended });
+        let reposition = self.over_all(last_seq);
+        self.go_forwards(reposition, DropReason::GroupDeleted, &mut Steps { facts, left: budget, affected, ended });
         dropped
     }
 
-    /// The move that drops every message. The group's start can lie beyond the last sequence.
-    fn over_all(&self, last_seq: Seq) -> Moving {
-        Moving { kind: MoveKind::Purge, to: end_of(last_seq).max(self.start), from: Seq::FIRST }
+    /// The reposition that drops every message. The group's start can lie beyond the last sequence.
+    fn over_all(&self, last_seq: Seq) -> Reposition {
+        Reposition { kind: RepositionKind::Purge, to: end_of(last_seq).max(self.start), from: Seq::FIRST }
     }
 
-    /// Whether a move or a change of order or fairness is in progress. No leases are granted until it completes.
+    /// Whether a reposition or a change of order or fairness is in progress. No leases are granted until it completes.
     #[must_use]
-    pub fn is_moving(&self) -> bool {
-        self.moving.is_some() || self.reordering.is_some() || self.is_indexing()
+    pub fn is_repositioning(&self) -> bool {
+        self.reposition.is_some() || self.reordering.is_some() || self.is_indexing()
     }
 
-    /// The lowest sequence not yet reached by the position, a move or an individually settled or rescheduled message.
+    /// The lowest sequence not yet reached by the position, a reposition or an individually settled or rescheduled message.
     #[must_use]
     pub fn reached(&self) -> Seq {
         let behind_marks = self.settled_ahead.get_max().map_or(Seq::ZERO, |mark| mark.next());
-        let moving_to = self.moving.map_or(Seq::ZERO, |moving| moving.to);
+        let target = self.reposition.map_or(Seq::ZERO, |reposition| reposition.to);
         let after_deferrals = self.deferrals(Seq::ZERO..Seq::MAX).next_back().map_or(Seq::ZERO, |(seq, _)| seq.next());
-        self.replay_end.max(moving_to).max(behind_marks).max(after_deferrals)
+        self.replay_end.max(target).max(behind_marks).max(after_deferrals)
     }
 
-    /// Continues any change of order, then any move. Each offered message and each skipped delayed message costs one step of the
+    /// Continues any change of order, then any reposition. Each offered message and each skipped delayed message costs one step of the
     /// budget.
     pub fn go_on(
         &mut self,
         facts: &dyn MessageIndex,
         budget: &mut u32,
-        moved: &mut Vec<Moved>,
+        affected: &mut Vec<Repositioned>,
         ended: &mut Vec<Ended>,
     ) {
         self.take_order_steps(budget);
-        self.take_steps(&mut Steps { facts, left: budget, moved, ended });
+        self.take_steps(&mut Steps { facts, left: budget, affected, ended });
     }
 
     fn take_steps(&mut self, steps: &mut Steps<'_>) {
-        let Some(moving) = self.moving else { return };
-        let is_done = match moving.kind {
-            MoveKind::Purge => self.go_forwards(moving, DropReason::Purge, steps),
-            MoveKind::Forwards => self.go_forwards(moving, DropReason::Seek, steps),
-            MoveKind::Backwards => self.go_backwards(moving.to, steps),
+        let Some(reposition) = self.reposition else { return };
+        let is_done = match reposition.kind {
+            RepositionKind::Purge => self.go_forwards(reposition, DropReason::Purge, steps),
+            RepositionKind::Forwards => self.go_forwards(reposition, DropReason::Seek, steps),
+            RepositionKind::Backwards => self.go_backwards(reposition.to, steps),
         };
         if is_done {
-            self.moving = None;
+            self.reposition = None;
         }
     }
 
     /// Whether a purge in progress will drop this message.
     pub(crate) fn is_purged(&self, seq: Seq) -> bool {
-        self.moving.is_some_and(|moving| moving.kind == MoveKind::Purge && seq < moving.to)
+        self.reposition.is_some_and(|reposition| reposition.kind == RepositionKind::Purge && seq < reposition.to)
     }
 
     /// Whether a purge or a seek in progress will drop this offered message.
     pub(crate) fn is_being_dropped(&self, seq: Seq) -> bool {
-        let is_skipped = self.moving.is_some_and(|moving| moving.kind == MoveKind::Forwards && seq < moving.to);
+        let is_skipped = self
+            .reposition
+            .is_some_and(|reposition| reposition.kind == RepositionKind::Forwards && seq < reposition.to);
         self.is_purged(seq) || (is_skipped && self.entry(seq).lease().is_none())
     }
 
@@ -275,8 +283,8 @@ impl GroupPartition {
         true
     }
 
-    fn begin(&mut self, moving: Moving, steps: &mut Steps<'_>) {
-        self.moving = Some(moving);
+    fn begin(&mut self, reposition: Reposition, steps: &mut Steps<'_>) {
+        self.reposition = Some(reposition);
         self.restart_scan();
         self.take_steps(steps);
     }
@@ -308,22 +316,22 @@ impl GroupPartition {
     }
 
     /// Drops the messages below the target: first delayed and never offered ones, then offered ones.
-    fn go_forwards(&mut self, mut moving: Moving, reason: DropReason, steps: &mut Steps<'_>) -> bool {
-        if !self.drop_delayed(self.position, reason, steps) || !self.drop_new(moving.to, reason, steps) {
+    fn go_forwards(&mut self, mut reposition: Reposition, reason: DropReason, steps: &mut Steps<'_>) -> bool {
+        if !self.drop_delayed(self.position, reason, steps) || !self.drop_new(reposition.to, reason, steps) {
             return false;
         }
-        while let Some(seq) = self.first_passed(moving.from..moving.to) {
+        while let Some(seq) = self.first_passed(reposition.from..reposition.to) {
             if *steps.left == 0 {
-                self.moving = Some(moving);
+                self.reposition = Some(reposition);
                 return false;
             }
             *steps.left -= 1;
-            moving.from = seq.next();
+            reposition.from = seq.next();
             let is_leased = self.entries.get(seq).is_some_and(|entry| entry.lease().is_some());
             if self.packed.take(seq).is_some() {
                 self.forget_settled(seq);
                 self.drop_run(seq, seq.next(), reason, steps);
-            } else if moving.kind == MoveKind::Purge || !is_leased {
+            } else if reposition.kind == RepositionKind::Purge || !is_leased {
                 self.drop_offered(seq, reason, steps);
             }
         }
@@ -459,12 +467,12 @@ impl GroupPartition {
     }
 }
 
-impl Moving {
-    /// Asserts that the move can continue.
+impl Reposition {
+    /// Asserts that the reposition can continue.
     pub(crate) fn check(&self, position: Seq, end: Seq) {
         let is_possible = match self.kind {
-            MoveKind::Purge | MoveKind::Forwards => self.from <= self.to && self.to <= end,
-            MoveKind::Backwards => self.to < position,
+            RepositionKind::Purge | RepositionKind::Forwards => self.from <= self.to && self.to <= end,
+            RepositionKind::Backwards => self.to < position,
         };
         assert!(is_possible, "invalid purge or seek {self:?} for a group at {position}");
     }
@@ -474,10 +482,10 @@ impl Steps<'_> {
     /// Reports the outcome for the messages `first..end`, merging adjacent ranges.
     pub(crate) fn tell(&mut self, first: Seq, end: Seq, fate: Fate) {
         let count = end.above(first);
-        match self.moved.last_mut() {
+        match self.affected.last_mut() {
             _ if count == 0 => {}
             Some(last) if last.fate == fate && last.first.plus(last.count) == first => last.count += count,
-            Some(_) | None => self.moved.push(Moved { first, count, fate }),
+            Some(_) | None => self.affected.push(Repositioned { first, count, fate }),
         }
     }
 }

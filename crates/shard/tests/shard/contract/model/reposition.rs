@@ -27,7 +27,7 @@ impl Model {
         if topic.profile.has_strict_keys && group.name == "default" {
             topic.keys.values_mut().for_each(|first| first.is_cleared = true);
         }
-        seen.expect(&Outcome::Moved { replayed: 0, dropped, is_partial: false })
+        seen.expect(&Outcome::Repositioned { replayed: 0, dropped, is_partial: false })
     }
 
     pub(super) fn seek(&mut self, id: GroupId, target: &SeekTarget, seen: &Seen<'_>) -> Verdict {
@@ -55,12 +55,12 @@ impl Model {
             }
         }
         // A large move does not know its totals until it has examined every message, so it reports its progress so far.
-        if let Outcome::Moved { replayed: so_far, dropped: dropped_so_far, is_partial: true } = *seen.outcome {
+        if let Outcome::Repositioned { replayed: so_far, dropped: dropped_so_far, is_partial: true } = *seen.outcome {
             let is_large = offered >= STEPS_MAX / 2;
             allowed!(is_large && so_far <= replayed && dropped_so_far <= dropped, "expected {replayed} and {dropped}");
             return Ok(());
         }
-        seen.expect(&Outcome::Moved { replayed, dropped, is_partial: false })
+        seen.expect(&Outcome::Repositioned { replayed, dropped, is_partial: false })
     }
 
     /// Drops the unsettled messages below `to`. A seek keeps leases; a purge ends them.

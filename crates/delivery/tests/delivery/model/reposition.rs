@@ -4,13 +4,13 @@ use mortarmq_delivery::{DropReason, End, Ended, Fate};
 use mortarmq_types::Cause;
 
 use crate::model::jobs::Job;
-use crate::model::naive::{Model, Moving, Status};
+use crate::model::naive::{Model, Reposition, Status};
 
 impl Model {
     /// Starts a purge or a seek. Returns the total numbers of replayed and dropped messages, or `None` for a seek while
-    /// another move is in progress.
+    /// another reposition is in progress.
     pub(crate) fn begin(&mut self, to: Option<u64>) -> Option<(u64, u64)> {
-        if self.moving.is_some() && to.is_some() {
+        if self.reposition.is_some() && to.is_some() {
             return None;
         }
         let end = self.last_seq() + 1;
@@ -20,7 +20,7 @@ impl Model {
             Some(_) if target >= self.position => Some(DropReason::Seek),
             Some(_) => None,
         };
-        self.moving = Some(Moving { to: target, from: 1, reason });
+        self.reposition = Some(Reposition { to: target, from: 1, reason });
         let count = |range: std::ops::Range<u64>, test: &dyn Fn(u64, Status) -> bool| {
             range.filter(|seq| test(*seq, self.message(*seq).status)).count() as u64
         };
@@ -33,27 +33,27 @@ impl Model {
         })
     }
 
-    /// Continues a move. Returns the fate of each message in sequence order.
+    /// Continues a reposition. Returns the fate of each message in sequence order.
     pub(crate) fn go_on(&mut self, budget: &mut u32, ended: &mut Vec<Ended>) -> Vec<(u64, Fate)> {
-        let mut moved = Vec::new();
-        let is_done = match self.moving {
+        let mut affected = Vec::new();
+        let is_done = match self.reposition {
             None => false,
-            Some(Moving { reason: Some(reason), .. }) => self.go_forwards(reason, budget, &mut moved, ended),
-            Some(Moving { to, reason: None, .. }) => self.go_backwards(to, budget, &mut moved),
+            Some(Reposition { reason: Some(reason), .. }) => self.go_forwards(reason, budget, &mut affected, ended),
+            Some(Reposition { to, reason: None, .. }) => self.go_backwards(to, budget, &mut affected),
         };
         if is_done {
-            self.moving = None;
+            self.reposition = None;
         }
-        moved.sort_unstable_by_key(|(seq, _)| *seq);
-        moved
+        affected.sort_unstable_by_key(|(seq, _)| *seq);
+        affected
     }
 
     /// Applies retention below `below`, within the budget. Returns the fate of each message.
     pub(crate) fn trim(&mut self, below: u64, budget: &mut u32) -> Vec<(u64, Fate)> {
-        let mut moved = Vec::new();
+        let mut affected = Vec::new();
         let below = below.min(self.last_seq() + 1);
-        if self.moving.is_some() || below <= self.kept_from {
-            return moved;
+        if self.reposition.is_some() || below <= self.kept_from {
+            return affected;
         }
         let position = self.position;
         while self.kept_from < below {
@@ -70,7 +70,7 @@ impl Model {
                 None => break,
             };
             if seq >= self.start && !status.is_settled() && status != Status::Leased {
-                self.drop_message(seq, DropReason::Retention, &mut moved);
+                self.drop_message(seq, DropReason::Retention, &mut affected);
                 if !std::mem::take(&mut self.message_mut(seq).packed) && is_offered {
                     self.unpack_next(seq);
                 }
@@ -80,7 +80,7 @@ impl Model {
             self.replay_end = self.replay_end.max(self.position);
             self.due_start = self.due_start.max(self.kept_from);
         }
-        moved
+        affected
     }
 
     pub(crate) fn is_offered(&self, seq: u64) -> bool {
@@ -91,10 +91,10 @@ impl Model {
         &mut self,
         reason: DropReason,
         budget: &mut u32,
-        moved: &mut Vec<(u64, Fate)>,
+        affected: &mut Vec<(u64, Fate)>,
         ended: &mut Vec<Ended>,
     ) -> bool {
-        let mut moving = self.moving.unwrap();
+        let mut reposition = self.reposition.unwrap();
         for seq in self.due_start..self.position {
             if self.stands(seq) {
                 *budget = match budget.checked_sub(1) {
@@ -102,13 +102,13 @@ impl Model {
                     None => return false,
                 };
                 if self.message(seq).status == Status::Delayed {
-                    self.drop_message(seq, reason, moved);
+                    self.drop_message(seq, reason, affected);
                 }
                 self.due_start = seq + 1;
             }
         }
         self.due_start = self.position;
-        while self.position < moving.to {
+        while self.position < reposition.to {
             let seq = self.position;
             self.due_start = seq;
             if self.is_offered(seq) || self.message(seq).status.is_settled() {
@@ -119,22 +119,22 @@ impl Model {
             } else {
                 let Some(left) = budget.checked_sub(self.message(seq).job.was_deferred.into()) else { return false };
                 *budget = left;
-                self.drop_message(seq, reason, moved);
+                self.drop_message(seq, reason, affected);
             }
             self.position += 1;
             self.replay_end = self.replay_end.max(self.position);
             self.due_start = self.position;
         }
-        for seq in moving.from..moving.to {
+        for seq in reposition.from..reposition.to {
             if !self.is_offered(seq) {
                 continue;
             }
             if *budget == 0 {
-                self.moving = Some(moving);
+                self.reposition = Some(reposition);
                 return false;
             }
             *budget -= 1;
-            moving.from = seq + 1;
+            reposition.from = seq + 1;
             let is_leased = self.message(seq).status == Status::Leased;
             if is_leased && reason == DropReason::Seek {
                 continue;
@@ -142,7 +142,7 @@ impl Model {
             if is_leased {
                 ended.push(self.ended(seq, End::Ended(Cause::Released)));
             }
-            self.drop_message(seq, reason, moved);
+            self.drop_message(seq, reason, affected);
             if !std::mem::take(&mut self.message_mut(seq).packed) {
                 self.unpack_next(seq);
             }
@@ -150,14 +150,14 @@ impl Model {
         true
     }
 
-    fn go_backwards(&mut self, to: u64, budget: &mut u32, moved: &mut Vec<(u64, Fate)>) -> bool {
+    fn go_backwards(&mut self, to: u64, budget: &mut u32, affected: &mut Vec<(u64, Fate)>) -> bool {
         for seq in self.position..self.replay_end {
             if self.message(seq).status.is_settled() {
                 if *budget == 0 {
                     return false;
                 }
                 *budget -= 1;
-                self.replay(seq, moved);
+                self.replay(seq, affected);
             }
         }
         loop {
@@ -170,7 +170,7 @@ impl Model {
                 // Unsettled messages below the start were never enqueued.
                 let status = self.message(seq).status;
                 if seq < self.start || status.is_settled() {
-                    self.replay(seq, moved);
+                    self.replay(seq, affected);
                 }
             }
             self.position = before.unwrap_or(to);
@@ -183,19 +183,19 @@ impl Model {
         }
     }
 
-    fn drop_message(&mut self, seq: u64, reason: DropReason, moved: &mut Vec<(u64, Fate)>) {
+    fn drop_message(&mut self, seq: u64, reason: DropReason, affected: &mut Vec<(u64, Fate)>) {
         self.message_mut(seq).status = Status::Dropped;
         self.dropped.push(reason);
-        moved.push((seq, Fate::Dropped(reason)));
+        affected.push((seq, Fate::Dropped(reason)));
     }
 
-    fn replay(&mut self, seq: u64, moved: &mut Vec<(u64, Fate)>) {
+    fn replay(&mut self, seq: u64, affected: &mut Vec<(u64, Fate)>) {
         self.message_mut(seq).job = Job::default();
         let is_due =
             self.message(seq).is_withdrawn || self.message(seq).due.is_none_or(|due| (due, seq) <= self.fallen);
         // No message is delivered early, and one that was not due has no deliveries.
         self.message_mut(seq).status = if is_due { Status::ToReplay } else { Status::Delayed };
         self.replayed += 1;
-        moved.push((seq, Fate::Replayed));
+        affected.push((seq, Fate::Replayed));
     }
 }

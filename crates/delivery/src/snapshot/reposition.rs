@@ -5,22 +5,22 @@ use imbl::OrdSet;
 use mortarmq_types::Seq;
 
 use super::{Fields, NUMBER_MAX, SnapshotError};
-use crate::admin::moves::{MoveKind, Moving};
+use crate::admin::reposition::{Reposition, RepositionKind};
 
-pub(super) fn put(out: &mut BytesMut, marks: &OrdSet<Seq>, moving: Option<Moving>) {
+pub(super) fn put(out: &mut BytesMut, marks: &OrdSet<Seq>, reposition: Option<Reposition>) {
     out.put_u64(marks.len() as u64);
     for seq in marks {
         out.put_u64(seq.get());
     }
-    out.put_u8(match moving.map(|moving| moving.kind) {
+    out.put_u8(match reposition.map(|reposition| reposition.kind) {
         None => 0,
-        Some(MoveKind::Purge) => 1,
-        Some(MoveKind::Forwards) => 2,
-        Some(MoveKind::Backwards) => 3,
+        Some(RepositionKind::Purge) => 1,
+        Some(RepositionKind::Forwards) => 2,
+        Some(RepositionKind::Backwards) => 3,
     });
-    if let Some(moving) = moving {
-        out.put_u64(moving.to.get());
-        out.put_u64(moving.from.get());
+    if let Some(reposition) = reposition {
+        out.put_u64(reposition.to.get());
+        out.put_u64(reposition.from.get());
     }
 }
 
@@ -36,16 +36,16 @@ pub(super) fn take_marks(fields: &mut Bytes, position: Seq) -> Result<Vec<Seq>, 
     Ok(marks)
 }
 
-pub(super) fn take_moving(fields: &mut Bytes, position: Seq) -> Result<Option<Moving>, SnapshotError> {
+pub(super) fn take_reposition(fields: &mut Bytes, position: Seq) -> Result<Option<Reposition>, SnapshotError> {
     let kind = match fields.try_get_u8()? {
         0 => return Ok(None),
-        1 => MoveKind::Purge,
-        2 => MoveKind::Forwards,
-        3 => MoveKind::Backwards,
-        found => return Err(SnapshotError::Field { field: "move", found: u64::from(found) }),
+        1 => RepositionKind::Purge,
+        2 => RepositionKind::Forwards,
+        3 => RepositionKind::Backwards,
+        found => return Err(SnapshotError::Field { field: "reposition", found: u64::from(found) }),
     };
-    let most = if kind == MoveKind::Backwards { position.get() - 1 } else { NUMBER_MAX };
+    let most = if kind == RepositionKind::Backwards { position.get() - 1 } else { NUMBER_MAX };
     let to = Seq::new(fields.u64_in("to", Seq::FIRST.get(), most)?);
     let from = Seq::new(fields.u64_in("from", Seq::FIRST.get(), to.get())?);
-    Ok(Some(Moving { kind, to, from }))
+    Ok(Some(Reposition { kind, to, from }))
 }
