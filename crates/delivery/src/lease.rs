@@ -9,7 +9,7 @@ use self::index::IndexedLease;
 pub use self::request::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased};
 use crate::admin::drop_reason::DropReason;
 use crate::entry::{Entry, Lease, State};
-use crate::fair::turns::Rivals;
+use crate::fair::turns::OtherPartitions;
 use crate::group_partition::GroupPartition;
 use crate::message_index::{MessageIndex, MessageMeta};
 use crate::ordering::ready::ReadySlot;
@@ -161,7 +161,7 @@ impl GroupPartition {
             return Ok(self.next_offered(call.rules, call.request.may_pass_over));
         }
 
-        let Rivals { bound, keyless } = call.request.rivals;
+        let OtherPartitions { bound, keyless } = call.request.other_partitions;
         let next = self.next_turn(keyless);
         if bound.is_some_and(|bound| next.is_none_or(|(rank, _)| rank > bound)) {
             return Err(LeaseStop::Outranked);
@@ -174,7 +174,7 @@ impl GroupPartition {
     fn next_out_of_turn(&self, stop: LeaseStop, first_position: Seq, call: &Call<'_>) -> Option<Seq> {
         let is_at_limit = matches!(stop, LeaseStop::PassedOverFull | LeaseStop::AckedAheadFull);
         if self.fair.is_some() {
-            return self.next_turn(call.request.rivals.keyless).map(|(_, seq)| seq).filter(|_| is_at_limit);
+            return self.next_turn(call.request.other_partitions.keyless).map(|(_, seq)| seq).filter(|_| is_at_limit);
         }
 
         let requeued = self.requeued.first().map(|turn| turn.seq);

@@ -49,7 +49,7 @@ pub use entry::{Entry, Lease, Requeued, State};
 pub use eviction::sizes::SharedSizes;
 pub use eviction::{Front, Reach};
 pub use fair::latest::Superseded;
-pub use fair::turns::{KeyDepth, Rank, Rivals};
+pub use fair::turns::{KeyDepth, OtherPartitions, Rank};
 pub use group_partition::GroupPartition;
 pub use jobs::{Delay, JobState, JobStatus, Phase};
 pub use lease::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased};

@@ -40,7 +40,7 @@ pub(crate) struct Published {
     pub(crate) confirmed: Vec<i64>,
     pub(crate) invalid: Vec<InvalidRow>,
     /// The failure that kept the remaining rows from being published.
-    pub(crate) obstacle: Option<Obstacle>,
+    pub(crate) error: Option<PublishError>,
 }
 
 /// A row that cannot be published as it is.
@@ -52,7 +52,7 @@ pub(crate) struct InvalidRow {
 
 /// A failure that is not the fault of a row.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Obstacle {
+pub(crate) enum PublishError {
     /// The broker is down, or the outcome is unknown.
     Outage(String),
     /// The topic is full or moving.
@@ -89,7 +89,7 @@ pub(crate) fn publish(broker: &dyn Broker, topic: &str, rows: &[Row], start: Ins
         }
 
         let error = error.text.strip_prefix("message 0: ").unwrap_or(&error.text).to_owned();
-        published.obstacle = Some(match fault {
+        published.error = Some(match fault {
             Fault::Row => {
                 published.invalid.push(InvalidRow { id: first.id, error });
                 // Rows without a key have no order.
@@ -98,9 +98,9 @@ pub(crate) fn publish(broker: &dyn Broker, topic: &str, rows: &[Row], start: Ins
                 }
                 continue;
             }
-            Fault::Capacity | Fault::Busy => Obstacle::Busy(error),
-            Fault::Topic => Obstacle::Unusable { id: first.id, error },
-            Fault::Broker => Obstacle::Outage(error),
+            Fault::Capacity | Fault::Busy => PublishError::Busy(error),
+            Fault::Topic => PublishError::Unusable { id: first.id, error },
+            Fault::Broker => PublishError::Outage(error),
         });
         break;
     }
@@ -182,7 +182,7 @@ mod tests {
 
     use mortarmq_wire::ErrorCode;
 
-    use super::{Body, Broker, BrokerError, Obstacle, Published, publish};
+    use super::{Body, Broker, BrokerError, PublishError, Published, publish};
     use crate::row::Row;
 
     /// A broker whose messages are numbers. The function sees those that are stored, and those of the request.
@@ -235,8 +235,8 @@ mod tests {
             0..=3 => Ok(batch.len()),
             _ => Err(Some(ErrorCode::QueueFull)),
         });
-        let obstacle = Some(Obstacle::Busy("no".into()));
-        assert_eq!(published, Published { confirmed: vec![0, 1, 2], invalid: vec![], obstacle });
+        let error = Some(PublishError::Busy("no".into()));
+        assert_eq!(published, Published { confirmed: vec![0, 1, 2], invalid: vec![], error });
     }
 
     #[test]
@@ -244,19 +244,19 @@ mod tests {
         for response in [Ok(1), Err(None), Err(Some(ErrorCode::QuorumLost)), Err(Some(ErrorCode::AuthFailed))] {
             let published = run("ab", 0, |_, _| response);
             assert!(!published.has_progress(), "{response:?}");
-            assert!(matches!(published.obstacle, Some(Obstacle::Outage(_))), "{response:?}");
+            assert!(matches!(published.error, Some(PublishError::Outage(_))), "{response:?}");
         }
     }
 
     #[test]
     fn p3_a_late_round_sends_nothing() {
         let published = run("ab", 11, |_, _| panic!("the batch was sent"));
-        assert!(matches!(published.obstacle, Some(Obstacle::Outage(_))));
+        assert!(matches!(published.error, Some(PublishError::Outage(_))));
     }
 
     #[test]
     fn a_slow_search_stops_at_its_first_result() {
         let published = run("abcd", 1, |_, _| Err(Some(ErrorCode::TooLarge)));
-        assert_eq!((published.invalid.len(), published.obstacle), (1, None));
+        assert_eq!((published.invalid.len(), published.error), (1, None));
     }
 }

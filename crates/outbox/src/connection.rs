@@ -46,7 +46,7 @@ pub enum DatabaseError {
 
 /// A kind of error in the setup, which waiting does not cure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mistake {
+pub enum SetupError {
     /// The user, the password, the database's name or another part of the URL is wrong.
     Url,
     /// The server has no TLS, or its certificate is not trusted.
@@ -96,25 +96,25 @@ impl Connection {
 impl DatabaseError {
     /// The error in the setup that has caused this failure; `None` if a retry may succeed.
     #[must_use]
-    pub fn mistake(&self) -> Option<Mistake> {
+    pub fn setup_error(&self) -> Option<SetupError> {
         let Self::Driver(error) = self else { return None };
         if let Some(state) = error.code() {
             if *state == SqlState::INSUFFICIENT_PRIVILEGE {
-                return Some(Mistake::Privilege);
+                return Some(SetupError::Privilege);
             }
             return match state.code().get(..2) {
-                Some("28" | "3D") => Some(Mistake::Url),
-                Some("42" | "3F") => Some(Mistake::Table),
+                Some("28" | "3D") => Some(SetupError::Url),
+                Some("42" | "3F") => Some(SetupError::Table),
                 _ => None,
             };
         }
 
         let cause = error.source()?;
         if let Some(io_error) = cause.downcast_ref::<io::Error>() {
-            return io_error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>()).then_some(Mistake::Tls);
+            return io_error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>()).then_some(SetupError::Tls);
         }
         // The driver exposes the kinds of its own errors only as text.
-        Some(if error.to_string().contains("TLS") { Mistake::Tls } else { Mistake::Url })
+        Some(if error.to_string().contains("TLS") { SetupError::Tls } else { SetupError::Url })
     }
 
     /// Whether another transaction has locked a row.

@@ -20,7 +20,7 @@ mod tls;
 
 pub use batch::{Broker, BrokerError};
 pub use body::Body;
-pub use connection::{DatabaseError, Mistake};
+pub use connection::{DatabaseError, SetupError};
 pub use database::{Database, UrlError};
 pub use relay::{Relay, StartError};
 pub use status::{TopicStatus, status};

@@ -8,7 +8,7 @@ use mortarmq_text::one_line;
 use mortarmq_wire::ErrorCode;
 
 use crate::backoff::{Backoff, Outage};
-use crate::batch::{self, Broker, BrokerError, Obstacle, Published};
+use crate::batch::{self, Broker, BrokerError, PublishError, Published};
 use crate::connection::{Connection, DatabaseError};
 use crate::database::Database;
 use crate::statements::{BATCH_ROWS, TOPICS_MAX, Transaction};
@@ -42,7 +42,7 @@ pub struct Relay<'a> {
 /// An error in the setup, found before the first round.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// [`DatabaseError::mistake`] gives the kind of error.
+    /// [`DatabaseError::setup_error`] gives the kind of error.
     #[error(transparent)]
     Database(DatabaseError),
     /// The broker has rejected the credentials.
@@ -108,7 +108,7 @@ impl<'a> Relay<'a> {
         let mut pause = None;
         match self.with_connection(Self::check_table) {
             Ok(()) => {}
-            Err(error) if error.mistake().is_some() => return Err(StartError::Database(error)),
+            Err(error) if error.setup_error().is_some() => return Err(StartError::Database(error)),
             Err(error) => pause = Some(self.database_outage.fail(&error)),
         }
 
@@ -225,13 +225,13 @@ impl<'a> Relay<'a> {
         }
         self.has_progress |= published.has_progress();
 
-        match &published.obstacle {
+        match &published.error {
             None => {
                 if self.paused.remove(topic).is_some_and(|pause| !pause.logged.is_empty()) {
                     tracing::info!(topic, "the topic continues");
                 }
             }
-            Some(Obstacle::Busy(error) | Obstacle::Unusable { error, .. }) => {
+            Some(PublishError::Busy(error) | PublishError::Unusable { error, .. }) => {
                 self.broker_outage.end();
                 if published.has_progress() {
                     self.pause(topic).backoff = Backoff::default();
@@ -239,7 +239,7 @@ impl<'a> Relay<'a> {
                 self.back_off(topic, Some(error));
                 self.pause(topic).is_refused = !published.has_progress();
             }
-            Some(Obstacle::Outage(error)) => {
+            Some(PublishError::Outage(error)) => {
                 // Only the shard of this topic may be down, so the others go first.
                 self.back_off(topic, None);
                 return self.broker_outage.fail(error);
@@ -282,7 +282,7 @@ fn record(transaction: &Transaction<'_>, topic: &str, published: &Published) -> 
     if !published.invalid.is_empty() {
         transaction.postpone(topic, &published.invalid)?;
     }
-    if let Some(Obstacle::Unusable { id, error }) = &published.obstacle {
+    if let Some(PublishError::Unusable { id, error }) = &published.error {
         transaction.set_error(topic, *id, error)?;
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use crate::command::{Chunk, Grant};
 use crate::dead_letter::Envelope;
-use crate::family::Chore;
+use crate::family::BackgroundWork;
 use crate::ledger::LedgerEvent;
 use crate::link_event::LinkEvent;
 use crate::state::State;
@@ -70,7 +70,7 @@ pub enum Effect {
     /// The family with these topics has become live.
     Adopted(Vec<TopicIncarnation>),
     /// Run this on another thread.
-    Chore(Box<Chore>),
+    BackgroundWork(Box<BackgroundWork>),
     /// The command with this index has raised the shard's position, from which the next command continues.
     Jumped(CommitIndex, Position),
 }

@@ -23,7 +23,7 @@ use crate::state::{State, Topic};
 
 pub use draft::Draft;
 pub(crate) use draft::{ReceivedDraft, UnchangedRows};
-pub use image::{Arrival, Chore, Image};
+pub use image::{BackgroundWork, Image, IncomingFamily};
 pub use moves::{IMAGE_BYTES_MAX, MOVES_MAX, Move, MoveError};
 pub use progress::{Arrived, Cursor, LedgerOffset, Progress};
 pub use tables::{LastRows, Tables};

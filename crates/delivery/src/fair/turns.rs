@@ -21,7 +21,7 @@ pub struct Rank {
 
 /// The ranks in the group's other partitions, with which the keys of a lease call compete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Rivals {
+pub struct OtherPartitions {
     /// The lease call stops at a key that ranks after this bound.
     pub bound: Option<Rank>,
     /// The rank of the messages without a key in the other partitions.

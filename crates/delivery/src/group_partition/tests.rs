@@ -54,7 +54,7 @@ fn group() -> GroupPartition {
         alone: false,
         is_exempt: false,
         visibility: None,
-        rivals: Default::default(),
+        other_partitions: Default::default(),
     };
     let (mut group, mut last_delivery_id) = (GroupPartition::new(Seq::FIRST), DeliveryId::ZERO);
     group.lease(&request, &rules, &Keys, &mut last_delivery_id, &mut LeaseOutcome::default());

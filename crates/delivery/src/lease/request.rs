@@ -5,7 +5,7 @@ use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, LeaseTime, MemberId, P
 use crate::admin::drop_reason::DropReason;
 use crate::entry::{Entry, Lease};
 use crate::fair::latest::Superseded;
-use crate::fair::turns::Rivals;
+use crate::fair::turns::OtherPartitions;
 use crate::rules::{Grant, Now};
 use crate::visibility::Visibility;
 
@@ -35,7 +35,7 @@ pub struct LeaseRequest {
     /// Set if the leases are visibility timeouts.
     pub visibility: Option<Visibility>,
     /// In a fair group, the keys of the other partitions.
-    pub rivals: Rivals,
+    pub other_partitions: OtherPartitions,
 }
 
 /// The limits of one lease call.

@@ -305,7 +305,7 @@ mod tests {
             alone: false,
             is_exempt: false,
             visibility: None,
-            rivals: Default::default(),
+            other_partitions: Default::default(),
         };
         let mut handed = LeaseOutcome::default();
         group.lease(&request, &RULES, &OneKey, last_delivery_id, &mut handed);

@@ -59,7 +59,7 @@ pub(super) fn group() -> GroupPartition {
         alone: false,
         is_exempt: false,
         visibility: None,
-        rivals: Default::default(),
+        other_partitions: Default::default(),
     };
     let (mut group, mut last_delivery_id) = (GroupPartition::new(Seq::FIRST), DeliveryId::ZERO);
     group.lease(&request, &RULES, &Keys, &mut last_delivery_id, &mut LeaseOutcome::default());
@@ -99,7 +99,7 @@ pub(super) fn crowded() -> GroupPartition {
             alone: false,
             is_exempt: false,
             visibility: None,
-            rivals: Default::default(),
+            other_partitions: Default::default(),
         };
         group.lease(&request, &RULES, &Keys, &mut last_delivery_id, &mut LeaseOutcome::default());
     }

@@ -110,7 +110,7 @@ impl TestRun {
                     alone,
                     is_exempt: false,
                     visibility: None,
-                    rivals: Default::default(),
+                    other_partitions: Default::default(),
                 };
                 let mut handed = LeaseOutcome::default();
                 self.group.lease(&request, &RULES, messages, &mut self.last_delivery, &mut handed);

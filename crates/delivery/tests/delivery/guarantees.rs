@@ -138,7 +138,7 @@ impl Bench {
             alone: self.alone,
             is_exempt: false,
             visibility: None,
-            rivals: Default::default(),
+            other_partitions: Default::default(),
         };
         let mut group = self.group.clone();
         let (mut id, mut handed) = (self.last_delivery_id, LeaseOutcome::default());

@@ -61,7 +61,7 @@ impl TestRun {
             alone: false,
             is_exempt: false,
             visibility: None,
-            rivals: Default::default(),
+            other_partitions: Default::default(),
         };
         let mut handed = LeaseOutcome::default();
         let stop = self.group.lease(&request, &self.rules, &Keys, &mut self.last, &mut handed);

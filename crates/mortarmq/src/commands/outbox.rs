@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use mortarmq_outbox::{Database, DatabaseError, Mistake, Relay, StartError, Table, UrlError};
+use mortarmq_outbox::{Database, DatabaseError, Relay, SetupError, StartError, Table, UrlError};
 use mortarmq_transport::Roots;
 
 use crate::admin::{Admin, AdminArgs};
@@ -175,11 +175,13 @@ impl DatabaseArgs {
 }
 
 fn database_failure(error: &DatabaseError) -> Failure {
-    let remedy = match error.mistake() {
-        Some(Mistake::Url) => "check the user, the password and the database in MORTARMQ_OUTBOX_URL",
-        Some(Mistake::Tls) => TLS_REMEDY,
-        Some(Mistake::Table) => "create the table as `mortarmq outbox schema` prints it, or name it with --table",
-        Some(Mistake::Privilege) => "grant SELECT, UPDATE and DELETE on the table to the user of MORTARMQ_OUTBOX_URL",
+    let remedy = match error.setup_error() {
+        Some(SetupError::Url) => "check the user, the password and the database in MORTARMQ_OUTBOX_URL",
+        Some(SetupError::Tls) => TLS_REMEDY,
+        Some(SetupError::Table) => "create the table as `mortarmq outbox schema` prints it, or name it with --table",
+        Some(SetupError::Privilege) => {
+            "grant SELECT, UPDATE and DELETE on the table to the user of MORTARMQ_OUTBOX_URL"
+        }
         None => "check that the database runs at the address in MORTARMQ_OUTBOX_URL",
     };
     Failure::local(format!("cannot use the outbox: {error}"), remedy)

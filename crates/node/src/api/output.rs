@@ -8,7 +8,7 @@ use mortarmq_calls::{Call, CallReply, Delivery, Failure, StreamEnd, StreamOutput
 use mortarmq_replica::{CatchUpMessage, PeerMessage};
 use mortarmq_shard::StateSnapshot;
 use mortarmq_shard::command::Chunk;
-use mortarmq_shard::family::{Chore, Draft, Image};
+use mortarmq_shard::family::{BackgroundWork, Draft, Image};
 use mortarmq_storage::{CheckpointMeta, DamagedRange, JournalBatch, LedgerRecord, SegmentRecord};
 use mortarmq_types::{
     ConnectionId, Epoch, MonotonicTime, MoveId, NodeId, Partition, Position, Seq, TopicIncarnation, WallTime,
@@ -320,7 +320,7 @@ pub enum ReadJob {
         image: Option<Image>,
     },
     /// Work that needs no disk, but would hold up the event loop.
-    Chore(Box<Chore>),
+    BackgroundWork(Box<BackgroundWork>),
     /// Raw bytes of a file, for another node or a backup.
     File {
         /// Its path in the data directory.
@@ -379,7 +379,7 @@ pub enum ReadResult {
     Range(Option<bytes::Bytes>),
     /// The result of [`ReadJob::Piece`]: the chunks and the size of what follows them, or a range that cannot be read and why.
     Piece(Result<(Vec<Chunk>, u64), (DamagedRange, String)>),
-    /// The result of [`ReadJob::Chore`].
+    /// The result of [`ReadJob::BackgroundWork`].
     Done,
     /// The bytes are corrupt or could not be read. They are never served (P11).
     Failed(String),

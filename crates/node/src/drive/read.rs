@@ -32,8 +32,8 @@ fn try_read(reader: &SegmentReader, job: &ReadJob) -> Result<ReadResult, ReadErr
             };
             ends.iter().enumerate().map(since).collect::<Result<_, _>>().map(ReadResult::Since)
         }
-        ReadJob::Chore(ref chore) => {
-            chore.run();
+        ReadJob::BackgroundWork(ref work) => {
+            work.run();
             Ok(ReadResult::Done)
         }
         ReadJob::Piece { ref chunks, max_bytes, ref draft, ref image } => {

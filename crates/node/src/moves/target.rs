@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mortarmq_calls::refusal::{back_pressure, cannot_move, failure};
 use mortarmq_calls::{Failure, MoveResponse, QueryResponse};
 use mortarmq_shard::command::{Import, MoveStep};
-use mortarmq_shard::family::{Arrival, Chore, Move, MoveError, Progress};
+use mortarmq_shard::family::{BackgroundWork, IncomingFamily, Move, MoveError, Progress};
 use mortarmq_shard::{Outcome, Refusal, State};
 use mortarmq_types::MoveId;
 
@@ -27,7 +27,7 @@ pub(crate) fn import(engine: &mut Engine, query: u64, id: MoveId, piece: Bytes) 
     }
 
     // After a restart, nobody decodes the draft yet. The copier waits for that before the pause.
-    start_decoding(engine, id, Arrival::has_undecoded_draft);
+    start_decoding(engine, id, IncomingFamily::has_undecoded_draft);
 
     let piece_bytes = piece.len() as u64;
     let piece = Import::decode(piece).map_err(|error| cannot_move(format!("a piece is malformed: {error}")))?;
@@ -49,7 +49,7 @@ fn check_space(base: &Base, bytes: u64) -> Result<(), Failure> {
 /// Proposes the verification, once that will not hold up the event loop.
 pub(crate) fn prepare(engine: &mut Engine, query: u64, id: MoveId) -> Result<(), Failure> {
     let piece_bytes = engine.base.config.move_piece_bytes();
-    if start_decoding(engine, id, |arrival| arrival.has_undecoded(piece_bytes)) {
+    if start_decoding(engine, id, |incoming| incoming.has_undecoded(piece_bytes)) {
         return Err(back_pressure("the image is being decoded"));
     }
 
@@ -57,19 +57,19 @@ pub(crate) fn prepare(engine: &mut Engine, query: u64, id: MoveId) -> Result<(),
     Ok(())
 }
 
-/// Has another thread decode what has arrived, unless one does already. Returns `is_needed` of the arrival.
-fn start_decoding(engine: &mut Engine, id: MoveId, is_needed: impl FnOnce(&Arrival) -> bool) -> bool {
-    let Some(Move::Receiving(_, arrival)) = engine.base.state().moves.get(&id) else { return false };
-    let is_needed = is_needed(arrival);
+/// Has another thread decode what has arrived, unless one does already. Returns `is_needed` of the incoming family.
+fn start_decoding(engine: &mut Engine, id: MoveId, is_needed: impl FnOnce(&IncomingFamily) -> bool) -> bool {
+    let Some(Move::Receiving(_, incoming)) = engine.base.state().moves.get(&id) else { return false };
+    let is_needed = is_needed(incoming);
 
-    if is_needed && let Some(chore) = arrival.take_chore() {
-        start_chore(engine, chore.into());
+    if is_needed && let Some(work) = incoming.take_background_work() {
+        start_background_work(engine, work.into());
     }
     is_needed
 }
 
-pub(crate) fn start_chore(engine: &mut Engine, chore: Box<Chore>) {
-    engine.read(0, ReadJob::Chore(chore));
+pub(crate) fn start_background_work(engine: &mut Engine, work: Box<BackgroundWork>) {
+    engine.read(0, ReadJob::BackgroundWork(work));
 }
 
 /// The response to a step of the source or the target, once its command is applied.
@@ -87,8 +87,8 @@ pub(crate) fn step_applied(state: &State, id: MoveId, outcome: &Outcome) -> Resu
 
 pub(crate) fn status(state: &State, id: MoveId) -> Result<QueryResponse, Failure> {
     match state.moves.get(&id) {
-        Some(Move::Receiving(progress, arrival)) => {
-            let progress = Progress { arrived: arrival.report().into(), ..progress.clone() };
+        Some(Move::Receiving(progress, incoming)) => {
+            let progress = Progress { arrived: incoming.report().into(), ..progress.clone() };
             Ok(QueryResponse::Move(MoveResponse::Receiving(progress)))
         }
         Some(Move::Prepared(image)) => Ok(QueryResponse::Move(MoveResponse::Prepared(image.family()))),

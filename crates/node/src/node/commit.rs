@@ -132,8 +132,8 @@ impl Node {
                     self.consumers.send(&mut self.engine, deliver, epoch);
                     continue;
                 }
-                Effect::Chore(chore) => {
-                    crate::moves::target::start_chore(&mut self.engine, chore);
+                Effect::BackgroundWork(work) => {
+                    crate::moves::target::start_background_work(&mut self.engine, work);
                     continue;
                 }
                 Effect::Append(AppendEffect { topic, .. }) => {

@@ -85,7 +85,7 @@ impl BatchWork {
             Effect::Deliver(_)
             | Effect::Exported(_)
             | Effect::Adopted(_)
-            | Effect::Chore(_)
+            | Effect::BackgroundWork(_)
             | Effect::GroupDeleted(_)
             | Effect::MemberEnded { .. }
             | Effect::GroupRepositioned(_)

@@ -35,7 +35,7 @@ impl ReadQueues {
     }
 
     pub(crate) fn send(&self, task: ReadTask) {
-        let is_move = matches!(task.job, ReadJob::Piece { .. } | ReadJob::Chore(_));
+        let is_move = matches!(task.job, ReadJob::Piece { .. } | ReadJob::BackgroundWork(_));
         let queue = if is_move { &self.moves } else { &self.reads };
         queue.send(task).expect("the read pool outlives the shard loop");
     }
@@ -75,18 +75,18 @@ const THREADS: usize = 2;
 #[cfg(test)]
 mod tests {
     use mortarmq_node::ReadJob;
-    use mortarmq_shard::family::Arrival;
+    use mortarmq_shard::family::IncomingFamily;
 
     use super::{ReadQueues, ReadTask};
 
     #[test]
     fn no_read_waits_behind_the_work_of_a_move() {
-        let chore = ReadJob::Chore(Arrival::default().take_chore().unwrap().into());
+        let work = ReadJob::BackgroundWork(IncomingFamily::default().take_background_work().unwrap().into());
         let piece = ReadJob::Piece { chunks: Vec::new(), max_bytes: 1, draft: Default::default(), image: None };
         let read = ReadJob::File { file: String::new(), offset: 0, bytes: 1 };
 
         let (queues, receivers) = ReadQueues::new();
-        (1..).zip([chore, piece, read]).for_each(|(ticket, job)| queues.send(ReadTask { ticket, job }));
+        (1..).zip([work, piece, read]).for_each(|(ticket, job)| queues.send(ReadTask { ticket, job }));
         let tickets = receivers.map(|tasks| tasks.try_iter().map(|task| task.ticket).collect::<Vec<_>>());
         assert_eq!(tickets, [vec![3], vec![1, 2]]);
     }

@@ -11,7 +11,7 @@ use crate::outcome::Outcome;
 use crate::rule::Rule;
 use crate::state::index_window::IndexView;
 use crate::state::{GrantKind, Member, MemberTerms, Pulled, State, topic_of};
-use mortarmq_delivery::{LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, Now, Rivals, Visibility};
+use mortarmq_delivery::{LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, Now, OtherPartitions, Visibility};
 use mortarmq_types::{Partition, Position, Seq, TopicIncarnation, mutant, mutants};
 
 pub(super) fn apply(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effect>) -> Outcome {
@@ -78,7 +78,7 @@ pub(super) fn lease_next(
         if leasing.budget.is_spent() || (is_by_priority && leasing.budget.has_stopped_early) {
             break;
         }
-        leasing.visit(number, Rivals::default());
+        leasing.visit(number, OtherPartitions::default());
     }
     leasing.finish()
 }
@@ -105,11 +105,12 @@ impl<'a> Leasing<'a> {
     }
 
     /// Leases the next messages of one partition.
-    pub(super) fn visit(&mut self, number: usize, rivals: Rivals) {
+    pub(super) fn visit(&mut self, number: usize, other_partitions: OtherPartitions) {
         let Self { state, deliver, budget, count, now, effects } = self;
         let partition = Partition::from_index(number);
 
-        let LeaseOutcome { leased, dropped, superseded, .. } = lease(state, deliver, number, *now, rivals, budget);
+        let LeaseOutcome { leased, dropped, superseded, .. } =
+            lease(state, deliver, number, *now, other_partitions, budget);
         evict::report(state, deliver.group, partition, &dropped, effects);
         superseded.into_iter().for_each(|one| ends::record_superseded(state, deliver.group, partition, one, effects));
         if leased.is_empty() {
@@ -143,7 +144,7 @@ impl<'a> Leasing<'a> {
 
         self.budget.messages -= kept_messages;
         self.budget.steps -= kept_steps;
-        self.visit(number, Rivals::default());
+        self.visit(number, OtherPartitions::default());
         self.budget.messages += kept_messages;
         self.budget.steps += kept_steps;
         steps_before - self.budget.steps
@@ -241,7 +242,7 @@ fn lease(
     deliver: &Deliver,
     number: usize,
     now: Now,
-    rivals: Rivals,
+    other_partitions: OtherPartitions,
     budget: &mut Budget,
 ) -> LeaseOutcome {
     let (may_pass_over, may_look_ahead) = (state.has_room(), state.may_look_ahead());
@@ -278,7 +279,7 @@ fn lease(
         alone: budget.is_isolated,
         is_exempt: budget.terms.is_exempt,
         visibility: visibility(deliver.grant, state),
-        rivals,
+        other_partitions,
     };
     let topic = group.topic;
     let unread = partition.last_seq.next().above(group.partitions[number].position());

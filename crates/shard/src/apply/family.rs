@@ -10,7 +10,8 @@ use super::{finish_batch, import, trim};
 use crate::command::{FamilyCommand, MoveStep};
 use crate::effect::Effect;
 use crate::family::{
-    Arrival, Chore, Entity, Family, IMAGE_BYTES_MAX, Image, MOVES_MAX, Move, MoveError, Progress, ReceivedDraft, Tables,
+    BackgroundWork, Entity, Family, IMAGE_BYTES_MAX, Image, IncomingFamily, MOVES_MAX, Move, MoveError, Progress,
+    ReceivedDraft, Tables,
 };
 use crate::outcome::{Outcome, Refusal};
 use crate::snapshot;
@@ -62,7 +63,7 @@ fn take_step(state: &mut State, id: MoveId, step: MoveStep, effects: &mut Vec<Ef
             check_at_rest(state, &entity)?;
             Move::Sending(entity)
         }
-        (None, MoveStep::Receive) => Move::Receiving(Progress::default(), Arrival::default()),
+        (None, MoveStep::Receive) => Move::Receiving(Progress::default(), IncomingFamily::default()),
         (Some(Move::Sending(first)), MoveStep::Export(family)) => {
             // The entity that opened the move may have been deleted since.
             if !family.0.contains(first) && state.entity_of(&first.clone().into()).is_some() {
@@ -78,8 +79,8 @@ fn take_step(state: &mut State, id: MoveId, step: MoveStep, effects: &mut Vec<Ef
             return Ok(());
         }
         (_, MoveStep::Import(piece)) => return Ok(import::store(state, id, piece, effects)?),
-        (Some(Move::Receiving(progress, arrival)), MoveStep::Prepare) => {
-            let image = hold(state, import::verify(state, progress, arrival)?);
+        (Some(Move::Receiving(progress, incoming)), MoveStep::Prepare) => {
+            let image = hold(state, import::verify(state, progress, incoming)?);
             let have_left = progress.topics().into_iter().filter(|topic| !image.state.topics.contains_key(topic));
             effects.extend(have_left.map(Effect::TopicDeleted));
 
@@ -110,7 +111,7 @@ fn take_step(state: &mut State, id: MoveId, step: MoveStep, effects: &mut Vec<Ef
 }
 
 pub(super) fn free(phase: Move) -> Effect {
-    Effect::Chore(Chore::Free(phase).into())
+    Effect::BackgroundWork(BackgroundWork::Free(phase).into())
 }
 
 /// Returns the previous phase.

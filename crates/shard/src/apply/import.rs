@@ -7,7 +7,7 @@ use mortarmq_types::{MoveId, Partition};
 use super::family::free;
 use crate::command::{DraftPiece, Import, StatePiece};
 use crate::effect::Effect;
-use crate::family::{Arrival, IMAGE_BYTES_MAX, Move, MoveError, Progress, ReceivedDraft};
+use crate::family::{IMAGE_BYTES_MAX, IncomingFamily, Move, MoveError, Progress, ReceivedDraft};
 use crate::outcome::Refusal;
 use crate::state::State;
 
@@ -17,24 +17,24 @@ pub(super) fn store(state: &mut State, id: MoveId, import: Import, effects: &mut
     // Recovery takes a stored commit index as proof that the journal has reached it.
     state.commit_index = state.commit_index.max(import.as_of);
 
-    let Some(Move::Receiving(progress, arrival)) = state.moves.get_mut(&id) else { unreachable!("checked above") };
+    let Some(Move::Receiving(progress, incoming)) = state.moves.get_mut(&id) else { unreachable!("checked above") };
     let StatePiece { rows, ends_image, draft, .. } = import.state.unwrap_or_default();
     let ends_encoding = ends_image || draft.is_last;
     progress.pieces += 1;
-    store_draft(progress, arrival, draft, effects);
+    store_draft(progress, incoming, draft, effects);
     if !rows.is_empty() {
         progress.copied_bytes = progress.copied_bytes.saturating_add(rows.bytes());
-        arrival.tables.add(rows);
-        arrival.forget_decoded();
+        incoming.tables.add(rows);
+        incoming.forget_decoded();
     }
     if !import.image.is_empty() {
         progress.image_bytes += import.image.len() as u64;
-        arrival.parts.push(import.image);
-        arrival.has_image = ends_image;
-        arrival.forget_decoded();
+        incoming.parts.push(import.image);
+        incoming.has_image = ends_image;
+        incoming.forget_decoded();
     }
     if ends_encoding {
-        effects.extend(arrival.take_chore().map(|chore| Effect::Chore(chore.into())));
+        effects.extend(incoming.take_background_work().map(|work| Effect::BackgroundWork(work.into())));
     }
 
     for chunk in import.chunks {
@@ -48,29 +48,29 @@ pub(super) fn store(state: &mut State, id: MoveId, import: Import, effects: &mut
     Ok(())
 }
 
-fn store_draft(progress: &mut Progress, arrival: &mut Arrival, piece: DraftPiece, effects: &mut Vec<Effect>) {
-    if piece.id != arrival.draft.id {
-        if arrival.draft.is_whole {
-            effects.push(free(Move::Receiving(progress.clone(), arrival.clone())));
+fn store_draft(progress: &mut Progress, incoming: &mut IncomingFamily, piece: DraftPiece, effects: &mut Vec<Effect>) {
+    if piece.id != incoming.draft.id {
+        if incoming.draft.is_whole {
+            effects.push(free(Move::Receiving(progress.clone(), incoming.clone())));
         }
         progress.image_bytes = 0;
-        arrival.parts.clear();
-        arrival.has_image = false;
-        *arrival.draft = ReceivedDraft::new(piece.id);
-        arrival.forget_decoded();
+        incoming.parts.clear();
+        incoming.has_image = false;
+        *incoming.draft = ReceivedDraft::new(piece.id);
+        incoming.forget_decoded();
     }
     if !piece.bytes.is_empty() {
         progress.copied_bytes = progress.copied_bytes.saturating_add(piece.bytes.len() as u64);
-        arrival.draft.add(piece);
-        arrival.forget_decoded();
+        incoming.draft.add(piece);
+        incoming.forget_decoded();
     }
 }
 
 fn check(state: &State, id: MoveId, import: &Import) -> Result<(), MoveError> {
-    let Some(Move::Receiving(progress, arrival)) = state.moves.get(&id) else { return Err(MoveError::WrongPhase) };
+    let Some(Move::Receiving(progress, incoming)) = state.moves.get(&id) else { return Err(MoveError::WrongPhase) };
 
     let goes_back = import.chunks.iter().any(|chunk| chunk.first_seq < progress.cursor(chunk.key()).seq);
-    let rows_follow = import.state.as_ref().is_none_or(|piece| arrival.tables.are_continued_by(&piece.rows));
+    let rows_follow = import.state.as_ref().is_none_or(|piece| incoming.tables.are_continued_by(&piece.rows));
     if import.after != progress.pieces || goes_back || !rows_follow {
         return Err(MoveError::OutOfOrder);
     }
@@ -87,8 +87,8 @@ fn check(state: &State, id: MoveId, import: &Import) -> Result<(), MoveError> {
 }
 
 /// Returns the image if it can be adopted, and has all its messages.
-pub(super) fn verify(state: &State, progress: &Progress, arrival: &Arrival) -> Result<Arc<State>, Refusal> {
-    let image = arrival.decoded()?;
+pub(super) fn verify(state: &State, progress: &Progress, incoming: &IncomingFamily) -> Result<Arc<State>, Refusal> {
+    let image = incoming.decoded()?;
     state.check_adoptable(&image)?;
 
     for (id, topic) in &image.topics {
@@ -105,17 +105,22 @@ pub(super) fn verify(state: &State, progress: &Progress, arrival: &Arrival) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::family::Chore;
+    use crate::family::BackgroundWork;
 
     #[test]
     fn replaced_draft_is_freed_off_the_event_loop() {
-        let (mut progress, mut arrival, mut effects) = (Progress::default(), Arrival::default(), Vec::new());
+        let (mut progress, mut incoming, mut effects) = (Progress::default(), IncomingFamily::default(), Vec::new());
         for id in [1, 2] {
-            store_draft(&mut progress, &mut arrival, DraftPiece { id, bytes: "D".into(), is_last: true }, &mut effects);
+            store_draft(
+                &mut progress,
+                &mut incoming,
+                DraftPiece { id, bytes: "D".into(), is_last: true },
+                &mut effects,
+            );
         }
 
-        let [Effect::Chore(chore)] = &effects[..] else { panic!("{effects:?}") };
-        assert!(matches!(&**chore, Chore::Free(Move::Receiving(_, old)) if old.draft.id == 1), "{chore:?}");
-        assert_eq!((arrival.draft.id, arrival.draft.bytes()), (2, 1));
+        let [Effect::BackgroundWork(work)] = &effects[..] else { panic!("{effects:?}") };
+        assert!(matches!(&**work, BackgroundWork::Free(Move::Receiving(_, old)) if old.draft.id == 1), "{work:?}");
+        assert_eq!((incoming.draft.id, incoming.draft.bytes()), (2, 1));
     }
 }

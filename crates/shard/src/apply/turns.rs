@@ -1,6 +1,6 @@
 //! Fair groups: the turns of keys across partitions, and `LookAhead`, which finds the keys in a backlog without a consumer.
 
-use mortarmq_delivery::{Rank, Rivals};
+use mortarmq_delivery::{OtherPartitions, Rank};
 use mortarmq_types::{GroupId, MemberId};
 
 use super::deliver::{Budget, Leasing};
@@ -22,7 +22,7 @@ pub(super) fn look_ahead(state: &mut State, command: LookAhead, effects: &mut Ve
     let grant = Grant::Push { window_messages: 0, window_bytes: 0 };
     let deliver = Deliver { group: id, member: MemberId::ZERO, grant, max_messages: 0, range };
     let mut leasing = Leasing::new(state, &deliver, Budget::of(&deliver, &Member::default()), effects);
-    leasing.visit(partition.index(), Rivals::default());
+    leasing.visit(partition.index(), OtherPartitions::default());
     leasing.finish();
     Outcome::Done
 }
@@ -39,7 +39,7 @@ pub(super) fn lease_by_rank(leasing: &mut Leasing<'_>, numbers: impl Iterator<It
         for number in order {
             if !leasing.budget.is_spent() {
                 let others = contenders.iter().filter(|other| **other != number);
-                leasing.visit(number, Rivals { bound, keyless: keyless_rank(leasing.state, id, others) });
+                leasing.visit(number, OtherPartitions { bound, keyless: keyless_rank(leasing.state, id, others) });
             }
         }
         if bound.is_none() || leasing.count == before {

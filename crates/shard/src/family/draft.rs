@@ -40,7 +40,7 @@ pub(crate) struct ReceivedDraft {
     pub(crate) parts: Vec<Bytes>,
     pub(crate) is_whole: bool,
     decoded: Cache<Mutex<Option<Partitions>>>,
-    /// Each chore that is to fill `decoded` holds a clone of this.
+    /// All background work that is to fill `decoded` holds a clone of this.
     pub(super) claim: Cache<Arc<()>>,
 }
 

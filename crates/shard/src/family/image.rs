@@ -26,7 +26,7 @@ pub struct Image {
 
 /// The state that a target has received, besides the files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Arrival {
+pub struct IncomingFamily {
     /// The parts of the encoded image.
     pub(crate) parts: Vec<Bytes>,
     /// Whether every part of the encoded image has arrived; never before apply version 4.
@@ -34,15 +34,15 @@ pub struct Arrival {
     pub(crate) tables: Tables,
     pub(crate) draft: Box<ReceivedDraft>,
     decoded: Cache<Result<Arc<State>, MoveError>>,
-    /// Each chore that is to fill `decoded` holds a clone of this.
+    /// All background work that is to fill `decoded` holds a clone of this.
     claim: Cache<Arc<()>>,
 }
 
 /// Work for a thread other than the event loop.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Chore {
-    /// Decodes a draft or an image that has arrived. While the second field lives, the arrival hands out no other such chore.
-    Decode(Arrival, Arc<()>),
+pub enum BackgroundWork {
+    /// Decodes a draft or an image that has arrived. While the second field lives, no other decoding is handed out.
+    Decode(IncomingFamily, Arc<()>),
     /// Frees the memory of a move's past phase.
     Free(Move),
 }
@@ -79,7 +79,7 @@ impl Image {
     }
 }
 
-impl Arrival {
+impl IncomingFamily {
     /// The progress that the target shard reports to the source.
     #[must_use]
     pub fn report(&self) -> Arrived {
@@ -105,12 +105,12 @@ impl Arrival {
         self.decoded.0.get().is_none() && image_bytes as u64 + self.tables.bytes() + self.draft.bytes() > bytes
     }
 
-    /// The chore of decoding it, unless one exists. A replay drops its chores without running them.
+    /// The work of decoding the family, unless it is handed out already. A replay drops such work without running it.
     #[must_use]
-    pub fn take_chore(&self) -> Option<Chore> {
+    pub fn take_background_work(&self) -> Option<BackgroundWork> {
         let claim = if self.parts.is_empty() { &self.draft.claim } else { &self.claim };
         let claim = claim.0.get_or_init(Arc::default);
-        (Arc::strong_count(claim) == 1).then(|| Chore::Decode(self.clone(), Arc::clone(claim)))
+        (Arc::strong_count(claim) == 1).then(|| BackgroundWork::Decode(self.clone(), Arc::clone(claim)))
     }
 
     /// Must be called after every change.
@@ -127,12 +127,12 @@ impl Arrival {
     }
 }
 
-impl Chore {
-    /// Does the work. The caller then drops the chore on the same thread.
+impl BackgroundWork {
+    /// Does the work. The caller then drops it on the same thread.
     pub fn run(&self) {
         match self {
-            Self::Decode(arrival, _) if arrival.parts.is_empty() => _ = arrival.draft.decode(),
-            Self::Decode(arrival, _) => _ = arrival.decoded(),
+            Self::Decode(incoming, _) if incoming.parts.is_empty() => _ = incoming.draft.decode(),
+            Self::Decode(incoming, _) => _ = incoming.decoded(),
             Self::Free(_) => {}
         }
     }
@@ -148,26 +148,26 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use super::Arrival;
+    use super::IncomingFamily;
 
     #[test]
-    fn dropped_chore_is_handed_out_again() {
-        let arrival = Arrival::default();
-        let chore = arrival.take_chore();
-        assert!(chore.is_some() && arrival.take_chore().is_none());
+    fn dropped_work_is_handed_out_again() {
+        let incoming = IncomingFamily::default();
+        let work = incoming.take_background_work();
+        assert!(work.is_some() && incoming.take_background_work().is_none());
 
-        drop(chore);
-        assert!(arrival.take_chore().is_some());
+        drop(work);
+        assert!(incoming.take_background_work().is_some());
     }
 
     #[test]
-    fn draft_has_one_chore_while_rows_arrive() {
-        let mut arrival = Arrival::default();
-        let _running = arrival.take_chore().unwrap();
-        arrival.forget_decoded();
-        assert!(arrival.take_chore().is_none());
+    fn draft_has_one_decoding_while_rows_arrive() {
+        let mut incoming = IncomingFamily::default();
+        let _running = incoming.take_background_work().unwrap();
+        incoming.forget_decoded();
+        assert!(incoming.take_background_work().is_none());
 
-        arrival.parts.push("image".into());
-        assert!(arrival.take_chore().is_some());
+        incoming.parts.push("image".into());
+        assert!(incoming.take_background_work().is_some());
     }
 }

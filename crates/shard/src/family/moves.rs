@@ -11,7 +11,7 @@ use std::sync::Arc;
 use mortarmq_types::TopicIncarnation;
 use strum::VariantArray;
 
-use super::{Arrival, Entity, Family, Image, Key, Progress};
+use super::{Entity, Family, Image, IncomingFamily, Key, Progress};
 use crate::outcome::Refusal;
 use crate::rule::Rule;
 use crate::state::State;
@@ -25,7 +25,7 @@ pub enum Move {
     /// The source has taken the family out of its live state.
     Exported(Image),
     /// The target imports the files and the state.
-    Receiving(Progress, Arrival),
+    Receiving(Progress, IncomingFamily),
     /// The target has verified the image.
     Prepared(Image),
 }

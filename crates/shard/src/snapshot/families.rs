@@ -37,7 +37,7 @@ use super::section::{self, Body, Reader, Section, put_sized};
 use super::{SnapshotError, StateSnapshot, image};
 use crate::command::Rows;
 use crate::family::ties::Ties;
-use crate::family::{Arrival, Entity, Image, MOVES_MAX, Move, Progress, ReceivedDraft, Tables};
+use crate::family::{Entity, Image, IncomingFamily, MOVES_MAX, Move, Progress, ReceivedDraft, Tables};
 use crate::message_pack::{pack, unpack};
 use crate::state::clock::ClockOffsets;
 use crate::state::{State, Topic};
@@ -134,13 +134,13 @@ pub(super) fn put_moves(out: &mut BytesMut, moves: &BTreeMap<MoveId, Move>, vers
                     entity.encode(out);
                 }
                 Move::Exported(_) => out.put_u8(1),
-                Move::Receiving(progress, arrival) => {
+                Move::Receiving(progress, incoming) => {
                     out.put_u8(2);
-                    put_sized(out, |out| pack(out, &(progress, &arrival.parts)));
+                    put_sized(out, |out| pack(out, &(progress, &incoming.parts)));
                     if version >= 4 {
-                        let draft = &arrival.draft;
-                        put_tables(out, &arrival.tables);
-                        put_sized(out, |out| pack(out, &(draft.id, &draft.parts, draft.is_whole, arrival.has_image)));
+                        let draft = &incoming.draft;
+                        put_tables(out, &incoming.tables);
+                        put_sized(out, |out| pack(out, &(draft.id, &draft.parts, draft.is_whole, incoming.has_image)));
                     }
                 }
                 Move::Prepared(_) => out.put_u8(3),
@@ -192,21 +192,21 @@ fn take_copy(body: &mut Body, state: &State, id: MoveId) -> Result<Move, Snapsho
     });
     let (progress, parts) = copy.ok_or_else(|| body.wrong("copy", id.get()))?;
 
-    let mut arrival = Arrival::default();
-    arrival.parts = parts;
+    let mut incoming = IncomingFamily::default();
+    incoming.parts = parts;
     if !state.copies_tables() {
-        return Ok(Move::Receiving(progress, arrival));
+        return Ok(Move::Receiving(progress, incoming));
     }
 
     while let Some(piece) = Some(body.long_bytes("rows")?).filter(|piece| !piece.is_empty()) {
-        let rows = Rows::decode(piece).filter(|rows| arrival.tables.are_continued_by(rows));
-        arrival.tables.add(rows.ok_or_else(|| body.wrong("rows", id.get()))?);
+        let rows = Rows::decode(piece).filter(|rows| incoming.tables.are_continued_by(rows));
+        incoming.tables.add(rows.ok_or_else(|| body.wrong("rows", id.get()))?);
     }
 
     let draft = unpack(&body.long_bytes("draft")?);
-    (arrival.draft.id, arrival.draft.parts, arrival.draft.is_whole, arrival.has_image) =
+    (incoming.draft.id, incoming.draft.parts, incoming.draft.is_whole, incoming.has_image) =
         draft.ok_or_else(|| body.wrong("draft", id.get()))?;
-    Ok(Move::Receiving(progress, arrival))
+    Ok(Move::Receiving(progress, incoming))
 }
 
 fn take_entity(body: &mut Body) -> Result<Entity, SnapshotError> {

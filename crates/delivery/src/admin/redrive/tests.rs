@@ -66,7 +66,7 @@ impl Rig {
             alone,
             is_exempt: false,
             visibility: None,
-            rivals: Default::default(),
+            other_partitions: Default::default(),
         };
         let mut handed = LeaseOutcome::default();
         let stop = self.group.lease(&request, &RULES, &Keys, &mut self.last_delivery, &mut handed);

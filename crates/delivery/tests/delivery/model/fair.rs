@@ -173,7 +173,7 @@ impl Run<'_> {
             alone,
             is_exempt: false,
             visibility: (pull && member == 0).then_some(visibility),
-            rivals: Default::default(),
+            other_partitions: Default::default(),
         };
         let (looking, leasing) = (request(LeaseLimits { messages: 0, ..limits }), request(limits));
 

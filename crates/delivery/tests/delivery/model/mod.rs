@@ -364,7 +364,7 @@ impl Pair<'_> {
             alone,
             is_exempt: false,
             visibility: is_visibility.then_some(visibility),
-            rivals: Default::default(),
+            other_partitions: Default::default(),
         };
         let to = self.model.position.saturating_add(known).min(self.model.last_seq());
         let (mut real, mut model) = (LeaseOutcome::default(), LeaseOutcome::default());

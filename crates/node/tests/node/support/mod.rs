@@ -266,7 +266,7 @@ impl Rig {
             | ReadJob::Since { .. }
             | ReadJob::File { .. }
             | ReadJob::Piece { .. }
-            | ReadJob::Chore(_)
+            | ReadJob::BackgroundWork(_)
             | ReadJob::Range { .. } => {}
         }
     }
@@ -458,7 +458,7 @@ impl Rig {
                 let seqs: Result<Vec<Seq>, _> = ends.iter().enumerate().map(since).collect();
                 seqs.map_or_else(failed, ReadResult::Since)
             }
-            ReadJob::Piece { .. } | ReadJob::Chore(_) => unreachable!("a single shard moves nothing"),
+            ReadJob::Piece { .. } | ReadJob::BackgroundWork(_) => unreachable!("a single shard moves nothing"),
             ReadJob::Range { range } => {
                 self.reader.read_range_for_repair(&range).map_or_else(failed, ReadResult::Range)
             }

@@ -51,8 +51,8 @@ impl Bench {
     }
 
     fn next_rows(&self, source: &Self, count: usize) -> Rows {
-        let Move::Receiving(_, arrival) = &self.shard.state().moves[&MOVE] else { panic!("no copy") };
-        source.tables().rows_after(&arrival.report().last_rows, count).0
+        let Move::Receiving(_, incoming) = &self.shard.state().moves[&MOVE] else { panic!("no copy") };
+        source.tables().rows_after(&incoming.report().last_rows, count).0
     }
 
     /// Imports a piece with these rows, and restarts.

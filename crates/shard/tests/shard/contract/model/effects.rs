@@ -56,7 +56,7 @@ pub(super) fn of_command(effects: &[Effect], index: u64) -> Vec<&Effect> {
         | Effect::Import(_)
         | Effect::Exported(_)
         | Effect::Adopted(_)
-        | Effect::Chore(_)
+        | Effect::BackgroundWork(_)
         | Effect::Jumped(..)
         | Effect::TopicMoved(_) => None,
     };
