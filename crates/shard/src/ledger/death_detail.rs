@@ -30,9 +30,9 @@ impl<'a> DeathDetail<'a> {
         Some(Self { topic, seq: Seq::new(seq.parse().ok()?), error })
     }
 
-    /// Removes the error from the stored text. The cut is at the first colon, even one in the topic's name.
+    /// Removes the error from the stored text.
     pub fn remove_error(detail: &mut String) {
-        if let Some(end) = detail.find(':') {
+        if let Some(end) = detail.find(SEPARATOR) {
             detail.truncate(end);
         }
     }
@@ -68,9 +68,9 @@ mod tests {
     #[test]
     fn removing_the_error_leaves_the_location() {
         for error in ["", "card: 1234"] {
-            let mut text = DeathDetail { topic: "$dlq.orders", seq: Seq::new(7), error }.encode();
+            let mut text = DeathDetail { topic: "$dlq.orders:eu", seq: Seq::new(7), error }.encode();
             DeathDetail::remove_error(&mut text);
-            assert_eq!(text, "sequence 7 of $dlq.orders");
+            assert_eq!(text, "sequence 7 of $dlq.orders:eu");
         }
     }
 }
