@@ -49,7 +49,7 @@ pub enum Effect {
     /// Tell a member of an exclusive group that it gains or loses a partition.
     Notice(GroupId, Notice),
     /// A group's deliveries ended, by timeout or by a settle: credit may be free, and retries may be ready.
-    GroupRepositioned(GroupId),
+    GroupProgressed(GroupId),
     /// An idle group was deleted, along with its unsettled messages.
     GroupExpired {
         topic: TopicIncarnation,
@@ -60,7 +60,7 @@ pub enum Effect {
     /// A group's settings changed: its sessions and credit windows must be updated.
     GroupChanged(GroupId),
     /// Delayed messages of a topic are due: its groups may have messages to deliver.
-    TopicMoved(TopicIncarnation),
+    TopicProgressed(TopicIncarnation),
     /// Start the files of a topic that this move brings.
     Arriving(TopicIncarnation, MoveId),
     /// Append entries that another shard has stored.

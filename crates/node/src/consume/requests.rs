@@ -64,7 +64,7 @@ impl Consumers {
     ) -> Result<Response, Failure> {
         let (group_id, member) = key;
         let state = base.state();
-        let found = state.groups.get(&group_id).and_then(|group_id| Some((group_id, group_id.members.get(&member)?)));
+        let found = state.groups.get(&group_id).and_then(|group| Some((group, group.members.get(&member)?)));
         let Some((group, held)) = found else { return Err(failure(&Refusal::UnknownMember)) };
         let group_setting = |setting| group.settings.get(setting);
         let of_group = !add && messages == u16::MAX;

@@ -178,8 +178,8 @@ impl Node {
                 }
                 Effect::Notice(group, notice) => self.consumers.notify(&mut self.engine, group, notice),
                 Effect::GroupChanged(group) => self.consumers.follow_settings(&self.engine.base, now, group),
-                Effect::GroupRepositioned(group) => self.wake_group(group),
-                Effect::TopicMoved(topic) => self.wake_topic(topic),
+                Effect::GroupProgressed(group) => self.wake_group(group),
+                Effect::TopicProgressed(topic) => self.wake_topic(topic),
             }
             work.add(effect, self.engine.base.state(), self.engine.reads.recent_mut());
         }

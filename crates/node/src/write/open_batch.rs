@@ -80,7 +80,7 @@ impl OpenBatch {
     pub(super) fn add_all(&mut self, commands: &[Command], kind: WaiterKind) {
         commands.iter().for_each(|command| self.builder.add(command));
         self.has_others = true;
-        let commands = u32::try_from(commands.len()).expect("a topic has at most PATHS_MAX groups");
+        let commands = u32::try_from(commands.len()).expect("a topic has at most GROUPS_MAX groups");
         self.waiters.push(Waiter { commands, kind });
     }
 

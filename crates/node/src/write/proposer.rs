@@ -13,7 +13,7 @@ use crate::write::deletions::HeldDeletion;
 use crate::write::open_batch::{BATCH_MAX_BYTES, OpenBatch, orphan};
 use crate::write::waiter::Waiter;
 
-/// Write-group state that only a leader has.
+/// Write-path state that only a leader has.
 #[derive(Debug, Default)]
 pub(crate) struct Proposer {
     pub(crate) open: OpenBatch,

@@ -88,11 +88,11 @@ impl BatchWork {
             | Effect::BackgroundWork(_)
             | Effect::GroupDeleted(_)
             | Effect::MemberEnded { .. }
-            | Effect::GroupRepositioned(_)
+            | Effect::GroupProgressed(_)
             | Effect::Notice(..)
             | Effect::GroupChanged(_)
             | Effect::GroupExpired { .. }
-            | Effect::TopicMoved(_) => {}
+            | Effect::TopicProgressed(_) => {}
         }
     }
 

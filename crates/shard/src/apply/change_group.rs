@@ -74,7 +74,7 @@ fn store(state: &mut State, changes: Vec<(GroupId, GroupSettings)>, effects: &mu
 
         // The new limits may allow more deliveries, and the session timeout may have changed.
         effects.push(Effect::GroupChanged(id));
-        effects.push(Effect::GroupRepositioned(id));
+        effects.push(Effect::GroupProgressed(id));
     }
 }
 

@@ -115,7 +115,7 @@ fn change_message(
 
     state.retime(id, change.partition);
     record(state, id, change.partition, std::iter::once(happened), effects);
-    effects.push(Effect::GroupRepositioned(id));
+    effects.push(Effect::GroupProgressed(id));
     Ok(())
 }
 

@@ -23,7 +23,7 @@ pub(super) fn tell_due(state: &mut State, budget: &mut u32, effects: &mut Vec<Ef
         let mut gone = 0;
         let partition = topic.partition_mut(number.index()).expect("invariant 6: timers refer to existing partitions");
         if has_groups {
-            effects.push(Effect::TopicMoved(id));
+            effects.push(Effect::TopicProgressed(id));
         } else {
             let forgotten = partition.schedule.forget_to(all_until(now), *budget);
             *budget -= forgotten;

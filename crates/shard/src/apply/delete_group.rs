@@ -65,7 +65,7 @@ pub(super) fn end(state: &mut State, id: GroupId, left: u32, effects: &mut Vec<E
     topic.groups.remove(&group_name);
     if let Some(ends) = last_work {
         state.end_work(incarnation, ends);
-        effects.push(Effect::TopicMoved(incarnation));
+        effects.push(Effect::TopicProgressed(incarnation));
     }
     if had_consumers {
         state.note_consumer_ended(incarnation);

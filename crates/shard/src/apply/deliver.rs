@@ -153,7 +153,7 @@ impl<'a> Leasing<'a> {
     pub(super) fn finish(self) -> Outcome {
         if self.budget.steps < STEPS_MAX {
             // Messages were leased or passed over, so more may be available for this consumer or another.
-            self.effects.push(Effect::GroupRepositioned(self.deliver.group));
+            self.effects.push(Effect::GroupProgressed(self.deliver.group));
         }
         Outcome::Delivered { count: self.count, too_large: self.budget.too_large.filter(|_| self.count == 0) }
     }

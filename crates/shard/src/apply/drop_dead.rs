@@ -29,7 +29,7 @@ pub(super) fn apply(state: &mut State, drop: &DropDead, effects: &mut Vec<Effect
     state.retime(book.group, book.partition);
     let happened = dropped.iter().map(|(seq, previous)| happened(*seq, *previous, DropReason::Purge, ""));
     record(state, book.group, book.partition, happened, effects);
-    effects.push(Effect::GroupRepositioned(book.group));
+    effects.push(Effect::GroupProgressed(book.group));
     Outcome::Letters(codes)
 }
 

@@ -62,7 +62,7 @@ pub(super) fn end_due(state: &mut State, effects: &mut Vec<Effect>) {
         steps.book(state, id, number, effects);
         ends::book(state, id, number, &ended, "", effects);
         // Retries may have become ready without any delivery ending.
-        effects.push(Effect::GroupRepositioned(id));
+        effects.push(Effect::GroupProgressed(id));
     }
     handover::end_due(state, &mut budget, effects);
     delayed::tell_due(state, &mut budget, effects);

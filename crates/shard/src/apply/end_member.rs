@@ -27,7 +27,7 @@ pub(super) fn end(
     group.consumers.remove(&(ended.joined_at, member));
     group.reserved = group.reserved.filter(|reserved| reserved.member != member);
     if group.is_single_active() {
-        effects.push(Effect::GroupRepositioned(id));
+        effects.push(Effect::GroupProgressed(id));
     }
     state.retime_idle(id);
 

@@ -64,7 +64,7 @@ pub(super) fn book(
             );
         }
     }
-    effects.push(Effect::GroupRepositioned(id));
+    effects.push(Effect::GroupProgressed(id));
     mutant!(EndWakesNobody, effects.pop());
     trim::lease_ended(state, topic, partition, ended, effects);
 }

@@ -55,7 +55,7 @@ pub(super) fn apply(
         report(state, id, Partition::from_index(number), &outcome.dropped, effects);
     }
     if !walk.changed.is_empty() {
-        effects.push(Effect::GroupRepositioned(id));
+        effects.push(Effect::GroupProgressed(id));
     }
     Outcome::Done
 }
@@ -75,7 +75,7 @@ fn find_group(
 
     if topic.needs_queue() && topic.awaits_queue(state.defaults().apply_version) {
         queue::add_queue(state, command.topic, SettingsPatch::default())?;
-        effects.push(Effect::TopicMoved(command.topic));
+        effects.push(Effect::TopicProgressed(command.topic));
     }
     state.topics[&command.topic].groups.get(QUEUE_GROUP).copied().ok_or(Refusal::UnknownGroup)
 }
@@ -121,7 +121,7 @@ pub(super) fn report(
 pub(super) fn follow_settings(state: &mut State, change: &ChangeTopic, effects: &mut Vec<Effect>) {
     let topic = &state.topics[&change.topic];
     if topic.needs_eviction() && change.settings.values.iter().any(|(setting, _)| setting.is_of_queue()) {
-        effects.push(Effect::TopicMoved(change.topic));
+        effects.push(Effect::TopicProgressed(change.topic));
     }
 
     if change.settings.entry(Setting::MaxReadyBytes) == Some(UNSET) {

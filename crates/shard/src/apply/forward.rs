@@ -149,7 +149,7 @@ fn offer_staying(state: &mut State, book: &DeadLetterPartition, end: Seq, effect
     group.partitions.make(number).offer_below(end, &rules, &state.topics[&book.topic].partitions[number].facts());
 
     state.retime(book.group, book.partition);
-    effects.push(Effect::GroupRepositioned(book.group));
+    effects.push(Effect::GroupProgressed(book.group));
 }
 
 /// The detail for the ledger; `None` if there is no target.
@@ -182,5 +182,5 @@ fn drop_forwarded(state: &mut State, book: &DeadLetterPartition, seq: Seq, detai
 
     state.retime(book.group, book.partition);
     deliver::forget_facts(state, book.topic, number);
-    effects.push(Effect::GroupRepositioned(book.group));
+    effects.push(Effect::GroupProgressed(book.group));
 }

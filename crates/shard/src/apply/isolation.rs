@@ -42,7 +42,7 @@ pub(super) fn share(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effe
     group.reserved = reserved;
     if reserved.map(|reserved| reserved.member) != before {
         // The previously reserved member may be able to receive messages again.
-        effects.push(Effect::GroupRepositioned(deliver.group));
+        effects.push(Effect::GroupProgressed(deliver.group));
     }
     share
 }

@@ -91,7 +91,7 @@ fn cancel(state: &mut State, id: GroupId, member: MemberId, effects: &mut Vec<Ef
 
     found.terms.role = Role::Passive;
     // A later `Deliver` for this member leases nothing, so its messages must go to another.
-    effects.push(Effect::GroupRepositioned(id));
+    effects.push(Effect::GroupProgressed(id));
 
     let topic = group.topic;
     state.note_consumer_ended(topic);

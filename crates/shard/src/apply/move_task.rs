@@ -112,7 +112,7 @@ pub(super) fn messages(
         task.ranges[0].1.start = next;
         (task.moved, task.status) = (task.moved + moved, status);
     });
-    effects.push(Effect::GroupRepositioned(queue));
+    effects.push(Effect::GroupProgressed(queue));
     Ok(Outcome::Done)
 }
 

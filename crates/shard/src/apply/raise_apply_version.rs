@@ -47,7 +47,7 @@ pub(super) fn upgrade_topic(state: &mut State, id: TopicIncarnation, old_version
         for group in state.topics[&id].groups.values() {
             let settings = &mut state.groups.get_mut(group).expect("invariant 1: a topic's groups exist").settings;
             settings.traits.exempts_retries = true;
-            effects.push(Effect::GroupRepositioned(*group));
+            effects.push(Effect::GroupProgressed(*group));
         }
     }
 }

@@ -63,7 +63,7 @@ pub(super) fn apply(state: &mut State, redrive: &Redrive, effects: &mut Vec<Effe
         }
         codes.push(code);
     }
-    effects.extend(moved.into_iter().map(Effect::GroupRepositioned));
+    effects.extend(moved.into_iter().map(Effect::GroupProgressed));
     Outcome::Letters(codes)
 }
 

@@ -34,7 +34,7 @@ pub(super) fn begin(
         state.retime(id, *number);
         steps.book(state, id, *number, effects);
     }
-    effects.push(Effect::GroupRepositioned(id));
+    effects.push(Effect::GroupProgressed(id));
     Outcome::Repositioned { replayed: sum.replayed, dropped: sum.dropped, is_partial: sum.is_partial }
 }
 

@@ -25,7 +25,7 @@ pub(super) fn apply(state: &mut State, command: SetPaused, effects: &mut Vec<Eff
     if group.is_paused != is_paused {
         group.is_paused = is_paused;
         state.restart_idle(id);
-        effects.push(Effect::GroupRepositioned(id));
+        effects.push(Effect::GroupProgressed(id));
     }
     Ok(Outcome::GroupDeclared { group: id, existed: existing.is_some() })
 }

@@ -92,7 +92,7 @@ fn apply_item(
         record(state, id, item.partition, happened, effects);
     }
     if has_made_room || matches!(item.kind, SettleKind::Resume | SettleKind::Hide { for_ms: 0 }) {
-        effects.push(Effect::GroupRepositioned(id));
+        effects.push(Effect::GroupProgressed(id));
     }
 }
 

@@ -244,7 +244,7 @@ fn p12_hiding_a_waiting_message_wakes_its_group() {
     };
     let applied = bench.run(&[Command::Settle(Settle { group: GROUP, items: vec![item] })]);
     assert_eq!(applied.outcomes, [Outcome::Settled(vec![SettleCode::Done])]);
-    assert!(applied.effects.contains(&Effect::GroupRepositioned(GROUP)), "{:?}", applied.effects);
+    assert!(applied.effects.contains(&Effect::GroupProgressed(GROUP)), "{:?}", applied.effects);
 }
 
 #[test]

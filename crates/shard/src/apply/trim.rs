@@ -115,7 +115,7 @@ fn pass(
     state.retime(id, partition);
     if !steps.affected.is_empty() {
         steps.book(state, id, partition, effects);
-        effects.push(Effect::GroupRepositioned(id));
+        effects.push(Effect::GroupProgressed(id));
     }
 }
 

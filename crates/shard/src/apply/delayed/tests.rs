@@ -145,7 +145,7 @@ fn p4_a_delayed_message_has_its_sequence_at_once_and_is_delivered_when_it_is_due
     assert_eq!(bench.deliver_at(499, GROUP), [0; 0]);
     bench.time_ms = 500;
     let applied = bench.run(&[]);
-    assert!(applied.effects.contains(&Effect::TopicMoved(TOPIC)), "the driver is told to look: {applied:?}");
+    assert!(applied.effects.contains(&Effect::TopicProgressed(TOPIC)), "the driver is told to look: {applied:?}");
     assert_eq!(bench.delayed(), 1, "it stays until the group has taken it");
     assert_ne!(bench.next_due(), Some(500), "but it is told once");
     assert_eq!(bench.deliver_at(501, GROUP), [1]);
@@ -279,7 +279,7 @@ fn p4_an_expired_backlog_is_dropped_in_bounded_steps_as_one_event_each() {
     bench.time_ms = 10;
     for (count, first_seq) in [(1024, 1), (1024, 1025), (952, 2049)] {
         let effects = bench.deliver_effects(GROUP);
-        assert!(effects.contains(&Effect::GroupRepositioned(GROUP)), "there may be more");
+        assert!(effects.contains(&Effect::GroupProgressed(GROUP)), "there may be more");
         let events = dropped(effects);
         assert_eq!(events.len(), 1);
         assert_eq!((events[0].count, events[0].first_seq.get()), (count, first_seq));

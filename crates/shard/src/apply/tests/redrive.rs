@@ -91,9 +91,7 @@ fn p9_a_redrive_settles_the_dead_letter_and_owes_its_message_again_in_one_comman
     let left = (OWN_BOOK, LedgerKind::Dropped(DropReason::Redriven), 2, 0, "to orders/billing 0:2");
     let owed = (GROUP, LedgerKind::Redriven, 2, deliveries[1].get(), "from sequence 2 of $dlq.orders");
     assert_eq!(told(&effects), [left, owed]);
-    assert!(
-        effects.contains(&Effect::GroupRepositioned(GROUP)) && effects.contains(&Effect::GroupRepositioned(OWN_BOOK))
-    );
+    assert!(effects.contains(&Effect::GroupProgressed(GROUP)) && effects.contains(&Effect::GroupProgressed(OWN_BOOK)));
     assert_eq!((bench.lowest_pin(), copies(effects)), (Some(2), Vec::new()));
 
     let lease = bench.deliver(MEMBER, 9)[0].leases[0];

@@ -294,7 +294,7 @@ pub(crate) fn compare_words(before: &State, after: &State, effects: &[Effect]) -
     let ready = |group: &mortarmq_shard::Group| group.partitions.made().map(|(_, it)| it.ready_messages()).sum::<u64>();
     for (id, group) in &after.groups {
         let was_ready = before.groups.get(id).map_or(0, ready);
-        let told = effects.contains(&Effect::GroupRepositioned(*id));
+        let told = effects.contains(&Effect::GroupProgressed(*id));
         allowed!(told || ready(group) <= was_ready, "P4: messages of group {id} came free, and nobody is told");
         for (number, partition) in group.partitions.made() {
             let Some(earlier) = before.groups.get(id).and_then(|group| group.partitions.get(number)) else { continue };
@@ -321,7 +321,7 @@ pub(crate) fn compare_words(before: &State, after: &State, effects: &[Effect]) -
     for (id, topic) in &after.topics {
         let due = |at: DuePosition| before.now(topic).delay < at.due && at.due <= after.now(topic).delay;
         let fell_due = topic.partitions.iter().any(|partition| partition.schedule.places().any(due));
-        let told = topic.groups.is_empty() || effects.contains(&Effect::TopicMoved(*id));
+        let told = topic.groups.is_empty() || effects.contains(&Effect::TopicProgressed(*id));
         allowed!(told || !fell_due, "P4: messages of topic {id} fell due, and nobody is told");
     }
     Ok(())

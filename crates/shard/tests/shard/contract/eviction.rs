@@ -227,7 +227,7 @@ impl History {
             }
         }
         self.check_counts(&after);
-        if !applied.effects.contains(&Effect::GroupRepositioned(QUEUE)) {
+        if !applied.effects.contains(&Effect::GroupProgressed(QUEUE)) {
             self.check_idle();
         }
         if evicted.is_empty() {

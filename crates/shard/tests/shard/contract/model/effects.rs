@@ -51,14 +51,14 @@ pub(super) fn of_command(effects: &[Effect], index: u64) -> Vec<&Effect> {
         | Effect::GroupDeleted(_)
         | Effect::MemberEnded { .. }
         | Effect::Notice(..)
-        | Effect::GroupRepositioned(_)
+        | Effect::GroupProgressed(_)
         | Effect::Arriving(..)
         | Effect::Import(_)
         | Effect::Exported(_)
         | Effect::Adopted(_)
         | Effect::BackgroundWork(_)
         | Effect::Jumped(..)
-        | Effect::TopicMoved(_) => None,
+        | Effect::TopicProgressed(_) => None,
     };
     effects.iter().filter(|effect| index_of(effect).is_some_and(|found| found.get() == index)).collect()
 }
