@@ -197,7 +197,7 @@ rules! {
 
     // Version 4: expiry and dead letters.
 
-    /// Before, a message without a TTL kept the messages after it from expiring.
+    /// Before, a message without a TTL kept the messages after it from expiring, even in a topic with `ttl_ms`.
     ExpiryPassesMessagesWithoutTtl, since 4;
     /// Before, a topic without groups or children cached no index entries, even if it forwarded expired messages.
     IndexCachedForExpiry, since 4;
