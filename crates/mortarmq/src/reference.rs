@@ -1,6 +1,6 @@
 //! Generates pages of docs/reference from the code, and checks the other pages that must agree with the code.
 //!
-//! `MORTARMQ_WRITE_DOCS=1 cargo test -p mortarmq reference` regenerates the pages. Without the variable, a page that
+//! `MORTARMQ_WRITE_DOCS=1 cargo test --bin mortarmq reference` regenerates the pages. Without the variable, a page that
 //! differs fails the test, so the code and the pages cannot drift apart.
 
 mod commands;

@@ -14,7 +14,7 @@ fn p1_p10_p12_one_history_survives_drops_crashes_partitions_and_slow_disks() {
     // The cluster checks invariants after every step. This test only asserts that the runs covered enough.
     let (mut epochs, mut crashes, mut acknowledged, mut reads) = (0, 0, 0, 0);
     for seed in 1..=12 {
-        println!("MORTARMQ_SEED={seed} cargo test -p mortarmq-replica --test replica a_chosen_seed");
+        println!("MORTARMQ_SEED={seed} cargo test --test replica a_chosen_seed -- --ignored");
         let cluster = Cluster::run(options(seed));
         epochs += cluster.leaders.len();
         crashes += cluster.crashes;

@@ -1,7 +1,7 @@
 //! Load tests with many connections: idle ones, busy ones, and up to ten thousand that send garbage, slow or partial frames.
 //!
 //! By default 400 misbehaving clients connect and only counts are checked. The full run also checks a normal client's latency:
-//! `MORTARMQ_STRANGERS=10000 cargo test -p mortarmq-server --test server --locked misbehaving:: -- --nocapture`
+//! `MORTARMQ_STRANGERS=10000 cargo test --profile full --test server misbehaving:: -- --include-ignored --nocapture`
 //! It opens 500 connections per second (`MORTARMQ_STRANGERS_PER_S`), because unthrottled clients on the same machine would
 //! saturate its CPUs regardless of what the node does.
 

@@ -3,7 +3,7 @@
 //! delay link cost under 8 MiB. Method: measure the resident set size, with one process per case so that no case reuses
 //! memory freed by another.
 //!
-//! `cargo test -p mortarmq-shard --test shard memory:: -- --nocapture` prints the figures.
+//! `cargo test --profile full --test shard memory:: -- --include-ignored --nocapture` prints the figures.
 #![cfg(target_os = "linux")]
 
 use mortarmq_shard::command::{CreateTopic, Deliver, PublishExtras, Settle, Times};

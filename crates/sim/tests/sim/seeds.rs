@@ -46,8 +46,8 @@ fn guarantees_hold_in_every_seed() {
 /// Goal: a seed behaves the same in every run and build, so that anyone can replay a failure. Method: `digests.txt` holds the
 /// digests of some seeds, and every build must reproduce them, with and without optimization and on any machine.
 ///
-/// Any change to simulated behavior changes them. Regenerate them with `MORTARMQ_RENEW_DIGESTS=1 cargo test -p
-/// mortarmq-sim --test sim every_build`, then run the same test with `--release`.
+/// Any change to simulated behavior changes them. Regenerate them with `MORTARMQ_RENEW_DIGESTS=1 cargo test --profile full
+/// --features mutants --test sim every_build`, then run the same test in the profile `release`.
 #[test]
 fn one_seed_does_the_same_in_every_build() {
     let outcomes = BTreeMap::from(PINNED.map(|seed| (seed, play(&draw(seed), Keep::default()))));

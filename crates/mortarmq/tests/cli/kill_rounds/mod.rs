@@ -5,7 +5,7 @@
 //!
 //! A second test does the same on a file system that loses unsynced writes at every kill, simulating power loss.
 //!
-//! `MORTARMQ_KILL_ROUNDS=20 MORTARMQ_POWER_ROUNDS=10 cargo test -p mortarmq --test cli kill_rounds:: -- --nocapture`
+//! `MORTARMQ_KILL_ROUNDS=20 MORTARMQ_POWER_ROUNDS=10 cargo test --profile full --test cli kill_rounds:: -- --ignored --nocapture`
 //! runs 20 kill rounds and 10 power-loss rounds. `MORTARMQ_SEED` reproduces a run's random choices, but not its timing.
 
 mod counters;
