@@ -317,4 +317,10 @@ mod tests {
             assert!((2..=APPLY_VERSION_MAX).contains(&rule.version()), "{rule:?}");
         }
     }
+
+    #[test]
+    fn released_versions_gain_and_lose_no_rule() {
+        let counts = [2, 3, 4].map(|version| Rule::ALL.iter().filter(|rule| rule.version() == version).count());
+        assert_eq!(counts, [16, 25, 59], "old logs must replay as they did: a new rule needs an unreleased version");
+    }
 }
