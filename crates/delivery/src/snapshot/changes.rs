@@ -229,7 +229,7 @@ fn take_gone(
 
 /// The entries that `others` lacks or that differ there.
 ///
-/// Every lease is included, because a lease refers to its member by an index that decoding assigns anew.
+/// Every lease is included, because a lease refers to its member by an index that decoding reassigns.
 fn entries_not_in<'a>(entries: &'a Entries, others: &'a Entries) -> impl Iterator<Item = (Seq, Entry)> {
     let leases = entries.active().iter().filter(|(_, entry)| entry.lease().is_some());
     let active = rows_not_in(entries.active(), others.active()).filter(|(_, entry)| entry.lease().is_none());
