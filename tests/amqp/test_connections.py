@@ -1,6 +1,7 @@
 """The handshake, framing, heartbeats, limits and the end of a connection."""
 
 import os
+import resource
 import select
 import signal
 import ssl
@@ -42,7 +43,8 @@ def metrics(node: Node) -> str:
 
 def resident_bytes(node: Node) -> int:
     assert node.process
-    return int(subprocess.check_output(["ps", "-o", "rss=", "-p", str(node.process.pid)])) * 1024
+    pages = Path(f"/proc/{node.process.pid}/statm").read_text().split()[1]
+    return int(pages) * resource.getpagesize()
 
 
 def test_offer(peer: Peer) -> None:
@@ -302,6 +304,8 @@ def test_backlog_of_many_consumers(node: Node, tmp_path: Path, connect: Callable
             for _ in range(50 * 40):
                 until(lambda: isinstance(peer.receive(), Basic.Deliver), interval_s=0)
                 assert resident_bytes(node) - before < 80 * MIB
+                # The client must stay slower than the broker.
+                time.sleep(0.005)
 
 
 def test_node_settings(node: Node, tmp_path: Path, connect: Callable[..., Any]) -> None:
