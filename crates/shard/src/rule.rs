@@ -271,6 +271,14 @@ rules! {
     LeavingNodeRecordsNoReplica, since 4;
     /// Before, a planned transfer of leadership did not ask nodes without a replica to hold their writes.
     TransferDrainsHosts, since 4;
+
+    // Version 5: retention and working groups.
+
+    // Version 5: keys and limits.
+
+    // Version 5: unique jobs.
+
+    // Version 5: dead letters and links.
 }
 
 impl Rule {

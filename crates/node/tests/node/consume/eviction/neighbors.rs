@@ -151,7 +151,7 @@ fn p4_upgrade_evicts_no_backlog() {
 
     queue.restart();
     queue.rig.advance(5000).unwrap();
-    assert_eq!(queue.rig.node.shard().state().defaults().apply_version, 4);
+    assert_eq!(queue.rig.node.shard().state().defaults().apply_version, mortarmq_shard::APPLY_VERSION_MAX);
     queue.publish(10..15, 0);
     assert_eq!((queue.depth_of("default"), queue.depth_of("audit")), (2, 15));
 }
