@@ -35,6 +35,8 @@ pub enum Effect {
         partition: Partition,
         /// Messages below this sequence are no longer needed.
         below: Seq,
+        /// The same for their history, which can outlast them.
+        history_below: Seq,
     },
     /// Remove the files of a topic.
     TopicDeleted(TopicIncarnation),

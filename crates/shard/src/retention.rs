@@ -4,7 +4,7 @@
 //! beyond either limit, settled or not. With `keep_settled: false`, it also removes messages that every group has settled. A
 //! dead-letter topic uses the retention of its source. No limit removes a message that a link or the forwarder still needs. From apply
 //! version 2 on, a delayed message ages from its due time, and from version 3 on only if somebody can receive it (`delays`).
-//! A `retention_ms` that nobody has set keeps unfinished work (`unfinished`).
+//! A `retention_ms` that nobody has set keeps unfinished work (`unfinished`), and an outcome ages from the job's end (`ends`).
 //!
 //! Apply evaluates these rules itself when the command is applied: a `Trim` gives only an upper bound.
 //!
@@ -13,8 +13,11 @@
 //! 2. No delayed message and no group's retention bound is below the first retained sequence.
 //! 3. The marks lie between the first retained sequence and the last message. Their byte counts, and the count of removed bytes,
 //!    do not exceed the partition's total.
+//! 4. The retained history starts at or below the first retained sequence.
 
+pub(crate) mod ages;
 pub(crate) mod delays;
+mod ends;
 pub mod holds;
 pub(crate) mod unfinished;
 
@@ -25,7 +28,8 @@ use crate::settings::{Defaults, Preset, Setting, Source, TopicSettings, UNSET};
 use crate::state::marks::{Mark, MarkSteps, Marks};
 use crate::state::returned::Returned;
 use crate::state::{Group, PartitionState, State, Topic};
-use delays::{DueTimes, has_expired_in_delay};
+use ages::AgeStarts;
+use delays::has_expired_in_delay;
 use mortarmq_delivery::{Delayed, Now};
 use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation, TopicTime};
 use unfinished::{TtlRun, first_unsettled};
@@ -55,6 +59,8 @@ pub enum TrimPace {
 pub struct Kept {
     /// The first retained message. In every group, each earlier message is settled or under its last lease.
     pub first_seq: Seq,
+    /// The first message whose history is retained. It falls again if an earlier one is redriven or ends.
+    pub history_from: Seq,
     /// The bytes of trimmed records, counted up to the last mark at or below `first_seq`.
     pub gone_bytes: u64,
     /// When the last message was stored; 0 before the first. Under apply version 2, no earlier than any due time.
@@ -62,7 +68,9 @@ pub struct Kept {
     /// A sparse index of the age and cumulative size of the messages.
     pub marks: Marks,
     /// When the messages that have left the schedule fell due.
-    pub(crate) due_times: DueTimes,
+    pub(crate) due_times: AgeStarts,
+    /// When messages have ended.
+    pub(crate) end_times: AgeStarts,
     /// The delayed messages below this sequence were dropped with the topic's last group.
     pub(crate) abandoned_below: Seq,
     /// The topic's last working group had settled the messages below this sequence when it was deleted.
@@ -104,10 +112,12 @@ impl Default for Kept {
     fn default() -> Self {
         Self {
             first_seq: Seq::FIRST,
+            history_from: Seq::FIRST,
             gone_bytes: 0,
             stored_at: TopicTime::ZERO,
             marks: Marks::default(),
-            due_times: DueTimes::default(),
+            due_times: AgeStarts::default(),
+            end_times: AgeStarts::default(),
             abandoned_below: Seq::ZERO,
             finished_below: Seq::ZERO,
             evicted_from: Seq::ZERO,
@@ -154,7 +164,7 @@ impl Kept {
         self.returned.forget_below(first_seq);
     }
 
-    /// Asserts invariants 1 and 3.
+    /// Asserts invariants 1, 3 and 4.
     ///
     /// # Panics
     /// If an invariant is violated.
@@ -165,6 +175,7 @@ impl Kept {
         assert!(self.marks.is_between(first_seq, last_seq), "invariant 3: a mark outside of {first_seq}..={last_seq}");
         let marked = self.marks.last().map_or(self.gone_bytes, |mark| mark.bytes_before);
         assert!(self.gone_bytes <= marked && marked <= bytes, "invariant 3: {marked} bytes before the last mark");
+        assert!(self.history_from <= first_seq, "invariant 4: the history starts after {first_seq}");
     }
 }
 
@@ -178,8 +189,12 @@ impl Retention {
             0 => of_segment,
             bytes => (bytes / MARKS_PER_LIMIT).clamp(MARK_LEAST_BYTES, of_segment),
         };
-        let ms = if self.ms == 0 { 0 } else { (self.ms / MARKS_PER_LIMIT).max(1) };
-        MarkSteps { ms, bytes }
+        MarkSteps { ms: self.step_ms(), bytes }
+    }
+
+    /// The precision with which ages are recorded; 0 without an age limit.
+    fn step_ms(&self) -> u64 {
+        if self.ms == 0 { 0 } else { (self.ms / MARKS_PER_LIMIT).max(1) }
     }
 
     /// The sequence below which a partition's messages exceed the age limit; `None` if no retained message does.
@@ -191,7 +206,7 @@ impl Retention {
     }
 
     /// The sequence below which a partition's messages exceed the size limit; `None` if no message does.
-    fn beyond_bytes(&self, partition: &PartitionState) -> Option<Seq> {
+    pub(crate) fn beyond_bytes(&self, partition: &PartitionState) -> Option<Seq> {
         if self.bytes == 0 {
             return None;
         }
@@ -303,7 +318,11 @@ impl State {
         time: ClusterTime,
         pace: TrimPace,
     ) -> Option<Seq> {
-        let below = self.trim_target(topic, partition, time, pace)?;
+        let Some(below) = self.trim_target(topic, partition, time, pace) else {
+            let found = self.topics.get(&topic)?;
+            let stored = found.partitions.get(partition.index())?;
+            return Some(self.history_target(found, stored, time)).filter(|below| *below > stored.kept.history_from);
+        };
         let (found, number) = (&self.topics[&topic], partition.index());
         let mut lowest = below;
         for id in found.groups.values() {
@@ -314,6 +333,11 @@ impl State {
             lowest = lowest.min(group.kept_from());
         }
         (lowest > found.partitions[number].kept.first_seq).then_some(below)
+    }
+
+    /// The sequence below which a partition's history may be trimmed for its age at `time`.
+    pub(crate) fn history_target(&self, topic: &Topic, stored: &PartitionState, time: ClusterTime) -> Seq {
+        self.retention(topic).first_recent_end(stored, self.now_at(topic, time).cluster).min(stored.kept.first_seq)
     }
 
     /// The lowest sequence of a partition whose record is still needed: the first retained message, or a lower one that
@@ -336,6 +360,9 @@ impl State {
         }
         if self.has(Rule::DefaultsKeepUnfinishedWork) {
             below = self.unfinished(topic, number, now).iter().map(|(_, stop)| stop.seq()).fold(below, Seq::min);
+        }
+        if self.keeps_jobs(topic) && self.has_default_retention(topic) {
+            below = below.min(self.retention(topic).first_recent_end(&topic.partitions[number], now.cluster));
         }
         Some(below)
     }

@@ -274,6 +274,11 @@ rules! {
 
     // Version 5: retention and working groups.
 
+    /// Before, the history of a message was trimmed with its record, however recently it had ended.
+    RetentionCountsFromEnd, since 5;
+    /// Before, the default retention of the preset `jobs` counted from the enqueue, and spared only groups that had had a consumer.
+    JobsAreKeptWithoutWorker, since 5;
+
     // Version 5: keys and limits.
 
     // Version 5: unique jobs.

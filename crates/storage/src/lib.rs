@@ -55,7 +55,7 @@ pub use scrub::{PassDone, Scrub, ScrubStep};
 pub use sealed_file::{SealedFile, SealedFileError};
 pub use segment::{
     AppendError, DirectoryError, FlushError, IndexEntry, PendingCheckpoint, ReadError, RepairError, RepairOutcome,
-    SegmentOptions, SegmentReader, SegmentRecord, SegmentWriter, StoredRecord,
+    SegmentOptions, SegmentReader, SegmentRecord, SegmentWriter, StoredRecord, TrimBounds,
 };
 pub use staging::{Staging, StagingError, StagingStep, finish_install, resume_install};
 pub use verify::{Finding, FindingAt, Summary, VerifyError, verify, verify_replica};

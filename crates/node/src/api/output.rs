@@ -252,8 +252,8 @@ pub enum SegmentWork {
     Roll {
         topic: TopicIncarnation,
         partition: Partition,
-        /// The lowest sequence that is still needed.
-        below: Seq,
+        /// The lowest sequences that are still needed.
+        below: mortarmq_storage::TrimBounds,
     },
     /// Release a partition's oldest ledger files.
     TrimLedger {
@@ -272,8 +272,8 @@ pub enum SegmentWork {
     Trim {
         topic: TopicIncarnation,
         partition: Partition,
-        /// The lowest sequence that is still needed.
-        below: Seq,
+        /// The lowest sequences that are still needed.
+        below: mortarmq_storage::TrimBounds,
     },
 }
 

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use mortarmq_shard::command::{Chunk, ImportedEvent, ImportedRecord};
 use mortarmq_shard::{AppendEffect, Effect, FeedEffect, MessageLocation, PlacedCopy, Rule, State};
-use mortarmq_storage::{LedgerRecord, SegmentRecord};
+use mortarmq_storage::{LedgerRecord, SegmentRecord, TrimBounds};
 use mortarmq_types::{Epoch, Partition, Seq, TopicIncarnation, WallTime};
 
 use crate::api::copies::CopyWork;
@@ -72,7 +72,8 @@ impl BatchWork {
             }
             Effect::SegmentBytes(bytes) => self.items.push(SegmentWork::SegmentBytes(bytes)),
             Effect::TopicDeleted(topic) => self.items.push(SegmentWork::DropTopic(topic)),
-            Effect::Trim { topic, partition, below } => {
+            Effect::Trim { topic, partition, below, history_below } => {
+                let below = TrimBounds { records: below, history: history_below };
                 // A peer on an older build cannot install an empty segment.
                 if state.has(Rule::TrimRollsSegment) {
                     self.items.push(SegmentWork::Roll { topic, partition, below });

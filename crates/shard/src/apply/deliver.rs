@@ -368,8 +368,7 @@ fn hold(member: &mut Member, grant: Grant, granted_at: Position, leased: &[Lease
     }
 }
 
-fn report(state: &State, deliver: &Deliver, partition: Partition, leased: Vec<Leased>, effects: &mut Vec<Effect>) {
-    let group = &state.groups[&deliver.group];
+fn report(state: &mut State, deliver: &Deliver, partition: Partition, leased: Vec<Leased>, effects: &mut Vec<Effect>) {
     let happened = leased.iter().map(|lease| Happened {
         kind: LedgerKind::Leased(lease.cause),
         seq: lease.seq,
@@ -380,6 +379,7 @@ fn report(state: &State, deliver: &Deliver, partition: Partition, leased: Vec<Le
         detail: "",
     });
     record(state, deliver.group, partition, happened, effects);
+    let group = &state.groups[&deliver.group];
     effects.push(Effect::Deliver(DeliverEffect {
         topic: group.topic,
         group: deliver.group,

@@ -71,7 +71,7 @@ pub(super) fn book(
 
 /// Records the drop of a message in favor of a later one.
 pub(super) fn record_superseded(
-    state: &State,
+    state: &mut State,
     id: GroupId,
     partition: Partition,
     one: Superseded,

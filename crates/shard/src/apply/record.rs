@@ -21,7 +21,7 @@ pub(super) struct Happened<'a> {
 /// # Panics
 /// If the group does not exist. Deliveries begin, change and end only in existing groups.
 pub(super) fn record<'a>(
-    state: &State,
+    state: &mut State,
     group: GroupId,
     partition: Partition,
     happened: impl Iterator<Item = Happened<'a>>,
@@ -30,9 +30,13 @@ pub(super) fn record<'a>(
     let topic = state.groups[&group].topic;
     let time = state.now(&state.topics[&topic]).cluster;
     let start = effects.len();
+    let mut first_end = Seq::MAX;
     for one in happened {
         if Mutant::RetryNotInLedger.is_on() && one.attempt > Attempt::FIRST {
             continue;
+        }
+        if one.kind.restarts_retention() {
+            first_end = first_end.min(one.seq);
         }
         let event = event(state, group, time, &one);
         if let [.., Effect::Ledger(last)] = &mut effects[start..]
@@ -41,6 +45,9 @@ pub(super) fn record<'a>(
             continue;
         }
         effects.push(Effect::Ledger(LedgerEffect { topic, partition, event }));
+    }
+    if first_end != Seq::MAX {
+        state.note_end(group, partition, first_end);
     }
 }
 

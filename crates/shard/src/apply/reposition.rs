@@ -63,12 +63,16 @@ impl Steps {
 }
 
 /// Records a range of dropped or replayed messages in the ledger, in as many events as their count requires.
-fn tell(state: &State, id: GroupId, partition: Partition, range: &Repositioned, effects: &mut Vec<Effect>) {
+fn tell(state: &mut State, id: GroupId, partition: Partition, range: &Repositioned, effects: &mut Vec<Effect>) {
     let topic = state.groups[&id].topic;
     let kind = match range.fate {
         Fate::Dropped(reason) => LedgerKind::Dropped(reason),
         Fate::Replayed => LedgerKind::Replayed,
     };
+    if kind.restarts_retention() {
+        state.note_end(id, partition, range.first);
+    }
+
     // No real partition comes near the bound, but a corrupt snapshot with a valid checksum could claim to.
     let (mut first_seq, mut left) = (range.first, range.count.min(TOLD_MAX));
     while left > 0 {

@@ -107,7 +107,7 @@ pub(super) fn was_applied(state: &State, id: GroupId, item: &SettleItem) -> bool
 
 /// Records in the ledger that these deliveries have a new deadline.
 pub(super) fn record_extended(
-    state: &State,
+    state: &mut State,
     id: GroupId,
     partition: Partition,
     extended: Vec<(Seq, DeliveryId)>,

@@ -26,10 +26,28 @@ pub(super) fn apply(state: &mut State, trim: Trim, effects: &mut Vec<Effect>) ->
         let partitions = u16::try_from(topic.partitions.len()).expect("at most 1024 partitions");
         return Outcome::Refused(Refusal::UnknownPartition { requested: trim.partition, partitions });
     }
+    let stored = &topic.partitions[number];
+    let first_seq = stored.kept.first_seq;
+    let beyond_bytes = state.retention(topic).beyond_bytes(stored).unwrap_or_default();
+
+    trim_messages(state, trim, effects);
+
+    let topic = &state.topics[&trim.topic];
+    let stored = &topic.partitions[number];
+    let history_from = state.history_target(topic, stored, state.time).max(beyond_bytes.min(stored.kept.first_seq));
+    if stored.kept.first_seq > first_seq || history_from > stored.kept.history_from {
+        let topic = topic_of(&mut state.topics, trim.topic).expect("looked up above");
+        let kept = &mut topic.partition_mut(number).expect("looked up above").kept;
+        kept.history_from = kept.history_from.max(history_from);
+        let_go(state, trim.topic, trim.partition, effects);
+    }
+    Outcome::Done
+}
+
+fn trim_messages(state: &mut State, trim: Trim, effects: &mut Vec<Effect>) {
+    let (topic, number) = (&state.topics[&trim.topic], trim.partition.index());
     // The leader has chosen the pace, by its bound.
-    let Some(target) = state.trim_target(trim.topic, trim.partition, state.time, TrimPace::Urgent) else {
-        return Outcome::Done;
-    };
+    let Some(target) = state.trim_target(trim.topic, trim.partition, state.time, TrimPace::Urgent) else { return };
     let mut below = target.min(trim.below);
     if Mutant::TrimTakesUnsettled.is_on() && !state.retention(topic).keep_settled {
         below = topic.partitions[number].last_seq.next();
@@ -51,8 +69,7 @@ pub(super) fn apply(state: &mut State, trim: Trim, effects: &mut Vec<Effect>) ->
         lowest = lowest.min(state.groups[&id].partitions[number].kept_from());
     }
     deliver::forget_facts(state, trim.topic, number);
-    raise(state, trim.topic, trim.partition, lowest, &mut steps.left, effects);
-    Outcome::Done
+    raise(state, trim.topic, trim.partition, lowest, &mut steps.left);
 }
 
 /// Handles ended deliveries. If retention had already passed one of their messages, its record can now be deleted.
@@ -72,16 +89,17 @@ pub(super) fn lease_ended(
 /// Allows deletion of the trimmed dead letters that this batch unpinned by settling redriven messages.
 pub(super) fn let_unpinned_go(state: &mut State, effects: &mut Vec<Effect>) {
     for (topic, partition) in std::mem::take(&mut state.unpinned) {
-        if let Some(below) = state.needed_from(topic, partition) {
-            effects.push(Effect::Trim { topic, partition, below });
+        if state.topics.contains_key(&topic) {
+            let_go(state, topic, partition, effects);
         }
     }
 }
 
-/// Tells the driver to delete the records that are no longer needed.
+/// Tells the driver to delete the records and history that are no longer needed.
 pub(super) fn let_go(state: &State, topic: TopicIncarnation, partition: Partition, effects: &mut Vec<Effect>) {
     let below = state.needed_from(topic, partition).expect("the caller names a partition that exists");
-    effects.push(Effect::Trim { topic, partition, below });
+    let history_below = state.topics[&topic].partitions[partition.index()].kept.history_from.min(below);
+    effects.push(Effect::Trim { topic, partition, below, history_below });
 }
 
 /// Drops a group's unsettled messages below a sequence, as far as the steps allow. The `expired` ones count as `ttl`.
@@ -120,14 +138,7 @@ fn pass(
 }
 
 /// Raises the first retained sequence to `below` and unschedules the delayed messages under it, as far as the steps allow.
-fn raise(
-    state: &mut State,
-    id: TopicIncarnation,
-    partition: Partition,
-    below: Seq,
-    steps: &mut u32,
-    effects: &mut Vec<Effect>,
-) {
+fn raise(state: &mut State, id: TopicIncarnation, partition: Partition, below: Seq, steps: &mut u32) {
     let topic = topic_of(&mut state.topics, id).expect("looked up by the caller");
     let found = topic.partition_mut(partition.index()).expect("looked up by the caller");
     let mut first_seq = below;
@@ -142,8 +153,7 @@ fn raise(
         state.delayed -= 1;
         gone.push(at);
     }
-    let is_raised = first_seq > found.kept.first_seq;
-    if is_raised {
+    if first_seq > found.kept.first_seq {
         found.kept.raise_to(first_seq, found.last_seq, found.bytes);
     }
     topic.delayed -= gone.len() as u64;
@@ -151,9 +161,6 @@ fn raise(
         forget_withdrawn(state, id, partition, &gone);
     }
     state.retime_delays(id, partition);
-    if is_raised {
-        let_go(state, id, partition, effects);
-    }
 }
 
 /// Lets the groups forget the canceled and rescheduled messages that have left the schedule.

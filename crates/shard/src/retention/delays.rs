@@ -2,10 +2,7 @@
 //!
 //! A delayed message ages from its due time, unless nobody will receive it: every group has dropped it, or its TTL ends first.
 //! That can change while it waits, so the marks record only when it was stored. The schedule supplies its due time, and
-//! [`DueTimes`] does after it has left the schedule. A rescheduled or postponed message ages from its new due time, until it is settled.
-//!
-//! # Invariants
-//! 1. [`DueTimes`] ascend in sequence and in time, and there are at most [`DUE_TIMES_MAX`].
+//! `Kept::due_times` does after it has left the schedule. A rescheduled or postponed message ages from its new due time, until it is settled.
 
 use mortarmq_delivery::{Delayed, DuePosition, GroupPartition, Now, Phase};
 use mortarmq_types::{Seq, TopicIncarnation, TopicTime};
@@ -14,37 +11,12 @@ use super::Stop;
 use crate::rule::Rule;
 use crate::state::{State, Topic, topic_of};
 
-/// When delayed messages fell due. From each entry's sequence on, messages age no earlier than from its cluster time.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct DueTimes(pub(crate) Vec<DuePosition>);
-
-impl DueTimes {
-    /// Records a message. Those that fall due within one step share an entry, which errs toward keeping.
-    fn note(&mut self, mut new: DuePosition, step_ms: u64) {
-        let step_ms = if step_ms == 0 { UNLIMITED_STEP_MS } else { step_ms };
-        let step_of = |entry: &DuePosition| entry.due.get() / step_ms;
-        while let Some(last) = self.0.pop_if(|last| last.seq >= new.seq || step_of(last) >= step_of(&new)) {
-            new = DuePosition { due: new.due.max(last.due), seq: new.seq.min(last.seq) };
-        }
-
-        if self.0.len() == DUE_TIMES_MAX {
-            let oldest = self.0.remove(0);
-            self.0[0].seq = oldest.seq;
-        }
-        self.0.push(new);
-    }
-
-    /// A lower bound on the messages that fell due after `time`.
-    fn first_after(&self, time: TopicTime) -> Option<Seq> {
-        self.0.iter().find(|entry| entry.due > time).map(|entry| entry.seq)
-    }
-}
-
 impl State {
     /// Lowers `below` to the first delayed message that has not been due for the topic's retention.
     pub(super) fn bound_by_delays(&self, topic: &Topic, number: usize, below: Seq, now: Now) -> Seq {
-        let cutoff = TopicTime::new(now.cluster.get().saturating_sub(self.retention(topic).ms));
-        let unscheduled = topic.partitions[number].kept.due_times.first_after(cutoff);
+        let age_ms = self.retention(topic).ms;
+        let cutoff = TopicTime::new(now.cluster.get().saturating_sub(age_ms));
+        let unscheduled = topic.partitions[number].kept.due_times.first_younger(age_ms, now.cluster);
         let scheduled = self.first_due_after(topic, number, cutoff, now).map(Stop::seq);
 
         unscheduled.into_iter().chain(scheduled).fold(below, Seq::min)
@@ -111,7 +83,7 @@ impl State {
         let partition = topic.partition_mut(number).expect("the caller names a partition that exists");
 
         for entry in due {
-            partition.kept.due_times.note(*entry, step_ms);
+            partition.kept.due_times.note(entry.seq, entry.due, step_ms);
         }
     }
 
@@ -146,32 +118,4 @@ pub(crate) fn has_expired_in_delay(message: &Delayed, now: Now) -> bool {
 /// Whether a message's TTL ends before it can be delivered.
 pub(super) fn expires_first(message: &Delayed, now: Now) -> bool {
     message.fact.has_expired(now.when_delay(message.at.due).max(now.cluster))
-}
-
-/// The steps of two retention periods, so that merging the oldest entries keeps nothing longer (2 KiB).
-pub(crate) const DUE_TIMES_MAX: usize = 128;
-/// The step of a topic without an age limit, which may get one later.
-const UNLIMITED_STEP_MS: u64 = 3_600_000;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn due_times_are_bounded_and_never_early() {
-        let entry = |n: u64| DuePosition { due: TopicTime::new(n * 3), seq: Seq::new(n ^ 5) };
-        let all: Vec<_> = (8..2000).map(entry).collect();
-        let mut times = DueTimes::default();
-        for new in &all {
-            times.note(*new, 10);
-            assert!(times.0.len() <= DUE_TIMES_MAX);
-        }
-
-        let exact = |time: u64| all.iter().filter(|it| it.due.get() > time).map(|it| it.seq).min().unwrap_or(Seq::MAX);
-        for time in (0..6010).step_by(7) {
-            let found = times.first_after(TopicTime::new(time)).unwrap_or(Seq::MAX);
-            assert!(found <= exact(time), "early at {time}");
-            assert!(time < 5000 || found >= exact(time - 10), "more than a step late at {time}");
-        }
-    }
 }

@@ -21,7 +21,7 @@ pub struct Hold {
 pub enum HoldReason {
     /// It is not due yet.
     Delayed,
-    /// This group has not settled it, or it is a dead letter in a topic without groups.
+    /// This group has not settled it, or it is a job or dead letter in a topic without groups.
     Unsettled(Option<GroupId>),
 }
 

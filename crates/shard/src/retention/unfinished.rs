@@ -1,7 +1,8 @@
 //! No default deletes unfinished work, from apply version 3 on (P4).
 //!
-//! If nobody has set a topic's `retention_ms`, it stops at the first unsettled message of each group that has had a consumer. In a
-//! partition that has received a dead letter, every group counts. An `expire_idle_ms` from the cluster defaults spares the same groups.
+//! If nobody has set a topic's `retention_ms`, it stops at the first unsettled message of each group that has had a consumer. In the
+//! preset `jobs`, and in a partition that has received a dead letter, every group counts.
+//! An `expire_idle_ms` from the cluster defaults spares the same groups.
 
 use mortarmq_delivery::{Delayed, GroupPartition, Now};
 use mortarmq_types::{GroupId, Seq, TopicTime, mutant};
@@ -51,7 +52,7 @@ impl State {
     /// Whether an idle group must stay, because only a default would delete it and it has unfinished work.
     pub(crate) fn outlasts_expiry(&self, group: &Group) -> bool {
         let has_work = |(own, partition): (&GroupPartition, &PartitionState)| {
-            is_protected(group, partition) && own.counters(partition.last_seq).depth > 0
+            self.is_protected(group, partition) && own.counters(partition.last_seq).depth > 0
         };
 
         self.has(Rule::DefaultsKeepUnfinishedWork)
@@ -59,7 +60,7 @@ impl State {
             && group.partitions_of(&self.topics[&group.topic]).any(has_work)
     }
 
-    /// Where each group stops the default retention of a partition. Dead letters in a topic without groups wait for its first.
+    /// Where each group stops the default retention of a partition. Jobs and dead letters in a topic without groups wait for its first.
     pub(super) fn unfinished(&self, topic: &Topic, number: usize, now: Now) -> Vec<(Option<GroupId>, Stop)> {
         if !self.has_default_retention(topic) {
             return Vec::new();
@@ -67,6 +68,9 @@ impl State {
         let partition = &topic.partitions[number];
         if topic.groups.is_empty() && partition.kept.has_dead_letters {
             return vec![(None, Stop::Found(partition.kept.first_seq))];
+        }
+        if topic.groups.is_empty() && self.keeps_jobs(topic) {
+            return vec![(None, Stop::Found(partition.kept.first_seq.max(partition.kept.finished_below)))];
         }
 
         let expired = partition
@@ -81,7 +85,7 @@ impl State {
             let forwards = self.forwards_expired(group);
             let is_expendable = |it: &Delayed| !forwards && expires_first(it, now);
 
-            if (forwards || is_protected(group, partition))
+            if (forwards || self.is_protected(group, partition))
                 && let Some(stop) = first_unsettled(partition, &group.partitions[number], is_expendable)
             {
                 let has_expired = !forwards && expired.contains(&stop.seq());
@@ -89,6 +93,10 @@ impl State {
             }
         }
         stops
+    }
+
+    fn is_protected(&self, group: &Group, partition: &PartitionState) -> bool {
+        !group.is_unread || partition.kept.has_dead_letters || self.keeps_jobs(&self.topics[&group.topic])
     }
 }
 
@@ -108,8 +116,4 @@ pub(super) fn first_unsettled(
     let new = Stop::find(ahead.map(|seq| (seq, group.owes(seq, None) && !expires(seq))));
 
     [group.lowest_offered().map(Stop::Found), delayed, new].into_iter().flatten().min_by_key(|stop| stop.seq())
-}
-
-const fn is_protected(group: &Group, partition: &PartitionState) -> bool {
-    !group.is_unread || partition.kept.has_dead_letters
 }

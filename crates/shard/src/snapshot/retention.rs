@@ -13,6 +13,8 @@
 //! | evicted_from | 8 | from version 4 on: the sequence from which only evicted dead letters stay; 0 = none | a rejected message dropped by a default (P4) |
 //! | returned count | 8 | from version 4 on: number of ranges | |
 //! | returned | n × 16 | start (8) and end (8) of messages from another queue; ascending | a new value superseded by an old one |
+//! | history_from | 8 | from version 5 on: the first message whose history is retained | an outcome that is lost early |
+//! | end times | 8 + n × 16 | from version 5 on: when messages have ended, as the due times | the same |
 //!
 //! # Group
 //! | field | bytes | meaning | guards against |
@@ -21,13 +23,12 @@
 //! | is_spared | 1 | 1 if only unfinished work keeps it from expiring | replicas that expire it at different times |
 
 use bytes::{BufMut, BytesMut};
-use mortarmq_delivery::DuePosition;
 use mortarmq_types::{Seq, TopicTime};
 
 use super::SnapshotError;
 use super::section::Body;
 use crate::retention::Kept;
-use crate::retention::delays::DUE_TIMES_MAX;
+use crate::retention::ages::{AGE_STARTS_MAX, AgeStarts};
 use crate::retention::unfinished::TtlRun;
 use crate::state::Group;
 use crate::state::returned::RANGES_MAX;
@@ -41,11 +42,7 @@ pub(super) fn put_partition(out: &mut BytesMut, kept: &Kept) {
         out.put_u64(run.longest_ms);
     }
 
-    out.put_u64(kept.due_times.0.len() as u64);
-    for entry in &kept.due_times.0 {
-        out.put_u64(entry.due.get());
-        out.put_u64(entry.seq.get());
-    }
+    put_starts(out, &kept.due_times);
 }
 
 pub(super) fn take_partition(
@@ -62,12 +59,7 @@ pub(super) fn take_partition(
         kept.ttl_run = Some(TtlRun { first_seq, longest_ms: body.u64()? });
     }
 
-    let mut entry = DuePosition::default();
-    for _ in 0..body.u64_in("due times", 0, DUE_TIMES_MAX as u64)? {
-        entry.due = TopicTime::new(body.u64_in("due time", entry.due.get(), now.get())?);
-        entry.seq = Seq::new(body.u64_in("due seq", entry.seq.next().get(), last_seq.get())?);
-        kept.due_times.0.push(entry);
-    }
+    kept.due_times = take_starts(body, last_seq, now)?;
     Ok(())
 }
 
@@ -93,6 +85,41 @@ pub(super) fn take_partition_v4(body: &mut Body, kept: &mut Kept, last_seq: Seq)
         kept.returned.0.push(Seq::new(start)..Seq::new(end));
     }
     Ok(())
+}
+
+pub(super) fn put_partition_v5(out: &mut BytesMut, kept: &Kept) {
+    out.put_u64(kept.history_from.get());
+    put_starts(out, &kept.end_times);
+}
+
+pub(super) fn take_partition_v5(
+    body: &mut Body,
+    kept: &mut Kept,
+    last_seq: Seq,
+    now: TopicTime,
+) -> Result<(), SnapshotError> {
+    kept.history_from = Seq::new(body.u64_in("history_from", 1, kept.first_seq.get())?);
+    kept.end_times = take_starts(body, last_seq, now)?;
+    Ok(())
+}
+
+fn put_starts(out: &mut BytesMut, starts: &AgeStarts) {
+    out.put_u64(starts.0.len() as u64);
+    for (seq, start) in &starts.0 {
+        out.put_u64(start.get());
+        out.put_u64(seq.get());
+    }
+}
+
+fn take_starts(body: &mut Body, last_seq: Seq, now: TopicTime) -> Result<AgeStarts, SnapshotError> {
+    let mut starts = AgeStarts::default();
+    let (mut seq, mut start) = (Seq::ZERO, TopicTime::ZERO);
+    for _ in 0..body.u64_in("age starts", 0, AGE_STARTS_MAX as u64)? {
+        start = TopicTime::new(body.u64_in("age start", start.get(), now.get())?);
+        seq = Seq::new(body.u64_in("age seq", seq.next().get(), last_seq.get())?);
+        starts.0.push((seq, start));
+    }
+    Ok(starts)
 }
 
 pub(super) fn put_group(out: &mut BytesMut, group: &Group) {
@@ -122,7 +149,7 @@ mod tests {
     fn partition_keeps_its_encoding() {
         let ttl_run = Some(TtlRun { first_seq: Seq::new(3), longest_ms: 4 });
         let mut kept = Kept { abandoned_below: Seq::new(2), has_dead_letters: true, ttl_run, ..Kept::default() };
-        kept.due_times.0.push(DuePosition { due: TopicTime::new(5), seq: Seq::new(6) });
+        kept.due_times.0.push((Seq::new(6), TopicTime::new(5)));
 
         let mut bytes = BytesMut::new();
         put_partition(&mut bytes, &kept);

@@ -96,6 +96,9 @@ pub(super) fn put_all(out: &mut BytesMut, topics: &BTreeMap<TopicIncarnation, Ar
                 if version >= 4 {
                     super::retention::put_partition_v4(out, &partition.kept);
                 }
+                if version >= 5 {
+                    super::retention::put_partition_v5(out, &partition.kept);
+                }
             });
         }
         section::put(out, Section::Producers(*id), |out| {
@@ -205,12 +208,15 @@ fn take_kept(body: &mut Body, last_seq: Seq, bytes: u64, head: &Head, now: Now) 
     }
     let marks = Marks::restore(marks, last_seq).ok_or_else(|| body.wrong("marks", count as u64))?;
 
-    let mut kept = Kept { first_seq, gone_bytes, stored_at, marks, ..Kept::default() };
+    let mut kept = Kept { first_seq, history_from: first_seq, gone_bytes, stored_at, marks, ..Kept::default() };
     if head.layout_version() >= 3 {
         super::retention::take_partition(body, &mut kept, last_seq, now.cluster)?;
     }
     if head.layout_version() >= 4 {
         super::retention::take_partition_v4(body, &mut kept, last_seq)?;
+    }
+    if head.layout_version() >= 5 {
+        super::retention::take_partition_v5(body, &mut kept, last_seq, now.cluster)?;
     }
     Ok(kept)
 }

@@ -109,8 +109,8 @@ impl World {
             let stops_it = |link: &Link| {
                 let (number, parent) = (partition.index(), &state.topics[&link.parent]);
                 link.parent == *topic
-                    && link.partitions[number].position == *below
-                    && *below <= parent.partitions[number].last_seq
+                    && link.partitions[number].position == below.records
+                    && below.records <= parent.partitions[number].last_seq
             };
             self.tally.reach_times("retention stopped at a link", u64::from(links(state).any(stops_it)));
         }

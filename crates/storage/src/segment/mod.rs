@@ -45,6 +45,7 @@ pub(crate) use restore::views_of;
 pub(crate) use salvage::Salvage;
 pub use salvage::{DamagedFile, KeyAndSize};
 pub(crate) use tail::Tail;
+pub use trim::TrimBounds;
 pub use verify::last_applied;
 pub(crate) use verify::{Checked, Extent, Missing, Walk, have_diverged, verify};
 pub use writer::SegmentWriter;

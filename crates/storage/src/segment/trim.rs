@@ -7,6 +7,15 @@ use super::SegmentWriter;
 use super::files::{Key, View};
 use super::layout::{FileIdentity, Kind};
 
+/// The lowest sequences of a partition that are still needed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TrimBounds {
+    /// In the segments.
+    pub records: Seq,
+    /// In the ledger.
+    pub history: Seq,
+}
+
 impl SegmentWriter {
     /// Trims the segments and ledger files that only hold sequences below `below`. The last file of each kind is kept, because it
     /// is being written. Does nothing if no file qualifies.
@@ -16,17 +25,19 @@ impl SegmentWriter {
     ///
     /// # Durability
     /// None. After a crash, the replay of that command trims again.
-    pub fn trim(&mut self, topic: TopicIncarnation, partition: Partition, below: Seq) {
+    pub fn trim(&mut self, topic: TopicIncarnation, partition: Partition, below: TrimBounds) {
         let key = (topic, partition);
         if let Some(tail) = self.partitions.get_mut(&key).filter(|_| self.waiting.contains(&key)) {
-            tail.trim_below = tail.trim_below.max(Some(below));
+            // The bound of the history can fall, so the latest one counts.
+            let records = tail.trim_below.map_or(below.records, |earlier| earlier.records.max(below.records));
+            tail.trim_below = Some(TrimBounds { records, ..below });
         }
         self.trim_written(key, below);
     }
 
     /// Lets a following [`SegmentWriter::trim`] free the last files too, by starting empty ones after those that only hold
     /// sequences below `below`. Small files are not worth replacing. A checkpoint that lists an empty segment has version 2.
-    pub fn roll_below(&mut self, topic: TopicIncarnation, partition: Partition, below: Seq) {
+    pub fn roll_below(&mut self, topic: TopicIncarnation, partition: Partition, below: TrimBounds) {
         let (key, least_bytes) = ((topic, partition), ROLL_BYTES_MIN.min(self.options.segment_bytes / 4));
         if self.partitions.get_mut(&key).is_some_and(|tail| tail.roll_below(key, below, least_bytes)) {
             self.waiting.insert(key);
@@ -51,13 +62,13 @@ impl SegmentWriter {
     }
 
     /// Trims the files that readers see.
-    pub(super) fn trim_written(&mut self, key: Key, below: Seq) {
+    pub(super) fn trim_written(&mut self, key: Key, below: TrimBounds) {
         let found = self.shared.view(key, |view| {
             let segments = view.segments.iter().take(view.segments.len().saturating_sub(1));
-            let segments = segments.take_while(|segment| segment.end_seq <= below).count();
+            let segments = segments.take_while(|segment| segment.end_seq <= below.records).count();
             let ledgers = view.ledgers.iter().take(view.ledgers.len().saturating_sub(1));
             // History is not ordered by sequence, so a file in the middle may outlive its neighbors.
-            let ledgers = ledgers.filter(|ledger| ledger.end_seq <= below).map(|ledger| ledger.number);
+            let ledgers = ledgers.filter(|ledger| ledger.end_seq <= below.history).map(|ledger| ledger.number);
             (segments, ledgers.collect::<Vec<_>>())
         });
         let (segments, ledgers) = found.unwrap_or_default();
@@ -106,10 +117,14 @@ mod tests {
     use crate::disk::{Disk, MemoryDisk};
     use crate::journal::{Journal, JournalOptions};
     use crate::ledger::LedgerRecord;
-    use crate::segment::{SegmentOptions, SegmentRecord, SegmentWriter};
+    use crate::segment::{SegmentOptions, SegmentRecord, SegmentWriter, TrimBounds};
 
     const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
     const DATA_DIR: &str = "data";
+
+    const fn below(seq: u64) -> TrimBounds {
+        TrimBounds { records: Seq::new(seq), history: Seq::new(seq) }
+    }
 
     fn record(seq: u64) -> SegmentRecord {
         let mut record = vec![seq as u8; 100];
@@ -171,7 +186,7 @@ mod tests {
     fn trimmed_files_go_with_the_next_checkpoint_and_not_before() {
         let (disk, mut writer) = filled();
         let before = names(&disk);
-        writer.trim(TOPIC, Partition::ZERO, Seq::new(16));
+        writer.trim(TOPIC, Partition::ZERO, below(16));
         assert_eq!(names(&disk), before, "a replay may still need them");
         let first = first_seq(&writer);
         assert!((9..=16).contains(&first), "whole segments below 16 are gone for readers: {first} is the first");
@@ -187,7 +202,7 @@ mod tests {
         writer.restore(&loaded.files).expect("restored");
         assert_eq!((first_seq(&writer), names(&disk)), (first, after));
         writer.append(&[record(31)]).expect("the next");
-        writer.trim(TOPIC, Partition::ZERO, Seq::MAX);
+        writer.trim(TOPIC, Partition::ZERO, below(u64::MAX));
         writer.flush().expect("flushed");
         let left = writer.reader().read_records(TOPIC, Partition::ZERO, Seq::FIRST, Seq::MAX, 9999).expect("read");
         assert_eq!(left.last().map(|record| record.seq), Some(Seq::new(31)), "the last segment stays");
@@ -203,7 +218,7 @@ mod tests {
             let loaded = load_checkpoint(&disk, Path::new(DATA_DIR)).expect("loaded").expect("a checkpoint");
             writer.restore(&loaded.files).expect("restored");
             disk.crash_at(disk.operations() + operation);
-            writer.trim(TOPIC, Partition::ZERO, Seq::new(16));
+            writer.trim(TOPIC, Partition::ZERO, below(16));
             let is_done = writer.checkpoint(&meta(11), b"").is_ok();
             for seed in 0..4 {
                 let found = disk.after_power_loss(seed);
@@ -225,12 +240,12 @@ mod tests {
     fn the_newest_files_are_freed_once_all_their_records_are_trimmed() {
         let (disk, mut writer) = filled();
         writer.append(&[record(31), record(32)]).expect("appended");
-        writer.roll_below(TOPIC, Partition::ZERO, Seq::new(32));
-        writer.trim(TOPIC, Partition::ZERO, Seq::new(32));
+        writer.roll_below(TOPIC, Partition::ZERO, below(32));
+        writer.trim(TOPIC, Partition::ZERO, below(32));
         writer.flush().expect("flushed");
         assert!((25..=31).contains(&first_seq(&writer)), "record 32 is still needed");
-        writer.roll_below(TOPIC, Partition::ZERO, Seq::new(33));
-        writer.trim(TOPIC, Partition::ZERO, Seq::new(33));
+        writer.roll_below(TOPIC, Partition::ZERO, below(33));
+        writer.trim(TOPIC, Partition::ZERO, below(33));
         writer.checkpoint(&meta(11), b"").expect("a checkpoint");
         assert_eq!(names(&disk), ["00000000000000000033.index", "00000000000000000033.segment", "0006.ledger"]);
         let file = disk.contents(Path::new("data/checkpoints/00000000000000000011.checkpoint")).expect("it exists");
@@ -267,7 +282,7 @@ mod tests {
         let pending = writer.begin_checkpoint(&meta(12)).expect("begun");
         assert_eq!(disk.syncs(), syncs, "the writer syncs nothing");
         writer.append(&[record(32)]).expect("appended");
-        writer.trim(TOPIC, Partition::ZERO, Seq::new(16));
+        writer.trim(TOPIC, Partition::ZERO, below(16));
         writer.flush().expect("flushed");
         pending.write(b"").expect("written");
         for seed in 0..8 {
@@ -295,9 +310,9 @@ mod tests {
     #[test]
     fn a_trim_of_a_topic_that_is_dropped_in_the_same_checkpoint_is_no_error() {
         let (disk, mut writer) = filled();
-        writer.trim(TOPIC, Partition::ZERO, Seq::new(16));
+        writer.trim(TOPIC, Partition::ZERO, below(16));
         writer.drop_topic(TOPIC);
-        writer.trim(TOPIC, Partition::ZERO, Seq::new(20));
+        writer.trim(TOPIC, Partition::ZERO, below(20));
         writer.checkpoint(&meta(11), b"").expect("a checkpoint");
         assert!(disk.list(Path::new("data/topics")).expect("a folder").is_empty());
     }

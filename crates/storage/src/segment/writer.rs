@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use mortarmq_types::{MoveId, Partition, Seq, TopicIncarnation, mutant};
 
+use super::TrimBounds;
 use super::files::{Key, SegmentExtent, Shared, View};
 use super::layout::{FileIdentity, IndexRow, Kind, POSITION_BYTES, PositionHeader, TOPICS_DIR, closing_crc};
 use super::remove::folder_error;
@@ -49,7 +50,7 @@ pub(super) struct PartitionTail {
     segments: VecDeque<SegmentTail>,
     ledgers: VecDeque<LedgerTail>,
     /// A trim to repeat after the next flush, which makes more files visible.
-    pub(super) trim_below: Option<Seq>,
+    pub(super) trim_below: Option<TrimBounds>,
 }
 
 struct SegmentTail {
@@ -133,7 +134,7 @@ impl SegmentWriter {
         tail.segments.push_back(SegmentTail::new(key, tail.arrival, seq));
         tail.last_seq = Seq::new(seq.get() - 1);
         self.waiting.insert(key);
-        self.trim(topic, partition, seq);
+        self.trim(topic, partition, TrimBounds { records: seq, history: Seq::ZERO });
     }
 
     /// Buffers records in memory. On error, the records before the failing one remain buffered. Records of a dropped topic are
@@ -251,13 +252,13 @@ impl PartitionTail {
 
     /// Starts an empty file after each newest one that has at least `least_bytes` and only sequences below `below`. Returns
     /// whether it started any.
-    pub(super) fn roll_below(&mut self, key: Key, below: Seq, least_bytes: u64) -> bool {
-        let is_obsolete = |last: &SegmentTail| !last.is_empty() && last.end_seq <= below;
+    pub(super) fn roll_below(&mut self, key: Key, below: TrimBounds, least_bytes: u64) -> bool {
+        let is_obsolete = |last: &SegmentTail| !last.is_empty() && last.end_seq <= below.records;
         let segment = self.segments.back().is_some_and(|last| is_obsolete(last) && last.records.bytes() >= least_bytes);
         if segment {
             self.segments.push_back(SegmentTail::new(key, self.arrival, self.last_seq.next()));
         }
-        let is_obsolete = |last: &LedgerTail| !last.is_empty() && last.end_seq <= below;
+        let is_obsolete = |last: &LedgerTail| !last.is_empty() && last.end_seq <= below.history;
         let ledger = self.ledgers.back().is_some_and(|last| is_obsolete(last) && last.tail.bytes() >= least_bytes);
         if ledger {
             LedgerTail::start_file(&mut self.ledgers, key, self.arrival);

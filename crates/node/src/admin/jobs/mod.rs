@@ -37,7 +37,7 @@ pub(crate) struct PendingJob {
     requester: Requester,
     job: Job,
     response: JobResponse,
-    /// Whether retention had removed the message when the query arrived. Its result is then no longer shown.
+    /// Whether retention had removed its history when the query arrived. Its result is then no longer shown.
     is_trimmed: bool,
 }
 
@@ -152,7 +152,7 @@ impl Admin {
         let mut response = view::describe(engine, consumers, &job, status);
         response.warnings.extend(view::group_warning(state, &job));
 
-        let first_retained = state.topics[&job.topic].partitions[job.partition.index()].kept.first_seq;
+        let first_retained = state.topics[&job.topic].partitions[job.partition.index()].kept.history_from;
         let is_trimmed = job.seq < first_retained && timing != Timing::Woken;
         let needs_read = has_history(status) || view::needs_key(state, &job, status);
         self.finish_job(engine, PendingJob { requester, job, response, is_trimmed }, needs_read);

@@ -500,7 +500,8 @@ fn p4_a_group_that_is_deleted_gives_the_files_free_that_its_leases_held_back() {
     let applied = bench.run(&[Command::DeleteGroup { group: GROUP }]);
     for number in partitions {
         let is_its = |effect: &&Effect| matches!(effect, Effect::Trim { partition, .. } if *partition == number);
-        let freed = Effect::Trim { topic: TOPIC, partition: number, below: Seq::new(1025) };
+        let freed =
+            Effect::Trim { topic: TOPIC, partition: number, below: Seq::new(1025), history_below: Seq::new(1025) };
         assert_eq!(applied.effects.iter().rfind(is_its), Some(&freed), "partition {number}");
     }
 }

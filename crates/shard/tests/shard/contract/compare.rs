@@ -336,7 +336,8 @@ pub(crate) fn compare_files(
     let after = model.needed();
     let mut told: BTreeMap<(TopicIncarnation, usize), u64> = BTreeMap::new();
     for effect in effects {
-        let Effect::Trim { topic, partition, below } = effect else { continue };
+        let Effect::Trim { topic, partition, below, history_below } = effect else { continue };
+        allowed!(history_below == below, "the history goes below {history_below}, and the records below {below}");
         let place = (*topic, partition.index());
         let Some(needed) = after.get(&place) else { continue };
         allowed!(below.get() <= *needed, "P4: files of {place:?} go below {below}, and {needed} is needed");
