@@ -278,6 +278,8 @@ rules! {
     RetentionCountsFromEnd, since 5;
     /// Before, the default retention of the preset `jobs` counted from the enqueue, and spared only groups that had had a consumer.
     JobsAreKeptWithoutWorker, since 5;
+    /// Before, every group that had had a consumer was a working group, even beside a `default` that had had one.
+    ReadQueueWorksAlone, since 5;
 
     // Version 5: keys and limits.
 

@@ -105,8 +105,7 @@ fn preset_rows() -> String {
 fn every_setting_is_on_the_page_and_nothing_else() {
     let all = [Setting::ALL, &[Setting::MaxPriority]].concat();
     let (of_topics, of_groups): (Vec<_>, Vec<_>) = all.into_iter().partition(|setting| setting.scope() == Scope::Topic);
-    let queue_title =
-        "Queue settings\n\nThese topic settings govern the group `default`. They have no cluster default.";
+    let queue_title = "Queue settings\n\nThese topic settings govern its [working groups](delivery.md#working-groups). They have no cluster default.";
 
     let mut page = format!("{HEAD}{}{EXCEPTIONS}", preset_rows());
     for (title, settings) in

@@ -50,6 +50,11 @@ pub(super) fn upgrade_topic(state: &mut State, id: TopicIncarnation, old_version
             effects.push(Effect::GroupProgressed(*group));
         }
     }
+
+    if state.has_gained(Rule::ReadQueueWorksAlone, old_version) {
+        // A link or redrive may be waiting for a group that no longer counts.
+        effects.push(Effect::TopicProgressed(id));
+    }
 }
 
 /// Under version 1, a partition kept its newest segment even if all of its messages were trimmed. No later trim would free it.

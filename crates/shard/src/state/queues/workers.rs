@@ -1,7 +1,7 @@
 //! The groups that do a topic's work. Their messages count toward its length limits, and their dead letters are forwarded.
 //!
-//! From apply version 4 on, these **working groups** are those that have had a consumer. While a topic has none, a single
-//! group stands in for them: `default`, or else the oldest. Before version 4, only `default` counted.
+//! Once `default` has had a consumer, it is the only **working group**. Until then, they are the groups that have had one. While a topic
+//! has none, a single group stands in for them: `default`, or else the oldest.
 //!
 //! A group that gets its first consumer may start with messages that the others have passed, and a seek may bring back some that
 //! it has finished itself. They are its **history**. It can receive them, but they never become its dead letters by expiry or
@@ -25,9 +25,9 @@ impl Topic {
         groups: &'a Groups,
         apply_version: u32,
     ) -> impl Iterator<Item = &'a Group> {
-        let stand_in = self.stand_in(apply_version).map(|id| &groups[id]);
-        let ids = self.has_read_group.then(|| self.groups.values()).into_iter().flatten();
-        ids.map(|id| &groups[id]).filter(|group| !group.is_unread).chain(stand_in)
+        let sole = self.sole_worker(groups, apply_version).map(|id| &groups[id]);
+        let ids = (self.has_read_group && sole.is_none()).then(|| self.groups.values()).into_iter().flatten();
+        ids.map(|id| &groups[id]).filter(|group| !group.is_unread).chain(sole)
     }
 
     /// Whether its messages count although it has no working group. They then wait for a group `default`.
@@ -44,6 +44,12 @@ impl Topic {
             || (!self.evicts_overflow()
                 && self.working_groups(groups, apply_version).count() == 1
                 && group.partitions_of(self).all(is_own))
+    }
+
+    /// The group that excludes all others from the work, if there is one.
+    fn sole_worker(&self, groups: &Groups, apply_version: u32) -> Option<&GroupId> {
+        let works_alone = |id: &&GroupId| Rule::ReadQueueWorksAlone.is_in_force(apply_version) && !groups[id].is_unread;
+        self.stand_in(apply_version).or_else(|| self.groups.get(QUEUE_GROUP).filter(works_alone))
     }
 
     fn stand_in(&self, apply_version: u32) -> Option<&GroupId> {
@@ -79,7 +85,7 @@ impl State {
     #[must_use]
     pub fn is_worker(&self, group: &Group) -> bool {
         let topic = &self.topics[&group.topic];
-        match topic.stand_in(self.defaults().apply_version) {
+        match topic.sole_worker(&self.groups, self.defaults().apply_version) {
             Some(id) => topic.groups.get(&group.name) == Some(id),
             None => topic.has_read_group && !group.is_unread,
         }
@@ -128,7 +134,7 @@ impl State {
         dropped.reason != DropReason::Ttl || !topic.working_groups(&self.groups, apply_version).any(will_report)
     }
 
-    /// Makes a group a working group, as it gets its first consumer.
+    /// Prepares a group for the work, as it gets its first consumer.
     pub(crate) fn add_worker(&mut self, id: GroupId) {
         let incarnation = self.groups[&id].topic;
         let topic = &self.topics[&incarnation];
@@ -152,17 +158,18 @@ impl State {
         is_last.then(|| self.finished_below(topic))
     }
 
-    /// Hands the work to a stand-in, now or later, after the last working group was deleted.
+    /// Hands the work to other groups, now or later, after the last working group was deleted.
     pub(crate) fn end_work(&mut self, incarnation: TopicIncarnation, ends: Vec<Seq>) {
         let apply_version = self.defaults().apply_version;
         let topic = topic_of(&mut self.topics, incarnation).expect("looked up by the caller");
-        topic.has_read_group = false;
+        topic.has_read_group = topic.groups.values().any(|id| !self.groups[id].is_unread);
         for (number, end) in ends.iter().enumerate().filter(|(_, end)| **end > Seq::FIRST) {
             topic.partition_mut(number).expect("there is one end for each partition").kept.finished_below = *end;
         }
 
-        if let Some(id) = topic.stand_in(apply_version).copied() {
-            self.begin_work(id, ends);
+        let heirs = topic.working_groups(&self.groups, apply_version).map(|group| topic.groups[&group.name]);
+        for id in heirs.collect::<Vec<_>>() {
+            self.begin_work(id, ends.clone());
         }
     }
 
