@@ -12,7 +12,7 @@ pub const QUEUE_GROUP: &str = "default";
 /// The default `max_in_flight` of a queue with the preset `simple`.
 pub const QUEUE_IN_FLIGHT: u64 = 1024;
 
-/// The rule of [`Setting::OF_QUEUE`](crate::Setting::OF_QUEUE) that a command breaks.
+/// The rule of a queue or of [its settings](crate::Setting::OF_QUEUE) that a command breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QueueSettingError {
     /// A dead-letter topic would get one of them.
@@ -40,6 +40,11 @@ pub enum QueueSettingError {
         "the group default cannot be deleted while its topic evicts overflow or has a dead_letter_exchange; unset that first"
     )]
     NeededQueue,
+    /// Its next consumer would create the queue again, without the outcomes of its jobs.
+    #[error(
+        "the group default does this queue's work, and cannot be deleted; to empty it, run: mortarmq topics purge TOPIC"
+    )]
+    QueueInUse,
 }
 
 impl TopicSettings {

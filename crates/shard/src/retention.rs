@@ -26,6 +26,7 @@ use crate::names::{name_key, source_name};
 use crate::rule::Rule;
 use crate::settings::{Defaults, Preset, Setting, Source, TopicSettings, UNSET};
 use crate::state::marks::{Mark, MarkSteps, Marks};
+use crate::state::queues::deleted::DeletedGroup;
 use crate::state::returned::Returned;
 use crate::state::{Group, PartitionState, State, Topic};
 use ages::AgeStarts;
@@ -75,6 +76,8 @@ pub struct Kept {
     pub(crate) abandoned_below: Seq,
     /// The topic's last working group had settled the messages below this sequence when it was deleted.
     pub(crate) finished_below: Seq,
+    /// The deleted groups that had retained messages, oldest first.
+    pub(crate) deleted_groups: Vec<DeletedGroup>,
     /// From this sequence on, the forwarder has left only dead letters that were evicted for overflow; 0 if that is not known.
     pub(crate) evicted_from: Seq,
     /// The retained messages that came from another queue.
@@ -120,6 +123,7 @@ impl Default for Kept {
             end_times: AgeStarts::default(),
             abandoned_below: Seq::ZERO,
             finished_below: Seq::ZERO,
+            deleted_groups: Vec::new(),
             evicted_from: Seq::ZERO,
             returned: Returned::default(),
             ttl_run: None,
@@ -161,6 +165,7 @@ impl Kept {
         let gone = if first_seq > last_seq { Some(bytes) } else { below };
         self.gone_bytes = self.gone_bytes.max(gone.unwrap_or(0));
         self.marks.trim(first_seq);
+        self.deleted_groups.retain(|deleted| deleted.end > first_seq);
         self.returned.forget_below(first_seq);
     }
 

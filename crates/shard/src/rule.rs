@@ -280,6 +280,8 @@ rules! {
     JobsAreKeptWithoutWorker, since 5;
     /// Before, every group that had had a consumer was a working group, even beside a `default` that had had one.
     ReadQueueWorksAlone, since 5;
+    /// Before, a group of a work queue that was deleted and created again received its finished jobs once more.
+    DeletedGroupRepeatsNothing, since 5;
 
     // Version 5: keys and limits.
 

@@ -1,7 +1,7 @@
 //! `ChangeJob`: cancels or reschedules one message in one group. Other groups and links are unaffected.
 
 use mortarmq_delivery::admin::redrive::MARKS_MAX;
-use mortarmq_delivery::{Delay, DropReason, GroupPartition, JobStatus, Now, Refused};
+use mortarmq_delivery::{Delay, DropReason, JobStatus, Now, Refused};
 use mortarmq_types::{Attempt, ClusterTime, DeliveryId, GroupId, MemberId, Partition, Seq, TopicIncarnation};
 
 use super::record::{Happened, record};
@@ -35,7 +35,7 @@ impl State {
 
         let own = match topic.groups.get(group) {
             Some(id) => &self.groups[id].partitions[partition.index()],
-            None if group == QUEUE_GROUP => &GroupPartition::new(stored.kept.first_seq),
+            None if group == QUEUE_GROUP => &stored.future_queue(),
             None => return Err(Refusal::UnknownGroup),
         };
         if seq < own.start() || seq > stored.last_seq {

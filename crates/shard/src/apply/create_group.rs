@@ -50,7 +50,7 @@ pub(super) fn add(state: &mut State, create: CreateGroup) -> Result<GroupId, Ref
     let lazy = state.counted_apart(unused.min(topic.settings.max_priority().into()));
 
     let kept = |number: usize| topic.partitions[number].kept.first_seq;
-    let partition = |number| GroupPartition::kept(start(&create.start, topic, number), kept(number));
+    let partition = |number| GroupPartition::kept(start(&create, topic, number), kept(number));
     let partitions = GroupPartitions::new((0..topic.partitions.len() - lazy).map(partition));
     let settings = state.defaults().new_group(&topic.settings, &create.group, &create.settings);
     let may_stand_in = state.has(Rule::FinishedWorkIsHistory) && !topic.has_read_group;
@@ -135,15 +135,16 @@ pub(super) fn insert(
 }
 
 /// The group's first sequence in a partition. A start beyond the end becomes the next sequence to be published.
-fn start(policy: &StartPolicy, topic: &Topic, number: usize) -> Seq {
+fn start(create: &CreateGroup, topic: &Topic, number: usize) -> Seq {
     let next = topic.partitions[number].last_seq.next();
-    match policy {
-        StartPolicy::Earliest => Seq::FIRST,
+    let earliest = topic.partitions[number].kept.earliest_for(&create.group);
+    match &create.start {
+        StartPolicy::Earliest => earliest,
         StartPolicy::Latest if Mutant::LatestStartsEarly.is_on() => Seq::FIRST,
         StartPolicy::Latest => next,
         StartPolicy::At(places) => places
             .iter()
             .find(|(partition, _)| *partition == Partition::from_index(number))
-            .map_or(Seq::FIRST, |(_, seq)| (*seq).clamp(Seq::FIRST, next)),
+            .map_or(earliest, |(_, seq)| (*seq).clamp(Seq::FIRST, next)),
     }
 }

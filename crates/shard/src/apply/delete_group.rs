@@ -20,6 +20,9 @@ pub(super) fn apply(state: &mut State, id: GroupId, effects: &mut Vec<Effect>) -
     if let Err(refusal) = state.topics[&group.topic].check_lock(None) {
         return Outcome::Refused(refusal);
     }
+    if state.is_queue_in_use(group) {
+        return Outcome::Refused(QueueSettingError::QueueInUse.into());
+    }
     if state.has_byte_limit(group) {
         return Outcome::Refused(QueueSettingError::PositionUnderByteLimit.into());
     }
@@ -35,6 +38,7 @@ pub(super) fn apply(state: &mut State, id: GroupId, effects: &mut Vec<Effect>) -
 /// as far as the remaining steps allow.
 pub(super) fn end(state: &mut State, id: GroupId, left: u32, effects: &mut Vec<Effect>) -> u64 {
     let last_work = state.last_work(id);
+    state.note_deletion(id);
     state.uncount(id);
     let group = state.groups.get_mut(&id).expect("looked up by the caller");
     let mut partitions = std::mem::take(&mut group.partitions);

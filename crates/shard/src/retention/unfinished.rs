@@ -70,7 +70,7 @@ impl State {
             return vec![(None, Stop::Found(partition.kept.first_seq))];
         }
         if topic.groups.is_empty() && self.keeps_jobs(topic) {
-            return vec![(None, Stop::Found(partition.kept.first_seq.max(partition.kept.finished_below)))];
+            return vec![(None, Stop::Found(partition.kept.first_unfinished()))];
         }
 
         let expired = partition

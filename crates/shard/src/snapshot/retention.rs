@@ -15,6 +15,7 @@
 //! | returned | n × 16 | start (8) and end (8) of messages from another queue; ascending | a new value superseded by an old one |
 //! | history_from | 8 | from version 5 on: the first message whose history is retained | an outcome that is lost early |
 //! | end times | 8 + n × 16 | from version 5 on: when messages have ended, as the due times | the same |
+//! | deleted groups | 8 + n × 16 | from version 5 on: their number, then each name's hash (8) and end (8) | a finished job that runs again (P6) |
 //!
 //! # Group
 //! | field | bytes | meaning | guards against |
@@ -23,7 +24,7 @@
 //! | is_spared | 1 | 1 if only unfinished work keeps it from expiring | replicas that expire it at different times |
 
 use bytes::{BufMut, BytesMut};
-use mortarmq_types::{Seq, TopicTime};
+use mortarmq_types::{KeyHash, Seq, TopicTime};
 
 use super::SnapshotError;
 use super::section::Body;
@@ -31,6 +32,7 @@ use crate::retention::Kept;
 use crate::retention::ages::{AGE_STARTS_MAX, AgeStarts};
 use crate::retention::unfinished::TtlRun;
 use crate::state::Group;
+use crate::state::queues::deleted::{DELETED_GROUPS_MAX, DeletedGroup};
 use crate::state::returned::RANGES_MAX;
 
 pub(super) fn put_partition(out: &mut BytesMut, kept: &Kept) {
@@ -90,6 +92,12 @@ pub(super) fn take_partition_v4(body: &mut Body, kept: &mut Kept, last_seq: Seq)
 pub(super) fn put_partition_v5(out: &mut BytesMut, kept: &Kept) {
     out.put_u64(kept.history_from.get());
     put_starts(out, &kept.end_times);
+
+    out.put_u64(kept.deleted_groups.len() as u64);
+    for deleted in &kept.deleted_groups {
+        out.put_u64(deleted.name.get());
+        out.put_u64(deleted.end.get());
+    }
 }
 
 pub(super) fn take_partition_v5(
@@ -100,6 +108,12 @@ pub(super) fn take_partition_v5(
 ) -> Result<(), SnapshotError> {
     kept.history_from = Seq::new(body.u64_in("history_from", 1, kept.first_seq.get())?);
     kept.end_times = take_starts(body, last_seq, now)?;
+
+    for _ in 0..body.u64_in("deleted groups", 0, DELETED_GROUPS_MAX as u64)? {
+        let name = KeyHash::new(body.u64()?);
+        let end = Seq::new(body.u64_in("deleted end", kept.first_seq.next().get(), last_seq.next().get())?);
+        kept.deleted_groups.push(DeletedGroup { name, end });
+    }
     Ok(())
 }
 
@@ -157,5 +171,17 @@ mod tests {
         let golden = "0000000000000002 01 0000000000000003 0000000000000004 \
                       0000000000000001 0000000000000005 0000000000000006";
         assert_eq!(format!("{bytes:x}"), golden.replace(' ', ""));
+    }
+
+    #[test]
+    fn version_5_keeps_its_encoding() {
+        let mut kept = Kept { history_from: Seq::new(2), ..Kept::default() };
+        kept.end_times.0.push((Seq::new(4), TopicTime::new(3)));
+        kept.deleted_groups.push(DeletedGroup { name: KeyHash::new(5), end: Seq::new(6) });
+
+        let mut bytes = BytesMut::new();
+        put_partition_v5(&mut bytes, &kept);
+
+        assert_eq!(bytes, [2, 1, 3, 4, 1, 5, 6].map(u64::to_be_bytes).concat());
     }
 }

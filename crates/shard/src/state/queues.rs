@@ -1,5 +1,6 @@
 //! The state of a topic's queue, the group `default`: its counts, and where its dead letters go.
 
+pub(crate) mod deleted;
 pub mod lifetime;
 pub mod workers;
 
@@ -53,7 +54,7 @@ impl State {
         let queue = topic.groups.get(QUEUE_GROUP).map(|id| &self.groups[id]);
         let (due, mut counts) = (all_until(self.now(topic).delay), QueueCounts::default());
         for (number, found) in topic.partitions.iter().enumerate() {
-            let future = GroupPartition::new(found.kept.first_seq);
+            let future = found.future_queue();
             let own = queue.map_or(&future, |queue| &queue.partitions[number]);
             let (hidden, delayed) = (own.in_flight() + own.scheduled(), found.delayed_after(own, due));
             counts.visible += own.counters(found.last_seq).depth.saturating_sub(hidden + delayed);

@@ -216,7 +216,7 @@ impl Topic {
         let Some(group) = group else {
             // The group will owe every message that no other has finished.
             for stored in &self.partitions {
-                let unfinished = stored.last_seq.next().above(stored.kept.first_seq.max(stored.kept.finished_below));
+                let unfinished = stored.last_seq.next().above(stored.kept.first_unfinished());
                 ready.messages += unfinished.saturating_sub(stored.schedule.count_after(due) as u64);
             }
             return ready;
@@ -277,7 +277,7 @@ impl State {
         }
 
         let first_expiry = |stored: &Arc<PartitionState>| {
-            let first = stored.kept.first_seq.max(stored.kept.finished_below);
+            let first = stored.kept.first_unfinished();
             let fact = stored.facts().fact(first).filter(|_| stored.schedule.lowest().is_none());
             (first <= stored.last_seq).then(|| TopicTime::new(fact.map_or(0, |fact| fact.expires_at_ms)))
         };
