@@ -31,6 +31,7 @@ pub(crate) struct Admin {
     reading: BTreeMap<u64, PendingRead>,
     /// Responses about a job that wait for its history, by read ticket.
     jobs: BTreeMap<u64, jobs::PendingJob>,
+    dead_jobs: jobs::DeadJobs,
     /// Seeks by time that wait for a disk read: the query and the group, by read ticket.
     seeking: BTreeMap<u64, (u64, GroupId)>,
     pub(crate) waiters: jobs::JobWaiters,

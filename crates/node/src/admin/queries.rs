@@ -57,7 +57,7 @@ pub(crate) enum ResponseKind {
 impl Admin {
     /// Handles a finished read for a seek by time, job, peek or trace.
     pub(crate) fn handle_read(&mut self, engine: &mut Engine, consumers: &Consumers, ticket: u64, result: ReadResult) {
-        if self.propose_seek(engine, ticket, &result) {
+        if self.propose_seek(engine, ticket, &result) || self.dead_jobs.handle_read(engine, ticket, &result) {
             return;
         }
         if let Some(pending) = self.jobs.remove(&ticket) {

@@ -19,6 +19,11 @@ use mortarmq_wire::{RecordBody, write_body, write_body_with};
 pub(crate) struct ParsedDeadLetter {
     /// The reason why the message was dead-lettered.
     pub(crate) reason: String,
+    /// The start of the consumer's error text.
+    pub(crate) error: String,
+    pub(crate) attempts: u32,
+    /// The message, and the group in which it failed.
+    pub(crate) origin: (Seq, GroupId),
     /// The fields that a redrive needs; `None` if the source record was unreadable, so the dead letter has no value.
     pub(crate) dead_letter: Option<DeadLetter>,
 }
@@ -48,7 +53,13 @@ pub(crate) fn parse_dead_letter(seq: Seq, record: &Bytes) -> Result<ParsedDeadLe
         size_bytes: narrow(size_bytes)?,
         metadata_bytes: narrow(size_bytes - value.len())?,
     };
-    Ok(ParsedDeadLetter { reason: text(REASON), dead_letter: (delivery != DeliveryId::ZERO).then_some(dead_letter) })
+    Ok(ParsedDeadLetter {
+        reason: text(REASON),
+        error: text(ERROR),
+        attempts: u32::try_from(number(ATTEMPTS)?).unwrap_or(u32::MAX),
+        origin: (dead_letter.origin, dead_letter.group),
+        dead_letter: (delivery != DeliveryId::ZERO).then_some(dead_letter),
+    })
 }
 
 /// The message of a dead letter as its producer sent it.
@@ -216,6 +227,7 @@ const NAMES: [&str; DEAD_LETTER_HEADERS] = [
     "mortarmq-dlq-path-id",
 ];
 const SEQUENCE: usize = 2;
+const ATTEMPTS: usize = 3;
 const REASON: usize = 4;
 const ERROR: usize = 5;
 const DELIVERY: usize = 6;

@@ -12,7 +12,7 @@ use mortarmq_types::{CommitIndex, GroupId, Seq};
 /// Adds a group's events up to a commit index to the view of that moment.
 pub(super) fn add(
     response: &mut JobResponse,
-    ledger: Vec<Bytes>,
+    ledger: &[Bytes],
     group: Option<GroupId>,
     through: CommitIndex,
 ) -> Result<(), LedgerError> {
@@ -20,15 +20,8 @@ pub(super) fn add(
     let mut attempts = 0;
     let mut end = None;
 
-    for payload in ledger {
-        if LinkEvent::decode(&payload)?.is_some() {
-            continue;
-        }
-        let Some(event) = LedgerEvent::decode(payload)?.of_message(Seq::new(view.sequence)) else { continue };
-        if Some(event.group) != group || event.commit_index > through {
-            continue;
-        }
-
+    let events = events(ledger, Seq::new(view.sequence), through)?;
+    for event in events.into_iter().filter(|event| Some(event.group) == group) {
         match event.kind {
             LedgerKind::Leased(_) => attempts = event.attempt.get(),
             LedgerKind::LeaseEnded(cause) if cause.counts() => {
@@ -53,6 +46,18 @@ pub(super) fn add(
         response.result = (end.kind == LedgerKind::Acked).then_some(end.detail);
     }
     Ok(())
+}
+
+/// The events of one message in all groups, up to a commit index.
+pub(super) fn events(ledger: &[Bytes], seq: Seq, through: CommitIndex) -> Result<Vec<LedgerEvent>, LedgerError> {
+    let mut events = Vec::new();
+    for payload in ledger {
+        if LinkEvent::decode(payload)?.is_none() {
+            events
+                .extend(LedgerEvent::decode(payload.clone())?.of_message(seq).filter(|it| it.commit_index <= through));
+        }
+    }
+    Ok(events)
 }
 
 fn set_end(view: &mut JobView, end: &LedgerEvent) {

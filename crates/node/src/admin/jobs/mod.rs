@@ -3,6 +3,7 @@
 //! A response describes the job at one log position: that of the read index, or of the change. The ledger is read only for what the
 //! state does not know, so a job that has never run costs no disk read.
 
+mod dead;
 mod history;
 mod list;
 mod view;
@@ -17,6 +18,7 @@ use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, S
 use mortarmq_types::{ClusterTime, GroupId, KeyHash, Seq};
 use mortarmq_wire::ErrorCode;
 
+pub(crate) use self::dead::DeadJobs;
 pub(crate) use self::list::{list_jobs, maybe_canceled};
 pub(crate) use self::view::due_at_ms;
 pub(crate) use self::waiters::JobWaiters;
@@ -39,6 +41,20 @@ pub(crate) struct PendingJob {
     response: JobResponse,
     /// Whether retention had removed its history when the query arrived. Its result is then no longer shown.
     is_trimmed: bool,
+}
+
+impl PendingJob {
+    fn warn_unreadable(&mut self) {
+        let warning = "the job's history is unreadable; mortarmq trace shows the error".to_owned();
+        if !self.response.warnings.contains(&warning) {
+            self.response.warnings.push(warning);
+        }
+    }
+
+    fn respond(self, engine: &mut Engine) {
+        let Requester { query_id, position, freshness } = self.requester;
+        engine.base.reply_with(query_id, position, freshness, Ok(QueryResponse::Job(Box::new(self.response))));
+    }
 }
 
 /// When a query about a job is answered.
@@ -201,9 +217,7 @@ impl Admin {
             let ticket = engine.read(engine.base.segments.last_ticket(), ReadJob::Trace { topic, partition, seq });
             self.jobs.insert(ticket, pending);
         } else {
-            let response = QueryResponse::Job(Box::new(pending.response));
-            let Requester { query_id, position, freshness } = pending.requester;
-            engine.base.reply_with(query_id, position, freshness, Ok(response));
+            pending.respond(engine);
         }
     }
 
@@ -218,9 +232,10 @@ impl Admin {
         let PendingJob { job, response, requester, is_trimmed } = &mut pending;
         let state = engine.base.state();
 
-        let mut is_complete = false;
+        let (mut is_complete, mut lacks_end) = (false, false);
         if let ReadResult::Trace { record, ledger } = result {
-            is_complete = history::add(response, ledger, job.group(state), requester.position.commit_index).is_ok();
+            is_complete = history::add(response, &ledger, job.group(state), requester.position.commit_index).is_ok();
+            lacks_end = response.view.state == JobState::Settled;
             if let Some(successor) = &mut response.view.superseded_by {
                 successor.id = message_id(state, job.topic, job.partition, Seq::new(successor.sequence));
             }
@@ -236,9 +251,9 @@ impl Admin {
         }
 
         if !is_complete {
-            response.warnings.push("the job's history is unreadable; mortarmq trace shows the error".to_owned());
+            pending.warn_unreadable();
         }
-        self.finish_job(engine, pending, false);
+        if lacks_end { self.dead_jobs.describe(engine, pending) } else { pending.respond(engine) }
     }
 }
 

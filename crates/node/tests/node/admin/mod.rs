@@ -4,4 +4,5 @@ mod ages;
 mod changes;
 mod crashes;
 mod deletion;
+mod old_jobs;
 mod operations;

@@ -149,7 +149,10 @@ fn p4_p9_age_limit_trims_messages_and_files() {
     assert_eq!(view.settings["retention_ms"], 3_600_000);
     let commands = rig.node.position().commit_index;
     advance(&mut rig, HOUR_MS, &[]);
-    assert_eq!((rig.node.position().commit_index, rig.checkpoints), (commands, 1), "nothing is left to do");
+    let done = (commands.next(), 2);
+    assert_eq!((rig.node.position().commit_index, rig.checkpoints), done, "the history of the drops goes too");
+    advance(&mut rig, HOUR_MS, &[]);
+    assert_eq!((rig.node.position().commit_index, rig.checkpoints), done, "nothing is left to do");
     store(&mut rig, topic, 501..511);
     join(&mut rig, topic, "audit", 2, 50);
     assert_eq!(rig.take_deliveries()[0].seq, Seq::new(501));

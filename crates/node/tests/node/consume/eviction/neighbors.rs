@@ -59,6 +59,42 @@ fn limits_follow_a_named_group() {
 }
 
 #[test]
+fn p4_limits_leave_a_second_group_alone() {
+    for overflow in ["evict", "reject"] {
+        for (apply_version_max, kept) in [(4, 3), (5, 10)] {
+            let options = RigOptions { apply_version_max, ..FROM_DISK };
+            let mut queue = Queue::with_options(json!({"max_ready": 3, "overflow": overflow}), options);
+            queue.join_group("archive", 2, 1);
+            queue.leave(2);
+            queue.join(1);
+
+            for number in 0..10 {
+                queue.request(publish(queue.topic, 0, number..number + 1, b""));
+                queue.settle_all(1, &SettleKind::Ack);
+            }
+            assert_eq!(queue.depth_of("archive"), kept, "{overflow}");
+
+            queue.restart();
+            queue.publish(10..11, 0);
+            assert_eq!(queue.depth_of("archive"), kept + 1, "{overflow}, after the upgrade");
+        }
+    }
+}
+
+#[test]
+fn named_group_takes_over_from_a_deleted_queue() {
+    let mut queue = Queue::new(json!({"max_ready": 3, "overflow": "reject"}));
+    for (subscription, group) in [(1, "default"), (2, "senders")] {
+        queue.join_group(group, subscription, 1);
+        queue.leave(subscription);
+    }
+    queue.admin(AdminOperation::DeleteGroup { topic: "orders".into(), group: "default".into() }).unwrap();
+
+    queue.restart();
+    assert_eq!(queue.request(publish(queue.topic, 0, 0..4, b"")), [ErrorCode::QueueFull]);
+}
+
+#[test]
 fn p6_finished_jobs_are_never_forwarded() {
     let mut queue = Queue::forwarding(json!({"ttl_ms": 1000}));
     queue.rig.declare("late", 1).unwrap();

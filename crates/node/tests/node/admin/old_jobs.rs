@@ -1,0 +1,218 @@
+//! The status of jobs as days pass, and after the deletion of a group (P4, P6).
+
+use mortarmq_admin_api::JobState;
+use mortarmq_calls::{JobAddress, JobResponse, queries};
+use mortarmq_node::{AdminOperation, QueryResponse, Request};
+use mortarmq_shard::SettleKind;
+use mortarmq_storage::MemoryDisk;
+use mortarmq_types::{Partition, Seq, TopicIncarnation};
+use serde_json::{Value, json};
+
+use crate::support::{CONNECTION, Rig, RigOptions, publish, settle, subscribe, trace_of};
+
+const DAY_MS: u64 = 86_400_000;
+
+/// A node with the topic `orders`.
+struct Jobs {
+    rig: Rig,
+    topic: TopicIncarnation,
+    apply_version_max: u32,
+    subscription: u16,
+}
+
+impl Jobs {
+    fn new(apply_version_max: u32, settings: &Value) -> Self {
+        let mut rig = Rig::start(&MemoryDisk::new(), RigOptions { apply_version_max, ..RigOptions::DEFAULT }).unwrap();
+        rig.connect(CONNECTION);
+        let topic = rig.declare_with("orders", 1, &settings.to_string()).unwrap();
+        Self { rig, topic, apply_version_max, subscription: 0 }
+    }
+
+    fn enqueue(&mut self, count: u64) {
+        self.rig.request(CONNECTION, vec![publish(self.topic, 0, 0..count, b"")]).unwrap();
+    }
+
+    /// Settles all that a group has, and returns how many jobs that were.
+    fn work(&mut self, group: &str, kind: &SettleKind) -> usize {
+        self.subscription += 1;
+        let subscription = self.subscription;
+        self.rig
+            .request(CONNECTION, vec![subscribe(self.topic, group, subscription, subscription.into(), 2000)])
+            .unwrap();
+        self.rig.advance(100).unwrap();
+
+        let deliveries = self.rig.take_deliveries();
+        let settles = deliveries.iter().rev().map(|delivery| settle(subscription, delivery, kind.clone()));
+        self.rig
+            .request(CONNECTION, settles.chain([Request::Heartbeat { subscription, leave: true }]).collect())
+            .unwrap();
+        deliveries.len()
+    }
+
+    /// Lets retention do its work that much later, and restarts from a checkpoint.
+    fn pass_days(&mut self, days: u64) {
+        self.rig.now.monotonic = self.rig.now.monotonic.after_ms(days * DAY_MS);
+        self.rig.advance(2500).unwrap();
+        self.rig.node.handle_checkpoint_request(self.rig.now);
+        self.rig.pump().unwrap();
+
+        let options =
+            RigOptions { now: self.rig.now, apply_version_max: self.apply_version_max, ..RigOptions::DEFAULT };
+        self.rig = Rig::start(&self.rig.disk.clone(), options).unwrap();
+        self.rig.connect(CONNECTION);
+    }
+
+    fn status(&mut self, seq: u64) -> JobResponse {
+        match self.rig.query(queries::Job { job: address(seq) }.into()).unwrap().result.unwrap() {
+            QueryResponse::Job(job) => *job,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Whether the ledger files still have an event of a job.
+    fn is_on_disk(&mut self, seq: u64) -> bool {
+        trace_of(&mut self.rig, "orders", seq).events.iter().any(|event| event.delivery_id.is_some())
+    }
+
+    fn retry(&mut self, seq: u64) {
+        let dead_letter = Seq::new(self.status(seq).view.dead_letter.unwrap().sequence);
+        self.rig.admin(AdminOperation::RetryJob { job: address(seq), dead_letter }).unwrap().result.unwrap();
+    }
+
+    fn delete(&mut self, group: &str) -> Result<(), String> {
+        let delete = AdminOperation::DeleteGroup { topic: "orders".into(), group: group.into() };
+        self.rig.admin(delete).unwrap().result.map(drop).map_err(|failure| failure.message)
+    }
+}
+
+fn address(seq: u64) -> JobAddress {
+    JobAddress {
+        topic: "orders".into(),
+        group: None,
+        partition: Partition::ZERO,
+        seq: Seq::new(seq),
+        incarnation: None,
+    }
+}
+
+/// An ack whose result fills enough of a ledger file to make that worth removing.
+fn succeed() -> SettleKind {
+    SettleKind::AckWith { result: "7".repeat(4000) }
+}
+
+fn fail(error: &str) -> SettleKind {
+    SettleKind::DeadLetter { error: error.to_owned() }
+}
+
+#[test]
+fn p4_jobs_wait_for_their_first_worker() {
+    for (version, preset, kept) in [(4, "jobs", 0), (5, "jobs", 3), (5, "standard", 0)] {
+        let mut jobs = Jobs::new(version, &json!({"preset": preset}));
+        jobs.enqueue(3);
+        jobs.pass_days(30);
+        assert_eq!(jobs.work("default", &succeed()), kept, "{preset} at {version}");
+    }
+}
+
+#[test]
+fn result_lasts_from_the_end() {
+    for settings in [json!({"preset": "jobs"}), json!({}), json!({"retention_ms": 7 * DAY_MS})] {
+        for (version, state) in [(4, JobState::Settled), (5, JobState::Acked)] {
+            let mut jobs = Jobs::new(version, &settings);
+            jobs.enqueue(20);
+            jobs.pass_days(6);
+            jobs.work("default", &succeed());
+
+            jobs.pass_days(6);
+            let job = jobs.status(20);
+            assert_eq!((job.result.is_some(), job.view.state), (version == 5, state), "{settings}");
+
+            jobs.pass_days(1);
+            assert_eq!(jobs.status(20).view.state, JobState::Settled);
+            assert!(!jobs.is_on_disk(20), "the ledger files are gone");
+        }
+    }
+}
+
+#[test]
+fn job_that_retention_drops_says_so() {
+    for (version, state) in [(4, JobState::Settled), (5, JobState::Dropped)] {
+        let mut jobs = Jobs::new(version, &json!({"retention_ms": 2 * DAY_MS}));
+        jobs.enqueue(20);
+        jobs.work("default", &succeed());
+        jobs.enqueue(1);
+        jobs.pass_days(3);
+        assert_eq!(jobs.status(21).view.state, state);
+    }
+}
+
+#[test]
+fn dead_job_outlasts_its_history() {
+    for (version, preset) in [(4, "jobs"), (5, "jobs"), (5, "standard")] {
+        let mut jobs = Jobs::new(version, &json!({"preset": preset}));
+        jobs.enqueue(3);
+        jobs.work("audit", &fail("of another group"));
+        jobs.work("default", &fail("the first error"));
+        jobs.retry(2);
+        jobs.work("default", &fail("the bank is down"));
+        jobs.delete("audit").unwrap();
+        jobs.enqueue(20);
+        jobs.work("default", &succeed());
+
+        jobs.apply_version_max = 5;
+        jobs.pass_days(30);
+        assert!(!jobs.is_on_disk(2), "a dead job keeps no other on disk");
+        assert_eq!(jobs.status(4).view.state, JobState::Settled);
+        let view = jobs.status(2).view;
+        assert_eq!(
+            (view.state, view.attempts, view.last_error.unwrap()),
+            (JobState::Dead, 1, "the bank is down".into())
+        );
+
+        jobs.retry(2);
+        assert_eq!(jobs.work("default", &succeed()), 1);
+        jobs.pass_days(6);
+        assert!(jobs.status(2).result.is_some(), "{preset} at {version}");
+
+        jobs.enqueue(20);
+        jobs.work("default", &succeed());
+        jobs.pass_days(30);
+        assert_eq!([1, 2].map(|seq| jobs.status(seq).view.state), [JobState::Dead, JobState::Settled]);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn dead_job_is_found_among_many() {
+    let mut jobs = Jobs::new(5, &json!({"preset": "jobs"}));
+    for round in 0..5 {
+        jobs.enqueue(500);
+        assert_eq!(jobs.work("default", &fail(&round.to_string())), 500);
+    }
+    jobs.pass_days(8);
+
+    for seq in (1..=2500).rev().step_by(7) {
+        assert_eq!(jobs.status(seq).view.last_error, Some(((seq - 1) / 500).to_string()));
+    }
+}
+
+#[test]
+fn p6_deleting_a_group_repeats_nothing() {
+    for (version, preset, repeats) in [(4, "jobs", 3), (5, "jobs", 0), (5, "amqp", 0), (5, "standard", 3)] {
+        for group in ["default", "mailers"] {
+            let mut jobs = Jobs::new(version, &json!({"preset": preset, "keep_settled": true}));
+            jobs.enqueue(3);
+            jobs.work(group, &SettleKind::Ack);
+
+            let names_purge = jobs.delete(group).err().map(|message| message.contains("topics purge"));
+            assert_eq!(names_purge, (group == "default" && repeats == 0).then_some(true));
+            jobs.enqueue(1);
+            jobs.pass_days(1);
+            assert_eq!(jobs.work(group, &SettleKind::Ack), 1 + repeats, "{group} of {preset} at {version}");
+            assert_eq!(jobs.work("archive", &SettleKind::Ack), 4, "another name gets everything");
+
+            jobs.delete(group).unwrap();
+            assert_eq!(jobs.work(group, &SettleKind::Ack) > 0, repeats > 0);
+        }
+    }
+}
