@@ -102,43 +102,46 @@ impl History {
             settings.add_text(Setting::DeadLetterExchange, "Failed");
         }
 
-        let (shard, stored, leases, redrives, replayed, reached) = Default::default();
-        let mut history = Self { shard, rng, now: ClusterTime::new(1), stored, leases, redrives, replayed, reached };
-        history.run(&Command::SetDefaults(Box::new(defaults)));
+        let mut history = Self { rng, ..Self::empty(seed, defaults) };
         history.run(&Command::CreateTopic(CreateTopic { name: "jobs".to_owned(), settings }));
         history
+    }
+
+    /// A history without a topic.
+    fn empty(seed: u64, defaults: Defaults) -> Self {
+        let (shard, stored, leases, redrives, replayed, reached) = Default::default();
+        let (rng, now) = (Rng::new(seed), ClusterTime::new(1));
+        let mut history = Self { shard, rng, now, stored, leases, redrives, replayed, reached };
+        history.run(&Command::SetDefaults(Box::new(defaults)));
+        history
+    }
+
+    /// Publishes to any partition.
+    fn publish_one(&mut self, key: &[u8], size: u32, times: Times) -> Outcome {
+        let (producer_id, producer_seq) = (ProducerId::ZERO, ProducerSeq::ZERO);
+        let record = NewRecord { producer_id, producer_seq, key, has_headers: false, body: b"body" };
+        let sizes = RecordSizes { payload_bytes: size, value_bytes: value_bytes(size) };
+        let mut run = PublishRunBuilder::default();
+        run.add_timed(TOPIC, self.any_partition(), sizes, &record, times);
+
+        let mut batch = BatchBuilder::default();
+        batch.add_run(&run.take().unwrap());
+        self.apply(batch).outcomes.remove(0)
     }
 
     /// Publishes a few messages. Exactly those that would exceed a rejecting limit are refused.
     fn publish(&mut self) {
         for _ in 0..self.rng.below(4) {
             let key = *self.rng.pick(&[&b""[..], b"a", b"a", b"b"]);
-            let record = NewRecord {
-                producer_id: ProducerId::ZERO,
-                producer_seq: ProducerSeq::ZERO,
-                key,
-                has_headers: false,
-                body: b"body",
-            };
             let size = self.rng.below(40) as u32 + 1;
             let times =
                 Times { delay_ms: *self.rng.pick(&[0, 0, 0, 150, 900]), ttl_ms: *self.rng.pick(&[0, 0, 1, 700]) };
-            let mut run = PublishRunBuilder::default();
-            run.add_timed(
-                TOPIC,
-                self.any_partition(),
-                RecordSizes { payload_bytes: size, value_bytes: value_bytes(size) },
-                &record,
-                times,
-            );
 
             let ready = self.ready();
             let is_counted = self.has_passed_due();
             let is_over = self.is_over(ready.len() + 1, bytes_of(&ready) + u64::from(self.counted_bytes(size)));
-            let mut batch = BatchBuilder::default();
-            batch.add_run(&run.take().unwrap());
 
-            let is_refused = matches!(self.apply(batch).outcomes[0], Outcome::Refused(Refusal::QueueFull { .. }));
+            let is_refused = matches!(self.publish_one(key, size, times), Outcome::Refused(Refusal::QueueFull { .. }));
             let must_refuse = is_over && times.delay_ms == 0 && !self.topic().evicts_overflow();
             assert!(is_refused == must_refuse || (must_refuse && !is_counted), "refused: {is_refused} at {ready:?}");
             if is_refused {

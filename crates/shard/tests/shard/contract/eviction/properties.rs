@@ -1,6 +1,9 @@
 //! What a user expects of any combination of queue settings and groups. Unlike the models, these properties repeat no rule of the
 //! implementation. Apply version 3 breaks each of them.
 
+mod lifetime;
+mod second_group;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_delivery::{Death, DropReason, JobState};
@@ -53,7 +56,9 @@ const DELAYED_MAX: u64 = 6;
 #[ignore = "slow"]
 fn properties_hold_for_all_queue_settings() {
     for seed in 0..if std::env::var_os("MORTARMQ_FULL").is_some() { 2000 } else { 300 } {
-        assert_eq!(World::play(seed, 4), BTreeSet::new(), "seed {seed}");
+        for apply_version in [4, 5] {
+            assert_eq!(World::play(seed, apply_version), BTreeSet::new(), "seed {seed} at version {apply_version}");
+        }
     }
 }
 
@@ -268,7 +273,7 @@ impl World {
         }
         if settings.dead_letter_exchange().is_some() && settings.get(Setting::MaxPassedOver) > 100 {
             let has_expired = |(at, fact): (&(Partition, Seq), &mortarmq_delivery::MessageMeta)| {
-                fact.has_expired(self.history.now.get().into()) && self.acked.keys().any(|id| self.waits(*id, *at))
+                fact.has_expired(self.history.now.get().into()) && self.bound_groups().any(|id| self.waits(id, *at))
             };
             self.expect(Property::Progress, !self.history.stored.iter().any(has_expired));
         }
@@ -294,6 +299,13 @@ impl World {
             let is_stored = self.publish(0) && (0..DELAYED_MAX).all(|_| self.publish(1_000_000));
             self.expect(Property::EmptyQueue, is_stored);
         }
+    }
+
+    /// The groups to which the queue settings are promised to apply.
+    fn bound_groups(&self) -> impl Iterator<Item = GroupId> {
+        let works_alone = self.history.shard.state().defaults().apply_version >= 5;
+        let queue = self.history.topic().groups.get("default").filter(|id| works_alone && self.acked.contains_key(id));
+        self.acked.keys().copied().filter(move |id| queue.is_none_or(|queue| queue == id))
     }
 
     /// Whether a message is ready in a group, and was not redriven, which would have ended its TTL.
