@@ -91,6 +91,22 @@ def test_failure(tasks, queues):
     assert "return a / b" in error.traceback
 
 
+def test_dead_job_outlasts_its_retention(tasks, queues):
+    result = tasks.divide.using(priority=7).enqueue(1, 0)
+    queues.drain(skip_delays=True)
+    job = queues.job(result.id).status()
+    queues.client.update_topic(job["topic"], retention_bytes=1)
+    for _ in range(5):
+        tasks.divide.using(priority=7).enqueue(1)
+    until(lambda: queues.client.peek(job["topic"], partition=job["partition"])[0].sequence > 1)
+
+    found = tasks.divide.get_result(result.id)
+    assert (found.id, found.status, found.args, found.task.priority) == (result.id, "FAILED", [1, 0], 7)
+
+    queues.job(result.id).retry()
+    assert tasks.divide.get_result(result.id).status == "READY"
+
+
 @pytest.mark.parametrize("propagates", [True, False])
 def test_failure_logs_one_traceback(tasks, queues, framework, caplog, monkeypatch, propagates):
     monkeypatch.setattr(logging.getLogger(framework.signals.__package__), "propagate", propagates)

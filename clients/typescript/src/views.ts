@@ -81,6 +81,7 @@ export interface Job {
   cause: string | null;
   /** The later job of its key, if `cause` is "superseded". That job may be superseded too. */
   superseded_by?: { id: string; partition: number; offset: number; sequence: number } | null;
+  dead_letter?: { topic: string; partition: number; sequence: number };
   /** Why it waits. */
   reason: string | null;
   /** The value of its ack, or `null`. Present only if it is `acked` and the caller may produce or consume. */

@@ -83,6 +83,12 @@ class Successor(TypedDict):
     sequence: int
 
 
+class MessageLocation(TypedDict):
+    topic: str
+    partition: int
+    sequence: int
+
+
 class Job(TypedDict):
     """One message in one group."""
 
@@ -101,6 +107,7 @@ class Job(TypedDict):
     """Why it was dropped or dead-lettered."""
     superseded_by: NotRequired[Successor | None]
     """The later job of its key, if `cause` is "superseded". That job may be superseded too."""
+    dead_letter: NotRequired[MessageLocation]
     reason: str | None
     """Why it waits."""
     waiting: NotRequired[Wait]

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import builtins
 import json
+import re
 from datetime import UTC, datetime
 from typing import Any, ParamSpec, TypeVar
 
 from django.conf import settings
 
-from .. import errors, views
+from .. import Client, Message, errors, views
 from ..tasks import JobFailedError, ResultUnavailableError
 from ..tasks._failure import summarize
 from ..tasks.job import stored_result
@@ -19,6 +20,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 _END_STAGES = ("acked", "dead", "dropped")
+_REDRIVE_SOURCE = re.compile(r"from sequence (\d+) of (\S+)")
 
 
 def to_json(value: object) -> Any:
@@ -65,6 +67,22 @@ def to_error(text: str) -> base.TaskError:
     elif "." not in name or " " in name:
         name = "builtins.Exception"
     return base.TaskError(exception_class_path=name, traceback=text)
+
+
+def stored_call(client: Client, job: views.Job, trace: views.Trace) -> Message | None:
+    """The message of a job. If it has been dead for longer than its retention, only its dead letter has the call."""
+    places = [(job["topic"], job["sequence"])]
+    if dead_letter := job.get("dead_letter"):
+        places.append((dead_letter["topic"], dead_letter["sequence"]))
+    for event in reversed(trace["events"]):
+        if event["stage"] == "redriven" and (source := _REDRIVE_SOURCE.search(event["detail"])):
+            places.append((source[2], int(source[1])))
+
+    for topic, sequence in places:
+        stored = client.peek(topic, partition=job["partition"], start=sequence, limit=1)
+        if stored and stored[0].sequence == sequence:
+            return stored[0]
+    return None
 
 
 def add_status(result: base.TaskResult[..., Any], job: views.Job, trace: views.Trace) -> None:

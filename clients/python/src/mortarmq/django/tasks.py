@@ -122,14 +122,17 @@ class Backend(BaseTaskBackend):
         except (NotFoundError, InvalidRequestError, ValueError) as error:
             raise exceptions.TaskResultDoesNotExist(result_id) from error
 
-        topic, partition, sequence = job["topic"], job["partition"], job["sequence"]
-        queue = next((name for name, it in self._queues.items() if it.name == topic), None)
-        stored = client.peek(topic, partition=partition, start=sequence, limit=1) if queue else []
-        if queue is None or job["state"] == "settled" or not stored or stored[0].id != job["id"]:
+        queue = next((name for name, it in self._queues.items() if it.name == job["topic"]), None)
+        if queue is None or job["state"] == "settled":
             raise exceptions.TaskResultDoesNotExist(result_id)
 
-        result = self._result_of(queue, stored[0])
-        _results.add_status(result, job, client.trace(topic, partition, sequence))
+        trace = client.trace(job["topic"], job["partition"], job["sequence"])
+        if not (message := _results.stored_call(client, job, trace)):
+            raise exceptions.TaskResultDoesNotExist(result_id)
+
+        result = self._result_of(queue, message)
+        _results.update(result, id=job["id"])
+        _results.add_status(result, job, trace)
         return result
 
     def _create_app(self) -> tuple[App, dict[str, _Queue]]:
