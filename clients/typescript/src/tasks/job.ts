@@ -33,7 +33,10 @@ export class JobFailedError extends ResultError {
   override name = "JobFailedError";
 }
 
-/** A job has ended, but its result could not be stored or is no longer retained. */
+/**
+ * A job has ended without a readable result.
+ * With the `state` acked, it has succeeded. With settled, it ended too long ago to say how, and may not have run.
+ */
 export class ResultUnavailableError extends ResultError {
   override name = "ResultUnavailableError";
 }
@@ -112,7 +115,8 @@ function resultOf(job: Job): unknown {
     throw new ResultTimeoutError(job, `is still ${state}${reason ? ` (${reason})` : ""}${remedy}`);
   }
   if (job.superseded_by) throw new ResultTimeoutError(job, "has more successors than could be read");
-  if (state === "settled") throw new ResultUnavailableError(job, "has ended, but retention has removed its outcome");
+  if (state === "settled")
+    throw new ResultUnavailableError(job, "has ended, and may have failed: retention removed its outcome");
   if (state !== "acked") {
     const why = cause && cause !== state ? ` (${cause})` : "";
     throw new JobFailedError(job, `is ${state}${why}${last_error ? `: ${last_error}` : ""}`);

@@ -156,7 +156,7 @@ fn print_result(target: &Target<'_>, timeout: Option<Duration>) -> Result<(), Fa
             return writeln!(std::io::stdout(), "{line}").map_err(Failure::from_stdout);
         }
         (JobState::Acked, _) => "reading a result needs the produce or consume grant on the topic".to_owned(),
-        (JobState::Settled, _) => "the job has ended, and retention has removed its result".to_owned(),
+        (JobState::Settled, _) => "the job has ended, and may have failed: retention removed its outcome".to_owned(),
         (state, _) => match job.last_error.or(job.cause).filter(|why| why != state.as_str()) {
             Some(why) => format!("the job is {state}: {}", why.lines().next().unwrap_or_default()),
             None => format!("the job is {state}"),

@@ -28,7 +28,10 @@ class JobFailedError(_ResultError):
 
 
 class ResultUnavailableError(_ResultError):
-    """The job has ended, but its result could not be stored or is no longer retained. `job` is its status."""
+    """The job has ended without a readable result. `job` is its status.
+
+    With the state `acked`, it has succeeded. With `settled`, it ended too long ago to say how, and may not have run.
+    """
 
 
 class Job(Generic[R]):
@@ -108,7 +111,7 @@ def stored_result(job: views.Job) -> object:
         remedy = ": no worker runs this task, so start one" if job["reason"] == "no_consumer" else ""
         raise TimeoutError(f"{subject} is still {state}{reason}{remedy}")
     if state == "settled":
-        raise ResultUnavailableError(f"{subject} has ended, but retention has removed its outcome", job)
+        raise ResultUnavailableError(f"{subject} has ended, and may have failed: retention removed its outcome", job)
     if state != "acked":
         cause = f" ({job['cause']})" if job["cause"] not in (None, state) else ""
         last_error = f": {job['last_error']}" if job["last_error"] else ""
