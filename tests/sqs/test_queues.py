@@ -94,6 +94,15 @@ def test_a_deleted_queue_can_be_created_again_at_once(sqs, create):
     assert queue.counts() == (1, 0, 0)
 
 
+def test_deleting_the_group_repeats_nothing(node, create):
+    queue = create()
+    queue.send("done")
+    queue.delete_message(ReceiptHandle=queue.receive()[0]["ReceiptHandle"])
+
+    assert "topics purge" in node.cli("groups", "delete", f"{queue.name}/default", "--yes").stderr
+    assert queue.counts() == (0, 0, 0)
+
+
 def test_counts_are_exact_and_a_purge_removes_everything(node, create):
     queue = create()
     queue.fill(list("abcde"))
