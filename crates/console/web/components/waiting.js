@@ -57,7 +57,7 @@ function holdNotice(topic, { reason, group, partition, seq, bytes }) {
   const held = `${size(bytes)} past the retention`;
   let text = `Group ${group ?? ""} holds ${held}. Consume or purge its messages, delete it, or set retention_ms to drop them.`;
   if (reason === "delayed") text = `Delayed messages hold ${held}.`;
-  else if (group === null) text = `Unread dead letters hold ${held}. Consume them, or set retention_ms to drop them.`;
+  else if (group === null) text = `Unread messages hold ${held}. Consume them, or set retention_ms to drop them.`;
   else if (group === "default" && isDeadLetterTopic(topic))
     text = `Unsettled dead letters hold ${held}. Redrive or purge them.`;
 
