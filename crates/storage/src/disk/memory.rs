@@ -37,6 +37,7 @@ struct State {
     directories: BTreeMap<PathBuf, Directory>,
     operations: u64,
     syncs: u64,
+    read_bytes: u64,
     crash_at: Option<u64>,
     fail_at: BTreeSet<u64>,
     fail_writeback_at: Option<u64>,
@@ -118,6 +119,12 @@ impl MemoryDisk {
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.lock().operations
+    }
+
+    /// The bytes that reads have requested so far.
+    #[must_use]
+    pub fn read_bytes(&self) -> u64 {
+        self.lock().read_bytes
     }
 
     /// Whether a short write has ended inside unsynced data.
@@ -395,6 +402,7 @@ struct MemoryFile {
 impl DiskFile for MemoryFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         lock(&self.state).check_power()?;
+        lock(&self.state).read_bytes += buffer.len() as u64;
         let image = lock(&self.image);
         let end = in_memory(offset)?.checked_add(buffer.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
         let range = end - buffer.len()..end;

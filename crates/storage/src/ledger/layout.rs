@@ -1,5 +1,7 @@
 //! The header of a ledger entry.
 
+use std::ops::Range;
+
 use bytes::{Buf, BufMut};
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
@@ -38,6 +40,11 @@ impl EntryHeader {
         let (first_seq, payload_crc) = (Seq::new(fields.get_u64_le()), fields.get_u32_le());
         let parsed = Self { payload_bytes, count, first_seq, payload_crc };
         (parsed.encode(topic, partition) == header).then_some(parsed)
+    }
+
+    /// The sequences that the entry covers.
+    pub(super) fn seqs(&self) -> Range<Seq> {
+        self.first_seq..Seq::new(self.first_seq.get().saturating_add(self.count.into()))
     }
 
     /// Whether the entry covers this sequence.

@@ -12,6 +12,7 @@
 //! | 20 | header_crc u32 | CRC32C of topic, partition and the above, so a damaged length cannot misdirect a scan |
 
 mod blocks;
+mod indexes;
 mod layout;
 mod reader;
 mod repair;
@@ -21,7 +22,7 @@ mod writer;
 use bytes::Bytes;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
-pub(crate) use blocks::Blocks;
+pub(crate) use indexes::Indexes;
 pub(crate) use reader::{read, read_page};
 pub(crate) use repair::{repair, sound_entries};
 pub(crate) use verify::{check_entry, intact_entry_bytes, last_payload};

@@ -6,6 +6,8 @@ use std::sync::PoisonError;
 use bytes::Bytes;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
+use super::blocks::{BLOCK_BYTES, Block, Blocks};
+use super::indexes::INDEX_BYTES_MAX;
 use super::layout::{ENTRY_BYTES, EntryHeader};
 use super::{LedgerExtent, LedgerPage, LedgerRecord};
 use crate::disk::Window;
@@ -22,7 +24,15 @@ pub(crate) fn read(
     let mut found = Vec::new();
     for extent in files.unwrap_or_default() {
         let identity = shared.identity((topic, partition), Kind::Ledger, extent.number);
-        read_file(shared, identity, extent.bytes, seq, &mut found)?;
+        let index = shared.indexes().of(identity);
+
+        let mut blocks = index.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = read_file(shared, identity, extent.bytes, &mut blocks, seq, &mut found);
+        drop(blocks);
+
+        // A read that has failed may have added blocks too.
+        shared.indexes().account(identity, INDEX_BYTES_MAX);
+        result?;
     }
     Ok(found.into_iter().map(|record| record.payload).collect())
 }
@@ -32,22 +42,39 @@ fn read_file(
     shared: &Shared,
     identity: FileIdentity,
     file_bytes: u64,
+    blocks: &mut Blocks,
     seq: Seq,
     found: &mut Vec<LedgerRecord>,
 ) -> Result<(), ReadError> {
-    let blocks = shared.ledger_blocks(identity)?;
-    let mut blocks = blocks.lock().unwrap_or_else(PoisonError::into_inner);
-    for offsets in blocks.covering(seq) {
-        scan(shared, identity, offsets.end, offsets, |header, _| header.holds(seq), found)?;
+    blocks.reopen_last(file_bytes);
+
+    for block in blocks.covering(seq) {
+        let mut covered = Vec::new();
+        let is_wanted = |header: &EntryHeader, _| {
+            covered.push(header.seqs());
+            header.holds(seq)
+        };
+        scan(shared, identity, block.offsets.end, block.offsets.clone(), is_wanted, found)?;
+
+        if !block.has_runs() {
+            *block = Block::new(block.offsets.clone(), covered);
+        }
     }
 
     let rest = blocks.end()..file_bytes;
-    let mut open = blocks.begin();
-    let index = |header: &EntryHeader, end| {
-        blocks.add(&mut open, header, end);
+    if rest.is_empty() {
+        return Ok(());
+    }
+
+    let mut covered = Vec::new();
+    let is_wanted = |header: &EntryHeader, end| {
+        covered.push(header.seqs());
+        if end >= file_bytes.min(blocks.end() + BLOCK_BYTES) {
+            blocks.push(Block::new(blocks.end()..end, std::mem::take(&mut covered)));
+        }
         header.holds(seq)
     };
-    scan(shared, identity, file_bytes, rest, index, found).map(drop)
+    scan(shared, identity, file_bytes, rest, is_wanted, found).map(drop)
 }
 
 /// Reads the entries that start within `max_bytes` of a position, which is a file's number and an offset.

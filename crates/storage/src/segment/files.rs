@@ -12,7 +12,7 @@ use super::ReadError;
 use super::checkpoint::Outstanding;
 use super::layout::{FILE_HEADER_BYTES, FileIdentity, HeaderCheck, INDEX_ENTRY_BYTES, Kind, VERSION};
 use crate::disk::{Disk, DiskFile};
-use crate::ledger::{Blocks, LedgerExtent};
+use crate::ledger::{Indexes, LedgerExtent};
 
 /// A partition of one incarnation of a topic.
 pub(crate) type Key = (TopicIncarnation, Partition);
@@ -24,8 +24,7 @@ pub(crate) struct Shared {
     pub(super) topics: PathBuf,
     views: RwLock<BTreeMap<Key, View>>,
     open_files: Mutex<OpenFiles>,
-    /// The index of each ledger file that has been read.
-    blocks: Mutex<BTreeMap<FileIdentity, Arc<Mutex<Blocks>>>>,
+    indexes: Mutex<Indexes>,
     outstanding: Mutex<Outstanding>,
     /// Locked during each sync by the writer.
     has_failed_sync: Mutex<bool>,
@@ -101,8 +100,8 @@ const EVICTED_FILES: usize = MAX_OPEN_FILES / 8;
 
 impl Shared {
     pub(super) fn new(disk: Arc<dyn Disk>, topics: PathBuf) -> Self {
-        let (views, open_files, blocks, outstanding, has_failed_sync) = Default::default();
-        Self { disk, topics, views, open_files, blocks, outstanding, has_failed_sync }
+        let (views, open_files, indexes, outstanding, has_failed_sync) = Default::default();
+        Self { disk, topics, views, open_files, indexes, outstanding, has_failed_sync }
     }
 
     /// The disk work that is left to checkpoints. A checkpoint holds the lock while it is written.
@@ -152,19 +151,18 @@ impl Shared {
     /// Closes the files of the topics that match `gone`.
     pub(super) fn close_files(&self, gone: impl Fn(TopicIncarnation) -> bool) {
         self.open_files().files.retain(|identity, _| !gone(identity.topic));
-        self.blocks().retain(|identity, _| !gone(identity.topic));
+        self.indexes().remove_if(|identity| gone(identity.topic));
     }
 
     /// Closes one file.
     pub(super) fn close_file(&self, identity: FileIdentity) {
         self.open_files().files.remove(&identity);
-        self.blocks().remove(&identity);
+        self.indexes().remove(identity);
     }
 
-    /// The index of a ledger file, unless the file cannot be opened.
-    pub(crate) fn ledger_blocks(&self, identity: FileIdentity) -> Result<Arc<Mutex<Blocks>>, ReadError> {
-        self.open(identity)?;
-        Ok(Arc::clone(self.blocks().entry(identity).or_default()))
+    /// The indexes of the ledger files.
+    pub(crate) fn indexes(&self) -> MutexGuard<'_, Indexes> {
+        self.indexes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The file's path.
@@ -200,10 +198,6 @@ impl Shared {
         }
         self.open_files().keep(identity, file.clone());
         Ok(file)
-    }
-
-    fn blocks(&self) -> MutexGuard<'_, BTreeMap<FileIdentity, Arc<Mutex<Blocks>>>> {
-        self.blocks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn open_files(&self) -> MutexGuard<'_, OpenFiles> {

@@ -1,6 +1,7 @@
 //! Tests that appended data reads back unchanged, only after a flush, and that damaged data is never served.
 
 mod faults;
+mod ledger_reads;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
