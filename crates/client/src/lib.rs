@@ -148,7 +148,7 @@ pub use mortarmq_transport::Roots;
 pub use mortarmq_types::{
     Attempt, Cause, CommitIndex, DeliveryId, Epoch, Partition, Position, ProducerId, ProducerSeq, Seq, WallTime,
 };
-pub use mortarmq_wire::ops::{StartPolicy, TopicState};
+pub use mortarmq_wire::ops::{IdPrefix, StartPolicy, TopicState};
 pub use mortarmq_wire::{ErrorCode, Outcome};
 pub use options::{
     ClientOptions, ConsumerOptions, ProducerOptions, PullOptions, ReconnectOptions, TlsOptions, TopicOptions,

@@ -4,13 +4,14 @@ use bytes::BytesMut;
 use mortarmq_calls::refusal::settle_code;
 use mortarmq_calls::{Delivery, Failure, MetadataView, Reply, Response};
 use mortarmq_service::contents::{stored_body, without_blind_copies};
+use mortarmq_shard::lineage::IdChange;
 use mortarmq_shard::{Notice, Published, SettleCode};
 use mortarmq_types::{MonotonicTime, Position, TopicIncarnation};
 use mortarmq_wire::frame::{MAX_BATCH_ITEMS, WIRE_VERSION};
 use mortarmq_wire::ops::{
-    AckOk, ConnectOk, ControlAckOk, CreditOk, DeclareOk, ErrorAnswer, HeartbeatOk, IdentifyOk, ItemCode, Message,
-    MetadataNode, MetadataOk, MetadataTopic, NackOk, NoticeKind, PingOk, PublishBatchOk, PublishOk, PullOk, RecordOk,
-    SettleOk, SubscribeOk, TopicState, TransactionOk,
+    AckOk, ConnectOk, ControlAckOk, CreditOk, DeclareOk, ErrorAnswer, HeartbeatOk, IdPrefix, IdentifyOk, ItemCode,
+    Message, MetadataNode, MetadataOk, MetadataTopic, NackOk, NoticeKind, PingOk, PublishBatchOk, PublishOk, PullOk,
+    RecordOk, SettleOk, SubscribeOk, TopicState, TransactionOk,
 };
 use mortarmq_wire::{EncodeError, ErrorCode, List, Op, Outcome, RecordBody};
 
@@ -272,6 +273,14 @@ fn write_metadata(
         });
     }
 
+    let mut prefixes = Vec::new();
+    if let [only] = &view.topics[..] {
+        // Producers need this lookup, so it must not fail even after dozens of restores of a thousand partitions.
+        for &IdChange { partition, first_seq, prefix } in only.id_changes.iter().take(u16::MAX.into()) {
+            prefixes.push(IdPrefix { partition, first_seq, prefix });
+        }
+    }
+
     let node_id = session.api.config.node_id;
     let own_address = session.client_address.to_string();
     let peers = session.api.process.nodes();
@@ -281,7 +290,7 @@ fn write_metadata(
     // The order names the leader even if no topic does.
     nodes.sort_by_key(|node| (node.node_id != view.leader, node.node_id));
     let (nodes, topics) = (List::from(&nodes[..]), List::from(&topics[..]));
-    MetadataOk { nodes, topics, position }.encode_with_priorities(&with_priorities, out).map_err(|error| {
+    MetadataOk { nodes, topics, position }.encode_with_id_prefixes(&with_priorities, &prefixes, out).map_err(|error| {
         Failure::new(
             ErrorCode::TooLarge,
             format!("the response does not fit in a frame ({error}); request fewer topics"),

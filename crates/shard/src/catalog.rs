@@ -9,14 +9,15 @@
 //! 3. `rewound` has exactly the listings with a rewind.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use mortarmq_types::{TopicIncarnation, WallTime};
+use mortarmq_types::{Partition, Seq, TopicIncarnation, WallTime};
 
 use crate::effect::MessageLocation;
 use crate::exchange::Exchanges;
-use crate::lineage::{Lineage, Rewind};
+use crate::lineage::{IdChange, Lineage, Rewind};
 use crate::names::source_name;
 use crate::outcome::Refusal;
 use crate::profile::{PROFILES_BYTES_MAX, Profile};
@@ -100,6 +101,32 @@ impl Catalog {
     pub fn issuers_of(&self, message: MessageLocation) -> impl Iterator<Item = [u8; 16]> {
         let rewinds = self.rewound.get(&message.topic).map_or(&[][..], |listing| &listing.rewinds);
         self.lineage.holders_of(message).map(move |cluster_id| Rewind::salted(rewinds, message, cluster_id))
+    }
+
+    /// The points at which [`Self::issuer_of`] changes in a partition, ascending. Before the first, the issuer is this cluster.
+    #[must_use]
+    pub fn id_changes(&self, topic: TopicIncarnation, partition: Partition) -> Vec<IdChange> {
+        let rewinds = self.rewound.get(&topic).into_iter().flat_map(|listing| &listing.rewinds);
+        let restores = self.lineage.0.iter().filter_map(|generation| generation.last_seqs.get(&topic));
+
+        let mut starts = BTreeSet::from([Seq::FIRST]);
+        for last_seqs in rewinds.map(|rewind| &rewind.last_seqs).chain(restores) {
+            starts.extend(last_seqs.get(partition.index()).map(|last| last.next()));
+        }
+
+        let mut changes = Vec::new();
+        let mut previous = self.lineage.cluster_id();
+        for seq in starts {
+            let Some(issuer) = self.issuer_of(MessageLocation { topic, partition, seq }) else { break };
+            if previous.replace(issuer) != Some(issuer) {
+                changes.push(IdChange {
+                    partition,
+                    first_seq: seq,
+                    prefix: (u128::from_be_bytes(issuer) >> 96) as u32,
+                });
+            }
+        }
+        changes
     }
 
     /// The user with exactly this name.

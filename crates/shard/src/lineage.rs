@@ -8,7 +8,7 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-use mortarmq_types::{CommitIndex, DeliveryId, Seq, TopicIncarnation};
+use mortarmq_types::{CommitIndex, DeliveryId, Partition, Seq, TopicIncarnation};
 
 use crate::effect::MessageLocation;
 use crate::placement::NUMBER_MAX;
@@ -39,6 +39,15 @@ pub struct Rewind {
     pub(crate) salt: u32,
     /// The last sequence that each partition kept.
     pub(crate) last_seqs: Vec<Seq>,
+}
+
+/// The point in a partition from which job ids start differently, because of a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct IdChange {
+    pub partition: Partition,
+    pub first_seq: Seq,
+    /// The first 32 bits of the ids.
+    pub prefix: u32,
 }
 
 impl Rewind {

@@ -218,7 +218,7 @@ async fn publish(args: &Args, source: Source) -> Result<(), Failure> {
 async fn confirm_all(
     client: &Client,
     args: &Args,
-    ids: Option<JobIds>,
+    mut ids: Option<JobIds>,
     mut in_flight: mpsc::Receiver<InFlight>,
     rows: &mut Rows,
     tally: &mut Tally,
@@ -230,7 +230,10 @@ async fn confirm_all(
             Ok(published) => {
                 tally.count(args, published.deduplicated);
                 progress.bar().inc(1);
-                let id = Cell::text(ids.map(|ids| ids.of(&published)).as_deref());
+                let id = match &mut ids {
+                    Some(ids) => Cell::Text(ids.of(client, &published).await),
+                    None => Cell::Absent,
+                };
                 rows.push(vec![Cell::Number(published.partition.get().into()), Cell::Number(published.seq.get()), id])?;
             }
             Err(error) => {

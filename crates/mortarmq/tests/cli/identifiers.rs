@@ -82,6 +82,21 @@ fn message_ids_survive_restores() {
     compare_message_ids(in_a_further_shard);
 }
 
+#[test]
+#[ignore = "slow"]
+fn pub_prints_the_stored_ids_after_a_restore() {
+    let directory = tempfile::tempdir().unwrap();
+    let original = in_one_shard(&directory.path().join("original"));
+    let publish = |broker: &Broker, key| broker.rows(&["pub", "jobs", "x", "--show-id", "--idempotency-key", key]);
+    let first = publish(&original, "a");
+
+    let restored = restore(&back_up(&original), "restored");
+    assert_eq!(publish(&restored, "a"), first, "a repeat names the same job");
+
+    let row = publish(&restored, "b");
+    restored.rows(&["trace", row.trim_end().rsplit('\t').next().unwrap()]);
+}
+
 fn compare_message_ids(create: Create) {
     let directory = tempfile::tempdir().unwrap();
     let mut broker = create(&directory.path().join("original"));

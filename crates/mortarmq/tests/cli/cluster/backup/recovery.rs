@@ -133,6 +133,10 @@ fn p1_old_backup_of_a_shard_yields_to_the_table() {
 
     // A new message gets the position of a lost one, but not its id, also after a move and a restart.
     let new_job = enqueue();
+    for node in &machines.nodes[..5] {
+        let row = node.rows(&["pub", "kept", "x", "--show-id"]);
+        http.get(&format!("/v1/jobs/{}", row.trim_end().rsplit('\t').next().unwrap())).expect(200);
+    }
     machines.nodes[0].rows(&["topics", "move", "kept", "--shard", "0"]);
     machines.nodes[0].stop();
     machines.nodes[0].spawn();
