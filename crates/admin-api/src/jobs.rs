@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::{ErrorBody, JobState, MessageLocation, TraceStanding, WaitView, WorkerName};
+use crate::{ErrorBody, JobState, Message, MessageLocation, TraceStanding, WaitView, WorkerName};
 
 /// The status of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
@@ -78,11 +78,21 @@ impl JobView {
     }
 }
 
+/// One job of a list.
+#[derive(Clone, Debug, Deserialize)]
+pub struct ListedJob {
+    /// The job's status.
+    #[serde(flatten)]
+    pub view: JobView,
+    /// The job's message, if it was requested and the caller may consume.
+    pub message: Option<Message>,
+}
+
 /// One page of a group's jobs in one state.
-#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize)]
 pub struct JobPage {
     /// The jobs, ordered by partition and sequence. A page before the last can be short or empty.
-    pub jobs: Vec<JobView>,
+    pub jobs: Vec<ListedJob>,
     /// The `page_token` of the next page; empty after the last.
     pub next_page_token: String,
 }

@@ -38,7 +38,7 @@ pub use contents::Contents;
 pub use exchanges::{
     CreatedExchange, DefinedExchange, Page, RouteEntry, VisibleExchanges, check_binding, check_exchange,
 };
-pub use jobs::{JOBS_AT_ONCE, JobList};
+pub use jobs::{JOBS_AT_ONCE, JobList, JobSelection, ListedJob};
 pub use limits::{Limits, Permit};
 pub use links::Parent;
 pub use messages::{Message, Messages, Publish, Receive, Stored, Visibility, random_id};

@@ -36,6 +36,17 @@ pub enum JobFilter {
     Running,
     /// Those with an unsettled dead letter.
     Dead,
+    /// Those that are due, and neither leased nor expired.
+    Pending,
+}
+
+impl JobFilter {
+    pub(super) const fn apply_version(self) -> u32 {
+        match self {
+            Self::Delayed | Self::Retrying | Self::Running | Self::Dead => 4,
+            Self::Pending => 5,
+        }
+    }
 }
 
 /// A part of a list of jobs.
@@ -71,6 +82,9 @@ pub struct JobResponse {
     /// The encoded [`JobResult`](mortarmq_shard::ledger::JobResult) of an acked job, unless the caller may not read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<String>,
+    /// The dead letter that holds the message of a redriven job, which can outlive the original.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redriven_from: Option<Seq>,
 }
 
 /// The part of a job's status that needs no disk read.

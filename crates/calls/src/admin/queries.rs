@@ -115,7 +115,7 @@ table! {
 
     /// Up to `limit` jobs of a group, from the position of `first` on. The search stops after a bounded number of steps.
     JobList { first: JobAddress, filter: JobFilter, limit: usize } -> JobPositions {
-        apply_version: 4, target: Target::Topic(&first.topic), audience: Audience::AnyGrant
+        apply_version: filter.apply_version(), target: Target::Topic(&first.topic), audience: Audience::AnyGrant
     }
 
     /// Those of some jobs that may have been canceled, found without a disk read. `of` names their topic and group.

@@ -109,6 +109,12 @@ impl GroupPartition {
         self.first_passed(from..Seq::MAX).into_iter().chain(deferred).min()
     }
 
+    /// The first message from `from` on that has an entry, as every leased or retrying one does. A fair group's backlog is packed.
+    #[must_use]
+    pub fn next_unpacked(&self, from: Seq) -> Option<Seq> {
+        self.entries.first(from..Seq::MAX)
+    }
+
     /// The delay time until which an unsettled message is [delayed](JobState::Delayed). `scheduled` is its due time in the
     /// partition's schedule.
     #[must_use]

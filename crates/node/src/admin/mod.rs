@@ -32,6 +32,8 @@ pub(crate) struct Admin {
     /// Responses about a job that wait for its history, by read ticket.
     jobs: BTreeMap<u64, jobs::PendingJob>,
     dead_jobs: jobs::DeadJobs,
+    /// Lists of jobs that wait for index entries, by read ticket.
+    lists: BTreeMap<u64, jobs::PendingList>,
     /// Seeks by time that wait for a disk read: the query and the group, by read ticket.
     seeking: BTreeMap<u64, (u64, GroupId)>,
     pub(crate) waiters: jobs::JobWaiters,

@@ -5,7 +5,7 @@ use mortarmq_calls::refusal::unknown_topic;
 use mortarmq_calls::{Failure, MoveResponse, Query, QueryResponse};
 use mortarmq_types::{Mutant, NodeId};
 
-use crate::admin::jobs::{Timing, job_summaries, list_jobs, maybe_canceled};
+use crate::admin::jobs::{Timing, job_summaries, maybe_canceled};
 use crate::admin::queries::{PendingRead, Requester, ResponseKind};
 use crate::admin::{findings, group_load, group_view, summary};
 use crate::api::config::Now;
@@ -124,7 +124,6 @@ impl Node {
         } = self;
         let base = &engine.base;
         let state = base.state();
-        let leader = base.leader().map(NodeId::get);
 
         let topic =
             query.topic().map(|name| state.topic_by_name(name).ok_or_else(|| unknown_topic(name))).transpose()?;
@@ -144,7 +143,7 @@ impl Node {
             Query::Topics => topics::list(state).into(),
             Query::Exchanges { names } => exchanges::describe(state, names).into(),
             Query::Schedules(selection) => publisher.list_schedules(base, selection).into(),
-            Query::Topic { .. } => topics::describe(state, named().0, named().1, leader).into(),
+            Query::Topic { .. } => topics::describe(state, named().0, named().1, base.leader().map(NodeId::get)).into(),
             Query::Groups { .. } => {
                 let diagnosis = Diagnosis::for_topic(engine, consumers, named().1);
                 group_view::view(named().1, &admin.ages, &diagnosis).into()
@@ -182,7 +181,9 @@ impl Node {
                 let timing = if matches!(query, Query::JobEnd(_)) { Timing::AtEnd } else { Timing::Now };
                 return admin.query_job(engine, consumers, requester, job, timing).map(|()| None);
             }
-            Query::JobList { first, filter, limit } => list_jobs(base, first, *filter, *limit)?,
+            Query::JobList { first, filter, limit } => {
+                return admin.list_jobs(engine, requester, first, *filter, *limit);
+            }
             Query::MaybeCanceled { of, jobs } => maybe_canceled(base, of, jobs)?,
             Query::Jobs { first, count } => job_summaries(base, first, *count)?,
             Query::Trace { partition, seq, .. } => {

@@ -5,23 +5,41 @@
 
 use futures_util::future::join_all;
 use mortarmq_admin_api::{JobState, JobView, MessageLocation};
-use mortarmq_calls::{ErrorCode, Failure, JobAddress, JobFilter, JobPositions, queries};
+use mortarmq_calls::{ErrorCode, Failure, JobAddress, JobFilter, JobPositions, PeekedMessage, queries};
 use mortarmq_types::{Partition, Seq};
 
 use super::{JOBS_AT_ONCE, confirmed};
+use crate::access::Action;
 use crate::access::login::Caller;
 use crate::queue::Queue;
+
+/// The jobs that a page holds.
+#[derive(Clone, Copy, Debug)]
+pub struct JobSelection {
+    pub filter: JobFilter,
+    /// The most jobs on the page.
+    pub limit: usize,
+    /// Whether to read the message of each job, if the caller may consume.
+    pub includes_messages: bool,
+}
+
+/// One job of a page.
+#[derive(Debug)]
+pub struct ListedJob {
+    pub view: JobView,
+    pub message: Option<PeekedMessage>,
+}
 
 /// One page of jobs.
 #[derive(Debug, Default)]
 pub struct JobList {
-    pub jobs: Vec<JobView>,
+    pub jobs: Vec<ListedJob>,
     /// The position at which the list continues, if it does.
     pub next: Option<(Partition, Seq)>,
 }
 
 impl Queue {
-    /// Up to `limit` jobs, from the position of `first` on. It needs any grant on the topic.
+    /// One page of jobs, from the position of `first` on. It needs any grant on the topic.
     ///
     /// # Errors
     /// If the topic or group does not exist, or no leader can confirm the list.
@@ -29,17 +47,34 @@ impl Queue {
         &self,
         caller: &Caller,
         first: JobAddress,
-        filter: JobFilter,
-        limit: usize,
+        mut selection: JobSelection,
     ) -> Result<JobList, Failure> {
+        selection.includes_messages &= caller.rights.may(Action::Consume, &first.topic);
+        let JobSelection { filter, limit, .. } = selection;
         let JobPositions { topic, group, found, next } = self.find_positions(caller, &first, filter, limit).await?;
         let first = JobAddress { group: Some(group), incarnation: Some(topic), ..first };
 
         let mut list = JobList { jobs: Vec::new(), next };
-        for chunk in found.chunks(JOBS_AT_ONCE) {
+        let mut rest = &found[..];
+        let mut bytes = 0;
+        while !rest.is_empty() {
+            // Start small and follow the sizes so far, to read few large messages that the page cannot hold.
+            let count = list.jobs.len();
+            let fitting = (PAGE_BYTES.saturating_sub(bytes) * count / bytes.max(1)).clamp(2, JOBS_AT_ONCE);
+            let width = if selection.includes_messages { fitting } else { JOBS_AT_ONCE };
+            let (chunk, later) = rest.split_at(width.min(rest.len()));
+            rest = later;
+
             let jobs = chunk.iter().map(|&(partition, seq)| JobAddress { partition, seq, ..first.clone() });
-            for view in join_all(jobs.map(|job| self.describe_listed(caller, job, filter))).await {
-                list.jobs.extend(view?);
+            let described = join_all(jobs.map(|job| self.describe_listed(caller, job, selection))).await;
+            for (&(partition, seq), job) in chunk.iter().zip(described) {
+                let Some(job) = job? else { continue };
+                bytes += job.message.as_ref().map_or(0, |message| message.record.body().len());
+                list.jobs.push(job);
+
+                if bytes >= PAGE_BYTES {
+                    return Ok(JobList { next: Some((partition, seq.next())), ..list });
+                }
             }
         }
         Ok(list)
@@ -71,16 +106,35 @@ impl Queue {
         &self,
         caller: &Caller,
         job: JobAddress,
-        filter: JobFilter,
-    ) -> Result<Option<JobView>, Failure> {
-        let state = match filter {
-            JobFilter::Delayed | JobFilter::Retrying => JobState::Scheduled,
-            JobFilter::Running => JobState::Leased,
-            JobFilter::Dead => return self.describe_dead(caller, job).await,
+        selection: JobSelection,
+    ) -> Result<Option<ListedJob>, Failure> {
+        let found = match selection.filter {
+            JobFilter::Pending => self.describe_in(caller, job, JobState::Pending).await?,
+            JobFilter::Delayed | JobFilter::Retrying => self.describe_in(caller, job, JobState::Scheduled).await?,
+            JobFilter::Running => self.describe_in(caller, job, JobState::Leased).await?,
+            JobFilter::Dead => self.describe_dead(caller, job.clone()).await?.map(|view| (view, Some(job.seq))),
         };
+        let Some((view, dead_letter)) = found else { return Ok(None) };
 
-        let view = confirmed(self.query(caller, queries::Job { job }).await)?.view;
-        Ok((view.state == state).then_some(view))
+        let message =
+            if selection.includes_messages { self.message_of(caller, &view, dead_letter).await? } else { None };
+        Ok(Some(ListedJob { view, message }))
+    }
+
+    /// Describes a job that is in `state`, with the dead letter from which it was redriven.
+    async fn describe_in(
+        &self,
+        caller: &Caller,
+        job: JobAddress,
+        state: JobState,
+    ) -> Result<Option<(JobView, Option<Seq>)>, Failure> {
+        let reply = self.query(caller, queries::Job { job }).await;
+        match confirmed(reply) {
+            Ok(job) => Ok((job.view.state == state).then_some((job.view, job.redriven_from))),
+            // In a topic without groups, retention has removed the job since the search.
+            Err(failure) if failure.code == ErrorCode::UnknownJob => Ok(None),
+            Err(failure) => Err(failure),
+        }
     }
 
     /// Describes the job of a dead letter, unless it failed in another group or has run again.
@@ -116,3 +170,5 @@ impl Queue {
 
 /// The queries that one page may take. Each examines a few thousand messages.
 const SEARCHES_MAX: usize = 64;
+/// A page ends with the message that reaches this size, as a peek does.
+const PAGE_BYTES: usize = 4 << 20;

@@ -1,9 +1,10 @@
-//! The operations on jobs: `ids` finds one, `wait` waits for its end, `change` cancels, reschedules or retries it, and `list` pages
-//! through many.
+//! The operations on jobs: `ids` finds one, `wait` waits for its end, `change` cancels, reschedules or retries it, `list` pages
+//! through many, and `message` reads their payloads.
 
 mod change;
 mod ids;
 mod list;
+mod message;
 mod wait;
 
 use std::collections::BTreeSet;
@@ -14,7 +15,7 @@ use mortarmq_calls::{Failure, JobAddress, JobResponse, QueryReply, queries};
 use mortarmq_shard::Catalog;
 use mortarmq_types::{Partition, Seq};
 
-pub use self::list::JobList;
+pub use self::list::{JobList, JobSelection, ListedJob};
 use crate::access::Action;
 use crate::access::login::Caller;
 use crate::messages::Stored;

@@ -1,69 +1,149 @@
 //! `jobs list TOPIC`.
 
-use mortarmq_admin_api::{JobPage, JobView};
+use std::io::IsTerminal as _;
+
+use mortarmq_admin_api::{JobPage, ListedJob};
 
 use crate::admin::{Admin, AdminArgs, Route};
+use crate::commands::peek;
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, note, one_line, utc};
 
-/// List a group's running, retrying, delayed and dead jobs
+/// List a group's running, retrying, delayed, dead and pending jobs
 ///
-/// Columns: id, state, due, attempts, last_error (its first line). To see the pending jobs, use `peek`.
+/// Columns: id, state, due, attempts, last_error (its first line). A terminal, --json, --show-value and --state pending add key
+/// and value, which need the consume grant. The value of a task's job holds its arguments.
+///
+/// Without --state, only a table on a terminal includes pending jobs, and at most 100. A note on stderr says if any are left out.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:\n  mortarmq jobs list orders\n  mortarmq jobs list orders --state dead")]
+#[command(
+    after_help = "Examples:\n  mortarmq jobs list orders\n  mortarmq jobs list orders --state pending --count 20"
+)]
 pub(crate) struct Args {
     /// Topic name
     topic: String,
     /// Only the jobs in these states, separated by commas
-    #[arg(long, value_name = "STATE", value_delimiter = ',', value_parser = STATES, default_values = STATES, hide_default_value = true)]
+    #[arg(long, value_name = "STATE", value_delimiter = ',', value_parser = STATES)]
     state: Vec<String>,
     /// Consumer group; without it, the topic's only group or `default`
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
+    /// Stop after this many jobs
+    #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
+    /// Add the columns `key` and `value` to TSV, and show whole values on a terminal
+    #[arg(long)]
+    show_value: bool,
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
     rows: RowArgs,
 }
 
+/// A list that is being printed.
+struct Listing<'a> {
+    args: &'a Args,
+    admin: Admin,
+    rows: Rows,
+    shows_messages: bool,
+    /// The rows that may still be printed.
+    left: u64,
+}
+
 /// Prints one row per job, state by state.
 pub(super) fn run(args: &Args) -> Result<(), Failure> {
-    let admin = Admin::new(&args.admin)?;
-    let group = args.group.as_deref().unwrap_or_default();
-    let mut rows = Rows::streamed(&["id", "state", "due", "attempts", "last_error"], args.rows);
-    let mut is_empty = true;
+    let names_pending = args.state.iter().any(|state| state == PENDING);
+    let shows_messages = names_pending || args.show_value || args.rows.json || std::io::stdout().is_terminal();
+    let rows = Rows::streamed(&["id", "state", "due", "attempts", "last_error", "key", "value"], args.rows)
+        .with_tsv_columns(if shows_messages { 7 } else { 5 });
+    let left = args.count.unwrap_or(u64::MAX);
+    let mut listing = Listing { args, admin: Admin::new(&args.admin)?, rows, shows_messages, left };
 
+    if args.state.is_empty() {
+        listing.print_default_states()?;
+    }
     for state in &args.state {
+        listing.print(state)?;
+    }
+    listing.rows.finish()
+}
+
+impl Listing<'_> {
+    fn print_default_states(&mut self) -> Result<(), Failure> {
+        for state in STATES.into_iter().filter(|state| *state != PENDING) {
+            self.print(state)?;
+        }
+
+        // A script that cancels every job of this list must not reach the backlog, which release 0.4.0 did not list.
+        self.left = if self.rows.is_table() { self.left.min(PENDING_ROWS) } else { 0 };
+        match self.print(PENDING) {
+            Ok(true) => {}
+            Ok(false) if self.rows.is_table() => note("more jobs are pending; list them all with --state pending"),
+            Ok(false) => note("there are pending jobs, which this list leaves out; list them with --state pending"),
+            // The command must keep working with a cluster that cannot list them yet.
+            Err(failure) => note(format_args!("cannot list the pending jobs: {}", one_line(failure.cause()))),
+        }
+        Ok(())
+    }
+
+    /// Prints the jobs in a state, and returns whether there were enough rows left for all.
+    fn print(&mut self, state: &str) -> Result<bool, Failure> {
         let mut token = String::new();
         loop {
-            let query = &[("state", state.as_str()), ("group", group), ("page_token", &token)];
-            let page: JobPage =
-                admin.get_of_topic(&args.topic, Route { path: &["v1", "topics", &args.topic, "jobs"], query })?;
-            page.jobs.iter().try_for_each(|job| rows.push(row(job, state)))?;
-            is_empty &= page.jobs.is_empty();
+            let page = self.page(state, &token)?;
+            for job in &page.jobs {
+                if self.left == 0 {
+                    return Ok(false);
+                }
+                self.left -= 1;
+                self.rows.push(self.row(job, state)?)?;
+            }
 
             token = page.next_page_token;
             if token.is_empty() {
-                break;
+                return Ok(true);
             }
         }
     }
 
-    if is_empty && rows.is_table() {
-        let topic = one_line(&args.topic);
-        note(format_args!("jobs that only wait for a worker are not listed; count them: mortarmq groups list {topic}"));
+    fn page(&self, state: &str, token: &str) -> Result<JobPage, Failure> {
+        let Args { topic, group, .. } = self.args;
+        let query = &[
+            ("state", state),
+            ("group", group.as_deref().unwrap_or_default()),
+            ("include_messages", &self.shows_messages.to_string()),
+            ("limit", &self.left.clamp(1, PAGE_JOBS).to_string()),
+            ("page_token", token),
+        ];
+        self.admin.get_of_topic(topic, Route { path: &["v1", "topics", topic, "jobs"], query })
     }
-    rows.finish()
+
+    fn row(&self, ListedJob { view, message }: &ListedJob, state: &str) -> Result<Vec<Cell>, Failure> {
+        let [key, mut value] = message.as_ref().map_or(Ok([Cell::Absent, Cell::Absent]), peek::cells)?;
+        if let Cell::Bytes(bytes) = &mut value
+            && bytes.len() > PREVIEW_BYTES
+            && self.rows.is_table()
+            && !self.args.show_value
+        {
+            *bytes = [&bytes[..PREVIEW_BYTES], b"..."].concat().into();
+        }
+
+        Ok(vec![
+            Cell::text(view.id.as_deref()),
+            Cell::Text(state.to_owned()),
+            Cell::text(view.due_at_ms.map(utc).as_deref()),
+            Cell::Number(view.attempts.into()),
+            Cell::text(view.last_error.as_deref().and_then(|error| error.lines().next())),
+            key,
+            value,
+        ])
+    }
 }
 
-fn row(job: &JobView, state: &str) -> Vec<Cell> {
-    vec![
-        Cell::text(job.id.as_deref()),
-        Cell::Text(state.to_owned()),
-        Cell::text(job.due_at_ms.map(utc).as_deref()),
-        Cell::Number(job.attempts.into()),
-        Cell::text(job.last_error.as_deref().and_then(|error| error.lines().next())),
-    ]
-}
-
-const STATES: [&str; 4] = ["running", "retrying", "delayed", "dead"];
+const PENDING: &str = "pending";
+const STATES: [&str; 5] = ["running", "retrying", "delayed", "dead", PENDING];
+const PAGE_JOBS: u64 = 100;
+/// A whole backlog would scroll the other jobs off the screen.
+const PENDING_ROWS: u64 = 100;
+/// The part of a value that a table shows.
+const PREVIEW_BYTES: usize = 200;

@@ -19,7 +19,7 @@ use mortarmq_types::{ClusterTime, GroupId, KeyHash, Seq};
 use mortarmq_wire::ErrorCode;
 
 pub(crate) use self::dead::DeadJobs;
-pub(crate) use self::list::{list_jobs, maybe_canceled};
+pub(crate) use self::list::{PendingList, maybe_canceled};
 pub(crate) use self::view::due_at_ms;
 pub(crate) use self::waiters::JobWaiters;
 use crate::admin::Admin;

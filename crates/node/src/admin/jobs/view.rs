@@ -43,7 +43,10 @@ pub(super) fn describe(engine: &Engine, consumers: &Consumers, job: &Job, status
     if is_waiting && clock.timer(status.expires_at).is_some_and(|end| end <= due.unwrap_or(now)) {
         warnings.push("the job's TTL ends before it can run, so it will be dropped".to_owned());
     }
-    JobResponse { view, is_conflict: false, warnings, result: None }
+
+    let own = job.group(state).map(|id| &state.groups[&id].partitions[job.partition.index()]);
+    let redriven_from = own.and_then(|own| own.source_of(job.seq));
+    JobResponse { view, is_conflict: false, warnings, result: None, redriven_from }
 }
 
 /// Sets the reason why a job waits, unless its `current` state is no longer that of the view.
