@@ -14,8 +14,8 @@ use crate::output::{Cell, MessageArgs, MessageRow, Messages};
 
 /// Read stored messages without consuming them
 ///
-/// Columns: partition, sequence, key, value. In a topic with priorities, the highest comes first, and a terminal and --json also
-/// show the column `priority`.
+/// Columns: partition, sequence, key, value, and on a terminal or in JSON, id. In a topic with priorities, the highest comes first,
+/// and a terminal and --json also show the column `priority`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq peek orders --follow\n  mortarmq peek orders --tail 10 --raw")]
 pub(crate) struct Args {
@@ -36,6 +36,9 @@ pub(crate) struct Args {
     /// Keep printing new messages until interrupted
     #[arg(long, short)]
     follow: bool,
+    /// Add the job id as the last column of TSV
+    #[arg(long, conflicts_with = "raw")]
+    show_id: bool,
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
@@ -48,6 +51,11 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let has_priorities = describe(&admin, &args.topic)?.summary.max_priority.is_some();
     let mut output =
         Messages::new(&["priority", "partition", "sequence", "key", "value", "headers"], args.output, has_priorities);
+    let shows_id = args.show_id || args.output.has_named_columns();
+    if shows_id {
+        output = output.with_ids();
+    }
+
     let mut next = args.tail.map(|count| tails(&admin, &args.topic, count)).transpose()?.unwrap_or_default();
     let mut left = args.count.unwrap_or(u64::MAX);
     loop {
@@ -56,7 +64,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             while let messages @ [_, ..] = &page(&admin, &args.topic, partition, *from)?[..] {
                 for message in messages {
                     *from = (*from).max(message.sequence.saturating_add(1));
-                    output.push(row(message)?)?;
+                    output.push_with_id(row(message)?, shows_id.then(|| Cell::text(message.id.as_deref())))?;
                     left -= 1;
                     if left == 0 {
                         return output.finish();

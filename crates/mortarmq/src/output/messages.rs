@@ -20,6 +20,13 @@ pub(crate) struct MessageArgs {
     rows: RowArgs,
 }
 
+impl MessageArgs {
+    /// Whether the output names its columns, so that a further one breaks no script.
+    pub(crate) fn has_named_columns(self) -> bool {
+        self.rows.json || std::io::stdout().is_terminal()
+    }
+}
+
 /// The printable parts of a message.
 pub(crate) struct MessageRow {
     /// The cells from the partition up to the value.
@@ -47,9 +54,20 @@ impl Messages {
     /// `columns` starts with `priority` and `partition`, and ends with `value` and `headers`. TSV never has the first, because
     /// scripts count its columns.
     pub(crate) fn new(columns: &'static [&'static str], args: MessageArgs, has_priorities: bool) -> Self {
-        let shows_priority = has_priorities && (args.rows.json || std::io::stdout().is_terminal());
+        let shows_priority = has_priorities && args.has_named_columns();
         let columns = &columns[usize::from(!shows_priority)..columns.len() - usize::from(!args.show_headers)];
         Self { rows: (!args.raw).then(|| Rows::streamed(columns, args.rows)), columns: columns.len(), shows_priority }
+    }
+
+    /// Adds the column `id`, which [`Self::push_with_id`] fills.
+    pub(crate) fn with_ids(self) -> Self {
+        let index = self.id_index();
+        Self { rows: self.rows.map(|rows| rows.with_column(index, "id")), ..self }
+    }
+
+    /// An id comes last, except in a table, where one long value would push all later ids off the screen.
+    fn id_index(&self) -> usize {
+        if self.rows.as_ref().is_some_and(Rows::is_table) { 0 } else { self.columns }
     }
 
     /// Prints a message.
@@ -57,13 +75,20 @@ impl Messages {
     /// # Errors
     /// [`Failure::PipeClosed`] if the reader closed stdout.
     pub(crate) fn push(&mut self, message: MessageRow) -> Result<(), Failure> {
-        match &mut self.rows {
-            Some(rows) => {
-                let priority = self.shows_priority.then(|| message.cells[0].clone());
-                rows.push(priority.into_iter().chain(message.into_cells()).take(self.columns).collect())
-            }
-            None => write_value(message.value),
+        self.push_with_id(message, None)
+    }
+
+    /// As [`Self::push`], with the cell of the column `id` if there is one.
+    pub(crate) fn push_with_id(&mut self, message: MessageRow, id: Option<Cell>) -> Result<(), Failure> {
+        let id_index = self.id_index();
+        let Some(rows) = &mut self.rows else { return write_value(message.value) };
+
+        let priority = self.shows_priority.then(|| message.cells[0].clone());
+        let mut cells: Vec<_> = priority.into_iter().chain(message.into_cells()).take(self.columns).collect();
+        if let Some(id) = id {
+            cells.insert(id_index, id);
         }
+        rows.push(cells)
     }
 
     /// As [`Rows::finish`].

@@ -87,6 +87,12 @@ impl<W: Write> Rows<W> {
         Self { tsv_columns, ..self }
     }
 
+    /// Inserts a column, before the first row.
+    pub(super) fn with_column(mut self, index: usize, name: &'static str) -> Self {
+        self.columns.insert(index, name);
+        Self { needs_reader: self.needs_reader, ..Self::new(self.out, &self.columns, self.form) }
+    }
+
     /// Lets the command go on if the reader closes stdout.
     pub(crate) fn even_if_unread(self) -> Self {
         Self { needs_reader: false, ..self }

@@ -136,8 +136,11 @@ fn lines_of_stdin_come_out_as_they_went_in() {
     assert_eq!(consumed.lines().map(without_delivery).collect::<String>(), expected);
 
     let json = broker.rows(&["peek", "orders", "--json", "--from", "3"]);
-    let objects: Vec<serde_json::Value> =
+    let mut objects: Vec<serde_json::Value> =
         json.lines().map(|line| serde_json::from_str(line).expect("one object per line")).collect();
+    for object in &mut objects {
+        assert!(object.as_object_mut().unwrap().remove("id").is_some_and(|id| id.is_string()));
+    }
     assert_eq!(objects[0], serde_json::json!({"partition": 0, "sequence": 3, "key": "k\t1", "value": "tab\there\\"}));
     assert_eq!(objects[1], serde_json::json!({"partition": 0, "sequence": 4, "key": "k\t1", "value_base64": "//4="}));
 }
@@ -406,9 +409,13 @@ fn terminal_shows_a_table_whose_heading_comes_with_its_rows() {
     let row = |seq| format!("        0         {seq}  {salt}-0000-8001-8000-00000000000{seq}\n");
     assert_eq!(published.stdout, format!("partition  sequence  id\n{}{}", row(1), row(2)));
     let peeked = broker.run_on_terminal(&["peek", "orders", "--from", "2"]);
-    assert_eq!(peeked.stdout, "partition  sequence  key  value\n        0         2       a\\tb\n");
+    let id = format!("{salt}-0000-8001-8000-000000000002");
+    assert_eq!(
+        peeked.stdout,
+        format!("{:36}  partition  sequence  key  value\n{id}          0         2       a\\tb\n", "id")
+    );
     let empty = broker.run_on_terminal(&["peek", "orders", "--from", "3"]);
-    assert_eq!(empty.stdout, "partition  sequence  key  value\n", "an empty result has its heading");
+    assert_eq!(empty.stdout, "id  partition  sequence  key  value\n", "an empty result has its heading");
     for args in [&["pub", "ordres", "x"], &["sub", "ordres", "-gg"], &["topics", "describe", "ordres"]] {
         let refused = broker.run_on_terminal(args);
         assert_eq!((refused.code, refused.stdout.as_str()), (Some(4), ""), "{args:?}: {}", refused.stderr);

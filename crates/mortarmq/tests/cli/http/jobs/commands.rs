@@ -54,3 +54,24 @@ fn errors_name_the_right_word() {
     let imported = crate::support::run(&["topology", "import", &cluster.path("export.json")]);
     assert!(imported.stderr.contains(r#"policy "ttl", key "priority""#), "{}", imported.stderr);
 }
+
+#[test]
+fn pending_jobs_are_listed_with_ids_and_values() {
+    let (cluster, mail) = queue(json!({}));
+    let node = &cluster.nodes[0];
+    let stored = mail.produce("key=acme", "a\x1b[2J\n").expect(202);
+    let id = stored.header("mortar-id").unwrap();
+    mail.fill(2);
+
+    let first = node.rows(&["jobs", "list", "mail", "--state", "pending", "--count", "1"]);
+    assert_eq!(first, format!("{id}\tpending\t-\t0\t-\tacme\ta\\x1b[2J\\n\n"));
+    assert_eq!(node.rows(&["peek", "mail", "--show-id", "-n", "1"]), format!("0\t1\tacme\ta\\x1b[2J\\n\t{id}\n"));
+
+    let piped = node.run(&["jobs", "list", "mail"]);
+    assert!(
+        piped.stdout.is_empty() && piped.stderr.contains("--state pending"),
+        "a script gets no new rows: {piped:?}"
+    );
+    let table = node.run_on_terminal(&["jobs", "list", "mail", "--count", "2"]).stdout;
+    assert!(table.contains(id) && table.contains("a\\x1b[2J"), "{table}");
+}
