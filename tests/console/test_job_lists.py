@@ -36,7 +36,7 @@ def test_each_state_has_a_counted_tab(page, node):
     page.goto(f"{node.console}#/topics/orders/groups/default")
     expect(tabs(page)).to_have_text(["Pending 2", "Running 1", "Delayed 3", "Retrying 1", "Dead 1", "Done 2"])
     for state, jobs, text in [
-        ("Pending", ["0:7", "0:6"], "job 7"),
+        ("Pending", ["0:6", "0:7"], "job 7"),
         ("Running", ["0:4"], f"HTTP {MARKUP} 127.0.0.1"),
         ("Delayed", ["0:8", "0:9", "0:10"], "job"),
         ("Retrying", ["0:3"], "timed out"),
@@ -54,6 +54,16 @@ def test_each_state_has_a_counted_tab(page, node):
 
     page.goto(f"{node.console}#/topics/orders/messages/0/4")
     expect(fact(page, "Worker")).to_contain_text(MARKUP)
+
+
+def test_pending_jobs_need_no_group(page, node):
+    create(node, "orders", default_group=False)
+    publish(node, "orders", [{"payload": MARKUP}])
+
+    open_jobs(page, node, "pending")
+    expect(listed(page)).to_have_text(["0:1"])
+    expect(page.locator("tbody")).to_contain_text("<img")
+    expect(page.locator("main img")).to_have_count(0)
 
 
 def test_outcomes_are_told_apart(page, node):
@@ -122,7 +132,7 @@ def test_a_selection_holds_the_list_and_reports_what_has_changed(page, node):
     consume(node, "orders")
     publish(node, "orders", [{"payload": 1}] * 5)
     expect(tabs(page).first).to_have_text("Pending 6")
-    expect(listed(page)).to_have_text(["0:2", "0:1"])
+    expect(listed(page)).to_have_text(["0:1", "0:2"])
 
     press(page, "Cancel…", "Cancel 2 jobs")
     expect(page.get_by_role("dialog")).to_contain_text(re.compile("0:1.*already leased.*1 job canceled, of 2"))

@@ -1,10 +1,9 @@
-// Reads one page of a group's jobs in one state. The API lists four states; pending and finished jobs are found by
+// Reads one page of a group's jobs in one state. The API lists all but the finished jobs, which are found by
 // peeking, newest first.
 
 import { ApiError, topicPath } from "../lib/api.js";
 import { Cursor, PARALLEL, PREVIEW_BYTES, scanMessages } from "../lib/message-scan.js";
 import { PAGE_SIZE } from "../lib/paging.js";
-import { may } from "../lib/session.js";
 
 /** @import { MessagePreview } from "../lib/api.js" */
 /** @import { Reader } from "../lib/live.js" */
@@ -13,7 +12,7 @@ import { may } from "../lib/session.js";
 /** @import { JobState } from "./tabs.js" */
 
 /**
- * A pending job has no `status`, and a user without the consume grant gets no `message`.
+ * A user without the consume grant gets no `message`.
  * @typedef {{ id: string, partition: number, sequence: number, message?: MessagePreview, status?: Job }} JobRow
  */
 
@@ -26,13 +25,12 @@ import { may } from "../lib/session.js";
 
 /** The most requests for a list whose pages come back short, and the most steps of a search by outcome. */
 const STEPS_MAX = 4;
-/** One peek fetches the previews of the jobs that are at most this far apart. */
-const PEEK_SPAN = 50;
+const PREVIEWS = { include_messages: "true", max_payload_bytes: PREVIEW_BYTES };
 /** A search for finished jobs skips a backlog that is longer than this, which would take many steps to cross. */
 const BACKLOG_SEARCHED = 2000;
 
 export class JobListing {
-  /** The rows of the last refresh. Their messages never change, and neither does an outcome. @type {Map<string, JobRow>} */
+  /** The finished jobs of the last refresh, whose outcomes never change. @type {Map<string, JobRow>} */
   #known = new Map();
 
   /**
@@ -49,7 +47,6 @@ export class JobListing {
 
   /** @type {(reader: Reader) => Promise<Listed>} */
   async read(reader) {
-    if (this.state === "pending") return this.#pending(reader);
     return this.state === "done" ? this.#done(reader) : this.#listed(reader);
   }
 
@@ -61,48 +58,12 @@ export class JobListing {
     let next = this.token;
     for (let step = 0; step < STEPS_MAX && next !== "" && rows.length < PAGE_SIZE; step++) {
       const query = { state, group, limit: PAGE_SIZE - rows.length, page_token: next };
-      /** @type {Omit<JobPage, "jobs"> & { jobs: Job[] }} */
-      const page = await reader.get(topicPath(topic, "jobs"), query);
-      for (const status of page.jobs) {
-        const row = rowOf(status);
-        rows.push({ ...row, status, message: this.#known.get(row.id)?.message });
-      }
+      /** @type {Omit<JobPage, "jobs"> & { jobs: (Job & { message?: MessagePreview })[] }} */
+      const page = await reader.get(topicPath(topic, "jobs"), { ...query, ...PREVIEWS });
+      for (const { message, ...status } of page.jobs) rows.push({ ...rowOf(status), status, message });
       next = page.next_page_token;
     }
-
-    if (may("consume", topic)) await this.#addMessages(reader, rows);
-    this.#known = new Map(rows.map((row) => [row.id, row]));
     return { rows, next: next ?? "" };
-  }
-
-  /** @type {(reader: Reader, rows: JobRow[]) => Promise<void>} */
-  async #addMessages(reader, rows) {
-    const runs = Map.groupBy(
-      rows.filter(({ message }) => !message),
-      ({ partition, sequence }) => String([partition, Math.floor(sequence / PEEK_SPAN)]),
-    );
-    await inParallel([...runs.values()], async (run) => {
-      const sequences = run.map(({ sequence }) => sequence);
-      const from = Math.min(...sequences);
-      const max = Math.max(...sequences) + 1 - from;
-      const query = { partition: run[0]?.partition, from, max, max_payload_bytes: PREVIEW_BYTES };
-      /** @type {{ messages: MessagePreview[] }} */
-      const { messages } = await reader.get(topicPath(this.topic, "peek"), query);
-      for (const row of run) row.message = messages.find(({ sequence }) => sequence === row.sequence);
-    });
-  }
-
-  /** @type {(reader: Reader) => Promise<Listed>} */
-  async #pending(reader) {
-    const { partitions, floors } = await this.#positions(reader);
-    const cursors = partitions.map((partition, index) => {
-      const from = floors.get(partition.index)?.floor ?? 1;
-      return new Cursor(partition, { from, to: this.#end(index) ?? Infinity });
-    });
-
-    const source = { topic: this.topic, group: this.group, reader };
-    const { messages, rest } = await scanMessages(source, cursors, ({ state }) => state === "pending");
-    return { rows: messages.map((message) => ({ ...rowOf(message), message })), next: rest ? rest.join("-") : "" };
   }
 
   /** @type {(reader: Reader) => Promise<Listed>} */

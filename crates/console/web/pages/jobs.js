@@ -39,8 +39,10 @@ export function jobsPage({ signal, topic, query }) {
   /** @type {(choices: { groups: string[], group?: string }) => Child} */
   const view = ({ groups, group }) => {
     if (!group) {
-      const messages = h("a", { href: topicUrl(topic, "messages") }, "Browse its messages");
-      return h("div", { class: "card" }, empty("No group reads this topic", messages));
+      return [
+        h("p", { class: "notice info" }, "No group reads this topic yet. These jobs wait for its first consumer."),
+        h("div", { class: "card" }, jobs(signal, { topic, group: "default", state: "pending" }, query)),
+      ];
     }
 
     const list = { topic, group, state };
@@ -74,9 +76,8 @@ const counts = (signal, { topic, group, state }, query) =>
 /** @type {(signal: AbortSignal, list: List, query: URLSearchParams) => HTMLElement} */
 function jobs(signal, list, query) {
   const { topic, group, state } = list;
-  const isPeeked = state === "pending" || state === "done";
-  if (isPeeked && !may("consume", topic))
-    return empty("Not available", `Listing ${state} jobs needs the consume grant.`);
+  if (state === "done" && !may("consume", topic))
+    return empty("Not available", "Listing done jobs needs the consume grant.");
 
   const token = query.get("page_token") ?? undefined;
   const outcome = query.get("outcome") ?? undefined;
@@ -116,7 +117,7 @@ function jobs(signal, list, query) {
       skipsBacklog && backlogNote(withQuery({ group, state, outcome, page_token: NEWEST })),
     ];
   };
-  const element = live(signal, load, view, { isCostly: isPeeked || state === "dead" });
+  const element = live(signal, load, view, { isCostly: true });
   return element;
 }
 
