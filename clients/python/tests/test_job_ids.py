@@ -132,6 +132,8 @@ def test_lists_have_pages(client, topic):
     client.publish(topic, 1)
     assert [job["id"] for job in client.list_jobs(topic, "delayed")] == delayed
     assert list(client.list_jobs(topic, "dead")) == []
+    assert [job["message"]["payload"] for job in client.list_jobs(topic, "pending")] == [1]
+    assert ["message" in job for job in client.list_jobs(topic, "pending", include_messages=False)] == [False]
 
 
 def test_batches_report_each_job(client, topic, drain):

@@ -35,6 +35,30 @@ def test_calling_a_task_needs_no_broker():
     assert (attempt.name, attempt.__doc__) == ("attempt", "Reports the attempt.")
 
 
+def test_task_lists_jobs_with_arguments(app):
+    @app.task
+    def remind(at: datetime) -> None: ...
+
+    async def list_delayed():
+        arguments = [job.arguments async for job in remind.alist_jobs("delayed")]
+        await app.aclose()
+        return arguments
+
+    assert list(remind.list_jobs()) == []
+    now = datetime.now(UTC)
+    valid = remind.enqueue(now)
+    outdated = app.client.publish(remind.name, {"when": 1})
+    remind.options(delay=3600).enqueue(now)
+
+    jobs = {job.id: job for job in remind.list_jobs()}
+    assert {job.id: job.arguments for job in jobs.values()} == {valid.id: {"at": now}, outdated.id: None}
+    assert "argument" in jobs[outdated.id].arguments_error
+    assert asyncio.run(list_delayed()) == [{"at": now}]
+
+    jobs[outdated.id].cancel()
+    assert list(remind.list_jobs()) == [valid]
+
+
 def test_result_in_another_app(app, add):
     job = add.enqueue(1, b=2)
     assert job.status()["state"] == "pending"

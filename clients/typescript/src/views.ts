@@ -89,6 +89,21 @@ export interface Job {
   /** Why the worker could not store its result. Present whenever `result` is. */
   result_error?: string | null;
   waiting?: Wait;
+  /** Present only in a list, if the caller may consume. */
+  message?: JobMessage;
+}
+
+/** The message of a listed job. */
+export interface JobMessage {
+  /** The value if it is JSON, and otherwise its text. */
+  payload: unknown;
+  payload_encoding?: "base64";
+  /** The exact bytes of the value. */
+  value_base64: string;
+  key?: string;
+  key_encoding?: "base64";
+  priority?: number;
+  timestamp_ms: number;
 }
 
 export interface Schedule {

@@ -30,6 +30,30 @@ test("any JSON is an input and a result", async () => {
   assert.deepEqual(await Promise.all(jobs.map((job) => job.result())), values);
 });
 
+test("a task lists jobs with their input", async () => {
+  const { task } = define({ schema: z.object({ at: z.coerce.date() }) }, fail);
+  async function list(state) {
+    const jobs = new Map();
+    for await (const job of task.listJobs(state)) jobs.set(job.id, job);
+    return jobs;
+  }
+
+  assert.equal((await list()).size, 0);
+  const input = { at: new Date() };
+  const valid = await task.enqueue(input);
+  const outdated = await client.publish(task.name, { when: 1 });
+  const delayed = await task.enqueue(input, { delayMs: 3_600_000 });
+
+  const jobs = await list();
+  assert.deepEqual(jobs.get(valid.id).input, input);
+  assert.match(jobs.get(outdated.id).inputError, /invalid input/);
+  assert.deepEqual(jobs.get(outdated.id).view.message.payload, { when: 1 });
+  assert.deepEqual((await list("delayed")).get(delayed.id).input, input);
+
+  await jobs.get(outdated.id).cancel();
+  assert.deepEqual([...(await list()).keys()], [valid.id]);
+});
+
 test("another app rebuilds a job", async (t) => {
   const { app, task } = define({}, (_input, { id, attempt }) => ({ id, attempt }));
   const job = await task.enqueue();

@@ -152,11 +152,16 @@ class Client(_BaseClient[Transport, Latch]):
     unbind = _blocking(exchanges.unbind)
     list_bindings = _blocking(exchanges.list_bindings)
 
-    def list_jobs(self, topic: str, state: views.JobFilter, *, group: str | None = None) -> Iterator[views.Job]:
-        """The `delayed`, `retrying`, `running` or `dead` jobs of a group, by position. It reads a page at a time."""
+    def list_jobs(
+        self, topic: str, state: views.JobFilter, *, group: str | None = None, include_messages: bool = True
+    ) -> Iterator[views.Job]:
+        """The `pending`, `delayed`, `retrying`, `running` or `dead` jobs of a group, by position.
+
+        It reads a page at a time. With `include_messages` and the `consume` grant, each job has its `message`.
+        """
         token = None
         while token != "":
-            page = self._send(jobs.page_of_jobs(topic, state, group, token))
+            page = self._send(jobs.page_of_jobs(topic, state, group, token, include_messages=include_messages))
             yield from page["jobs"]
             token = page["next_page_token"]
 
@@ -282,12 +287,12 @@ class AsyncClient(_BaseClient[AsyncTransport, asyncio.Event]):
     list_bindings = _awaitable(exchanges.list_bindings)
 
     async def list_jobs(
-        self, topic: str, state: views.JobFilter, *, group: str | None = None
+        self, topic: str, state: views.JobFilter, *, group: str | None = None, include_messages: bool = True
     ) -> AsyncIterator[views.Job]:
         """As `Client.list_jobs`, for `async for`."""
         token = None
         while token != "":
-            page = await self._send(jobs.page_of_jobs(topic, state, group, token))
+            page = await self._send(jobs.page_of_jobs(topic, state, group, token, include_messages=include_messages))
             for job in page["jobs"]:
                 yield job
             token = page["next_page_token"]

@@ -89,6 +89,20 @@ class MessageLocation(TypedDict):
     sequence: int
 
 
+class JobMessage(TypedDict):
+    """The message of a listed job."""
+
+    payload: Any
+    """The value if it is JSON, and otherwise its text."""
+    payload_encoding: NotRequired[Literal["base64"]]
+    value_base64: str
+    """The exact bytes of the value."""
+    key: NotRequired[str]
+    key_encoding: NotRequired[Literal["base64"]]
+    priority: NotRequired[int]
+    timestamp_ms: int
+
+
 class Job(TypedDict):
     """One message in one group."""
 
@@ -115,9 +129,11 @@ class Job(TypedDict):
     """The value of its ack. Absent unless it is acked, and the credentials may produce or consume."""
     result_error: NotRequired[str | None]
     """Why its worker could not store the result."""
+    message: NotRequired[JobMessage]
+    """Present only in a list, if the credentials may consume."""
 
 
-JobFilter = Literal["delayed", "retrying", "running", "dead"]
+JobFilter = Literal["pending", "delayed", "retrying", "running", "dead"]
 
 
 class JobChange(TypedDict):

@@ -14,7 +14,7 @@ import { listDeadLetters, settleRequest, type Selection } from "./dead-letters.j
 import { bindingRequest, createRequest, exchangeRequest, routeRequest } from "./exchanges.js";
 import type { ExchangeOptions, Routed, RouteOptions } from "./exchanges.js";
 import { cancelJob, changeJobs, checkTopicOf, listJobs, readJob, rescheduleRequest, retryRequest } from "./jobs.js";
-import type { JobChange, JobFilter, JobId, JobOptions, Position, WaitOptions } from "./jobs.js";
+import type { JobChange, JobFilter, JobId, JobOptions, ListOptions, Position, WaitOptions } from "./jobs.js";
 import { allPages, peek, type PeekOptions } from "./pages.js";
 import { locations, produce, storeOnce, type BatchOptions, type StoredFields } from "./publish.js";
 import { runSchedule, scheduleRequest, type ScheduleOptions } from "./schedules.js";
@@ -273,7 +273,7 @@ export class Client {
   }
 
   /** The jobs of a group in one state, by position. It requests each page when the loop reaches it. */
-  listJobs(topic: string, state: JobFilter, options: JobOptions = {}): AsyncGenerator<Job, void> {
+  listJobs(topic: string, state: JobFilter, options: ListOptions = {}): AsyncGenerator<Job, void> {
     return listJobs(this.#nodes, topic, state, options);
   }
 

@@ -31,7 +31,12 @@ export interface WaitOptions extends JobOptions {
   signal?: AbortSignal;
 }
 
-export type JobFilter = "delayed" | "retrying" | "running" | "dead";
+export interface ListOptions extends JobOptions {
+  /** Whether each job has its `message`, if the caller may consume; true by default. */
+  includeMessages?: boolean;
+}
+
+export type JobFilter = "pending" | "delayed" | "retrying" | "running" | "dead";
 
 /** The outcome for one job of a call on many. */
 export interface JobChange {
@@ -105,11 +110,11 @@ export function listJobs(
   nodes: Nodes,
   topic: string,
   state: JobFilter,
-  options: JobOptions,
+  options: ListOptions,
 ): AsyncGenerator<Job, void> {
-  checkNames(options, ["group"]);
-  if (typeof state !== "string") throw new TypeError("state must be delayed, retrying, running or dead");
-  const query = { state, group: options.group ?? undefined };
+  checkNames(options, ["group", "includeMessages"]);
+  if (typeof state !== "string") throw new TypeError("state must be pending, delayed, retrying, running or dead");
+  const query = { state, group: options.group ?? undefined, include_messages: String(options.includeMessages ?? true) };
   return paged(nodes, { method: "GET", path: path(topic, "jobs"), query, since: "0.4.0" }, "jobs");
 }
 

@@ -12,7 +12,7 @@ import { createTask, type Context, type Definition, type Task } from "./task.js"
 import { TaskWorker, type RunOptions } from "./worker.js";
 
 /** An omitted input arrives as `{}`, so the types allow it only for a function without one. */
-type TaskOf<Input, Result> = Task<Exclude<Input, undefined>, Awaited<Result>>;
+type TaskOf<Input, Result, Decoded = Input> = Task<Exclude<Input, undefined>, Awaited<Result>, Decoded>;
 
 /** It connects with its first request, and needs no closing. */
 export class App {
@@ -37,7 +37,7 @@ export class App {
     name: string,
     options: TaskOptions<NoInfer<Input>> & { schema: StandardSchema<Input, Output> },
     handler: (input: Output, context: Context) => Result,
-  ): TaskOf<Input, Result>;
+  ): TaskOf<Input, Result, Output>;
   task<Result, Input = void>(
     name: string,
     options: TaskOptions<NoInfer<Input>> & { schema?: undefined },

@@ -2,6 +2,7 @@
 
 import { checkNames, checkNoOptions, isIntegerIn, warn } from "../checks.js";
 import type { Client } from "../client/index.js";
+import type { JobFilter } from "../client/jobs.js";
 import { upgradeRemedy } from "../request.js";
 import type { Publish, Published, PublishOptions } from "../message.js";
 import { encodeRow, insertPrepared, type Connection } from "../outbox.js";
@@ -10,6 +11,7 @@ import { encodeInput, type StandardSchema } from "./input.js";
 import { JobHandle } from "./job.js";
 import { checkKeepLatest } from "./keep-latest.js";
 import { deriveKey } from "./key.js";
+import { listTaskJobs, type ListedJob } from "./listing.js";
 import { keepsLatest, type TaskOptions } from "./options.js";
 import { asMessage, isTopicMissing, openTopic, presetWarning, priorityConflict } from "./topic.js";
 
@@ -42,7 +44,8 @@ export interface OutboxEnqueueOptions extends Omit<EnqueueOptions, "ttlMs" | "id
   table?: string;
 }
 
-export interface Task<Input, Result> {
+/** `Decoded` is the input as the function gets it, after any schema. */
+export interface Task<Input, Result, Decoded = unknown> {
   /** Validates the input and runs the function, without a broker. */
   (input: Input): Promise<Result>;
   /** Also the name of its topic. */
@@ -60,6 +63,8 @@ export interface Task<Input, Result> {
    * @throws {OutcomeUnknownError} The job may be stored. Enqueue it again with the error's `idempotencyKey`.
    */
   enqueue(input: Input, options?: EnqueueOptions): Promise<JobHandle<Stored<Result>>>;
+  /** The task's jobs in one state, `pending` by default, with their input. It reads a page at a time. */
+  listJobs(state?: JobFilter): AsyncGenerator<ListedJob<Decoded, Stored<Result>>, void>;
 }
 
 /** A function that returns nothing, or a `Publish`, has the result `null`. */
@@ -90,7 +95,13 @@ export function createTask(definition: Definition, app: { readonly client: Clien
     return producer.enqueue(app.client, input, options);
   }
 
-  return Object.assign(Object.defineProperty(call, "name", { value: name }), { enqueue }) as Task<unknown, unknown>;
+  function listJobs(state: JobFilter = "pending"): AsyncGenerator<ListedJob, void> {
+    checkNoOptions(arguments[1]);
+    return listTaskJobs(app.client, definition, state);
+  }
+
+  Object.defineProperty(call, "name", { value: name });
+  return Object.assign(call, { enqueue, listJobs }) as Task<unknown, unknown>;
 }
 
 class Producer {

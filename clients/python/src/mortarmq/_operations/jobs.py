@@ -136,8 +136,11 @@ def resume(topic: str, group: str = "default") -> Operation[views.Group]:
     return cast(views.Group, (yield Request("POST", path(topic, "groups", group, "resume"), since="0.3.0")))
 
 
-def page_of_jobs(topic: str, state: views.JobFilter, group: str | None, token: str | None) -> Request:
+def page_of_jobs(
+    topic: str, state: views.JobFilter, group: str | None, token: str | None, *, include_messages: bool
+) -> Request:
     query = {"state": state, "group": group, "limit": _PAGE_SIZE, "page_token": token}
+    query["include_messages"] = "true" if include_messages else "false"
     return Request("GET", path(topic, "jobs"), query, since="0.4.0")
 
 

@@ -14,6 +14,7 @@ from ..errors import Postpone, Reject, Retry
 from ._runner import current_job
 from .app import App
 from .job import Job, JobFailedError, ResultUnavailableError
+from .listing import ListedJob
 from .task import AsyncTask, Enqueuer, OutboxEnqueuer, Task
 from .worker import TaskWorker
 
@@ -23,6 +24,7 @@ __all__ = [
     "Enqueuer",
     "Job",
     "JobFailedError",
+    "ListedJob",
     "OutboxEnqueuer",
     "Postpone",
     "Reject",

@@ -2,21 +2,23 @@
 
 import functools
 import time
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from datetime import datetime
 from typing import Any, Generic, ParamSpec, TypeVar, cast, overload
 
 from .. import _operations as operations
+from .. import views
 from .._database import outbox
 from .._durations import Duration, seconds
 from .._operations import Operation
 from ..errors import NotFoundError
 from ..message import log
-from ._definition import Definition
+from ._definition import GROUP, Definition
 from ._keep_latest import check_keep_latest
 from ._registry import Registry
 from ._topic import ensure_topic
 from .job import Job
+from .listing import ListedJob, allow_missing_topic
 
 P = ParamSpec("P")
 R = TypeVar("R", covariant=True)
@@ -185,6 +187,18 @@ class _BaseTask(Enqueuer[P, R]):
 
     def __repr__(self) -> str:
         return f"<task {self.name}>"
+
+    def list_jobs(self, state: views.JobFilter = "pending") -> Iterator[ListedJob[R]]:
+        """The task's jobs in one state, with their arguments. It reads a page at a time."""
+        with allow_missing_topic():
+            for view in self._registry.client.list_jobs(self.name, state, group=GROUP):
+                yield ListedJob(view, self._registry, self._definition.codec)
+
+    async def alist_jobs(self, state: views.JobFilter = "pending") -> AsyncIterator[ListedJob[R]]:
+        """As `list_jobs`, for `async for`."""
+        with allow_missing_topic():
+            async for view in self._registry.async_client.list_jobs(self.name, state, group=GROUP):
+                yield ListedJob(view, self._registry, self._definition.codec)
 
 
 class Task(_BaseTask[P, R]):

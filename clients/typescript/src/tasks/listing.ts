@@ -1,0 +1,47 @@
+/** The jobs that a task lists. */
+
+import type { Client } from "../client/index.js";
+import { idOf, type JobFilter } from "../client/jobs.js";
+import type { Job } from "../views.js";
+import { validate } from "./input.js";
+import { JobHandle } from "./job.js";
+import { GROUP } from "./options.js";
+import type { Definition } from "./task.js";
+import { isTopicMissing } from "./topic.js";
+
+/** A job with its input. */
+export interface ListedJob<Input = unknown, Result = unknown> extends JobHandle<Result> {
+  /** The job's status when it was listed, with the `message` that holds its key and its input as JSON. */
+  readonly view: Job;
+  /** The input, as the function gets it. */
+  readonly input?: Input;
+  /** Why `input` is absent. */
+  readonly inputError?: string;
+}
+
+export async function* listTaskJobs(
+  client: Client,
+  task: Definition,
+  state: JobFilter,
+): AsyncGenerator<ListedJob, void> {
+  try {
+    for await (const view of client.listJobs(task.name, state, { group: GROUP })) {
+      yield Object.assign(new JobHandle(client, idOf(view)), { view }, await decodeInput(task, view));
+    }
+  } catch (error) {
+    // A task has no topic until its first job or worker.
+    if (!isTopicMissing(error)) throw error;
+  }
+}
+
+async function decodeInput(task: Definition, { message }: Job): Promise<Pick<ListedJob, "input" | "inputError">> {
+  if (!message) return { inputError: "the message is unavailable; reading it needs the `consume` grant" };
+
+  // A job from another version of the application must not hide the others.
+  try {
+    const payload: unknown = JSON.parse(Buffer.from(message.value_base64, "base64").toString());
+    return { input: task.schema ? await validate(task.name, task.schema, payload) : payload };
+  } catch (error) {
+    return { inputError: error instanceof Error ? error.message : String(error) };
+  }
+}
