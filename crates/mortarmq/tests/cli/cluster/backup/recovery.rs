@@ -135,7 +135,11 @@ fn p1_old_backup_of_a_shard_yields_to_the_table() {
     let new_job = enqueue();
     for node in &machines.nodes[..5] {
         let row = node.rows(&["pub", "kept", "x", "--show-id"]);
-        http.get(&format!("/v1/jobs/{}", row.trim_end().rsplit('\t').next().unwrap())).expect(200);
+        let id = row.trim_end().rsplit('\t').next().unwrap();
+        http.get(&format!("/v1/jobs/{id}")).expect(200);
+
+        let pending = node.rows(&["jobs", "list", "kept", "--state", "pending"]);
+        assert!(pending.lines().any(|row| row.starts_with(id) && row.ends_with("\tx")), "{pending}");
     }
     machines.nodes[0].rows(&["topics", "move", "kept", "--shard", "0"]);
     machines.nodes[0].stop();
