@@ -160,7 +160,7 @@ impl Queue {
 
         let location = MessageLocation { topic: page.topic, partition: partition.get(), sequence: seq.get() };
         if view.state == JobState::Settled {
-            // The dead letter has outlived the job's history.
+            // The job died in a deleted group of the same name, or the leader runs 0.4.0 and has lost its history.
             let cause = Some(info.reason);
             return Ok(Some(JobView { attempts: info.attempts, cause, dead_letter: Some(location), ..view }));
         }

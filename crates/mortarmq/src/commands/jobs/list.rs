@@ -14,7 +14,7 @@ use crate::output::{Cell, RowArgs, Rows, note, one_line, utc};
 /// Columns: id, state, due, attempts, last_error (its first line). A terminal, --json, --show-value and --state pending add key
 /// and value, which need the consume grant. The value of a task's job holds its arguments.
 ///
-/// Without --state, only a table on a terminal includes pending jobs, and at most 100. A note on stderr says if any are left out.
+/// Without --state or --count, it lists at most 100 pending jobs. A note on stderr says if any are left out.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Examples:\n  mortarmq jobs list orders\n  mortarmq jobs list orders --state pending --count 20"
@@ -74,12 +74,10 @@ impl Listing<'_> {
             self.print(state)?;
         }
 
-        // A script that cancels every job of this list must not reach the backlog, which release 0.4.0 did not list.
-        self.left = if self.rows.is_table() { self.left.min(PENDING_ROWS) } else { 0 };
+        self.left = self.left.min(self.args.count.unwrap_or(PENDING_ROWS));
         match self.print(PENDING) {
             Ok(true) => {}
-            Ok(false) if self.rows.is_table() => note("more jobs are pending; list them all with --state pending"),
-            Ok(false) => note("there are pending jobs, which this list leaves out; list them with --state pending"),
+            Ok(false) => note("more jobs are pending; list them all with --state pending"),
             // The command must keep working with a cluster that cannot list them yet.
             Err(failure) => note(format_args!("cannot list the pending jobs: {}", one_line(failure.cause()))),
         }

@@ -104,7 +104,7 @@ impl Search {
             let partition = Partition::from_index(index);
             let own = match group {
                 Some(group) => &group.partitions[index],
-                None => &GroupPartition::new(stored.kept.first_seq),
+                None => &stored.future_queue(),
             };
 
             let mut from = if partition == first.partition { first.seq } else { Seq::FIRST };

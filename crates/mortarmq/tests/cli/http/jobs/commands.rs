@@ -67,11 +67,10 @@ fn pending_jobs_are_listed_with_ids_and_values() {
     assert_eq!(first, format!("{id}\tpending\t-\t0\t-\tacme\ta\\x1b[2J\\n\n"));
     assert_eq!(node.rows(&["peek", "mail", "--show-id", "-n", "1"]), format!("0\t1\tacme\ta\\x1b[2J\\n\t{id}\n"));
 
+    mail.fill(100);
     let piped = node.run(&["jobs", "list", "mail"]);
-    assert!(
-        piped.stdout.is_empty() && piped.stderr.contains("--state pending"),
-        "a script gets no new rows: {piped:?}"
-    );
+    assert!(piped.stdout.starts_with(&format!("{id}\tpending\t-\t0\t-\n")), "the released columns: {piped:?}");
+    assert!(piped.stdout.lines().count() == 100 && piped.stderr.contains("--state pending"), "{piped:?}");
     let table = node.run_on_terminal(&["jobs", "list", "mail", "--count", "2"]).stdout;
     assert!(table.contains(id) && table.contains("a\\x1b[2J"), "{table}");
 }
