@@ -107,6 +107,9 @@ pub struct TopicView {
     /// Messages that are retained for a first reader, because the topic has no group and no child. Absent if 0.
     #[serde(default, skip_serializing_if = "crate::summary::is_zero")]
     pub unread: u64,
+    /// Set once the headers `mortarmq-unique` and `mortarmq-distinct` take effect, which needs 0.5.0 on every node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub supports_unique: bool,
     /// Set if it is an exclusive queue, which ends with its AMQP connection.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub locked: bool,

@@ -20,6 +20,7 @@ use crate::tenure::Granted;
 pub(crate) struct Call<'a> {
     pub(crate) request: &'a LeaseRequest,
     pub(crate) rules: &'a GroupRules,
+    pub(crate) index: &'a dyn MessageIndex,
     /// The last delivery id before this call.
     before: DeliveryId,
     pub(crate) messages_left: u32,
@@ -63,7 +64,7 @@ impl GroupPartition {
             // Delivery resumes when the purge or seek is complete.
             return LeaseStop::NothingReady;
         }
-        let mut call = Call::new(request, rules, *last_delivery_id);
+        let mut call = Call::new(request, rules, facts, *last_delivery_id);
         self.follow_rules(rules, &mut call.steps_left);
         if self.is_repositioning() {
             handed.steps += request.limits.steps - call.steps_left;
@@ -388,7 +389,7 @@ impl GroupPartition {
         let leased = Leased::new(seq, &entry, &lease, source);
         self.key_queues.begin_lease(key, seq);
         self.lease_index.insert(IndexedLease { seq, deadline, member, is_isolated: alone });
-        self.index_lease(key, seq, delivery_id, call.request.now);
+        self.index_lease(key, seq, delivery_id, call);
         if leased.cause != Cause::First {
             self.retries_by[usize::from(leased.cause.number())] += 1;
         }
@@ -398,11 +399,17 @@ impl GroupPartition {
 }
 
 impl<'a> Call<'a> {
-    const fn new(request: &'a LeaseRequest, rules: &'a GroupRules, before: DeliveryId) -> Self {
+    const fn new(
+        request: &'a LeaseRequest,
+        rules: &'a GroupRules,
+        index: &'a dyn MessageIndex,
+        before: DeliveryId,
+    ) -> Self {
         let limits = request.limits;
         Self {
             request,
             rules,
+            index,
             before,
             messages_left: limits.messages,
             bytes_left: limits.bytes,

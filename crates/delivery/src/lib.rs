@@ -53,7 +53,7 @@ pub use fair::turns::{KeyDepth, OtherPartitions, Rank};
 pub use group_partition::GroupPartition;
 pub use jobs::{Delay, JobState, JobStatus, Phase};
 pub use lease::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased};
-pub use message_index::{Delayed, DuePosition, MessageIndex, MessageMeta};
+pub use message_index::{Delayed, DuePosition, MessageIndex, MessageMeta, Uniqueness};
 pub use ordering::blockers::{Limit, ReachedLimit};
 pub use rules::{DOWNTIME_MAX_MS, FairRules, Grant, GroupRules, Now, Order};
 pub use settle::{Settle, SettleError, Settled};

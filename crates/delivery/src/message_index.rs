@@ -25,6 +25,18 @@ impl MessageMeta {
     }
 }
 
+/// Whether a message with a key takes part in superseding, as its producer has stated. The discriminant is stored in snapshots.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Uniqueness {
+    /// The group's `keep_latest` decides.
+    #[default]
+    Unstated = 0,
+    /// The message neither supersedes another nor is superseded.
+    Distinct = 1,
+    /// The message supersedes the earlier unique ones of its key. While it is leased, its key gets no further lease.
+    Unique = 2,
+}
+
 /// A position in a partition's schedule. Messages become due in this order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DuePosition {
@@ -85,5 +97,11 @@ pub trait MessageIndex {
     fn has_returned(&self, seq: Seq) -> bool {
         let _ = seq;
         false
+    }
+
+    /// The uniqueness of a message with a key.
+    fn uniqueness(&self, seq: Seq) -> Uniqueness {
+        let _ = seq;
+        Uniqueness::Unstated
     }
 }

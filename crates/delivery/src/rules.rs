@@ -48,13 +48,21 @@ pub struct FairRules {
     pub interval_ms: u32,
     /// Whether a message supersedes the earlier ones of its key. It needs key order, and `max_leases` of 1.
     pub keeps_latest: bool,
+    /// Whether the [`Uniqueness`](crate::Uniqueness) of a message applies. If stated, it overrides `keeps_latest`.
+    pub follows_uniqueness: bool,
 }
 
 impl FairRules {
     /// Whether a key with a ready message can be kept from getting a lease.
     #[must_use]
     pub const fn is_limited(self) -> bool {
-        self.max_leases != 0 || self.interval_ms != 0
+        self.max_leases != 0 || self.interval_ms != 0 || self.follows_uniqueness
+    }
+
+    /// Whether any message can supersede another.
+    #[must_use]
+    pub const fn supersedes(self) -> bool {
+        self.keeps_latest || self.follows_uniqueness
     }
 }
 

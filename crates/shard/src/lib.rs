@@ -46,6 +46,7 @@ pub mod schedule;
 pub mod settings;
 pub mod snapshot;
 pub mod state;
+pub mod uniqueness;
 
 pub use apply::{Applied, Shard};
 pub use catalog::{Catalog, Listing, StoredUser};

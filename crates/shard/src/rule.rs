@@ -287,6 +287,9 @@ rules! {
 
     // Version 5: unique jobs.
 
+    /// Before, no header made a message unique or distinct, so only a group's `keep_latest` decided what was superseded.
+    MessagesStateUniqueness, since 5;
+
     // Version 5: dead letters and links.
 }
 

@@ -190,6 +190,7 @@ impl StateSnapshot {
             exchanges::put(out, self);
             recurring::put(out, &self.recurring, version);
             topic::lifetimes::put(out, self);
+            topic::uniqueness::put(out, self);
             families::put_ties(out, &self.ties);
             families::put_reserved(out, &self.dead_letter_ids);
             section::put(out, Section::Lineage, |out| lineage::put(out, &self.catalog.lineage));
@@ -263,6 +264,7 @@ fn take_state(reader: &mut Reader, tables: &mut Tables, unchanged: &mut Unchange
         exchanges::take(reader, &mut state)?;
         recurring::take(reader, &mut state)?;
         topic::lifetimes::take(reader, &mut state)?;
+        topic::uniqueness::take(reader, &mut state)?;
         families::take_ties(reader, &mut state)?;
         families::take_reserved(reader, &mut state)?;
         let mut body = reader.section(Section::Lineage)?;

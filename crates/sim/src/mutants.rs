@@ -16,6 +16,14 @@ const LATER: &[&str] = &[
     "leased-superseded",
     // A superseded message whose lease ends is retried beside its successor.
     "superseded-lease-retried",
+    // A message that is not unique supersedes, and is superseded, wherever any message does (P4).
+    "distinct-job-superseded",
+    // After a topic's first unique message, all count as unique (P4).
+    "uniqueness-of-topic",
+    // A unique message is leased while another of its key runs.
+    "unique-jobs-overlap",
+    // Beside unique messages, every key gets only one lease.
+    "unique-limits-all-keys",
     // A group's demand leaves out the messages that were offered before, such as due retries.
     "demand-omits-retries",
     // A repeated receive whose record is corrupt ends the lease that its first response has passed on (P5).

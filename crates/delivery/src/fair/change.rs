@@ -9,7 +9,7 @@ use super::latest::Latest;
 use super::{Fair, Stored};
 use crate::collections::chunked::ChunkedMap;
 use crate::group_partition::GroupPartition;
-use crate::rules::GroupRules;
+use crate::rules::{FairRules, GroupRules};
 
 impl GroupPartition {
     /// Switches to the order and the fairness that the group's settings now specify. Each offered, unsettled message costs up to
@@ -31,10 +31,7 @@ impl GroupPartition {
     fn follow_fair(&mut self, rules: &GroupRules, budget: &mut u32) {
         let is_outdated = rules.fair.is_none() || self.order != rules.order;
         let fair = self.fair.get_or_insert_default();
-        fair.stored.rules = rules.fair.unwrap_or_default();
-        if !fair.stored.rules.keeps_latest {
-            fair.stored.latest = Latest::default();
-        }
+        fair.set_rules(rules.fair.unwrap_or_default());
         if is_outdated && fair.stored.indexed_below.is_some() {
             fair.drop_index();
         }
@@ -101,7 +98,20 @@ impl GroupPartition {
 }
 
 impl Fair {
-    /// Drops the fair index, except the intervals and the latest messages, which cannot be rebuilt from the entries.
+    fn set_rules(&mut self, rules: FairRules) {
+        let old = std::mem::replace(&mut self.stored.rules, rules);
+
+        // Other messages take part in superseding now, so the scan starts again.
+        if (old.keeps_latest, old.follows_uniqueness) != (rules.keeps_latest, rules.follows_uniqueness) {
+            self.stored.latest = Latest::default();
+        }
+        if !rules.follows_uniqueness && !self.stored.unique_leases.is_empty() {
+            self.stored.unique_leases = ChunkedMap::default();
+            self.drop_index();
+        }
+    }
+
+    /// Drops the fair index, except the intervals, the latest messages and the unique leases, which cannot be rebuilt from the entries.
     fn drop_index(&mut self) {
         let Self { stored, interval_order, .. } = std::mem::take(self);
         let stored = Stored { indexed_below: None, keys: ChunkedMap::default(), ..stored };

@@ -1,4 +1,4 @@
-//! `keep_latest`: a message supersedes the earlier unsettled messages of its key.
+//! Superseding: a message drops the earlier unsettled messages of its key, if both are unique or the group has `keep_latest`.
 //!
 //! A scan follows the position, and compares each message with the latest one of its key so far. It is complete before any lease is
 //! granted. The same scan covers the backlog when the setting is turned on, and starts again after a purge or seek.
@@ -6,15 +6,17 @@
 //! # Invariants
 //! 1. `by_key` and `by_seq` hold the same messages. These lie below `scanned_to`, which is not above the position.
 //! 2. A message in `outdated` is leased, and its successor is later.
+//! 3. A message in `unique_leases` is leased.
 
 use mortarmq_types::{DeliveryId, KeyHash, Seq, mutant};
 
+use super::Stored;
 use crate::admin::drop_reason::DropReason;
 use crate::collections::chunked::ChunkedMap;
 use crate::entry::{Entry, State};
 use crate::group_partition::GroupPartition;
 use crate::lease::LeaseOutcome;
-use crate::message_index::MessageIndex;
+use crate::message_index::{MessageIndex, Uniqueness};
 
 /// The latest unsettled message of each key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -73,6 +75,19 @@ impl GroupPartition {
         }
     }
 
+    /// Whether a message is unique, so that its lease must keep its key from getting another.
+    pub(crate) fn is_unique(&self, key: KeyHash, seq: Seq, index: &dyn MessageIndex) -> bool {
+        mutant!("unique-jobs-overlap", return false);
+        let Some(fair) = &self.fair else { return false };
+        let Stored { rules, latest, .. } = &fair.stored;
+        if !rules.follows_uniqueness || !key.is_some() {
+            return false;
+        }
+
+        // The scan may remember a unique message for longer than the index does.
+        index.uniqueness(seq) == Uniqueness::Unique || (!rules.keeps_latest && latest.by_seq.contains_key(&seq))
+    }
+
     /// The message that superseded a leased one.
     pub(crate) fn successor(&self, seq: Seq) -> Option<Seq> {
         mutant!("superseded-lease-retried", return None);
@@ -105,11 +120,15 @@ impl GroupPartition {
 
         let unscanned = by_seq.range(scanned_to..).next();
         let unleased = outdated.iter().find(|(seq, by)| by <= seq || !is_leased(**seq));
+        if let Some((seq, _)) = self.fair().stored.unique_leases.iter().find(|(seq, _)| !is_leased(**seq)) {
+            return Some(*seq);
+        }
+
         let is_scan_wrong = *scanned_to > self.position || by_key.len() != by_seq.len();
         unscanned.map(|(seq, _)| *seq).or(unleased.map(|(seq, _)| *seq)).or(is_scan_wrong.then_some(*scanned_to))
     }
 
-    /// The key of a message below the position, unless it has none, is settled, was redriven or has returned from another queue.
+    /// The key of a message below the position, unless it has none, is settled, was redriven or takes no part in superseding.
     fn superseding_key(&self, seq: Seq, index: &dyn MessageIndex) -> Option<KeyHash> {
         let key = match self.entries.get(seq) {
             Some(_) if self.source_of(seq).is_some() => return None,
@@ -119,7 +138,19 @@ impl GroupPartition {
             None if self.is_delayed(index.due_of(seq)?, seq) => index.scheduled_fact(seq)?.key_hash,
             None => return None,
         };
-        (key.is_some() && !index.has_returned(seq)).then_some(key)
+        (key.is_some() && !index.has_returned(seq) && self.may_supersede(seq, index)).then_some(key)
+    }
+
+    fn may_supersede(&self, seq: Seq, index: &dyn MessageIndex) -> bool {
+        mutant!("distinct-job-superseded", return true);
+        let rules = self.fair().stored.rules;
+        let uniqueness = if rules.follows_uniqueness { index.uniqueness(seq) } else { Uniqueness::Unstated };
+
+        match uniqueness {
+            Uniqueness::Unstated => rules.keeps_latest,
+            Uniqueness::Distinct => false,
+            Uniqueness::Unique => true,
+        }
     }
 
     fn supersede(&mut self, seq: Seq, by: Seq, index: &dyn MessageIndex, outcome: &mut LeaseOutcome) {
@@ -140,10 +171,10 @@ impl GroupPartition {
     }
 
     fn latest(&self) -> Option<&Latest> {
-        self.fair.as_ref().filter(|fair| fair.stored.rules.keeps_latest).map(|fair| &fair.stored.latest)
+        self.fair.as_ref().filter(|fair| fair.stored.rules.supersedes()).map(|fair| &fair.stored.latest)
     }
 
     fn latest_mut(&mut self) -> Option<&mut Latest> {
-        self.fair.as_mut().filter(|fair| fair.stored.rules.keeps_latest).map(|fair| &mut fair.stored.latest)
+        self.fair.as_mut().filter(|fair| fair.stored.rules.supersedes()).map(|fair| &mut fair.stored.latest)
     }
 }

@@ -26,7 +26,8 @@ use crate::collections::chunked::ChunkedMap;
 use crate::collections::pair_set::PairSet;
 use crate::entry::Entry;
 use crate::group_partition::GroupPartition;
-use crate::rules::{FairRules, Now};
+use crate::lease::Call;
+use crate::rules::FairRules;
 
 /// The keys of a fair group in one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,6 +53,8 @@ pub(crate) struct Stored {
     pub(crate) keys: ChunkedMap<KeyHash, Key>,
     pub(crate) intervals: ChunkedMap<KeyHash, LastLease>,
     pub(crate) latest: Latest,
+    /// The leased messages that are unique. A `Lease` has no space for a flag.
+    pub(crate) unique_leases: ChunkedMap<Seq, ()>,
 }
 
 /// The state of one key.
@@ -137,8 +140,12 @@ impl Fair {
     }
 
     pub(crate) fn remove_lease(&mut self, key: KeyHash, seq: Seq) {
+        let was_unique = self.stored.unique_leases.remove(&seq).is_some();
         if self.leased.remove(&(key, seq)) {
-            self.update(key, |key| key.rank.leases -= 1);
+            self.update(key, |key| {
+                key.rank.unique_leases -= u32::from(was_unique);
+                key.rank.leases -= 1;
+            });
         }
     }
 
@@ -146,7 +153,12 @@ impl Fair {
         self.leased.insert((key, seq));
 
         let clock = self.stored.clock;
-        self.update(key, |key| key.rank = Rank { leases: key.rank.leases + 1, since: (clock, Seq::ZERO) });
+        let is_unique = self.stored.unique_leases.contains_key(&seq);
+        self.update(key, |key| {
+            key.rank.unique_leases += u32::from(is_unique);
+            key.rank.leases += 1;
+            key.rank.since = (clock, Seq::ZERO);
+        });
     }
 
     fn update(&mut self, key: KeyHash, change: impl FnOnce(&mut Key)) {
@@ -207,10 +219,14 @@ impl GroupPartition {
     }
 
     /// Records a new lease, which ends its key's turn and starts its interval.
-    pub(crate) fn index_lease(&mut self, key: KeyHash, seq: Seq, delivery_id: DeliveryId, now: Now) {
+    pub(crate) fn index_lease(&mut self, key: KeyHash, seq: Seq, delivery_id: DeliveryId, call: &Call<'_>) {
+        if self.is_unique(key, seq, call.index) {
+            self.fair_mut().stored.unique_leases.insert(seq, ());
+        }
+
         let Some(fair) = &mut self.fair else { return };
         fair.stored.clock = delivery_id;
-        fair.start_interval(key, now);
+        fair.start_interval(key, call.request.now);
         fair.add_lease(key, seq);
     }
 
@@ -225,8 +241,8 @@ impl GroupPartition {
     /// # Errors
     /// A key that has a row but no message, or the reverse.
     pub(crate) fn index_keys(&self, mut fair: Fair, stored: Stored, entries: &[(Seq, Entry)]) -> Result<Fair, KeyHash> {
-        let Stored { rules, indexed_below, clock, keys, intervals, latest } = stored;
-        fair.stored = Stored { rules, indexed_below, clock, latest, ..fair.stored };
+        let Stored { rules, indexed_below, clock, keys, intervals, latest, unique_leases } = stored;
+        fair.stored = Stored { rules, indexed_below, clock, latest, unique_leases, ..fair.stored };
         intervals.iter().for_each(|(key, last)| _ = fair.set_interval(*key, Some(*last)));
 
         for (seq, entry) in entries.iter().filter(|(seq, _)| Some(*seq) < indexed_below) {

@@ -13,6 +13,8 @@ use crate::rules::GroupRules;
 /// A key's claim to the next lease. The lowest wins, also across the partitions of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
+    /// The number of the key's live leases of unique messages. A key that has one gets no further lease, so it sorts last.
+    pub unique_leases: u32,
     /// The number of the key's live leases.
     pub leases: u32,
     /// The latest delivery when the key began to wait, and the message that began the wait, or 0 if a lease began it.
@@ -43,7 +45,11 @@ impl Rank {
     /// Combines the ranks that one key has in different partitions.
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
-        Self { leases: self.leases + other.leases, since: self.since.max(other.since) }
+        Self {
+            unique_leases: self.unique_leases + other.unique_leases,
+            leases: self.leases + other.leases,
+            since: self.since.max(other.since),
+        }
     }
 }
 
@@ -57,8 +63,17 @@ impl Fair {
         })
     }
 
+    /// The limit on the leases of a key with this rank; 0 for none.
+    fn max_leases(&self, rank: Rank) -> u32 {
+        mutant!(
+            "unique-limits-all-keys",
+            return self.stored.rules.max_leases.max(self.stored.rules.follows_uniqueness.into())
+        );
+        if rank.unique_leases > 0 { 1 } else { self.stored.rules.max_leases }
+    }
+
     fn free_leases(&self, rank: Rank) -> u32 {
-        match self.stored.rules.max_leases {
+        match self.max_leases(rank) {
             0 => u32::MAX,
             limit => limit.saturating_sub(rank.leases),
         }
@@ -147,10 +162,11 @@ impl GroupPartition {
     pub fn key_limit(&self, key: KeyHash) -> Option<ReachedLimit> {
         let fair = self.fair.as_ref().filter(|fair| fair.is_at_limit(key))?;
         let rules = fair.stored.rules;
+        let rank = fair.key(key).rank;
 
-        if fair.free_leases(fair.key(key).rank) == 0 {
+        if fair.free_leases(rank) == 0 {
             let blocker = fair.leased.range((key, Seq::ZERO)..=(key, Seq::MAX)).next().map(|(_, seq)| seq);
-            return Some(ReachedLimit { limit: Limit::KeyLeases, value: rules.max_leases.into(), blocker });
+            return Some(ReachedLimit { limit: Limit::KeyLeases, value: fair.max_leases(rank).into(), blocker });
         }
         let blocker = fair.first_from(key, Place::FIRST).map(Place::seq);
         Some(ReachedLimit { limit: Limit::KeyInterval, value: rules.interval_ms.into(), blocker })

@@ -3,14 +3,15 @@
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|
 //! | max_leases, interval | 4, 4 | the limits per key; ms | a timer that differs between replicas |
-//! | keeps_latest | 1 | 0 or 1 | |
+//! | superseding | 1 | 1 with `keeps_latest`; from apply version 5 on, plus 2 with `follows_uniqueness` | |
 //! | indexed_below | 8 | 0 without an index; otherwise 1 more than the first entry that it lacks, or all ones | a change that stops halfway |
 //! | clock | 8 | the latest delivery that the partition has seen | replicas that deliver differently |
 //! | keys | n × 24 | hash, and the delivery and sequence since which the key waits | as above |
 //! | intervals | n × 24 | hash, and the cluster time and lease time of the key's last lease | a lease too soon after a restart |
-//! | scanned_to | 8 | with `keeps_latest`, as are the next two: the end of the scan | a message that supersedes none |
+//! | scanned_to | 8 | with either rule, as are the next two: the end of the scan | a message that supersedes none |
 //! | latest | n × 16 | sequence and key hash | as above |
 //! | outdated | n × 16 | a leased message and its successor | a retry beside its successor |
+//! | unique_leases | n × 8 | with `follows_uniqueness`: the leased messages that are unique | two unique jobs of a key at once |
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_types::{DeliveryId, KeyHash, LeaseTime, Seq, TopicTime, mutant};
@@ -26,26 +27,31 @@ use crate::rules::FairRules;
 pub(super) fn put(out: &mut BytesMut, fair: &Stored) {
     out.put_u32(fair.rules.max_leases);
     out.put_u32(fair.rules.interval_ms);
-    out.put_u8(fair.rules.keeps_latest.into());
+    out.put_u8(u8::from(fair.rules.keeps_latest) | u8::from(fair.rules.follows_uniqueness) << 1);
     out.put_u64(fair.indexed_below.map_or(0, |end| end.get().saturating_add(1)));
     out.put_u64(fair.clock.get());
 
     put_rows(out, &fair.keys, |hash, key| [hash.get(), key.rank.since.0.get(), key.rank.since.1.get()]);
     put_rows(out, &fair.intervals, |hash, last| [hash.get(), last.cluster.get(), last.lease.get()]);
 
-    if fair.rules.keeps_latest {
+    if fair.rules.supersedes() {
         out.put_u64(fair.latest.scanned_to.get());
         put_rows(out, &fair.latest.by_seq, |seq, hash| [seq.get(), hash.get()]);
         put_rows(out, &fair.latest.outdated, |seq, by| [seq.get(), by.get()]);
+    }
+    if fair.rules.follows_uniqueness {
+        put_rows(out, &fair.unique_leases, |seq, ()| [seq.get()]);
     }
 }
 
 /// The counts of the keys are left at 0. The latest messages join the `unchanged` ones.
 pub(super) fn take(fields: &mut Bytes, unchanged: Latest) -> Result<Stored, SnapshotError> {
     let (max_leases, interval_ms) = (fields.try_get_u32()?, fields.try_get_u32()?);
-    let keeps_latest = match fields.try_get_u8()? {
-        flag @ (0 | 1) => flag == 1,
-        found => return Err(SnapshotError::Field { field: "keeps_latest", found: found.into() }),
+    let rules = match fields.try_get_u8()? {
+        flags @ 0..4 => {
+            FairRules { max_leases, interval_ms, keeps_latest: flags & 1 != 0, follows_uniqueness: flags & 2 != 0 }
+        }
+        found => return Err(SnapshotError::Field { field: "superseding", found: found.into() }),
     };
     let indexed_below = match fields.try_get_u64()? {
         u64::MAX => Some(Seq::MAX),
@@ -56,21 +62,19 @@ pub(super) fn take(fields: &mut Bytes, unchanged: Latest) -> Result<Stored, Snap
     let keys = take_rows(fields, "keys", |[hash, delivery, seq]| {
         let mut since = (DeliveryId::new(delivery), Seq::new(seq));
         mutant!("turns-forgotten", since = Default::default());
-        (KeyHash::new(hash), Key { rank: Rank { leases: 0, since }, ..Key::default() })
+        (KeyHash::new(hash), Key { rank: Rank { since, ..Rank::default() }, ..Key::default() })
     })?;
     let intervals = take_rows(fields, "intervals", |[hash, cluster, lease]| {
         (KeyHash::new(hash), LastLease { cluster: TopicTime::new(cluster), lease: LeaseTime::new(lease) })
     })?;
 
-    let latest = if keeps_latest { take_latest(fields, unchanged)? } else { Latest::default() };
-    Ok(Stored {
-        rules: FairRules { max_leases, interval_ms, keeps_latest },
-        indexed_below,
-        clock,
-        keys,
-        intervals,
-        latest,
-    })
+    let latest = if rules.supersedes() { take_latest(fields, unchanged)? } else { Latest::default() };
+    let unique_leases = if rules.follows_uniqueness {
+        take_rows(fields, "unique_leases", |[seq]| (Seq::new(seq), ()))?
+    } else {
+        ChunkedMap::default()
+    };
+    Ok(Stored { rules, indexed_below, clock, keys, intervals, latest, unique_leases })
 }
 
 fn take_latest(fields: &mut Bytes, mut latest: Latest) -> Result<Latest, SnapshotError> {

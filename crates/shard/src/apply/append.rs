@@ -5,7 +5,7 @@ use crate::retention::marked_time;
 use crate::rule::Rule;
 use crate::state::ready::Stored;
 use crate::state::{State, topic_of};
-use mortarmq_delivery::MessageMeta;
+use mortarmq_delivery::{MessageMeta, Uniqueness};
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
 /// Assigns the next sequence of an existing partition to a copy. No limit applies, because a limit must never lose a message.
@@ -39,6 +39,10 @@ pub(super) fn copy(
     if Rule::TopicsTrackMessages.is_in_force(apply_version) {
         let stored = Stored { partition, fact, value_bytes: fact.size_bytes, is_delayed: delay_ms != 0 };
         topic.note_stored(&mut state.groups, apply_version, stored);
+    }
+    if fact.key_hash.is_some() {
+        // Otherwise the copy would continue a run of unique messages.
+        topic.note_uniqueness(&mut state.groups, partition, Uniqueness::Unstated);
     }
     state.entries.count_facts((id, partition), before, after);
     seq

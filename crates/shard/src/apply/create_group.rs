@@ -104,6 +104,9 @@ pub(super) fn insert(
     let topic = topic_of(&mut state.topics, incarnation).expect("looked up by the caller");
     topic.groups.insert(group_name.clone(), state.last_group_id);
     settings.traits.has_keys = topic.has_keys;
+    if group_name == QUEUE_GROUP {
+        settings.traits.uniqueness = topic.uniqueness;
+    }
     let owners = || Box::new(Assignment { owners: vec![None; topic.partitions.len()], ..Assignment::default() });
     let (assignment, topic) = ((settings.get(Setting::Type) == 1).then(owners), incarnation);
     let is_unread = state.has(Rule::DefaultsKeepUnfinishedWork);

@@ -109,6 +109,7 @@ pub(super) fn insert(
         is_delay_child: false,
         has_ttl: false,
         has_keys: false,
+        uniqueness: Default::default(),
         has_read_group: false,
         producers: Producers::default(),
         keys: Keys::default(),
@@ -131,7 +132,15 @@ pub(crate) fn empty_partition(apply_version: u32) -> PartitionState {
     let limit =
         if Rule::SmallIndexCache.is_in_force(apply_version) { CACHED_ENTRIES_MAX } else { CACHED_ENTRIES_MAX_V1 };
     let (facts, schedule) = (IndexWindow::new(limit), Schedule::default());
-    PartitionState { last_seq: Seq::ZERO, bytes: 0, facts, schedule, pins: OrdMap::new(), kept: Kept::default() }
+    PartitionState {
+        last_seq: Seq::ZERO,
+        bytes: 0,
+        facts,
+        schedule,
+        pins: OrdMap::new(),
+        kept: Kept::default(),
+        uniqueness: Default::default(),
+    }
 }
 
 fn count(topic: &Topic) -> u16 {

@@ -413,6 +413,10 @@ impl<'a> Admission<'a> {
             let stored = Stored { partition, fact, value_bytes: record.value_bytes, is_delayed };
             self.topic.note_stored(self.groups, self.limits.apply_version, stored);
         }
+        if record.key_hash.is_some() && self.limits.has(Rule::MessagesStateUniqueness) {
+            let uniqueness = self.topic.stated_uniqueness(&record.record);
+            self.topic.note_uniqueness(self.groups, partition, uniqueness);
+        }
         self.remember(&record, partition, seq);
         self.remember_key(&record, partition, seq);
         effects.push(Effect::Append(AppendEffect {

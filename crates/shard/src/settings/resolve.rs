@@ -110,7 +110,7 @@ impl Defaults {
         let traits = GroupTraits {
             is_ordered: is_ordered && self.has(Rule::NamedGroupsKeepKeyOrder),
             exempts_retries: self.has(Rule::RetriesAreExempt),
-            has_keys: false,
+            ..GroupTraits::default()
         };
 
         let blank = GroupSettings { values: TopicSettings::BUILD.values, traits };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mortarmq_delivery::{FairRules, GroupRules, Order};
+use mortarmq_delivery::{FairRules, GroupRules, Order, Uniqueness};
 use serde_json::Value;
 
 use super::{Range, Setting, SettingsPatch};
@@ -207,6 +207,8 @@ pub(crate) struct GroupTraits {
     pub(crate) exempts_retries: bool,
     /// A copy of [`Topic::has_keys`](crate::Topic::has_keys).
     pub(crate) has_keys: bool,
+    /// In the group `default`, a copy of `Topic::uniqueness`. Other groups ignore the uniqueness of messages.
+    pub(crate) uniqueness: Uniqueness,
 }
 
 impl GroupSettings {
@@ -242,11 +244,12 @@ impl GroupSettings {
         self.get(Setting::Fair) != 0 || self.limits_keys()
     }
 
-    /// Whether a setting can keep a key from getting a lease, apart from `order`.
+    /// Whether a setting or a unique message can keep a key from getting a lease, apart from `order`.
     #[must_use]
     pub fn limits_keys(&self) -> bool {
         let settings = [Setting::MaxLeasesPerKey, Setting::KeyIntervalMs, Setting::KeepLatest];
-        settings.into_iter().any(|setting| self.get(setting) != 0)
+        let has_unique = self.traits.uniqueness == Uniqueness::Unique && self.get(Setting::Fair) != 0;
+        has_unique || settings.into_iter().any(|setting| self.get(setting) != 0)
     }
 
     /// Whether the group is fair, and its topic has keys. Without any, fairness would cost memory and change nothing.
@@ -260,10 +263,17 @@ impl GroupSettings {
     pub fn rules(&self) -> GroupRules {
         let small = |setting| u32::try_from(self.get(setting)).expect("the ranges of these settings fit 32 bits");
         let keeps_latest = self.traits.has_keys && self.get(Setting::KeepLatest) != 0;
+        // Distinct messages alone would cost a scan that can drop nothing.
+        let follows_uniqueness = match self.traits.uniqueness {
+            Uniqueness::Unstated => false,
+            Uniqueness::Distinct => keeps_latest,
+            Uniqueness::Unique => true,
+        };
         let fair = || FairRules {
             max_leases: if keeps_latest { 1 } else { small(Setting::MaxLeasesPerKey) },
             interval_ms: small(Setting::KeyIntervalMs),
             keeps_latest,
+            follows_uniqueness,
         };
 
         GroupRules {

@@ -92,7 +92,7 @@ pub(super) fn put_version_4(out: &mut BytesMut, group: &Group) {
 
 fn take_version_4(body: &mut Body, topic: &Topic, group: &mut Group) -> Result<(), SnapshotError> {
     let is_ordered = super::retention::take_flag(body, "is_ordered")?;
-    group.settings.traits = GroupTraits { is_ordered, exempts_retries: true, has_keys: false };
+    group.settings.traits = GroupTraits { is_ordered, exempts_retries: true, ..GroupTraits::default() };
 
     for _ in 0..body.count("history", 10)? {
         let partition = Partition::new(body.u16()?);

@@ -32,6 +32,8 @@ pub enum Section {
     Queues,
     /// The lifetimes of temporary topics.
     Lifetimes,
+    /// The runs of unique and distinct messages.
+    Uniqueness,
     /// The schedules.
     Recurring,
     /// The presets, and the sources of settings.
@@ -66,6 +68,7 @@ impl std::fmt::Display for Section {
             Self::Links => write!(formatter, "the links"),
             Self::Queues => write!(formatter, "the profiles and move tasks"),
             Self::Lifetimes => write!(formatter, "the lifetimes of temporary topics"),
+            Self::Uniqueness => write!(formatter, "the uniqueness of messages"),
             Self::Recurring => write!(formatter, "the schedules"),
             Self::Sources => write!(formatter, "the sources of settings"),
             Self::Forwarding => write!(formatter, "the positions of the forwarder"),
@@ -189,6 +192,7 @@ impl Section {
             Self::Moves => (25, 0, 0),
             Self::Placement => (26, 0, 0),
             Self::Reserved => (27, 0, 0),
+            Self::Uniqueness => (28, 0, 0),
         };
         let mut tag = [kind; TAG_BYTES];
         tag[1..9].copy_from_slice(&u64::to_be_bytes(owner));

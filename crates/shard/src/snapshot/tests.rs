@@ -512,7 +512,13 @@ fn what_contradicts_another_section_is_refused() {
         // After a seek to the start, the group remembers a position that the partition never had.
         let (far, moved, ended) = (Seq::new(9), &mut Vec::new(), &mut Vec::new());
         let (window, schedule) = (IndexWindow::new(1), state.topics[&TOPIC].partitions[0].schedule.clone());
-        let facts = IndexView { range: None, window: &window, schedule: &schedule, returned: &Default::default() };
+        let facts = IndexView {
+            range: None,
+            window: &window,
+            schedule: &schedule,
+            returned: &Default::default(),
+            uniqueness: &Default::default(),
+        };
         let place = state.group_mut(GROUP).expect("there").partitions.make(0);
         place.seek(far, far, &facts, &mut 9, moved, ended).expect("nothing moves");
         place.seek(Seq::FIRST, far, &facts, &mut 9, moved, ended).expect("nothing moves");

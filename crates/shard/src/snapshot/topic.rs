@@ -45,6 +45,7 @@
 //! An idempotency key is: hash (16), partition (2), sequence (8), commit index (8), index within the command (2), first use (8).
 
 pub mod lifetimes;
+pub mod uniqueness;
 
 use super::head::Head;
 use super::section::{self, Body, NUMBER_MAX, Section, put_settings, put_text};
@@ -138,6 +139,7 @@ pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError>
         is_delay_child: false,
         has_ttl: false,
         has_keys: false,
+        uniqueness: Default::default(),
         has_read_group: false,
         producers: Producers::default(),
         keys: Keys::default(),
@@ -274,7 +276,7 @@ pub(super) fn take_partition(
     if let Some(gone) = schedule.first_among(Seq::ZERO..kept.first_seq) {
         return Err(body.wrong("first_seq", gone.seq.get()));
     }
-    Ok(PartitionState { last_seq, bytes, facts, schedule, pins: OrdMap::new(), kept })
+    Ok(PartitionState { last_seq, bytes, facts, schedule, pins: OrdMap::new(), kept, uniqueness: Default::default() })
 }
 
 pub(super) fn put_producers(out: &mut BytesMut, producers: &Producers) {

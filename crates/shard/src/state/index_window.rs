@@ -3,8 +3,9 @@
 use super::returned::Returned;
 use crate::command::IndexRange;
 use crate::schedule::Schedule;
+use crate::uniqueness::UniquenessRuns;
 use imbl::Vector;
-use mortarmq_delivery::{Delayed, DuePosition, MessageIndex, MessageMeta};
+use mortarmq_delivery::{Delayed, DuePosition, MessageIndex, MessageMeta, Uniqueness};
 use mortarmq_types::{Seq, TopicTime};
 use std::ops::Range;
 
@@ -127,6 +128,8 @@ pub struct IndexView<'a> {
     pub schedule: &'a Schedule,
     /// The partition's messages that came from another queue.
     pub returned: &'a Returned,
+    /// The partition's unique and distinct messages.
+    pub uniqueness: &'a UniquenessRuns,
 }
 
 impl MessageIndex for IndexView<'_> {
@@ -161,6 +164,10 @@ impl MessageIndex for IndexView<'_> {
     fn has_returned(&self, seq: Seq) -> bool {
         self.returned.contains(seq)
     }
+
+    fn uniqueness(&self, seq: Seq) -> Uniqueness {
+        self.uniqueness.of(seq)
+    }
 }
 
 #[cfg(test)]
@@ -189,6 +196,7 @@ mod tests {
             window: &window,
             schedule: &Schedule::default(),
             returned: &Returned::default(),
+            uniqueness: &Default::default(),
         };
         let sizes: Vec<Option<u32>> =
             (0..=6).map(|number| view.fact(Seq::new(number)).map(|fact| fact.size_bytes)).collect();

@@ -64,13 +64,14 @@ use crate::rule::Rule;
 use crate::schedule::Schedule;
 use crate::settings::{Defaults, GroupSettings, Setting, SettingsPatch, TopicSettings};
 use crate::state::index_window::{IndexView, IndexWindow};
+use crate::uniqueness::UniquenessRuns;
 use clock::ClockOffsets;
 use entries::Entries;
 use group_partitions::ChangedPartitions;
 use groups::Groups;
 use imbl::OrdMap;
 use links::Links;
-use mortarmq_delivery::{Counters, DuePosition, GroupPartition};
+use mortarmq_delivery::{Counters, DuePosition, GroupPartition, Uniqueness};
 use mortarmq_types::{
     Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, GroupId, KeyHash, MemberId, MoveId, Partition, Position, Seq,
     TopicIncarnation, WallTime, mutant,
@@ -209,6 +210,8 @@ pub struct Topic {
     pub has_ttl: bool,
     /// Whether it may have stored a message with a key, from apply version 4 on.
     pub has_keys: bool,
+    /// The highest uniqueness of any message that the topic has stored, from apply version 5 on.
+    pub(crate) uniqueness: Uniqueness,
     /// Whether any of its groups has had a consumer, from apply version 4 on.
     pub has_read_group: bool,
     pub(crate) producers: Producers,
@@ -242,6 +245,7 @@ pub struct PartitionState {
     pub(crate) pins: OrdMap<Seq, GroupId>,
     /// The retention state.
     pub kept: Kept,
+    pub(crate) uniqueness: UniquenessRuns,
 }
 
 impl State {
@@ -384,7 +388,13 @@ impl PartitionState {
     /// A view of the partition's index, for a group to query.
     #[must_use]
     pub fn facts(&self) -> IndexView<'_> {
-        IndexView { range: None, window: &self.facts, schedule: &self.schedule, returned: &self.kept.returned }
+        IndexView {
+            range: None,
+            window: &self.facts,
+            schedule: &self.schedule,
+            returned: &self.kept.returned,
+            uniqueness: &self.uniqueness,
+        }
     }
 
     /// The lowest sequence that a group has not settled in this partition; `last_seq` + 1 if there is none.

@@ -88,13 +88,15 @@ impl Topic {
     #[must_use]
     #[inline]
     pub fn needs_eviction(&self) -> bool {
-        self.has_ttl || (self.limits_ready() && (self.evicts_overflow() || self.limits_bytes()))
+        self.has_ttl
+            || self.awaits_superseding()
+            || (self.limits_ready() && (self.evicts_overflow() || self.limits_bytes()))
     }
 
-    /// Whether its settings must take effect even before it has a group. An `Evict` then creates the group `default`.
+    /// Whether its settings or unique messages must take effect even before it has a group. An `Evict` then creates the group `default`.
     #[must_use]
     pub fn needs_queue(&self) -> bool {
-        self.evicts_overflow() || self.keeps_expired()
+        self.evicts_overflow() || self.keeps_expired() || self.awaits_superseding()
     }
 
     /// Whether the state should cache the index entries of new messages. Without a group, they tell when the first one expires.
@@ -272,7 +274,8 @@ impl State {
     /// When a topic without a group first has to remove a message, and thus needs a group to count it. 0 if that is unknown.
     #[must_use]
     pub fn first_removal(&self, topic: &Topic) -> Option<TopicTime> {
-        if topic.evicts_overflow() && self.ready_messages(topic) > topic.settings.get(Setting::MaxReady) {
+        let overflows = topic.evicts_overflow() && self.ready_messages(topic) > topic.settings.get(Setting::MaxReady);
+        if overflows || topic.awaits_superseding() {
             return Some(TopicTime::ZERO);
         }
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::BytesMut;
 use mortarmq_delivery::{
     End, Ended, Entry, FairRules, Grant, GroupPartition, GroupRules, LeaseLimits, LeaseOutcome, LeaseRequest,
-    LeaseStop, Leased, MessageIndex, MessageMeta, Now, Order, Settle, State, Visibility,
+    LeaseStop, Leased, MessageIndex, MessageMeta, Now, Order, Settle, State, Uniqueness, Visibility,
 };
 use mortarmq_types::{Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime, WallTime, mutants};
 use proptest::collection::vec;
@@ -42,6 +42,8 @@ struct Run<'a> {
     last_leases: BTreeMap<KeyHash, u64>,
     /// For each key that could get a lease, the keys with as many leases that have had one since.
     overtaken_by: BTreeMap<KeyHash, BTreeSet<KeyHash>>,
+    /// The latest delivery at a time when the group ignored the uniqueness of messages.
+    ignored_until: DeliveryId,
     seen: &'a mut BTreeSet<&'static str>,
 }
 
@@ -59,6 +61,28 @@ impl Run<'_> {
         self.stored.message(seq.get()).fact.key_hash
     }
 
+    fn follows_uniqueness(&self) -> bool {
+        self.rules.fair.is_some_and(|fair| fair.follows_uniqueness)
+    }
+
+    /// Whether a message takes part in superseding under the current rules.
+    fn may_supersede(&self, seq: Seq) -> bool {
+        let is_stated = self.follows_uniqueness() && uniqueness_of(seq) != Uniqueness::Unstated;
+        let keeps_latest = self.rules.fair.is_some_and(|fair| fair.keeps_latest);
+        if is_stated { uniqueness_of(seq) == Uniqueness::Unique } else { keeps_latest }
+    }
+
+    /// The earliest live delivery of a unique message of a key.
+    fn unique_lease(&self, key: KeyHash) -> Option<DeliveryId> {
+        if !self.follows_uniqueness() {
+            return None;
+        }
+        let of_key = self.real.unsettled().filter(|(_, entry)| entry.key_hash == key);
+        let leases =
+            of_key.filter(|(seq, _)| uniqueness_of(*seq) == Uniqueness::Unique).filter_map(|(_, entry)| entry.lease());
+        leases.map(|lease| lease.delivery_id).filter(|id| *id > self.ignored_until).min()
+    }
+
     fn publish(&mut self, key: u64, size_bytes: u32, delay_ms: u64, ttl_ms: u64) {
         let expires_at_ms = if ttl_ms == 0 { 0 } else { self.cluster_ms + ttl_ms };
         let fact = MessageMeta { key_hash: KeyHash::new(key), size_bytes, expires_at_ms };
@@ -74,6 +98,9 @@ impl Run<'_> {
             Step::Command(command) => self.apply(command),
             Step::Flood { key, count } => (0..*count).for_each(|_| self.publish(*key, 1, 0, 0)),
             Step::Set { fair, order, budget } => {
+                if !self.follows_uniqueness() {
+                    self.ignored_until = self.last_delivery;
+                }
                 let keeps_latest = fair.is_some_and(|fair| fair.keeps_latest);
                 if fair.map(|fair| fair.interval_ms) != self.rules.fair.map(|fair| fair.interval_ms) {
                     self.last_leases.clear();
@@ -212,6 +239,7 @@ impl Run<'_> {
             assert!(!matches!(state, Some(State::Leased(_) | State::Held)), "{one:?} was {state:?}");
             self.note(self.stored.message(one.seq.get()).due > Some(self.cluster_ms), "delayed superseded");
             self.note(one.previous != DeliveryId::ZERO, "retry superseded");
+            self.note(self.rules.order == Order::None, "superseded without order");
         }
         for leased in &outcome.leased {
             self.check_limits(leased);
@@ -270,6 +298,15 @@ impl Run<'_> {
         let Some(fair) = self.rules.fair.filter(|_| key.is_some()) else { return };
 
         assert!(fair.max_leases == 0 || self.leases(key) <= fair.max_leases, "key {key:?} has too many leases");
+        let unique_lease = self.unique_lease(key);
+        assert!(
+            unique_lease.is_none_or(|id| id >= leased.delivery_id),
+            "key {key:?} is leased beside a unique message"
+        );
+        if (fair.max_leases, fair.interval_ms, unique_lease) == (0, 0, None) {
+            assert_eq!(self.real.key_limit(key), None, "key {key:?} is limited without a unique message");
+        }
+
         if let Some(last_ms) = self.last_leases.insert(key, self.cluster_ms) {
             assert!(self.cluster_ms - last_ms >= fair.interval_ms.into(), "key {key:?} is leased within its interval");
             self.note(fair.interval_ms > 0 && leased.cause != Cause::First, "retry after an interval");
@@ -277,7 +314,7 @@ impl Run<'_> {
     }
 
     fn check_successor(&self, seq: Seq, by: Seq) {
-        assert!(self.rules.fair.is_some_and(|fair| fair.keeps_latest), "{seq} is superseded without the setting");
+        assert!(self.may_supersede(seq) && self.may_supersede(by), "P4: {by} supersedes {seq} without a rule");
         let is_successor = seq < by && self.key_of(seq).is_some() && self.key_of(seq) == self.key_of(by);
         assert!(is_successor, "P4: message {seq} is lost, because {by} is no later message of its key");
     }
@@ -293,7 +330,7 @@ impl Run<'_> {
     fn check_one_waiting(&self) {
         let index = Known { model: &self.stored, to: 0 };
         let mut keys = BTreeSet::new();
-        for seq in (1..self.real.position().get()).map(Seq::new) {
+        for seq in (1..self.real.position().get()).map(Seq::new).filter(|seq| self.may_supersede(*seq)) {
             let is_busy =
                 self.real.lease_of(seq).is_some_and(|entry| entry.lease().is_some() || entry.state == State::Held);
             let is_waiting = self.real.owes(seq, index.due_of(seq)) && !is_busy && self.key_of(seq).is_some();
@@ -311,7 +348,7 @@ impl Run<'_> {
             self.step(&Step::Command(Command::GoOn { budget: 1000 }));
             self.step(&Step::Command(Command::EndDue { budget: 1000 }));
             self.lease(1, false, false, LeaseLimits { messages: 0, ..limits }, u64::MAX);
-            if round == 0 && self.rules.fair.is_some_and(|fair| fair.keeps_latest) {
+            if round == 0 {
                 self.check_one_waiting();
             }
             self.lease(1, false, round % 2 == 1, limits, u64::MAX);
@@ -337,12 +374,29 @@ impl Run<'_> {
     }
 }
 
+/// The uniqueness of the model's messages, which only some fair groups follow.
+pub(super) fn uniqueness_of(seq: Seq) -> Uniqueness {
+    match seq.get() % 5 {
+        0 => Uniqueness::Unstated,
+        3 => Uniqueness::Distinct,
+        _ => Uniqueness::Unique,
+    }
+}
+
 fn set() -> impl Strategy<Value = Step> {
-    let limits = (prop_oneof![Just(0_u32), 1_u32..4], prop_oneof![2 => Just(0_u32), 1 => 1_u32..1500]);
+    let limits = (
+        prop_oneof![Just(0_u32), 1_u32..4],
+        prop_oneof![2 => Just(0_u32), 1 => 1_u32..1500],
+        proptest::bool::weighted(0.4),
+    );
     let fair = prop_oneof![
         1 => Just(None),
-        4 => limits.clone().prop_map(|(max_leases, interval_ms)| Some(FairRules { max_leases, interval_ms, keeps_latest: false })),
-        2 => limits.prop_map(|(_, interval_ms)| Some(FairRules { max_leases: 1, interval_ms, keeps_latest: true })),
+        4 => limits.clone().prop_map(|(max_leases, interval_ms, follows_uniqueness)| {
+            Some(FairRules { max_leases, interval_ms, keeps_latest: false, follows_uniqueness })
+        }),
+        2 => limits.prop_map(|(_, interval_ms, follows_uniqueness)| {
+            Some(FairRules { max_leases: 1, interval_ms, keeps_latest: true, follows_uniqueness })
+        }),
     ];
     let order = prop_oneof![1 => Just(Order::Key), 2 => Just(Order::None)];
     (fair, order, prop_oneof![Just(1000), 0_u32..4]).prop_map(|(fair, order, budget)| Step::Set { fair, order, budget })
@@ -367,6 +421,7 @@ fn run_histories(config: Config) -> Result<BTreeSet<&'static str>, String> {
                 deliveries: Vec::new(),
                 last_leases: BTreeMap::new(),
                 overtaken_by: BTreeMap::new(),
+                ignored_until: DeliveryId::ZERO,
                 seen: &mut seen.borrow_mut(),
             };
             let mut drafts = Drafts::default();
@@ -396,6 +451,7 @@ fn keys_take_turns_within_their_limits() {
         "packed without a queue",
         "retry after an interval",
         "retry superseded",
+        "superseded without order",
     ];
     assert_eq!(seen, BTreeSet::from(cases));
 }
@@ -410,6 +466,9 @@ fn planted_bugs_in_the_rules_for_keys_are_caught() {
         ("latest-superseded", "is no later message of its key"),
         ("leased-superseded", "was Some(Leased"),
         ("superseded-lease-retried", "latest messages"),
+        ("distinct-job-superseded", "without a rule"),
+        ("unique-jobs-overlap", "beside a unique message"),
+        ("unique-limits-all-keys", "without a unique message"),
     ] {
         if !mutants::choose_named(Some(bug)) {
             return;

@@ -103,6 +103,10 @@ struct Known<'a> {
 }
 
 impl MessageIndex for Known<'_> {
+    fn uniqueness(&self, seq: Seq) -> mortarmq_delivery::Uniqueness {
+        fair::uniqueness_of(seq)
+    }
+
     fn fact(&self, seq: Seq) -> Option<MessageMeta> {
         (seq.get() <= self.to).then(|| self.model.message(seq.get()).fact)
     }

@@ -4,6 +4,7 @@ mod demand;
 mod fair;
 mod latest;
 mod limits;
+mod unique;
 
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 use mortarmq_admin_api::{JsonText, TopicPartitionView, TopicSummary, TopicView, total_backoff_ms};
 use mortarmq_calls::{Settings, TopicsView};
 use mortarmq_shard::family::Entity;
-use mortarmq_shard::{Setting, State, Topic};
+use mortarmq_shard::{Rule, Setting, State, Topic};
 use mortarmq_types::TopicIncarnation;
 
 /// Messages ever stored in a topic.
@@ -62,6 +62,7 @@ pub(crate) fn describe(state: &State, id: TopicIncarnation, topic: &Topic, leade
         partition_stats,
         family: Vec::new(),
         unread: unread_messages(topic),
+        supports_unique: state.has(Rule::MessagesStateUniqueness),
         locked: topic.lifetime.lock.is_some(),
         partial: leader.is_none(),
     }

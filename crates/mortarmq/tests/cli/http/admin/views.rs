@@ -102,7 +102,7 @@ fn topic_view(partitions: &[u16]) -> String {
     let stats = Vec::from_iter(partitions.iter().map(|index| format!(r#"{{"index":{index},{fields}}}"#))).join(",");
     let summary = topic_summary("orders");
     format!(
-        r#"{{{summary},"settings":*,"sources":*,"preset":"simple","schema_version":0,"partition_stats":[{stats}]}}"#
+        r#"{{{summary},"settings":*,"sources":*,"preset":"simple","schema_version":0,"partition_stats":[{stats}],"supports_unique":true}}"#
     )
 }
 

@@ -19,16 +19,16 @@ fn create(api: &Api, settings: Value) -> Topic {
 }
 
 /// Publishes a message with the key `a`, and returns its position.
-fn produce(topic: &Topic, mut message: Value) -> Value {
+pub(super) fn produce(topic: &Topic, mut message: Value) -> Value {
     message["key"] = "a".into();
     topic.produce_batch(json!([message])).expect(202).json()["messages"][0].take()
 }
 
-fn wait_for_depth(topic: &Topic, depth: u64) -> Value {
+pub(super) fn wait_for_depth(topic: &Topic, depth: u64) -> Value {
     wait_for(LONG, || Some(topic.get("/groups/default").json()).filter(|view| view["depth"] == depth))
 }
 
-fn payloads(messages: &[Value]) -> Vec<u64> {
+pub(super) fn payloads(messages: &[Value]) -> Vec<u64> {
     messages.iter().map(|message| message["payload"].as_u64().unwrap()).collect()
 }
 

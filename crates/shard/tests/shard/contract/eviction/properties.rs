@@ -3,6 +3,7 @@
 
 mod lifetime;
 mod second_group;
+mod uniqueness;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,0 +1,259 @@
+//! In the preset `jobs`, a job is superseded only if it was enqueued as unique, and so was its successor. Deploys add and remove the
+//! option while jobs wait for days, and two versions of the task enqueue at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::BufMut;
+use mortarmq_delivery::{DropReason, JobState};
+use mortarmq_shard::command::{CreateTopic, Deliver, LookAhead, Settle};
+use mortarmq_shard::ledger::{LedgerKind, SUCCESSOR_PREFIX};
+use mortarmq_shard::record::NewRecord;
+use mortarmq_shard::settings::Preset;
+use mortarmq_shard::uniqueness::{DISTINCT_HEADER, UNIQUE_HEADER};
+use mortarmq_shard::{
+    Applied, BatchBuilder, ChangeGroup, Command, Defaults, Effect, Grant, PublishRunBuilder, RecordSizes, Setting,
+    SettingsPatch, SettleItem, SettleKind, Take, Times, Trim,
+};
+use mortarmq_types::{ClusterTime, MemberId, Partition, ProducerId, ProducerSeq, Seq, mutants};
+use mortarmq_util::Rng;
+
+use crate::contract::eviction::{History, QUEUE, TOPIC, create_group};
+use crate::contract::families::{assert_movable, restart};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Property {
+    /// A superseded job and its later successor are both unique, and have one key.
+    OwnRule,
+    /// Of the unique jobs of a key, at most one waits, apart from those that were redriven.
+    OneWaits,
+    /// Of the unique jobs of a key, at most one runs.
+    OneRuns,
+    /// Without `keep_latest`, a due job waits only for a running unique job of its key.
+    Concurrency,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Job {
+    key: u8,
+    is_unique: bool,
+}
+
+/// A task whose topic has one partition.
+struct Task {
+    history: History,
+    /// Whether the latest version of the task has the option.
+    is_unique: bool,
+    jobs: BTreeMap<Seq, Job>,
+    redriven: BTreeSet<Seq>,
+    broken: BTreeSet<Property>,
+}
+
+const DAY_MS: u64 = 86_400_000;
+
+#[test]
+#[ignore = "slow"]
+fn p4_only_unique_jobs_are_superseded() {
+    for seed in 0..200 {
+        assert_eq!(Task::play(seed, 5), BTreeSet::new(), "seed {seed}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn version_4_supersedes_other_jobs() {
+    assert!((0..20).any(|seed| Task::play(seed, 4).contains(&Property::OwnRule)));
+}
+
+#[test]
+#[ignore = "needs the planted bugs"]
+fn planted_bugs_in_uniqueness_are_caught() {
+    for (bug, property) in [
+        ("distinct-job-superseded", Property::OwnRule),
+        ("uniqueness-of-topic", Property::OwnRule),
+        ("unique-jobs-overlap", Property::OneRuns),
+        ("unique-limits-all-keys", Property::Concurrency),
+    ] {
+        if !mutants::choose_named(Some(bug)) {
+            return;
+        }
+        let is_caught = (0..20).any(|seed| Task::play(seed, 5).contains(&property));
+        mutants::choose_named(None);
+        assert!(is_caught, "{bug}");
+    }
+}
+
+impl Task {
+    /// Returns the properties that a random history breaks.
+    fn play(seed: u64, apply_version: u32) -> BTreeSet<Property> {
+        let mut task = Self::new(seed, apply_version);
+        for _ in 0..task.history.rng.below(6) {
+            task.enqueue();
+        }
+        task.run(&create_group("default"));
+
+        for _ in 0..100 {
+            task.step();
+            let range = Some(task.history.range(Partition::ZERO));
+            task.run(&Command::LookAhead(LookAhead { group: QUEUE, partition: Partition::ZERO, range }));
+            task.check_keys();
+        }
+        assert_movable(&task.history.shard);
+        task.broken
+    }
+
+    fn new(seed: u64, apply_version: u32) -> Self {
+        let (shard, stored, leases, redrives, replayed, reached) = Default::default();
+        let rng = Rng::new(seed);
+        let mut history = History { shard, rng, now: ClusterTime::new(1), stored, leases, redrives, replayed, reached };
+
+        let settings = SettingsPatch::of(vec![(Setting::Preset, Preset::Jobs as u64), (Setting::Partitions, 1)]);
+        history.run(&Command::SetDefaults(Box::new(Defaults { apply_version, ..Defaults::BUILD })));
+        history.run(&Command::CreateTopic(CreateTopic { name: "jobs".to_owned(), settings }));
+        Self { history, is_unique: false, jobs: BTreeMap::new(), redriven: BTreeSet::new(), broken: BTreeSet::new() }
+    }
+
+    fn step(&mut self) {
+        match self.history.rng.below(24) {
+            0..9 => self.enqueue(),
+            9..13 => self.take(),
+            13..18 => self.settle(),
+            18 | 19 => self.deploy(),
+            20 | 21 if let Some(redrive) = self.history.redrives.pop() => {
+                self.redriven.insert(redrive.letters[0].origin);
+                self.run(&Command::Redrive(redrive));
+            }
+            22 => self.history.shard = restart(&self.history.shard).unwrap(),
+            _ => {
+                self.history.now = self.history.now.after_ms(*self.history.rng.pick(&[5000, DAY_MS, 8 * DAY_MS]));
+                self.run(&Command::Trim(Trim { topic: TOPIC, partition: Partition::ZERO, below: Seq::MAX }));
+            }
+        }
+    }
+
+    /// Adds or removes the option. Half of the workers are of 0.4.0, and set `keep_latest` to match it.
+    fn deploy(&mut self) {
+        self.is_unique = !self.is_unique;
+        if self.history.rng.coin() {
+            let settings = SettingsPatch::of(vec![(Setting::KeepLatest, self.is_unique.into())]);
+            self.run(&Command::ChangeGroup(ChangeGroup { group: QUEUE, settings }));
+        }
+    }
+
+    /// Enqueues a job, sometimes from the previous version of the task.
+    fn enqueue(&mut self) {
+        let rng = &mut self.history.rng;
+        let job = Job { key: *rng.pick(b"aab"), is_unique: self.is_unique != rng.one_in(4) };
+        let times = Times { delay_ms: *rng.pick(&[0, 0, 0, DAY_MS, 10 * DAY_MS]), ttl_ms: 0 };
+        let record = NewRecord {
+            producer_id: ProducerId::ZERO,
+            producer_seq: ProducerSeq::ZERO,
+            key: &[job.key],
+            has_headers: true,
+            body: &job.body(),
+        };
+
+        let mut run = PublishRunBuilder::default();
+        run.add_timed(TOPIC, Partition::ZERO, RecordSizes::of_value(10), &record, times);
+        let mut batch = BatchBuilder::default();
+        batch.add_run(&run.take().unwrap());
+
+        self.jobs.insert(self.history.topic().partitions[0].last_seq.next(), job);
+        let applied = self.history.apply(batch);
+        self.check_drops(&applied);
+    }
+
+    /// Leases every job that can run. An isolated job needs a worker of its own.
+    fn take(&mut self) {
+        loop {
+            let before = self.history.leases.len();
+            self.run(&Command::Deliver(Deliver {
+                group: QUEUE,
+                member: MemberId::new(self.history.shard.state().commit_index.get()),
+                grant: Grant::Take(Take::default()),
+                max_messages: 3,
+                range: Some(self.history.range(Partition::ZERO)),
+            }));
+            if self.history.leases.len() == before {
+                break;
+            }
+        }
+
+        if self.history.shard.state().groups[&QUEUE].settings.get(Setting::KeepLatest) == 0 {
+            let running = self.unique_keys(|_, state| state == JobState::Leased);
+            let is_stuck =
+                |(seq, job): (&Seq, &Job)| self.state(*seq) == JobState::Ready && !running.contains(&job.key);
+            self.expect(Property::Concurrency, !self.jobs.iter().any(is_stuck));
+        }
+    }
+
+    fn settle(&mut self) {
+        let Some((partition, first_seq, first_delivery)) = self.history.leases.pop() else { return };
+        let kinds = [
+            SettleKind::Ack,
+            SettleKind::Nack { delay_ms: 0, error: String::new() },
+            SettleKind::Postpone { delay_ms: 3000 },
+            SettleKind::DeadLetter { error: String::new() },
+        ];
+
+        let kind = self.history.rng.pick(&kinds).clone();
+        let items = vec![SettleItem { partition, first_seq, first_delivery, count: 1, kind }];
+        self.run(&Command::Settle(Settle { group: QUEUE, items }));
+    }
+
+    fn run(&mut self, command: &Command) {
+        let applied = self.history.run(command);
+        self.check_drops(&applied);
+    }
+
+    fn check_drops(&mut self, applied: &Applied) {
+        for effect in &applied.effects {
+            if let Effect::Ledger(ledger) = effect
+                && ledger.event.kind == LedgerKind::Dropped(DropReason::Superseded)
+            {
+                let seq = ledger.event.first_seq;
+                let by = Seq::new(ledger.event.detail.strip_prefix(SUCCESSOR_PREFIX).unwrap().parse().unwrap());
+                let job = self.jobs[&seq];
+                self.expect(Property::OwnRule, seq < by && job.is_unique && job == self.jobs[&by]);
+            }
+        }
+    }
+
+    fn check_keys(&mut self) {
+        let running = self.unique_keys(|_, state| state == JobState::Leased);
+        let waiting = self.unique_keys(|seq, state| {
+            matches!(state, JobState::Ready | JobState::Delayed) && !self.redriven.contains(&seq)
+        });
+
+        for (property, keys) in [(Property::OneRuns, running), (Property::OneWaits, waiting)] {
+            self.expect(property, keys.len() == BTreeSet::from_iter(&keys).len());
+        }
+    }
+
+    /// The key of each unique job that matches.
+    fn unique_keys(&self, matches: impl Fn(Seq, JobState) -> bool) -> Vec<u8> {
+        let jobs = self.jobs.iter().filter(|(seq, job)| job.is_unique && matches(**seq, self.state(**seq)));
+        jobs.map(|(_, job)| job.key).collect()
+    }
+
+    fn state(&self, seq: Seq) -> JobState {
+        self.history.shard.state().job(TOPIC, "default", Partition::ZERO, seq, self.history.now).unwrap().state
+    }
+
+    fn expect(&mut self, property: Property, holds: bool) {
+        if !holds {
+            self.broken.insert(property);
+        }
+    }
+}
+
+impl Job {
+    /// The key, one header and an empty value, as on the wire.
+    fn body(self) -> Vec<u8> {
+        let name = if self.is_unique { UNIQUE_HEADER } else { DISTINCT_HEADER };
+        let mut body = vec![0, 1, self.key, 0, 1, name.len() as u8];
+        body.put_slice(name.as_bytes());
+        body.put_slice(b"\0\x04jobs");
+        body.put_u32(0);
+        body
+    }
+}
