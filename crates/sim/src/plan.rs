@@ -151,6 +151,8 @@ settings! {
     /// Whether, with such consumers, each topic also has a queue: a last group without members, which a receive
     /// creates.
     queues = 0;
+    /// Whether topics with a queue are fair, and some of their messages are unique or distinct. Needs apply version 5.
+    unique_jobs = 0;
     /// Whether, with such consumers, the members of each topic's first group never ask for messages.
     idle_members = 0;
     /// Whether receives also ask for very short leases, including 0 ms.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use mortarmq_node::Request;
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::settings::LEASE_MIN_MS;
+use mortarmq_shard::uniqueness::{DISTINCT_HEADER, UNIQUE_HEADER};
 use mortarmq_types::TopicIncarnation;
 use mortarmq_util::Rng;
 
@@ -24,6 +25,8 @@ pub(crate) struct TopicPlan {
     pub(crate) options: String,
     pub(crate) partitions: u16,
     pub(crate) has_priorities: bool,
+    /// Whether producers state the uniqueness of some messages.
+    has_unique: bool,
     /// Whether retention can remove none of its unsettled messages during a run.
     pub(crate) keeps_unsettled: bool,
     pub(crate) groups: Vec<GroupPlan>,
@@ -181,6 +184,15 @@ impl Topics {
 }
 
 impl TopicPlan {
+    /// The header that makes a message unique or distinct, if it has one.
+    pub(crate) fn uniqueness_header(&self, message: u64) -> Option<&'static str> {
+        match message % 4 {
+            0 | 1 if self.has_unique => Some(UNIQUE_HEADER),
+            2 if self.has_unique => Some(DISTINCT_HEADER),
+            _ => None,
+        }
+    }
+
     fn new(number: u64, settings: &Settings, rng: &mut Rng) -> Self {
         let name = if number == 0 { "orders".to_owned() } else { format!("parcels.{number}") };
         let has_calls = settings.call_consumers > 0;
@@ -195,11 +207,13 @@ impl TopicPlan {
         let priorities = has_priorities.then(|| format!("\"max_priority\":{}", partitions - 1));
         let max_ready = (has_queue && settings.max_ready > 0)
             .then(|| format!("\"max_ready\":{},\"overflow\":\"evict\"", settings.max_ready));
+        let has_unique = has_queue && settings.unique_jobs > 0;
         let options: Vec<String> = keep
             .into_iter()
             .chain(limit)
             .chain(priorities)
             .chain(max_ready)
+            .chain(has_unique.then(|| "\"fair\":true".to_owned()))
             .chain(queue.as_ref().map(|queue| queue.options.clone()))
             .collect();
         let options = if options.is_empty() { String::new() } else { format!("{{{}}}", options.join(",")) };
@@ -228,6 +242,7 @@ impl TopicPlan {
             options,
             partitions,
             has_priorities,
+            has_unique,
             keeps_unsettled: settings.retention_bytes == 0,
             groups,
             current: None,

@@ -10,6 +10,7 @@ use mortarmq_history::{Mark, Operate, OperateKind, Outcome, Record};
 use mortarmq_node::{AdminOperation, Call, CallResponse, Delivery, JobAddress, JobChange, JobResponse, QueryResponse};
 use mortarmq_shard::Published;
 use mortarmq_shard::command::{ChangeJob, JobAction};
+use mortarmq_shard::uniqueness::DISTINCT_HEADER;
 use mortarmq_types::{CommitIndex, DeliveryId, Partition, Position, Seq, TopicIncarnation};
 use mortarmq_util::Rng;
 
@@ -157,6 +158,12 @@ impl World {
             self.fail(format!("P2: the change of a job that is {} was rejected: {change:?}", response.view.state));
         }
         if response.view.cause.as_deref() == Some("superseded") {
+            let plan = self.topics.get(change.topic);
+            if plan.groups[change.job.group].is_queue()
+                && plan.uniqueness_header(change.message) == Some(DISTINCT_HEADER)
+            {
+                self.fail(format!("P4: a distinct job was superseded: {change:?}"));
+            }
             self.tally.reach("job superseded");
             self.record_job(change, Mark::Superseded, Outcome::Ok, None);
         }

@@ -15,7 +15,7 @@ use mortarmq_shard::{IdempotencyKey, PublishExtras, PublishRun, PublishRunBuilde
 use mortarmq_types::{CommitIndex, ConnectionId, Partition, ProducerId, ProducerSeq, TopicIncarnation};
 use mortarmq_util::Rng;
 
-use super::value::{body_of, value_of};
+use super::value::{body_with, value_of};
 use crate::topics::TopicPlan;
 use crate::world::{Client, Event, ToClient, World};
 
@@ -151,18 +151,20 @@ impl Producer {
             .map(|sent| {
                 let value = value_of(sent.message);
                 let key = key_bytes(sent.key);
-                let body = body_of(&key, &value);
-                (key, body, value.len(), sent)
+                let header = plan.uniqueness_header(sent.message).map(|name| (name.as_bytes(), plan.name.as_bytes()));
+                let header_bytes = header.map_or(0, |(name, topic)| name.len() + topic.len());
+                let body = body_with(&key, header, &value);
+                (key, body, header_bytes, value.len(), sent)
             })
             .collect();
         let producer_id = ProducerId::new(self.id());
         let records: Vec<_> = parts
             .iter()
-            .map(|(key, body, value_bytes, sent)| {
+            .map(|(key, body, header_bytes, value_bytes, sent)| {
                 let producer_seq = ProducerSeq::new(if self.id() == 0 { 0 } else { sent.seq });
-                let record = NewRecord { producer_id, producer_seq, key, has_headers: false, body };
+                let record = NewRecord { producer_id, producer_seq, key, has_headers: *header_bytes > 0, body };
                 let value_bytes = u32::try_from(*value_bytes).expect("small");
-                let payload_bytes = value_bytes + u32::try_from(key.len()).expect("small");
+                let payload_bytes = value_bytes + u32::try_from(key.len() + header_bytes).expect("small");
                 let idempotency_key = (self.identity == Identity::Keyed)
                     .then(|| IdempotencyKey::of(format!("m{}", sent.message).as_bytes()));
                 let partition = self.partition_of(sent, plan);

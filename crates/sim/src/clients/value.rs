@@ -22,8 +22,14 @@ pub(crate) fn value_of(message: u64) -> Vec<u8> {
 
 /// A record's body.
 pub(crate) fn body_of(key: &[u8], value: &[u8]) -> BytesMut {
+    body_with(key, None, value)
+}
+
+/// A record's body with at most one header.
+pub(crate) fn body_with(key: &[u8], header: Option<(&[u8], &[u8])>, value: &[u8]) -> BytesMut {
     let mut body = BytesMut::new();
-    mortarmq_wire::write_body(&mut body, key, None, value).expect("the body is within the size limits");
+    mortarmq_wire::write_body(&mut body, key, header.as_ref().map(std::slice::from_ref), value)
+        .expect("the body is within the size limits");
     body
 }
 

@@ -31,7 +31,7 @@ pub(super) fn add(plan: &mut Plan) {
     }
 }
 
-/// Adds changes of the rules for keys to half of the plans, if their apply version has them.
+/// Adds changes of the rules for keys, and unique jobs, to half of the plans, if their apply version has them.
 pub(super) fn add_for_keys(plan: &mut Plan) {
     let Plan { settings, steps, .. } = plan;
     let mut rng = Rng::stream(settings.seed, 178);
@@ -39,6 +39,7 @@ pub(super) fn add_for_keys(plan: &mut Plan) {
         return;
     }
 
+    settings.unique_jobs = settings.has(Rule::MessagesStateUniqueness).into();
     for _ in 0..*rng.pick(&[4, 16]) {
         let what =
             Action::Change { change: Change::LimitKeys, topic: rng.below(settings.topics), seed: rng.below(1 << 32) };

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_delivery::{Entry, GroupPartition, Now, Order, State as MessageState};
+use mortarmq_delivery::{Entry, GroupPartition, MessageIndex as _, Now, Order, State as MessageState, Uniqueness};
 use mortarmq_node::{Node, Wait, WaitReason};
 use mortarmq_shard::state::PartitionState;
 use mortarmq_shard::{Group, Setting};
@@ -130,15 +130,30 @@ impl Waiter<'_> {
         let key = wait.seq.and_then(|seq| self.deliveries.lease_of(seq)).map(|entry| entry.key_hash);
 
         if wait.reason == WaitReason::MaxLeasesPerKey {
-            return wait.limit == Some(rules.max_leases.into()) && key.is_some_and(|key| self.is_at_lease_limit(key));
+            return key.is_some_and(|key| wait.limit == Some(self.lease_limit(key)) && self.is_at_lease_limit(key));
         }
         let is_resting =
             |entry: Entry| key.is_none_or(|key| key == entry.key_hash) && self.is_in_interval(entry.key_hash);
         wait.limit == Some(rules.interval_ms.into()) && self.entries().any(is_resting)
     }
 
+    /// The most leases that a key may have now; 0 for no limit.
+    fn lease_limit(&self, key: KeyHash) -> u64 {
+        let Some(rules) = self.group.settings.rules().fair else { return 0 };
+        let is_unique_lease = |(seq, entry): (Seq, Entry)| {
+            entry.key_hash == key
+                && entry.lease().is_some()
+                && self.stored.facts().uniqueness(seq) == Uniqueness::Unique
+        };
+
+        // A lease from before the group became fair limits nothing, and only the group knows which those are.
+        let is_claimed = self.deliveries.key_limit(key).is_some_and(|reached| reached.value == 1);
+        let is_alone = rules.follows_uniqueness && is_claimed && self.deliveries.unsettled().any(is_unique_lease);
+        if is_alone { 1 } else { rules.max_leases.into() }
+    }
+
     fn is_at_lease_limit(&self, key: KeyHash) -> bool {
-        let limit = self.group.settings.rules().fair.map_or(0, |rules| u64::from(rules.max_leases));
+        let limit = self.lease_limit(key);
         limit != 0 && key.is_some() && super::limits::leases_of_key(self.deliveries, key) >= limit
     }
 
