@@ -96,7 +96,7 @@ def test_job_commits_with_the_transaction(database, app, resize, kind):
     db.close()
 
     ((*row, run_at),) = database.select("message_id::text, topic, key, value, headers, priority, run_at", TABLE)
-    assert row == [message_id, "resize", "k", b'{"width":2}', {}, 2]
+    assert row == [message_id, "resize", "k", b'{"width":2}', {"mortarmq-distinct": "resize"}, 2]
     assert due <= run_at < due + timedelta(seconds=30)
     assert app.client.get_topic("resize")["preset"] == "jobs"
     assert app.client.peek("resize") == []
@@ -106,7 +106,7 @@ def test_debounced_job_has_its_key_and_delay(database, app):
     reindex = app.task(lambda document: None, name="reindex", debounce=3600)
     with database.connect() as db:
         reindex.options(connection=db).enqueue(17)
-    assert app.client.get_group("reindex")["settings"]["keep_latest"]
+    assert database.select("headers") == [({"mortarmq-unique": "reindex"},)]
 
     reindex.enqueue(17)
     assert database.select("key, run_at > now() + '59 min'") == [(app.client.peek("reindex")[0].key, True)]

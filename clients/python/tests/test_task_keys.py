@@ -15,6 +15,7 @@ import pytest
 
 from harness import until
 from mortarmq import ConflictError, Outgoing
+from mortarmq._operations import get_topic
 from mortarmq.tasks import App, JobFailedError, TaskWorker
 
 
@@ -115,7 +116,8 @@ def test_deleted_topic_keeps_the_latest_again(release):
     index.enqueue()
     app.client.delete_topic("index")
     index.enqueue()
-    assert app.client.get_group("index")["settings"]["keep_latest"]
+    index.enqueue()
+    assert app.drain() == 1
 
 
 def test_equal_calls_have_one_key(app):
@@ -181,39 +183,56 @@ def test_schedule_has_a_key_only_while_unique(release, mortarmq_client):
     assert scheduled_key() is None
 
 
-def test_removed_option_drops_no_job(release):
-    release(unique=True)[1].enqueue()
-    app, index = release()
-    index.enqueue()
-    with pytest.raises(ConflictError, match="keep_latest=false"):
-        index.options(key="tenant").enqueue()
-
+def test_schedule_of_an_older_client_becomes_unique(release):
+    app, index = release(unique=True, cron="@yearly")
+    app.client.set_schedule("index", "task", {}, cron="@yearly", key=key_of(app, index.enqueue()))
     deploy(app)
+
+    app.client.run_schedule("index", "task")
+    assert app.drain() == 1
+
+
+@pytest.mark.parametrize("keep_latest", [False, True])
+def test_removed_option_drops_no_job(release, caplog, keep_latest):
+    release(unique=True)[1].options(key="tenant").enqueue()
+    app, index = release()
+    # As a worker of 0.4.0 leaves it.
+    app.client.update_group("index", keep_latest=keep_latest)
     for _ in range(2):
         index.options(key="tenant").enqueue()
-    assert app.drain() == 4
+
+    assert app.drain() == 3
+    assert app.client.get_group("index")["settings"]["keep_latest"] == keep_latest
+    assert ("keep_latest=false" in caplog.text) == keep_latest
 
 
-def test_added_option_applies_with_its_worker(release, caplog):
-    release()[1].enqueue()
-    app, index = release(unique=True)
-    first, _ = index.enqueue(), index.enqueue()
-    assert caplog.text.count("no job is superseded until a worker") == 1
+@pytest.mark.parametrize("fair", [True, False])
+def test_added_option_spares_earlier_jobs(release, fair):
+    _, old = release(fair=fair)
+    app, new = release(unique=True)
+    jobs = [task.options(key="tenant", delay=3600).enqueue(value) for value, task in enumerate([old, new] * 3)]
 
-    deploy(app)
-    until(lambda: first.status()["cause"] == "superseded")
+    assert app.drain(skip_delays=True) == 4
+    assert [job.result(0) for job in jobs] == [0, 5, 2, 5, 4, 5]
+    assert not app.client.get_group("index")["settings"]["keep_latest"]
 
 
-def test_added_option_spares_the_jobs_of_tenants(release):
-    old, index = release()
-    for value in range(2):
-        index.options(key="tenant", delay=3600).enqueue(value)
+def test_older_broker_needs_keep_latest(release, mortarmq_client, monkeypatch, caplog):
+    def get_old_topic(name):
+        return (yield from get_topic(name)) | {"supports_unique": False}
 
+    monkeypatch.setattr("mortarmq._operations.get_topic", get_old_topic)
+    release(unique=True)[1].enqueue()
+    assert release(unique=True)[0].drain() == 1
+    with pytest.raises(ConflictError, match="keep_latest=false"):
+        release()[1].options(key="tenant").enqueue()
+
+    mortarmq_client.update_group("index", keep_latest=False)
     app, index = release(unique=True)
     index.enqueue()
-    with pytest.raises(ConflictError, match="earlier jobs with keys"):
+    assert "no job is superseded yet" in caplog.text
+    with pytest.raises(ConflictError, match=r"needs MortarMQ 0\.5\.0"):
         deploy(app)
-    assert old.drain(skip_delays=True) == 3
 
 
 def test_result_waits_for_successors_within_one_timeout(release, serve):
@@ -236,7 +255,8 @@ def test_result_waits_for_successors_within_one_timeout(release, serve):
 def test_long_chain_is_read_once(release, monkeypatch):
     app, _ = release(unique=True)
     deploy(app)
-    batches = [[Outgoing({"value": n}, key="k") for n in range(start, start + 600)] for start in (0, 600)]
+    options = {"key": "k", "headers": {"mortarmq-unique": "index"}}
+    batches = [[Outgoing({"value": n}, **options) for n in range(start, start + 600)] for start in (0, 600)]
     jobs = [app.job(it.id) for batch in batches for it in app.client.publish_batch("index", batch)]
     until(lambda: app.client.get_group("index")["depth"] == 1)
     app.drain()

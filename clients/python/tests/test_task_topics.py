@@ -165,16 +165,11 @@ def test_worker_reports_what_it_may_not_change(clients, caplog):
     assert "its schedule differs" in schedule
 
 
-def test_worker_that_may_not_set_keep_latest_fails(clients, caplog):
+def test_unique_needs_no_ownership(clients):
     clients["admin"].create_topic("mail", preset="jobs")
-    declare(clients["produce"], unique=True)[1].enqueue()
-    assert "no job is superseded until a worker" in caplog.text
-
-    app, _ = declare(clients["consume"], unique=True)
-    with pytest.raises(ForbiddenError, match="groups set mail/default keep_latest=true"):
-        start_and_stop(app)
-    clients["admin"].update_group("mail", keep_latest=True)
-    assert app.drain() == 1
+    for _ in range(2):
+        declare(clients["produce"], unique=True)[1].enqueue()
+    assert declare(clients["consume"], unique=True)[0].drain() == 1
 
 
 def test_invalid_cron_names_its_task(mortarmq_client):

@@ -76,10 +76,10 @@ test("a debounced job has its key and delay", async (t) => {
   const task = new App(client).task("outbox-reindex", { debounceMs: 3_600_000 }, () => {});
   await task.enqueue(17, { connection: db });
   await db.query("COMMIT");
-  assert.equal((await client.getGroup(task.name)).settings.keep_latest, true);
 
   await task.enqueue(17);
-  const [{ key, run_at }] = await rows();
+  const [{ key, headers, run_at }] = await rows();
+  assert.deepEqual(headers, { "mortarmq-unique": task.name });
   assert.equal(key, (await client.peek(task.name))[0].key);
   assert(run_at - Date.now() > 3_500_000);
 });

@@ -80,11 +80,12 @@ test("debounce delays each job", async () => {
 });
 
 test("a deleted topic keeps the latest again", async () => {
-  const { name, task } = release({ unique: true });
+  const { app, name, task } = release({ unique: true });
   await task.enqueue();
   await client.deleteTopic(name);
   await task.enqueue();
-  assert.equal((await client.getGroup(name)).settings.keep_latest, true);
+  await task.enqueue();
+  assert.equal(await app.drain(), 1);
 });
 
 test("the key is stable", async () => {
@@ -106,41 +107,63 @@ test("a schedule has a key only while unique", async (t) => {
   assert(!(await scheduledKey()));
 });
 
-test("a removed option drops no job", async (t) => {
-  const old = release({ unique: true });
-  await old.task.enqueue();
-  const { app, name, task } = release({}, old.name);
-  await task.enqueue();
-  await assert.rejects(task.enqueue(1, { key: "tenant" }), /keep_latest=false/);
-
+test("the schedule of an older client becomes unique", async (t) => {
+  const options = { unique: true, cron: "@yearly", cronInput: {} };
+  const { app, name, task } = release(options);
+  await client.setSchedule(name, "task", {}, { cron: "@yearly", key: await keyOf(await task.enqueue({})) });
   await client.pause(name);
-  await deploy(t, {}, name);
-  for (const value of [1, 2]) await task.enqueue(value, { key: "tenant" });
+  await deploy(t, options, name);
+
+  await client.runSchedule(name, "task");
   await client.resume(name);
-  assert.equal(await app.drain(), 4);
+  assert.equal(await app.drain(), 1);
 });
 
-test("an added option applies with its worker", async (t) => {
-  const old = release({});
-  await old.task.enqueue();
-  const texts = warnings(t);
-  const { name, task } = release({ debounceMs: 3_600_000 }, old.name);
-  const first = await task.enqueue();
-  await task.enqueue();
-  assert.equal(texts.filter((text) => text.includes("no job is superseded until a worker")).length, 1);
+test("a removed option drops no job", async (t) => {
+  for (const keep_latest of [false, true]) {
+    const old = release({ unique: true });
+    const jobs = [await old.task.enqueue(0, { key: "tenant" })];
+    const { app, name, task } = release({}, old.name);
+    // As a worker of 0.4.0 leaves it.
+    await client.updateGroup(name, "default", { keep_latest });
+    for (const value of [1, 2]) jobs.push(await task.enqueue(value, { key: "tenant" }));
 
-  await deploy(t, { debounceMs: 3_600_000 }, name);
-  await until(async () => (await first.status()).cause === "superseded");
+    const { log } = await work(t, app);
+    assert.deepEqual(await Promise.all(jobs.map((job) => job.result())), [0, 1, 2]);
+    assert.equal((await client.getGroup(name)).settings.keep_latest, keep_latest);
+    assert.equal(log.join().includes("keep_latest=false"), keep_latest);
+  }
 });
 
-test("an added option spares the jobs of tenants", async (t) => {
-  const { app, name, task } = release({});
-  for (const value of [1, 2]) await task.enqueue(value, { key: "tenant", delayMs: 3_600_000 });
-
+test("an added option spares earlier jobs", async (t) => {
   warnings(t);
+  for (const fair of [true, false]) {
+    const old = release({ fair });
+    const { app, name, task } = release({ unique: true }, old.name);
+    const jobs = [];
+    for (let value = 0; value < 6; value++) {
+      jobs.push(await (value % 2 ? task : old.task).enqueue(value, { key: "tenant", delayMs: 3_600_000 }));
+    }
+
+    assert.equal(await app.drain({ skipDelays: true }), 4);
+    assert.deepEqual(await Promise.all(jobs.map((job) => job.result())), [0, 5, 2, 5, 4, 5]);
+    assert.equal((await client.getGroup(name)).settings.keep_latest, false);
+  }
+});
+
+test("an older broker needs keep_latest", async (t) => {
+  const getTopic = client.getTopic.bind(client);
+  t.mock.method(client, "getTopic", async (name) => ({ ...(await getTopic(name)), supports_unique: false }));
+  const { app, name, task } = release({ unique: true });
+  await task.enqueue();
+  assert.equal(await app.drain(), 1);
+  await assert.rejects(release({}, name).task.enqueue(1, { key: "tenant" }), /keep_latest=false/);
+
+  await client.updateGroup(name, "default", { keep_latest: false });
+  const texts = warnings(t);
   await release({ unique: true }, name).task.enqueue();
-  await assert.rejects(deploy(t, { unique: true }, name), /earlier jobs with keys/);
-  assert.equal(await app.drain({ skipDelays: true }), 3);
+  assert.match(texts.join(), /no job is superseded yet/);
+  await assert.rejects(deploy(t, { unique: true }, name), /needs MortarMQ 0\.5\.0/);
 });
 
 test("result waits for successors within one timeout", async () => {
@@ -162,7 +185,7 @@ test("a long chain is read once", async (t) => {
   await app.drain();
   const published = await client.publishBatch(
     name,
-    batchOf(500, () => "k"),
+    batchOf(500, () => "k").map((message) => ({ ...message, headers: { "mortarmq-unique": name } })),
   );
   const jobs = published.map(({ id }) => app.job(id));
   await until(async () => (await client.getGroup(name)).depth === 1);

@@ -141,11 +141,9 @@ test("grants", async (t) => {
     await assert.rejects(new App(owner).job(job.id).result(), { name: "ForbiddenError" });
     await stop();
 
-    const texts = warnings(t);
     await owner.createTopic("index", { preset: "jobs" });
-    await release("index", { unique: true }, web).task.enqueue(1);
-    assert.match(texts.join(), /no job is superseded until a worker/);
-    await assert.rejects(deploy(t, "index", { unique: true }, worker), /groups set index.default keep_latest=true/);
+    for (const value of [1, 1]) await release("index", { unique: true }, web).task.enqueue(value);
+    assert.equal(await release("index", { unique: true }, worker).app.drain(), 1);
   } finally {
     await broker.stop();
   }

@@ -2,11 +2,9 @@
 
 import { createHash } from "node:crypto";
 
-export const KEY_PREFIX = "sha256:";
-
 export function deriveKey(task: string, payload: unknown): string {
   const text = canonical([task, payload]);
-  return KEY_PREFIX + createHash("sha256").update(text).digest("hex");
+  return "sha256:" + createHash("sha256").update(text).digest("hex");
 }
 
 /** JSON without spaces, with sorted names, and with numbers in the one notation that suits all magnitudes. */

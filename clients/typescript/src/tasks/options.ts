@@ -80,7 +80,7 @@ function checkKeyOptions(options: TaskOptions): void {
     if (options[name] && options[implied] === false)
       throw new TypeError(`${name} cannot be combined with ${implied}: false`);
   }
-  if (keepsLatest(options) && options.maxLeasesPerKey) {
+  if (isUnique(options) && options.maxLeasesPerKey) {
     throw new TypeError("maxLeasesPerKey has no effect, since unique and debounceMs imply 1");
   }
   if (options.debounceMs && options.cron !== undefined) {
@@ -89,8 +89,13 @@ function checkKeyOptions(options: TaskOptions): void {
 }
 
 /** Whether the task's group needs `keep_latest`, which a topic cannot have. */
-export function keepsLatest({ unique = false, debounceMs }: TaskOptions): boolean {
+export function isUnique({ unique = false, debounceMs }: TaskOptions): boolean {
   return unique || debounceMs !== undefined;
+}
+
+/** The headers of a job with a key. They say whether it can be superseded, whatever is deployed later. */
+export function headersOf(task: string, options: TaskOptions): Record<string, string> {
+  return { [isUnique(options) ? "mortarmq-unique" : "mortarmq-distinct"]: task };
 }
 
 /** The settings that the options give, under the broker's names. */
@@ -102,6 +107,8 @@ export function settingsOf(options: TaskOptions): Record<string, string | number
   }
   if (options.ordered !== undefined) settings.order = options.ordered ? "key" : "none";
   if (options.fair !== undefined) settings.fair = options.fair;
+  // Only a fair group looks ahead for a job's successor.
+  if (isUnique(options)) settings.fair = true;
   // A limit per key that an earlier version has set would keep the group fair.
   if (options.fair === false) Object.assign(settings, { max_leases_per_key: 0, key_interval_ms: 0 });
   return settings;

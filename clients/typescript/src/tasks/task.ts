@@ -9,10 +9,10 @@ import { encodeRow, insertPrepared, type Connection } from "../outbox.js";
 import type { Topic } from "../views.js";
 import { encodeInput, type StandardSchema } from "./input.js";
 import { JobHandle } from "./job.js";
-import { checkKeepLatest } from "./keep-latest.js";
+import { checkForProducer } from "./keep-latest.js";
 import { deriveKey } from "./key.js";
 import { listTaskJobs, type ListedJob } from "./listing.js";
-import { keepsLatest, type TaskOptions } from "./options.js";
+import { headersOf, isUnique, type TaskOptions } from "./options.js";
 import { asMessage, isTopicMissing, openTopic, presetWarning, priorityConflict } from "./topic.js";
 
 /** The second argument of a task's function. */
@@ -30,7 +30,7 @@ export interface EnqueueOptions extends Omit<PublishOptions, "headers"> {
   runAt?: Date;
   /**
    * Usually the tenant: keys take turns, and `ordered` and the limits per key apply to each.
-   * If the task has `unique` or `debounceMs`, the job supersedes those with this key, whatever their input.
+   * If the task has `unique` or `debounceMs`, the job supersedes such jobs with this key, whatever their input.
    */
   key?: string;
   /** Higher ones run first; from 0, the default, to the task's `maxPriority`. */
@@ -145,11 +145,12 @@ class Producer {
     });
   }
 
-  /** Adds the key and the delay that the task implies. */
-  #jobOptions(given: EnqueueOptions, payload: unknown): EnqueueOptions {
+  /** Adds the key, the delay and the headers that the task implies. */
+  #jobOptions(given: EnqueueOptions, payload: unknown): EnqueueOptions & PublishOptions {
     const { name, options } = this.#task;
-    if (!keepsLatest(options)) return given;
-    return { ...given, key: given.key ?? deriveKey(name, payload), delayMs: given.delayMs ?? options.debounceMs };
+    const key = given.key ?? (isUnique(options) ? deriveKey(name, payload) : undefined);
+    if (!key) return given;
+    return { ...given, key, delayMs: given.delayMs ?? options.debounceMs, headers: headersOf(name, options) };
   }
 
   #check(options: EnqueueOptions): void {
@@ -171,7 +172,7 @@ class Producer {
     if (debounceMs && (runAt ?? delayMs) !== undefined) {
       throw new TypeError(`the debounceMs of ${this.#task.name} delays each job, so omit delayMs and runAt`);
     }
-    if (key === "" && keepsLatest(this.#task.options)) {
+    if (key === "" && isUnique(this.#task.options)) {
       throw new RangeError("an empty key supersedes no job; omit it to derive one from the input");
     }
 
@@ -204,7 +205,7 @@ class Producer {
     this.#checkPriority(client, await opening, options);
     if (!options.key) return;
 
-    const checking = this.#groupChecks.get(opening) ?? checkKeepLatest(client, this.#task);
+    const checking = this.#groupChecks.get(opening) ?? checkForProducer(client, this.#task);
     this.#groupChecks.set(opening, checking);
     try {
       await checking;

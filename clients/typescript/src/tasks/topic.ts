@@ -9,7 +9,7 @@ import { upgradeRemedy } from "../request.js";
 import type { Schedule, Topic } from "../views.js";
 import { encodeInput } from "./input.js";
 import { deriveKey } from "./key.js";
-import { GROUP, keepsLatest, settingsOf } from "./options.js";
+import { GROUP, headersOf, isUnique, settingsOf } from "./options.js";
 import type { Definition } from "./task.js";
 
 /** Reports on one task. */
@@ -80,10 +80,11 @@ export async function applySchedule(client: Client, task: Definition, log: Log):
   try {
     if (cron !== undefined) {
       const { payload } = await encodeInput(task.name, task.schema, cronInput);
-      const key = keepsLatest(task.options) ? deriveKey(task.name, payload) : undefined;
-      if (existing && isSameSchedule(existing, cron, timeZone, { payload, key })) return;
+      const key = isUnique(task.options) ? deriveKey(task.name, payload) : undefined;
+      const headers = key ? headersOf(task.name, task.options) : {};
+      if (existing && isSameSchedule(existing, cron, timeZone, { payload, key, headers })) return;
 
-      await client.setSchedule(task.name, SCHEDULE, asMessage(payload), { cron, timeZone, key });
+      await client.setSchedule(task.name, SCHEDULE, asMessage(payload), { cron, timeZone, key, headers });
       log.info(`set its schedule to "${cron}" in ${timeZone ?? "UTC"}`);
     } else if (existing) {
       await unlessMissing(client.deleteSchedule(task.name, SCHEDULE));
@@ -114,11 +115,11 @@ function isSameSchedule(
   schedule: Schedule,
   cron: string,
   timeZone = "UTC",
-  message: { payload: unknown; key?: string },
+  message: { payload: unknown; key?: string; headers: object },
 ): boolean {
   const hasTiming = schedule.cron === cron && (schedule.time_zone ?? "UTC") === timeZone;
-  const { payload, key } = schedule.message ?? {};
-  return hasTiming && isDeepStrictEqual({ payload, key: key ?? undefined }, message);
+  const { payload, key, headers = {} } = schedule.message ?? {};
+  return hasTiming && isDeepStrictEqual({ payload, key: key ?? undefined, headers }, message);
 }
 
 export async function unlessMissing<T>(request: Promise<T>): Promise<T | undefined> {

@@ -9,7 +9,7 @@ import { Runner } from "../consumer/runner.js";
 import { Slots } from "../consumer/slots.js";
 import { logOutages } from "../outage.js";
 import { isTransient } from "../request.js";
-import { applyKeepLatest } from "./keep-latest.js";
+import { checkForWorker } from "./keep-latest.js";
 import { GROUP } from "./options.js";
 import type { Definition } from "./task.js";
 import { applySchedule, applySettings, isTopicMissing, openTopic, presetWarning, type Log } from "./topic.js";
@@ -116,7 +116,7 @@ export class TaskWorker {
     const warning = presetWarning(topic);
     if (warning) log.warn(warning);
 
-    await applyKeepLatest(this.#client, task, topic, log);
+    await checkForWorker(this.#client, task, topic, log);
     await applySettings(this.#client, task, topic, log);
     if (!this.#isDrain) await applySchedule(this.#client, task, log);
   }

@@ -67,7 +67,7 @@ class Definition:
         self.is_async = inspect.iscoroutinefunction(function)
         self.timeout = seconds("timeout", options["timeout"]) if "timeout" in options else None
         self.debounce = seconds("debounce", options["debounce"]) if "debounce" in options else None
-        self.keeps_latest = bool(options.get("unique")) or self.debounce is not None
+        self.is_unique = bool(options.get("unique")) or self.debounce is not None
         self.settings = _topic_settings(options)
         """The settings of its topic that the options name."""
         self.topic_max_priority: int | None = None
@@ -94,7 +94,13 @@ class Definition:
 
     def derived_key(self, payload: Mapping[str, object]) -> str | None:
         """The key of a job that is given none."""
-        return derive_key(self.name, self.codec.without_defaults(payload)) if self.keeps_latest else None
+        return derive_key(self.name, self.codec.without_defaults(payload)) if self.is_unique else None
+
+    def headers(self, key: str | None) -> dict[str, str] | None:
+        """The headers of a job with this key. They say whether it can be superseded, whatever is deployed later."""
+        if not key:
+            return None
+        return {"mortarmq-unique" if self.is_unique else "mortarmq-distinct": self.name}
 
     def _check_options(self) -> None:
         if unknown := self.options.keys() - TaskOptions.__annotations__.keys():
@@ -118,7 +124,7 @@ class Definition:
         for option, implied in _IMPLICATIONS:
             if options.get(option) and options.get(implied) is False:
                 raise TypeError(f"{self.name}: {option} cannot be combined with {implied}=False")
-        if self.keeps_latest and options.get("max_leases_per_key"):
+        if self.is_unique and options.get("max_leases_per_key"):
             raise TypeError(f"{self.name}: max_leases_per_key has no effect, since unique and debounce imply 1")
         if self.debounce and "cron" in options:
             raise TypeError(f"{self.name}: a schedule cannot delay its jobs, so use unique with cron, not debounce")
@@ -146,6 +152,9 @@ def _topic_settings(options: Mapping[str, Any]) -> dict[str, Any]:
         settings["order"] = "key" if options["ordered"] else "none"
     if "fair" in options:
         settings["fair"] = options["fair"]
+    if options.get("unique") or "debounce" in options:
+        # Only a fair group looks ahead for a job's successor.
+        settings["fair"] = True
     if options.get("fair") is False:
         # A limit per key that an earlier version has set would keep the group fair.
         settings |= {"max_leases_per_key": 0, "key_interval_ms": 0}

@@ -4,12 +4,11 @@ import decimal
 import hashlib
 import json
 
-PREFIX = "sha256:"
 _EXACT = decimal.Context(prec=decimal.MAX_PREC)
 
 
 def derive_key(task: str, payload: object) -> str:
-    return PREFIX + hashlib.sha256(canonical([task, payload]).encode(errors="surrogatepass")).hexdigest()
+    return "sha256:" + hashlib.sha256(canonical([task, payload]).encode(errors="surrogatepass")).hexdigest()
 
 
 def canonical(value: object) -> str:

@@ -12,7 +12,7 @@ from .._retry import upgrade_remedy
 from ..errors import ForbiddenError, InvalidRequestError, NotFoundError, OutcomeUnknownError
 from ..message import log
 from ._definition import GROUP, Definition
-from ._keep_latest import configure_keep_latest
+from ._keep_latest import check_for_worker
 
 _PRESET: views.Preset = "jobs"
 _SCHEDULE = "task"
@@ -45,7 +45,7 @@ def configure_topic(task: Definition) -> Operation[Mapping[str, Any]]:
     """Applies the settings of the decorator, and returns those that are in force afterwards."""
     topic = yield from ensure_topic(task)
     _check_priorities(task, topic)
-    yield from configure_keep_latest(task, topic)
+    yield from check_for_worker(task, topic)
 
     current: views.Topic | views.Group = topic
     # The first consume creates a missing group with the settings of its topic.
@@ -120,13 +120,16 @@ def _set_schedule(task: Definition, existing: views.Schedule | None) -> Operatio
     cron, zone = task.options["cron"], str(task.options.get("time_zone", "UTC"))
     payload = task.codec.encode_arguments((), task.options.get("cron_arguments", {}))
     key = task.derived_key(payload)
+    headers = task.headers(key)
     if existing:
         message = existing.get("message", {})
         stored = (existing["cron"], existing["time_zone"] or "UTC", message.get("payload"), message.get("key"))
-        if stored == (cron, zone, payload, key):
+        if stored == (cron, zone, payload, key) and message.get("headers", {}) == (headers or {}):
             return
 
-    yield from schedules.set_schedule(task.name, _SCHEDULE, payload, cron=cron, time_zone=zone, key=key)
+    yield from schedules.set_schedule(
+        task.name, _SCHEDULE, payload, cron=cron, time_zone=zone, key=key, headers=headers
+    )
     log.info("%s: set its schedule to %r in %s", task.name, cron, zone)
 
 

@@ -55,7 +55,7 @@ class App:
     def task(self, function: Callable[..., Any] | None = None, /, **options: Unpack[TaskOptions]) -> Any:
         """Declares a task. Its topic is created at first use, and a worker applies these options when it starts.
 
-        An option that is left out leaves its setting as it is, except for `unique`, `debounce` and `cron`.
+        An option that is left out leaves its setting as it is, except for `cron`.
         Durations are seconds or a `timedelta`.
 
         Args:

@@ -14,7 +14,7 @@ from .._operations import Operation
 from ..errors import NotFoundError
 from ..message import log
 from ._definition import GROUP, Definition
-from ._keep_latest import check_keep_latest
+from ._keep_latest import check_for_producer
 from ._registry import Registry
 from ._topic import ensure_topic
 from .job import Job
@@ -95,7 +95,7 @@ class Enqueuer(Generic[P, R]):
             run_at: When the job is due, as an aware `datetime`. The past means now.
             delay: Seconds until the job is due, in place of `run_at`.
             key: Usually the tenant: keys take turns, and `ordered` and the limits per key apply to each. If the task
-                has `unique` or `debounce`, the job supersedes those with this key, whatever their arguments.
+                has `unique` or `debounce`, the job supersedes such jobs with this key, whatever their arguments.
             priority: From 0 to the task's `max_priority`. Higher ones run first among the jobs of this task.
             ttl: Seconds from the enqueue after which the job is dropped if it has not started.
             idempotency_key: A repeat of this key returns the first job, by default for 5 minutes.
@@ -216,10 +216,11 @@ class AsyncTask(_BaseTask[P, R]):
 
 
 def _job_options(task: Definition, given: Mapping[str, Any], payload: Mapping[str, object]) -> Mapping[str, Any]:
-    """Adds the key and the delay that the task implies."""
-    if not task.keeps_latest:
+    """Adds the key, the delay and the headers that the task implies."""
+    key = given.get("key") or task.derived_key(payload)
+    if key is None:
         return given
-    return {**given, "key": given.get("key") or task.derived_key(payload), "delay": given.get("delay", task.debounce)}
+    return {**given, "key": key, "delay": given.get("delay", task.debounce), "headers": task.headers(key)}
 
 
 def _prepare_topic(task: Definition, options: Mapping[str, Any]) -> Operation[None]:
@@ -229,7 +230,7 @@ def _prepare_topic(task: Definition, options: Mapping[str, Any]) -> Operation[No
         yield from ensure_topic(task, priority)
 
     if options.get("key") and not task.has_checked_keep_latest:
-        yield from check_keep_latest(task)
+        yield from check_for_producer(task)
         task.has_checked_keep_latest = True
 
 
@@ -260,7 +261,7 @@ def _check_options(task: Definition, options: Mapping[str, Any]) -> None:
 
     if task.debounce and ("delay" in options or "run_at" in options):
         raise TypeError(f"{task.name}: its debounce delays each job, so omit delay and run_at")
-    if task.keeps_latest and options.get("key") == "":
+    if task.is_unique and options.get("key") == "":
         raise ValueError(f"{task.name}: an empty key supersedes no job; omit it to derive one from the arguments")
 
     is_key_unused = task.options.get("fair") is False and not task.options.get("ordered")
