@@ -113,6 +113,25 @@ def test_bad_queries(api, query):
     assert api(f"queues?{query}", status=400)["reason"]
 
 
+@pytest.mark.parametrize(
+    "pattern",
+    [
+        *(large * 9 for large in (r"\p{Any}", r"\P{Any}", r"[\s\S]", r"[!-\x{10ffff}]", "[a[^b]]", "[a[:^alpha:]]")),
+        "[a" * 9 + r"\S" + "]" * 9,
+        r"[\S" + "--a" * 9 + "]",
+    ],
+)
+def test_a_filter_that_is_slow_to_compile_is_refused(api, pattern):
+    query = urlencode({"page": 1, "use_regex": "true", "name": pattern})
+    assert "large classes" in api(f"queues?{query}", status=400)["reason"]
+
+
+def test_a_filter_ignores_the_case_of_any_letter(api, channel, name):
+    channel.queue_declare("büro-1")
+    query = urlencode({"page": 1, "use_regex": "true", "name": r"^\p{L}Ü[\w-]+[^.]$"})
+    assert names(api(f"queues/{name}?{query}")["items"]) == ["büro-1"]
+
+
 @pytest.mark.parametrize("odd", ["eu/new orders", "100%+?#", "@shop:orders", "..", "bindings", "ü" * 120])
 def test_odd_names(api, connect, server, name, odd):
     vhost = f"{name[:8]}/ü"

@@ -5,6 +5,7 @@
 
 mod error;
 mod exchanges;
+mod filter;
 mod list;
 mod queues;
 mod rates;

@@ -1,19 +1,19 @@
 //! The query parameters that sort, filter and page a list, and select the fields of its objects.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use regex::{Regex, RegexBuilder};
 use serde_json::{Value, json};
 
 use crate::error::Error;
+use crate::filter;
 
 /// The parameters of a request. As in RabbitMQ, unknown ones have no effect.
 #[derive(Clone)]
 pub(crate) struct Selection {
     sort: Option<String>,
     is_reversed: bool,
-    columns: Option<String>,
+    columns: Option<BTreeSet<String>>,
     page: Option<Page>,
 }
 
@@ -22,7 +22,7 @@ pub(crate) struct Selection {
 struct Page {
     number: usize,
     size: usize,
-    name: Regex,
+    pattern: String,
 }
 
 impl Selection {
@@ -36,7 +36,7 @@ impl Selection {
             page: Page::parse(&given)?,
             is_reversed: is_true(&given, "sort_reverse"),
             sort: given.remove("sort"),
-            columns: given.remove("columns"),
+            columns: given.get("columns").map(|list| list.split(',').map(str::to_owned).collect()),
         })
     }
 
@@ -52,11 +52,11 @@ impl Selection {
             rows.reverse();
         }
 
-        let Some(Page { number, size, name }) = &self.page else {
+        let Some(Page { number, size, pattern }) = &self.page else {
             return Ok(rows.into_iter().map(|row| self.columns_of(row)).collect());
         };
         let total_count = rows.len();
-        rows.retain(|row| name.is_match(row["name"].as_str().unwrap_or_default()));
+        let rows = filter::matching(rows, pattern)?;
 
         let (filtered_count, page_count) = (rows.len(), rows.len().div_ceil(*size));
         if *number > page_count.max(1) {
@@ -82,7 +82,7 @@ impl Selection {
         let Some(columns) = &self.columns else { return object };
 
         let mut selected = json!({});
-        for (column, value) in columns.split(',').filter_map(|column| Some((column, field(&object, column)?))) {
+        for (column, value) in columns.iter().filter_map(|column| Some((column, field(&object, column)?))) {
             *column.split('.').fold(&mut selected, |parent, key| &mut parent[key]) = value.clone();
         }
         selected
@@ -105,10 +105,7 @@ impl Page {
 
         let name = given.get("name").map_or("", String::as_str);
         let pattern = if is_true(given, "use_regex") { name.to_owned() } else { regex::escape(name) };
-        let name = RegexBuilder::new(&pattern).case_insensitive(true).size_limit(REGEX_BYTES_MAX).build();
-        let name =
-            name.map_err(|error| Error::bad_request("bad_request", format!("name is no supported regex: {error}")))?;
-        Ok(Some(Self { number, size, name }))
+        Ok(Some(Self { number, size, pattern }))
     }
 }
 
@@ -130,6 +127,5 @@ fn compare(one: Option<&Value>, other: Option<&Value>) -> Ordering {
 
 const PAGE_SIZE: usize = 100;
 const PAGE_SIZE_MAX: usize = 500;
-/// Bounds the columns, and the time that it takes to compile a regex.
+/// Bounds the columns and the filter.
 const QUERY_BYTES_MAX: usize = 4096;
-const REGEX_BYTES_MAX: usize = 1 << 20;

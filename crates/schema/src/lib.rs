@@ -7,6 +7,7 @@ mod compare;
 mod error;
 mod expansion;
 mod explain;
+mod folding;
 mod json;
 mod lint;
 mod metered;
@@ -19,6 +20,7 @@ mod stack;
 
 pub use compare::{Change, compare, is_same_value};
 pub use error::{Incompatible, SchemaError, Violation};
+pub use folding::is_costly_to_fold;
 pub use lint::warnings;
 pub use outline::DOCUMENT_BYTES_MAX;
 pub use schema::Schema;

@@ -10,6 +10,7 @@ use serde_json::Value;
 use crate::error::{SchemaError, Violation};
 use crate::expansion::{Expansion, SUBSCHEMA_SIZE};
 use crate::explain;
+use crate::folding::is_costly_to_fold;
 use crate::json::{self, Parsed};
 use crate::metered::{Budget, Enum, Metered, View};
 use crate::outline::{Outline, anchor_in_id, parse_effective};
@@ -52,6 +53,16 @@ impl Schema {
             })
         })
         .map_err(SchemaError)?
+    }
+
+    /// As [`Self::compile`], with a limit that earlier releases lacked, and that a stored schema may therefore exceed.
+    ///
+    /// # Errors
+    ///
+    /// Also if its patterns would take too long to compile.
+    pub fn compile_new(document: &str) -> Result<Self, SchemaError> {
+        on_large_stack(|| check_folding(&Outline::new(&parse_effective(document)?)?)).map_err(SchemaError)??;
+        Self::compile(document)
     }
 
     /// Whether release 0.2.0 cannot compile it, or would validate differently.
@@ -178,6 +189,17 @@ fn build(
                 _ => SchemaError(explain::invalid_document(&error, &document)),
             }
         })
+}
+
+fn check_folding(outline: &Outline<'_>) -> Result<(), SchemaError> {
+    let of_values = outline.subschemas.values().filter_map(|schema| schema["pattern"].as_str());
+    let sources: BTreeSet<_> = of_values.chain(name_patterns(outline)).collect();
+
+    let translate = |source| jsonschema_regex::to_rust_regex(source).unwrap_or(source.into());
+    if is_costly_to_fold(sources.into_iter().map(translate)) {
+        return Err(SchemaError("its patterns ignore case in too many large classes; remove (?i)".to_owned()));
+    }
+    Ok(())
 }
 
 fn compile_patterns(outline: &Outline<'_>) -> Result<Patterns, SchemaError> {

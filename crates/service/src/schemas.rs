@@ -124,8 +124,18 @@ impl Queue {
     }
 
     /// Checks that every node can compile a document. One that cannot would reject all the topic's messages.
-    pub(crate) async fn check_schema(&self, document: String) -> Result<(), Failure> {
-        let compile = move || Schema::compile(&document).map(|schema| schema.needs_upgrade()).map_err(refused);
+    pub(crate) async fn check_schema(&self, topic: &str, document: String) -> Result<(), Failure> {
+        // A stored schema may exceed a later limit, and programs repeat theirs at every start.
+        if self
+            .catalog()
+            .topic(topic)
+            .and_then(|listing| listing.schemas.last())
+            .is_some_and(|last| **last == *document)
+        {
+            return Ok(());
+        }
+
+        let compile = move || Schema::compile_new(&document).map(|schema| schema.needs_upgrade()).map_err(refused);
         let needs_upgrade = self.schemas.run(compile).await?;
 
         // A cluster gets its id together with apply version 3.

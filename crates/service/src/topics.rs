@@ -64,7 +64,7 @@ impl Queue {
         caller.require(Action::Create, &name)?;
         caller.require_dead_letter_route(&name, &settings)?;
         if let Some(document) = schema.clone() {
-            self.check_schema(document).await?;
+            self.check_schema(&name, document).await?;
         }
         let mut link = None;
         if let Some(parent) = &parent {
@@ -124,7 +124,7 @@ impl Queue {
         let topic = listing.id;
         let schema = match schema {
             Some(document) => {
-                self.check_schema(document.clone()).await?;
+                self.check_schema(name, document.clone()).await?;
                 self.schemas.run(move || next_schema(&listing, document, schema_force)).await?
             }
             None => None,

@@ -146,6 +146,20 @@ fn wide_pattern_runs_out_of_budget_but_ordinary_ones_do_not() {
 }
 
 #[test]
+fn new_schema_cannot_ignore_case_in_many_large_classes() {
+    let compile = |document: serde_json::Value| mortarmq_schema::Schema::compile_new(&document.to_string()).map(drop);
+    let costly = format!("(?i){}", r"\p{Any}".repeat(9));
+    let spread: Vec<_> = (0..9).map(|number| json!({"pattern": format!(r"{number}(?i:[\p{{Any}}])")})).collect();
+
+    for document in [json!({"pattern": costly}), json!({"patternProperties": {costly: {}}}), json!({"allOf": spread})] {
+        assert!(compile(document).is_err_and(|error| error.to_string().contains("ignore case")));
+    }
+    for pattern in [r"\p{Any}".repeat(9), r"(?i)[a-z\d]\p{Greek}".repeat(20)] {
+        assert!(compile(json!({"pattern": pattern})).is_ok(), "{pattern}");
+    }
+}
+
+#[test]
 fn numbers_are_exact_or_refused() {
     for (document, valid, invalid, reason) in [
         (r#"{"maximum":9007199254740992}"#, "9007199254740992", "9007199254740993", "'maximum'"),
