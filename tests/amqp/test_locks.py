@@ -129,6 +129,7 @@ def locked(secured: Node, confirming: Any, call: Callable[..., Response], name: 
     confirming.queue_declare(name, exclusive=True)
     confirming.exchange_declare(name, "fanout")
     confirming.queue_bind(name, name)
+    confirming.queue_bind(name, name, SECRET)
     for _ in range(2):
         confirming.basic_publish(name, "", json.dumps(SECRET))
 
@@ -170,7 +171,7 @@ def test_http_refuses_others(call: Callable[..., Response], channel: Any, locked
 
 def test_owner_and_admin_read_it(call: Callable[..., Response], locked: str) -> None:
     for user in ("owner", "admin"):
-        for path in ("peek", "dlq", "schedules"):
+        for path in ("peek", "dlq", "schedules", "bindings"):
             assert SECRET.encode() in call(user, f"GET {T}/{path}").body
 
 

@@ -206,3 +206,16 @@ def test_other_routes_name_an_alternative(api, channel, name, method, target, st
 
     assert "mortarmq " in api(target.format(name), method=method, status=status)["reason"]
     assert names(api(f"queues/{name}")) == ["orders"]
+
+
+def test_only_managers_see_the_bindings_of_an_exclusive_queue(api, connect, server):
+    channel = connect(f"{server}/elsewhere").channel()
+    for queue in ("private", "shared"):
+        channel.queue_declare(queue, exclusive=queue == "private")
+        channel.queue_bind(queue, "amq.direct", f"key-of-{queue}")
+
+    for path in ("bindings", "bindings/elsewhere", "queues/elsewhere/private/bindings"):
+        assert "key-of-private" in str(api(path))
+        assert "key-of-private" not in str(api(path, user="stranger"))
+    assert "key-of-shared" in str(api("bindings", user="stranger"))
+    channel.queue_delete("shared")

@@ -9,6 +9,7 @@
 
 use mortarmq_calls::Failure;
 use mortarmq_shard::Catalog;
+use mortarmq_shard::exchange::{Binding, Destination};
 use mortarmq_shard::names::source_name;
 use mortarmq_wire::ErrorCode;
 
@@ -26,6 +27,14 @@ impl Caller {
 
         let text = format!("queue {queue:?} is exclusive to a connection; only its owner or an admin may do this");
         Err(Failure::new(ErrorCode::QueueLocked, text))
+    }
+
+    /// Whether a list of bindings may show one. The key of an exclusive queue's binding is often a secret of its session.
+    pub(crate) fn may_see_binding(&self, catalog: &Catalog, binding: &Binding) -> bool {
+        match &binding.destination {
+            Destination::Topic(topic) => self.check_lock(catalog, topic).is_ok(),
+            Destination::Exchange(_) => true,
+        }
     }
 }
 

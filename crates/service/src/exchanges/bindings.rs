@@ -86,7 +86,7 @@ impl Queue {
         digest.first_chunk().copied().map(u64::from_be_bytes)
     }
 
-    /// Lists the bindings that lead from an exchange. Any grant on it allows that.
+    /// Lists the bindings that lead from an exchange, except to the exclusive queues of others. Any grant on it allows that.
     ///
     /// # Errors
     /// `UNKNOWN_EXCHANGE` if it does not exist; `MALFORMED_PAYLOAD` for an invalid token.
@@ -103,9 +103,10 @@ impl Queue {
         let catalog = self.catalog();
         let exchange = catalog.exchanges.get(name).ok_or_else(|| unknown_exchange(name))?;
 
+        let is_visible = |binding: &&Binding| caller.may_see_binding(&catalog, binding);
         let (bindings, has_more) = match &cursor {
-            Some(cursor) => page.cut(cursor.following(exchange)),
-            None => page.cut(exchange.bindings(None)),
+            Some(cursor) => page.cut(cursor.following(exchange).filter(is_visible)),
+            None => page.cut(exchange.bindings(None).filter(is_visible)),
         };
         let next_page_token = match bindings.last() {
             Some(last) if has_more => Cursor::after(exchange, last).token(),

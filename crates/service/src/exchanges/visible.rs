@@ -59,9 +59,9 @@ impl VisibleExchanges {
         self.iter().map(DefinedExchange::of)
     }
 
-    /// All their bindings.
+    /// Their bindings, except to the exclusive queues of others.
     pub fn bindings(&self) -> impl Iterator<Item = IncomingBinding> {
-        self.iter().flat_map(|exchange| exchange.bindings(None).map(|binding| incoming(exchange, binding)))
+        self.iter().flat_map(|exchange| exchange.bindings(None).filter_map(|binding| self.shown(exchange, binding)))
     }
 
     /// Those that lead to one topic.
@@ -69,18 +69,19 @@ impl VisibleExchanges {
         let lowest = Binding::new(Destination::Topic(topic.to_owned()), "");
 
         self.iter().flat_map(move |exchange| {
-            let first = exchange.has_binding(&lowest).then(|| incoming(exchange, &lowest));
+            let first = exchange.has_binding(&lowest).then(|| self.shown(exchange, &lowest)).flatten();
             let destination = lowest.destination.clone();
             let later = exchange.bindings(Some(&lowest)).take_while(move |binding| binding.destination == destination);
-            first.into_iter().chain(later.map(|binding| incoming(exchange, binding)))
+            first.into_iter().chain(later.filter_map(|binding| self.shown(exchange, binding)))
         })
     }
 
     fn iter(&self) -> impl Iterator<Item = &Exchange> {
         self.catalog.exchanges.iter().filter(|exchange| self.caller.rights.may_see(&exchange.definition.name))
     }
-}
 
-fn incoming(source: &Exchange, binding: &Binding) -> IncomingBinding {
-    IncomingBinding { source: source.definition.name.clone(), binding: view(binding) }
+    fn shown(&self, source: &Exchange, binding: &Binding) -> Option<IncomingBinding> {
+        let is_visible = self.caller.may_see_binding(&self.catalog, binding);
+        is_visible.then(|| IncomingBinding { source: source.definition.name.clone(), binding: view(binding) })
+    }
 }
