@@ -33,8 +33,8 @@ use crate::output::{Cell, RowArgs, Rows, note};
 /// With --config or --data-dir, checks this machine instead and needs no running broker: access control, TLS files,
 /// certificates that expire within 14 days, open file limit, file system, free space and fsync latency.
 ///
-/// Columns: check, state (`ok`, `finding` or `unknown`), detail, and a suggested command. Changes nothing, and exits
-/// with 1 if there is a finding.
+/// Columns: check, state (`ok`, `finding`, `warning` or `unknown`), detail, and a suggested command. Changes nothing, and exits
+/// with 1 if there is a finding. A warning is about an application's work, such as a dead letter, and leaves the exit code at 0.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq doctor\n  mortarmq doctor --config mortarmq.toml\n  \
         mortarmq doctor --data-dir /var/lib/mortarmq")]
@@ -45,6 +45,9 @@ pub(crate) struct Args {
     /// Check this machine for a node with this data directory
     #[arg(long, value_name = "DIR", value_parser = mortarmq_text::path::expand)]
     data_dir: Option<PathBuf>,
+    /// Report warnings as findings, so that they also make the exit code 1
+    #[arg(long)]
+    strict: bool,
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
@@ -67,6 +70,8 @@ enum State {
     Ok,
     /// The check found a problem.
     Finding,
+    /// An application's work needs attention, but the broker is healthy.
+    Warning,
     /// The check could not be performed.
     Unknown,
 }
@@ -78,6 +83,10 @@ impl Row {
 
     fn finding(check: &'static str, detail: impl Into<String>, command: impl Into<String>) -> Self {
         Self { check, state: State::Finding, detail: detail.into(), command: Some(command.into()) }
+    }
+
+    fn warning(check: &'static str, detail: impl Into<String>, command: impl Into<String>) -> Self {
+        Self { state: State::Warning, ..Self::finding(check, detail, command) }
     }
 
     fn unknown(check: &'static str, detail: impl Into<String>, command: impl Into<String>) -> Self {
@@ -96,23 +105,39 @@ impl Row {
 
 /// Prints a row per check on stdout, and the number of findings on stderr.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    let found = if args.config.is_some() || args.data_dir.is_some() {
+    let mut found = if args.config.is_some() || args.data_dir.is_some() {
         here::examine(args.config.as_deref(), args.data_dir.as_deref())?
     } else {
         broker::examine(&args.admin)?
     };
+    for row in &mut found {
+        if args.strict && row.state == State::Warning {
+            row.state = State::Finding;
+        }
+    }
+
+    let warnings = found.iter().filter(|row| row.state == State::Warning).count();
     let findings = found.iter().filter(|row| row.state == State::Finding).count();
     let mut rows = Rows::listed(COLUMNS, args.rows);
     for row in found {
         rows.push(row.cells())?;
     }
     rows.finish()?;
-    note(match findings {
-        0 => "no findings".to_owned(),
-        1 => "1 finding".to_owned(),
-        more => format!("{more} findings"),
-    });
+
+    let mut summary = counted(findings, "finding");
+    if warnings > 0 {
+        summary = format!("{summary}, {}", counted(warnings, "warning"));
+    }
+    note(summary);
     if findings == 0 { Ok(()) } else { Err(Failure::Verdict) }
+}
+
+fn counted(count: usize, noun: &str) -> String {
+    match count {
+        0 => format!("no {noun}s"),
+        1 => format!("1 {noun}"),
+        more => format!("{more} {noun}s"),
+    }
 }
 
 const COLUMNS: &[&str] = &["check", "state", "detail", "command"];

@@ -7,7 +7,7 @@ use crate::admin::{Admin, Route};
 
 /// One row for each finding that the broker lists, and one for each kind of which it has more.
 pub(super) fn examine(admin: &Admin) -> Vec<Row> {
-    let unknown = |cause: &str| vec![Row::unknown(check(FindingKind::Blocked), cause, "mortarmq groups list")];
+    let unknown = |cause: &str| vec![Row::unknown("delivery", cause, "mortarmq groups list")];
     let view: FindingsView =
         match admin.get_if_supported(Route { path: &["v1", "findings"], query: &[("partial", "true")] }) {
             Ok(Some(view)) => view,
@@ -19,11 +19,7 @@ pub(super) fn examine(admin: &Admin) -> Vec<Row> {
     for (kind, count) in view.counts {
         let more = count - view.findings.iter().filter(|finding| finding.kind == kind).count() as u64;
         if more > 0 {
-            rows.push(Row::finding(
-                check(kind),
-                format!("{more} more findings of the kind {kind}"),
-                "mortarmq groups list",
-            ));
+            rows.push(row_of_kind(kind, format!("{more} more findings of the kind {kind}"), "mortarmq groups list"));
         }
     }
     rows
@@ -36,7 +32,7 @@ fn row(finding: &Finding) -> Row {
         (None, _) => String::new(),
     };
     let worker = finding.worker.as_ref().map(describe).unwrap_or_default();
-    Row::finding(check(finding.kind), format!("{subject}{}{worker}", finding.detail), &finding.remedy)
+    row_of_kind(finding.kind, format!("{subject}{}{worker}", finding.detail), &finding.remedy)
 }
 
 fn describe(WorkerName { protocol, address, user, client }: &WorkerName) -> String {
@@ -44,10 +40,13 @@ fn describe(WorkerName { protocol, address, user, client }: &WorkerName) -> Stri
     format!(", on the {protocol} worker {client:?}{user} at {address}")
 }
 
-const fn check(kind: FindingKind) -> &'static str {
+fn row_of_kind(kind: FindingKind, detail: String, command: &str) -> Row {
     match kind {
-        FindingKind::MissingReplicas => "shards",
-        FindingKind::Blocked | FindingKind::Paused | FindingKind::OldLease => "delivery",
-        FindingKind::Full | FindingKind::NoConsumer | FindingKind::DeadLetters => "queues",
+        FindingKind::MissingReplicas => Row::finding("shards", detail, command),
+        FindingKind::Blocked | FindingKind::Paused => Row::finding("delivery", detail, command),
+        FindingKind::OldLease => Row::warning("delivery", detail, command),
+        FindingKind::Full | FindingKind::NoConsumer | FindingKind::DeadLetters => {
+            Row::warning("queues", detail, command)
+        }
     }
 }

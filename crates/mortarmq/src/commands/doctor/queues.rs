@@ -9,7 +9,7 @@ use crate::admin::{Admin, Route};
 use crate::errors::Failure;
 use crate::output::shell_word;
 
-/// One finding for each such group and cause.
+/// One warning for each such group and cause.
 pub(super) fn examine(admin: &Admin) -> Vec<Row> {
     findings(admin).unwrap_or_else(|failure| vec![Row::unknown(CHECK, failure.cause(), "mortarmq groups list")])
 }
@@ -52,7 +52,7 @@ fn failing_key(admin: &Admin, topic: &str, group: &GroupStats) -> Result<Option<
 
     let name = format!("{topic}/{}", group.group);
     let detail = format!("{name}: message {partition}:{sequence} has failed {} times, and its key waits", job.attempts);
-    Ok(Some(Row::finding(CHECK, detail, format!("mortarmq groups set {} max_attempts=25", shell_word(name.as_ref())))))
+    Ok(Some(Row::warning(CHECK, detail, format!("mortarmq groups set {} max_attempts=25", shell_word(name.as_ref())))))
 }
 
 fn keyless_backlog(admin: &Admin, topic: &str, group: &GroupStats) -> Result<Option<Row>, Failure> {
@@ -72,7 +72,7 @@ fn keyless_backlog(admin: &Admin, topic: &str, group: &GroupStats) -> Result<Opt
     let detail =
         format!("{topic}/{}: keep_latest has no effect, because the waiting messages have no key", group.group);
     let unset = group_set_command(topic, &group.group, &["keep_latest=false".to_owned()]);
-    Ok(has_no_keys.then(|| Row::finding(CHECK, detail, format!("{unset}      (or publish with keys)"))))
+    Ok(has_no_keys.then(|| Row::warning(CHECK, detail, format!("{unset}      (or publish with keys)"))))
 }
 
 const CHECK: &str = "queues";

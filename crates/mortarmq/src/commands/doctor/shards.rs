@@ -44,7 +44,7 @@ fn large_families(admin: &Admin) -> Vec<Row> {
     let remedy =
         "mortarmq shards rebalance      (once the topics use several exchanges; see docs/operating/scaling.md)";
     let large = plan.large_families.iter().filter(|family| family.topics >= TOPICS_MIN);
-    large.map(|family| Row::finding("families", family.to_string(), remedy)).collect()
+    large.map(|family| Row::warning("families", family.to_string(), remedy)).collect()
 }
 
 const CHECK: &str = "shards";

@@ -59,6 +59,14 @@ fn doctor_finds_work_that_stays() {
         findings.iter().all(|finding| report.contains(finding)).then_some(())
     });
 
+    for (command, state) in [(&["doctor"][..], "warning"), (&["doctor", "--strict"], "finding")] {
+        let done = broker.run(command);
+        let mut rows = done.stdout.lines().filter_map(|line| line.strip_prefix("queues\t"));
+        assert!(rows.all(|row| row.starts_with(state)), "{done:?}");
+        // The machine that runs the test may have findings of its own.
+        assert_eq!(done.code, Some(done.stdout.contains("\tfinding\t").into()), "{done:?}");
+    }
+
     let changed = broker.run(&["topics", "set", "keyed", "order=none"]);
     assert!(changed.stderr.contains("existing groups: billing"), "{changed:?}");
 }
