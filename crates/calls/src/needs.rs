@@ -70,7 +70,9 @@ impl Needs {
             Request::Declare { name, options, .. } | Request::DeclareOwned { name, options, .. } => {
                 Self::creation(name).with_settings(&serde_json::from_str(options).unwrap_or_default())
             }
-            Request::Delete { name } | Request::DeleteOwned { name, .. } => Self::name(name),
+            Request::DeclareExisting { name, .. } | Request::Delete { name } | Request::DeleteOwned { name, .. } => {
+                Self::name(name)
+            }
             Request::Member(request) if matches!(request.action, MemberAction::Lock(_)) => {
                 Self { is_routed: true, ..Self::creation(&request.topic) }
             }

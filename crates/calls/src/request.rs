@@ -41,6 +41,17 @@ pub enum Request {
         /// The name of the client's token.
         owner: String,
     },
+    /// As [`Self::Declare`], but never creates the topic. Needs apply version 5.
+    DeclareExisting {
+        /// The topic's name.
+        name: String,
+        /// Partitions; 0 accepts any number.
+        partitions: u16,
+        /// Topic settings: a JSON object, or empty.
+        options: String,
+        /// The reply if the topic does not exist.
+        if_missing: Box<Failure>,
+    },
     /// Deletes a topic if it has this owner. Needs apply version 3.
     DeleteOwned {
         /// The topic's name.
@@ -159,6 +170,7 @@ impl Request {
             self,
             Self::Declare { .. }
                 | Self::DeclareOwned { .. }
+                | Self::DeclareExisting { .. }
                 | Self::Delete { .. }
                 | Self::DeleteOwned { .. }
                 | Self::Metadata { .. }
@@ -208,7 +220,9 @@ impl Request {
                 let items: usize = settles.iter().map(|settle| settle.items.len()).sum();
                 items * size_of::<SettleItem>() + run.as_ref().map_or(0, |run| run.commands.len())
             }
-            Self::Declare { options, .. } | Self::DeclareOwned { options, .. } => options.len(),
+            Self::Declare { options, .. }
+            | Self::DeclareOwned { options, .. }
+            | Self::DeclareExisting { options, .. } => options.len(),
             Self::Subscribe(subscribe) => subscribe.options.len(),
             Self::Resume(resume) => (resume.held.len() + resume.ownerships.len()) * size_of::<u64>(),
             Self::Member(request) => request.held_bytes(),

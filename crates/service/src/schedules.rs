@@ -47,6 +47,15 @@ impl Queue {
         let definition = &Arc::new(definition(caller, timing, &message)?);
         let editor = &self.editor(caller, topic).await?;
 
+        // A repeat changes nothing. It confirms the message, so only a caller who may read that can repeat another's schedule.
+        if !editor.is_manager
+            && caller.rights.may(Action::Consume, topic)
+            && let Some(status) = self.find_schedule(topic, name).await?
+            && status.stored.definition == *definition
+        {
+            return Ok((status, true));
+        }
+
         let attempt = |listing: Arc<Listing>| async move {
             let schema_version = self.validate_against(topic, &listing, vec![definition.value.clone()], false).await?;
             let change =
@@ -117,12 +126,8 @@ impl Queue {
         caller.require(Action::Produce, topic)?;
         let editor = self.editor(caller, topic).await?;
 
-        let start = (topic.to_owned(), name.to_owned());
-        let selection = ScheduleSelection { topic: Some(topic.to_owned()), start, limit: 1, ..Default::default() };
-        let list = confirmed(self.run_query(queries::Schedules { selection }).await)?;
-
         let refused = |error: RecurringError| failure(&error.into());
-        let status = list.schedules.into_iter().find(|status| status.stored.name == name);
+        let status = self.find_schedule(topic, name).await?;
         let stored = status.ok_or_else(|| refused(RecurringError::Unknown(name.to_owned())))?.stored;
         stored.check_editor(&editor).map_err(refused)?;
 
@@ -159,6 +164,13 @@ impl Queue {
         let audit = Audit::new(&caller.rights, operation, topic).with(&json!({"schedule": name}));
         let change = CatalogChange::Schedule { topic: id, name, change: change(editor) };
         Ok(self.change_catalog(change, audit).await?.1)
+    }
+
+    async fn find_schedule(&self, topic: &str, name: &str) -> Result<Option<ScheduleStatus>, Failure> {
+        let start = (topic.to_owned(), name.to_owned());
+        let selection = ScheduleSelection { topic: Some(topic.to_owned()), start, limit: 1, ..Default::default() };
+        let list = confirmed(self.run_query(queries::Schedules { selection }).await)?;
+        Ok(list.schedules.into_iter().find(|status| status.stored.name == name))
     }
 
     async fn editor(&self, caller: &Caller, topic: &str) -> Result<Editor, Failure> {

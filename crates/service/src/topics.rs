@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use mortarmq_admin_api::{SchemaHistory, SchemaVersion, TopicView};
+use mortarmq_calls::refusal::failure;
 use mortarmq_calls::{CatalogChange, Failure, QueryResponse, Settings, operations};
 use mortarmq_schema::{Change, compare};
 use mortarmq_shard::{Listing, NextSchema, Profile, Refusal};
@@ -62,7 +63,14 @@ impl Queue {
     pub async fn create_topic(&self, caller: &Caller, topic: NewTopic) -> Result<(Position, TopicView), Failure> {
         let NewTopic { name, settings, queue, omits_queue, is_routed, schema, parent, profile } = topic;
         caller.require(Action::Create, &name)?;
-        caller.require_dead_letter_route(&name, &settings)?;
+        if let Err(forbidden) = caller.require_dead_letter_route(&name, &settings) {
+            // Programs create their topics at every start, and only a new route needs its grants.
+            return Err(match self.current_listing(&name).await {
+                Ok(_) => failure(&Refusal::TopicExists),
+                Err(missing) if missing.code == ErrorCode::UnknownTopic => forbidden,
+                Err(other) => other,
+            });
+        }
         if let Some(document) = schema.clone() {
             self.check_schema(&name, document).await?;
         }

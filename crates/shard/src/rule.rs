@@ -291,6 +291,9 @@ rules! {
     MessagesStateUniqueness, since 5;
 
     // Version 5: dead letters and links.
+
+    /// Before, a stream could not declare a topic without the right to create it with that dead-letter exchange.
+    DeclareWithoutCreating, since 5;
 }
 
 impl Rule {

@@ -109,6 +109,10 @@ impl Node {
                 let command = OwnerCommand { owner, action: OwnerAction::Create(CreateTopic { name, settings }) };
                 engine.writes.add_command(&Command::Owner(command), WaiterKind::Connection(to));
             }
+            Request::DeclareExisting { name, partitions, options, if_missing } => {
+                let topic = Box::new(CreateTopic { name, settings: options::topic(&options, partitions)? });
+                engine.reads.await_read_index(PendingQuery::Declare { to, topic, if_missing });
+            }
             Request::DeleteOwned { name, owner } => {
                 let command = OwnerCommand { owner, action: OwnerAction::Delete(name) };
                 engine.writes.add_command(&Command::Owner(command), WaiterKind::Connection(to));

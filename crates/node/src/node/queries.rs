@@ -1,7 +1,7 @@
 //! Dispatch of queries. They are linearizable: all that are waiting share one Raft read index.
 
 use mortarmq_admin_api::ShardsView;
-use mortarmq_calls::refusal::unknown_topic;
+use mortarmq_calls::refusal::{failure, unknown_topic};
 use mortarmq_calls::{Failure, MoveResponse, Query, QueryResponse};
 use mortarmq_types::{Mutant, NodeId};
 
@@ -69,6 +69,16 @@ impl Node {
                     let view = metadata::view(base.state(), base.config.node_id, base.reported_epoch(), &names);
                     self.engine.respond(to, Ok(Response::Metadata(view)));
                 }
+                PendingQuery::Declare { to, topic: declared, if_missing } => {
+                    let result = match self.engine.base.state().find_declared(&declared) {
+                        Ok(Some((topic, partitions))) => {
+                            Ok(Response::Declared { topic, name: declared.name, partitions, existed: true })
+                        }
+                        Ok(None) => Err(*if_missing),
+                        Err(refusal) => Err(failure(&refusal)),
+                    };
+                    self.engine.respond(to, result);
+                }
                 PendingQuery::Query { query_id, query } => {
                     self.respond_to_query(query_id, &query, Freshness::Confirmed);
                 }
@@ -87,7 +97,7 @@ impl Node {
         }
         for asked in self.engine.reads.take_queries() {
             match asked {
-                PendingQuery::Metadata { to, .. } | PendingQuery::Heartbeat(to) => {
+                PendingQuery::Declare { to, .. } | PendingQuery::Metadata { to, .. } | PendingQuery::Heartbeat(to) => {
                     self.engine.respond(to, Err(failure.clone()));
                 }
                 PendingQuery::Query { query_id, query } => {

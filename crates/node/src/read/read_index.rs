@@ -1,6 +1,7 @@
 //! Linearizable reads: requests wait until a Raft read index confirms that this node still leads. Those that wait share one.
 
-use mortarmq_calls::{AdminOperation, Query};
+use mortarmq_calls::{AdminOperation, Failure, Query};
+use mortarmq_shard::command::CreateTopic;
 
 use crate::api::address::ReplySlot;
 use crate::base::Base;
@@ -26,6 +27,12 @@ pub(crate) enum PendingQuery {
     Operation {
         query_id: u64,
         operation: AdminOperation,
+    },
+    /// A declare that must not create its topic.
+    Declare {
+        to: ReplySlot,
+        topic: Box<CreateTopic>,
+        if_missing: Box<Failure>,
     },
     Metadata {
         to: ReplySlot,

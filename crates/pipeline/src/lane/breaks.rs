@@ -176,6 +176,7 @@ fn is_write(request: &Request) -> bool {
         Request::ConfirmNotice { kind, .. } => *kind == NoticeKind::Revoke,
         Request::Ping
         | Request::Refused(_)
+        | Request::DeclareExisting { .. }
         | Request::Metadata { .. }
         | Request::Resume(_)
         | Request::Absent(_)

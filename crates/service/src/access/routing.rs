@@ -11,7 +11,8 @@ use serde_json::Value;
 
 use crate::access::login::{Caller, forbidden};
 use crate::access::{Action, DEFAULT_VHOST_PATTERN};
-use crate::queue::{Queue, no_majority};
+use crate::jobs::confirmed;
+use crate::queue::Queue;
 
 impl Caller {
     /// Checks that a grant allows an action on an exchange.
@@ -83,7 +84,8 @@ impl Queue {
     }
 
     /// Checks the dead-letter route that a topic has after a change. A change of only the exchange or only the key gets the current
-    /// value of the other, so that two concurrent changes cannot combine into a route that neither may set.
+    /// value of the other, so that two concurrent changes cannot combine into a route that neither may set. Repeating the
+    /// current route needs no grant.
     pub(crate) async fn authorize_dead_letter_change(
         &self,
         caller: &Caller,
@@ -91,20 +93,28 @@ impl Queue {
         settings: &mut Settings,
     ) -> Result<(), Failure> {
         let [exchange, key] = [Setting::DeadLetterExchange, Setting::DeadLetterRoutingKey].map(Setting::key);
-        let missing = match (settings.get(exchange), settings.get(key)) {
-            _ if caller.rights.is_admin() => return Ok(()),
-            (Some(name), None) if name == "" => key,
-            (None, Some(_)) => exchange,
-            _ => return caller.require_dead_letter_route(topic, settings),
+        let is_partial = match (settings.get(exchange), settings.get(key)) {
+            (Some(name), None) => name == "",
+            (None, Some(_)) => true,
+            (Some(_), Some(_)) | (None, None) => false,
         };
-
-        let reply = self.run_query(queries::Topic { name: topic.to_owned() }).await;
-        if reply.is_stale {
-            return Err(no_majority());
+        if caller.rights.is_admin() || (!is_partial && caller.require_dead_letter_route(topic, settings).is_ok()) {
+            return Ok(());
         }
-        let view = reply.result?;
 
-        settings.insert(missing.to_owned(), view.settings.get(missing).cloned().unwrap_or(Value::Null));
-        caller.require_dead_letter_route(topic, settings)
+        let view = confirmed(self.run_query(queries::Topic { name: topic.to_owned() }).await)?;
+        let mut is_unchanged = true;
+        for name in [exchange, key] {
+            let current = view.settings.get(name).unwrap_or(&Value::Null);
+            is_unchanged &= settings.entry(name.to_owned()).or_insert_with(|| current.clone()) == current;
+        }
+
+        let allowed = caller.require_dead_letter_route(topic, settings);
+        if allowed.is_err() && is_unchanged {
+            // Setting the route again could undo a concurrent change.
+            settings.retain(|name, _| name != exchange && name != key);
+            return Ok(());
+        }
+        allowed
     }
 }

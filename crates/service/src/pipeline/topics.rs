@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use mortarmq_calls::{Failure, Reply, Request, Response};
+use mortarmq_shard::Rule;
 use mortarmq_shard::names::source_name;
 use mortarmq_types::TopicIncarnation;
 use mortarmq_wire::{DecodeError, ErrorCode};
@@ -62,7 +63,19 @@ impl Pipeline {
         let name = topic.to_owned();
         let options = options_text(options)?;
         // The node reports options that do not parse.
-        self.caller.require_dead_letter_route(topic, &serde_json::from_str(&options).unwrap_or_default())?;
+        let settings = serde_json::from_str(&options).unwrap_or_default();
+        if let Err(if_missing) = self.caller.require_dead_letter_route(topic, &settings) {
+            if !self.queue.has(Rule::DeclareWithoutCreating) {
+                return Err(if_missing);
+            }
+            // Only a new route needs its grants. The catalog cannot decide, because an open request may delete the topic.
+            let text_bytes = topic.len() + if_missing.message.len();
+            self.push(
+                Request::DeclareExisting { name, partitions, options, if_missing: Box::new(if_missing) },
+                text_bytes,
+            );
+            return Ok(());
+        }
 
         let request = match self.caller.rights.name() {
             Some(owner) => Request::DeclareOwned { name, partitions, options, owner: owner.to_owned() },

@@ -28,15 +28,8 @@ const CACHED_ENTRIES_MAX: usize = 16_384;
 const CACHED_ENTRIES_MAX_V1: usize = 65_536;
 
 pub(super) fn apply(state: &mut State, create: CreateTopic) -> Result<Outcome, Refusal> {
-    check_unreserved(&create.name)?;
-    if let Some(incarnation) = find(state, &create.name)? {
-        let topic = &state.topics[&incarnation];
-        let mut differences = create.settings.differences(|setting| topic.settings.show(setting));
-        mutant!(MismatchAccepted, differences.clear());
-        if !differences.is_empty() {
-            return Err(Refusal::TopicMismatch { differences });
-        }
-        return Ok(Outcome::TopicDeclared { topic: incarnation, partitions: count(topic), existed: true });
+    if let Some((topic, partitions)) = state.find_declared(&create)? {
+        return Ok(Outcome::TopicDeclared { topic, partitions, existed: true });
     }
     let settings = state.defaults().new_topic(Preset::Standard, &create.settings);
     settings.check_partitions(&create.settings)?;
@@ -52,6 +45,25 @@ pub(super) fn apply(state: &mut State, create: CreateTopic) -> Result<Outcome, R
         queue::add_queue(state, topic, SettingsPatch::default()).expect("the group limits were checked");
     }
     Ok(Outcome::TopicDeclared { topic, partitions: count(&state.topics[&topic]), existed: false })
+}
+
+impl State {
+    /// The existing topic that a declare names, and its number of partitions.
+    ///
+    /// # Errors
+    /// If the name is invalid, or the topic has other settings.
+    pub fn find_declared(&self, create: &CreateTopic) -> Result<Option<(TopicIncarnation, u16)>, Refusal> {
+        check_unreserved(&create.name)?;
+        let Some(incarnation) = find(self, &create.name)? else { return Ok(None) };
+
+        let topic = &self.topics[&incarnation];
+        let mut differences = create.settings.differences(|setting| topic.settings.show(setting));
+        mutant!(MismatchAccepted, differences.clear());
+        if !differences.is_empty() {
+            return Err(Refusal::TopicMismatch { differences });
+        }
+        Ok(Some((incarnation, count(topic))))
+    }
 }
 
 /// Refuses a name that only a locked queue may have.
