@@ -76,6 +76,7 @@ fn hello(input: &[u8]) -> bool {
 
 fn side(node: u16) -> LocalNode {
     LocalNode {
+        key_bytes_max: u64::MAX,
         node: NodeId::new(node),
         incarnation: 1,
         cluster: Some([7; 16]),

@@ -41,6 +41,8 @@ struct Direction {
     algorithm: Algorithm,
     /// The number of the next frame.
     number: u64,
+    /// The bytes that AES-GCM has processed under the key, in whole blocks and with one block for each tag.
+    gcm_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -57,6 +59,12 @@ impl MacWriter {
         Self(Direction::new(key))
     }
 
+    /// How much the key has encrypted; see [`KEY_BYTES_MAX`].
+    #[must_use]
+    pub const fn key_bytes(&self) -> u64 {
+        self.0.gcm_bytes
+    }
+
     /// Appends an authenticated frame to `out`; `write` appends its payload.
     ///
     /// # Panics
@@ -68,13 +76,14 @@ impl MacWriter {
         let (length, payload) = out[begin..].split_at_mut(LENGTH_BYTES);
         length.copy_from_slice(&encode_length(payload.len()));
 
-        let Direction { algorithm, number } = &mut self.0;
+        let Direction { algorithm, number, gcm_bytes } = &mut self.0;
         match algorithm {
             Algorithm::Hmac(key) => {
                 let tag = hmac(key, *number, payload).finalize().into_bytes();
                 out.extend_from_slice(&tag[..TAG_BYTES]);
             }
             Algorithm::Gcm(key) => {
+                *gcm_bytes += gcm_cost(payload.len());
                 let tag = key.seal_in_place_separate_tag(nonce(*number), Aad::from(length), payload);
                 out.extend_from_slice(tag.expect("GCM takes up to 64 GiB").as_ref());
             }
@@ -91,12 +100,19 @@ impl MacReader {
         Self(Direction::new(key))
     }
 
+    /// How much the key has decrypted; see [`KEY_BYTES_MAX`].
+    #[must_use]
+    pub const fn key_bytes(&self) -> u64 {
+        self.0.gcm_bytes
+    }
+
     /// Verifies a frame and returns its payload. `rest` is the frame after its length prefix.
     fn open(&mut self, length: usize, mut rest: BytesMut) -> Option<Bytes> {
-        let Direction { algorithm, number } = &mut self.0;
+        let Direction { algorithm, number, gcm_bytes } = &mut self.0;
         match algorithm {
             Algorithm::Hmac(key) => hmac(key, *number, &rest[..length]).verify_truncated_left(&rest[length..]).ok()?,
             Algorithm::Gcm(key) => {
+                *gcm_bytes += gcm_cost(length);
                 key.open_in_place(nonce(*number), Aad::from(encode_length(length)), &mut rest).ok()?;
             }
             Algorithm::Tls => {}
@@ -119,7 +135,7 @@ impl Direction {
             }
             MacKey::Tls => Algorithm::Tls,
         };
-        Self { algorithm, number: 0 }
+        Self { algorithm, number: 0, gcm_bytes: 0 }
     }
 
     const fn tag_bytes(&self) -> usize {
@@ -139,6 +155,10 @@ impl std::fmt::Debug for MacKey {
 
 fn hmac(key: &Hmac<Sha256>, number: u64, payload: &[u8]) -> Hmac<Sha256> {
     key.clone().chain_update(number.to_be_bytes()).chain_update(encode_length(payload.len())).chain_update(payload)
+}
+
+const fn gcm_cost(length: usize) -> u64 {
+    (length.next_multiple_of(AES_BLOCK_BYTES) + AES_BLOCK_BYTES) as u64
 }
 
 fn nonce(number: u64) -> Nonce {
@@ -187,6 +207,10 @@ pub async fn read_payload(
 
 /// The maximum payload size: an append message with one entry, which is a batch of commands.
 pub const FRAME_MAX: usize = 72 << 20;
+/// A connection must end once an AES-GCM key has processed this much. TLS 1.3 allows about 390 GB (RFC 8446, section 5.5).
+/// Other keys count nothing: HMAC has no such limit, and a TLS session renews its own keys.
+pub const KEY_BYTES_MAX: u64 = 64 << 30;
+const AES_BLOCK_BYTES: usize = 16;
 const LENGTH_BYTES: usize = 4;
 const TAG_BYTES: usize = 16;
 

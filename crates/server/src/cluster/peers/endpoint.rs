@@ -8,6 +8,7 @@ use mortarmq_node::drive::DataState;
 use mortarmq_service::Queue;
 use mortarmq_storage::{Disk, Identity, IdentityError, IdentityState};
 use mortarmq_transport::Mutual;
+use mortarmq_transport::mac::KEY_BYTES_MAX;
 use mortarmq_types::NodeId;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -84,6 +85,7 @@ impl PeerEndpoint {
             cluster: None,
             nodes,
             versions: VERSIONS,
+            key_bytes_max: KEY_BYTES_MAX,
             secret,
             incarnations,
             directory,

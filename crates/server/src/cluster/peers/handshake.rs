@@ -105,6 +105,8 @@ pub(crate) struct LocalNode {
     pub(crate) nodes: Vec<NodeId>,
     /// The lowest and highest version that it accepts.
     pub(crate) versions: (u16, u16),
+    /// The most that a link may encrypt under one key.
+    pub(crate) key_bytes_max: u64,
     pub(crate) secret: Secret,
     /// The current incarnation of each node.
     pub(crate) incarnations: Incarnations,

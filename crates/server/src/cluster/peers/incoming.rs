@@ -221,6 +221,11 @@ impl InboundConnection {
                 let read = read_length(&mut reader, FRAME_MAX);
                 tokio::pin!(read);
                 loop {
+                    // A dialer renews its own key long before, unless it runs release 0.4.0.
+                    if opener.key_bytes().max(sealer.key_bytes()) >= own.key_bytes_max {
+                        return Ok(());
+                    }
+
                     let mut out = BytesMut::new();
                     tokio::select! {
                         length = &mut read => break length?,

@@ -194,15 +194,38 @@ impl OutboundConnection {
     }
 
     /// Sends until the link fails or the queue is closed.
-    async fn run(&self, stream: Stream, keys: Keys) -> io::Result<()> {
-        let (reader, writer) = split(stream);
+    async fn run(&self, mut stream: Stream, mut keys: Keys) -> io::Result<()> {
+        loop {
+            self.send_until_renewal(stream, keys).await?;
+            if self.queue.is_closed() {
+                return Ok(());
+            }
+
+            // The queue stays up meanwhile, so the renewal loses no message.
+            (stream, keys) = connect_to(&self.own, self.node, self.lane).await.map_err(io::Error::other)?;
+            tracing::debug!(peer = %self.node, lane = ?self.lane, "renewed the keys of a peer link");
+        }
+    }
+
+    /// Sends on one connection until its key is due for renewal or the queue is closed.
+    async fn send_until_renewal(&self, stream: Stream, keys: Keys) -> io::Result<()> {
+        let (reader, mut writer) = split(stream);
         let responses = AckTimer(Mutex::new(None));
         let opener = MacReader::new(keys.listener);
+        let read = responses.read(reader, opener, self.own.key_bytes_max, |heartbeat| self.handle_heartbeat(heartbeat));
+        tokio::pin!(read);
         tokio::select! {
-            written = self.write(writer, MacWriter::new(keys.dialer), &responses) => written,
-            read = responses.read(reader, opener, |heartbeat| self.handle_heartbeat(heartbeat)) => read,
-            () = responses.missed() => Err(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped responding")),
+            written = self.write(&mut writer, MacWriter::new(keys.dialer), &responses) => written?,
+            ended = &mut read => return ended,
+            () = responses.missed() => return Err(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped responding")),
         }
+
+        // The peer drops a connection as soon as the next one arrives. It closes this one once it has read everything.
+        if !self.queue.is_closed() {
+            writer.shutdown().await?;
+            let _ = timeout(ACK_TIMEOUT, read).await?;
+        }
+        Ok(())
     }
 
     /// Handles a peer's health or zone report, or its heartbeat, which may include its metadata.
@@ -222,12 +245,13 @@ impl OutboundConnection {
 
     async fn write(
         &self,
-        mut writer: WriteHalf<Stream>,
+        writer: &mut WriteHalf<Stream>,
         mut sealer: MacWriter,
         responses: &AckTimer,
     ) -> io::Result<()> {
         let mut out = BytesMut::new();
-        while self.queue.take(&mut sealer, &mut out).await {
+        // At the full limit the listener would close the link, and lose the frames in flight.
+        while sealer.key_bytes() < self.own.key_bytes_max / 2 && self.queue.take(&mut sealer, &mut out).await {
             responses.start();
             writer.write_all(&out).await?;
             writer.flush().await?;
@@ -253,8 +277,15 @@ impl AckTimer {
         self.since().get_or_insert_with(Instant::now);
     }
 
-    async fn read(&self, mut reader: ReadHalf<Stream>, mut opener: MacReader, heard: impl Fn(&[u8])) -> io::Result<()> {
-        loop {
+    /// Reads heartbeats until their key is used up, which takes years.
+    async fn read(
+        &self,
+        mut reader: ReadHalf<Stream>,
+        mut opener: MacReader,
+        key_bytes_max: u64,
+        heard: impl Fn(&[u8]),
+    ) -> io::Result<()> {
+        while opener.key_bytes() < key_bytes_max {
             let length = read_length(&mut reader, HEARTBEAT_BYTES_MAX).await?;
             let heartbeat = read_payload(&mut reader, &mut opener, length).await?;
             // A health report is sent unasked, so it does not show that the peer receives anything.
@@ -263,6 +294,7 @@ impl AckTimer {
             }
             heard(&heartbeat);
         }
+        Ok(())
     }
 
     async fn missed(&self) {
@@ -358,8 +390,9 @@ const PAUSE_JITTER_MS: u32 = 100;
 
 #[cfg(test)]
 mod tests {
+    use super::super::incoming::accept_handshake;
     use super::super::rig::{dial_to, listening, local_node};
-    use super::{Arc, Duration, Lane, OutboundConnection, Queue, connect, timeout};
+    use super::*;
     use crate::config::PeerAddress;
     use crate::runtime::inbox::inbox;
     use crate::runtime::inboxes::Inboxes;
@@ -387,6 +420,62 @@ mod tests {
         drop(there.listener.accept().await.expect("it is dialled"));
         let _link = connect(&local_node(1), &to_here, lane).await.expect("node 0 listens");
         assert!(timeout(Duration::from_secs(30), there.listener.accept()).await.is_ok(), "it is not dialled again");
+    }
+
+    /// An announcement, which takes 48 bytes of a key.
+    fn frame(epoch: u64) -> Vec<u8> {
+        [&b"MMQA"[..], &[0; 12], &epoch.to_be_bytes()].concat()
+    }
+
+    #[tokio::test]
+    async fn dialer_renews_its_key_and_loses_no_frame() {
+        for lane in [Lane::Control, Lane::Log] {
+            let (there, statuses) = listening(1, None).await;
+            there.inbound.open(local_node(1), Inboxes::of(inbox().0));
+            let Dial { node, address, .. } = dial_to(1, &there.listener);
+            let own = LocalNode { key_bytes_max: 2 * 48, ..local_node(0) };
+            let peer = PeerAddress { id: 1, peer: address.text().into(), client: String::new(), http: None };
+            own.directory.configure(&[peer], None);
+
+            let queue = Arc::new(Queue::new(lane, Arc::default()));
+            queue.set_up(true);
+            let link = OutboundConnection { own, node, lane, statuses, queue: Arc::clone(&queue) };
+            tokio::spawn(link.maintain(|| Duration::from_secs(3600)));
+
+            for epoch in 1..4 {
+                // Each frame is queued between two connections.
+                let (socket, _) = there.listener.accept().await.unwrap();
+                queue.push(ShardId::ZERO, PeerFrame::decode(frame(epoch).into()).unwrap().1);
+                let mut link = accept_handshake(socket, &there.inbound, &there.tls_guard).await.unwrap().unwrap();
+
+                let length = read_length(&mut link.stream, 100).await.unwrap();
+                let payload = read_payload(&mut link.stream, &mut MacReader::new(link.keys.dialer), length).await;
+                assert_eq!(payload.unwrap(), frame(epoch));
+                timeout(ACK_TIMEOUT, read_length(&mut link.stream, 100)).await.expect("it hangs up").unwrap_err();
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn listener_closes_a_link_whose_dialer_keeps_its_key() {
+        let (there, _) = listening(1, None).await;
+        there.inbound.open(LocalNode { key_bytes_max: 1000 * 48, ..local_node(1) }, Inboxes::of(inbox().0));
+        let dial = dial_to(1, &there.listener);
+        tokio::spawn(there.run(1));
+
+        for lane in [Lane::Control, Lane::Log] {
+            let (mut stream, keys) = connect(&local_node(0), &dial, lane).await.unwrap();
+            let mut sealer = MacWriter::new(keys.dialer);
+            let mut out = BytesMut::new();
+            for epoch in 0..1000 {
+                sealer.seal(&mut out, |out| out.extend(frame(epoch)));
+            }
+            stream.write_all(&out).await.unwrap();
+
+            let mut heartbeats = tokio::io::sink();
+            let closed = timeout(Duration::from_secs(10), tokio::io::copy(&mut stream, &mut heartbeats)).await;
+            assert!(closed.is_ok(), "{lane:?} stays open");
+        }
     }
 
     #[tokio::test]

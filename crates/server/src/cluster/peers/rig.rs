@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use mortarmq_transport::Mutual;
+use mortarmq_transport::mac::KEY_BYTES_MAX;
 use mortarmq_types::NodeId;
 use tokio::net::TcpListener;
 
@@ -28,6 +29,7 @@ pub(super) fn local_node(node: u16) -> LocalNode {
         cluster: Some([7; 16]),
         nodes: [0, 1].map(NodeId::new).to_vec(),
         versions: VERSIONS,
+        key_bytes_max: KEY_BYTES_MAX,
         secret,
         incarnations: Incarnations::default(),
     }

@@ -6,6 +6,7 @@ use crate::cluster::peers::incarnations::Incarnations;
 use crate::config::PeerAddress;
 use mortarmq_node::{NodeTable, Peer};
 use mortarmq_shard::{NodeRow, NodeStatus};
+use mortarmq_transport::mac::KEY_BYTES_MAX;
 use mortarmq_types::NodeId;
 
 const CLUSTER: [u8; 16] = [7; 16];
@@ -22,6 +23,7 @@ fn node(node: u16) -> LocalNode {
         cluster: Some(CLUSTER),
         nodes,
         versions: VERSIONS,
+        key_bytes_max: KEY_BYTES_MAX,
         secret,
         incarnations,
         directory,
