@@ -83,13 +83,7 @@ impl GroupPartition {
         if let Some(seq) = lowest.filter(|seq| *seq < self.position) {
             return delayed.map_or(seq, |delayed| delayed.min(seq));
         }
-        let mut next = self.position;
-        for mark in self.settled_ahead.iter() {
-            if *mark != next {
-                break;
-            }
-            next = next.next();
-        }
+        let next = self.settled_ahead.range_of(self.position).map_or(self.position, |marks| marks.end);
         lowest.into_iter().chain(delayed).fold(next, Seq::min).min(end_of(last_seq))
     }
 

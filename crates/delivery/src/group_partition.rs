@@ -36,11 +36,12 @@ mod check;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use imbl::{OrdMap, OrdSet};
+use imbl::OrdMap;
 use mortarmq_types::{Cause, CommitIndex, DeliveryId, MemberId, Seq, TopicTime};
 
 use crate::admin::drop_reason::DropReason;
 use crate::admin::reposition::Reposition;
+use crate::collections::marks::Marks;
 use crate::collections::pair_set::PairSet;
 use crate::entries::Entries;
 use crate::entry::{Entry, Lease};
@@ -75,7 +76,7 @@ pub struct GroupPartition {
     pub(crate) replay_end: Seq,
     /// Marks for settled messages that the position will skip. They were settled after a seek backwards, or individually before
     /// they were offered.
-    pub(crate) settled_ahead: OrdSet<Seq>,
+    pub(crate) settled_ahead: Marks,
     /// The number of messages that the position will skip: the marks, plus the offered, unsettled messages at or above it.
     pub(crate) ahead: u64,
     /// The position in the partition's schedule: messages up to here have become due for this group. It never decreases.
@@ -150,7 +151,7 @@ impl GroupPartition {
             start,
             position: start,
             replay_end: start,
-            settled_ahead: OrdSet::new(),
+            settled_ahead: Marks::default(),
             ahead: 0,
             due_position: DuePosition::default(),
             due_start: start,
@@ -287,7 +288,7 @@ impl GroupPartition {
         }
 
         let Some(oldest) = self.oldest_active().filter(|seq| *seq < self.position) else { return false };
-        let unsettled = self.all_passed() - (self.ahead - self.settled_ahead.len() as u64);
+        let unsettled = self.all_passed() - (self.ahead - self.settled_ahead.len());
         self.position.above(oldest).saturating_sub(unsettled + self.delayed) >= limit
     }
 
@@ -407,6 +408,11 @@ impl GroupPartition {
             count += u64::from((self.due_start..self.position).contains(&at.seq));
         }
         withdrawn.first().map_or(Ok(count), |(at, ())| Err(at.seq))
+    }
+
+    /// The first message that has both a mark and an entry, which invariant 11 forbids.
+    pub(crate) fn first_marked_entry(&self) -> Option<Seq> {
+        self.settled_ahead.ranges().find_map(|marks| self.entries.range(marks).next()).map(|(seq, _)| seq)
     }
 
     /// The holder and grant of one of this group's live leases.

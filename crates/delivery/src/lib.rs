@@ -43,6 +43,7 @@ pub use admin::drop_reason::DropReason;
 pub use admin::redrive::{Redriven, Refused};
 pub use admin::reposition::{Fate, RepositionCount, RepositionInProgress, Repositioned};
 pub use collections::chunked::ChunkedMap;
+pub use collections::marks::{MARKS_MAX, MarkLimit};
 pub use counters::Counters;
 pub use ending::{Death, End, Ended};
 pub use entry::{Entry, Lease, Requeued, State};

@@ -26,7 +26,7 @@
 //! | packed | n | per key: hash (8), count (8), packed messages by ascending sequence | loss (P4) or reordering in a key (P8) |
 //! | run count | 8 | number of runs | truncated runs |
 //! | runs | n × 33 | settles that may be repeated, by ascending delivery id | a repeated ack rejected after a restart (P6) |
-//! | mark count | 8 | number of marks | truncated marks |
+//! | mark count | 8 | number of marks; from apply version 5 on, with bit 63 set, of ranges: each has a start and an end | truncated marks |
 //! | marks | n × 8 | sequences ≥ `position` settled singly or since a seek back, ascending | offering a settled message (P6) |
 //! | reposition | 1 | reposition in progress: 0 none, 1 purge, 2 seek forwards, 3 seek backwards | a purge that stops halfway (P4) |
 //! | to | 8 | during a reposition only: its target | as above |
@@ -101,13 +101,14 @@ mod sources;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
-use imbl::{OrdMap, OrdSet};
+use imbl::OrdMap;
 use mortarmq_types::{Cause, DeliveryId, Seq, TopicTime};
 
 use self::changes::Parts;
 use self::fields::Fields;
 use crate::admin::drop_reason::DropReason;
 use crate::admin::reposition::Reposition;
+use crate::collections::marks::Marks;
 use crate::entries::Entries;
 use crate::entry::Entry;
 use crate::eviction::sizes::BacklogSizes;
@@ -158,7 +159,7 @@ pub struct GroupPartitionSnapshot {
     start: Seq,
     position: Seq,
     replay_end: Seq,
-    settled_ahead: OrdSet<Seq>,
+    settled_ahead: Marks,
     reposition: Option<Reposition>,
     reordering: Option<Seq>,
     due_position: DuePosition,

@@ -294,6 +294,8 @@ rules! {
 
     /// Before, a stream could not declare a topic without the right to create it with that dead-letter exchange.
     DeclareWithoutCreating, since 5;
+    /// Before, each message that left a group after one that stayed counted toward the limit on marks, so forwarding stopped there.
+    ConsecutiveMarksCountOnce, since 5;
 }
 
 impl Rule {

@@ -1,7 +1,7 @@
 //! Admin operations on single messages: drop one, or redrive one that was dead-lettered.
 //!
 //! A redriven or purged dead letter leaves its own group individually, whether or not it was offered there. If it was not, it
-//! leaves a mark that the position skips later. A mark takes 8 bytes of state; there are at most [`MARKS_MAX`].
+//! leaves a mark that the position skips later. Consecutive marks form a range, so their memory grows only with the messages that stay.
 //!
 //! A redriven message is enqueued again under its original sequence, at attempt 1. It joins its key's queue at that moment, like
 //! a delayed message that becomes due: it waits for leased messages of its key, and those queued after it wait for it (P8). Its
@@ -11,6 +11,7 @@
 use mortarmq_types::{DeliveryId, KeyHash, Seq, TopicTime};
 
 use crate::admin::drop_reason::DropReason;
+use crate::collections::marks::MarkLimit;
 use crate::counters::end_of;
 use crate::entry::{Entry, State};
 use crate::group_partition::GroupPartition;
@@ -61,7 +62,13 @@ impl GroupPartition {
     ///
     /// # Errors
     /// The reason why it would not.
-    pub fn check_drop(&self, seq: Seq, last_seq: Seq, facts: &dyn MessageIndex) -> Result<(), Refused> {
+    pub fn check_drop(
+        &self,
+        seq: Seq,
+        last_seq: Seq,
+        facts: &dyn MessageIndex,
+        limit: MarkLimit,
+    ) -> Result<(), Refused> {
         if self.is_repositioning() {
             return Err(Refused::Repositioning);
         }
@@ -82,7 +89,11 @@ impl GroupPartition {
         if !self.owes(seq, due) {
             return Err(Refused::Settled);
         }
-        if self.settled_ahead.len() >= MARKS_MAX { Err(Refused::Full) } else { Ok(()) }
+        if seq == self.position && limit == MarkLimit::Ranges {
+            // The position skips this mark at once.
+            return Ok(());
+        }
+        if self.settled_ahead.has_room(seq, limit) { Ok(()) } else { Err(Refused::Full) }
     }
 
     /// Drops one message that is not leased, whether or not it was offered. Returns its last delivery, or 0 if none.
@@ -97,8 +108,13 @@ impl GroupPartition {
         reason: DropReason,
         last_seq: Seq,
         facts: &dyn MessageIndex,
+        limit: MarkLimit,
     ) -> Result<DeliveryId, Refused> {
-        self.check_drop(seq, last_seq, facts)?;
+        self.check_drop(seq, last_seq, facts, limit)?;
+        if limit == MarkLimit::Ranges {
+            self.settled_ahead.make_compact();
+        }
+
         self.dropped_by[usize::from(reason.number())] += 1;
         Ok(self.remove_single(seq))
     }
@@ -250,11 +266,8 @@ impl GroupPartition {
     }
 }
 
-/// Approximate limit on messages settled ahead of the position, per group and partition. Each mark adds to the state.
-pub const MARKS_MAX: usize = 1 << 20;
-
 /// Fewer marks than this cost less than the entries that would replace them.
-const MARKS_TOLERATED: usize = 64;
+const MARKS_TOLERATED: u64 = 64;
 
 /// Marks that one drop may skip: more than the one it adds, so that they drain, but few enough for one step.
 const SKIPPED_PER_DROP: usize = 16;

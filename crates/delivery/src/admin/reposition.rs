@@ -189,7 +189,7 @@ impl GroupPartition {
     /// The lowest sequence not yet reached by the position, a reposition or an individually settled or rescheduled message.
     #[must_use]
     pub fn reached(&self) -> Seq {
-        let behind_marks = self.settled_ahead.get_max().map_or(Seq::ZERO, |mark| mark.next());
+        let behind_marks = self.settled_ahead.last().map_or(Seq::ZERO, |mark| mark.next());
         let target = self.reposition.map_or(Seq::ZERO, |reposition| reposition.to);
         let after_deferrals = self.deferrals(Seq::ZERO..Seq::MAX).next_back().map_or(Seq::ZERO, |(seq, _)| seq.next());
         self.replay_end.max(target).max(behind_marks).max(after_deferrals)
@@ -275,7 +275,7 @@ impl GroupPartition {
         if self.ahead == 0 {
             return false;
         }
-        if !self.is_passed(seq) && self.settled_ahead.remove(&seq).is_none() {
+        if !self.is_passed(seq) && !self.settled_ahead.remove(&seq) {
             return false;
         }
         self.ahead -= 1;
@@ -292,17 +292,17 @@ impl GroupPartition {
     /// Counts the unsettled, unleased messages below the target. `None` if that requires visiting each one.
     fn free_below(&self, to: Seq) -> Option<u64> {
         let unsettled = || to.above(self.position) - self.ahead + self.all_passed() + self.delayed;
-        let is_above_marks = self.settled_ahead.get_max().is_none_or(|mark| *mark < to);
+        let is_above_marks = self.settled_ahead.last().is_none_or(|mark| mark < to);
         (to >= self.replay_end && is_above_marks).then(|| unsettled() - self.in_flight())
     }
 
     /// Counts the settled messages from the target up to the highest one ever offered. `None` if that requires visiting each one.
     fn settled_from(&self, to: Seq) -> Option<u64> {
-        if self.settled_ahead.get_max().is_some_and(|mark| !self.is_replayable(*mark)) {
+        if self.settled_ahead.last().is_some_and(|mark| !self.is_replayable(mark)) {
             return None;
         }
 
-        let marks = self.settled_ahead.len() as u64;
+        let marks = self.settled_ahead.len();
         let below_position = || self.all_passed() - (self.ahead - marks);
         let is_below_all = self.first_passed(Seq::ZERO..Seq::MAX).is_none_or(|seq| to <= seq);
         let is_below_delayed = self.delayed == 0 || to <= self.due_start;
@@ -340,7 +340,7 @@ impl GroupPartition {
 
     /// Enqueues again the settled messages from the target up to the highest one ever offered.
     fn go_backwards(&mut self, to: Seq, steps: &mut Steps<'_>) -> bool {
-        while let Some(seq) = self.settled_ahead.get_min().copied()
+        while let Some(seq) = self.settled_ahead.first()
             && self.is_replayable(seq)
         {
             if *steps.left == 0 {
@@ -445,7 +445,7 @@ impl GroupPartition {
             return None;
         }
         let passed = self.first_passed(self.position..Seq::MAX);
-        let mark = self.settled_ahead.get_min().copied();
+        let mark = self.settled_ahead.first();
         passed.into_iter().chain(mark).min()
     }
 

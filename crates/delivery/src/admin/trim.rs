@@ -128,7 +128,7 @@ impl GroupPartition {
             from = seq.next();
             Some((seq, cost(seq)))
         });
-        let marks = self.settled_ahead.iter().take_while(|seq| **seq < below).map(|seq| (*seq, 1));
+        let marks = self.settled_ahead.iter().take_while(|seq| *seq < below).map(|seq| (seq, 1));
         let end = below.min(self.position);
         let mut next = self.due_start;
         let delayed = std::iter::from_fn(|| {

@@ -57,11 +57,11 @@ impl GroupPartition {
         assert!(is_in_place, "invariant 13: the due start {due_start} lies outside of {}..={position}", self.start);
         self.check_kept();
         let marks = self.settled_ahead.len();
-        let in_place = self.settled_ahead.range(position..end).count();
+        let in_place = self.settled_ahead.count(position..end);
         assert_eq!(in_place, marks, "invariant 11: a mark lies outside of {position}..{end}");
-        let is_owed = self.settled_ahead.iter().find(|seq| self.entries.contains(**seq));
+        let is_owed = self.first_marked_entry();
         assert_eq!(is_owed, None, "invariant 11, P6: a message is both settled and unsettled");
-        let skipped = marks as u64 + self.count_passed(position..Seq::MAX);
+        let skipped = marks + self.count_passed(position..Seq::MAX);
         assert_eq!(self.ahead, skipped, "invariant 11: messages that the position will skip");
         let sourceless = self.sources.keys().find(|seq| !self.entries.contains(**seq));
         assert_eq!(sourceless, None, "invariant 14: a dead letter is pinned for a settled message");

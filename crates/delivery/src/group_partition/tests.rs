@@ -95,9 +95,9 @@ fn check_finds_a_replay_that_is_not_what_it_was() {
         });
     };
     found("invariant 11: messages", |group| group.ahead -= 1);
-    found("invariant 11: messages", |group| _ = group.settled_ahead.insert(seq(2)));
-    found("invariant 11: a mark", |group| _ = group.settled_ahead.insert(seq(22)));
-    found("invariant 11, P6", |group| _ = group.settled_ahead.insert(seq(3)));
+    found("invariant 11: messages", |group| group.settled_ahead.insert(seq(2)));
+    found("invariant 11: a mark", |group| group.settled_ahead.insert(seq(22)));
+    found("invariant 11, P6", |group| group.settled_ahead.insert(seq(3)));
     found("invariant 14", |group| _ = group.sources.insert(seq(2), seq(1)));
     found("invariant 12", |group| *group.key_queues.leased_mut() = PairSet::new());
     found("invariant 12", |group| _ = group.key_queues.leased_mut().insert((KeyHash::new(1), seq(9))));

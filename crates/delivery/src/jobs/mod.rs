@@ -18,8 +18,9 @@ use std::sync::Arc;
 use mortarmq_types::{DeliveryId, Mutant, Seq, TopicTime, mutant};
 
 use crate::admin::drop_reason::DropReason;
-use crate::admin::redrive::{MARKS_MAX, Refused};
+use crate::admin::redrive::Refused;
 use crate::collections::chunked::ChunkedMap;
+use crate::collections::marks::MarkLimit;
 use crate::entry::{Entry, State};
 use crate::group_partition::GroupPartition;
 use crate::message_index::{DuePosition, MessageIndex};
@@ -128,12 +129,12 @@ impl GroupPartition {
     /// Drops a published message that is not leased, and unblocks its key. Returns its last delivery, or 0 if none.
     ///
     /// # Errors
-    /// If the message is leased or settled, a reposition is in progress, or the group is at [`MARKS_MAX`]; nothing changes.
+    /// If the message is leased or settled, a reposition is in progress, or the group is at [`crate::MARKS_MAX`]; nothing changes.
     /// # Source
     /// P4, P9.
     pub fn cancel(&mut self, seq: Seq, index: &dyn MessageIndex, now: Now) -> Result<DeliveryId, Refused> {
         self.check_change(seq, index, now)?;
-        if seq >= self.position && !self.is_passed(seq) && self.settled_ahead.len() >= MARKS_MAX {
+        if seq >= self.position && !self.is_passed(seq) && !self.settled_ahead.has_room(seq, MarkLimit::Marks) {
             return Err(Refused::Full);
         }
         mutant!(CanceledDelivered, return Ok(DeliveryId::ZERO));

@@ -228,7 +228,8 @@ impl GroupPartition {
                 return Some(("packed before the first entry of its key", first));
             }
         }
-        let others = self.entries.sequences().chain(self.settled_ahead.iter().copied());
+        let marked = self.settled_ahead.ranges().filter_map(|marks| self.packed.first(marks));
+        let others = self.entries.sequences().chain(marked);
         let twice = others.take_while(|_| self.packed.len() > 0).find(|seq| self.packed.contains(*seq));
         twice.map(|seq| ("packed twice", seq))
     }

@@ -8,6 +8,7 @@ use std::{
 use mortarmq_types::{Cause, DeliveryId, KeyHash, Position, Seq, TopicTime};
 
 use super::SnapshotError;
+use crate::collections::marks::Marks;
 use crate::entry::{Entry, State};
 use crate::group_partition::GroupPartition;
 use crate::lease::index::{IndexedLease, LeaseIndex};
@@ -44,7 +45,7 @@ impl GroupPartition {
         &mut self,
         entries: &[(Seq, Entry)],
         tenures: Tenures,
-        marks: Vec<Seq>,
+        marks: Marks,
     ) -> Result<(), SnapshotError> {
         for &(seq, entry) in entries {
             if self.entries.contains(seq) {
@@ -55,11 +56,11 @@ impl GroupPartition {
         self.index(entries, &tenures)?;
         *self.entries.tenures_mut() = tenures;
 
-        if let Some(owed) = marks.iter().find(|seq| self.entries.contains(**seq)) {
+        self.settled_ahead = marks;
+        if let Some(owed) = self.first_marked_entry() {
             return Err(SnapshotError::Field { field: "mark", found: owed.get() });
         }
-        self.ahead = marks.len() as u64 + self.count_passed(self.position..Seq::MAX);
-        self.settled_ahead = marks.into_iter().collect();
+        self.ahead = self.settled_ahead.len() + self.count_passed(self.position..Seq::MAX);
         self.check_balance()?;
         self.check_settled()
     }
@@ -145,7 +146,7 @@ impl GroupPartition {
         let dropped = self.dropped_by.iter().sum::<u64>();
         let settled = u128::from(self.delivered) + u128::from(dropped) + u128::from(self.dlq);
         // Messages settled before they were offered lie beyond `replay_end`, so they are counted separately.
-        let beyond = self.settled_ahead.range(self.replay_end..).count() as u64;
+        let beyond = self.settled_ahead.count(self.replay_end..Seq::MAX);
         let owed = u128::from(self.replay_end.above(self.position) - (self.ahead - beyond))
             + u128::from(self.all_passed())
             + u128::from(self.delayed);

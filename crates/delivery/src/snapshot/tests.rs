@@ -122,7 +122,9 @@ fn redriven() -> GroupPartition {
     let (seq, previous, source) = (Seq::new(4), DeliveryId::new(4), Seq::new(2));
     let redriven = Redriven { seq, key_hash: KeyHash::new(1), size_bytes: 10, expires_at_ms: 0, previous, source };
     group.redrive(&redriven, &RULES, &Keys).expect("it is settled");
-    group.drop_single(Seq::new(12), DropReason::Purge, Seq::new(12), &Keys).expect("it is owed");
+    group
+        .drop_single(Seq::new(12), DropReason::Purge, Seq::new(12), &Keys, crate::MarkLimit::Marks)
+        .expect("it is owed");
     group.check(Seq::new(12));
     group
 }
@@ -273,11 +275,11 @@ fn lost_isolation_flag_is_refused() {
 #[test]
 fn p6_damage_that_would_replay_or_purge_something_else_is_named_by_field() {
     let refused = |damage: fn(&mut GroupPartition)| refused_of(repositioned(), damage);
-    assert_eq!(refused(|group| _ = group.settled_ahead.insert(Seq::new(1))), "mark", "1 is owed");
-    assert_eq!(refused(|group| _ = group.settled_ahead.insert(Seq::new(10))), "delivered", "10 is not settled");
-    assert_eq!(refused(|group| _ = group.settled_ahead.insert(Seq::ZERO)), "mark", "0 lies below the position");
-    assert_eq!(refused(|group| _ = group.settled_ahead.insert(Seq::new(2))), "delivered", "2 is to be replayed");
-    assert_eq!(refused(|group| group.settled_ahead.clear()), "delivered", "6 is not to be replayed");
+    assert_eq!(refused(|group| group.settled_ahead.insert(Seq::new(1))), "mark", "1 is owed");
+    assert_eq!(refused(|group| group.settled_ahead.insert(Seq::new(10))), "delivered", "10 is not settled");
+    assert_eq!(refused(|group| group.settled_ahead.insert(Seq::ZERO)), "mark", "0 lies below the position");
+    assert_eq!(refused(|group| group.settled_ahead.insert(Seq::new(2))), "delivered", "2 is to be replayed");
+    assert_eq!(refused(|group| group.settled_ahead = Default::default()), "delivered", "6 is not to be replayed");
     assert_eq!(refused(|group| group.replay_end = Seq::new(9)), "seq", "9 was offered");
     assert_eq!(refused(|group| _ = group.sources.insert(Seq::new(2), Seq::FIRST)), "redriven sequence", "2 is settled");
     assert_eq!(refused(|group| _ = group.sources.insert(Seq::new(3), Seq::ZERO)), "source", "0 is no dead letter");

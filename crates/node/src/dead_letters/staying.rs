@@ -3,8 +3,8 @@
 use mortarmq_admin_api::JobState;
 use mortarmq_calls::{DeadLetterView, PeekedMessage};
 use mortarmq_shard::exchange::MATCH_STEPS_MAX;
-use mortarmq_shard::{ExchangeError, Refusal, State, Topic};
-use mortarmq_types::{Partition, TopicIncarnation, WallTime};
+use mortarmq_shard::{DeadLetterCode, ExchangeError, Refusal, State, Topic};
+use mortarmq_types::{Partition, Seq, TopicIncarnation, WallTime};
 
 use super::hop;
 
@@ -16,12 +16,19 @@ pub(crate) fn explain(state: &State, topic: TopicIncarnation, page: &mut [DeadLe
     for DeadLetterView { info, message } in page {
         let forwarder = state.forwarding.get(&(topic, Partition::new(message.partition)));
         if info.standing != JobState::Settled && forwarder.is_none_or(|next| message.sequence < next.get()) {
-            info.not_forwarded = why_staying(state, source, message, &mut steps);
+            let code = state.drop_code(topic, Partition::new(message.partition), Seq::new(message.sequence));
+            info.not_forwarded = why_staying(state, source, message, code.ok(), &mut steps);
         }
     }
 }
 
-fn why_staying(state: &State, source: &Topic, message: &PeekedMessage, steps: &mut u32) -> Option<String> {
+fn why_staying(
+    state: &State,
+    source: &Topic,
+    message: &PeekedMessage,
+    drop_code: Option<DeadLetterCode>,
+    steps: &mut u32,
+) -> Option<String> {
     let exchange = source.settings.dead_letter_exchange()?;
     let Some(hop) = hop::build(state, source, Partition::new(message.partition), &message.record, WallTime::ZERO)
     else {
@@ -38,6 +45,9 @@ fn why_staying(state: &State, source: &Topic, message: &PeekedMessage, steps: &m
         (None, _) if exchange.is_empty() => "no route: no topic has the name of its routing key".to_owned(),
         (None, _) => format!("no route: no binding of the exchange {exchange:?} matches it"),
         (Some(name), None) => format!("a cycle: it has died in {name:?} since it was last rejected"),
+        (_, Some(_)) if drop_code == Some(DeadLetterCode::Full) => {
+            "too many older dead letters stay in its partition".to_owned()
+        }
         (_, Some(name)) => format!("{name:?} refused it or had no space, or was not its target at the time"),
     })
 }

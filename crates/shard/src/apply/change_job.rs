@@ -1,7 +1,6 @@
 //! `ChangeJob`: cancels or reschedules one message in one group. Other groups and links are unaffected.
 
-use mortarmq_delivery::admin::redrive::MARKS_MAX;
-use mortarmq_delivery::{Delay, DropReason, JobStatus, Now, Refused};
+use mortarmq_delivery::{Delay, DropReason, JobStatus, MARKS_MAX, Now, Refused};
 use mortarmq_types::{Attempt, ClusterTime, DeliveryId, GroupId, MemberId, Partition, Seq, TopicIncarnation};
 
 use super::record::{Happened, record};

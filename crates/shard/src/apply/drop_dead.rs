@@ -6,8 +6,9 @@ use crate::command::DropDead;
 use crate::effect::Effect;
 use crate::ledger::LedgerKind;
 use crate::outcome::{DeadLetterCode, Outcome};
+use crate::rule::Rule;
 use crate::state::State;
-use mortarmq_delivery::{DropReason, Refused};
+use mortarmq_delivery::{DropReason, MarkLimit, Refused};
 use mortarmq_types::{Attempt, DeliveryId, MemberId, Seq};
 
 pub(super) fn apply(state: &mut State, drop: &DropDead, effects: &mut Vec<Effect>) -> Outcome {
@@ -40,10 +41,18 @@ pub(super) fn take_out(
     seq: Seq,
     reason: DropReason,
 ) -> Result<DeliveryId, Refused> {
+    let limit = state.mark_limit();
     let found = &state.topics[&book.topic].partitions[book.partition.index()];
     let group = state.groups.get_mut(&book.group).expect("invariant 7: every dead-letter topic has its default group");
     let partition = group.partitions.make(book.partition.index());
-    partition.drop_single(seq, reason, found.last_seq, &found.facts())
+    partition.drop_single(seq, reason, found.last_seq, &found.facts(), limit)
+}
+
+impl State {
+    /// The limit on the messages that leave a group before its position has reached them.
+    pub(super) fn mark_limit(&self) -> MarkLimit {
+        if self.has(Rule::ConsecutiveMarksCountOnce) { MarkLimit::Ranges } else { MarkLimit::Marks }
+    }
 }
 
 /// The ledger entry for a dead letter that was dropped or redriven.

@@ -93,8 +93,8 @@ enum Step {
 
 fn decide(state: &State, book: &DeadLetterPartition, seq: Seq, hop: &Hop) -> Step {
     let stored = &state.topics[&book.topic].partitions[book.partition.index()];
-    match state.groups[&book.group].partitions[book.partition.index()].check_drop(seq, stored.last_seq, &stored.facts())
-    {
+    let own = &state.groups[&book.group].partitions[book.partition.index()];
+    match own.check_drop(seq, stored.last_seq, &stored.facts(), state.mark_limit()) {
         // A dead letter that cannot be dropped must not leave either, or a redrive would repeat it.
         Err(Refused::Full) if state.has(Rule::FullGroupKeepsDeadLetter) => return Step::Stay,
         Ok(()) | Err(Refused::Full) => {}
@@ -136,7 +136,7 @@ fn protect_staying(state: &mut State, book: &DeadLetterPartition, range: &Range<
 }
 
 /// Moves the group's position past the dead letters that stay, while their index entries are still cached. Otherwise each later
-/// one would leave a mark, and at the limit on marks all would stay.
+/// one would leave a mark.
 fn offer_staying(state: &mut State, book: &DeadLetterPartition, end: Seq, effects: &mut Vec<Effect>) {
     let number = book.partition.index();
     let is_behind = state.groups[&book.group].partitions[number].position() < end;

@@ -159,7 +159,8 @@ fn move_one(
 ) -> Step {
     let (source, number, seq, to) = (state.groups[&id].topic, partition.index(), message.seq, message.to);
     let (own, found) = (&state.groups[&id].partitions[number], &state.topics[&source].partitions[number]);
-    match own.check_drop(seq, found.last_seq, &found.facts()) {
+    let limit = state.mark_limit();
+    match own.check_drop(seq, found.last_seq, &found.facts(), limit) {
         Ok(()) if found.is_visible(own, seq) => {}
         Err(Refused::Repositioning | Refused::Full) => return Step::Blocked { at: seq },
         Ok(()) | Err(Refused::Unknown | Refused::Settled | Refused::Leased | Refused::Unsettled) => {
@@ -200,7 +201,8 @@ fn move_one(
 
     let found = &state.topics[&source].partitions[number];
     let own = state.groups.get_mut(&id).expect("looked up above").partitions.make(number);
-    let previous = own.drop_single(seq, DropReason::Redriven, found.last_seq, &found.facts()).expect("checked above");
+    let previous =
+        own.drop_single(seq, DropReason::Redriven, found.last_seq, &found.facts(), limit).expect("checked above");
     state.retime(id, partition);
     let detail = format!("sequence {} of partition {} of {}", stored.seq, stored.partition, state.topics[&to].name);
     record(

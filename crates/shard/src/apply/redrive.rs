@@ -95,7 +95,7 @@ impl State {
         let found = &self.topics[&book.topic].partitions[partition.index()];
         let group = &self.groups[&book.group].partitions[partition.index()];
         Ok(group
-            .check_drop(seq, found.last_seq, &found.facts())
+            .check_drop(seq, found.last_seq, &found.facts(), self.mark_limit())
             .map_or_else(DeadLetterCode::from, |()| DeadLetterCode::Done))
     }
 }
@@ -105,7 +105,7 @@ fn code_of(state: &State, book: &DeadLetterPartition, letter: &DeadLetter) -> De
     let number = book.partition.index();
     let found = &state.topics[&book.topic].partitions[number];
     let in_book = &state.groups[&book.group].partitions[number];
-    if let Err(refused) = in_book.check_drop(letter.seq, found.last_seq, &found.facts()) {
+    if let Err(refused) = in_book.check_drop(letter.seq, found.last_seq, &found.facts(), state.mark_limit()) {
         return refused.into();
     }
     let Some(group) = state.groups.get(&letter.group).filter(|group| group.topic == book.source) else {

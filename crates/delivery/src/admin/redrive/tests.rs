@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime};
 
-use super::{Redriven, Refused};
+use super::{MarkLimit, Redriven, Refused};
 use crate::admin::drop_reason::DropReason;
 use crate::ending::{End, Ended};
 use crate::group_partition::GroupPartition;
@@ -84,7 +84,7 @@ impl Rig {
     }
 
     fn drop_single(&mut self, seq: u64) -> Result<DeliveryId, Refused> {
-        let done = self.group.drop_single(Seq::new(seq), DropReason::Redriven, LAST, &Keys);
+        let done = self.group.drop_single(Seq::new(seq), DropReason::Redriven, LAST, &Keys, MarkLimit::Ranges);
         self.check();
         done
     }
@@ -305,4 +305,22 @@ fn p8_p9_a_message_behind_a_crowded_key_is_dropped_alone_and_one_that_comes_back
     }
     assert_eq!(order, [3, 5, 7, 9], "5 was owed once more by the seek, 7 by the redrive");
     assert_eq!((rig.group.packed(), rig.group.counters(LAST).depth), (0, 0));
+}
+
+#[test]
+#[ignore = "slow"]
+fn rule_9_only_separate_ranges_of_marks_reach_the_limit() {
+    let most = crate::MARKS_MAX as u64;
+    for (stride, beyond_limit) in [(1, Ok(())), (2, Err(Refused::Full))] {
+        let mut group = GroupPartition::new(Seq::FIRST);
+        let mut forward = |seq, limit| {
+            group.drop_single(Seq::new(seq), DropReason::Redriven, Seq::new(3 * most), &Keys, limit).map(drop)
+        };
+        (0..most).for_each(|index| forward(10 + index * stride, MarkLimit::Marks).expect("below the limit"));
+
+        assert_eq!(forward(9, MarkLimit::Marks), Err(Refused::Full));
+        assert_eq!(forward(9, MarkLimit::Ranges), Ok(()), "it extends a range");
+        assert_eq!(forward(5, MarkLimit::Ranges), beyond_limit);
+        assert_eq!(forward(1, MarkLimit::Ranges), Ok(()), "the oldest can always leave");
+    }
 }

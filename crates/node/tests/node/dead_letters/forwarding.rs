@@ -405,3 +405,31 @@ fn more_topics_than_turns_are_served() {
     queues.rig.advance(200).unwrap();
     assert_eq!(queues.numbers("target").len(), 300);
 }
+
+#[test]
+#[ignore = "slow"]
+fn forwarding_after_many_staying_dead_letters_adds_no_state() {
+    let mut queues = Queues::with_options(RigOptions { apply_version_max: 4, ..RigOptions::DEFAULT });
+    queues.forward("source", "target", json!({"max_ready": 0, "dead_letter_retention_ms": 86_400_000}));
+    let source = queues.id("source");
+    let evict = |queues: &mut Queues, count: u64| {
+        for _ in 0..count / 1024 {
+            queues.request(publish(source, 0, 0..1024, b""));
+        }
+        queues.rig.advance(1000).unwrap();
+
+        let mut stored = bytes::BytesMut::new();
+        queues.dead_letters("source").snapshot().encode(&mut stored);
+        (queues.staying("source"), stored.len())
+    };
+
+    // These have no target, and are more than the position of their group can pass.
+    let (unroutable, bytes) = evict(&mut queues, 65 * 1024);
+    queues.declare("target", json!({}));
+    assert_eq!(evict(&mut queues, 1024), (unroutable, bytes + 1024 * 8), "apply version 4 lists each mark");
+
+    queues.restart();
+    queues.rig.connect(CONNECTION);
+    queues.rig.advance(5000).unwrap();
+    assert_eq!(evict(&mut queues, 1024), (unroutable, bytes + 16), "one range holds the old marks and the new");
+}
