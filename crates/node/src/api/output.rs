@@ -302,6 +302,8 @@ pub enum ReadJob {
         /// Maximum number of entries.
         max: u32,
     },
+    /// A few index entries from a damaged one on, rebuilt from their records.
+    RebuiltIndex { topic: TopicIncarnation, partition: Partition, from: Seq },
     /// The record of one message, if it is written, and all of its ledger events.
     Trace {
         topic: TopicIncarnation,
@@ -362,7 +364,7 @@ impl ReadJob {
 pub enum ReadResult {
     /// The result of [`ReadJob::Records`].
     Records(Vec<mortarmq_storage::StoredRecord>),
-    /// The result of [`ReadJob::Index`].
+    /// The result of [`ReadJob::Index`] and [`ReadJob::RebuiltIndex`].
     Index(Vec<mortarmq_storage::IndexEntry>),
     /// The result of [`ReadJob::Trace`].
     Trace {

@@ -27,6 +27,7 @@ use crate::api::output::ReadResult;
 use crate::base::Base;
 use crate::engine::Engine;
 use crate::links::feeds::may_copy;
+use crate::read::index_ranges::REPAIR_WAIT_MS;
 use crate::write::waiter::WaiterKind;
 
 /// The leader's progress in the partitions that have dead letters to forward.
@@ -262,4 +263,3 @@ const HOP_OVERHEAD_BYTES: usize = 256;
 /// The longest time between two checks of a target that is moving.
 const PAUSE_MAX_MS: u64 = 250;
 const MISSING_TARGETS_MAX: usize = 1024;
-const REPAIR_WAIT_MS: u64 = 10_000;

@@ -4,6 +4,7 @@ use mortarmq_storage::{ReadError, SegmentReader, StoredRecord};
 use mortarmq_types::{Partition, Seq};
 use mortarmq_util::error_chain;
 
+use crate::api::envelope::key_and_size;
 use crate::api::output::{ReadJob, ReadResult};
 
 /// Executes one read. Unreadable or corrupt data yields `Failed` and is never served (P11).
@@ -25,6 +26,9 @@ fn try_read(reader: &SegmentReader, job: &ReadJob) -> Result<ReadResult, ReadErr
         }
         ReadJob::Index { topic, partition, from, max } => {
             reader.read_index(topic, partition, from, max as usize).map(ReadResult::Index)
+        }
+        ReadJob::RebuiltIndex { topic, partition, from } => {
+            reader.rebuild_index(topic, partition, from, key_and_size).map(ReadResult::Index)
         }
         ReadJob::Since { topic, ref ends, time } => {
             let since = |(number, end): (usize, &Seq)| {

@@ -202,7 +202,7 @@ impl Node {
                 if self.cluster.repairs.repair_done(range, &outcome) {
                     if !matches!(outcome, RepairOutcome::Refused { .. }) {
                         // Wake the groups that were blocked on the unreadable entry.
-                        self.consumers.wake_topic(&self.engine.base, range.topic());
+                        self.wake_topic(range.topic());
                     }
                     self.cluster.advance_repairs(&mut self.engine, &mut self.consumers, now);
                 }

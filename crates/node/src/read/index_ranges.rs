@@ -7,7 +7,7 @@ use std::ops::Range;
 use mortarmq_delivery::{GroupPartition, GroupRules, MessageMeta};
 use mortarmq_shard::IndexRange;
 use mortarmq_shard::command::STEPS_MAX;
-use mortarmq_types::{GroupId, Mutant, Partition, Seq, TopicIncarnation, TopicTime};
+use mortarmq_types::{GroupId, MonotonicTime, Mutant, Partition, Seq, TopicIncarnation, TopicTime};
 
 use crate::api::output::ReadJob;
 use crate::base::Base;
@@ -18,6 +18,8 @@ use crate::read::scan::{FULL_STEP, Scan};
 pub(crate) const READ_ENTRIES: u32 = 4096;
 /// The next read starts when fewer entries than this remain.
 const REFILL_BELOW: usize = 2048;
+/// How long a reader waits for a peer to repair corrupt data, before it goes on without that.
+pub(crate) const REPAIR_WAIT_MS: u64 = 10_000;
 
 /// One group in one partition.
 pub(crate) type GroupPartitionId = (GroupId, Partition);
@@ -70,6 +72,8 @@ struct Prefetched {
     reading: bool,
     /// The last message whose index entry could be read neither from the index nor from its record.
     unreadable: Option<Seq>,
+    /// Since when every read of the index has failed.
+    damaged_since: Option<MonotonicTime>,
 }
 
 impl IndexRanges {
@@ -137,9 +141,16 @@ impl IndexRanges {
         self.partitions.range((group, Partition::ZERO)..=(group, Partition::MAX)).any(|(_, ahead)| ahead.reading)
     }
 
-    /// Whether a read fetches records in place of the index.
-    pub(crate) fn is_record_read(&self, ticket: u64) -> bool {
-        self.record_reads.contains(&ticket)
+    /// The group or link, and the partition, that a read in flight is for.
+    pub(crate) fn reader_of(&self, ticket: u64) -> Option<GroupPartitionId> {
+        self.reads.get(&ticket).map(|read| read.key)
+    }
+
+    /// Lets a reader wait at a damaged entry for its repair. Returns `false` once it has waited too long.
+    pub(crate) fn await_repair(&mut self, key: GroupPartitionId, seq: Seq, now: MonotonicTime) -> bool {
+        let ahead = self.partitions.entry(key).or_default();
+        ahead.unreadable = Some(seq);
+        now.since_ms(*ahead.damaged_since.get_or_insert(now)) < REPAIR_WAIT_MS
     }
 
     /// The first sequence whose index entry is not cached.
@@ -162,10 +173,13 @@ impl IndexRanges {
         entries: &[mortarmq_storage::IndexEntry],
     ) -> Option<GroupPartitionId> {
         let read = self.reads.remove(&ticket)?;
-        self.record_reads.remove(&ticket);
+        let is_rebuilt = self.record_reads.remove(&ticket);
         let (key, is_repositioned) = (read.key, self.is_repositioned(read));
         let ahead = self.partitions.get_mut(&key)?;
         ahead.reading = false;
+        if !is_rebuilt {
+            ahead.damaged_since = None;
+        }
         ahead.unreadable = entries.is_empty().then_some(read.from);
         for entry in entries {
             let next = ahead.first.plus(ahead.entries.len() as u64);

@@ -18,7 +18,7 @@ use crate::read::index_ranges::{GroupPartitionId, IndexRanges};
 use crate::read::read_ahead::{AHEAD_RECORDS, ReadAhead};
 use crate::read::read_index::ReadIndexQueue;
 use crate::read::recent::Recent;
-use crate::read::unreadable::index_of;
+use crate::read::unreadable::bound_lost_expiries;
 
 /// The caches in front of the segments, and the reads that wait for the segment writer.
 #[derive(Debug)]
@@ -138,14 +138,17 @@ impl Reads {
 
     /// Takes the result of a read, and caches it if it is a read-ahead.
     pub(crate) fn finish(&mut self, base: &mut Base, ticket: u64, result: ReadResult) -> Option<ReadEffect> {
-        let entries = match self.ahead.refilled(ticket, result)? {
+        let mut entries = match self.ahead.refilled(ticket, result)? {
             ReadResult::Index(entries) => entries,
-            ReadResult::Records(records) if self.ranges.is_record_read(ticket) => index_of(&records),
             ReadResult::Failed(_) if let Some(failed) = self.ranges.read_failed(ticket) => {
                 return self.handle_failed(base, failed);
             }
             other => return Some(ReadEffect::Unclaimed(other)),
         };
+
+        if let Some(key) = self.ranges.reader_of(ticket) {
+            bound_lost_expiries(base.state(), key, &mut entries);
+        }
         self.ranges.read_done(ticket, &entries).map(|(group, _)| ReadEffect::Wake(group))
     }
 }

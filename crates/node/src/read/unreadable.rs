@@ -2,10 +2,10 @@
 //! (failure rule 3). A damaged index entry does not hold its message, because the entry is rebuilt from the record.
 
 use mortarmq_calls::Unsent;
-use mortarmq_storage::{DamagedRange, IndexEntry, StoredRecord};
-use mortarmq_types::Seq;
+use mortarmq_shard::State;
+use mortarmq_storage::{DamagedRange, IndexEntry};
+use mortarmq_types::{Seq, TopicTime};
 
-use crate::api::envelope::key_and_size;
 use crate::api::output::ReadJob;
 use crate::base::Base;
 use crate::read::index_ranges::{FailedRead, GroupPartitionId};
@@ -36,30 +36,31 @@ impl Reads {
         Some(ReadEffect::Repair(DamagedRange::Records { topic, partition, seq }))
     }
 
-    /// Starts reading records in place of the index, and returns the first sequence.
+    /// Starts reading records in place of the index, unless a repair is worth waiting for. Returns the first sequence.
     fn read_index_from_records(&mut self, base: &mut Base, key: GroupPartitionId) -> Option<Seq> {
         let (id, partition) = key;
         let topic = base.state().topic_read_by(id)?;
         let from = self.ranges.next_unread(key)?;
 
-        // A record does not hold its expiry time, and a copy would lose it for good, so a link skips no intact index entry.
-        let count = if base.state().links.get(id).is_some() { 1 } else { RECORDS_MAX };
-        let job = ReadJob::records(topic, partition, from..from.plus(count), RECORDS_BYTES);
+        // No record holds its expiry time, so only a peer is sure to have it. The repair wakes the group, and a link retries.
+        let has_ttl = base.state().topics.get(&topic)?.has_ttl;
+        if has_ttl && base.has_peers() && self.ranges.await_repair(key, from, base.clock.last_turn()) {
+            return Some(from);
+        }
+
+        let job = ReadJob::RebuiltIndex { topic, partition, from };
         let ticket = self.start(base, base.segments.last_ticket(), job);
         self.ranges.reading_records(ticket, key, from);
         Some(from)
     }
 }
 
-/// Rebuilds index entries from records, stopping at the first record that cannot be decoded.
-pub(crate) fn index_of(records: &[StoredRecord]) -> Vec<IndexEntry> {
-    let entry = |stored: &StoredRecord| {
-        let (key_hash, payload_bytes) = key_and_size(&stored.record)?;
-        Some(IndexEntry { seq: stored.seq, key_hash, payload_bytes, expires_at_ms: 0 })
-    };
-    records.iter().map_while(entry).collect()
-}
+/// Gives an entry that was rebuilt without its expiry time, here or by a restore, the latest one that it can have had.
+pub(super) fn bound_lost_expiries(state: &State, (id, partition): GroupPartitionId, entries: &mut [IndexEntry]) {
+    let topic = state.topic_read_by(id).and_then(|topic| state.topics.get(&topic));
+    let Some(stored) = topic.and_then(|topic| topic.partitions.get(partition.index())) else { return };
 
-/// The limits of one fallback read, which is likely to extend a few entries past the damaged part of the index.
-const RECORDS_MAX: u64 = 256;
-const RECORDS_BYTES: u64 = 1 << 20;
+    for entry in entries.iter_mut().filter(|entry| entry.expires_at_ms == 0) {
+        entry.expires_at_ms = stored.kept.expired_by(entry.seq).map_or(0, TopicTime::get);
+    }
+}

@@ -130,16 +130,45 @@ fn a_link_waits_for_a_full_schedule_without_spinning_and_does_not_hold_up_its_si
     assert_eq!(linked.copies(), [1, 2, 3, 4], "once due, the message needs no schedule");
 }
 
-#[test]
-fn a_corrupt_index_entry_costs_only_its_own_copy_the_expiry_time() {
-    let mut linked = Linked::new(FROM_DISK, r#"{"ttl_ms":5000}"#, 1, 1000);
-    linked.publish(1..6);
+/// Publishes messages with these TTLs and inverts some bytes of the second index entry. Returns what the parent and the child
+/// deliver after 3 s.
+fn delivered_despite_corrupt_index(ttls_ms: [u64; 4], bytes: std::ops::Range<u64>) -> [Vec<u64>; 2] {
+    let mut linked = Linked::new(FROM_DISK, "", 1, 1000);
+    for (number, ttl_ms) in (1..).zip(ttls_ms) {
+        let request = publish_timed(linked.parent, 0, number..number + 1, b"", Times { ttl_ms, ..Times::default() });
+        linked.rig.request(CONNECTION, vec![request]).unwrap();
+    }
+
     let index = format!("data/topics/{}/0/{:020}.index", linked.parent.to_hex(), 1);
-    linked.rig.disk.flip_bit(index.as_ref(), 32 + 24 + 3, 4).unwrap();
-    linked.rig.advance(6000).unwrap();
-    assert_eq!(linked.copies(), [1, 2, 3, 4, 5]);
-    linked.rig.request(CONNECTION, vec![subscribe(linked.child, "billing", 1, 1, 10)]).unwrap();
-    assert_eq!(linked.rig.take_deliveries().iter().map(number_of).collect::<Vec<_>>(), [2]);
+    for byte in bytes {
+        (0..8).for_each(|bit| linked.rig.disk.flip_bit(index.as_ref(), 32 + 24 + byte, bit).unwrap());
+    }
+    linked.rig.advance(3000).unwrap();
+    assert_eq!(linked.counters().copied, 4);
+
+    [(1, linked.parent), (2, linked.child)].map(|(id, topic)| {
+        linked.rig.request(CONNECTION, vec![subscribe(topic, "billing", id, id.into(), 10)]).unwrap();
+        linked.rig.take_deliveries().iter().map(number_of).collect()
+    })
+}
+
+#[test]
+#[ignore = "slow"]
+fn corrupt_index_byte_changes_no_expiry() {
+    for byte in 0..24 {
+        for (ttl_ms, expected) in [(2900, &[4][..]), (3100, &[2, 4]), (0, &[2, 4])] {
+            let delivered = delivered_despite_corrupt_index([2000, ttl_ms, 2000, 0], byte..byte + 1);
+            assert_eq!(delivered, [expected; 2], "byte {byte}, TTL {ttl_ms}");
+        }
+    }
+}
+
+#[test]
+fn lost_index_entry_expires_with_the_longest_ttl() {
+    assert_eq!(delivered_despite_corrupt_index([0, 2000, 2500, 2000], 0..24), [[1]; 2]);
+    for ttl_ms in [0, 3100] {
+        assert_eq!(delivered_despite_corrupt_index([2000, ttl_ms, 2000, 2000], 0..24), [[2]; 2], "never early");
+    }
 }
 
 #[test]

@@ -33,6 +33,13 @@ impl Kept {
         let run = self.ttl_run.get_or_insert(TtlRun { first_seq: seq, longest_ms: 0 });
         run.longest_ms = run.longest_ms.max(expires_at_ms.saturating_sub(now.get()));
     }
+
+    /// A time by which a message has expired, if it and all later ones are known to have a TTL.
+    #[must_use]
+    pub fn expired_by(&self, seq: Seq) -> Option<TopicTime> {
+        let run = self.ttl_run.filter(|run| run.first_seq <= seq)?;
+        Some(self.marks.stored_before(seq).unwrap_or(self.stored_at).after_ms(run.longest_ms))
+    }
 }
 
 impl State {

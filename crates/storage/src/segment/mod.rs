@@ -17,6 +17,7 @@ mod checkpoint;
 mod files;
 mod layout;
 mod reader;
+mod rebuild;
 mod remove;
 mod repair;
 mod restore;

@@ -280,11 +280,7 @@ impl SegmentReader {
         damage: ReadError,
     ) -> Result<Vec<StoredRecord>, ReadError> {
         let identity = self.shared.identity((topic, partition), Kind::Segment, segment.first_seq.get());
-        let (mut at, mut offset) = self.sound_line_before((topic, partition), segment, seq);
-        while at < seq {
-            let Ok(end) = self.end_by_position(identity, offset) else { return Err(damage) };
-            (at, offset) = (at.next(), end);
-        }
+        let Ok(offset) = self.locate((topic, partition), segment, seq) else { return Err(damage) };
         let Ok(end) = self.end_by_position(identity, offset) else { return Err(damage) };
         if end > segment.bytes {
             return Err(damage);
@@ -299,6 +295,13 @@ impl SegmentReader {
         split_record(&mut Bytes::from(bytes), seq, topic, partition)
             .map(|record| vec![record])
             .map_err(|what| ReadError::Corrupt { path: path(), offset, what })
+    }
+
+    /// Finds a record's offset without its index entry.
+    pub(super) fn locate(&self, key: Key, segment: SegmentExtent, seq: Seq) -> Result<u64, ReadError> {
+        let identity = self.shared.identity(key, Kind::Segment, segment.first_seq.get());
+        let (known, offset) = self.sound_line_before(key, segment, seq);
+        (0..seq.above(known)).try_fold(offset, |offset, _| self.end_by_position(identity, offset))
     }
 
     /// Returns the nearest record before `seq` with an intact index entry, or else the segment's first record.

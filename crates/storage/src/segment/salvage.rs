@@ -73,7 +73,7 @@ impl<'a> Salvage<'a> {
         (self.identity.kind == Kind::Index).then(|| self.identity.of_kind(Kind::Segment).relative_path())
     }
 
-    /// Rebuilds the damaged entries of an index, without their expiry times, which no record holds. A lost record gets an entry
+    /// Rebuilds the damaged entries of an index, with the expiry times that can be recovered. A lost record gets an entry
     /// without a key, so that groups hold it as unreadable and go on.
     pub(crate) fn rebuild_index(&mut self, segment: &Bytes, key_and_size: KeyAndSize) {
         let FileIdentity { topic, partition, number, .. } = self.identity;
@@ -89,7 +89,8 @@ impl<'a> Salvage<'a> {
                 let decoded = record.and_then(|(_, record)| key_and_size(&segment.slice_ref(record)));
                 let (key_hash, payload_bytes) = decoded.unwrap_or((KeyHash::NONE, 0));
                 let entry = IndexEntry { seq, key_hash, payload_bytes, expires_at_ms: 0 };
-                row.copy_from_slice(&IndexRow { entry, offset: offset as u32 }.encode(topic, partition));
+                let rebuilt = IndexRow { entry, offset: offset as u32 }.with_expiry_of(row, (topic, partition));
+                row.copy_from_slice(&rebuilt.encode(topic, partition));
             }
         }
     }

@@ -260,7 +260,7 @@ impl Rig {
 
     fn count_read(&mut self, job: &ReadJob) {
         match job {
-            ReadJob::Records { .. } => self.record_reads += 1,
+            ReadJob::Records { .. } | ReadJob::RebuiltIndex { .. } => self.record_reads += 1,
             ReadJob::Index { .. } => self.index_reads += 1,
             ReadJob::Trace { .. }
             | ReadJob::Since { .. }
@@ -451,6 +451,7 @@ impl Rig {
             ReadJob::Index { topic, partition, from, max } => {
                 self.reader.read_index(topic, partition, from, max as usize).map_or_else(failed, ReadResult::Index)
             }
+            ReadJob::RebuiltIndex { .. } => mortarmq_node::drive::read(&self.reader, &job),
             ReadJob::Since { topic, ends, time } => {
                 let since = |(number, end): (usize, &Seq)| {
                     self.reader.first_since(topic, Partition::from_index(number), Seq::FIRST, *end, time)

@@ -10,7 +10,7 @@ use mortarmq_storage::{DamagedRange, Scrub, ScrubStep};
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
 use crate::support::{
-    KILL, POWER_LOSS, checkpoint_all, corrupt, corrupt_record, first_file, followers, idle, record_offset,
+    KILL, POWER_LOSS, add_child, checkpoint_all, corrupt, corrupt_record, first_file, followers, idle, record_offset,
 };
 
 /// Every record is read from the disk.
@@ -55,6 +55,27 @@ fn scrub(sim: &mut Script, node: usize) -> bool {
         sim.with_node(node, |node, now| node.handle_damage(now, *range, None));
     }
     !found.is_empty()
+}
+
+#[test]
+fn rule_3_link_takes_a_lost_expiry_from_a_peer() {
+    let mut sim = Script::new(from_disk(20));
+    let topic = sim.declare_with("orders", 1, r#"{"ttl_ms":60000}"#);
+    let child = add_child(&mut sim, topic, "audit", 3000);
+    let leader = sim.wait_for_leader();
+    sim.add_producer(topic, 4000);
+    sim.run_for(100);
+    sim.stop_producers();
+    sim.run_for(500);
+    checkpoint_all(&mut sim);
+
+    let index = |sim: &Script, topic| sim.reader(leader).read_index(topic, Partition::ZERO, Seq::FIRST, 5).unwrap();
+    let original = index(&sim, topic);
+    let path = first_file(&sim, leader, topic, ".index");
+    corrupt(&mut sim, leader, &path, 32 + 24, 24);
+
+    sim.expect_within(8000, |sim| index(sim, child).len() == 5);
+    assert_eq!((index(&sim, child), repaired(&sim, leader)), (original, 1));
 }
 
 #[test]
