@@ -11,12 +11,33 @@ from urllib.parse import urlsplit
 
 import httpx
 import pytest
+import uvloop
 
 from mortarmq import AsyncClient, AsyncWorker, Client, Worker
 from mortarmq.tasks import App, TaskWorker
 from mortarmq.testing import Broker
 
 _names = itertools.count()
+
+
+def pytest_addoption(parser):
+    parser.addoption("--uvloop", action="store_true", help="run only the tests that use an event loop, on uvloop")
+
+
+def pytest_configure(config):
+    if config.getoption("uvloop"):
+        asyncio.set_event_loop_policy(uvloop.EventLoopPolicy())
+
+
+def pytest_collection_modifyitems(config, items):
+    if config.getoption("uvloop"):
+        items[:] = filter(uses_event_loop, items)
+
+
+def uses_event_loop(test):
+    if "style" in test.fixturenames:
+        return test.callspec.params["style"] == "asyncio"
+    return "async" in inspect.getsource(test.function)
 
 
 class Blocking:

@@ -54,14 +54,16 @@ def test_the_environment_configures_a_client_and_a_missing_grant_is_named(connec
     assert (type(copy), copy.code, str(copy)) == (ForbiddenError, "FORBIDDEN", str(caught.value))
 
 
-def test_tls_needs_the_brokers_ca(connect, tmp_path):
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+def test_tls_needs_the_brokers_ca(connect, tmp_path, host):
     subprocess.run([os.environ["MORTARMQ_BINARY"], "init"], cwd=tmp_path, check=True, capture_output=True)
     config = tomllib.loads((tmp_path / "mortarmq.toml").read_text())
     with Broker(**{name: str(tmp_path / config[name]) for name in ("tls_cert", "tls_key")}) as broker:
-        assert connect(broker.url, tls_ca=tmp_path / "mortarmq-ca.pem").list_topics() == []
+        url = f"https://{host}:{broker.url.rpartition(':')[2]}"
+        assert connect(url, tls_ca=tmp_path / "mortarmq-ca.pem").list_topics() == []
         # The timeout shows that it does not retry.
         with pytest.raises(UnreachableError, match="certificate.*tls_ca"):
-            connect(broker.url, timeout=3600).publish("jobs", 1)
+            connect(url, timeout=3600).publish("jobs", 1)
 
 
 def test_a_server_that_is_no_broker_is_named_as_such(connect, stub):

@@ -36,14 +36,16 @@ def work(handler, **options):
     else:
         Worker(Client(), topic, handler, **options).run(until_empty=True)
 """
+USE_UVLOOP = "import uvloop; asyncio.set_event_loop_policy(uvloop.EventLoopPolicy())\n"
 
 
 @pytest.fixture
-def run(broker, topic):
+def run(broker, topic, pytestconfig):
     """Runs a program, and returns the lines that it prints."""
+    prelude = PRELUDE + (USE_UVLOOP if pytestconfig.getoption("uvloop") else "")
 
     def run(program, style="blocking"):
-        command = [sys.executable, "-u", "-c", PRELUDE + textwrap.dedent(program), style, topic]
+        command = [sys.executable, "-u", "-c", prelude + textwrap.dedent(program), style, topic]
         variables = os.environ | {"MORTARMQ_URL": broker.url}
         with subprocess.Popen(command, env=variables, stdout=subprocess.PIPE, text=True, process_group=0) as process:
             try:
@@ -61,7 +63,9 @@ def run(broker, topic):
 def test_p2_child_opens_its_own_connection(run, style):
     program = """
         import random
-        sys.addaudithook(lambda event, _: event == "socket.connect" and print("connect"))
+        # Each connection has one parser. An audit hook would miss the sockets of uvloop.
+        from mortarmq import _http
+        _http._Parser = lambda create=_http._Parser: print("connect") or create()
         client = AsyncClient() if style == "asyncio" else Client()
 
         def publish(loop):

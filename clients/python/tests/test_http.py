@@ -98,3 +98,46 @@ def test_an_async_client_outlives_its_event_loop(broker, topic):
     assert [asyncio.run(client.publish(topic, 1)).sequence for _ in range(2)] == [1, 2]
     asyncio.run(client.aclose())
     gc.collect()
+
+
+def test_a_silent_or_closed_address_of_a_name_is_skipped(serve):
+    url, _ = serve(PLAIN)
+
+    async def resolve(*_, **__):
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, 0)) for host in ("silent", "closed", "127.0.0.1")]
+
+    async def publish():
+        async def connect(protocol, host, *args, **options):
+            if host == "silent":
+                await asyncio.Event().wait()
+            if host == "closed":
+                raise ConnectionRefusedError
+            return await create_connection(protocol, host, *args, **options)
+
+        loop = asyncio.get_running_loop()
+        create_connection = loop.create_connection
+        loop.getaddrinfo, loop.create_connection = resolve, connect
+        async with AsyncClient(url.replace("127.0.0.1", "localhost")) as client:
+            return await client.publish("t", 1)
+
+    assert asyncio.run(publish()).sequence == 7
+
+
+@pytest.mark.parametrize("blocker", ["timer", "reader"])
+def test_a_response_that_arrives_while_the_loop_is_blocked_is_read(serve, blocker):
+    url, _ = serve(*[b""] * 10, PLAIN)
+
+    async def publish(near, far):
+        def block():
+            loop.remove_reader(near)
+            time.sleep(0.8)
+
+        loop = asyncio.get_running_loop()
+        loop.add_reader(near, block)
+        loop.call_later(0.05, block if blocker == "timer" else lambda: far.send(b"x"))
+        async with AsyncClient(url, timeout=0.6) as client:
+            return await client.publish("t", 1)
+
+    near, far = socket.socketpair()
+    with near, far:
+        assert asyncio.run(publish(near, far)).sequence == 7

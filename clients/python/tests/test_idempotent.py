@@ -245,6 +245,7 @@ def test_dead_connections_are_replaced(database):
         database.query(
             "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity"
             " WHERE application_name = current_setting('application_name') AND pid <> pg_backend_pid()"
+            " AND datname = current_database()"
         )
         handler(Delivery(value))
 

@@ -19,12 +19,14 @@ from urllib.parse import quote, urlsplit
 
 import httptools
 
+from ._addresses import connect_to_any
+
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 _IDLE_MAX = 100
 _IDLE_SECONDS = 5.0
 """A proxy may close an older connection just as it is reused, which would make the outcome of a request unknown."""
 _READ_BYTES = 256 * 2**10
-_NEXT_ADDRESS_DELAY = 0.25
+_POLL_SECONDS = 0.005
 
 
 class Url(NamedTuple):
@@ -292,7 +294,7 @@ class _LoopConnection(asyncio.Protocol):
     async def exchange(self, data: bytes, timeout: float | None) -> Response:
         self._response = self.loop.create_future()
         self._transport.write(data)
-        self._active_at = self.loop.time()
+        self._active_at = time.monotonic()
         if timeout is not None:
             self._watch(timeout, self._transport.get_write_buffer_size())
 
@@ -312,7 +314,7 @@ class _LoopConnection(asyncio.Protocol):
         if not self._response or self._response.done():
             return self.close()
 
-        self._active_at = self.loop.time()
+        self._active_at = time.monotonic()
         try:
             if response := self.parser.feed(data):
                 self._response.set_result(response)
@@ -334,15 +336,17 @@ class _LoopConnection(asyncio.Protocol):
         with suppress(RuntimeError):
             self._transport.abort()
 
-    def _watch(self, timeout: float, unsent_before: int) -> None:
-        """asyncio polls its sockets before it runs overdue timers, so a blocked loop causes no timeout here."""
+    def _watch(self, timeout: float, unsent_before: int, was_overdue: bool = False) -> None:
         if (unsent := self._transport.get_write_buffer_size()) < unsent_before:
-            self._active_at = self.loop.time()
+            self._active_at = time.monotonic()
 
-        if self.loop.time() < self._active_at + timeout:
-            self._timer = self.loop.call_at(self._active_at + timeout, self._watch, timeout, unsent)
-        else:
+        left = self._active_at + timeout - time.monotonic()
+        if left <= 0 and was_overdue:
             self._fail(TimeoutError("timed out"))
+            return
+
+        # After a block, uvloop runs overdue timers before it polls its sockets, so a timeout waits for one more poll.
+        self._timer = self.loop.call_later(max(left, _POLL_SECONDS), self._watch, timeout, unsent, left <= 0)
 
     def _fail(self, error: Exception) -> None:
         if self._response and not self._response.done():
@@ -387,15 +391,15 @@ class AsyncTransport:
 
     async def _connect(self, url: Url, timeout: float | None) -> _LoopConnection:
         tls = _for_http_1(self._tls) if url.scheme == "https" else None
-        # A race of addresses that is canceled can leave its socket to the garbage collector, so only names get one.
-        is_name = ":" not in url.host and not url.host.replace(".", "").isdecimal()
-        delay = _NEXT_ADDRESS_DELAY if is_name else None
+
+        async def connect(address: str) -> _LoopConnection:
+            _, connection = await asyncio.get_running_loop().create_connection(
+                _LoopConnection, address, url.port, ssl=tls, server_hostname=url.host if tls else None
+            )
+            return connection
 
         async with asyncio.timeout(timeout):
-            _, connection = await asyncio.get_running_loop().create_connection(
-                _LoopConnection, url.host, url.port, ssl=tls, happy_eyeballs_delay=delay
-            )
-        return connection
+            return await connect_to_any(url.host, connect)
 
 
 def _for_http_1(tls: ssl.SSLContext) -> ssl.SSLContext:

@@ -105,7 +105,7 @@ class Attempts:
     def discount_if_late(self, result: Result) -> bool:
         """Whether a blocked event loop has made the connection time out. That attempt and its time then do not count.
 
-        A read needs no such care: asyncio polls its sockets before it runs overdue timers. A connection takes several
+        A read needs no such care: it times out only after the loop has polled its socket. A connection takes several
         turns of the loop.
         """
         elapsed = time.monotonic() - self._sent_at

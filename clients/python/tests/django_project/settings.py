@@ -6,7 +6,7 @@ INSTALLED_APPS = ["django_project", *(["django_tasks"] if django.VERSION < (6,) 
 DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
 DATABASES = {
     "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": os.environ["SQLITE_FILE"]},
-    "postgres": {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres"},
+    "postgres": {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ.get("PGDATABASE", "postgres")},
 }
 TASKS = {
     "default": {
