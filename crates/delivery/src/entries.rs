@@ -1,12 +1,12 @@
 //! The entries of a group in a partition, keyed by sequence, with the data that their leases share (tenures).
 //!
 //! # Invariants
-//! 1. An entry is in `retries` if it is scheduled, and otherwise in `active`.
+//! 1. An entry is in `retries` if it is scheduled, in `due` if it waits and was delivered before, and otherwise in `active`.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use mortarmq_types::{Seq, TopicTime};
+use mortarmq_types::{DeliveryId, Seq, TopicTime};
 
 use crate::collections::chunked::ChunkedMap;
 use crate::entry::{Entry, Lease, State};
@@ -19,6 +19,8 @@ use crate::tenure::{Granted, Tenures};
 pub(crate) struct Entries {
     active: ChunkedMap<Seq, Entry>,
     retries: Retries,
+    /// The due retries and the redriven messages.
+    due: Retries,
     tenures: Arc<Tenures>,
     /// The total size of the waiting entries. No wait may start or end through [`Self::active_mut`].
     waiting_bytes: u64,
@@ -29,17 +31,22 @@ pub(crate) struct Entries {
 
 impl Entries {
     pub(crate) const fn len(&self) -> usize {
-        self.active.len() + self.retries.len()
+        self.active.len() + self.retries.len() + self.due.len()
     }
 
     #[inline]
     pub(crate) fn get(&self, seq: Seq) -> Option<Entry> {
-        self.active.get(&seq).copied().or_else(|| self.retries.get(seq).map(Row::entry))
+        self.active.get(&seq).copied().or_else(|| self.row(seq).map(Row::entry))
     }
 
     #[inline]
     pub(crate) fn contains(&self, seq: Seq) -> bool {
-        self.active.contains_key(&seq) || self.retries.get(seq).is_some()
+        self.active.contains_key(&seq) || self.row(seq).is_some()
+    }
+
+    #[inline]
+    fn row(&self, seq: Seq) -> Option<Row<'_>> {
+        self.due.get(seq).or_else(|| self.retries.get(seq))
     }
 
     /// The live lease of a message.
@@ -48,7 +55,7 @@ impl Entries {
         self.active.get(&seq)?.lease()
     }
 
-    /// The entries that are not scheduled. A search for any other state can skip the retries.
+    /// The entries that are leased, deferred or held, or were never delivered.
     pub(crate) const fn active(&self) -> &ChunkedMap<Seq, Entry> {
         &self.active
     }
@@ -57,20 +64,30 @@ impl Entries {
         &self.retries
     }
 
-    /// An entry that is not scheduled. [`Self::schedule`] alone makes it so.
+    pub(crate) const fn due(&self) -> &Retries {
+        &self.due
+    }
+
+    /// An [active](Self::active) entry, which must stay so.
     pub(crate) fn active_mut(&mut self, seq: Seq) -> Option<&mut Entry> {
         self.active.get_mut(&seq)
     }
 
     /// The entries in a range, lowest first.
     pub(crate) fn range(&self, among: Range<Seq>) -> impl Iterator<Item = (Seq, Entry)> {
-        let mut active = self.active.range(among.clone()).peekable();
-        let mut retries = self.retries.range(among).peekable();
-        std::iter::from_fn(move || {
-            let next_retry = retries.peek().map(|(seq, _)| *seq);
-            let earlier = active.next_if(|(seq, _)| next_retry.is_none_or(|retry| **seq < retry));
-            earlier.map(|(seq, entry)| (*seq, *entry)).or_else(|| retries.next().map(|(seq, row)| (seq, row.entry())))
-        })
+        let active = self.active.range(among.clone()).map(|(seq, entry)| (*seq, *entry));
+        merge(active, self.rows(among).map(|(seq, row)| (seq, row.entry())))
+    }
+
+    fn rows(&self, among: Range<Seq>) -> impl Iterator<Item = (Seq, Row<'_>)> {
+        merge(self.retries.range(among.clone()), self.due.range(among))
+    }
+
+    /// The lowest waiting message from a sequence on. The search visits each lease before it.
+    pub(crate) fn first_waiting(&self, from: Seq) -> Option<Seq> {
+        let due = self.due.range(from..Seq::MAX).next().map(|(seq, _)| seq);
+        let mut earlier = self.active.range(from..due.unwrap_or(Seq::MAX));
+        earlier.find(|(_, entry)| entry.is_waiting()).map(|(seq, _)| *seq).or(due)
     }
 
     /// All entries, lowest first.
@@ -80,67 +97,71 @@ impl Entries {
 
     /// The sequences of all entries, in no order.
     pub(crate) fn sequences(&self) -> impl Iterator<Item = Seq> {
-        self.active.keys().copied().chain(self.retries.range(Seq::ZERO..Seq::MAX).map(|(seq, _)| seq))
+        self.active.keys().copied().chain(self.rows(Seq::ZERO..Seq::MAX).map(|(seq, _)| seq))
     }
 
     /// The lowest sequence in a range.
     pub(crate) fn first(&self, among: Range<Seq>) -> Option<Seq> {
         let active = self.active.range(among.clone()).next().map(|(seq, _)| *seq);
-        self.retries.range(among.start..active.unwrap_or(among.end)).next().map(|(seq, _)| seq).or(active)
+        self.rows(among.start..active.unwrap_or(among.end)).next().map(|(seq, _)| seq).or(active)
     }
 
     /// The highest sequence in a range.
     pub(crate) fn last(&self, among: Range<Seq>) -> Option<Seq> {
-        self.active.range(among.clone()).next_back().map(|(seq, _)| *seq).max(self.retries.last(among))
+        let active = self.active.range(among.clone()).next_back().map(|(seq, _)| *seq);
+        active.max(self.retries.last(among.clone())).max(self.due.last(among))
     }
 
-    /// Adds the entry of a message, or replaces it if neither is scheduled.
-    pub(crate) fn insert(&mut self, seq: Seq, entry: Entry) {
+    /// Adds the entry of a message, or replaces it. Returns the replaced entry.
+    pub(crate) fn insert(&mut self, seq: Seq, entry: Entry) -> Option<Entry> {
+        let is_due = entry.is_waiting() && entry.previous != DeliveryId::ZERO;
+        let old = if is_due || matches!(entry.state, State::Scheduled { .. }) {
+            let old = self.active.remove(&seq).or_else(|| self.remove_row(seq));
+            if is_due { &mut self.due } else { &mut self.retries }.insert(seq, &entry);
+            old
+        } else {
+            self.active.insert(seq, entry).or_else(|| self.remove_row(seq))
+        };
+
+        if let Some(old) = &old {
+            self.waiting_bytes -= old.waiting_bytes();
+        }
         self.waiting_bytes += entry.waiting_bytes();
         self.uncounted.set_ready(seq, entry.is_waiting());
-        match entry.state {
-            State::Scheduled { .. } => self.retries.insert(seq, &entry),
-            _ => self.waiting_bytes -= self.active.insert(seq, entry).map_or(0, |old| old.waiting_bytes()),
-        }
+        old
     }
 
     /// Stores a leased entry, in place of a waiting one or of none.
     pub(crate) fn insert_leased(&mut self, seq: Seq, entry: Entry) {
-        self.uncounted.set_ready(seq, false);
-        if let Some(old) = self.active.insert(seq, entry) {
+        if let Some(old) = self.insert(seq, entry) {
             assert!(old.is_waiting(), "P5: message {seq} is leased while it is {:?}", old.state);
-            self.waiting_bytes -= old.waiting_bytes();
         }
     }
 
     pub(crate) fn remove(&mut self, seq: Seq) -> Option<Entry> {
-        let entry = self.active.remove(&seq).or_else(|| self.retries.remove(seq))?;
+        let entry = self.active.remove(&seq).or_else(|| self.remove_row(seq))?;
         self.waiting_bytes -= entry.waiting_bytes();
         Some(entry)
     }
 
-    /// Starts the backoff of an existing entry that is in no index of its state.
-    pub(crate) fn schedule(&mut self, seq: Seq, due: TopicTime) {
-        let entry = self.remove(seq).unwrap_or_else(|| panic!("message {seq} is scheduled without an entry"));
-        self.insert(seq, Entry { state: State::Scheduled { due }, ..entry });
+    #[inline]
+    fn remove_row(&mut self, seq: Seq) -> Option<Entry> {
+        // Every first lease passes this call.
+        if self.due.len() + self.retries.len() == 0 {
+            return None;
+        }
+        self.due.remove(seq).or_else(|| self.retries.remove(seq))
     }
 
-    /// Gives an existing entry any other state. Returns the entry and its previous state.
-    #[inline]
-    pub(crate) fn set_state(&mut self, seq: Seq, state: State) -> (&mut Entry, State) {
-        if self.retries.len() > 0
-            && !self.active.contains_key(&seq)
-            && let Some(retry) = self.retries.remove(seq)
-        {
-            self.active.insert(seq, retry);
-        }
+    /// Starts the backoff of an existing entry that is in no index of its state.
+    pub(crate) fn schedule(&mut self, seq: Seq, due: TopicTime) {
+        self.set_state(seq, State::Scheduled { due });
+    }
 
-        let entry = self.active.get_mut(&seq).unwrap_or_else(|| panic!("message {seq} changes state without an entry"));
-        self.waiting_bytes -= entry.waiting_bytes();
-        let previous = std::mem::replace(&mut entry.state, state);
-        self.waiting_bytes += entry.waiting_bytes();
-        self.uncounted.set_ready(seq, entry.is_waiting());
-        (entry, previous)
+    /// Gives an existing entry another state.
+    pub(crate) fn set_state(&mut self, seq: Seq, state: State) {
+        let entry = self.get(seq).unwrap_or_else(|| panic!("message {seq} changes state without an entry"));
+        self.insert(seq, Entry { state, ..entry });
     }
 
     pub(crate) const fn waiting_bytes(&self) -> u64 {
@@ -160,10 +181,11 @@ impl Entries {
     pub(crate) fn check(&self) {
         self.active.check();
         self.retries.check();
+        self.due.check();
         self.tenures.check(self.active.values().filter_map(|entry| entry.lease()));
 
         for (seq, entry) in self.active.iter() {
-            let is_retry = matches!(entry.state, State::Scheduled { .. }) || self.retries.get(*seq).is_some();
+            let is_retry = matches!(entry.state, State::Scheduled { .. }) || self.row(*seq).is_some();
             assert!(!is_retry, "invariant 1 of the entries: retry {seq} is active");
         }
     }
@@ -185,3 +207,16 @@ impl PartialEq for Entries {
 }
 
 impl Eq for Entries {}
+
+/// Merges two lists that ascend by sequence.
+fn merge<T>(
+    left: impl Iterator<Item = (Seq, T)>,
+    right: impl Iterator<Item = (Seq, T)>,
+) -> impl Iterator<Item = (Seq, T)> {
+    let mut left = left.peekable();
+    let mut right = right.peekable();
+    std::iter::from_fn(move || {
+        let next_right = right.peek().map(|(seq, _)| *seq);
+        left.next_if(|(seq, _)| next_right.is_none_or(|next| *seq < next)).or_else(|| right.next())
+    })
+}

@@ -36,11 +36,11 @@ mod check;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use imbl::OrdMap;
 use mortarmq_types::{Cause, CommitIndex, DeliveryId, MemberId, Seq, TopicTime};
 
 use crate::admin::drop_reason::DropReason;
 use crate::admin::reposition::Reposition;
+use crate::collections::chunked::ChunkedMap;
 use crate::collections::marks::Marks;
 use crate::collections::pair_set::PairSet;
 use crate::entries::Entries;
@@ -52,7 +52,7 @@ use crate::lease::index::LeaseIndex;
 use crate::message_index::{DuePosition, MessageIndex};
 use crate::ordering::hot_keys::Packed;
 use crate::ordering::key_queues::KeyQueues;
-use crate::ordering::ready::Turn;
+use crate::ordering::ready::Turns;
 use crate::rules::{GroupRules, Now, Order};
 use crate::runs::Runs;
 use crate::tenure::Granted;
@@ -102,16 +102,16 @@ pub struct GroupPartition {
     /// Messages that can be leased now and have kept their place: by sequence, then delayed messages by due time.
     pub(crate) ready: PairSet<TopicTime>,
     /// Requeued messages that can be leased now.
-    pub(crate) requeued: BTreeSet<Turn>,
+    pub(crate) requeued: Turns,
     /// Isolated messages that can be leased now.
-    pub(crate) lone: BTreeSet<Turn>,
+    pub(crate) lone: Turns,
     /// The live leases, by deadline and by member.
     pub(crate) lease_index: LeaseIndex,
     /// Unreadable messages.
     pub(crate) held: BTreeSet<Seq>,
     /// Maps each redriven message to the dead letter that holds its payload: a sequence in the same partition number of the
     /// dead-letter topic.
-    pub(crate) sources: OrdMap<Seq, Seq>,
+    pub(crate) sources: ChunkedMap<Seq, Seq>,
     /// Dead letters that are no longer sources, kept until the caller takes them.
     pub(crate) freed: Vec<Seq>,
     /// Cancels, reschedules and postponements.
@@ -164,11 +164,11 @@ impl GroupPartition {
             reordering: None,
             key_queues: KeyQueues::default(),
             ready: PairSet::new(),
-            requeued: BTreeSet::new(),
-            lone: BTreeSet::new(),
+            requeued: Turns::default(),
+            lone: Turns::default(),
             lease_index: LeaseIndex::default(),
             held: BTreeSet::new(),
-            sources: OrdMap::new(),
+            sources: ChunkedMap::default(),
             freed: Vec::new(),
             jobs: None,
             fair: None,
@@ -308,7 +308,7 @@ impl GroupPartition {
         [retry, fell_due, requeued, alone, next].into_iter().flatten().map(|(due, seq)| (seq, due))
     }
 
-    /// The command that granted the first of the live leases, among the `at_most` lowest entries that are not scheduled.
+    /// The command that granted the first of the live leases, among the `at_most` lowest entries that are no retries.
     #[must_use]
     pub fn first_granted(&self, at_most: usize) -> Option<CommitIndex> {
         if self.in_flight() == 0 {
@@ -447,7 +447,7 @@ impl GroupPartition {
         self.entries.uncounted.remove(seq);
     }
 
-    /// Mutable version of [`Self::entry`], for a message that is not scheduled.
+    /// Mutable version of [`Self::entry`], for an [active](Entries::active) entry.
     pub(crate) fn entry_mut(&mut self, seq: Seq) -> &mut Entry {
         self.entries.active_mut(seq).unwrap_or_else(|| panic!("an index names message {seq}, which has no entry"))
     }

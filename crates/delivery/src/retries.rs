@@ -1,4 +1,4 @@
-//! The entries of retries in backoff, encoded compactly. After an outage a million of them can wait for hours, and none changes.
+//! The entries of retries, in backoff or due, encoded compactly. After an outage a million of them can wait for hours, and none changes.
 //!
 //! A block holds the retries among [`BLOCK`] adjacent sequences, as ascending rows. A row has its length and its offset in the block,
 //! one byte each, then the entry's numbers in LEB128, and then the key's hash if there is one. That is about a third of an [`Entry`].
@@ -7,6 +7,7 @@
 //! 1. Each block knows its retry that is due first, and `earliest` holds exactly those. An index of all retries would be as large as
 //!    their rows.
 
+use std::num::NonZeroU32;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -15,9 +16,10 @@ use imbl::OrdSet;
 use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, Seq, TopicTime};
 
 use crate::collections::chunked::ChunkedMap;
-use crate::entry::{Entry, State};
+use crate::collections::leb128::{put_number, take_number};
+use crate::entry::{Entry, Requeued, State};
 
-/// Scheduled entries by sequence. A clone shares the blocks.
+/// Scheduled or waiting entries by sequence. A clone shares the blocks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Retries {
     blocks: ChunkedMap<u64, Block>,
@@ -53,7 +55,7 @@ impl Retries {
         (!place.is_empty()).then(|| Row(&rows[place]))
     }
 
-    /// Adds a scheduled entry that is not here yet.
+    /// Adds an entry that is not here yet.
     pub(crate) fn insert(&mut self, seq: Seq, entry: &Entry) {
         let block = self.blocks.get(&block_of(seq));
         let rows = block.map_or(&[][..], |block| &block.rows);
@@ -139,6 +141,15 @@ impl Row<'_> {
         let [due, previous, expires_at_ms, size_bytes, attempt, first_received, flags] =
             std::array::from_fn(|_| take_number(&mut rest));
 
+        let due = TopicTime::new(due);
+        let state = if flags & FLAG_WAITING == 0 {
+            State::Scheduled { due }
+        } else {
+            let distance = NonZeroU32::new(take_number(&mut rest) as u32);
+            let requeued = distance.map(|distance| Requeued { distance, acks: take_number(&mut rest) as u32 });
+            State::Waiting { fell_due: due, requeued }
+        };
+
         Entry {
             key_hash: rest.try_get_u64().map_or(KeyHash::NONE, KeyHash::new),
             size_bytes: size_bytes as u32,
@@ -146,10 +157,10 @@ impl Row<'_> {
             attempt: Attempt::new(attempt as u32),
             cause: Cause::from_number(flags as u8 & 0b1111).expect("encoded from a cause"),
             previous: DeliveryId::new(previous),
-            given_back: (flags >> 5) as u16,
+            given_back: (flags >> 6) as u16,
             alone: flags >> 4 & 1 == 1,
             first_received: first_received as u32,
-            state: State::Scheduled { due: TopicTime::new(due) },
+            state,
         }
     }
 }
@@ -167,14 +178,23 @@ fn encode(seq: Seq, entry: &Entry) -> Vec<u8> {
         first_received,
         state,
     } = *entry;
-    let State::Scheduled { due } = state else { panic!("message {seq} is no retry, but {state:?}") };
-    let flags = u64::from(given_back) << 5 | u64::from(alone) << 4 | u64::from(cause.number());
+    let (State::Scheduled { due } | State::Waiting { fell_due: due, .. }) = state else {
+        panic!("message {seq} is no retry, but {state:?}")
+    };
+    let waiting = if entry.is_waiting() { FLAG_WAITING } else { 0 };
+    let flags = u64::from(given_back) << 6 | waiting | u64::from(alone) << 4 | u64::from(cause.number());
 
     let mut row = Vec::with_capacity(size_of::<Entry>());
     row.extend([0, offset_of(seq)]);
     let small = [size_bytes, attempt.get(), first_received].map(u64::from);
     for number in [due.get(), previous.get(), expires_at_ms].into_iter().chain(small).chain([flags]) {
         put_number(&mut row, number);
+    }
+    if let Some(Requeued { distance, acks }) = entry.requeued() {
+        put_number(&mut row, distance.get().into());
+        put_number(&mut row, acks.into());
+    } else if entry.is_waiting() {
+        put_number(&mut row, 0);
     }
     if key_hash.is_some() {
         row.put_u64(key_hash.get());
@@ -211,23 +231,10 @@ const fn offset_of(seq: Seq) -> u8 {
     (seq.get() % BLOCK) as u8
 }
 
-fn put_number(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
-fn take_number(rest: &mut &[u8]) -> u64 {
-    let length = rest.iter().take_while(|byte| **byte >= 0x80).count() + 1;
-    let number = rest[..length].iter().rfold(0, |higher, byte| higher << 7 | u64::from(byte & 0x7F));
-    rest.advance(length);
-    number
-}
-
 /// A change copies a block and a lookup scans it, but a block with few rows takes as much memory as their entries would.
 const BLOCK: u64 = 128;
+/// Marks the row of a waiting entry, which also says where the message was requeued.
+const FLAG_WAITING: u64 = 1 << 5;
 
 #[cfg(test)]
 mod tests {

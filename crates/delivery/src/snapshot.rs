@@ -108,6 +108,7 @@ use self::changes::Parts;
 use self::fields::Fields;
 use crate::admin::drop_reason::DropReason;
 use crate::admin::reposition::Reposition;
+use crate::collections::chunked::ChunkedMap;
 use crate::collections::marks::Marks;
 use crate::entries::Entries;
 use crate::entry::Entry;
@@ -173,7 +174,7 @@ pub struct GroupPartitionSnapshot {
     retries_by: [u64; Cause::ALL.len()],
     entries: Entries,
     packed: Packed,
-    sources: OrdMap<Seq, Seq>,
+    sources: ChunkedMap<Seq, Seq>,
     runs: OrdMap<DeliveryId, Run>,
     jobs: Option<Arc<Jobs>>,
     backlog_sizes: Option<Box<BacklogSizes>>,

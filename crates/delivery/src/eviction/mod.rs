@@ -180,7 +180,7 @@ impl GroupPartition {
         if let Reach::AllFrom(from) = reach
             && self.blocked_by_key() + self.packed() > 0
         {
-            let entry = self.entries.active().range(from..).find(|(_, entry)| entry.is_waiting()).map(|(seq, _)| *seq);
+            let entry = self.entries.first_waiting(from);
             return entry.into_iter().chain(self.packed.first(from..Seq::MAX)).min();
         }
 

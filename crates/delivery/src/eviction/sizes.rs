@@ -174,7 +174,7 @@ impl GroupPartition {
 
     /// Asserts invariant 18.
     pub(crate) fn check_sizes(&self, last_seq: Seq) {
-        let waiting: u64 = self.entries.active().values().map(Entry::waiting_bytes).sum();
+        let waiting: u64 = self.entries.iter().map(|(_, entry)| entry.waiting_bytes()).sum();
         let packed: u64 = self.packed.iter().map(|message| u64::from(message.fact.size_bytes)).sum();
         let backlog: u64 = self.backlog_sizes.iter().flat_map(|sizes| sizes.slots()).map(ready_bytes).sum();
 

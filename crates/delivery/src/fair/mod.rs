@@ -13,14 +13,16 @@
 mod change;
 pub(crate) mod intervals;
 pub(crate) mod latest;
+mod places;
 pub(crate) mod turns;
 
 use std::collections::BTreeSet;
 
-use mortarmq_types::{DeliveryId, KeyHash, Seq, TopicTime};
+use mortarmq_types::{DeliveryId, KeyHash, Seq};
 
 use self::intervals::LastLease;
 use self::latest::Latest;
+use self::places::Places;
 use self::turns::Rank;
 use crate::collections::chunked::ChunkedMap;
 use crate::collections::pair_set::PairSet;
@@ -33,7 +35,7 @@ use crate::rules::FairRules;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Fair {
     pub(crate) stored: Stored,
-    ready: BTreeSet<(KeyHash, Place)>,
+    ready: Places,
     leased: PairSet<KeyHash>,
     ranking: BTreeSet<(Rank, KeyHash)>,
     /// The running intervals, oldest first.
@@ -66,40 +68,6 @@ pub(crate) struct Key {
     pub(crate) untouched: u32,
 }
 
-/// The order of the ready messages of one key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Place {
-    Retry(Seq),
-    FellDue(TopicTime, Seq),
-    /// A new message at its sequence, or a requeued one before the sequence that it waits for.
-    Queued {
-        at: Seq,
-        previous: DeliveryId,
-        seq: Seq,
-    },
-}
-
-impl Place {
-    const FIRST: Self = Self::Retry(Seq::ZERO);
-    const FIRST_QUEUED: Self = Self::Queued { at: Seq::ZERO, previous: DeliveryId::ZERO, seq: Seq::ZERO };
-
-    fn new(seq: Seq, entry: &Entry) -> Self {
-        match entry.requeued() {
-            Some(requeued) => {
-                Self::Queued { at: seq.plus(requeued.distance.get().into()), previous: entry.previous, seq }
-            }
-            None if entry.previous != DeliveryId::ZERO => Self::Retry(seq),
-            None if entry.fell_due() != TopicTime::ZERO => Self::FellDue(entry.fell_due(), seq),
-            None => Self::Queued { at: seq, previous: DeliveryId::MAX, seq },
-        }
-    }
-
-    const fn seq(self) -> Seq {
-        let (Self::Retry(seq) | Self::FellDue(_, seq) | Self::Queued { seq, .. }) = self;
-        seq
-    }
-}
-
 impl Fair {
     pub(crate) fn key(&self, key: KeyHash) -> Key {
         self.stored.keys.get(&key).copied().unwrap_or_default()
@@ -109,13 +77,8 @@ impl Fair {
         self.stored.indexed_below.is_some_and(|end| seq < end)
     }
 
-    /// The first ready message of a key, from a place on.
-    fn first_from(&self, key: KeyHash, from: Place) -> Option<Place> {
-        self.ready.range((key, from)..).next().filter(|(found, _)| *found == key).map(|(_, place)| *place)
-    }
-
     fn add_ready(&mut self, seq: Seq, entry: &Entry) {
-        self.ready.insert((entry.key_hash, Place::new(seq, entry)));
+        self.ready.insert(seq, entry);
 
         let clock = self.stored.clock;
         self.update(entry.key_hash, |key| {
@@ -129,7 +92,7 @@ impl Fair {
 
     /// Returns whether the message was indexed.
     pub(crate) fn remove_ready(&mut self, seq: Seq, entry: &Entry) -> bool {
-        let was_indexed = self.ready.remove(&(entry.key_hash, Place::new(seq, entry)));
+        let was_indexed = self.ready.remove(seq, entry);
         if was_indexed {
             self.update(entry.key_hash, |key| {
                 key.ready -= 1;

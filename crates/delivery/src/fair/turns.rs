@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use mortarmq_types::{DeliveryId, KeyHash, Seq, mutant};
 
-use super::{Fair, Place};
+use super::Fair;
+use super::places::Place;
 use crate::group_partition::GroupPartition;
 use crate::ordering::blockers::{Limit, ReachedLimit};
 use crate::ordering::ready::{OVERTAKEN_MAX, Turn};
@@ -57,7 +58,7 @@ impl Fair {
     /// The keys that can get a lease, best first, except for [`KeyHash::NONE`].
     fn eligible(&self) -> impl Iterator<Item = (Rank, KeyHash)> {
         self.ranking.iter().copied().take_while(|(rank, key)| {
-            let is_retry = || matches!(self.first_from(*key, Place::FIRST), Some(Place::Retry(_)));
+            let is_retry = || matches!(self.ready.first(*key), Some(Place::Retry(_)));
             mutant!("key-limit-spares-retries", return self.free_leases(*rank) > 0 || is_retry());
             self.free_leases(*rank) > 0
         })
@@ -92,8 +93,7 @@ impl Fair {
 
     /// The sequence that a requeued message of a key waits for at the latest, so that a deep backlog does not postpone it for hours.
     pub(crate) fn requeue_limit(&self, key: KeyHash) -> Option<Seq> {
-        let Place::Queued { at, .. } = self.first_from(key, Place::FIRST_QUEUED)? else { return None };
-        Some(at.plus(OVERTAKEN_MAX.into()))
+        Some(self.ready.first_queued(key)?.behind.plus(OVERTAKEN_MAX.into()))
     }
 }
 
@@ -150,7 +150,7 @@ impl GroupPartition {
     #[must_use]
     pub fn resting_keys(&self) -> u64 {
         let Some(fair) = &self.fair else { return 0 };
-        let is_resting = |turn: &Turn| fair.stored.intervals.contains_key(&self.entry(turn.seq).key_hash);
+        let is_resting = |turn: Turn| fair.stored.intervals.contains_key(&self.entry(turn.seq).key_hash);
 
         // `resting` omits isolated messages. Count one key for them, or the demand would be 0 while only they wait.
         let has_isolated = self.lone.iter().take(SCAN_MAX).any(is_resting);
@@ -168,7 +168,7 @@ impl GroupPartition {
             let blocker = fair.leased.range((key, Seq::ZERO)..=(key, Seq::MAX)).next().map(|(_, seq)| seq);
             return Some(ReachedLimit { limit: Limit::KeyLeases, value: fair.max_leases(rank).into(), blocker });
         }
-        let blocker = fair.first_from(key, Place::FIRST).map(Place::seq);
+        let blocker = fair.ready.first(key).map(Place::seq);
         Some(ReachedLimit { limit: Limit::KeyInterval, value: rules.interval_ms.into(), blocker })
     }
 
@@ -208,7 +208,7 @@ impl GroupPartition {
         let keyless = own.map(|own| (own.rank.merge(keyless), KeyHash::NONE));
 
         let (rank, key) = self.eligible_keys().next().into_iter().chain(keyless).min()?;
-        Some((rank, fair.first_from(key, Place::FIRST).expect("fair invariant 2: a ready message is indexed").seq()))
+        Some((rank, fair.ready.first(key).expect("fair invariant 2: a ready message is indexed").seq()))
     }
 
     /// Whether the message at the position must get an entry instead of a lease, because of its key.
@@ -219,7 +219,7 @@ impl GroupPartition {
     /// The first isolated messages whose keys are at no limit.
     pub(crate) fn unlimited_isolated(&self) -> impl Iterator<Item = Turn> {
         let is_free = |turn: &Turn| !self.fair().is_at_limit(self.entry(turn.seq).key_hash);
-        self.lone.iter().take(SCAN_MAX).copied().filter(is_free)
+        self.lone.iter().take(SCAN_MAX).filter(is_free)
     }
 
     fn eligible_keys(&self) -> impl Iterator<Item = (Rank, KeyHash)> {
@@ -230,7 +230,7 @@ impl GroupPartition {
     /// The key whose next lease is kept for an isolated message. Under a limit, its other messages would otherwise take every one.
     fn isolating_key(&self) -> Option<KeyHash> {
         let fair = self.fair.as_ref().filter(|fair| fair.stored.rules.is_limited())?;
-        let turn = self.lone.first().filter(|turn| self.has_fair_turn(fair, **turn))?;
+        let turn = self.lone.first().filter(|turn| self.has_fair_turn(fair, *turn))?;
         Some(self.entry(turn.seq).key_hash).filter(|key| key.is_some())
     }
 }

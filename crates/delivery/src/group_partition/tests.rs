@@ -7,7 +7,7 @@ use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, LeaseTime, MemberId, P
 use super::GroupPartition;
 use crate::admin::reposition::{Reposition, RepositionKind};
 use crate::collections::pair_set::PairSet;
-use crate::entry::State;
+use crate::entry::{Entry, State};
 use crate::lease::{LeaseLimits, LeaseOutcome, LeaseRequest};
 use crate::message_index::{DuePosition, MessageIndex, MessageMeta};
 use crate::ordering::hot_keys::Waiting;
@@ -108,7 +108,9 @@ fn check_finds_a_replay_that_is_not_what_it_was() {
         group.reposition = Some(Reposition { kind: RepositionKind::Purge, to: seq(22), from: seq(1) })
     });
     found("invariant 7, P9", |group| group.again += 1);
-    found("invariant 8, P7", |group| group.entry_mut(seq(3)).cause = Cause::Replayed);
+    found("invariant 8, P7", |group| {
+        _ = group.entries.insert(seq(3), Entry { cause: Cause::Replayed, ..group.entry(seq(3)) })
+    });
 }
 
 #[test]
@@ -160,7 +162,7 @@ fn check_finds_a_delayed_message_that_was_lost_or_came_twice() {
     assert_found("invariant 13", |group| group.due_start = seq(12));
     assert_found("invariant 8", |group| {
         group.ready = PairSet::new();
-        group.entry_mut(seq(3)).state = State::Waiting { fell_due: TopicTime::new(5), requeued: None };
+        group.entries.set_state(seq(3), State::Waiting { fell_due: TopicTime::new(5), requeued: None });
         group.ready.insert((TopicTime::new(5), seq(3)));
     });
 }
@@ -183,8 +185,12 @@ fn check_finds_books_that_do_not_balance() {
 
 #[test]
 fn check_finds_deliveries_without_a_past() {
-    assert_found("invariant 8, P7", |group| group.entry_mut(seq(3)).previous = DeliveryId::ZERO);
-    assert_found("invariant 8, P7", |group| group.entry_mut(seq(3)).attempt = Attempt::ZERO);
+    assert_found("invariant 8, P7", |group| {
+        _ = group.entries.insert(seq(3), Entry { previous: DeliveryId::ZERO, ..group.entry(seq(3)) })
+    });
+    assert_found("invariant 8, P7", |group| {
+        _ = group.entries.insert(seq(3), Entry { attempt: Attempt::ZERO, ..group.entry(seq(3)) })
+    });
     assert_found("invariant 8, P5", |group| {
         let State::Leased(lease) = &mut group.entry_mut(seq(6)).state else { panic!("6 is leased") };
         lease.delivery_id = DeliveryId::new(7);

@@ -110,7 +110,7 @@ impl GroupPartition {
     /// The isolated message that is leased next, unless it is requeued behind other messages.
     #[must_use]
     pub fn next_isolated(&self, rules: &GroupRules, may_pass_over: bool) -> Option<Seq> {
-        let turn = *self.lone.first()?;
+        let turn = self.lone.first()?;
         if let Some(fair) = &self.fair {
             return self.unlimited_isolated().find(|turn| self.has_fair_turn(fair, *turn)).map(|turn| turn.seq);
         }

@@ -3,8 +3,9 @@
 
 use std::num::NonZeroU32;
 
-use mortarmq_types::{DeliveryId, Seq, TopicTime};
+use mortarmq_types::{DeliveryId, KeyHash, Seq, TopicTime};
 
+use crate::collections::delta_set::{DeltaSet, Numbers};
 use crate::entry::{Entry, Requeued, State};
 use crate::fair::Fair;
 use crate::group_partition::GroupPartition;
@@ -14,18 +15,46 @@ use crate::rules::GroupRules;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Turn {
     /// The ready messages below this sequence go first.
-    behind: Seq,
+    pub(crate) behind: Seq,
     /// The delivery that failed. It rotates the failing messages while nothing is published.
-    previous: DeliveryId,
+    pub(crate) previous: DeliveryId,
     pub(crate) seq: Seq,
 }
 
+/// Requeued or isolated messages, in their order.
+pub(crate) type Turns = DeltaSet<Turn, 3>;
+/// Requeued or isolated messages, by key and then in their order.
+pub(crate) type TurnsByKey = DeltaSet<(KeyHash, Turn), 4>;
+
 impl Turn {
-    fn new(seq: Seq, entry: &Entry) -> Self {
+    pub(crate) const FIRST: Self = Self { behind: Seq::ZERO, previous: DeliveryId::ZERO, seq: Seq::ZERO };
+
+    pub(crate) fn new(seq: Seq, entry: &Entry) -> Self {
         match entry.requeued() {
             Some(requeued) => Self { behind: seq.plus(requeued.distance.get().into()), previous: entry.previous, seq },
-            None => Self { behind: Seq::ZERO, previous: DeliveryId::ZERO, seq },
+            None => Self { seq, ..Self::FIRST },
         }
+    }
+}
+
+impl Numbers<3> for Turn {
+    fn to_numbers(self) -> [u64; 3] {
+        [self.behind.get(), self.previous.get(), self.seq.get()]
+    }
+
+    fn from_numbers([behind, previous, seq]: [u64; 3]) -> Self {
+        Self { behind: Seq::new(behind), previous: DeliveryId::new(previous), seq: Seq::new(seq) }
+    }
+}
+
+impl Numbers<4> for (KeyHash, Turn) {
+    fn to_numbers(self) -> [u64; 4] {
+        let [behind, previous, seq] = self.1.to_numbers();
+        [self.0.get(), behind, previous, seq]
+    }
+
+    fn from_numbers([key, turn @ ..]: [u64; 4]) -> Self {
+        (KeyHash::new(key), Turn::from_numbers(turn))
     }
 }
 
@@ -73,7 +102,7 @@ impl GroupPartition {
         if self.has_waited_enough(turn) {
             return true;
         }
-        if self.requeued.first().is_some_and(|first| *first < turn && first.seq < self.position) {
+        if self.requeued.first().is_some_and(|first| first < turn && first.seq < self.position) {
             return false;
         }
 
@@ -100,7 +129,7 @@ impl GroupPartition {
     /// The next offered message to lease, unless the message at the position precedes it.
     pub(crate) fn next_offered(&self, rules: &GroupRules, may_pass_over: bool) -> Option<Seq> {
         match self.requeued.first() {
-            Some(turn) if turn.seq < self.position && self.has_turn(*turn, rules, may_pass_over) => Some(turn.seq),
+            Some(turn) if turn.seq < self.position && self.has_turn(turn, rules, may_pass_over) => Some(turn.seq),
             _ => self.next_in_order(),
         }
     }
@@ -136,9 +165,9 @@ impl GroupPartition {
     pub(crate) fn leave_ready(&mut self, slot: ReadySlot) {
         let (was_ready, seq) = match slot {
             ReadySlot::InOrder(due, seq) => (self.ready.remove(&(due, seq)), seq),
-            ReadySlot::Requeued(turn) => (self.requeued.remove(&turn), turn.seq),
+            ReadySlot::Requeued(turn) => (self.requeued.remove(turn), turn.seq),
             ReadySlot::Isolated(turn) => {
-                self.lone.remove(&turn);
+                self.lone.remove(turn);
                 return;
             }
         };
@@ -150,8 +179,8 @@ impl GroupPartition {
     pub(crate) fn is_in_ready_set(&self, seq: Seq) -> bool {
         match ReadySlot::new(seq, &self.entry(seq)) {
             ReadySlot::InOrder(due, seq) => self.ready.contains(&(due, seq)),
-            ReadySlot::Requeued(turn) => self.requeued.contains(&turn),
-            ReadySlot::Isolated(turn) => self.lone.contains(&turn),
+            ReadySlot::Requeued(turn) => self.requeued.contains(turn),
+            ReadySlot::Isolated(turn) => self.lone.contains(turn),
         }
     }
 }

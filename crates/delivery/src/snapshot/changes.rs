@@ -82,7 +82,7 @@ impl GroupPartitionSnapshot {
         put_list(out, gone.iter(), |out, (seq, _)| out.put_u64(seq.get()));
 
         let all = std::mem::take(&mut self.entries);
-        entries_not_in(&all, &earlier.entries).for_each(|(seq, entry)| self.entries.insert(seq, entry));
+        entries_not_in(&all, &earlier.entries).for_each(|(seq, entry)| _ = self.entries.insert(seq, entry));
         *self.entries.tenures_mut() = all.tenures().clone();
 
         let mut uncounted = all.uncounted.table();
@@ -174,7 +174,7 @@ impl Unchanged {
     }
 
     /// Moves the unchanged entries of each changed queue over to the changed ones, because its head may be another now. Retries stay,
-    /// because they are never ready.
+    /// because there may be a million, unless one is due and comes first: no other can have been ready, or be so now.
     pub(super) fn reopen_queues(&mut self, changed: &mut Vec<(Seq, Entry)>) {
         if !self.group.key_queues.has_pending() {
             return;
@@ -182,9 +182,11 @@ impl Unchanged {
 
         changed.iter().for_each(|(seq, entry)| self.note_queue(*seq, entry));
         for key in std::mem::take(&mut self.queues) {
-            let queue = self.group.key_queues.pending_of(key);
-            let active: Vec<Seq> = queue.filter(|seq| self.group.entries.active().contains_key(seq)).collect();
-            changed.extend(active.into_iter().filter_map(|seq| Some((seq, self.remove(seq)?))));
+            let GroupPartition { key_queues, entries, .. } = &self.group;
+            let due = key_queues.pending_of(key).next().filter(|seq| entries.due().get(*seq).is_some());
+            let active = key_queues.pending_of(key).filter(|seq| entries.active().contains_key(seq));
+            let reopened: Vec<Seq> = active.chain(due).collect();
+            changed.extend(reopened.into_iter().filter_map(|seq| Some((seq, self.remove(seq)?))));
         }
         changed.sort_unstable_by_key(|(seq, _)| *seq);
     }
@@ -234,8 +236,8 @@ fn entries_not_in<'a>(entries: &'a Entries, others: &'a Entries) -> impl Iterato
     let leases = entries.active().iter().filter(|(_, entry)| entry.lease().is_some());
     let active = rows_not_in(entries.active(), others.active()).filter(|(_, entry)| entry.lease().is_none());
 
-    let (own, other) = (entries.retries(), others.retries());
-    let retries = difference(own.unshared(other), other.unshared(own), |(seq, _)| *seq);
+    let tables = [(entries.retries(), others.retries()), (entries.due(), others.due())].into_iter();
+    let retries = tables.flat_map(|(own, other)| difference(own.unshared(other), other.unshared(own), |(seq, _)| *seq));
     leases.map(|(seq, entry)| (*seq, *entry)).chain(active).chain(retries)
 }
 
@@ -320,9 +322,9 @@ mod tests {
             ..waiting
         };
         match kind {
-            0 => group.entries.insert(seq, retry),
+            0 => _ = group.entries.insert(seq, retry),
             1 => _ = group.packed.insert(Waiting { seq, fact, due: TopicTime::ZERO, is_replay: false }),
-            2 => group.entries.insert(seq, waiting),
+            2 => _ = group.entries.insert(seq, waiting),
             _ => {}
         }
     }

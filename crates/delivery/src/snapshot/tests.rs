@@ -165,7 +165,7 @@ fn lease_of(group: &mut GroupPartition, seq: u64) -> &mut Lease {
 
 /// Marks a message as delayed and now due.
 fn fell_due(group: &mut GroupPartition, seq: u64) {
-    group.entry_mut(Seq::new(seq)).state = State::Waiting { fell_due: TopicTime::new(5), requeued: None };
+    group.entries.set_state(Seq::new(seq), State::Waiting { fell_due: TopicTime::new(5), requeued: None });
 }
 
 /// Moves a lease to another consumer.
@@ -369,7 +369,7 @@ fn p6_a_bound_of_retention_that_cannot_be_is_refused() {
     assert_eq!(refused(|group| group.kept_from = Seq::new(11)), "kept_from");
     let passed = |group: &mut GroupPartition| (group.kept_from, group.due_start) = (Seq::new(9), Seq::new(9));
     assert_eq!(refused_of(trimmed(), passed), "state", "8 waits and would never leave");
-    assert_eq!(refused_of(trimmed(), |group| group.sources.clear()), "state", "4 has no bytes any more");
+    assert_eq!(refused_of(trimmed(), |group| group.sources = Default::default()), "state", "4 has no bytes any more");
     assert_eq!(refused_of(trimmed(), |group| group.due_start = Seq::new(5)), "kept_from");
 }
 

@@ -17,7 +17,6 @@ use crate::state::index_window::IndexWindow;
 use crate::state::queues::lifetime::Lifetime;
 use crate::state::quota::Quota;
 use crate::state::{PartitionState, State, Topic};
-use imbl::OrdMap;
 use mortarmq_types::{Seq, TopicIncarnation, mutant};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -149,7 +148,7 @@ pub(crate) fn empty_partition(apply_version: u32) -> PartitionState {
         bytes: 0,
         facts,
         schedule,
-        pins: OrdMap::new(),
+        pins: Default::default(),
         kept: Kept::default(),
         uniqueness: Default::default(),
     }

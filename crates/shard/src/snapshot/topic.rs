@@ -64,7 +64,6 @@ use crate::state::marks::{Mark, Marks};
 use crate::state::queues::lifetime::Lifetime;
 use crate::state::{PartitionState, Topic};
 use bytes::{BufMut, BytesMut};
-use imbl::OrdMap;
 use mortarmq_delivery::{Delayed, DuePosition, MessageMeta, Now};
 use mortarmq_types::{
     CommitIndex, Epoch, KeyHash, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation, TopicTime, WallTime, mutant,
@@ -276,7 +275,15 @@ pub(super) fn take_partition(
     if let Some(gone) = schedule.first_among(Seq::ZERO..kept.first_seq) {
         return Err(body.wrong("first_seq", gone.seq.get()));
     }
-    Ok(PartitionState { last_seq, bytes, facts, schedule, pins: OrdMap::new(), kept, uniqueness: Default::default() })
+    Ok(PartitionState {
+        last_seq,
+        bytes,
+        facts,
+        schedule,
+        pins: Default::default(),
+        kept,
+        uniqueness: Default::default(),
+    })
 }
 
 pub(super) fn put_producers(out: &mut BytesMut, producers: &Producers) {

@@ -242,7 +242,7 @@ pub struct PartitionState {
     /// Delayed messages that some group has not yet seen become due.
     pub schedule: Schedule,
     /// Dead letters that hold a redriven message's payload, each with the group that must settle it. Their segments are kept.
-    pub(crate) pins: OrdMap<Seq, GroupId>,
+    pub(crate) pins: pins::Pins,
     /// The retention state.
     pub kept: Kept,
     pub(crate) uniqueness: UniquenessRuns,

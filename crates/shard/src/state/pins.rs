@@ -3,12 +3,12 @@
 use super::groups::Groups;
 use super::{PartitionState, State, Topic, topic_of};
 use crate::names::{dead_letter_name, name_key};
-use imbl::OrdMap;
+use mortarmq_delivery::ChunkedMap;
 use mortarmq_types::{GroupId, Partition, Seq, TopicIncarnation, mutant};
 use std::collections::BTreeMap;
 
 /// The pinned dead letters of one partition of one dead-letter topic, by sequence.
-pub(crate) type Pins = OrdMap<Seq, GroupId>;
+pub(crate) type Pins = ChunkedMap<Seq, GroupId>;
 
 impl PartitionState {
     /// The lowest dead letter that a redriven message is read from. Its segment and all later ones must be kept.
@@ -17,7 +17,7 @@ impl PartitionState {
     /// P4.
     #[must_use]
     pub fn lowest_pin(&self) -> Option<Seq> {
-        self.pins.get_min().map(|(seq, _)| *seq)
+        self.pins.first().map(|(seq, _)| *seq)
     }
 
     /// Whether a redriven message is read from this dead letter.
