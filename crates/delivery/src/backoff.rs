@@ -49,6 +49,7 @@ mod tests {
             backoff_max_ms: max,
             max_passed_over: 1,
             exempt_retries: 0,
+            caps_hot_keys: false,
             max_acked_ahead: 0,
             max_in_flight: 0,
             max_attempts: 0,

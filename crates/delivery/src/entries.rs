@@ -11,10 +11,11 @@ use mortarmq_types::{DeliveryId, Seq, TopicTime};
 use crate::collections::chunked::ChunkedMap;
 use crate::entry::{Entry, Lease, State};
 use crate::eviction::uncounted::Uncounted;
+use crate::ordering::hot_keys::KeyCounts;
 use crate::retries::{Retries, Row};
 use crate::tenure::{Granted, Tenures};
 
-/// Entries by sequence. A clone copies only a few pointers.
+/// Entries by sequence. A clone shares the tables.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Entries {
     active: ChunkedMap<Seq, Entry>,
@@ -24,6 +25,7 @@ pub(crate) struct Entries {
     tenures: Arc<Tenures>,
     /// The total size of the waiting entries. No wait may start or end through [`Self::active_mut`].
     waiting_bytes: u64,
+    waiting_by_key: KeyCounts,
     /// The bytes that a byte limit ignores. The table follows the state of each entry, and also covers packed
     /// and delayed messages.
     pub(crate) uncounted: Uncounted,
@@ -124,9 +126,9 @@ impl Entries {
         };
 
         if let Some(old) = &old {
-            self.waiting_bytes -= old.waiting_bytes();
+            self.uncount(old);
         }
-        self.waiting_bytes += entry.waiting_bytes();
+        self.count(&entry);
         self.uncounted.set_ready(seq, entry.is_waiting());
         old
     }
@@ -140,7 +142,7 @@ impl Entries {
 
     pub(crate) fn remove(&mut self, seq: Seq) -> Option<Entry> {
         let entry = self.active.remove(&seq).or_else(|| self.remove_row(seq))?;
-        self.waiting_bytes -= entry.waiting_bytes();
+        self.uncount(&entry);
         Some(entry)
     }
 
@@ -164,6 +166,26 @@ impl Entries {
         self.insert(seq, Entry { state, ..entry });
     }
 
+    #[inline]
+    fn count(&mut self, entry: &Entry) {
+        if entry.is_waiting() {
+            self.waiting_bytes += entry.waiting_bytes();
+            self.waiting_by_key.add(entry.key_hash);
+        }
+    }
+
+    #[inline]
+    fn uncount(&mut self, entry: &Entry) {
+        if entry.is_waiting() {
+            self.waiting_bytes -= entry.waiting_bytes();
+            self.waiting_by_key.remove(entry.key_hash);
+        }
+    }
+
+    pub(crate) const fn waiting_by_key(&self) -> &KeyCounts {
+        &self.waiting_by_key
+    }
+
     pub(crate) const fn waiting_bytes(&self) -> u64 {
         self.waiting_bytes
     }
@@ -175,6 +197,13 @@ impl Entries {
     /// Mutable access to the tenures. Copies them if a snapshot shares them.
     pub(crate) fn tenures_mut(&mut self) -> &mut Tenures {
         Arc::make_mut(&mut self.tenures)
+    }
+
+    /// Asserts that the derived data follows from the entries.
+    pub(crate) fn check_counts(&self) {
+        let mut recounted = Self::default();
+        self.iter().for_each(|(_, entry)| recounted.count(&entry));
+        assert_eq!(self.waiting_by_key, recounted.waiting_by_key, "the waiting entries of each key");
     }
 
     /// Asserts the invariants of the entries and the tenures.

@@ -52,7 +52,7 @@ use crate::lease::index::LeaseIndex;
 use crate::message_index::{DuePosition, MessageIndex};
 use crate::ordering::hot_keys::Packed;
 use crate::ordering::key_queues::KeyQueues;
-use crate::ordering::ready::Turns;
+use crate::ordering::ready::{Turns, TurnsByKey};
 use crate::rules::{GroupRules, Now, Order};
 use crate::runs::Runs;
 use crate::tenure::Granted;
@@ -105,6 +105,8 @@ pub struct GroupPartition {
     pub(crate) requeued: Turns,
     /// Isolated messages that can be leased now.
     pub(crate) lone: Turns,
+    /// The messages of `lone`, by key.
+    pub(crate) lone_by_key: TurnsByKey,
     /// The live leases, by deadline and by member.
     pub(crate) lease_index: LeaseIndex,
     /// Unreadable messages.
@@ -166,6 +168,7 @@ impl GroupPartition {
             ready: PairSet::new(),
             requeued: Turns::default(),
             lone: Turns::default(),
+            lone_by_key: TurnsByKey::default(),
             lease_index: LeaseIndex::default(),
             held: BTreeSet::new(),
             sources: ChunkedMap::default(),

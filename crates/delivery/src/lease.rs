@@ -390,6 +390,9 @@ impl GroupPartition {
         self.key_queues.begin_lease(key, seq);
         self.lease_index.insert(IndexedLease { seq, deadline, member, is_isolated: alone });
         self.index_lease(key, seq, delivery_id, call);
+        if alone {
+            self.end_isolated_turn(key, delivery_id);
+        }
         if leased.cause != Cause::First {
             self.retries_by[usize::from(leased.cause.number())] += 1;
         }

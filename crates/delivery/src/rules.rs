@@ -26,6 +26,9 @@ pub struct GroupRules {
     pub max_passed_over: u32,
     /// Maximum retries in backoff that do not count toward `max_passed_over`.
     pub exempt_retries: u32,
+    /// Whether a hot key is kept from holding up the others even if its messages cannot be packed. Up to `exempt_retries` waiting
+    /// entries beyond the shares of their keys then do not count toward `max_passed_over`, and isolated messages take turns.
+    pub caps_hot_keys: bool,
     /// Maximum settled messages past the oldest unsettled one. At the limit, nothing new is offered. 0 = no limit.
     pub max_acked_ahead: u32,
     /// Maximum live leases in this partition. 0 = no limit.

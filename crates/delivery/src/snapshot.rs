@@ -6,7 +6,7 @@
 //!
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|
-//! | version | 1 | 1; from apply version 3 on, 2 once a single message was changed, or 3 with queue limits; from apply version 4 on, 4 if it is fair or has superseded a message | a layout that this build would misread (P11) |
+//! | version | 1 | 1; from apply version 3 on, 2 once a single message was changed, or 3 with queue limits; from apply version 4 on, 4 if it is fair or has superseded a message; from apply version 5 on, 5 if it is fair | a layout that this build would misread (P11) |
 //! | order | 1 | 0 none, 1 by key; 2 and 3 likewise, while changing to that order | spurious or missing key queues (P8) |
 //! | start | 8 | first sequence that the group must deliver, at least 1 | counters that start elsewhere (P9) |
 //! | position | 8 | all sequences below were offered, dropped or skipped | messages skipped or offered again as new (P4, P10) |
@@ -124,7 +124,7 @@ use crate::runs::{Kind, Run, Runs};
 pub use changes::Unchanged;
 
 /// The newest version of the layout.
-pub const SNAPSHOT_VERSION: u8 = 4;
+pub const SNAPSHOT_VERSION: u8 = 5;
 
 /// An error from decoding a `GroupPartition`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -250,6 +250,9 @@ impl GroupPartitionSnapshot {
 
     /// The oldest layout that can hold this state.
     fn version(&self) -> u8 {
+        if self.fair.as_ref().is_some_and(|fair| fair.last_isolated.is_some()) {
+            return 5;
+        }
         if self.fair.is_some() || self.dropped_by[usize::from(DropReason::Superseded.number())] > 0 {
             return 4;
         }
@@ -365,7 +368,7 @@ impl GroupPartition {
 
 /// The number of drop counters in a version of the layout.
 const fn drop_reasons(version: u8) -> usize {
-    6 + version as usize
+    if version < 4 { 6 + version as usize } else { 10 }
 }
 
 /// Reads the optional parts at the end.
@@ -394,7 +397,7 @@ fn take_parts(
     }
     if parts & PART_FAIR != 0 {
         let mut fair = unchanged.fair;
-        let stored = fair::take(fields, std::mem::take(&mut fair.stored.latest))?;
+        let stored = fair::take(fields, version, std::mem::take(&mut fair.stored.latest))?;
         if stored.indexed_below.is_some() && group.reordering.is_some() {
             return Err(SnapshotError::Field { field: "order", found: 2 });
         }

@@ -285,6 +285,9 @@ rules! {
 
     // Version 5: keys and limits.
 
+    /// Before, the due retries and redriven messages of one key could use up `max_passed_over`, and its isolated messages went first.
+    HotKeysAreCapped, since 5;
+
     // Version 5: unique jobs.
 
     /// Before, no header made a message unique or distinct, so only a group's `keep_latest` decided what was superseded.

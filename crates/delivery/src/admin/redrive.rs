@@ -213,7 +213,7 @@ impl GroupPartition {
         if self.owes(seq, due) || due.is_some_and(|due| is_ahead(DuePosition { due, seq })) {
             return Err(Refused::Unsettled);
         }
-        if self.has_room(rules) { Ok(()) } else { Err(Refused::Full) }
+        if self.has_room_for_redrive(redriven.key_hash, rules) { Ok(()) } else { Err(Refused::Full) }
     }
 
     /// Enqueues again a message that this group dead-lettered.

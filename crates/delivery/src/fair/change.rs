@@ -32,6 +32,9 @@ impl GroupPartition {
         let is_outdated = rules.fair.is_none() || self.order != rules.order;
         let fair = self.fair.get_or_insert_default();
         fair.set_rules(rules.fair.unwrap_or_default());
+        if rules.caps_hot_keys {
+            fair.stored.last_isolated.get_or_insert_default();
+        }
         if is_outdated && fair.stored.indexed_below.is_some() {
             fair.drop_index();
         }

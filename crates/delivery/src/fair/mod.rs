@@ -2,7 +2,7 @@
 //!
 //! The position runs ahead of the consumers, so that a quiet key is found behind a flood. This module indexes the ready messages by
 //! key. `turns` chooses the next one, `intervals` spaces the leases of a key, `latest` drops the messages that a later one
-//! supersedes, and `change` turns all of this on and off.
+//! supersedes, `isolated` gives poison messages their turns, and `change` turns all of this on and off.
 //!
 //! # Invariants
 //! 1. `ready` holds exactly the indexed messages that are ready and not isolated, and `leased` those that are leased.
@@ -12,6 +12,7 @@
 
 mod change;
 pub(crate) mod intervals;
+pub(crate) mod isolated;
 pub(crate) mod latest;
 mod places;
 pub(crate) mod turns;
@@ -21,6 +22,7 @@ use std::collections::BTreeSet;
 use mortarmq_types::{DeliveryId, KeyHash, Seq};
 
 use self::intervals::LastLease;
+use self::isolated::LastIsolated;
 use self::latest::Latest;
 use self::places::Places;
 use self::turns::Rank;
@@ -52,6 +54,8 @@ pub(crate) struct Stored {
     pub(crate) indexed_below: Option<Seq>,
     /// The latest delivery of the shard that this partition has seen. Unlike a counter of its own, it orders turns across partitions.
     pub(crate) clock: DeliveryId,
+    /// Set if isolated messages take turns.
+    pub(crate) last_isolated: Option<LastIsolated>,
     pub(crate) keys: ChunkedMap<KeyHash, Key>,
     pub(crate) intervals: ChunkedMap<KeyHash, LastLease>,
     pub(crate) latest: Latest,
@@ -204,8 +208,8 @@ impl GroupPartition {
     /// # Errors
     /// A key that has a row but no message, or the reverse.
     pub(crate) fn index_keys(&self, mut fair: Fair, stored: Stored, entries: &[(Seq, Entry)]) -> Result<Fair, KeyHash> {
-        let Stored { rules, indexed_below, clock, keys, intervals, latest, unique_leases } = stored;
-        fair.stored = Stored { rules, indexed_below, clock, latest, unique_leases, ..fair.stored };
+        let Stored { rules, indexed_below, clock, last_isolated, keys, intervals, latest, unique_leases } = stored;
+        fair.stored = Stored { rules, indexed_below, clock, last_isolated, latest, unique_leases, ..fair.stored };
         intervals.iter().for_each(|(key, last)| _ = fair.set_interval(*key, Some(*last)));
 
         for (seq, entry) in entries.iter().filter(|(seq, _)| Some(*seq) < indexed_below) {

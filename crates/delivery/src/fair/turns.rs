@@ -8,7 +8,7 @@ use super::Fair;
 use super::places::Place;
 use crate::group_partition::GroupPartition;
 use crate::ordering::blockers::{Limit, ReachedLimit};
-use crate::ordering::ready::{OVERTAKEN_MAX, Turn};
+use crate::ordering::ready::OVERTAKEN_MAX;
 use crate::rules::GroupRules;
 
 /// A key's claim to the next lease. The lowest wins, also across the partitions of a group.
@@ -56,7 +56,7 @@ impl Rank {
 
 impl Fair {
     /// The keys that can get a lease, best first, except for [`KeyHash::NONE`].
-    fn eligible(&self) -> impl Iterator<Item = (Rank, KeyHash)> {
+    pub(super) fn eligible(&self) -> impl Iterator<Item = (Rank, KeyHash)> {
         self.ranking.iter().copied().take_while(|(rank, key)| {
             let is_retry = || matches!(self.ready.first(*key), Some(Place::Retry(_)));
             mutant!("key-limit-spares-retries", return self.free_leases(*rank) > 0 || is_retry());
@@ -100,7 +100,7 @@ impl Fair {
 impl GroupPartition {
     /// The ranks of the keys that can get a lease, best first. Messages without a key are not included.
     pub fn ranks(&self, rules: &GroupRules) -> impl Iterator<Item = Rank> {
-        let is_open = !self.is_repositioning() && !self.is_in_flight_full(rules);
+        let is_open = self.is_open(rules);
         self.eligible_keys().take_while(move |_| is_open).map(|(rank, _)| rank)
     }
 
@@ -108,7 +108,7 @@ impl GroupPartition {
     #[must_use]
     pub fn keyless_rank(&self, rules: &GroupRules) -> (Rank, bool) {
         let state = self.fair.as_ref().map(|fair| fair.key(KeyHash::NONE)).unwrap_or_default();
-        (state.rank, state.ready > 0 && !self.is_repositioning() && !self.is_in_flight_full(rules))
+        (state.rank, state.ready > 0 && self.is_open(rules))
     }
 
     /// The number of offered messages that separate consumers could lease now. It is exact without limits per key. With them, it can
@@ -150,10 +150,9 @@ impl GroupPartition {
     #[must_use]
     pub fn resting_keys(&self) -> u64 {
         let Some(fair) = &self.fair else { return 0 };
-        let is_resting = |turn: Turn| fair.stored.intervals.contains_key(&self.entry(turn.seq).key_hash);
 
         // `resting` omits isolated messages. Count one key for them, or the demand would be 0 while only they wait.
-        let has_isolated = self.lone.iter().take(SCAN_MAX).any(is_resting);
+        let has_isolated = self.isolated_candidates().any(|(key, _)| fair.stored.intervals.contains_key(&key));
         fair.resting.max(u64::from(has_isolated))
     }
 
@@ -216,24 +215,16 @@ impl GroupPartition {
         self.fair.as_ref().is_some_and(|fair| fair.is_at_limit(key) || self.isolating_key() == Some(key))
     }
 
-    /// The first isolated messages whose keys are at no limit.
-    pub(crate) fn unlimited_isolated(&self) -> impl Iterator<Item = Turn> {
-        let is_free = |turn: &Turn| !self.fair().is_at_limit(self.entry(turn.seq).key_hash);
-        self.lone.iter().take(SCAN_MAX).filter(is_free)
-    }
-
     fn eligible_keys(&self) -> impl Iterator<Item = (Rank, KeyHash)> {
         let isolating = self.isolating_key();
         self.fair.iter().flat_map(|fair| fair.eligible()).filter(move |(_, key)| Some(*key) != isolating)
     }
 
-    /// The key whose next lease is kept for an isolated message. Under a limit, its other messages would otherwise take every one.
-    fn isolating_key(&self) -> Option<KeyHash> {
-        let fair = self.fair.as_ref().filter(|fair| fair.stored.rules.is_limited())?;
-        let turn = self.lone.first().filter(|turn| self.has_fair_turn(fair, *turn))?;
-        Some(self.entry(turn.seq).key_hash).filter(|key| key.is_some())
+    /// Whether the partition as a whole can grant a lease.
+    pub(super) fn is_open(&self, rules: &GroupRules) -> bool {
+        !self.is_repositioning() && !self.is_in_flight_full(rules)
     }
 }
 
 /// The most keys or isolated messages that one query visits.
-const SCAN_MAX: usize = 64;
+pub(super) const SCAN_MAX: usize = 64;

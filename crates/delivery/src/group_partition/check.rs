@@ -28,6 +28,7 @@ impl GroupPartition {
         assert_eq!(counters.difference(), 0, "invariant 7, P9: {counters:?}");
         self.check_deliveries();
         self.check_sizes(last_seq);
+        self.entries.check_counts();
     }
 
     /// Checks invariant 13 against the partition's schedule.

@@ -99,9 +99,10 @@ impl GroupPartition {
     pub fn limited_entries(&self, rules: &GroupRules) -> u64 {
         let deferred = self.jobs.as_ref().map_or(0, |jobs| jobs.exempt_entries);
         let retries = self.scheduled().min(rules.exempt_retries.into());
+        let excess = self.excess_entries(rules).min(rules.exempt_retries.into());
 
-        // A retry that has been deferred before is in both numbers.
-        self.passed_over().saturating_sub(deferred + retries) + self.intervals()
+        // A message that has been deferred before can be in two of the numbers.
+        self.passed_over().saturating_sub(deferred + retries + excess) + self.intervals()
     }
 
     /// The delay time until which a message is deferred.
@@ -251,8 +252,9 @@ impl GroupPartition {
 
     /// Defers a new entry, which joins its key's queue only when it is due.
     pub(super) fn defer_outside_key(&mut self, seq: Seq, due: TopicTime) {
-        let later_key = std::mem::replace(&mut self.entry_mut(seq).key_hash, KeyHash::NONE);
-        self.entries.set_state(seq, State::Deferred { later_key });
+        let entry = self.entry(seq);
+        let state = State::Deferred { later_key: entry.key_hash };
+        self.entries.insert(seq, Entry { key_hash: KeyHash::NONE, state, ..entry });
         self.defer(seq, due);
     }
 
@@ -268,7 +270,7 @@ impl GroupPartition {
             self.entries.set_state(seq, State::Waiting { fell_due: due.max(TopicTime::new(1)), requeued: None });
         }
         if later_key.is_some() {
-            self.entry_mut(seq).key_hash = later_key;
+            self.entries.insert(seq, Entry { key_hash: later_key, ..self.entry(seq) });
             self.join_key(later_key, seq);
         }
 

@@ -111,8 +111,8 @@ impl GroupPartition {
     #[must_use]
     pub fn next_isolated(&self, rules: &GroupRules, may_pass_over: bool) -> Option<Seq> {
         let turn = self.lone.first()?;
-        if let Some(fair) = &self.fair {
-            return self.unlimited_isolated().find(|turn| self.has_fair_turn(fair, *turn)).map(|turn| turn.seq);
+        if self.fair.is_some() {
+            return self.next_fair_isolated().map(|(_, turn)| turn.seq);
         }
         self.has_turn(turn, rules, may_pass_over).then_some(turn.seq)
     }

@@ -8,10 +8,14 @@
 //! A fair group also packs the messages that are in no queue, because they have no key or the group has no order. Such a message
 //! becomes a ready entry when another one of its key is leased for the first time, or dropped.
 //!
+//! Due retries and redriven messages have a history, and a change of order unpacks messages. So a key can have more waiting entries
+//! than its share. This *excess* does not count toward `max_passed_over` either.
+//!
 //! In all other respects packed messages are ordinary unsettled messages: they count toward the depth, a purge or a seek forwards
 //! drops them, and a seek backwards leaves them unchanged. Expiry is detected once the message is an entry and about to be
 //! offered.
 
+mod counts;
 mod packed;
 
 use std::ops::Range;
@@ -24,6 +28,7 @@ use crate::group_partition::GroupPartition;
 use crate::message_index::MessageMeta;
 use crate::rules::{GroupRules, Order};
 
+pub(crate) use counts::KeyCounts;
 pub(crate) use packed::{Packed, Waiting};
 
 /// Maximum entries per key, reached with the default `max_passed_over` or more.
@@ -69,6 +74,29 @@ impl GroupPartition {
         mutant!(RetryBlocksPartition, limit *= u64::from(self.scheduled() == 0));
 
         self.limited_entries(rules) < limit && self.packed.len() < PACKED_MAX
+    }
+
+    /// Whether a message of this key may be redriven. A redrive can wait, so it adds no excess that would count toward the limit.
+    pub(crate) fn has_room_for_redrive(&self, key: KeyHash, rules: &GroupRules) -> bool {
+        self.has_room(rules) && !(self.is_hot(key, rules) && self.excess_entries(rules) >= rules.exempt_retries.into())
+    }
+
+    /// Whether a further entry of this key would add to an excess.
+    #[must_use]
+    pub fn is_hot(&self, key: KeyHash, rules: &GroupRules) -> bool {
+        self.excess_entries(rules) > 0 && self.entries.waiting_by_key().of(key) >= key_entries_max(rules).into()
+    }
+
+    /// The number of waiting entries beyond the shares of their keys. It is 0 in a group that ignores keys.
+    pub(crate) fn excess_entries(&self, rules: &GroupRules) -> u64 {
+        if !rules.caps_hot_keys || (rules.fair.is_none() && rules.order == Order::None) {
+            return 0;
+        }
+
+        let counts = self.entries.waiting_by_key();
+        let share = key_entries_max(rules);
+        let keyless = if rules.fair.is_some() { counts.of(KeyHash::NONE) } else { 0 };
+        counts.beyond(share) + keyless.saturating_sub(share.into())
     }
 
     /// Stores a message that is offered but not leased, and makes it ready unless it waits for its key.
@@ -240,7 +268,7 @@ impl GroupPartition {
     }
 }
 
-/// The maximum number of entries per key.
+/// A key's share of the entries.
 fn key_entries_max(rules: &GroupRules) -> u32 {
     (rules.max_passed_over / CROWDED_KEYS).clamp(1, if rules.fair.is_some() { WAITING_MAX } else { KEY_ENTRIES_MAX })
 }
@@ -275,6 +303,7 @@ mod tests {
         backoff_max_ms: 0,
         max_passed_over: 200,
         exempt_retries: 0,
+        caps_hot_keys: false,
         max_acked_ahead: 0,
         max_in_flight: 0,
         max_attempts: 0,

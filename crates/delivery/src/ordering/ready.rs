@@ -7,7 +7,6 @@ use mortarmq_types::{DeliveryId, KeyHash, Seq, TopicTime};
 
 use crate::collections::delta_set::{DeltaSet, Numbers};
 use crate::entry::{Entry, Requeued, State};
-use crate::fair::Fair;
 use crate::group_partition::GroupPartition;
 use crate::rules::GroupRules;
 
@@ -63,13 +62,13 @@ impl Numbers<4> for (KeyHash, Turn) {
 pub(crate) enum ReadySlot {
     InOrder(TopicTime, Seq),
     Requeued(Turn),
-    Isolated(Turn),
+    Isolated(KeyHash, Turn),
 }
 
 impl ReadySlot {
     pub(crate) fn new(seq: Seq, entry: &Entry) -> Self {
         if entry.alone {
-            Self::Isolated(Turn::new(seq, entry))
+            Self::Isolated(entry.key_hash, Turn::new(seq, entry))
         } else if entry.requeued().is_some() {
             Self::Requeued(Turn::new(seq, entry))
         } else {
@@ -113,15 +112,8 @@ impl GroupPartition {
         }
     }
 
-    /// As [`Self::has_turn`], for an isolated message of a fair group.
-    pub(crate) fn has_fair_turn(&self, fair: &Fair, turn: Turn) -> bool {
-        self.has_waited_enough(turn)
-            || !fair.has_eligible()
-            || self.next_in_order().is_some_and(|next| turn.behind <= next)
-    }
-
     /// Whether a message is not requeued, or too many others have overtaken it.
-    fn has_waited_enough(&self, turn: Turn) -> bool {
+    pub(crate) fn has_waited_enough(&self, turn: Turn) -> bool {
         let requeued = self.entry(turn.seq).requeued();
         requeued.is_none_or(|requeued| (self.delivered as u32).wrapping_sub(requeued.acks) >= OVERTAKEN_MAX)
     }
@@ -135,7 +127,7 @@ impl GroupPartition {
     }
 
     /// The first ready message that has kept its place. One above the position waits for the replay (P8).
-    fn next_in_order(&self) -> Option<Seq> {
+    pub(crate) fn next_in_order(&self) -> Option<Seq> {
         self.ready.first().map(|(_, seq)| seq).filter(|seq| *seq < self.position)
     }
 
@@ -154,7 +146,10 @@ impl GroupPartition {
         let (is_new, seq) = match slot {
             ReadySlot::InOrder(due, seq) => (self.ready.insert((due, seq)), seq),
             ReadySlot::Requeued(turn) => (self.requeued.insert(turn), turn.seq),
-            ReadySlot::Isolated(turn) => return self.lone.insert(turn),
+            ReadySlot::Isolated(key, turn) => {
+                self.lone_by_key.insert((key, turn));
+                return self.lone.insert(turn);
+            }
         };
         if is_new && self.fair.is_some() {
             self.index_ready(seq);
@@ -166,7 +161,8 @@ impl GroupPartition {
         let (was_ready, seq) = match slot {
             ReadySlot::InOrder(due, seq) => (self.ready.remove(&(due, seq)), seq),
             ReadySlot::Requeued(turn) => (self.requeued.remove(turn), turn.seq),
-            ReadySlot::Isolated(turn) => {
+            ReadySlot::Isolated(key, turn) => {
+                self.lone_by_key.remove((key, turn));
                 self.lone.remove(turn);
                 return;
             }
@@ -180,7 +176,7 @@ impl GroupPartition {
         match ReadySlot::new(seq, &self.entry(seq)) {
             ReadySlot::InOrder(due, seq) => self.ready.contains(&(due, seq)),
             ReadySlot::Requeued(turn) => self.requeued.contains(turn),
-            ReadySlot::Isolated(turn) => self.lone.contains(turn),
+            ReadySlot::Isolated(_, turn) => self.lone.contains(turn),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Snapshot encoding of a fair group's keys. It ends a snapshot of version 4. Each list has a count (8 bytes) and ascends.
+//! Snapshot encoding of a fair group's keys. It ends a snapshot of version 4 or 5. Each list has a count (8 bytes) and ascends.
 //!
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|
@@ -6,6 +6,7 @@
 //! | superseding | 1 | 1 with `keeps_latest`; from apply version 5 on, plus 2 with `follows_uniqueness` | |
 //! | indexed_below | 8 | 0 without an index; otherwise 1 more than the first entry that it lacks, or all ones | a change that stops halfway |
 //! | clock | 8 | the latest delivery that the partition has seen | replicas that deliver differently |
+//! | last_isolated | 8, 8 | from version 5 on: the key hash and delivery of the latest isolated lease | as above |
 //! | keys | n × 24 | hash, and the delivery and sequence since which the key waits | as above |
 //! | intervals | n × 24 | hash, and the cluster time and lease time of the key's last lease | a lease too soon after a restart |
 //! | scanned_to | 8 | with either rule, as are the next two: the end of the scan | a message that supersedes none |
@@ -19,6 +20,7 @@ use mortarmq_types::{DeliveryId, KeyHash, LeaseTime, Seq, TopicTime, mutant};
 use super::{Fields, NUMBER_MAX, SnapshotError};
 use crate::collections::chunked::ChunkedMap;
 use crate::fair::intervals::LastLease;
+use crate::fair::isolated::LastIsolated;
 use crate::fair::latest::Latest;
 use crate::fair::turns::Rank;
 use crate::fair::{Key, Stored};
@@ -30,6 +32,10 @@ pub(super) fn put(out: &mut BytesMut, fair: &Stored) {
     out.put_u8(u8::from(fair.rules.keeps_latest) | u8::from(fair.rules.follows_uniqueness) << 1);
     out.put_u64(fair.indexed_below.map_or(0, |end| end.get().saturating_add(1)));
     out.put_u64(fair.clock.get());
+    if let Some(last) = fair.last_isolated {
+        out.put_u64(last.key.get());
+        out.put_u64(last.delivery.get());
+    }
 
     put_rows(out, &fair.keys, |hash, key| [hash.get(), key.rank.since.0.get(), key.rank.since.1.get()]);
     put_rows(out, &fair.intervals, |hash, last| [hash.get(), last.cluster.get(), last.lease.get()]);
@@ -45,7 +51,7 @@ pub(super) fn put(out: &mut BytesMut, fair: &Stored) {
 }
 
 /// The counts of the keys are left at 0. The latest messages join the `unchanged` ones.
-pub(super) fn take(fields: &mut Bytes, unchanged: Latest) -> Result<Stored, SnapshotError> {
+pub(super) fn take(fields: &mut Bytes, version: u8, unchanged: Latest) -> Result<Stored, SnapshotError> {
     let (max_leases, interval_ms) = (fields.try_get_u32()?, fields.try_get_u32()?);
     let rules = match fields.try_get_u8()? {
         flags @ 0..4 => {
@@ -58,6 +64,7 @@ pub(super) fn take(fields: &mut Bytes, unchanged: Latest) -> Result<Stored, Snap
         number => number.checked_sub(1).map(Seq::new),
     };
     let clock = DeliveryId::new(fields.u64_in("clock", 0, NUMBER_MAX)?);
+    let last_isolated = if version >= 5 { Some(take_last_isolated(fields, clock)?) } else { None };
 
     let keys = take_rows(fields, "keys", |[hash, delivery, seq]| {
         let mut since = (DeliveryId::new(delivery), Seq::new(seq));
@@ -74,7 +81,7 @@ pub(super) fn take(fields: &mut Bytes, unchanged: Latest) -> Result<Stored, Snap
     } else {
         ChunkedMap::default()
     };
-    Ok(Stored { rules, indexed_below, clock, keys, intervals, latest, unique_leases })
+    Ok(Stored { rules, indexed_below, clock, last_isolated, keys, intervals, latest, unique_leases })
 }
 
 fn take_latest(fields: &mut Bytes, mut latest: Latest) -> Result<Latest, SnapshotError> {
@@ -87,6 +94,11 @@ fn take_latest(fields: &mut Bytes, mut latest: Latest) -> Result<Latest, Snapsho
 
     latest.outdated = take_rows(fields, "outdated", |[seq, by]| (Seq::new(seq), Seq::new(by)))?;
     Ok(latest)
+}
+
+fn take_last_isolated(fields: &mut Bytes, clock: DeliveryId) -> Result<LastIsolated, SnapshotError> {
+    let key = KeyHash::new(fields.try_get_u64()?);
+    Ok(LastIsolated { key, delivery: DeliveryId::new(fields.u64_in("last_isolated", 0, clock.get())?) })
 }
 
 fn put_rows<K: Ord + Copy, V: Clone, const N: usize>(

@@ -121,7 +121,7 @@ impl GroupPartition {
         for (_, slot) in heads {
             match slot {
                 ReadySlot::InOrder(due, seq) => in_order.push((due, seq)),
-                ReadySlot::Requeued(_) | ReadySlot::Isolated(_) => _ = self.enter_ready(slot),
+                ReadySlot::Requeued(_) | ReadySlot::Isolated(..) => _ = self.enter_ready(slot),
             }
         }
         self.ready.extend(in_order);

@@ -38,6 +38,7 @@ const RULES: GroupRules = GroupRules {
     queue_end: None,
     fair: None,
     exempt_retries: 0,
+    caps_hot_keys: false,
 };
 const NOW: Now = Now { cluster: TopicTime::new(50), lease: LeaseTime::new(40), delay: TopicTime::new(50) };
 const LAST_SEQ: Seq = Seq::new(10);

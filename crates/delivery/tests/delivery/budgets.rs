@@ -77,6 +77,7 @@ const RULES: GroupRules = GroupRules {
     queue_end: None,
     fair: None,
     exempt_retries: 0,
+    caps_hot_keys: false,
 };
 
 impl TestRun {

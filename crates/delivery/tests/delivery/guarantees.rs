@@ -81,6 +81,7 @@ impl Bench {
                 queue_end: None,
                 fair: None,
                 exempt_retries: 0,
+                caps_hot_keys: false,
             },
             facts: keys.iter().map(fact).collect(),
             known: usize::MAX,

@@ -33,6 +33,7 @@ const fn rules(order: Order, max_passed_over: u32) -> GroupRules {
         queue_end: None,
         fair: None,
         exempt_retries: 0,
+        caps_hot_keys: false,
     }
 }
 

@@ -17,6 +17,7 @@ use crate::command::Deliver;
 use crate::effect::Effect;
 use crate::settings::Setting;
 use crate::state::{Group, Reserved, State};
+use mortarmq_delivery::GroupPartition;
 use mortarmq_types::{LeaseTime, MemberId};
 use std::collections::BTreeSet;
 
@@ -34,11 +35,9 @@ pub(super) enum Share {
 /// Decides which messages the member may receive, and updates the reservation.
 pub(super) fn share(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effect>) -> Share {
     let now = state.group_now(deliver.group).lease;
-    let has_room = state.has_room();
-    let lowest = state.lowest_isolating(&state.groups[&deliver.group]);
+    let (share, reserved) = decide(state, &state.groups[&deliver.group], deliver.member, now);
     let group = state.group_mut(deliver.group).expect("looked up by the caller");
     let before = group.reserved.map(|reserved| reserved.member);
-    let (share, reserved) = decide(group, deliver.member, now, has_room, lowest);
     group.reserved = reserved;
     if reserved.map(|reserved| reserved.member) != before {
         // The previously reserved member may be able to receive messages again.
@@ -47,18 +46,31 @@ pub(super) fn share(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effe
     share
 }
 
-fn decide(group: &Group, asking: MemberId, now: LeaseTime, has_room: bool, lowest: usize) -> (Share, Option<Reserved>) {
+/// The partitions in which it is the turn of an isolated message.
+pub(super) fn partitions_in_turn(state: &State, group: &Group) -> impl Iterator<Item = usize> {
+    let lowest = state.lowest_isolating(group);
+    let has_turn = move |own: &GroupPartition| {
+        let rules = group.settings.rules();
+        let topic = &state.topics[&group.topic];
+        // Keys do not compete across priorities, or across the owners of an exclusive group.
+        let is_shared = !topic.has_priorities() && group.assignment.is_none();
+        let others = group.pending_partitions(topic).numbers().map(|number| &group.partitions[number]);
+        own.has_alone(&rules, state.has_room()) && !(is_shared && own.isolation_yields_to(others, &rules))
+    };
+
+    let candidates =
+        group.partitions.isolating().filter(move |(number, own)| *number >= lowest && own.ready_alone() > 0);
+    candidates.filter(move |(_, own)| has_turn(own)).map(|(number, _)| number)
+}
+
+fn decide(state: &State, group: &Group, asking: MemberId, now: LeaseTime) -> (Share, Option<Reserved>) {
     let of = |member: MemberId| if member == asking { Share::Nothing } else { Share::Others };
     if let Some(alone) = group.alone_with() {
         return (of(alone), None);
     }
-    let rules = group.settings.rules();
-    let mut isolating = group
-        .partitions
-        .isolating()
-        .filter(|(number, partition)| *number >= lowest && partition.has_alone(&rules, has_room));
+    let mut isolating = partitions_in_turn(state, group);
     let owners: Option<BTreeSet<MemberId>> = match &group.assignment {
-        Some(assignment) => Some(isolating.filter_map(|(number, _)| assignment.receiver(number)).collect()),
+        Some(assignment) => Some(isolating.filter_map(|number| assignment.receiver(number)).collect()),
         None if isolating.next().is_some() => None,
         None => return (Share::Others, None),
     };

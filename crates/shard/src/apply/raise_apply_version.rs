@@ -43,10 +43,12 @@ pub(super) fn upgrade_topic(state: &mut State, id: TopicIncarnation, old_version
         }
     }
 
-    if state.has_gained(Rule::RetriesAreExempt, old_version) {
+    if state.has_gained(Rule::RetriesAreExempt, old_version) || state.has_gained(Rule::HotKeysAreCapped, old_version) {
+        let caps_hot_keys = state.has(Rule::HotKeysAreCapped);
         for group in state.topics[&id].groups.values() {
             let settings = &mut state.groups.get_mut(group).expect("invariant 1: a topic's groups exist").settings;
             settings.traits.exempts_retries = true;
+            settings.traits.caps_hot_keys = caps_hot_keys;
             effects.push(Effect::GroupProgressed(*group));
         }
     }

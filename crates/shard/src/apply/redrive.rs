@@ -115,10 +115,15 @@ fn code_of(state: &State, book: &DeadLetterPartition, letter: &DeadLetter) -> De
         return DeadLetterCode::Unreadable;
     }
     let facts = state.topics[&book.source].partitions[number].facts();
-    match group.partitions[number].check_redrive(&redriven(state, letter), &group.settings.rules(), &facts) {
+    let rules = group.settings.rules();
+    match group.partitions[number].check_redrive(&redriven(state, letter), &rules, &facts) {
         // The dead letter already backs a redriven message, so its envelope must have changed.
         Ok(()) if found.is_pinned(letter.seq) => DeadLetterCode::Unreadable,
         Ok(()) if !has_room(state, group, letter) => DeadLetterCode::Full,
+        // The excess of a hot key may take only spare memory (failure rule 9).
+        Ok(()) if !state.may_look_ahead() && group.partitions[number].is_hot(letter.key_hash, &rules) => {
+            DeadLetterCode::Full
+        }
         Ok(()) => DeadLetterCode::Done,
         // The message cannot have failed in that group, so the envelope is corrupt.
         Err(Refused::Unknown) => DeadLetterCode::Unreadable,

@@ -91,10 +91,10 @@ fn first_granted(group: &Group, holder: MemberId) -> Option<Position> {
 /// Whether an isolated message is ready in a partition that the take may lease from.
 fn has_isolated(state: &State, id: GroupId, take: Take) -> bool {
     let group = &state.groups[&id];
-    let (rules, has_room) = (group.settings.rules(), state.has_room());
-    let lowest = state.lowest_isolating(group);
-    let is_wanted = |number: usize| take.partition.map_or(number >= lowest, |partition| partition.index() == number);
-    group.partitions.isolating().any(|(number, partition)| is_wanted(number) && partition.has_alone(&rules, has_room))
+    let Some(partition) = take.partition else {
+        return super::isolation::partitions_in_turn(state, group).next().is_some();
+    };
+    group.partitions.get(partition.index()).is_some_and(|own| own.has_alone(&group.settings.rules(), state.has_room()))
 }
 
 /// Expires the leases that were just granted for 0 ms. Their messages are available again at once.

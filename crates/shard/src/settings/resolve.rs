@@ -110,6 +110,7 @@ impl Defaults {
         let traits = GroupTraits {
             is_ordered: is_ordered && self.has(Rule::NamedGroupsKeepKeyOrder),
             exempts_retries: self.has(Rule::RetriesAreExempt),
+            caps_hot_keys: self.has(Rule::HotKeysAreCapped),
             ..GroupTraits::default()
         };
 

@@ -205,6 +205,8 @@ pub(crate) struct GroupTraits {
     pub(crate) is_ordered: bool,
     /// Whether its retries in backoff are exempt from `max_passed_over`.
     pub(crate) exempts_retries: bool,
+    /// Whether [`Rule::HotKeysAreCapped`](crate::rule::Rule::HotKeysAreCapped) is in force.
+    pub(crate) caps_hot_keys: bool,
     /// A copy of [`Topic::has_keys`](crate::Topic::has_keys).
     pub(crate) has_keys: bool,
     /// In the group `default`, a copy of `Topic::uniqueness`. Other groups ignore the uniqueness of messages.
@@ -283,6 +285,7 @@ impl GroupSettings {
             backoff_max_ms: self.get(Setting::RetryBackoffMaxMs),
             max_passed_over: small(Setting::MaxPassedOver),
             exempt_retries: if self.traits.exempts_retries { EXEMPT_RETRIES } else { 0 },
+            caps_hot_keys: self.traits.caps_hot_keys,
             max_acked_ahead: small(Setting::MaxAckedAhead),
             max_in_flight: small(Setting::MaxInFlight),
             max_attempts: small(Setting::MaxAttempts),

@@ -165,6 +165,7 @@ pub(super) fn take(
     if head.layout_version() >= 4 {
         take_version_4(body, topic, &mut group)?;
     }
+    group.settings.traits.caps_hot_keys = head.layout_version() >= 5;
 
     group.consumers = group.find_consumers().collect();
     Ok((group, numbers))

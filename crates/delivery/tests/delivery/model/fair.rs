@@ -175,7 +175,8 @@ impl Run<'_> {
                 self.real.snapshot().encode(&mut bytes);
                 assert_eq!(GroupPartition::decode(&mut bytes.freeze()).as_ref(), Ok(&self.real), "the restored state");
             }
-            Command::SetOrder { .. } | Command::Upgrade => {}
+            Command::Upgrade => self.upgrade(),
+            Command::SetOrder { .. } => {}
         }
 
         if !matches!(command, Command::Lease { .. } | Command::Publish { .. } | Command::Restore) {
@@ -184,6 +185,11 @@ impl Run<'_> {
                 .retain(|_, _| matches!(command, Command::Settle { how: Settle::Ack, .. }) && ended.len() == 1);
         }
         ended.iter().for_each(|end| self.check_end(end));
+    }
+
+    fn upgrade(&mut self) {
+        self.rules.caps_hot_keys = true;
+        self.real.follow_rules(&self.rules, &mut 0);
     }
 
     fn lease(&mut self, member: u64, pull: bool, alone: bool, limits: LeaseLimits, known: u64) -> LeaseStop {
@@ -268,7 +274,8 @@ impl Run<'_> {
             self.real.next_isolated(&self.rules, true).map(|seq| self.key_of(seq)).filter(|key| key.is_some());
         let first =
             self.real.longest_ready(Seq::ZERO).map(|(seq, _)| seq).find(|seq| self.real.lease_of(*seq).unwrap().alone);
-        if self.rules.fair.is_some_and(FairRules::is_limited) && first == self.real.next_isolated(&self.rules, true) {
+        let is_kept = self.rules.caps_hot_keys || first == self.real.next_isolated(&self.rules, true);
+        if self.rules.fair.is_some_and(FairRules::is_limited) && is_kept {
             isolated.map(|key| eligible.remove(&key));
         }
         eligible
@@ -406,7 +413,7 @@ fn set() -> impl Strategy<Value = Step> {
 fn run_histories(config: Config) -> Result<BTreeSet<&'static str>, String> {
     let flood =
         (prop_oneof![Just(0), Just(7), Just(u64::MAX)], 2_u32..20).prop_map(|(key, count)| Step::Flood { key, count });
-    let step = prop_oneof![80 => job_command().prop_map(Step::Command), 2 => set(), 2 => flood];
+    let step = prop_oneof![80 => job_command().prop_map(Step::Command), 2 => set(), 2 => flood, 1 => Just(Step::Command(Command::Upgrade))];
 
     let seen = std::cell::RefCell::new(BTreeSet::new());
     let verdict =

@@ -670,6 +670,7 @@ fn rules() -> impl Strategy<Value = GroupRules> {
                 queue_end: None,
                 fair: None,
                 exempt_retries,
+                caps_hot_keys: false,
             }
         },
     )
