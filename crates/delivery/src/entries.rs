@@ -10,6 +10,7 @@ use mortarmq_types::{DeliveryId, Seq, TopicTime};
 
 use crate::collections::chunked::ChunkedMap;
 use crate::entry::{Entry, Lease, State};
+use crate::eviction::expiry::{Expiries, Expiry};
 use crate::eviction::uncounted::Uncounted;
 use crate::ordering::hot_keys::KeyCounts;
 use crate::retries::{Retries, Row};
@@ -26,6 +27,8 @@ pub(crate) struct Entries {
     /// The total size of the waiting entries. No wait may start or end through [`Self::active_mut`].
     waiting_bytes: u64,
     waiting_by_key: KeyCounts,
+    /// The entries that have a TTL, and are neither leased nor held.
+    expiries: Expiries,
     /// The bytes that a byte limit ignores. The table follows the state of each entry, and also covers packed
     /// and delayed messages.
     pub(crate) uncounted: Uncounted,
@@ -126,9 +129,9 @@ impl Entries {
         };
 
         if let Some(old) = &old {
-            self.uncount(old);
+            self.uncount(seq, old);
         }
-        self.count(&entry);
+        self.count(seq, &entry);
         self.uncounted.set_ready(seq, entry.is_waiting());
         old
     }
@@ -142,7 +145,7 @@ impl Entries {
 
     pub(crate) fn remove(&mut self, seq: Seq) -> Option<Entry> {
         let entry = self.active.remove(&seq).or_else(|| self.remove_row(seq))?;
-        self.uncount(&entry);
+        self.uncount(seq, &entry);
         Some(entry)
     }
 
@@ -167,7 +170,10 @@ impl Entries {
     }
 
     #[inline]
-    fn count(&mut self, entry: &Entry) {
+    fn count(&mut self, seq: Seq, entry: &Entry) {
+        if let Some(expiry) = expiry_of(seq, entry) {
+            self.expiries.insert(expiry);
+        }
         if entry.is_waiting() {
             self.waiting_bytes += entry.waiting_bytes();
             self.waiting_by_key.add(entry.key_hash);
@@ -175,11 +181,18 @@ impl Entries {
     }
 
     #[inline]
-    fn uncount(&mut self, entry: &Entry) {
+    fn uncount(&mut self, seq: Seq, entry: &Entry) {
+        if let Some(expiry) = expiry_of(seq, entry) {
+            self.expiries.remove(expiry);
+        }
         if entry.is_waiting() {
             self.waiting_bytes -= entry.waiting_bytes();
             self.waiting_by_key.remove(entry.key_hash);
         }
+    }
+
+    pub(crate) fn first_expiry(&self) -> Option<Expiry> {
+        self.expiries.first()
     }
 
     pub(crate) const fn waiting_by_key(&self) -> &KeyCounts {
@@ -202,8 +215,9 @@ impl Entries {
     /// Asserts that the derived data follows from the entries.
     pub(crate) fn check_counts(&self) {
         let mut recounted = Self::default();
-        self.iter().for_each(|(_, entry)| recounted.count(&entry));
+        self.iter().for_each(|(seq, entry)| recounted.count(seq, &entry));
         assert_eq!(self.waiting_by_key, recounted.waiting_by_key, "the waiting entries of each key");
+        assert_eq!(self.expiries, recounted.expiries, "the entries that can expire");
     }
 
     /// Asserts the invariants of the entries and the tenures.
@@ -236,6 +250,16 @@ impl PartialEq for Entries {
 }
 
 impl Eq for Entries {}
+
+#[inline]
+fn expiry_of(seq: Seq, entry: &Entry) -> Option<Expiry> {
+    match entry.state {
+        State::Waiting { .. } | State::Scheduled { .. } | State::Deferred { .. } => {
+            Expiry::of(seq, entry.expires_at_ms)
+        }
+        State::Leased(_) | State::Held => None,
+    }
+}
 
 /// Merges two lists that ascend by sequence.
 fn merge<T>(

@@ -25,6 +25,7 @@ use crate::dead_letter::DEAD_LETTER_GROUP;
 use crate::names::{name_key, source_name};
 use crate::rule::Rule;
 use crate::settings::{Defaults, Preset, Setting, Source, TopicSettings, UNSET};
+use crate::state::expiry::ExpiryOrder;
 use crate::state::marks::{Mark, MarkSteps, Marks};
 use crate::state::queues::deleted::DeletedGroup;
 use crate::state::returned::Returned;
@@ -84,6 +85,7 @@ pub struct Kept {
     pub(crate) returned: Returned,
     /// The newest messages, if they all have a TTL.
     pub(crate) ttl_run: Option<TtlRun>,
+    pub(crate) expiry_order: ExpiryOrder,
     /// Whether a dead letter was ever stored here, from apply version 3 on.
     pub(crate) has_dead_letters: bool,
 }
@@ -127,6 +129,7 @@ impl Default for Kept {
             evicted_from: Seq::ZERO,
             returned: Returned::default(),
             ttl_run: None,
+            expiry_order: ExpiryOrder::default(),
             has_dead_letters: false,
         }
     }

@@ -287,6 +287,8 @@ rules! {
 
     /// Before, the due retries and redriven messages of one key could use up `max_passed_over`, and its isolated messages went first.
     HotKeysAreCapped, since 5;
+    /// Before, an expired message counted toward the limits until it was due and first in line.
+    ExpiredMessagesFreeLimits, since 5;
 
     // Version 5: unique jobs.
 

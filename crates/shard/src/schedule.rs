@@ -20,6 +20,8 @@ pub struct Schedule {
     order: ChunkedMap<DuePosition, ()>,
     /// Each message's due time and index entry.
     messages: ChunkedMap<Seq, (TopicTime, MessageMeta)>,
+    /// The messages whose TTL ends before their delay, by its end in ms.
+    expiring: ChunkedMap<(u64, Seq), ()>,
     /// The time up to which due messages have been announced. Once notified, groups find them on their own.
     told: TopicTime,
 }
@@ -68,6 +70,11 @@ impl Schedule {
     /// The number of messages from a sequence on.
     pub(crate) fn count_from(&self, first: Seq) -> usize {
         self.messages.count_above(first) + usize::from(self.messages.contains_key(&first))
+    }
+
+    /// The number of messages that have expired during their delay, at the cluster time `now`.
+    pub(crate) fn count_expired(&self, now: TopicTime) -> usize {
+        self.expiring.len() - self.expiring.count_above((now.get(), Seq::MAX))
     }
 
     /// All due positions, in due order.
@@ -151,6 +158,10 @@ impl Schedule {
         let was_ordered = self.order.insert(at, ()).is_some();
         let was_known = self.messages.insert(at.seq, (at.due, fact)).is_some();
         assert!(!was_ordered && !was_known, "invariant 1: message {} is delayed twice", at.seq);
+
+        if let Some(expiry) = early_expiry(Delayed { at, fact }) {
+            self.expiring.insert(expiry, ());
+        }
     }
 
     /// Records that all messages due by `now` have been announced.
@@ -170,8 +181,7 @@ impl Schedule {
             && let Some(at) = self.order.first().map(|(at, ())| *at)
             && at <= last
         {
-            self.order.remove(&at);
-            self.messages.remove(&at.seq);
+            self.forget(at);
             forgotten += 1;
         }
         forgotten
@@ -179,6 +189,12 @@ impl Schedule {
 
     /// Removes a message that no group is waiting for.
     pub(crate) fn forget(&mut self, at: DuePosition) {
+        if !self.expiring.is_empty()
+            && let Some(expiry) = early_expiry(self.delayed(at))
+        {
+            self.expiring.remove(&expiry);
+        }
+
         let was_ordered = self.order.remove(&at).is_some();
         let was_known = self.messages.remove(&at.seq).is_some();
         assert!(was_ordered && was_known, "invariant 1: message {} is not delayed", at.seq);
@@ -193,11 +209,12 @@ impl Schedule {
     pub(crate) fn restore(told: TopicTime, delayed: Vec<Delayed>) -> Option<Self> {
         let count = delayed.len();
         let order: ChunkedMap<_, _> = delayed.iter().map(|one| (one.at, ())).collect();
+        let expiring = delayed.iter().filter_map(|one| Some((early_expiry(*one)?, ()))).collect();
         // Inserting in sequence order fills each chunk completely.
         let mut messages = delayed;
         messages.sort_unstable_by_key(|one| one.at.seq);
         let messages: ChunkedMap<_, _> = messages.into_iter().map(|one| (one.at.seq, (one.at.due, one.fact))).collect();
-        (messages.len() == count && order.len() == count).then_some(Self { order, messages, told })
+        (messages.len() == count && order.len() == count).then_some(Self { order, messages, expiring, told })
     }
 
     /// Asserts invariant 1.
@@ -217,6 +234,11 @@ impl Schedule {
 /// The due position after every message that is due by `time`.
 pub(crate) const fn all_until(time: TopicTime) -> DuePosition {
     DuePosition { due: time, seq: Seq::MAX }
+}
+
+/// The end of a message's TTL and its sequence, if the TTL ends before the delay.
+fn early_expiry(Delayed { at, fact }: Delayed) -> Option<(u64, Seq)> {
+    fact.has_expired(at.due).then_some((fact.expires_at_ms, at.seq))
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! The caller knows the limits, which span partitions. It alternates between [`GroupPartition::front`], which changes nothing, and
 //! [`GroupPartition::clear_front`] or [`GroupPartition::evict`], each of which is one step.
 
+pub(crate) mod expiry;
 pub(crate) mod sizes;
 pub(crate) mod uncounted;
 
@@ -44,6 +45,9 @@ pub enum Reach {
     /// sequence, so that it does not keep later ones from expiring. Unless the sequence is 0, the search includes messages
     /// that wait for the key of one without a TTL.
     Expiring(Seq),
+    /// The messages that were not offered; [`GroupPartition::next_expiry`] covers the others. Every message below this sequence
+    /// is offered, as far as the group's limits allow.
+    Backlog(Seq),
     /// All ready messages. The search may visit each lease and retry from this sequence on, below which no offered
     /// message is ready.
     AllFrom(Seq),
@@ -110,7 +114,11 @@ impl GroupPartition {
     /// Whether the message at the position, whose index entry this is, must be offered so that later ones can expire.
     #[must_use]
     pub fn must_pass(&self, fact: MessageMeta, reach: Reach, rules: &GroupRules) -> bool {
-        fact.expires_at_ms == 0 && matches!(reach, Reach::Expiring(end) if self.position < end) && self.has_room(rules)
+        match reach {
+            Reach::Expiring(end) => fact.expires_at_ms == 0 && self.position < end && self.has_room(rules),
+            Reach::Backlog(end) => self.position < end && self.may_offer_ahead(rules),
+            Reach::Unblocked | Reach::AllFrom(_) => false,
+        }
     }
 
     /// Whether a message whose TTL has ended is ready, and was not redriven. It can then only expire.
@@ -185,7 +193,11 @@ impl GroupPartition {
         }
 
         let firsts = self.longest_ready(Seq::ZERO).map(|(seq, _)| seq);
-        let Reach::Expiring(end) = reach else { return firsts.min() };
+        let end = match reach {
+            Reach::Expiring(end) => end,
+            Reach::Backlog(_) => return None,
+            Reach::Unblocked | Reach::AllFrom(_) => return firsts.min(),
+        };
 
         // The queues of keys are searched only where messages without a TTL are the exception.
         let depth = if end == Seq::ZERO { 1 } else { SCAN_MAX };

@@ -12,8 +12,7 @@
 //! than its share. This *excess* does not count toward `max_passed_over` either.
 //!
 //! In all other respects packed messages are ordinary unsettled messages: they count toward the depth, a purge or a seek forwards
-//! drops them, and a seek backwards leaves them unchanged. Expiry is detected once the message is an entry and about to be
-//! offered.
+//! drops them, and a seek backwards leaves them unchanged.
 
 mod counts;
 mod packed;
@@ -274,7 +273,7 @@ fn key_entries_max(rules: &GroupRules) -> u32 {
 }
 
 impl Waiting {
-    fn entry(self) -> Entry {
+    pub(crate) fn entry(self) -> Entry {
         if self.is_replay { Entry::replayed(self.fact) } else { Entry::new(self.fact, self.due) }
     }
 }

@@ -47,6 +47,14 @@ impl GroupPartition {
         room.min(u64::from(rules.max_acked_ahead).saturating_sub(distance))
     }
 
+    /// Whether the message at the position may be offered although no consumer has asked for it.
+    pub(crate) fn may_offer_ahead(&self, rules: &GroupRules) -> bool {
+        // Without turns, delayed messages sort last, so they would starve if the position kept running ahead of them.
+        let delayed = self.ready.range((TopicTime::new(1), Seq::ZERO)..).next();
+        let starves = self.fair.is_none() && delayed.is_some_and(|(_, seq)| self.position.above(seq) >= LOOKAHEAD);
+        !starves && self.lookahead_room(rules) > 0
+    }
+
     /// Offers messages without leasing them. Leaves a step for each message that the call may lease.
     pub(crate) fn look_ahead(&mut self, call: &mut Call<'_>, index: &dyn MessageIndex, outcome: &mut LeaseOutcome) {
         let wanted = if self.fair.is_some() { Self::lookahead_room } else { Self::lookahead_missing };

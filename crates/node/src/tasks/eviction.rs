@@ -1,4 +1,4 @@
-//! Eviction: the leader proposes an `Evict` for each group whose first message has expired, or that is over a limit.
+//! Eviction: the leader proposes an `Evict` for each group that has an expired message, or is over a limit.
 //!
 //! The groups of a topic are checked together, as its queue. A queue is checked when a command changes it, and when its first message expires. Its next check waits until the commands of
 //! the last one are applied, because only then are its positions known. The node is polled on every tick, which is often enough.
@@ -62,7 +62,7 @@ impl Evictions {
     pub(crate) fn wake_group(&mut self, base: &Base, id: GroupId) {
         if base.is_ready()
             && let Some(group) = base.state().groups.get(&id)
-            && base.state().is_evicted(group)
+            && base.state().accepts_evict(group)
         {
             self.wake_topic(base, group.topic);
         }
@@ -93,7 +93,9 @@ impl Evictions {
             }
 
             let works = check(engine, id, time);
-            self.schedule(id, works.iter().filter_map(|work| work.next_check).min());
+            // A command that makes progress wakes the queue sooner.
+            let retry = works.iter().any(|work| work.steps > 0).then_some(time.after_ms(RETRY_MS));
+            self.schedule(id, works.iter().filter_map(|work| work.next_check).chain(retry).min());
             for work in works.iter().filter(|work| work.steps > 0) {
                 self.in_flight.insert(id, engine.base.replica.last_log_index() + 1);
                 budget.propose(engine, id, work);
@@ -216,7 +218,9 @@ fn check(engine: &mut Engine, id: TopicIncarnation, time: ClusterTime) -> Vec<Wo
         }
         return vec![work];
     }
-    evicted_groups(state, id).into_iter().map(|group| check_group(engine, group, time)).collect()
+    let groups: Vec<_> =
+        topic.groups.values().copied().filter(|group| state.accepts_evict(&state.groups[group])).collect();
+    groups.into_iter().map(|group| check_group(engine, group, time)).collect()
 }
 
 /// Finds the work in a group, and starts the index reads that it needs.
@@ -227,8 +231,15 @@ fn check_group(engine: &mut Engine, queue: GroupId, time: ClusterTime) -> Work {
     let clock = topic.clock;
     let now = state.now_at(topic, time).cluster;
 
-    let mut excess = state.overflow(&state.groups[&queue]);
     let mut work = Work::of(state, queue);
+    if let Some(at) = state.next_expiry(&state.groups[&queue]) {
+        work.note_expiry(at.get(), now, clock);
+    }
+    if !state.is_evicted(&state.groups[&queue]) {
+        return work;
+    }
+
+    let mut excess = state.overflow(&state.groups[&queue]);
     let mut lagging = Vec::new();
     for (partition, front) in state.fronts(&state.groups[&queue]) {
         match front {
@@ -274,10 +285,6 @@ fn check_group(engine: &mut Engine, queue: GroupId, time: ClusterTime) -> Work {
         work.ranges.push(IndexRange { partition, first, facts });
     }
 
-    // A command that makes progress wakes the queue.
-    if work.steps > 0 {
-        work.check_by(time.after_ms(RETRY_MS));
-    }
     work
 }
 

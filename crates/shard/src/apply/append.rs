@@ -31,6 +31,9 @@ pub(super) fn copy(
     if Rule::PartitionsTrackExpiry.is_in_force(apply_version) {
         found.kept.note_expiry(seq, fact.expires_at_ms, now);
     }
+    if Rule::ExpiredMessagesFreeLimits.is_in_force(apply_version) {
+        found.kept.expiry_order.note(seq, fact.expires_at_ms);
+    }
     found.bytes += u64::from(fact.size_bytes) + RECORD_OVERHEAD_BYTES as u64;
     let before = found.facts.len();
     found.facts.push(seq, fact, wanted);

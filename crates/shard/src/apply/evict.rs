@@ -1,4 +1,4 @@
-//! `Evict`: removes messages from the front of a group, first the expired ones and then those over a limit (P4).
+//! `Evict`: removes the expired messages of a group, and then the oldest ones while it is over a limit (P4).
 //!
 //! Each message that it removes or passes costs one step. The leader proposes another command while work is left.
 
@@ -42,11 +42,16 @@ pub(super) fn apply(
         copy_bytes_left: state.forwards(&state.groups[&id]).then_some(copy_bytes_left),
         changed: BTreeMap::new(),
     };
-    for number in state.groups[&id].pending_partitions(&state.topics[&command.topic]).numbers() {
-        let reach = state.expiry_reach(&state.topics[&command.topic], number);
-        walk.live_front(state, number, reach);
+    walk.expire_offered(state);
+    if group.is_none() || state.is_evicted(&state.groups[&id]) {
+        for number in state.groups[&id].pending_partitions(&state.topics[&command.topic]).numbers() {
+            let reach = state.expiry_reach(&state.topics[&command.topic], number);
+            walk.live_front(state, number, reach);
+        }
+        // Messages that were just offered may have expired, and must go before any live one.
+        walk.expire_offered(state);
+        walk.remove_overflow(state);
     }
-    walk.remove_overflow(state);
 
     for (&number, outcome) in &walk.changed {
         deliver::forget_facts(state, command.topic, number);
@@ -69,11 +74,13 @@ fn find_group(
 ) -> Result<GroupId, Refusal> {
     let topic = state.topics.get(&command.topic).ok_or(Refusal::UnknownTopic)?;
     if let Some(id) = group {
-        let is_evicted = state.groups.get(&id).is_some_and(|it| it.topic == command.topic && state.is_evicted(it));
+        let is_evicted = state.groups.get(&id).is_some_and(|it| it.topic == command.topic && state.accepts_evict(it));
         return if is_evicted { Ok(id) } else { Err(Refusal::UnknownGroup) };
     }
 
-    if topic.needs_queue() && topic.awaits_queue(state.defaults().apply_version) {
+    let apply_version = state.defaults().apply_version;
+    let is_needed = topic.needs_queue() || (topic.has_ttl && topic.expires_without_group(apply_version));
+    if is_needed && topic.awaits_queue(apply_version) {
         queue::add_queue(state, command.topic, SettingsPatch::default())?;
         effects.push(Effect::TopicProgressed(command.topic));
     }
@@ -149,6 +156,23 @@ struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
+    /// Drops the offered messages that have expired, wherever they wait, as far as the steps allow.
+    fn expire_offered(&mut self, state: &mut State) {
+        let now = state.group_now(self.id).cluster;
+        if state.next_expiry(&state.groups[&self.id]).is_none_or(|at| at > now) {
+            return;
+        }
+
+        for number in 0..state.topics[&self.command.topic].partitions.len() {
+            while self.steps_left > 0
+                && state.groups[&self.id].partitions[number].next_expiry().is_some_and(|at| at <= now)
+            {
+                let (own, _) = self.step(state, number);
+                self.note_removal(number, own.expire_next());
+            }
+        }
+    }
+
     /// Removes and passes messages until a live one is at the front of a partition, as far as the steps allow.
     fn live_front(&mut self, state: &mut State, number: usize, mut reach: Reach) -> Front {
         let now = state.group_now(self.id);
@@ -226,6 +250,10 @@ impl<'a> Walk<'a> {
         let now = state.group_now(self.id);
         let (own, index) = self.step(state, number);
         let dropped = own.evict(seq, reason, &self.rules, &index, now);
+        self.note_removal(number, dropped);
+    }
+
+    fn note_removal(&mut self, number: usize, dropped: Dropped) {
         self.changed.entry(number).or_default().dropped.push(dropped);
 
         if let Some(left) = &mut self.copy_bytes_left {

@@ -151,7 +151,8 @@ fn store(
     let topic = &state.topics[&child];
     let number = fixed.unwrap_or_else(|| (topic.round_robin as usize + 1) % topic.partitions.len());
     if delay_ms > 0 {
-        let is_full = !topic.has_delay_room(&state.groups, state.defaults(), state.entries(), (number, 1));
+        let now = state.now(topic).cluster;
+        let is_full = !topic.has_delay_room(&state.groups, state.defaults(), state.entries(), (number, 1), now);
         capacity::make(state, 1);
         if is_full || !state.has_room() {
             return None;

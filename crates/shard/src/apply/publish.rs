@@ -329,7 +329,8 @@ impl<'a> Admission<'a> {
             delayed += 1;
             let count = added.entry(partition).or_default();
             *count += 1;
-            if !self.topic.has_delay_room(self.groups, self.limits, self.kept(), (partition.index(), *count)) {
+            let more = (partition.index(), *count);
+            if !self.topic.has_delay_room(self.groups, self.limits, self.kept(), more, self.now.cluster) {
                 return Err(Refusal::DelayedFull { partition, limit: self.limits.max_delayed_per_partition });
             }
         }
@@ -391,6 +392,9 @@ impl<'a> Admission<'a> {
         state.kept.note(seq, state.bytes, start, self.mark_steps);
         if self.limits.has(Rule::PartitionsTrackExpiry) {
             state.kept.note_expiry(seq, expires_at_ms, self.now.cluster);
+        }
+        if self.limits.has(Rule::ExpiredMessagesFreeLimits) {
+            state.kept.expiry_order.note(seq, expires_at_ms);
         }
         state.bytes += record.record.len() as u64;
         let mut fact = MessageMeta { key_hash: record.key_hash, size_bytes: record.payload_bytes, expires_at_ms };

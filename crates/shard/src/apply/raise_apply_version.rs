@@ -35,6 +35,16 @@ pub(super) fn upgrade_topic(state: &mut State, id: TopicIncarnation, old_version
         state.add_stored_workers(id);
     }
 
+    if state.has_gained(Rule::ExpiredMessagesFreeLimits, old_version) && state.topics[&id].has_ttl {
+        // The stored messages may expire in any order.
+        let topic = topic_of(&mut state.topics, id).expect("looked up by the caller");
+        for number in 0..topic.partitions.len() {
+            let stored = topic.partition_mut(number).expect("counted above");
+            stored.kept.expiry_order.ascends_from = stored.last_seq;
+        }
+        effects.push(Effect::TopicProgressed(id));
+    }
+
     if state.has_gained(Rule::TopicsTrackKeys, old_version) {
         // Any stored message may have a key.
         let topic = topic_of(&mut state.topics, id).expect("looked up by the caller");

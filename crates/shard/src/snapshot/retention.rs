@@ -16,6 +16,7 @@
 //! | history_from | 8 | from version 5 on: the first message whose history is retained | an outcome that is lost early |
 //! | end times | 8 + n × 16 | from version 5 on: when messages have ended, as the due times | the same |
 //! | deleted groups | 8 + n × 16 | from version 5 on: their number, then each name's hash (8) and end (8) | a finished job that runs again (P6) |
+//! | expiry order | 8, 8 | from version 5 on: the sequence from which expiries ascend, and the newest expiry | expired messages that fill a queue |
 //!
 //! # Group
 //! | field | bytes | meaning | guards against |
@@ -32,6 +33,7 @@ use crate::retention::Kept;
 use crate::retention::ages::{AGE_STARTS_MAX, AgeStarts};
 use crate::retention::unfinished::TtlRun;
 use crate::state::Group;
+use crate::state::expiry::ExpiryOrder;
 use crate::state::queues::deleted::{DELETED_GROUPS_MAX, DeletedGroup};
 use crate::state::returned::RANGES_MAX;
 
@@ -145,6 +147,16 @@ pub(super) fn take_group(body: &mut Body, group: &mut Group) -> Result<(), Snaps
     group.is_unread = take_flag(body, "is_unread")?;
     group.is_spared = take_flag(body, "is_spared")?;
     Ok(())
+}
+
+pub(super) fn put_expiry_order(out: &mut BytesMut, order: ExpiryOrder) {
+    out.put_u64(order.ascends_from.get());
+    out.put_u64(order.last_ms);
+}
+
+pub(super) fn take_expiry_order(body: &mut Body, last_seq: Seq) -> Result<ExpiryOrder, SnapshotError> {
+    let ascends_from = Seq::new(body.u64_in("expiry order", 0, last_seq.get())?);
+    Ok(ExpiryOrder { ascends_from, last_ms: body.u64()? })
 }
 
 pub(super) fn take_flag(body: &mut Body, field: &'static str) -> Result<bool, SnapshotError> {

@@ -98,6 +98,7 @@ pub(super) fn put_all(out: &mut BytesMut, topics: &BTreeMap<TopicIncarnation, Ar
                 }
                 if version >= 5 {
                     super::retention::put_partition_v5(out, &partition.kept);
+                    super::retention::put_expiry_order(out, partition.kept.expiry_order);
                 }
             });
         }
@@ -218,6 +219,7 @@ fn take_kept(body: &mut Body, last_seq: Seq, bytes: u64, head: &Head, now: Now) 
     }
     if head.layout_version() >= 5 {
         super::retention::take_partition_v5(body, &mut kept, last_seq, now.cluster)?;
+        kept.expiry_order = super::retention::take_expiry_order(body, last_seq)?;
     }
     Ok(kept)
 }

@@ -28,6 +28,7 @@ pub mod clock;
 pub mod demand;
 mod derive;
 pub mod entries;
+pub(crate) mod expiry;
 pub(crate) mod group;
 pub mod group_partitions;
 pub mod groups;

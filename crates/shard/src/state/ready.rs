@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use mortarmq_delivery::{Front, GroupPartition, MessageIndex as _, MessageMeta, Reach};
-use mortarmq_types::{Partition, Seq, TopicIncarnation, TopicTime};
+use mortarmq_delivery::{Front, GroupPartition, MessageIndex as _, MessageMeta};
+use mortarmq_types::{Partition, TopicIncarnation, TopicTime};
 
 use super::groups::Groups;
 use super::{Group, PartitionState, State, Topic};
@@ -104,7 +104,7 @@ impl Topic {
     pub(crate) fn needs_index(&self, apply_version: u32) -> bool {
         !self.groups.is_empty()
             || !self.children.is_empty()
-            || (Rule::IndexCachedForExpiry.is_in_force(apply_version) && self.keeps_expired())
+            || (Rule::IndexCachedForExpiry.is_in_force(apply_version) && self.expires_without_group(apply_version))
     }
 
     /// Whether the expired and evicted messages of its working groups become dead letters.
@@ -236,8 +236,15 @@ impl Topic {
         ready
     }
 
-    /// Whether a partition can take this many more delayed messages. `entries` are those of the whole shard.
-    pub(crate) fn has_delay_room(&self, groups: &Groups, limits: &Defaults, entries: u64, added: (usize, u64)) -> bool {
+    /// Whether a partition can take this many more delayed messages. `entries` are those of the whole shard, and `now` is cluster time.
+    pub(crate) fn has_delay_room(
+        &self,
+        groups: &Groups,
+        limits: &Defaults,
+        entries: u64,
+        added: (usize, u64),
+        now: TopicTime,
+    ) -> bool {
         let (number, count) = added;
         let stored = &self.partitions[number];
         let fits = |waiting: u64| waiting + count <= limits.max_delayed_per_partition;
@@ -245,11 +252,19 @@ impl Topic {
             return true;
         }
 
-        // A canceled message stays scheduled for later groups. It may take spare memory, but not that of other topics.
+        // A canceled or expired message stays scheduled for later groups. It may take spare memory, but not that of other topics.
+        if entries >= limits.state_entries_max / 2 {
+            return false;
+        }
+        let expired =
+            if limits.has(Rule::ExpiredMessagesFreeLimits) { stored.schedule.count_expired(now) as u64 } else { 0 };
+        if fits(stored.schedule.len() as u64 - expired) {
+            return true;
+        }
+
         let mut working =
             self.working_groups(groups, limits.apply_version).map(|group| &group.partitions[number]).peekable();
         limits.has(Rule::CanceledJobsFreeDelayLimit)
-            && entries < limits.state_entries_max / 2
             && working.peek().is_some()
             && working.all(|own| fits(stored.delayed(own) - own.deferred()))
     }
@@ -278,13 +293,17 @@ impl State {
         if overflows || topic.awaits_superseding() {
             return Some(TopicTime::ZERO);
         }
+        if !topic.has_ttl || !topic.expires_without_group(self.defaults().apply_version) {
+            return None;
+        }
 
         let first_expiry = |stored: &Arc<PartitionState>| {
             let first = stored.kept.first_unfinished();
-            let fact = stored.facts().fact(first).filter(|_| stored.schedule.lowest().is_none());
+            let expires_first = stored.schedule.is_empty() && stored.kept.expiry_order.ascends_from <= first;
+            let fact = if expires_first { stored.facts().fact(first) } else { None };
             (first <= stored.last_seq).then(|| TopicTime::new(fact.map_or(0, |fact| fact.expires_at_ms)))
         };
-        topic.partitions.iter().filter(|_| topic.has_ttl && topic.keeps_expired()).filter_map(first_expiry).min()
+        topic.partitions.iter().filter_map(first_expiry).min()
     }
 
     /// The ready messages of a group. Their bytes are complete only under a byte limit.
@@ -369,18 +388,6 @@ impl State {
             messages: ready.messages.saturating_sub(topic.settings.get(Setting::MaxReady)),
             bytes: ready.bytes.saturating_sub(topic.settings.get(Setting::MaxReadyBytes)),
         }
-    }
-
-    /// The messages of a partition that an `Evict` checks for expiry.
-    #[must_use]
-    pub fn expiry_reach(&self, topic: &Topic, number: usize) -> Reach {
-        if !self.has(Rule::ExpiryPassesMessagesWithoutTtl) {
-            return Reach::Unblocked;
-        }
-
-        // Without a `ttl_ms`, messages without a TTL are the rule, and offering them all would only use up memory.
-        let run = topic.partitions[number].kept.ttl_run.filter(|_| topic.settings.get(Setting::TtlMs) != 0);
-        Reach::Expiring(run.map_or(Seq::ZERO, |run| run.first_seq))
     }
 
     /// The front of a group in each partition that may have one, as an `Evict` without index entries checks it for expiry.

@@ -12,6 +12,7 @@ use imbl::OrdMap;
 use mortarmq_types::{KeyHash, Seq, TopicTime};
 
 use crate::collections::seq_set::SeqSet;
+use crate::eviction::expiry::{Expiries, Expiry};
 use crate::message_index::MessageMeta;
 
 /// The packed messages of all keys. Cloning is cheap, because chunks are copied on write.
@@ -25,6 +26,7 @@ pub(crate) struct Packed {
     keyless: u64,
     /// The total size of the messages.
     bytes: u64,
+    expiries: Expiries,
 }
 
 /// A message that waits for its key and was never delivered.
@@ -72,6 +74,17 @@ impl Packed {
 
     pub(crate) fn contains(&self, seq: Seq) -> bool {
         self.seqs.contains(seq)
+    }
+
+    pub(crate) fn get(&self, seq: Seq) -> Option<Waiting> {
+        let key = self.key_of(seq)?;
+        let base = self.base_of(key, seq)?;
+        let chunk = &self.chunks[&(key, base)];
+        Some(chunk.waiting(key, base, chunk.place_of(base, seq).ok()?))
+    }
+
+    pub(crate) fn first_expiry(&self) -> Option<Expiry> {
+        self.expiries.first()
     }
 
     /// The lowest sequence in the range.
@@ -151,6 +164,9 @@ impl Packed {
         let base = self.chunk_for(waiting.fact.key_hash, waiting.seq);
         let chunk = self.chunks.get_mut(&(waiting.fact.key_hash, base)).expect("found or created above");
         Arc::make_mut(chunk).insert(base, waiting);
+        if let Some(expiry) = Expiry::of(waiting.seq, waiting.fact.expires_at_ms) {
+            self.expiries.insert(expiry);
+        }
         self.bytes += u64::from(waiting.fact.size_bytes);
         self.keyless += u64::from(!waiting.fact.key_hash.is_some());
         true
@@ -176,6 +192,9 @@ impl Packed {
             self.chunks.remove(&(key, base));
         } else {
             Arc::make_mut(chunk).remove(place);
+        }
+        if let Some(expiry) = Expiry::of(seq, waiting.fact.expires_at_ms) {
+            self.expiries.remove(expiry);
         }
         self.bytes -= u64::from(waiting.fact.size_bytes);
         self.keyless -= u64::from(!key.is_some());

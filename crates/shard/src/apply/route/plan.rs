@@ -182,7 +182,8 @@ impl<'a> Planner<'a> {
         let partition = topic.place(Partition::ANY, &topic.routed_record(route), &mut round_robin);
         let limits = self.state.defaults();
         let added = (partition.index(), planned.delayed + 1);
-        if !topic.has_delay_room(&self.state.groups, limits, self.state.entries(), added) {
+        if !topic.has_delay_room(&self.state.groups, limits, self.state.entries(), added, self.state.now(topic).cluster)
+        {
             return Err(Refusal::DelayedFull { partition, limit: limits.max_delayed_per_partition });
         }
 
