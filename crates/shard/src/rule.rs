@@ -289,6 +289,8 @@ rules! {
     HotKeysAreCapped, since 5;
     /// Before, an expired message counted toward the limits until it was due and first in line.
     ExpiredMessagesFreeLimits, since 5;
+    /// Before, a message that was postponed at the limit on delays kept aging from its publish.
+    PostponedJobsAreRetained, since 5;
 
     // Version 5: unique jobs.
 

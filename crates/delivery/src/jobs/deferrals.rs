@@ -18,12 +18,14 @@ use crate::message_index::{DuePosition, MessageIndex};
 use crate::rules::{GroupRules, Now, Order};
 
 /// A request to defer a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Delay {
     /// The time until the message is due.
     pub ms: u64,
     /// The number of deferrals at which the group gets no further one in this partition (failure rule 9).
     pub deferrals_max: u64,
+    /// Whether a message that is postponed beyond that limit also ages from its new due time.
+    pub is_always_retained: bool,
 }
 
 /// Whether a deferral has ended.
@@ -36,9 +38,9 @@ pub enum Phase {
         /// Whether the message has no entry, and must stay outside its key's order when it gets one (P8).
         joins_late: bool,
     },
-    /// The message is due.
+    /// The message is due, or waits like a retry because it was postponed at the limit on deferrals.
     Ended {
-        /// When the message became due, in cluster time.
+        /// When the message is due, in cluster time.
         at: TopicTime,
     },
 }
@@ -151,12 +153,24 @@ impl GroupPartition {
             return;
         }
 
-        if self.may_defer(seq, delay) {
+        // Postponing a message twice must not get it past the limit (failure rule 9).
+        let is_exempt = self.deferral(seq).is_some_and(|deferral| deferral.is_exempt);
+        let fits = if delay.is_always_retained {
+            is_exempt || self.has_deferral_room(delay)
+        } else {
+            self.may_defer(seq, delay)
+        };
+        if fits {
             self.defer(seq, now.delay.after_ms(delay.ms));
         } else {
             let due = now.cluster.after_ms(delay.ms);
             self.unindex(seq);
             self.entries.schedule(seq, due);
+            if delay.is_always_retained {
+                let jobs = self.jobs_mut();
+                jobs.remove(seq);
+                jobs.insert(seq, Deferral { phase: Phase::Ended { at: due }, is_exempt: false });
+            }
         }
     }
 
@@ -224,8 +238,11 @@ impl GroupPartition {
     }
 
     pub(super) fn may_defer(&self, seq: Seq, delay: Delay) -> bool {
-        let count = self.jobs.as_ref().map_or(0, |jobs| jobs.deferrals.len() as u64);
-        count < delay.deferrals_max || self.deferral(seq).is_some()
+        self.has_deferral_room(delay) || self.deferral(seq).is_some()
+    }
+
+    fn has_deferral_room(&self, delay: Delay) -> bool {
+        self.jobs.as_ref().map_or(0, |jobs| jobs.deferrals.len() as u64) < delay.deferrals_max
     }
 
     /// Whether a delayed message in the backlog was published with a delay, and has not been due since.

@@ -10,6 +10,7 @@ use crate::effect::Effect;
 use crate::ledger::LedgerKind;
 use crate::outcome::{JobCode, Outcome, Refusal};
 use crate::queue::QUEUE_GROUP;
+use crate::rule::Rule;
 use crate::settings::SettingsPatch;
 use crate::state::State;
 
@@ -68,10 +69,11 @@ pub(super) fn apply(state: &mut State, change: &ChangeJob, effects: &mut Vec<Eff
     }
 }
 
-/// The number of deferrals that a group may have in a partition, after evicting what can make space for one.
-pub(super) fn deferrals_max(state: &mut State) -> u64 {
+/// A request to defer a message, under the limits that apply now.
+pub(super) fn delay(state: &mut State, ms: u64) -> Delay {
     capacity::make(state, 1);
-    if state.has_room() { state.defaults().max_delayed_per_partition } else { 0 }
+    let deferrals_max = if state.has_room() { state.defaults().max_delayed_per_partition } else { 0 };
+    Delay { ms, deferrals_max, is_always_retained: state.has(Rule::PostponedJobsAreRetained) }
 }
 
 /// The ledger's text for a new due time.
@@ -93,7 +95,7 @@ fn change_message(
 ) -> Result<(), Refused> {
     let delay = match change.action {
         JobAction::Cancel => None,
-        JobAction::Reschedule { delay_ms } => Some(Delay { ms: delay_ms, deferrals_max: deferrals_max(state) }),
+        JobAction::Reschedule { delay_ms } => Some(delay(state, delay_ms)),
     };
     let detail = delay.map(|delay| due_in(delay.ms)).unwrap_or_default();
 

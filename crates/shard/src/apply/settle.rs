@@ -37,8 +37,11 @@ fn apply_item(
     ended: &mut Vec<Ended>,
     effects: &mut Vec<Effect>,
 ) {
-    let is_postponed = matches!(item.kind, SettleKind::Postpone { delay_ms: 1.. });
-    let deferrals_max = if is_postponed { change_job::deferrals_max(state) } else { 0 };
+    let delay = match item.kind {
+        SettleKind::Postpone { delay_ms: ms @ 1.. } => change_job::delay(state, ms),
+        _ => Delay::default(),
+    };
+    let is_postponed = delay.ms > 0;
 
     let group = &state.groups[&id];
     let topic = &state.topics[&group.topic];
@@ -56,7 +59,7 @@ fn apply_item(
         codes.extend((0..item.count).map(|_| SettleCode::Unknown));
         return;
     };
-    let how = action(&item.kind, ack, is_dead_letter, deferrals_max);
+    let how = action(&item.kind, ack, is_dead_letter, delay);
     ended.clear();
     ended.reserve(ITEMS_MAX.min(item.count as usize));
     let mut extended = Vec::new();
@@ -101,7 +104,7 @@ pub(super) fn was_applied(state: &State, id: GroupId, item: &SettleItem) -> bool
     let group = &state.groups[&id];
     let Some(partition) = group.partitions.get(item.partition.index()) else { return false };
 
-    let how = action(&item.kind, Action::Ack, state.topics[&group.topic].holds_dead_letters(), 0);
+    let how = action(&item.kind, Action::Ack, state.topics[&group.topic].holds_dead_letters(), Delay::default());
     partition.answer_settled(item.first_seq, item.first_delivery, how, state.group_now(id)).is_ok()
 }
 
@@ -125,7 +128,7 @@ pub(super) fn record_extended(
     record(state, id, partition, happened, effects);
 }
 
-fn action(kind: &SettleKind, ack: Action, is_dead_letter: bool, deferrals_max: u64) -> Action {
+fn action(kind: &SettleKind, ack: Action, is_dead_letter: bool, delay: Delay) -> Action {
     match kind {
         SettleKind::Ack | SettleKind::AckWith { .. } => ack,
         SettleKind::Nack { delay_ms, .. } => Action::Nack { delay_ms: *delay_ms },
@@ -134,7 +137,7 @@ fn action(kind: &SettleKind, ack: Action, is_dead_letter: bool, deferrals_max: u
         SettleKind::DeadLetter { .. } if is_dead_letter => Action::Nack { delay_ms: 0 },
         SettleKind::DeadLetter { .. } => Action::DeadLetter,
         SettleKind::Release | SettleKind::Postpone { delay_ms: 0 } => Action::Release,
-        SettleKind::Postpone { delay_ms } => Action::Postpone(Delay { ms: *delay_ms, deferrals_max }),
+        SettleKind::Postpone { delay_ms } => Action::Postpone(Delay { ms: *delay_ms, ..delay }),
         SettleKind::Extend | SettleKind::ExtendFor { .. } => Action::Extend,
         SettleKind::Hold { .. } => Action::Hold,
         SettleKind::Resume => Action::Resume,

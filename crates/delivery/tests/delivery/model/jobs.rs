@@ -232,7 +232,11 @@ impl Pair<'_> {
 }
 
 fn delay(ms: impl Strategy<Value = u64>) -> impl Strategy<Value = Delay> {
-    (ms, prop_oneof![8 => Just(100_u64), 1 => 0_u64..3]).prop_map(|(ms, deferrals_max)| Delay { ms, deferrals_max })
+    (ms, prop_oneof![8 => Just(100_u64), 1 => 0_u64..3]).prop_map(|(ms, deferrals_max)| Delay {
+        ms,
+        deferrals_max,
+        is_always_retained: false,
+    })
 }
 
 pub(super) fn job_command() -> impl Strategy<Value = Command> {
