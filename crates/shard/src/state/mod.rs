@@ -75,7 +75,7 @@ use links::Links;
 use mortarmq_delivery::{Counters, DuePosition, GroupPartition, Uniqueness};
 use mortarmq_types::{
     Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, GroupId, KeyHash, MemberId, MoveId, Partition, Position, Seq,
-    TopicIncarnation, WallTime, mutant,
+    TopicIncarnation, TopicTime, WallTime, mutant,
 };
 use queues::lifetime::Lifetime;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -420,6 +420,12 @@ impl PartitionState {
     #[must_use]
     pub fn delayed(&self, group: &GroupPartition) -> u64 {
         self.delayed_after(group, group.due_position())
+    }
+
+    /// As [`Self::delayed`], without the messages that are due at the delay time `now` but that the group has not taken in yet.
+    #[must_use]
+    pub fn delayed_at(&self, group: &GroupPartition, now: TopicTime) -> u64 {
+        self.delayed_after(group, crate::schedule::all_until(now))
     }
 
     fn delayed_after(&self, group: &GroupPartition, after: DuePosition) -> u64 {

@@ -93,7 +93,7 @@ pub(crate) fn group_stats(state: &State, group: &Group, now: ClusterTime) -> Gro
         in_flight: group.partitions.made().map(|(_, partition)| partition.in_flight()).sum(),
         scheduled: group
             .partitions_of(topic)
-            .map(|(partition, found)| partition.scheduled() + found.delayed(partition))
+            .map(|(partition, found)| partition.scheduled() + found.delayed_at(partition, state.now(topic).delay))
             .sum(),
         retrying: group.partitions.made().map(|(_, partition)| partition.scheduled()).sum(),
         unreadable: group.partitions.made().map(|(_, partition)| partition.unreadable()).sum(),
