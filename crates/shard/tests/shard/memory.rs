@@ -9,13 +9,14 @@
 use mortarmq_shard::command::{CreateTopic, Deliver, PublishExtras, Settle, Times};
 use mortarmq_shard::idempotency::IdempotencyKey;
 use mortarmq_shard::record::NewRecord;
+use mortarmq_shard::settings::Preset;
 use mortarmq_shard::{
-    BatchBuilder, BatchTime, Command, Defaults, Grant, JoinGroup, NewLink, PublishRunBuilder, RecordSizes, Setting,
-    SettingsPatch, SettleItem, SettleKind, Shard, StartPolicy,
+    BatchBuilder, BatchTime, Command, DeadLetter, Defaults, Grant, JoinGroup, NewLink, PublishRunBuilder, RecordSizes,
+    Redrive, Setting, SettingsPatch, SettleItem, SettleKind, Shard, StartPolicy,
 };
 use mortarmq_types::{
-    ClusterTime, DeliveryId, Epoch, GroupId, MemberId, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation,
-    WallTime,
+    ClusterTime, DeliveryId, Epoch, GroupId, KeyHash, MemberId, Partition, ProducerId, ProducerSeq, Seq,
+    TopicIncarnation, WallTime,
 };
 
 const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
@@ -261,6 +262,106 @@ fn a_million_messages_in_a_delay_link_cost_under_8_mib() {
         [0, 1].map(|case| measured("memory::a_million_messages_in_a_delay_link_cost_under_8_mib", case));
     println!("a million messages: {} KiB with a delay link, {} KiB without", with / 1024, without / 1024);
     assert!(with < without + 8 * MIB, "{with} bytes with the link, {without} without");
+}
+
+/// Measures the bytes that a million jobs of one key add once they have failed that often and are due again. With no failure, they are
+/// dead-lettered and redriven. Asserts that a job of another key is then among the next two leases.
+///
+/// Repeated failures are measured from the first backoff on, because each round leaves holes in the system allocator's heap.
+fn behind_a_failing_key(failures: u64) -> u64 {
+    const JOBS: u64 = 1_000_448;
+    let (mut shard, mut batch) = (Shard::default(), BatchBuilder::default());
+    batch.add(&Command::SetDefaults(Box::new(Defaults { apply_version: 5, ..Defaults::BUILD })));
+    // Without an attempt limit, the second failure requeues a job.
+    let settings = SettingsPatch::of(vec![
+        (Setting::Preset, Preset::Jobs as u64),
+        (Setting::Partitions, 1),
+        (Setting::MaxAttempts, 0),
+    ]);
+    batch.add(&Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings }));
+    join(&mut batch, MEMBER);
+    apply(&mut shard, &mut batch, 0);
+    let mut before = resident_bytes();
+
+    let error = String::new();
+    let kind = if failures == 0 { SettleKind::DeadLetter { error } } else { SettleKind::Nack { delay_ms: 0, error } };
+    let mut key_hash = KeyHash::NONE;
+    let mut time_ms = 0;
+    for round in 0..failures.max(1) {
+        for first in (0..JOBS).step_by(512) {
+            if round == 0 {
+                publish(&mut batch, 0..512, |_| "busy".to_owned());
+            }
+            deliver(&mut batch, MEMBER, 512);
+            apply(&mut shard, &mut batch, time_ms);
+
+            let first_seq = Seq::new(first + 1);
+            let entry = shard.state().groups[&GROUP].partitions[0].lease_of(first_seq).expect("it is offered");
+            key_hash = entry.key_hash;
+            let first_delivery = entry.lease().expect("it is leased").delivery_id;
+            let item =
+                SettleItem { partition: Partition::ZERO, first_seq, first_delivery, count: 512, kind: kind.clone() };
+            batch.add(&Command::Settle(Settle { group: GROUP, items: vec![item] }));
+            apply(&mut shard, &mut batch, time_ms);
+        }
+
+        if round == 0 && failures > 1 {
+            before = resident_bytes();
+        }
+        time_ms += 3_600_000;
+        while shard.state().groups[&GROUP].partitions[0].scheduled() > 0 {
+            apply(&mut shard, &mut batch, time_ms);
+        }
+    }
+    if failures == 0 {
+        for first in (1..=JOBS).step_by(256) {
+            redrive(&mut batch, first..first + 256, key_hash);
+            apply(&mut shard, &mut batch, time_ms);
+        }
+    }
+    assert_eq!(shard.state().groups[&GROUP].partitions[0].ready_messages(), JOBS);
+
+    publish(&mut batch, 0..1, |_| "quiet".to_owned());
+    deliver(&mut batch, MEMBER, 2);
+    apply(&mut shard, &mut batch, time_ms);
+    assert!(shard.state().groups[&GROUP].partitions[0].leases().any(|(seq, _)| seq.get() == JOBS + 1));
+    resident_bytes().saturating_sub(before)
+}
+
+/// Redrives messages that died in stored order, each at its first delivery.
+fn redrive(batch: &mut BatchBuilder, numbers: std::ops::Range<u64>, key_hash: KeyHash) {
+    let dead_letter = |number| {
+        let seq = Seq::new(number);
+        DeadLetter {
+            seq,
+            group: GROUP,
+            origin: seq,
+            delivery: DeliveryId::new(number),
+            key_hash,
+            size_bytes: 5,
+            metadata_bytes: 0,
+        }
+    };
+    batch.add(&Command::Redrive(Redrive {
+        topic: TOPIC.next(),
+        partition: Partition::ZERO,
+        letters: numbers.map(dead_letter).collect(),
+    }));
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "which case a process of this test measures comes from outside")]
+#[ignore = "slow"]
+fn quiet_key_passes_a_million_retries_within_64_mib() {
+    if let Ok(number) = std::env::var(CASE) {
+        println!("\nbytes: {}", behind_a_failing_key(number.parse().expect("a number of a case")));
+        return;
+    }
+    for (failures, name) in ["redriven jobs", "due retries", "requeued retries"].into_iter().enumerate() {
+        let bytes = measured("memory::quiet_key_passes_a_million_retries_within_64_mib", failures);
+        println!("a million {name}: {} MiB", bytes / MIB);
+        assert!(bytes <= 64 * MIB, "a million {name} take {bytes} bytes");
+    }
 }
 
 /// The kinds of state entry that [`per_entry`] measures, with the bytes that the sizing page allows for each.

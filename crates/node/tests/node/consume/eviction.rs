@@ -121,6 +121,22 @@ impl Queue {
 }
 
 #[test]
+fn expired_messages_behind_a_live_one_free_the_queue() {
+    for live in [0, 1, 3000] {
+        let mut queue = Queue::new(json!({"max_ready": live + 10, "overflow": "reject"}));
+        if live > 0 {
+            queue.publish(0..live, 0);
+        }
+        queue.publish(live..live + 10, 5000);
+        queue.restart();
+
+        queue.rig.advance(5000 + 2 * TICK_MS).unwrap();
+        assert_eq!(queue.ready(), live);
+        queue.assert_idle_for(3000);
+    }
+}
+
+#[test]
 fn p4_overflow_keeps_the_newest() {
     for partitions in [1, 4] {
         let mut queue = Queue::new(json!({"max_ready": 3, "partitions": partitions, "keep_settled": true}));
@@ -150,12 +166,14 @@ fn waiting_consumer_goes_first() {
 }
 
 #[test]
-fn expired_message_waits_behind_a_live_one() {
+fn message_behind_a_live_one_expires_on_time() {
     let mut queue = Queue::new(json!({"max_ready_bytes": 1000}));
     queue.publish(0..1, 5000);
     queue.publish(1..2, 10);
     queue.publish(2..3, 0);
-    queue.assert_idle_for(4999);
+    queue.rig.advance(1500).unwrap();
+    assert_eq!(queue.group().partitions[0].dropped_by(DropReason::Ttl), 1);
+    queue.assert_idle_for(3499);
 
     queue.rig.advance(1).unwrap();
     assert_eq!(queue.group().partitions[0].dropped_by(DropReason::Ttl), 2);

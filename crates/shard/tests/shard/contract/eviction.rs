@@ -2,6 +2,8 @@
 //! and the status of each job, which the main model covers.
 
 mod forwarding;
+mod job_queue;
+mod limits;
 mod properties;
 
 use std::collections::{BTreeMap, BTreeSet};

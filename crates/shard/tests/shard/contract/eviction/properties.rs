@@ -1,6 +1,7 @@
 //! What a user expects of any combination of queue settings and groups. Unlike the models, these properties repeat no rule of the
 //! implementation. Apply version 3 breaks each of them.
 
+mod fairness;
 mod lifetime;
 mod second_group;
 mod uniqueness;
