@@ -141,3 +141,24 @@ def test_a_response_that_arrives_while_the_loop_is_blocked_is_read(serve, blocke
     near, far = socket.socketpair()
     with near, far:
         assert asyncio.run(publish(near, far)).sequence == 7
+
+
+def test_a_node_that_hangs_up_at_once_is_skipped(serve):
+    """A TCP proxy without a backend does that."""
+    url, _ = serve(PLAIN)
+
+    async def publish():
+        async def connect(protocol, host, port, **options):
+            transport, connection = await create_connection(protocol, host, port, **options)
+            if port == proxy.getsockname()[1]:
+                proxy.accept()[0].close()
+                await connection.closed
+            return transport, connection
+
+        loop = asyncio.get_running_loop()
+        create_connection, loop.create_connection = loop.create_connection, connect
+        async with AsyncClient([f"http://127.0.0.1:{proxy.getsockname()[1]}", url], timeout=600) as client:
+            return await asyncio.wait_for(client.publish("t", 1), 30)
+
+    with socket.create_server(("127.0.0.1", 0)) as proxy:
+        assert asyncio.run(publish()).sequence == 7

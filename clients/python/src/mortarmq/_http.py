@@ -399,7 +399,12 @@ class AsyncTransport:
             return connection
 
         async with asyncio.timeout(timeout):
-            return await connect_to_any(url.host, connect)
+            connection = await connect_to_any(url.host, connect)
+
+        # The loop has run since the connect. If it has seen a close, uvloop's write would raise and asyncio's hang.
+        if connection.fileno() < 0:
+            raise ConnectionResetError("the server closed the connection at once")
+        return connection
 
 
 def _for_http_1(tls: ssl.SSLContext) -> ssl.SSLContext:
