@@ -134,6 +134,8 @@ def test_lists_have_pages(client, topic):
     assert list(client.list_jobs(topic, "dead")) == []
     assert [job["message"]["payload"] for job in client.list_jobs(topic, "pending")] == [1]
     assert ["message" in job for job in client.list_jobs(topic, "pending", include_messages=False)] == [False]
+    assert "message" not in next(iter(client.list_jobs(topic, "delayed")))
+    assert "message" in next(iter(client.list_jobs(topic, "delayed", include_messages=True)))
 
 
 def test_batches_report_each_job(client, topic, drain):

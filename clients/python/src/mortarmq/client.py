@@ -153,11 +153,12 @@ class Client(_BaseClient[Transport, Latch]):
     list_bindings = _blocking(exchanges.list_bindings)
 
     def list_jobs(
-        self, topic: str, state: views.JobFilter, *, group: str | None = None, include_messages: bool = True
+        self, topic: str, state: views.JobFilter, *, group: str | None = None, include_messages: bool | None = None
     ) -> Iterator[views.Job]:
         """The `pending`, `delayed`, `retrying`, `running` or `dead` jobs of a group, by position.
 
-        It reads a page at a time. With `include_messages` and the `consume` grant, each job has its `message`.
+        It reads a page at a time. With `include_messages`, which is the default for `pending`, and the `consume` grant,
+        each job has its `message`.
         """
         token = None
         while token != "":
@@ -287,7 +288,7 @@ class AsyncClient(_BaseClient[AsyncTransport, asyncio.Event]):
     list_bindings = _awaitable(exchanges.list_bindings)
 
     async def list_jobs(
-        self, topic: str, state: views.JobFilter, *, group: str | None = None, include_messages: bool = True
+        self, topic: str, state: views.JobFilter, *, group: str | None = None, include_messages: bool | None = None
     ) -> AsyncIterator[views.Job]:
         """As `Client.list_jobs`, for `async for`."""
         token = None

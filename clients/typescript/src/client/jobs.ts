@@ -32,7 +32,7 @@ export interface WaitOptions extends JobOptions {
 }
 
 export interface ListOptions extends JobOptions {
-  /** Whether each job has its `message`, if the caller may consume; true by default. */
+  /** Whether each job has its `message`, if the caller may consume. The default is true only for `pending`. */
   includeMessages?: boolean;
 }
 
@@ -114,7 +114,7 @@ export function listJobs(
 ): AsyncGenerator<Job, void> {
   checkNames(options, ["group", "includeMessages"]);
   if (typeof state !== "string") throw new TypeError("state must be pending, delayed, retrying, running or dead");
-  const query = { state, group: options.group ?? undefined, include_messages: String(options.includeMessages ?? true) };
+  const query = { state, group: options.group ?? undefined, include_messages: options.includeMessages?.toString() };
   return paged(nodes, { method: "GET", path: path(topic, "jobs"), query, since: "0.4.0" }, "jobs");
 }
 

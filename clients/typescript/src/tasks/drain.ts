@@ -69,7 +69,7 @@ function hasNothingDue({ depth, scheduled, in_flight, paused = false, waiting = 
 async function skipDelaysOf(client: Client, topic: string): Promise<boolean> {
   const jobs = [];
   for (const state of ["delayed", "retrying"] as const) {
-    for await (const job of client.listJobs(topic, state, { includeMessages: false })) jobs.push(job);
+    for await (const job of client.listJobs(topic, state)) jobs.push(job);
   }
 
   for (let start = 0; start < jobs.length; start += BULK_MAX) {

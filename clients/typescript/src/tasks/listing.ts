@@ -25,7 +25,7 @@ export async function* listTaskJobs(
   state: JobFilter,
 ): AsyncGenerator<ListedJob, void> {
   try {
-    for await (const view of client.listJobs(task.name, state, { group: GROUP })) {
+    for await (const view of client.listJobs(task.name, state, { group: GROUP, includeMessages: true })) {
       yield Object.assign(new JobHandle(client, idOf(view)), { view }, await decodeInput(task, view));
     }
   } catch (error) {

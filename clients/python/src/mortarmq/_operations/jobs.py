@@ -137,10 +137,11 @@ def resume(topic: str, group: str = "default") -> Operation[views.Group]:
 
 
 def page_of_jobs(
-    topic: str, state: views.JobFilter, group: str | None, token: str | None, *, include_messages: bool
+    topic: str, state: views.JobFilter, group: str | None, token: str | None, *, include_messages: bool | None
 ) -> Request:
     query = {"state": state, "group": group, "limit": _PAGE_SIZE, "page_token": token}
-    query["include_messages"] = "true" if include_messages else "false"
+    if include_messages is not None:
+        query["include_messages"] = "true" if include_messages else "false"
     return Request("GET", path(topic, "jobs"), query, since="0.4.0")
 
 

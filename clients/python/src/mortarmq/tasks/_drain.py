@@ -82,11 +82,7 @@ class _Runner:
 def _skip_delays(registry: Registry) -> bool:
     """Makes up to one batch of waiting jobs due, and returns whether there were any."""
     client = registry.client
-    lists = (
-        client.list_jobs(name, state, group=GROUP, include_messages=False)
-        for name in registry.definitions
-        for state in _WAITING
-    )
+    lists = (client.list_jobs(name, state, group=GROUP) for name in registry.definitions for state in _WAITING)
     jobs = itertools.islice(itertools.chain.from_iterable(lists), _BATCH_MAX)
     return bool(client.run_now_batch([job["id"] for job in jobs], group=GROUP))
 

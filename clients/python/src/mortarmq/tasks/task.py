@@ -191,13 +191,15 @@ class _BaseTask(Enqueuer[P, R]):
     def list_jobs(self, state: views.JobFilter = "pending") -> Iterator[ListedJob[R]]:
         """The task's jobs in one state, with their arguments. It reads a page at a time."""
         with allow_missing_topic():
-            for view in self._registry.client.list_jobs(self.name, state, group=GROUP):
+            for view in self._registry.client.list_jobs(self.name, state, group=GROUP, include_messages=True):
                 yield ListedJob(view, self._registry, self._definition.codec)
 
     async def alist_jobs(self, state: views.JobFilter = "pending") -> AsyncIterator[ListedJob[R]]:
         """As `list_jobs`, for `async for`."""
         with allow_missing_topic():
-            async for view in self._registry.async_client.list_jobs(self.name, state, group=GROUP):
+            async for view in self._registry.async_client.list_jobs(
+                self.name, state, group=GROUP, include_messages=True
+            ):
                 yield ListedJob(view, self._registry, self._definition.codec)
 
 
