@@ -18,8 +18,7 @@ impl GroupPartition {
     /// The number of messages from the position on that a batch by key would offer before it leases any.
     #[must_use]
     pub fn lookahead_missing(&self, rules: &GroupRules) -> u64 {
-        // Half of the entries are left for delayed and redriven messages.
-        if rules.order == Order::None || self.limited_entries(rules) >= u64::from(rules.max_passed_over / 2) {
+        if rules.order == Order::None || self.is_half_full(rules) {
             return 0;
         }
 
@@ -49,10 +48,19 @@ impl GroupPartition {
 
     /// Whether the message at the position may be offered although no consumer has asked for it.
     pub(crate) fn may_offer_ahead(&self, rules: &GroupRules) -> bool {
-        // Without turns, delayed messages sort last, so they would starve if the position kept running ahead of them.
-        let delayed = self.ready.range((TopicTime::new(1), Seq::ZERO)..).next();
-        let starves = self.fair.is_none() && delayed.is_some_and(|(_, seq)| self.position.above(seq) >= LOOKAHEAD);
-        !starves && self.lookahead_room(rules) > 0
+        if self.fair.is_none() {
+            // Without turns, delayed messages sort last, so they would starve if the position kept running ahead of them.
+            let delayed = self.ready.range((TopicTime::new(1), Seq::ZERO)..).next();
+            if self.is_half_full(rules) || delayed.is_some_and(|(_, seq)| self.position.above(seq) >= LOOKAHEAD) {
+                return false;
+            }
+        }
+        self.lookahead_room(rules) > 0
+    }
+
+    /// A group without turns leaves half of `max_passed_over` to delayed and redriven messages.
+    fn is_half_full(&self, rules: &GroupRules) -> bool {
+        self.limited_entries(rules) >= u64::from(rules.max_passed_over / 2)
     }
 
     /// Offers messages without leasing them. Leaves a step for each message that the call may lease.

@@ -238,6 +238,9 @@ fn check_group(engine: &mut Engine, queue: GroupId, time: ClusterTime) -> Work {
     if !state.is_evicted(&state.groups[&queue]) {
         return work;
     }
+    if let Some(at) = state.next_backlog_expiry(&state.groups[&queue]) {
+        work.note_expiry(at.get(), now, clock);
+    }
 
     let mut excess = state.overflow(&state.groups[&queue]);
     let mut lagging = Vec::new();

@@ -32,7 +32,7 @@ pub(super) fn copy(
         found.kept.note_expiry(seq, fact.expires_at_ms, now);
     }
     if Rule::ExpiredMessagesFreeLimits.is_in_force(apply_version) {
-        found.kept.expiry_order.note(seq, fact.expires_at_ms);
+        found.kept.expiry_order.note(seq, fact.expires_at_ms, now);
     }
     found.bytes += u64::from(fact.size_bytes) + RECORD_OVERHEAD_BYTES as u64;
     let before = found.facts.len();

@@ -394,7 +394,7 @@ impl<'a> Admission<'a> {
             state.kept.note_expiry(seq, expires_at_ms, self.now.cluster);
         }
         if self.limits.has(Rule::ExpiredMessagesFreeLimits) {
-            state.kept.expiry_order.note(seq, expires_at_ms);
+            state.kept.expiry_order.note(seq, expires_at_ms, self.now.cluster);
         }
         state.bytes += record.record.len() as u64;
         let mut fact = MessageMeta { key_hash: record.key_hash, size_bytes: record.payload_bytes, expires_at_ms };

@@ -5,7 +5,7 @@ use crate::effect::Effect;
 use crate::outcome::Outcome;
 use crate::rule::Rule;
 use crate::state::{State, topic_of};
-use mortarmq_types::{Partition, Seq, TopicIncarnation};
+use mortarmq_types::{Partition, Seq, TopicIncarnation, TopicTime};
 use std::sync::Arc;
 
 pub(super) fn apply(state: &mut State, version: u32, effects: &mut Vec<Effect>) -> Outcome {
@@ -40,7 +40,9 @@ pub(super) fn upgrade_topic(state: &mut State, id: TopicIncarnation, old_version
         let topic = topic_of(&mut state.topics, id).expect("looked up by the caller");
         for number in 0..topic.partitions.len() {
             let stored = topic.partition_mut(number).expect("counted above");
-            stored.kept.expiry_order.ascends_from = stored.last_seq;
+            if stored.last_seq != Seq::ZERO {
+                stored.kept.expiry_order.early = vec![(stored.last_seq, TopicTime::ZERO)];
+            }
         }
         effects.push(Effect::TopicProgressed(id));
     }

@@ -16,7 +16,7 @@
 //! | history_from | 8 | from version 5 on: the first message whose history is retained | an outcome that is lost early |
 //! | end times | 8 + n × 16 | from version 5 on: when messages have ended, as the due times | the same |
 //! | deleted groups | 8 + n × 16 | from version 5 on: their number, then each name's hash (8) and end (8) | a finished job that runs again (P6) |
-//! | expiry order | 8, 8 | from version 5 on: the sequence from which expiries ascend, and the newest expiry | expired messages that fill a queue |
+//! | expiry order | 8 + n × 16, 8 | from version 5 on: the early expiries, as the due times; then the newest expiry | expired messages that fill a queue |
 //!
 //! # Group
 //! | field | bytes | meaning | guards against |
@@ -33,7 +33,7 @@ use crate::retention::Kept;
 use crate::retention::ages::{AGE_STARTS_MAX, AgeStarts};
 use crate::retention::unfinished::TtlRun;
 use crate::state::Group;
-use crate::state::expiry::ExpiryOrder;
+use crate::state::expiry::{EARLY_EXPIRIES_MAX, ExpiryOrder};
 use crate::state::queues::deleted::{DELETED_GROUPS_MAX, DeletedGroup};
 use crate::state::returned::RANGES_MAX;
 
@@ -46,7 +46,7 @@ pub(super) fn put_partition(out: &mut BytesMut, kept: &Kept) {
         out.put_u64(run.longest_ms);
     }
 
-    put_starts(out, &kept.due_times);
+    put_times(out, &kept.due_times.0);
 }
 
 pub(super) fn take_partition(
@@ -63,7 +63,7 @@ pub(super) fn take_partition(
         kept.ttl_run = Some(TtlRun { first_seq, longest_ms: body.u64()? });
     }
 
-    kept.due_times = take_starts(body, last_seq, now)?;
+    kept.due_times = AgeStarts(take_times(body, AGE_STARTS_MAX, last_seq, now)?);
     Ok(())
 }
 
@@ -93,7 +93,7 @@ pub(super) fn take_partition_v4(body: &mut Body, kept: &mut Kept, last_seq: Seq)
 
 pub(super) fn put_partition_v5(out: &mut BytesMut, kept: &Kept) {
     out.put_u64(kept.history_from.get());
-    put_starts(out, &kept.end_times);
+    put_times(out, &kept.end_times.0);
 
     out.put_u64(kept.deleted_groups.len() as u64);
     for deleted in &kept.deleted_groups {
@@ -109,7 +109,7 @@ pub(super) fn take_partition_v5(
     now: TopicTime,
 ) -> Result<(), SnapshotError> {
     kept.history_from = Seq::new(body.u64_in("history_from", 1, kept.first_seq.get())?);
-    kept.end_times = take_starts(body, last_seq, now)?;
+    kept.end_times = AgeStarts(take_times(body, AGE_STARTS_MAX, last_seq, now)?);
 
     for _ in 0..body.u64_in("deleted groups", 0, DELETED_GROUPS_MAX as u64)? {
         let name = KeyHash::new(body.u64()?);
@@ -119,23 +119,29 @@ pub(super) fn take_partition_v5(
     Ok(())
 }
 
-fn put_starts(out: &mut BytesMut, starts: &AgeStarts) {
-    out.put_u64(starts.0.len() as u64);
-    for (seq, start) in &starts.0 {
-        out.put_u64(start.get());
+fn put_times(out: &mut BytesMut, times: &[(Seq, TopicTime)]) {
+    out.put_u64(times.len() as u64);
+    for (seq, time) in times {
+        out.put_u64(time.get());
         out.put_u64(seq.get());
     }
 }
 
-fn take_starts(body: &mut Body, last_seq: Seq, now: TopicTime) -> Result<AgeStarts, SnapshotError> {
-    let mut starts = AgeStarts::default();
-    let (mut seq, mut start) = (Seq::ZERO, TopicTime::ZERO);
-    for _ in 0..body.u64_in("age starts", 0, AGE_STARTS_MAX as u64)? {
-        start = TopicTime::new(body.u64_in("age start", start.get(), now.get())?);
-        seq = Seq::new(body.u64_in("age seq", seq.next().get(), last_seq.get())?);
-        starts.0.push((seq, start));
+/// Reads a list that ascends in sequence and in time.
+fn take_times(
+    body: &mut Body,
+    count_max: usize,
+    last_seq: Seq,
+    latest: TopicTime,
+) -> Result<Vec<(Seq, TopicTime)>, SnapshotError> {
+    let mut times = Vec::new();
+    let (mut seq, mut time) = (Seq::ZERO, TopicTime::ZERO);
+    for _ in 0..body.u64_in("listed times", 0, count_max as u64)? {
+        time = TopicTime::new(body.u64_in("listed time", time.get(), latest.get())?);
+        seq = Seq::new(body.u64_in("listed seq", seq.next().get(), last_seq.get())?);
+        times.push((seq, time));
     }
-    Ok(starts)
+    Ok(times)
 }
 
 pub(super) fn put_group(out: &mut BytesMut, group: &Group) {
@@ -149,14 +155,14 @@ pub(super) fn take_group(body: &mut Body, group: &mut Group) -> Result<(), Snaps
     Ok(())
 }
 
-pub(super) fn put_expiry_order(out: &mut BytesMut, order: ExpiryOrder) {
-    out.put_u64(order.ascends_from.get());
+pub(super) fn put_expiry_order(out: &mut BytesMut, order: &ExpiryOrder) {
+    put_times(out, &order.early);
     out.put_u64(order.last_ms);
 }
 
 pub(super) fn take_expiry_order(body: &mut Body, last_seq: Seq) -> Result<ExpiryOrder, SnapshotError> {
-    let ascends_from = Seq::new(body.u64_in("expiry order", 0, last_seq.get())?);
-    Ok(ExpiryOrder { ascends_from, last_ms: body.u64()? })
+    let early = take_times(body, EARLY_EXPIRIES_MAX, last_seq, TopicTime::new(u64::MAX))?;
+    Ok(ExpiryOrder { early, last_ms: body.u64()? })
 }
 
 pub(super) fn take_flag(body: &mut Body, field: &'static str) -> Result<bool, SnapshotError> {

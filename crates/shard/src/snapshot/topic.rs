@@ -98,7 +98,7 @@ pub(super) fn put_all(out: &mut BytesMut, topics: &BTreeMap<TopicIncarnation, Ar
                 }
                 if version >= 5 {
                     super::retention::put_partition_v5(out, &partition.kept);
-                    super::retention::put_expiry_order(out, partition.kept.expiry_order);
+                    super::retention::put_expiry_order(out, &partition.kept.expiry_order);
                 }
             });
         }

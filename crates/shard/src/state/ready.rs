@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use mortarmq_delivery::{Front, GroupPartition, MessageIndex as _, MessageMeta};
-use mortarmq_types::{Partition, TopicIncarnation, TopicTime};
+use mortarmq_types::{Partition, Seq, TopicIncarnation, TopicTime};
 
 use super::groups::Groups;
 use super::{Group, PartitionState, State, Topic};
@@ -299,9 +299,21 @@ impl State {
 
         let first_expiry = |stored: &Arc<PartitionState>| {
             let first = stored.kept.first_unfinished();
-            let expires_first = stored.schedule.is_empty() && stored.kept.expiry_order.ascends_from <= first;
-            let fact = if expires_first { stored.facts().fact(first) } else { None };
-            (first <= stored.last_seq).then(|| TopicTime::new(fact.map_or(0, |fact| fact.expires_at_ms)))
+            if first > stored.last_seq {
+                return None;
+            }
+
+            let fact = stored.facts().fact(first);
+            if !self.has(Rule::ExpiredMessagesFreeLimits) {
+                let known = if stored.schedule.is_empty() { fact } else { None };
+                return Some(TopicTime::new(known.map_or(0, |fact| fact.expires_at_ms)));
+            }
+
+            // No message expires before the last early one that precedes it.
+            let order = &stored.kept.expiry_order;
+            let Some(fact) = fact else { return order.early_from(Seq::FIRST).next() };
+            let own = (fact.expires_at_ms != 0).then_some(TopicTime::new(fact.expires_at_ms));
+            own.into_iter().chain(order.early_from(first)).min()
         };
         topic.partitions.iter().filter_map(first_expiry).min()
     }

@@ -82,6 +82,38 @@ fn jobs_expire_before_the_first_worker() {
 }
 
 #[test]
+fn live_jobs_stay_in_the_backlog() {
+    let defaults = Defaults { apply_version: 5, ..Defaults::BUILD };
+    let mut queue = JobQueue::new(0, defaults, &[LENGTH_LIMITS[0], (Setting::Fair, 0), (Setting::Partitions, 1)]);
+    assert!(queue.accepts(1, Times { delay_ms: 500, ..LASTING }));
+    assert!(queue.accepts(5, LASTING) && queue.accepts(1, BRIEF));
+    let first_removal = queue.0.shard.state().first_removal(queue.0.topic());
+    assert_eq!(first_removal, Some((queue.0.now.get() + BRIEF.ttl_ms).into()), "the topic needs no group until then");
+
+    queue.0.run(&create_group("default"));
+    queue.wait(0);
+    queue.wait(500);
+    assert_eq!(queue.take(1)[0].1, Seq::FIRST, "a due job goes before the backlog");
+}
+
+#[test]
+fn search_for_expired_jobs_leaves_room_for_a_redrive() {
+    let defaults = Defaults { apply_version: 5, ..Defaults::BUILD };
+    let settings = [LENGTH_LIMITS[0], (Setting::Fair, 0), (Setting::Partitions, 1), (Setting::MaxPassedOver, 10)];
+    let mut queue = JobQueue::new(0, defaults, &settings);
+    queue.0.run(&create_group("default"));
+    assert!(queue.accepts(20, LASTING) && queue.accepts(1, BRIEF));
+    let leases = queue.take(1);
+    queue.settle(&leases, &SettleKind::DeadLetter { error: String::new() });
+    queue.wait(BRIEF.ttl_ms);
+
+    let depth = queue.depth();
+    let redrive = queue.0.redrives.pop().unwrap();
+    queue.0.run(&Command::Redrive(redrive));
+    assert_eq!(queue.depth(), depth + 1);
+}
+
+#[test]
 fn retries_and_postponed_jobs_expire_in_any_group() {
     for kind in [nack(60_000), SettleKind::Postpone { delay_ms: DAY_MS }] {
         assert_fixed(&[], |queue| {
