@@ -278,7 +278,8 @@ rules! {
     RetentionCountsFromEnd, since 5;
     /// Before, the default retention of the preset `jobs` counted from the enqueue, and spared only groups that had had a consumer.
     JobsAreKeptWithoutWorker, since 5;
-    /// Before, every group that had had a consumer was a working group, even beside a `default` that had had one.
+    /// Before, every group that had had a consumer was a working group, even beside a `default` that had had one, and its
+    /// due messages stayed in the schedule until it received.
     ReadQueueWorksAlone, since 5;
     /// Before, a group of a work queue that was deleted and created again received its finished jobs once more.
     DeletedGroupRepeatsNothing, since 5;

@@ -1,11 +1,13 @@
 //! Delayed messages that become due: notifies their topic once, and unschedules them when every group has passed them.
 
+use super::evict;
 use crate::command::STEPS_MAX;
 use crate::effect::Effect;
 use crate::rule::Rule;
 use crate::schedule::all_until;
 use crate::state::{State, topic_of};
-use mortarmq_types::{Partition, TopicIncarnation};
+use mortarmq_delivery::LeaseOutcome;
+use mortarmq_types::{GroupId, Partition, Seq, TopicIncarnation};
 
 /// Notifies the groups of topics whose delayed messages are due. A topic without groups removes them from its schedule
 /// instead, so later groups see ordinary messages. Work beyond the budget continues in the next batch.
@@ -56,6 +58,44 @@ pub(super) fn forget_passed(state: &mut State, id: TopicIncarnation, number: usi
     state.retime_delays(id, Partition::from_index(number));
 }
 
+/// Lets the groups that do not work take in the due messages, as their next receive would. Otherwise an abandoned group would keep
+/// every delayed message in the schedule, until the producers are refused.
+pub(super) fn catch_up(state: &mut State, id: TopicIncarnation, number: usize, effects: &mut Vec<Effect>) {
+    let topic = &state.topics[&id];
+    if topic.partitions[number].schedule.len() < CATCH_UP_FROM || !state.has(Rule::ReadQueueWorksAlone) {
+        return;
+    }
+
+    let now = state.now(topic);
+    let is_behind = |group: &&GroupId| {
+        let group = &state.groups[group];
+        let next = || {
+            group.partitions[number].next_due_below(
+                Seq::MAX,
+                &state.rules(group, number),
+                &topic.partitions[number].facts(),
+                now,
+            )
+        };
+        !state.is_worker(group) && next().is_some()
+    };
+    // One group at a time bounds the work of a command.
+    let Some(&behind) = topic.groups.values().find(is_behind) else { return };
+
+    state.refresh_activity(behind);
+    let rules = state.rules(&state.groups[&behind], number);
+    let facts = state.topics[&id].partitions[number].facts();
+    let own = state.groups.get_mut(&behind).expect("found above").partitions.make(number);
+    let mut outcome = LeaseOutcome::default();
+    own.offer_due_below(Seq::MAX, STEPS_MAX, &rules, &facts, now, &mut outcome);
+
+    let partition = Partition::from_index(number);
+    forget_passed(state, id, number);
+    state.retime(behind, partition);
+    evict::report(state, behind, partition, &outcome.dropped, effects);
+    effects.push(Effect::GroupProgressed(behind));
+}
+
 /// Removes the delayed messages that only a deleted group still needed. If it was the last group, due messages are
 /// announced again, so that the next batches remove them.
 pub(super) fn forget_without(state: &mut State, id: TopicIncarnation, number: usize) {
@@ -76,6 +116,9 @@ pub(super) fn forget_without(state: &mut State, id: TopicIncarnation, number: us
     }
     state.retime_delays(id, Partition::from_index(number));
 }
+
+/// A shorter schedule is not worth a search for groups that are behind.
+const CATCH_UP_FROM: usize = 512;
 
 #[cfg(test)]
 mod tests;

@@ -116,6 +116,7 @@ impl<'a> Leasing<'a> {
         if leased.is_empty() {
             return;
         }
+        delayed::catch_up(state, state.groups[&deliver.group].topic, number, effects);
         *count += u32::try_from(leased.len()).expect("at most STEPS_MAX messages");
 
         let (granted_at, partitions) =

@@ -7,7 +7,7 @@ use mortarmq_shard::{
     BatchBuilder, ChangeJob, ChangeTopic, Command, Defaults, Grant, JobAction, Outcome, PublishRunBuilder, RecordSizes,
     Setting, SettingsPatch, SettleItem, SettleKind, Take, Times,
 };
-use mortarmq_types::{DeliveryId, MemberId, Partition, ProducerId, ProducerSeq, Seq};
+use mortarmq_types::{DeliveryId, GroupId, MemberId, Partition, ProducerId, ProducerSeq, Seq};
 
 use super::{History, QUEUE, TOPIC};
 
@@ -56,10 +56,14 @@ impl JobQueue {
     }
 
     pub(super) fn take(&mut self, max_messages: u32) -> Vec<Lease> {
+        self.take_from(QUEUE, max_messages)
+    }
+
+    pub(super) fn take_from(&mut self, group: GroupId, max_messages: u32) -> Vec<Lease> {
         let member = MemberId::new(self.0.shard.state().commit_index.get());
         let grant = Grant::Take(Take::default());
         let range = Some(self.0.range(Partition::ZERO));
-        self.0.run(&Command::Deliver(Deliver { group: QUEUE, member, grant, max_messages, range }));
+        self.0.run(&Command::Deliver(Deliver { group, member, grant, max_messages, range }));
         std::mem::take(&mut self.0.leases)
     }
 

@@ -139,6 +139,28 @@ fn expired_jobs_free_the_limit_on_delays() {
 }
 
 #[test]
+fn abandoned_group_holds_no_due_jobs_in_memory() {
+    for (apply_version, scheduled) in [(4, 600), (5, 0)] {
+        let mut queue = JobQueue::new(0, Defaults { apply_version, ..Defaults::BUILD }, &[(Setting::Partitions, 1)]);
+        queue.0.run(&create_group("default"));
+        queue.0.run(&create_group("debug"));
+        let debug = queue.0.topic().groups["debug"];
+        let delayed = Times { delay_ms: 1000, ..LASTING };
+        assert!(queue.accepts(100, delayed) && queue.take_from(debug, 1).is_empty());
+        assert!(queue.accepts(500, delayed));
+
+        queue.wait(delayed.delay_ms);
+        queue.take(1);
+        assert_eq!(queue.0.topic().partitions[0].schedule.len(), scheduled);
+        restart(&queue.0.shard).unwrap();
+
+        let state = queue.0.shard.state();
+        assert_eq!(state.counters(&state.groups[&debug]).depth, 600, "P4");
+        assert_eq!(queue.take_from(debug, 300).len(), 300);
+    }
+}
+
+#[test]
 fn upgrade_finds_expired_jobs_in_the_backlog() {
     let mut queue =
         JobQueue::new(0, Defaults { apply_version: 4, ..Defaults::BUILD }, &[LENGTH_LIMITS[0], (Setting::Fair, 0)]);
