@@ -92,6 +92,12 @@ impl Schedule {
         self.messages.range(first..).map(|(&seq, &(due, fact))| Delayed { at: DuePosition { due, seq }, fact })
     }
 
+    /// The first sequence from `from` on that is not scheduled.
+    #[must_use]
+    pub fn first_unscheduled(&self, from: Seq) -> Seq {
+        self.messages.first_missing(from)
+    }
+
     /// The message with the lowest sequence.
     #[must_use]
     pub fn lowest(&self) -> Option<Seq> {

@@ -13,6 +13,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use mortarmq_types::Seq;
 
 /// The increment, in entries, by which a chunk's capacity grows and shrinks.
 pub(crate) const CHUNK_STEP: usize = 16;
@@ -252,6 +253,24 @@ impl<K: Ord + Copy, V: Clone> ChunkedMap<K, V> {
     }
 }
 
+impl<V: Clone> ChunkedMap<Seq, V> {
+    /// The first sequence from `from` on that is no key. A chunk without gaps costs one step.
+    #[must_use]
+    pub fn first_missing(&self, from: Seq) -> Seq {
+        let Some(bound) = self.chunk_of(from) else { return from };
+        let mut next = from;
+        for (_, chunk) in self.chunks.range(bound..) {
+            let rest = &chunk[chunk.partition_point(|entry| entry.0 < next)..];
+            if rest.last().is_some_and(|last| last.0.above(next) >= rest.len() as u64) {
+                let consecutive = rest.iter().zip(next.get()..).take_while(|(entry, seq)| entry.0.get() == *seq);
+                return next.plus(consecutive.count() as u64);
+            }
+            next = next.plus(rest.len() as u64);
+        }
+        next
+    }
+}
+
 /// Like `binary_search_by`, but checks both ends first: leases insert at one end and settles remove from the other.
 #[inline]
 pub(crate) fn search<T>(chunk: &[T], compare: impl Fn(&T) -> Ordering) -> Result<usize, usize> {
@@ -309,6 +328,16 @@ mod tests {
 
     /// The chunk capacity of every map in these tests, since their entries are small.
     const CHUNK_MAX: usize = 128;
+
+    #[test]
+    fn first_missing_finds_each_gap() {
+        let is_key = |number: &u64| (5..900).contains(number) && ![133, 134, 400].contains(number);
+        let map: ChunkedMap<_, _> = (0..1000).filter(is_key).map(|number| (super::Seq::new(number), ())).collect();
+        for from in 0..1000 {
+            let exact = (from..1000).find(|number| !is_key(number));
+            assert_eq!(Some(map.first_missing(super::Seq::new(from)).get()), exact);
+        }
+    }
 
     #[derive(Clone, Debug)]
     enum Step {

@@ -110,6 +110,25 @@ impl GroupPartition {
         self.first_passed(from..Seq::MAX).into_iter().chain(deferred).min()
     }
 
+    /// The first entry from `from` on that is due and not leased. The search passes over retries in backoff.
+    #[must_use]
+    pub fn next_waiting(&self, from: Seq) -> Option<Seq> {
+        self.entries.first_waiting(from)
+    }
+
+    /// The first packed message from `from` on.
+    #[must_use]
+    pub fn next_packed(&self, from: Seq) -> Option<Seq> {
+        self.packed.first(from..Seq::MAX)
+    }
+
+    /// The first sequence from `from` on that the position has yet to reach, and will not skip as settled.
+    #[must_use]
+    pub fn next_in_backlog(&self, from: Seq) -> Seq {
+        let seq = self.position.max(from);
+        self.settled_ahead.range_of(seq).map_or(seq, |settled| settled.end)
+    }
+
     /// The first message from `from` on that has an entry, as every leased or retrying one does. A fair group's backlog is packed.
     #[must_use]
     pub fn next_unpacked(&self, from: Seq) -> Option<Seq> {

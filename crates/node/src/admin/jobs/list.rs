@@ -1,7 +1,7 @@
 //! Finds the jobs of a group that are in one state. Only the expiry of a backlog needs a disk read.
 
 use mortarmq_calls::{Failure, JobAddress, JobFilter, JobPositions, QueryResponse};
-use mortarmq_delivery::{DropReason, GroupPartition, JobState as DeliveryState, JobStatus, MessageIndex as _};
+use mortarmq_delivery::{DropReason, GroupPartition, JobState as DeliveryState, JobStatus, MessageIndex as _, Phase};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::state::PartitionState;
 use mortarmq_types::{Partition, Seq, TopicTime};
@@ -29,6 +29,9 @@ struct Search {
     /// The listed jobs whose expiry is only on disk, ascending. One read of [`STEPS_MAX`] index entries covers them.
     unchecked: Vec<(Partition, Seq)>,
 }
+
+/// Ascending sequences.
+type Source<'a> = Box<dyn Iterator<Item = Seq> + 'a>;
 
 impl Admin {
     /// The positions of up to `limit` jobs, from that of `first` on. Returns `None` to respond after a read.
@@ -98,6 +101,7 @@ impl Search {
         };
         let topic = &state.topics[&id];
         let group = topic.groups.get(group_name).map(|group| &state.groups[group]);
+        let delay_now = state.now_at(topic, base.time()).delay;
 
         let mut steps = 0;
         for (index, stored) in topic.partitions.iter().enumerate().skip(first.partition.index()) {
@@ -107,14 +111,17 @@ impl Search {
                 None => &stored.future_queue(),
             };
 
-            let mut from = if partition == first.partition { first.seq } else { Seq::FIRST };
-            while let Some(seq) = next_candidate(stored, own, filter, from) {
+            let from = if partition == first.partition { first.seq } else { Seq::FIRST };
+            if from > stored.last_seq {
+                continue;
+            }
+
+            for seq in candidates(stored, own, filter, from, delay_now) {
                 if steps == STEPS_MAX || self.is_full_before(partition, seq) {
                     self.list.next = Some((partition, seq));
                     return;
                 }
                 steps += 1;
-                from = seq.next();
 
                 let Ok(status) = state.job(id, group_name, partition, seq, base.time()) else { continue };
                 if !is_listed(filter, status, self.now) {
@@ -156,23 +163,73 @@ pub(crate) fn maybe_canceled(
     Ok(QueryResponse::JobPositions(JobPositions { topic: job.topic, group: job.group, found, next: None }))
 }
 
-/// The first message from `from` on that may be in the list. Only the lists of pending and dead jobs visit a backlog.
-fn next_candidate(stored: &PartitionState, own: &GroupPartition, filter: JobFilter, from: Seq) -> Option<Seq> {
-    let scheduled = stored.schedule.from_seq(from).next().map(|at| at.seq);
-    match filter {
-        JobFilter::Running if own.in_flight() == 0 => None,
-        JobFilter::Retrying if own.scheduled() == 0 => None,
-        JobFilter::Running | JobFilter::Retrying => own.next_unpacked(from),
+/// The messages from `from` on that may be in the list, ascending. `now` is delay time.
+fn candidates<'a>(
+    stored: &'a PartitionState,
+    own: &'a GroupPartition,
+    filter: JobFilter,
+    from: Seq,
+    now: TopicTime,
+) -> impl Iterator<Item = Seq> {
+    let scheduled = move || stored.schedule.from_seq(from);
+    let backlog = move |from| Some(own.next_in_backlog(from));
+
+    let sources: Vec<Source<'a>> = match filter {
+        JobFilter::Running if own.in_flight() == 0 => Vec::new(),
+        JobFilter::Retrying if own.scheduled() == 0 => Vec::new(),
+        JobFilter::Running | JobFilter::Retrying => vec![walk(from, |from| own.next_unpacked(from))],
         JobFilter::Delayed => {
-            let deferred = own.deferrals(from..Seq::MAX).next().map(|(seq, _)| seq);
-            deferred.into_iter().chain(scheduled).min()
+            vec![Box::new(own.deferrals(from..Seq::MAX).map(|(seq, _)| seq)), Box::new(scheduled().map(|at| at.seq))]
         }
-        JobFilter::Pending | JobFilter::Dead => {
-            let backlog = Some(own.position().max(from)).filter(|seq| *seq <= stored.last_seq);
-            // A delayed message below the position is not tracked until a consumer finds it due.
-            [own.next_tracked(from), scheduled, backlog].into_iter().flatten().min()
+        JobFilter::Dead => {
+            vec![walk(from, |from| own.next_tracked(from)), Box::new(scheduled().map(|at| at.seq)), walk(from, backlog)]
         }
+        JobFilter::Pending => pending_sources(stored, own, from, now),
+    };
+
+    let mut sources: Vec<_> = sources.into_iter().map(Iterator::peekable).collect();
+    std::iter::from_fn(move || {
+        let lowest = sources.iter_mut().filter_map(|source| source.peek().copied()).min()?;
+        for source in &mut sources {
+            source.next_if_eq(&lowest);
+        }
+        (lowest <= stored.last_seq).then_some(lowest)
+    })
+}
+
+/// The places where a pending job can be. They leave out the jobs that are not due, of which there can be millions.
+fn pending_sources<'a>(
+    stored: &'a PartitionState,
+    own: &'a GroupPartition,
+    from: Seq,
+    now: TopicTime,
+) -> Vec<Source<'a>> {
+    let schedule = &stored.schedule;
+    let mut sources = vec![
+        walk(from, |from| own.next_waiting(from)),
+        walk(from, |from| own.next_packed(from)),
+        walk(from, |from| Some(schedule.first_unscheduled(own.next_in_backlog(from)))),
+    ];
+
+    // A delayed message stays in the schedule after it is due. A few of those are faster to find by their due time.
+    let mut due: Vec<Seq> =
+        schedule.places().take_while(|at| at.due <= now).take(STEPS_MAX as usize).map(|at| at.seq).collect();
+    if due.len() < STEPS_MAX as usize {
+        due.sort_unstable();
+        sources.push(Box::new(due.into_iter().filter(move |seq| *seq >= from)));
+    } else {
+        sources.push(Box::new(schedule.from_seq(from).filter(move |at| at.due <= now).map(|at| at.seq)));
     }
+
+    // It also stays there if it was made due early.
+    let rescheduled = own.deferrals(own.position().max(from)..Seq::MAX);
+    sources.push(Box::new(rescheduled.filter(|(_, phase)| matches!(phase, Phase::Ended { .. })).map(|(seq, _)| seq)));
+    sources
+}
+
+/// Repeats a search for the first sequence from a given one on.
+fn walk<'a>(from: Seq, next: impl Fn(Seq) -> Option<Seq> + 'a) -> Source<'a> {
+    Box::new(std::iter::successors(next(from), move |seq| next(seq.next())))
 }
 
 fn is_listed(filter: JobFilter, JobStatus { state, expires_at, .. }: JobStatus, now: TopicTime) -> bool {

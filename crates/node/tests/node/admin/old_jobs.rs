@@ -1,14 +1,14 @@
 //! The status of jobs as days pass, and after the deletion of a group (P4, P6).
 
 use mortarmq_admin_api::JobState;
-use mortarmq_calls::{JobAddress, JobResponse, queries};
+use mortarmq_calls::{JobAddress, JobFilter, JobResponse, queries};
 use mortarmq_node::{AdminOperation, QueryResponse, Request};
-use mortarmq_shard::SettleKind;
+use mortarmq_shard::{SettleKind, Times};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 use serde_json::{Value, json};
 
-use crate::support::{CONNECTION, Rig, RigOptions, publish, settle, subscribe, trace_of};
+use crate::support::{CONNECTION, Rig, RigOptions, publish, publish_timed, settle, subscribe, trace_of};
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -182,6 +182,25 @@ fn dead_job_outlasts_its_history() {
 }
 
 #[test]
+fn one_search_finds_the_pending_jobs_among_many_others() {
+    let mut jobs = Jobs::new(5, &json!({"preset": "jobs"}));
+    let delayed = |topic, delay_ms, count| publish_timed(topic, 0, 0..count, b"", Times { delay_ms, ttl_ms: 0 });
+    for delay_ms in [1, DAY_MS] {
+        (0..5).for_each(|_| _ = jobs.rig.request(CONNECTION, vec![delayed(jobs.topic, DAY_MS, 500)]).unwrap());
+        jobs.rig.request(CONNECTION, vec![delayed(jobs.topic, delay_ms, 1)]).unwrap();
+        jobs.enqueue(1);
+    }
+    jobs.rig.advance(10).unwrap();
+
+    for (first, expected) in [(1, &[2501, 2502, 5004][..]), (2502, &[2502, 5004]), (u64::MAX, &[])] {
+        let list = queries::JobList { first: address(first), filter: JobFilter::Pending, limit: 100 };
+        let QueryResponse::JobPositions(list) = jobs.rig.query(list.into()).unwrap().result.unwrap() else { panic!() };
+        assert_eq!(Vec::from_iter(list.found.iter().map(|(_, seq)| seq.get())), expected);
+        assert_eq!(list.next, None);
+    }
+}
+
+#[test]
 #[ignore = "slow"]
 fn dead_job_is_found_among_many() {
     let mut jobs = Jobs::new(5, &json!({"preset": "jobs"}));
@@ -211,7 +230,7 @@ fn p6_deleting_a_group_repeats_nothing() {
             assert_eq!(jobs.work(group, &SettleKind::Ack), 1 + repeats, "{group} of {preset} at {version}");
             assert_eq!(jobs.work("archive", &SettleKind::Ack), 4, "another name gets everything");
 
-            jobs.delete(group).unwrap();
+            assert_eq!(jobs.delete(group).is_err(), names_purge.is_some(), "another group changes nothing");
             assert_eq!(jobs.work(group, &SettleKind::Ack) > 0, repeats > 0);
         }
     }
