@@ -42,7 +42,7 @@ pub enum QueueSettingError {
     NeededQueue,
     /// Its next consumer would create the queue again, without the outcomes of its jobs.
     #[error(
-        "the group default does this queue's work, and cannot be deleted; to empty it, run: mortarmq topics purge TOPIC"
+        "the group default does this queue's work, and cannot be deleted; to empty it, run: mortarmq topics purge TOPIC --group default"
     )]
     QueueInUse,
 }

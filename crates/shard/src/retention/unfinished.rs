@@ -1,14 +1,15 @@
 //! No default deletes unfinished work, from apply version 3 on (P4).
 //!
-//! If nobody has set a topic's `retention_ms`, it stops at the first unsettled message of each group that has had a consumer. In the
-//! preset `jobs`, and in a partition that has received a dead letter, every group counts.
-//! An `expire_idle_ms` from the cluster defaults spares the same groups.
+//! If nobody has set a topic's `retention_ms`, it stops at the first unsettled message of each group that has had a consumer. In a
+//! partition that has received a dead letter, every group counts. So it does in the preset `jobs`, until `default` has
+//! had a consumer. An `expire_idle_ms` from the cluster defaults spares the same groups, and the working groups of that preset.
 
 use mortarmq_delivery::{Delayed, GroupPartition, Now};
 use mortarmq_types::{GroupId, Seq, TopicTime, mutant};
 
 use super::delays::expires_first;
 use super::{Kept, Stop};
+use crate::queue::QUEUE_GROUP;
 use crate::rule::Rule;
 use crate::settings::{Setting, Source};
 use crate::state::{Group, PartitionState, State, Topic};
@@ -56,15 +57,17 @@ impl State {
         }
     }
 
-    /// Whether an idle group must stay, because only a default would delete it and it has unfinished work.
+    /// Whether an idle group must stay, because only a default would delete it and it has unfinished work or the outcomes of jobs.
     pub(crate) fn outlasts_expiry(&self, group: &Group) -> bool {
+        let topic = &self.topics[&group.topic];
+        let has_outcomes = self.keeps_jobs(topic) && !group.is_unread && self.is_worker(group);
         let has_work = |(own, partition): (&GroupPartition, &PartitionState)| {
             self.is_protected(group, partition) && own.counters(partition.last_seq).depth > 0
         };
 
         self.has(Rule::DefaultsKeepUnfinishedWork)
             && group.settings.source(Setting::ExpireIdleMs) == Source::Cluster
-            && group.partitions_of(&self.topics[&group.topic]).any(has_work)
+            && (has_outcomes || group.partitions_of(topic).any(has_work))
     }
 
     /// Where each group stops the default retention of a partition. Jobs and dead letters in a topic without groups wait for its first.
@@ -103,7 +106,10 @@ impl State {
     }
 
     fn is_protected(&self, group: &Group, partition: &PartitionState) -> bool {
-        !group.is_unread || partition.kept.has_dead_letters || self.keeps_jobs(&self.topics[&group.topic])
+        let topic = &self.topics[&group.topic];
+        let awaits_worker =
+            self.keeps_jobs(topic) && topic.groups.get(QUEUE_GROUP).is_none_or(|id| self.groups[id].is_unread);
+        !group.is_unread || partition.kept.has_dead_letters || awaits_worker
     }
 }
 

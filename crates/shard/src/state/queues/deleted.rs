@@ -1,8 +1,8 @@
 //! Deleting a group of a work queue repeats nothing, from apply version 5 on (P6).
 //!
-//! A consumer creates its group again with its next poll. So the group `default` cannot be deleted while it alone has had consumers,
-//! which also keeps the outcomes of its jobs. Any other group leaves its name, and the next group of that name starts after the messages
-//! that it had settled or that were dropped with it.
+//! A consumer creates its group again with its next poll. So the group `default` cannot be deleted once it has had a consumer,
+//! which also keeps the outcomes of its jobs. Any other group, and one that expires, leaves its name. The next group of that name starts
+//! after the messages that it had settled or that were dropped with it.
 
 use mortarmq_delivery::GroupPartition;
 use mortarmq_types::{GroupId, KeyHash, Seq};
@@ -45,13 +45,9 @@ impl PartitionState {
 }
 
 impl State {
-    /// Whether a group is the `default` of a work queue, and no other has had a consumer.
+    /// Whether a group is the `default` of a work queue, and has had a consumer.
     pub(crate) fn is_queue_in_use(&self, group: &Group) -> bool {
-        let mut groups = self.topics[&group.topic].groups.values().map(|id| &self.groups[id]);
-        group.name == QUEUE_GROUP
-            && !group.is_unread
-            && self.is_of_work_queue(group)
-            && groups.all(|other| other.is_unread || other.name == QUEUE_GROUP)
+        group.name == QUEUE_GROUP && !group.is_unread && self.is_of_work_queue(group)
     }
 
     /// Records where a group ends, before it is deleted. One that has settled nothing leaves nothing to repeat.

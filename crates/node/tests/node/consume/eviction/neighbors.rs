@@ -82,13 +82,16 @@ fn p4_limits_leave_a_second_group_alone() {
 }
 
 #[test]
-fn named_group_takes_over_from_a_deleted_queue() {
+fn named_group_takes_over_from_an_expired_queue() {
     let mut queue = Queue::new(json!({"max_ready": 3, "overflow": "reject"}));
     for (subscription, group) in [(1, "default"), (2, "senders")] {
         queue.join_group(group, subscription, 1);
         queue.leave(subscription);
     }
-    queue.admin(AdminOperation::DeleteGroup { topic: "orders".into(), group: "default".into() }).unwrap();
+    let settings = serde_json::from_value(json!({"expire_idle_ms": 1000})).unwrap();
+    queue.admin(AdminOperation::ChangeGroup { topic: "orders".into(), group: "default".into(), settings }).unwrap();
+    queue.rig.advance(2000).unwrap();
+    assert!(!queue.rig.node.shard().state().topics[&queue.topic].groups.contains_key("default"));
 
     queue.restart();
     assert_eq!(queue.request(publish(queue.topic, 0, 0..4, b"")), [ErrorCode::QueueFull]);

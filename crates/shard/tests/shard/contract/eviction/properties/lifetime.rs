@@ -8,11 +8,12 @@ use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::retention::TrimPace;
 use mortarmq_shard::settings::Preset;
 use mortarmq_shard::{
-    ChangeJob, ChangeTopic, Command, Defaults, Effect, Grant, JobAction, Setting, SettingsPatch, SettleItem,
-    SettleKind, Take, Times,
+    ChangeJob, ChangeTopic, Command, DefaultKey, Defaults, DefaultsPatch, Effect, Grant, JobAction, Setting,
+    SettingsPatch, SettleItem, SettleKind, Take, Times,
 };
 use mortarmq_types::{ClusterTime, MemberId, Partition, Seq};
 
+use crate::contract::eviction::job_queue::JobQueue;
 use crate::contract::eviction::{History, TOPIC, create_group};
 use crate::contract::families::{assert_movable, restart};
 
@@ -44,6 +45,42 @@ const PARTITION: Partition = Partition::ZERO;
 fn p4_jobs_and_outcomes_last() {
     for seed in 0..300 {
         assert_eq!(Task::play(seed, 5), BTreeSet::new(), "seed {seed}");
+    }
+}
+
+#[test]
+fn default_expiry_spares_an_idle_queue() {
+    for apply_version in [4, 5] {
+        let mut queue = JobQueue(History::empty(0, Defaults { apply_version, ..Defaults::BUILD }));
+        let values = vec![(DefaultKey::Setting(Setting::ExpireIdleMs), DAY_MS)];
+        queue.0.run(&Command::ChangeDefaults(DefaultsPatch { values }));
+        let settings = SettingsPatch::of(vec![(Setting::Preset, Preset::Jobs as u64)]);
+        queue.0.run(&Command::CreateTopic(CreateTopic { name: "jobs".to_owned(), settings }));
+        queue.0.run(&create_group("mailers"));
+        queue.enqueue(1, b"", PARTITION, Times::default());
+        let leases = queue.take(1);
+        queue.settle(&leases, &SettleKind::DeadLetter { error: String::new() });
+
+        (0..3).for_each(|_| queue.wait(DAY_MS));
+        assert_eq!(queue.0.topic().groups.contains_key("mailers"), apply_version == 5, "a retry needs the group");
+    }
+}
+
+#[test]
+fn unused_group_keeps_jobs_until_the_queue_has_a_worker() {
+    for (worker, unused, is_trimmed) in
+        [("default", "audit", true), ("debug", "default", false), ("debug", "mailers", false)]
+    {
+        let mut queue = JobQueue::new(0, Defaults { apply_version: 5, ..Defaults::BUILD }, &[]);
+        queue.0.run(&create_group(worker));
+        queue.0.run(&create_group(unused));
+        queue.enqueue(1, b"", PARTITION, Times::default());
+        let leases = queue.take(1);
+        queue.settle(&leases, &SettleKind::Ack);
+
+        queue.wait(8 * DAY_MS);
+        let below = queue.0.shard.state().trimmable(TOPIC, PARTITION, queue.0.now, TrimPace::Normal);
+        assert_eq!(below.is_some(), is_trimmed, "{unused} is unused");
     }
 }
 
