@@ -329,7 +329,8 @@ impl State {
         let Some(below) = self.trim_target(topic, partition, time, pace) else {
             let found = self.topics.get(&topic)?;
             let stored = found.partitions.get(partition.index())?;
-            return Some(self.history_target(found, stored, time)).filter(|below| *below > stored.kept.history_from);
+            return Some(self.history_target(found, partition.index(), time))
+                .filter(|below| *below > stored.kept.history_from);
         };
         let (found, number) = (&self.topics[&topic], partition.index());
         let mut lowest = below;
@@ -341,11 +342,6 @@ impl State {
             lowest = lowest.min(group.kept_from());
         }
         (lowest > found.partitions[number].kept.first_seq).then_some(below)
-    }
-
-    /// The sequence below which a partition's history may be trimmed for its age at `time`.
-    pub(crate) fn history_target(&self, topic: &Topic, stored: &PartitionState, time: ClusterTime) -> Seq {
-        self.retention(topic).first_recent_end(stored, self.now_at(topic, time).cluster).min(stored.kept.first_seq)
     }
 
     /// The lowest sequence of a partition whose record is still needed: the first retained message, or a lower one that

@@ -175,6 +175,7 @@ fn bring_back(state: &mut State, book: &DeadLetterPartition, letter: &DeadLetter
         detail: &from,
     };
     record(state, letter.group, book.partition, [owed].into_iter(), effects);
+    state.note_redrive(letter.group, book.partition, letter.origin);
 }
 
 /// A group that has never had a consumer only delays messages for the dead-letter exchange. From apply version 4 on, a message

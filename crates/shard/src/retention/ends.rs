@@ -5,12 +5,14 @@
 //! `keep_settled: false` removes both together.
 //!
 //! An unsettled dead letter holds back neither, or one neglected failure would keep all later jobs on disk. It describes its job itself.
+//! For the same reason, only a job's first death counts as an end. Under the default retention, a redriven job holds its history
+//! until it is settled.
 
 use std::sync::Arc;
 
-use mortarmq_types::{GroupId, Partition, Seq, TopicTime};
+use mortarmq_types::{ClusterTime, GroupId, Partition, Seq, TopicTime};
 
-use super::Retention;
+use super::{Kept, Retention};
 use crate::ledger::LedgerKind;
 use crate::queue::QUEUE_GROUP;
 use crate::rule::Rule;
@@ -18,9 +20,9 @@ use crate::settings::Preset;
 use crate::state::{PartitionState, State, Topic, topic_of};
 
 impl LedgerKind {
-    /// Whether the event restarts the retention of its message's history.
+    /// Whether every such event restarts the retention of its message's history. A death does so only once.
     pub(crate) const fn restarts_retention(self) -> bool {
-        self.is_end() || matches!(self, Self::Redriven)
+        self.is_end() && !matches!(self, Self::Dead(_))
     }
 }
 
@@ -45,11 +47,36 @@ impl State {
         }
 
         let now = self.now(topic).cluster;
-        let topic = topic_of(&mut self.topics, group.topic).expect("looked up above");
+        self.reopen_history(id, partition, seq).end_times.note(seq, now, retention.step_ms());
+    }
+
+    /// Keeps the history of a message that a group has again, even if its earlier events are trimmed.
+    pub(crate) fn note_redrive(&mut self, id: GroupId, partition: Partition, seq: Seq) {
+        if self.has(Rule::RetentionCountsFromEnd) {
+            self.reopen_history(id, partition, seq);
+        }
+    }
+
+    /// The sequence below which a partition's history may be trimmed for its age at `time`.
+    pub(crate) fn history_target(&self, topic: &Topic, number: usize, time: ClusterTime) -> Seq {
+        let stored = &topic.partitions[number];
+        let mut below =
+            self.retention(topic).first_recent_end(stored, self.now_at(topic, time).cluster).min(stored.kept.first_seq);
+
+        if self.has(Rule::RetentionCountsFromEnd) && self.has_default_retention(topic) {
+            let working = topic.working_groups(&self.groups, self.defaults().apply_version);
+            let redriven = working.filter_map(|group| group.partitions[number].sources().next());
+            below = redriven.map(|(seq, _)| seq).fold(below, Seq::min);
+        }
+        below
+    }
+
+    fn reopen_history(&mut self, id: GroupId, partition: Partition, seq: Seq) -> &mut Kept {
+        let topic = topic_of(&mut self.topics, self.groups[&id].topic).expect("invariant 1: a group's topic exists");
         // `partition_mut` would have every group look at the partition again.
         let kept = &mut Arc::make_mut(&mut topic.partitions[partition.index()]).kept;
-        kept.end_times.note(seq, now, retention.step_ms());
         kept.history_from = kept.history_from.min(seq);
+        kept
     }
 }
 

@@ -55,7 +55,7 @@ struct Search {
 }
 
 impl DeadJobs {
-    /// Responds about a settled job whose history does not say how it has ended.
+    /// Responds about a settled job whose history may not say how it has ended.
     pub(super) fn describe(&mut self, engine: &mut Engine, pending: PendingJob) {
         let (state, job) = (engine.base.state(), &pending.job);
         let Some(group) = job.group(state) else { return pending.respond(engine) };
@@ -156,6 +156,14 @@ impl PendingJob {
     fn add_death(&mut self, result: &ReadResult) -> Option<()> {
         let ReadResult::Trace { record: Ok(Some(stored)), ledger } = result else { return None };
         if self.was_redriven(stored.seq, ledger)? {
+            let view = &mut self.response.view;
+            view.state = JobState::Settled;
+            view.cause = None;
+            view.dead_letter = None;
+            return Some(());
+        }
+        if self.response.view.dead_letter.as_ref().is_some_and(|known| known.sequence == stored.seq.get()) {
+            // The history has this death, with the whole error.
             return Some(());
         }
 

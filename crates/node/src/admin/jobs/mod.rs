@@ -235,7 +235,9 @@ impl Admin {
         let (mut is_complete, mut lacks_end) = (false, false);
         if let ReadResult::Trace { record, ledger } = result {
             is_complete = history::add(response, &ledger, job.group(state), requester.position.commit_index).is_ok();
-            lacks_end = response.view.state == JobState::Settled;
+            // Ledger files are not trimmed in order, so an old death may not be the latest.
+            lacks_end =
+                response.view.state == JobState::Settled || (*is_trimmed && response.view.state == JobState::Dead);
             if let Some(successor) = &mut response.view.superseded_by {
                 successor.id = message_id(state, job.topic, job.partition, Seq::new(successor.sequence));
             }

@@ -182,6 +182,27 @@ fn dead_job_outlasts_its_history() {
 }
 
 #[test]
+fn job_that_keeps_dying_holds_no_other() {
+    let mut jobs = Jobs::new(5, &json!({"preset": "jobs"}));
+    jobs.enqueue(1);
+    jobs.work("default", &fail("0"));
+    jobs.enqueue(20);
+    jobs.work("default", &succeed());
+
+    for round in 1..5 {
+        jobs.pass_days(5);
+        jobs.retry(1);
+        jobs.work("default", &fail(&round.to_string()));
+        assert_eq!(jobs.status(1).view.last_error, Some(round.to_string()));
+    }
+    assert!(!jobs.is_on_disk(21));
+
+    jobs.retry(1);
+    jobs.pass_days(30);
+    assert_eq!(trace_of(&mut jobs.rig, "orders", 1).events.last().unwrap().stage, "redriven");
+}
+
+#[test]
 fn one_search_finds_the_pending_jobs_among_many_others() {
     let mut jobs = Jobs::new(5, &json!({"preset": "jobs"}));
     let delayed = |topic, delay_ms, count| publish_timed(topic, 0, 0..count, b"", Times { delay_ms, ttl_ms: 0 });

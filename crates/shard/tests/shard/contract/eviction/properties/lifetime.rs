@@ -33,6 +33,7 @@ struct Task {
     ends: BTreeMap<Seq, ClusterTime>,
     /// The jobs whose last end may have been deleted from the disk.
     forgotten: BTreeSet<Seq>,
+    redriven: BTreeSet<Seq>,
     broken: BTreeSet<Property>,
 }
 
@@ -100,7 +101,13 @@ impl Task {
             history.run(&create_group("default"));
         }
 
-        let mut task = Self { history, ends: BTreeMap::new(), forgotten: BTreeSet::new(), broken: BTreeSet::new() };
+        let mut task = Self {
+            history,
+            ends: BTreeMap::new(),
+            forgotten: BTreeSet::new(),
+            redriven: BTreeSet::new(),
+            broken: BTreeSet::new(),
+        };
         for _ in 0..80 {
             task.step();
             task.trim();
@@ -197,7 +204,10 @@ impl Task {
         for (&(_, seq), fact) in stored {
             let job = shard.state().job(TOPIC, "default", PARTITION, seq, *now);
             let waits = job.is_ok_and(|job| job.state != JobState::Settled);
-            let is_readable = seq >= kept(TOPIC).history_from && !self.forgotten.contains(&seq);
+            let has_history = seq >= kept(TOPIC).history_from && !self.forgotten.contains(&seq);
+            // A job that has died again is described from its dead letter, which the check below requires.
+            let is_dead = redrives.iter().any(|redrive| redrive.letters[0].origin == seq);
+            let is_readable = has_history || (is_dead && self.redriven.contains(&seq));
 
             self.broken.extend(match self.ends.get(&seq) {
                 None => (!waits && fact.expires_at_ms == 0).then_some(Property::Kept),
@@ -247,6 +257,7 @@ impl Task {
             self.forgotten.remove(&seq);
         } else if kind == LedgerKind::Redriven {
             self.ends.remove(&seq);
+            self.redriven.insert(seq);
         }
     }
 }
