@@ -132,23 +132,26 @@ fn p4_unfinished_work_survives_a_month() {
     broker.set_prelude(&format!(r#"exec {A_MONTH_LATER} "$0" "$@""#));
     broker.restart();
     wait_for(LONG, || {
-        (nonempty_topics(&broker) == ["$dlq.failed", "delayed", "http", "sqs", "target", "wire"]).then_some(())
+        (nonempty_topics(&broker) == ["$dlq.failed", "delayed", "http", "sqs", "target", "task", "wire"]).then_some(())
     });
 
     let report = broker.run(&["doctor"]).stdout;
     for holder in ["$dlq.failed/default", "delayed", "http/default", "sqs/default", "target/default", "wire/billing"] {
         assert!(report.contains(&format!("retention\tfinding\t{holder} holds about ")), "{holder}: {report}");
     }
+    assert!(report.contains("retention\twarning\ttask/default holds about "), "{report}");
     assert!(report.contains("partition 0, sequence 1 is delayed"), "{report}");
     let mut scrapes = Scrapes::default();
     scrapes.add(&broker);
-    scrapes.expect_alerts("GroupHoldsRetention", 5);
+    scrapes.expect_alerts("GroupHoldsRetention", 6);
 
     broker.rows(&["dlq", "redrive", "failed"]);
     for (topic, group) in [("failed", "default"), ("http", "default"), ("target", "default"), ("wire", "billing")] {
         assert_eq!(broker.rows(&["sub", topic, "-g", group, "--count", "1", "--raw"]), "job\n", "{topic}");
     }
-    broker.rows(&["topics", "set", "sqs", "retention_ms=7d"]);
+    for topic in ["sqs", "task"] {
+        broker.rows(&["topics", "set", topic, "retention_ms=7d"]);
+    }
     broker.rows(&["topics", "purge", "delayed"]);
     wait_for(LONG, || nonempty_topics(&broker).is_empty().then_some(()));
 
@@ -164,6 +167,7 @@ fn leave_work(broker: &Broker) {
     for topic in ["wire", "http", "sqs", "unread", "delayed", "failed", "target"] {
         api.create(topic, json!({"partitions": 1, "max_attempts": 1}));
     }
+    api.create("task", json!({"preset": "jobs"}));
     api.create("explicit", json!({"retention_ms": 604_800_000}));
     let policy = json!({"deadLetterTargetArn": "arn:aws:sqs:us-east-1:000000000000:target", "maxReceiveCount": 1});
     sqs::call(
@@ -182,7 +186,7 @@ fn leave_work(broker: &Broker) {
         sqs::call(broker, "ReceiveMessage", sqs::call(broker, "GetQueueUrl", json!({"QueueName": queue})));
     }
 
-    for topic in ["wire", "http", "sqs", "unread", "failed", "explicit", "source", "amazon"] {
+    for topic in ["wire", "http", "sqs", "unread", "failed", "explicit", "source", "amazon", "task"] {
         broker.rows(&["pub", topic, "job"]);
     }
     broker.rows(&["pub", "delayed", "job", "--delay", "365d"]);

@@ -2,12 +2,12 @@
 
 use std::cmp::Reverse;
 
-use mortarmq_admin_api::RetentionHold;
+use mortarmq_admin_api::{RetentionHold, TopicView};
 
 use super::Row;
-use crate::admin::Admin;
+use crate::admin::{Admin, Route};
 
-/// Returns a finding for each hold, largest first.
+/// Returns a row for each hold, largest first.
 pub(super) fn examine(admin: &Admin) -> Vec<Row> {
     let Ok(stats) = admin.stats(None) else {
         return vec![Row::unknown(CHECK, "cannot read the counters of the topics", "mortarmq balance")];
@@ -22,10 +22,10 @@ pub(super) fn examine(admin: &Admin) -> Vec<Row> {
     }
 
     holds.sort_by_key(|(_, hold)| Reverse(hold.bytes));
-    holds.into_iter().map(|(topic, hold)| finding(topic, hold)).collect()
+    holds.into_iter().map(|(topic, hold)| row(admin, topic, hold)).collect()
 }
 
-fn finding(topic: &str, hold: &RetentionHold) -> Row {
+fn row(admin: &Admin, topic: &str, hold: &RetentionHold) -> Row {
     let RetentionHold { reason, group, partition, seq, bytes } = hold;
     let holder = group.as_ref().map_or_else(|| topic.to_owned(), |group| format!("{topic}/{group}"));
     let detail = format!(
@@ -39,7 +39,19 @@ fn finding(topic: &str, hold: &RetentionHold) -> Row {
         }
         (_, None) => format!("mortarmq trace '{topic}' {partition} {seq}      (to drop it, see runbook RB-4)"),
     };
-    Row::finding(CHECK, detail, command)
+
+    // Unfinished jobs are an application's work. The other presets keep the exit code that they have had since 0.3.0.
+    if has_jobs_preset(admin, topic) {
+        Row::warning(CHECK, detail, command)
+    } else {
+        Row::finding(CHECK, detail, command)
+    }
+}
+
+fn has_jobs_preset(admin: &Admin, topic: &str) -> bool {
+    let source = topic.strip_prefix("$dlq.").unwrap_or(topic);
+    let view = admin.get::<TopicView>(Route { path: &["v1", "topics", source], query: &[] });
+    view.is_ok_and(|view| view.preset.as_deref() == Some("jobs"))
 }
 
 const CHECK: &str = "retention";
