@@ -51,6 +51,7 @@ impl Queue {
         if !editor.is_manager
             && caller.rights.may(Action::Consume, topic)
             && let Some(status) = self.find_schedule(topic, name).await?
+            && status.stored.check_editor(editor).is_err()
             && status.stored.definition == *definition
         {
             return Ok((status, true));
