@@ -11,8 +11,8 @@ use crate::output::{Cell, RowArgs, Rows, note, one_line, utc};
 
 /// List a group's running, retrying, delayed, dead and pending jobs
 ///
-/// Columns: id, state, due, attempts, last_error (its first line). A terminal, --json, --show-value and --state pending add key
-/// and value, which need the consume grant. The value of a task's job holds its arguments.
+/// Columns: id, state, due, attempts, last_error (its first line). A terminal, --show-value and --state pending add key
+/// and value, and so does --json for pending jobs. They need the consume grant. The value of a task's job holds its arguments.
 ///
 /// Without --state or --count, it lists at most 100 pending jobs. A note on stderr says if any are left out.
 #[derive(Debug, clap::Args)]
@@ -31,7 +31,7 @@ pub(crate) struct Args {
     /// Stop after this many jobs
     #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// Add the columns `key` and `value` to TSV, and show whole values on a terminal
+    /// Add the columns `key` and `value` for every job, and show whole values on a terminal
     #[arg(long)]
     show_value: bool,
     #[command(flatten)]
@@ -53,7 +53,7 @@ struct Listing<'a> {
 /// Prints one row per job, state by state.
 pub(super) fn run(args: &Args) -> Result<(), Failure> {
     let names_pending = args.state.iter().any(|state| state == PENDING);
-    let shows_messages = names_pending || args.show_value || args.rows.json || std::io::stdout().is_terminal();
+    let shows_messages = names_pending || args.show_value || std::io::stdout().is_terminal();
     let rows = Rows::streamed(&["id", "state", "due", "attempts", "last_error", "key", "value"], args.rows)
         .with_tsv_columns(if shows_messages { 7 } else { 5 });
     let left = args.count.unwrap_or(u64::MAX);
@@ -106,10 +106,11 @@ impl Listing<'_> {
 
     fn page(&self, state: &str, token: &str) -> Result<JobPage, Failure> {
         let Args { topic, group, .. } = self.args;
+        let includes_messages = self.shows_messages || (self.args.rows.json && state == PENDING);
         let query = &[
             ("state", state),
             ("group", group.as_deref().unwrap_or_default()),
-            ("include_messages", &self.shows_messages.to_string()),
+            ("include_messages", &includes_messages.to_string()),
             ("limit", &self.left.clamp(1, PAGE_JOBS).to_string()),
             ("page_token", token),
         ];

@@ -67,6 +67,12 @@ fn pending_jobs_are_listed_with_ids_and_values() {
     assert_eq!(first, format!("{id}\tpending\t-\t0\t-\tacme\ta\\x1b[2J\\n\n"));
     assert_eq!(node.rows(&["peek", "mail", "--show-id", "-n", "1"]), format!("0\t1\tacme\ta\\x1b[2J\\n\t{id}\n"));
 
+    mail.with("Mortar-Delay-Ms", "3600000").produce("", "secret").expect(202);
+    let listed = node.rows(&["jobs", "list", "mail", "--json"]);
+    assert!(listed.contains("acme") && listed.contains("delayed") && !listed.contains("secret"), "{listed}");
+    let delayed = node.rows(&["jobs", "list", "mail", "--state", "delayed"]);
+    node.rows(&["jobs", "cancel", delayed.split('\t').next().unwrap()]);
+
     mail.fill(100);
     let piped = node.run(&["jobs", "list", "mail"]);
     assert!(piped.stdout.starts_with(&format!("{id}\tpending\t-\t0\t-\n")), "the released columns: {piped:?}");
