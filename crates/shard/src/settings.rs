@@ -145,8 +145,8 @@ settings! {
         "The highest [priority](../guides/priorities.md); 0 = none. The topic has one partition for each priority. \
          Fixed at creation, and never a cluster default.";
     MaxReady = 66, "max_ready", Topic, Range::Between(0, BYTES_MAX), UNSET,
-        "[Limit](../guides/limits.md#queue-length) on the messages that are unsettled, due and not leased, in each group \
-         that has had a consumer. 0 is a limit too.";
+        "[Limit](../guides/limits.md#queue-length) on the messages that are unsettled, due and not leased, in each working \
+         group. 0 is a limit too.";
     MaxReadyBytes = 67, "max_ready_bytes", Topic, Range::Between(0, BYTES_MAX), UNSET,
         "Limit on the keys, headers and values of those messages; in the preset `amqp`, on their values. It can be \
          changed or unset, but not added after creation, and allows the group `default` no seek except to `latest`.";
