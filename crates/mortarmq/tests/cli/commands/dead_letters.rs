@@ -174,7 +174,7 @@ fn p4_a_redrive_into_a_full_group_reports_its_progress_and_finishes_with_the_con
     let folder = tempfile::tempdir().expect("a temporary folder");
     let broker = Broker::start(&folder.path().join("data"));
     with_dead(&broker, 10);
-    broker.rows(&["groups", "set", "orders/billing", "max_passed_over=4"]);
+    broker.rows(&["topics", "set", "orders", "max_ready=4"]);
     let limited = broker.run(&["dlq", "redrive", "orders", "--wait-ms", "0"]);
     assert_eq!((limited.code, limited.stdout.as_str()), (Some(4), "10\t4\t6\n"), "{}", limited.stderr);
 
