@@ -116,6 +116,12 @@ impl World {
         }
     }
 
+    /// Whether any node has records that its segment writer has yet to take.
+    pub(crate) fn has_queued_segments(&self) -> bool {
+        let mut jobs = self.nodes.iter().flat_map(|node| &node.process).flat_map(|process| &process.segment_jobs);
+        jobs.any(|job| matches!(job, SegmentJob::Work { .. }))
+    }
+
     /// Runs one round of the segment writer, as the server's thread does.
     pub(crate) fn segments(&mut self, node: usize) {
         let mut told = Vec::new();

@@ -191,6 +191,7 @@ impl World {
     fn look_drained(&mut self) {
         self.delete_scratch_groups();
         self.lift_limits();
+        let is_overdue = self.now_us > self.settings.work_ms * 1000 + DRAIN_LIMIT_US;
         let mut open = self.what_is_open();
         // Consumers never stop polling by themselves.
         self.calls.are_paused = open.is_empty() && self.tally.operations >= self.settings.operations;
@@ -207,7 +208,8 @@ impl World {
             self.drained_looks = 0;
         } else if open.is_empty() {
             self.drained_looks += 1;
-            if self.drained_looks == 2 {
+            // The checks read the files, and a round of the segment writer can outlast the slow disk on which it began.
+            if self.drained_looks >= 2 && (is_overdue || !self.has_queued_segments()) {
                 self.scrape_end();
                 self.finish_amqp();
                 self.expect_retries_recognized(self.next_in_use(0));
@@ -227,7 +229,7 @@ impl World {
             }
         } else {
             self.drained_looks = 0;
-            if self.now_us > self.settings.work_ms * 1000 + DRAIN_LIMIT_US {
+            if is_overdue {
                 return self.fail(format!(
                     "P4, P12: work is unfinished {} s after all faults healed: {open}",
                     DRAIN_LIMIT_US / 1_000_000
