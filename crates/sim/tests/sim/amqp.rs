@@ -9,7 +9,7 @@ use mortarmq_util::testing::is_full_search;
 #[test]
 fn guarantees_hold() {
     let mut tally = Tally::default();
-    for plan in plans().take(if is_full_search() { 6 } else { 3 }) {
+    for plan in plans().take(if is_full_search() { 6 } else { 4 }) {
         let outcome = play(&plan, Keep::default());
         assert_eq!(outcome.failure, None, "seed {}", plan.settings.seed);
         tally.add(&outcome.tally);

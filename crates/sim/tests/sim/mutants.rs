@@ -62,7 +62,6 @@ const BUGS: &[(Mutant, u64, &str)] = &[
     (Mutant::BackoffUnexplained, 2, "without a stated reason"),
     (Mutant::PauseIgnored, 17, "found: delivered-while-paused"),
     (Mutant::RateForgotten, 9, "but rate_limit is"),
-    (Mutant::LeaseLimitExceeded, 17, "but max_leases is"),
     (Mutant::LateDeleteIgnored, 7, "found: redelivered-after-ack"),
     (Mutant::OldHandleHides, 7, "changed a later delivery"),
     (Mutant::MoveKeepsSource, 14, "P4: job"),
@@ -85,9 +84,9 @@ fn twenty_ordinary_seeds_detect_each_bug_in_the_delivery_rules() {
 }
 
 #[test]
-fn ordinary_seeds_detect_bugs_in_the_rules_for_keys() {
-    // The first twenty seeds have no such rules.
-    for (name, known, expected) in KEY_BUGS {
+fn later_seeds_detect_bugs_in_the_limits() {
+    // The first twenty seeds have no rules for keys, and rarely reach a group's limit on leases.
+    for (name, known, expected) in LIMIT_BUGS {
         mutants::choose_named(Some(name));
         let seeds = std::iter::once(known).chain(1000..1040);
 
@@ -96,7 +95,8 @@ fn ordinary_seeds_detect_bugs_in_the_rules_for_keys() {
     }
 }
 
-const KEY_BUGS: [(&str, u64, &str); 2] = [
+const LIMIT_BUGS: [(&str, u64, &str); 3] = [
+    ("lease-limit-exceeded", 33, "but max_leases is"),
     ("key-limit-spares-retries", 1010, "but max_leases_per_key is"),
     ("demand-omits-retries", 1000, "but the demand is 0"),
 ];
