@@ -44,16 +44,21 @@ impl World {
     }
 }
 
-/// The number of ready messages, and the state of every other unsettled one.
+/// The number of ready messages, and the state of every other unsettled one that an `Evict` must spare.
 fn unsettled(state: &State, queue: &Group) -> (u64, BTreeMap<(usize, Seq), JobState>) {
     let topic = &state.topics[&queue.topic];
+    let now = state.now(topic);
     let mut ready = 0;
     let mut others = BTreeMap::new();
     for (number, (own, stored)) in queue.partitions_of(topic).enumerate() {
         for seq in (stored.floor(own).get()..=stored.last_seq.get()).map(Seq::new) {
-            match own.job(seq, &stored.facts(), state.now(topic)).state {
+            let job = own.job(seq, &stored.facts(), now);
+            let has_expired =
+                state.has(Rule::ExpiredMessagesFreeLimits) && job.expires_at.is_some_and(|end| end <= now.cluster);
+            match job.state {
                 JobState::Ready => ready += 1,
                 JobState::Settled => {}
+                JobState::Retrying | JobState::Delayed if has_expired => {}
                 other => _ = others.insert((number, seq), other),
             }
         }
