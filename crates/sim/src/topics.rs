@@ -26,7 +26,7 @@ pub(crate) struct TopicPlan {
     pub(crate) partitions: u16,
     pub(crate) has_priorities: bool,
     /// Whether producers state the uniqueness of some messages.
-    has_unique: bool,
+    pub(crate) has_unique: bool,
     /// Whether retention can remove none of its unsettled messages during a run.
     pub(crate) keeps_unsettled: bool,
     pub(crate) groups: Vec<GroupPlan>,

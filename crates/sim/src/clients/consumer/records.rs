@@ -63,8 +63,11 @@ impl World {
         let consumer = &self.consumers[number];
         let plan = self.topics.get(consumer.topic);
         let is_pinned = consumer.calls.as_ref().is_some_and(|calls| calls.is_pinned);
+        let group = &plan.groups[consumer.group?];
+        // The lease of a unique message is a limit on its key.
+        let is_unlimited = group.is_unlimited && !(plan.has_unique && group.is_queue());
 
-        let is_strict = plan.has_priorities && plan.groups[consumer.group?].is_unlimited && !is_pinned;
+        let is_strict = plan.has_priorities && is_unlimited && !is_pinned;
         is_strict.then(|| Mark::Priority(u8::try_from(delivery.partition.get()).expect("at most 255")))
     }
 
