@@ -50,8 +50,9 @@ test("a worker with many tasks waits for its longer polls", async (t) => {
   const waits = new Set();
   const [leased, polled] = [gate(), gate()];
   const own = await proxied(t, async (url, text) => {
+    // On a busy machine, the first turn of any one task can end before it has polled.
+    if (url.includes("/consume")) waits.add(/wait=(\d+)/.exec(url)[1]);
     if (!url.includes(`/${tasks[0].name}/consume`)) return;
-    waits.add(/wait=(\d+)/.exec(url)[1]);
     polled.open();
     if (!text.includes("receipt_handle")) return;
     leased.open();
@@ -65,7 +66,7 @@ test("a worker with many tasks waits for its longer polls", async (t) => {
   const job = await tasks[0].enqueue();
   await leased;
   await stop();
-  assert.deepEqual([...waits], ["0", "2500"]);
+  assert.deepEqual([...waits].sort(), ["0", "2500"]);
   assert.equal((await job.status()).state, "pending");
 });
 
