@@ -86,7 +86,7 @@ def test_logs_and_sigterm(app, launch, tmp_path):
     (tmp_path / "done").touch()
     assert worker.wait() == 0
 
-    assert running.result(0) == worker.pid
+    assert {running.result(0)} == running_pids(tmp_path) - {worker.pid}
     assert (waiting.status()["state"], waiting.status()["attempts"]) == ("pending", 0)
     for text in ("wait: created its topic", "concurrency 1, for wait, fail", f"{failed.id} failed", "KeyError: 'user'"):
         assert text in log
@@ -131,7 +131,8 @@ def test_processes_end_with_their_parent(launch):
         read_until(parent, "started")
 
     parent.kill()
-    assert parent.stderr.read().count("is stopping") == 2
+    # The pipe ends only when every process that has inherited it has ended.
+    assert parent.stderr.read() == ""
 
 
 @pytest.mark.parametrize(

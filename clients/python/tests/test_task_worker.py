@@ -4,13 +4,13 @@ import asyncio
 import threading
 import time
 from collections import Counter
+from contextlib import suppress
 
 import pytest
 
 from harness import until
 from mortarmq import Client, UnreachableError
 from mortarmq.tasks import App, JobFailedError, TaskWorker, current_job
-from mortarmq.tasks._slots import Demand, Share, Slots
 
 
 @pytest.fixture
@@ -142,7 +142,7 @@ def test_lease_is_renewed(app, serve):
     assert leases_of(app, job) == 1
 
 
-def test_timeouts_free_their_slots(app, serve, gate):
+def test_timeouts_free_their_slots(app, serve):
     @app.task(timeout=0.1, max_attempts=1)
     def checking():
         while True:
@@ -153,11 +153,16 @@ def test_timeouts_free_their_slots(app, serve, gate):
     async def awaiting():
         await asyncio.Event().wait()
 
-    stuck = app.task(lambda: gate.wait(), name="stuck", timeout=0.1, max_attempts=1)
+    @app.task(timeout=0.1, max_attempts=1)
+    def spinning():
+        while True:
+            with suppress(Exception):
+                time.sleep(0.01)
+
     untimed = app.task(lambda: time.sleep(0.3), name="untimed")
 
     serve(concurrency=1)
-    for task in (checking, awaiting, stuck):
+    for task in (checking, awaiting, spinning):
         with pytest.raises(JobFailedError, match="exceeded its timeout of 0.1 s"):
             task.enqueue().result(30)
     assert untimed.enqueue().result(30) is None
@@ -191,9 +196,8 @@ def test_blocked_loop_keeps_no_job_that_it_cannot_start(app, serve, gate):
     assert [(job.result(30), job.status()["attempts"]) for job in jobs] == [(None, 1)] * 3
 
 
-@pytest.mark.parametrize("limit", [{"lease": 1}, {"timeout": 0.1}], ids=["lease", "timeout"])
-def test_job_that_blocks_the_loop_fails(app, serve, gate, limit):
-    @app.task(max_attempts=1, **limit)
+def test_job_that_blocks_the_loop_fails(app, serve, gate):
+    @app.task(max_attempts=1, lease=1)
     async def block():
         gate.wait()
 
@@ -201,6 +205,30 @@ def test_job_that_blocks_the_loop_fails(app, serve, gate, limit):
     with pytest.raises(JobFailedError):
         block.enqueue().result(12)
     gate.set()
+
+
+@pytest.mark.parametrize("is_async", [False, True], ids=["thread", "loop"])
+def test_stuck_job_keeps_its_lease_until_it_stops(app, serve, gate, caplog, is_async):
+    async def block():
+        gate.wait()
+
+    job = app.task(
+        block if is_async else lambda: gate.wait(), name="stuck", timeout=0.1, lease=1, max_attempts=1
+    ).enqueue()
+    serve()
+    until(lambda: "has not stopped" in caplog.text)
+    with pytest.raises(TimeoutError, match="still leased"):
+        job.result(2)
+
+    gate.set()
+    with pytest.raises(JobFailedError, match="exceeded its timeout of 0.1 s"):
+        job.result(30)
+
+
+def test_run_fails_if_stuck_jobs_hold_every_slot(app, serve, gate):
+    job = app.task(lambda: gate.wait(), name="stuck", timeout=0.1).enqueue()
+    with pytest.raises(RuntimeError, match=f"has not stopped: {job.id} of stuck"):
+        serve(concurrency=1, grace=0.1).result(30)
 
 
 def test_job_that_outlasts_the_grace_period_is_released(app, serve):
@@ -232,48 +260,6 @@ def test_worker_outlasts_an_outage_but_not_a_wrong_address(app, serve, mortarmq_
 
     mortarmq_broker.restart()
     assert task.enqueue().result(30) == "ran"
-
-
-def new_shares(count):
-    return [Share(start=lambda lease: None, wake=lambda: None, is_blocked=lambda: False) for _ in range(count)]
-
-
-def test_long_jobs_do_not_take_the_slots_of_short_ones():
-    slots, (long, short) = Slots(4, 2), new_shares(2)
-    slots.report(long, has_backlog=True)
-    slots.report(short, has_backlog=True)
-    for lease in range(4):
-        slots.add(long, lease)
-
-    for lease in range(3):
-        slots.free(long, lease)
-    assert (long.size(), short.size()) == (2, 2)
-
-    for lease in range(10):
-        slots.add(short, lease)
-        slots.free(short, lease)
-    assert (long.size(), short.size()) == (2, 2)
-
-
-def test_hanging_request_loses_its_slots():
-    slots, (hanging, other) = Slots(2, 2), new_shares(2)
-    slots.report(hanging, has_backlog=True)
-    slots.report(other, has_backlog=True)
-    assert (hanging.granted, other.granted) == (2, 0)
-
-    hanging.since -= 60
-    slots.tick()
-    assert (hanging.granted, other.granted) == (0, 2)
-
-
-def test_polls_start_only_while_a_slot_is_free():
-    slots, (busy, idle) = Slots(1, 2), new_shares(2)
-    slots.add(busy, "job")
-    slots.report(idle, has_backlog=False)
-    assert idle.demand is Demand.RESTING
-
-    slots.free(busy, "job")
-    assert idle.demand is Demand.WATCHING
 
 
 def test_worker_logs_each_outage_once(app, serve, mortarmq_broker, caplog):

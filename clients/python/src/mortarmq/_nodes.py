@@ -31,11 +31,14 @@ class Nodes:
             raise ValueError(f"timeout must be a positive number of seconds, not {timeout}")
         self.timeout = timeout
         self.current = self.urls[0]
+        self.has_connected = False
+        """Whether a request has succeeded, which proves that the URLs lead to a broker."""
         self.outage = OutageLog(len(self.urls))
         # The broker takes `X-Narad-Client` as proof that no web page sent the request.
         self.headers = {"X-Narad-Client": "mortarmq-python", "Content-Type": "application/json"}
         self.headers |= _authorization(token, auth)
-        self.tls = _tls_context(tls_ca, self.urls)
+        self.tls_ca = tls_ca or os.environ.get("MORTARMQ_TLS_CA")
+        self.tls = _tls_context(self.tls_ca, self.urls)
 
     def fail_over(self, failed: str) -> None:
         """Moves to the next node, unless a concurrent request has done so."""
@@ -76,8 +79,7 @@ def _tls_context(tls_ca: str | os.PathLike[str] | ssl.SSLContext | None, urls: l
     if not any(url.startswith("https:") for url in urls):
         # This context trusts nobody, and saves the time that it takes to load the system's certificates.
         return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    file = tls_ca or os.environ.get("MORTARMQ_TLS_CA")
     try:
-        return ssl.create_default_context(cafile=os.path.expanduser(file) if file else None)
+        return ssl.create_default_context(cafile=os.path.expanduser(tls_ca) if tls_ca else None)
     except OSError as error:
-        raise ValueError(f"cannot read the CA certificate {str(file)!r}: {error}") from error
+        raise ValueError(f"cannot read the CA certificate {str(tls_ca)!r}: {error}") from error

@@ -8,7 +8,7 @@ from .message import log
 
 
 class OutageLog:
-    """Logs one line when no node takes a connection, and one when a node responds again."""
+    """Logs one line when no node takes a connection or only a proxy responds, and one when a node responds again."""
 
     def __init__(self, node_count: int) -> None:
         self.is_down = False

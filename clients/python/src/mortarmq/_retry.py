@@ -22,6 +22,7 @@ _FIRST_PAUSE = 0.02
 _PUNCTUAL = 0.05
 """A timeout that fires later than this was held up by a blocked event loop."""
 _LATE_REPEATS_MAX = 3
+_TOO_LARGE = (413, 414, 431)
 _TIMEOUT_MAX = 2_000_000
 """A socket takes no longer one."""
 
@@ -45,6 +46,7 @@ class Request:
     path: str
     query: Mapping[str, object] = field(default_factory=dict)
     body: Any = None
+    """A JSON value, or its encoding as bytes."""
     headers: Mapping[str, str] = field(default_factory=dict)
     is_repeatable: bool = True
     """Whether it may be sent again after an attempt that may have taken effect."""
@@ -68,6 +70,10 @@ class Request:
     """An error code that is usually retried, but not for this request."""
     is_combinable: bool = False
     """Whether its body has only `messages`, with one message, which may share a request with others."""
+    outlasts_proxy: bool = False
+    """Whether a response that is not the broker's counts as an outage, once the client has connected."""
+    expected_field: str | None = None
+    """A field of the broker's response. A success without it comes from something else."""
 
 
 class Attempts:
@@ -79,7 +85,7 @@ class Attempts:
         self._deadline = time.monotonic() + self._timeout
         query = [(name, str(value)) for name, value in request.query.items() if value is not None]
         self._target = f"/v1{request.path}?{_encode_query(tuple(query))}" if query else f"/v1{request.path}"
-        self.content = b"" if request.body is None else encode_json(request.body).encode()
+        self.content = _encode_body(request.body)
         if (size := len(self.content)) > request.size_max:
             raise errors.InvalidRequestError(f"the request has {size} bytes, and the limit is {request.size_max}")
         # A node that hangs gets a third of the time, so that two others can be tried.
@@ -125,23 +131,22 @@ class Attempts:
         is_transient, self._retry_after = True, 0.0
         if isinstance(result, TransportError):
             error = _error_without_response(self._url, result)
-            if isinstance(result, ConnectError) and error.remedy != _TLS_REMEDY:
+            if isinstance(result, ConnectError) and not is_certificate_error(error):
                 self._nodes.outage.record_failure(self._url, error.args[0])
         else:
-            self._nodes.outage.record_response(self._url)
             self.body = result.body
             if self._request.is_answered_in_headers and b"mortar-offset" in result.headers:
                 self.body = _mortar_headers(result)
             is_stale = self.body is not None and "stale" in self.body
-            if result.status == 204 or (200 <= result.status < 300 and self.body is not None):
+            if self._is_success(result.status):
+                self._nodes.has_connected = True
+                self._nodes.outage.record_response(self._url)
                 for warning in (self.body or {}).get("warnings", ()):
                     log.warning("%s", warning)
                 if is_stale:
                     self._nodes.fail_over(self._url)
                 return True
-            error = _error_of_response(self._url, result, self.body or {})
-            if self._request.since and error.status == 404 and error.code is None:
-                error.remedy = f"{upgrade_remedy(self._request.since)} If the broker has that, check the URL."
+            error = self._error_of(result)
             if self._unknown and isinstance(error, errors.StaleLeaseError) and error.acked:
                 # A plain ack proves that no attempt has committed, so the outcome is known.
                 if error.committed is False:
@@ -174,11 +179,30 @@ class Attempts:
         backoff = 0 if rest else min(_FIRST_PAUSE * 2 ** min(rounds - 1, 10), self._timeout / 20, 1)
         pause = max(backoff * random.uniform(0.5, 1), self._retry_after)
         failures = list(self._failures.values())
-        is_hopeless = len(failures) == len(self._nodes.urls) and all(it.remedy == _TLS_REMEDY for it in failures)
+        is_hopeless = len(failures) == len(self._nodes.urls) and all(map(is_certificate_error, failures))
         if is_hopeless or self._request.is_abandoned() or time.monotonic() + pause >= self._deadline:
             # A response says more about the cluster than a node that is down.
             raise self._final(max(failures, key=lambda failure: failure.status is not None))
         return pause
+
+    def _is_success(self, status: int) -> bool:
+        expected = self._request.expected_field
+        if status == 204:
+            return expected is None or self._request.method == "GET"
+        return 200 <= status < 300 and self.body is not None and (expected is None or expected in self.body)
+
+    def _error_of(self, response: Response) -> errors.MortarMQError:
+        error = _error_of_response(self._url, response, self.body or {})
+        # A proxy refuses a transaction that is too large every time.
+        is_too_large = response.status in _TOO_LARGE and isinstance(self._request.span, Sending)
+        if error.code is None and self._request.outlasts_proxy and self._nodes.has_connected and not is_too_large:
+            self._nodes.outage.record_failure(self._url, error.args[0])
+            return _copy(error, errors.OutcomeUnknownError)
+
+        self._nodes.outage.record_response(self._url)
+        if self._request.since and error.status == 404 and error.code is None:
+            error.remedy = f"{upgrade_remedy(self._request.since)} If the broker has that, check the URL."
+        return error
 
     def _note_unknown(self, error: errors.OutcomeUnknownError) -> errors.MortarMQError:
         if self._request.method == "GET":
@@ -198,6 +222,26 @@ class Attempts:
 
 def upgrade_remedy(release: str) -> str:
     return f"This needs MortarMQ {release} or later on every node."
+
+
+def error_of_item(item: Mapping[str, Any]) -> errors.MortarMQError:
+    """The error of one item of a batch response."""
+    body = {"error": item.get("error", ""), "code": item.get("code"), "outcome": "refused"}
+    return _error_of_response("", Response(item["status"], "", b"", body), body)
+
+
+def is_certificate_error(error: errors.MortarMQError) -> bool:
+    return error.remedy == _TLS_REMEDY
+
+
+def is_temporary(status: int) -> bool:
+    return status == 429 or status >= 500
+
+
+def _encode_body(body: object) -> bytes:
+    if body is None:
+        return b""
+    return body if isinstance(body, bytes) else encode_json(body).encode()
 
 
 def _mortar_headers(response: Response) -> dict[str, str]:
@@ -242,7 +286,7 @@ def _error_of_response(url: str, response: Response, body: dict[str, Any]) -> er
         # A proxy can fail after it has passed the request on.
         error = kind(text) if 300 <= status < 500 else errors.OutcomeUnknownError(text)
         if isinstance(error, errors.NotFoundError | errors.InvalidRequestError | errors.StaleLeaseError):
-            error.remedy = _PROXY_LIMIT_REMEDY if status in (413, 414, 431) else errors.UnreachableError.remedy
+            error.remedy = _PROXY_LIMIT_REMEDY if status in _TOO_LARGE else errors.UnreachableError.remedy
     error.status = status
     return error
 

@@ -63,6 +63,13 @@ class _BaseClient(Generic[H, E]):
 
         self._start(Nodes(urls, token, auth, tls_ca, seconds("timeout", timeout)), tracing)
 
+    @classmethod
+    def _sharing(cls, nodes: Nodes, tracing: "OpenTelemetry | None") -> Self:
+        """A client with the nodes and credentials of another, and its own connections."""
+        client = cls.__new__(cls)
+        client._start(nodes, tracing)
+        return client
+
     def _start(self, nodes: Nodes, tracing: "OpenTelemetry | None") -> None:
         self._nodes, self._tracing = nodes, tracing
         # Processes that shared a connection would read each other's responses.
@@ -177,10 +184,7 @@ class Client(_BaseClient[Transport, Latch]):
         self.close()
 
     def _to_async(self) -> "AsyncClient":
-        """A client with the same nodes and credentials, and its own connections."""
-        client = AsyncClient.__new__(AsyncClient)
-        client._start(self._nodes, self._tracing)
-        return client
+        return AsyncClient._sharing(self._nodes, self._tracing)
 
     def _run(self, steps: Operation[T]) -> T:
         try:
@@ -311,10 +315,7 @@ class AsyncClient(_BaseClient[AsyncTransport, asyncio.Event]):
         await self.aclose()
 
     def _to_blocking(self) -> Client:
-        """A client with the same nodes and credentials, and its own connections."""
-        client = Client.__new__(Client)
-        client._start(self._nodes, self._tracing)
-        return client
+        return Client._sharing(self._nodes, self._tracing)
 
     async def _run(self, steps: Operation[T]) -> T:
         try:

@@ -80,7 +80,10 @@ class ConflictError(RefusedError):
 class JobConflictError(ConflictError):
     """A job cannot be changed, because of its state."""
 
-    remedy = "Only a job that waits can be canceled or rescheduled, and only a dead one can be retried."
+    remedy = (
+        "Only a job that waits can be canceled or rescheduled, and only a dead one can be retried. "
+        "To cancel a running job, pass `running=True`."
+    )
     job: Job
 
     @property

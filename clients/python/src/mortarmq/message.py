@@ -136,7 +136,7 @@ class Delivery(Message):
         raise postponement
 
     def check_lease(self) -> None:
-        """Raises `LeaseLostError` if the handler must stop. A thread cannot be interrupted, so call this regularly."""
+        """Raises `LeaseLostError` if the handler must stop. Call it between the steps of a long handler."""
         if self._exceeded_timeout:
             raise HandlerTimeoutError(f"the handler exceeded its timeout of {self._exceeded_timeout:g} s")
         if self.lease_lost:

@@ -73,9 +73,6 @@ class Consumer:
     every ready handler, and many short ones can together outlast a lease.
     """
 
-    _timeout_option = "handler_timeout"
-    _poll_wait = _POLL_WAIT
-
     def __init__(self, runtime: Threads | Tasks, options: Options, on_ready: Callable[[Lease], None]) -> None:
         self._threads = runtime.threads if isinstance(runtime, Tasks) else runtime
         self.leases = Leases(options.concurrency, options.prefetch, on_ready, self._threads.notify)
@@ -84,10 +81,7 @@ class Consumer:
         self._runtime, self._options = runtime, options
         self._lease = options.lease or 1.0
         self._loops: set[Callable[[], Awaitable[None]]] = set()
-        # The broker shows this name to the operator.
-        self._headers = {
-            "X-Narad-Client": f"mortarmq-python {quote(os.fsencode(socket.gethostname()))[:96]}:{os.getpid()}"
-        }
+        self._headers = worker_headers()
         self._order: str | None = None
         self._settings: dict[str, Any] = {}
         self._limits_read_at = -math.inf
@@ -129,6 +123,7 @@ class Consumer:
         handles = [lease.message.receipt_handle]
         request = transaction(self._options.topic, self._options.group, handles, output.topic, messages)
         request.is_abandoned = lambda: self._is_done
+        request.outlasts_proxy = True
         if not (is_due := self.leases.begin_commit(lease)):
             return RELEASE
         try:
@@ -164,8 +159,6 @@ class Consumer:
         await wait(lambda: not leases.unfinished, self._options.grace)
         self._lose_unfinished(leases.ending_before(math.inf), "their handlers outlasted the grace period")
         await wait(lambda: not leases.unfinished, _CANCELLATION)
-        # The rest of a longer poll comes last, so that it does not add to the grace period.
-        await wait(lambda: self._poll not in self._loops, self._poll_wait - _POLL_WAIT)
         await wait(
             lambda: self._settle not in self._loops or not (leases.committing or leases.has_settlements()),
             self._options.timeout,
@@ -191,7 +184,7 @@ class Consumer:
                     continue
 
                 received = await self._receive(wait)
-                wait = _TICK if self._until_empty else self._poll_wait
+                wait = _TICK if self._until_empty else _POLL_WAIT
                 await self._accept(received)
                 if self._until_empty and not received and self.leases.is_empty():
                     group = await self._read("groups", self._options.group or "default")
@@ -300,6 +293,8 @@ class Consumer:
         request = Request(
             "GET", target, query or {}, headers=self._headers, wait=wait, is_abandoned=lambda: self._is_stopping
         )
+        request.outlasts_proxy = True
+        request.expected_field = "messages" if route == ("consume",) else "settings"
         return await self._threads.send(request)
 
     async def _settle(self) -> None:
@@ -423,7 +418,7 @@ class Consumer:
         for lease in self.leases.running_before(time.monotonic() - limit):
             if not lease.is_reported_slow:
                 lease.is_reported_slow = True
-                self._warn_of_handler(lease, f"has run for {limit:.0f} s; set `{self._timeout_option}` to limit that")
+                self._warn_of_handler(lease, f"has run for {limit:.0f} s; set `handler_timeout` to limit that")
 
     def _warn_of_handler(self, lease: Lease, text: str) -> None:
         self._warn(f"the handler of {lease.message.partition}:{lease.message.sequence} {text}")
@@ -439,27 +434,22 @@ class Consumer:
 
     async def _ack(self, batch: list[Lease], action: dict[str, Any], timeout: float | None = None) -> Any:
         """Settles or extends leases, and returns the response."""
-        return await self._threads.send(self._ack_request(batch, action, timeout))
-
-    def _ack_request(self, batch: list[Lease], action: dict[str, Any], timeout: float | None) -> Request:
         target, query = path(self._options.topic, "ack"), {"group": self._options.group} | action
         body = {"receipt_handles": [lease.message.receipt_handle for lease in batch]}
         request = Request(
             "POST", target, query, body, self._headers, timeout=timeout, is_abandoned=lambda: self._is_done
         )
+        request.outlasts_proxy = True
+        request.expected_field = "results"
         if "settle" in action:
             request.span = Settling(action["settle"], [lease.message for lease in batch])
         if action.get("settle") == "postpone":
             request.final_code = "UPGRADE_REQUIRED"
-        return request
+        return await self._threads.send(request)
 
     async def _back_off(self, runtime: Threads | Tasks, action: str, error: MortarMQError) -> None:
-        if not self._has_logged_outage():
-            self._warn(f"cannot {action}, and will keep trying: {error.args[0]}")
+        self._warn(f"cannot {action}, and will keep trying: {error.args[0]}")
         await runtime.sleep(min(self._options.timeout / 20, 1))
-
-    def _has_logged_outage(self) -> bool:
-        return False
 
     def _start(self, *loops: Callable[[], Awaitable[None]]) -> None:
         for loop in loops:
@@ -478,6 +468,11 @@ class Consumer:
     def _warn(self, text: str) -> None:
         if not self._is_done:
             log.warning("%s/%s: %s", self._options.topic, self._options.group, text)
+
+
+def worker_headers() -> dict[str, str]:
+    """The broker shows this name to the operator."""
+    return {"X-Narad-Client": f"mortarmq-python {quote(os.fsencode(socket.gethostname()))[:96]}:{os.getpid()}"}
 
 
 def _ended(batch: list[Lease], response: Any) -> list[Lease]:

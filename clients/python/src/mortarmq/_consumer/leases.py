@@ -41,8 +41,6 @@ class Lease:
     is_committing: bool = False
     """Whether its handler has returned a transaction."""
     settlement: Settlement | None = None
-    result: object = None
-    """The JSON value for its ack."""
     successor: "Lease | None" = None
     """The next message of its key in the same response. The broker ends that lease if this one ends without an ack."""
     cancel: Callable[[], object] | None = None
@@ -112,7 +110,7 @@ class Leases:
     def wanted(self) -> int:
         """How many messages to ask for now."""
         free = self._limit - self.unfinished
-        if self.is_blocked():
+        if self._isolated is not None or len(self._settlements) > self._limit + BATCH_MAX:
             return 0
         if not self.may_wait:
             return max(min(self._concurrency - self.unfinished, BATCH_MAX), 0)
@@ -121,10 +119,6 @@ class Leases:
         # Messages that wait for their key must not keep idle handlers from other keys.
         idle = min(self._concurrency - self._runnable, free + BATCH_MAX)
         return min(max(idle, free), BATCH_MAX) if idle > 0 else 0
-
-    def is_blocked(self) -> bool:
-        """Whether to ask for no message even if a handler is idle."""
-        return self._isolated is not None or len(self._settlements) > self._limit + BATCH_MAX
 
     def add(self, leases: list[Lease], *, is_ordered: bool) -> None:
         """Takes the leases of one response. Keys matter only if the group keeps key order."""
@@ -225,11 +219,6 @@ class Leases:
         """Releases the leases that have not started, and any that arrive later."""
         with self._lock:
             self._is_closed = True
-        self.release_waiting()
-
-    def release_waiting(self) -> None:
-        """Releases the leases that have not started."""
-        with self._lock:
             for lease in self._held:
                 if not lease.is_started and lease.settlement is None:
                     self._decide(lease, RELEASE)

@@ -53,10 +53,10 @@ class Heartbeat:
 
 
 class Threads:
-    """`heartbeat` is that of the handlers' event loop, if they have one. A handler on a thread blocks no other."""
+    """A handler on a thread blocks no other."""
 
-    def __init__(self, client: Client, heartbeat: Heartbeat | None = None) -> None:
-        self._client, self._heartbeat = client, heartbeat
+    def __init__(self, client: Client) -> None:
+        self._client = client
         self._waiters: dict[Callable[[], None], Condition] = {}
 
     @staticmethod
@@ -104,10 +104,10 @@ class Threads:
                 wake()
 
     def blocked_for(self) -> float:
-        return self._heartbeat.blocked_for() if self._heartbeat else 0
+        return 0
 
     def caught_up_to(self) -> float:
-        return self._heartbeat.caught_up_to() if self._heartbeat else time.monotonic()
+        return time.monotonic()
 
 
 class Tasks(Heartbeat):

@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
-_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 _child_resets: list[Callable[[], None]] = []
 _forking_thread = threading.local()
 
@@ -14,7 +14,7 @@ _forking_thread = threading.local()
 @contextmanager
 def stop_on_signals(stop: Callable[[], None]) -> Iterator[None]:
     """The first SIGINT or SIGTERM calls `stop`. A second one has its usual effect."""
-    numbers = _STOP_SIGNALS if threading.current_thread() is threading.main_thread() else ()
+    numbers = STOP_SIGNALS if threading.current_thread() is threading.main_thread() else ()
     previous = {number: signal.getsignal(number) for number in numbers}
 
     def restore() -> None:
@@ -50,7 +50,7 @@ def remove_event_loop_handlers() -> None:
     """In a child, these handlers would pass its signals on to the parent's event loop."""
     signal.set_wakeup_fd(-1)
 
-    for number in _STOP_SIGNALS:
+    for number in STOP_SIGNALS:
         handler = signal.getsignal(number)
         function = getattr(handler, "func", handler)
         module = getattr(function, "__module__", None) or ""
@@ -61,7 +61,7 @@ def remove_event_loop_handlers() -> None:
 def _block_signals() -> None:
     # Python discards a signal that a child catches before its fork hooks run.
     if _child_resets:
-        _forking_thread.mask = signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
+        _forking_thread.mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
 
 
 def _unblock_signals() -> None:

@@ -50,13 +50,19 @@ def job(
     return cast(views.Job, (yield from _wait_for_end(request, timeout)) if timeout else (yield request))
 
 
-def cancel(topic: str | Published, position: Position = _OMITTED, *, group: str | None = None) -> Operation[views.Job]:
+def cancel(
+    topic: str | Published, position: Position = _OMITTED, *, group: str | None = None, running: bool = False
+) -> Operation[views.Job]:
     """Drops a waiting job, so that its group does not run it. It also succeeds if the job is already canceled.
 
+    Args:
+        running: Also cancel a job that is running. It is canceled at once and for good, and a task's worker stops it
+            at the next renewal of its lease. This needs MortarMQ 0.5.0.
+
     Raises:
-        JobConflictError: The job is running or has ended.
+        JobConflictError: The job has ended, or it is running and `running` is false.
     """
-    request = _request("POST", topic, position, "/cancel", {"group": group})
+    request = _request("POST", topic, position, "/cancel", {"group": group, "running": "true" if running else None})
     try:
         return cast(views.Job, (yield request))
     except (JobConflictError, OutcomeUnknownError) as error:
@@ -107,9 +113,11 @@ def retry(topic: str | Published, position: Position = _OMITTED, *, group: str |
     return cast(views.Job, (yield replace(request, is_repeatable=False, since="0.4.0")))
 
 
-def cancel_batch(ids: Iterable[str], *, group: str | None = None) -> Operation[list[views.JobChange]]:
-    """Cancels up to 1,000 jobs. Each succeeds or fails alone, so check the `status` of each outcome."""
-    changes = yield from _change_batch("cancel", ids, {"group": group})
+def cancel_batch(
+    ids: Iterable[str], *, group: str | None = None, running: bool = False
+) -> Operation[list[views.JobChange]]:
+    """Cancels up to 1,000 jobs, as `cancel` does. Each succeeds or fails alone, so check each outcome's `status`."""
+    changes = yield from _change_batch("cancel", ids, {"group": group, "running": True if running else None})
     return [
         {"id": it["id"], "status": 200, "job": it["job"]} if "job" in it and it["job"]["state"] == "canceled" else it
         for it in changes

@@ -26,7 +26,8 @@ from ..message import Message, log
 from ..tasks import App, Task, current_job
 from ..tasks._definition import GROUP
 from ..tasks._failure import describe
-from ..tasks._runner import logged_error
+from ..tasks._worker.execution import JobInterrupted
+from ..tasks._worker.outcome import logged_error
 from . import _declared, _results
 from ._framework import BaseTaskBackend, base, exceptions, signals, task_backends
 
@@ -177,7 +178,7 @@ class Backend(BaseTaskBackend):
             value = result.task.call(*context, *result.args, **result.kwargs)
         except Postpone:
             raise
-        except Exception as error:
+        except (Exception, JobInterrupted) as error:
             result.errors.append(_results.to_error(describe(error)))
             self._finish(result, base.TaskResultStatus.FAILED)
             if _framework_logs_failures():

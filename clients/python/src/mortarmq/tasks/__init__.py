@@ -11,7 +11,7 @@
 """
 
 from ..errors import Postpone, Reject, Retry
-from ._runner import current_job
+from ._worker.execution import current_job
 from .app import App
 from .job import Job, JobFailedError, ResultUnavailableError
 from .listing import ListedJob

@@ -11,6 +11,7 @@ from zoneinfo import ZoneInfo
 from .._durations import Duration, milliseconds, seconds
 from ._codec import Codec
 from ._key import derive_key
+from ._worker.protocol import TaskInfo
 
 GROUP = "default"
 """The consumer group of every task."""
@@ -87,6 +88,9 @@ class Definition:
     def codec(self) -> Codec:
         """Is built at first use, because an annotation may name a class that its module defines later."""
         return Codec(self.name, self.function)
+
+    def info(self) -> TaskInfo:
+        return TaskInfo(self.name, self.timeout, self.is_async)
 
     def check_annotations(self) -> None:
         """Raises now if an annotation cannot be converted, which would fail every job."""

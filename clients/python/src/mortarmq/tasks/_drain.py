@@ -1,82 +1,87 @@
 """Runs the jobs that are due, for tests."""
 
 import itertools
+import threading
 import time
-from collections import deque
-from contextlib import ExitStack, closing
-from contextvars import copy_context
 
-from .._consumer.leases import RELEASE, Lease
-from .._consumer.runtime import Threads
 from ..client import Client
 from ..views import JobFilter
-from ._consumer import TaskConsumer
 from ._definition import GROUP
 from ._registry import Registry
-from ._runner import EventLoop, run_blocking
+from ._worker.local import TICK, LocalWorker
 
 _SKIPS_MAX = 1000
 """The highest `max_attempts`. A job that is delayed more often probably postpones or enqueues itself forever."""
 _BATCH_MAX = 1000
 _WAITING: tuple[JobFilter, ...] = ("delayed", "retrying")
-_RATE_LIMIT_PAUSE = 0.05
 
 
 def drain(registry: Registry, *, skip_delays: bool) -> int:
-    with ExitStack() as stack:
-        loop = stack.enter_context(closing(EventLoop(copy_context())))
-        runners = [stack.enter_context(closing(_Runner(registry, name, loop))) for name in list(registry.definitions)]
+    """Blocking functions run on this thread, where a test may have its transaction. Another thread asks for jobs."""
+    tasks = list(registry.definitions.values())
+    for task in tasks:
+        task.check_annotations()
 
-        attempts = skips = 0
-        while True:
-            # A job may enqueue others, so only a round without any job is the last.
-            if count := sum(runner.run_next() for runner in runners):
-                attempts += count
-            elif skip_delays and _skip_delays(registry):
-                if (skips := skips + 1) > _SKIPS_MAX:
-                    raise RuntimeError(f"jobs are still delayed after {_SKIPS_MAX} skips; does one repeat forever?")
-            elif any(_has_due_jobs(registry.client, name) for name in registry.definitions):
-                time.sleep(_RATE_LIMIT_PAUSE)
-            else:
-                return attempts
+    worker = LocalWorker(registry.client, tasks, slots=1, grace=0)
+    worker.runner.sets_schedules = False
+    worker.runner.is_lent_thread_idle = True
+    feeder = threading.Thread(target=_feed, args=(worker, registry, skip_delays), name="mortarmq", daemon=True)
+    feeder.start()
+    try:
+        worker.runner.serve()
+    except BaseException as error:
+        worker.lanes.fail(error)
+        raise
+    feeder.join()
+
+    if failure := worker.dispatcher.failure:
+        raise failure
+    return worker.dispatcher.runner.jobs_started
 
 
-class _Runner:
-    """Runs the jobs of one task, each to the end of its settlement."""
+def _feed(worker: LocalWorker, registry: Registry, skip_delays: bool) -> None:
+    try:
+        for name in worker.dispatcher.tasks:
+            worker.runner.configure(name)
+        worker.lanes.start(polls=False)
+        _receive_until_empty(worker, registry, skip_delays)
+    except BaseException as error:
+        worker.lanes.fail(error)
+    finally:
+        worker.stop()
 
-    def __init__(self, registry: Registry, name: str, loop: EventLoop) -> None:
-        self._ready: deque[Lease] = deque()
-        self._consumer = TaskConsumer(registry.client, registry.definitions[name], 1, 0, self._ready.append)
-        self._consumer.task.check_annotations()
-        self._consumer.configure()
-        self._loop = loop
 
-    def run_next(self) -> bool:
-        """Returns false if no job is due."""
-        has_job = Threads.run(self._consumer.take())
-        if self._ready:
-            self._run(self._ready.popleft())
+def _receive_until_empty(worker: LocalWorker, registry: Registry, skip_delays: bool) -> None:
+    skips = 0
+    while _wait_for_slot(worker):
+        # A job may enqueue others, so only a receive that follows the end of every job can be the last.
+        with worker.monitor:
+            is_last = not worker.dispatcher.leases.held
+        if worker.lanes.receive():
+            continue
 
-        Threads.run(self._consumer.wait_until_settled())
-        if self._consumer.failure:
-            raise self._consumer.failure
-        return has_job
+        if skip_delays and _skip_delays(registry):
+            if (skips := skips + 1) > _SKIPS_MAX:
+                raise RuntimeError(f"jobs are still delayed after {_SKIPS_MAX} skips; does one repeat forever?")
+        elif is_last and not any(_has_due_jobs(registry.client, name) for name in worker.dispatcher.tasks):
+            return
+        else:
+            time.sleep(TICK)
 
-    def close(self) -> None:
-        Threads.run(self._consumer.close())
 
-    def _run(self, lease: Lease) -> None:
-        consumer = self._consumer
-        # There is no other slot for the next job, so a blocking function that outlasts its timeout is waited for.
-        lease.replace = lambda: None
-        if consumer.task.is_async:
-            self._loop.start(consumer, lease, lambda: None)
-        elif consumer.leases.start(lease, time.monotonic()):
-            settlement = RELEASE
-            try:
-                settlement = copy_context().run(run_blocking, consumer, lease)
-            finally:
-                consumer.finish(lease, settlement)
+def _wait_for_slot(worker: LocalWorker) -> bool:
+    """Waits until no job runs or is being settled. Returns false if the worker has failed."""
+    dispatcher = worker.dispatcher
+
+    def is_idle() -> bool:
+        return not dispatcher.busy_slots and not any(attempt.settlement for attempt in dispatcher.leases.held)
+
+    while not dispatcher.is_stopping:
+        worker.tick()
+        with worker.monitor:
+            if worker.monitor.wait(is_idle, TICK):
+                return not dispatcher.is_stopping
+    return False
 
 
 def _skip_delays(registry: Registry) -> bool:

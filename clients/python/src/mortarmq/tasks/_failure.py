@@ -30,7 +30,7 @@ def summarize(error: BaseException) -> str:
     name = f"{kind.__module__}.{kind.__qualname__}".removeprefix("builtins.")
     try:
         text = " ".join(str(error).splitlines())
-    except Exception:
+    except BaseException:
         text = "(the exception cannot be printed)"
     return _start_of(f"{name}: {text}" if text else name, _SUMMARY_BYTES_MAX)
 

@@ -5,6 +5,7 @@ import threading
 
 from ..client import AsyncClient, Client
 from ._definition import Definition
+from ._results import close_results
 from ._successors import Successors
 
 _VARIABLES = ("MORTARMQ_URL", "MORTARMQ_TOKEN", "MORTARMQ_TLS_CA")
@@ -43,6 +44,7 @@ class Registry:
     def close(self) -> None:
         for client in [self._given] if self._given else list(self._defaults.values()):
             client.close()
+            close_results(client)
 
     async def aclose(self) -> None:
         if client := vars(self._thread).pop("client", None):

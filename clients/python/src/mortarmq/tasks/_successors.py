@@ -3,8 +3,7 @@
 import time
 
 from .. import views
-from .._operations import Operation, jobs
-from ._definition import GROUP
+from ._waiting import Steps, Wait
 
 _KNOWN_MAX = 10_000
 """Keeps the ids within a few MiB."""
@@ -19,10 +18,10 @@ class Successors:
         self._known: dict[str, str] = {}
         """The id of a later job of the chain, by the id of a superseded one."""
 
-    def wait_for_last(self, job_id: str, timeout: float) -> Operation[views.Job]:
+    def wait_for_last(self, wait: Wait, job_id: str, timeout: float) -> Steps[views.Job]:
         """Returns the last job of the chain when it has ended, or its state after `timeout` seconds."""
         started_at = time.monotonic()
-        wait = timeout
+        left = timeout
         passed: list[str] = []
         try:
             while True:
@@ -31,7 +30,7 @@ class Successors:
                         passed.append(job_id)
                     job_id = later
 
-                job = yield from jobs.job(job_id, group=GROUP, wait=wait)
+                job = yield from wait.for_end(job_id, left)
                 if not (successor := job.get("superseded_by")):
                     return job
                 self._remember([job_id], successor["id"])
@@ -39,7 +38,7 @@ class Successors:
                 elapsed = time.monotonic() - started_at
                 if elapsed >= max(timeout, _FOLLOW_MIN):
                     raise TimeoutError(f"the job {job_id} of {job['topic']} has more successors than could be read")
-                wait = max(timeout - elapsed, 0)
+                left = max(timeout - elapsed, 0)
         finally:
             self._remember(passed, job_id)
 

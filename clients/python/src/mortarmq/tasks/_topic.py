@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any
 
 from .. import _operations as operations
 from .. import views
@@ -41,8 +40,8 @@ def ensure_topic(task: Definition, priority: int = 0) -> Operation[views.Topic]:
     return topic
 
 
-def configure_topic(task: Definition) -> Operation[Mapping[str, Any]]:
-    """Applies the settings of the decorator, and returns those that are in force afterwards."""
+def configure_topic(task: Definition) -> Operation[None]:
+    """Applies the settings of the decorator."""
     topic = yield from ensure_topic(task)
     _check_priorities(task, topic)
     yield from check_for_worker(task, topic)
@@ -55,7 +54,7 @@ def configure_topic(task: Definition) -> Operation[Mapping[str, Any]]:
     actual = current["settings"]
     changes = {key: value for key, value in task.settings.items() if key != "max_priority" and value != actual.get(key)}
     if not changes:
-        return actual
+        return
 
     try:
         yield from operations.update_topic(task.name, **changes)
@@ -66,11 +65,10 @@ def configure_topic(task: Definition) -> Operation[Mapping[str, Any]]:
         log.error(
             "%s: runs without its settings, since only the topic's owner or an admin may `%s`", task.name, command
         )
-        return actual
+        return
 
     for key, value in changes.items():
         log.info("%s: changed %s from %s to %s", task.name, key, actual.get(key), value)
-    return actual | changes
 
 
 def configure_schedule(task: Definition) -> Operation[None]:

@@ -60,7 +60,7 @@ class App:
 
         Args:
             name: The name of the task and its topic. Defaults to the function's.
-            timeout: How long an attempt may run. Then it fails, and the function is told to stop.
+            timeout: How long an attempt may run. Then the function is interrupted, and fails once it has stopped.
             max_attempts: Attempts until the job is dead; 0 for no limit. A new topic has 40, which take about a day.
             backoff: The wait before the first retry, which doubles up to `max_backoff`. A new topic has 2 s and 1 h.
             rate_limit: How many attempts all workers together start per `rate_interval`, by default a second.
@@ -94,6 +94,8 @@ class App:
         """For tests: runs jobs until none is due, one at a time, and returns the number of attempts.
 
         Blocking functions run on the calling thread. A failure is logged and stored, not raised. No schedule is set.
+        While one waits in `Job.result`, the others run on other threads. A function that ignores its timeout is
+        waited for.
 
         Args:
             skip_delays: Also run delayed jobs and retries, so that a job that always fails ends up dead.

@@ -5,11 +5,11 @@ from typing import Generic, TypeVar, cast
 
 from .. import views
 from .._durations import Duration, seconds
-from .._operations import Operation
 from .._operations.jobs import ENDED
 from ..errors import ForbiddenError
 from ._definition import GROUP
 from ._registry import Registry
+from ._waiting import Steps, Wait, run, run_async
 
 R = TypeVar("R", covariant=True)
 
@@ -56,20 +56,29 @@ class Job(Generic[R]):
         return self._registry.client.job(self.id, group=GROUP)
 
     def result(self, timeout: Duration | None = None) -> R:
-        """Waits until the job has ended, and returns what its function returned. It waits through retries.
+        """Waits until the job has ended, through retries and outages, and returns what its function returned.
 
-        A superseded job has the outcome of the job that runs in its place.
+        A superseded job has the outcome of the job that runs in its place. All waits of a client share four
+        connections. Inside a job, this gives up the job's slot, and needs a free one again before it returns.
 
         Raises:
             TimeoutError: The job has not ended after `timeout` seconds. It continues.
             JobFailedError: The job is dead, canceled or dropped.
             ResultUnavailableError: The result could not be stored, or is no longer retained.
         """
-        return self._registry.client._run(self._result(timeout))
+        return run(self._result(timeout))
 
-    def cancel(self) -> views.Job:
-        """Keeps a waiting job from running. Raises `JobConflictError` if it is running or has ended otherwise."""
-        return self._registry.client.cancel(self.id, group=GROUP)
+    def cancel(self, *, running: bool = False) -> views.Job:
+        """Keeps a waiting job from running.
+
+        Args:
+            running: Also cancel it if it is running. It is canceled at once and for good, and its worker interrupts it
+                at the next renewal of its lease.
+
+        Raises:
+            JobConflictError: It has ended otherwise, or it is running and `running` is false.
+        """
+        return self._registry.client.cancel(self.id, group=GROUP, running=running)
 
     def run_now(self) -> views.Job:
         """Ends its delay or backoff. Raises `JobConflictError` if it is running or has ended."""
@@ -83,10 +92,10 @@ class Job(Generic[R]):
         return await self._registry.async_client.job(self.id, group=GROUP)
 
     async def aresult(self, timeout: Duration | None = None) -> R:
-        return await self._registry.async_client._run(self._result(timeout))
+        return await run_async(self._result(timeout))
 
-    async def acancel(self) -> views.Job:
-        return await self._registry.async_client.cancel(self.id, group=GROUP)
+    async def acancel(self, *, running: bool = False) -> views.Job:
+        return await self._registry.async_client.cancel(self.id, group=GROUP, running=running)
 
     async def arun_now(self) -> views.Job:
         return await self._registry.async_client.run_now(self.id, group=GROUP)
@@ -94,9 +103,16 @@ class Job(Generic[R]):
     async def aretry(self) -> views.Job:
         return await self._registry.async_client.retry(self.id, group=GROUP)
 
-    def _result(self, timeout: Duration | None) -> Operation[R]:
-        wait = math.inf if timeout is None else seconds("timeout", timeout)
-        job = yield from self._registry.successors.wait_for_last(self.id, wait)
+    def _result(self, timeout: Duration | None) -> Steps[R]:
+        limit = math.inf if timeout is None else seconds("timeout", timeout)
+        if not limit >= 0:
+            raise ValueError(f"timeout must be at least 0, not {timeout}")
+
+        wait = Wait(self._registry.client)
+        try:
+            job = yield from self._registry.successors.wait_for_last(wait, self.id, limit)
+        finally:
+            yield from wait.reclaim_slot()
 
         result = stored_result(job)
         task = self._registry.definitions.get(job["topic"])

@@ -1,37 +1,29 @@
-"""The worker, which runs the jobs of an app."""
+"""The worker that runs the jobs of an app inside a program."""
 
-import functools
 import os
-import queue
-import threading
 import time
-from collections.abc import Iterable
-from contextvars import copy_context
+from collections.abc import Iterable, Sequence
 
-from .._consumer.leases import RELEASE, Lease
-from .._consumer.runtime import Threads
 from .._consumer.signals import stop_on_signals
 from .._durations import Duration, seconds
-from ..client import Client
 from ..message import log
-from ._consumer import SharingConsumer
 from ._definition import Definition
-from ._runner import EventLoop, run_blocking
-from ._slots import Slots
+from ._worker.local import TICK, LocalWorker
 from .app import App
 
 CONCURRENCY = 8
 GRACE = 25
-_TICK = 0.05
-_POLLS_PER_SECOND = 20
-"""Each idle task renews its poll, and a stopping worker waits for the last. More tasks therefore get longer polls."""
-_POLL_WAIT_MIN, _POLL_WAIT_MAX = 1.0, 5.0
 
 
 class TaskWorker:
-    """Runs the jobs of an app in this process. `python -m mortarmq worker` is the usual way to start one.
+    """Runs the jobs of an app in this process. Blocking functions run on threads, and `async` ones on one event loop.
 
-    Blocking functions run on threads, and `async` ones on one event loop.
+    Prefer `python -m mortarmq worker`, which supervises the processes that run jobs. This class cannot:
+
+    - end a job that ignores its interruption, such as one in a long `time.sleep`. The job keeps its slot and its lease
+      until it stops;
+    - renew leases while a call holds the GIL;
+    - outlive a job that crashes the process, which costs every running job an attempt.
 
     Args:
         tasks: The names of the tasks to serve. Defaults to all.
@@ -47,7 +39,6 @@ class TaskWorker:
         self._concurrency = concurrency
         self._grace = seconds("grace", grace)
         self._is_stopped = False
-        self._grace_ends_at = 0.0
 
         if concurrency < 1:
             raise ValueError("concurrency must be at least 1")
@@ -60,22 +51,23 @@ class TaskWorker:
         """Runs jobs until `stop`, or on the main thread until SIGINT or SIGTERM. It outlasts outages.
 
         Raises:
-            RefusedError: The broker is unreachable at the start, or it rejects the credentials or an option.
+            RefusedError: At the start, the broker is unreachable, is older than 0.5.0, or rejects the credentials or an
+                option.
+            RuntimeError: Jobs that do not stop have held every slot for the grace period.
         """
         client = self._app.client
         with stop_on_signals(self.stop), client._nodes.outage.enabled():
-            run = _Run(client, self._tasks, self._concurrency, self._grace)
+            worker = LocalWorker(client, self._tasks, self._concurrency, self._grace)
             try:
-                run.start()
-                while not self._is_stopped and not run.failure():
-                    time.sleep(_TICK)
-                    run.tick()
+                for task in self._tasks:
+                    worker.runner.configure(task.name)
+                log_start(os.getpid(), client._nodes.urls, self._concurrency, worker.dispatcher.tasks)
+                self._serve(worker)
             finally:
-                self._grace_ends_at = time.monotonic() + self._grace
-                run.close()
+                worker.stop()
                 self._is_stopped = False
 
-        if failure := run.failure():
+        if failure := worker.dispatcher.failure:
             raise failure
 
     def stop(self) -> None:
@@ -85,105 +77,27 @@ class TaskWorker:
         """
         self._is_stopped = True
 
+    def _serve(self, worker: LocalWorker) -> None:
+        if not self._is_stopped:
+            worker.lanes.start()
 
-class _Run:
-    """The consumers, slots and threads of one call of `TaskWorker.run`."""
+        while not self._is_stopped and not worker.dispatcher.is_stopping:
+            time.sleep(TICK)
+            worker.tick()
+            with worker.monitor:
+                worker.dispatcher.fail_if_exhausted(time.monotonic())
 
-    def __init__(self, client: Client, tasks: list[Definition], concurrency: int, grace: float) -> None:
-        self._client = client
-        self._concurrency = concurrency
-        self._slots = Slots(concurrency, len(tasks))
-        self._context = copy_context()
-        self._loop = EventLoop(self._context)
-        self._ready: queue.SimpleQueue[tuple[SharingConsumer, Lease] | None] = queue.SimpleQueue()
-        self._is_started = False
+        with worker.monitor:
+            worker.dispatcher.stop(time.monotonic())
+            log_stop(os.getpid(), worker.dispatcher.unfinished)
 
-        poll_wait = min(max(len(tasks) / _POLLS_PER_SECOND, _POLL_WAIT_MIN), _POLL_WAIT_MAX)
-        self._consumers = [
-            SharingConsumer(
-                client,
-                task,
-                self._slots,
-                self._start_job,
-                concurrency=concurrency,
-                grace=grace,
-                poll_wait=poll_wait,
-                heartbeat=self._loop.heartbeat,
-            )
-            for task in tasks
-        ]
 
-    def start(self) -> None:
-        for consumer in self._consumers:
-            consumer.configure()
+def log_start(pid: int, urls: Sequence[str], concurrency: int, tasks: Iterable[str]) -> None:
+    log.info("worker %d started on %s with concurrency %d, for %s", pid, ",".join(urls), concurrency, ", ".join(tasks))
 
-        self._is_started = True
-        names = ", ".join(consumer.task.name for consumer in self._consumers)
-        urls = ",".join(self._client._nodes.urls)
-        log.info("worker %d started on %s with concurrency %d, for %s", os.getpid(), urls, self._concurrency, names)
 
-        if not all(consumer.task.is_async for consumer in self._consumers):
-            for _ in range(self._concurrency):
-                self._start_thread()
-        for consumer in self._consumers:
-            consumer.start()
-
-    def tick(self) -> None:
-        for consumer in self._consumers:
-            consumer.release_if_loop_is_blocked()
-        for share, lease in self._slots.tick():
-            next(it for it in self._consumers if it.share is share).release(lease)
-
-    def failure(self) -> BaseException | None:
-        return next((consumer.failure for consumer in self._consumers if consumer.failure), None)
-
-    def close(self) -> None:
-        for consumer in self._consumers:
-            consumer.stop()
-
-        if self._is_started:
-            running = sum(consumer.leases.unfinished for consumer in self._consumers)
-            log.info("worker %d is stopping; running jobs: %d", os.getpid(), running)
-
-        # The consumers close in parallel, so that their grace periods do not add up.
-        runtime = Threads(self._client)
-        for thread in [runtime.spawn(consumer.close()) for consumer in self._consumers]:
-            thread.join()
-
-        self._loop.close()
-        for _ in range(self._concurrency):
-            self._ready.put(None)
-
-    def _start_job(self, consumer: SharingConsumer, lease: Lease) -> None:
-        if consumer.task.is_async:
-            lease.replace = free_slot = functools.partial(consumer.free_slot, lease)
-            self._loop.start(consumer, lease, free_slot)
-        else:
-            lease.replace = functools.partial(self._replace_thread, consumer, lease)
-            self._ready.put((consumer, lease))
-
-    def _replace_thread(self, consumer: SharingConsumer, lease: Lease) -> None:
-        self._start_thread()
-        consumer.free_slot(lease)
-
-    def _start_thread(self) -> None:
-        # A job that ignores the end of the grace period must not keep the process alive.
-        threading.Thread(target=self._work, name="mortarmq", daemon=True).start()
-
-    def _work(self) -> None:
-        while job := self._ready.get():
-            consumer, lease = job
-            if not consumer.leases.start(lease, time.monotonic()):
-                consumer.free_slot(lease)
-                continue
-
-            try:
-                settlement = self._context.copy().run(run_blocking, consumer, lease)
-            except KeyboardInterrupt as interrupt:
-                consumer.stop(interrupt)
-                settlement = RELEASE
-            if not consumer.finish(lease, settlement):
-                return
+def log_stop(pid: int, running: int) -> None:
+    log.info("worker %d is stopping; running jobs: %d", pid, running)
 
 
 def _select(app: App, names: Iterable[str] | None) -> list[Definition]:

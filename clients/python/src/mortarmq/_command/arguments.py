@@ -1,0 +1,63 @@
+"""The command line of the worker."""
+
+import argparse
+import re
+from dataclasses import dataclass
+
+from ..tasks.worker import CONCURRENCY, GRACE
+
+_UNITS = {"kb": 10**3, "mb": 10**6, "gb": 10**9, "tb": 10**12, "kib": 2**10, "mib": 2**20, "gib": 2**30, "tib": 2**40}
+
+
+@dataclass(frozen=True, slots=True)
+class Arguments:
+    app: str
+    task: list[str] | None
+    concurrency: int
+    processes: int
+    grace: float
+    max_jobs: int | None
+    max_memory: int | None
+    """In bytes."""
+    health_port: int | None
+
+
+def parse_arguments() -> Arguments:
+    parser = argparse.ArgumentParser("python -m mortarmq")
+    summary = "Run the jobs of an app in supervised processes. SIGTERM or SIGINT finishes the running ones and exits."
+    add = parser.add_subparsers(required=True).add_parser("worker", help=summary, description=summary).add_argument
+
+    add("app", metavar="MODULE:NAME", help="an App, or a function that returns one; NAME defaults to `app`")
+    add("--task", action="append", metavar="NAME", help="serve only this task; can be repeated")
+    add("--concurrency", type=_count, metavar="N", help=f"jobs at once per process ({CONCURRENCY}, or 1 with several)")
+    add("--processes", type=_count, default=1, metavar="N", help="processes, for CPU-bound tasks (%(default)s)")
+    add("--grace", type=float, default=GRACE, metavar="SECONDS", help="time for jobs to finish at a stop (%(default)s)")
+    add("--max-jobs", type=_count, metavar="N", help="replace a process after this many jobs")
+    add("--max-memory", type=_size, metavar="SIZE", help="replace a process above this resident memory, as in 512MiB")
+    add(
+        "--health-port", type=_port, metavar="PORT", help="answer HTTP probes: /readyz, and any other path for liveness"
+    )
+
+    values = vars(parser.parse_args())
+    # Computing threads share one core, so one process must not get the jobs that another could run.
+    values["concurrency"] = values["concurrency"] or (CONCURRENCY if values["processes"] == 1 else 1)
+    return Arguments(**values)
+
+
+def _count(text: str) -> int:
+    if not text.isdecimal() or int(text) < 1:
+        raise argparse.ArgumentTypeError(f"expected a number of at least 1, not {text!r}")
+    return int(text)
+
+
+def _size(text: str) -> int:
+    match = re.fullmatch(r"(\d+(?:\.\d+)?) ?([a-z]+)", text.lower())
+    if not match or match[2] not in _UNITS or (size := int(float(match[1]) * _UNITS[match[2]])) < 1:
+        raise argparse.ArgumentTypeError(f"expected a size with a unit, such as 512MiB, 2GiB or 500MB, not {text!r}")
+    return size
+
+
+def _port(text: str) -> int:
+    if not text.isdecimal() or not 1 <= int(text) <= 65_535:
+        raise argparse.ArgumentTypeError(f"expected a port from 1 to 65535, not {text!r}")
+    return int(text)

@@ -1,0 +1,99 @@
+"""The connection between the supervisor and one child.
+
+It carries the commands and events of a runner, and these messages:
+
+- to the supervisor, `("hello", JSON)` once the child serves, and `("failed", TEXT)` to stop the command;
+- to the child, `("log", FIELDS)` for the app's log handlers, and `("exit",)` when it has no more jobs.
+"""
+
+import marshal
+import socket
+import struct
+import threading
+from contextlib import suppress
+from typing import Any, TypedDict
+
+CHILD_VARIABLE = "MORTARMQ_WORKER_CHILD"
+"""Marks a process as a child. Its value is the JSON of its `Orders`."""
+_LENGTH = struct.Struct("I")
+_READ_BYTES = 2**16
+
+
+class Orders(TypedDict):
+    parent: int
+    sockets: list[int]
+    """The descriptor of its channel, or those of a relay's connections."""
+    tasks: list[str] | None
+    """Those that the first child has reported. A child that is given them configures no topic."""
+    is_relay: bool
+
+
+class Hello(TypedDict):
+    """All that the supervisor learns of the app."""
+
+    tasks: list[tuple[str, float | None, bool]]
+    urls: list[str]
+    headers: dict[str, str]
+    timeout: float
+    tls_ca: str | None
+    needs_relay: bool
+    """Whether its client has an SSL context, which cannot leave its process."""
+    log_level: int
+    has_log_handlers: bool
+
+
+class Channel:
+    """Any thread may send, and one may receive. `marshal` is fast, and cannot make the supervisor import a class.
+
+    On a socket that does not block, `send` keeps what does not fit for `flush`.
+    """
+
+    def __init__(self, connection: socket.socket) -> None:
+        self.socket = connection
+        self.is_open = True
+        self._received = bytearray()
+        self._unsent = bytearray()
+        self._lock = threading.RLock()
+
+    @property
+    def has_unsent(self) -> bool:
+        return bool(self._unsent)
+
+    def send(self, message: tuple[Any, ...]) -> None:
+        """Raises `OSError` if the other process has ended."""
+        data = marshal.dumps(message)
+        with self._lock:
+            self._unsent += _LENGTH.pack(len(data)) + data
+            self.flush()
+
+    def flush(self) -> None:
+        with self._lock, suppress(BlockingIOError):
+            while self._unsent:
+                del self._unsent[: self.socket.send(self._unsent)]
+
+    def receive(self) -> list[Any]:
+        """Reads once, and returns the messages that are complete."""
+        try:
+            data = self.socket.recv(_READ_BYTES)
+        except BlockingIOError:
+            return []
+        except OSError:
+            data = b""
+        self.is_open = bool(data)
+        self._received += data
+
+        messages = []
+        start = 0
+        while (body := start + _LENGTH.size) <= len(self._received):
+            end = body + _LENGTH.unpack_from(self._received, start)[0]
+            if end > len(self._received):
+                break
+            messages.append(marshal.loads(self._received[body:end]))
+            start = end
+        del self._received[:start]
+        return messages
+
+    def close(self) -> None:
+        with self._lock:
+            self.is_open = False
+            self.socket.close()

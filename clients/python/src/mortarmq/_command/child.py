@@ -1,0 +1,177 @@
+"""A child of the supervisor. It imports the app and runs jobs, but asks the broker for none."""
+
+import importlib
+import json
+import os
+import select
+import signal
+import socket
+import ssl
+import sys
+import time
+import traceback
+from collections.abc import Sequence
+from types import FunctionType
+from typing import Any, NoReturn
+
+from .._consumer.signals import STOP_SIGNALS, reset_in_children
+from ..client import Client
+from ..errors import MortarMQError
+from ..message import log
+from ..tasks import App, TaskWorker
+from ..tasks._definition import Definition
+from ..tasks._failure import summarize
+from ..tasks._worker.runner import Runner
+from .arguments import Arguments
+from .channel import Channel, Hello, Orders
+from .logs import configure_child_logging, emit_forwarded
+from .relay import serve_relay
+from .system import end_with_parent
+
+_HEARTBEAT_INTERVAL = 0.25
+
+
+class _UsageError(Exception):
+    pass
+
+
+def run_child(arguments: Arguments, encoded_orders: str) -> int:
+    """Returns its exit status."""
+    orders: Orders = json.loads(encoded_orders)
+    end_with_parent(orders["parent"])
+    # The descriptors stay open until the process has ended, and reach no program that a job starts.
+    sockets = [socket.socket(fileno=os.dup(descriptor)) for descriptor in orders["sockets"]]
+    for descriptor in orders["sockets"]:
+        os.set_inheritable(descriptor, False)
+
+    _ignore_stop_signals()
+    try:
+        with reset_in_children(_restore_stop_signals):
+            app = _load_app(arguments.app)
+            _ignore_stop_signals()
+            if orders["is_relay"]:
+                serve_relay(app.client, sockets)
+            else:
+                _serve(app, _select_tasks(app, arguments, orders), Channel(sockets[0]), orders)
+    except (_UsageError, MortarMQError) as error:
+        print(f"error: {error}", file=sys.stderr)
+        return 2 if isinstance(error, _UsageError) else 1
+    finally:
+        for connection in sockets:
+            connection.close()
+    return 0
+
+
+def _serve(app: App, tasks: Sequence[Definition], channel: Channel, orders: Orders) -> None:
+    def report(message: tuple[Any, ...]) -> None:
+        try:
+            channel.send(message)
+        except OSError:
+            _exit_now()
+
+    def fail(error: BaseException) -> None:
+        report(("failed", str(error) if isinstance(error, MortarMQError) else summarize(error)))
+
+    client = app.client
+    has_log_handlers = configure_child_logging()
+    runner = Runner(client, tasks, report, fail)
+    # A replacement makes no request, so that an outage cannot fail it, and so that it undoes no later change.
+    if orders["tasks"] is None:
+        with client._nodes.outage.enabled():
+            for task in tasks:
+                runner.configure(task.name)
+
+    client._nodes.has_connected = True
+    report(("hello", json.dumps(_hello(client, tasks, has_log_handlers))))
+    try:
+        _follow_commands(runner, channel)
+    except BaseException:
+        traceback.print_exc()
+        _exit_now()
+    runner.close()
+
+
+def _follow_commands(runner: Runner, channel: Channel) -> None:
+    poll = select.poll()
+    poll.register(channel.socket, select.POLLIN)
+    heartbeat_at = 0.0
+    while True:
+        if (now := time.monotonic()) >= heartbeat_at:
+            heartbeat_at = now + _HEARTBEAT_INTERVAL
+            runner.send_heartbeat()
+        if not poll.poll((heartbeat_at - now) * 1000):
+            continue
+
+        for command in channel.receive():
+            if command[0] == "exit":
+                return
+            if command[0] == "log":
+                emit_forwarded(command[1])
+            else:
+                runner.handle(command)
+        if not channel.is_open:
+            _exit_now()
+
+
+def _exit_now() -> NoReturn:
+    """Without a supervisor, nobody renews the leases of the running jobs."""
+    os._exit(1)
+
+
+def _hello(client: Client, tasks: Sequence[Definition], has_log_handlers: bool) -> Hello:
+    nodes = client._nodes
+    uses_tls = any(url.startswith("https:") for url in nodes.urls)
+    ca = nodes.tls_ca if uses_tls else None
+    return Hello(
+        tasks=[task.info() for task in tasks],
+        urls=nodes.urls,
+        headers=nodes.headers,
+        timeout=nodes.timeout,
+        tls_ca=None if not ca or isinstance(ca, ssl.SSLContext) else os.path.abspath(os.path.expanduser(ca)),
+        # The app may also have changed which certificates Python trusts by default.
+        needs_relay=uses_tls and (isinstance(ca, ssl.SSLContext) or type(nodes.tls).__module__ != "ssl"),
+        log_level=log.getEffectiveLevel(),
+        has_log_handlers=has_log_handlers,
+    )
+
+
+def _ignore_stop_signals() -> None:
+    """Ctrl-C and systemd signal every process, but only the supervisor may stop this one.
+
+    `SIG_IGN` would also apply to the programs that a job starts.
+    """
+    for number in STOP_SIGNALS:
+        signal.signal(number, lambda *_: None)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
+
+
+def _restore_stop_signals() -> None:
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+def _select_tasks(app: App, arguments: Arguments, orders: Orders) -> list[Definition]:
+    try:
+        return TaskWorker(app, tasks=orders["tasks"] or arguments.task, grace=arguments.grace)._tasks
+    except (TypeError, ValueError) as error:
+        raise _UsageError(error) from error
+
+
+def _load_app(target: str) -> App:
+    module_name, _, name = target.partition(":")
+    if not module_name or module_name.startswith(".") or module_name.endswith(".py") or "/" in module_name:
+        raise _UsageError(f"expected a module and a name, such as shop.tasks:app, not {target!r}")
+
+    try:
+        module = importlib.import_module(module_name)
+    except ModuleNotFoundError as error:
+        # A failed import inside the module needs its stack trace.
+        if not f"{module_name}.".startswith(f"{error.name}."):
+            raise
+        raise _UsageError(f"{error}; run this in the project's directory, or set PYTHONPATH") from error
+
+    found = getattr(module, name or "app", None)
+    app = found() if isinstance(found, FunctionType) else found
+    if not isinstance(app, App):
+        raise _UsageError(f"{module_name}:{name or 'app'} is not a mortarmq.tasks.App, or a function that returns one")
+    return app

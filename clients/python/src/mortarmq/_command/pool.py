@@ -1,0 +1,116 @@
+"""Decides which processes the command needs, which must end, and which job is at fault. There is no I/O here.
+
+A job is charged an attempt for the end of its process only if it is known to be at fault. Otherwise it is released and
+becomes a suspect, which runs alone in a fresh process, where its fault would be known.
+"""
+
+import math
+
+from ..message import log
+from ..tasks._worker.dispatcher import Dispatcher
+from ..tasks._worker.protocol import RELEASE, Settlement
+from ..tasks._worker.state import STOP_TIMEOUT, Attempt, RunnerState, list_ids
+from .arguments import Arguments
+
+_BLOCKED_MAX = 10.0
+"""A process that is blocked for this long is replaced, if it could otherwise take jobs."""
+_POSTPONE = Settlement("postpone", delay_ms=1000)
+
+
+class Pool(Dispatcher):
+    """A dispatcher with a process for each of its `runners`. The supervisor starts and kills them to match."""
+
+    def __init__(self, arguments: Arguments) -> None:
+        super().__init__(arguments.concurrency * arguments.processes, arguments.grace)
+        self._arguments = arguments
+
+    def add_replacements(self) -> None:
+        """Retires the processes that may get no more jobs, and asks for new ones."""
+        for runner in self.runners:
+            runner.is_retired |= self.is_stopping or runner.jobs_left <= 0
+
+        missing = self._arguments.processes - sum(not runner.is_retired for runner in self.runners)
+        for _ in range(0 if self.is_stopping else missing):
+            self.runners.append(RunnerState(self._arguments.concurrency, self._arguments.max_jobs or math.inf))
+
+    def begin_serving(self, runner: RunnerState, now: float) -> None:
+        """Follows the hello of its process."""
+        runner.heard_at = now
+        if runner.attempts:
+            self._send(runner, list(runner.attempts.values()), now)
+
+    def record_excess_memory(self, runner: RunnerState, problem: str, now: float) -> None:
+        runner.exceeded_limit = problem
+        log.warning("worker %d %s, and is replaced; its jobs: %s", runner.pid, problem, list_ids(runner.started()))
+        self._retire_with_deadline(runner, now)
+
+    def must_kill(self, runner: RunnerState, now: float) -> bool:
+        """Whether its deadline has passed, or it has only jobs that will not stop."""
+        attempts = runner.attempts.values()
+        return bool(attempts) and (now >= runner.kill_at or all(attempt.is_stuck for attempt in attempts))
+
+    def remove(self, runner: RunnerState, crash: str | None) -> None:
+        """Settles the jobs of a process that has ended. `crash` says how, unless the supervisor has killed it."""
+        started = runner.started()
+        cause = crash or runner.exceeded_limit
+        charges = {attempt: nack for attempt in started if (nack := _charge(attempt, runner, cause))}
+        is_blocked = runner.is_blocked or runner.is_loop_blocked
+        is_culprit_unknown = bool(cause) or (is_blocked and not charges)
+
+        for attempt, nack in charges.items():
+            log.error("%s: the job %s failed in attempt %d: %s", *_name(attempt), nack.reason)
+        released = [attempt for attempt in started if attempt not in charges]
+        suspects = [attempt for attempt in released if is_culprit_unknown or attempt.stop_cause == "timeout"]
+        if released:
+            remark = "; each will run alone, to find the one at fault" if suspects and not self.is_stopping else ""
+            log.warning("worker %d: released its jobs %s%s", runner.pid, list_ids(released), remark)
+
+        for attempt in [*charges, *suspects]:
+            self._suspect(attempt)
+        for attempt in list(runner.attempts.values()):
+            self._finish(attempt, charges.get(attempt, RELEASE))
+        self.runners.remove(runner)
+
+    def tick(self, now: float) -> None:
+        super().tick(now)
+        for runner in self.runners:
+            blocked_for = max(now - runner.heard_at, runner.loop_blocked_for)
+            if blocked_for >= _BLOCKED_MAX and runner.free_slots > 0 and not runner.is_retired:
+                runner.is_retired = True
+                problem = f"has been blocked for {blocked_for:.0f} s, and is replaced"
+                log.warning("worker %d %s; its jobs: %s", runner.pid, problem, list_ids(runner.started()))
+
+    def _queue_suspect(self, attempt: Attempt) -> None:
+        if len(self._suspects) < self._slots:
+            self._suspects.append(attempt)
+        else:
+            self._finish(attempt, _POSTPONE)
+
+    def _start_suspects(self, now: float) -> None:
+        # One whose job waits for a result does not count, because that result may need another suspect.
+        active = sum(runner.is_isolated and runner.free_slots <= 0 for runner in self.runners)
+        for _ in range(min(self._arguments.processes - active, self._free_slots, len(self._suspects))):
+            runner = RunnerState(free_slots=1, jobs_left=1, is_isolated=True, is_retired=True)
+            self.runners.append(runner)
+            self._assign(self._suspects.popleft(), runner)
+
+    def _handle_stuck(self, attempt: Attempt, runner: RunnerState, now: float) -> None:
+        attempt.warn(f"has not stopped, so the worker {runner.pid} is killed when its other jobs have ended")
+        self._retire_with_deadline(runner, now)
+
+    def _retire_with_deadline(self, runner: RunnerState, now: float) -> None:
+        runner.is_retired = True
+        runner.kill_at = min(runner.kill_at, now + self._grace, self.grace_ends_at + STOP_TIMEOUT)
+
+
+def _charge(attempt: Attempt, runner: RunnerState, cause: str | None) -> Settlement | None:
+    if attempt.stop_cause:
+        return attempt.timeout_nack()
+    # An earlier job could have left a thread, corrupt memory or a leak behind.
+    if cause and runner.jobs_started == 1:
+        return Settlement("nack", f"WorkerLostError: the job's process {cause}")
+    return None
+
+
+def _name(attempt: Attempt) -> tuple[str, str, int]:
+    return attempt.task.name, attempt.id, attempt.message["attempt"]

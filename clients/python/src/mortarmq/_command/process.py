@@ -1,0 +1,85 @@
+"""The supervisor's handle of one child."""
+
+import json
+import math
+import os
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+from .._consumer.signals import STOP_SIGNALS
+from ..tasks._worker.state import RunnerState
+from .channel import CHILD_VARIABLE, Channel, Orders
+from .system import kill_tree
+
+
+class Child:
+    """Only the main thread may create one, because Linux kills a child when the thread that started it ends."""
+
+    def __init__(self, runner: RunnerState, tasks: list[str] | None) -> None:
+        own, other = socket.socketpair()
+        try:
+            self.process = start_process([other], tasks, is_relay=False)
+        except OSError:
+            own.close()
+            raise
+
+        # A child that is blocked must not block the supervisor.
+        own.setblocking(False)
+        self.channel = Channel(own)
+        self.runner = runner
+        self.is_first = tasks is None
+        self.started_at = time.monotonic()
+        self.exit_by = math.inf
+        """Is set when it is told to exit."""
+        self.is_killed = False
+        runner.pid = self.process.pid
+
+    @property
+    def is_serving(self) -> bool:
+        return self.runner.send is not None and self.channel.is_open and self.exit_by == math.inf and not self.is_killed
+
+    def send(self, message: tuple[Any, ...]) -> None:
+        # The supervisor learns from the exit status that the child has ended.
+        with suppress(OSError):
+            self.channel.send(message)
+
+    def kill(self) -> None:
+        self.is_killed = True
+        self.runner.is_retired = True
+        if self.process.poll() is None:
+            kill_tree(self.process.pid)
+
+
+def start_process(
+    sockets: Sequence[socket.socket], tasks: list[str] | None, *, is_relay: bool
+) -> subprocess.Popen[bytes]:
+    """Runs this command line again, so that the child has the same interpreter flags, path and `sys.argv`.
+
+    The sockets pass to the child, and are closed here.
+    """
+    descriptors = [connection.fileno() for connection in sockets]
+    orders = Orders(parent=os.getpid(), sockets=descriptors, tasks=tasks, is_relay=is_relay)
+    environment = os.environ | {CHILD_VARIABLE: json.dumps(orders)}
+
+    # The child inherits the mask, so that no signal reaches it before it has its handlers.
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
+    try:
+        return subprocess.Popen([sys.executable, *sys.orig_argv[1:]], env=environment, pass_fds=descriptors)
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        for connection in sockets:
+            connection.close()
+
+
+def describe_end(status: int) -> str:
+    if status >= 0:
+        return f"exited with status {status}"
+    with suppress(ValueError):
+        return f"was killed by {signal.Signals(-status).name}"
+    return f"was killed by signal {-status}"

@@ -1,0 +1,341 @@
+"""The first process of the command. It runs no code of the app, so no job can block it or crash it."""
+
+import json
+import math
+import os
+import select
+import signal
+import socket
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, suppress
+from typing import Any
+
+from .._consumer.signals import STOP_SIGNALS
+from .._fork import PerProcess
+from ..client import Client
+from ..errors import MortarMQError
+from ..message import log
+from ..tasks._worker.lanes import Lanes
+from ..tasks._worker.local import TICK
+from ..tasks._worker.monitor import Monitor
+from ..tasks._worker.protocol import TaskInfo
+from ..tasks.worker import log_start, log_stop
+from . import relay
+from .arguments import Arguments
+from .channel import Hello
+from .health import HealthServer
+from .logs import ForwardingHandler
+from .pool import Pool
+from .process import Child, describe_end, start_process
+from .system import resident_bytes
+
+_EXIT_TIME_MIN = 1.0
+"""The time for a child's normal exit, even if the grace period is over."""
+_RESTART_PAUSE = 1.0
+_START_FAILURES_MAX = 5
+_START_TIMEOUT_MIN = 60.0
+"""A replacement has this time to serve, or ten times what the first child took."""
+_MEMORY_INTERVAL = 0.25
+_ALIVE_TIMEOUT = 10.0
+
+
+class _Failure(Exception):
+    """Stops the command. Its message, if it has one, is printed without a stack trace."""
+
+    def __init__(self, text: str, status: int = 1) -> None:
+        super().__init__(text)
+        self.status = status
+
+
+class Supervisor:
+    """Its main thread reads the children's events, and starts and kills them as `Pool` decides."""
+
+    def __init__(self, arguments: Arguments) -> None:
+        self._arguments = arguments
+        self._monitor = Monitor()
+        self._pool = Pool(arguments)
+        self._lanes: Lanes | None = None
+        """`None` until the first hello."""
+        self._hello: Hello | None = None
+        self._children: list[Child] = []
+        self._relay: subprocess.Popen[bytes] | None = None
+        self._resources = ExitStack()
+        self._is_signaled = False
+        self._has_logged_stop = False
+        self._ticked_at = time.monotonic()
+        self._measured_at = -math.inf
+        self._restart_at = -math.inf
+        self._start_failures = 0
+        self._start_timeout = math.inf
+
+    def run(self) -> int:
+        """Returns the exit status."""
+        for number in STOP_SIGNALS:
+            signal.signal(number, self._on_signal)
+        log.addHandler(ForwardingHandler(self._forward_log))
+        log.setLevel("INFO")
+        log.propagate = False
+
+        with self._resources:
+            self._resources.callback(self._kill_all)
+            self._serve_health()
+            while not self._tick():
+                self._read_events(until=self._ticked_at + TICK)
+        return _exit_status(self._pool.failure)
+
+    def _on_signal(self, number: int, _: object) -> None:
+        if not self._is_signaled:
+            self._is_signaled = True
+            return
+
+        self._kill_all()
+        signal.signal(number, signal.SIG_DFL)
+        signal.raise_signal(number)
+        # The first process of a container ignores a signal that it does not handle.
+        os._exit(128 + number)
+
+    def _serve_health(self) -> None:
+        if (port := self._arguments.health_port) is None:
+            return
+        try:
+            server = HealthServer(port, is_alive=self._is_alive, is_ready=self._is_ready)
+        except OSError as error:
+            self._fail(f"cannot listen on the --health-port {port}: {error}")
+        else:
+            self._resources.callback(server.socket.close)
+
+    def _is_alive(self) -> bool:
+        return time.monotonic() < self._ticked_at + _ALIVE_TIMEOUT
+
+    def _is_ready(self) -> bool:
+        is_serving = any(child.is_serving for child in self._children) and not self._pool.is_stopping
+        return is_serving and not self._is_signaled and self._lanes is not None and self._lanes.is_reachable()
+
+    def _read_events(self, until: float) -> None:
+        by_descriptor = {child.channel.socket.fileno(): child for child in self._children if child.channel.is_open}
+        poll = select.poll()
+        while (left := until - time.monotonic()) > 0:
+            for descriptor, child in by_descriptor.items():
+                poll.register(descriptor, select.POLLIN | (select.POLLOUT if child.channel.has_unsent else 0))
+
+            for descriptor, mask in poll.poll(left * 1000):
+                child = by_descriptor[descriptor]
+                if mask & select.POLLOUT:
+                    with suppress(OSError):
+                        child.channel.flush()
+                self._read(child)
+                if not child.channel.is_open:
+                    return
+
+    def _read(self, child: Child) -> bool:
+        """Returns whether there were any messages."""
+        if not child.channel.is_open or not (messages := child.channel.receive()):
+            return False
+
+        with self._monitor:
+            now = time.monotonic()
+            for message in messages:
+                if message[0] == "hello":
+                    self._welcome(child, json.loads(message[1]), now)
+                elif message[0] == "failed":
+                    self._fail(message[1])
+                else:
+                    self._pool.handle(child.runner, message, now)
+        return True
+
+    def _tick(self) -> bool:
+        """Returns whether the command has ended."""
+        # The clock comes first: a job whose `started` is not read after this has not started in time.
+        now = self._ticked_at = time.monotonic()
+        statuses = {child: child.process.poll() for child in self._children}
+        with self._monitor:
+            for child, status in statuses.items():
+                while self._read(child):
+                    pass
+                if status is not None:
+                    self._bury(child, status, now)
+
+            if self._is_signaled:
+                self._pool.stop(now)
+            if self._relay and (status := self._relay.poll()) is not None:
+                self._fail(f"the process that sends the requests {describe_end(status)}")
+            self._log_stop()
+            self._check_memory(now)
+            self._pool.tick(now)
+            self._pool.add_replacements()
+            for child in self._children:
+                self._end_if_due(child, now)
+            is_done = self._pool.is_stopping and self._is_done()
+
+        self._start_children(now)
+        if is_done and self._lanes:
+            self._lanes.close()
+        return is_done
+
+    def _is_done(self) -> bool:
+        has_exiting_child = any(not child.runner.attempts for child in self._children)
+        is_settled = not self._lanes or self._lanes.is_done(are_jobs_done=not self._pool.unfinished)
+        return is_settled and not has_exiting_child
+
+    def _start_children(self, now: float) -> None:
+        with self._monitor:
+            wanted = [runner for runner in self._pool.runners if not runner.pid]
+            for runner in [it for it in wanted if it.is_retired and not it.attempts]:
+                wanted.remove(runner)
+                self._pool.remove(runner, None)
+
+        for runner in wanted if now >= self._restart_at else ():
+            try:
+                self._children.append(Child(runner, list(self._pool.tasks) or None))
+            except OSError as error:
+                self._record_start_failure(f"cannot be started: {error}", now)
+                return
+
+    def _welcome(self, child: Child, hello: Hello, now: float) -> None:
+        if child.is_killed or self._pool.is_stopping:
+            return
+
+        child.runner.send = child.send
+        self._start_failures = 0
+        if self._is_too_large_for_a_job(child):
+            return
+
+        is_first_hello = self._hello is None
+        if is_first_hello:
+            self._hello = hello
+            self._start_timeout = max(10 * (now - child.started_at), _START_TIMEOUT_MIN)
+            self._pool.tasks = {task[0]: TaskInfo(*task) for task in hello["tasks"]}
+            log.setLevel(hello["log_level"])
+        self._pool.begin_serving(child.runner, now)
+
+        is_only_one = self._arguments.processes == 1
+        if is_first_hello or not (is_only_one or child.runner.is_isolated):
+            pid = os.getpid() if is_only_one else child.runner.pid
+            log_start(pid, hello["urls"], self._arguments.concurrency, self._pool.tasks)
+        if is_first_hello and not self._is_signaled:
+            self._lanes = Lanes(self._connect(hello), self._pool, self._monitor)
+            self._lanes.start()
+
+    def _connect(self, hello: Hello) -> Client:
+        client = Client(hello["urls"], token="", tls_ca=hello["tls_ca"], timeout=hello["timeout"])
+        client._nodes.headers = hello["headers"]
+        client._nodes.has_connected = True
+        self._resources.enter_context(client._nodes.outage.enabled())
+
+        if hello["needs_relay"]:
+            own, others = zip(*(socket.socketpair() for _ in range(relay.CONNECTIONS)), strict=True)
+            self._relay = start_process(others, None, is_relay=True)
+            transport = relay.RelayTransport(own)
+            client._transports = PerProcess(lambda: transport)
+        return client
+
+    def _check_memory(self, now: float) -> None:
+        if self._arguments.max_memory is None or now < self._measured_at + _MEMORY_INTERVAL:
+            return
+
+        self._measured_at = now
+        for child in self._children:
+            if child.is_serving and not child.runner.exceeded_limit and (problem := self._excess_memory(child)):
+                self._pool.record_excess_memory(child.runner, problem, now)
+
+    def _is_too_large_for_a_job(self, child: Child) -> bool:
+        if problem := self._excess_memory(child):
+            self._fail(f"a process that has run no job {problem}; raise the limit")
+        return problem is not None
+
+    def _excess_memory(self, child: Child) -> str | None:
+        limit = self._arguments.max_memory
+        if limit is None or (size := resident_bytes(child.runner.pid)) <= limit:
+            return None
+        return f"exceeded --max-memory of {limit / 2**20:.0f} MiB with {size / 2**20:.0f} MiB"
+
+    def _end_if_due(self, child: Child, now: float) -> None:
+        runner = child.runner
+        if child.is_killed:
+            return
+
+        if runner.send is None:
+            if runner.is_retired and not runner.attempts:
+                child.kill()
+            elif not child.is_first and now > child.started_at + self._start_timeout:
+                child.kill()
+                self._record_start_failure(f"has not started within {self._start_timeout:.0f} s", now)
+        elif self._pool.must_kill(runner, now):
+            child.kill()
+        elif now >= child.exit_by:
+            log.warning("worker %d exits without waiting for its threads, because the grace period is over", runner.pid)
+            child.kill()
+        elif runner.is_retired and not runner.attempts and child.exit_by == math.inf:
+            child.exit_by = max(min(now + self._arguments.grace, self._pool.grace_ends_at), now + _EXIT_TIME_MIN)
+            child.send(("exit",))
+
+    def _bury(self, child: Child, status: int, now: float) -> None:
+        runner = child.runner
+        is_expected = child.is_killed or child.exit_by < math.inf
+        self._children.remove(child)
+        child.channel.close()
+
+        if runner.send is None and not is_expected and not self._pool.is_stopping:
+            if child.is_first:
+                # The child has printed its error.
+                self._fail(*(("", status) if status >= 0 else (f"the worker {describe_end(status)}", 128 - status)))
+            else:
+                self._record_start_failure(f"{describe_end(status)} before it served", now)
+        elif not is_expected:
+            sequel = "" if runner.is_retired else ", and is replaced"
+            log.error("worker %d ended with status %d%s", runner.pid, status, sequel)
+            if not runner.jobs_started:
+                self._restart_at = now + _RESTART_PAUSE
+        self._pool.remove(runner, None if is_expected else describe_end(status))
+
+    def _record_start_failure(self, problem: str, now: float) -> None:
+        log.error("a new process %s", problem)
+        self._restart_at = now + _RESTART_PAUSE
+        self._start_failures += 1
+        if self._start_failures >= _START_FAILURES_MAX:
+            self._fail(f"{_START_FAILURES_MAX} processes in a row have failed to start")
+
+    def _log_stop(self) -> None:
+        if not self._pool.is_stopping or self._has_logged_stop or self._hello is None:
+            return
+
+        self._has_logged_stop = True
+        if self._arguments.processes == 1:
+            log_stop(os.getpid(), self._pool.unfinished)
+            return
+        for child in self._children:
+            if child.is_serving:
+                log_stop(child.runner.pid, len(child.runner.attempts))
+
+    def _forward_log(self, fields: dict[str, Any]) -> bool:
+        """A child that may never emit the record does not get it."""
+        if self._hello and self._hello["has_log_handlers"]:
+            for child in self._children.copy():
+                is_responsive = time.monotonic() - child.runner.heard_at < 0.5 and child.runner.kill_at == math.inf
+                if child.is_serving and is_responsive:
+                    child.send(("log", fields))
+                    return True
+        return False
+
+    def _fail(self, text: str, status: int = 1) -> None:
+        with self._monitor:
+            self._pool.stop(time.monotonic(), _Failure(text, status))
+
+    def _kill_all(self) -> None:
+        for child in self._children:
+            child.kill()
+        if self._relay:
+            self._relay.kill()
+
+
+def _exit_status(failure: BaseException | None) -> int:
+    if failure is None:
+        return 0
+    if not isinstance(failure, _Failure | MortarMQError):
+        raise failure
+
+    if str(failure):
+        print(f"error: {failure}", file=sys.stderr)
+    return failure.status if isinstance(failure, _Failure) else 1

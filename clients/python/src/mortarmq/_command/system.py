@@ -1,0 +1,48 @@
+"""The calls that differ between operating systems. Linux has them all."""
+
+import os
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+_PR_SET_PDEATHSIG = 1
+
+
+def end_with_parent(parent: int) -> None:
+    """Has the kernel kill this process when its parent ends. Elsewhere, it ends when it sees its channel close."""
+    if sys.platform == "linux":
+        with suppress(ImportError, OSError, AttributeError):
+            import ctypes
+
+            ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
+
+    if os.getppid() != parent:
+        os._exit(1)
+
+
+def resident_bytes(pid: int) -> int:
+    """Returns 0 for a process that has ended."""
+    with suppress(OSError, ValueError):
+        if sys.platform == "linux":
+            return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+        return int(subprocess.run(["ps", "-o", "rss=", "-p", str(pid)], capture_output=True).stdout) * 1024
+    return 0
+
+
+def kill_tree(pid: int) -> None:
+    """Also kills the programs that its jobs have started, unless they have left its process group."""
+    for target in [pid, *_descendants(pid)]:
+        with suppress(OSError):
+            if target == pid or os.getpgid(target) == os.getpgrp():
+                os.kill(target, signal.SIGKILL)
+
+
+def _descendants(pid: int) -> list[int]:
+    children: list[int] = []
+    with suppress(OSError):
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with suppress(OSError):
+                children += map(int, (thread / "children").read_text().split())
+    return [it for child in children for it in (child, *_descendants(child))]

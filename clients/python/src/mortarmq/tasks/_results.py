@@ -1,0 +1,296 @@
+"""Waits for the results of many jobs over a few connections, with `POST /v1/jobs/status`.
+
+Each lane is a thread with a connection of its own, so a wait takes nothing from a producer, and works with any event
+loop. Each job is in one request at most. All lanes but the last wait long. The last free one returns soon, so that new
+jobs, and those that do not fit, take turns in it.
+"""
+
+import copy
+import functools
+import math
+import threading
+import time
+import weakref
+from collections.abc import Iterator, Mapping
+from concurrent.futures import Future, InvalidStateError
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Any
+
+from .. import views
+from .._consumer import TRANSIENT
+from .._durations import milliseconds
+from .._fork import PerProcess
+from .._nodes import Nodes
+from .._operations import segments
+from .._operations.jobs import ENDED
+from .._retry import Request, error_of_item, is_certificate_error, is_temporary
+from ..client import Client
+from ..errors import MortarMQError, UnavailableError
+from ..message import log
+from ._definition import GROUP
+
+_LANES = 4
+_IDS_MAX = 1000
+"""The broker's limit on one request."""
+_LONG_WAIT = 5.0
+_SHORT_WAIT = 0.05
+_RETRY_PAUSE = 0.25
+_PAUSE_PER_JOB = 20e-6
+"""A request with many jobs is not repeated for each one that ends."""
+_IDLE_TIMEOUT = 2.0
+_FALLBACK_TIME = 60.0
+"""How long a broker without the route is asked for one job at a time, before the route is tried again."""
+
+_Outcome = views.Job | Exception
+_Answers = dict[str, _Outcome]
+"""By id. It leaves out the jobs that have not ended, if the request has waited."""
+
+
+@dataclass(slots=True, eq=False)
+class Query:
+    """One caller's interest in one job."""
+
+    future: Future[_Outcome] = field(default_factory=Future)
+    failures: int = 0
+    outage: Exception | None = None
+    """Why a query that does not wait has no outcome."""
+
+
+@dataclass(slots=True)
+class _Queries:
+    """The queries that wait for their jobs to end, or those that do not."""
+
+    by_id: dict[str, set[Query]] = field(default_factory=dict)
+    queue: dict[str, None] = field(default_factory=dict)
+    """The ids that are in no request, in the order of their turns."""
+    in_flight: set[str] = field(default_factory=set)
+
+
+class Results:
+    """Any thread may call the methods. Its lanes start on demand, and end when they are idle."""
+
+    def __init__(self, nodes: Nodes) -> None:
+        self._nodes = nodes
+        self._changed = threading.Condition()
+        self._waits = _Queries()
+        self._reads = _Queries()
+        self._lanes = 0
+        self._idle_lanes = 0
+        self._lanes_by_wait = {_LONG_WAIT: 0, _SHORT_WAIT: 0}
+        self._closes = 0
+        self._fallback_until = -math.inf
+        self._outage_began_at: float | None = None
+
+    @contextmanager
+    def query(self, job_id: str, *, waits: bool) -> Iterator[Query]:
+        """Gets the job once it has ended if it `waits`, and otherwise in any state."""
+        segments([job_id], "a job")
+        queries = self._waits if waits else self._reads
+        query = Query()
+        try:
+            with self._changed:
+                queries.by_id.setdefault(job_id, set()).add(query)
+                self._enqueue(queries, job_id)
+                self._wake_lane()
+            yield query
+        finally:
+            with self._changed:
+                self._withdraw(queries, job_id, query)
+
+    def close(self) -> None:
+        """Ends the idle lanes with their connections."""
+        with self._changed:
+            self._closes += 1
+            self._changed.notify_all()
+
+    def _enqueue(self, queries: _Queries, job_id: str) -> None:
+        if job_id in queries.by_id and job_id not in queries.in_flight:
+            queries.queue[job_id] = None
+
+    def _withdraw(self, queries: _Queries, job_id: str, query: Query) -> None:
+        if (others := queries.by_id.get(job_id)) is not None:
+            others.discard(query)
+            if not others:
+                del queries.by_id[job_id]
+                queries.queue.pop(job_id, None)
+
+    def _wake_lane(self) -> None:
+        if self._idle_lanes:
+            self._changed.notify()
+        elif self._lanes < _LANES:
+            threading.Thread(target=self._serve, name="mortarmq", daemon=True).start()
+            self._lanes += 1
+
+    def _serve(self) -> None:
+        """Runs one lane."""
+        client = Client._sharing(self._nodes, None)
+        while True:
+            with self._changed:
+                if not self._wait_for_ids():
+                    client.close()
+                    self._lanes -= 1
+                    return
+                queries = self._reads if self._reads.queue else self._waits
+                ids = self._take(queries)
+                wait = self._choose_wait() if queries is self._waits else None
+                # A query that joins a read in flight could get a state from before its call.
+                askers = queries.by_id if wait else {job_id: set(queries.by_id[job_id]) for job_id in ids}
+
+            sent_at = time.monotonic()
+            answers = self._fetch(client, ids, wait)
+            settled = self._deliver(queries, askers, answers)
+            if wait and settled < len(ids):
+                pause = len(ids) * _PAUSE_PER_JOB if settled else sent_at + min(wait, _RETRY_PAUSE) - time.monotonic()
+                time.sleep(max(pause, 0))
+            self._give_back(queries, ids, wait, has_expired=not answers)
+
+    def _wait_for_ids(self) -> bool:
+        """Returns false if the lane is not needed."""
+        closes = self._closes
+        self._idle_lanes += 1
+        self._changed.wait_for(lambda: self._has_ids() or self._closes > closes, _IDLE_TIMEOUT)
+        self._idle_lanes -= 1
+        return self._has_ids()
+
+    def _has_ids(self) -> bool:
+        return bool(self._reads.queue or self._waits.queue)
+
+    def _choose_wait(self) -> float:
+        wait = _LONG_WAIT if self._lanes_by_wait[_LONG_WAIT] < _LANES - 1 else _SHORT_WAIT
+        self._lanes_by_wait[wait] += 1
+        return wait
+
+    def _take(self, queries: _Queries) -> list[str]:
+        ids = list(islice(queries.queue, 1 if time.monotonic() < self._fallback_until else _IDS_MAX))
+        for job_id in ids:
+            del queries.queue[job_id]
+        queries.in_flight.update(ids)
+
+        if self._has_ids():
+            self._wake_lane()
+        return ids
+
+    def _give_back(self, queries: _Queries, ids: list[str], wait: float | None, *, has_expired: bool) -> None:
+        with self._changed:
+            if wait:
+                self._lanes_by_wait[wait] -= 1
+            queries.in_flight.difference_update(ids)
+            for job_id in ids:
+                self._enqueue(queries, job_id)
+            can_merge = wait == _LONG_WAIT and has_expired and self._lanes_by_wait[_SHORT_WAIT] > 0
+
+        # The short lane then adds these jobs to its own, and waits long. Otherwise four slow jobs would keep it busy.
+        if can_merge:
+            time.sleep(2 * _SHORT_WAIT)
+
+    def _deliver(self, queries: _Queries, askers: Mapping[str, set[Query]], answers: _Answers) -> int:
+        """Returns how many queries it has settled. A wait outlasts an outage, and a read tries each node once."""
+        settled = []
+        with self._changed:
+            for job_id, outcome in answers.items():
+                for query in list(askers.get(job_id, ())):
+                    if isinstance(outcome, Exception) and _is_outage(outcome):
+                        query.failures += 1
+                        if queries is self._waits or query.failures < len(self._nodes.urls):
+                            continue
+                        query.outage = outcome
+                    self._withdraw(queries, job_id, query)
+                    settled.append((query, outcome))
+
+        for query, outcome in settled:
+            # A job that is stopped cancels its future.
+            with suppress(InvalidStateError):
+                query.future.set_result(copy.copy(outcome))
+        return len(settled)
+
+    def _fetch(self, client: Client, ids: list[str], wait: float | None) -> _Answers:
+        try:
+            if time.monotonic() < self._fallback_until and len(ids) == 1:
+                answers = _fetch_one(client, ids[0], wait)
+            else:
+                answers = self._fetch_many(client, ids, wait)
+        except Exception as error:
+            self._record_failure(error)
+            return dict.fromkeys(ids, error)
+
+        self._outage_began_at = None
+        return answers
+
+    def _fetch_many(self, client: Client, ids: list[str], wait: float | None) -> _Answers:
+        terms = {} if wait is None else {"wait_ms": milliseconds("wait", wait)}
+        request = Request("POST", "/jobs/status", body={"ids": ids, "group": GROUP} | terms, expected_field="results")
+        try:
+            body = _send(client, request, wait)
+        except MortarMQError as error:
+            is_from_proxy = error.code is None and self._nodes.has_connected
+            lacks_route = error.status in (200, 404, 405) and not is_from_proxy and not error._is_stale
+            if not lacks_route and error.code != "UPGRADE_REQUIRED":
+                raise
+            self._fallback_until = time.monotonic() + _FALLBACK_TIME
+            return {}
+
+        items = zip(ids, body["results"], strict=True)
+        return {job_id: _outcome_of(item, "stale" in body) for job_id, item in items if item["status"] != 202}
+
+    def _record_failure(self, error: Exception) -> None:
+        """Warns once of an outage that any other request would have reported, since a wait may have no timeout."""
+        now = time.monotonic()
+        if self._outage_began_at is None:
+            self._outage_began_at = now
+        elif _is_outage(error) and now > self._outage_began_at + self._nodes.timeout:
+            self._outage_began_at = math.inf
+            log.warning("cannot wait for results, and will keep trying: %s", error.args[0])
+
+
+def results_of(client: Client) -> Results:
+    """A forked process has none of its parent's lanes, so it gets its own."""
+    results = _by_client.get(client) or _by_client.setdefault(
+        client, PerProcess(functools.partial(Results, client._nodes))
+    )
+    return results.get()
+
+
+def close_results(client: Client) -> None:
+    if results := _by_client.get(client):
+        results.get().close()
+
+
+def _fetch_one(client: Client, job_id: str, wait: float | None) -> _Answers:
+    """For a broker of 0.4.0."""
+    query = {"group": GROUP, "wait": wait and f"{milliseconds('wait', wait)}ms"}
+    request = Request("GET", f"/jobs/{segments([job_id], 'a job')}", query, since="0.4.0", expected_field="state")
+    job = _send(client, request, wait)
+    if wait and job["state"] not in ENDED:
+        return {}
+    return {job_id: _outcome_of({"status": 200, "job": job}, is_stale=False)}
+
+
+def _send(client: Client, request: Request, wait: float | None) -> Any:
+    """Makes one attempt, after whose failure the client moves on to the next node."""
+    request.wait = wait or 0
+    request.is_abandoned = lambda: True
+    request.outlasts_proxy = True
+    return client._send(request)
+
+
+def _outcome_of(item: Mapping[str, Any], is_stale: bool) -> _Outcome:
+    """A node without a leader may not have heard of a job, or of its end."""
+    job: views.Job | None = item.get("job") if item["status"] == 200 else None
+    if job and job["state"] in ENDED:
+        return job
+    if is_stale or "stale" in item or (job and "stale" in job):
+        return UnavailableError("the node that answered has no leader")
+    if is_temporary(item["status"]):
+        return UnavailableError(item.get("error", ""))
+    return job or error_of_item(item)
+
+
+def _is_outage(error: Exception) -> bool:
+    if not isinstance(error, MortarMQError) or is_certificate_error(error):
+        return False
+    return isinstance(error, TRANSIENT) or error._is_stale
+
+
+_by_client: weakref.WeakKeyDictionary[Client, PerProcess[Results]] = weakref.WeakKeyDictionary()

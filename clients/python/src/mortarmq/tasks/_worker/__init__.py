@@ -1,0 +1,6 @@
+"""The worker of tasks: a dispatcher and its runners.
+
+The dispatcher holds all leases and decides everything, but runs no user code. Its lanes make the requests. A runner
+runs the jobs that it is sent, and reports what they do. `TaskWorker` has one runner in its own process, and the worker
+command has one in each child process.
+"""

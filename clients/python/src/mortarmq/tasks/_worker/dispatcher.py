@@ -1,0 +1,361 @@
+"""Decides which jobs to ask for, where they run, when they must stop, and how they are settled. There is no I/O here.
+
+# Invariants
+
+- A job has a slot from its dispatch until its code has stopped, except while it waits for the result of another.
+- Its lease is renewed until the broker has confirmed its settlement.
+- A free slot goes first to a job whose wait is over, then to a suspect, and only then to a new job.
+"""
+
+import itertools
+import math
+from abc import ABC, abstractmethod
+from collections import Counter, deque
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from ..._consumer.leases import BATCH_MAX
+from ...message import log
+from .leases import Leases
+from .protocol import RELEASE, Event, Settlement, TaskInfo
+from .state import BLOCKED_AFTER, STOP_TIMEOUT, Attempt, RunnerState, StopCause
+
+_START_TIMEOUT = 1.0
+"""A job that its runner has not started in this time is released, for another process or worker."""
+_WAITING_MAX = 1000
+"""Per task. Each job that waits for a result holds a thread or an asyncio task."""
+_SUSPECTS_MAX = 10_000
+_SLOW_LEASES = 10
+"""Without a timeout, a job is reported after this many lease lengths."""
+_STOP_TEXTS: dict[StopCause, str] = {
+    "cancel": "was canceled, and is stopped",
+    "lost lease": "has lost its lease, and is stopped",
+    "grace": "has outlasted the grace period, and is stopped",
+}
+
+
+class Receive(NamedTuple):
+    """A request for jobs. Its slots are reserved until `Dispatcher.accept`."""
+
+    topics: list[str]
+    max: int
+    running: dict[str, int]
+
+
+class Dispatcher(ABC):
+    """Its caller holds a lock, and passes the time. A subclass decides what only a process of its own can solve."""
+
+    def __init__(self, slots: int, grace: float) -> None:
+        self.leases = Leases()
+        self.runners: list[RunnerState] = []
+        self.tasks: dict[str, TaskInfo] = {}
+        self.grace_ends_at = math.inf
+        self.is_stopping = False
+        self.failure: BaseException | None = None
+        """The first error that has stopped it."""
+        self.dispatched_at = -math.inf
+        """When it last sent jobs to a runner."""
+        self._grace = grace
+        self._slots = slots
+        self._free_slots = slots
+        self._requested = 0
+        """The slots that the receives in flight have reserved."""
+        self._numbers = itertools.count()
+        self._running: Counter[str] = Counter()
+        """The unfinished jobs of each task, without zeros."""
+        self._waiting: Counter[str] = Counter()
+        self._has_warned_of_waiting: set[str] = set()
+        self._resuming: dict[Attempt, None] = {}
+        self._suspect_ids: dict[str, None] = {}
+        self._suspects: deque[Attempt] = deque()
+        """Those that wait to run alone."""
+
+    @property
+    def busy_slots(self) -> int:
+        return self._slots - self._free_slots
+
+    @property
+    def unfinished(self) -> int:
+        return self._running.total()
+
+    def can_receive(self) -> bool:
+        return self._wanted() > 0 and bool(self._topics())
+
+    def begin_receive(self) -> Receive | None:
+        if (count := self._wanted()) <= 0 or not (topics := self._topics()):
+            return None
+        self._requested += count
+        return Receive(topics, count, dict(self._running))
+
+    def accept(self, receive: Receive, messages: Sequence[dict[str, Any]], now: float) -> None:
+        """Ends a receive, also one that has failed."""
+        self._requested -= receive.max
+        if not self._requested:
+            self.leases.release_deferred()
+
+        ordinary = []
+        for message in messages:
+            attempt = self._hold(message, now)
+            if self.is_stopping:
+                self._finish(attempt, RELEASE)
+            elif message.get("isolated") or message["id"] in self._suspect_ids:
+                self._queue_suspect(attempt)
+            else:
+                ordinary.append(attempt)
+
+        self._grant_slots(now)
+        self._distribute(ordinary, now)
+
+    def handle(self, runner: RunnerState, event: Event, now: float) -> None:
+        """An event may name an attempt that was released because it had not started in time."""
+        if event[0] == "heartbeat":
+            self._check_progress(runner, now)
+            runner.heard_at = now
+            runner.loop_blocked_for = event[1]
+            runner.loop_holder = None if event[2] is None else runner.attempts.get(event[2])
+            self._check_progress(runner, now)
+        elif event[0] == "started":
+            for started in filter(None, map(runner.attempts.get, event[1])):
+                started.started_at = now
+                runner.jobs_started += 1
+        elif event[0] == "skipped":
+            for skipped in filter(None, map(runner.attempts.get, event[1])):
+                self._finish(skipped, RELEASE)
+        elif attempt := runner.attempts.get(event[1]):
+            if event[0] == "finished":
+                self._record_end(attempt, Settlement(*event[2]))
+            elif event[0] == "returned":
+                attempt.has_returned = True
+            elif event[0] == "waiting":
+                self._record_wait(attempt)
+            elif not attempt.has_slot:
+                self._resuming[attempt] = None
+            self._grant_slots(now)
+
+    def tick(self, now: float) -> None:
+        """Applies the time limits. The runners' events from before `now` must have been handled."""
+        for runner in self.runners:
+            self._check_progress(runner, now)
+        for attempt in list(self.leases.held):
+            if attempt.settlement is None and not attempt.has_returned:
+                self._check_limits(attempt, now)
+        self._grant_slots(now)
+
+    def stop_job(self, attempt: Attempt, cause: StopCause, now: float) -> None:
+        """Interrupts it, unless it is too late. It keeps its lease until its code has stopped."""
+        if attempt.settlement or attempt.has_returned or attempt.stop_cause:
+            return
+
+        timeout = attempt.task.timeout if cause == "timeout" else None
+        attempt.warn(f"exceeded its timeout of {timeout:g} s" if timeout else _STOP_TEXTS[cause])
+        runner = attempt.runner
+        if runner is None or runner.send is None:
+            self._finish(attempt, RELEASE)
+            return
+
+        attempt.stop_cause = cause
+        attempt.stop_by = now + STOP_TIMEOUT
+        if not attempt.has_slot:
+            # Its code runs again while it stops, even if no slot is free.
+            self._end_wait(attempt)
+            self._take_slot(attempt)
+        runner.command(("stop", attempt.number, timeout))
+
+    def stop(self, now: float, failure: BaseException | None = None) -> None:
+        """Takes no more jobs, and begins the grace period."""
+        self.failure = self.failure or failure
+        if self.is_stopping:
+            return
+
+        self.is_stopping = True
+        self.grace_ends_at = now + self._grace
+        for attempt in list(self.leases.held):
+            if attempt.settlement is None and (attempt.runner is None or attempt.runner.send is None):
+                self._finish(attempt, RELEASE)
+
+    def configure(self, topic: str) -> None:
+        """Has a runner create a deleted topic again."""
+        if runner := next((it for it in self.runners if it.send and not it.is_retired and not it.is_blocked), None):
+            runner.command(("configure", topic))
+
+    @abstractmethod
+    def _queue_suspect(self, attempt: Attempt) -> None:
+        """Adds it to `_suspects`, or finishes it."""
+
+    @abstractmethod
+    def _start_suspects(self, now: float) -> None:
+        """Starts those of `_suspects` that can run alone now."""
+
+    @abstractmethod
+    def _handle_stuck(self, attempt: Attempt, runner: RunnerState, now: float) -> None:
+        """Deals with a job that was told to stop, and has not."""
+
+    def _wanted(self) -> int:
+        if self.is_stopping:
+            return 0
+        capacity = sum(runner.capacity() for runner in self.runners)
+        return min(min(self._free_slots, capacity) - self._requested, BATCH_MAX)
+
+    def _topics(self) -> list[str]:
+        excluded = {name for name, count in self._waiting.items() if count >= _WAITING_MAX}
+        if len(self.leases.retries) > BATCH_MAX:
+            excluded.update(self.leases.failing_tasks)
+        if all(runner.is_loop_blocked for runner in self.runners if runner.capacity()):
+            excluded |= {task.name for task in self.tasks.values() if task.is_async}
+        return [name for name in self.tasks if name not in excluded] if excluded else list(self.tasks)
+
+    def _hold(self, message: dict[str, Any], now: float) -> Attempt:
+        lease = message["lease_ms"] / 1000
+        attempt = Attempt(next(self._numbers), self.tasks[message["topic"]], message, max(lease, 1.0), now + lease)
+        self.leases.held[attempt] = None
+        self._running[attempt.task.name] += 1
+        return attempt
+
+    def _distribute(self, attempts: list[Attempt], now: float) -> None:
+        """Gives each job to the runner with the most capacity. There may be less of it than at their receive."""
+        batches: dict[RunnerState, list[Attempt]] = {}
+        for attempt in attempts:
+            able = [it for it in self.runners if not (attempt.task.is_async and it.is_loop_blocked)]
+            runner = max(able, key=RunnerState.capacity, default=None)
+            if runner and runner.capacity() and self._free_slots > 0:
+                self._assign(attempt, runner)
+                batches.setdefault(runner, []).append(attempt)
+            else:
+                self._finish(attempt, RELEASE)
+
+        for runner, batch in batches.items():
+            self._send(runner, batch, now)
+
+    def _assign(self, attempt: Attempt, runner: RunnerState) -> None:
+        attempt.runner = runner
+        runner.attempts[attempt.number] = attempt
+        runner.jobs_left -= 1
+        self._take_slot(attempt)
+
+    def _send(self, runner: RunnerState, batch: list[Attempt], now: float) -> None:
+        self.dispatched_at = now
+        start_by = now + _START_TIMEOUT
+        for attempt in batch:
+            attempt.start_by = start_by
+        runner.command(("run", [(attempt.number, attempt.message) for attempt in batch], start_by))
+
+    def _take_slot(self, attempt: Attempt) -> None:
+        assert attempt.runner is not None
+        attempt.has_slot = True
+        attempt.runner.free_slots -= 1
+        self._free_slots -= 1
+
+    def _free_slot(self, attempt: Attempt) -> None:
+        assert attempt.runner is not None
+        attempt.has_slot = False
+        attempt.runner.free_slots += 1
+        self._free_slots += 1
+
+    def _grant_slots(self, now: float) -> None:
+        for attempt in list(self._resuming):
+            runner = attempt.runner
+            if runner and runner.free_slots > 0 and self._free_slots > 0:
+                self._end_wait(attempt)
+                self._take_slot(attempt)
+                runner.command(("resume", attempt.number))
+        if self._suspects:
+            self._start_suspects(now)
+
+    def _record_wait(self, attempt: Attempt) -> None:
+        self._resuming.pop(attempt, None)
+        if not attempt.has_slot or attempt.stop_cause:
+            return
+
+        self._free_slot(attempt)
+        name = attempt.task.name
+        self._waiting[name] += 1
+        if self._waiting[name] >= _WAITING_MAX and name not in self._has_warned_of_waiting:
+            self._has_warned_of_waiting.add(name)
+            log.warning("%s: %d jobs wait for results, so the worker takes no more until one ends", name, _WAITING_MAX)
+
+    def _end_wait(self, attempt: Attempt) -> None:
+        self._resuming.pop(attempt, None)
+        _decrement(self._waiting, attempt.task.name)
+
+    def _record_end(self, attempt: Attempt, settlement: Settlement) -> None:
+        if settlement.action == "stopped":
+            settlement = attempt.timeout_nack() or RELEASE
+
+        if attempt.stop_cause == "timeout" and settlement is RELEASE:
+            attempt.warn("is released, and will run alone, because another job may have blocked it")
+            self._suspect(attempt)
+        elif self._suspect_ids and settlement.action != "release" and not attempt.is_stuck:
+            self._suspect_ids.pop(attempt.id, None)
+        self._finish(attempt, settlement)
+
+    def _finish(self, attempt: Attempt, settlement: Settlement) -> None:
+        """Settles a job whose code does not run."""
+        if attempt.runner is None:
+            if attempt in self._suspects:
+                self._suspects.remove(attempt)
+        else:
+            del attempt.runner.attempts[attempt.number]
+            if attempt.has_slot:
+                self._free_slot(attempt)
+            else:
+                self._end_wait(attempt)
+
+        _decrement(self._running, attempt.task.name)
+        if settlement.action == "release" and self.is_stopping and self._requested:
+            # The last poll would lease it again, and the broker delays a job that is released twice in a row.
+            self.leases.defer_release(attempt)
+        else:
+            self.leases.settle(attempt, settlement)
+
+    def _suspect(self, attempt: Attempt) -> None:
+        """Makes the job run alone when it comes back."""
+        self._suspect_ids[attempt.id] = None
+        if len(self._suspect_ids) > _SUSPECTS_MAX:
+            del self._suspect_ids[next(iter(self._suspect_ids))]
+
+    def _check_progress(self, runner: RunnerState, now: float) -> None:
+        """Notes the jobs that a block holds up. One that is alone can only have blocked itself."""
+        runner.is_blocked = now - runner.heard_at >= BLOCKED_AFTER
+        if not runner.is_blocked and not runner.is_loop_blocked:
+            return
+
+        blocked = [attempt for attempt in runner.started() if runner.is_blocked or attempt.task.is_async]
+        for attempt in blocked if len(blocked) > 1 else ():
+            is_holder = attempt is runner.loop_holder and not runner.is_blocked
+            if not is_holder and not _was_overdue_before_block(attempt, runner):
+                attempt.is_delayed = True
+
+    def _check_limits(self, attempt: Attempt, now: float) -> None:
+        if attempt.started_at is None and now > attempt.start_by:
+            self._finish(attempt, RELEASE)
+        elif attempt.stop_cause:
+            if now >= attempt.stop_by and attempt.runner and attempt.started_at is not None and not attempt.is_stuck:
+                attempt.is_stuck = True
+                self._handle_stuck(attempt, attempt.runner, now)
+        elif now >= attempt.lease_ends_at:
+            self.stop_job(attempt, "lost lease", now)
+        elif now >= self.grace_ends_at:
+            self.stop_job(attempt, "grace", now)
+        elif attempt.started_at is not None:
+            self._check_duration(attempt, now - attempt.started_at, now)
+
+    def _check_duration(self, attempt: Attempt, duration: float, now: float) -> None:
+        if attempt.task.timeout is not None:
+            if duration >= attempt.task.timeout:
+                self.stop_job(attempt, "timeout", now)
+        elif duration >= _SLOW_LEASES * attempt.lease and not attempt.is_reported_slow:
+            attempt.is_reported_slow = True
+            attempt.warn(f"has run for {duration:.0f} s; set `timeout` to limit that")
+
+
+def _was_overdue_before_block(attempt: Attempt, runner: RunnerState) -> bool:
+    """Whether the runner still made progress after the job had been told to stop."""
+    progress_at = runner.heard_at - (runner.loop_blocked_for if attempt.task.is_async else 0)
+    return attempt.stop_by - STOP_TIMEOUT < progress_at
+
+
+def _decrement(counter: Counter[str], name: str) -> None:
+    if counter[name] > 1:
+        counter[name] -= 1
+    else:
+        del counter[name]

@@ -1,0 +1,45 @@
+"""The event loop on which a runner runs all `async` functions."""
+
+import asyncio
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+
+from ..._consumer.runtime import Heartbeat
+
+_STOP_TIMEOUT = 1.0
+
+
+class EventLoop:
+    """Runs on a thread of its own, until `close`."""
+
+    def __init__(self, fail: Callable[[BaseException], None]) -> None:
+        self.loop = asyncio.new_event_loop()
+        self.heartbeat = Heartbeat(self.loop)
+        self._fail = fail
+        self._is_closed = False
+        self._thread = threading.Thread(target=self._run, name="mortarmq", daemon=True)
+        self._thread.start()
+
+    def call_soon(self, callback: Callable[..., object], *arguments: object) -> None:
+        """Any thread may call it."""
+        # The loop may have just closed.
+        with suppress(RuntimeError):
+            self.loop.call_soon_threadsafe(callback, *arguments)
+
+    def close(self) -> None:
+        """Cancels what still runs, but does not wait for a function that blocks the loop."""
+        self._is_closed = True
+        self.call_soon(self.loop.stop)
+        self._thread.join(_STOP_TIMEOUT)
+
+    def _run(self) -> None:
+        try:
+            with asyncio.Runner(loop_factory=lambda: self.loop):
+                # A job can stop the loop, and asyncio lets these two exceptions of any task or callback escape from it.
+                while not self._is_closed:
+                    with suppress(SystemExit, KeyboardInterrupt):
+                        self.loop.run_forever()
+        except BaseException as error:
+            if not self._is_closed:
+                self._fail(error)

@@ -1,0 +1,169 @@
+"""One attempt inside its runner: how it is interrupted, and how it gives up its slot while it waits."""
+
+import os
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, InvalidStateError
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from typing import Any
+
+from ..._consumer.handler import check_not_postponed
+from ..._fork import ExitInChild
+from ...message import Delivery, handled
+from .._definition import Definition
+from .protocol import Event
+
+_INTERRUPT_DELAY = 0.5
+"""A function that checks `lease_lost` has this time to stop in its own way, before its thread gets an exception."""
+
+
+class JobInterrupted(BaseException):
+    """Is raised in the thread of a job that must stop. Like `KeyboardInterrupt`, it passes `except Exception`."""
+
+
+class Execution:
+    """The dispatcher's thread calls `stop` and `resume`, and the job's own code calls the rest."""
+
+    def __init__(self, number: int, task: Definition, message: Delivery, report: Callable[[Event], None]) -> None:
+        self.number = number
+        self.task = task
+        self.message = message
+        self.cancel: Callable[[], object] | None = None
+        """Cancels its asyncio task."""
+        self.was_stopped = False
+        """Whether it was told to stop before its function had ended."""
+        self._report = report
+        self._pid = os.getpid()
+        self._has_returned = False
+        self._thread: int | None = None
+        """The thread that runs its blocking function right now."""
+        self._stop_lock = threading.Lock()
+        self._awaited: set[Future[Any]] = set()
+        self._waits = 0
+        self._slot: Future[None] | None = None
+        # `stop` must not take this lock: its caller holds the dispatcher's, which a report takes inside this one.
+        self._waits_lock = threading.Lock()
+
+    def call(self) -> object:
+        """Calls a blocking function, which `stop` can interrupt."""
+        try:
+            with ExitInChild():
+                self._thread = threading.get_ident()
+                self.message.check_lease()
+                return self.task.function(**self._arguments())
+        finally:
+            try:
+                self._record_return()
+            finally:
+                # The thread gets one exception at most. If the first call was too late to prevent it, it has hit.
+                self._record_return()
+
+    async def call_async(self) -> object:
+        try:
+            with ExitInChild():
+                self.message.check_lease()
+                return await self.task.function(**self._arguments())
+        finally:
+            self._record_return()
+
+    def check_result(self) -> None:
+        """Raises if the function has returned although it was stopped or postponed."""
+        if self.was_stopped:
+            self.message.check_lease()
+        check_not_postponed(self.message)
+
+    def report_return(self) -> None:
+        """Comes before anything slow that follows the function, which must not count toward its timeout."""
+        self._report(("returned", self.number))
+
+    def stop(self, timeout: float | None) -> None:
+        with self._stop_lock:
+            if self._has_returned:
+                return
+            self.was_stopped = True
+            self.message._exceeded_timeout = timeout
+            self.message.lease_lost = True
+
+        if self.cancel:
+            self.cancel()
+        elif not self.task.is_async:
+            timer = threading.Timer(_INTERRUPT_DELAY, self._interrupt_thread)
+            timer.daemon = True
+            timer.start()
+        for future in self._awaited.copy():
+            future.cancel()
+
+    def resume(self) -> None:
+        if slot := self._slot:
+            with suppress(InvalidStateError):
+                slot.set_result(None)
+
+    def is_running(self) -> bool:
+        """It is not for a thread or task that outlives the function, or in a process that the function has forked."""
+        return not self._has_returned and self._pid == os.getpid()
+
+    @contextmanager
+    def awaiting(self, future: Future[Any]) -> Iterator[None]:
+        """Lets `stop` cancel the future, because no exception can reach a thread that waits for a lock."""
+        self._awaited.add(future)
+        try:
+            if self.was_stopped:
+                future.cancel()
+            yield
+        finally:
+            self._awaited.discard(future)
+
+    def begin_wait(self) -> None:
+        """Gives up the slot. Several tasks or threads of one job may wait at once."""
+        with self._waits_lock:
+            self._waits += 1
+            if self._waits == 1:
+                self._report(("waiting", self.number))
+
+    def request_slot(self) -> Future[None] | None:
+        """Returns what to wait for before `end_wait`. If the job has other waits, their results may need the slot."""
+        with self._waits_lock:
+            if self._waits > 1 or not self.is_running():
+                self._waits -= 1
+                return None
+            slot = self._slot = Future()
+            self._report(("resuming", self.number))
+            return slot
+
+    def end_wait(self) -> None:
+        """Follows a `request_slot` that has returned a future."""
+        with self._waits_lock:
+            self._waits -= 1
+            if self._waits:
+                self._report(("waiting", self.number))
+
+    def _arguments(self) -> dict[str, object]:
+        return self.task.codec.decode_arguments(self.message.json())
+
+    def _record_return(self) -> None:
+        with self._stop_lock:
+            self._has_returned = True
+
+    def _interrupt_thread(self) -> None:
+        """The exception arrives between two bytecodes, so a call that blocks in C ends first."""
+        # Some builds of Python lack ctypes.
+        with suppress(ImportError, AttributeError):
+            import ctypes
+
+            with self._stop_lock:
+                if self._thread is not None and not self._has_returned:
+                    thread = ctypes.c_ulong(self._thread)
+                    ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, ctypes.py_object(JobInterrupted))
+
+
+current_execution: ContextVar[Execution | None] = ContextVar("mortarmq_execution", default=None)
+
+
+def current_job() -> Delivery:
+    """The running job, with its `id` and `attempt`. `lease_lost` and `check_lease()` say whether it must stop.
+
+    In a task that was called directly, this is a stand-in: a first attempt whose `id` is `None`.
+    """
+    message = handled.get()
+    return message if isinstance(message, Delivery) else Delivery(b"{}")

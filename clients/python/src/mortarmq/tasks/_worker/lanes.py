@@ -1,0 +1,267 @@
+"""The threads that make a dispatcher's requests. Each has one in flight at most, whatever the number of tasks.
+
+A busy worker does not poll: each settlement also asks for the next jobs, which saves a request and a sync.
+"""
+
+import math
+import threading
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
+from typing import Any
+
+from ..._consumer import TRANSIENT, worker_headers
+from ..._consumer.leases import BATCH_MAX
+from ..._retry import Request, error_of_item, is_temporary
+from ...client import Client
+from ...errors import InvalidRequestError, MortarMQError, NotFoundError, UnavailableError
+from ...message import log
+from .dispatcher import Dispatcher, Receive
+from .leases import Result
+from .monitor import Monitor
+from .requests import renewal_item, settlement_item, settlement_spans, work_request
+from .state import STOP_TIMEOUT, Attempt, list_ids
+
+_LINGER = 0.002
+"""Jobs that end within this time of their start share the request for their settlements."""
+_CHECK_INTERVAL = 0.1
+"""The interval at which renewals and retries are sent."""
+_POLL_WAIT_PER_TASK = 0.01
+"""A poll costs the broker more with more tasks, but a stopping worker waits for its last one."""
+_POLL_WAIT_MIN = 1.0
+_POLL_WAIT_MAX = 5.0
+_EMPTY_POLL_INTERVAL = 0.05
+"""Keeps a worker from spinning if the broker does not let its polls wait."""
+_WARN_AFTER = 5.0
+_UPGRADE_REMEDY = "Task workers need MortarMQ 0.5.0 or later on every node."
+
+
+class Lanes:
+    def __init__(self, client: Client, dispatcher: Dispatcher, monitor: Monitor) -> None:
+        self._client = client
+        self._dispatcher = dispatcher
+        self._leases = dispatcher.leases
+        self._monitor = monitor
+        self._headers = worker_headers()
+        self._poll_wait = min(max(len(dispatcher.tasks) * _POLL_WAIT_PER_TASK, _POLL_WAIT_MIN), _POLL_WAIT_MAX)
+        self._pause = min(client._nodes.timeout / 20, 1)
+        self._closed = threading.Event()
+        self._has_connected = False
+        self._is_failing = False
+        self._poll_ends_at = -math.inf
+        self._give_up_at = math.inf
+        self._topic_errors: dict[str, int] = {}
+        """The statuses that have been logged, by topic."""
+
+    def start(self, *, polls: bool = True) -> None:
+        for lane in [self._settle, self._renew, self._retry] + ([self._poll] if polls else []):
+            threading.Thread(target=self._supervise, args=(lane,), name="mortarmq", daemon=True).start()
+
+    def is_reachable(self) -> bool:
+        return self._has_connected and not self._is_failing and not self._client._nodes.outage.is_down
+
+    def fail(self, error: BaseException) -> None:
+        """Stops the worker."""
+        with self._monitor:
+            self._dispatcher.stop(time.monotonic(), error)
+
+    def is_done(self, *, are_jobs_done: bool) -> bool:
+        """Whether a stopping worker may end. Call it inside the monitor.
+
+        The worker waits for its last poll, because the leases in a response on its way would otherwise expire.
+        Transactions and settlements get the client's timeout.
+        """
+        now = time.monotonic()
+        if are_jobs_done or now > self._dispatcher.grace_ends_at + STOP_TIMEOUT:
+            self._give_up_at = min(self._give_up_at, now + self._client._nodes.timeout)
+        if now < self._poll_ends_at:
+            return False
+        return now >= self._give_up_at or (are_jobs_done and not any(it.settlement for it in self._leases.held))
+
+    def close(self) -> None:
+        with self._monitor:
+            self._closed.set()
+            if self._leases.held:
+                log.warning(
+                    "these jobs are not settled, and return when their leases end: %s",
+                    list_ids(list(self._leases.held)),
+                )
+
+    def receive(self, wait: float = 0) -> bool:
+        """Asks for jobs once, and returns whether any came."""
+        with self._monitor:
+            if not (receive := self._dispatcher.begin_receive()):
+                return False
+            sent_at = time.monotonic()
+            self._poll_ends_at = sent_at + wait + STOP_TIMEOUT
+
+        request = work_request([], receive, wait)
+        request.is_abandoned = lambda: self._dispatcher.is_stopping
+        response: Mapping[str, Any] = {}
+        try:
+            response = self._send(request)
+        finally:
+            with self._monitor:
+                self._poll_ends_at = -math.inf
+                self._accept(receive, response)
+
+        if len(response["errors"]) >= len(receive.topics):
+            self._closed.wait(self._pause)
+        elif wait and not response["messages"]:
+            self._closed.wait(sent_at + _EMPTY_POLL_INTERVAL - time.monotonic())
+        return bool(response["messages"])
+
+    def _supervise(self, lane: Callable[[], None]) -> None:
+        try:
+            lane()
+        except BaseException as error:
+            self.fail(error)
+
+    def _poll(self) -> None:
+        dispatcher = self._dispatcher
+        while True:
+            with self._monitor:
+                self._monitor.wait(
+                    lambda: dispatcher.is_stopping or (not self._leases.settlements and dispatcher.can_receive())
+                )
+            if dispatcher.is_stopping:
+                return
+
+            try:
+                # The first poll does not wait, so that a mistake in the configuration shows at once.
+                self.receive(self._poll_wait if self._has_connected else 0)
+            except TRANSIENT as error:
+                if not dispatcher.is_stopping and not self._client._nodes.outage.is_down:
+                    log.warning("cannot receive jobs, and will keep trying: %s", error.args[0])
+                self._closed.wait(self._pause)
+
+    def _settle(self) -> None:
+        dispatcher = self._dispatcher
+        queue = self._leases.settlements
+        while not self._closed.is_set():
+            with self._monitor:
+                self._monitor.wait(lambda: queue or self._closed.is_set())
+                linger = dispatcher.dispatched_at + _LINGER - time.monotonic()
+                self._monitor.wait(lambda: not dispatcher.busy_slots or len(queue) >= BATCH_MAX, linger)
+                batch = self._leases.take(queue)
+                receive = dispatcher.begin_receive() if batch else None
+            self._settle_batch(batch, receive)
+
+    def _renew(self) -> None:
+        while not self._closed.wait(_CHECK_INTERVAL):
+            self._renew_due(are_retries=False)
+
+    def _retry(self) -> None:
+        failing_since: dict[str, float] = {}
+        while not self._closed.wait(_CHECK_INTERVAL):
+            with self._monitor:
+                failing_since = {name: failing_since.get(name, time.monotonic()) for name in self._leases.failing_tasks}
+            if failing_since:
+                self._renew_due(are_retries=True)
+
+            # After an outage, there may be many batches.
+            for _ in range(0, len(self._leases.retries), BATCH_MAX):
+                with self._monitor:
+                    batch = self._leases.take(self._leases.retries)
+                self._settle_batch(batch, None)
+            self._warn_of_failures(failing_since)
+
+    def _warn_of_failures(self, failing_since: dict[str, float]) -> None:
+        """Warns once for each task. An election is over before that, and an outage has its own line."""
+        with self._monitor:
+            for name in {attempt.task.name for attempt in self._leases.retries} & self._leases.failing_tasks.keys():
+                is_lasting = time.monotonic() > failing_since.get(name, math.inf) + _WARN_AFTER
+                if is_lasting and not self._client._nodes.outage.is_down:
+                    failing_since[name] = math.inf
+                    problem = self._leases.failing_tasks[name]
+                    log.warning("%s: cannot settle jobs, and will keep trying: %s", name, problem)
+
+    def _settle_batch(self, batch: list[Attempt], receive: Receive | None) -> None:
+        if not batch:
+            return
+
+        response = self._send_settlements(batch, receive)
+        with self._monitor:
+            for attempt, result in zip(batch, response["results"], strict=True):
+                self._leases.record_settlement(attempt, result)
+            if receive:
+                self._accept(receive, response)
+
+    def _send_settlements(self, batch: list[Attempt], receive: Receive | None) -> Mapping[str, Any]:
+        request = work_request([settlement_item(attempt) for attempt in batch], receive)
+        try:
+            with settlement_spans(self._client, request, batch) if self._client._tracing else nullcontext():
+                return self._send(request)
+        except MortarMQError as error:
+            if isinstance(error, InvalidRequestError) and len(batch) > 1:
+                # One invalid item must not keep the others from being settled.
+                return {"results": [self._send_settlements([attempt], None)["results"][0] for attempt in batch]}
+            return {"results": [self._result_of(error)] * len(batch)}
+
+    def _renew_due(self, *, are_retries: bool) -> None:
+        with self._monitor:
+            due = self._leases.due_renewals(time.monotonic(), are_retries=are_retries)
+        for first in range(0, len(due), BATCH_MAX):
+            self._renew_batch(due[first : first + BATCH_MAX])
+
+    def _renew_batch(self, batch: Sequence[Attempt]) -> None:
+        request = work_request([renewal_item(attempt) for attempt in batch], None)
+        request.timeout = min(self._client._nodes.timeout, *(attempt.lease for attempt in batch))
+        sent_at = time.monotonic()
+        try:
+            results = self._send(request)["results"]
+        except MortarMQError as error:
+            results = [self._result_of(error)] * len(batch)
+
+        with self._monitor:
+            for attempt, result in zip(batch, results, strict=True):
+                if cause := self._leases.record_renewal(attempt, result, sent_at):
+                    self._dispatcher.stop_job(attempt, cause, time.monotonic())
+
+    def _result_of(self, error: MortarMQError) -> Result:
+        """The result of each item of a failed request. An error such as revoked credentials stops the worker."""
+        if isinstance(error, TRANSIENT):
+            return {"status": 503, "error": error.args[0]}
+        if not isinstance(error, InvalidRequestError):
+            self.fail(error)
+        return {"status": error.status or 400, "error": error.args[0]}
+
+    def _send(self, request: Request) -> Mapping[str, Any]:
+        request.headers = self._headers
+        request.final_code = None if self._has_connected else "UPGRADE_REQUIRED"
+        try:
+            response: Mapping[str, Any] = self._client._send(request)
+        except MortarMQError as error:
+            self._is_failing = error.code is None
+            is_too_old = error.code == "UPGRADE_REQUIRED" or (error.code and error.status in (404, 405))
+            if not is_too_old:
+                raise
+            problem = f"the broker cannot serve a task worker: {error.args[0]}"
+            refusal = UnavailableError(problem) if self._has_connected else NotFoundError(problem)
+            refusal.remedy = _UPGRADE_REMEDY
+            raise refusal from error
+
+        self._has_connected = True
+        self._is_failing = False
+        return response
+
+    def _accept(self, receive: Receive, response: Mapping[str, Any]) -> None:
+        self._dispatcher.accept(receive, response.get("messages", ()), time.monotonic())
+        if "errors" not in response:
+            return
+
+        for item in response["errors"]:
+            self._handle_topic_error(item)
+        self._topic_errors = {item["topic"]: item["status"] for item in response["errors"]}
+
+    def _handle_topic_error(self, item: Mapping[str, Any]) -> None:
+        topic = item["topic"]
+        is_new = self._topic_errors.get(topic) != item["status"]
+        if item["status"] == 404:
+            if is_new:
+                log.warning("%s: the topic was deleted with its jobs, and is created again", topic)
+            self._dispatcher.configure(topic)
+        elif not is_temporary(item["status"]):
+            self._dispatcher.stop(time.monotonic(), error_of_item(item))
+        elif is_new:
+            log.warning("%s: cannot receive jobs, and will keep trying: %s", topic, item.get("error"))

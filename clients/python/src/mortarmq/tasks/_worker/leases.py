@@ -1,0 +1,116 @@
+"""The leases that a dispatcher holds, and the settlements that the broker has yet to confirm. There is no I/O here."""
+
+from collections.abc import Mapping
+from itertools import islice
+from typing import Any
+
+from ..._consumer.leases import BATCH_MAX
+from ..._retry import is_temporary
+from .protocol import RELEASE, Settlement
+from .state import Attempt, StopCause
+
+Result = Mapping[str, Any]
+"""The broker's response to one settlement or renewal."""
+
+
+class Leases:
+    """The items of a task whose last item failed temporarily are retries, until one succeeds.
+
+    Retries travel in requests of their own, so that a shard that is down delays no other task.
+    """
+
+    def __init__(self) -> None:
+        self.held: dict[Attempt, None] = {}
+        self.settlements: dict[Attempt, None] = {}
+        """Those that are not in flight, the oldest first."""
+        self.retries: dict[Attempt, None] = {}
+        """As `settlements`, for the failing tasks."""
+        self.failing_tasks: dict[str, str] = {}
+        """With the error of the last item."""
+        self._deferred: list[Attempt] = []
+
+    def settle(self, attempt: Attempt, settlement: Settlement) -> None:
+        attempt.settlement = settlement
+        if settlement.action == "committed":
+            del self.held[attempt]
+        else:
+            self._enqueue(attempt)
+
+    def defer_release(self, attempt: Attempt) -> None:
+        """Keeps its lease until `release_deferred`."""
+        attempt.settlement = RELEASE
+        self._deferred.append(attempt)
+
+    def release_deferred(self) -> None:
+        for attempt in self._deferred:
+            self._enqueue(attempt)
+        self._deferred.clear()
+
+    def take(self, queue: dict[Attempt, None]) -> list[Attempt]:
+        """Removes the next batch from `settlements` or `retries`. Each must come back to `record_settlement`."""
+        batch = list(islice(queue, BATCH_MAX))
+        for attempt in batch:
+            del queue[attempt]
+        return batch
+
+    def due_renewals(self, now: float, *, are_retries: bool) -> list[Attempt]:
+        """The leases that have used a third of their length."""
+        return [
+            attempt
+            for attempt in self.held
+            if attempt.lease_ends_at - now < attempt.lease * 2 / 3
+            and attempt.is_renewed
+            and (attempt.task.name in self.failing_tasks) == are_retries
+        ]
+
+    def record_settlement(self, attempt: Attempt, result: Result) -> None:
+        if self._has_failed_temporarily(attempt, result):
+            self._enqueue(attempt)
+            return
+
+        settlement = attempt.settlement
+        assert settlement is not None
+        if result["status"] in (404, 410):
+            if settlement.action == "ack" and not (result.get("acked") or result.get("canceled")):
+                attempt.warn("lost its lease before its ack, so it may run again")
+        elif result["status"] != 204:
+            attempt.warn(f"cannot be settled with {settlement.action}: {result.get('error')}")
+            if result["status"] in (400, 413) and (plain := _plainest_form(settlement)) != settlement:
+                self.settle(attempt, plain)
+                return
+        del self.held[attempt]
+
+    def record_renewal(self, attempt: Attempt, result: Result, sent_at: float) -> StopCause | None:
+        """Returns why the job must stop, if it must."""
+        if self._has_failed_temporarily(attempt, result):
+            return None
+
+        if result["status"] == 204:
+            attempt.lease_ends_at = sent_at + attempt.lease
+        else:
+            attempt.is_renewed = False
+        if result.get("canceled"):
+            return "cancel"
+        return None if attempt.is_renewed else "lost lease"
+
+    def _enqueue(self, attempt: Attempt) -> None:
+        (self.retries if attempt.task.name in self.failing_tasks else self.settlements)[attempt] = None
+
+    def _has_failed_temporarily(self, attempt: Attempt, result: Result) -> bool:
+        name = attempt.task.name
+        if not is_temporary(result["status"]):
+            self.failing_tasks.pop(name, None)
+            return False
+
+        if name not in self.failing_tasks:
+            for other in [it for it in self.settlements if it.task.name == name]:
+                self.retries[other] = self.settlements.pop(other)
+        self.failing_tasks[name] = result.get("error", "")
+        return True
+
+
+def _plainest_form(settlement: Settlement) -> Settlement:
+    """Replaces a settlement that the broker has refused as invalid."""
+    if settlement.action == "ack":
+        return Settlement("ack", "the broker has refused it" if settlement.result else None)
+    return Settlement("release" if settlement.action == "postpone" else settlement.action)

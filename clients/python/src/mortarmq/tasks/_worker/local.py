@@ -1,0 +1,127 @@
+"""A dispatcher whose only runner is in its own process, so that it can neither kill a job nor outlive a crash."""
+
+import math
+import time
+from collections.abc import Sequence
+
+from ...client import Client
+from ...message import log
+from .._definition import Definition
+from .dispatcher import Dispatcher
+from .lanes import Lanes
+from .monitor import Monitor
+from .protocol import RELEASE, Event
+from .runner import Runner
+from .state import Attempt, RunnerState, list_ids
+
+TICK = 0.05
+"""The interval at which time limits are checked."""
+_BLOCKED_LEASES_MAX = 5
+"""If the event loop is blocked for this many lease lengths, the leases of its jobs without a timeout expire."""
+
+
+class LocalDispatcher(Dispatcher):
+    """A suspect runs while no other job does, so that a crash costs no other an attempt.
+
+    Jobs that are stuck or wait for a result do not hold it up, because they may never end before it.
+    """
+
+    def __init__(self, slots: int, grace: float) -> None:
+        super().__init__(slots, grace)
+        self.runner = RunnerState(slots)
+        self.runners.append(self.runner)
+        self._isolated: Attempt | None = None
+        self._exhausted_at = math.inf
+        """Since when stuck jobs have held every slot."""
+
+    def is_done(self) -> bool:
+        """Whether only stuck jobs are left."""
+        return all(attempt.is_stuck for attempt in self.runner.attempts.values())
+
+    def fail_if_exhausted(self, now: float) -> None:
+        """Stops the worker when stuck jobs have held every slot for the grace period."""
+        stuck = [attempt for attempt in self.runner.attempts.values() if attempt.is_stuck]
+        self._exhausted_at = min(self._exhausted_at, now) if len(stuck) >= self._slots else math.inf
+        if now >= self._exhausted_at + self._grace and not self.is_stopping:
+            problem = f"every slot is held by a job that has not stopped: {list_ids(stuck)}"
+            self.stop(now, RuntimeError(f"{problem}; restart the process, or use `python -m mortarmq worker`"))
+
+    def tick(self, now: float) -> None:
+        # Nothing here can end a hung event loop, so other workers must get its jobs.
+        for attempt in self.runner.attempts.values() if self.runner.is_loop_blocked else ():
+            is_unlimited = attempt.task.is_async and attempt.task.timeout is None
+            if is_unlimited and self.runner.loop_blocked_for > _BLOCKED_LEASES_MAX * attempt.lease:
+                attempt.is_renewed = False
+        super().tick(now)
+
+    def _wanted(self) -> int:
+        return 0 if self._suspects or self._is_isolating() else super()._wanted()
+
+    def _is_isolating(self) -> bool:
+        return self._isolated is not None and self._isolated.has_slot and not self._isolated.is_stuck
+
+    def _queue_suspect(self, attempt: Attempt) -> None:
+        if self._suspects or self._is_isolating():
+            self._finish(attempt, RELEASE)
+        else:
+            self._suspects.append(attempt)
+
+    def _distribute(self, attempts: list[Attempt], now: float) -> None:
+        if not self._suspects and not self._is_isolating():
+            super()._distribute(attempts, now)
+            return
+        for attempt in attempts:
+            self._finish(attempt, RELEASE)
+
+    def _start_suspects(self, now: float) -> None:
+        others = (it for it in self.leases.held if it is not self._suspects[0])
+        is_alone = all(it.settlement is None and it.runner and (it.is_stuck or not it.has_slot) for it in others)
+        if is_alone and not self._requested and self._free_slots > 0:
+            self._isolated = self._suspects.popleft()
+            self._assign(self._isolated, self.runner)
+            self._send(self.runner, [self._isolated], now)
+
+    def _handle_stuck(self, attempt: Attempt, runner: RunnerState, now: float) -> None:
+        log.error(
+            "%s: the job %s has not stopped, and keeps its slot and its lease until it does; "
+            "only `python -m mortarmq worker` can end such a job",
+            attempt.task.name,
+            attempt.id,
+        )
+
+
+class LocalWorker:
+    """Connects a dispatcher, its lanes and its runner. Use the dispatcher only inside `monitor`."""
+
+    def __init__(self, client: Client, tasks: Sequence[Definition], slots: int, grace: float) -> None:
+        self.monitor = Monitor()
+        self.dispatcher = LocalDispatcher(slots, grace)
+        self.dispatcher.tasks = {task.name: task.info() for task in tasks}
+        self.lanes = Lanes(client, self.dispatcher, self.monitor)
+        self.runner = Runner(client, tasks, self._handle, self.lanes.fail)
+        self.dispatcher.runner.send = self.runner.handle
+
+    def tick(self) -> None:
+        now = time.monotonic()
+        self.runner.send_heartbeat()
+        with self.monitor:
+            self.dispatcher.tick(now)
+
+    def stop(self) -> None:
+        """Waits for the running jobs and their settlements, and ends all threads that no job holds."""
+        try:
+            with self.monitor:
+                self.dispatcher.stop(time.monotonic())
+            while not self._wait_for_end():
+                self.tick()
+        finally:
+            self.lanes.close()
+            self.runner.close()
+
+    def _wait_for_end(self) -> bool:
+        with self.monitor:
+            return self.monitor.wait(lambda: self.lanes.is_done(are_jobs_done=self.dispatcher.is_done()), TICK)
+
+    def _handle(self, event: Event) -> None:
+        with self.monitor:
+            self.dispatcher.handle(self.dispatcher.runner, event, time.monotonic())

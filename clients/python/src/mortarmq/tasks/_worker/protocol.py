@@ -1,0 +1,61 @@
+"""The messages between a dispatcher and a runner. They are tuples of built-in types, so they can cross a pipe.
+
+A message names an attempt by a number, which the dispatcher never reuses.
+"""
+
+from typing import Any, Literal, NamedTuple
+
+Action = Literal["ack", "nack", "release", "postpone", "dead", "committed", "stopped"]
+"""A transaction has already acked a `committed` job. The dispatcher decides how a `stopped` one is settled."""
+
+
+class Settlement(NamedTuple):
+    action: Action
+    reason: str | None = None
+    """For an ack, why the job has no result."""
+    delay_ms: int | None = None
+    result: str | None = None
+    """Encoded as JSON."""
+
+
+ACK = Settlement("ack")
+RELEASE = Settlement("release")
+COMMITTED = Settlement("committed")
+STOPPED = Settlement("stopped")
+
+
+class TaskInfo(NamedTuple):
+    """All that a dispatcher knows of a task."""
+
+    name: str
+    timeout: float | None
+    is_async: bool
+
+
+Command = (
+    # Jobs of one task, as the broker sent them. They must start before the given `time.monotonic`.
+    tuple[Literal["run"], list[tuple[int, dict[str, Any]]], float]
+    # Interrupts an attempt, with its timeout if that is the cause.
+    | tuple[Literal["stop"], int, float | None]
+    # Grants the slot that a `resuming` attempt has asked for.
+    | tuple[Literal["resume"], int]
+    # Creates the deleted topic of a task again.
+    | tuple[Literal["configure"], str]
+)
+
+Event = (
+    # Comes before the runner reads the clock. So if the dispatcher has not seen it in time, the jobs never run.
+    tuple[Literal["started"], list[int]]
+    # The jobs were too late, and do not run.
+    | tuple[Literal["skipped"], list[int]]
+    # The attempt waits for the result of another job, and needs no slot.
+    | tuple[Literal["waiting"], int]
+    # Its wait is over, and it continues after `resume`.
+    | tuple[Literal["resuming"], int]
+    # Its function has ended, but it is not finished yet, as during a transaction.
+    | tuple[Literal["returned"], int]
+    # Its code has stopped. The tuple has the fields of a `Settlement`.
+    | tuple[Literal["finished"], int, tuple[Any, ...]]
+    # For how long the event loop has been blocked, and by which attempt if that is known.
+    | tuple[Literal["heartbeat"], float, int | None]
+)

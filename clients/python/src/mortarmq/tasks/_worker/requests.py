@@ -1,0 +1,69 @@
+"""The requests of `POST /v1/work`, each of which settles, renews and receives the jobs of any tasks."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+
+from ..._durations import milliseconds
+from ..._retry import Request, Settling, encode_json
+from ...client import Client
+from ...message import Delivery, decode_delivery
+from .._definition import GROUP
+from .dispatcher import Receive
+from .state import Attempt
+
+
+def work_request(items: Sequence[str], receive: Receive | None, wait: float = 0) -> Request:
+    """The items are already encoded, as are the results in them.
+
+    It is not repeated, because its lane may have other tasks to serve. A failure moves the client to the next node.
+    """
+    body = f'{{"group":"{GROUP}"'
+    if items:
+        body += f',"settle":[{",".join(items)}]'
+    if receive:
+        terms = receive._asdict() | {"wait_ms": milliseconds("wait", wait), "payload_encoding": "base64"}
+        body += f',"receive":{encode_json(terms)}'
+
+    request = Request("POST", "/work", body=f"{body}}}".encode(), wait=wait, is_abandoned=lambda: True)
+    request.outlasts_proxy = True
+    request.expected_field = "results"
+    return request
+
+
+def settlement_item(attempt: Attempt) -> str:
+    assert attempt.settlement is not None
+    action, reason, delay_ms, result = attempt.settlement
+    item = _item(attempt, action)
+    if reason:
+        item += f',"{"result_error" if action == "ack" else "reason"}":{encode_json(reason)}'
+    if delay_ms is not None:
+        item += f',"delay_ms":{delay_ms}'
+    if result is not None:
+        item += f',"result":{result}'
+    return item + "}"
+
+
+def renewal_item(attempt: Attempt) -> str:
+    return f'{_item(attempt, "extend")},"lease_ms":{milliseconds("lease", attempt.lease)}}}'
+
+
+@contextmanager
+def settlement_spans(client: Client, request: Request, batch: Sequence[Attempt]) -> Iterator[None]:
+    """Records one span for each task and action."""
+    assert client._tracing is not None
+    groups: dict[tuple[str, str], list[Delivery]] = {}
+    for attempt in batch:
+        assert attempt.settlement is not None
+        key = (attempt.task.name, attempt.settlement.action)
+        groups.setdefault(key, []).append(decode_delivery(attempt.message, GROUP))
+
+    with ExitStack() as spans:
+        for (_, action), messages in groups.items():
+            spans.enter_context(client._tracing._settle(request, Settling(action, messages), client._nodes.current))
+        yield
+
+
+def _item(attempt: Attempt, action: str) -> str:
+    """An object without its closing brace."""
+    handle = encode_json(attempt.message["receipt_handle"])
+    return f'{{"topic":{encode_json(attempt.task.name)},"receipt_handle":{handle},"action":"{action}"'

@@ -1,0 +1,196 @@
+"""Runs the jobs that a dispatcher sends: blocking functions on threads, and `async` ones on one event loop."""
+
+import asyncio
+import functools
+import queue
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextvars import copy_context
+from typing import Any
+
+from ..._consumer import TRANSIENT
+from ...client import Client
+from ...errors import MortarMQError
+from ...message import decode_delivery
+from .._definition import GROUP, Definition
+from .._topic import configure_schedule, configure_topic
+from .event_loop import EventLoop
+from .execution import Execution
+from .outcome import Outcomes
+from .protocol import Command, Event, Settlement
+
+_Queue = queue.SimpleQueue[Execution | None]
+
+
+class Runner:
+    """It decides nothing: the dispatcher limits how many jobs it has. Each job gets a copy of the creator's context.
+
+    Args:
+        report: Takes an event to the dispatcher, before it returns. Any thread calls it.
+        fail: Stops the worker.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        tasks: Sequence[Definition],
+        report: Callable[[Event], None],
+        fail: Callable[[BaseException], None],
+    ) -> None:
+        self.sets_schedules = True
+        self._client = client
+        self._tasks = {task.name: task for task in tasks}
+        self._report = report
+        self._fail = fail
+        self._context = copy_context()
+        self._closed = threading.Event()
+        self._outcomes = Outcomes(client, self._closed, fail)
+        self._executions: dict[int, Execution] = {}
+        self._loop = EventLoop(fail) if any(task.is_async for task in tasks) else None
+        self._async_jobs: dict[asyncio.Task[Any] | None, int] = {}
+        """The number of the attempt that each asyncio task runs."""
+        self._ready: _Queue = queue.SimpleQueue()
+        self._thread_count = 0
+        self._idle: list[None] = []
+        """One item for each thread that has no job, and that no job in `_ready` waits for."""
+        self._lent: _Queue = queue.SimpleQueue()
+        """The jobs for the thread that has called `serve`."""
+        self.is_lent_thread_idle = False
+        self._configuring: set[str] = set()
+
+    def configure(self, name: str) -> None:
+        """Creates the topic of a task, and applies its settings and schedule."""
+        self._client._run(configure_topic(self._tasks[name]))
+        if self.sets_schedules:
+            self._client._run(configure_schedule(self._tasks[name]))
+
+    def handle(self, command: Command) -> None:
+        """Only one thread at a time may call it. It never waits for a job."""
+        if command[0] == "run":
+            self._run(command[1], command[2])
+        elif command[0] == "configure":
+            if command[1] not in self._configuring:
+                self._configuring.add(command[1])
+                self._start_thread(functools.partial(self._configure_again, command[1]))
+        elif execution := self._executions.get(command[1]):
+            if command[0] == "stop":
+                execution.stop(command[2])
+            else:
+                execution.resume()
+
+    def send_heartbeat(self) -> None:
+        if self._loop is None:
+            self._report(("heartbeat", 0.0, None))
+        else:
+            holder = self._async_jobs.get(asyncio.current_task(self._loop.loop))
+            self._report(("heartbeat", self._loop.heartbeat.blocked_for(), holder))
+
+    def serve(self) -> None:
+        """Lends this thread until `close`. It runs each blocking job that comes while `is_lent_thread_idle`."""
+        while execution := self._lent.get():
+            settlement = self._context.copy().run(self._outcomes.run, execution, is_callers_thread=True)
+            self.is_lent_thread_idle = True
+            self._finish(execution, settlement)
+
+    def close(self) -> None:
+        self._closed.set()
+        self._lent.put(None)
+        for _ in range(self._thread_count):
+            self._ready.put(None)
+        if self._loop:
+            self._loop.close()
+
+    def _run(self, jobs: list[tuple[int, dict[str, Any]]], start_by: float) -> None:
+        blocking = []
+        for number, fields in jobs:
+            task = self._tasks[fields["topic"]]
+            execution = Execution(number, task, decode_delivery(fields, GROUP), self._report)
+            self._executions[number] = execution
+            if task.is_async:
+                assert self._loop is not None
+                self._loop.call_soon(self._create_task, self._loop, execution, start_by)
+            else:
+                blocking.append(execution)
+
+        if blocking and self._begin(blocking, start_by):
+            for execution in blocking:
+                self._give_thread(execution)
+
+    def _begin(self, executions: list[Execution], start_by: float) -> bool:
+        """Whether the jobs may run. Otherwise the dispatcher may already have released them."""
+        numbers = [execution.number for execution in executions]
+        self._report(("started", numbers))
+        if time.monotonic() <= start_by:
+            return True
+
+        for number in numbers:
+            del self._executions[number]
+        self._report(("skipped", numbers))
+        return False
+
+    def _finish(self, execution: Execution, settlement: Settlement) -> None:
+        del self._executions[execution.number]
+        self._report(("finished", execution.number, tuple(settlement)))
+
+    def _give_thread(self, execution: Execution) -> None:
+        if self.is_lent_thread_idle:
+            self.is_lent_thread_idle = False
+            self._lent.put(execution)
+            return
+
+        if self._idle:
+            self._idle.pop()
+        else:
+            self._start_thread(self._work)
+            self._thread_count += 1
+        self._ready.put(execution)
+
+    def _work(self) -> None:
+        while execution := self._ready.get():
+            settlement = self._context.copy().run(self._outcomes.run, execution)
+            # The report may bring the next job, which must find this thread idle.
+            self._idle.append(None)
+            self._finish(execution, settlement)
+
+    def _create_task(self, loop: EventLoop, execution: Execution, start_by: float) -> None:
+        # The loop's task factory could start the job eagerly, before it can be canceled.
+        job = asyncio.Task(self._work_async(loop, execution, start_by), loop=loop.loop, context=self._context.copy())
+        self._async_jobs[job] = execution.number
+        job.add_done_callback(self._forget_task)
+
+    async def _work_async(self, loop: EventLoop, execution: Execution, start_by: float) -> None:
+        job = asyncio.current_task()
+        assert job is not None
+        execution.cancel = functools.partial(loop.call_soon, job.cancel)
+        loop.heartbeat.record_progress()
+        if self._begin([execution], start_by):
+            self._finish(execution, await self._outcomes.run_async(execution))
+            loop.heartbeat.record_progress()
+
+    def _forget_task(self, job: asyncio.Task[None]) -> None:
+        # Another job can cancel a task before its first step. The dispatcher then releases it as not started.
+        self._executions.pop(self._async_jobs.pop(job), None)
+        if not job.cancelled() and (error := job.exception()):
+            self._fail(error)
+
+    def _configure_again(self, name: str) -> None:
+        """After a temporary failure, or a response from a proxy, the dispatcher asks again."""
+        try:
+            self.configure(name)
+        except MortarMQError as error:
+            is_temporary = isinstance(error, TRANSIENT) or (error.status is not None and error.code is None)
+            if not is_temporary and error.status != 404:
+                raise
+        finally:
+            self._configuring.discard(name)
+
+    def _start_thread(self, target: Callable[[], None]) -> None:
+        def run() -> None:
+            try:
+                target()
+            except BaseException as error:
+                self._fail(error)
+
+        # A job that ignores the end of the grace period must not keep the process alive.
+        threading.Thread(target=run, name="mortarmq", daemon=True).start()

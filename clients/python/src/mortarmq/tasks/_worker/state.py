@@ -1,0 +1,105 @@
+"""A dispatcher's records of its attempts and runners. All times are by `time.monotonic`."""
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any, Literal
+
+from ...message import log
+from .._definition import GROUP
+from .protocol import Command, Settlement, TaskInfo
+
+STOP_TIMEOUT = 1.0
+"""A job that has not stopped this long after it was told to is stuck."""
+BLOCKED_AFTER = 1.0
+"""A process or an event loop that has made no progress for this long is blocked."""
+
+StopCause = Literal["timeout", "cancel", "lost lease", "grace"]
+
+
+@dataclass(slots=True, eq=False)
+class Attempt:
+    """A leased job, from its receive until the broker has confirmed its settlement."""
+
+    number: int
+    task: TaskInfo
+    message: dict[str, Any]
+    """As the broker sent it."""
+    lease: float
+    """The length of its lease, in seconds."""
+    lease_ends_at: float
+    is_renewed: bool = True
+    runner: "RunnerState | None" = None
+    has_slot: bool = False
+    start_by: float = math.inf
+    started_at: float | None = None
+    has_returned: bool = False
+    """Whether its function has ended, so that it is too late to stop it."""
+    is_delayed: bool = False
+    """Whether another job may have blocked it, so that a timeout may not be its own fault."""
+    is_reported_slow: bool = False
+    stop_cause: StopCause | None = None
+    stop_by: float = math.inf
+    is_stuck: bool = False
+    settlement: Settlement | None = None
+
+    @property
+    def id(self) -> str:
+        return str(self.message["id"])
+
+    def warn(self, text: str) -> None:
+        log.warning("%s/%s: the job %s %s", self.task.name, GROUP, self.id, text)
+
+    def timeout_nack(self) -> Settlement | None:
+        """Its settlement, if it has exceeded its timeout by its own fault."""
+        if self.stop_cause != "timeout" or self.is_delayed:
+            return None
+        return Settlement("nack", f"HandlerTimeoutError: the handler exceeded its timeout of {self.task.timeout:g} s")
+
+
+@dataclass(slots=True, eq=False)
+class RunnerState:
+    free_slots: int
+    jobs_left: float = math.inf
+    """How many more jobs it may be given."""
+    send: Callable[[Command], None] | None = None
+    """`None` until the runner is ready."""
+    pid: int = 0
+    attempts: dict[int, Attempt] = field(default_factory=dict)
+    """The unfinished ones, by number."""
+    jobs_started: int = 0
+    heard_at: float = math.inf
+    """The time of its last heartbeat."""
+    is_blocked: bool = False
+    loop_blocked_for: float = 0
+    loop_holder: Attempt | None = None
+    """The attempt that blocks its event loop, if that is known."""
+    is_isolated: bool = False
+    """Whether it exists for one suspect."""
+    is_retired: bool = False
+    """Whether it gets no more jobs, and ends when its jobs have."""
+    kill_at: float = math.inf
+    exceeded_limit: str | None = None
+    """Describes the memory limit, once the process is above it."""
+
+    @property
+    def is_loop_blocked(self) -> bool:
+        return self.loop_blocked_for >= BLOCKED_AFTER
+
+    def capacity(self) -> int:
+        """How many jobs it can start now."""
+        if self.send is None or self.is_retired or self.is_blocked:
+            return 0
+        return int(max(min(self.free_slots, self.jobs_left), 0))
+
+    def started(self) -> list[Attempt]:
+        return [attempt for attempt in self.attempts.values() if attempt.started_at is not None]
+
+    def command(self, command: Command) -> None:
+        assert self.send is not None, "a runner gets commands only when it is ready"
+        self.send(command)
+
+
+def list_ids(attempts: list[Attempt]) -> str:
+    """For the log."""
+    return ", ".join(f"{attempt.id} of {attempt.task.name}" for attempt in attempts) or "none"
