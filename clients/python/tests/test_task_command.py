@@ -4,14 +4,20 @@ import os
 import signal
 import subprocess
 import sys
-from contextlib import ExitStack, suppress
+import tomllib
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
 
 import pytest
 
 from harness import until
+from mortarmq import Client
+from mortarmq.tasks import App, JobFailedError
+from mortarmq.testing import Broker
 
 PROGRAM = """
-import asyncio, os, pathlib, time
+import asyncio, atexit, ctypes, logging, multiprocessing, os, pathlib, ssl, subprocess, time
+from mortarmq import Client
 from mortarmq.tasks import App
 
 app = App()
@@ -26,6 +32,41 @@ def wait(file: str) -> int:
 @app.task(max_attempts=1)
 async def fail() -> None:
     raise KeyError("user")
+
+other = App()
+
+@other.task(max_attempts=1)
+def children() -> list[int | None]:
+    processes = [multiprocessing.get_context(it).Process(target=time.sleep, args=(600,)) for it in ("fork", "spawn")]
+    program = subprocess.Popen(["sleep", "600"])
+    program.terminate()
+    for process in processes:
+        process.start()
+        process.terminate()
+        process.join()
+    return [program.wait(), *(process.exitcode for process in processes)]
+
+@other.task(max_attempts=1, timeout=1)
+def convert() -> None:
+    subprocess.run(["sh", "-c", "touch running-$$; exec sleep 600"])
+
+@other.task(max_attempts=1)
+def crash() -> None:
+    ctypes.string_at(0)
+
+@other.task
+def measure(text: str) -> int:
+    return len(text)
+
+def with_logging():
+    logging.basicConfig(filename="app.log", format="app: %(message)s")
+    atexit.register(logging.warning, "cleaned up")
+    return other
+
+def with_context():
+    secure = App(Client(tls_ca=ssl.create_default_context(cafile=os.environ["CA"])))
+    secure.task(measure.__wrapped__)
+    return secure
 
 stuck = App()
 
@@ -135,6 +176,60 @@ def test_processes_end_with_their_parent(launch):
     assert parent.stderr.read() == ""
 
 
+def test_jobs_can_start_and_stop_processes(app, launch):
+    launch("shop:other")
+    assert enqueue(app, "children").result(50) == [-signal.SIGTERM] * 3
+
+
+def test_timeout_also_kills_the_programs_of_a_job(app, launch, tmp_path):
+    launch("shop:other")
+    with pytest.raises(JobFailedError, match="exceeded its timeout"):
+        enqueue(app, "convert").result(30)
+
+    def is_running(pid):
+        with suppress(OSError):
+            return ") Z " not in Path(f"/proc/{pid}/stat").read_text()
+
+    (program,) = running_pids(tmp_path)
+    until(lambda: not is_running(program))
+
+
+def test_segmentation_fault_names_its_job(app, launch):
+    worker = launch("shop:other")
+    job = enqueue(app, "crash")
+    with pytest.raises(JobFailedError, match="WorkerLostError: the job's process was killed by SIGSEGV"):
+        job.result(30)
+    read_until(worker, f"the job {job.id} failed")
+    assert enqueue(app, "measure", text="x" * 900_000).result(30) == 900_000
+
+
+def test_supervisor_logs_through_the_app_and_lets_it_clean_up(launch, tmp_path):
+    worker = launch("shop:with_logging")
+    log = tmp_path / "app.log"
+    until(lambda: log.exists() and f"app: worker {worker.pid} started" in log.read_text())
+
+    worker.terminate()
+    assert (worker.stderr.read(), worker.wait()) == ("", 0)
+    assert log.read_text().endswith("is stopping; running jobs: 0\napp: cleaned up\n")
+
+
+@pytest.mark.parametrize("target", ["shop:with_context", "shop:other"], ids=["context", "file"])
+def test_supervisor_uses_the_tls_settings_of_the_app(launch, tmp_path, monkeypatch, target):
+    subprocess.run([os.environ["MORTARMQ_BINARY"], "init"], cwd=tmp_path, check=True, capture_output=True)
+    config = tomllib.loads((tmp_path / "mortarmq.toml").read_text())
+    ca = str(tmp_path / "mortarmq-ca.pem")
+    with Broker(**{name: str(tmp_path / config[name]) for name in ("tls_cert", "tls_key")}) as broker:
+        url = f"https://127.0.0.1:{broker.url.rpartition(':')[2]}"
+        monkeypatch.setenv("MORTARMQ_URL", url)
+        monkeypatch.setenv("CA" if target == "shop:with_context" else "MORTARMQ_TLS_CA", ca)
+        worker = launch(target, "--task", "measure")
+
+        with closing(App(Client(url, tls_ca=ca))) as app:
+            assert enqueue(app, "measure", text="abc").result(30) == 3
+        worker.terminate()
+        assert worker.wait() == 0
+
+
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
@@ -143,6 +238,7 @@ def test_processes_end_with_their_parent(launch):
         ("shop:wait", "is not a mortarmq.tasks.App"),
         ("shop --task wiat", "no task named wiat; it has wait, fail"),
         ("shop --concurrency 0", "at least 1"),
+        ("shop --max-memory 512", "a size with a unit"),
     ],
 )
 def test_mistakes_are_named(launch, arguments, text):

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from harness import until
-from mortarmq import ConflictError, Outgoing
+from mortarmq import Client, ConflictError, Outgoing
 from mortarmq._operations import get_topic
 from mortarmq.tasks import App, JobFailedError, TaskWorker
 
@@ -267,8 +267,8 @@ def test_long_chain_is_read_once(release, monkeypatch):
             jobs[0].result(0)
 
     requests = []
-    send = app.client._send
-    monkeypatch.setattr(app.client, "_send", lambda request: requests.append(request) or send(request))
+    send = Client._send
+    monkeypatch.setattr(Client, "_send", lambda client, request: requests.append(request) or send(client, request))
     for job in jobs:
         assert job.result(30) == 1199
         assert len(requests) <= 2 * len(jobs)

@@ -1,15 +1,19 @@
-"""How a worker shares its slots among tasks, and how it stops jobs."""
+"""How a worker shares its slots among tasks, stops jobs, and outlasts their failures."""
 
 import asyncio
+import dataclasses
+import logging
+import sys
 import threading
 import time
 from collections import Counter
 from contextlib import suppress
 
+import httpx
 import pytest
 
 from harness import until
-from mortarmq import Client, UnreachableError
+from mortarmq import Client, JobConflictError, RefusedError, UnreachableError
 from mortarmq.tasks import App, JobFailedError, TaskWorker, current_job
 
 
@@ -260,6 +264,115 @@ def test_worker_outlasts_an_outage_but_not_a_wrong_address(app, serve, mortarmq_
 
     mortarmq_broker.restart()
     assert task.enqueue().result(30) == "ran"
+
+
+@dataclasses.dataclass(frozen=True)
+class Frozen(Exception):
+    code: int = 51
+
+
+class Unprintable(Exception):
+    def __str__(self):
+        raise SystemExit
+
+
+class Unreadable(Exception):
+    def __getattribute__(self, name):
+        raise RuntimeError(name)
+
+
+@pytest.mark.parametrize("kind", [Frozen, Unprintable, Unreadable, SystemExit, KeyboardInterrupt, GeneratorExit])
+def test_any_exception_fails_only_its_job(app, serve, kind, monkeypatch):
+    # pytest's handler would fail the test if it cannot format a record.
+    monkeypatch.setattr(logging.getLogger("mortarmq"), "propagate", False)
+
+    @app.task(max_attempts=1)
+    def blocking():
+        raise kind
+
+    @app.task(max_attempts=1)
+    async def awaiting():
+        raise kind
+
+    run = serve(concurrency=1)
+    for task in (blocking, awaiting) * 2:
+        with pytest.raises(JobFailedError, match=kind.__name__):
+            task.enqueue().result(30)
+    assert not run.done()
+
+
+def test_no_async_job_ends_the_event_loop(app, serve):
+    async def leave():
+        sys.exit(2)
+
+    @app.task(max_attempts=1)
+    async def exits():
+        await asyncio.gather(leave())
+
+    @app.task
+    async def stops():
+        asyncio.get_running_loop().call_soon(sys.exit)
+        asyncio.get_running_loop().stop()
+        await asyncio.sleep(0.01)
+        return "ran"
+
+    serve()
+    with pytest.raises(JobFailedError, match="SystemExit: 2"):
+        exits.enqueue().result(30)
+    assert [stops.enqueue().result(30) for _ in range(2)] == ["ran"] * 2
+
+
+def test_cancel_interrupts_running_async_and_blocking_jobs(app, serve):
+    started, stopped = [], []
+
+    @app.task(lease=1)
+    def spinning():
+        started.append(None)
+        try:
+            while True:
+                time.sleep(0.01)
+        finally:
+            stopped.append(current_job().lease_lost)
+
+    @app.task(lease=1)
+    async def awaiting():
+        started.append(None)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            stopped.append(current_job().lease_lost)
+
+    first, second = spinning.enqueue(), awaiting.enqueue()
+    serve()
+    until(lambda: len(started) == 2)
+    with pytest.raises(JobConflictError, match="running=True"):
+        first.cancel()
+
+    assert first.cancel(running=True)["state"] == "canceled"
+    assert app.client.cancel_batch([second.id], running=True)[0]["status"] == 200
+    until(lambda: stopped == [True, True])
+    until(lambda: not any(app.client.get_group(task.name)["in_flight"] for task in (spinning, awaiting)))
+    assert len(started) == 2
+
+
+def test_threads_do_not_grow_with_the_tasks(app, serve):
+    tasks = [app.task(lambda: None, name=f"task{number}") for number in range(20)]
+    jobs = [task.enqueue() for task in tasks]
+    before = threading.active_count()
+    serve(concurrency=1)
+    until(lambda: all(job.status()["state"] == "acked" for job in jobs))
+    # The thread of `run`, four lanes, and one for the jobs.
+    assert threading.active_count() <= before + 6
+
+
+def test_worker_names_the_release_that_it_needs(relay):
+    refusal = httpx.Response(404, json={"error": "no such route", "code": "NOT_FOUND", "outcome": "refused"})
+    relay.intercept = lambda route, forward: refusal if route == "work" else forward()
+    app = App(Client(relay.url))
+    app.task(lambda: None, name="needs-an-upgrade")
+    for run in (TaskWorker(app).run, app.drain):
+        with pytest.raises(RefusedError, match=r"need MortarMQ 0\.5\.0"):
+            run()
 
 
 def test_worker_logs_each_outage_once(app, serve, mortarmq_broker, caplog):

@@ -518,3 +518,20 @@ def test_bad_handler_fails_at_once(topic, broker):
     for handler in [None, lambda: None, lambda message, ack: None]:
         with pytest.raises(TypeError, match="handler must be a function"):
             Worker(Client(broker.url), topic, handler)
+
+
+@pytest.mark.parametrize("status", [200, 401, 404])
+def test_a_response_from_a_proxy_is_an_outage(client, connect, relay, topic, drain, status):
+    pages = []
+
+    def intercept(route, forward):
+        return pages.pop() if pages else forward()
+
+    def handle(message):
+        causes.append(message.cause)
+        pages.extend([httpx.Response(status, json={"message": "no backend"})] * 4)
+
+    causes, relay.intercept = [], intercept
+    client.publish_batch(topic, [1, 2])
+    drain(topic, handle, client=connect(relay.url))
+    assert causes == ["first"] * 2

@@ -37,7 +37,7 @@ class Hello(TypedDict):
     timeout: float
     tls_ca: str | None
     needs_relay: bool
-    """Whether its client has an SSL context, which cannot leave its process."""
+    """Whether the app has TLS settings that cannot leave its process."""
     log_level: int
     has_log_handlers: bool
 

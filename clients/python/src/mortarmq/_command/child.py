@@ -128,11 +128,15 @@ def _hello(client: Client, tasks: Sequence[Definition], has_log_handlers: bool) 
         headers=nodes.headers,
         timeout=nodes.timeout,
         tls_ca=None if not ca or isinstance(ca, ssl.SSLContext) else os.path.abspath(os.path.expanduser(ca)),
-        # The app may also have changed which certificates Python trusts by default.
-        needs_relay=uses_tls and (isinstance(ca, ssl.SSLContext) or type(nodes.tls).__module__ != "ssl"),
+        needs_relay=uses_tls and (isinstance(ca, ssl.SSLContext) or _default_trust() != _TRUST_BEFORE_APP),
         log_level=log.getEffectiveLevel(),
         has_log_handlers=has_log_handlers,
     )
+
+
+def _default_trust() -> object:
+    """An app can change it by setting `SSL_CERT_FILE`, or with a package such as truststore."""
+    return ssl.get_default_verify_paths(), ssl.SSLContext, ssl.create_default_context
 
 
 def _ignore_stop_signals() -> None:
@@ -175,3 +179,6 @@ def _load_app(target: str) -> App:
     if not isinstance(app, App):
         raise _UsageError(f"{module_name}:{name or 'app'} is not a mortarmq.tasks.App, or a function that returns one")
     return app
+
+
+_TRUST_BEFORE_APP = _default_trust()

@@ -7,12 +7,12 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
 from .._consumer.signals import STOP_SIGNALS
+from ..tasks._worker.clock import monotonic
 from ..tasks._worker.state import RunnerState
 from .channel import CHILD_VARIABLE, Channel, Orders
 from .system import kill_tree
@@ -34,7 +34,7 @@ class Child:
         self.channel = Channel(own)
         self.runner = runner
         self.is_first = tasks is None
-        self.started_at = time.monotonic()
+        self.started_at = monotonic()
         self.exit_by = math.inf
         """Is set when it is told to exit."""
         self.is_killed = False

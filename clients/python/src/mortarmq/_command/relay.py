@@ -1,6 +1,6 @@
 """Sends the supervisor's requests from a child that runs no job.
 
-It is used only if the app's client has its own SSL context, whose keys and settings cannot be copied to the supervisor.
+It is used only if the app has its own SSL context, whose keys and settings cannot be copied to the supervisor.
 """
 
 import os

@@ -8,7 +8,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from contextlib import ExitStack, suppress
 from typing import Any
 
@@ -17,6 +16,7 @@ from .._fork import PerProcess
 from ..client import Client
 from ..errors import MortarMQError
 from ..message import log
+from ..tasks._worker.clock import monotonic
 from ..tasks._worker.lanes import Lanes
 from ..tasks._worker.local import TICK
 from ..tasks._worker.monitor import Monitor
@@ -64,7 +64,7 @@ class Supervisor:
         self._resources = ExitStack()
         self._is_signaled = False
         self._has_logged_stop = False
-        self._ticked_at = time.monotonic()
+        self._ticked_at = monotonic()
         self._measured_at = -math.inf
         self._restart_at = -math.inf
         self._start_failures = 0
@@ -107,7 +107,7 @@ class Supervisor:
             self._resources.callback(server.socket.close)
 
     def _is_alive(self) -> bool:
-        return time.monotonic() < self._ticked_at + _ALIVE_TIMEOUT
+        return monotonic() < self._ticked_at + _ALIVE_TIMEOUT
 
     def _is_ready(self) -> bool:
         is_serving = any(child.is_serving for child in self._children) and not self._pool.is_stopping
@@ -116,7 +116,7 @@ class Supervisor:
     def _read_events(self, until: float) -> None:
         by_descriptor = {child.channel.socket.fileno(): child for child in self._children if child.channel.is_open}
         poll = select.poll()
-        while (left := until - time.monotonic()) > 0:
+        while (left := until - monotonic()) > 0:
             for descriptor, child in by_descriptor.items():
                 poll.register(descriptor, select.POLLIN | (select.POLLOUT if child.channel.has_unsent else 0))
 
@@ -135,7 +135,7 @@ class Supervisor:
             return False
 
         with self._monitor:
-            now = time.monotonic()
+            now = monotonic()
             for message in messages:
                 if message[0] == "hello":
                     self._welcome(child, json.loads(message[1]), now)
@@ -148,7 +148,7 @@ class Supervisor:
     def _tick(self) -> bool:
         """Returns whether the command has ended."""
         # The clock comes first: a job whose `started` is not read after this has not started in time.
-        now = self._ticked_at = time.monotonic()
+        now = self._ticked_at = monotonic()
         statuses = {child: child.process.poll() for child in self._children}
         with self._monitor:
             for child, status in statuses.items():
@@ -313,7 +313,7 @@ class Supervisor:
         """A child that may never emit the record does not get it."""
         if self._hello and self._hello["has_log_handlers"]:
             for child in self._children.copy():
-                is_responsive = time.monotonic() - child.runner.heard_at < 0.5 and child.runner.kill_at == math.inf
+                is_responsive = monotonic() - child.runner.heard_at < 0.5 and child.runner.kill_at == math.inf
                 if child.is_serving and is_responsive:
                     child.send(("log", fields))
                     return True
@@ -321,7 +321,7 @@ class Supervisor:
 
     def _fail(self, text: str, status: int = 1) -> None:
         with self._monitor:
-            self._pool.stop(time.monotonic(), _Failure(text, status))
+            self._pool.stop(monotonic(), _Failure(text, status))
 
     def _kill_all(self) -> None:
         for child in self._children:

@@ -74,7 +74,9 @@ def _wait_for_slot(worker: LocalWorker) -> bool:
     dispatcher = worker.dispatcher
 
     def is_idle() -> bool:
-        return not dispatcher.busy_slots and not any(attempt.settlement for attempt in dispatcher.leases.held)
+        # In an outage, the next receive raises the error.
+        is_settled = dispatcher.leases.failing_tasks or not any(it.settlement for it in dispatcher.leases.held)
+        return bool(is_settled) and not dispatcher.busy_slots
 
     while not dispatcher.is_stopping:
         worker.tick()

@@ -27,13 +27,14 @@ from .._operations import segments
 from .._operations.jobs import ENDED
 from .._retry import Request, error_of_item, is_certificate_error, is_temporary
 from ..client import Client
-from ..errors import MortarMQError, UnavailableError
+from ..errors import InvalidRequestError, MortarMQError, UnavailableError
 from ..message import log
 from ._definition import GROUP
 
 _LANES = 4
 _IDS_MAX = 1000
 """The broker's limit on one request."""
+_ID_LENGTH_MAX = 100
 _LONG_WAIT = 5.0
 _SHORT_WAIT = 0.05
 _RETRY_PAUSE = 0.25
@@ -73,7 +74,8 @@ class Results:
 
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
-        self._changed = threading.Condition()
+        self._lock = threading.RLock()
+        self._changed = threading.Condition(self._lock)
         self._waits = _Queries()
         self._reads = _Queries()
         self._lanes = 0
@@ -86,22 +88,22 @@ class Results:
     @contextmanager
     def query(self, job_id: str, *, waits: bool) -> Iterator[Query]:
         """Gets the job once it has ended if it `waits`, and otherwise in any state."""
-        segments([job_id], "a job")
+        _check_id(job_id)
         queries = self._waits if waits else self._reads
         query = Query()
         try:
-            with self._changed:
+            with self._lock:
                 queries.by_id.setdefault(job_id, set()).add(query)
                 self._enqueue(queries, job_id)
                 self._wake_lane()
             yield query
         finally:
-            with self._changed:
+            with self._lock:
                 self._withdraw(queries, job_id, query)
 
     def close(self) -> None:
         """Ends the idle lanes with their connections."""
-        with self._changed:
+        with self._lock:
             self._closes += 1
             self._changed.notify_all()
 
@@ -126,13 +128,14 @@ class Results:
     def _serve(self) -> None:
         """Runs one lane."""
         client = Client._sharing(self._nodes, None)
+        queries = self._waits
         while True:
-            with self._changed:
+            with self._lock:
                 if not self._wait_for_ids():
                     client.close()
                     self._lanes -= 1
                     return
-                queries = self._reads if self._reads.queue else self._waits
+                queries = self._next_queries(queries)
                 ids = self._take(queries)
                 wait = self._choose_wait() if queries is self._waits else None
                 # A query that joins a read in flight could get a state from before its call.
@@ -157,6 +160,11 @@ class Results:
     def _has_ids(self) -> bool:
         return bool(self._reads.queue or self._waits.queue)
 
+    def _next_queries(self, previous: _Queries) -> _Queries:
+        """Reads and waits take turns."""
+        other = self._reads if previous is self._waits else self._waits
+        return other if other.queue else previous
+
     def _choose_wait(self) -> float:
         wait = _LONG_WAIT if self._lanes_by_wait[_LONG_WAIT] < _LANES - 1 else _SHORT_WAIT
         self._lanes_by_wait[wait] += 1
@@ -173,7 +181,7 @@ class Results:
         return ids
 
     def _give_back(self, queries: _Queries, ids: list[str], wait: float | None, *, has_expired: bool) -> None:
-        with self._changed:
+        with self._lock:
             if wait:
                 self._lanes_by_wait[wait] -= 1
             queries.in_flight.difference_update(ids)
@@ -188,7 +196,7 @@ class Results:
     def _deliver(self, queries: _Queries, askers: Mapping[str, set[Query]], answers: _Answers) -> int:
         """Returns how many queries it has settled. A wait outlasts an outage, and a read tries each node once."""
         settled = []
-        with self._changed:
+        with self._lock:
             for job_id, outcome in answers.items():
                 for query in list(askers.get(job_id, ())):
                     if isinstance(outcome, Exception) and _is_outage(outcome):
@@ -255,6 +263,12 @@ def results_of(client: Client) -> Results:
 def close_results(client: Client) -> None:
     if results := _by_client.get(client):
         results.get().close()
+
+
+def _check_id(job_id: str) -> None:
+    """One caller's id must not fail the request that it shares with others."""
+    if len(segments([job_id], "a job")) > _ID_LENGTH_MAX:
+        raise InvalidRequestError(f"{job_id[:_ID_LENGTH_MAX]!r} is not the id of a job")
 
 
 def _fetch_one(client: Client, job_id: str, wait: float | None) -> _Answers:

@@ -33,6 +33,9 @@ class Wait:
         execution = current_execution.get()
         self._execution = execution if execution and execution.is_running() else None
         self._has_given_up_slot = False
+        if self._execution:
+            # A job that must stop is about to get an exception, which must not hit the lanes' shared state.
+            self._execution.message.check_lease()
 
     def for_end(self, job_id: str, timeout: float) -> Steps[views.Job]:
         """Returns the job when it has ended, or its state after `timeout` seconds."""

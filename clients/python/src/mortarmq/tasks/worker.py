@@ -8,6 +8,7 @@ from .._consumer.signals import stop_on_signals
 from .._durations import Duration, seconds
 from ..message import log
 from ._definition import Definition
+from ._worker.clock import monotonic
 from ._worker.local import TICK, LocalWorker
 from .app import App
 
@@ -85,10 +86,10 @@ class TaskWorker:
             time.sleep(TICK)
             worker.tick()
             with worker.monitor:
-                worker.dispatcher.fail_if_exhausted(time.monotonic())
+                worker.dispatcher.fail_if_exhausted(monotonic())
 
         with worker.monitor:
-            worker.dispatcher.stop(time.monotonic())
+            worker.dispatcher.stop(monotonic())
             log_stop(os.getpid(), worker.dispatcher.unfinished)
 
 

@@ -5,7 +5,6 @@ A busy worker does not poll: each settlement also asks for the next jobs, which 
 
 import math
 import threading
-import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
 from typing import Any
@@ -16,6 +15,7 @@ from ..._retry import Request, error_of_item, is_temporary
 from ...client import Client
 from ...errors import InvalidRequestError, MortarMQError, NotFoundError, UnavailableError
 from ...message import log
+from .clock import monotonic
 from .dispatcher import Dispatcher, Receive
 from .leases import Result
 from .monitor import Monitor
@@ -63,7 +63,7 @@ class Lanes:
     def fail(self, error: BaseException) -> None:
         """Stops the worker."""
         with self._monitor:
-            self._dispatcher.stop(time.monotonic(), error)
+            self._dispatcher.stop(monotonic(), error)
 
     def is_done(self, *, are_jobs_done: bool) -> bool:
         """Whether a stopping worker may end. Call it inside the monitor.
@@ -71,7 +71,7 @@ class Lanes:
         The worker waits for its last poll, because the leases in a response on its way would otherwise expire.
         Transactions and settlements get the client's timeout.
         """
-        now = time.monotonic()
+        now = monotonic()
         if are_jobs_done or now > self._dispatcher.grace_ends_at + STOP_TIMEOUT:
             self._give_up_at = min(self._give_up_at, now + self._client._nodes.timeout)
         if now < self._poll_ends_at:
@@ -92,7 +92,7 @@ class Lanes:
         with self._monitor:
             if not (receive := self._dispatcher.begin_receive()):
                 return False
-            sent_at = time.monotonic()
+            sent_at = monotonic()
             self._poll_ends_at = sent_at + wait + STOP_TIMEOUT
 
         request = work_request([], receive, wait)
@@ -108,7 +108,7 @@ class Lanes:
         if len(response["errors"]) >= len(receive.topics):
             self._closed.wait(self._pause)
         elif wait and not response["messages"]:
-            self._closed.wait(sent_at + _EMPTY_POLL_INTERVAL - time.monotonic())
+            self._closed.wait(sent_at + _EMPTY_POLL_INTERVAL - monotonic())
         return bool(response["messages"])
 
     def _supervise(self, lane: Callable[[], None]) -> None:
@@ -141,7 +141,7 @@ class Lanes:
         while not self._closed.is_set():
             with self._monitor:
                 self._monitor.wait(lambda: queue or self._closed.is_set())
-                linger = dispatcher.dispatched_at + _LINGER - time.monotonic()
+                linger = dispatcher.dispatched_at + _LINGER - monotonic()
                 self._monitor.wait(lambda: not dispatcher.busy_slots or len(queue) >= BATCH_MAX, linger)
                 batch = self._leases.take(queue)
                 receive = dispatcher.begin_receive() if batch else None
@@ -155,7 +155,7 @@ class Lanes:
         failing_since: dict[str, float] = {}
         while not self._closed.wait(_CHECK_INTERVAL):
             with self._monitor:
-                failing_since = {name: failing_since.get(name, time.monotonic()) for name in self._leases.failing_tasks}
+                failing_since = {name: failing_since.get(name, monotonic()) for name in self._leases.failing_tasks}
             if failing_since:
                 self._renew_due(are_retries=True)
 
@@ -170,7 +170,7 @@ class Lanes:
         """Warns once for each task. An election is over before that, and an outage has its own line."""
         with self._monitor:
             for name in {attempt.task.name for attempt in self._leases.retries} & self._leases.failing_tasks.keys():
-                is_lasting = time.monotonic() > failing_since.get(name, math.inf) + _WARN_AFTER
+                is_lasting = monotonic() > failing_since.get(name, math.inf) + _WARN_AFTER
                 if is_lasting and not self._client._nodes.outage.is_down:
                     failing_since[name] = math.inf
                     problem = self._leases.failing_tasks[name]
@@ -200,14 +200,14 @@ class Lanes:
 
     def _renew_due(self, *, are_retries: bool) -> None:
         with self._monitor:
-            due = self._leases.due_renewals(time.monotonic(), are_retries=are_retries)
+            due = self._leases.due_renewals(monotonic(), are_retries=are_retries)
         for first in range(0, len(due), BATCH_MAX):
             self._renew_batch(due[first : first + BATCH_MAX])
 
     def _renew_batch(self, batch: Sequence[Attempt]) -> None:
         request = work_request([renewal_item(attempt) for attempt in batch], None)
         request.timeout = min(self._client._nodes.timeout, *(attempt.lease for attempt in batch))
-        sent_at = time.monotonic()
+        sent_at = monotonic()
         try:
             results = self._send(request)["results"]
         except MortarMQError as error:
@@ -216,7 +216,7 @@ class Lanes:
         with self._monitor:
             for attempt, result in zip(batch, results, strict=True):
                 if cause := self._leases.record_renewal(attempt, result, sent_at):
-                    self._dispatcher.stop_job(attempt, cause, time.monotonic())
+                    self._dispatcher.stop_job(attempt, cause, monotonic())
 
     def _result_of(self, error: MortarMQError) -> Result:
         """The result of each item of a failed request. An error such as revoked credentials stops the worker."""
@@ -246,7 +246,7 @@ class Lanes:
         return response
 
     def _accept(self, receive: Receive, response: Mapping[str, Any]) -> None:
-        self._dispatcher.accept(receive, response.get("messages", ()), time.monotonic())
+        self._dispatcher.accept(receive, response.get("messages", ()), monotonic())
         if "errors" not in response:
             return
 
@@ -262,6 +262,6 @@ class Lanes:
                 log.warning("%s: the topic was deleted with its jobs, and is created again", topic)
             self._dispatcher.configure(topic)
         elif not is_temporary(item["status"]):
-            self._dispatcher.stop(time.monotonic(), error_of_item(item))
+            self._dispatcher.stop(monotonic(), error_of_item(item))
         elif is_new:
             log.warning("%s: cannot receive jobs, and will keep trying: %s", topic, item.get("error"))

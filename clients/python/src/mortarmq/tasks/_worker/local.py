@@ -1,12 +1,12 @@
 """A dispatcher whose only runner is in its own process, so that it can neither kill a job nor outlive a crash."""
 
 import math
-import time
 from collections.abc import Sequence
 
 from ...client import Client
 from ...message import log
 from .._definition import Definition
+from .clock import monotonic
 from .dispatcher import Dispatcher
 from .lanes import Lanes
 from .monitor import Monitor
@@ -102,7 +102,7 @@ class LocalWorker:
         self.dispatcher.runner.send = self.runner.handle
 
     def tick(self) -> None:
-        now = time.monotonic()
+        now = monotonic()
         self.runner.send_heartbeat()
         with self.monitor:
             self.dispatcher.tick(now)
@@ -111,7 +111,7 @@ class LocalWorker:
         """Waits for the running jobs and their settlements, and ends all threads that no job holds."""
         try:
             with self.monitor:
-                self.dispatcher.stop(time.monotonic())
+                self.dispatcher.stop(monotonic())
             while not self._wait_for_end():
                 self.tick()
         finally:
@@ -124,4 +124,4 @@ class LocalWorker:
 
     def _handle(self, event: Event) -> None:
         with self.monitor:
-            self.dispatcher.handle(self.dispatcher.runner, event, time.monotonic())
+            self.dispatcher.handle(self.dispatcher.runner, event, monotonic())

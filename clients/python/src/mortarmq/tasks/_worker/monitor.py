@@ -1,8 +1,9 @@
 """The lock of a dispatcher, on which its threads also wait."""
 
 import threading
-import time
 from collections.abc import Callable
+
+from .clock import monotonic
 
 
 class Monitor:
@@ -29,9 +30,9 @@ class Monitor:
 
     def wait(self, condition: Callable[[], object], timeout: float | None = None) -> bool:
         """Leaves the `with` block until the condition holds, or until the timeout. Returns whether it holds."""
-        deadline = None if timeout is None else time.monotonic() + timeout
+        deadline = None if timeout is None else monotonic() + timeout
         while not condition():
-            left = -1 if deadline is None else deadline - time.monotonic()
+            left = -1 if deadline is None else deadline - monotonic()
             if deadline is not None and left <= 0:
                 return False
 

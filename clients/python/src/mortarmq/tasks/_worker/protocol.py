@@ -33,7 +33,7 @@ class TaskInfo(NamedTuple):
 
 
 Command = (
-    # Jobs of one task, as the broker sent them. They must start before the given `time.monotonic`.
+    # Jobs of one task, as the broker sent them. They must start before the given time.
     tuple[Literal["run"], list[tuple[int, dict[str, Any]]], float]
     # Interrupts an attempt, with its timeout if that is the cause.
     | tuple[Literal["stop"], int, float | None]

@@ -4,7 +4,6 @@ import asyncio
 import functools
 import queue
 import threading
-import time
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
 from typing import Any
@@ -15,6 +14,7 @@ from ...errors import MortarMQError
 from ...message import decode_delivery
 from .._definition import GROUP, Definition
 from .._topic import configure_schedule, configure_topic
+from .clock import monotonic
 from .event_loop import EventLoop
 from .execution import Execution
 from .outcome import Outcomes
@@ -121,7 +121,7 @@ class Runner:
         """Whether the jobs may run. Otherwise the dispatcher may already have released them."""
         numbers = [execution.number for execution in executions]
         self._report(("started", numbers))
-        if time.monotonic() <= start_by:
+        if monotonic() <= start_by:
             return True
 
         for number in numbers:

@@ -1,4 +1,4 @@
-"""A dispatcher's records of its attempts and runners. All times are by `time.monotonic`."""
+"""A dispatcher's records of its attempts and runners. All times are by `clock.monotonic`."""
 
 import math
 from collections.abc import Callable

@@ -1,0 +1,183 @@
+"""The decisions of a dispatcher, with a clock that the test sets and without a broker."""
+
+import itertools
+
+import pytest
+
+from mortarmq._command.arguments import Arguments
+from mortarmq._command.pool import Pool
+from mortarmq.tasks._worker.local import LocalDispatcher
+from mortarmq.tasks._worker.protocol import ACK, STOPPED, Settlement, TaskInfo
+
+TASKS = [TaskInfo("plain", None, False), TaskInfo("timed", 2, False), TaskInfo("async", 2, True)]
+GRACE = 10
+
+
+class Driver:
+    """Plays the broker, the runners and the supervisor. An attempt is named by the id of its job."""
+
+    def __init__(self, dispatcher):
+        self.dispatcher = dispatcher
+        self.dispatcher.tasks = {task.name: task for task in TASKS}
+        self.now = 0.0
+        self.commands = []
+        self.attempts = {}
+
+    def start_runners(self):
+        if isinstance(self.dispatcher, Pool):
+            self.dispatcher.add_replacements()
+        for runner in self.dispatcher.runners:
+            if runner.send is None:
+                runner.send = self.commands.append
+                if isinstance(self.dispatcher, Pool):
+                    self.dispatcher.begin_serving(runner, self.now)
+        return self.dispatcher.runners[-1]
+
+    def receive(self, topic, *ids, starts=True, **fields):
+        messages = [{"id": it, "topic": topic, "lease_ms": 3_600_000, "attempt": 1} | fields for it in ids]
+        self.dispatcher.accept(self.dispatcher.begin_receive(), messages, self.now)
+        self.attempts |= {attempt.id: attempt for attempt in self.dispatcher.leases.held}
+        for name in ids if starts else ():
+            if self.attempts[name].runner and self.attempts[name].runner.send:
+                self.start(name)
+
+    def start(self, name):
+        attempt = self.attempts[name]
+        self.dispatcher.handle(attempt.runner, ("started", [attempt.number]), self.now)
+
+    def report(self, event, name, *more):
+        attempt = self.attempts[name]
+        self.dispatcher.handle(attempt.runner, (event, attempt.number, *more), self.now)
+
+    def advance(self, seconds, *, is_blocked=False, loop_holder=None):
+        for step in range(1, int(seconds * 4) + 1):
+            self.now += 0.25
+            loop = (step / 4, self.attempts[loop_holder].number) if loop_holder else (0, None)
+            for runner in () if is_blocked else self.dispatcher.runners:
+                self.dispatcher.handle(runner, ("heartbeat", *loop), self.now)
+            self.dispatcher.tick(self.now)
+
+    def settled(self):
+        leases = self.dispatcher.leases
+        batch = leases.take(leases.settlements)
+        for attempt in batch:
+            leases.record_settlement(attempt, {"status": 204})
+        return {attempt.id: attempt.settlement.action for attempt in batch}
+
+
+@pytest.fixture
+def pool():
+    driver = Driver(Pool(Arguments("app", None, 3, 1, GRACE, None, None, None)))
+    driver.start_runners()
+    return driver
+
+
+def test_receives_never_ask_for_more_than_the_free_slots(pool):
+    pool.receive("plain", "a")
+    receive = pool.dispatcher.begin_receive()
+    assert (receive.max, receive.running, pool.dispatcher.begin_receive()) == (2, {"plain": 1}, None)
+
+
+def test_resuming_job_gets_a_slot_before_a_new_one(pool):
+    pool.receive("plain", "parent", "b", "c")
+    pool.report("waiting", "parent")
+    pool.receive("plain", "child")
+    pool.report("resuming", "parent")
+    assert pool.commands[-1][0] == "run"
+
+    pool.report("finished", "child", ACK)
+    assert (pool.commands[-1], pool.dispatcher.begin_receive()) == (("resume", pool.attempts["parent"].number), None)
+
+
+def test_job_that_has_not_started_in_time_is_released(pool):
+    pool.receive("plain", "late", starts=False)
+    pool.advance(1.25, is_blocked=True)
+    pool.start("late")
+    assert (pool.settled(), pool.dispatcher.begin_receive()) == ({"late": "release"}, None)
+
+
+def test_crash_charges_a_job_only_when_it_has_run_alone(pool):
+    pool.receive("plain", "a", "b")
+    pool.dispatcher.remove(pool.attempts["a"].runner, "was killed by SIGSEGV")
+    assert pool.settled() == {"a": "release", "b": "release"}
+
+    pool.start_runners()
+    pool.receive("plain", "a", "b")
+    isolated = pool.start_runners()
+    assert (isolated.is_isolated, pool.attempts["a"].runner, pool.attempts["b"].runner) == (True, isolated, None)
+
+    pool.start("a")
+    pool.dispatcher.remove(isolated, "was killed by SIGSEGV")
+    assert pool.settled() == {"a": "nack"}
+    assert "SIGSEGV" in pool.attempts["a"].settlement.reason
+
+
+def test_stuck_job_is_killed_after_its_neighbors(pool):
+    pool.receive("timed", "stuck")
+    pool.receive("plain", "quick", "slow")
+    runner = pool.attempts["stuck"].runner
+    pool.advance(3)
+    pool.report("finished", "quick", ACK)
+    assert (runner.is_retired, pool.dispatcher.must_kill(runner, pool.now)) == (True, False)
+
+    pool.advance(GRACE)
+    assert pool.dispatcher.must_kill(runner, pool.now)
+    pool.dispatcher.remove(runner, None)
+    assert pool.settled() == {"quick": "ack", "stuck": "nack", "slow": "release"}
+
+
+def test_timeout_in_a_blocked_process_charges_no_neighbor(pool):
+    pool.receive("timed", "a", "b")
+    pool.advance(2.5, is_blocked=True)
+    for name in "ab":
+        pool.report("finished", name, STOPPED)
+    assert pool.settled() == {"a": "release", "b": "release"}
+
+
+def test_blocked_loop_charges_only_its_holder(pool):
+    pool.receive("async", "holder", "neighbor")
+    pool.advance(2.5, loop_holder="holder")
+    assert pool.dispatcher.begin_receive().topics == ["plain", "timed"]
+
+    for name in ("holder", "neighbor"):
+        pool.report("finished", name, STOPPED)
+    assert pool.settled() == {"holder": "nack", "neighbor": "release"}
+
+
+def test_suspect_runs_alone_in_one_process():
+    local = Driver(LocalDispatcher(3, GRACE))
+    local.start_runners()
+    local.receive("plain", "other")
+    local.receive("plain", "suspect", "second", isolated=True)
+    local.report("finished", "other", ACK)
+    assert (local.attempts["suspect"].runner, local.dispatcher.begin_receive()) == (None, None)
+
+    assert local.settled() == {"second": "release", "other": "ack"}
+    local.advance(0.25)
+    assert (local.attempts["suspect"].has_slot, local.dispatcher.begin_receive()) == (True, None)
+
+
+def test_failing_task_is_settled_apart_from_the_others(pool):
+    leases = pool.dispatcher.leases
+    pool.receive("plain", "a", "b")
+    pool.receive("timed", "other")
+    pool.report("finished", "a", ACK)
+    (first,) = leases.take(leases.settlements)
+    for name in ("b", "other"):
+        pool.report("finished", name, ACK)
+
+    leases.record_settlement(first, {"status": 503})
+    assert ({attempt.id for attempt in leases.retries}, pool.settled()) == ({"a", "b"}, {"other": "ack"})
+
+
+def test_invalid_settlement_is_repeated_in_a_plainer_form(pool):
+    leases = pool.dispatcher.leases
+    pool.receive("plain", "a")
+    pool.report("finished", "a", Settlement("ack", result="1"))
+
+    sent = []
+    for attempt in itertools.chain.from_iterable(iter(lambda: leases.take(leases.settlements), [])):
+        sent.append(attempt.settlement)
+        leases.record_settlement(attempt, {"status": 400})
+    assert sent == [Settlement("ack", result="1"), Settlement("ack", "the broker has refused it"), ACK]
+    assert not leases.held
