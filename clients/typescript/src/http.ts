@@ -62,6 +62,11 @@ export async function exchange(
   }
 }
 
+/** The dispatcher or the function that sends requests. It changes when the application installs its own. */
+export function transportInUse(): unknown {
+  return findDispatcher() ?? fetch;
+}
+
 /** There is none on other runtimes, or if the application has replaced `fetch`, as tests and some frameworks do. */
 function findDispatcher(): Dispatcher | undefined {
   if (fetch !== checked.fetch) {

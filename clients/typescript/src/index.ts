@@ -11,7 +11,8 @@
 export type { Selection } from "./client/dead-letters.js";
 export type { ExchangeOptions, Routed, RouteOptions } from "./client/exchanges.js";
 export { Client } from "./client/index.js";
-export type { JobChange, JobFilter, JobId, JobOptions, ListOptions, Position, WaitOptions } from "./client/jobs.js";
+export type { CancelOptions, JobChange, JobFilter, JobId, JobOptions } from "./client/jobs.js";
+export type { ListOptions, Position, WaitOptions } from "./client/jobs.js";
 export type { PeekOptions } from "./client/pages.js";
 export type { BatchOptions } from "./client/publish.js";
 export type { ScheduleOptions } from "./client/schedules.js";

@@ -1,6 +1,9 @@
 /** The addresses of the nodes, and the credentials for them. */
 
+import { hostname } from "node:os";
+
 import { checkNames } from "./checks.js";
+import { exchange, type HttpRequest, type HttpResponse } from "./http.js";
 import type { Delivery } from "./message.js";
 import type { Request } from "./request.js";
 
@@ -62,10 +65,20 @@ export class Nodes {
     return this.#tracing;
   }
 
+  /** Sends one HTTP request to a node. */
+  exchange(url: string, request: HttpRequest, limitMs: number, signal?: AbortSignal): Promise<HttpResponse> {
+    return exchange(url, request, limitMs, signal);
+  }
+
   /** Moves to the next node, unless a concurrent request has done so. */
   failOver(failed: string): void {
     if (this.current === failed) this.current = this.urls[(this.urls.indexOf(failed) + 1) % this.urls.length] ?? failed;
   }
+}
+
+/** Names a worker to the broker, which shows it to the operator. */
+export function workerHeaders(): Record<string, string> {
+  return { "x-narad-client": `mortarmq-js ${encodeURIComponent(hostname()).slice(0, 96)}:${process.pid}` };
 }
 
 function baseUrl(text: string): string {

@@ -1,5 +1,8 @@
 /** Logs when a worker loses the broker, which the retries of its requests would otherwise hide. */
 
+import { setTimeout as sleep } from "node:timers/promises";
+
+import type { MortarMQError } from "./errors.js";
 import type { Nodes } from "./nodes.js";
 
 interface Logger {
@@ -56,6 +59,20 @@ export function logOutages(nodes: Nodes, logger: Logger): () => void {
     log.loggers.splice(log.loggers.indexOf(logger), 1);
     if (log.loggers.length === 0) logs.delete(nodes);
   };
+}
+
+interface Setback {
+  /** Completes the sentence "cannot ...". */
+  action: string;
+  error: MortarMQError;
+  warn: (text: string) => void;
+  signal?: AbortSignal;
+}
+
+/** Logs a temporary failure of a worker's request, unless its outage is already logged, and pauses. */
+export async function backOff(nodes: Nodes, { action, error, warn, signal }: Setback): Promise<void> {
+  if (!outageLogOf(nodes)?.isDown) warn(`cannot ${action}, and will keep trying: ${error.problem}`);
+  await sleep(Math.min(nodes.timeoutMs / 20, 1000), undefined, { signal });
 }
 
 const logs = new WeakMap<Nodes, OutageLog>();

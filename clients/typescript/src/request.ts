@@ -18,7 +18,7 @@ import {
   type MortarMQError,
   type RefusedError,
 } from "./errors.js";
-import { exchange, type HttpRequest, type HttpResponse } from "./http.js";
+import type { HttpRequest, HttpResponse } from "./http.js";
 import type { Delivery } from "./message.js";
 import type { Nodes } from "./nodes.js";
 import { outageLogOf } from "./outage.js";
@@ -36,6 +36,8 @@ export interface Request {
   isSingleAttempt?: boolean;
   /** Set if a stale response must cause a failover. A stale refusal is then an `UnavailableError`. */
   needsLeader?: boolean;
+  /** Set if the URLs are known to lead to a broker. A response of anything else, such as a proxy, is then an outage. */
+  hasConnected?: boolean;
   /** The time that the broker may take on purpose, in addition to the timeout. */
   waitMs?: number;
   /** Replaces the client's. */
@@ -60,6 +62,8 @@ export type Attempt = { body: unknown } | Failure;
 interface Failure {
   error: MortarMQError;
   isStale?: boolean;
+  /** Set if something else has responded in the place of a broker that was reachable before. */
+  isFromProxy?: boolean;
   retryAfterMs?: number;
 }
 
@@ -86,7 +90,7 @@ async function sendWithRetries<T>(nodes: Nodes, request: Request): Promise<T> {
     const limitMs = timeoutMs / 3 + (request.waitMs ?? 0);
     // A dispatcher may write this node's host into the headers.
     const headers = Object.assign({}, nodes.headers, request.headers);
-    return { url, sentAt, result: await attempt(url, target, { method, headers, body }, limitMs, request) };
+    return { url, sentAt, result: await attempt(nodes, url, target, { method, headers, body }, limitMs, request) };
   };
 
   const failures = new Map<string, MortarMQError>();
@@ -133,7 +137,7 @@ async function sendWithRetries<T>(nodes: Nodes, request: Request): Promise<T> {
     if (!retryAfterMs) nodes.failOver(url);
 
     const pauseMs = Math.max(backoffMs(count / nodes.urls.length, timeoutMs), retryAfterMs);
-    const isHopeless = errors.length === nodes.urls.length && errors.every(({ remedy }) => remedy === TLS_REMEDY);
+    const isHopeless = errors.length === nodes.urls.length && errors.every(isUntrusted);
     if (isHopeless || request.isSingleAttempt || performance.now() + pauseMs >= deadline) {
       // A response says more about the cluster than a node that is down.
       throw final(errors.find(({ status }) => status) ?? error, unknown);
@@ -146,9 +150,9 @@ function recordReachability(nodes: Nodes, url: string, result: Attempt): void {
   const log = outageLogOf(nodes);
   if (!log) return;
 
-  if ("body" in result || result.error.status) {
+  if ("body" in result || (result.error.status && !result.isFromProxy)) {
     log.recordResponse(url);
-  } else if (result.error instanceof UnreachableError && result.error.remedy !== TLS_REMEDY) {
+  } else if (result.isFromProxy || (result.error instanceof UnreachableError && !isUntrusted(result.error))) {
     log.recordFailure(url, result.error.problem);
   }
 }
@@ -156,6 +160,11 @@ function recordReachability(nodes: Nodes, url: string, result: Attempt): void {
 /** Whether the same request can succeed later. */
 export function isTransient(error: unknown): error is MortarMQError {
   return error instanceof OutcomeUnknownError || error instanceof UnavailableError || error instanceof UnreachableError;
+}
+
+/** Whether a node's certificate was rejected, which no retry changes. */
+export function isUntrusted({ remedy }: MortarMQError): boolean {
+  return remedy === TLS_REMEDY;
 }
 
 export function upgradeRemedy(release: string): string {
@@ -197,16 +206,17 @@ export function transaction(
 }
 
 async function attempt(
+  nodes: Nodes,
   url: string,
   target: string,
   request: HttpRequest,
   limitMs: number,
-  { signal, readHeaders }: Request,
+  { signal, readHeaders, hasConnected }: Request,
 ): Promise<Attempt> {
   signal?.throwIfAborted();
   let response: HttpResponse;
   try {
-    response = await exchange(url + target, request, limitMs, signal);
+    response = await nodes.exchange(url + target, request, limitMs, signal);
   } catch (error) {
     signal?.throwIfAborted();
     return { error: errorWithoutResponse(url, error as SystemError) };
@@ -214,7 +224,8 @@ async function attempt(
 
   const { status, text } = response;
   if (status >= 300 && status < 400) {
-    return { error: new InvalidRequestError(`${url} responded with a redirect`, { remedy: UnreachableError.remedy }) };
+    const Refusal = hasConnected ? UnreachableError : InvalidRequestError;
+    return { error: new Refusal(`${url} responded with a redirect`, { remedy: UnreachableError.remedy }) };
   }
   const body = parseJson(target.includes("_encoding=base64") ? quoteLongIds(text) : text);
   for (const warning of body?.warnings ?? []) warn(warning);
@@ -222,10 +233,15 @@ async function attempt(
   if (fields) return { body: fields };
   if (status === 204 || (status < 300 && body)) return { body };
   const retryAfterMs = status === 429 ? 1000 * Number(response.header("retry-after")) || 0 : 0;
-  return { error: errorOfResponse(url, status, body, text), isStale: body?.stale, retryAfterMs };
+  const error = errorOfResponse(url, status, body, text);
+  if (!hasConnected || error.code || error.remedy === PROXY_LIMIT_REMEDY || body?.acked) {
+    return { error, isStale: body?.stale, retryAfterMs };
+  }
+  const outage = error.outcome === "unknown" ? error : new UnreachableError(error.problem, { status });
+  return { error: outage, isFromProxy: true, retryAfterMs };
 }
 
-interface SystemError extends Error {
+export interface SystemError extends Error {
   code?: string;
   syscall?: string;
   cause?: SystemError;

@@ -85,7 +85,7 @@ export class Worker {
     this.#work = {
       handler,
       duplicates,
-      settleResult(_lease, result) {
+      settleResult(result) {
         warnIfSuspicious(result);
         return ACK;
       },
@@ -131,7 +131,7 @@ export class Worker {
   }
 
   #settleError({ topic, partition, sequence, attempt }: Delivery, error: unknown): Settlement {
-    if (isVerdict(error)) return failureSettlement(error, { reason: truncate(error.message, REASON_MAX) });
+    if (isVerdict(error)) return failureSettlement(error, truncate(error.message, REASON_MAX));
 
     const text = `mortarmq: the handler failed for ${topic} ${partition}:${sequence}, attempt ${attempt}`;
     this.#options.logger.error(text, error);

@@ -26,7 +26,7 @@ function application(t) {
         if (blocks) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 10);
         else await sleep(10);
       }
-      return process.pid;
+      return { pid: process.pid, ppid: process.ppid };
     });
     setInterval(() => {}, 1000);`;
   const directory = writeFiles(t, { "tasks.js": source });
@@ -57,7 +57,7 @@ test("SIGTERM finishes the running job", async (t) => {
   await until(() => count(worker, "is stopping"));
   go();
   assert.equal(await worker.exited, 0);
-  assert.equal(await job.result(), worker.child.pid);
+  assert.equal((await job.result()).ppid, worker.child.pid);
 });
 
 test("a blocked worker leaves jobs to an idle one", async (t) => {
@@ -83,7 +83,7 @@ test("processes run blocking jobs in parallel", async (t) => {
   worker.child.kill("SIGTERM");
   go();
   assert.equal(await worker.exited, 0);
-  assert.notEqual(await jobs[0].result(), await jobs[1].result());
+  assert.notEqual((await jobs[0].result()).pid, (await jobs[1].result()).pid);
 });
 
 test("no process is left behind", async (t) => {
@@ -124,15 +124,16 @@ for (const processes of ["1", "2"]) {
   });
 }
 
-test("timeoutMs lets a job block for more than five leases", async (t) => {
+test("in one process, timeoutMs lets a job block for more than five leases", async (t) => {
   const run = async (timeoutMs) => {
     const name = newName();
     const source = `
       import { App } from "mortarmq/tasks";
       export const app = new App();
       app.task("${name}", { leaseMs: 1000, maxAttempts: 1, timeoutMs: ${timeoutMs} }, () =>
-        Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 7000));`;
-    const worker = startNode(t, writeFiles(t, { "tasks.js": source }), COMMAND, "tasks.js");
+        Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 7000));
+      await app.run();`;
+    const worker = startNode(t, writeFiles(t, { "tasks.js": source }), "tasks.js");
     // A long poll shows that the standby thread has started, which can take a whole lease on a busy machine.
     await until(async () => count(worker, "serves") && polls(name));
     return { worker, job: await new App(client).task(name, () => {}).enqueue() };

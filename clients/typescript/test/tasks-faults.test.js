@@ -6,7 +6,7 @@ import { Client, Reject } from "mortarmq";
 import { App } from "mortarmq/tasks";
 import { Broker } from "mortarmq/testing";
 
-import { gate, newLogger, newName, warnings, work } from "./support-tasks.js";
+import { gate, newLogger, newName, polls, warnings, work } from "./support-tasks.js";
 import { broker, client, failure, serve, stub, until } from "./support.js";
 
 /** A client whose requests pass a proxy. `intercept` can delay or destroy each response of the broker. */
@@ -16,57 +16,54 @@ async function proxied(t, intercept, options) {
     const init = { method, body: body.length > 0 ? body : undefined, headers: { ...headers, host: "127.0.0.1" } };
     const reply = await fetch(broker.url + request.url, init).catch(() => Response.error());
     const text = await reply.text();
-    await intercept(request.url, text, response);
+    await intercept(request.url, text, response, body.toString());
     response.writeHead(reply.status || 502).end(text);
   });
   return new Client({ urls: url, token: "", ...options });
 }
 
-for (const state of ["stopping", "busy"]) {
-  test(`a ${state} worker releases a job that is on its way`, async (t) => {
-    const [polled, leased, finish] = [gate(), gate(), gate()];
-    const own = await proxied(t, async (url, text) => {
-      if (!url.includes(`/${task.name}/consume`)) return;
-      polled.open();
-      if (!text.includes("receipt_handle")) return;
-      leased.open();
-      await sleep(1300);
-    });
-    const app = new App(own);
-    const slow = app.task(newName(), () => finish);
-    const task = app.task(newName(), { maxAttempts: 1 }, () => {});
-    const { stop } = await work(t, app);
-    await polled;
-
-    const job = await task.enqueue();
-    await leased;
-    await (state === "busy" ? slow.enqueue() : stop());
-    await until(async () => (await job.status()).state === "pending", 4000).finally(finish.open);
-    assert.equal((await job.status()).attempts, 0);
+test("a stopping worker releases a job that is on its way", async (t) => {
+  const [polled, leased] = [gate(), gate()];
+  const own = await proxied(t, async (url, text) => {
+    if (url !== "/v1/work") return;
+    polled.open();
+    if (!text.includes("receipt_handle")) return;
+    leased.open();
+    await sleep(1300);
   });
-}
+  const app = new App(own);
+  const task = app.task(newName(), { maxAttempts: 1 }, () => {});
+  const { stop } = await work(t, app);
+  await polled;
+
+  const job = await task.enqueue();
+  await leased;
+  await stop();
+  await until(async () => (await job.status()).state === "pending", 4000);
+  assert.equal((await job.status()).attempts, 0);
+});
 
 test("a worker with many tasks waits for its longer polls", async (t) => {
   const waits = new Set();
   const [leased, polled] = [gate(), gate()];
-  const own = await proxied(t, async (url, text) => {
-    // On a busy machine, the first turn of any one task can end before it has polled.
-    if (url.includes("/consume")) waits.add(/wait=(\d+)/.exec(url)[1]);
-    if (!url.includes(`/${tasks[0].name}/consume`)) return;
+  const own = await proxied(t, async (url, text, _response, body) => {
+    if (url !== "/v1/work" || !body.includes("wait_ms")) return;
+    waits.add(JSON.parse(body).receive.wait_ms);
     polled.open();
     if (!text.includes("receipt_handle")) return;
     leased.open();
     await sleep(2300);
   });
   const app = new App(own);
-  const tasks = Array.from({ length: 50 }, () => app.task(newName(), () => {}));
+  const tasks = Array.from({ length: 250 }, () => app.task(newName(), () => {}));
   const { stop } = await work(t, app, { concurrency: 50 });
   await polled;
+  await until(() => polls(tasks[0].name));
 
   const job = await tasks[0].enqueue();
   await leased;
   await stop();
-  assert.deepEqual([...waits].sort(), ["0", "2500"]);
+  assert.deepEqual([...waits].sort(), [0, 2500]);
   assert.equal((await job.status()).state, "pending");
 });
 
@@ -106,35 +103,39 @@ test("a mistaken result fails only its attempt", async (t) => {
   assert.equal(await run(3), "fine");
 });
 
-test("a suspected job pauses only its task", async (t) => {
-  const suspect = (text) =>
-    text.replace(/"attempt":1/, '"attempt":3').replace(/"cause":"\w+"/, '"cause":"lease_expired"');
-  const own = await proxied(t, (url, text, response) => {
+test("a suspected job runs alone", async (t) => {
+  const own = await proxied(t, (_url, text, response) => {
     const end = response.end.bind(response);
-    if (url.includes(`/${crashing.name}/consume`)) response.end = () => end(suspect(text));
+    if (text.includes(`"topic":"${crashing.name}"`)) {
+      response.end = () => end(text.replace('"receipt_handle"', '"isolated":true,"receipt_handle"'));
+    }
   });
   const app = new App(own);
-  const finish = gate();
-  const attempts = [];
-  const crashing = app.task(newName(), (_input, { attempt }) => (attempts.push(attempt), finish));
-  const other = app.task(newName(), () => "ran");
-  await work(t, app, { concurrency: 2 });
-  await crashing.enqueue();
-  await until(() => attempts.length > 0);
-  const next = await crashing.enqueue();
+  const [first, suspect] = [gate(), gate()];
+  const events = [];
+  const crashing = app.task(newName(), () => (events.push("suspect"), suspect));
+  const other = app.task(newName(), (name) => (events.push(name), first));
+  await work(t, app, { concurrency: 4 });
+  const before = await other.enqueue("before");
+  await until(() => events.length === 1);
 
-  try {
-    assert.equal(await (await other.enqueue()).result({ timeoutMs: 5000 }), "ran");
-    assert.deepEqual(attempts, [3]);
-  } finally {
-    finish.open();
-  }
-  await next.result();
+  const job = await crashing.enqueue();
+  await until(async () => (await job.status()).state === "leased");
+  const after = await other.enqueue("after");
+  await sleep(300);
+  assert.deepEqual(events, ["before"]);
+
+  first.open();
+  await until(() => events.length === 2);
+  assert.deepEqual([(await before.status()).state, (await after.status()).state], ["acked", "pending"]);
+  suspect.open();
+  await after.result();
+  assert.deepEqual(events, ["before", "suspect", "after"]);
 });
 
 test("a worker outlasts an outage before its first poll", async (t) => {
   let isDown = true;
-  const cut = (url, _text, response) => isDown && url.includes("/consume") && response.destroy();
+  const cut = (url, _text, response) => isDown && url === "/v1/work" && response.destroy();
   const app = new App(await proxied(t, cut, { timeoutMs: 1000 }));
   const task = app.task(newName(), () => "ran");
   const { done, log } = await work(t, app);

@@ -191,8 +191,8 @@ test("a long chain is read once", async (t) => {
   await until(async () => (await client.getGroup(name)).depth === 1);
   await app.drain();
 
-  const read = client.job.bind(client);
-  const { mock } = t.mock.method(client, "job", read);
+  const read = fetch;
+  const { mock } = t.mock.method(globalThis, "fetch", read);
   mock.mockImplementationOnce((...args) => sleep(1100).then(() => read(...args)));
   await assert.rejects(jobs[0].result({ timeoutMs: 0 }), { name: "ResultTimeoutError", message: /more successors/ });
 

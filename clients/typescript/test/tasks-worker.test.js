@@ -125,7 +125,7 @@ test("a stop finishes the running jobs", async (t) => {
 test("acks are batched, and fetch the next jobs", async (t) => {
   const routes = [];
   const { url } = await serve(t, async (request, body, response) => {
-    routes.push(request.url);
+    routes.push(`${request.url} ${body}`);
     const { method, headers } = request;
     const init = { method, body: body.length > 0 ? body : undefined, headers: { ...headers, host: "127.0.0.1" } };
     const reply = await fetch(broker.url + request.url, init).catch(() => Response.error());
@@ -138,7 +138,7 @@ test("acks are batched, and fetch the next jobs", async (t) => {
   const { stop } = await work(t, app, { concurrency: 50 });
   await until(async () => (await counters(task.name)).delivered === 200);
   await stop();
-  assert(routes.length < 50 && routes.some((route) => route.includes("receive=50")), routes.join("\n"));
+  assert(routes.length < 50 && routes.some((route) => /"action":"ack".*"max":50/.test(route)), routes.join("\n"));
   for (const [n, job] of jobs.entries()) assert.equal((await client.job(job.id)).result, n * 2);
 });
 

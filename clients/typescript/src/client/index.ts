@@ -14,7 +14,8 @@ import { listDeadLetters, settleRequest, type Selection } from "./dead-letters.j
 import { bindingRequest, createRequest, exchangeRequest, routeRequest } from "./exchanges.js";
 import type { ExchangeOptions, Routed, RouteOptions } from "./exchanges.js";
 import { cancelJob, changeJobs, checkTopicOf, listJobs, readJob, rescheduleRequest, retryRequest } from "./jobs.js";
-import type { JobChange, JobFilter, JobId, JobOptions, ListOptions, Position, WaitOptions } from "./jobs.js";
+import type { CancelOptions, JobChange, JobFilter, JobId, JobOptions } from "./jobs.js";
+import type { ListOptions, Position, WaitOptions } from "./jobs.js";
 import { allPages, peek, type PeekOptions } from "./pages.js";
 import { locations, produce, storeOnce, type BatchOptions, type StoredFields } from "./publish.js";
 import { runSchedule, scheduleRequest, type ScheduleOptions } from "./schedules.js";
@@ -233,10 +234,10 @@ export class Client {
   /**
    * Drops a waiting job, so that its group does not run it. It also succeeds if the job is already canceled.
    *
-   * @throws {JobConflictError} The job is running or has ended.
+   * @throws {JobConflictError} The job has ended, or it is running and `running` is not set.
    */
-  cancel(id: JobId, options?: JobOptions): Promise<Job>;
-  cancel(topic: string, position: Position, options?: JobOptions): Promise<Job>;
+  cancel(id: JobId, options?: CancelOptions): Promise<Job>;
+  cancel(topic: string, position: Position, options?: CancelOptions): Promise<Job>;
   async cancel(...args: unknown[]): Promise<Job> {
     return cancelJob(this.#nodes, args);
   }
@@ -278,7 +279,7 @@ export class Client {
   }
 
   /** Like `cancel`, for up to 1,000 jobs. It returns the outcome of each, and does not throw if some fail. */
-  async cancelBatch(ids: readonly JobId[], options: JobOptions = {}): Promise<JobChange[]> {
+  async cancelBatch(ids: readonly JobId[], options: CancelOptions = {}): Promise<JobChange[]> {
     return changeJobs(this.#nodes, "cancel", ids, options);
   }
 

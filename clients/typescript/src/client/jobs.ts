@@ -24,6 +24,11 @@ export interface JobOptions {
   group?: string;
 }
 
+export interface CancelOptions extends JobOptions {
+  /** Also cancels a job that is running. The worker of a task aborts its `signal` at the next renewal of its lease. */
+  running?: boolean;
+}
+
 export interface WaitOptions extends JobOptions {
   /** How long to wait for the job's end, up to `Infinity`. After that, the call returns its current state. */
   waitMs?: number;
@@ -86,8 +91,10 @@ export function hasEnded({ state }: Job): boolean {
 }
 
 export async function cancelJob(nodes: Nodes, args: unknown[]): Promise<Job> {
+  const { request, options } = parse(args, ["group", "running"]);
+  const query = { ...request.query, running: runningOf(options)?.toString() };
   try {
-    return await send(nodes, changeRequest(args, "cancel"));
+    return await send(nodes, { ...request, method: "POST", path: `${request.path}/cancel`, query });
   } catch (error) {
     const last = error instanceof OutcomeUnknownError ? error.cause : error;
     if (last instanceof JobConflictError && last.state === "canceled") return last.job;
@@ -122,9 +129,10 @@ export async function changeJobs(
   nodes: Nodes,
   action: "cancel" | "reschedule" | "retry",
   jobs: readonly JobId[],
-  options: JobOptions,
+  options: CancelOptions,
 ): Promise<JobChange[]> {
-  checkNames(options, ["group"]);
+  checkNames(options, action === "cancel" ? ["group", "running"] : ["group"]);
+  const running = runningOf(options);
   if (!Array.isArray(jobs)) throw new TypeError("ids must be an array of job ids");
   if (jobs.length > CHANGES_MAX) throw new RangeError(`a call takes up to ${CHANGES_MAX} ids, not ${jobs.length}`);
   if (jobs.length === 0) return [];
@@ -132,7 +140,12 @@ export async function changeJobs(
   const { results } = await send<{ results: (Body & { id: string; status: number })[] }>(nodes, {
     method: "POST",
     path: `/jobs/${action}`,
-    body: { ids: jobs.map(idOf), group: options.group ?? undefined, delay_ms: action === "reschedule" ? 0 : undefined },
+    body: {
+      ids: jobs.map(idOf),
+      group: options.group ?? undefined,
+      delay_ms: action === "reschedule" ? 0 : undefined,
+      running,
+    },
     isRepeatable: action !== "retry",
     since: "0.4.0",
   });
@@ -157,24 +170,32 @@ export function idOf(job: unknown): string {
   throw new TypeError("expected a job's id, or its topic and position; a 0.3.0 broker sends no ids");
 }
 
+/** Omits the default, because a broker of 0.4.0 does not know the parameter. */
+function runningOf({ running = false }: CancelOptions): true | undefined {
+  if (typeof running !== "boolean") throw new TypeError("running must be true or false");
+  return running || undefined;
+}
+
 function changeRequest(args: unknown[], action: string): Request {
   const { request } = parse(args, ["group"]);
   return { ...request, method: "POST", path: `${request.path}/${action}` };
 }
 
+type AnyOptions = WaitOptions & CancelOptions;
+
 /** Returns the request that reads the job. */
-function parse(args: unknown[], names: (keyof WaitOptions)[]): { request: Request; options: WaitOptions } {
+function parse(args: unknown[], names: (keyof AnyOptions)[]): { request: Request; options: AnyOptions } {
   const [first, second] = args;
   const isById = second === undefined || (isObject(second) && !POSITION_FIELDS.some((name) => name in second));
   const route = isById ? routeOfId(idOf(first)) : routeOfPosition(first as string, second as Position);
 
-  const [options = {}, surplus] = args.slice(isById ? 1 : 2) as [WaitOptions?, unknown?];
+  const [options = {}, surplus] = args.slice(isById ? 1 : 2) as [AnyOptions?, unknown?];
   checkNames(options, names);
   if (isById) checkNoOptions(surplus);
   return { request: { method: "GET", ...route, query: { group: options.group ?? undefined } }, options };
 }
 
-function routeOfId(id: string): Pick<Request, "path" | "since"> {
+export function routeOfId(id: string): Pick<Request, "path" | "since"> {
   return { path: `/jobs${segments([id], "a job")}`, since: "0.4.0" };
 }
 
@@ -198,5 +219,5 @@ const POSITION_FIELDS = ["partition", "sequence", "offset", "id"];
 const END_STATES: JobState[] = ["acked", "dead", "canceled", "dropped", "settled"];
 const CHANGES_MAX = 1000;
 /** The broker's default limit. A longer wait would also take longer to notice a node that hangs. */
-const WAIT_MAX_MS = 10_000;
+export const WAIT_MAX_MS = 10_000;
 const WAIT_MIN_MS = 200;

@@ -7,14 +7,20 @@ export const USAGE = `Usage: mortarmq-worker FILE [OPTIONS]
 Runs the jobs of the App that FILE exports. On SIGTERM or SIGINT, it finishes the running jobs and exits.
 A second signal ends it at once.
 
-  --concurrency N   Jobs that run at once in each process (default: 8, or 1 with several processes)
-  --task NAME       Serve only this task; can be repeated (default: all)
-  --processes N     Worker processes, for tasks that compute (default: 1)
-  --grace-ms N      Time for running jobs to finish after a signal (default: 25000)
-  --help            Show this text`;
+  --concurrency N     Jobs that run at once in each process (default: 8, or 1 with several processes)
+  --task NAME         Serve only this task; can be repeated (default: all)
+  --processes N       Worker processes, for tasks that compute (default: 1)
+  --grace-ms N        Time for running jobs to finish after a signal, or before their process is killed (default: 25000)
+  --max-jobs N        Replace a process after this many jobs (default: no limit)
+  --max-memory SIZE   Replace a process whose resident memory is above a size such as 512MiB (default: no limit)
+  --health-port PORT  Answer /healthz and /readyz on this port of all interfaces
+  --help              Show this text`;
 
 /** A mistake in the command line, which needs no stack trace. */
 export class UsageError extends Error {}
+
+/** Any other failure of the command that needs no stack trace. */
+export class WorkerError extends Error {}
 
 export interface Arguments {
   file: string;
@@ -22,6 +28,9 @@ export interface Arguments {
   concurrency: number | undefined;
   tasks: string[] | undefined;
   graceMs: number | undefined;
+  maxJobs: number | undefined;
+  maxMemoryBytes: number | undefined;
+  healthPort: number | undefined;
 }
 
 export function parseArguments(args: string[]): Arguments | "help" {
@@ -31,6 +40,8 @@ export function parseArguments(args: string[]): Arguments | "help" {
   const [file] = positionals;
   if (file === undefined || positionals.length > 1) throw new UsageError(`expected one FILE\n\n${USAGE}`);
   const processes = integer("--processes", values.processes, 1) ?? 1;
+  const healthPort = integer("--health-port", values["health-port"], 0);
+  if (healthPort !== undefined && healthPort > 65535) throw new UsageError("--health-port must be at most 65535");
 
   return {
     file,
@@ -39,6 +50,9 @@ export function parseArguments(args: string[]): Arguments | "help" {
     concurrency: integer("--concurrency", values.concurrency, 1) ?? (processes > 1 ? 1 : undefined),
     tasks: values.task,
     graceMs: integer("--grace-ms", values["grace-ms"], 0),
+    maxJobs: integer("--max-jobs", values["max-jobs"], 1),
+    maxMemoryBytes: size("--max-memory", values["max-memory"]),
+    healthPort,
   };
 }
 
@@ -56,6 +70,17 @@ function integer(flag: string, text: string | undefined, least: number): number 
   throw new UsageError(`${flag} must be an integer of at least ${least}, not ${JSON.stringify(text)}`);
 }
 
+/** A bare number is refused, because other workers read it as bytes, as KiB or as MiB. */
+function size(flag: string, text: string | undefined): number | undefined {
+  if (text === undefined) return undefined;
+  const [, count, unit = ""] = /^(\d+(?:\.\d+)?) ?([a-z]+)$/.exec(text.toLowerCase()) ?? [];
+  const bytes = Number(count) * (UNITS.get(unit) ?? NaN);
+  if (bytes >= 1) return bytes;
+  throw new UsageError(`${flag} must be a size with a unit, such as 512MiB or 2GB, not ${JSON.stringify(text)}`);
+}
+
+const UNITS = new Map(Object.entries({ b: 1, kb: 1e3, mb: 1e6, gb: 1e9, kib: 2 ** 10, mib: 2 ** 20, gib: 2 ** 30 }));
+
 const SYNTAX = {
   allowPositionals: true,
   options: {
@@ -63,6 +88,9 @@ const SYNTAX = {
     task: { type: "string", multiple: true },
     processes: { type: "string" },
     "grace-ms": { type: "string" },
+    "max-jobs": { type: "string" },
+    "max-memory": { type: "string" },
+    "health-port": { type: "string" },
     help: { type: "boolean", short: "h" },
   },
 } as const;

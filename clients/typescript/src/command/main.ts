@@ -1,53 +1,37 @@
 #!/usr/bin/env node
-/** The command `mortarmq-worker`. */
-
-import { constants } from "node:os";
+/** The command `mortarmq-worker`. Its children run this file too. */
 
 import { MortarMQError } from "../errors.js";
-import { parseArguments, USAGE, UsageError } from "./arguments.js";
-import { loadApp } from "./load.js";
-import { isChild, runProcesses } from "./processes.js";
+import { parseArguments, USAGE, UsageError, WorkerError } from "./arguments.js";
+import { ASSIGNMENT_VARIABLE, type Assignment } from "./protocol.js";
+import { ignoreSignals, stopSignal } from "./signals.js";
 
-/** `npx` forwards the signal that a terminal sends to the whole group, so a repeat within this time does not count. */
-const SIGNAL_ECHO_MS = 1000;
-
+/** The imports come after the signal handlers, because a process with the id 1 loses a signal that has none. */
 async function main(): Promise<number> {
-  const parsed = parseArguments(process.argv.slice(2));
-  if (parsed === "help") {
+  const assignment = process.env[ASSIGNMENT_VARIABLE];
+  // A task may start this command again.
+  Reflect.deleteProperty(process.env, ASSIGNMENT_VARIABLE);
+
+  const args = parseArguments(process.argv.slice(2));
+  if (args === "help") {
     console.log(USAGE);
     return 0;
   }
 
-  const { file, processes, ...options } = parsed;
-  if (processes > 1 && !isChild) return runProcesses(processes, stopSignal());
+  if (assignment === undefined) {
+    const stopping = stopSignal();
+    const { Supervisor } = await import("./supervisor.js");
+    return new Supervisor(args, stopping).run();
+  }
 
-  const app = await loadApp(file);
-  await app.run({ ...options, signal: stopSignal() });
+  const signals = ignoreSignals();
+  const { runChild } = await import("./child.js");
+  await runChild(args, JSON.parse(assignment) as Assignment, signals);
   return 0;
 }
 
-/** The first signal aborts it, and the second ends the process. */
-function stopSignal(): AbortSignal {
-  const controller = new AbortController();
-  const stop = (): void => {
-    controller.abort();
-  };
-
-  let firstAt: number | undefined;
-  const onSignal = (name: NodeJS.Signals): void => {
-    firstAt ??= performance.now();
-    if (performance.now() - firstAt > SIGNAL_ECHO_MS) process.exit(128 + constants.signals[name]);
-    stop();
-  };
-
-  process.on("SIGTERM", onSignal).on("SIGINT", onSignal);
-  if (isChild) process.on("disconnect", stop);
-  if (isChild && !process.connected) stop();
-  return controller.signal;
-}
-
 function report(error: unknown): number {
-  const isExpected = error instanceof UsageError || error instanceof MortarMQError;
+  const isExpected = error instanceof UsageError || error instanceof WorkerError || error instanceof MortarMQError;
   console.error("mortarmq-worker:", isExpected ? error.message : error);
   return error instanceof UsageError ? 2 : 1;
 }

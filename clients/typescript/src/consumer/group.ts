@@ -1,31 +1,25 @@
 /** The settings of a consumer's group, which can change while it runs. */
 
 import { ForbiddenError, NotFoundError } from "../errors.js";
-import type { Nodes } from "../nodes.js";
-import { path, send, type Request } from "../request.js";
+import { path, type Request } from "../request.js";
 import type { Group, Topic } from "../views.js";
 import type { Leases } from "./leases.js";
 
+type Send = <T>(request: Request) => Promise<T>;
+
 export class GroupSettings {
-  readonly #nodes: Nodes;
+  readonly #send: Send;
   readonly #topic: string;
   readonly #group: string;
-  readonly #signal: AbortSignal;
   readonly #warn: (text: string) => void;
   #order: string | undefined;
   #settings: Group["settings"] | undefined;
   #limitsReadAt = -Infinity;
 
-  constructor(
-    nodes: Nodes,
-    { topic, group }: { topic: string; group: string },
-    signal: AbortSignal,
-    warn: (text: string) => void,
-  ) {
-    this.#nodes = nodes;
+  constructor(send: Send, { topic, group }: { topic: string; group: string }, warn: (text: string) => void) {
+    this.#send = send;
     this.#topic = topic;
     this.#group = group;
-    this.#signal = signal;
     this.#warn = warn;
   }
 
@@ -38,19 +32,15 @@ export class GroupSettings {
     return LIMITS.find((name) => this.#settings?.[name]);
   }
 
-  get isRateLimited(): boolean {
-    return Boolean(this.#settings?.rate_limit) || Boolean(this.#settings?.key_interval_ms);
-  }
-
   /** Whether one response can hold several messages that must run in order. */
   get mayOrderKeys(): boolean {
     return this.#settings?.order !== "none";
   }
 
   async readLimits(): Promise<void> {
-    const request: Request = { method: "GET", path: path(this.#topic), query: { partition: 0 }, signal: this.#signal };
+    const request: Request = { method: "GET", path: path(this.#topic), query: { partition: 0 } };
     try {
-      this.#settings ??= (await send<Topic>(this.#nodes, request)).settings;
+      this.#settings ??= (await this.#send<Topic>(request)).settings;
       Object.assign(this.#settings, (await this.read()).settings);
     } catch (error) {
       // The poll reports these errors, or creates the group with the settings of its topic.
@@ -85,7 +75,7 @@ export class GroupSettings {
 
   read(): Promise<Group & { stale?: true }> {
     const target = path(this.#topic, "groups", this.#group || "default");
-    return send(this.#nodes, { method: "GET", path: target, signal: this.#signal });
+    return this.#send({ method: "GET", path: target });
   }
 }
 

@@ -11,13 +11,13 @@ export function isVerdict(error: unknown): error is Postpone | Reject | Retry {
   return error instanceof Postpone || error instanceof Reject || error instanceof Retry;
 }
 
-/** The settlement of a message whose handler has thrown. `text` carries the error's description. */
-export function failureSettlement(error: unknown, text: Pick<Settlement, "reason" | "body">): Settlement {
+/** The settlement of a message whose handler has thrown. */
+export function failureSettlement(error: unknown, reason: string): Settlement {
   if (error instanceof Postpone) return { settle: "postpone", delay_ms: Math.ceil(error.delayMs) };
-  if (error instanceof Reject) return { settle: "dead", ...text };
+  if (error instanceof Reject) return { settle: "dead", reason };
   // A delay of 0 would select the group's backoff.
-  if (error instanceof Retry) return { settle: "nack", ...text, delay_ms: Math.max(Math.ceil(error.delayMs), 1) };
-  return { settle: "nack", ...text };
+  if (error instanceof Retry) return { settle: "nack", reason, delay_ms: Math.max(Math.ceil(error.delayMs), 1) };
+  return { settle: "nack", reason };
 }
 
 /** The whole characters at the start of a text that fit into `bytes` of UTF-8. */
@@ -65,7 +65,7 @@ export function markOutage(error: unknown): void {
 }
 
 export function isOutage(error: unknown): boolean {
-  return error instanceof Error && outages.has(error);
+  return outages.has(error as Error);
 }
 
 const outages = new WeakSet<Error>();

@@ -5,19 +5,19 @@
  */
 
 import { setMaxListeners } from "node:events";
-import { hostname } from "node:os";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
-import { RefusedError, StaleLeaseError, UnreachableError, type MortarMQError } from "../errors.js";
+import { Conditions } from "../conditions.js";
+import { RefusedError, UnreachableError, type MortarMQError } from "../errors.js";
 import { GroupSettings } from "./group.js";
 import { ACK, BATCH_MAX, COMMITTED, Lease, LEASE_MIN_MS, Leases, RELEASE, type Settlement } from "./leases.js";
 import { encodeBatch, type Publish } from "../message.js";
-import type { Nodes } from "../nodes.js";
-import { outageLogOf } from "../outage.js";
+import { workerHeaders, type Nodes } from "../nodes.js";
+import { backOff } from "../outage.js";
 import { isTransient, path, send, transaction, upgradeRemedy, type Request } from "../request.js";
-import { Standby, type ResponseBody } from "../standby/index.js";
+import { Standby, type Received, type ResponseBody } from "../standby/index.js";
 import { Timeout } from "../timeout.js";
-import { Share, TURN_WAIT_MS, type Slots, type Turn } from "./slots.js";
+import { transact } from "./transaction.js";
 
 export interface Options {
   topic: string;
@@ -28,16 +28,6 @@ export interface Options {
   graceMs: number;
   handlerTimeoutMs: number | undefined;
   logger: { warn(message: string): void; error(message: string, error: unknown): void };
-  /** Set if consumers of other topics share the concurrency. */
-  slots?: Slots;
-}
-
-/** The result of a request that receives messages. */
-interface Fetched {
-  body: ResponseBody;
-  leases: Lease[];
-  /** Whether more messages may be ready. */
-  hasBacklog: boolean;
 }
 
 /** Feeds `leases` until it is stopped. Call `changed` after you change them. */
@@ -47,19 +37,18 @@ export class Consumer {
   readonly #options: Options;
   readonly #standby: Standby;
   readonly #group: GroupSettings;
-  readonly #share: Share | undefined;
   readonly #onReceived: () => void;
-  readonly #waiters = new Map<() => boolean, () => void>();
+  readonly #conditions = new Conditions();
   readonly #polling = new AbortController();
   readonly #running = new AbortController();
-  /** The broker shows this name to the operator. */
-  readonly #headers = { "x-narad-client": `mortarmq-js ${encodeURIComponent(hostname()).slice(0, 96)}:${process.pid}` };
+  readonly #headers = workerHeaders();
   #leaseMs: number;
   #pollOnlyUntil = -Infinity;
   /** Whether a request asks for messages. No two may fill the same free slots. */
   #isReceiving = false;
   /** Whether any message has had a key. `undefined` until the first message. */
   #hasKeys: boolean | undefined;
+  #hasConnected = false;
   #isStopping = false;
   #isSettling = true;
   #failure: { error: unknown } | undefined;
@@ -68,17 +57,14 @@ export class Consumer {
     this.leases = new Leases(options.concurrency, options.prefetch);
     this.#nodes = nodes;
     this.#options = options;
-    this.#standby = new Standby(nodes, options, options.slots && options.handlerTimeoutMs);
+    this.#standby = new Standby(nodes, options.group, [{ name: options.topic }]);
     this.#onReceived = onReceived;
     this.#leaseMs = options.leaseMs ?? LEASE_MIN_MS;
-    this.#group = new GroupSettings(nodes, options, this.#polling.signal, this.#warn.bind(this));
-    setMaxListeners(0, this.#running.signal);
 
-    if (!options.slots) return;
-    this.#share = new Share(options.slots, this.leases, () => {
-      onReceived();
-      this.changed();
-    });
+    const read = <T>(request: Request): Promise<T> =>
+      send(nodes, { ...request, hasConnected: this.#hasConnected, signal: this.#polling.signal });
+    this.#group = new GroupSettings(read, options, this.#warn);
+    setMaxListeners(0, this.#running.signal);
   }
 
   /** Begins the shutdown. `run` then rejects with the first failure. */
@@ -86,30 +72,26 @@ export class Consumer {
     this.#failure ??= failure;
     this.#isStopping = true;
     this.leases.close();
-    this.#share?.close();
     this.changed();
   }
 
   changed(): void {
     this.#standby.recordProgress();
-    this.#share?.update();
-    for (const [condition, wake] of this.#waiters) if (condition()) wake();
+    this.#conditions.check();
   }
 
   async run(untilEmpty: boolean): Promise<void> {
     const poll = this.#stopOnFailure(this.#poll(untilEmpty), this.#polling);
     const others = [this.#settle(), this.#renew(), this.#expire()].map((it) => this.#stopOnFailure(it, this.#running));
-    await this.#until(() => this.#isStopping);
-    const lastPoll = new Timeout((this.#options.slots?.pollWaitMs ?? 0) + 2 * POLL_WAIT_MS, () => {
+    await this.#conditions.until(() => this.#isStopping);
+    const lastPoll = new Timeout(2 * POLL_WAIT_MS, () => {
       this.#polling.abort();
     });
-    // The last poll of a share can take seconds, which must not prolong the grace period.
-    const finishing = this.#share && this.#finishHandlers();
     await poll;
     lastPoll.clear();
-    await (finishing ?? this.#finishHandlers());
+    await this.#finishHandlers();
     const isSettled = (): boolean => this.leases.committing === 0 && this.leases.settlements.length === 0;
-    await this.#until(() => !this.#isSettling || isSettled(), this.#nodes.timeoutMs);
+    await this.#conditions.until(() => !this.#isSettling || isSettled(), this.#nodes.timeoutMs);
     if (this.leases.held.size > 0) this.#warn("some messages are not settled; they return when their leases end");
     this.#running.abort();
     this.#standby.close();
@@ -131,8 +113,8 @@ export class Consumer {
     const isDue = this.leases.beginCommit(lease);
     if (!isDue) return RELEASE;
     try {
-      await this.#until(() => signal.aborted || isDue());
-      return await this.#transact({ ...request, signal });
+      await this.#conditions.until(() => signal.aborted || isDue());
+      return (await transact(this.#nodes, { ...request, signal }, this.#warn)) ? COMMITTED : RELEASE;
     } catch (error) {
       // The end of `run` aborts the request, which is no failure of the handler.
       if (signal.aborted) return RELEASE;
@@ -140,42 +122,17 @@ export class Consumer {
     }
   }
 
-  async #transact(request: Request): Promise<Settlement> {
-    for (let mayBeCommitted = false; ;) {
-      try {
-        await send(this.#nodes, request);
-        return COMMITTED;
-      } catch (error) {
-        if (error instanceof StaleLeaseError) {
-          if (!error.acked) {
-            this.#warn("lost a lease: it ended before its transaction, so the message may be handled again");
-            return RELEASE;
-          }
-          if (error.committed === false || !mayBeCommitted) {
-            this.#warn("dropped the output of a handler: its message was already acked");
-          }
-          return COMMITTED;
-        }
-        if (!isTransient(error)) throw error;
-        mayBeCommitted ||= error.outcome === "unknown";
-        await this.#backOff("commit a transaction", error, this.#running);
-      }
-    }
-  }
-
   async #finishHandlers(): Promise<void> {
     const isIdle = (): boolean => this.leases.unfinished === 0;
-    await this.#until(isIdle, this.#options.graceMs);
+    await this.#conditions.until(isIdle, this.#options.graceMs);
     if (isIdle()) return;
     this.#lose([...this.leases.held].filter(isUnfinished), "their handlers outlasted the grace period");
-    await this.#until(isIdle, CANCELLATION_MS);
+    await this.#conditions.until(isIdle, CANCELLATION_MS);
   }
 
   async #poll(untilEmpty: boolean): Promise<void> {
-    // The first poll does not wait, so that a mistake in the configuration shows at once.
-    // A task worker has connected before it starts its consumers.
-    for (let hasConnected = Boolean(this.#share); ;) {
-      await this.#until(() => this.#isStopping || this.#mustPoll());
+    for (;;) {
+      await this.#conditions.until(() => this.#isStopping || this.#mustPoll());
       await this.#awaitQuietTurn();
       if (this.#isStopping) return;
       if (!this.#mustPoll()) continue;
@@ -187,15 +144,16 @@ export class Consumer {
           continue;
         }
 
-        const received = await this.#receive(hasConnected ? (untilEmpty ? TICK_MS : POLL_WAIT_MS) : 0);
-        hasConnected = true;
+        // The first poll does not wait, so that a mistake in the configuration shows at once.
+        const received = await this.#receive(this.#hasConnected ? (untilEmpty ? TICK_MS : POLL_WAIT_MS) : 0);
+        this.#hasConnected = true;
         await this.#accept(received);
-        if (untilEmpty && received.leases.length === 0 && this.leases.held.size === 0) {
+        if (untilEmpty && received.length === 0 && this.leases.held.size === 0) {
           const { depth, stale } = await this.#group.read();
           if (depth === 0 && !stale) this.stop();
         }
       } catch (error) {
-        if (!isTransient(error) || (!hasConnected && error instanceof UnreachableError)) throw error;
+        if (!isTransient(error) || (!this.#hasConnected && error instanceof UnreachableError)) throw error;
         await this.#backOff("receive messages", error, this.#polling);
       } finally {
         this.#isReceiving = false;
@@ -214,18 +172,17 @@ export class Consumer {
   }
 
   #canReceive(): boolean {
-    return !this.#isReceiving && this.leases.wanted() > 0 && (this.#share?.mayPoll ?? true);
+    return !this.#isReceiving && this.leases.wanted() > 0;
   }
 
   #canSettleAndReceive(): boolean {
     const isPollOnly = this.#standby.isPolling || this.#mustReadLimits() || performance.now() < this.#pollOnlyUntil;
-    return !isPollOnly && !this.#isStopping && this.#canReceive() && (this.#share?.hasTurn ?? true);
+    return !isPollOnly && !this.#isStopping && this.#canReceive();
   }
 
   #mustReadLimits(): boolean {
     const holdsSeveral = this.#options.concurrency + this.#options.prefetch > 1;
-    // The long poll of a share asks for one message under any limit.
-    return (this.#share?.hasTurn ?? holdsSeveral) && this.#group.areLimitsStale;
+    return holdsSeveral && this.#group.areLimitsStale;
   }
 
   /** Comes before the poll, because releasing a surplus would not return its share of a rate limit. */
@@ -236,7 +193,7 @@ export class Consumer {
     if (limit && this.leases.mayWait && this.#options.prefetch > 0) {
       this.#warn(`prefetch is off, because it would defeat ${limit}`);
     }
-    this.leases.mayWait = !limit && !this.#share;
+    this.leases.mayWait = !limit;
   }
 
   #batchSize(): number {
@@ -245,37 +202,26 @@ export class Consumer {
     return Math.max(this.leases.wanted(), 1);
   }
 
-  #receive(waitMs: number): Promise<Fetched> {
+  async #receive(waitMs: number): Promise<Lease[]> {
     const { topic, group, leaseMs } = this.#options;
-    return this.#fetch(waitMs, ({ max, waitMs }) => ({
+    const received = await this.#standby.receive({
       method: "GET",
       path: path(topic, "consume"),
-      query: { group, max, wait: `${waitMs}ms`, lease_ms: leaseMs, payload_encoding: "base64" },
+      query: { group, max: this.#batchSize(), wait: `${waitMs}ms`, lease_ms: leaseMs, payload_encoding: "base64" },
       headers: this.#headers,
       waitMs,
+      hasConnected: this.#hasConnected,
       signal: this.#polling.signal,
-    }));
+    });
+    return this.#toLeases(received);
   }
 
-  /** Sends a request that receives messages. A share of slots overrides `waitMs`. Pass the result to `#accept`. */
-  async #fetch(waitMs: number, requestOf: (turn: Turn) => Request): Promise<Fetched> {
-    const turn = this.#share?.begin(this.#batchSize()) ?? { max: this.#batchSize(), waitMs };
-    try {
-      const claimMs = this.#share && turn.waitMs > 0 ? TURN_WAIT_MS : undefined;
-      const received = await this.#standby.receive(requestOf(turn), claimMs);
-      const { body, leaseMs, shared, first, isReleased = false } = received;
-
-      const leases = (body.messages ?? []).map((fields, index) => new Lease(fields, shared, first + index));
-      if (leases.length > 0) this.#leaseMs = leaseMs;
-      return { body, leases, hasBacklog: isReleased || leases.length === turn.max };
-    } catch (error) {
-      this.#endTurn({ hasBacklog: false });
-      throw error;
-    }
+  #toLeases({ body: { messages = [] }, leaseMs, shared, first }: Received): Lease[] {
+    if (messages.length > 0) this.#leaseMs = leaseMs;
+    return messages.map((fields, index) => new Lease(fields, shared, first + index));
   }
 
-  async #accept(received: Fetched): Promise<void> {
-    const { leases } = received;
+  async #accept(leases: Lease[]): Promise<void> {
     const keys = leases.map(({ key }) => key).filter((key) => key !== undefined);
     if (leases.length > 0) this.#hasKeys ||= keys.length > 0;
 
@@ -288,22 +234,17 @@ export class Consumer {
       // Nothing records the turns of the event loop while no lease is held, and that pause is no block.
       if (this.leases.held.size === 0) this.#recordTurn();
       this.leases.add(leases, { isOrdered });
-      this.#endTurn(received);
       this.#onReceived();
       this.changed();
     }
   }
 
-  #endTurn({ hasBacklog }: { hasBacklog: boolean }): void {
-    this.#share?.end({ hasBacklog, isRateLimited: this.#group.isRateLimited });
-  }
-
   async #settle(): Promise<void> {
     try {
       for (;;) {
-        await this.#until(() => this.#running.signal.aborted || this.leases.settlements.length > 0);
+        await this.#conditions.until(() => this.#running.signal.aborted || this.leases.settlements.length > 0);
         this.#running.signal.throwIfAborted();
-        await this.#until(() => this.#isSettlementDue(), LINGER_MS, { extensions: 0 });
+        await this.#conditions.until(() => this.#isSettlementDue(), LINGER_MS, { extensions: 0 });
         await this.#awaitQuietTurn();
 
         const receives = this.#canSettleAndReceive();
@@ -351,16 +292,14 @@ export class Consumer {
     batch: Lease[],
     settlement: Settlement | undefined,
     receives: boolean,
-  ): Promise<{ body: ResponseBody; received?: Fetched }> {
+  ): Promise<{ body: ResponseBody; received?: Lease[] }> {
     try {
-      const request = this.#settleRequest(batch, settlement);
+      const request = this.#ackRequest(batch, settlement);
       if (!receives) return { body: await send(this.#nodes, request) };
 
-      const received = await this.#fetch(0, ({ max }) => {
-        const terms = { receive: max, receive_lease_ms: this.#options.leaseMs, receive_encoding: "base64" };
-        return { ...request, query: { ...request.query, ...terms } };
-      });
-      return { body: received.body, received };
+      const terms = { receive: this.#batchSize(), receive_lease_ms: this.#options.leaseMs, receive_encoding: "base64" };
+      const response = await this.#standby.receive({ ...request, query: { ...request.query, ...terms } });
+      return { body: response.body, received: this.#toLeases(response) };
     } catch (error) {
       if (settlement?.settle !== "postpone" || !(error instanceof RefusedError)) throw error;
       const { problem, code, status } = error;
@@ -410,7 +349,7 @@ export class Consumer {
   /** Runs no timer without leases, so that an idle consumer costs no CPU. */
   async #tick(): Promise<void> {
     const { signal } = this.#running;
-    await this.#until(() => signal.aborted || this.leases.held.size > 0);
+    await this.#conditions.until(() => signal.aborted || this.leases.held.size > 0);
     await sleep(TICK_MS, undefined, { signal });
   }
 
@@ -421,8 +360,7 @@ export class Consumer {
       if (lease.isDecided || lease.isReportedSlow || (lease.startedAt ?? Infinity) > cutoff) continue;
 
       lease.isReportedSlow = true;
-      const option = this.#share ? "the task's timeoutMs" : "handlerTimeoutMs";
-      this.warnOfHandler(lease, `has run for ${Math.round(limitMs / 1000)} s; set ${option} to limit that`);
+      this.warnOfHandler(lease, `has run for ${Math.round(limitMs / 1000)} s; set handlerTimeoutMs to limit that`);
     }
   }
 
@@ -432,37 +370,29 @@ export class Consumer {
 
   #lose(leases: Lease[], cause: string): void {
     if (leases.length === 0) return;
-    const wasTaskBlocked = this.#share && this.#standby.isPolling;
-    const remedy = wasTaskBlocked ? "; to let a job block the event loop for longer, raise the task's timeoutMs" : "";
-    this.#warn(`lost ${leases.length} leases: ${cause}${remedy}`);
+    this.#warn(`lost ${leases.length} leases: ${cause}`);
     for (const lease of leases) this.leases.lose(lease);
     this.changed();
   }
 
-  #settleRequest(batch: Lease[], settlement: Settlement | undefined): Request {
-    const { body, ...query } = { ...settlement };
-    const hasResults = settlement === ACK && batch.some(({ result }) => result !== undefined);
-    return this.#ackRequest(batch, query, hasResults ? { results: batch.map(({ result }) => result ?? null) } : body);
-  }
-
   /** The request that settles or extends leases. */
-  #ackRequest(batch: Lease[], action: Request["query"], fields?: object): Request {
+  #ackRequest(batch: Lease[], action: Request["query"]): Request {
     const messages = batch.map(({ message }) => message);
     return {
       method: "POST",
       path: path(this.#options.topic, "ack"),
       query: { group: this.#options.group, ...action },
-      body: { receipt_handles: messages.map((message) => message.receiptHandle), ...fields },
+      body: { receipt_handles: messages.map((message) => message.receiptHandle) },
       span: action?.settle ? { action: String(action.settle), messages } : undefined,
       finalCode: action?.settle === "postpone" ? "UPGRADE_REQUIRED" : undefined,
       headers: this.#headers,
+      hasConnected: true,
       signal: this.#running.signal,
     };
   }
 
-  async #backOff(action: string, error: MortarMQError, { signal }: AbortController): Promise<void> {
-    if (!outageLogOf(this.#nodes)?.isDown) this.#warn(`cannot ${action}, and will keep trying: ${error.problem}`);
-    await sleep(Math.min(this.#nodes.timeoutMs / 20, 1000), undefined, { signal });
+  #backOff(action: string, error: MortarMQError, { signal }: AbortController): Promise<void> {
+    return backOff(this.#nodes, { action, error, warn: this.#warn, signal });
   }
 
   async #stopOnFailure(loop: Promise<void>, { signal }: AbortController): Promise<void> {
@@ -473,21 +403,9 @@ export class Consumer {
     }
   }
 
-  /** Resolves when the condition holds, or after the timeout. */
-  async #until(condition: () => boolean, timeoutMs = Infinity, options?: { extensions: number }): Promise<void> {
-    if (condition()) return;
-    let timeout: Timeout | undefined;
-    await new Promise<void>((resolve) => {
-      timeout = new Timeout(timeoutMs, resolve, options);
-      this.#waiters.set(condition, resolve);
-    });
-    timeout?.clear();
-    this.#waiters.delete(condition);
-  }
-
-  #warn(text: string): void {
+  readonly #warn = (text: string): void => {
     this.#options.logger.warn(`mortarmq ${this.#options.topic}/${this.#options.group}: ${text}`);
-  }
+  };
 }
 
 /** The leases that had ended before an ack request. */
@@ -510,4 +428,4 @@ export const CANCELLATION_MS = 1000;
 /** How long a worker only polls after a settlement has failed to receive: in an outage, or on a 0.3.0 broker. */
 const POLL_ONLY_MS = 10_000;
 /** Without a timeout, a handler is reported after this many lease lengths. */
-const SLOW_LEASES = 10;
+export const SLOW_LEASES = 10;

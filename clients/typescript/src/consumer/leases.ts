@@ -10,13 +10,11 @@ import type { SharedLeases } from "../standby/pages.js";
 export const BATCH_MAX = 100;
 export const LEASE_MIN_MS = 1000;
 
-/** The parameters of an ack. All but `body` go in the query. */
+/** The query parameters of an ack. */
 export type Settlement = {
   settle: "ack" | "nack" | "release" | "postpone" | "dead";
   reason?: string;
   delay_ms?: number;
-  /** A 0.3.0 broker rejects these. */
-  body?: { reason: string } | { result_error: string };
 };
 export const ACK: Settlement = { settle: "ack" };
 export const RELEASE: Settlement = { settle: "release" };
@@ -39,8 +37,6 @@ export class Lease {
   /** Whether its handler has returned a transaction. */
   isCommitting = false;
   settlement: Settlement | undefined;
-  /** The JSON value to store with a plain ack. It is no part of the settlement, so that acks still share a request. */
-  result: unknown;
   /** The next message of its key in the same response. The broker ends that lease if this one ends without an ack. */
   successor: Lease | undefined;
   /** Created on demand, because it costs more than all the rest of a small message. */
@@ -119,8 +115,6 @@ export class Leases {
   committing = 0;
   /** Whether to lease messages that cannot start at once. */
   mayWait = true;
-  /** How many leases may run, if other consumers share the concurrency. */
-  slots = Infinity;
   readonly held = new Set<Lease>();
   readonly settlements: Lease[] = [];
   readonly #concurrency: number;
@@ -137,10 +131,6 @@ export class Leases {
     this.#concurrency = concurrency;
     this.#limit = concurrency + prefetch;
     this.#refill = Math.min(1 + Math.floor(prefetch / 2), BATCH_MAX);
-  }
-
-  get hasIsolated(): boolean {
-    return this.#isolated !== undefined;
   }
 
   /** How many messages to ask for now. */
@@ -179,8 +169,7 @@ export class Leases {
 
   /** The next lease whose handler may run. */
   start(now: number): Lease | undefined {
-    const limit = Math.min(this.#concurrency, this.slots);
-    for (let lease; this.#running < limit && (lease = this.#ready.shift());) {
+    for (let lease; this.#running < this.#concurrency && (lease = this.#ready.shift());) {
       if (now >= lease.deadline) this.lose(lease);
       if (!lease.settlement) {
         lease.startedAt = now;
@@ -227,13 +216,6 @@ export class Leases {
   close(): void {
     this.#isClosed = true;
     for (const lease of this.held) if (!lease.isStarted && !lease.settlement) this.#decide(lease, RELEASE);
-  }
-
-  /** Releases the newest leases that have not started, until each of the others has a slot. */
-  releaseOverflow(): void {
-    for (const lease of [...this.held].reverse()) {
-      if (this.unfinished > this.slots && !lease.isStarted) this.lose(lease);
-    }
   }
 
   isKeyBusy(key: string): boolean {

@@ -16,10 +16,8 @@ export interface Work {
   handler: (message: Delivery) => unknown;
   /** The share of messages that the handler is given twice. */
   duplicates: number;
-  /** Set if a result that is a mistake fails only its attempt. Otherwise it stops the worker. */
-  survivesMistakes?: boolean;
   /** Not called for a `Publish`. */
-  settleResult(lease: Lease, result: unknown): Settlement;
+  settleResult(result: unknown): Settlement;
   settleError(message: Delivery, error: unknown): Settlement;
 }
 
@@ -95,7 +93,6 @@ export class Runner {
     checkNotPostponed(lease.message);
     const mistake = findMistake(result);
     if (mistake) {
-      if (this.#work.survivesMistakes) throw mistake;
       this.consumer.stop({ error: mistake });
       return RELEASE;
     }
@@ -104,7 +101,7 @@ export class Runner {
       result = await this.#call(lease);
       checkNotPostponed(lease.message);
     }
-    return result instanceof Publish ? this.consumer.commit(lease, result) : this.#work.settleResult(lease, result);
+    return result instanceof Publish ? this.consumer.commit(lease, result) : this.#work.settleResult(result);
   }
 
   #call(lease: Lease): unknown {
@@ -150,6 +147,7 @@ function endsWithin(running: Promise<unknown>, limitMs: number): Promise<boolean
 
 /** Beyond `concurrency`. Each may hold memory and sockets, which only the end of the process frees. */
 const ABANDONED_MAX = 100;
-const BUSY_MAX_MS = 10;
+/** How long handlers are started without a turn of the event loop. */
+export const BUSY_MAX_MS = 10;
 /** A released message returns at once, so the worker holds it this long while the database is unavailable. */
-const OUTAGE_PAUSE_MS = 1000;
+export const OUTAGE_PAUSE_MS = 1000;

@@ -18,7 +18,7 @@ import { Pages, type Slots } from "./pages.js";
 /** Introduces a worker to the thread. */
 export interface Registration {
   nodes: Pick<Nodes, "urls" | "headers" | "timeoutMs">;
-  topic: string;
+  topics: readonly StandbyTopic[];
   group: string;
   /** Carries `SharedLeases`, and polls with their results. It closes when the worker has stopped. */
   port: MessagePort;
@@ -26,8 +26,12 @@ export interface Registration {
   progressAt: Float64Array;
   /** The worker's `clockOrigin`. All shared times are by its `performance.now`. */
   origin: number;
-  /** Leases are renewed during a block of this length, even if the event loop would otherwise count as hung. */
-  allowedBlockMs: number;
+}
+
+export interface StandbyTopic {
+  name: string;
+  /** Its leases are renewed during a block of this length, even if the event loop would otherwise count as hung. */
+  timeoutMs?: number;
 }
 
 /** The response to a consume or an ack. */
@@ -40,8 +44,6 @@ export interface Received extends Slots {
   body: ResponseBody;
   /** The length for which the leases are renewed. */
   leaseMs: number;
-  /** Set if the thread has released the messages, because the event loop did not read them in time. */
-  isReleased?: boolean;
 }
 
 /** A poll for the thread to send. The message "hang up" ends it. */
@@ -64,23 +66,26 @@ export class Standby {
   /** Until when the thread polls. */
   #delegatedUntil = 0;
   #threadFailedAt = -Infinity;
+  /** Whether the thread has reached the broker, which it cannot if that takes the application's own `fetch`. */
+  #hasThreadConnected = false;
   readonly #channel = new MessageChannel();
-  readonly #pages = new Pages((page) => {
-    if (thread) this.#channel.port1.postMessage(page);
-  });
+  readonly #pages: Pages;
   readonly #progressAt = new Float64Array(new SharedArrayBuffer(8));
 
-  constructor(nodes: Nodes, { topic, group }: { topic: string; group: string }, allowedBlockMs = 0) {
+  constructor(nodes: Nodes, group: string, topics: readonly StandbyTopic[]) {
     this.#nodes = nodes;
+    this.#pages = new Pages(topics, (page) => {
+      if (thread) this.#channel.port1.postMessage(page);
+    });
+
     const port = this.#channel.port2;
     const registration: Registration = {
       nodes,
-      topic,
+      topics,
       group,
       port,
       progressAt: this.#progressAt,
       origin: clockOrigin(),
-      allowedBlockMs,
     };
 
     if (thread === undefined) startThread();
@@ -100,9 +105,11 @@ export class Standby {
    * With `claimMs`, the messages are released if the event loop is blocked for that long when they arrive.
    */
   async receive(request: Request, claimMs?: number): Promise<Received> {
-    const canDelegate = Boolean(thread) && performance.now() > this.#threadFailedAt + DELEGATION_MS;
+    const canDelegate =
+      Boolean(thread) && (this.#hasThreadConnected || performance.now() > this.#threadFailedAt + DELEGATION_MS);
     if (this.isPolling || (claimMs !== undefined && canDelegate)) {
       const received = await this.#delegate(request, claimMs);
+      this.#hasThreadConnected ||= received !== undefined;
       if (received) return received;
       request.signal?.throwIfAborted();
 
@@ -148,7 +155,7 @@ export class Standby {
     const [received] = (await once(port, "message")) as [Received | undefined];
     signal?.removeEventListener("abort", hangUp);
 
-    return !received || claim(delegation) ? received : { ...received, body: {}, isReleased: true };
+    return !received || claim(delegation) ? received : { ...received, body: { ...received.body, messages: [] } };
   }
 }
 

@@ -6,6 +6,8 @@ import type { LeaseFields } from "../consumer/leases.js";
 export interface SharedLeases {
   /** ASCII, padded with zeros. */
   handles: Uint8Array;
+  /** The index of its topic among those of the worker. */
+  topics: Uint32Array;
   lengthsMs: Float64Array;
   deadlines: Float64Array;
   /** 1 for a lease that needs no more renewals. */
@@ -21,10 +23,12 @@ export interface Slots {
 /** Fills one page after the other. No slot is used twice, and a page is freed when all its leases have ended. */
 export class Pages {
   readonly #announce: (page: SharedLeases) => void;
+  readonly #topics: Map<string, number>;
   #page: SharedLeases | undefined;
   #used = 0;
 
-  constructor(announce: (page: SharedLeases) => void) {
+  constructor(topics: readonly { name: string }[], announce: (page: SharedLeases) => void) {
+    this.#topics = new Map(topics.map(({ name }, index) => [name, index]));
     this.#announce = announce;
   }
 
@@ -38,9 +42,10 @@ export class Pages {
 
     const [shared, first] = [this.#page, this.#used];
     const handles = Buffer.from(shared.handles.buffer);
-    for (const { receipt_handle, lease_ms } of messages) {
+    for (const { topic, receipt_handle, lease_ms } of messages) {
       const index = this.#used++;
       handles.write(receipt_handle, index * HANDLE_BYTES, HANDLE_BYTES, "latin1");
+      shared.topics[index] = this.#topics.get(topic) ?? 0;
       shared.lengthsMs[index] = leaseMs;
       shared.deadlines[index] = start + lease_ms;
     }
@@ -56,6 +61,7 @@ export function handleAt({ handles }: SharedLeases, index: number): string {
 function newPage(): SharedLeases {
   return {
     handles: new Uint8Array(new SharedArrayBuffer(SLOTS * HANDLE_BYTES)),
+    topics: new Uint32Array(new SharedArrayBuffer(SLOTS * 4)),
     lengthsMs: new Float64Array(new SharedArrayBuffer(SLOTS * 8)),
     deadlines: new Float64Array(new SharedArrayBuffer(SLOTS * 8)),
     ended: new Uint8Array(new SharedArrayBuffer(SLOTS)),

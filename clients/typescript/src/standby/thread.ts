@@ -8,9 +8,11 @@ import { BATCH_MAX } from "../consumer/leases.js";
 import { Nodes } from "../nodes.js";
 import { path, send } from "../request.js";
 import { claim, clockOrigin, poll, type Delegation, type Received, type Registration } from "./index.js";
+import type { StandbyTopic } from "./index.js";
 import { handleAt, Pages, type SharedLeases } from "./pages.js";
 
 interface Slot {
+  topic: string;
   shared: SharedLeases;
   index: number;
 }
@@ -20,9 +22,7 @@ class Renewer {
   readonly #worker: Registration;
   readonly #nodes: Nodes;
   readonly #clockOffset: number;
-  readonly #pages = new Pages((page) => {
-    this.#hold(page);
-  });
+  readonly #pages: Pages;
   #held: SharedLeases[] = [];
   #polling: AbortController | undefined;
   #isRenewing = false;
@@ -31,6 +31,9 @@ class Renewer {
     this.#worker = worker;
     this.#nodes = Object.assign(new Nodes({ urls: worker.nodes.urls, token: "" }), worker.nodes);
     this.#clockOffset = clockOrigin() - worker.origin;
+    this.#pages = new Pages(worker.topics, (page) => {
+      this.#hold(page);
+    });
 
     worker.port.on("message", (message: SharedLeases | Delegation | "hang up") => {
       if (message === "hang up") this.#polling?.abort();
@@ -43,7 +46,7 @@ class Renewer {
     });
   }
 
-  /** Most workers of an app are idle, so this check allocates nothing. */
+  /** This check allocates nothing, so that an idle worker costs little. */
   get mayRenew(): boolean {
     return !this.#isRenewing && this.#held.some(hasLease);
   }
@@ -54,7 +57,10 @@ class Renewer {
 
     this.#isRenewing = true;
     const requests = [];
-    while (due.length > 0) requests.push(this.#extend(due.splice(0, BATCH_MAX)));
+    for (const topic of new Set(due.map((slot) => slot.topic))) {
+      const slots = due.filter((slot) => slot.topic === topic);
+      while (slots.length > 0) requests.push(this.#extend(topic, slots.splice(0, BATCH_MAX)));
+    }
     await Promise.all(requests);
     this.#isRenewing = false;
   }
@@ -69,6 +75,8 @@ class Renewer {
     const limited = {
       ...delegation.request,
       timeoutMs: Math.min(this.#nodes.timeoutMs, POLL_TIMEOUT_MS),
+      // A task worker logs an outage at once, and so must meet it in a request of its own.
+      isSingleAttempt: delegation.claimMs !== undefined,
       signal: this.#polling.signal,
     };
     const received = await poll(this.#nodes, limited, this.#pages, () => this.#now()).catch(() => undefined);
@@ -79,12 +87,13 @@ class Renewer {
     if (claim(delegation)) await this.#release(received);
   }
 
+  /** The messages of one response are all of one topic. */
   async #release({ body: { messages = [] }, shared, first }: Received): Promise<void> {
     shared.ended.fill(1, first, first + messages.length);
     try {
       await send(this.#nodes, {
         method: "POST",
-        path: path(this.#worker.topic, "ack"),
+        path: path(this.#topicAt(shared, first).name, "ack"),
         query: { group: this.#worker.group, settle: "release" },
         body: { receipt_handles: messages.map((message) => message.receipt_handle) },
       });
@@ -104,20 +113,21 @@ class Renewer {
       const deadline = shared.deadlines[index] ?? 0;
       const leaseMs = shared.lengthsMs[index] ?? 0;
       const isDue = now < deadline && deadline < now + leaseMs / 2;
-      const isHung = blockedMs > Math.max(BLOCKED_LEASES_MAX * leaseMs, this.#worker.allowedBlockMs);
-      if (isDue && !isHung) slots.push({ shared, index });
+      const { name, timeoutMs = 0 } = this.#topicAt(shared, index);
+      const isHung = blockedMs > Math.max(BLOCKED_LEASES_MAX * leaseMs, timeoutMs);
+      if (isDue && !isHung) slots.push({ topic: name, shared, index });
     }
     return slots;
   }
 
-  async #extend(slots: Slot[]): Promise<void> {
+  async #extend(topic: string, slots: Slot[]): Promise<void> {
     const leaseMs = Math.max(...slots.map(({ shared, index }) => shared.lengthsMs[index] ?? 0));
     const deadline = this.#now() + leaseMs;
 
     try {
       const { results } = await send<{ results: { status: number }[] }>(this.#nodes, {
         method: "POST",
-        path: path(this.#worker.topic, "ack"),
+        path: path(topic, "ack"),
         query: { group: this.#worker.group, extend: "true", lease_ms: leaseMs },
         body: { receipt_handles: slots.map(({ shared, index }) => handleAt(shared, index)) },
         timeoutMs: Math.min(leaseMs, this.#nodes.timeoutMs),
@@ -131,6 +141,10 @@ class Renewer {
       // The worker meets the same failure in its own renewal, and reports it.
       if (!(error instanceof MortarMQError)) throw error;
     }
+  }
+
+  #topicAt({ topics }: SharedLeases, index: number): StandbyTopic {
+    return this.#worker.topics[topics[index] ?? 0] as StandbyTopic;
   }
 
   #now(): number {

@@ -3,6 +3,7 @@
 import { checkNames, checkNoOptions, warn } from "../checks.js";
 import { Client } from "../client/index.js";
 import { idOf } from "../client/jobs.js";
+import { PARENT, type SupervisedOptions } from "../command/protocol.js";
 import type { ClientOptions } from "../nodes.js";
 import { drain, type DrainOptions } from "./drain.js";
 import type { StandardSchema } from "./input.js";
@@ -67,7 +68,11 @@ export class App {
   /**
    * Applies the settings of the tasks, and runs their jobs until `signal` aborts. `mortarmq-worker` calls it.
    *
-   * @throws {RefusedError} The broker is unreachable at the start, or it rejects the credentials or a setting.
+   * Without that command, nothing can stop a job that ignores its `signal` or blocks the event loop, and a crash costs
+   * every running job an attempt. It fails when jobs that do not stop have held every slot for `graceMs`.
+   *
+   * @throws {RefusedError} The broker is unreachable at the start or older than 0.5.0, or it rejects the credentials or
+   *   a setting.
    */
   async run(options: RunOptions = {}): Promise<void> {
     const worker = new TaskWorker(this.client, this.#tasks, options, { isDrain: false });
@@ -76,12 +81,10 @@ export class App {
 
     signal?.addEventListener("abort", worker.stop);
     if (!tasks) this.#workers.add(worker);
-    const stopLoggingOutages = worker.logOutages();
+    const parent = (options as SupervisedOptions)[PARENT];
     try {
-      await worker.prepare();
-      await worker.run();
+      await (parent ? worker.serve(parent) : worker.prepareAndRun());
     } finally {
-      stopLoggingOutages();
       signal?.removeEventListener("abort", worker.stop);
       this.#workers.delete(worker);
     }

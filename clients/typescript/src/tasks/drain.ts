@@ -8,55 +8,72 @@ import type { Group } from "../views.js";
 import type { RunOptions, TaskWorker } from "./worker.js";
 
 export interface DrainOptions extends Pick<RunOptions, "tasks" | "logger"> {
-  /** 1 by default. A job that waits for the result of another needs more. */
+  /** 1 by default. */
   concurrency?: number;
   /** Also runs delayed jobs and retries at once, so that every job ends. */
   skipDelays?: boolean;
 }
 
 export async function drain(client: Client, worker: TaskWorker, { skipDelays }: DrainOptions): Promise<void> {
-  const topics = worker.tasks.map(({ name }) => name);
   await worker.prepare();
 
   const ended = new AbortController();
   const running = worker.run().finally(() => {
     ended.abort();
   });
-  const watching = watch(client, topics, skipDelays ?? false, ended.signal).finally(worker.stop);
+  const watching = watch(client, worker, skipDelays ?? false, ended.signal).finally(worker.stop);
 
   for (const outcome of await Promise.allSettled([running, watching])) {
     if (outcome.status === "rejected") throw outcome.reason;
   }
 }
 
-async function watch(client: Client, topics: string[], skipDelays: boolean, signal: AbortSignal): Promise<void> {
-  for (let round = 0; round <= ROUNDS_MAX; round++) {
-    await untilNothingIsDue(client, topics, signal);
+async function watch(client: Client, worker: TaskWorker, skipDelays: boolean, signal: AbortSignal): Promise<void> {
+  const topics = worker.tasks.map(({ name }) => name);
+  // A job that waits for a delayed one ends only after that delay is skipped.
+  const waitingOf = (topic: string): number => (skipDelays ? worker.waitingOf(topic) : 0);
+
+  for (let round = 0; round <= ROUNDS_MAX;) {
+    const hasWaiting = await untilNothingIsDue(client, topics, waitingOf, signal);
     if (!skipDelays || signal.aborted) return;
 
     const skipped = await Promise.all(topics.map((topic) => skipDelaysOf(client, topic)));
-    if (!skipped.includes(true)) return;
+    if (skipped.includes(true)) round++;
+    else if (!hasWaiting) return;
   }
   throw new Error(`jobs are still delayed after ${ROUNDS_MAX} rounds; a task may retry or enqueue itself forever`);
 }
 
-/** A job can enqueue one in a topic that was already read, so only two equal readings in a row count. */
-async function untilNothingIsDue(client: Client, topics: string[], signal: AbortSignal): Promise<void> {
+/**
+ * Returns whether jobs that wait for results remain.
+ *
+ * A job can enqueue one in a topic that was already read, so only two equal readings in a row count.
+ */
+async function untilNothingIsDue(
+  client: Client,
+  topics: string[],
+  waitingOf: (topic: string) => number,
+  signal: AbortSignal,
+): Promise<boolean> {
   let previous: unknown;
   while (!signal.aborted) {
     const groups = await Promise.all(topics.map((topic) => client.getGroup(topic)));
     const counters = groups.map(({ produced, depth, scheduled }) => [produced, depth, scheduled]);
-    const isQuiet = groups.every(hasNothingDue);
+    const isQuiet = groups.every((group, index) => hasNothingDue(group, waitingOf(topics[index] as string)));
 
-    if (isQuiet && isDeepStrictEqual(counters, previous)) return;
+    if (isQuiet && isDeepStrictEqual(counters, previous)) return groups.some(({ in_flight }) => in_flight > 0);
     previous = isQuiet ? counters : undefined;
     await sleep(INTERVAL_MS);
   }
+  return false;
 }
 
-function hasNothingDue({ depth, scheduled, in_flight, paused = false, waiting = [] }: Group): boolean {
-  if (in_flight > 0) return false;
-  if (depth === scheduled || paused) return true;
+function hasNothingDue(
+  { depth, scheduled, in_flight, paused = false, waiting = [] }: Group,
+  waitingJobs: number,
+): boolean {
+  if (in_flight > waitingJobs) return false;
+  if (depth === scheduled + in_flight || paused) return true;
 
   // The remaining jobs may wait behind a retry of their key.
   const reasons = waiting.map(({ reason }) => reason);

@@ -1,9 +1,10 @@
 /** The handle of one job. */
 
-import { checkNames, checkNoOptions } from "../checks.js";
+import { checkNames, checkNoOptions, isObject } from "../checks.js";
 import type { Client } from "../client/index.js";
-import { hasEnded } from "../client/jobs.js";
+import { hasEnded, type CancelOptions } from "../client/jobs.js";
 import { ForbiddenError } from "../errors.js";
+import { currentAttempt } from "../runner/attempt.js";
 import type { Job, JobState } from "../views.js";
 import { GROUP } from "./options.js";
 import { waitForLast } from "./successors.js";
@@ -66,25 +67,38 @@ export class JobHandle<Result = unknown> {
    * Waits for the job's end, through all its attempts, and returns what its function returned.
    * A superseded job has the outcome of the job that runs in its place.
    *
+   * The wait outlasts outages, and all waits of a client share four connections. Inside a job, it gives up that job's
+   * slot meanwhile, and rejects when that job is told to stop.
+   *
    * @throws {JobFailedError} It is dead, canceled or dropped.
    * @throws {ResultUnavailableError} Its result was not stored, or is no longer retained.
    * @throws {ResultTimeoutError} It has not ended within `timeoutMs`.
+   * @throws {MortarMQError} The job is unknown, or the broker is still unavailable after `timeoutMs`.
    */
   async result(options: ResultOptions = {}): Promise<Result> {
     checkNames(options, ["timeoutMs", "signal"]);
     const { timeoutMs = Infinity, signal } = options;
 
-    return resultOf(await waitForLast(this.#client, this.id, timeoutMs, signal)) as Result;
+    const caller = currentAttempt.getStore();
+    const isInJob = caller !== undefined && !caller.hasReturned && timeoutMs > 0;
+    const signals = [signal, isInJob ? caller.signal : undefined].filter((it) => it instanceof Object);
+    const ended = waitForLast(this.#client, this.id, timeoutMs, signals);
+    return resultOf(await (isInJob ? caller.withoutSlot(ended) : ended)) as Result;
   }
 
   /**
    * Drops the job if it is waiting. It also succeeds if the job is already canceled.
    *
-   * @throws {JobConflictError} The job is running or has ended.
+   * With `running`, it also cancels a running job, at once and for good. Its `signal` aborts when its worker next renews
+   * the lease.
+   *
+   * @throws {JobConflictError} The job has ended, or it is running and `running` is not set.
    */
-  async cancel(): Promise<Job> {
-    checkNoOptions(arguments[0]);
-    return this.#client.cancel(this.id, { group: GROUP });
+  async cancel(options?: Pick<CancelOptions, "running">): Promise<Job> {
+    // `Array.map` passes an index, and an event listener gets an event.
+    const given = isObject(options) ? options : {};
+    checkNames(given, ["running"]);
+    return this.#client.cancel(this.id, { group: GROUP, running: given.running });
   }
 
   /**

@@ -4,7 +4,10 @@ import { checkNames, isIntegerIn } from "../checks.js";
 
 /** A worker applies the settings that are given, and leaves all others but `keep_latest` as they are. */
 export interface TaskOptions<Input = unknown> {
-  /** The time after which the context's `signal` aborts, and the attempt fails; no limit by default. */
+  /**
+   * The time after which the context's `signal` aborts; no limit by default. The attempt fails when its function has
+   * stopped. If it does not, `mortarmq-worker` kills its process.
+   */
   timeoutMs?: number;
   /** The attempts before a job is dead; 40 by default, and 0 for no limit. */
   maxAttempts?: number;

@@ -1,13 +1,18 @@
 /** Follows a superseded job to the one that runs in its place. */
 
-import type { Client } from "../client/index.js";
+import { nodesOf, type Client } from "../client/index.js";
+import { Results } from "../client/results.js";
 import type { Job } from "../views.js";
 import { GROUP } from "./options.js";
 
 /** Returns the last job of the chain when it has ended. After `timeoutMs`, it returns the job that it has reached. */
-export async function waitForLast(client: Client, id: string, timeoutMs: number, signal?: AbortSignal): Promise<Job> {
-  const known = successors.get(client) ?? new Map<string, string>();
-  successors.set(client, known);
+export async function waitForLast(client: Client, id: string, timeoutMs: number, signals: AbortSignal[]): Promise<Job> {
+  const state = states.get(client) ?? {
+    results: new Results(nodesOf(client), GROUP),
+    known: new Map<string, string>(),
+  };
+  states.set(client, state);
+  const { results, known } = state;
 
   const startedAt = performance.now();
   const passed: string[] = [];
@@ -18,7 +23,7 @@ export async function waitForLast(client: Client, id: string, timeoutMs: number,
         id = later;
       }
 
-      const job = await client.job(id, { group: GROUP, waitMs, signal });
+      const job = await results.wait(id, waitMs, signals);
       if (!job.superseded_by) return job;
       remember(known, [id], job.superseded_by.id);
 
@@ -36,11 +41,17 @@ function remember(known: Map<string, string>, earlier: string[], later: string):
   for (const id of earlier) known.set(id, later);
 }
 
-/**
- * The id of a later job of the chain, by the id of a superseded one.
- * Without it, the results of N jobs of one key would take N²/2 requests.
- */
-const successors = new WeakMap<Client, Map<string, string>>();
+/** What all waits of one client share. */
+interface State {
+  results: Results;
+  /**
+   * The id of a later job of the chain, by the id of a superseded one.
+   * Without it, the results of N jobs of one key would take N²/2 requests.
+   */
+  known: Map<string, string>;
+}
+
+const states = new WeakMap<Client, State>();
 /** Keeps the ids within a few MiB. */
 const KNOWN_MAX = 10_000;
 /** The time that even a timeout of 0 has for reading the jobs that are already superseded. */

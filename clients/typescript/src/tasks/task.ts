@@ -21,7 +21,7 @@ export interface Context {
   readonly id: string;
   /** 1 in the first attempt. */
   readonly attempt: number;
-  /** Aborts after `timeoutMs`, when the lease is lost, or when a stopping worker's grace period ends. */
+  /** Aborts after `timeoutMs`, after a cancel, when the lease is lost, or when a stopping worker's grace period ends. */
   readonly signal: AbortSignal;
 }
 

@@ -1,19 +1,23 @@
-/** The worker of an app: one consumer for each task, all on the same slots. */
+/** The worker of an app. It has a dispatcher of its own, or serves that of the command. */
 
-import { setMaxListeners } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { checkNames, isIntegerIn } from "../checks.js";
 import { nodesOf, type Client } from "../client/index.js";
-import { Runner } from "../consumer/runner.js";
-import { Slots } from "../consumer/slots.js";
+import type { Parent } from "../command/protocol.js";
+import { Dispatcher } from "../dispatcher/index.js";
+import { Jobs } from "../dispatcher/jobs.js";
+import { LocalPool } from "../dispatcher/pool.js";
+import type { Report, TaskInfo } from "../dispatcher/protocol.js";
+import { MortarMQError } from "../errors.js";
 import { logOutages } from "../outage.js";
 import { isTransient } from "../request.js";
+import { Runner } from "../runner/index.js";
+import { Standby } from "../standby/index.js";
 import { checkForWorker } from "./keep-latest.js";
 import { GROUP } from "./options.js";
 import type { Definition } from "./task.js";
 import { applySchedule, applySettings, isTopicMissing, openTopic, presetWarning, type Log } from "./topic.js";
-import { TaskWork } from "./work.js";
 
 export interface Logger {
   info(message: string): void;
@@ -43,8 +47,13 @@ export class TaskWorker {
   readonly #graceMs: number;
   readonly #logger: Logger;
   readonly #isDrain: boolean;
-  readonly #slots: Slots;
-  readonly #stopping = new AbortController();
+  readonly #infos: TaskInfo[];
+  readonly #jobs: Jobs;
+  /** The tasks whose topics it is creating again. */
+  readonly #recreating = new Set<Definition>();
+  #isStopping = false;
+  /** Stops the dispatcher, once there is one. */
+  #stopDispatcher: ((failure?: { error: unknown }) => void) | undefined;
 
   /** The worker of a drain leaves schedules alone, logs only problems, and stops quickly. */
   constructor(client: Client, tasks: Map<string, Definition>, options: RunOptions, { isDrain }: { isDrain: boolean }) {
@@ -60,15 +69,15 @@ export class TaskWorker {
     this.#client = client;
     this.#concurrency = concurrency;
     this.#graceMs = graceMs;
-    this.#logger = logger;
+    this.#logger = guarded(logger);
     this.#isDrain = isDrain;
-    this.#slots = new Slots(concurrency, isDrain ? DRAIN_POLL_WAIT_MS : pollWaitMs(this.tasks.length));
-    setMaxListeners(0, this.#stopping.signal);
+    this.#infos = this.tasks.map(({ name, options }) => ({ name, timeoutMs: options.timeoutMs }));
+    this.#jobs = new Jobs(this.#infos);
   }
 
-  /** Logs when the broker is lost and when it is back, until the returned function is called. */
-  logOutages(): () => void {
-    return logOutages(nodesOf(this.#client), this.#logger);
+  /** The number of jobs of a task that wait for a result. */
+  waitingOf(task: string): number {
+    return this.#jobs.tasks.get(task)?.waiting ?? 0;
   }
 
   /** Creates the topics, and applies the settings of the tasks. */
@@ -78,30 +87,79 @@ export class TaskWorker {
     }
   }
 
-  /** Serves the tasks until `stop`. If one of them fails, it stops the others and rejects. */
+  async prepareAndRun(): Promise<void> {
+    await this.#loggingOutages(async () => {
+      await this.prepare();
+      await this.run();
+    });
+  }
+
+  /** Serves the tasks in this process until `stop`. */
   async run(): Promise<void> {
-    if (this.#stopping.signal.aborted) return;
-    const names = this.tasks.map(({ name }) => name).join(", ");
-    this.#info(`mortarmq: worker ${process.pid} serves ${names} with concurrency ${this.#concurrency}`);
+    if (this.#isStopping) return;
+    this.#info(servesLine(process.pid, this.#infos, this.#concurrency));
 
-    const failures: unknown[] = [];
-    const serving = this.tasks.map((task) =>
-      this.#serve(task).catch((error: unknown) => {
-        failures.push(error);
-        this.stop();
-      }),
-    );
-    await Promise.all(serving);
+    const nodes = nodesOf(this.#client);
+    const logger = this.#logger;
+    const runner = this.#newRunner((report) => {
+      pool.handleReport(report, performance.now());
+      if (report.type !== "started") dispatcher.changed();
+    });
+    const pool = new LocalPool(this.#jobs, {
+      concurrency: this.#concurrency,
+      stuckMaxMs: this.#isDrain ? Infinity : this.#graceMs,
+      logger,
+      send: runner.handle.bind(runner),
+      fail: (error) => this.#stopDispatcher?.({ error }),
+    });
+    const standby = new Standby(nodes, GROUP, this.#infos);
+    const pollWaitMs = this.#isDrain ? DRAIN_POLL_WAIT_MS : undefined;
+    const dispatcher = new Dispatcher(nodes, this.#jobs, pool, { graceMs: this.#graceMs, logger, pollWaitMs, standby });
 
-    if (failures.length > 0) throw failures[0];
-    this.#info(`mortarmq: worker ${process.pid} has stopped`);
+    this.#stopDispatcher = dispatcher.stop.bind(dispatcher);
+    try {
+      await dispatcher.run();
+    } finally {
+      this.#isStopping = true;
+      this.attempts = pool.starts;
+      runner.close();
+      standby.close();
+    }
+    this.#info(stoppedLine(process.pid));
+  }
+
+  /** Runs the jobs that the command's dispatcher sends, until that ends this process. */
+  async serve(parent: Parent): Promise<void> {
+    if (parent.mustPrepare) await this.#loggingOutages(() => this.prepare());
+    if (this.#isStopping) return;
+
+    const { urls, current, headers, timeoutMs } = nodesOf(this.#client);
+    const nodes = { urls, current, headers, timeoutMs };
+    const settings = { nodes, tasks: this.#infos, concurrency: this.#concurrency, graceMs: this.#graceMs };
+    const runner = this.#newRunner(parent.report);
+
+    this.#stopDispatcher = parent.stop;
+    await parent.serve(settings, runner);
+    runner.close();
   }
 
   readonly stop = (): void => {
-    if (this.#stopping.signal.aborted) return;
-    this.#info(`mortarmq: worker ${process.pid} is stopping, and finishes its running jobs`);
-    this.#stopping.abort();
+    if (this.#isStopping) return;
+    this.#isStopping = true;
+    this.#info(stoppingLine(process.pid));
+    this.#stopDispatcher?.();
   };
+
+  /** Logs when the broker is lost and when it is back. */
+  async #loggingOutages(action: () => Promise<void>): Promise<void> {
+    const stopLogging = logOutages(nodesOf(this.#client), this.#logger);
+    await action().finally(stopLogging);
+  }
+
+  #newRunner(report: (report: Report) => void): Runner {
+    const prepare = (task: Definition): void => void this.#recreate(task);
+    return new Runner(nodesOf(this.#client), { tasks: this.tasks, logger: this.#logger, report, prepare });
+  }
 
   async #prepare(task: Definition): Promise<void> {
     const log: Log = {
@@ -121,51 +179,24 @@ export class TaskWorker {
     if (!this.#isDrain) await applySchedule(this.#client, task, log);
   }
 
-  async #serve(task: Definition): Promise<void> {
-    for (let isPrepared = true; !this.#stopping.signal.aborted;) {
-      try {
-        if (!isPrepared) await this.#prepare(task);
-        await this.#consume(task);
-      } catch (error) {
-        if (isTopicMissing(error)) this.#logger.warn(`mortarmq ${task.name}: its topic was deleted, with its jobs`);
-        else if (isPrepared || !isTransient(error)) throw error;
-        else
-          this.#logger.warn(`mortarmq ${task.name}: cannot create its topic, and will keep trying: ${error.problem}`);
+  async #recreate(task: Definition): Promise<void> {
+    if (this.#recreating.has(task)) return;
+    this.#recreating.add(task);
 
-        isPrepared = false;
-        await sleep(RECREATION_PAUSE_MS);
+    for (;;) {
+      await sleep(RECREATION_PAUSE_MS);
+      try {
+        if (!this.#isStopping) await this.#prepare(task);
+        break;
+      } catch (error) {
+        if (!mayPass(error)) {
+          this.#stopDispatcher?.({ error });
+          break;
+        }
+        this.#logger.warn(`mortarmq ${task.name}: cannot create its topic, and will keep trying: ${error.problem}`);
       }
     }
-  }
-
-  async #consume(task: Definition): Promise<void> {
-    const { signal } = this.#stopping;
-    if (signal.aborted) return;
-
-    const options = {
-      topic: task.name,
-      group: GROUP,
-      concurrency: this.#concurrency,
-      prefetch: 0,
-      leaseMs: undefined,
-      graceMs: this.#graceMs,
-      handlerTimeoutMs: task.options.timeoutMs,
-      logger: this.#logger,
-      slots: this.#slots,
-    };
-    const work = new TaskWork(task, this.#logger);
-    const { consumer } = new Runner(nodesOf(this.#client), options, work);
-    const stop = (): void => {
-      consumer.stop();
-    };
-
-    signal.addEventListener("abort", stop);
-    try {
-      await consumer.run(false);
-    } finally {
-      signal.removeEventListener("abort", stop);
-      this.attempts += work.attempts;
-    }
+    this.#recreating.delete(task);
   }
 
   #info(text: string): void {
@@ -184,9 +215,44 @@ function select(tasks: Map<string, Definition>, names: readonly string[]): Defin
   });
 }
 
-/** A stopping worker waits for its last polls, so they are short. Up to 100 idle tasks send at most 20 a second. */
-function pollWaitMs(taskCount: number): number {
-  return Math.min(Math.max(taskCount * 50, 1000), 5000);
+export function servesLine(pid: number, tasks: readonly TaskInfo[], concurrency: number): string {
+  return `mortarmq: worker ${pid} serves ${tasks.map(({ name }) => name).join(", ")} with concurrency ${concurrency}`;
+}
+
+export function stoppingLine(pid: number): string {
+  return `mortarmq: worker ${pid} is stopping, and finishes its running jobs`;
+}
+
+export function stoppedLine(pid: number): string {
+  return `mortarmq: worker ${pid} has stopped`;
+}
+
+/** Whether creating a topic can succeed later. An error with a status but no code is that of a proxy. */
+function mayPass(error: unknown): error is MortarMQError {
+  const isFromProxy = error instanceof MortarMQError && error.status !== undefined && !error.code;
+  return isFromProxy || isTransient(error) || isTopicMissing(error);
+}
+
+/** A logger that throws, as one can on an odd error, must not keep a job from its settlement. */
+function guarded(logger: Logger): Logger {
+  const guard = (write: (message: string, error?: unknown) => void) => (message: string, error?: unknown) => {
+    try {
+      write(message, error);
+    } catch {
+      console.error(message);
+    }
+  };
+  return {
+    info: guard((message) => {
+      logger.info(message);
+    }),
+    warn: guard((message) => {
+      logger.warn(message);
+    }),
+    error: guard((message, error) => {
+      logger.error(message, error);
+    }),
+  };
 }
 
 const DRAIN_POLL_WAIT_MS = 50;

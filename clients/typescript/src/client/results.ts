@@ -1,0 +1,304 @@
+/**
+ * Waits for the ends of many jobs over a few connections.
+ *
+ * Each id is in one request at a time. Up to three requests wait long. The last lane waits only briefly, so that new
+ * ids, and those that do not fit into the others, take turns in it.
+ */
+
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { MortarMQError, UnavailableError, UnreachableError } from "../errors.js";
+import type { Nodes } from "../nodes.js";
+import { errorOfResponse, isTransient, isUntrusted, send, type Body, type Request } from "../request.js";
+import { Timeout } from "../timeout.js";
+import type { Job } from "../views.js";
+import { hasEnded, routeOfId, WAIT_MAX_MS } from "./jobs.js";
+
+/** A call of `wait`. */
+interface Waiter {
+  watch: Watch;
+  signals: AbortSignal[];
+  timer: Timeout | undefined;
+  resolve: (job: Job) => void;
+  reject: (error: unknown) => void;
+}
+
+/** The waiters that need the same answer about one job. */
+interface Watch {
+  id: string;
+  queue: Queue;
+  waiters: Set<Waiter>;
+  /** The request that has it. */
+  batch?: Batch;
+}
+
+interface Queue {
+  byId: Map<string, Watch>;
+  /** The watches that are in no request, longest wait first. */
+  unsent: Set<Watch>;
+}
+
+interface Batch {
+  watches: Watch[];
+  /** The number of watches that still have a waiter. */
+  wanted: number;
+  controller: AbortController;
+}
+
+/** A job's status, its error, or nothing if it has not ended. */
+type Answer = Job | MortarMQError | undefined;
+
+export class Results {
+  readonly #nodes: Nodes;
+  readonly #group: string;
+  /** For the jobs whose end is awaited. */
+  readonly #ends: Queue = { byId: new Map(), unsent: new Set() };
+  /** For the jobs whose waiters are out of time, and need the current state. */
+  readonly #reads: Queue = { byId: new Map(), unsent: new Set() };
+  /** One listener serves all waiters of a signal, because Node.js warns of more than ten. */
+  readonly #listeners = new Map<AbortSignal, { waiters: Set<Waiter>; listener: () => void }>();
+  #lanes = 0;
+  #longLanes = 0;
+  #isScheduled = false;
+  /** The failures in a row, and the last of them. */
+  #failures = 0;
+  #failure: MortarMQError | undefined;
+  /** Until when each id has its own request, because the broker is older than 0.5.0. */
+  #singlyUntil = -Infinity;
+
+  constructor(nodes: Nodes, group: string) {
+    this.#nodes = nodes;
+    this.#group = group;
+  }
+
+  /**
+   * Returns the job when it has ended, or after `waitMs` as it is. An outage ends the wait only if it lasts beyond that.
+   *
+   * @param signals Each rejects the call with its reason.
+   */
+  wait(id: string, waitMs: number, signals: AbortSignal[]): Promise<Job> {
+    return new Promise((resolve, reject) => {
+      if (!(waitMs >= 0)) throw new RangeError(`the time to wait must be at least 0, not ${waitMs}`);
+      routeOfId(id);
+      for (const signal of signals) signal.throwIfAborted();
+
+      const watch = this.#watchOf(waitMs > 0 ? this.#ends : this.#reads, id);
+      const waiter: Waiter = { watch, signals, timer: undefined, resolve, reject };
+      watch.waiters.add(waiter);
+      for (const signal of signals) this.#listen(signal, waiter);
+
+      if (waitMs === 0) this.#limitRead(waiter);
+      else waiter.timer = new Timeout(waitMs, this.#read.bind(this, waiter));
+    });
+  }
+
+  /** Asks for the current state of the job of a waiter whose time is over. */
+  #read(waiter: Waiter): void {
+    this.#leave(waiter);
+    waiter.watch = this.#watchOf(this.#reads, waiter.watch.id);
+    waiter.watch.waiters.add(waiter);
+    this.#limitRead(waiter);
+  }
+
+  /** A read is repeated briefly in an outage, and otherwise has as long as a node has for any request. */
+  #limitRead(waiter: Waiter): void {
+    const giveUp = (): void => {
+      this.#end(waiter).reject(this.#failure ?? new UnreachableError(`no response from ${this.#nodes.current}`));
+    };
+    waiter.timer = new Timeout(READ_RETRY_MS, () => {
+      if (this.#failure) giveUp();
+      else waiter.timer = new Timeout(this.#nodes.timeoutMs / 3, giveUp);
+    });
+  }
+
+  #watchOf(queue: Queue, id: string): Watch {
+    const known = queue.byId.get(id);
+    // A read that is on its way may show a state from before this call.
+    if (known && !(queue === this.#reads && known.batch)) return known;
+
+    const watch = { id, queue, waiters: new Set<Waiter>() };
+    queue.byId.set(id, watch);
+    queue.unsent.add(watch);
+    this.#schedule();
+    return watch;
+  }
+
+  #listen(signal: AbortSignal, waiter: Waiter): void {
+    const known = this.#listeners.get(signal);
+    known?.waiters.add(waiter);
+    if (known) return;
+
+    const waiters = new Set([waiter]);
+    const listener = (): void => {
+      for (const aborted of waiters) this.#end(aborted).reject(signal.reason);
+    };
+    this.#listeners.set(signal, { waiters, listener });
+    signal.addEventListener("abort", listener);
+  }
+
+  /** Removes every trace of a waiter, which the caller then resolves or rejects. */
+  #end(waiter: Waiter): Waiter {
+    waiter.timer?.clear();
+    this.#leave(waiter);
+
+    for (const signal of waiter.signals) {
+      const entry = this.#listeners.get(signal);
+      if (!entry?.waiters.delete(waiter) || entry.waiters.size > 0) continue;
+      signal.removeEventListener("abort", entry.listener);
+      this.#listeners.delete(signal);
+    }
+    return waiter;
+  }
+
+  #leave(waiter: Waiter): void {
+    const { watch } = waiter;
+    const { id, queue, waiters, batch } = watch;
+    waiters.delete(waiter);
+    if (waiters.size > 0) return;
+
+    if (queue.byId.get(id) === watch) queue.byId.delete(id);
+    queue.unsent.delete(watch);
+    // A request that nobody waits for must not keep the process alive.
+    if (batch && --batch.wanted === 0) batch.controller.abort();
+  }
+
+  /** Waits for a turn of the event loop, in which more ids may come, and a connection becomes free again. */
+  #schedule(): void {
+    if (this.#isScheduled) return;
+    this.#isScheduled = true;
+
+    setImmediate(() => {
+      this.#isScheduled = false;
+      while (this.#lanes < LANES) {
+        const queue = this.#reads.unsent.size > 0 ? this.#reads : this.#ends;
+        if (queue.unsent.size === 0) return;
+        void this.#runLane(queue);
+      }
+    });
+  }
+
+  async #runLane(queue: Queue): Promise<void> {
+    const isSingle = performance.now() < this.#singlyUntil;
+    const batch = takeBatch(queue, isSingle ? 1 : IDS_MAX);
+    const isLong = queue === this.#ends && this.#longLanes < LANES - 1;
+    // With one id per request, all that take turns share the short wait.
+    const shortMs = isSingle ? Math.max(Math.ceil(SHORT_WAIT_MS / (queue.unsent.size + 1)), 5) : SHORT_WAIT_MS;
+    const waitMs = queue === this.#reads ? undefined : isLong ? WAIT_MAX_MS : shortMs;
+
+    this.#lanes++;
+    if (isLong) this.#longLanes++;
+    await this.#serve(batch, waitMs, isSingle);
+    this.#lanes--;
+    if (isLong) this.#longLanes--;
+
+    for (const watch of batch.watches) {
+      watch.batch = undefined;
+      if (watch.waiters.size > 0) queue.unsent.add(watch);
+    }
+    this.#schedule();
+  }
+
+  /** Sends one request, ends the waits that it answers, and pauses if it answers none. */
+  async #serve(batch: Batch, waitMs: number | undefined, isSingle: boolean): Promise<void> {
+    const { watches, controller } = batch;
+    const { signal } = controller;
+    const sentAt = performance.now();
+
+    let answers: Answer[];
+    try {
+      const ids = watches.map(({ id }) => id);
+      answers = isSingle
+        ? [await this.#askOne(ids[0] as string, waitMs, signal)]
+        : await this.#ask(ids, waitMs, signal);
+    } catch (error) {
+      if (signal.aborted) return;
+      answers = watches.map(() => error as MortarMQError);
+    }
+
+    const failure = answers.find(isTemporary);
+    this.#failures = failure ? this.#failures + 1 : 0;
+    this.#failure = failure;
+
+    let hasAnswered = false;
+    for (const [index, { waiters }] of watches.entries()) {
+      const answer = answers[index];
+      if (answer === undefined || isTemporary(answer)) continue;
+      hasAnswered = true;
+      for (const waiter of waiters) {
+        if (answer instanceof Error) this.#end(waiter).reject(answer);
+        else this.#end(waiter).resolve(answer);
+      }
+    }
+    if (hasAnswered) return;
+
+    // A broker that does not wait must not get a flood of requests.
+    const backoffMs = Math.min(FIRST_PAUSE_MS * 2 ** (this.#failures / this.#nodes.urls.length), PAUSE_MAX_MS);
+    const pauseMs = sentAt + (failure ? backoffMs : Math.min(waitMs ?? 0, SHORT_WAIT_MS)) - performance.now();
+    if (pauseMs > 0) await sleep(pauseMs, undefined, { signal }).catch(() => undefined);
+  }
+
+  async #ask(ids: string[], waitMs: number | undefined, signal: AbortSignal): Promise<Answer[]> {
+    const url = this.#nodes.current;
+    const body = { ids, group: this.#group, wait_ms: waitMs };
+
+    let results: (Body & { status: number })[] | undefined;
+    try {
+      const request: Request = { method: "POST", path: "/jobs/status", body, waitMs, signal, ...ONE_ATTEMPT };
+      results = (await send<{ results?: typeof results } | undefined>(this.#nodes, request))?.results;
+    } catch (error) {
+      if (!(error instanceof MortarMQError) || !lacksRoute(error)) throw error;
+    }
+    if (!Array.isArray(results)) {
+      this.#singlyUntil = performance.now() + SINGLY_MS;
+      return [];
+    }
+
+    const answers = results.map((result) => {
+      if (result.status < 300) return result.job;
+      return errorOfResponse(url, result.status, { outcome: "refused", ...result }, JSON.stringify(result));
+    });
+    // The node may be cut off from the leader.
+    if (answers.every(isTemporary)) this.#nodes.failOver(url);
+    return answers;
+  }
+
+  async #askOne(id: string, waitMs: number | undefined, signal: AbortSignal): Promise<Answer> {
+    const query = { group: this.#group, wait: waitMs === undefined ? undefined : `${waitMs}ms` };
+    const request: Request = { method: "GET", path: routeOfId(id).path, query, waitMs, signal, ...ONE_ATTEMPT };
+    const job = await send<Job | undefined>(this.#nodes, request);
+    if (!job?.state) return new UnavailableError(`${this.#nodes.current} responded, but not as a broker does`);
+    return waitMs === undefined || hasEnded(job) ? job : undefined;
+  }
+}
+
+function takeBatch({ unsent }: Queue, max: number): Batch {
+  const batch: Batch = { watches: [], wanted: 0, controller: new AbortController() };
+  for (const watch of unsent) {
+    unsent.delete(watch);
+    watch.batch = batch;
+    batch.wanted = batch.watches.push(watch);
+    if (batch.wanted === max) break;
+  }
+  return batch;
+}
+
+function isTemporary(answer: Answer): answer is MortarMQError {
+  return isTransient(answer) && !isUntrusted(answer);
+}
+
+function lacksRoute({ status, code }: MortarMQError): boolean {
+  return status === 404 || status === 405 || code === "UPGRADE_REQUIRED";
+}
+
+/** A repeat of the same request would leave out the ids that have come since. */
+const ONE_ATTEMPT = { isSingleAttempt: true, needsLeader: true, hasConnected: true };
+
+const LANES = 4;
+/** The broker's limit on the ids of a request. */
+const IDS_MAX = 1000;
+const SHORT_WAIT_MS = 50;
+const READ_RETRY_MS = 1000;
+const FIRST_PAUSE_MS = 10;
+const PAUSE_MAX_MS = 500;
+/** It is short, because the route also seems to be missing while a proxy has no backend. */
+const SINGLY_MS = 1000;

@@ -1,0 +1,48 @@
+/** Decides which job loses an attempt when a process ends. There is no I/O here. */
+
+import type { Job, Jobs } from "../dispatcher/jobs.js";
+import { RELEASE, timeoutProblem } from "../dispatcher/protocol.js";
+import type { Slots } from "../dispatcher/slots.js";
+import type { Logger } from "../tasks/worker.js";
+
+export interface Death {
+  pid: number;
+  /** Completes the sentence "its process ...". It is absent if the parent has killed it for a job that did not stop. */
+  fault: string | undefined;
+  /** The attempt in whose context the process has exited. */
+  culprit: number | undefined;
+}
+
+/** Finishes the jobs of a process that has ended. Only one that is known to be at fault loses an attempt. */
+export function blame(jobs: Jobs, slots: Slots, { pid, fault, culprit }: Death, logger: Logger): void {
+  const { started } = slots;
+  const accused = slots.starts === 1 ? started[0] : started.find(({ serial }) => serial === culprit);
+  const charge = (job: Job, reason: string): void => {
+    jobs.suspect(job);
+    if (!job.wasBlocked || job.interruption?.cause !== "timeout") {
+      logger.warn(`${job.subject} failed in attempt ${job.fields.attempt}: ${reason}`);
+    }
+    slots.finish(job, { action: "nack", reason });
+  };
+
+  const suspects = [];
+  for (const job of [...slots.jobs.values()]) {
+    const cause = job.interruption?.cause;
+    if (!job.isStarted || (cause && cause !== "timeout")) {
+      slots.finish(job, RELEASE);
+    } else if (cause === "timeout") {
+      charge(job, `HandlerTimeoutError: ${timeoutProblem(job.task)}`);
+    } else if (fault && job === accused) {
+      charge(job, `WorkerLostError: its process ${fault}`);
+    } else {
+      if (fault ? !accused : job.wasBlocked) suspects.push(job);
+      else logger.warn(`${job.subject} has ended with process ${pid}, and runs again without losing an attempt`);
+      slots.finish(job, RELEASE);
+    }
+  }
+
+  for (const job of suspects) {
+    jobs.suspect(job);
+    logger.warn(`${job.subject} has ended with process ${pid}; it loses no attempt, and runs alone next`);
+  }
+}

@@ -1,0 +1,151 @@
+/** A child of the command: it imports the app, and runs the jobs that its parent sends. */
+
+import { writeSync } from "node:fs";
+import { Socket } from "node:net";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Worker as Thread } from "node:worker_threads";
+
+import { truncate } from "../consumer/handler.js";
+import { CANCELLATION_MS } from "../consumer/index.js";
+import { subjectOf, type Report } from "../dispatcher/protocol.js";
+import { HEARTBEAT_MS } from "../dispatcher/slots.js";
+import { exchange, transportInUse } from "../http.js";
+import type { SystemError } from "../request.js";
+import type { Runner } from "../runner/index.js";
+import { stoppedLine } from "../tasks/worker.js";
+import type { Arguments } from "./arguments.js";
+import { receive, Sender } from "./channel.js";
+import { loadApp } from "./load.js";
+import { CAN_READ_MEMORY } from "./memory.js";
+import { INPUT_FD, OUTPUT_FD, PARENT } from "./protocol.js";
+import type { Assignment, ChildMessage, Parent, ParentMessage, Settings, SupervisedOptions } from "./protocol.js";
+
+/** @param signals Has the signals that this process has got itself. */
+export async function runChild(args: Arguments, assignment: Assignment, signals: Set<string>): Promise<void> {
+  startWatchdog(assignment.parentPid);
+  const link = new ParentLink(assignment, signals);
+
+  const app = await loadApp(args.file);
+  const { concurrency, tasks, graceMs } = args;
+  const options: SupervisedOptions = { concurrency, tasks, graceMs, [PARENT]: link };
+  await app.run(options);
+}
+
+class ParentLink implements Parent {
+  readonly mustPrepare: boolean;
+  readonly #signals: Set<string>;
+  readonly #input = new Socket({ fd: INPUT_FD, readable: true, writable: false });
+  readonly #sender = new Sender<ChildMessage>(writeLine);
+  /** As it was before the app was imported. */
+  readonly #transport = transportInUse();
+  #runner: Runner | undefined;
+  /** Until there is a runner, nothing needs finishing. */
+  #exit: () => void = () => process.exit(0);
+
+  constructor({ mustPrepare }: Assignment, signals: Set<string>) {
+    this.mustPrepare = mustPrepare;
+    this.#signals = signals;
+
+    receive(this.#input, (messages) => {
+      for (const message of messages) this.#handle(message as ParentMessage);
+    });
+    this.#input.on("error", () => undefined).on("close", () => void this.#endAsOrphan());
+    // An import that waits for nothing must end the process, as it does without a parent.
+    this.#input.unref();
+  }
+
+  readonly report = (report: Report): void => {
+    if (report.type === "started") this.#sender.sendNow(report);
+    else this.#sender.send(report);
+  };
+
+  readonly stop = (failure?: { error: unknown }): void => {
+    this.#sender.send({ type: "stop", problem: failure && summarize(failure.error) });
+  };
+
+  serve(settings: Settings, runner: Runner): Promise<void> {
+    this.#runner = runner;
+    this.#input.ref();
+    this.#reportExit(runner);
+
+    const hasOwnTransport = transportInUse() !== this.#transport;
+    this.#sender.sendNow({ type: "hello", ...settings, hasOwnTransport });
+    setInterval(() => {
+      this.#sender.send({ type: "heartbeat", residentBytes: CAN_READ_MEMORY ? undefined : process.memoryUsage.rss() });
+    }, HEARTBEAT_MS);
+    return new Promise((resolve) => (this.#exit = resolve));
+  }
+
+  #handle(message: ParentMessage): void {
+    if (message.type === "exit") this.#exit();
+    else if (message.type === "request") void this.#relay(message);
+    else if (message.type !== "signal") this.#runner?.handle(message);
+    else if (!this.#signals.has(message.name)) process.emit(message.name, message.name);
+  }
+
+  async #relay({ id, url, request, limitMs }: ParentMessage & { type: "request" }): Promise<void> {
+    try {
+      const { status, text, header } = await exchange(url, request, limitMs, undefined);
+      this.#sender.send({ type: "response", id, response: { status, text, retryAfter: header("retry-after") } });
+    } catch (error) {
+      const inner = (error as SystemError).cause ?? (error as SystemError);
+      const { message, code, syscall } = inner.errors?.[0] ?? inner;
+      this.#sender.send({ type: "response", id, error: { message, code, syscall } });
+    }
+  }
+
+  /** Names the job in whose context the process exits, by `process.exit`, an exception or an unhandled rejection. */
+  #reportExit(runner: Runner): void {
+    let problem: string | undefined;
+    process.on("uncaughtExceptionMonitor", (error) => {
+      problem = summarize(error);
+      // The process gets another turn only if the app has handled the exception.
+      setImmediate(() => (problem = undefined));
+    });
+    process.on("exit", () => {
+      const { current } = runner;
+      const subject = current && subjectOf(current.fields);
+      this.#sender.sendNow({ type: "exiting", serial: current?.serial, subject, problem });
+    });
+  }
+
+  /** Nothing renews the leases any more, so the jobs get only the time to react to their signals. */
+  async #endAsOrphan(): Promise<void> {
+    const runner = this.#runner;
+    runner?.close();
+    const deadline = performance.now() + CANCELLATION_MS;
+    while (runner && !runner.isIdle && performance.now() < deadline) await sleep(10);
+
+    console.info(`${stoppedLine(process.pid)}, because its parent is gone`);
+    process.exit(1);
+  }
+}
+
+function writeLine(line: string): void {
+  const bytes = Buffer.from(line);
+  for (let written = 0; written < bytes.length;) {
+    try {
+      written += writeSync(OUTPUT_FD, bytes, written);
+    } catch (error) {
+      // Any other error means that the parent is gone, which the end of the input reports.
+      if ((error as SystemError).code !== "EAGAIN") return;
+    }
+  }
+}
+
+function summarize(error: unknown): string {
+  try {
+    return truncate(String(error), SUMMARY_MAX).toWellFormed();
+  } catch {
+    return "a value that cannot be described";
+  }
+}
+
+function startWatchdog(parentPid: number): void {
+  // The application's flags and preloaded modules are not meant for this thread.
+  const options = { execArgv: [], env: {}, workerData: parentPid };
+  new Thread(new URL("./watchdog.js", import.meta.url), options).on("error", console.error).unref();
+}
+
+/** In bytes. It leaves room for the rest of a stored error. */
+const SUMMARY_MAX = 2048;

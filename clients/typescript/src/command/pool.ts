@@ -1,0 +1,353 @@
+/** The command's processes: which gets a job, and when each is replaced. It does I/O only through `Subprocess`. */
+
+import { CANCELLATION_MS } from "../consumer/index.js";
+import type { Job, Jobs } from "../dispatcher/jobs.js";
+import type { Pool } from "../dispatcher/pool.js";
+import { monotonicMs, RELEASE, START_WAIT_MS, type Settlement } from "../dispatcher/protocol.js";
+import { describeInterruption, Slots } from "../dispatcher/slots.js";
+import type { Logger } from "../tasks/worker.js";
+import { WorkerError } from "./arguments.js";
+import { blame } from "./blame.js";
+import { formatBytes } from "./memory.js";
+import type { ChildMessage } from "./protocol.js";
+import type { Ending, Subprocess } from "./subprocess.js";
+
+export interface PoolOptions {
+  processes: number;
+  concurrency: number;
+  graceMs: number;
+  maxJobs: number;
+  maxMemoryBytes: number;
+  /** How long a process may take to import the app. */
+  startMaxMs: number;
+  logger: Logger;
+  spawn: () => Subprocess;
+  /** Called when a process that shares the jobs begins to serve. */
+  onServing: (child: Subprocess) => void;
+  changed: () => void;
+  stop: (failure?: { error: unknown }) => void;
+}
+
+/** A `retired` process gets no new jobs, and is `ending` when it has none left or is killed. */
+type State = "starting" | "serving" | "retired" | "ending";
+
+class Process extends Slots {
+  readonly child: Subprocess;
+  /** The job for which alone it was started. */
+  readonly suspect: Job | undefined;
+  readonly spawnedAt = performance.now();
+  state: State = "starting";
+  /** The number of jobs that it was sent. */
+  sent = 0;
+  /** The jobs that it has not started, with the time by which it must, oldest first. */
+  readonly startBy = new Map<Job, number>();
+  /** When it is killed, whatever it still runs. */
+  killAt = Infinity;
+  /** Completes the sentence "its process ...", if it is killed for its memory. */
+  fault: string | undefined;
+  isKilled = false;
+  lastWords: (ChildMessage & { type: "exiting" }) | undefined;
+
+  constructor(jobs: Jobs, child: Subprocess, suspect: Job | undefined, logger: Logger) {
+    super(jobs, child.send.bind(child), logger);
+    this.child = child;
+    this.suspect = suspect;
+  }
+}
+
+export class ProcessPool implements Pool {
+  readonly #jobs: Jobs;
+  readonly #options: PoolOptions;
+  /** The number of slots. */
+  readonly #total: number;
+  readonly #processes = new Set<Process>();
+  /** No process is started before this time. */
+  #pausedUntil = -Infinity;
+  /** The processes in a row that could not start. */
+  #failures = 0;
+  #isStopping = false;
+
+  constructor(jobs: Jobs, options: PoolOptions) {
+    this.#jobs = jobs;
+    this.#options = options;
+    this.#total = options.processes * options.concurrency;
+  }
+
+  /** The processes that take jobs. */
+  get serving(): Subprocess[] {
+    return [...this.#processes].filter(isShared).flatMap(({ state, child }) => (state === "serving" ? child : []));
+  }
+
+  add(child: Subprocess, suspect?: Job): void {
+    const process = new Process(this.#jobs, child, suspect, this.#options.logger);
+    this.#processes.add(process);
+    if (suspect) process.reserve(suspect);
+
+    child.onMessages = (messages) => {
+      const now = performance.now();
+      for (const message of messages) this.#handleMessage(process, message, now);
+      this.#options.changed();
+    };
+    void child.hello.then(async (hello) => {
+      if (hello) this.#handleHello(process);
+      this.#options.changed();
+      this.#handleEnd(process, await child.ended);
+      this.#options.changed();
+    });
+  }
+
+  /** Starts no more processes. */
+  close(): void {
+    this.#isStopping = true;
+  }
+
+  free(now: number): number {
+    let free = 0;
+    for (const process of this.#processes) free += this.#freeOf(process, now);
+    return Math.min(free, this.#total - this.#jobs.taken);
+  }
+
+  place(job: Job, now: number): void {
+    if (this.#jobs.isSuspect(job)) {
+      if (this.#jobs.queued.size > this.#total) this.#jobs.finish(job, POSTPONE);
+      return;
+    }
+
+    let best: Process | undefined;
+    for (const process of this.#processes) {
+      if (this.#freeOf(process, now) > 0 && process.taken < (best?.taken ?? Infinity)) best = process;
+    }
+    if (!best || this.#jobs.taken >= this.#total) {
+      this.#jobs.finish(job, RELEASE);
+      return;
+    }
+
+    best.reserve(job);
+    this.#start(best, job);
+    if (best.sent < this.#options.maxJobs) return;
+    best.state = "retired";
+    this.#options.logger.info(`mortarmq-worker: process ${best.child.pid} has had ${best.sent} jobs, and is replaced`);
+  }
+
+  advance(now: number): void {
+    const { concurrency, processes, spawn } = this.#options;
+    for (const job of this.#jobs.ready) {
+      if (this.#jobs.taken >= this.#total) break;
+      if (job.slots && job.slots.taken < concurrency) job.slots.resume(job);
+    }
+
+    let shared = 0;
+    let isolated = 0;
+    for (const process of this.#processes) {
+      this.#endIfDone(process, now);
+      if (process.suspect?.hasSlot) isolated++;
+      if (isShared(process) && (process.state === "starting" || process.state === "serving")) shared++;
+    }
+    if (this.#isStopping || now < this.#pausedUntil) return;
+
+    for (; shared < processes; shared++) this.add(spawn());
+    for (const job of this.#jobs.queued) {
+      if (isolated++ >= processes || this.#jobs.taken >= this.#total) break;
+      this.add(spawn(), job);
+    }
+  }
+
+  check(now: number): void {
+    for (const process of this.#processes) {
+      if (process.state === "ending") continue;
+      if (process.state === "starting") {
+        this.#checkStart(process, now);
+        continue;
+      }
+
+      for (const [job, time] of process.startBy) {
+        if (job.state === "sent" && now <= time) break;
+        if (job.state === "sent") process.finish(job, RELEASE);
+        process.startBy.delete(job);
+      }
+      for (const job of process.checkTimeouts(now)) {
+        if (job.interruption?.cause === "shutdown") continue;
+        this.#retire(process, `${job.subject} has not stopped after ${describeInterruption(job)}`, now);
+      }
+      this.#checkMemory(process, now);
+      this.#checkBlock(process, now);
+    }
+  }
+
+  prepare(task: string): void {
+    this.serving[0]?.send({ type: "prepare", task });
+  }
+
+  async abandon(): Promise<void> {
+    const busy = [...this.#processes].filter(({ jobs }) => [...jobs.values()].some((job) => !job.isDecided));
+    for (const process of busy) this.#kill(process);
+    await Promise.all(busy.map(({ child }) => child.ended));
+  }
+
+  /** Ends every process. Call it when the dispatcher has stopped. */
+  async end(): Promise<void> {
+    const now = performance.now();
+    const processes = [...this.#processes];
+    for (const process of processes) if (process.state !== "ending") this.#exit(process, now);
+    await Promise.all(processes.map(({ child }) => child.ended));
+  }
+
+  #freeOf(process: Process, now: number): number {
+    if (process.state !== "serving" || process.blockedMs(now) > 0) return 0;
+    const { concurrency, maxJobs } = this.#options;
+    return Math.max(Math.min(concurrency - process.taken, maxJobs - process.sent), 0);
+  }
+
+  #start(process: Process, job: Job): void {
+    process.sent++;
+    process.start(job, monotonicMs() + START_WAIT_MS);
+    // This clock is read second, so the child's limit is never the later one.
+    process.startBy.set(job, performance.now() + START_WAIT_MS);
+  }
+
+  #handleHello(process: Process): void {
+    const { child, suspect } = process;
+    const { maxMemoryBytes, onServing, stop } = this.#options;
+    if (process.state !== "starting") return;
+    this.#failures = 0;
+    process.handleHeartbeat(performance.now());
+    process.state = suspect ? "retired" : "serving";
+
+    const bytes = maxMemoryBytes < Infinity ? child.residentBytes() : 0;
+    if (bytes > maxMemoryBytes) {
+      const problem = `a new process already has ${formatBytes(bytes)}, which is above --max-memory`;
+      stop({ error: new WorkerError(`${problem} of ${formatBytes(maxMemoryBytes)}`) });
+      process.state = "retired";
+    }
+
+    if (suspect?.interruption || (suspect && this.#isStopping)) process.finish(suspect, RELEASE);
+    else if (suspect) this.#start(process, suspect);
+    else if (process.state === "serving") onServing(child);
+  }
+
+  #handleMessage(process: Process, message: ChildMessage, now: number): void {
+    switch (message.type) {
+      case "hello":
+      case "response":
+        break;
+      case "heartbeat":
+        process.handleHeartbeat(now);
+        break;
+      case "exiting":
+        process.lastWords = message;
+        break;
+      case "stop":
+        this.#options.stop(message.problem === undefined ? undefined : { error: new WorkerError(message.problem) });
+        break;
+      default:
+        process.handleReport(message, now);
+    }
+  }
+
+  #handleEnd(process: Process, ending: Ending): void {
+    const { child, state, lastWords, isKilled } = process;
+    const { logger } = this.#options;
+    const now = performance.now();
+    this.#processes.delete(process);
+    if (state === "starting") {
+      this.#handleFailedStart(process, ending, now);
+      return;
+    }
+
+    const crash = `ended with ${ending.text}${lastWords?.problem ? `: ${lastWords.problem}` : ""}`;
+    if (state !== "ending") {
+      const outlook = state === "serving" && !this.#isStopping ? ", and is replaced" : "";
+      logger.warn(`mortarmq-worker: process ${child.pid} ended with ${ending.text}${outlook}`);
+      if (lastWords?.subject && !process.jobs.has(lastWords.serial ?? 0)) {
+        logger.warn(`${lastWords.subject} has ended that process after its function returned; is an await missing?`);
+      }
+      // An app that fails without any job would otherwise be imported in a tight loop.
+      if (process.starts === 0 && now - process.spawnedAt < RESTART_PAUSE_MS)
+        this.#pausedUntil = now + RESTART_PAUSE_MS;
+    }
+    const fault = isKilled ? process.fault : crash;
+    blame(this.#jobs, process, { pid: child.pid, fault, culprit: lastWords?.serial }, logger);
+  }
+
+  #handleFailedStart(process: Process, { text }: Ending, now: number): void {
+    const { logger, stop } = this.#options;
+    if (process.suspect) process.finish(process.suspect, RELEASE);
+    if (this.#isStopping) return;
+
+    logger.warn(`mortarmq-worker: process ${process.child.pid} ended with ${text} before it could serve`);
+    this.#pausedUntil = now + RESTART_PAUSE_MS;
+    // The process that is being replaced may still hold something that the app needs, such as a port.
+    if ([...this.#processes].some((other) => isShared(other) && other.state === "retired")) return;
+    if (++this.#failures < FAILURES_MAX) return;
+    stop({ error: new WorkerError(`${FAILURES_MAX} processes in a row could not start`) });
+  }
+
+  #checkStart({ child, spawnedAt }: Process, now: number): void {
+    if (this.#isStopping || now - spawnedAt > this.#options.startMaxMs) child.kill();
+  }
+
+  #checkMemory(process: Process, now: number): void {
+    const { maxMemoryBytes } = this.#options;
+    if (maxMemoryBytes === Infinity || process.fault) return;
+    const bytes = process.child.residentBytes();
+    if (bytes <= maxMemoryBytes) return;
+
+    process.fault = `had ${formatBytes(bytes)}, above the memory limit of ${formatBytes(maxMemoryBytes)} (--max-memory)`;
+    this.#retire(process, `mortarmq-worker: a process ${process.fault}${listJobs(process)}`, now);
+  }
+
+  /** A process that is blocked in its only slot wastes none, and may just be computing. */
+  #checkBlock(process: Process, now: number): void {
+    const { concurrency, logger } = this.#options;
+    if (process.state !== "serving" || process.blockedMs(now) < BLOCK_MAX_MS || process.taken >= concurrency) return;
+
+    process.state = "retired";
+    const problem = `has been blocked for ${BLOCK_MAX_MS / 1000} s${listJobs(process)}`;
+    logger.warn(`mortarmq-worker: process ${process.child.pid} ${problem}, and is replaced`);
+  }
+
+  /** Gives the other jobs of a process the grace period. */
+  #retire(process: Process, reason: string, now: number): void {
+    process.state = "retired";
+    process.killAt = Math.min(process.killAt, now + this.#options.graceMs);
+    this.#options.logger.warn(`${reason}, so process ${process.child.pid} is replaced`);
+  }
+
+  #endIfDone(process: Process, now: number): void {
+    if (process.state !== "retired") return;
+    const { jobs, killAt } = process;
+
+    if (jobs.size === 0) this.#exit(process, now);
+    else if (killAt < Infinity && (now >= killAt || [...jobs.values()].every((job) => job.isStuck)))
+      this.#kill(process);
+  }
+
+  #exit(process: Process, now: number): void {
+    process.state = "ending";
+    process.isKilled = true;
+    process.child.exit(process.blockedMs(now) > 0 ? CANCELLATION_MS : EXIT_MS);
+  }
+
+  #kill(process: Process): void {
+    process.state = "ending";
+    process.isKilled = true;
+    process.child.kill();
+  }
+}
+
+function isShared({ suspect }: Process): boolean {
+  return suspect === undefined;
+}
+
+function listJobs({ started }: Process): string {
+  const jobs = started.map(({ fields }) => `${fields.id} of ${fields.topic}`);
+  return jobs.length > 0 ? ` while it runs the jobs ${jobs.join(", ")}` : "";
+}
+
+/** For a suspect beyond those that may wait here. A release would bring it back at once. */
+const POSTPONE: Settlement = { action: "postpone", delay_ms: 1000 };
+export const RESTART_PAUSE_MS = 1000;
+export const FAILURES_MAX = 5;
+const BLOCK_MAX_MS = 10_000;
+/** The time that a process without jobs has for the app's cleanup. */
+export const EXIT_MS = 5000;

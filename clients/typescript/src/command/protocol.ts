@@ -1,0 +1,75 @@
+/** The messages between the command's parent and its children, beyond those between a dispatcher and a runner. */
+
+import type { Order, Report, TaskInfo } from "../dispatcher/protocol.js";
+import type { HttpRequest } from "../http.js";
+import type { Nodes } from "../nodes.js";
+import type { Runner } from "../runner/index.js";
+import type { RunOptions } from "../tasks/worker.js";
+
+/** What a child is started with. */
+export interface Assignment {
+  parentPid: number;
+  /** Only the first children configure the topics. An outage would fail a later one, and its code may be outdated. */
+  mustPrepare: boolean;
+}
+
+/** What the parent needs to know of the app, which it never imports. */
+export interface Settings {
+  nodes: Pick<Nodes, "urls" | "current" | "headers" | "timeoutMs">;
+  tasks: TaskInfo[];
+  concurrency: number;
+  graceMs: number;
+}
+
+export interface Hello extends Settings {
+  type: "hello";
+  /** Whether the app has replaced `fetch` or its dispatcher. */
+  hasOwnTransport: boolean;
+}
+
+/** A response to a relayed request, or the reason why there is none. */
+export interface RelayedResponse {
+  type: "response";
+  id: number;
+  response?: { status: number; text: string; retryAfter?: string };
+  error?: { message: string; code?: string; syscall?: string };
+}
+
+export type ChildMessage =
+  | Report
+  | Hello
+  | RelayedResponse
+  | { type: "heartbeat"; residentBytes?: number }
+  /** The process is exiting in the context of this attempt, which may have ended. */
+  | { type: "exiting"; serial?: number; subject?: string; problem?: string }
+  /** The whole worker must stop, and with a `problem` fail. */
+  | { type: "stop"; problem?: string };
+
+export type ParentMessage =
+  | Order
+  | { type: "request"; id: number; url: string; request: HttpRequest; limitMs: number }
+  /** The parent has got this signal, for which the app may have a handler. */
+  | { type: "signal"; name: NodeJS.Signals }
+  | { type: "exit" };
+
+/** The command, as `App.run` sees it in a child. */
+export interface Parent {
+  mustPrepare: boolean;
+  report: (report: Report) => void;
+  stop: (failure?: { error: unknown }) => void;
+  /** Resolves when the process is to end. */
+  serve(settings: Settings, runner: Runner): Promise<void>;
+}
+
+/** The option of `App.run` that has the `Parent`. The app may be of another copy of this package. */
+export const PARENT = Symbol.for("mortarmq.parent");
+
+export interface SupervisedOptions extends RunOptions {
+  [PARENT]?: Parent;
+}
+
+/** The variable with a child's `Assignment`. */
+export const ASSIGNMENT_VARIABLE = "MORTARMQ_WORKER_PARENT";
+/** A child has one pipe for each direction, so that it can read asynchronously and write synchronously. */
+export const INPUT_FD = 3;
+export const OUTPUT_FD = 4;

@@ -1,0 +1,121 @@
+/** A child, as the parent sees it. */
+
+import { spawn, type ChildProcess } from "node:child_process";
+import { constants } from "node:os";
+import type { Readable, Writable } from "node:stream";
+
+import { Timeout } from "../timeout.js";
+import { receive, Sender } from "./channel.js";
+import { CAN_READ_MEMORY, readResidentBytes } from "./memory.js";
+import { ASSIGNMENT_VARIABLE, INPUT_FD, OUTPUT_FD } from "./protocol.js";
+import type { Assignment, ChildMessage, Hello, ParentMessage } from "./protocol.js";
+
+/** How a process has ended. */
+export interface Ending {
+  /** As a shell reports it. */
+  status: number;
+  /** Completes the sentence "it ended with". */
+  text: string;
+}
+
+export class Subprocess {
+  /** Those that have not ended. */
+  static readonly all = new Set<Subprocess>();
+  readonly pid: number;
+  /** Resolves to nothing if the process ends first. */
+  readonly hello: Promise<Hello | undefined>;
+  /** Resolves when the process is gone, and all its messages are handled. */
+  readonly ended: Promise<Ending>;
+  /** Gets the messages of each read. */
+  onMessages: ((messages: ChildMessage[]) => void) | undefined;
+  readonly #process: ChildProcess | undefined;
+  readonly #sender: Sender<ParentMessage>;
+  #reportedBytes: number | undefined;
+
+  /** @param args The command's arguments. */
+  constructor(args: string[], { mustPrepare }: Pick<Assignment, "mustPrepare">) {
+    const child = start(args, { parentPid: process.pid, mustPrepare });
+    // A process that cannot be started may have no pipes.
+    const pipes = (child?.stdio ?? []) as unknown[];
+    const input = (pipes[INPUT_FD] as Writable | undefined)?.on("error", () => undefined);
+    const output = (pipes[OUTPUT_FD] as Readable | undefined)?.on("error", () => undefined);
+
+    this.pid = child?.pid ?? 0;
+    this.#process = child;
+    this.#sender = new Sender((line) => input?.write(line));
+    Subprocess.all.add(this);
+
+    this.ended = endOf(child).finally(() => {
+      Subprocess.all.delete(this);
+      input?.destroy();
+      output?.destroy();
+    });
+    this.hello = new Promise((resolve) => {
+      if (output) receive(output, this.#handle.bind(this, resolve));
+      void this.ended.then(resolve.bind(null, undefined));
+    });
+  }
+
+  residentBytes(): number {
+    return (CAN_READ_MEMORY ? readResidentBytes(this.pid) : this.#reportedBytes) ?? 0;
+  }
+
+  send(message: ParentMessage): void {
+    this.#sender.send(message);
+  }
+
+  /** Lets the process exit normally, so that the app's handlers run, and kills it if it has not after `limitMs`. */
+  exit(limitMs: number): void {
+    this.send({ type: "exit" });
+    const timeout = new Timeout(limitMs, this.kill.bind(this));
+    void this.ended.then(timeout.clear.bind(timeout));
+  }
+
+  kill(): void {
+    if (this.pid > 0) this.#process?.kill("SIGKILL");
+  }
+
+  #handle(onHello: (hello: Hello) => void, batch: unknown[]): void {
+    const messages = batch as ChildMessage[];
+    for (const message of messages) {
+      if (message.type === "hello") onHello(message);
+      if (message.type === "heartbeat") this.#reportedBytes = message.residentBytes;
+    }
+    this.onMessages?.(messages);
+  }
+}
+
+/** Returns nothing if the system refuses, as when it is out of memory. */
+function start(args: string[], assignment: Assignment): ChildProcess | undefined {
+  try {
+    return spawn(process.execPath, [...process.execArgv, process.argv[1] as string, ...args], {
+      env: { ...process.env, [ASSIGNMENT_VARIABLE]: JSON.stringify(assignment) },
+      stdio: ["inherit", "inherit", "inherit", "pipe", "pipe"],
+    });
+  } catch (error) {
+    console.error("mortarmq-worker: cannot start a process:", error);
+    return undefined;
+  }
+}
+
+function endOf(child: ChildProcess | undefined): Promise<Ending> {
+  return new Promise((resolve) => {
+    if (!child) resolve({ status: 1, text: "an error" });
+    child?.on("error", ({ message }) => {
+      if (child.pid === undefined) resolve({ status: 1, text: message });
+    });
+    child?.on("exit", (code, signal) => {
+      const status = code ?? 128 + constants.signals[signal as NodeJS.Signals];
+      const ending = { status, text: signal ?? `status ${status}` };
+
+      // A process that the child has started can keep the pipes open.
+      const timeout = new Timeout(DRAIN_MS, resolve.bind(null, ending));
+      child.on("close", () => {
+        timeout.clear();
+        resolve(ending);
+      });
+    });
+  });
+}
+
+const DRAIN_MS = 200;

@@ -1,0 +1,179 @@
+/** The command's parent. It runs the dispatcher and never imports the app, so no job can stop it. */
+
+import { CANCELLATION_MS } from "../consumer/index.js";
+import { Dispatcher } from "../dispatcher/index.js";
+import { Jobs } from "../dispatcher/jobs.js";
+import { MortarMQError } from "../errors.js";
+import { Nodes } from "../nodes.js";
+import { logOutages } from "../outage.js";
+import { path, send } from "../request.js";
+import { servesLine, stoppedLine, stoppingLine } from "../tasks/worker.js";
+import type { Arguments } from "./arguments.js";
+import { serveHealth } from "./health.js";
+import { ProcessPool } from "./pool.js";
+import type { Hello } from "./protocol.js";
+import { RelayedNodes } from "./relay.js";
+import { Subprocess } from "./subprocess.js";
+
+export class Supervisor {
+  readonly #args: Arguments;
+  /** Its reason is the name of the signal, if there was one. */
+  readonly #stopping: AbortSignal;
+  #isReady = (): boolean => false;
+
+  constructor(args: Arguments, stopping: AbortSignal) {
+    this.#args = args;
+    this.#stopping = stopping;
+  }
+
+  /** Returns the exit code. */
+  async run(): Promise<number> {
+    const { healthPort, processes } = this.#args;
+    process.on("exit", () => {
+      for (const child of Subprocess.all) child.kill();
+    });
+    if (healthPort !== undefined) {
+      const port = await serveHealth(healthPort, () => this.#isReady());
+      console.info(`mortarmq-worker: answers health checks on port ${port}`);
+    }
+    if (this.#stopping.aborted) return 0;
+
+    const startedAt = performance.now();
+    const children = Array.from({ length: processes }, () => new Subprocess(ARGS, { mustPrepare: true }));
+    const outcome = await this.#awaitHellos(children);
+    if (typeof outcome === "number") {
+      for (const child of children) child.exit(CANCELLATION_MS);
+      await Promise.all(children.map(({ ended }) => ended));
+      return outcome;
+    }
+
+    await this.#serve(children, outcome, START_MIN_MS + START_FACTOR * (performance.now() - startedAt));
+    return 0;
+  }
+
+  /** Returns the exit code instead if a process fails, or if the command is stopped. */
+  #awaitHellos(children: Subprocess[]): Promise<Hello | number> {
+    return new Promise((resolve) => {
+      this.#stopping.addEventListener("abort", resolve.bind(null, 0));
+
+      let missing = children.length;
+      for (const child of children) {
+        void child.hello.then(async (hello) => {
+          if (hello && --missing === 0) resolve(hello);
+          if (hello) return;
+
+          // After an exit, the process has printed the reason itself.
+          const { status, text } = await child.ended;
+          const isSilent = status > 128 && !this.#stopping.aborted;
+          if (isSilent) console.error(`mortarmq-worker: process ${child.pid} ended with ${text}`);
+          resolve(status);
+        });
+      }
+    });
+  }
+
+  async #serve(children: Subprocess[], hello: Hello, startMaxMs: number): Promise<void> {
+    const { processes, maxJobs = Infinity, maxMemoryBytes = Infinity } = this.#args;
+    const { tasks, concurrency, graceMs } = hello;
+    const nodes = await connect(hello);
+    const log = new ServiceLog(processes, hello);
+
+    // A later process loads the code that is on the disk by then, and must still have these tasks.
+    const taskFlags = this.#args.tasks ? [] : tasks.map(({ name }) => `--task=${name}`);
+    const spawn = (): Subprocess => new Subprocess([...taskFlags, ...ARGS], { mustPrepare: false });
+    const stop = (failure?: { error: unknown }): void => {
+      log.stopping(pool.serving);
+      pool.close();
+      dispatcher.stop(failure);
+    };
+    const changed = (): void => {
+      dispatcher.changed();
+    };
+
+    const jobs = new Jobs(tasks);
+    const limits = { processes, concurrency, graceMs, maxJobs, maxMemoryBytes, startMaxMs };
+    const pool = new ProcessPool(jobs, { ...limits, logger: console, spawn, onServing: log.serving, changed, stop });
+    const dispatcher = new Dispatcher(nodes, jobs, pool, { graceMs, logger: console });
+    for (const child of children) pool.add(child);
+    this.#isReady = () => dispatcher.isServing && pool.serving.length > 0;
+
+    if (nodes instanceof RelayedNodes)
+      nodes.run(spawn).catch((error: unknown) => {
+        stop({ error });
+      });
+    this.#onStop(() => {
+      this.#forwardSignal(pool.serving);
+      stop();
+    });
+    logOutages(nodes, console);
+
+    try {
+      await dispatcher.run();
+    } finally {
+      pool.close();
+      await Promise.all([pool.end(), nodes instanceof RelayedNodes && nodes.close()]);
+    }
+    log.stopped();
+  }
+
+  #onStop(listener: () => void): void {
+    if (this.#stopping.aborted) listener();
+    else this.#stopping.addEventListener("abort", listener);
+  }
+
+  /** The only process of a worker stands for the command, so the app's own handlers get the signal. */
+  #forwardSignal(children: Subprocess[]): void {
+    const name: unknown = this.#stopping.reason;
+    if (this.#args.processes > 1 || (name !== "SIGTERM" && name !== "SIGINT")) return;
+    for (const child of children) child.send({ type: "signal", name });
+  }
+}
+
+/** Logs the start and the stop of each process, or those of the command if it has only one. */
+class ServiceLog {
+  readonly #isPerProcess: boolean;
+  readonly #hello: Hello;
+  #hasServed = false;
+  #stoppingPids: number[] | undefined;
+
+  constructor(processes: number, hello: Hello) {
+    this.#isPerProcess = processes > 1;
+    this.#hello = hello;
+  }
+
+  readonly serving = ({ pid }: Subprocess): void => {
+    if (this.#hasServed && !this.#isPerProcess) return;
+    this.#hasServed = true;
+    console.info(servesLine(this.#isPerProcess ? pid : process.pid, this.#hello.tasks, this.#hello.concurrency));
+  };
+
+  stopping(children: Subprocess[]): void {
+    if (this.#stoppingPids) return;
+    this.#stoppingPids = this.#isPerProcess && children.length > 0 ? children.map(({ pid }) => pid) : [process.pid];
+    for (const pid of this.#stoppingPids) console.info(stoppingLine(pid));
+  }
+
+  stopped(): void {
+    for (const pid of this.#stoppingPids ?? []) console.info(stoppedLine(pid));
+  }
+}
+
+/** Connects as the app does. If the parent cannot do that by itself, its requests go through a child. */
+async function connect({ nodes: settings, tasks, hasOwnTransport }: Hello): Promise<Nodes> {
+  if (hasOwnTransport) return new RelayedNodes(settings);
+
+  const nodes = Object.assign(new Nodes({ urls: settings.urls, token: "" }), settings);
+  try {
+    const query = { partition: 0 };
+    await send(nodes, { method: "GET", path: path(tasks[0]?.name ?? ""), query, isSingleAttempt: true });
+    return nodes;
+  } catch (error) {
+    // An error with a code is the broker's.
+    return error instanceof MortarMQError && error.code ? nodes : new RelayedNodes(settings);
+  }
+}
+
+const ARGS = process.argv.slice(2);
+/** A later process may take this long to start, plus a multiple of the time that the first ones took. */
+const START_MIN_MS = 60_000;
+const START_FACTOR = 5;

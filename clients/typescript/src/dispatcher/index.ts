@@ -1,0 +1,390 @@
+/**
+ * Holds the leases of a task worker, and makes all its requests for jobs. It runs none of the application's code.
+ *
+ * Each kind of request has a loop with one request at a time, whatever the number of tasks. A busy worker does not
+ * poll: each settlement also asks for the next jobs. Tasks whose shard is down have loops of their own for settlements
+ * and renewals, so that they delay no other task.
+ */
+
+import { setMaxListeners } from "node:events";
+import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
+
+import { Conditions } from "../conditions.js";
+import { CANCELLATION_MS, SLOW_LEASES } from "../consumer/index.js";
+import { BATCH_MAX } from "../consumer/leases.js";
+import type { MortarMQError } from "../errors.js";
+import type { Nodes } from "../nodes.js";
+import { backOff, outageLogOf } from "../outage.js";
+import type { Standby } from "../standby/index.js";
+import type { Logger } from "../tasks/worker.js";
+import { Intake } from "./intake.js";
+import type { Job, Jobs } from "./jobs.js";
+import type { Pool } from "./pool.js";
+import { RELEASE, type Interruption } from "./protocol.js";
+import { Renewer } from "./renewer.js";
+import { isOutageOfRoute, isTemporary, WorkRoute, type Outcome, type Receive, type WorkResponse } from "./route.js";
+import { HEARTBEAT_MS } from "./slots.js";
+
+export interface DispatcherOptions {
+  graceMs: number;
+  logger: Logger;
+  /** Replaces the wait that follows from the number of tasks. */
+  pollWaitMs?: number;
+  /** Needed if jobs can block the dispatcher's event loop. */
+  standby?: Standby;
+}
+
+/** Selects the tasks that a loop serves. */
+interface Lane {
+  isUnavailable: boolean;
+}
+
+/** Feeds a pool until it is stopped. Call `changed` after the pool has changed by itself. */
+export class Dispatcher {
+  readonly #nodes: Nodes;
+  readonly #jobs: Jobs;
+  readonly #pool: Pool;
+  readonly #options: DispatcherOptions;
+  readonly #pollWaitMs: number;
+  readonly #tickMs: number;
+  readonly #route: WorkRoute;
+  readonly #intake: Intake;
+  readonly #renewer: Renewer;
+  readonly #conditions = new Conditions();
+  readonly #polling = new AbortController();
+  readonly #running = new AbortController();
+  /** The jobs of the last response that had any. */
+  #latest = { jobs: [] as Job[], at: -Infinity };
+  /** The number of jobs whose settlements the main loop is sending. */
+  #settling = 0;
+  #batchMax = BATCH_MAX;
+  #isStopping = false;
+  #canSettle = true;
+  #isSettleFailureLogged = false;
+  #failure: { error: unknown } | undefined;
+
+  constructor(nodes: Nodes, jobs: Jobs, pool: Pool, options: DispatcherOptions) {
+    this.#nodes = nodes;
+    this.#jobs = jobs;
+    this.#pool = pool;
+    this.#options = options;
+    // The cost of an idle poll grows with its tasks, but a stopping worker waits for the last one.
+    this.#pollWaitMs = options.pollWaitMs ?? clamp(10 * jobs.tasks.size, 1000, 5000);
+    const timeouts = [...jobs.tasks.values()].map(({ timeoutMs = Infinity }) => timeoutMs);
+    this.#tickMs = clamp(Math.min(...timeouts) / 10, TICK_MIN_MS, TICK_MAX_MS);
+
+    const { logger, standby } = options;
+    const { signal } = this.#running;
+    this.#route = new WorkRoute(nodes, jobs, standby);
+    this.#intake = new Intake(jobs, logger, pool.prepare.bind(pool));
+    this.#renewer = new Renewer(jobs, this.#route, {
+      timeoutMs: nodes.timeoutMs,
+      logger,
+      signal,
+      standby,
+      interrupt: this.#interrupt,
+    });
+    setMaxListeners(0, signal);
+  }
+
+  /** Whether it is connected to the broker, and not stopping. */
+  get isServing(): boolean {
+    return this.#route.hasConnected && !this.#route.isDown && !outageLogOf(this.#nodes)?.isDown && !this.#isStopping;
+  }
+
+  /** Begins the shutdown. `run` then rejects with the first failure. */
+  stop(failure?: { error: unknown }): void {
+    this.#failure ??= failure;
+    if (this.#isStopping) return;
+
+    this.#isStopping = true;
+    for (const job of this.#jobs.queued) this.#jobs.finish(job, RELEASE);
+    this.changed();
+  }
+
+  changed(): void {
+    this.#options.standby?.recordProgress();
+    this.#pool.advance(performance.now());
+    this.#conditions.check();
+  }
+
+  async run(): Promise<void> {
+    const poll = this.#stopOnFailure(this.#poll(), this.#polling);
+    const loops = [this.#watch(), ...LANES.flatMap((lane) => [this.#settle(lane), this.#renew(lane)])];
+    const others = loops.map((loop) => this.#stopOnFailure(loop, this.#running));
+    await this.#conditions.until(() => this.#isStopping);
+
+    // Hanging up on the last poll would leave the leases of a response on its way to expire.
+    const lastPoll = this.#conditions.until(() => this.#jobs.asked === 0, this.#pollWaitMs + LAST_POLL_MS);
+    await Promise.all([lastPoll, this.#finishJobs()]);
+    this.#polling.abort();
+    await poll;
+
+    await this.#conditions.until(() => !this.#canSettle || this.#isSettled(), this.#nodes.timeoutMs);
+    if (this.#jobs.held.size > 0) this.#warn("some jobs are not settled; they return when their leases end");
+    this.#running.abort();
+    this.#conditions.check();
+    await Promise.all(others);
+    if (this.#failure) throw this.#failure.error;
+  }
+
+  async #finishJobs(): Promise<void> {
+    const unfinished = (): Job[] => [...this.#jobs.held].filter((job) => !job.isDecided);
+    await this.#conditions.until(() => this.#jobs.unfinished === 0, this.#options.graceMs);
+
+    for (const job of unfinished()) {
+      this.#options.logger.warn(`${job.subject} has outlasted the grace period, and is told to stop`);
+      this.#interrupt(job, "shutdown");
+    }
+    await this.#conditions.until(() => unfinished().length === 0, CANCELLATION_MS);
+    await this.#pool.abandon();
+  }
+
+  #isSettled(): boolean {
+    return ![...this.#jobs.held].some((job) => job.isDecided);
+  }
+
+  /** How many jobs to ask for now. No two requests may fill the same slots. */
+  #wanted(): number {
+    if (this.#isStopping) return 0;
+    return Math.min(this.#pool.free(performance.now()) - this.#jobs.asked, BATCH_MAX);
+  }
+
+  async #poll(): Promise<void> {
+    const { signal } = this.#polling;
+    const mustPoll = (): boolean => !(this.#canSettleAndReceive() && this.#hasUnsent()) && this.#wanted() > 0;
+    for (;;) {
+      await this.#conditions.until(() => this.#isStopping || mustPoll());
+      // Jobs may be about to finish in this turn, or to block it.
+      await nextTurn();
+      if (this.#isStopping) return;
+      if (!mustPoll()) continue;
+
+      // A response has the jobs of one task, which must leave slots to the backlogs of the others.
+      const max = Math.ceil(this.#wanted() / Math.min(this.#jobs.tasks.size, 2));
+      // The first poll does not wait, so that a mistake in the configuration shows at once.
+      const receive = this.#intake.receive(max, this.#route.hasConnected ? this.#pollWaitMs : 0);
+      try {
+        const response = receive && (await this.#ask(receive, this.#route.receive(receive, signal)));
+        const isFutile = !response || response.errors.length === receive.topics.length;
+        if (isFutile) await sleep(PAUSE_MS, undefined, { signal });
+      } catch (error) {
+        if (!isOutageOfRoute(error)) throw error;
+        await backOff(this.#nodes, { action: "receive jobs", error, warn: this.#warn, signal });
+      }
+    }
+  }
+
+  /** Keeps the slots of a request until its jobs are placed. */
+  async #ask(receive: Receive, request: Promise<WorkResponse>): Promise<WorkResponse> {
+    this.#jobs.asked += receive.max;
+    try {
+      const response = await request;
+      this.#accept(response);
+      return response;
+    } finally {
+      this.#jobs.asked -= receive.max;
+      this.changed();
+    }
+  }
+
+  #accept({ jobs, errors }: WorkResponse): void {
+    const now = performance.now();
+    if (jobs.length > 0) this.#latest = { jobs, at: now };
+    // A pause of the event loop is no block while no lease is held.
+    if (this.#jobs.held.size === 0) this.#options.standby?.recordTurn(Infinity);
+
+    for (const job of jobs) {
+      this.#jobs.add(job);
+      if (this.#isStopping || now >= job.deadline) this.#jobs.finish(job, RELEASE);
+      else this.#pool.place(job, now);
+    }
+
+    const refusal = this.#intake.handleErrors(errors);
+    if (refusal) this.stop({ error: this.#route.errorOf(refusal) });
+  }
+
+  #canSettleAndReceive(): boolean {
+    return !this.#options.standby?.isPolling;
+  }
+
+  /** Whether the main loop has settlements for another request. */
+  #hasUnsent(): boolean {
+    return this.#nextBatch(AVAILABLE, this.#settling + 1).length > this.#settling;
+  }
+
+  #nextBatch({ isUnavailable }: Lane, max: number): Job[] {
+    // The last poll would take a released job again, and the broker delays a job that is released twice.
+    const holdsReleases = this.#isStopping && this.#jobs.asked > 0;
+
+    const batch = [];
+    for (const job of this.#jobs.finished) {
+      if (holdsReleases && job.settlement?.action === "release") continue;
+      if (job.task.isUnavailable === isUnavailable && batch.push(job) === max) break;
+    }
+    return batch;
+  }
+
+  async #settle(lane: Lane): Promise<void> {
+    const { signal } = this.#running;
+    try {
+      for (;;) {
+        await this.#conditions.until(() => signal.aborted || this.#nextBatch(lane, 1).length > 0);
+        signal.throwIfAborted();
+        await (lane.isUnavailable ? sleep(RETRY_MS, undefined, { signal }) : this.#linger());
+        await this.#settleBatch(lane);
+      }
+    } finally {
+      this.#canSettle = false;
+    }
+  }
+
+  /** Lets the short jobs of one response share a request. */
+  async #linger(): Promise<void> {
+    const { jobs, at } = this.#latest;
+    const isComplete = (): boolean => jobs.findLast((job) => job.state !== "finished") === undefined;
+    do {
+      if (isComplete() || performance.now() - at > LINGER_MAX_MS) break;
+      await this.#conditions.until(isComplete, LINGER_MS, { extensions: 0 });
+    } while (jobs.some((job) => job.state === "sent"));
+
+    // Other jobs may be about to block this turn, and nothing renews the leases of an unread response.
+    await nextTurn();
+    this.#recordTurn();
+  }
+
+  async #settleBatch(lane: Lane): Promise<void> {
+    const batch = this.#nextBatch(lane, this.#batchMax);
+    if (batch.length === 0) return;
+    const wanted = lane === AVAILABLE && this.#canSettleAndReceive() ? this.#wanted() : 0;
+    const receive = wanted > 0 ? this.#intake.receive(wanted, 0) : undefined;
+
+    if (lane === AVAILABLE) this.#settling = batch.length;
+    try {
+      const request = this.#route.settle(batch, receive, this.#running.signal);
+      const { results } = await (receive ? this.#ask(receive, request) : request);
+      const lost = batch.filter((job, index) => !this.#handleOutcome(job, results[index] as Outcome));
+      this.#renewer.warnOfLoss(lost, "they ended before their acks, so they may be handled again");
+      if (lane !== AVAILABLE) this.#isSettleFailureLogged = false;
+    } catch (error) {
+      if (!isOutageOfRoute(error)) throw error;
+      this.#handleSettleFailure(batch, error);
+    } finally {
+      if (lane === AVAILABLE) this.#settling = 0;
+      this.changed();
+    }
+  }
+
+  /** The broker also fails a whole request if all its items are of shards that are down. */
+  #handleSettleFailure(batch: Job[], error: MortarMQError): void {
+    for (const { task } of batch) task.isUnavailable = true;
+    if (error.status === 413) this.#batchMax = Math.ceil(batch.length / 2);
+
+    if (this.#isSettleFailureLogged || outageLogOf(this.#nodes)?.isDown) return;
+    this.#isSettleFailureLogged = true;
+    this.#warn(`cannot settle jobs, and will keep trying: ${error.problem}`);
+  }
+
+  /** Returns false if the job has succeeded, but will run again. */
+  #handleOutcome(job: Job, outcome: Outcome): boolean {
+    const { status, acked, canceled, error = "" } = outcome;
+    const { action, ...details } = job.settlement ?? RELEASE;
+    job.task.isUnavailable = isTemporary(outcome);
+    if (job.task.isUnavailable) return true;
+
+    if (status !== 204 && status !== 404 && status !== 410) {
+      this.#options.logger.warn(`${job.subject} was not settled as it asked: ${error}`);
+      if (details.result !== undefined) {
+        job.settlement = { action, result_error: "the broker has refused it" };
+        return true;
+      }
+      if (Object.keys(details).length > 0) {
+        job.settlement = { action: action === "postpone" ? "nack" : action };
+        return true;
+      }
+    }
+    this.#jobs.remove(job);
+    return !(action === "ack" && status === 410 && !acked && !canceled);
+  }
+
+  async #renew(lane: Lane): Promise<void> {
+    const { signal } = this.#running;
+    for (;;) {
+      await this.#conditions.until(() => signal.aborted || this.#jobs.held.size > 0);
+      await sleep(lane.isUnavailable ? RETRY_MS : TICK_MAX_MS, undefined, { signal });
+      await this.#renewer.renew(lane);
+    }
+  }
+
+  /** Acts on the passing of time: on leases that end, on timeouts and on blocked runners. */
+  async #watch(): Promise<void> {
+    const { signal } = this.#running;
+    for (;;) {
+      await this.#conditions.until(() => signal.aborted || this.#jobs.held.size > 0, HEARTBEAT_MS, { extensions: 0 });
+      await sleep(this.#tickMs, undefined, { signal });
+      this.#recordTurn();
+
+      // The turn reads whatever the runners have written before this time.
+      const now = performance.now();
+      await nextTurn();
+      this.#renewer.expire(now);
+      this.#pool.check(now);
+      this.#reportSlowJobs(now);
+      this.changed();
+    }
+  }
+
+  #reportSlowJobs(now: number): void {
+    for (const job of this.#jobs.held) {
+      const limitMs = SLOW_LEASES * job.fields.lease_ms;
+      if (job.task.timeoutMs || job.isDecided || job.isReportedSlow || now - job.startedAt < limitMs) continue;
+
+      job.isReportedSlow = true;
+      const problem = `has run for ${Math.round(limitMs / 1000)} s; set the task's timeoutMs to limit that`;
+      this.#options.logger.warn(`${job.subject} ${problem}`);
+    }
+  }
+
+  readonly #interrupt = (job: Job, cause: Interruption): void => {
+    if (job.slots) job.slots.interrupt(job, cause, performance.now());
+    else this.#jobs.finish(job, RELEASE);
+    this.changed();
+  };
+
+  #recordTurn(): void {
+    this.#options.standby?.recordTurn(this.#renewer.shortestLeaseMs / 5);
+  }
+
+  async #stopOnFailure(loop: Promise<void>, { signal }: AbortController): Promise<void> {
+    try {
+      await loop;
+    } catch (error) {
+      if (!signal.aborted) this.stop({ error });
+      this.#conditions.check();
+    }
+  }
+
+  readonly #warn = (text: string): void => {
+    this.#options.logger.warn(`mortarmq: ${text}`);
+  };
+}
+
+function clamp(value: number, least: number, most: number): number {
+  return Math.min(Math.max(value, least), most);
+}
+
+const AVAILABLE: Lane = { isUnavailable: false };
+const LANES: Lane[] = [AVAILABLE, { isUnavailable: true }];
+
+/** The interval at which leases and timeouts are checked. It is shorter for short timeouts. */
+const TICK_MAX_MS = 50;
+const TICK_MIN_MS = 5;
+/** How long a settlement waits for jobs that have started, and how long after their response it waits at all. */
+const LINGER_MS = 1;
+const LINGER_MAX_MS = 10;
+/** The pause after a poll of which the broker could serve no task. */
+const PAUSE_MS = 250;
+/** The pause between the settlements, or the renewals, of tasks that are unavailable. */
+const RETRY_MS = 100;
+/** How long after the end of its wait the last poll may still respond. */
+const LAST_POLL_MS = 2000;

@@ -1,0 +1,62 @@
+/** Decides which tasks a dispatcher asks for, and deals with those that the broker cannot serve. */
+
+import type { Logger } from "../tasks/worker.js";
+import type { Jobs } from "./jobs.js";
+import { isTemporary, type Receive, type WorkResponse } from "./route.js";
+
+export class Intake {
+  readonly #jobs: Jobs;
+  readonly #logger: Logger;
+  readonly #prepare: (task: string) => void;
+  /** The status of each topic that had an error in the last response, so that it is logged once. */
+  #errors = new Map<string, number>();
+  #hasWarnedOfWaiting = false;
+
+  constructor(jobs: Jobs, logger: Logger, prepare: (task: string) => void) {
+    this.#jobs = jobs;
+    this.#logger = logger;
+    this.#prepare = prepare;
+  }
+
+  /** The `receive` of a request, or nothing if no task may have another job. */
+  receive(max: number, waitMs: number): Receive | undefined {
+    const topics = [];
+    const running: [string, number][] = [];
+    for (const { name, unfinished, waiting } of this.#jobs.tasks.values()) {
+      if (waiting >= WAITING_MAX) {
+        this.#warnOfWaiting(name);
+        continue;
+      }
+      topics.push(name);
+      if (unfinished > 0) running.push([name, unfinished]);
+    }
+    return topics.length > 0 ? { topics, max, wait_ms: waitMs, running: Object.fromEntries(running) } : undefined;
+  }
+
+  /** Takes the errors of a response, and returns the first that will not pass. */
+  handleErrors(errors: WorkResponse["errors"]): WorkResponse["errors"][number] | undefined {
+    if (errors.length === 0 && this.#errors.size === 0) return undefined;
+    const known = this.#errors;
+    this.#errors = new Map(errors.map(({ topic, status }) => [topic, status]));
+
+    for (const outcome of errors) {
+      const { topic, status, error = "" } = outcome;
+      if (status !== 404 && !isTemporary(outcome)) return outcome;
+
+      const problem =
+        status === 404 ? "its topic was deleted, with its jobs" : `cannot receive jobs, and will keep trying: ${error}`;
+      if (known.get(topic) !== status) this.#logger.warn(`mortarmq ${topic}: ${problem}`);
+      if (status === 404) this.#prepare(topic);
+    }
+    return undefined;
+  }
+
+  #warnOfWaiting(task: string): void {
+    if (this.#hasWarnedOfWaiting) return;
+    this.#hasWarnedOfWaiting = true;
+    this.#logger.warn(`mortarmq ${task}: ${WAITING_MAX} jobs wait for results, so no further one starts meanwhile`);
+  }
+}
+
+/** A waiting job has no slot, so nothing else limits the memory and the leases that those of one task take. */
+const WAITING_MAX = 1000;

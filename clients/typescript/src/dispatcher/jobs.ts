@@ -1,0 +1,166 @@
+/** The jobs that a dispatcher holds, from their lease until the broker has their settlement. There is no I/O here. */
+
+import type { SharedLeases } from "../standby/pages.js";
+import { subjectOf, type Interruption, type JobFields, type Settlement, type TaskInfo } from "./protocol.js";
+import type { Slots } from "./slots.js";
+
+/**
+ * - `queued`: no runner has it yet.
+ * - `sent`: a runner has it, and has not started it.
+ * - `waiting`: it waits for a result, and `ready` when it has that and waits for a slot.
+ * - `finished`: its code has stopped, and it has its settlement.
+ */
+export type JobState = "queued" | "sent" | "running" | "waiting" | "ready" | "committing" | "finished";
+
+/** A task, with the counts of its jobs. */
+export interface TaskState extends TaskInfo {
+  unfinished: number;
+  waiting: number;
+  /** Whether its last settlement or renewal failed temporarily, as when its shard is down. */
+  isUnavailable: boolean;
+}
+
+/** One attempt of a job. Its times are by `performance.now`. */
+export class Job {
+  readonly serial = ++lastSerial;
+  readonly fields: JobFields;
+  readonly task: TaskState;
+  /** Only `Jobs` changes it. */
+  state: JobState = "queued";
+  /** Those of the runner that has it. */
+  slots: Slots | undefined;
+  startedAt = Infinity;
+  interruption: { cause: Interruption; at: number } | undefined;
+  /** Whether it has outlasted its interruption. */
+  isStuck = false;
+  /** Whether its event loop was blocked while it shared that with another job. */
+  wasBlocked = false;
+  isReportedSlow = false;
+  settlement: Settlement | undefined;
+  /** Called when the broker has the settlement. */
+  onSettled: (() => void) | undefined;
+  readonly #shared: SharedLeases;
+  readonly #index: number;
+
+  constructor(fields: JobFields, task: TaskState, shared: SharedLeases, index: number) {
+    this.fields = fields;
+    this.task = task;
+    this.#shared = shared;
+    this.#index = index;
+  }
+
+  /** When its lease may end. The standby thread can postpone that. */
+  get deadline(): number {
+    return this.#shared.deadlines[this.#index] ?? 0;
+  }
+
+  set deadline(time: number) {
+    this.#shared.deadlines[this.#index] = time;
+  }
+
+  get isRenewed(): boolean {
+    return this.#shared.ended[this.#index] === 0;
+  }
+
+  get hasSlot(): boolean {
+    return this.state === "sent" || this.state === "running" || this.state === "committing";
+  }
+
+  get isStarted(): boolean {
+    return this.startedAt !== Infinity;
+  }
+
+  /** Whether it is too late to stop it. */
+  get isDecided(): boolean {
+    return this.state === "committing" || this.state === "finished";
+  }
+
+  /** Begins a line of the log. */
+  get subject(): string {
+    return subjectOf(this.fields);
+  }
+
+  stopRenewing(): void {
+    this.#shared.ended[this.#index] = 1;
+  }
+}
+
+export class Jobs {
+  readonly tasks: ReadonlyMap<string, TaskState>;
+  readonly held = new Set<Job>();
+  /** The jobs in each of these states, oldest first. */
+  readonly queued = new Set<Job>();
+  readonly ready = new Set<Job>();
+  readonly finished = new Set<Job>();
+  /** The number of jobs that have a slot. */
+  taken = 0;
+  /** The number of jobs that the requests in flight have asked for. */
+  asked = 0;
+  /** The ids of the jobs that must run alone, oldest first. */
+  readonly #suspects = new Set<string>();
+
+  constructor(tasks: readonly TaskInfo[]) {
+    const states = tasks.map((task) => ({ ...task, unfinished: 0, waiting: 0, isUnavailable: false }));
+    this.tasks = new Map(states.map((task) => [task.name, task]));
+  }
+
+  get unfinished(): number {
+    return this.held.size - this.finished.size;
+  }
+
+  add(job: Job): void {
+    this.held.add(job);
+    this.#count(job, 1);
+  }
+
+  move(job: Job, state: JobState): void {
+    this.#count(job, -1);
+    job.state = state;
+    this.#count(job, 1);
+  }
+
+  finish(job: Job, settlement: Settlement): void {
+    job.settlement = settlement;
+    this.move(job, "finished");
+    if (settlement.action === "committed") this.remove(job);
+  }
+
+  /** Forgets a finished job whose lease has ended. */
+  remove(job: Job): void {
+    this.held.delete(job);
+    this.finished.delete(job);
+    job.stopRenewing();
+    job.onSettled?.();
+  }
+
+  isSuspect({ fields }: Job): boolean {
+    return fields.isolated === true || this.#suspects.has(fields.id);
+  }
+
+  /** Makes the later attempts of a job run alone, so that another fault identifies it. */
+  suspect({ fields }: Job): void {
+    this.#suspects.delete(fields.id);
+    this.#suspects.add(fields.id);
+    const [oldest = ""] = this.#suspects;
+    if (this.#suspects.size > SUSPECTS_MAX) this.#suspects.delete(oldest);
+  }
+
+  #count(job: Job, change: 1 | -1): void {
+    const { state, task } = job;
+    if (state !== "finished") task.unfinished += change;
+    if (state === "waiting") task.waiting += change;
+    if (job.hasSlot) {
+      this.taken += change;
+      if (job.slots) job.slots.taken += change;
+    }
+
+    if (state !== "queued" && state !== "ready" && state !== "finished") return;
+    if (change > 0) this[state].add(job);
+    else this[state].delete(job);
+  }
+}
+
+/** Keeps the ids within a MiB. A suspect that is forgotten is found again by its next fault. */
+const SUSPECTS_MAX = 10_000;
+
+let lastSerial = 0;

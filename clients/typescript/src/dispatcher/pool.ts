@@ -1,0 +1,136 @@
+/** Decides where and when jobs run. */
+
+import type { Logger } from "../tasks/worker.js";
+import type { Job, Jobs } from "./jobs.js";
+import { RELEASE, type Order, type Report } from "./protocol.js";
+import { describeInterruption, Slots } from "./slots.js";
+
+/** The runners of a dispatcher. Times are by `performance.now`. */
+export interface Pool {
+  /** The number of new jobs that could start now. */
+  free(now: number): number;
+  /** Starts a job that has just arrived. It may instead release the job, or leave a suspect queued. */
+  place(job: Job, now: number): void;
+  /** Gives free slots to the ready and the queued jobs. It is called after every change. */
+  advance(now: number): void;
+  /** Acts on the passing of time. Everything that the runners have reported before `now` has been handled. */
+  check(now: number): void;
+  /** Has a runner create the topic of a task again. */
+  prepare(task: string): void;
+  /** Ends the jobs that have outlasted the grace period and their interruption, as far as it can. */
+  abandon(): Promise<void>;
+}
+
+export interface LocalOptions {
+  concurrency: number;
+  /** How long stuck jobs may hold every slot before `fail` is called. */
+  stuckMaxMs: number;
+  logger: Logger;
+  send: (order: Order) => void;
+  fail: (error: Error) => void;
+}
+
+/** One runner on the dispatcher's own event loop, which can be neither killed nor replaced. There is no I/O here. */
+export class LocalPool implements Pool {
+  readonly #jobs: Jobs;
+  readonly #options: LocalOptions;
+  readonly #slots: Slots;
+  /** The suspects among the held jobs. */
+  readonly #suspects = new Set<Job>();
+  #allStuckSince: number | undefined;
+
+  constructor(jobs: Jobs, options: LocalOptions) {
+    this.#jobs = jobs;
+    this.#options = options;
+    this.#slots = new Slots(jobs, options.send, options.logger);
+  }
+
+  get starts(): number {
+    return this.#slots.starts;
+  }
+
+  handleReport(report: Report, now: number): void {
+    this.#slots.handleReport(report, now);
+  }
+
+  free(): number {
+    return this.#activeSuspect() ? 0 : this.#options.concurrency - this.#jobs.taken;
+  }
+
+  place(job: Job): void {
+    if (!this.#jobs.isSuspect(job)) {
+      if (this.#hasFreeSlot()) this.#start(job);
+      else this.#jobs.finish(job, RELEASE);
+    } else if (this.#activeSuspect()) {
+      this.#jobs.finish(job, RELEASE);
+    } else {
+      this.#suspects.add(job);
+    }
+  }
+
+  advance(): void {
+    for (const job of this.#jobs.ready) {
+      if (!this.#hasFreeSlot()) break;
+      if (!this.#suspects.has(job)) this.#slots.resume(job);
+    }
+
+    const suspect = this.#activeSuspect();
+    if (!suspect || !this.#hasFreeSlot() || !this.#isQuiet()) return;
+    if (suspect.state === "queued") this.#start(suspect);
+    else if (suspect.state === "ready") this.#slots.resume(suspect);
+  }
+
+  check(now: number): void {
+    const { concurrency, stuckMaxMs, logger, fail } = this.#options;
+    this.#slots.handleHeartbeat(now);
+
+    for (const job of this.#slots.checkTimeouts(now)) {
+      if (job.interruption?.cause === "shutdown") continue;
+      const problem = `has not stopped after ${describeInterruption(job)}, and keeps its slot and its lease`;
+      logger.error(`${job.subject} ${problem}`, new Error(STUCK_REMEDY));
+    }
+
+    const stuck = this.#slots.started.filter((job) => job.isStuck).length;
+    this.#allStuckSince = stuck < concurrency ? undefined : (this.#allStuckSince ?? now);
+    if (now - (this.#allStuckSince ?? now) > stuckMaxMs) {
+      fail(new Error(`jobs that do not stop hold all ${concurrency} slots; ${STUCK_REMEDY}`));
+    }
+  }
+
+  prepare(task: string): void {
+    this.#slots.send({ type: "prepare", task });
+  }
+
+  /** The leases expire, because a release would start a retry beside the code that still runs. */
+  abandon(): Promise<void> {
+    return Promise.resolve();
+  }
+
+  #start(job: Job): void {
+    this.#slots.reserve(job);
+    this.#slots.start(job);
+  }
+
+  #hasFreeSlot(): boolean {
+    if (this.#jobs.taken >= this.#options.concurrency) return false;
+    for (const suspect of this.#suspects) if (suspect.hasSlot && !suspect.isStuck) return false;
+    return true;
+  }
+
+  /** The suspect for which the process is kept empty. One that waits for a result needs other jobs to run. */
+  #activeSuspect(): Job | undefined {
+    for (const job of this.#suspects) {
+      if (job.state === "finished") this.#suspects.delete(job);
+      else if (job.state !== "waiting" && !job.isStuck) return job;
+    }
+    return undefined;
+  }
+
+  /** Whether a crash would end no lease of a job that could have been finished first. */
+  #isQuiet(): boolean {
+    const { asked, finished, taken } = this.#jobs;
+    return asked === 0 && finished.size === 0 && taken === this.#slots.started.filter((job) => job.isStuck).length;
+  }
+}
+
+const STUCK_REMEDY = "make the function obey its signal, or use the command mortarmq-worker, which can kill it";

@@ -1,0 +1,143 @@
+/** The jobs of one runner, as the dispatcher sees them. There is no I/O here. */
+
+import { CANCELLATION_MS } from "../consumer/index.js";
+import type { Logger } from "../tasks/worker.js";
+import type { Job, Jobs } from "./jobs.js";
+import { RELEASE, type Interruption, type Order, type Report, type Settlement } from "./protocol.js";
+
+export class Slots {
+  /** Its unfinished jobs, by their serials. */
+  readonly jobs = new Map<number, Job>();
+  /** The number of its jobs that have a slot. `Jobs` keeps it. */
+  taken = 0;
+  /** The number of jobs that it has ever started. */
+  starts = 0;
+  readonly send: (order: Order) => void;
+  readonly #all: Jobs;
+  readonly #logger: Logger;
+  /** When its event loop was last known to turn. */
+  #seenAt = performance.now();
+
+  constructor(all: Jobs, send: (order: Order) => void, logger: Logger) {
+    this.send = send;
+    this.#all = all;
+    this.#logger = logger;
+  }
+
+  get started(): Job[] {
+    return [...this.jobs.values()].filter((job) => job.isStarted);
+  }
+
+  /** How long its event loop has been blocked, or 0 if it has not been for long enough to say so. */
+  blockedMs(now: number): number {
+    return now - this.#seenAt > BLOCKED_MS ? now - this.#seenAt : 0;
+  }
+
+  /** Gives a queued job one of these slots. `start` then sends it. */
+  reserve(job: Job): void {
+    job.slots = this;
+    this.jobs.set(job.serial, job);
+    this.#all.move(job, "sent");
+  }
+
+  start({ serial, fields }: Job, startBy?: number): void {
+    this.send({ type: "start", serial, fields, startBy });
+  }
+
+  /** Gives a ready job a slot again. */
+  resume(job: Job): void {
+    this.#all.move(job, "running");
+    this.send({ type: "resume", serial: job.serial });
+  }
+
+  /** Tells a job to stop. It keeps its slot and its lease until it has. */
+  interrupt(job: Job, cause: Interruption, now: number): void {
+    if (job.interruption || job.isDecided) return;
+    job.interruption = { cause, at: now };
+    this.send({ type: "interrupt", serial: job.serial, cause });
+
+    // A wait for a slot would look like a refusal to stop.
+    if (!job.hasSlot) this.resume(job);
+  }
+
+  finish(job: Job, settlement: Settlement): void {
+    this.jobs.delete(job.serial);
+    const mayBeInnocent = job.wasBlocked && job.interruption?.cause === "timeout" && settlement.action === "nack";
+    if (mayBeInnocent) {
+      const problem = "timed out while its event loop was blocked, perhaps by another job";
+      this.#logger.warn(`${job.subject} ${problem}; it loses no attempt, and runs alone next`);
+      this.#all.suspect(job);
+    }
+    this.#all.finish(job, mayBeInnocent ? RELEASE : settlement);
+  }
+
+  /** Records that its event loop turns. */
+  handleHeartbeat(now: number): void {
+    this.#recordBlock(now);
+    this.#seenAt = now;
+  }
+
+  handleReport(report: Report, now: number): void {
+    this.handleHeartbeat(now);
+    const job = this.jobs.get(report.serial);
+    // The job was released because it did not start in time.
+    if (!job) return;
+
+    switch (report.type) {
+      case "started":
+        this.starts++;
+        job.startedAt = now;
+        this.#all.move(job, "running");
+        break;
+      case "waiting":
+      case "ready":
+        if (!job.interruption) this.#all.move(job, report.type);
+        else if (report.type === "ready") this.resume(job);
+        break;
+      case "committing":
+        job.interruption = undefined;
+        this.#all.move(job, "committing");
+        break;
+      case "finished":
+        if (report.wantsSettled) job.onSettled = this.send.bind(null, { type: "settled", serial: job.serial });
+        this.finish(job, report.settlement);
+    }
+  }
+
+  /** Interrupts the jobs that have timed out, and returns those that have just turned out not to stop. */
+  checkTimeouts(now: number): Job[] {
+    this.#recordBlock(now);
+
+    const stuck = [];
+    for (const job of this.jobs.values()) {
+      if (now - job.startedAt >= (job.task.timeoutMs ?? Infinity)) this.interrupt(job, "timeout", now);
+      if (job.isStuck || !job.isStarted || now - (job.interruption?.at ?? now) < CANCELLATION_MS) continue;
+
+      job.isStuck = true;
+      stuck.push(job);
+    }
+    return stuck;
+  }
+
+  #recordBlock(now: number): void {
+    if (this.blockedMs(now) === 0) return;
+    const { started } = this;
+    if (started.length > 1) for (const job of started) job.wasBlocked = true;
+  }
+}
+
+/** Completes the sentence "... has not stopped after". */
+export function describeInterruption({ interruption }: Job): string {
+  return INTERRUPTIONS[interruption?.cause ?? "shutdown"];
+}
+
+const INTERRUPTIONS: Record<Interruption, string> = {
+  timeout: "its timeout",
+  canceled: "it was canceled",
+  lost: "its lease was lost",
+  shutdown: "the grace period",
+};
+
+/** The longest time between two heartbeats of an event loop that turns. */
+export const HEARTBEAT_MS = 250;
+const BLOCKED_MS = 3 * HEARTBEAT_MS;

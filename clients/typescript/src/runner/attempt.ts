@@ -1,0 +1,125 @@
+/** One attempt of a job, in the process that runs it. */
+
+import { AsyncLocalStorage } from "node:async_hooks";
+
+import { timeoutProblem, type Interruption, type JobFields, type Report } from "../dispatcher/protocol.js";
+import { HandlerTimeoutError, LeaseLostError } from "../errors.js";
+import { Delivery } from "../message.js";
+import type { Context, Definition } from "../tasks/task.js";
+
+export class Attempt {
+  readonly serial: number;
+  readonly fields: JobFields;
+  readonly task: Definition;
+  readonly message: Delivery;
+  readonly startBy: number | undefined;
+  /** Why it was told to stop. */
+  stopReason: LeaseLostError | undefined;
+  readonly #report: (report: Report) => void;
+  /** Created on demand, because it costs more than all the rest of a short job. */
+  #controller: AbortController | undefined;
+  #hasReturned = false;
+  /** The number of results that it waits for. */
+  #waits = 0;
+  /** Ends its wait for a slot. */
+  #resume: (() => void) | undefined;
+  #resumed: Promise<void> | undefined;
+
+  constructor(
+    { serial, fields, startBy }: { serial: number; fields: JobFields; startBy?: number },
+    task: Definition,
+    report: (report: Report) => void,
+  ) {
+    this.serial = serial;
+    this.fields = fields;
+    this.task = task;
+    this.message = new Delivery(fields, this);
+    this.startBy = startBy;
+    this.#report = report;
+  }
+
+  get signal(): AbortSignal {
+    this.#controller ??= new AbortController();
+    if (this.stopReason) this.#controller.abort(this.stopReason);
+    return this.#controller.signal;
+  }
+
+  get hasReturned(): boolean {
+    return this.#hasReturned;
+  }
+
+  interrupt(cause: Interruption): void {
+    if (this.stopReason || this.#hasReturned) return;
+    this.stopReason =
+      cause === "timeout"
+        ? new HandlerTimeoutError(timeoutProblem({ name: this.task.name, timeoutMs: this.task.options.timeoutMs }))
+        : new LeaseLostError(`the job ${this.fields.id} of ${this.task.name} must stop: ${PROBLEMS[cause]}`);
+    this.#controller?.abort(this.stopReason);
+  }
+
+  /** Records that its function has ended. Waits that it has left behind no longer concern the worker. */
+  markReturned(): void {
+    this.#hasReturned = true;
+    this.resume();
+  }
+
+  resume(): void {
+    this.#resume?.();
+    this.#resume = undefined;
+    this.#resumed = undefined;
+  }
+
+  /**
+   * Gives up the job's slot during a wait, and returns when it has one again.
+   *
+   * Of several waits at once, only the last takes the slot back. An earlier one would keep it from the awaited jobs.
+   */
+  async withoutSlot<T>(wait: Promise<T>): Promise<T> {
+    // A wait that begins before the slot is back must not cross the dispatcher's answer.
+    const begun = (this.#resumed ?? Promise.resolve()).then(() => {
+      if (this.#waits++ === 0) this.#reportState("waiting");
+    });
+
+    try {
+      return await wait;
+    } finally {
+      await begun;
+      if (--this.#waits === 0 && !this.#hasReturned) {
+        this.#resumed = new Promise((resolve) => (this.#resume = resolve));
+        const resumed = this.#resumed;
+        this.#reportState("ready");
+        await resumed;
+      }
+    }
+  }
+
+  #reportState(type: "waiting" | "ready"): void {
+    if (!this.#hasReturned) this.#report({ type, serial: this.serial });
+  }
+}
+
+/** The part of an attempt that its function sees. */
+export class JobContext implements Context {
+  readonly id: string;
+  readonly attempt: number;
+  readonly #attempt: Attempt;
+
+  constructor(attempt: Attempt) {
+    this.id = attempt.fields.id;
+    this.attempt = attempt.fields.attempt;
+    this.#attempt = attempt;
+  }
+
+  get signal(): AbortSignal {
+    return this.#attempt.signal;
+  }
+}
+
+/** The attempt that has started the calling code. It may have ended since. */
+export const currentAttempt = new AsyncLocalStorage<Attempt>();
+
+const PROBLEMS = {
+  canceled: "it was canceled",
+  lost: "its lease is lost",
+  shutdown: "the grace period of its worker has ended",
+};

@@ -1,0 +1,213 @@
+/** Runs the attempts that a dispatcher sends, and reports how each goes. It holds no lease, and polls nothing. */
+
+import { AsyncResource } from "node:async_hooks";
+import { setMaxListeners } from "node:events";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { findMistake, isOutage } from "../consumer/handler.js";
+import { BUSY_MAX_MS, OUTAGE_PAUSE_MS } from "../consumer/runner.js";
+import { transact } from "../consumer/transaction.js";
+import { monotonicMs, RELEASE, subjectOf } from "../dispatcher/protocol.js";
+import type { Interruption, Order, Report, Settlement } from "../dispatcher/protocol.js";
+import { HandlerTimeoutError } from "../errors.js";
+import { encodeBatch, inherited, Publish } from "../message.js";
+import type { Nodes } from "../nodes.js";
+import { transaction } from "../request.js";
+import { validate } from "../tasks/input.js";
+import { GROUP } from "../tasks/options.js";
+import type { Definition } from "../tasks/task.js";
+import type { Logger } from "../tasks/worker.js";
+import { Attempt, currentAttempt, JobContext } from "./attempt.js";
+import { ACK, settleError, settleResult } from "./settlement.js";
+
+export interface RunnerOptions {
+  tasks: readonly Definition[];
+  logger: Logger;
+  /** A report of `started` must have left the process when this returns. */
+  report: (report: Report) => void;
+  /** Creates the topic of a task again. */
+  prepare: (task: Definition) => void;
+}
+
+/** Functions start with the context in which this was created. */
+export class Runner {
+  readonly #nodes: Nodes;
+  readonly #options: RunnerOptions;
+  readonly #tasks: Map<string, Definition>;
+  readonly #context = new AsyncResource("mortarmq");
+  readonly #running = new AbortController();
+  /** The unfinished attempts, by their serials. */
+  readonly #attempts = new Map<number, Attempt>();
+  readonly #unstarted: Attempt[] = [];
+  /** Ends the span of each settlement that the broker does not have yet. */
+  readonly #spans = new Map<number, () => void>();
+  #isStarting = false;
+  /** When the event loop last had a turn, if attempts have started since. */
+  #busySince: number | undefined;
+
+  constructor(nodes: Nodes, options: RunnerOptions) {
+    this.#nodes = nodes;
+    this.#options = options;
+    this.#tasks = new Map(options.tasks.map((task) => [task.name, task]));
+    setMaxListeners(0, this.#running.signal);
+  }
+
+  get isIdle(): boolean {
+    return this.#attempts.size === 0;
+  }
+
+  /** The attempt that has started the calling code. */
+  get current(): Attempt | undefined {
+    return currentAttempt.getStore();
+  }
+
+  /** Runs none of the application's code before it returns. */
+  handle(order: Order): void {
+    switch (order.type) {
+      case "start": {
+        const attempt = new Attempt(order, this.#tasks.get(order.fields.topic) as Definition, this.#options.report);
+        this.#attempts.set(order.serial, attempt);
+        this.#unstarted.push(attempt);
+        if (!this.#isStarting) this.#scheduleStart();
+        break;
+      }
+      case "interrupt":
+        queueMicrotask(() => {
+          this.#interrupt(this.#attempts.get(order.serial), order.cause);
+        });
+        break;
+      case "resume":
+        this.#attempts.get(order.serial)?.resume();
+        break;
+      case "settled":
+        this.#spans.get(order.serial)?.();
+        this.#spans.delete(order.serial);
+        break;
+      case "prepare":
+        this.#options.prepare(this.#tasks.get(order.task) as Definition);
+    }
+  }
+
+  /** Interrupts whatever still runs, because nothing renews its lease any more. */
+  close(): void {
+    this.#running.abort();
+    for (const attempt of this.#attempts.values()) this.#interrupt(attempt, "lost");
+    for (const end of this.#spans.values()) end();
+  }
+
+  /** An exception in a listener of the signal ends the process, and the context then names the job. */
+  #interrupt(attempt: Attempt | undefined, cause: Interruption): void {
+    if (attempt) currentAttempt.run(attempt, attempt.interrupt.bind(attempt), cause);
+  }
+
+  /** Lets an attempt that waits for nothing finish before the next starts, which may block or crash the process. */
+  #scheduleStart(): void {
+    this.#isStarting = true;
+    void Promise.resolve().then(this.#afterMicrotasks);
+  }
+
+  readonly #afterMicrotasks = (): void => {
+    process.nextTick(this.#startNext);
+  };
+
+  readonly #startNext = (): void => {
+    const now = performance.now();
+    if (this.#busySince === undefined) {
+      this.#busySince = now;
+      setImmediate(() => (this.#busySince = undefined));
+    } else if (now - this.#busySince > BUSY_MAX_MS) {
+      // Functions that never wait for I/O would keep the event loop from everything else.
+      setImmediate(this.#startNext);
+      return;
+    }
+
+    const attempt = this.#unstarted.shift() as Attempt;
+    // Each attempt gets a copy of the context, because `AsyncLocalStorage.enterWith` changes the current one.
+    const copy = this.#context.runInAsyncScope(() => new AsyncResource("mortarmq"));
+    void copy.runInAsyncScope(() => currentAttempt.run(attempt, () => this.#run(attempt)));
+
+    if (this.#unstarted.length > 0) this.#scheduleStart();
+    else this.#isStarting = false;
+  };
+
+  async #run(attempt: Attempt): Promise<void> {
+    const { serial, startBy, message } = attempt;
+    this.#options.report({ type: "started", serial });
+    // The dispatcher reads the clock before the reports, so it never releases a job that passes this check.
+    if (attempt.stopReason || (startBy !== undefined && monotonicMs() > startBy)) {
+      this.#finish(attempt, RELEASE);
+      return;
+    }
+
+    // Each storage slows down every promise of the process, so this one stays off until a job needs it.
+    const context = (message.traceparent ?? message.headers["message-id"]) === undefined ? undefined : message;
+    const process = (): Promise<Settlement> => inherited.run(context, () => this.#process(attempt));
+    const { tracing, current } = this.#nodes;
+
+    let settlement;
+    try {
+      settlement = await (tracing ? tracing.process(message, current, process) : process());
+    } catch (error) {
+      settlement = await this.#settleFailure(attempt, error);
+    }
+    this.#finish(attempt, settlement);
+  }
+
+  async #process(attempt: Attempt): Promise<Settlement> {
+    const { name, schema, handler } = attempt.task;
+
+    let result;
+    try {
+      const payload = attempt.message.json();
+      result = await handler(schema ? await validate(name, schema, payload) : payload, new JobContext(attempt));
+    } catch (error) {
+      throw attempt.stopReason ?? error;
+    } finally {
+      attempt.markReturned();
+    }
+
+    // A function that was told to stop may have returned without doing its work.
+    if (attempt.stopReason) throw attempt.stopReason;
+    const mistake = findMistake(result);
+    if (mistake) throw mistake;
+    if (result instanceof Publish) return this.#commit(attempt, result);
+    return settleResult(attempt.fields, result, this.#options.logger);
+  }
+
+  async #commit({ serial, fields }: Attempt, output: Publish): Promise<Settlement> {
+    const messages = encodeBatch(output.messages);
+    if (messages.length === 0) return ACK;
+    const request = transaction(fields.topic, GROUP, [fields.receipt_handle], output.topic, messages);
+
+    this.#options.report({ type: "committing", serial });
+    const isAcked = await transact(this.#nodes, { ...request, signal: this.#running.signal }, (text) => {
+      this.#options.logger.warn(`${subjectOf(fields)}: ${text}`);
+    });
+    return isAcked ? { action: "committed" } : RELEASE;
+  }
+
+  async #settleFailure({ fields, stopReason }: Attempt, error: unknown): Promise<Settlement> {
+    const { logger } = this.#options;
+    if (this.#running.signal.aborted || (stopReason && !(stopReason instanceof HandlerTimeoutError))) return RELEASE;
+    if (!isOutage(error)) return settleError(fields, error, logger);
+
+    logger.error(`mortarmq ${fields.topic}/${fields.group}: cannot use the database, and will keep trying`, error);
+    await sleep(OUTAGE_PAUSE_MS);
+    return RELEASE;
+  }
+
+  #finish({ serial, message }: Attempt, settlement: Settlement): void {
+    this.#attempts.delete(serial);
+    const { tracing, current } = this.#nodes;
+    if (!tracing || settlement.action === "committed") {
+      this.#options.report({ type: "finished", serial, settlement });
+      return;
+    }
+
+    // The dispatcher sends the request, but only this process has the application's tracer.
+    const settled = new Promise<void>((resolve) => this.#spans.set(serial, resolve));
+    this.#options.report({ type: "finished", serial, settlement, wantsSettled: true });
+    const span = { action: settlement.action, messages: [message] };
+    void tracing.request({ method: "POST", path: "/work", span }, current, () => settled);
+  }
+}
