@@ -16,7 +16,7 @@ from mortarmq import Client, InvalidRequestError, UnreachableError, _http
 from mortarmq.tasks import App, JobFailedError
 
 ACKED = {"id": "a", "topic": "t", "state": "acked", "result": 42}
-NO_ROUTE = (404, {}, '{"error":"no such route","code":"NOT_FOUND","outcome":"refused"}')
+NO_ROUTE = (404, {}, "404 page not found")
 
 
 def statuses(*results):
@@ -99,12 +99,11 @@ def test_wait_outlasts_an_outage_until_its_deadline():
 def test_wait_outlasts_a_proxy_and_a_shard_that_is_down(stub, stubbed):
     stub.responses = [
         statuses({"id": "a", "status": 202}),
-        *[(status, {}, "a page of the proxy") for status in (404, 401, 200)],
+        *[(status, {}, "a page of the proxy") for status in (404, 404, 401, 200, 200)],
         statuses({"id": "a", "status": 503, "error": "no leader", "code": "UNAVAILABLE"}),
         statuses({"id": "a", "status": 200, "job": ACKED}),
     ]
     assert stubbed.job("a").result(30) == 42
-    assert {path for path, _ in stub.requests} == {"/v1/jobs/status"}
 
 
 def test_older_broker_is_asked_for_each_job(stub, stubbed):

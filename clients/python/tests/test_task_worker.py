@@ -365,14 +365,28 @@ def test_threads_do_not_grow_with_the_tasks(app, serve):
     assert threading.active_count() <= before + 6
 
 
+NOT_FOUND = httpx.Response(404, text="404 page not found")
+
+
 def test_worker_names_the_release_that_it_needs(relay):
-    refusal = httpx.Response(404, json={"error": "no such route", "code": "NOT_FOUND", "outcome": "refused"})
-    relay.intercept = lambda route, forward: refusal if route == "work" else forward()
+    relay.intercept = lambda route, forward: NOT_FOUND if route == "work" else forward()
     app = App(Client(relay.url))
     app.task(lambda: None, name="needs-an-upgrade")
     for run in (TaskWorker(app).run, app.drain):
         with pytest.raises(RefusedError, match=r"need MortarMQ 0\.5\.0"):
             run()
+
+
+def test_proxy_at_the_first_poll_is_no_old_broker(relay):
+    pages = [NOT_FOUND] * 3
+
+    def intercept(route, forward):
+        return pages.pop() if pages and (route == "work" or len(pages) < 3) else forward()
+
+    relay.intercept = intercept
+    app = App(Client(relay.url))
+    app.task(lambda: None, name="behind-a-proxy").enqueue()
+    assert (app.drain(), pages) == (1, [])
 
 
 def test_worker_logs_each_outage_once(app, serve, mortarmq_broker, caplog):

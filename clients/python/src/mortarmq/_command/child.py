@@ -39,7 +39,7 @@ def run_child(arguments: Arguments, encoded_orders: str) -> int:
     """Returns its exit status."""
     orders: Orders = json.loads(encoded_orders)
     end_with_parent(orders["parent"])
-    # The descriptors stay open until the process has ended, and reach no program that a job starts.
+    # The originals stay open, so that the supervisor sees the channel close when this process ends.
     sockets = [socket.socket(fileno=os.dup(descriptor)) for descriptor in orders["sockets"]]
     for descriptor in orders["sockets"]:
         os.set_inheritable(descriptor, False)
@@ -52,14 +52,33 @@ def run_child(arguments: Arguments, encoded_orders: str) -> int:
             if orders["is_relay"]:
                 serve_relay(app.client, sockets)
             else:
-                _serve(app, _select_tasks(app, arguments, orders), Channel(sockets[0]), orders)
+                tasks = _create_worker(app, arguments, orders["tasks"] or arguments.task)._tasks
+                _serve(app, tasks, Channel(sockets[0]), orders)
     except (_UsageError, MortarMQError) as error:
-        print(f"error: {error}", file=sys.stderr)
-        return 2 if isinstance(error, _UsageError) else 1
+        return _print_error(error)
     finally:
         for connection in sockets:
             connection.close()
     return 0
+
+
+def run_unsupervised(arguments: Arguments) -> int:
+    """For Windows, where a child cannot inherit a socket."""
+    try:
+        if arguments.processes > 1 or arguments.max_jobs or arguments.max_memory or arguments.health_port:
+            raise _UsageError("--processes, --max-jobs, --max-memory and --health-port need Linux or another Unix")
+        worker = _create_worker(_load_app(arguments.app), arguments, arguments.task)
+        configure_child_logging()
+        worker.run()
+    except (_UsageError, MortarMQError) as error:
+        return _print_error(error)
+    return 0
+
+
+def _print_error(error: Exception) -> int:
+    """Returns the exit status."""
+    print(f"error: {error}", file=sys.stderr)
+    return 2 if isinstance(error, _UsageError) else 1
 
 
 def _serve(app: App, tasks: Sequence[Definition], channel: Channel, orders: Orders) -> None:
@@ -92,14 +111,12 @@ def _serve(app: App, tasks: Sequence[Definition], channel: Channel, orders: Orde
 
 
 def _follow_commands(runner: Runner, channel: Channel) -> None:
-    poll = select.poll()
-    poll.register(channel.socket, select.POLLIN)
     heartbeat_at = 0.0
     while True:
         if (now := time.monotonic()) >= heartbeat_at:
             heartbeat_at = now + _HEARTBEAT_INTERVAL
             runner.send_heartbeat()
-        if not poll.poll((heartbeat_at - now) * 1000):
+        if not select.select([channel.socket], [], [], heartbeat_at - now)[0]:
             continue
 
         for command in channel.receive():
@@ -154,9 +171,10 @@ def _restore_stop_signals() -> None:
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
-def _select_tasks(app: App, arguments: Arguments, orders: Orders) -> list[Definition]:
+def _create_worker(app: App, arguments: Arguments, tasks: list[str] | None) -> TaskWorker:
+    """It selects the tasks, and checks them and the options."""
     try:
-        return TaskWorker(app, tasks=orders["tasks"] or arguments.task, grace=arguments.grace)._tasks
+        return TaskWorker(app, tasks=tasks, concurrency=arguments.concurrency, grace=arguments.grace)
     except (TypeError, ValueError) as error:
         raise _UsageError(error) from error
 

@@ -1,7 +1,6 @@
 """The supervisor's handle of one child."""
 
 import json
-import math
 import os
 import signal
 import socket
@@ -35,14 +34,19 @@ class Child:
         self.runner = runner
         self.is_first = tasks is None
         self.started_at = monotonic()
-        self.exit_by = math.inf
+        self.exit_by: float | None = None
         """Is set when it is told to exit."""
         self.is_killed = False
         runner.pid = self.process.pid
 
     @property
+    def is_ending(self) -> bool:
+        """Whether the supervisor has killed it, or told it to exit."""
+        return self.is_killed or self.exit_by is not None
+
+    @property
     def is_serving(self) -> bool:
-        return self.runner.send is not None and self.channel.is_open and self.exit_by == math.inf and not self.is_killed
+        return self.runner.send is not None and self.channel.is_open and not self.is_ending
 
     def send(self, message: tuple[Any, ...]) -> None:
         # The supervisor learns from the exit status that the child has ended.

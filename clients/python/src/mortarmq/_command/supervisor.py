@@ -39,6 +39,7 @@ _START_TIMEOUT_MIN = 60.0
 """A replacement has this time to serve, or ten times what the first child took."""
 _MEMORY_INTERVAL = 0.25
 _ALIVE_TIMEOUT = 10.0
+_HEARD_RECENTLY = 0.5
 
 
 class _Failure(Exception):
@@ -138,7 +139,7 @@ class Supervisor:
             now = monotonic()
             for message in messages:
                 if message[0] == "hello":
-                    self._welcome(child, json.loads(message[1]), now)
+                    self._record_hello(child, json.loads(message[1]), now)
                 elif message[0] == "failed":
                     self._fail(message[1])
                 else:
@@ -155,7 +156,7 @@ class Supervisor:
                 while self._read(child):
                     pass
                 if status is not None:
-                    self._bury(child, status, now)
+                    self._record_end(child, status, now)
 
             if self._is_signaled:
                 self._pool.stop(now)
@@ -193,7 +194,7 @@ class Supervisor:
                 self._record_start_failure(f"cannot be started: {error}", now)
                 return
 
-    def _welcome(self, child: Child, hello: Hello, now: float) -> None:
+    def _record_hello(self, child: Child, hello: Hello, now: float) -> None:
         if child.is_killed or self._pool.is_stopping:
             return
 
@@ -264,31 +265,33 @@ class Supervisor:
                 self._record_start_failure(f"has not started within {self._start_timeout:.0f} s", now)
         elif self._pool.must_kill(runner, now):
             child.kill()
-        elif now >= child.exit_by:
+        elif child.exit_by is not None and now >= child.exit_by:
             log.warning("worker %d exits without waiting for its threads, because the grace period is over", runner.pid)
             child.kill()
-        elif runner.is_retired and not runner.attempts and child.exit_by == math.inf:
+        elif runner.is_retired and not runner.attempts and not child.is_ending:
             child.exit_by = max(min(now + self._arguments.grace, self._pool.grace_ends_at), now + _EXIT_TIME_MIN)
             child.send(("exit",))
 
-    def _bury(self, child: Child, status: int, now: float) -> None:
+    def _record_end(self, child: Child, status: int, now: float) -> None:
         runner = child.runner
-        is_expected = child.is_killed or child.exit_by < math.inf
         self._children.remove(child)
         child.channel.close()
 
-        if runner.send is None and not is_expected and not self._pool.is_stopping:
-            if child.is_first:
-                # The child has printed its error.
-                self._fail(*(("", status) if status >= 0 else (f"the worker {describe_end(status)}", 128 - status)))
+        if runner.send is None and not child.is_ending and not self._pool.is_stopping:
+            problem = f"{describe_end(status)} before it served"
+            if not child.is_first:
+                self._record_start_failure(problem, now)
+            elif status < 0:
+                self._fail(f"the first process {problem}", 128 - status)
             else:
-                self._record_start_failure(f"{describe_end(status)} before it served", now)
-        elif not is_expected:
+                # The child has printed its error.
+                self._fail("", status)
+        elif not child.is_ending:
             sequel = "" if runner.is_retired else ", and is replaced"
             log.error("worker %d ended with status %d%s", runner.pid, status, sequel)
             if not runner.jobs_started:
                 self._restart_at = now + _RESTART_PAUSE
-        self._pool.remove(runner, None if is_expected else describe_end(status))
+        self._pool.remove(runner, None if child.is_ending else describe_end(status))
 
     def _record_start_failure(self, problem: str, now: float) -> None:
         log.error("a new process %s", problem)
@@ -313,7 +316,9 @@ class Supervisor:
         """A child that may never emit the record does not get it."""
         if self._hello and self._hello["has_log_handlers"]:
             for child in self._children.copy():
-                is_responsive = monotonic() - child.runner.heard_at < 0.5 and child.runner.kill_at == math.inf
+                is_responsive = (
+                    monotonic() - child.runner.heard_at < _HEARD_RECENTLY and child.runner.kill_at == math.inf
+                )
                 if child.is_serving and is_responsive:
                     child.send(("log", fields))
                     return True

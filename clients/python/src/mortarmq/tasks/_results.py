@@ -41,7 +41,7 @@ _RETRY_PAUSE = 0.25
 _PAUSE_PER_JOB = 20e-6
 """A request with many jobs is not repeated for each one that ends."""
 _IDLE_TIMEOUT = 2.0
-_FALLBACK_TIME = 60.0
+_FALLBACK_TIME = 5.0
 """How long a broker without the route is asked for one job at a time, before the route is tried again."""
 
 _Outcome = views.Job | Exception
@@ -214,40 +214,45 @@ class Results:
         return len(settled)
 
     def _fetch(self, client: Client, ids: list[str], wait: float | None) -> _Answers:
+        answers: _Answers | None
         try:
             if time.monotonic() < self._fallback_until and len(ids) == 1:
                 answers = _fetch_one(client, ids[0], wait)
             else:
                 answers = self._fetch_many(client, ids, wait)
         except Exception as error:
-            self._record_failure(error)
+            if _is_outage(error):
+                self._record_outage(error)
             return dict.fromkeys(ids, error)
 
-        self._outage_began_at = None
-        return answers
+        if answers is not None:
+            self._outage_began_at = None
+        return answers or {}
 
-    def _fetch_many(self, client: Client, ids: list[str], wait: float | None) -> _Answers:
+    def _fetch_many(self, client: Client, ids: list[str], wait: float | None) -> _Answers | None:
+        """Returns `None` if the broker lacks the route."""
         terms = {} if wait is None else {"wait_ms": milliseconds("wait", wait)}
         request = Request("POST", "/jobs/status", body={"ids": ids, "group": GROUP} | terms, expected_field="results")
         try:
             body = _send(client, request, wait)
         except MortarMQError as error:
-            is_from_proxy = error.code is None and self._nodes.has_connected
-            lacks_route = error.status in (200, 404, 405) and not is_from_proxy and not error._is_stale
+            # A broker of 0.4.0 answers as a proxy without a backend does. The next request tells them apart.
+            lacks_route = error.status in (200, 404, 405) and not error._is_stale
             if not lacks_route and error.code != "UPGRADE_REQUIRED":
                 raise
             self._fallback_until = time.monotonic() + _FALLBACK_TIME
-            return {}
+            return None
 
         items = zip(ids, body["results"], strict=True)
         return {job_id: _outcome_of(item, "stale" in body) for job_id, item in items if item["status"] != 202}
 
-    def _record_failure(self, error: Exception) -> None:
+    def _record_outage(self, error: Exception) -> None:
         """Warns once of an outage that any other request would have reported, since a wait may have no timeout."""
+        self._fallback_until = -math.inf
         now = time.monotonic()
         if self._outage_began_at is None:
             self._outage_began_at = now
-        elif _is_outage(error) and now > self._outage_began_at + self._nodes.timeout:
+        elif now > self._outage_began_at + self._nodes.timeout:
             self._outage_began_at = math.inf
             log.warning("cannot wait for results, and will keep trying: %s", error.args[0])
 

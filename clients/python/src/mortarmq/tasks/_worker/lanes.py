@@ -7,19 +7,19 @@ import math
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
-from typing import Any
+from typing import Any, cast
 
 from ..._consumer import TRANSIENT, worker_headers
 from ..._consumer.leases import BATCH_MAX
 from ..._retry import Request, error_of_item, is_temporary
 from ...client import Client
-from ...errors import InvalidRequestError, MortarMQError, NotFoundError, UnavailableError
+from ...errors import InvalidRequestError, MortarMQError
 from ...message import log
 from .clock import monotonic
 from .dispatcher import Dispatcher, Receive
 from .leases import Result
 from .monitor import Monitor
-from .requests import renewal_item, settlement_item, settlement_spans, work_request
+from .requests import renewal_item, send_first, settlement_item, settlement_spans, work_request
 from .state import STOP_TIMEOUT, Attempt, list_ids
 
 _LINGER = 0.002
@@ -33,7 +33,7 @@ _POLL_WAIT_MAX = 5.0
 _EMPTY_POLL_INTERVAL = 0.05
 """Keeps a worker from spinning if the broker does not let its polls wait."""
 _WARN_AFTER = 5.0
-_UPGRADE_REMEDY = "Task workers need MortarMQ 0.5.0 or later on every node."
+"""Failures that end sooner, as in an election, are not logged."""
 
 
 class Lanes:
@@ -167,7 +167,7 @@ class Lanes:
             self._warn_of_failures(failing_since)
 
     def _warn_of_failures(self, failing_since: dict[str, float]) -> None:
-        """Warns once for each task. An election is over before that, and an outage has its own line."""
+        """Warns once for each task, except in an outage, which has its own line."""
         with self._monitor:
             for name in {attempt.task.name for attempt in self._leases.retries} & self._leases.failing_tasks.keys():
                 is_lasting = monotonic() > failing_since.get(name, math.inf) + _WARN_AFTER
@@ -228,22 +228,18 @@ class Lanes:
 
     def _send(self, request: Request) -> Mapping[str, Any]:
         request.headers = self._headers
-        request.final_code = None if self._has_connected else "UPGRADE_REQUIRED"
         try:
-            response: Mapping[str, Any] = self._client._send(request)
+            if self._has_connected:
+                response = self._client._send(request)
+            else:
+                response = send_first(self._client, request, next(iter(self._dispatcher.tasks)))
         except MortarMQError as error:
             self._is_failing = error.code is None
-            is_too_old = error.code == "UPGRADE_REQUIRED" or (error.code and error.status in (404, 405))
-            if not is_too_old:
-                raise
-            problem = f"the broker cannot serve a task worker: {error.args[0]}"
-            refusal = UnavailableError(problem) if self._has_connected else NotFoundError(problem)
-            refusal.remedy = _UPGRADE_REMEDY
-            raise refusal from error
+            raise
 
         self._has_connected = True
         self._is_failing = False
-        return response
+        return cast(Mapping[str, Any], response)
 
     def _accept(self, receive: Receive, response: Mapping[str, Any]) -> None:
         self._dispatcher.accept(receive, response.get("messages", ()), monotonic())
