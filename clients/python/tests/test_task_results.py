@@ -93,7 +93,7 @@ def test_wait_outlasts_an_outage_until_its_deadline():
         with pytest.raises(TimeoutError, match="state of the job a is unknown") as raised:
             app.job("a").result(1)
     assert time.monotonic() - started_at >= 1
-    assert isinstance(raised.value.__cause__, UnreachableError)
+    assert isinstance(raised.value, UnreachableError)
 
 
 def test_wait_outlasts_a_proxy_and_a_shard_that_is_down(stub, stubbed):

@@ -93,6 +93,14 @@ def test_backlogs_take_turns(app, serve):
     assert set(Counter(order[all_started + 30 : all_started + 60]).values()) <= {9, 10, 11}
 
 
+def test_long_jobs_do_not_take_the_slots_of_short_ones(app, serve, gate):
+    flood(app, app.task(lambda: gate.wait(), name="long"), 10)
+    short = app.task(lambda: "ran", name="short").enqueue()
+    serve(concurrency=4)
+    assert short.result(30) == "ran"
+    gate.set()
+
+
 def test_busy_worker_keeps_no_job_from_an_idle_one(app, serve, gate):
     slow = app.task(lambda: gate.wait(), name="slow")
     quick = app.task(lambda: current_job().attempt, name="quick")

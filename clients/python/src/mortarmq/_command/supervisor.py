@@ -316,10 +316,8 @@ class Supervisor:
         """A child that may never emit the record does not get it."""
         if self._hello and self._hello["has_log_handlers"]:
             for child in self._children.copy():
-                is_responsive = (
-                    monotonic() - child.runner.heard_at < _HEARD_RECENTLY and child.runner.kill_at == math.inf
-                )
-                if child.is_serving and is_responsive:
+                is_responsive = monotonic() - child.runner.heard_at < _HEARD_RECENTLY
+                if child.is_serving and is_responsive and child.runner.kill_at == math.inf:
                     child.send(("log", fields))
                     return True
         return False

@@ -12,6 +12,7 @@ from typing import Any, TypeVar, cast
 
 from .. import views
 from ..client import Client
+from ..errors import UnavailableError, UnreachableError
 from ._results import Query, results_of
 from ._worker.execution import current_execution
 
@@ -22,6 +23,14 @@ Steps = Generator[tuple[Future[Any], float], None, T]
 _SLOT_KEPT = 0.05
 """A job keeps its slot for this much of a wait. Otherwise reading a finished result would put it behind a new job."""
 _READ_TIMEOUT_MIN = 1.0
+
+
+class _UnreachableTimeoutError(UnreachableError, TimeoutError):
+    """The timeout has ended in an outage. A caller may handle it as either."""
+
+
+class _UnavailableTimeoutError(UnavailableError, TimeoutError):
+    """The timeout has ended while the broker could not serve the job."""
 
 
 class Wait:
@@ -52,7 +61,8 @@ class Wait:
             return _outcome(query)
 
         problem = query.outage.args[0] if query.outage else "the broker has not responded"
-        raise TimeoutError(f"the state of the job {job_id} is unknown: {problem}") from query.outage
+        kind = _UnavailableTimeoutError if isinstance(query.outage, UnavailableError) else _UnreachableTimeoutError
+        raise kind(f"the state of the job {job_id} is unknown: {problem}") from query.outage
 
     def reclaim_slot(self) -> Steps[None]:
         if self._execution and self._has_given_up_slot and (slot := self._execution.request_slot()):

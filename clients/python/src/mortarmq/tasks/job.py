@@ -62,7 +62,8 @@ class Job(Generic[R]):
         connections. Inside a job, this gives up the job's slot, and needs a free one again before it returns.
 
         Raises:
-            TimeoutError: The job has not ended after `timeout` seconds. It continues.
+            TimeoutError: The job has not ended after `timeout` seconds. It continues. If its state is unknown because
+                of an outage, the error is also an `UnreachableError` or an `UnavailableError`.
             JobFailedError: The job is dead, canceled or dropped.
             ResultUnavailableError: The result could not be stored, or is no longer retained.
         """

@@ -81,9 +81,13 @@ class Dispatcher(ABC):
     def can_receive(self) -> bool:
         return self._wanted() > 0 and bool(self._topics())
 
-    def begin_receive(self) -> Receive | None:
+    def begin_receive(self, *, is_poll: bool = False) -> Receive | None:
         if (count := self._wanted()) <= 0 or not (topics := self._topics()):
             return None
+
+        if is_poll and len(topics) > 1:
+            # A response has the jobs of one task, which must not take every slot before the others have had a turn.
+            count = math.ceil(count / 2)
         self._requested += count
         return Receive(topics, count, dict(self._running))
 

@@ -90,7 +90,7 @@ class Lanes:
     def receive(self, wait: float = 0) -> bool:
         """Asks for jobs once, and returns whether any came."""
         with self._monitor:
-            if not (receive := self._dispatcher.begin_receive()):
+            if not (receive := self._dispatcher.begin_receive(is_poll=True)):
                 return False
             sent_at = monotonic()
             self._poll_ends_at = sent_at + wait + STOP_TIMEOUT
