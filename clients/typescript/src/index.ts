@@ -1,7 +1,7 @@
 /**
  * Client for the MortarMQ message broker.
  *
- * `mortarmq/tasks` runs functions as background jobs. Below it, `Client` publishes and manages topics, and `Worker` runs
+ * `mortarmq/tasks` runs functions as background jobs. Beside it, `Client` publishes and manages topics, and `Worker` runs
  * a handler for each message. `mortarmq/postgres` makes a handler idempotent, `mortarmq/otel` records spans, and
  * `mortarmq/testing` starts a broker for tests.
  *

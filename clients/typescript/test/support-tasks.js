@@ -4,7 +4,9 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 
-import { broker, client, until } from "./support.js";
+import { Client } from "mortarmq";
+
+import { broker, client, serve, until } from "./support.js";
 
 export const PACKAGE = fileURLToPath(new URL("..", import.meta.url));
 export const COMMAND = join(PACKAGE, "dist/command/main.js");
@@ -48,6 +50,23 @@ export function gate() {
 export async function polls(topic) {
   const { workers = [] } = await client.getGroup(topic);
   return workers.reduce((sum, { waiting }) => sum + waiting, 0);
+}
+
+/**
+ * A client whose requests pass a proxy. `intercept` can delay, replace or destroy each response of the broker.
+ * `refuse` gets each response first, and returns whether it has sent it without the broker.
+ */
+export async function proxied(t, intercept, { refuse, ...options } = {}) {
+  const { url } = await serve(t, async (request, body, response) => {
+    if (refuse?.(response)) return;
+    const { method, headers } = request;
+    const init = { method, body: body.length > 0 ? body : undefined, headers: { ...headers, host: "127.0.0.1" } };
+    const reply = await fetch(broker.url + request.url, init).catch(() => Response.error());
+    const text = await reply.text().catch(() => "");
+    await intercept(request.url, text, response, body.toString());
+    if (!response.headersSent) response.writeHead(reply.status || 502).end(text);
+  });
+  return new Client({ urls: url, token: "", ...options });
 }
 
 /** Collects the warnings of the process during a test. */

@@ -2,25 +2,12 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { Client, Reject } from "mortarmq";
+import { Reject } from "mortarmq";
 import { App } from "mortarmq/tasks";
 import { Broker } from "mortarmq/testing";
 
-import { gate, newLogger, newName, polls, warnings, work } from "./support-tasks.js";
-import { broker, client, failure, serve, stub, until } from "./support.js";
-
-/** A client whose requests pass a proxy. `intercept` can delay or destroy each response of the broker. */
-async function proxied(t, intercept, options) {
-  const { url } = await serve(t, async (request, body, response) => {
-    const { method, headers } = request;
-    const init = { method, body: body.length > 0 ? body : undefined, headers: { ...headers, host: "127.0.0.1" } };
-    const reply = await fetch(broker.url + request.url, init).catch(() => Response.error());
-    const text = await reply.text();
-    await intercept(request.url, text, response, body.toString());
-    response.writeHead(reply.status || 502).end(text);
-  });
-  return new Client({ urls: url, token: "", ...options });
-}
+import { gate, newLogger, newName, polls, proxied, warnings, work } from "./support-tasks.js";
+import { client, failure, serve, stub, until } from "./support.js";
 
 test("a stopping worker releases a job that is on its way", async (t) => {
   const [polled, leased] = [gate(), gate()];
@@ -84,7 +71,10 @@ test("a stale 404 never means that a job is missing", async (t) => {
   let reply = STALE[404];
   const { url } = await serve(t, (_request, _body, response) => response.writeHead(reply[0]).end(reply[1]));
   const job = new App({ urls: url, token: "", timeoutMs: 300 }).job("id");
-  await assert.rejects(job.result({ timeoutMs: 50 }), { name: "UnavailableError" });
+  await assert.rejects(job.result({ timeoutMs: 50 }), (error) => {
+    assert.deepEqual([error.name, error.cause.name], ["ResultTimeoutError", "UnavailableError"]);
+    return true;
+  });
 
   setTimeout(() => (reply = ACKED), 600);
   assert.equal(await job.result(), "done");

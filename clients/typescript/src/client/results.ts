@@ -30,6 +30,8 @@ interface Watch {
   waiters: Set<Waiter>;
   /** The request that has it. */
   batch?: Batch;
+  /** The temporary error of its last request. */
+  failure?: MortarMQError;
 }
 
 interface Queue {
@@ -60,9 +62,8 @@ export class Results {
   #lanes = 0;
   #longLanes = 0;
   #isScheduled = false;
-  /** The failures in a row, and the last of them. */
+  /** The number of requests in a row that have failed. */
   #failures = 0;
-  #failure: MortarMQError | undefined;
   /** Until when each id has its own request, because the broker is older than 0.5.0. */
   #singlyUntil = -Infinity;
 
@@ -72,7 +73,7 @@ export class Results {
   }
 
   /**
-   * Returns the job when it has ended, or after `waitMs` as it is. An outage ends the wait only if it lasts beyond that.
+   * Returns the job when it has ended, or after `waitMs` as it is. It throws a temporary error only after that time.
    *
    * @param signals Each rejects the call with its reason.
    */
@@ -87,7 +88,7 @@ export class Results {
       watch.waiters.add(waiter);
       for (const signal of signals) this.#listen(signal, waiter);
 
-      if (waitMs === 0) this.#limitRead(waiter);
+      if (waitMs === 0) this.#limitRead(waiter, this.#nodes.timeoutMs / 3);
       else waiter.timer = new Timeout(waitMs, this.#read.bind(this, waiter));
     });
   }
@@ -97,17 +98,17 @@ export class Results {
     this.#leave(waiter);
     waiter.watch = this.#watchOf(this.#reads, waiter.watch.id);
     waiter.watch.waiters.add(waiter);
-    this.#limitRead(waiter);
+    this.#limitRead(waiter, 0);
   }
 
-  /** A read is repeated briefly in an outage, and otherwise has as long as a node has for any request. */
-  #limitRead(waiter: Waiter): void {
+  /** A read is repeated briefly in an outage. A node that is only slow gets `extraMs` more. */
+  #limitRead(waiter: Waiter, extraMs: number): void {
     const giveUp = (): void => {
-      this.#end(waiter).reject(this.#failure ?? new UnreachableError(`no response from ${this.#nodes.current}`));
+      this.#end(waiter).reject(waiter.watch.failure ?? new UnreachableError(`no response from ${this.#nodes.current}`));
     };
     waiter.timer = new Timeout(READ_RETRY_MS, () => {
-      if (this.#failure) giveUp();
-      else waiter.timer = new Timeout(this.#nodes.timeoutMs / 3, giveUp);
+      if (waiter.watch.failure) giveUp();
+      else waiter.timer = new Timeout(extraMs, giveUp);
     });
   }
 
@@ -215,16 +216,16 @@ export class Results {
       answers = watches.map(() => error as MortarMQError);
     }
 
-    const failure = answers.find(isTemporary);
-    this.#failures = failure ? this.#failures + 1 : 0;
-    this.#failure = failure;
+    const hasFailed = answers.some(isTemporary);
+    this.#failures = hasFailed ? this.#failures + 1 : 0;
 
     let hasAnswered = false;
-    for (const [index, { waiters }] of watches.entries()) {
+    for (const [index, watch] of watches.entries()) {
       const answer = answers[index];
+      if (isTemporary(answer)) watch.failure = answer;
       if (answer === undefined || isTemporary(answer)) continue;
       hasAnswered = true;
-      for (const waiter of waiters) {
+      for (const waiter of watch.waiters) {
         if (answer instanceof Error) this.#end(waiter).reject(answer);
         else this.#end(waiter).resolve(answer);
       }
@@ -233,7 +234,7 @@ export class Results {
 
     // A broker that does not wait must not get a flood of requests.
     const backoffMs = Math.min(FIRST_PAUSE_MS * 2 ** (this.#failures / this.#nodes.urls.length), PAUSE_MAX_MS);
-    const pauseMs = sentAt + (failure ? backoffMs : Math.min(waitMs ?? 0, SHORT_WAIT_MS)) - performance.now();
+    const pauseMs = sentAt + (hasFailed ? backoffMs : Math.min(waitMs ?? 0, SHORT_WAIT_MS)) - performance.now();
     if (pauseMs > 0) await sleep(pauseMs, undefined, { signal }).catch(() => undefined);
   }
 

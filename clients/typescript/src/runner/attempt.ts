@@ -75,22 +75,29 @@ export class Attempt {
    * Of several waits at once, only the last takes the slot back. An earlier one would keep it from the awaited jobs.
    */
   async withoutSlot<T>(wait: Promise<T>): Promise<T> {
-    // A wait that begins before the slot is back must not cross the dispatcher's answer.
-    const begun = (this.#resumed ?? Promise.resolve()).then(() => {
-      if (this.#waits++ === 0) this.#reportState("waiting");
-    });
+    let begun: Promise<void> | undefined;
+    const timer = setTimeout(() => {
+      // A wait that begins before the slot is back must not cross the dispatcher's answer.
+      begun = (this.#resumed ?? Promise.resolve()).then(() => {
+        if (this.#waits++ === 0) this.#reportState("waiting");
+      });
+    }, SLOT_KEPT_MS);
 
     try {
       return await wait;
     } finally {
-      await begun;
-      if (--this.#waits === 0 && !this.#hasReturned) {
-        this.#resumed = new Promise((resolve) => (this.#resume = resolve));
-        const resumed = this.#resumed;
-        this.#reportState("ready");
-        await resumed;
-      }
+      clearTimeout(timer);
+      await begun?.then(() => this.#endWait());
     }
+  }
+
+  #endWait(): Promise<void> | undefined {
+    if (--this.#waits > 0 || this.#hasReturned) return undefined;
+
+    const resumed = new Promise<void>((resolve) => (this.#resume = resolve));
+    this.#resumed = resumed;
+    this.#reportState("ready");
+    return resumed;
   }
 
   #reportState(type: "waiting" | "ready"): void {
@@ -117,6 +124,9 @@ export class JobContext implements Context {
 
 /** The attempt that has started the calling code. It may have ended since. */
 export const currentAttempt = new AsyncLocalStorage<Attempt>();
+
+/** A job that reads a result that is already there must not lose its slot to a long one. */
+const SLOT_KEPT_MS = 50;
 
 const PROBLEMS = {
   canceled: "it was canceled",

@@ -4,6 +4,7 @@ import { checkNames, checkNoOptions, isObject } from "../checks.js";
 import type { Client } from "../client/index.js";
 import { hasEnded, type CancelOptions } from "../client/jobs.js";
 import { ForbiddenError } from "../errors.js";
+import { isTransient, isUntrusted } from "../request.js";
 import { currentAttempt } from "../runner/attempt.js";
 import type { Job, JobState } from "../views.js";
 import { GROUP } from "./options.js";
@@ -22,8 +23,8 @@ abstract class ResultError extends Error {
   readonly job: Job;
   readonly state: JobState;
 
-  constructor(job: Job, problem: string) {
-    super(`the job ${String(job.id)} of ${job.topic} ${problem}`);
+  constructor(job: Job, problem: string, options?: ErrorOptions) {
+    super(`the job ${String(job.id)}${job.topic && ` of ${job.topic}`} ${problem}`, options);
     this.job = job;
     this.state = job.state;
   }
@@ -42,7 +43,11 @@ export class ResultUnavailableError extends ResultError {
   override name = "ResultUnavailableError";
 }
 
-/** A job has not ended within the `timeoutMs` of `result`. It continues. */
+/**
+ * A job has not ended within the `timeoutMs` of `result`. It continues.
+ *
+ * If the broker was unavailable by then, `cause` has that error, and `job` has only the id and the `reason` "unknown".
+ */
 export class ResultTimeoutError extends ResultError {
   override name = "ResultTimeoutError";
 }
@@ -73,17 +78,22 @@ export class JobHandle<Result = unknown> {
    * @throws {JobFailedError} It is dead, canceled or dropped.
    * @throws {ResultUnavailableError} Its result was not stored, or is no longer retained.
    * @throws {ResultTimeoutError} It has not ended within `timeoutMs`.
-   * @throws {MortarMQError} The job is unknown, or the broker is still unavailable after `timeoutMs`.
    */
   async result(options: ResultOptions = {}): Promise<Result> {
     checkNames(options, ["timeoutMs", "signal"]);
     const { timeoutMs = Infinity, signal } = options;
 
     const caller = currentAttempt.getStore();
-    const isInJob = caller !== undefined && !caller.hasReturned && timeoutMs > 0;
-    const signals = [signal, isInJob ? caller.signal : undefined].filter((it) => it instanceof Object);
+    const isInJob = caller !== undefined && !caller.hasReturned;
+    const signals = [...(signal ? [signal] : []), ...(isInJob ? [caller.signal] : [])];
     const ended = waitForLast(this.#client, this.id, timeoutMs, signals);
-    return resultOf(await (isInJob ? caller.withoutSlot(ended) : ended)) as Result;
+    try {
+      return resultOf(await (isInJob ? caller.withoutSlot(ended) : ended)) as Result;
+    } catch (error) {
+      if (!isTransient(error) || isUntrusted(error) || signal?.aborted) throw error;
+      const problem = `has no known result yet, because the broker is unavailable: ${error.problem}`;
+      throw new ResultTimeoutError(unknownJob(this.id), problem, { cause: error });
+    }
   }
 
   /**
@@ -95,8 +105,8 @@ export class JobHandle<Result = unknown> {
    * @throws {JobConflictError} The job has ended, or it is running and `running` is not set.
    */
   async cancel(options?: Pick<CancelOptions, "running">): Promise<Job> {
-    // `Array.map` passes an index, and an event listener gets an event.
-    const given = isObject(options) ? options : {};
+    // As a callback, it can get any value, such as an index. Only `true` would be meant as `running`.
+    const given = (isObject(options) || (options as unknown) === true ? options : {}) as CancelOptions;
     checkNames(given, ["running"]);
     return this.#client.cancel(this.id, { group: GROUP, running: given.running });
   }
@@ -120,6 +130,13 @@ export class JobHandle<Result = unknown> {
     checkNoOptions(arguments[0]);
     return this.#client.retry(this.id, { group: GROUP });
   }
+}
+
+/** Stands in for a status that could not be read. */
+function unknownJob(id: string): Job {
+  const position = { id, topic: "", group: GROUP, partition: 0, sequence: 0 };
+  const history = { due_at_ms: null, due_in_ms: null, attempts: 0, last_error: null, cause: null };
+  return { ...position, ...history, state: "pending", reason: "unknown" };
 }
 
 function resultOf(job: Job): unknown {

@@ -1,0 +1,126 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { App } from "mortarmq/tasks";
+
+import { gate, newLogger, newName, proxied, startNode, warnings, work, writeFiles } from "./support-tasks.js";
+import { batchOf, client, downUrl, until } from "./support.js";
+
+test("20,000 results share four connections and one signal", async (t) => {
+  const texts = warnings(t);
+  const sockets = new Set();
+  let most = 0;
+  const seen = new Set();
+  const own = await proxied(t, (_url, _text, response, body) => {
+    sockets.add(response.socket);
+    most = Math.max(most, [...sockets].filter(({ readyState }) => readyState === "open").length);
+    for (const id of JSON.parse(body).ids) seen.add(id);
+  });
+  const app = new App(client);
+  const task = app.task(newName(), (n) => n);
+  await app.drain();
+  const ids = [];
+  while (ids.length < 20_000) ids.push(...(await client.publishBatch(task.name, batchOf(1000))).map(({ id }) => id));
+
+  const { signal } = new AbortController();
+  const waiter = new App(own);
+  const results = Promise.all(ids.map((id) => waiter.job(id).result({ signal })));
+  await until(() => seen.size > 3000);
+  await work(t, app, { concurrency: 100 });
+
+  assert((await results).every((result, index) => result === index % 1000));
+  assert(most <= 4, `${most} connections`);
+  assert.deepEqual(texts, []);
+});
+
+test("a result passes those that never come", async (t) => {
+  const app = new App(client);
+  const task = app.task(newName(), (n) => n);
+  await work(t, app);
+
+  const controller = new AbortController();
+  const waits = [];
+  for (let count = 0; count < 6; count++) {
+    const job = await task.enqueue(count, { delayMs: 3_600_000 });
+    waits.push(assert.rejects(job.result({ signal: controller.signal }), /enough/));
+  }
+  assert.equal(await (await task.enqueue(7)).result({ timeoutMs: 5000 }), 7);
+  controller.abort(new Error("enough"));
+  await Promise.all(waits);
+});
+
+test("only a wait keeps the process alive", async (t) => {
+  const job = await new App(client).task(newName(), () => {}).enqueue();
+  const source = `
+    import { App } from "mortarmq/tasks";
+    const job = new App().job("${job.id}");
+    for (const options of [{ timeoutMs: 100 }, { signal: AbortSignal.timeout(100) }]) {
+      await job.result(options).catch(({ name }) => console.log(name));
+    }
+    setTimeout(() => process.exit(3), 5000).unref();`;
+  const caller = startNode(t, writeFiles(t, { "wait.js": source }), "wait.js");
+  assert.deepEqual([await caller.exited, caller.output], [0, "ResultTimeoutError\nTimeoutError\n"]);
+});
+
+test("an outage lasts until the caller's deadline", async (t) => {
+  const job = new App({ urls: await downUrl(t), timeoutMs: 100 }).job("id");
+  const startedAt = performance.now();
+  await assert.rejects(job.result({ timeoutMs: 1500 }), { name: "ResultTimeoutError", message: /cannot connect/ });
+  assert(performance.now() - startedAt >= 1500);
+});
+
+test("an older broker gets one request per id", async (t) => {
+  const old = (url, _text, response) => url === "/v1/jobs/status" && response.writeHead(405).end("not allowed");
+  const app = new App(client);
+  const task = app.task(newName(), (n) => n);
+  const jobs = await Promise.all(batchOf(10).map(({ value }) => task.enqueue(value)));
+  await app.drain();
+
+  const waiter = new App(await proxied(t, old));
+  assert.deepEqual(await Promise.all(jobs.map(({ id }) => waiter.job(id).result())), [...jobs.keys()]);
+});
+
+test("a job gives up its slot while it waits, and needs one to continue", async (t) => {
+  const app = new App(client);
+  const counts = { running: 0, most: 0 };
+  const busy = async () => {
+    counts.most = Math.max(counts.most, ++counts.running);
+    await client.getTopic(part.name);
+    counts.running--;
+  };
+  const part = app.task(newName(), async (n) => (await busy(), n));
+  const whole = app.task(newName(), async () => {
+    const jobs = [await part.enqueue(1), await part.enqueue(2)];
+    const [a, b] = await Promise.all(jobs.map((job) => job.result()));
+    await busy();
+    return a + b;
+  });
+  const jobs = await Promise.all(Array.from({ length: 8 }, () => whole.enqueue()));
+
+  await work(t, app, { concurrency: 1 });
+  assert.deepEqual(await Promise.all(jobs.map((job) => job.result())), Array(8).fill(3));
+  assert.equal(counts.most, 1);
+});
+
+test("a drain gets through a job that waits for a delayed one", async () => {
+  const app = new App(client);
+  const part = app.task(newName(), () => "part");
+  const whole = app.task(newName(), async () => (await part.enqueue({}, { delayMs: 3_600_000 })).result());
+  const job = await whole.enqueue();
+
+  assert.equal(await app.drain({ skipDelays: true }), 2);
+  assert.equal(await job.result(), "part");
+});
+
+test("a timeout ends a wait inside the job", async () => {
+  const app = new App(client);
+  const never = await new App(client).task(newName(), () => {}).enqueue();
+  const thrown = gate();
+  const job = await app
+    .task(newName(), { timeoutMs: 200, maxAttempts: 1 }, () => never.result().catch(thrown.open))
+    .enqueue();
+
+  await app.drain({ logger: newLogger() });
+  assert.equal((await thrown).name, "HandlerTimeoutError");
+  await assert.rejects(job.result(), /HandlerTimeoutError/);
+});
