@@ -46,12 +46,17 @@ def test_all_tasks_share_the_concurrency(app, serve):
     def blocking():
         enter()
         time.sleep(0.02)
+        # On a busy machine, a job can end before the next has arrived.
+        while max(peaks) < 3:
+            time.sleep(0.02)
         running.remove(current_job().id)
 
     @app.task
     async def awaiting():
         enter()
         await asyncio.sleep(0.02)
+        while max(peaks) < 3:
+            await asyncio.sleep(0.02)
         running.remove(current_job().id)
 
     jobs = [task.enqueue() for task in (blocking, awaiting) * 40]
