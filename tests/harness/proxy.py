@@ -1,4 +1,4 @@
-"""A TCP load balancer on loopback that can lose a response, or hold back a POST."""
+"""A TCP load balancer on loopback that can lose a response, hold back a POST, or answer with an error page."""
 
 import select
 import socket
@@ -7,9 +7,12 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
+_METHODS = (b"GET /", b"POST /", b"PUT /", b"PATCH /", b"DELETE /")
+
 
 class Proxy(socketserver.ThreadingTCPServer):
     daemon_threads = True
+    request_queue_size = 128
 
     def __init__(self, ports: tuple[int, ...]) -> None:
         super().__init__(("127.0.0.1", 0), _Connection)
@@ -21,10 +24,21 @@ class Proxy(socketserver.ThreadingTCPServer):
         self.allow_posts = threading.Event()
         self.allow_posts.set()
         self.is_holding = threading.Event()
+        # While this is a status, the proxy answers each new request with it, as if it had no backend.
+        self.error_status: int | None = None
+        self.connections: set[socket.socket] = set()
+        self.connections_max = 0
 
 
 class _Connection(socketserver.BaseRequestHandler):
     server: Proxy
+
+    def setup(self) -> None:
+        self.server.connections.add(self.request)
+        self.server.connections_max = max(self.server.connections_max, len(self.server.connections))
+
+    def finish(self) -> None:
+        self.server.connections.remove(self.request)
 
     def handle(self) -> None:
         ports = self.server.ports
@@ -52,7 +66,19 @@ class _Connection(socketserver.BaseRequestHandler):
                 if source is not upstream and data.startswith(b"POST ") and not self.server.allow_posts.is_set():
                     self.server.is_holding.set()
                     self.server.allow_posts.wait()
+                if source is not upstream and data.startswith(_METHODS) and (status := self.server.error_status):
+                    self.refuse(status)
+                    return
                 other[source].sendall(data)
+
+    def refuse(self, status: int) -> None:
+        head = f"HTTP/1.1 {status} Error\r\nContent-Type: text/plain\r\nContent-Length: 10\r\nConnection: close"
+        self.request.sendall(f"{head}\r\n\r\nno backend".encode())
+
+        # Closing with an unread body would reset the connection, and the client might not see the status.
+        self.request.shutdown(socket.SHUT_WR)
+        while self.request.recv(65536):
+            pass
 
 
 @contextmanager

@@ -1,0 +1,162 @@
+"""A directory with the app of one language, and the workers that run it."""
+
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+from harness import until
+from harness.nodes import Node
+
+from .records import Lease, Records, Run, leases_of
+
+LANGUAGES = ["python", "typescript"]
+# The rest is as the programs declare it.
+LEASE_S = 3
+MAX_ATTEMPTS = {"plain": 3, "plain_async": 3, "timed": 2, "timed_async": 2, "limited": 2}
+MAX_LEASES = {"limited": 1}
+MEMORY_LIMIT = "180MiB"
+"""Above the size of a fresh process, and below that of one that has leaked."""
+
+ENDED = ("acked", "dead", "canceled")
+_CLIENTS = Path(os.environ.get("WORKER_CLIENTS") or Path(__file__).parents[3] / "clients").absolute()
+
+
+def is_alive(pid: int) -> bool:
+    return _session_of(pid) is not None
+
+
+def _session_of(pid: int) -> int | None:
+    """None if the process has ended, even if no parent has collected it."""
+    try:
+        state, _, _, session, *_ = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    except (OSError, ValueError):
+        return None
+    return None if state in "ZX" else int(session)
+
+
+class Worker:
+    """One worker command. It leads a session, by which its other processes are found."""
+
+    def __init__(self, site: "Site", command: list[str], variables: dict[str, str]) -> None:
+        self.number = len(site.workers)
+        self._log = site.directory / f"worker{self.number}.log"
+        with self._log.open("wb") as log:
+            options = {"cwd": site.directory, "stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+            environment = site.variables | variables | {"WORKER": str(self.number)}
+            self.process = subprocess.Popen(command, env=environment, start_new_session=True, **options)
+
+    def log(self) -> str:
+        return self._log.read_text(errors="replace")
+
+    def wait_until_started(self, processes: int = 1) -> bool:
+        """Returns whether it serves, or else has exited."""
+
+        def has_started() -> bool:
+            lines = re.findall(r"worker \d+ (?:started|serves) ", self.log())
+            return len(lines) >= processes or self.process.poll() is not None
+
+        until(has_started, timeout_s=120)
+        return self.process.poll() is None
+
+    def pids(self) -> list[int]:
+        """Its live processes, including the parent."""
+        pids = [int(name) for name in os.listdir("/proc") if name.isdecimal()]
+        return [pid for pid in pids if _session_of(pid) == self.process.pid]
+
+    def stop(self) -> int:
+        self.process.terminate()
+        return self.process.wait(60)
+
+    def destroy(self) -> None:
+        for pid in self.pids():
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        self.process.wait()
+
+
+class Site:
+    """Its programs connect to `url`. The test's own requests go straight to the node."""
+
+    def __init__(self, language: str, directory: Path, node: Node, url: str) -> None:
+        self.language = language
+        self.directory = directory
+        self.node = node
+        self.workers: list[Worker] = []
+        self._callers: list[subprocess.Popen[str]] = []
+
+        shutil.copytree(Path(__file__).with_name("programs"), directory)
+        (directory / "node_modules").mkdir()
+        (directory / "node_modules/mortarmq").symlink_to(_CLIENTS / "typescript")
+        self.records = Records(directory / "records")
+
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("MORTARMQ_", "npm_"))}
+        self.variables = inherited | {"MORTARMQ_URL": url, "PYTHONPATH": str(_CLIENTS / "python/src")}
+
+    def launch(self, *flags: object, grace_s: int = 25, **variables: str) -> Worker:
+        """Starts a worker, and does not wait for it."""
+        if self.language == "python":
+            command = [sys.executable, "-m", "mortarmq", "worker", "app:app", f"--grace={grace_s}"]
+        else:
+            command = ["node", "node_modules/mortarmq/dist/command/main.js", "app.mjs", f"--grace-ms={grace_s * 1000}"]
+
+        self.workers.append(Worker(self, [*command, *map(str, flags)], variables))
+        return self.workers[-1]
+
+    def start(self, *flags: object, grace_s: int = 25, **variables: str) -> Worker:
+        """Starts a worker, and waits until it serves."""
+        worker = self.launch(*flags, grace_s=grace_s, **variables)
+        assert worker.wait_until_started(), worker.log()
+        return worker
+
+    def start_caller(self, jobs: list[str], url: str, *, client_timeout_s: int) -> subprocess.Popen[str]:
+        """Starts a program that awaits the results of all jobs, and returns once it waits."""
+        (self.directory / "ids").write_text("\n".join(jobs))
+        command = [sys.executable, "caller.py"] if self.language == "python" else ["node", "caller.mjs"]
+        variables = self.variables | {"MORTARMQ_URL": url, "CLIENT_TIMEOUT_S": str(client_timeout_s)}
+
+        caller = subprocess.Popen(command, cwd=self.directory, env=variables, stdout=subprocess.PIPE, text=True)
+        self._callers.append(caller)
+        assert caller.stdout.readline() == "waiting\n"
+        return caller
+
+    def create_topic(self, task: str) -> None:
+        self.node.http("POST", "/v1/topics", {"name": task, "preset": "jobs"})
+
+    def enqueue(self, task: str, does: str, **arguments: object) -> str:
+        return self.enqueue_many(1, task, does, **arguments)[0]
+
+    def enqueue_many(self, count: int, task: str, does: str, *, delay_ms: int = 0, **arguments: object) -> list[str]:
+        message = {"payload": {"does": does, **arguments}} | ({"delay_ms": delay_ms} if delay_ms else {})
+        response = self.node.http("POST", f"/v1/topics/{task}/produce/batch", {"messages": [message] * count})
+        return [it["id"] for it in response.json()["messages"]]
+
+    def status(self, job: str) -> dict:
+        return self.node.http("GET", f"/v1/jobs/{job}?group=default").json()
+
+    def wait_for_end(self, job: str) -> dict:
+        return until(lambda: (status := self.status(job))["state"] in ENDED and status, timeout_s=60)
+
+    def wait_for_start(self, job: str) -> Run:
+        return until(lambda: self.records.runs(job), timeout_s=60, interval_s=0.02)[0]
+
+    def leases(self, job: str) -> list[Lease]:
+        target = "/v1/topics/{topic}/trace?partition={partition}&sequence={sequence}".format_map(self.status(job))
+        return leases_of(self.node.http("GET", target).json()["events"])
+
+    def open_gate(self) -> None:
+        """Lets the jobs that `hold` return, and an import under HOLD_IMPORT continue."""
+        (self.directory / "gate").touch()
+
+    def close(self) -> None:
+        for caller in self._callers:
+            with caller:
+                caller.kill()
+        for worker in self.workers:
+            worker.destroy()
+            lines = [line[:300] for line in worker.log().splitlines() if not line.startswith(" ")]
+            print(f"--- the log of worker {worker.number}, without stack traces", *lines[-80:], sep="\n")

@@ -1,0 +1,129 @@
+"""The worker command's processes, signals, health port and resources."""
+
+import os
+import signal
+import socket
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+
+from harness import until
+from harness.nodes import Node, free_port, request, running
+
+from .sites import LEASE_S, Site
+
+
+def status_of(port, path):
+    try:
+        return request(port, "GET", path).status
+    except OSError:
+        return None
+
+
+def test_health_port(site, proxy):
+    port = free_port()
+    worker = site.launch(f"--health-port={port}", HOLD_IMPORT="1")
+    until(lambda: site.records.importers(worker.number))
+    assert (until(lambda: status_of(port, "/healthz")), status_of(port, "/readyz")) == (200, 503), "during the import"
+
+    site.open_gate()
+    with socket.create_connection(("127.0.0.1", port)) as slow_client:
+        slow_client.sendall(b"GET /rea")
+        until(lambda: status_of(port, "/readyz") == 200)
+
+    proxy.error_status = 404
+    until(lambda: status_of(port, "/readyz") == 503)
+    assert status_of(port, "/healthz") == 200, "a restart would not end an outage"
+    proxy.error_status = None
+    until(lambda: status_of(port, "/readyz") == 200)
+
+    site.wait_for_start(site.enqueue("plain", "overrun"))
+    worker.process.terminate()
+    until(lambda: status_of(port, "/readyz") == 503)
+    assert status_of(port, "/healthz") == 200, "during the grace period"
+
+
+def test_blocked_child_ends_with_its_killed_parent(site):
+    worker = site.start()
+    run = site.wait_for_start(site.enqueue("plain", "freeze"))
+    assert run.pid in set(worker.pids()) - {worker.process.pid}
+
+    worker.process.kill()
+    until(lambda: not worker.pids())
+
+
+def test_stop_during_the_import_takes_no_job(site):
+    site.create_topic("plain")
+    job = site.enqueue("plain", "work")
+    worker = site.launch(HOLD_IMPORT="1")
+    until(lambda: site.records.importers(worker.number))
+
+    worker.process.terminate()
+    site.open_gate()
+    assert worker.process.wait(60) == 0
+    until(lambda: not worker.pids())
+    assert site.leases(job) == []
+
+
+def test_stop_releases_a_blocked_job_after_the_grace_period(site):
+    worker = site.start(grace_s=0)
+    run = site.wait_for_start(site.enqueue("plain", "freeze"))
+
+    os.killpg(worker.process.pid, signal.SIGTERM)
+    assert worker.process.wait(60) == 0
+    until(lambda: not worker.pids())
+    assert [lease.outcome for lease in site.leases(run.job)] == ["released"]
+
+
+@pytest.mark.long
+def test_idle_worker_needs_no_more_for_500_tasks_than_for_one(site):
+    def count_threads_and_sockets(worker):
+        threads = sum(len(os.listdir(f"/proc/{pid}/task")) for pid in worker.pids())
+        files = [file for pid in worker.pids() for file in Path(f"/proc/{pid}/fd").iterdir()]
+        return threads, sum(file.resolve().name.startswith("socket:") for file in files)
+
+    # All are of one kind, because Python starts an event loop only for `async` tasks.
+    workers = [site.start(*(f"--task=idle{n}" for n in range(count)), IDLE_TASKS=str(count)) for count in (1, 500)]
+
+    # The connections of the start close after their idle timeout.
+    try:
+        until(lambda: len(set(map(count_threads_and_sockets, workers))) == 1, interval_s=0.2)
+    finally:
+        print("threads and sockets:", *map(count_threads_and_sockets, workers))
+    assert site.wait_for_end(site.enqueue("idle499", "work"))["state"] == "acked"
+
+
+@pytest.mark.long
+def test_shard_that_is_down_stops_only_its_tasks(language, tmp_path):
+    first, second = nodes = [Node(tmp_path / f"node{index}", node_id=index) for index in range(2)]
+    peers = [{"id": n, "peer": it.address("peer"), "client": it.address("client")} for n, it in enumerate(nodes)]
+
+    with running(first), closing(Site(language, tmp_path / "site", first, first.url)) as site, ExitStack() as stack:
+        # The second node holds only shard 1, so shard 0 outlives it.
+        first.kill()
+        stack.callback(second.kill)
+        for node in nodes:
+            node.config |= {"join": True, "peers": peers, "peer_secret": "a secret only for tests"}
+            node.start()
+        until(first.is_ready)
+        first.rows("members", "add", "1", "--no-replica")
+        first.rows("shards", "add", "--nodes", "1")
+
+        worker = site.start()
+        for task, shard in [("plain", "0"), ("plain_async", "1")]:
+            first.rows("topics", "move", task, "--shard", shard)
+        kept, cut_off = (site.wait_for_start(site.enqueue(task, "hold")).job for task in ("plain", "plain_async"))
+
+        second.kill()
+        # One job outlasts several leases, whose renewals must not wait for the other shard.
+        jobs = [site.enqueue("plain", "work", ms=3 * LEASE_S * 1000), *site.enqueue_many(20, "plain", "work"), kept]
+        site.open_gate()
+        assert [site.wait_for_end(job)["state"] for job in jobs] == ["acked"] * len(jobs)
+        assert [len(site.leases(job)) for job in jobs] == [1] * len(jobs)
+
+        second.start()
+        until(lambda: status_of(first.ports["http"], f"/v1/jobs/{cut_off}") == 200)
+        assert site.wait_for_end(cut_off)["state"] == "acked"
+        assert site.wait_for_end(site.enqueue("plain_async", "work"))["state"] == "acked"
+        assert worker.stop() == 0
