@@ -72,6 +72,18 @@ pub struct Receive {
     /// The sender, for operators. Release 0.2.0 names none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker: Option<Box<Worker>>,
+    /// If there are any, the leader chooses one of these topics, and `group.topic` only decides the shard. Each has a group of the
+    /// same name. It needs apply version 5, plain leases and no partition.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub among: Vec<Candidate>,
+}
+
+/// One of the topics that a receive may lease from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Candidate {
+    pub topic: TopicIncarnation,
+    /// How many of its messages the worker holds. Topics with fewer go first.
+    pub running: u32,
 }
 
 /// The sender of a receive.
@@ -134,6 +146,12 @@ pub struct Received {
     pub messages: Vec<Delivery>,
     /// Whether the client can repeat the receive and get the same leases.
     pub is_repeatable: bool,
+    /// For a receive [among](Receive::among) several topics: whether its one message is suspected of crashing its consumers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_isolated: bool,
+    /// The topics that such a receive could not lease from, and why.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<(TopicIncarnation, Failure)>,
 }
 
 /// The result of settling one receipt.
@@ -152,6 +170,8 @@ pub enum Settlement {
     Foreign,
     /// The receipt names no live lease, possibly because an interrupted attempt of this call ended it (failure rule 6).
     Unknown,
+    /// The job was canceled during this lease. An extension was applied, and any other action has only ended the lease.
+    Canceled,
 }
 
 impl Call {
@@ -168,6 +188,7 @@ impl Call {
             Self::Query(query) => query.apply_version(),
             Self::Admin(operation) => operation.apply_version(),
             Self::Publish(run) if run.is_routes() => 3,
+            Self::Receive(receive) if !receive.among.is_empty() => 5,
             Self::Settle { items, .. } => items.iter().map(|(_, kind)| version_of(kind)).max().unwrap_or(1),
             Self::Publish(_) | Self::Receive(_) | Self::Transaction { .. } | Self::Sync | Self::SyncTopic(_) => 1,
         }
@@ -180,7 +201,8 @@ impl Call {
             Self::Publish(run) => run.commands.len(),
             Self::Settle { items, .. } => items.iter().map(|item| size_of_val(item) + item.1.text().len()).sum(),
             Self::Transaction { acks, run, .. } => size_of_val(&acks[..]) + run.commands.len(),
-            Self::Receive(_) | Self::Query(_) | Self::Admin(_) | Self::Sync | Self::SyncTopic(_) => 0,
+            Self::Receive(receive) => size_of_val(&receive.among[..]),
+            Self::Query(_) | Self::Admin(_) | Self::Sync | Self::SyncTopic(_) => 0,
         };
         variable + size_of::<Self>()
     }
@@ -225,6 +247,12 @@ impl GroupName {
 }
 
 impl Received {
+    /// Messages under plain leases.
+    #[must_use]
+    pub const fn new(group: GroupName, messages: Vec<Delivery>) -> Self {
+        Self { group, messages, is_repeatable: false, is_isolated: false, skipped: Vec::new() }
+    }
+
     /// The call that returns the messages to their group without counting an attempt; `None` if there are none.
     /// Repeatable leases are never released, because a repeat may already have passed them to the client (P5).
     #[must_use]

@@ -32,7 +32,7 @@ pub use admin::schedules::{ScheduleChange, ScheduleList, ScheduleSelection, Sche
 pub use admin::views::{
     DeadLetterView, DeadLettersView, PeekView, PeekedMessage, QueueView, TopicsView, exchange_view,
 };
-pub use call::{Call, CallReply, CallResponse, GroupName, Receipt, Receive, Received, Settlement, Worker};
+pub use call::{Call, CallReply, CallResponse, Candidate, GroupName, Receipt, Receive, Received, Settlement, Worker};
 pub use connection::{FromConnection, HostQuery, HostResponse, StreamEnd, ToConnection};
 pub use delivery::Delivery;
 pub use fold::{SingleSettle, fold};

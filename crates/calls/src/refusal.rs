@@ -215,7 +215,7 @@ pub fn check_partition(topic: &Topic, partition: Partition) -> Result<(), Failur
 pub fn settle_code(code: SettleCode) -> Option<ErrorCode> {
     match code {
         SettleCode::Done | SettleCode::Again => None,
-        SettleCode::Stale => Some(ErrorCode::StaleOwner),
+        SettleCode::Stale | SettleCode::Canceled => Some(ErrorCode::StaleOwner),
         SettleCode::Unknown => Some(ErrorCode::UnknownDelivery),
     }
 }

@@ -49,6 +49,8 @@ pub enum End {
     Trimmed(Cause),
     /// The delivery ended for this cause after the message with this sequence had superseded it, so the message is dropped.
     Superseded(Cause, Seq),
+    /// The delivery ended for this cause after the message was canceled, so the message is dropped.
+    Canceled(Cause),
 }
 
 /// The reason why a message was dead-lettered.
@@ -239,7 +241,7 @@ impl GroupPartition {
         self.lease_index.remove(seq, lease, member);
         self.key_queues.end_lease(key, seq);
         self.unindex_lease(key, seq);
-        if lease.is_repeatable {
+        if lease.is_repeatable() {
             self.end_repeats(member);
         }
         self.entries.tenures_mut().end(lease);
@@ -260,6 +262,9 @@ impl GroupPartition {
         mutant!(RetryDropped, is_trimmed |= seq == self.kept_from);
 
         let end = match death {
+            _ if lease.is_canceled() && !mortarmq_types::mutants::is_on("canceled-lease-retried") => {
+                End::Canceled(failure.cause())
+            }
             Some(death) => End::Dead(death),
             None if is_trimmed && self.source_of(seq).is_none() => End::Trimmed(failure.cause()),
             None if let Some(by) = self.successor(seq) => End::Superseded(failure.cause(), by),
@@ -272,6 +277,7 @@ impl GroupPartition {
             End::Dead(_) => Some(&mut self.dlq),
             End::Trimmed(_) => Some(&mut self.dropped_by[usize::from(DropReason::Retention.number())]),
             End::Superseded(..) => Some(&mut self.dropped_by[usize::from(DropReason::Superseded.number())]),
+            End::Canceled(_) => Some(&mut self.dropped_by[usize::from(DropReason::Canceled.number())]),
             End::Acked | End::Ended(_) | End::Held => None,
         };
         if let Some(counter) = counter {

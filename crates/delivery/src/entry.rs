@@ -82,13 +82,39 @@ pub struct Lease {
     pub deadline: LeaseTime,
     /// Whether the lease was granted in key order, so that all earlier unsettled messages of its key are leased with it.
     pub ordered: bool,
-    /// Whether the lease is returned again if the request that granted it is repeated. This ends when any lease of its
-    /// holder ends or is extended.
-    pub is_repeatable: bool,
+    /// What else can happen to the lease.
+    pub mode: LeaseMode,
     /// The number of the lease's tenure: the fields that it shares with its holder's other leases.
     pub(crate) tenure: u16,
     /// The lower half of the commit index of the command that granted the lease.
     pub(crate) commit_low: u32,
+}
+
+/// The special cases of a lease, which exclude each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseMode {
+    /// None of the cases below.
+    Plain,
+    /// The lease is returned again if the request that granted it is repeated. This ends when any lease of its holder ends or is
+    /// extended.
+    Repeatable,
+    /// The message is canceled, and is dropped however the lease ends. Until then it counts toward every limit, because its
+    /// consumer may still be working on it.
+    Canceled,
+}
+
+impl Lease {
+    /// Whether its mode is [`LeaseMode::Repeatable`].
+    #[must_use]
+    pub const fn is_repeatable(&self) -> bool {
+        matches!(self.mode, LeaseMode::Repeatable)
+    }
+
+    /// Whether its mode is [`LeaseMode::Canceled`].
+    #[must_use]
+    pub const fn is_canceled(&self) -> bool {
+        matches!(self.mode, LeaseMode::Canceled)
+    }
 }
 
 impl Entry {

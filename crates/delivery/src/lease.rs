@@ -8,7 +8,7 @@ use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, Seq, TopicTime, mutant
 use self::index::IndexedLease;
 pub use self::request::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased};
 use crate::admin::drop_reason::DropReason;
-use crate::entry::{Entry, Lease, State};
+use crate::entry::{Entry, Lease, LeaseMode, State};
 use crate::fair::turns::OtherPartitions;
 use crate::group_partition::GroupPartition;
 use crate::message_index::{MessageIndex, MessageMeta};
@@ -375,7 +375,8 @@ impl GroupPartition {
         let (tenure, commit_low) = self.entries.tenures_mut().begin(Granted { member, grant, granted_at, is_exempt });
         let source = self.source_of(seq);
         let is_repeatable = call.request.visibility.is_some_and(|visibility| visibility.is_repeatable);
-        let lease = Lease { delivery_id, deadline, ordered, is_repeatable, tenure, commit_low };
+        let mode = if is_repeatable { LeaseMode::Repeatable } else { LeaseMode::Plain };
+        let lease = Lease { delivery_id, deadline, ordered, mode, tenure, commit_low };
 
         let before = std::mem::replace(&mut entry.state, State::Leased(lease));
         assert!(matches!(before, State::Waiting { .. }), "P5: message {seq} is leased while it is {before:?}");

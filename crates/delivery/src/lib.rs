@@ -46,7 +46,7 @@ pub use collections::chunked::ChunkedMap;
 pub use collections::marks::{MARKS_MAX, MarkLimit};
 pub use counters::Counters;
 pub use ending::{Death, End, Ended};
-pub use entry::{Entry, Lease, Requeued, State};
+pub use entry::{Entry, Lease, LeaseMode, Requeued, State};
 pub use eviction::sizes::SharedSizes;
 pub use eviction::{Front, Reach};
 pub use fair::latest::Superseded;

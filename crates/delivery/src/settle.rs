@@ -56,7 +56,7 @@ pub enum Settled {
     Again,
 }
 
-/// The reason why a settle is rejected. The message is unchanged.
+/// The reason why a settle is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettleError {
     /// The message has been redelivered since this delivery: `STALE_OWNER`.
@@ -65,6 +65,10 @@ pub enum SettleError {
     /// The delivery is not live and how it ended is not known: `UNKNOWN_DELIVERY`, outcome unknown.
     #[error("the delivery is not live, and its outcome is unknown")]
     Unknown,
+    /// The message was canceled during this delivery. An extension is applied all the same, so that the consumer keeps its place in
+    /// every limit while it stops. Any other settle has ended the lease, and dropped the message.
+    #[error("the message is canceled")]
+    Canceled,
 }
 
 impl GroupPartition {
@@ -76,7 +80,8 @@ impl GroupPartition {
     /// # Durability
     /// Nothing yet: the caller confirms to the client only after this command is committed.
     /// # Errors
-    /// [`SettleError::Stale`] if the message has been redelivered, otherwise [`SettleError::Unknown`].
+    /// [`SettleError::Stale`] if the message has been redelivered, [`SettleError::Canceled`] if it is canceled and still leased,
+    /// and otherwise [`SettleError::Unknown`].
     /// # Source
     /// P5, P6; wire rule 3. A settle identifies the delivery, not the message, so that one delayed on an old connection
     /// cannot settle a later attempt.
@@ -121,6 +126,9 @@ impl GroupPartition {
             self.fail(seq, Failure::Expired, rules, now, ended);
             return Err(SettleError::Unknown);
         }
+        if lease.is_canceled() && !matches!(how, Settle::Release | Settle::Hold) {
+            return Err(self.settle_canceled(seq, lease, how, rules, now, ended));
+        }
         match how {
             Settle::Ack | Settle::Commit => {
                 self.ack(seq, lease, ended);
@@ -160,11 +168,29 @@ impl GroupPartition {
         Ok(Settled::Done)
     }
 
+    fn settle_canceled(
+        &mut self,
+        seq: Seq,
+        lease: Lease,
+        how: Settle,
+        rules: &GroupRules,
+        now: Now,
+        ended: &mut Vec<Ended>,
+    ) -> SettleError {
+        if how == Settle::Extend {
+            self.extend(seq, lease, now.lease.after_ms(rules.lease_ms));
+        } else {
+            self.fail(seq, Failure::GivenBack, rules, now, ended);
+        }
+        SettleError::Canceled
+    }
+
     /// Whether an ack of this delivery would succeed now. Unlike [`Self::settle`], this does not end an expired lease.
     #[must_use]
     pub fn is_live(&self, seq: Seq, delivery_id: DeliveryId, now: Now) -> bool {
         let lease = self.entries.lease(seq);
-        lease.is_some_and(|lease| lease.delivery_id == delivery_id && lease.deadline > now.lease)
+        lease
+            .is_some_and(|lease| lease.delivery_id == delivery_id && lease.deadline > now.lease && !lease.is_canceled())
             && !self.is_purged(seq)
     }
 
@@ -222,7 +248,7 @@ impl GroupPartition {
     /// Moves the deadline of one lease, which changes the result of the request that granted it.
     pub(crate) fn extend(&mut self, seq: Seq, lease: Lease, deadline: LeaseTime) {
         self.move_deadline(seq, lease, deadline);
-        if lease.is_repeatable {
+        if lease.is_repeatable() {
             self.end_repeats(self.granted(&lease).member);
         }
     }

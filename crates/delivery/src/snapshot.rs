@@ -66,7 +66,7 @@
 //! | member | 8 | leased only: the holder | a lease that outlives its session |
 //! | grant | 1 | leased only: 0 push, 1 pull; plus 128 if exempt | returning credit that was never taken |
 //! | deadline | 8 | leased only: lease time | a lease that never ends (P4) or ends early (P5) |
-//! | ordered | 1 | leased only: 1 if granted in key order, plus 128 if repeatable | a key that resumes in the middle of its queue (P8) |
+//! | ordered | 1 | leased only: 1 if granted in key order, plus 128 if repeatable or 64 if canceled | a key that resumes in the middle of its queue (P8) |
 //! | granted_at | 8, 8 | leased only: the command's epoch and commit index | a resend tied to another run of its key (P8) |
 //!
 //! # Packed message (queued after its key's entries, never delivered)

@@ -140,7 +140,7 @@ mod tests {
     fn begin(tenures: &mut Tenures, granted: Granted) -> Lease {
         let (tenure, commit_low) = tenures.begin(granted);
         let (delivery_id, deadline) = (DeliveryId::ZERO, LeaseTime::ZERO);
-        Lease { delivery_id, deadline, ordered: false, tenure, commit_low, is_repeatable: false }
+        Lease { delivery_id, deadline, ordered: false, tenure, commit_low, mode: crate::LeaseMode::Plain }
     }
 
     #[test]

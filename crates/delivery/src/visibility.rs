@@ -14,7 +14,7 @@ use mortarmq_types::{Attempt, Cause, DeliveryId, LeaseTime, MemberId, Mutant, Se
 
 use crate::{
     ending::{End, Ended, Failure},
-    entry::{Entry, Lease, State},
+    entry::{Entry, Lease, LeaseMode, State},
     group_partition::GroupPartition,
     message_index::MessageIndex,
     rules::{Grant, GroupRules, Now},
@@ -27,7 +27,7 @@ use crate::{
 pub struct Visibility {
     /// The wall time of the request.
     pub wall: WallTime,
-    /// See [`Lease::is_repeatable`].
+    /// See [`LeaseMode::Repeatable`].
     pub is_repeatable: bool,
     /// Whether, under key order, the request takes all that it can of one key before the next.
     pub batches_by_key: bool,
@@ -44,7 +44,7 @@ impl GroupPartition {
     /// Whether every lease of the member is live and [repeatable](Lease::is_repeatable).
     #[must_use]
     pub fn may_repeat(&self, member: MemberId, now: Now) -> bool {
-        let is_repeatable = |lease: Lease| lease.is_repeatable && lease.deadline > now.lease;
+        let is_repeatable = |lease: Lease| lease.is_repeatable() && lease.deadline > now.lease;
         self.held_by(member).all(|(seq, entry)| entry.lease().is_some_and(is_repeatable) && !self.is_purged(seq))
     }
 
@@ -69,8 +69,8 @@ impl GroupPartition {
 
     /// Marks the leases of a member as changed, so that a repeated request does not get them.
     pub(crate) fn end_repeats(&mut self, member: MemberId) {
-        for (seq, lease) in self.leases_of(member) {
-            self.entry_mut(seq).state = State::Leased(Lease { is_repeatable: false, ..lease });
+        for (seq, lease) in self.leases_of(member).into_iter().filter(|(_, lease)| lease.is_repeatable()) {
+            self.entry_mut(seq).state = State::Leased(Lease { mode: LeaseMode::Plain, ..lease });
         }
     }
 
@@ -102,10 +102,18 @@ impl GroupPartition {
 
         let is_hidden = matches!(state, State::Scheduled { due } if due > now.cluster);
         match (how, state) {
+            (Settle::AckMessage, State::Leased(lease)) if lease.is_canceled() => {
+                self.fail(seq, Failure::GivenBack, rules, now, ended);
+                return Ok(Settled::Again);
+            }
             (Settle::AckMessage, State::Leased(lease)) => self.ack(seq, lease, ended),
             (Settle::AckMessage, _) if Mutant::LateDeleteIgnored.is_on() => {}
             (Settle::AckMessage, _) => self.ack_unleased(seq, ended),
             _ if !is_last => return Err(SettleError::Stale),
+            (Settle::AckHidden, State::Leased(lease)) if lease.is_canceled() => {
+                self.fail(seq, Failure::GivenBack, rules, now, ended);
+                return Err(SettleError::Canceled);
+            }
             (Settle::AckHidden, State::Leased(lease)) => self.ack(seq, lease, ended),
             (Settle::AckHidden, _) if is_hidden => self.ack_unleased(seq, ended),
             (Settle::Hide { for_ms: 0 }, State::Leased(_)) => {

@@ -34,7 +34,12 @@ impl Encoding {
 
     /// The encoding in the parameter of this name.
     pub(crate) fn named(name: &str, parameters: &Parameters) -> Result<Self, Refusal> {
-        match parameters.text(name)?.as_deref() {
+        Self::parse(name, parameters.text(name)?.as_deref())
+    }
+
+    /// The encoding in the value of a parameter or field.
+    pub(crate) fn parse(name: &str, value: Option<&str>) -> Result<Self, Refusal> {
+        match value {
             None | Some("") => Ok(Self { is_base64: false }),
             Some("base64") => Ok(Self { is_base64: true }),
             Some(_) => Err(Refusal::parameter(format!("{name} must be base64 or absent"))),
@@ -147,6 +152,9 @@ pub(crate) struct Lease<'a> {
     /// The delivery that this one follows; 0 for none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) previous_delivery_id: Option<u64>,
+    /// Set by `POST /v1/work` if the message is suspected of crashing its workers, and should run alone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) isolated: Option<bool>,
 }
 
 /// One header of a message. A part that is not UTF-8 is in Base64, and marked by its encoding.

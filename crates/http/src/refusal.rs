@@ -9,7 +9,7 @@ use mortarmq_calls::{ErrorCode, Failure, Outcome};
 use crate::response::json_line;
 
 /// An error response: `{"error","code","outcome"}`.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Refusal {
     status: StatusCode,
     failure: Failure,
@@ -102,6 +102,11 @@ impl Refusal {
     pub(crate) const fn committed(mut self, is_committed: Option<bool>) -> Self {
         self.is_committed = is_committed;
         self
+    }
+
+    /// See [`Failure::is_temporary`].
+    pub(crate) const fn is_temporary(&self) -> bool {
+        self.failure.is_temporary()
     }
 
     /// The status and the body of the response.

@@ -23,8 +23,12 @@ impl Wait {
             None => 0,
         };
 
+        Ok(Self::capped(node, asked_ms))
+    }
+
+    pub(crate) fn capped(node: &Context, asked_ms: u64) -> Self {
         let max_ms = node.api.options.max_wait_ms;
-        Ok(Self { ms: asked_ms.min(max_ms), is_capped: asked_ms > max_ms })
+        Self { ms: asked_ms.min(max_ms), is_capped: asked_ms > max_ms }
     }
 
     /// Adds the header that reports a cap.

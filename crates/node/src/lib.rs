@@ -66,10 +66,10 @@ pub use cluster::shards::REPLICAS_PER_NODE_MAX;
 pub use host::{Host, HostOutput};
 pub use mortarmq_calls::refusal::{blame_shard, failure, settle_code, upgrade_required};
 pub use mortarmq_calls::{
-    AdminOperation, BackupId, BackupOperation, Call, CallReply, CallResponse, CatalogChange, DeadLetterOperation,
-    Delivery, Failure, GroupName, JobAddress, JobChange, JobResponse, JobSummary, NewShards, NodeChange, NodeEdit,
-    PinnedBackup, Query, QueryResponse, QueueView, Receipt, Receive, Received, Settings, Settlement, ShardBackup,
-    SizeRule, Worker,
+    AdminOperation, BackupId, BackupOperation, Call, CallReply, CallResponse, Candidate, CatalogChange,
+    DeadLetterOperation, Delivery, Failure, GroupName, JobAddress, JobChange, JobResponse, JobSummary, NewShards,
+    NodeChange, NodeEdit, PinnedBackup, Query, QueryResponse, QueueView, Receipt, Receive, Received, Settings,
+    Settlement, ShardBackup, SizeRule, Worker,
 };
 pub use mortarmq_calls::{FamilyLoad, NewPlan};
 pub use mortarmq_calls::{

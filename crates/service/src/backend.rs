@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mortarmq_calls::{Call, CallReply, FromConnection, Query};
-use mortarmq_shard::{Catalog, Rule};
+use mortarmq_shard::{Catalog, Placement, Rule};
 use mortarmq_types::{ConnectionId, MonotonicTime};
 use tokio::sync::{oneshot, watch};
 
@@ -57,6 +57,11 @@ pub trait Backend: Send + Sync + 'static {
     /// Whether the cluster has several shards.
     fn is_sharded(&self) -> bool {
         false
+    }
+
+    /// The shard of each topic as this node knows it, if there are several.
+    fn placement(&self) -> Option<Arc<Placement>> {
+        None
     }
 
     /// The node's clock, on which the lease times of messages are based.

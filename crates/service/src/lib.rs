@@ -30,6 +30,7 @@ mod topics;
 mod transactions;
 mod users;
 mod warnings;
+mod work;
 
 pub use access::login::{Caller, Credentials};
 pub use backend::{Backend, Responder};
@@ -50,3 +51,4 @@ pub use replies::resolve_reply_address;
 pub use topics::{NewTopic, TopicChange};
 pub use transactions::{Acks, Transacted};
 pub use warnings::{attempts_warning, backoff_warning, fairness_warning, timing_warning};
+pub use work::{LeaseChange, Offer, Work, WorkDone};

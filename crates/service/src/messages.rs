@@ -226,6 +226,7 @@ impl Queue {
                     style,
                     keeps_order,
                     worker: Some(Box::new(worker.clone())),
+                    among: Vec::new(),
                 };
                 let reply = tokio::select! {
                     biased;
@@ -296,8 +297,19 @@ impl Queue {
         terms: Receive<'_>,
     ) -> Result<(Position, Vec<Settlement>, Result<Messages, Failure>), Failure> {
         assert_eq!(terms.wait_ms, 0, "a confirmation must not wait for a long poll");
-        let mut settle = pin!(self.settle(caller, topic, terms.group, items));
-        let mut receive = pin!(self.receive(caller, topic, terms));
+        let settle = self.settle(caller, topic, terms.group, items);
+        let ((position, settlements), received) =
+            self.in_one_commit(settle, self.receive(caller, topic, terms)).await?;
+        Ok((position, settlements, received))
+    }
+
+    /// Starts the calls of a settle and of a receive together, so that they share a commit. A failed settle cancels the receive.
+    pub(crate) async fn in_one_commit<S, R>(
+        &self,
+        settle: impl Future<Output = Result<S, Failure>>,
+        receive: impl Future<Output = R>,
+    ) -> Result<(S, R), Failure> {
+        let (mut settle, mut receive) = (pin!(settle), pin!(receive));
 
         // The first poll of each starts its call.
         let (mut settled, mut received) = (Poll::Pending, Poll::Pending);
@@ -313,9 +325,8 @@ impl Queue {
         .await;
 
         // The receive ends last, so that nothing delays its messages after it has checked their leases (failure rule 7).
-        let (position, settlements) = if let Poll::Ready(result) = settled { result } else { settle.await }?;
-        let received = if let Poll::Ready(result) = received { result } else { receive.await };
-        Ok((position, settlements, received))
+        let settled = if let Poll::Ready(result) = settled { result } else { settle.await }?;
+        Ok((settled, if let Poll::Ready(result) = received { result } else { receive.await }))
     }
 
     /// Reads one message without leasing it; `None` if no message has this sequence yet.
@@ -359,13 +370,13 @@ impl Queue {
 }
 
 /// Leased messages that are released if their receive fails or is canceled.
-struct Unsent<'a> {
-    queue: &'a Queue,
-    received: Option<Received>,
+pub(crate) struct Unsent<'a> {
+    pub(crate) queue: &'a Queue,
+    pub(crate) received: Option<Received>,
 }
 
 impl Unsent<'_> {
-    fn keep(mut self) -> Received {
+    pub(crate) fn keep(mut self) -> Received {
         self.received.take().expect("only this method and `drop` take the messages")
     }
 }
@@ -447,7 +458,7 @@ fn holder_of(attempt_id: &str, uses: u8) -> MemberId {
     MemberId::new((u64::from_be_bytes(*digest.first_chunk().expect("a digest has 32 bytes")) >> 1).max(1))
 }
 
-fn new_holder() -> Result<MemberId, Failure> {
+pub(crate) fn new_holder() -> Result<MemberId, Failure> {
     random_id().map(MemberId::new)
 }
 

@@ -8,7 +8,7 @@ use mortarmq_calls::refusal::unexpected_response;
 use mortarmq_calls::{Call, CallReply, CallResponse, Failure};
 use mortarmq_pipeline::ResendBudget;
 use mortarmq_shard::{Catalog, Listing, Rule};
-use mortarmq_types::{MonotonicTime, Position, TopicIncarnation};
+use mortarmq_types::{MonotonicTime, Position, ShardId, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, Outcome};
 
 use crate::access::Access;
@@ -31,6 +31,8 @@ pub struct Queue {
     pub(crate) job_waits: InFlight,
     /// The names of the topics that job ids have recently named. An entry may be outdated.
     pub(crate) topics_of_ids: Mutex<HashMap<u64, String>>,
+    /// When each shard last kept a worker's receive waiting that should have returned at once.
+    pub(crate) stalled_shards: Mutex<HashMap<ShardId, Instant>>,
     /// The reply queues that are being created.
     pub(crate) new_reply_queues: InFlight,
     pub(crate) slots: Slots,
@@ -63,6 +65,7 @@ impl Queue {
             consumes: InFlight::new("consume", limits.consumes_per_identity),
             job_waits: InFlight::new("job wait", limits.consumes_per_identity),
             topics_of_ids: Mutex::default(),
+            stalled_shards: Mutex::default(),
             new_reply_queues: InFlight::new("reply queue", REPLY_QUEUES_MAX),
             slots: Slots::new(),
             receive_budget: Arc::new(ReceiveBudget::new(limits.receive_budget_bytes)),

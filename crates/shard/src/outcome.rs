@@ -118,6 +118,8 @@ pub enum SettleCode {
     Stale,
     /// The delivery is not live, and it ended in another way or too long ago to tell.
     Unknown,
+    /// The message was canceled during this delivery. An extension was applied, and any other action has only ended the lease.
+    Canceled,
 }
 
 /// The result of a change to one job.

@@ -272,6 +272,11 @@ rules! {
     /// Before, a planned transfer of leadership did not ask nodes without a replica to hold their writes.
     TransferDrainsHosts, since 4;
 
+    // Version 5: features.
+
+    /// Before, a receive named exactly one topic, a wait exactly one job, and a leased job could not be canceled.
+    TaskWorkers, since 5;
+
     // Version 5: retention and working groups.
 
     /// Before, the history of a message was trimmed with its record, however recently it had ended.

@@ -28,6 +28,10 @@ const LATER: &[&str] = &[
     "demand-omits-retries",
     // A repeated receive whose record is corrupt ends the lease that its first response has passed on (P5).
     "repeat-ends-lease",
+    // A job that was canceled while it ran is retried when its lease ends (P6).
+    "canceled-lease-retried",
+    // The retry of a receive among several topics does not collect the leases of its first attempt (P5).
+    "choice-forgets-leases",
 ];
 
 /// The name of every bug that `mortarmq_types::mutants::choose_named` can select.

@@ -185,6 +185,8 @@ settings! {
     backup_ms = 0;
     /// Confirmed publishes whose job is then canceled or rescheduled, per hundred; four times as many of the delayed ones.
     job_changes_percent = 0;
+    /// Receives that name several topics, and cancels that include a running job, per hundred. Needs apply version 5.
+    workers_percent = 0;
     /// Acks that are replaced by a postponement, per hundred.
     postpone_percent = 0;
     /// AMQP clients, which share a queue of their own. Needs apply version 3.

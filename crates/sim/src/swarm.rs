@@ -40,6 +40,7 @@ pub fn draw(seed: u64) -> Plan {
     amqp::add(&mut plan);
     probes::add(&mut plan);
     limits::add_for_keys(&mut plan);
+    jobs::add_workers(&mut plan.settings);
     plan.steps.sort_by_key(|step| step.at_us);
     plan
 }

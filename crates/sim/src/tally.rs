@@ -183,6 +183,8 @@ pub const RARE_STATES: &[&str] = &[
     "message delivered in isolation",
     "resumed with deliveries to resend",
     "job canceled",
+    "running job canceled",
+    "receive chose another topic",
     "job rescheduled",
     "result returned",
     "job postponed",

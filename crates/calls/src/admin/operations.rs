@@ -62,7 +62,7 @@ table! {
 
     /// Cancels or reschedules one job.
     Job(change: JobChange) -> Box<JobResponse> {
-        apply_version: change.job.apply_version(),
+        apply_version: change.job.apply_version().max(change.action.apply_version()),
         target: Target::Topic(&change.job.topic),
         audit: change.audit(),
     }
@@ -294,6 +294,10 @@ impl JobChange {
         let mut details = json!({"group": self.job.group, "partition": self.job.partition, "sequence": self.job.seq});
         match self.action {
             JobAction::Cancel => logged("cancel job", details),
+            JobAction::CancelRunning => {
+                details["running"] = json!(true);
+                logged("cancel job", details)
+            }
             JobAction::Reschedule { delay_ms } => {
                 details["delay_ms"] = json!(delay_ms);
                 logged("reschedule job", details)

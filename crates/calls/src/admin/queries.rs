@@ -113,6 +113,12 @@ table! {
         apply_version: 4, target: Target::Topic(&job.topic), audience: Audience::AnyGrant
     }
 
+    /// Those of some jobs that have ended or are unknown, found without a disk read. `of` names their topic and group. With `waits`,
+    /// the response comes once there is one, unless it is stale.
+    EndedJobs { of: JobAddress, jobs: Vec<(Partition, Seq)>, waits: bool } -> JobPositions {
+        apply_version: 5, target: Target::Topic(&of.topic), audience: Audience::AnyGrant
+    }
+
     /// Up to `limit` jobs of a group, from the position of `first` on. The search stops after a bounded number of steps.
     JobList { first: JobAddress, filter: JobFilter, limit: usize } -> JobPositions {
         apply_version: filter.apply_version(), target: Target::Topic(&first.topic), audience: Audience::AnyGrant

@@ -455,7 +455,9 @@ impl GroupPartition {
     }
 
     pub(crate) fn drop_offered(&mut self, seq: Seq, reason: DropReason, steps: &mut Steps<'_>) {
-        match self.entry(seq).lease() {
+        let lease = self.entry(seq).lease();
+        let reason = if lease.is_some_and(|lease| lease.is_canceled()) { DropReason::Canceled } else { reason };
+        match lease {
             None => self.unindex(seq),
             Some(lease) => {
                 steps.ended.push(self.close_lease(seq, &lease, End::Ended(Cause::Released)));

@@ -21,7 +21,7 @@ use crate::admin::drop_reason::DropReason;
 use crate::admin::redrive::Refused;
 use crate::collections::chunked::ChunkedMap;
 use crate::collections::marks::MarkLimit;
-use crate::entry::{Entry, State};
+use crate::entry::{Entry, Lease, LeaseMode, State};
 use crate::group_partition::GroupPartition;
 use crate::message_index::{DuePosition, MessageIndex};
 use crate::rules::{GroupRules, Now};
@@ -52,10 +52,20 @@ pub enum JobState {
     Retrying,
     /// A consumer holds the message.
     Leased,
+    /// The message was canceled while a consumer held it, and that lease has not ended yet.
+    Canceled,
     /// The message's record cannot be read (failure rule 3).
     Unreadable,
     /// The message was acked, dead-lettered or dropped. The ledger says which.
     Settled,
+}
+
+impl JobState {
+    /// Whether the message will not be delivered again, unless an operator brings it back.
+    #[must_use]
+    pub const fn has_ended(self) -> bool {
+        matches!(self, Self::Canceled | Self::Settled)
+    }
 }
 
 /// A group's changes to single messages of a partition. It is allocated with the first change.
@@ -83,6 +93,7 @@ impl GroupPartition {
 
         let entry = self.entries.get(seq);
         let (state, due) = match entry.map(|entry| entry.state) {
+            Some(State::Leased(lease)) if lease.is_canceled() => (JobState::Canceled, None),
             Some(State::Leased(_)) => (JobState::Leased, None),
             Some(State::Held) => (JobState::Unreadable, None),
             Some(State::Scheduled { due }) => (JobState::Retrying, Some(due)),
@@ -94,7 +105,7 @@ impl GroupPartition {
             }
         };
 
-        let attempts = entry.map_or(0, |entry| entry.attempt.get() - u32::from(state != JobState::Leased));
+        let attempts = entry.map_or(0, |entry| entry.attempt.get() - u32::from(entry.lease().is_none()));
         let expires_at_ms = match entry {
             Some(entry) => entry.expires_at_ms,
             None => index.scheduled_fact(seq).or_else(|| index.fact(seq)).map_or(0, |fact| fact.expires_at_ms),
@@ -163,6 +174,23 @@ impl GroupPartition {
         self.dropped_by[usize::from(DropReason::Canceled.number())] += 1;
 
         Ok(self.remove_job(seq, index))
+    }
+
+    /// Cancels a message if it is leased, and returns whether it was. It is dropped when its lease ends.
+    ///
+    /// # Source
+    /// P4, P6.
+    pub fn cancel_leased(&mut self, seq: Seq) -> bool {
+        let lease = self.entries.lease(seq).filter(|lease| !lease.is_canceled() && !self.is_repositioning());
+        let Some(lease) = lease else { return false };
+        if lease.is_repeatable() {
+            self.end_repeats(self.granted(&lease).member);
+        }
+
+        // Only the snapshot layout with jobs has a counter for this reason.
+        self.jobs.get_or_insert_default();
+        self.entry_mut(seq).state = State::Leased(Lease { mode: LeaseMode::Canceled, ..lease });
+        true
     }
 
     /// Removes an unsettled message that is not leased. Returns its last delivery, or 0. The caller counts it.
@@ -295,7 +323,7 @@ impl GroupPartition {
         match self.job(seq, index, now).state {
             _ if self.is_repositioning() => Err(Refused::Repositioning),
             JobState::Leased => Err(Refused::Leased),
-            JobState::Settled => Err(Refused::Settled),
+            JobState::Canceled | JobState::Settled => Err(Refused::Settled),
             state @ (JobState::Ready | JobState::Delayed | JobState::Retrying | JobState::Unreadable) => Ok(state),
         }
     }

@@ -10,7 +10,7 @@ use mortarmq_types::{
 
 use super::{Fields, NUMBER_MAX, SnapshotError};
 use crate::{
-    entry::{Entry, Lease, Requeued, State},
+    entry::{Entry, Lease, LeaseMode, Requeued, State},
     rules::Grant,
     tenure::{Granted, Tenures},
 };
@@ -57,7 +57,12 @@ pub(super) fn put(out: &mut BytesMut, seq: Seq, entry: &Entry, tenures: &Tenures
                 } | if is_exempt { FLAG_EXEMPT } else { 0 },
             );
             out.put_u64(lease.deadline.get());
-            out.put_u8(u8::from(lease.ordered) | if lease.is_repeatable { FLAG_REPEATABLE } else { 0 });
+            let mode = match lease.mode {
+                LeaseMode::Plain => 0,
+                LeaseMode::Repeatable => FLAG_REPEATABLE,
+                LeaseMode::Canceled => FLAG_CANCELED,
+            };
+            out.put_u8(u8::from(lease.ordered) | mode);
             out.put_u64(granted_at.epoch.get());
             out.put_u64(granted_at.commit_index.get());
         }
@@ -192,9 +197,12 @@ fn take_lease(fields: &mut Bytes, previous: DeliveryId, tenures: &mut Tenures) -
         found => return Err(SnapshotError::Field { field: "grant", found: u64::from(found) }),
     };
     let deadline = LeaseTime::new(fields.try_get_u64()?);
-    let (ordered, is_repeatable) = match fields.try_get_u8()? {
-        flags if flags & !(1 | FLAG_REPEATABLE) == 0 => (flags & 1 != 0, flags & FLAG_REPEATABLE != 0),
-        found => return Err(SnapshotError::Field { field: "ordered", found: u64::from(found) }),
+    let flags = fields.try_get_u8()?;
+    let mode = match flags & !1 {
+        0 => LeaseMode::Plain,
+        FLAG_REPEATABLE => LeaseMode::Repeatable,
+        FLAG_CANCELED => LeaseMode::Canceled,
+        _ => return Err(SnapshotError::Field { field: "ordered", found: u64::from(flags) }),
     };
     let granted_at =
         Position { epoch: Epoch::new(fields.try_get_u64()?), commit_index: CommitIndex::new(fields.try_get_u64()?) };
@@ -202,7 +210,7 @@ fn take_lease(fields: &mut Bytes, previous: DeliveryId, tenures: &mut Tenures) -
         return Err(SnapshotError::Field { field: "member", found: member.get() });
     }
     let (tenure, commit_low) = tenures.begin(Granted { member, grant, granted_at, is_exempt });
-    Ok(Lease { delivery_id, deadline, ordered, is_repeatable, tenure, commit_low })
+    Ok(Lease { delivery_id, deadline, ordered: flags & 1 != 0, mode, tenure, commit_low })
 }
 
 const ENTRY_LEAST_BYTES: usize = 8 + 8 + 4 + 8 + 8 + 4 + 1 + 8 + 2 + 1 + 1;
@@ -213,3 +221,5 @@ const FLAG_REPEATABLE: u8 = 0x80;
 // These likewise need apply version 3.
 const FLAG_EXEMPT: u8 = 0x80;
 const FLAG_WAS_EXEMPT: u8 = 0x40;
+// This needs apply version 5.
+const FLAG_CANCELED: u8 = 0x40;

@@ -45,9 +45,15 @@ pub(crate) enum Command {
     List(list::Args),
     /// Drop a waiting job, so that its group never delivers it
     ///
-    /// Fails if the job is leased or settled, unless it is already canceled. Takes up to 1,000 ids.
+    /// Fails if the job is settled, unless it is already canceled, or leased, unless --running is given. Takes up to 1,000 ids.
     #[command(after_help = "Examples:\n  mortarmq jobs cancel orders 0 41")]
-    Cancel(Args),
+    Cancel {
+        /// Also cancel a job that is running; its worker stops it after its next renewal
+        #[arg(long)]
+        running: bool,
+        #[command(flatten)]
+        args: Args,
+    },
     /// Give a waiting job a new delay
     ///
     /// Takes up to 1,000 ids.
@@ -86,7 +92,11 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
         Command::Status(args) => print_status(&Target::new(args)?, args.rows),
         Command::Result { timeout, args } => print_result(&Target::new(args)?, *timeout),
         Command::List(args) => list::run(args),
-        Command::Cancel(args) => change(args, Change { verb: "cancel", body: json!({}) }),
+        // A broker of 0.4.0 refuses the field, whatever its value.
+        Command::Cancel { running: false, args } => change(args, Change { verb: "cancel", body: json!({}) }),
+        Command::Cancel { running: true, args } => {
+            change(args, Change { verb: "cancel", body: json!({"running": true}) })
+        }
         Command::Reschedule { delay, args } => change(args, reschedule(*delay)),
         Command::Run(args) => change(args, reschedule(0)),
         Command::Retry(args) => change(args, Change { verb: "retry", body: json!({}) }),

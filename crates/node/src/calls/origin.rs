@@ -264,7 +264,7 @@ impl Router {
                     *result = match *result {
                         Settlement::Done | Settlement::Retried | Settlement::Duplicate => Settlement::Retried,
                         Settlement::Gone | Settlement::Unknown => Settlement::Unknown,
-                        Settlement::Foreign => Settlement::Foreign,
+                        certain @ (Settlement::Foreign | Settlement::Canceled) => certain,
                     };
                 }
             }

@@ -115,7 +115,7 @@ impl ServedCalls {
             Call::Sync | Call::SyncTopic(_) => Kind::Sync,
             Call::Receive(receive) => {
                 let (group, is_repeatable) = (receive.group.clone(), receive.style == LeaseStyle::Repeatable);
-                Kind::Receive { received: Received { group, messages: Vec::new(), is_repeatable } }
+                Kind::Receive { received: Received { is_repeatable, ..Received::new(group, Vec::new()) } }
             }
         };
 
@@ -213,11 +213,16 @@ impl ServedCalls {
                 let lineage = &engine.base.state().catalog.lineage;
                 for mut message in messages {
                     message.salt = NonZeroU64::new(lineage.delivery_salt(message.delivery_id));
+                    // A receive among several topics learns only now which one it has got.
+                    received.group.topic = message.topic;
                     received.messages.push(message);
                 }
             }
             StreamOutput::PullEnded { position, .. } => {
-                if !consumers.take_waits_again(&engine.base, slot, self.received_count(slot)) {
+                let Some(ServedCall { kind: Kind::Receive { received }, .. }) = self.slots.get_mut(&slot) else {
+                    return consumers.forget_sending(slot);
+                };
+                if consumers.complete_take(&engine.base, slot, received) {
                     self.finish_receive(&mut engine.connections, slot, position);
                 }
             }
@@ -250,12 +255,6 @@ impl ServedCalls {
         self.slots.len().max(self.abandonable.len())
     }
 
-    /// The number of messages that have been read for a receive.
-    fn received_count(&self, slot: u64) -> usize {
-        let Some(ServedCall { kind: Kind::Receive { received }, .. }) = self.slots.get(&slot) else { return 0 };
-        received.messages.len()
-    }
-
     fn finish_receive(&mut self, connections: &mut Connections, slot: u64, position: Position) {
         let Some(ServedCall { kind: Kind::Receive { received }, arrived_at, .. }) = self.slots.get_mut(&slot) else {
             return;
@@ -276,6 +275,7 @@ impl ServedCalls {
             SettleCode::Done => Settlement::Done,
             SettleCode::Again => Settlement::Duplicate,
             SettleCode::Stale | SettleCode::Unknown => Settlement::Gone,
+            SettleCode::Canceled => Settlement::Canceled,
         };
         let result = match (result, self.slots.get(&slot).map(|serving| &serving.kind)) {
             (Ok(Response::Published(published)), _) => Ok(CallResponse::Published(vec![published])),
@@ -419,6 +419,11 @@ fn malformed(call: &Call, is_remote: bool) -> Option<Failure> {
         Call::Settle { items, .. } if items.len() > ITEMS_MAX => "a settle may name at most 1024 receipts",
         Call::Settle { items, .. } if items.iter().any(|(_, kind)| extends_too_long(kind)) => LEASE_TOO_LONG,
         Call::Receive(receive) if receive.lease_ms.is_some_and(is_too_long) => LEASE_TOO_LONG,
+        Call::Receive(Receive { among, style, partition, .. })
+            if !among.is_empty() && (*style != LeaseStyle::Plain || partition.is_some()) =>
+        {
+            "a receive among several topics has plain leases and no partition"
+        }
         _ => return None,
     };
     Some(Failure::new(ErrorCode::MalformedPayload, text))

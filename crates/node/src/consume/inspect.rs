@@ -44,6 +44,16 @@ impl Consumers {
         self.dispatch.iter().flat_map(|dispatch| dispatch.takes.queues())
     }
 
+    /// Whether a receive is in the queue of a group, for one partition or [`Partition::ANY`].
+    pub(crate) fn has_queued_receive(&self, group: GroupId, partition: Partition) -> bool {
+        self.dispatch.as_ref().is_some_and(|dispatch| dispatch.takes.first_in((group, partition)).is_some())
+    }
+
+    /// The same queues for the receives that are being served.
+    pub(crate) fn served_receives(&self) -> impl Iterator<Item = (GroupId, Partition)> {
+        self.dispatch.iter().flat_map(|dispatch| dispatch.takes.left_queues())
+    }
+
     /// When the next session expires.
     pub(crate) fn next_session_deadline(&self) -> Option<MonotonicTime> {
         self.dispatch.as_ref()?.sessions.next_deadline()

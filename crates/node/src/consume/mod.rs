@@ -44,6 +44,8 @@ pub(crate) struct Consumers {
     rotations: BTreeMap<GroupId, Rotation>,
     /// The last id of a pull or of its `Deliver`. The state deduplicates by it, so a process must never reuse one.
     last_pull_id: u64,
+    /// The number of receives among several topics that have got messages.
+    choices: u64,
     /// See [`crate::CallCounts::leases_recovered`].
     pub(crate) leases_recovered: u64,
     /// Present exactly while this node leads.

@@ -50,16 +50,33 @@ struct Tally<'a> {
 }
 
 impl Workers {
-    /// Records the end of a receive, and the leases that it got.
+    /// Records the end of a receive in each of its groups, and the leases that it got.
     pub(crate) fn record(
         &mut self,
         state: &State,
-        id: GroupId,
+        groups: impl Iterator<Item = GroupId>,
         worker: &Worker,
         granted: &[DeliverEffect],
         now: MonotonicTime,
     ) {
-        let key = (id, hash(&worker.name));
+        let name = hash(&worker.name);
+        let leased_from = granted.first().map(|deliver| deliver.group);
+        if let Some(id) = leased_from {
+            self.record_in(state, (id, name), worker, granted, now);
+        }
+        for id in groups.filter(|id| Some(*id) != leased_from) {
+            self.record_in(state, (id, name), worker, &[], now);
+        }
+    }
+
+    fn record_in(
+        &mut self,
+        state: &State,
+        key: (GroupId, u64),
+        worker: &Worker,
+        granted: &[DeliverEffect],
+        now: MonotonicTime,
+    ) {
         if self.names.len() == NAMES_MAX && !self.names.contains_key(&key) {
             return;
         }
@@ -71,7 +88,7 @@ impl Workers {
 
         activity.adds_until_prune = activity.adds_until_prune.saturating_sub(granted.len().max(1));
         if activity.adds_until_prune == 0 {
-            activity.holders.retain(|holder, _| is_live(state, id, *holder));
+            activity.holders.retain(|holder, _| is_live(state, key.0, *holder));
             activity.adds_until_prune = activity.holders.len();
         }
 
@@ -226,7 +243,7 @@ fn hash(name: &WorkerName) -> u64 {
 /// Longer than the usual pause between two polls.
 const RECENT_MS: u64 = 30_000;
 // A name takes under 1 KiB, and a holder about 32 bytes.
-const NAMES_MAX: usize = 16_384;
+const NAMES_MAX: usize = 65_536;
 const HOLDERS_MAX: usize = 131_072;
 const NAMES_PER_TICK: usize = 64;
 /// Keeps a response small.
@@ -243,7 +260,7 @@ mod tests {
         let mut worker = Worker::default();
         for number in 0..NAMES_MAX + 10 {
             worker.name.client = number.to_string();
-            workers.record(&state, GroupId::default(), &worker, &[], MonotonicTime::new(0));
+            workers.record(&state, std::iter::once(GroupId::default()), &worker, &[], MonotonicTime::new(0));
         }
 
         for (now_ms, kept) in [(RECENT_MS - 1, NAMES_MAX), (RECENT_MS, 0)] {

@@ -191,6 +191,9 @@ impl Node {
                 let timing = if matches!(query, Query::JobEnd(_)) { Timing::AtEnd } else { Timing::Now };
                 return admin.query_job(engine, consumers, requester, job, timing).map(|()| None);
             }
+            Query::EndedJobs { of, jobs, waits } => {
+                return admin.query_ended_jobs(&mut engine.base, requester, of, jobs.clone(), *waits).map(|()| None);
+            }
             Query::JobList { first, filter, limit } => {
                 return admin.list_jobs(engine, requester, first, *filter, *limit);
             }

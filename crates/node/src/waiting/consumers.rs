@@ -91,7 +91,10 @@ impl<'a> Demand<'a> {
 
     /// The reason why no consumer takes a message of a partition; `None` if one does.
     pub(super) fn obstacle(&self, partition: Partition, need: Need) -> Option<Wait> {
-        let has_receive = |partition| self.diagnosis.receives.contains(&(self.id, partition));
+        let has_receive = |partition| {
+            self.diagnosis.receives.contains(&(self.id, partition))
+                || self.diagnosis.consumers.has_queued_receive(self.id, partition)
+        };
         if has_receive(Partition::ANY) || has_receive(partition) {
             return None;
         }

@@ -44,7 +44,7 @@ impl<'a> Diagnosis<'a> {
         };
 
         let pulls = consumers.parked_pulls().collect();
-        let receives = consumers.waiting_receives().collect();
+        let receives = consumers.served_receives().collect();
         Self { engine, consumers, scan_limit, outage, pulls, receives }
     }
 

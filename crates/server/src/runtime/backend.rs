@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use mortarmq_node::{Call, FromConnection, Host, Query, StreamInput, UnfinishedCall};
 use mortarmq_service::pipeline::channel::{BacklogBudget, ConnectionReceiver, ConnectionSender, connection_channel};
 use mortarmq_service::{Backend, Responder};
-use mortarmq_shard::{Catalog, Rule};
+use mortarmq_shard::{Catalog, Placement, Rule};
 use mortarmq_types::{ConnectionId, MonotonicTime, ShardId};
 use tokio::sync::watch;
 
@@ -161,6 +161,10 @@ impl Backend for LoopBackend {
 
     fn is_sharded(&self) -> bool {
         self.status.is_sharded.load(Ordering::Relaxed)
+    }
+
+    fn placement(&self) -> Option<Arc<Placement>> {
+        self.is_sharded().then(|| self.status.placement())
     }
 
     fn now(&self) -> MonotonicTime {

@@ -223,6 +223,7 @@ impl HostLoop {
 
     fn publish_catalog(&self) {
         if self.host.has_tables() {
+            self.status.set_placement(&self.host.tables().placement);
             self.status.set_host_catalog(self.host.catalog(), self.host.tables().placement.is_in_use());
         }
     }

@@ -9,6 +9,7 @@ use mortarmq_node::PeerView;
 use mortarmq_service::Queue;
 use mortarmq_service::access::Access;
 use mortarmq_shard::Catalog;
+use mortarmq_shard::Placement;
 use mortarmq_types::{NodeId, ShardId};
 use tokio::sync::watch;
 
@@ -54,6 +55,8 @@ pub(crate) struct Status {
     /// Whether the cluster has several shards. The catalog then comes from the host.
     pub(crate) is_sharded: AtomicBool,
     catalog: RwLock<Arc<Catalog>>,
+    /// The host's copy of the placement table.
+    placement: Mutex<Arc<Placement>>,
     /// Each shard with its leader, once the host runs.
     shard_leaders: Mutex<Vec<(ShardId, Option<NodeId>)>>,
     /// This node's replicas of other shards.
@@ -106,6 +109,7 @@ impl Status {
             apply_version: AtomicU32::new(1),
             is_sharded: no(),
             catalog,
+            placement: Mutex::default(),
             shard_leaders: Mutex::default(),
             replicas: Mutex::default(),
         }
@@ -132,6 +136,14 @@ impl Status {
         let mut published = self.catalog.write().unwrap_or_else(PoisonError::into_inner);
         *published = Arc::clone(catalog);
         self.is_sharded.fetch_or(is_sharded, Ordering::Relaxed);
+    }
+
+    pub(crate) fn placement(&self) -> Arc<Placement> {
+        Arc::clone(&self.placement.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn set_placement(&self, placement: &Arc<Placement>) {
+        *self.placement.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(placement);
     }
 
     pub(crate) fn shard_leaders(&self) -> Vec<(ShardId, Option<NodeId>)> {

@@ -1,14 +1,19 @@
-//! Waits for the end of a job.
+//! Waits for the end of a job, or of any of many.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use mortarmq_calls::{Call, Failure, JobAddress, JobResponse, Query, QueryReply, queries};
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use mortarmq_calls::{Call, Failure, FromResponse, JobAddress, JobPositions, JobResponse, Query, QueryReply, queries};
 use mortarmq_wire::{ErrorCode, Outcome};
 
 use super::hide_texts;
 use crate::access::login::Caller;
 use crate::admin::as_query_reply;
 use crate::queue::{Queue, stopping};
+use crate::work::PATIENCE;
 
 impl Queue {
     /// The status of a job, as soon as it has ended or else after `wait`. The wait continues through a change of leader or a move.
@@ -27,13 +32,15 @@ impl Queue {
 
         let ended = tokio::select! {
             biased;
-            ended = tokio::time::timeout(wait, self.job_end(&job)) => ended.ok(),
+            ended = tokio::time::timeout(wait, self.until_confirmed(Query::JobEnd(job.clone()))) => ended.ok(),
             () = self.stop_requested() => return Err(stopping(Outcome::Refused)),
         };
 
         // The credential may have been revoked during the wait.
         let caller = &self.refresh(caller).await?;
-        let Some(mut reply) = ended else { return Ok(self.query(caller, queries::Job { job }).await) };
+        let Some(mut reply): Option<QueryReply<Box<JobResponse>>> = ended else {
+            return Ok(self.query(caller, queries::Job { job }).await);
+        };
         caller.require_visible(&job.topic)?;
         caller.check_lock(&self.catalog(), &job.topic)?;
 
@@ -43,11 +50,70 @@ impl Queue {
         Ok(reply)
     }
 
-    /// The query takes no slot, because it can wait for long and its response is small.
-    async fn job_end(&self, job: &JobAddress) -> QueryReply<Box<JobResponse>> {
+    /// The indexes of those jobs whose status is final, as soon as there is one or else after `wait`. An error counts as final unless
+    /// it is temporary. This reads nothing from disk, and continues through a change of leader or a move.
+    ///
+    /// # Errors
+    /// If the caller has too many such requests in flight, or the node is stopping.
+    pub async fn await_jobs(
+        &self,
+        caller: &Caller,
+        jobs: &[JobAddress],
+        wait: Duration,
+    ) -> Result<Vec<usize>, Failure> {
+        self.require_task_workers()?;
+        let _permit = self.job_waits.admit(caller, jobs.len().div_ceil(JOBS_PER_PERMIT))?;
+
+        let catalog = self.catalog();
+        let mut by_topic: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+        for (index, job) in jobs.iter().enumerate() {
+            by_topic.entry((&job.topic, job.incarnation, &job.group)).or_default().push(index);
+        }
+
+        let is_hidden =
+            |topic: &str| caller.require_visible(topic).and_then(|()| caller.check_lock(&catalog, topic)).is_err();
+        let hidden = by_topic.extract_if(.., |(topic, ..), _| is_hidden(topic));
+        let mut ended: Vec<_> = hidden.flat_map(|(_, indexes)| indexes).collect();
+
+        if ended.is_empty() && !wait.is_zero() {
+            let mut waits: FuturesUnordered<_> =
+                by_topic.values().map(|some| self.find_ended(jobs, some, true)).collect();
+            ended = tokio::select! {
+                biased;
+                first = tokio::time::timeout(wait, waits.next()) => first.ok().flatten().unwrap_or_default(),
+                () = self.stop_requested() => return Err(stopping(Outcome::Refused)),
+            };
+            while let Some(Some(more)) = waits.next().now_or_never() {
+                ended.extend(more);
+            }
+        }
+
+        // A short wait may have ended before the leader could respond.
+        if ended.is_empty() {
+            let checks =
+                by_topic.values().map(|some| tokio::time::timeout(PATIENCE, self.find_ended(jobs, some, false)));
+            ended.extend(join_all(checks).await.into_iter().flatten().flatten());
+        }
+        Ok(ended)
+    }
+
+    /// Those of the jobs at `indexes`, which share their topic and group, whose status is final.
+    async fn find_ended(&self, jobs: &[JobAddress], indexes: &[usize], waits: bool) -> Vec<usize> {
+        let position = |index: &usize| (jobs[*index].partition, jobs[*index].seq);
+        let query =
+            Query::EndedJobs { of: jobs[indexes[0]].clone(), jobs: indexes.iter().map(position).collect(), waits };
+
+        let Ok(JobPositions { found, .. }) = self.until_confirmed(query).await.result else { return indexes.to_vec() };
+        let found = BTreeSet::from_iter(found);
+        indexes.iter().copied().filter(|index| found.contains(&position(index))).collect()
+    }
+
+    /// Repeats a query until a leader with a majority has responded. It takes no slot, because it can wait for long and its response
+    /// is small.
+    async fn until_confirmed<R: FromResponse>(&self, query: Query) -> QueryReply<R> {
         loop {
-            let call = Call::Query(Query::JobEnd(job.clone()));
-            let reply: QueryReply<Box<JobResponse>> = as_query_reply(self.call(call, Outcome::Refused).await).typed();
+            let reply: QueryReply<R> =
+                as_query_reply(self.call(Call::Query(query.clone()), Outcome::Refused).await).typed();
             if !reply.is_stale && !reply.result.as_ref().is_err_and(is_interruption) {
                 return reply;
             }
@@ -63,3 +129,5 @@ fn is_interruption(failure: &Failure) -> bool {
 
 /// The time between two attempts while no leader serves the topic.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// This many awaited jobs take about as much memory as one waiting request, and count as one toward its limit.
+const JOBS_PER_PERMIT: usize = 250;

@@ -94,7 +94,7 @@ fn change_message(
     effects: &mut Vec<Effect>,
 ) -> Result<(), Refused> {
     let delay = match change.action {
-        JobAction::Cancel => None,
+        JobAction::Cancel | JobAction::CancelRunning => None,
         JobAction::Reschedule { delay_ms } => Some(delay(state, delay_ms)),
     };
     let detail = delay.map(|delay| due_in(delay.ms)).unwrap_or_default();
@@ -107,15 +107,17 @@ fn change_message(
 
     let happened = if let Some(delay) = delay {
         own.reschedule(change.seq, delay, &rules, &index, now)?;
-        deferred(LedgerKind::Rescheduled, change.seq, &detail)
+        Some(deferred(LedgerKind::Rescheduled, change.seq, &detail))
+    } else if change.action == JobAction::CancelRunning && own.cancel_leased(change.seq) {
+        None
     } else {
         let previous = own.cancel(change.seq, &index, now)?;
-        drop_dead::happened(change.seq, previous, DropReason::Canceled, "")
+        Some(drop_dead::happened(change.seq, previous, DropReason::Canceled, ""))
     };
     own.remember_request(change.request_id);
 
     state.retime(id, change.partition);
-    record(state, id, change.partition, std::iter::once(happened), effects);
+    record(state, id, change.partition, happened.into_iter(), effects);
     effects.push(Effect::GroupProgressed(id));
     Ok(())
 }
@@ -123,7 +125,7 @@ fn change_message(
 fn reached_limit(state: &State, change: &ChangeJob) -> Refusal {
     let defaults = state.defaults();
     match change.action {
-        JobAction::Cancel => {
+        JobAction::Cancel | JobAction::CancelRunning => {
             Refusal::CatalogQuota { what: "canceled jobs in a group's backlog, per partition", limit: MARKS_MAX }
         }
         JobAction::Reschedule { .. } if state.has_room() => {

@@ -6,7 +6,7 @@ use crate::effect::Effect;
 use crate::ledger::{LedgerKind, SUCCESSOR_PREFIX};
 use crate::state::State;
 use mortarmq_delivery::{Death, DropReason, End, Ended, Grant, Superseded};
-use mortarmq_types::{Attempt, Cause, DeliveryId, GroupId, MemberId, Mutant, Partition, mutant};
+use mortarmq_types::{Cause, DeliveryId, GroupId, Mutant, Partition, mutant};
 
 /// Records the deliveries of one group and partition that ended in one step. `detail` is the error text or the result, if any.
 ///
@@ -85,11 +85,13 @@ pub(super) fn record_superseded(
     record(state, id, partition, std::iter::once(happened), effects);
 }
 
-/// The ledger entries for an ended delivery: the end itself, and a drop if retention had already passed the message.
+/// The ledger entries for an ended delivery: the end itself, and a drop if retention or a cancel was waiting for it.
 fn happened<'a>(end: &Ended, detail: &'a str) -> impl Iterator<Item = Happened<'a>> {
     let kind = match end.end {
         End::Acked => LedgerKind::Acked,
-        End::Ended(cause) | End::Trimmed(cause) | End::Superseded(cause, _) => LedgerKind::LeaseEnded(cause),
+        End::Ended(cause) | End::Trimmed(cause) | End::Superseded(cause, _) | End::Canceled(cause) => {
+            LedgerKind::LeaseEnded(cause)
+        }
         End::Held => LedgerKind::LeaseEnded(Cause::Released),
         End::Dead(death) => LedgerKind::Dead(death),
     };
@@ -102,15 +104,12 @@ fn happened<'a>(end: &Ended, detail: &'a str) -> impl Iterator<Item = Happened<'
         previous: DeliveryId::ZERO,
         detail,
     };
-    let dropped = matches!(end.end, End::Trimmed(_)).then_some(Happened {
-        kind: LedgerKind::Dropped(DropReason::Retention),
-        seq: end.seq,
-        delivery_id: DeliveryId::ZERO,
-        attempt: Attempt::ZERO,
-        member: MemberId::ZERO,
-        previous: end.delivery_id,
-        detail: "",
-    });
+    let reason = match end.end {
+        End::Trimmed(_) => Some(DropReason::Retention),
+        End::Canceled(_) => Some(DropReason::Canceled),
+        End::Acked | End::Ended(_) | End::Held | End::Dead(_) | End::Superseded(..) => None,
+    };
+    let dropped = reason.map(|reason| drop_dead::happened(end.seq, end.delivery_id, reason, ""));
     std::iter::once(ended).chain(dropped)
 }
 
@@ -123,6 +122,6 @@ fn text_of<'a>(end: &Ended, detail: &'a str) -> &'a str {
         }
         End::Dead(Death::Rejected | Death::Exhausted(Cause::Nacked)) => detail,
         End::Acked => detail,
-        End::Ended(_) | End::Trimmed(_) | End::Superseded(..) | End::Dead(_) => "",
+        End::Ended(_) | End::Trimmed(_) | End::Superseded(..) | End::Canceled(_) | End::Dead(_) => "",
     }
 }

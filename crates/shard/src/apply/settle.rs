@@ -69,7 +69,8 @@ fn apply_item(
         let seq = Seq::new(item.first_seq.get().wrapping_add(place));
         let delivery = DeliveryId::new(item.first_delivery.get().wrapping_add(place));
         let result = partition.settle(seq, delivery, how, &rules, now, ended);
-        if matches!(how, Action::Extend | Action::Hide { for_ms: 1.. }) && result == Ok(Settled::Done) {
+        let is_applied = matches!(result, Ok(Settled::Done) | Err(SettleError::Canceled));
+        if matches!(how, Action::Extend | Action::Hide { for_ms: 1.. }) && is_applied {
             extended.push((seq, delivery));
         }
         if is_postponed && result == Ok(Settled::Done) && partition.lease_of(seq).is_some() {
@@ -80,6 +81,7 @@ fn apply_item(
             Ok(Settled::Again) => SettleCode::Again,
             Err(SettleError::Stale) => SettleCode::Stale,
             Err(SettleError::Unknown) => SettleCode::Unknown,
+            Err(SettleError::Canceled) => SettleCode::Canceled,
         });
     }
     // Room to pass over another message can come free although no delivery has ended.

@@ -28,7 +28,20 @@ pub enum JobAction {
         /// The time from now until it is due.
         delay_ms: u64,
     },
+    /// As `Cancel`, but also if the message is leased. It is then dropped when that lease ends. Needs apply version 5.
+    CancelRunning,
+}
+
+impl JobAction {
+    /// The apply version that introduced this action.
+    #[must_use]
+    pub const fn apply_version(self) -> u32 {
+        match self {
+            Self::Cancel | Self::Reschedule { .. } => 3,
+            Self::CancelRunning => 5,
+        }
+    }
 }
 
 fields!(ChangeJob { topic, group, partition, seq, request_id, action });
-variants!(JobAction { 0 => Cancel, 1 => Reschedule { delay_ms } });
+variants!(JobAction { 0 => Cancel, 1 => Reschedule { delay_ms }, 2 => CancelRunning });

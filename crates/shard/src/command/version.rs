@@ -17,7 +17,9 @@ impl Command {
 
     /// The apply version that the values of the fields need, which can be later than that of the command's kind.
     fn version_of_fields(&self) -> u32 {
-        if self.has_fields_of_version_4() {
+        if let Self::ChangeJob(change) = self {
+            change.action.apply_version()
+        } else if self.has_fields_of_version_4() {
             4
         } else if self.has_fields_of_version_3() {
             3

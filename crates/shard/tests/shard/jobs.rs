@@ -212,6 +212,7 @@ fn commands_keep_their_bytes() {
     let job = "29 0000000000000001 0007 64656661756c74 0000 0000000000000002 0000000000000002";
     for (command, golden) in [
         (change(2, JobAction::Cancel), format!("{job} 00")),
+        (change(2, JobAction::CancelRunning), format!("{job} 02")),
         (reschedule(2, 5), format!("{job} 01 0000000000000005")),
         (postpone(&queue.take()[0], 5), "0001 0b 0000000000000005".to_owned()),
     ] {

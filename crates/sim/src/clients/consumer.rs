@@ -3,6 +3,7 @@
 
 mod calls;
 mod checks;
+mod choice;
 mod ends;
 mod join;
 mod ownership;

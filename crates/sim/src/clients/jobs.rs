@@ -60,6 +60,13 @@ impl Jobs {
         Self { changes: Vec::new(), rescheduled: BTreeMap::new(), deleted_topics, rng }
     }
 
+    /// Whether a message may have been canceled while it was leased, in any group.
+    pub(super) fn may_be_stopped(&self, topic: TopicIncarnation, partition: Partition, seq: Seq) -> bool {
+        let mut sent =
+            self.changes.iter().filter(|change| change.action == JobAction::CancelRunning && change.call_ns > 0);
+        sent.any(|Change { job, .. }| (job.incarnation, job.partition, job.seq) == (topic, partition, seq))
+    }
+
     /// Sometimes chooses the delay of a postponement.
     pub(crate) fn postponement_ms(&mut self, percent: u64) -> Option<u64> {
         self.rng.percent(percent).then(|| *self.rng.pick(&[0, 20, 300]))
@@ -87,6 +94,12 @@ impl World {
         let rng = &mut self.jobs.rng;
         let delay_ms = *rng.pick(&[0, 50, 800]);
         let action = if rng.coin() { JobAction::Cancel } else { JobAction::Reschedule { delay_ms } };
+        let includes_running = action == JobAction::Cancel && self.settings.workers_percent > 0;
+        let action = if includes_running && rng.percent(self.settings.workers_percent) {
+            JobAction::CancelRunning
+        } else {
+            action
+        };
         let at_us = self.now_us + *rng.pick(&[10, 3_000, 30_000, 300_000]);
 
         self.at(at_us, Event::ChangeJob { change: self.jobs.changes.len() });
@@ -105,7 +118,7 @@ impl World {
         let address =
             JobAddress { topic: plan.name.clone(), group, partition: job.partition, seq: job.seq, incarnation: None };
         self.jobs.changes[index].call_ns = self.now_ns();
-        if action != JobAction::Cancel {
+        if !is_cancel(action) {
             self.jobs.changes[index].replaced = self.jobs.rescheduled.insert(job, index);
         }
 
@@ -127,9 +140,9 @@ impl World {
 
         // The first attempt of a retried call may have taken effect before the reply's position.
         let position = replied.reply.position;
-        let mark = if change.action == JobAction::Cancel { Mark::Cancel } else { Mark::Reschedule };
+        let mark = if is_cancel(change.action) { Mark::Cancel } else { Mark::Reschedule };
         self.record_job(change, mark, outcome, (outcome == Outcome::Ok && !replied.may_be_retried).then_some(position));
-        if change.action == JobAction::Cancel {
+        if is_cancel(change.action) {
             return;
         }
 
@@ -147,14 +160,16 @@ impl World {
     /// Checks the state that a conflict names. No job is canceled twice, so `canceled` means that a retry missed its own effect.
     fn check_job(&mut self, change: Change, response: &JobResponse) -> Outcome {
         if !response.is_conflict {
-            self.tally.reach(if change.action == JobAction::Cancel { "job canceled" } else { "job rescheduled" });
+            self.tally.reach(if is_cancel(change.action) { "job canceled" } else { "job rescheduled" });
             return Outcome::Ok;
         }
 
-        if !matches!(
-            response.view.state,
-            JobState::Leased | JobState::Acked | JobState::Dead | JobState::Dropped | JobState::Settled
-        ) {
+        let is_too_late = match response.view.state {
+            JobState::Leased => change.action != JobAction::CancelRunning,
+            JobState::Acked | JobState::Dead | JobState::Dropped | JobState::Settled => true,
+            _ => false,
+        };
+        if !is_too_late {
             self.fail(format!("P2: the change of a job that is {} was rejected: {change:?}", response.view.state));
         }
         if response.view.cause.as_deref() == Some("superseded") {
@@ -236,4 +251,8 @@ impl World {
         }
         self.before_due_us(call_us + delay_ms * 1000)
     }
+}
+
+const fn is_cancel(action: JobAction) -> bool {
+    matches!(action, JobAction::Cancel | JobAction::CancelRunning)
 }

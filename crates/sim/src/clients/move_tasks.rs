@@ -138,6 +138,7 @@ impl World {
             style: LeaseStyle::Visibility,
             keeps_order: false,
             worker: None,
+            among: Vec::new(),
         };
         self.call(Caller::MoveTaskClient(MoveTaskCall::Receive { queue }), Call::Receive(receive));
     }

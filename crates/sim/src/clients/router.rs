@@ -175,6 +175,7 @@ impl World {
             style: LeaseStyle::default(),
             keeps_order: false,
             worker: None,
+            among: Vec::new(),
         };
         self.router_calls(RouterCall::Receive { queue }, Call::Receive(receive));
     }

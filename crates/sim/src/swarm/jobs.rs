@@ -1,4 +1,4 @@
-//! Plan generation for cancels, reschedules and postponements. It uses a separate RNG stream, so other plans are unaffected.
+//! Plan generation for cancels, reschedules, postponements and task workers. It uses a separate RNG stream, so other plans are unaffected.
 
 use mortarmq_shard::Rule;
 use mortarmq_util::Rng;
@@ -14,4 +14,15 @@ pub(super) fn add(settings: &mut Settings) {
     let mut rng = Rng::stream(settings.seed, 110);
     settings.job_changes_percent = *rng.pick(&[5, 20]);
     settings.postpone_percent = *rng.pick(&[2, 8]);
+}
+
+/// Adds the calls of task workers to one plan in four, if its apply version has them.
+pub(super) fn add_workers(settings: &mut Settings) {
+    if !matches!(settings.seed % 256, 128..192) || !settings.has(Rule::TaskWorkers) {
+        return;
+    }
+
+    let mut rng = Rng::stream(settings.seed, 112);
+    settings.workers_percent = *rng.pick(&[50, 100]);
+    settings.job_changes_percent = settings.job_changes_percent.max(10);
 }

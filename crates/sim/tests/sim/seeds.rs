@@ -20,6 +20,15 @@ fn rare_legal_runs_are_accepted() {
     }
 }
 
+/// The first seeds have no task workers.
+#[test]
+fn guarantees_hold_for_task_workers() {
+    let tally = play_seeds(&AtomicU64::new(128), 136);
+    for state in ["running job canceled", "receive chose another topic"] {
+        assert!(tally.reached.contains_key(state), "no life met {state:?}");
+    }
+}
+
 #[test]
 fn guarantees_hold_in_every_seed() {
     let seeds = seeds();

@@ -113,7 +113,7 @@ fn result_of(kind: &SettleKind, settlement: Settlement, (code, message): (Code, 
         Settlement::Gone if matches!(kind, SettleKind::AckMessage) => Ok(()),
         // A success would promise that the message is gone.
         Settlement::Foreign if matches!(kind, SettleKind::AckMessage) => Err(Handle::invalid()),
-        Settlement::Gone | Settlement::Foreign => Err(Error::new(code, message)),
+        Settlement::Gone | Settlement::Foreign | Settlement::Canceled => Err(Error::new(code, message)),
         Settlement::Unknown => {
             Err(Error::new(Code::InternalError, "the request was interrupted, and may or may not have taken effect"))
         }

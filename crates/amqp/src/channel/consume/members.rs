@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::{replace, take};
 
-use mortarmq_calls::refusal::settle_code;
 use mortarmq_calls::{Failure, GroupName, GroupSettles, MemberAction, MemberRequest, Response, SingleSettle, fold};
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::queue::QUEUE_GROUP;
@@ -460,7 +459,7 @@ impl Task {
         let (Request::Settle(settles), Urgency::Awaited) = (&self.request, self.urgency) else { return Ok(()) };
 
         for (settle, code) in settles.iter().zip(codes) {
-            if matches!(settle.kind, SettleKind::Ack | SettleKind::DeadLetter { .. }) && settle_code(*code).is_some() {
+            if matches!(settle.kind, SettleKind::Ack | SettleKind::DeadLetter { .. }) && may_return(*code) {
                 let text =
                     "a delivery had ended before its ack or reject arrived, so its message may be delivered again";
                 return Err(Exception::connection_forced(text));
@@ -479,5 +478,13 @@ impl Heartbeats {
 impl From<MemberAction> for Request {
     fn from(action: MemberAction) -> Self {
         Self::Member(Box::new(action))
+    }
+}
+
+/// Whether the message of a settle with this result may be delivered again.
+const fn may_return(code: SettleCode) -> bool {
+    match code {
+        SettleCode::Stale | SettleCode::Unknown => true,
+        SettleCode::Done | SettleCode::Again | SettleCode::Canceled => false,
     }
 }

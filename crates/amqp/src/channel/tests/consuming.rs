@@ -26,6 +26,17 @@ fn p6_close_ok_waits_for_a_repeated_ack() {
 }
 
 #[test]
+fn ack_of_a_canceled_job_keeps_the_connection() {
+    let mut rig = Rig::new();
+    rig.consume(&[7]);
+    rig.ack(1);
+    rig.basic(Basic::Qos(basic::Qos::default()));
+
+    rig.reply([settled(SettleCode::Canceled)]);
+    assert_eq!(rig.frames(), "QosOk");
+}
+
+#[test]
 fn p6_no_reply_follows_an_unconfirmed_ack() {
     for answer in [UNKNOWN, settled(SettleCode::Stale), settled(SettleCode::Unknown)] {
         let mut rig = Rig::new();

@@ -170,6 +170,9 @@ impl Run<'_> {
                     None => _ = self.real.cancel(seq, &index, now),
                 }
             }
+            Command::CancelLeased { which } => {
+                _ = self.real.cancel_leased(Seq::new(which as u64 % (1 + last_seq.get())))
+            }
             Command::Restore => {
                 let mut bytes = BytesMut::new();
                 self.real.snapshot().encode(&mut bytes);

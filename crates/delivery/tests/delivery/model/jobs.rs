@@ -89,6 +89,9 @@ impl Model {
             .is_some_and(|reposition| reposition.reason == Some(DropReason::Purge) && seq < reposition.to);
         match (self.message(seq).status, self.delayed_until(seq, now)) {
             (status, _) if status.is_settled() || is_purged || seq < self.start => (JobState::Settled, None),
+            (Status::Leased, _) if self.message(seq).deliveries.last().unwrap().is_canceled => {
+                (JobState::Canceled, None)
+            }
             (Status::Leased, _) => (JobState::Leased, None),
             (Status::Held, _) => (JobState::Unreadable, None),
             (Status::Scheduled(due), _) => (JobState::Retrying, Some(due)),
@@ -101,7 +104,7 @@ impl Model {
         match (self.job(seq, now).0, delay) {
             _ if self.reposition.is_some() => return Err(Refused::Repositioning),
             (JobState::Leased, _) => return Err(Refused::Leased),
-            (JobState::Settled, _) => return Err(Refused::Settled),
+            (JobState::Canceled | JobState::Settled, _) => return Err(Refused::Settled),
             (_, None) => self.cancel(seq),
             (state, Some(Delay { ms: 0, .. })) if state != JobState::Delayed => {
                 if self.is_offered(seq) {
@@ -216,6 +219,18 @@ impl Pair<'_> {
         });
     }
 
+    /// Cancels the message of one of the latest deliveries, if it is leased.
+    pub(super) fn cancel_leased(&mut self, which: usize) {
+        let Some(&(seq, _)) = self.deliveries.iter().rev().nth(which) else { return };
+        let is_leased = self.model.job(seq, self.cluster_ms).0 == JobState::Leased && self.model.reposition.is_none();
+        assert_eq!(self.real.cancel_leased(Seq::new(seq)), is_leased, "message {seq}");
+
+        if is_leased {
+            self.model.message_mut(seq).deliveries.last_mut().unwrap().is_canceled = true;
+            self.saw("cancel leased".to_owned());
+        }
+    }
+
     pub(super) fn compare_jobs(&self) {
         let index = Known { model: &self.model, to: 0 };
         for seq in 1..=self.model.last_seq() {
@@ -244,6 +259,7 @@ pub(super) fn job_command() -> impl Strategy<Value = Command> {
     prop_oneof![
         40 => command(),
         2 => (0_u64..1000).prop_map(|which| Command::ChangeJob { which, delay: None }),
+        2 => (0_usize..6).prop_map(|which| Command::CancelLeased { which }),
         5 => (0_u64..1000, delay(ms)).prop_map(|(which, delay)| Command::ChangeJob { which, delay: Some(delay) }),
         2 => (any::<usize>(), delay(1_u64..1500))
             .prop_map(|(which, delay)| Command::Settle { which, how: Settle::Postpone(delay), twist: Twist::None }),
@@ -258,6 +274,16 @@ fn p4_jobs_match_the_model() {
 
     let others = ["job Repositioning", "job Leased", "job Settled", "job Full", "postpone done", "postpone again"];
     let mut cases = Vec::from(others.map(str::to_owned));
+    cases.extend(
+        [
+            "cancel leased",
+            "ack canceled",
+            "extend canceled",
+            "due Canceled(LeaseExpired)",
+            "member Canceled(ConsumerLost)",
+        ]
+        .map(str::to_owned),
+    );
     for place in ["packed", "requeued", "backlog", "skipped", "delayed", "retry", "deferred", "replayed", "offered"] {
         cases.extend([format!("cancel {place}"), format!("reschedule {place}")]);
     }

@@ -84,6 +84,9 @@ enum Command {
         which: u64,
         delay: Option<Delay>,
     },
+    CancelLeased {
+        which: usize,
+    },
     Restore,
     /// Turns on requeueing, and makes the pulls of member 0 visibility timeouts in batches by key.
     Upgrade,
@@ -241,6 +244,7 @@ impl Pair<'_> {
             }
             Command::Trim { below, budget } => self.trim(*below, *budget),
             Command::ChangeJob { which, delay } => self.change_job(*which, *delay),
+            Command::CancelLeased { which } => self.cancel_leased(*which),
             Command::Restore => self.restore(),
             Command::Upgrade => self.rules.queue_end = Some(Seq::new(self.model.last_seq() + 1)),
         }
@@ -456,6 +460,7 @@ impl Pair<'_> {
             Ok(Settled::Again) => self.saw(format!("{what} again")),
             Err(SettleError::Stale) => self.saw(format!("{what} stale")),
             Err(SettleError::Unknown) => self.saw(format!("{what} unknown")),
+            Err(SettleError::Canceled) => self.saw(format!("{what} canceled")),
         }
         self.saw_ended(what, &real);
     }
@@ -562,7 +567,7 @@ impl Pair<'_> {
             Command::Restore => "packed: restored".to_owned(),
             Command::Settle { .. } => "packed: settle".to_owned(),
             Command::EndMember { .. } => "packed: member ends".to_owned(),
-            Command::ChangeJob { .. } => "packed: job".to_owned(),
+            Command::ChangeJob { .. } | Command::CancelLeased { .. } => "packed: job".to_owned(),
             Command::Trim { .. } => "packed: trim".to_owned(),
             Command::Publish { .. } | Command::Lease { .. } | Command::Pass { .. } | Command::PassToNextDue => return,
             Command::EndDue { .. } | Command::SetMaxAttempts { .. } | Command::GoOn { .. } | Command::Upgrade => return,

@@ -105,6 +105,8 @@ pub(crate) struct Delivery {
     pub(crate) together: Option<u64>,
     /// The consumer's settle and its time.
     pub(crate) settled: Option<(Settle, u64)>,
+    /// Whether the message was canceled during this delivery.
+    pub(crate) is_canceled: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -631,7 +633,7 @@ impl Model {
         let message = self.message_mut(seq);
         let previous = message.deliveries.last().map_or(0, |delivery| delivery.id);
         let (member, grant) = (request.member, request.grant);
-        message.deliveries.push(Delivery { id, member, grant, deadline, together, settled: None });
+        message.deliveries.push(Delivery { id, member, grant, deadline, together, settled: None, is_canceled: false });
         message.status = Status::Leased;
         message.behind = 0;
         message.is_received |= request.visibility.is_some();
@@ -689,7 +691,11 @@ impl Model {
         }
         if how == Settle::Extend {
             delivery.deadline = now.lease.get() + rules.lease_ms;
-            return vec![Ok(Settled::Done)];
+            return vec![if delivery.is_canceled { Err(SettleError::Canceled) } else { Ok(Settled::Done) }];
+        }
+        if delivery.is_canceled && !matches!(how, Settle::Release | Settle::Hold) {
+            self.fail(seq, Why::GivenBack, rules, now, real, ended);
+            return vec![Err(SettleError::Canceled)];
         }
         // The broker's own settles are never repeated.
         delivery.settled = (how != Settle::Hold).then_some((how, now.cluster.get()));
@@ -828,6 +834,7 @@ impl Model {
         let counts = matches!(why, Why::Expired | Why::Lost | Why::Nacked(_));
         let is_last = rules.max_attempts > 0 && self.message(seq).attempt >= rules.max_attempts;
         let end = match why {
+            _ if self.message(seq).deliveries.last().unwrap().is_canceled => End::Canceled(why.cause()),
             Why::Rejected => End::Dead(Death::Rejected),
             _ if counts && is_last => End::Dead(Death::Exhausted(why.cause())),
             _ if seq < self.kept_from => End::Trimmed(why.cause()),
@@ -835,10 +842,14 @@ impl Model {
             _ => End::Ended(why.cause()),
         };
         ended.push(self.ended(seq, end));
-        if let End::Trimmed(_) = end {
+        if let End::Trimmed(_) | End::Canceled(_) = end {
             self.message_mut(seq).status = Status::Dropped;
             self.unpack_next(seq);
-            self.dropped.push(DropReason::Retention);
+            self.dropped.push(if matches!(end, End::Trimmed(_)) {
+                DropReason::Retention
+            } else {
+                DropReason::Canceled
+            });
             return;
         }
         if let End::Dead(_) = end {

@@ -142,7 +142,8 @@ impl Model {
             if is_leased {
                 ended.push(self.ended(seq, End::Ended(Cause::Released)));
             }
-            self.drop_message(seq, reason, affected);
+            let is_canceled = is_leased && self.message(seq).deliveries.last().unwrap().is_canceled;
+            self.drop_message(seq, if is_canceled { DropReason::Canceled } else { reason }, affected);
             if !std::mem::take(&mut self.message_mut(seq).packed) {
                 self.unpack_next(seq);
             }

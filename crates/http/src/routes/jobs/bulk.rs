@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use super::{Change, GroupOption, RescheduleRequest, apply, by_id, delay_of, group_of};
+use super::{CancelRequest, Change, GroupOption, RescheduleRequest, apply, by_id, delay_of, group_of, running_of};
 use crate::body::{Bounded, JsonBody};
 use crate::intake::Context;
 use crate::parameters::Parameters;
@@ -29,18 +29,21 @@ pub(crate) struct ManyJobs {
     /// Only for a reschedule: the new delay, from now.
     #[schema(value_type = Option<u64>)]
     delay_ms: Option<Value>,
+    /// Only for a cancel: also cancels the jobs that are leased.
+    running: Option<bool>,
 }
 
 /// Cancel many jobs
-#[utoipa::path(post, path = "/v1/jobs/cancel", tag = "jobs", params(GroupOption), request_body = ManyJobs,
+#[utoipa::path(post, path = "/v1/jobs/cancel", tag = "jobs", params(CancelRequest), request_body = ManyJobs,
     responses((status = 200, description = "One result for each id.", body = JobChanges)),
 )]
 pub(crate) async fn cancel_jobs(
     node: Context,
     parameters: Parameters,
-    JsonBody(jobs): JsonBody<ManyJobs>,
+    JsonBody(mut jobs): JsonBody<ManyJobs>,
 ) -> RouteResult {
-    change_all(&node, &parameters, jobs, Change::Cancel).await
+    let running = running_of(&parameters, jobs.running.take())?;
+    change_all(&node, &parameters, jobs, Change::Cancel { running }).await
 }
 
 /// Reschedule many jobs, or run them now
@@ -69,12 +72,15 @@ pub(crate) async fn retry_jobs(
 }
 
 async fn change_all(node: &Context, parameters: &Parameters, jobs: ManyJobs, change: Change) -> RouteResult {
-    let ManyJobs { ids: Bounded(ids), group, delay_ms } = jobs;
+    let ManyJobs { ids: Bounded(ids), group, delay_ms, running } = jobs;
     if ids.is_empty() {
         return Err(Refusal::parameter("ids required: send 1 to 1000"));
     }
     if delay_ms.is_some() {
         return Err(Refusal::parameter("only a reschedule takes delay_ms"));
+    }
+    if running.is_some() {
+        return Err(Refusal::parameter("only a cancel takes running"));
     }
     let group = group_of(parameters, group)?;
 
@@ -113,5 +119,5 @@ async fn change_one(
     }
 }
 
-/// No change starts after this time. Without a leader, each would wait for its whole timeout.
-const TIME_MAX: Duration = Duration::from_secs(10);
+/// No job's request starts after this time. Without a leader, each would wait for its whole timeout.
+pub(super) const TIME_MAX: Duration = Duration::from_secs(10);

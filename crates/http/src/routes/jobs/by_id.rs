@@ -4,7 +4,8 @@ use mortarmq_admin_api::{Committed, JobView, MessageId};
 use mortarmq_calls::JobAddress;
 
 use super::{
-    Change, GroupOption, JobStatus, RescheduleRequest, apply, group_of, only_group, rescheduling, respond_with_status,
+    CancelRequest, Change, GroupOption, JobStatus, RescheduleRequest, apply, canceling, group_of, only_group,
+    rescheduling, respond_with_status,
 };
 use crate::body::RawBody;
 use crate::intake::Context;
@@ -24,9 +25,9 @@ pub(crate) async fn status(node: Context, Segments(id): Segments<String>, parame
 
 /// Cancel a job
 ///
-/// The status 409 means that the job is leased or settled. Its `state` is `canceled` if an earlier request has canceled it.
+/// The status 409 means that the job is settled, or leased without `running`. Its `state` is `canceled` if an earlier request has canceled it.
 #[utoipa::path(post, path = "/v1/jobs/{id}/cancel", operation_id = "cancel_job_by_id", tag = "jobs",
-    params(GroupOption), request_body = Option<GroupOption>,
+    params(CancelRequest), request_body = Option<CancelRequest>,
     responses((status = 200, description = "The group will not deliver the job.", body = Committed<JobView>)),
 )]
 pub(crate) async fn cancel(
@@ -35,8 +36,9 @@ pub(crate) async fn cancel(
     parameters: Parameters,
     body: RawBody,
 ) -> RouteResult {
-    let job = address(&node, &id, only_group(&parameters, &body)?).await?;
-    json(&apply(&node, job, Change::Cancel).await?)
+    let (group, change) = canceling(&parameters, &body)?;
+    let job = address(&node, &id, group).await?;
+    json(&apply(&node, job, change).await?)
 }
 
 /// Reschedule a job, or run it now

@@ -7,7 +7,8 @@ use mortarmq_calls::JobAddress;
 use mortarmq_types::{Partition, Seq};
 
 use super::{
-    Change, GroupOption, JobStatus, RescheduleRequest, apply, group_of, only_group, rescheduling, respond_with_status,
+    CancelRequest, Change, GroupOption, JobStatus, RescheduleRequest, apply, canceling, group_of, only_group,
+    rescheduling, respond_with_status,
 };
 use crate::body::RawBody;
 use crate::intake::Context;
@@ -30,14 +31,15 @@ pub(crate) async fn status(node: Context, path: JobPath, parameters: Parameters)
 
 /// Cancel a job by position
 ///
-/// The status 409 means that the job is leased or settled. Its `state` is `canceled` if an earlier request has canceled it.
+/// The status 409 means that the job is settled, or leased without `running`. Its `state` is `canceled` if an earlier request has canceled it.
 #[utoipa::path(post, path = "/v1/topics/{topic}/jobs/{partition}/{offset}/cancel", operation_id = "cancel_job", tag = "jobs",
-    params(GroupOption), request_body = Option<GroupOption>,
+    params(CancelRequest), request_body = Option<CancelRequest>,
     responses((status = 200, description = "The group will not deliver the job.", body = Committed<JobView>)),
 )]
 pub(crate) async fn cancel(node: Context, path: JobPath, parameters: Parameters, body: RawBody) -> RouteResult {
-    let job = address(path, only_group(&parameters, &body)?)?;
-    json(&apply(&node, job, Change::Cancel).await?)
+    let (group, change) = canceling(&parameters, &body)?;
+    let job = address(path, group)?;
+    json(&apply(&node, job, change).await?)
 }
 
 /// Reschedule a job by position, or run it now

@@ -4,6 +4,7 @@ pub(crate) mod bulk;
 pub(crate) mod by_id;
 pub(crate) mod by_position;
 pub(crate) mod list;
+pub(crate) mod statuses;
 
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ use crate::wait::Wait;
 /// The change that a route makes.
 #[derive(Clone, Copy, Debug)]
 enum Change {
-    Cancel,
+    Cancel { running: bool },
     Reschedule { delay_ms: u64 },
     Retry,
 }
@@ -37,10 +38,20 @@ enum Change {
 #[derive(Deserialize, IntoParams, ToSchema)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-#[schema(as = CancelRequest)]
 struct GroupOption {
     /// Defaults to the topic's only group, or else to `default`. A change applies to no other group.
     group: Option<String>,
+}
+
+/// The options of a cancel.
+#[derive(Deserialize, IntoParams, ToSchema)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+struct CancelRequest {
+    /// Defaults to the topic's only group, or else to `default`. A change applies to no other group.
+    group: Option<String>,
+    /// Also cancels the job if it is leased. Its worker learns of that with its next renewal.
+    running: Option<bool>,
 }
 
 /// The options of a reschedule.
@@ -71,6 +82,22 @@ struct JobStatus<'a> {
     result_error: Option<Option<&'a str>>,
 }
 
+impl<'a> JobStatus<'a> {
+    /// `stored` is the encoded [`JobResult`], if any.
+    fn new(view: JobView, stored: Option<&'a str>) -> Result<Self, Refusal> {
+        let (result, result_error) = match stored.map(JobResult::decode) {
+            None => (None, None),
+            Some(JobResult::Error(text)) => (Some(RawValue::NULL), Some(Some(text))),
+            Some(JobResult::Value(json)) => {
+                let value =
+                    serde_json::from_str(json).map_err(|_| Refusal::internal("the stored result is not JSON"))?;
+                (Some(value), Some(None))
+            }
+        };
+        Ok(Self { view, result, result_error })
+    }
+}
+
 /// Responds with a job's status, after the wait that the request asks for.
 async fn respond_with_status(node: &Context, job: JobAddress, parameters: Parameters) -> RouteResult {
     let wait = Wait::of(node, &parameters)?;
@@ -83,15 +110,7 @@ async fn respond_with_status(node: &Context, job: JobAddress, parameters: Parame
     };
     let JobResponse { view, warnings, result, .. } = *response;
 
-    let (result, result_error) = match result.as_deref().map(JobResult::decode) {
-        None => (None, None),
-        Some(JobResult::Error(text)) => (Some(RawValue::NULL), Some(Some(text))),
-        Some(JobResult::Value(json)) => {
-            let value = serde_json::from_str(json).map_err(|_| Refusal::internal("the stored result is not JSON"))?;
-            (Some(value), Some(None))
-        }
-    };
-    let status = Committed { warnings, ..committed(mark.position, JobStatus { view, result, result_error }) };
+    let status = Committed { warnings, ..committed(mark.position, JobStatus::new(view, result.as_deref())?) };
     Ok(wait.report(mark.json(&status)?))
 }
 
@@ -99,7 +118,10 @@ async fn respond_with_status(node: &Context, job: JobAddress, parameters: Parame
 async fn apply(node: &Context, job: JobAddress, change: Change) -> Result<Committed<JobView>, Refusal> {
     let Context { caller, .. } = node;
     let (position, JobResponse { view, is_conflict, warnings, .. }) = match change {
-        Change::Cancel => node.queue().change_job(caller, job, JobAction::Cancel).await?,
+        Change::Cancel { running } => {
+            let action = if running { JobAction::CancelRunning } else { JobAction::Cancel };
+            node.queue().change_job(caller, job, action).await?
+        }
         Change::Reschedule { delay_ms } => {
             node.queue().change_job(caller, job, JobAction::Reschedule { delay_ms }).await?
         }
@@ -115,7 +137,10 @@ async fn apply(node: &Context, job: JobAddress, change: Change) -> Result<Commit
 
 fn conflict_text(JobView { state, group, .. }: &JobView, change: Change) -> String {
     match (change, state) {
-        (Change::Cancel | Change::Reschedule { .. }, _) => {
+        (Change::Cancel { .. }, JobState::Leased) => {
+            format!("the job is already leased in group {group:?}; to stop it, cancel it with the option `running`")
+        }
+        (Change::Cancel { .. } | Change::Reschedule { .. }, _) => {
             format!("the job is already {state} in group {group:?}; only a waiting job can be changed")
         }
         (Change::Retry, JobState::Dead) => {
@@ -131,6 +156,17 @@ fn conflict_text(JobView { state, group, .. }: &JobView, change: Change) -> Stri
 /// The `group` of a request that has no other option.
 fn only_group(parameters: &Parameters, body: &RawBody) -> Result<Option<String>, Refusal> {
     group_of(parameters, body::parse::<GroupOption>(body.bytes()?)?.group)
+}
+
+/// The `group` and the change of a cancel.
+fn canceling(parameters: &Parameters, body: &RawBody) -> Result<(Option<String>, Change), Refusal> {
+    let CancelRequest { group, running } = body::parse(body.bytes()?)?;
+    Ok((group_of(parameters, group)?, Change::Cancel { running: running_of(parameters, running)? }))
+}
+
+fn running_of(parameters: &Parameters, in_body: Option<bool>) -> Result<bool, Refusal> {
+    let in_query = (parameters.count("running") > 0).then(|| parameters.flag("running")).transpose()?;
+    Ok(either("running", in_query, in_body)?.unwrap_or_default())
 }
 
 /// The `group` and the change of a reschedule.

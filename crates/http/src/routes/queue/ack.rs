@@ -228,7 +228,7 @@ fn postponement(parameters: &Parameters, extend: &str, reason: Option<&str>) -> 
     Ok(SettleKind::Postpone { delay_ms })
 }
 
-fn outcome_of(settlement: Settlement, kind: &SettleKind, group: &str) -> Result<(), Refusal> {
+pub(super) fn outcome_of(settlement: Settlement, kind: &SettleKind, group: &str) -> Result<(), Refusal> {
     let gone = |cause: &str| {
         // Clients match the words in parentheses.
         let text = format!("{cause} (receipt handle no longer matches an active reservation)");
@@ -243,6 +243,7 @@ fn outcome_of(settlement: Settlement, kind: &SettleKind, group: &str) -> Result<
         Settlement::Gone => Err(gone(&format!(
             "no live lease in group {group:?} has this handle: it has ended, or needs another group=NAME"
         ))),
+        Settlement::Canceled => Err(gone("the job is canceled: stop working on it")),
         Settlement::Foreign => Err(gone(&format!(
             "no lease in group {group:?} has this handle: use the topic and the group=NAME of its consume"
         ))),

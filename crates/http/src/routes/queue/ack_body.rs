@@ -93,16 +93,13 @@ impl<'a> AckBody<'a> {
                 return Err(Refusal::parameter("results needs one value for each of the receipt_handles"));
             }
             (Some(values), None) => values.into_iter().map(ack_with).collect::<Result<_, _>>()?,
-            (None, Some(error)) => {
-                let result = JobResult::Error(longest_start(&error, TEXT_BYTES_MAX)).encode();
-                vec![SettleKind::AckWith { result }; handles.len()]
-            }
+            (None, Some(error)) => vec![ack_without_result(&error); handles.len()],
         };
         Ok(handles.into_iter().zip(kinds).collect())
     }
 }
 
-fn ack_with(value: &RawValue) -> Result<SettleKind, Refusal> {
+pub(super) fn ack_with(value: &RawValue) -> Result<SettleKind, Refusal> {
     let bytes = value.get().len();
     if bytes > TEXT_BYTES_MAX {
         let text = format!(
@@ -117,6 +114,11 @@ fn ack_with(value: &RawValue) -> Result<SettleKind, Refusal> {
     } else {
         SettleKind::AckWith { result: JobResult::Value(value.get()).encode() }
     })
+}
+
+/// An ack that records why its job has no result.
+pub(super) fn ack_without_result(error: &str) -> SettleKind {
+    SettleKind::AckWith { result: JobResult::Error(longest_start(error, TEXT_BYTES_MAX)).encode() }
 }
 
 fn text(name: &str, value: &RawValue) -> Result<Option<String>, Refusal> {

@@ -1,4 +1,4 @@
-//! The responses that carry leased messages: that of a consume, and that of an ack which also receives.
+//! The responses that carry leased messages: those of a consume, of an ack which also receives, and of a worker's request.
 
 use axum::body::Body;
 use axum::response::Response;
@@ -28,14 +28,15 @@ pub(super) fn respond(
     encoding: Encoding,
     write: impl Fn(Vec<Message<'_>>, Vec<u8>) -> Vec<u8>,
 ) -> Response {
-    let Received { group, mut messages, .. } = received;
+    let Received { group, mut messages, is_isolated, .. } = received;
     let has_priorities = node.queue().catalog().has_priorities(topic);
     let job_id = node.job_ids(group.topic);
     let render = |deliveries: &[Delivery]| {
         let bytes = deliveries.iter().map(|delivery| delivery.record.body().len() + 576).sum();
         let messages = deliveries.iter().map(|delivery| {
             let id = job_id(delivery.partition, delivery.seq);
-            leased(topic, &group, delivery, now, encoding).with_id(id).with_priority(has_priorities)
+            let lease = Lease { isolated: is_isolated.then_some(true), ..lease_of(&group, delivery, now) };
+            Message::delivered(topic, delivery, lease, encoding).with_id(id).with_priority(has_priorities)
         });
         write(messages.collect(), Vec::with_capacity(bytes))
     };
@@ -46,7 +47,7 @@ pub(super) fn respond(
         count /= 2;
         line = render(&messages[..count]);
     }
-    node.queue().release(Received { group, messages: messages.split_off(count), is_repeatable: false });
+    node.queue().release(Received::new(group, messages.split_off(count)));
 
     json_body(if line.len() > SMALL_BYTES {
         Body::from(Bytes::from_owner(Counted { line, _permit: permit }))
@@ -62,15 +63,9 @@ pub(super) fn to_line(body: &impl Serialize, mut line: Vec<u8>) -> Vec<u8> {
     line
 }
 
-fn leased<'a>(
-    topic: &'a str,
-    group: &'a GroupName,
-    delivery: &'a Delivery,
-    now: MonotonicTime,
-    encoding: Encoding,
-) -> Message<'a> {
+fn lease_of<'a>(group: &'a GroupName, delivery: &Delivery, now: MonotonicTime) -> Lease<'a> {
     let Delivery { delivery_id, attempt, cause, previous, lease_until, .. } = *delivery;
-    let lease = Lease {
+    Lease {
         receipt_handle: Some(handle::format(group.receipt(delivery))),
         group: Some(&group.name),
         lease_ms: Some(lease_until.since_ms(now)),
@@ -78,8 +73,8 @@ fn leased<'a>(
         attempt: Some(attempt.get().into()),
         cause: Some(cause.word()),
         previous_delivery_id: Some(previous.get()),
-    };
-    Message::delivered(topic, delivery, lease, encoding)
+        isolated: None,
+    }
 }
 
 /// A large response, which counts toward its caller's limit until it is written.

@@ -1,4 +1,4 @@
-//! The routes of the work queue: produce, route, consume, ack and transaction.
+//! The routes of the work queue: produce, route, consume, ack, work and transaction.
 
 pub(super) mod accepted;
 pub(crate) mod ack;
@@ -12,6 +12,7 @@ pub(crate) mod produce;
 pub(crate) mod produce_batch;
 pub(crate) mod route;
 pub(crate) mod transaction;
+pub(crate) mod work;
 pub(crate) mod worker;
 
 use axum::response::Response;

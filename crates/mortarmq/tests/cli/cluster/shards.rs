@@ -9,6 +9,7 @@ use super::load::Load;
 use super::machines::Machines;
 use super::resize::assert_refused;
 use crate::http::client::{Api, assert_fields, column, sorted_payloads};
+use crate::http::jobs::work::{item, receive, work};
 use crate::support::{Broker, run, wait_for};
 use crate::{released, sqs};
 
@@ -99,6 +100,44 @@ fn rule_4_a_node_without_a_replica_needs_readmission_after_losing_its_directory(
     machines.nodes[3].wait_until_ready();
     machines.wait_until_ready(&[3]);
     assert!(!machines.data(3).join("journal").exists());
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_worker_serves_two_shards_and_outlasts_one() {
+    let mut machines = Machines::with_two_shards();
+    let api = machines.http(2);
+    let topics = [api.topic("old"), api.create("new", json!({"preset": "jobs"}))];
+    assert_eq!([machines.shard_of("old"), machines.shard_of("new")], [0, 1]);
+    topics.iter().for_each(|topic| topic.fill(20));
+
+    let mut held: Vec<Value> = Vec::new();
+    for _ in 0..4 {
+        let running = |topic: &str| held.iter().filter(|job| job["topic"] == topic).count();
+        let terms =
+            json!({"topics": ["old", "new"], "max": 2, "running": {"old": running("old"), "new": running("new")}});
+        held.extend_from_slice(work(&api, json!({"receive": terms}))["messages"].as_array().unwrap());
+    }
+    for topic in &topics {
+        assert_eq!(
+            topic.get("/groups/default").json()["in_flight"],
+            4,
+            "each shard fills half of the slots, and no more"
+        );
+    }
+
+    machines.kill(&[3, 4]);
+    let acks: Vec<_> = held.iter().map(|job| item(job, "ack", json!({}))).collect();
+    let response = work(&api, json!({"settle": acks}));
+    for (job, result) in held.iter().zip(response["results"].as_array().unwrap()) {
+        assert_eq!(result["status"] == 204, job["topic"] == "old", "{result}");
+    }
+    for _ in 0..8 {
+        assert_eq!(column(&json!(receive(&api, &["old", "new"], 2)), "topic"), json!(["old", "old"]));
+    }
+
+    machines.restart(3);
+    wait_for(LONG, || receive(&api, &["old", "new"], 2).pop().filter(|job| job["topic"] == "new"));
 }
 
 #[test]

@@ -11,7 +11,7 @@ mod consume;
 mod failures;
 mod findings;
 mod groups;
-mod jobs;
+pub(crate) mod jobs;
 mod links;
 mod listeners;
 mod narad;

@@ -18,6 +18,7 @@ pub(super) fn add(
 ) -> Result<(), LedgerError> {
     let view = &mut response.view;
     let mut attempts = 0;
+    let mut released_at = None;
     let mut end = None;
 
     let events = events(ledger, Seq::new(view.sequence), through)?;
@@ -27,7 +28,15 @@ pub(super) fn add(
             LedgerKind::LeaseEnded(cause) if cause.counts() => {
                 view.last_error = Some(if event.detail.is_empty() { cause.word().to_owned() } else { event.detail });
             }
-            LedgerKind::LeaseEnded(_) => attempts = event.attempt.get().saturating_sub(1),
+            LedgerKind::LeaseEnded(_) => {
+                attempts = event.attempt.get().saturating_sub(1);
+                released_at = Some(event.commit_index);
+            }
+            LedgerKind::Dropped(DropReason::Canceled) if released_at == Some(event.commit_index) => {
+                // The job was canceled while it ran, so that run is its last attempt.
+                attempts += 1;
+                end = Some(event);
+            }
             LedgerKind::Acked | LedgerKind::Dead(_) | LedgerKind::Dropped(_) => end = Some(event),
             LedgerKind::Redriven | LedgerKind::Replayed => {
                 attempts = 0;

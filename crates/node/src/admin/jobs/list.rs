@@ -2,6 +2,7 @@
 
 use mortarmq_calls::{Failure, JobAddress, JobFilter, JobPositions, QueryResponse};
 use mortarmq_delivery::{DropReason, GroupPartition, JobState as DeliveryState, JobStatus, MessageIndex as _, Phase};
+use mortarmq_shard::Group;
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::state::PartitionState;
 use mortarmq_types::{Partition, Seq, TopicTime};
@@ -155,9 +156,11 @@ pub(crate) fn maybe_canceled(
     let group = job.group(state).map(|id| &state.groups[&id]);
 
     let found = jobs.iter().copied().filter(|&(partition, seq)| {
-        let status = state.job(job.topic, &job.group, partition, seq, base.time());
-        status.is_ok_and(|status| status.state == DeliveryState::Settled)
-            && group.is_some_and(|group| group.partitions[partition.index()].dropped_by(DropReason::Canceled) > 0)
+        let has_canceled = |group: &Group| group.partitions[partition.index()].dropped_by(DropReason::Canceled) > 0;
+        state.job(job.topic, &job.group, partition, seq, base.time()).is_ok_and(|status| {
+            status.state == DeliveryState::Canceled
+                || (status.state == DeliveryState::Settled && group.is_some_and(has_canceled))
+        })
     });
     let found = found.collect();
     Ok(QueryResponse::JobPositions(JobPositions { topic: job.topic, group: job.group, found, next: None }))

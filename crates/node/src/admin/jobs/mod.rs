@@ -11,17 +11,18 @@ mod waiters;
 
 use mortarmq_admin_api::JobState;
 use mortarmq_calls::refusal::{failure, unknown_topic};
-use mortarmq_calls::{Failure, JobAddress, JobChange, JobResponse, JobSummary, QueryResponse};
+use mortarmq_calls::{Failure, JobAddress, JobChange, JobPositions, JobResponse, JobSummary, QueryResponse};
 use mortarmq_delivery::{DropReason, JobState as DeliveryState, JobStatus};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, State};
-use mortarmq_types::{ClusterTime, GroupId, KeyHash, Seq};
+use mortarmq_types::{ClusterTime, GroupId, KeyHash, Partition, Seq};
 use mortarmq_wire::ErrorCode;
 
 pub(crate) use self::dead::DeadJobs;
 pub(crate) use self::list::{PendingList, maybe_canceled};
 pub(crate) use self::view::due_at_ms;
 pub(crate) use self::waiters::JobWaiters;
+use self::waiters::{Awaited, Waiter};
 use crate::admin::Admin;
 use crate::admin::operations::unknown_group;
 use crate::admin::queries::{PEEK_MAX, Requester, check_message};
@@ -157,11 +158,8 @@ impl Admin {
         let state = engine.base.state();
         let job = Job::resolve(state, address)?;
         let status = job.status(state, engine.base.time())?;
-        if timing != Timing::Now
-            && status.state != DeliveryState::Settled
-            && requester.freshness == Freshness::Confirmed
-        {
-            self.waiters.add(requester.query_id, address, &job, job.group(state));
+        if timing != Timing::Now && !status.state.has_ended() && requester.freshness == Freshness::Confirmed {
+            self.waiters.add(requester.query_id, address, &job, job.group(state), Awaited::Status);
             return Ok(());
         }
 
@@ -175,11 +173,41 @@ impl Admin {
         Ok(())
     }
 
+    /// Responds with those of some jobs that have ended or are unknown. With `waits`, it does so only once there is one.
+    pub(crate) fn query_ended_jobs(
+        &mut self,
+        base: &mut Base,
+        requester: Requester,
+        of: &JobAddress,
+        jobs: Vec<(Partition, Seq)>,
+        waits: bool,
+    ) -> Result<(), Failure> {
+        let (state, now) = (base.state(), base.time());
+        let job = Job::resolve(state, of)?;
+        let is_open = |(partition, seq)| {
+            state.job(job.topic, &job.group, partition, seq, now).is_ok_and(|status| !status.state.has_ended())
+        };
+
+        let found: Vec<_> = jobs.iter().copied().filter(|at| !is_open(*at)).collect();
+        let Requester { query_id, position, freshness } = requester;
+        if found.is_empty() && waits && freshness == Freshness::Confirmed {
+            self.waiters.add(query_id, of, &job, job.group(state), Awaited::AnyOf(jobs));
+        } else {
+            let response = JobPositions { topic: job.topic, group: job.group, found, next: None };
+            base.reply_with(query_id, position, freshness, Ok(response.into()));
+        }
+        Ok(())
+    }
+
     /// Runs the queries again whose jobs may have ended. Call it once the ledger events of the applied batches are queued.
     pub(crate) fn serve_woken(&mut self, engine: &mut Engine, consumers: &Consumers) {
-        while let Some((query_id, address)) = self.waiters.poll_woken() {
+        while let Some((query_id, Waiter { address, awaited, .. })) = self.waiters.poll_woken() {
             let requester = Requester { query_id, position: engine.base.position(), freshness: Freshness::Confirmed };
-            if let Err(failure) = self.query_job(engine, consumers, requester, &address, Timing::Woken) {
+            let result = match awaited {
+                Awaited::Status => self.query_job(engine, consumers, requester, &address, Timing::Woken),
+                Awaited::AnyOf(jobs) => self.query_ended_jobs(&mut engine.base, requester, &address, jobs, true),
+            };
+            if let Err(failure) = result {
                 engine.base.reply(query_id, Err(failure));
             }
         }
@@ -204,7 +232,10 @@ impl Admin {
         response.warnings.extend(view::scope_warning(engine.base.state(), &job, &response.view));
 
         let mut needs_read = has_history(status);
-        if code == JobCode::Done && action == JobAction::Cancel {
+        if status.state == DeliveryState::Canceled {
+            // The ledger has no event for it until its lease ends.
+            self.waiters.wake_jobs(job.topic, job.partition, job.seq..job.seq.next());
+        } else if code == JobCode::Done && matches!(action, JobAction::Cancel | JobAction::CancelRunning) {
             history::set_dropped(&mut response.view, DropReason::Canceled);
             needs_read = attempts > 0;
         }
@@ -289,7 +320,7 @@ pub(crate) fn job_change(base: &Base, change: &JobChange) -> Result<(Command, Ch
 
 /// Whether a job is settled or has failed, so that the ledger knows more than the state.
 fn has_history(status: JobStatus) -> bool {
-    status.state == DeliveryState::Settled || status.attempts > u32::from(status.state == DeliveryState::Leased)
+    status.state == DeliveryState::Settled || status.attempts > u32::from(view::is_held(status))
 }
 
 fn group_required(cause: &str) -> Failure {

@@ -2,7 +2,7 @@
 
 use mortarmq_admin_api::{JobState, JobView, TraceStanding, WaitView, WorkerName};
 use mortarmq_calls::JobResponse;
-use mortarmq_delivery::{FairRules, JobState as DeliveryState, JobStatus, MessageIndex as _, Order};
+use mortarmq_delivery::{DropReason, FairRules, JobState as DeliveryState, JobStatus, MessageIndex as _, Order};
 use mortarmq_shard::State;
 use mortarmq_types::{KeyHash, TopicIncarnation};
 
@@ -30,7 +30,8 @@ pub(super) fn describe(engine: &Engine, consumers: &Consumers, job: &Job, status
         due_at_ms: due_at_ms(state, job.topic, status),
         due_in_ms: due.map(|due| due.since_ms(now)),
         attempts: status.attempts,
-        worker: worker(state, consumers, job).filter(|_| status.state == DeliveryState::Leased),
+        worker: worker(state, consumers, job).filter(|_| is_held(status)),
+        cause: (status.state == DeliveryState::Canceled).then(|| DropReason::Canceled.word().to_owned()),
         others: others(engine, job),
         ..JobView::default()
     };
@@ -39,7 +40,7 @@ pub(super) fn describe(engine: &Engine, consumers: &Consumers, job: &Job, status
     }
 
     let mut warnings = Vec::new();
-    let is_waiting = !matches!(status.state, DeliveryState::Leased | DeliveryState::Settled);
+    let is_waiting = status.state != DeliveryState::Leased && !status.state.has_ended();
     if is_waiting && clock.timer(status.expires_at).is_some_and(|end| end <= due.unwrap_or(now)) {
         warnings.push("the job's TTL ends before it can run, so it will be dropped".to_owned());
     }
@@ -47,6 +48,11 @@ pub(super) fn describe(engine: &Engine, consumers: &Consumers, job: &Job, status
     let own = job.group(state).map(|id| &state.groups[&id].partitions[job.partition.index()]);
     let redriven_from = own.and_then(|own| own.source_of(job.seq));
     JobResponse { view, is_conflict: false, warnings, result: None, redriven_from }
+}
+
+/// Whether a consumer holds a job's lease.
+pub(super) const fn is_held(status: JobStatus) -> bool {
+    matches!(status.state, DeliveryState::Leased | DeliveryState::Canceled)
 }
 
 /// Sets the reason why a job waits, unless its `current` state is no longer that of the view.
@@ -58,7 +64,7 @@ pub(super) fn explain(
     key: KeyHash,
     view: &mut JobView,
 ) {
-    if current.state == DeliveryState::Settled || api_state(current.state) != view.state {
+    if current.state.has_ended() || api_state(current.state) != view.state {
         return;
     }
 
@@ -179,6 +185,7 @@ pub(super) const fn api_state(state: DeliveryState) -> JobState {
         DeliveryState::Ready => JobState::Pending,
         DeliveryState::Delayed | DeliveryState::Retrying => JobState::Scheduled,
         DeliveryState::Leased => JobState::Leased,
+        DeliveryState::Canceled => JobState::Canceled,
         DeliveryState::Unreadable => JobState::Unreadable,
         DeliveryState::Settled => JobState::Settled,
     }

@@ -1,13 +1,13 @@
 //! The queries that wait on the leader until a job has ended.
 //!
-//! A waiter costs nothing until a commit may have ended its job. It is then woken, and its query runs again. Waits are not replicated:
-//! after a change of leader, each origin sends its queries again.
+//! A waiter costs nothing until a commit may have ended one of its jobs. It is then woken, and its query runs again. Waits are not
+//! replicated: after a change of leader, each origin sends its queries again.
 //!
 //! # Invariants
-//! 1. A query that waits is in both maps. A woken one is in neither.
+//! 1. `by_message` has exactly the jobs of the queries in `waiting`.
 
-use std::collections::BTreeMap;
-use std::ops::RangeBounds;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Range, RangeBounds};
 
 use mortarmq_calls::JobAddress;
 use mortarmq_shard::effect::LedgerEffect;
@@ -15,31 +15,59 @@ use mortarmq_types::{GroupId, Partition, Seq, TopicIncarnation};
 
 use crate::write::waiter::Job;
 
-/// The waiting queries.
+/// The waiting queries, by their ids.
 #[derive(Debug, Default)]
 pub(crate) struct JobWaiters {
-    by_message: BTreeMap<Key, Waiter>,
-    by_query: BTreeMap<u64, Key>,
-    woken: BTreeMap<u64, JobAddress>,
+    waiting: BTreeMap<u64, Waiter>,
+    by_message: BTreeSet<Key>,
+    woken: BTreeMap<u64, Waiter>,
 }
 
 /// A message, and the id of a query that waits for it.
 type Key = (TopicIncarnation, Partition, Seq, u64);
 
+/// A query that waits.
 #[derive(Debug)]
-struct Waiter {
-    address: JobAddress,
+pub(super) struct Waiter {
+    pub(super) address: JobAddress,
+    pub(super) awaited: Awaited,
+    topic: TopicIncarnation,
     group: Option<GroupId>,
 }
 
+/// What a query waits for.
+#[derive(Debug)]
+pub(super) enum Awaited {
+    /// The final status of the job at its address.
+    Status,
+    /// The end of any of these jobs, which have the topic and group of its address.
+    AnyOf(Vec<(Partition, Seq)>),
+}
+
+impl Waiter {
+    fn keys(&self, query: u64) -> Vec<Key> {
+        match &self.awaited {
+            Awaited::Status => vec![(self.topic, self.address.partition, self.address.seq, query)],
+            Awaited::AnyOf(jobs) => jobs.iter().map(|(partition, seq)| (self.topic, *partition, *seq, query)).collect(),
+        }
+    }
+}
+
 impl JobWaiters {
-    pub(super) fn add(&mut self, query: u64, address: &JobAddress, job: &Job, group: Option<GroupId>) {
-        let key = (job.topic, job.partition, job.seq, query);
+    pub(super) fn add(
+        &mut self,
+        query: u64,
+        address: &JobAddress,
+        job: &Job,
+        group: Option<GroupId>,
+        awaited: Awaited,
+    ) {
         // The name may pass to another topic during the wait.
         let address = JobAddress { incarnation: Some(job.topic), ..address.clone() };
+        let waiter = Waiter { address, awaited, topic: job.topic, group };
 
-        assert!(self.by_query.insert(query, key).is_none(), "invariant 1: query {query} waits twice");
-        self.by_message.insert(key, Waiter { address, group });
+        self.by_message.extend(waiter.keys(query));
+        assert!(self.waiting.insert(query, waiter).is_none(), "invariant 1: query {query} waits twice");
     }
 
     /// Wakes the waiters of the messages that an event settles.
@@ -51,41 +79,56 @@ impl JobWaiters {
         }
 
         let end = Seq::new(event.first_seq.get().saturating_add(event.count.into()));
-        self.wake((topic, partition, event.first_seq, 0)..(topic, partition, end, 0), |_| true);
+        self.wake_jobs(topic, partition, event.first_seq..end);
+    }
+
+    pub(super) fn wake_jobs(&mut self, topic: TopicIncarnation, partition: Partition, seqs: Range<Seq>) {
+        self.wake_range((topic, partition, seqs.start, 0)..(topic, partition, seqs.end, 0));
     }
 
     /// Wakes the waiters of a topic that was trimmed, deleted or moved.
     pub(crate) fn wake_topic(&mut self, topic: TopicIncarnation) {
-        self.wake((topic, Partition::ZERO, Seq::ZERO, 0)..=(topic, Partition::MAX, Seq::MAX, u64::MAX), |_| true);
+        self.wake_range((topic, Partition::ZERO, Seq::ZERO, 0)..=(topic, Partition::MAX, Seq::MAX, u64::MAX));
     }
 
     /// Wakes the waiters of a group that was deleted.
     pub(crate) fn wake_group(&mut self, group: GroupId) {
-        self.wake(.., |waiter| waiter.group == Some(group));
+        let queries = self.waiting.iter().filter(|(_, waiter)| waiter.group == Some(group)).map(|(query, _)| *query);
+        self.wake(queries.collect());
     }
 
     /// The next query to run again.
-    pub(super) fn poll_woken(&mut self) -> Option<(u64, JobAddress)> {
+    pub(super) fn poll_woken(&mut self) -> Option<(u64, Waiter)> {
         self.woken.pop_first()
     }
 
     pub(crate) fn forget(&mut self, query: u64) {
-        if let Some(key) = self.by_query.remove(&query) {
-            self.by_message.remove(&key);
-        }
+        self.remove(query);
         self.woken.remove(&query);
     }
 
     /// Removes all queries, and returns their ids.
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = u64> + use<> {
-        let Self { by_query, woken, .. } = std::mem::take(self);
-        by_query.into_keys().chain(woken.into_keys())
+        let Self { waiting, woken, .. } = std::mem::take(self);
+        waiting.into_keys().chain(woken.into_keys())
     }
 
-    fn wake(&mut self, keys: impl RangeBounds<Key>, is_affected: impl Fn(&Waiter) -> bool) {
-        for ((.., query), waiter) in self.by_message.extract_if(keys, |_, waiter| is_affected(waiter)) {
-            assert!(self.by_query.remove(&query).is_some(), "invariant 1: query {query} is in one map only");
-            self.woken.insert(query, waiter.address);
+    fn wake_range(&mut self, keys: impl RangeBounds<Key>) {
+        self.wake(self.by_message.range(keys).map(|(.., query)| *query).collect());
+    }
+
+    fn wake(&mut self, queries: BTreeSet<u64>) {
+        for query in queries {
+            let waiter = self.remove(query).expect("invariant 1: an indexed query waits");
+            self.woken.insert(query, waiter);
         }
+    }
+
+    fn remove(&mut self, query: u64) -> Option<Waiter> {
+        let waiter = self.waiting.remove(&query)?;
+        for key in waiter.keys(query) {
+            self.by_message.remove(&key);
+        }
+        Some(waiter)
     }
 }

@@ -47,6 +47,10 @@ pub(super) struct Rotation {
     members_first: bool,
     /// Whether the last round of a limited group has leased nothing so far.
     is_unserved: bool,
+    /// The number of rounds for which the group was woken.
+    pub(super) wakes: u64,
+    /// The number of the last choice among several topics that fell on this group.
+    pub(super) chosen_at: u64,
 }
 
 /// The scheduling of one group in one batch.
@@ -94,12 +98,13 @@ impl Consumers {
             // The ledger events of new leases would have to wait in memory too.
             return;
         }
+        let mut total = self.add_choices(engine).min(DELIVERS_MAX / 2);
         let dispatch = self.dispatch_mut();
         let mut groups = std::mem::take(&mut dispatch.woken);
         let mut groups = groups.split_off(&dispatch.first_group).into_iter().chain(groups).peekable();
-        let mut total = 0;
         while let Some(id) = groups.next_if(|_| total < DELIVERS_MAX && !engine.writes.batch().is_full()) {
             self.keep_wakeup(id);
+            self.rotations.entry(id).and_modify(|rotation| rotation.wakes += 1);
             total += self.add_round(engine, id);
         }
         // The remaining groups go first next time, so that busy ones cannot starve them.
@@ -109,7 +114,7 @@ impl Consumers {
 
     /// Adds the commands of one group, and returns how many. Leftover messages are scheduled later: every `Deliver` that makes
     /// progress wakes its group when it is applied.
-    fn add_round(&mut self, engine: &mut Engine, id: GroupId) -> usize {
+    pub(super) fn add_round(&mut self, engine: &mut Engine, id: GroupId) -> usize {
         let min_receivers = self.dispatch_mut().widened.remove(&id).unwrap_or(0);
         let Some(group) = engine.base.state().groups.get(&id) else { return 0 };
         let is_exclusive = group.assignment.is_some();

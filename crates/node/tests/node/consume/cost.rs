@@ -100,6 +100,7 @@ impl Group {
             keeps_order: true,
             style: LeaseStyle::Plain,
             worker: None,
+            among: Vec::new(),
         };
         self.rig.node.handle_call(self.rig.now, self.last_id.into(), Call::Receive(receive));
         self.rig.pump().expect("no crash");

@@ -1,5 +1,6 @@
 //! Tests of consumers and delivery.
 
+mod choice;
 mod cost;
 mod delay;
 mod eviction;

@@ -82,6 +82,7 @@ fn receive(rig: &mut Rig, topic: TopicIncarnation, wait_ms: u64) {
         style: LeaseStyle::Plain,
         keeps_order: false,
         worker: None,
+        among: Vec::new(),
     };
     rig.node.handle_call(rig.now, 1, Call::Receive(receive));
     rig.pump().expect("no crash");

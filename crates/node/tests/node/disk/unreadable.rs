@@ -171,6 +171,7 @@ fn begin_receive(rig: &mut Rig, topic: TopicIncarnation, style: LeaseStyle) {
         keeps_order: false,
         style,
         worker: None,
+        among: Vec::new(),
     };
     rig.node.handle_call(rig.now, 1, Call::Receive(receive));
     rig.pump().expect("no crash");

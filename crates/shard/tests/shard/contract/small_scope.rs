@@ -563,6 +563,7 @@ impl Witness {
             SettleCode::Done | SettleCode::Again => _ = self.broken.insert("P6 settled is final"),
             SettleCode::Stale => world.meet("a settle of an older delivery"),
             SettleCode::Unknown => world.meet("a settle that comes too late"),
+            SettleCode::Canceled => unreachable!("these histories cancel no leased message"),
         }
     }
 

@@ -78,10 +78,14 @@ impl World {
             keeps_order: false,
             style: LeaseStyle::Plain,
             worker: None,
+            among: Vec::new(),
         };
         let is_abandoned = rng.below(1000) < self.settings.abandon_permille && !self.is_healing;
         let abandon_us = self.now_us + rng.below(1 + self.settings.sync_us * 4 + self.settings.peer_us * 4);
-        let receive = consumer.restyle(receive, self.settings.visibility_percent, sent);
+        let mut receive = consumer.restyle(receive, self.settings.visibility_percent, sent);
+        self.widen(number, &mut receive);
+
+        let consumer = &mut self.consumers[number];
         consumer.calls.get_or_insert_default().lease_ms = receive.lease_ms;
         consumer.calls.get_or_insert_default().is_pinned = receive.partition.is_some();
         let id = self.call(Caller::Client(Client::Consumer(number)), Call::Receive(receive));
@@ -143,7 +147,9 @@ impl World {
         let repeat_us = if is_empty || self.is_healing { None } else { self.consumers[number].plan_repeat() };
         let pause_us = match replied.reply.result {
             Ok(CallResponse::Received(received)) => {
-                self.received(number, &received, replied.sent_at, replied.took_ms, replied.served_us);
+                if let Some(recipient) = self.recipient(number, &received) {
+                    self.received(recipient, &received, replied.sent_at, replied.took_ms, replied.served_us);
+                }
                 if received.messages.is_empty() { 20_000 } else { 500 }
             }
             Ok(other) => return self.fail(format!("unexpected response to a receive: {other:?}")),
@@ -225,6 +231,7 @@ impl World {
                 Settlement::Done | Settlement::Retried | Settlement::Duplicate => SettleCode::Done,
                 Settlement::Foreign => return self.fail("P6: a receipt of this cluster is rejected".to_owned()),
                 Settlement::Gone => SettleCode::Stale,
+                Settlement::Canceled => SettleCode::Canceled,
                 Settlement::Unknown if may_be_retried => {
                     self.tally.reach("settle outcome unknown after a retry");
                     continue;

@@ -244,6 +244,9 @@ impl World {
                 let life = self.era();
                 for (said, code) in all.into_iter().zip(codes) {
                     let outcome = if code == SettleCode::Done { Outcome::Ok } else { Outcome::Refused };
+                    if code == SettleCode::Canceled {
+                        self.check_canceled(&said.held);
+                    }
                     self.record_settle(number, &said, Some(position), outcome, Some(self.now_ns()));
                     self.note_settled(&said, outcome, life);
                     self.expect_lease_over(number, &said, outcome);
@@ -268,6 +271,13 @@ impl World {
             }
             Ok(other) => self.fail(format!("unexpected response to {} settles: {other:?}", all.len())),
             Err(failure) => self.settle_refused(number, all, &failure),
+        }
+    }
+
+    fn check_canceled(&mut self, held: &Held) {
+        self.tally.reach("running job canceled");
+        if !self.jobs.may_be_stopped(held.topic, held.partition, held.seq) {
+            self.fail(format!("P4: message {} is reported as canceled, but nobody has canceled it", held.message));
         }
     }
 
@@ -299,6 +309,7 @@ impl World {
         let left_us = until_us.saturating_sub(served_us);
         if left_us > 0
             && !self.may_be_acked(&said.held)
+            && !self.jobs.may_be_stopped(said.held.topic, said.held.partition, said.held.seq)
             && !self.operator.may_move(self.consumers[number].topic, said.held.received_us)
         {
             let id = said.delivery_id;

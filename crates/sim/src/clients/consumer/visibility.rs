@@ -127,7 +127,7 @@ impl World {
             let least = lease_time.after_ms(receive.lease_ms.map_or(planned_ms, u64::from));
             let entry = group.partitions.get(held.partition.index()).and_then(|found| found.lease_of(held.seq));
             let lease = entry.and_then(|entry| entry.lease()).filter(|lease| lease.delivery_id == delivery.delivery_id);
-            lease.is_some_and(|lease| lease.is_repeatable && lease.deadline < least)
+            lease.is_some_and(|lease| lease.is_repeatable() && lease.deadline < least)
         });
         // The node that applied the repeat may have crashed since.
         if is_too_short && self.newest_state().is_some_and(|state| state.commit_index >= self.told().1) {

@@ -88,6 +88,7 @@ impl World {
             keeps_order: false,
             style: LeaseStyle::Plain,
             worker: None,
+            among: Vec::new(),
         };
         let second = Receive { holder: self.calls.new_holder(), ..receive.clone() };
         for receive in [receive, second] {

@@ -3,7 +3,7 @@
 
 use mortarmq_node::{CallReply, CallResponse, Delivery, Now, ReadJob, Receive, TICK_MS};
 use mortarmq_shard::{Group, LeaseStyle, State};
-use mortarmq_types::{Cause, Position, Seq};
+use mortarmq_types::{Cause, Position, Seq, TopicIncarnation};
 
 use super::Open;
 use crate::world::World;
@@ -46,7 +46,11 @@ impl World {
         if messages.len() > receive.max_messages as usize || messages.iter().any(is_elsewhere) {
             return Some(format!("a receive got messages outside its terms: {receive:?}"));
         }
-        let plan = self.topics.incarnation(receive.group.topic).map(|known| self.topics.get(known.topic));
+        let chosen = messages.first().map_or(receive.group.topic, |found| found.topic);
+        if messages.iter().any(|found| found.topic != chosen) || !topics_of(receive).any(|topic| topic == chosen) {
+            return Some(format!("a receive got messages of other topics than one of its own: {receive:?}"));
+        }
+        let plan = self.topics.incarnation(chosen).map(|known| self.topics.get(known.topic));
         if plan.is_some_and(|plan| plan.has_priorities)
             && !messages.iter().rev().is_sorted_by_key(|found| found.partition)
         {
@@ -64,14 +68,14 @@ impl World {
         }
         self.tally.reach_times("receive checked for an available message", u64::from(!open.available.is_empty()));
         let state = self.newest_state().filter(|state| state.commit_index >= reply.position.commit_index)?;
-        let group = group_of(state, receive)?;
+        let groups = topics_of(receive).filter_map(|topic| group_in(state, topic, receive));
         // An abandoned repeat may lease messages to the same holder while this call is open.
         let is_own = |granted_at: Position| {
             receive.style != LeaseStyle::Repeatable
                 || granted_at.commit_index <= open.began_commit
                 || messages.iter().any(|found| found.position == granted_at)
         };
-        let leases = group.partitions.made().flat_map(|(_, partition)| {
+        let leases = groups.flat_map(|group| group.partitions.made()).flat_map(|(_, partition)| {
             let leases = partition.held_by(receive.holder).filter_map(|(_, entry)| entry.lease());
             leases.map(|lease| (lease.delivery_id, is_own(partition.granted(&lease).granted_at)))
         });
@@ -157,7 +161,17 @@ impl World {
 }
 
 fn group_of<'a>(state: &'a State, receive: &Receive) -> Option<&'a Group> {
-    state.groups.get(state.topics.get(&receive.group.topic)?.groups.get(&receive.group.name)?)
+    group_in(state, receive.group.topic, receive)
+}
+
+fn group_in<'a>(state: &'a State, topic: TopicIncarnation, receive: &Receive) -> Option<&'a Group> {
+    state.groups.get(state.topics.get(&topic)?.groups.get(&receive.group.name)?)
+}
+
+/// The topics that a receive may lease from.
+fn topics_of(receive: &Receive) -> impl Iterator<Item = TopicIncarnation> {
+    let only = receive.among.is_empty().then_some(receive.group.topic);
+    receive.among.iter().map(|candidate| candidate.topic).chain(only)
 }
 
 /// A leader gives up on messages that it could not lease within a second after the wait, as on a slow disk.

@@ -55,6 +55,7 @@ impl Cluster {
             keeps_order: false,
             style: LeaseStyle::Plain,
             worker: Some(Box::default()),
+            among: Vec::new(),
         };
         self.sim.call(node, Call::Receive(receive))
     }

@@ -46,6 +46,7 @@ fn lease(fleet: &mut Fleet, topic: TopicIncarnation) -> Call {
         keeps_order: false,
         style: LeaseStyle::Plain,
         worker: None,
+        among: Vec::new(),
     };
     let Ok(CallResponse::Received(received)) = fleet.ask(0, Call::Receive(receive)) else { panic!("no lease") };
     Call::Settle {

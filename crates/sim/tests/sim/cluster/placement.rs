@@ -254,6 +254,7 @@ impl Client {
             keeps_order: false,
             style: LeaseStyle::Plain,
             worker: None,
+            among: Vec::new(),
         };
 
         self.record(format!("receive {name}"), &Call::Receive(receive), |client, response| {

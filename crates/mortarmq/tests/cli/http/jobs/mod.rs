@@ -5,6 +5,9 @@ mod failover;
 mod ids;
 mod lists;
 mod results;
+mod running;
+mod statuses;
+pub(crate) mod work;
 
 use std::time::{Instant, SystemTime};
 

@@ -1,23 +1,27 @@
 //! Waiting receives: the leader parks each one until a `Take` leases messages to it or its wait ends.
 //!
-//! Receives are indexed by group and by deadline, so no event visits those of other groups. A group gets only as many `Take`
-//! commands as it has messages for.
+//! A group gets only as many `Take` commands as it has messages for. `waits` indexes the receives, and `choice` adds those that name
+//! several topics.
 //!
 //! # Invariants
-//! 1. A receive is in its group's queue exactly while no command is in flight for it.
-//! 2. An empty reply rests on a read index, or on a command, that is later than the receive's arrival.
+//! 1. An empty reply rests on a read index, or on a command, that is later than the receive's arrival.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod choice;
+mod waits;
+
+use std::collections::BTreeMap;
 
 use mortarmq_calls::refusal::{check_partition, failure};
-use mortarmq_calls::{Failure, Receive};
+use mortarmq_calls::{Failure, Receive, Received};
 use mortarmq_shard::command::{Deliver, STEPS_MAX};
 use mortarmq_shard::{
     Command, CreateGroup, DeliverEffect, Grant, IndexRange, LeaseStyle, Outcome, Refusal, Rule, Setting, StartPolicy,
-    Take,
+    State, Take, Topic,
 };
-use mortarmq_types::{CommitIndex, GroupId, MemberId, MonotonicTime, Partition, TopicIncarnation};
+use mortarmq_types::{CommitIndex, GroupId, Partition, TopicIncarnation};
 
+pub(crate) use self::waits::Takes;
+use self::waits::{QueueKey, Wait};
 use crate::api::address::Address;
 use crate::api::config::Now;
 use crate::base::Base;
@@ -31,149 +35,13 @@ use crate::read::index_ranges::RangeRequest;
 use crate::read::read_index::PendingQuery;
 use crate::write::waiter::WaiterKind;
 
-/// The receives that wait at the leader, by the slot of their call. Slots ascend in order of arrival.
-#[derive(Debug, Default)]
-pub(crate) struct Takes {
-    waits: BTreeMap<u64, Wait>,
-    queued: BTreeSet<(QueueKey, u64)>,
-    /// The slots of the repeatable receives in `waits`, by holder.
-    repeatable: BTreeSet<(MemberId, u64)>,
-    /// The number of messages that commands in flight are expected to lease.
-    reserved: BTreeMap<QueueKey, u64>,
-    /// Receives whose leased messages are being read. They wait again if none can be sent.
-    sending: BTreeMap<u64, Wait>,
-    deadlines: BTreeSet<(MonotonicTime, u64)>,
-    /// Receives whose wait is over, and whether to check them again.
-    overdue: BTreeSet<u64>,
-    is_check_due: bool,
-    /// The leases of the batch that is being applied, until the outcomes of their commands are handled.
-    granted: BTreeMap<CommitIndex, Vec<DeliverEffect>>,
-}
-
-/// The queue in which a receive waits: its group, and its partition or [`Partition::ANY`].
-type QueueKey = (GroupId, Partition);
-
-#[derive(Debug)]
-struct Wait {
-    receive: Receive,
-    /// The group is 0 until it is created.
-    queue: QueueKey,
-    deadline: Deadline,
-    /// The number of messages that its command in flight is expected to lease.
-    proposed: Option<u64>,
-}
-
-impl Takes {
-    pub(super) fn next_deadline(&self) -> Option<MonotonicTime> {
-        self.deadlines.first().map(|(deadline, _)| *deadline)
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.waits.len()
-    }
-
-    /// The first queued receive of a group, in this queue or a later one.
-    fn first_from(&self, queue: QueueKey) -> Option<(QueueKey, u64)> {
-        self.queued.range((queue, 0)..).next().copied().filter(|((group, _), _)| *group == queue.0)
-    }
-
-    /// The queued receives that repeat this one. Its client may have given up on it and wait for them instead.
-    fn repeats_of(&self, wait: &Wait) -> Vec<u64> {
-        if wait.receive.style != LeaseStyle::Repeatable {
-            return Vec::new();
-        }
-        let holder = wait.receive.holder;
-        let slots = self.repeatable.range((holder, 0)..=(holder, u64::MAX)).map(|(_, slot)| *slot);
-        slots.filter(|slot| self.queued.contains(&(wait.queue, *slot))).collect()
-    }
-
-    /// The oldest receive of a queue.
-    fn first_in(&self, queue: QueueKey) -> Option<u64> {
-        self.queued.range((queue, 0)..=(queue, u64::MAX)).next().map(|(_, slot)| *slot)
-    }
-
-    pub(super) fn has_queued(&self, group: GroupId) -> bool {
-        self.first_from((group, Partition::ZERO)).is_some()
-    }
-
-    /// Whether a command in flight is expected to lease messages of a group.
-    pub(super) fn has_reserved(&self, group: GroupId) -> bool {
-        self.reserved.range((group, Partition::ZERO)..=(group, Partition::ANY)).next().is_some()
-    }
-
-    /// The queue of each parked receive.
-    pub(super) fn queues(&self) -> impl Iterator<Item = QueueKey> {
-        self.waits.values().map(|wait| wait.queue)
-    }
-
-    pub(super) fn queued_in(&self, group: GroupId) -> impl Iterator<Item = &Receive> {
-        let queued = self.queued.range(((group, Partition::ZERO), 0)..=((group, Partition::ANY), u64::MAX));
-        queued.map(|(_, slot)| &self.waits[slot].receive)
-    }
-
-    /// Forgets the receives of a group whose messages are being read, and returns their slots.
-    pub(super) fn stop_sending(&mut self, group: GroupId) -> Vec<u64> {
-        self.sending.extract_if(.., |_, wait| wait.queue.0 == group).map(|(slot, _)| slot).collect()
-    }
-
-    pub(super) fn keep_granted(&mut self, deliver: DeliverEffect) {
-        self.granted.entry(deliver.commit_index).or_default().push(deliver);
-    }
-
-    /// Leases that are still here belong to calls that timed out. Their retries collect them.
-    pub(super) fn batch_applied(&mut self) {
-        self.granted.clear();
-        self.is_check_due = true;
-    }
-
-    /// Records that a receive's command is no longer in flight.
-    fn clear_in_flight(&mut self, slot: u64) -> Option<&mut Wait> {
-        let wait = self.waits.get_mut(&slot)?;
-        if let Some(count) = wait.proposed.take()
-            && let Some(reserved) = self.reserved.get_mut(&wait.queue)
-        {
-            *reserved -= count;
-            if *reserved == 0 {
-                self.reserved.remove(&wait.queue);
-            }
-        }
-        Some(wait)
-    }
-
-    fn requeue(&mut self, slot: u64) {
-        if let Some(queue) = self.clear_in_flight(slot).map(|wait| wait.queue) {
-            self.queued.insert((queue, slot));
-            self.is_check_due = true;
-        }
-    }
-
-    fn insert(&mut self, slot: u64, wait: Wait) {
-        if wait.receive.style == LeaseStyle::Repeatable {
-            self.repeatable.insert((wait.receive.holder, slot));
-        }
-        self.waits.insert(slot, wait);
-    }
-
-    fn remove(&mut self, slot: u64) -> Option<Wait> {
-        self.clear_in_flight(slot);
-        let wait = self.waits.remove(&slot)?;
-        self.queued.remove(&(wait.queue, slot));
-        self.deadlines.remove(&(wait.deadline.at, slot));
-        self.overdue.remove(&slot);
-        self.repeatable.remove(&(wait.receive.holder, slot));
-        Some(wait)
-    }
-
-    pub(super) fn check(&self) {
-        let idle = self.waits.iter().filter(|(_, wait)| wait.proposed.is_none());
-        let idle: BTreeSet<_> = idle.map(|(slot, wait)| (wait.queue, *slot)).collect();
-        assert_eq!(self.queued, idle, "invariant 1");
-    }
-}
-
 impl Consumers {
     /// Parks a receive on a leader that is ready.
     pub(crate) fn admit_take(&mut self, engine: &mut Engine, now: Now, slot: u64, receive: Receive, is_retry: bool) {
+        if !receive.among.is_empty() {
+            return self.admit_choice(engine, now, slot, receive, is_retry);
+        }
+
         let state = engine.base.state();
         let Some(topic) = state.topics.get(&receive.group.topic) else {
             return engine.fail_call(slot, failure(&Refusal::UnknownTopic));
@@ -185,40 +53,17 @@ impl Consumers {
         if let Some(Err(refusal)) = group_id.map(|group_id| state.check_take(group_id)) {
             return engine.fail_call(slot, failure(&refusal));
         }
-        let create = group_id.is_none().then(|| {
-            let group = receive.group.name.clone();
-            let settings = state.implicit_settings(topic, &group, receive.keeps_order);
-            Command::CreateGroup(CreateGroup {
-                topic: receive.group.topic,
-                group,
-                settings,
-                start: StartPolicy::Earliest,
-            })
-        });
-        // Only a command counts as activity, so a group that is polled but empty needs one now and then.
-        let may_expire = group_id.map(|group_id| &state.groups[&group_id]).is_some_and(|group_id| {
-            let after_ms = group_id.settings.get(Setting::ExpireIdleMs);
-            let time = state.now_at(&state.topics[&group_id.topic], engine.base.clock.time(now.monotonic)).cluster;
-            let idle_ms = group_id.idle_since.map_or(0, |since| time.since_ms(since));
-            after_ms != 0 && !group_id.is_paused && idle_ms.saturating_add(receive.wait_ms) >= after_ms / 2
-        });
-        // The log must show that the group has had a consumer, because retention depends on it.
-        let is_first = group_id.is_some_and(|group_id| state.groups[&group_id].is_unread);
-        let is_retry = is_retry || receive.style == LeaseStyle::Repeatable;
+        let create = group_id.is_none().then(|| creation(state, receive.group.topic, topic, &receive));
+        let must_log = is_retry
+            || receive.style == LeaseStyle::Repeatable
+            || group_id.is_some_and(|group| must_log_poll(&engine.base, now, group, receive.wait_ms));
         let queue = (group_id.unwrap_or_default(), receive.partition.unwrap_or(Partition::ANY));
-        let deadline = Deadline::new(now.monotonic.after_ms(receive.wait_ms));
 
-        let takes = self.takes_mut();
-        if receive.wait_ms == 0 {
-            takes.overdue.insert(slot);
-        } else {
-            takes.deadlines.insert((deadline.at, slot));
-        }
-        takes.insert(slot, Wait { receive, queue, deadline, proposed: Some(0) });
+        self.add_wait(now, slot, receive, queue);
         match create {
             Some(create) => engine.writes.add_command(&create, WaiterKind::Take { slot }),
             // A retry must reach the log even if nothing is ready, in order to collect the leases of its first attempt.
-            None if is_retry || may_expire || is_first => {
+            None if must_log => {
                 let range = self.lookahead_range(engine, slot);
                 self.propose_take(engine, slot, 0, range);
                 self.wake_group(queue.0);
@@ -228,6 +73,18 @@ impl Consumers {
                 self.wake_group(queue.0);
             }
         }
+    }
+
+    /// Indexes a new receive as if it had a command in flight.
+    fn add_wait(&mut self, now: Now, slot: u64, receive: Receive, queue: QueueKey) {
+        let deadline = Deadline::new(now.monotonic.after_ms(receive.wait_ms));
+        let takes = self.takes_mut();
+        if receive.wait_ms == 0 {
+            takes.overdue.insert(slot);
+        } else {
+            takes.deadlines.insert((deadline.at, slot));
+        }
+        takes.insert(slot, Wait { receive, queue, deadline, proposed: Some(0), choice: None });
     }
 
     /// The number of index entries that a FIFO receive needs besides those of its messages, to fill its batch key by key.
@@ -257,16 +114,15 @@ impl Consumers {
 
     fn propose_take(&mut self, engine: &mut Engine, slot: u64, expected: u64, range: Option<IndexRange>) {
         let takes = self.takes_mut();
+        takes.unqueue(slot);
         let wait = takes.waits.get_mut(&slot).expect("the caller found the receive");
         wait.proposed = Some(expected);
-        takes.queued.remove(&(wait.queue, slot));
         if expected > 0 {
             *takes.reserved.entry(wait.queue).or_default() += expected;
         }
-        let Receive { holder, max_messages, max_bytes, lease_ms, partition, style, .. } = wait.receive;
-        let grant = Grant::Take(Take { max_bytes, lease_ms, partition, style });
-        let command = Command::Deliver(Deliver { group: wait.queue.0, member: holder, grant, max_messages, range });
-        engine.writes.add_command(&command, WaiterKind::Take { slot });
+
+        let max_messages = wait.max_messages(engine.base.state());
+        engine.writes.add_command(&take(&wait.receive, wait.queue.0, max_messages, range), WaiterKind::Take { slot });
     }
 
     /// Adds commands for the receives that a group has messages for, and returns how many.
@@ -327,7 +183,8 @@ impl Consumers {
                 break;
             }
 
-            let wanted = self.takes().waits[&slot].receive.max_messages.clamp(1, STEPS_MAX);
+            self.note_try(slot, queue);
+            let wanted = self.takes().waits[&slot].max_messages(engine.base.state()).clamp(1, STEPS_MAX);
             let expected = u64::from(wanted).min(messages - planned);
             planned += expected;
 
@@ -344,8 +201,12 @@ impl Consumers {
     pub(crate) fn take_applied(&mut self, engine: &mut Engine, slot: u64, outcome: Outcome, commit_index: CommitIndex) {
         let takes = self.takes_mut();
         let granted = takes.granted.remove(&commit_index);
+        if granted.is_none() && takes.waits.get(&slot).is_some_and(|wait| wait.choice.is_some()) {
+            return self.choice_applied(engine, slot, &outcome);
+        }
+
         let was_scheduled = takes.waits.get(&slot).is_some_and(|wait| wait.proposed != Some(0));
-        let Some(wait) = takes.clear_in_flight(slot) else { return };
+        let Some(wait) = takes.waits.get_mut(&slot) else { return };
         let topic = wait.receive.group.topic;
         match (outcome, granted) {
             (Outcome::Refused(refusal), _) => self.fail_take(engine, slot, take_failure(&engine.base, topic, &refusal)),
@@ -356,12 +217,14 @@ impl Consumers {
                 self.wake_group(group);
             }
             (_, Some(granted)) => {
-                self.record_worker(&engine.base, slot, &granted);
                 let takes = self.takes_mut();
-                let wait = takes.remove(slot);
-                let repeats = wait.as_ref().map(|wait| takes.repeats_of(wait)).unwrap_or_default();
-                let is_repeatable = wait.as_ref().is_some_and(|wait| wait.receive.style == LeaseStyle::Repeatable);
-                takes.sending.extend(wait.map(|wait| (slot, wait)));
+                let mut wait = takes.remove(slot).expect("looked up above");
+                wait.queue.0 = granted[0].group;
+                let (repeats, is_repeatable) = (takes.repeats_of(&wait), wait.receive.style == LeaseStyle::Repeatable);
+                self.note_turn(&engine.base, &wait);
+                self.record_worker(&engine.base, &wait, &granted);
+                self.takes_mut().sending.insert(slot, wait);
+
                 engine.connections.note_call_acked();
                 let is_recovered = granted.iter().any(|deliver| deliver.granted_at.commit_index < commit_index);
                 self.leases_recovered += u64::from(is_recovered);
@@ -393,28 +256,31 @@ impl Consumers {
         }
     }
 
-    /// The messages of a receive have been read, and `count` of them can be sent. If all were unreadable or their leases have
-    /// ended, the receive waits for others. Returns whether it does.
-    pub(crate) fn take_waits_again(&mut self, base: &Base, slot: u64, count: usize) -> bool {
-        let Some(Dispatch { takes, .. }) = &mut self.dispatch else { return false };
-        let Some(wait) = takes.sending.remove(&slot) else { return false };
+    /// The messages of a receive have been read. Completes its reply, and returns true. But if all were unreadable or their leases
+    /// have ended, the receive waits for others.
+    pub(crate) fn complete_take(&mut self, base: &Base, slot: u64, received: &mut Received) -> bool {
+        let Some(Dispatch { takes, .. }) = &mut self.dispatch else { return true };
+        let Some(wait) = takes.sending.remove(&slot) else { return true };
 
         let (group, _) = wait.queue;
         let is_late = wait.deadline.latest() <= base.clock.last_turn();
-        // A lease of 0 ms ends before its message can be held, so the receive would get the same message again.
-        let wants_more = wait.receive.max_messages > 0 && wait.receive.lease_ms != Some(0);
-        if count > 0 || is_late || !wants_more || !base.state().groups.contains_key(&group) {
-            return false;
+        // A lease of 0 ms ends before its message can be held, so the receive would get the same message again. A worker
+        // that chooses among topics simply asks again.
+        let wants_more = wait.receive.max_messages > 0 && wait.receive.lease_ms != Some(0) && wait.choice.is_none();
+        if !received.messages.is_empty() || is_late || !wants_more || !base.state().groups.contains_key(&group) {
+            wait.describe_choice(base.state(), received);
+            return true;
         }
+
         takes.deadlines.insert((wait.deadline.at, slot));
         takes.insert(slot, wait);
         takes.requeue(slot);
         self.wake_group(group);
-        true
+        false
     }
 
     /// Forgets a receive whose messages will not be sent.
-    pub(super) fn forget_sending(&mut self, slot: u64) {
+    pub(crate) fn forget_sending(&mut self, slot: u64) {
         if let Some(dispatch) = &mut self.dispatch {
             dispatch.takes.sending.remove(&slot);
         }
@@ -428,21 +294,21 @@ impl Consumers {
         }
     }
 
-    fn record_worker(&mut self, base: &Base, slot: u64, granted: &[DeliverEffect]) {
-        if let Some(dispatch) = &mut self.dispatch
-            && let Some(wait) = dispatch.takes.waits.get(&slot)
-            && let Some(worker) = &wait.receive.worker
-        {
-            dispatch.workers.record(base.state(), wait.queue.0, worker, granted, base.clock.last_turn());
+    fn record_worker(&mut self, base: &Base, wait: &Wait, granted: &[DeliverEffect]) {
+        if let Some(worker) = &wait.receive.worker {
+            let groups = wait.queues().map(|(group, _)| group);
+            self.dispatch_mut().workers.record(base.state(), groups, worker, granted, base.clock.last_turn());
         }
     }
 
     fn finish_empty(&mut self, engine: &mut Engine, slot: u64) {
-        self.record_worker(&engine.base, slot, &[]);
-        if let Some(wait) = self.takes_mut().remove(slot) {
-            self.note_use(&engine.base, wait.queue.0);
-            self.end_pull(engine, (Address::Call(slot), 0), Ok(0));
-        }
+        let Some(mut wait) = self.takes_mut().remove(slot) else { return };
+        self.record_worker(&engine.base, &wait, &[]);
+        wait.queues().for_each(|(group, _)| self.note_use(&engine.base, group));
+
+        wait.receive.max_messages = 0;
+        self.takes_mut().sending.insert(slot, wait);
+        self.end_pull(engine, (Address::Call(slot), 0), Ok(0));
     }
 
     /// Ends a receive whose caller has gone. If its command is in flight, the caller's node releases what that leases.
@@ -456,11 +322,16 @@ impl Consumers {
         }
     }
 
-    /// Ends the queued receives of a group that was deleted.
+    /// Ends the queued receives of a group that was deleted, unless they have other groups.
     pub(super) fn end_takes_of(&mut self, engine: &mut Engine, group: GroupId) {
         while let Some((_, slot)) = self.takes().first_from((group, Partition::ZERO)) {
-            let topic = self.takes().waits[&slot].receive.group.topic;
-            self.fail_take(engine, slot, take_failure(&engine.base, topic, &Refusal::UnknownGroup));
+            let wait = &self.takes().waits[&slot];
+            if wait.choice.is_some() {
+                self.takes_mut().leave(slot, group);
+            } else {
+                let failure = take_failure(&engine.base, wait.receive.group.topic, &Refusal::UnknownGroup);
+                self.fail_take(engine, slot, failure);
+            }
         }
     }
 
@@ -489,9 +360,13 @@ impl Consumers {
         }
         let mut is_empty: BTreeMap<QueueKey, bool> = BTreeMap::new();
         for slot in takes.overdue.clone() {
-            let Wait { queue, deadline, proposed: None, .. } = self.takes().waits[&slot] else { continue };
-            let is_late = deadline.latest() <= now.monotonic;
-            if !is_late && !*is_empty.entry(queue).or_insert_with(|| self.has_nothing_for(engine, queue)) {
+            let wait @ Wait { proposed: None, .. } = &self.takes().waits[&slot] else { continue };
+            let is_done = if self.takes().choosing.contains(&slot) {
+                wait.queues().all(|queue| !may_supply(engine, queue))
+            } else {
+                wait.queues().all(|queue| *is_empty.entry(queue).or_insert_with(|| self.has_nothing_for(engine, queue)))
+            };
+            if !is_done && now.monotonic < wait.deadline.latest() {
                 continue;
             }
 
@@ -506,10 +381,7 @@ impl Consumers {
     /// Whether a queue has no messages, or the scheduler has done all that it can to lease them.
     fn has_nothing_for(&self, engine: &Engine, queue: QueueKey) -> bool {
         let is_busy = self.takes().reserved.contains_key(&queue) || self.will_check_again(engine, queue.0);
-        let (group, only) = queue;
-        !is_busy
-            || allowance(engine, group) == 0
-            || !supplies(engine, group).any(|supply| only == Partition::ANY || only == supply.partition)
+        !is_busy || !may_supply(engine, queue)
     }
 
     /// The read index that an overdue receive asked for is confirmed.
@@ -525,6 +397,38 @@ impl Consumers {
     fn takes_mut(&mut self) -> &mut Takes {
         &mut self.dispatch_mut().takes
     }
+}
+
+/// Whether a queue may have a stored message that the limits of its group allow it to lease.
+fn may_supply(engine: &Engine, (group, only): QueueKey) -> bool {
+    supplies(engine, group).any(|supply| only == Partition::ANY || only == supply.partition)
+        && allowance(engine, group) > 0
+}
+
+/// The command that creates the group of a receive.
+fn creation(state: &State, id: TopicIncarnation, topic: &Topic, receive: &Receive) -> Command {
+    let group = receive.group.name.clone();
+    let settings = state.implicit_settings(topic, &group, receive.keeps_order);
+    Command::CreateGroup(CreateGroup { topic: id, group, settings, start: StartPolicy::Earliest })
+}
+
+fn take(receive: &Receive, group: GroupId, max_messages: u32, range: Option<IndexRange>) -> Command {
+    let Receive { holder, max_bytes, lease_ms, partition, style, .. } = *receive;
+    let grant = Grant::Take(Take { max_bytes, lease_ms, partition, style });
+    Command::Deliver(Deliver { group, member: holder, grant, max_messages, range })
+}
+
+/// Whether the log must show a poll of a group, even if that leases nothing. Retention depends on whether the group has had a
+/// consumer, and only a command keeps it from expiring.
+fn must_log_poll(base: &Base, now: Now, id: GroupId, wait_ms: u64) -> bool {
+    let state = base.state();
+    let group = &state.groups[&id];
+    let after_ms = group.settings.get(Setting::ExpireIdleMs);
+    let idle_ms = || {
+        let time = state.now_at(&state.topics[&group.topic], base.clock.time(now.monotonic)).cluster;
+        group.idle_since.map_or(0, |since| time.since_ms(since))
+    };
+    group.is_unread || (after_ms != 0 && !group.is_paused && idle_ms().saturating_add(wait_ms) >= after_ms / 2)
 }
 
 /// The error for a refusal. A missing group is reported as a missing topic if that is the cause.

@@ -1,0 +1,133 @@
+//! `POST /v1/jobs/status`: the statuses of many jobs, or a wait for the end of any of them.
+
+use std::time::{Duration, Instant};
+
+use axum::http::StatusCode;
+use futures_util::{StreamExt as _, stream};
+use mortarmq_admin_api::ErrorBody;
+use mortarmq_calls::{ErrorCode, JobAddress, JobResponse, queries};
+use mortarmq_service::{Caller, JOBS_AT_ONCE};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::bulk::TIME_MAX;
+use super::{JobStatus, by_id};
+use crate::body::{Bounded, JsonBody};
+use crate::intake::Context;
+use crate::refusal::Refusal;
+use crate::response::{RouteResult, json};
+use crate::wait::Wait;
+
+/// The jobs to show.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct StatusRequest {
+    /// Their ids, of any topics.
+    #[schema(value_type = Vec<String>, min_items = 1, max_items = 1000)]
+    ids: Bounded<String, 1000>,
+    /// Defaults to each topic's only group, or else to `default`.
+    group: Option<String>,
+    /// How long to wait until one of them has ended. With this field, only those that have ended are shown.
+    wait_ms: Option<u64>,
+}
+
+/// The statuses of many jobs.
+#[derive(Serialize, ToSchema)]
+struct Statuses<'a> {
+    /// One result for each id, in the order of the request.
+    results: Vec<StatusResult<'a>>,
+}
+
+/// The response that a request with only one id would get.
+#[derive(Serialize, ToSchema)]
+struct StatusResult<'a> {
+    id: &'a str,
+    /// The HTTP status; 202 if the request has `wait_ms` and the job has not ended.
+    status: u16,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    job: Option<JobStatus<'a>>,
+    #[serde(flatten)]
+    error: Option<ErrorBody>,
+}
+
+/// Show or wait for many jobs
+#[utoipa::path(post, path = "/v1/jobs/status", tag = "jobs", request_body = StatusRequest,
+    responses((status = 200, description = "One result for each id.", body = Statuses)),
+)]
+pub(crate) async fn job_statuses(node: Context, JsonBody(request): JsonBody<StatusRequest>) -> RouteResult {
+    let StatusRequest { ids: Bounded(ids), group, wait_ms } = request;
+    if ids.is_empty() {
+        return Err(Refusal::parameter("ids required: send 1 to 1000"));
+    }
+    let wait = Wait::capped(&node, wait_ms.unwrap_or(0));
+
+    let (mut jobs, mut places) = (Vec::new(), Vec::new());
+    let mut outcomes: Vec<Option<Result<Box<JobResponse>, Refusal>>> = Vec::new();
+    let deadline = Instant::now() + TIME_MAX;
+    for id in &ids {
+        match before(deadline, by_id::address(&node, id, group.clone())).await {
+            Ok(job) => {
+                jobs.push(job);
+                places.push(outcomes.len());
+                outcomes.push(None);
+            }
+            Err(refusal) => outcomes.push(Some(Err(refusal))),
+        }
+    }
+
+    let has_final_error = outcomes.iter().flatten().any(|outcome| outcome.as_ref().is_err_and(|it| !it.is_temporary()));
+    let shown = match wait_ms {
+        None => (0..jobs.len()).collect(),
+        Some(_) => {
+            let wait = Duration::from_millis(if has_final_error { 0 } else { wait.ms });
+            node.queue().await_jobs(&node.caller, &jobs, wait).await?
+        }
+    };
+
+    // The credential may have been revoked during the wait.
+    let caller = node.queue().refresh(&node.caller).await?;
+    let deadline = Instant::now() + TIME_MAX;
+    let reads = shown.into_iter().map(|index| {
+        let (place, status) = (places[index], status_of(&node, &caller, jobs[index].clone()));
+        async move { (place, before(deadline, status).await) }
+    });
+    let mut reads = stream::iter(reads).buffer_unordered(JOBS_AT_ONCE).boxed();
+    while let Some((place, outcome)) = reads.next().await {
+        outcomes[place] = Some(outcome);
+    }
+
+    let results = ids.iter().zip(&mut outcomes).map(|(id, outcome)| StatusResult::new(id, outcome)).collect();
+    Ok(wait.report(json(&Statuses { results })?))
+}
+
+/// A stale status is an error, because the result has no field that could mark it.
+async fn status_of(node: &Context, caller: &Caller, job: JobAddress) -> Result<Box<JobResponse>, Refusal> {
+    let reply = node.queue().query(caller, queries::Job { job }).await;
+    if reply.is_stale {
+        return Err(Refusal::new(ErrorCode::InSyncReplicasNotEnough, "the job's shard has no leader: retry shortly"));
+    }
+    Ok(reply.result?)
+}
+
+/// Runs one job's step, unless the request is out of time.
+async fn before<T>(deadline: Instant, step: impl Future<Output = Result<T, Refusal>>) -> Result<T, Refusal> {
+    if Instant::now() >= deadline {
+        return Err(Refusal::new(ErrorCode::ReadOnlyDegraded, "the request ran out of time before this job: retry"));
+    }
+    step.await
+}
+
+impl<'a> StatusResult<'a> {
+    fn new(id: &'a str, outcome: &'a mut Option<Result<Box<JobResponse>, Refusal>>) -> Self {
+        let job = match outcome {
+            None => return Self { id, status: StatusCode::ACCEPTED.as_u16(), job: None, error: None },
+            Some(Ok(response)) => JobStatus::new(std::mem::take(&mut response.view), response.result.as_deref()),
+            Some(Err(refusal)) => Err(refusal.clone()),
+        };
+
+        match job.map_err(Refusal::into_parts) {
+            Ok(job) => Self { id, status: StatusCode::OK.as_u16(), job: Some(job), error: None },
+            Err((status, error)) => Self { id, status: status.as_u16(), job: None, error: Some(error) },
+        }
+    }
+}

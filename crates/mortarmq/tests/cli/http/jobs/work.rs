@@ -1,0 +1,120 @@
+//! `POST /v1/work`: one request for the leases and jobs of many topics.
+
+use serde_json::{Value, json};
+
+use super::{enqueue, queue};
+use crate::http::client::{Api, assert_fields, column};
+
+/// Sends a worker's request.
+pub(crate) fn work(api: &Api, body: Value) -> Value {
+    api.with("x-narad-client", "test host:1").post("/v1/work", body).expect(200).json()
+}
+
+/// Leases jobs of any of these topics.
+pub(crate) fn receive(api: &Api, topics: &[&str], max: u32) -> Vec<Value> {
+    let response = work(api, json!({"receive": {"topics": topics, "max": max, "wait_ms": 5000}}));
+    response["messages"].as_array().unwrap().clone()
+}
+
+/// An action on the lease of a message.
+pub(crate) fn item(message: &Value, action: &str, mut fields: Value) -> Value {
+    fields["topic"] = message["topic"].clone();
+    fields["receipt_handle"] = message["receipt_handle"].clone();
+    fields["action"] = json!(action);
+    fields
+}
+
+#[test]
+fn one_request_settles_many_topics_and_receives() {
+    let (_node, mail) = queue(json!({"preset": "jobs"}));
+    let (api, report) = (&mail.api, mail.api.create("report", json!({"preset": "jobs", "partitions": 1})));
+    let jobs: Vec<_> = [&mail, &mail, &mail, &report, &report, &report].map(enqueue).into();
+
+    let held = [receive(api, &["mail", "report"], 3), receive(api, &["mail", "report"], 2)].concat();
+    assert_eq!(column(&json!(held), "topic"), json!(["mail", "mail", "mail", "report", "report"]));
+
+    let settle = json!([
+        item(&held[0], "ack", json!({"result": {"sent": 1}})),
+        item(&held[3], "nack", json!({"reason": "no data", "delay_ms": 60_000})),
+        item(&held[1], "dead", json!({"reason": "no address"})),
+        item(&held[4], "extend", json!({})),
+        item(&held[2], "postpone", json!({"delay_ms": 60_000})),
+    ]);
+    let response = work(api, json!({"settle": settle, "receive": {"topics": ["mail", "report"], "max": 5}}));
+    assert_eq!(column(&response["results"], "status"), json!([204, 204, 204, 204, 204]));
+    assert_eq!(column(&response["messages"], "topic"), json!(["report"]));
+
+    let expected = [
+        json!({"state": "acked", "result": {"sent": 1}}),
+        json!({"state": "dead", "last_error": "no address"}),
+        json!({"state": "scheduled", "attempts": 0}),
+        json!({"state": "scheduled", "attempts": 1, "last_error": "no data"}),
+        json!({"state": "leased"}),
+    ];
+    jobs.iter().zip(expected).for_each(|(job, fields)| assert_fields(&api.get(job).json(), fields));
+    for topic in [&mail, &report] {
+        assert_eq!(topic.get("/groups/default").json()["workers"][0]["client"], "test host:1");
+    }
+}
+
+#[test]
+fn each_item_and_topic_fails_by_itself() {
+    let (_node, mail) = queue(json!({"preset": "jobs"}));
+    (0..3).for_each(|_| drop(enqueue(&mail)));
+    let held = receive(&mail.api, &["mail"], 2);
+    let mut elsewhere = item(&held[1], "ack", json!({}));
+    elsewhere["topic"] = json!("missing");
+
+    let settle = json!([
+        item(&held[1], "release", json!({"reason": "ignored"})),
+        item(&held[1], "postpone", json!({})),
+        item(&held[1], "ack", json!({"result": "x".repeat(5000)})),
+        item(&json!({"topic": "mail", "receipt_handle": "?"}), "ack", json!({})),
+        elsewhere,
+        item(&held[0], "ack", json!({})),
+        item(&held[0], "extend", json!({})),
+    ]);
+    let response = work(&mail.api, json!({"settle": settle, "receive": {"topics": ["missing", "mail"], "max": 5}}));
+
+    assert_eq!(column(&response["results"], "status"), json!([400, 400, 413, 400, 404, 204, 410]));
+    assert_eq!(column(&response["messages"], "offset"), json!([2]));
+    assert_fields(&response["errors"][0], json!({"topic": "missing", "status": 404, "code": "UNKNOWN_TOPIC"}));
+}
+
+#[test]
+fn invalid_request_changes_nothing() {
+    let (_node, mail) = queue(json!({"preset": "jobs"}));
+    let job = enqueue(&mail);
+    let ack = item(&receive(&mail.api, &["mail"], 1)[0], "ack", json!({}));
+
+    for (receive, cause) in [
+        (json!({"topics": [], "max": 1}), "topics required"),
+        (json!({"topics": ["mail"], "max": 0}), "max must be"),
+        (json!({"topics": ["mail"], "max": 1, "wait_ms": 1}), "cannot wait"),
+        (json!({"topics": ["mail"], "max": 1, "wait": 1}), "wait"),
+    ] {
+        let api = mail.api.with("x-narad-client", "test");
+        api.post("/v1/work", json!({"settle": [ack], "receive": receive})).expect_refused(400, cause);
+    }
+    assert_eq!(mail.api.get(&job).json()["state"], "leased");
+}
+
+#[test]
+#[ignore = "slow"]
+fn worker_needs_the_grant_of_each_topic() {
+    let cluster = crate::support::Cluster::secured(1, &[]);
+    let admin = &cluster.apis[0];
+    let [_, secret] = ["mail", "secret"].map(|name| enqueue(&admin.create(name, json!({"preset": "jobs"}))));
+    enqueue(&admin.topic("secret"));
+    let ack = item(&receive(admin, &["secret"], 1)[0], "ack", json!({}));
+
+    let user = admin.create_user("worker", json!([{"action": "consume", "patterns": ["mail"]}]));
+    let response = work(&user, json!({"settle": [ack], "receive": {"topics": ["secret", "mail"], "max": 5}}));
+    assert_eq!(response["results"][0]["status"], 403);
+    assert_eq!(column(&response["messages"], "topic"), json!(["mail"]));
+    assert_fields(&response["errors"][0], json!({"topic": "secret", "status": 403}));
+
+    // A wait must not show when the job ends.
+    let body = json!({"ids": [secret.rsplit('/').next()], "wait_ms": 0});
+    assert_eq!(user.post("/v1/jobs/status", body).expect(200).json()["results"][0]["status"], 403);
+}

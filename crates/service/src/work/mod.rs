@@ -1,0 +1,142 @@
+//! The request of a worker that serves many topics: it settles or renews leases of any of them, and asks for its next jobs.
+//!
+//! Each topic succeeds or fails by itself, so a shard that is down stops only its own.
+
+mod receive;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::{OptionFuture, join_all};
+use mortarmq_calls::refusal::unknown;
+use mortarmq_calls::{Failure, Receipt, Settlement, Worker};
+use mortarmq_shard::{Rule, SettleKind};
+use mortarmq_wire::{ErrorCode, Outcome};
+
+use self::receive::Reception;
+use crate::access::login::Caller;
+use crate::messages::{Messages, check_group};
+use crate::queue::Queue;
+
+/// One request of a worker.
+#[derive(Clone, Copy, Debug)]
+pub struct Work<'a> {
+    /// The consumer group, in every topic.
+    pub group: &'a str,
+    /// The leases to settle or renew.
+    pub changes: &'a [LeaseChange<'a>],
+    /// The worker's free slots, if it wants jobs.
+    pub offer: Option<Offer<'a>>,
+}
+
+/// An action on one lease.
+#[derive(Clone, Debug)]
+pub struct LeaseChange<'a> {
+    /// The topic of its job.
+    pub topic: &'a str,
+    /// The lease.
+    pub receipt: Receipt,
+    /// The action.
+    pub kind: SettleKind,
+}
+
+/// The terms on which a worker takes jobs.
+#[derive(Clone, Copy, Debug)]
+pub struct Offer<'a> {
+    /// The topics, without repeats, each with the number of its jobs that the worker holds.
+    pub topics: &'a [(&'a str, u32)],
+    /// The most jobs.
+    pub max_messages: u32,
+    /// The most bytes. The first job may exceed it.
+    pub max_bytes: u64,
+    /// How long to wait for a job. It must be 0 if the request also changes leases.
+    pub wait_ms: u64,
+    /// The sender, as operators see it.
+    pub worker: &'a Worker,
+}
+
+/// The results of a worker's request.
+#[derive(Debug, Default)]
+pub struct WorkDone<'a> {
+    /// One result for each change.
+    pub settlements: Vec<Result<Settlement, Failure>>,
+    /// The leased jobs, if any, which are all of this topic.
+    pub jobs: Option<(&'a str, Messages)>,
+    /// The offered topics that could not be served.
+    pub errors: Vec<(&'a str, Failure)>,
+}
+
+impl Queue {
+    /// Changes leases, and leases the next jobs in the same commit where one shard has both.
+    ///
+    /// # Errors
+    /// If the request is invalid, or no part of it has succeeded and another node or a later attempt might.
+    pub async fn work<'a>(&self, caller: &Caller, work: Work<'a>) -> Result<WorkDone<'a>, Failure> {
+        let Work { group, changes, offer } = work;
+        assert!(changes.is_empty() || offer.is_none_or(|offer| offer.wait_ms == 0), "a confirmation must not wait");
+        self.require_task_workers()?;
+        check_group(group)?;
+
+        let settle = async { Ok(self.change_leases(caller, work).await) };
+        let receive = OptionFuture::from(offer.map(|offer| self.receive_among(caller, group, offer)));
+        let (settlements, reception) = self.in_one_commit(settle, receive).await?;
+        let Reception { jobs, errors, was_served } = reception.unwrap_or_default();
+
+        if !was_served && settlements.iter().all(Result::is_err) {
+            let failures = settlements.iter().filter_map(|result| result.as_ref().err());
+            let failures: Vec<_> = failures.chain(errors.iter().map(|(_, failure)| failure)).collect();
+            let worst = failures.iter().max_by_key(|failure| failure.outcome == Outcome::Unknown);
+            if let Some(failure) = worst.filter(|_| failures.iter().all(|failure| failure.is_temporary())) {
+                return Err((*failure).clone());
+            }
+        }
+        Ok(WorkDone { settlements, jobs, errors })
+    }
+
+    pub(crate) fn require_task_workers(&self) -> Result<(), Failure> {
+        if self.has(Rule::TaskWorkers) {
+            return Ok(());
+        }
+        let text = "this request needs MortarMQ 0.5.0 on every node: finish the upgrade, and retry";
+        Err(Failure::new(ErrorCode::UpgradeRequired, text))
+    }
+
+    /// Makes one call for each topic, and returns the results in the order of the changes.
+    async fn change_leases(&self, caller: &Caller, work: Work<'_>) -> Vec<Result<Settlement, Failure>> {
+        let mut by_topic: BTreeMap<&str, Vec<(Receipt, SettleKind)>> = BTreeMap::new();
+        for LeaseChange { topic, receipt, kind } in work.changes {
+            by_topic.entry(topic).or_default().push((*receipt, kind.clone()));
+        }
+
+        let offered = work.offer.iter().flat_map(|offer| offer.topics).map(|(topic, _)| *topic);
+        let is_shared = !by_topic.is_empty() && self.spans_shards(by_topic.keys().copied().chain(offered));
+        let calls = by_topic.iter().map(|(topic, items)| async move {
+            let settle = self.settle(caller, topic, work.group, items);
+            let result = if is_shared { within_patience(settle).await } else { settle.await };
+            (*topic, result.map(|(_, settlements)| settlements.into_iter()))
+        });
+
+        let mut results: BTreeMap<_, _> = join_all(calls).await.into_iter().collect();
+        let next_result = |change: &LeaseChange<'_>| match results.get_mut(change.topic).expect("it has had a call") {
+            Ok(settlements) => Ok(settlements.next().expect("a settle has one result for each receipt")),
+            Err(failure) => Err(failure.clone()),
+        };
+        work.changes.iter().map(next_result).collect()
+    }
+
+    fn spans_shards<'a>(&self, topics: impl Iterator<Item = &'a str>) -> bool {
+        let Some(placement) = self.backend.placement() else { return false };
+        let catalog = self.catalog();
+        let shards: BTreeSet<_> = topics.map(|name| placement.shard_of(catalog.topic(name)?.id)).collect();
+        shards.len() > 1
+    }
+}
+
+/// Gives up on one shard's part of a request, so that it does not hold back the results of the others.
+pub(crate) async fn within_patience<T>(part: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let stalled = |_| unknown(ErrorCode::QuorumLost, "the topic's shard has not responded in time: retry");
+    tokio::time::timeout(PATIENCE, part).await.map_err(stalled)?
+}
+
+/// Far longer than a commit, and far shorter than the usual lease.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
