@@ -89,6 +89,16 @@ def test_resuming_job_gets_a_slot_before_a_new_one(pool):
     assert (pool.commands[-1], pool.dispatcher.begin_receive()) == (("resume", pool.attempts["parent"].number), None)
 
 
+@pytest.mark.parametrize(("poll_wait", "settled"), [(None, {}), (1, {"new": "release"})], ids=["settlement", "poll"])
+def test_resuming_job_takes_a_slot_only_from_a_receive_that_waits(pool, poll_wait, settled):
+    pool.receive("plain", "parent", "b", "c")
+    pool.report("waiting", "parent")
+    receive = pool.dispatcher.begin_receive(poll_wait)
+    pool.report("resuming", "parent")
+    pool.dispatcher.accept(receive, [{"id": "new", "topic": "plain", "lease_ms": 1000}], pool.now)
+    assert (pool.settled(), pool.attempts["parent"].has_slot) == (settled, bool(settled))
+
+
 def test_job_that_has_not_started_in_time_is_released(pool):
     pool.receive("plain", "late", starts=False)
     pool.advance(1.25, is_blocked=True)

@@ -59,9 +59,9 @@ class Channel:
     def has_unsent(self) -> bool:
         return bool(self._unsent)
 
-    def send(self, message: tuple[Any, ...]) -> None:
+    def send(self, *messages: tuple[Any, ...]) -> None:
         """Raises `OSError` if the other process has ended."""
-        data = marshal.dumps(message)
+        data = marshal.dumps(messages)
         with self._lock:
             self._unsent += _LENGTH.pack(len(data)) + data
             self.flush()
@@ -82,13 +82,13 @@ class Channel:
         self.is_open = bool(data)
         self._received += data
 
-        messages = []
+        messages: list[Any] = []
         start = 0
         while (body := start + _LENGTH.size) <= len(self._received):
             end = body + _LENGTH.unpack_from(self._received, start)[0]
             if end > len(self._received):
                 break
-            messages.append(marshal.loads(self._received[body:end]))
+            messages += marshal.loads(self._received[body:end])
             start = end
         del self._received[:start]
         return messages

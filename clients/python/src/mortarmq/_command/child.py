@@ -82,9 +82,9 @@ def _print_error(error: Exception) -> int:
 
 
 def _serve(app: App, tasks: Sequence[Definition], channel: Channel, orders: Orders) -> None:
-    def report(message: tuple[Any, ...]) -> None:
+    def report(*messages: tuple[Any, ...]) -> None:
         try:
-            channel.send(message)
+            channel.send(*messages)
         except OSError:
             _exit_now()
 

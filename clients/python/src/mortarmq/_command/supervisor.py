@@ -3,12 +3,12 @@
 import json
 import math
 import os
-import select
 import signal
 import socket
 import subprocess
 import sys
-from contextlib import ExitStack, suppress
+import time
+from contextlib import ExitStack
 from typing import Any
 
 from .._consumer.signals import STOP_SIGNALS
@@ -26,6 +26,7 @@ from . import relay
 from .arguments import Arguments
 from .channel import Hello
 from .health import HealthServer
+from .inbox import Inbox
 from .logs import ForwardingHandler
 from .pool import Pool
 from .process import Child, describe_end, start_process
@@ -51,7 +52,7 @@ class _Failure(Exception):
 
 
 class Supervisor:
-    """Its main thread reads the children's events, and starts and kills them as `Pool` decides."""
+    """Its main thread starts and kills the children, as `Pool` decides."""
 
     def __init__(self, arguments: Arguments) -> None:
         self._arguments = arguments
@@ -61,6 +62,7 @@ class Supervisor:
         """`None` until the first hello."""
         self._hello: Hello | None = None
         self._children: list[Child] = []
+        self._inbox = Inbox(self._children, self._handle)
         self._relay: subprocess.Popen[bytes] | None = None
         self._resources = ExitStack()
         self._is_signaled = False
@@ -83,7 +85,7 @@ class Supervisor:
             self._resources.callback(self._kill_all)
             self._serve_health()
             while not self._tick():
-                self._read_events(until=self._ticked_at + TICK)
+                time.sleep(TICK)
         return _exit_status(self._pool.failure)
 
     def _on_signal(self, number: int, _: object) -> None:
@@ -114,37 +116,13 @@ class Supervisor:
         is_serving = any(child.is_serving for child in self._children) and not self._pool.is_stopping
         return is_serving and not self._is_signaled and self._lanes is not None and self._lanes.is_reachable()
 
-    def _read_events(self, until: float) -> None:
-        by_descriptor = {child.channel.socket.fileno(): child for child in self._children if child.channel.is_open}
-        poll = select.poll()
-        while (left := until - monotonic()) > 0:
-            for descriptor, child in by_descriptor.items():
-                poll.register(descriptor, select.POLLIN | (select.POLLOUT if child.channel.has_unsent else 0))
-
-            for descriptor, mask in poll.poll(left * 1000):
-                child = by_descriptor[descriptor]
-                if mask & select.POLLOUT:
-                    with suppress(OSError):
-                        child.channel.flush()
-                self._read(child)
-                if not child.channel.is_open:
-                    return
-
-    def _read(self, child: Child) -> bool:
-        """Returns whether there were any messages."""
-        if not child.channel.is_open or not (messages := child.channel.receive()):
-            return False
-
-        with self._monitor:
-            now = monotonic()
-            for message in messages:
-                if message[0] == "hello":
-                    self._record_hello(child, json.loads(message[1]), now)
-                elif message[0] == "failed":
-                    self._fail(message[1])
-                else:
-                    self._pool.handle(child.runner, message, now)
-        return True
+    def _handle(self, child: Child, message: Any) -> None:
+        if message[0] == "hello":
+            self._record_hello(child, json.loads(message[1]), monotonic())
+        elif message[0] == "failed":
+            self._fail(message[1])
+        else:
+            self._pool.handle(child.runner, message, monotonic())
 
     def _tick(self) -> bool:
         """Returns whether the command has ended."""
@@ -153,7 +131,7 @@ class Supervisor:
         statuses = {child: child.process.poll() for child in self._children}
         with self._monitor:
             for child, status in statuses.items():
-                while self._read(child):
+                while self._inbox.read(child):
                     pass
                 if status is not None:
                     self._record_end(child, status, now)
@@ -216,7 +194,7 @@ class Supervisor:
             pid = os.getpid() if is_only_one else child.runner.pid
             log_start(pid, hello["urls"], self._arguments.concurrency, self._pool.tasks)
         if is_first_hello and not self._is_signaled:
-            self._lanes = Lanes(self._connect(hello), self._pool, self._monitor)
+            self._lanes = Lanes(self._connect(hello), self._pool, self._monitor, self._inbox)
             self._lanes.start()
 
     def _connect(self, hello: Hello) -> Client:
@@ -287,7 +265,7 @@ class Supervisor:
                 # The child has printed its error.
                 self._fail("", status)
         elif not child.is_ending:
-            sequel = "" if runner.is_retired else ", and is replaced"
+            sequel = "" if runner.is_isolated or self._pool.is_stopping else ", and is replaced"
             log.error("worker %d ended with status %d%s", runner.pid, status, sequel)
             if not runner.jobs_started:
                 self._restart_at = now + _RESTART_PAUSE

@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from ..._consumer.leases import BATCH_MAX
+from ..._durations import milliseconds
 from ...message import log
 from .leases import Leases
 from .protocol import RELEASE, Event, Settlement, TaskInfo
@@ -40,6 +41,7 @@ class Receive(NamedTuple):
     topics: list[str]
     max: int
     running: dict[str, int]
+    wait_ms: int
 
 
 class Dispatcher(ABC):
@@ -60,6 +62,8 @@ class Dispatcher(ABC):
         self._free_slots = slots
         self._requested = 0
         """The slots that the receives in flight have reserved."""
+        self._promised = 0
+        """Those of them that no other job may take, because their receives do not wait."""
         self._numbers = itertools.count()
         self._running: Counter[str] = Counter()
         """The unfinished jobs of each task, without zeros."""
@@ -81,19 +85,22 @@ class Dispatcher(ABC):
     def can_receive(self) -> bool:
         return self._wanted() > 0 and bool(self._topics())
 
-    def begin_receive(self, *, is_poll: bool = False) -> Receive | None:
+    def begin_receive(self, poll_wait: float | None = None) -> Receive | None:
+        """Without `poll_wait`, the receive is part of a settlement."""
         if (count := self._wanted()) <= 0 or not (topics := self._topics()):
             return None
 
-        if is_poll and len(topics) > 1:
+        if poll_wait is not None and len(topics) > 1:
             # A response has the jobs of one task, which must not take every slot before the others have had a turn.
             count = math.ceil(count / 2)
         self._requested += count
-        return Receive(topics, count, dict(self._running))
+        self._promised += 0 if poll_wait else count
+        return Receive(topics, count, dict(self._running), milliseconds("wait", poll_wait or 0))
 
     def accept(self, receive: Receive, messages: Sequence[dict[str, Any]], now: float) -> None:
         """Ends a receive, also one that has failed."""
         self._requested -= receive.max
+        self._promised -= 0 if receive.wait_ms else receive.max
         if not self._requested:
             self.leases.release_deferred()
 
@@ -107,8 +114,8 @@ class Dispatcher(ABC):
             else:
                 ordinary.append(attempt)
 
-        self._grant_slots(now)
         self._distribute(ordinary, now)
+        self._grant_slots(now)
 
     def handle(self, runner: RunnerState, event: Event, now: float) -> None:
         """An event may name an attempt that was released because it had not started in time."""
@@ -258,7 +265,7 @@ class Dispatcher(ABC):
     def _grant_slots(self, now: float) -> None:
         for attempt in list(self._resuming):
             runner = attempt.runner
-            if runner and runner.free_slots > 0 and self._free_slots > 0:
+            if runner and runner.free_slots > 0 and self._free_slots > self._promised:
                 self._end_wait(attempt)
                 self._take_slot(attempt)
                 runner.command(("resume", attempt.number))

@@ -12,7 +12,7 @@ from ..._consumer.handler import check_not_postponed
 from ..._fork import ExitInChild
 from ...message import Delivery, handled
 from .._definition import Definition
-from .protocol import Event
+from .protocol import Report
 
 _INTERRUPT_DELAY = 0.5
 """A function that checks `lease_lost` has this time to stop in its own way, before its thread gets an exception."""
@@ -25,7 +25,7 @@ class JobInterrupted(BaseException):
 class Execution:
     """The dispatcher's thread calls `stop` and `resume`, and the job's own code calls the rest."""
 
-    def __init__(self, number: int, task: Definition, message: Delivery, report: Callable[[Event], None]) -> None:
+    def __init__(self, number: int, task: Definition, message: Delivery, report: Report) -> None:
         self.number = number
         self.task = task
         self.message = message

@@ -18,7 +18,7 @@ from ...message import log
 from .clock import monotonic
 from .dispatcher import Dispatcher, Receive
 from .leases import Result
-from .monitor import Monitor
+from .monitor import Gate, Monitor
 from .requests import renewal_item, send_first, settlement_item, settlement_spans, work_request
 from .state import STOP_TIMEOUT, Attempt, list_ids
 
@@ -37,11 +37,13 @@ _WARN_AFTER = 5.0
 
 
 class Lanes:
-    def __init__(self, client: Client, dispatcher: Dispatcher, monitor: Monitor) -> None:
+    def __init__(self, client: Client, dispatcher: Dispatcher, monitor: Monitor, gate: Gate | None = None) -> None:
+        """The settle lane waits at `gate`."""
         self._client = client
         self._dispatcher = dispatcher
         self._leases = dispatcher.leases
         self._monitor = monitor
+        self._gate = gate
         self._headers = worker_headers()
         self._poll_wait = min(max(len(dispatcher.tasks) * _POLL_WAIT_PER_TASK, _POLL_WAIT_MIN), _POLL_WAIT_MAX)
         self._pause = min(client._nodes.timeout / 20, 1)
@@ -90,12 +92,12 @@ class Lanes:
     def receive(self, wait: float = 0) -> bool:
         """Asks for jobs once, and returns whether any came."""
         with self._monitor:
-            if not (receive := self._dispatcher.begin_receive(is_poll=True)):
+            if not (receive := self._dispatcher.begin_receive(wait)):
                 return False
             sent_at = monotonic()
             self._poll_ends_at = sent_at + wait + STOP_TIMEOUT
 
-        request = work_request([], receive, wait)
+        request = work_request([], receive)
         request.is_abandoned = lambda: self._dispatcher.is_stopping
         response: Mapping[str, Any] = {}
         try:
@@ -140,9 +142,9 @@ class Lanes:
         queue = self._leases.settlements
         while not self._closed.is_set():
             with self._monitor:
-                self._monitor.wait(lambda: queue or self._closed.is_set())
+                self._monitor.wait(lambda: queue or self._closed.is_set(), None, self._gate)
                 linger = dispatcher.dispatched_at + _LINGER - monotonic()
-                self._monitor.wait(lambda: not dispatcher.busy_slots or len(queue) >= BATCH_MAX, linger)
+                self._monitor.wait(lambda: not dispatcher.busy_slots or len(queue) >= BATCH_MAX, linger, self._gate)
                 batch = self._leases.take(queue)
                 receive = dispatcher.begin_receive() if batch else None
             self._settle_batch(batch, receive)

@@ -122,6 +122,7 @@ class LocalWorker:
         with self.monitor:
             return self.monitor.wait(lambda: self.lanes.is_done(are_jobs_done=self.dispatcher.is_done()), TICK)
 
-    def _handle(self, event: Event) -> None:
+    def _handle(self, *events: Event) -> None:
         with self.monitor:
-            self.dispatcher.handle(self.dispatcher.runner, event, monotonic())
+            for event in events:
+                self.dispatcher.handle(self.dispatcher.runner, event, monotonic())

@@ -2,8 +2,21 @@
 
 import threading
 from collections.abc import Callable
+from typing import Protocol
 
 from .clock import monotonic
+
+
+class Gate(Protocol):
+    """The place where one thread waits."""
+
+    def wait(self, timeout: float | None) -> None:
+        """Is called outside the monitor. It returns after `open`, and may return earlier."""
+
+    def open(self) -> None: ...
+
+    def collect(self) -> None:
+        """Follows `wait`, inside the monitor."""
 
 
 class Monitor:
@@ -15,7 +28,7 @@ class Monitor:
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
-        self._waiters: dict[threading.Lock, Callable[[], object]] = {}
+        self._waiters: dict[Gate, Callable[[], object]] = {}
 
     def __enter__(self) -> None:
         self._lock.acquire()
@@ -24,25 +37,41 @@ class Monitor:
         try:
             for gate in [gate for gate, condition in self._waiters.items() if condition()]:
                 del self._waiters[gate]
-                gate.release()
+                gate.open()
         finally:
             self._lock.release()
 
-    def wait(self, condition: Callable[[], object], timeout: float | None = None) -> bool:
+    def wait(self, condition: Callable[[], object], timeout: float | None = None, gate: Gate | None = None) -> bool:
         """Leaves the `with` block until the condition holds, or until the timeout. Returns whether it holds."""
         deadline = None if timeout is None else monotonic() + timeout
         while not condition():
-            left = -1 if deadline is None else deadline - monotonic()
-            if deadline is not None and left <= 0:
+            left = None if deadline is None else deadline - monotonic()
+            if left is not None and left <= 0:
                 return False
-
-            gate = threading.Lock()
-            gate.acquire()
-            try:
-                self._waiters[gate] = condition
-                self.__exit__()
-                gate.acquire(timeout=left)
-            finally:
-                self._lock.acquire()
-                self._waiters.pop(gate, None)
+            self._wait_once(gate or _LockGate(), condition, left)
         return True
+
+    def _wait_once(self, gate: Gate, condition: Callable[[], object], timeout: float | None) -> None:
+        try:
+            self._waiters[gate] = condition
+            self.__exit__()
+            gate.wait(timeout)
+        finally:
+            self._lock.acquire()
+            self._waiters.pop(gate, None)
+        gate.collect()
+
+
+class _LockGate:
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._lock.acquire()
+
+    def wait(self, timeout: float | None) -> None:
+        self._lock.acquire(timeout=-1 if timeout is None else timeout)
+
+    def open(self) -> None:
+        self._lock.release()
+
+    def collect(self) -> None:
+        pass

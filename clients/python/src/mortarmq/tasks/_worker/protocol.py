@@ -3,7 +3,7 @@
 A message names an attempt by a number, which the dispatcher never reuses.
 """
 
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple, Protocol
 
 Action = Literal["ack", "nack", "release", "postpone", "dead", "committed", "stopped"]
 """A transaction has already acked a `committed` job. The dispatcher decides how a `stopped` one is settled."""
@@ -59,3 +59,8 @@ Event = (
     # For how long the event loop has been blocked, and by which attempt if that is known.
     | tuple[Literal["heartbeat"], float, int | None]
 )
+
+
+class Report(Protocol):
+    def __call__(self, *events: Event) -> None:
+        """Takes events to the dispatcher, before it returns. Any thread may call it."""

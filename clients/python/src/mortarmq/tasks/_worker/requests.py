@@ -15,7 +15,7 @@ from .dispatcher import Receive
 from .state import Attempt
 
 
-def work_request(items: Sequence[str], receive: Receive | None, wait: float = 0) -> Request:
+def work_request(items: Sequence[str], receive: Receive | None) -> Request:
     """The items are already encoded, as are the results in them.
 
     It is not repeated, because its lane may have other tasks to serve. A failure moves the client to the next node.
@@ -24,10 +24,11 @@ def work_request(items: Sequence[str], receive: Receive | None, wait: float = 0)
     if items:
         body += f',"settle":[{",".join(items)}]'
     if receive:
-        terms = receive._asdict() | {"wait_ms": milliseconds("wait", wait), "payload_encoding": "base64"}
+        terms = receive._asdict() | {"payload_encoding": "base64"}
         body += f',"receive":{encode_json(terms)}'
 
-    request = Request("POST", "/work", body=f"{body}}}".encode(), wait=wait, is_abandoned=lambda: True)
+    request = Request("POST", "/work", body=f"{body}}}".encode(), is_abandoned=lambda: True)
+    request.wait = receive.wait_ms / 1000 if receive else 0
     request.outlasts_proxy = True
     request.expected_field = "results"
     return request

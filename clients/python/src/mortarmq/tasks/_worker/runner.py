@@ -4,7 +4,9 @@ import asyncio
 import functools
 import queue
 import threading
+from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from contextvars import copy_context
 from typing import Any
 
@@ -18,8 +20,10 @@ from .clock import monotonic
 from .event_loop import EventLoop
 from .execution import Execution
 from .outcome import Outcomes
-from .protocol import Command, Event, Settlement
+from .protocol import Command, Event, Report, Settlement
 
+_QUICK = 0.001
+"""The end of a job that is quicker than this may be reported with those of the next, since a report costs as much."""
 _Queue = queue.SimpleQueue[Execution | None]
 
 
@@ -27,7 +31,6 @@ class Runner:
     """It decides nothing: the dispatcher limits how many jobs it has. Each job gets a copy of the creator's context.
 
     Args:
-        report: Takes an event to the dispatcher, before it returns. Any thread calls it.
         fail: Stops the worker.
     """
 
@@ -35,7 +38,7 @@ class Runner:
         self,
         client: Client,
         tasks: Sequence[Definition],
-        report: Callable[[Event], None],
+        report: Report,
         fail: Callable[[BaseException], None],
     ) -> None:
         self.sets_schedules = True
@@ -57,6 +60,7 @@ class Runner:
         self._lent: _Queue = queue.SimpleQueue()
         """The jobs for the thread that has called `serve`."""
         self.is_lent_thread_idle = False
+        self._unreported: deque[Event] = deque()
         self._configuring: set[str] = set()
 
     def configure(self, name: str) -> None:
@@ -92,6 +96,7 @@ class Runner:
             settlement = self._context.copy().run(self._outcomes.run, execution, is_callers_thread=True)
             self.is_lent_thread_idle = True
             self._finish(execution, settlement)
+            self._flush()
 
     def close(self) -> None:
         self._closed.set()
@@ -120,7 +125,7 @@ class Runner:
     def _begin(self, executions: list[Execution], start_by: float) -> bool:
         """Whether the jobs may run. Otherwise the dispatcher may already have released them."""
         numbers = [execution.number for execution in executions]
-        self._report(("started", numbers))
+        self._flush(("started", numbers))
         if monotonic() <= start_by:
             return True
 
@@ -131,7 +136,16 @@ class Runner:
 
     def _finish(self, execution: Execution, settlement: Settlement) -> None:
         del self._executions[execution.number]
-        self._report(("finished", execution.number, tuple(settlement)))
+        self._unreported.append(("finished", execution.number, tuple(settlement)))
+
+    def _flush(self, *more: Event) -> None:
+        events = []
+        # Another thread may flush too.
+        with suppress(IndexError):
+            while self._unreported:
+                events.append(self._unreported.popleft())
+        if events or more:
+            self._report(*events, *more)
 
     def _give_thread(self, execution: Execution) -> None:
         if self.is_lent_thread_idle:
@@ -147,30 +161,43 @@ class Runner:
         self._ready.put(execution)
 
     def _work(self) -> None:
+        """The thread that takes the last ready job reports the ends that the others have left."""
         while execution := self._ready.get():
+            if self._ready.empty():
+                self._flush()
+
+            started_at = monotonic()
             settlement = self._context.copy().run(self._outcomes.run, execution)
             # The report may bring the next job, which must find this thread idle.
             self._idle.append(None)
             self._finish(execution, settlement)
+            if self._ready.empty() or monotonic() > started_at + _QUICK:
+                self._flush()
 
     def _create_task(self, loop: EventLoop, execution: Execution, start_by: float) -> None:
         # The loop's task factory could start the job eagerly, before it can be canceled.
         job = asyncio.Task(self._work_async(loop, execution, start_by), loop=loop.loop, context=self._context.copy())
         self._async_jobs[job] = execution.number
-        job.add_done_callback(self._forget_task)
+        job.add_done_callback(self._end_task)
 
     async def _work_async(self, loop: EventLoop, execution: Execution, start_by: float) -> None:
         job = asyncio.current_task()
         assert job is not None
         execution.cancel = functools.partial(loop.call_soon, job.cancel)
         loop.heartbeat.record_progress()
-        if self._begin([execution], start_by):
-            self._finish(execution, await self._outcomes.run_async(execution))
-            loop.heartbeat.record_progress()
+        if not self._begin([execution], start_by):
+            return
 
-    def _forget_task(self, job: asyncio.Task[None]) -> None:
+        started_at = monotonic()
+        self._finish(execution, await self._outcomes.run_async(execution))
+        loop.heartbeat.record_progress()
+        if monotonic() > started_at + _QUICK:
+            self._flush()
+
+    def _end_task(self, job: asyncio.Task[None]) -> None:
         # Another job can cancel a task before its first step. The dispatcher then releases it as not started.
         self._executions.pop(self._async_jobs.pop(job), None)
+        self._flush()
         if not job.cancelled() and (error := job.exception()):
             self._fail(error)
 
