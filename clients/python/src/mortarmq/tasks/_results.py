@@ -37,9 +37,7 @@ _IDS_MAX = 1000
 _ID_LENGTH_MAX = 100
 _LONG_WAIT = 5.0
 _SHORT_WAIT = 0.05
-_RETRY_PAUSE = 0.25
-_PAUSE_PER_JOB = 20e-6
-"""A request with many jobs is not repeated for each one that ends."""
+_PAUSE_MAX = 0.25
 _IDLE_TIMEOUT = 2.0
 _FALLBACK_TIME = 5.0
 """How long a broker without the route is asked for one job at a time, before the route is tried again."""
@@ -145,8 +143,7 @@ class Results:
             answers = self._fetch(client, ids, wait)
             settled = self._deliver(queries, askers, answers)
             if wait and settled < len(ids):
-                pause = len(ids) * _PAUSE_PER_JOB if settled else sent_at + min(wait, _RETRY_PAUSE) - time.monotonic()
-                time.sleep(max(pause, 0))
+                time.sleep(_pause(len(ids), settled, wait, time.monotonic() - sent_at))
             self._give_back(queries, ids, wait, has_expired=not answers)
 
     def _wait_for_ids(self) -> bool:
@@ -268,6 +265,14 @@ def results_of(client: Client) -> Results:
 def close_results(client: Client) -> None:
     if results := _by_client.get(client):
         results.get().close()
+
+
+def _pause(asked: int, settled: int, wait: float, elapsed: float) -> float:
+    """Keeps a lane from spinning in an outage, and from repeating a large request for each job that ends."""
+    longest = min(wait, _PAUSE_MAX)
+    if not settled:
+        return max(longest - elapsed, 0)
+    return longest * ((asked - settled) / _IDS_MAX) ** 2
 
 
 def _check_id(job_id: str) -> None:
