@@ -3,8 +3,10 @@
 import random
 from dataclasses import dataclass
 
-from .sites import LEASE_S, MEMORY_LIMIT
+from .sites import MEMORY_LIMIT
 
+LEASE_S = 3
+GRACE_S = 2
 UNTIMED = ["plain", "plain_async"]
 TIMED = ["timed", "timed_async", "limited"]
 

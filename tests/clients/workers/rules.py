@@ -5,7 +5,7 @@ No rule limits how long something takes. An attempt may be lost only to these fa
 - The parent is killed, so that nothing renews the lease.
 - The broker is killed, which can lose the response that carried the lease.
 - The proxy fails for over a third of a lease. Renewal starts after one third, and the last is left for retries.
-- The machine stalls, which can also make a short job exceed its timeout.
+- The machine or the broker stalls, which can also make a short job exceed its timeout.
 - A child is killed that has run no other job. The worker cannot tell that from a crash of the job.
 
 A stop, a short outage of the proxy and whatever another job does cost nothing.
@@ -16,9 +16,9 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from .history import Fate, Fault, History
-from .plan import ENDLESS, FAILING, WELL_BEHAVED
+from .plan import ENDLESS, FAILING, LEASE_S, WELL_BEHAVED
 from .records import Lease, Run
-from .sites import ENDED, LEASE_S, MAX_ATTEMPTS, MAX_LEASES
+from .sites import ENDED, MAX_ATTEMPTS, MAX_LEASES
 
 _CLOCK_ERROR_S = 0.1
 """A trace has the wall time of a commit's start, in milliseconds."""

@@ -10,21 +10,22 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from http.client import HTTPException
 
 from harness import until
 from harness.nodes import request
 from harness.proxy import Proxy
 
 from .history import Fate, Fault, History
-from .plan import UNTIMED, Event, Job, Plan
+from .plan import GRACE_S, LEASE_S, UNTIMED, Event, Job, Plan
 from .sites import ENDED, Site, Worker, is_alive
 
-_GRACE_S = 2
 _STEP_S = 0.02
-_STALL_S = 0.4
-"""A thread that only sleeps is this late only if the whole machine is."""
+_PROBE_INTERVAL_S = 0.1
+_STALL_S = 0.5
+"""If a round of the probe takes this long, the machine is too busy for leases and timeouts as short as the app's."""
 _TIMEOUT_S = 45
-"""For each thing that must happen once the faults are over. It takes a few seconds on a quiet machine."""
+"""How long the search waits without a fault and without a new attempt. A quiet machine needs a few seconds."""
 
 
 class Search:
@@ -43,6 +44,7 @@ class Search:
         self._is_over = threading.Event()
 
     def run(self) -> History:
+        self._site.create_topic("probe")
         threading.Thread(target=self._watch_for_stalls, daemon=True).start()
         try:
             self._start_worker()
@@ -66,7 +68,7 @@ class Search:
         heapq.heappush(self._agenda, (time.monotonic() + seconds, next(self._order), action))
 
     def _wait(self, condition: Callable[[], bool]) -> bool:
-        """Follows the agenda until the condition holds. Returns false if that takes too long after the last fault."""
+        """Follows the agenda until the condition holds. Returns false if nothing makes progress."""
         start = time.monotonic()
         while True:
             now = time.monotonic()
@@ -76,10 +78,15 @@ class Search:
 
             if not self._outage and condition():
                 return True
-            ends = [fault.end for fault in self._history.faults if fault.kind != "stall"]
-            if not self._outage and now > max([start, *ends]) + _TIMEOUT_S:
+            if now > max(start, self._last_progress()) + _TIMEOUT_S:
                 return False
             time.sleep(_STEP_S)
+
+    def _last_progress(self) -> float:
+        """Only the first run of an attempt counts, because a job could be released forever."""
+        starts = {(run.job, run.attempt): run.started for run in reversed(self._site.records.runs())}
+        ends = [fault.end for fault in self._history.faults if fault.kind != "stall"]
+        return max([0, *starts.values(), *ends])
 
     def _watch_processes(self) -> None:
         now = time.monotonic()
@@ -89,11 +96,15 @@ class Search:
 
         # An exit is reported at the end. Until then the search acts as systemd would, to judge the other rules too.
         if self._worker not in self._expected_statuses and self._worker.process.poll() is not None and not self._outage:
-            self._site.launch(*self._plan.flags(), grace_s=_GRACE_S)
+            self._launch_worker()
 
     def _watch_for_stalls(self) -> None:
         before = time.monotonic()
-        while not self._is_over.wait(_STEP_S):
+        while not self._is_over.wait(_PROBE_INTERVAL_S):
+            # A publish waits for the broker and its disk, as a renewal does. It fails in an outage.
+            with suppress(OSError, HTTPException, AssertionError):
+                self._site.enqueue("probe", "work")
+
             now = time.monotonic()
             if now - before > _STALL_S:
                 self._history.faults.append(Fault("stall", before, now))
@@ -141,9 +152,12 @@ class Search:
     def _worker(self) -> Worker:
         return self._site.workers[-1]
 
+    def _launch_worker(self) -> Worker:
+        return self._site.launch(*self._plan.flags(), grace_s=GRACE_S, lease_s=LEASE_S)
+
     def _start_worker(self) -> None:
         """A worker may fail if the broker is unreachable at its start, so no outage begins before it serves."""
-        self._site.launch(*self._plan.flags(), grace_s=_GRACE_S).wait_until_started(self._plan.processes)
+        self._launch_worker().wait_until_started(self._plan.processes)
 
     def _cause(self, event: Event) -> None:
         if self._outage and event.kind != "kill child":

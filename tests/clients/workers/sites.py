@@ -15,8 +15,7 @@ from harness.nodes import Node
 from .records import Lease, Records, Run, leases_of
 
 LANGUAGES = ["python", "typescript"]
-# The rest is as the programs declare it.
-LEASE_S = 3
+# These two are as the programs declare them.
 MAX_ATTEMPTS = {"plain": 3, "plain_async": 3, "timed": 2, "timed_async": 2, "limited": 2}
 MAX_LEASES = {"limited": 1}
 MEMORY_LIMIT = "180MiB"
@@ -27,23 +26,23 @@ _CLIENTS = Path(os.environ.get("WORKER_CLIENTS") or Path(__file__).parents[3] / 
 
 
 def is_alive(pid: int) -> bool:
-    return _session_of(pid) is not None
+    return _directory_of(pid) is not None
 
 
-def _session_of(pid: int) -> int | None:
+def _directory_of(pid: int) -> Path | None:
     """None if the process has ended, even if no parent has collected it."""
     try:
-        state, _, _, session, *_ = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except (OSError, ValueError):
+        return Path(f"/proc/{pid}/cwd").readlink()
+    except OSError:
         return None
-    return None if state in "ZX" else int(session)
 
 
 class Worker:
-    """One worker command. It leads a session, by which its other processes are found."""
+    """One worker command. It leads a process group, as under a shell or a supervisor."""
 
     def __init__(self, site: "Site", command: list[str], variables: dict[str, str]) -> None:
         self.number = len(site.workers)
+        self._directory = site.directory.resolve()
         self._log = site.directory / f"worker{self.number}.log"
         with self._log.open("wb") as log:
             options = {"cwd": site.directory, "stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
@@ -64,15 +63,21 @@ class Worker:
         return self.process.poll() is None
 
     def pids(self) -> list[int]:
-        """Its live processes, including the parent."""
-        pids = [int(name) for name in os.listdir("/proc") if name.isdecimal()]
-        return [pid for pid in pids if _session_of(pid) == self.process.pid]
+        """Its live processes, including the parent. An orphan still has its directory and its environment."""
+        found = []
+        for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):
+            with suppress(OSError):
+                is_here = _directory_of(pid) == self._directory
+                if is_here and b"WORKER=%d" % self.number in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0"):
+                    found.append(pid)
+        return found
 
     def stop(self) -> int:
         self.process.terminate()
         return self.process.wait(60)
 
     def destroy(self) -> None:
+        self.process.kill()
         for pid in self.pids():
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
@@ -97,19 +102,19 @@ class Site:
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(("MORTARMQ_", "npm_"))}
         self.variables = inherited | {"MORTARMQ_URL": url, "PYTHONPATH": str(_CLIENTS / "python/src")}
 
-    def launch(self, *flags: object, grace_s: int = 25, **variables: str) -> Worker:
+    def launch(self, *flags: object, grace_s: int = 25, lease_s: int = 30, **variables: str) -> Worker:
         """Starts a worker, and does not wait for it."""
         if self.language == "python":
             command = [sys.executable, "-m", "mortarmq", "worker", "app:app", f"--grace={grace_s}"]
         else:
             command = ["node", "node_modules/mortarmq/dist/command/main.js", "app.mjs", f"--grace-ms={grace_s * 1000}"]
 
-        self.workers.append(Worker(self, [*command, *map(str, flags)], variables))
+        self.workers.append(Worker(self, [*command, *map(str, flags)], variables | {"LEASE_S": str(lease_s)}))
         return self.workers[-1]
 
-    def start(self, *flags: object, grace_s: int = 25, **variables: str) -> Worker:
+    def start(self, *flags: object, **options) -> Worker:
         """Starts a worker, and waits until it serves."""
-        worker = self.launch(*flags, grace_s=grace_s, **variables)
+        worker = self.launch(*flags, **options)
         assert worker.wait_until_started(), worker.log()
         return worker
 

@@ -11,7 +11,7 @@ import pytest
 from harness import until
 from harness.nodes import Node, free_port, request, running
 
-from .sites import LEASE_S, Site
+from .sites import Site
 
 
 def status_of(port, path):
@@ -110,14 +110,14 @@ def test_shard_that_is_down_stops_only_its_tasks(language, tmp_path):
         first.rows("members", "add", "1", "--no-replica")
         first.rows("shards", "add", "--nodes", "1")
 
-        worker = site.start()
+        worker = site.start(lease_s=6)
         for task, shard in [("plain", "0"), ("plain_async", "1")]:
             first.rows("topics", "move", task, "--shard", shard)
         kept, cut_off = (site.wait_for_start(site.enqueue(task, "hold")).job for task in ("plain", "plain_async"))
 
         second.kill()
-        # One job outlasts several leases, whose renewals must not wait for the other shard.
-        jobs = [site.enqueue("plain", "work", ms=3 * LEASE_S * 1000), *site.enqueue_many(20, "plain", "work"), kept]
+        # One job outlasts two leases, whose renewals must not wait for the other shard.
+        jobs = [site.enqueue("plain", "work", ms=13_000), *site.enqueue_many(20, "plain", "work"), kept]
         site.open_gate()
         assert [site.wait_for_end(job)["state"] for job in jobs] == ["acked"] * len(jobs)
         assert [len(site.leases(job)) for job in jobs] == [1] * len(jobs)

@@ -9,7 +9,7 @@ import pytest
 from harness import until
 from mortarmq import Client, JobConflictError
 
-from .sites import MEMORY_LIMIT, is_alive
+from .sites import MAX_ATTEMPTS, MEMORY_LIMIT, is_alive
 
 
 def assert_succeeds_at_first_attempt(site, jobs):
@@ -42,7 +42,7 @@ def test_timeout_stops_the_job_and_keeps_max_leases(site):
 
 
 def test_cancel_stops_a_running_job(site):
-    site.start("--concurrency=3")
+    site.start("--concurrency=3", lease_s=6)
     neighbor = site.enqueue("plain", "hold")
     jobs = [site.enqueue(task, "overrun") for task in ("plain", "plain_async")]
     runs = [site.wait_for_start(job) for job in [neighbor, *jobs]]
@@ -59,7 +59,7 @@ def test_cancel_stops_a_running_job(site):
 
 
 def test_cancel_kills_the_process_of_a_blocked_job(site):
-    site.start("--concurrency=1")
+    site.start("--concurrency=1", lease_s=3)
     run = site.wait_for_start(site.enqueue("plain", "freeze"))
 
     with Client(site.node.url, token="") as client:
@@ -73,8 +73,8 @@ def test_cancel_kills_the_process_of_a_blocked_job(site):
 @pytest.mark.parametrize(
     ("task", "does", "error"),
     [
-        ("timed", "crash", "SIGKILL"),
-        pytest.param("timed", "exit", "3", marks=pytest.mark.long),
+        ("plain", "crash", "SIGKILL"),
+        pytest.param("plain_async", "exit", "3", marks=pytest.mark.long),
         pytest.param("timed", "freeze", "timeout", marks=pytest.mark.long),
     ],
 )
@@ -89,7 +89,7 @@ def test_only_the_job_at_fault_is_charged(site, task, does, error):
     assert_succeeds_at_first_attempt(site, neighbors)
 
     status = site.wait_for_end(culprit)
-    assert (status["state"], status["attempts"]) == ("dead", 2)
+    assert (status["state"], status["attempts"]) == ("dead", MAX_ATTEMPTS[task])
     assert error in status["last_error"]
     assert any(culprit in line and not any(job in line for job in neighbors) for line in worker.log().splitlines())
 
@@ -112,8 +112,8 @@ def test_suspect_runs_alone_while_other_jobs_continue(site):
 
 @pytest.mark.long
 def test_blocked_job_keeps_its_lease(site):
-    site.start()
-    job = site.enqueue("plain", "block", ms=7000)
+    site.start(lease_s=6)
+    job = site.enqueue("plain", "block", ms=9000)
 
     assert_succeeds_at_first_attempt(site, [job])
     assert len(site.records.runs(job)) == 1

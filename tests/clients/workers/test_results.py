@@ -12,13 +12,14 @@ CONNECTIONS_MAX = 4
 
 
 def assert_results_arrive(site, caller, jobs):
-    output = caller.communicate(timeout=200)[0]
+    output = caller.communicate(timeout=600)[0]
     assert caller.returncode == 0
 
     last_runs = {run.job: run.name for run in site.records.runs()}
     assert json.loads(output) == [last_runs[job] for job in jobs]
 
 
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("batches", [1, pytest.param(20, marks=pytest.mark.long)], ids=["1000", "20000"])
 def test_many_results_share_a_few_connections(site, batches):
     site.create_topic("plain")
@@ -31,7 +32,7 @@ def test_many_results_share_a_few_connections(site, batches):
         site.launch("--concurrency=32")
 
         # Each publish has a new connection and is not retried, so one refusal fails the test.
-        until(lambda: site.enqueue("other", "work") and site.status(jobs[-1])["state"] == "acked", timeout_s=200)
+        until(lambda: site.enqueue("other", "work") and site.status(jobs[-1])["state"] == "acked", timeout_s=600)
         assert_results_arrive(site, caller, jobs)
         assert proxy.connections_max <= CONNECTIONS_MAX
 

@@ -145,7 +145,7 @@ function oddErrors() {
 }
 
 function declare(name, options) {
-  const common = { leaseMs: 3000, backoffMs: 50, maxBackoffMs: 100 };
+  const common = { leaseMs: process.env.LEASE_S * 1000, backoffMs: 50, maxBackoffMs: 100 };
   app.task(name, { ...common, ...options }, (input, job) => new Run(input, job).perform(input.does));
 }
 

@@ -166,7 +166,8 @@ def declare(name, *, is_async=False, **options):
         except StopIteration as stop:
             return stop.value
 
-    app.task(name=name, lease=3, backoff=0.05, max_backoff=0.1, **options)(awaiting if is_async else blocking)
+    common = {"lease": int(os.environ["LEASE_S"]), "backoff": 0.05, "max_backoff": 0.1}
+    app.task(name=name, **common, **options)(awaiting if is_async else blocking)
 
 
 declare("plain", max_attempts=3)

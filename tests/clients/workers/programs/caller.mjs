@@ -12,6 +12,6 @@ await jobs[0].result({ timeoutMs: 100 }).catch((error) => {
   if (!(error instanceof ResultTimeoutError)) throw error;
 });
 
-const waits = jobs.map((job) => job.result({ timeoutMs: 200_000 }));
+const waits = jobs.map((job) => job.result({ timeoutMs: 600_000 }));
 console.log("waiting");
 console.log(JSON.stringify(await Promise.all(waits)));

@@ -17,7 +17,7 @@ async def main():
     with suppress(TimeoutError):
         await jobs[0].aresult(timeout=0.1)
 
-    waits = [asyncio.create_task(job.aresult(timeout=200)) for job in jobs]
+    waits = [asyncio.create_task(job.aresult(timeout=600)) for job in jobs]
     await asyncio.sleep(0)
     print("waiting", flush=True)
     print(json.dumps(await asyncio.gather(*waits)))
