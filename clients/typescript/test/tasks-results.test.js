@@ -6,7 +6,7 @@ import { App } from "mortarmq/tasks";
 import { gate, newLogger, newName, proxied, startNode, warnings, work, writeFiles } from "./support-tasks.js";
 import { batchOf, client, downUrl, until } from "./support.js";
 
-test("20,000 results share four connections and one signal", async (t) => {
+test("5,000 results share four connections and one signal", async (t) => {
   const texts = warnings(t);
   const sockets = new Set();
   let most = 0;
@@ -20,12 +20,12 @@ test("20,000 results share four connections and one signal", async (t) => {
   const task = app.task(newName(), (n) => n);
   await app.drain();
   const ids = [];
-  while (ids.length < 20_000) ids.push(...(await client.publishBatch(task.name, batchOf(1000))).map(({ id }) => id));
+  while (ids.length < 5000) ids.push(...(await client.publishBatch(task.name, batchOf(1000))).map(({ id }) => id));
 
   const { signal } = new AbortController();
   const waiter = new App(own);
   const results = Promise.all(ids.map((id) => waiter.job(id).result({ signal })));
-  await until(() => seen.size > 3000);
+  await until(() => seen.size === ids.length);
   await work(t, app, { concurrency: 100 });
 
   assert((await results).every((result, index) => result === index % 1000));

@@ -129,6 +129,7 @@ for (const status of [404, 401, 302, 200]) {
     await client.publish(topic, 1);
     assert.equal(await result, "ran");
     await until(() => handled.length > 0);
+    await Promise.all([workers[0].stop(), workers[1].worker.stop()]);
   });
 }
 

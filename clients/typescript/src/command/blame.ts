@@ -9,14 +9,17 @@ export interface Death {
   pid: number;
   /** Completes the sentence "its process ...". It is absent if the parent has killed it for a job that did not stop. */
   fault: string | undefined;
-  /** The attempt in whose context the process has exited. */
+  /**
+   * The attempt in whose context the process has exited. That is no proof, because another job can fail in a callback of
+   * a timer or a connection that this one has created.
+   */
   culprit: number | undefined;
 }
 
 /** Finishes the jobs of a process that has ended. Only one that is known to be at fault loses an attempt. */
 export function blame(jobs: Jobs, slots: Slots, { pid, fault, culprit }: Death, logger: Logger): void {
   const { started } = slots;
-  const accused = slots.starts === 1 ? started[0] : started.find(({ serial }) => serial === culprit);
+  const named = started.find(({ serial }) => serial === culprit);
   const charge = (job: Job, reason: string): void => {
     jobs.suspect(job);
     if (!job.wasBlocked || job.interruption?.cause !== "timeout") {
@@ -32,10 +35,10 @@ export function blame(jobs: Jobs, slots: Slots, { pid, fault, culprit }: Death, 
       slots.finish(job, RELEASE);
     } else if (cause === "timeout") {
       charge(job, `HandlerTimeoutError: ${timeoutProblem(job.task)}`);
-    } else if (fault && job === accused) {
+    } else if (fault && slots.starts === 1) {
       charge(job, `WorkerLostError: its process ${fault}`);
     } else {
-      if (fault ? !accused : job.wasBlocked) suspects.push(job);
+      if (fault ? job === (named ?? job) : job.wasBlocked) suspects.push(job);
       else logger.warn(`${job.subject} has ended with process ${pid}, and runs again without losing an attempt`);
       slots.finish(job, RELEASE);
     }

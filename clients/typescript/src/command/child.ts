@@ -16,9 +16,9 @@ import { stoppedLine } from "../tasks/worker.js";
 import type { Arguments } from "./arguments.js";
 import { receive, Sender } from "./channel.js";
 import { loadApp } from "./load.js";
-import { CAN_READ_MEMORY } from "./memory.js";
 import { INPUT_FD, OUTPUT_FD, PARENT } from "./protocol.js";
 import type { Assignment, ChildMessage, Parent, ParentMessage, Settings, SupervisedOptions } from "./protocol.js";
+import { CAN_READ_MEMORY, killGroup } from "./system.js";
 
 /** @param signals Has the signals that this process has got itself. */
 export async function runChild(args: Arguments, assignment: Assignment, signals: Set<string>): Promise<void> {
@@ -69,12 +69,16 @@ class ParentLink implements Parent {
     this.#reportExit(runner);
 
     const hasOwnTransport = transportInUse() !== this.#transport;
+    // The first heartbeat can have the memory of the fresh process, which the parent checks at the hello.
+    this.#sendHeartbeat();
     this.#sender.sendNow({ type: "hello", ...settings, hasOwnTransport });
-    setInterval(() => {
-      this.#sender.send({ type: "heartbeat", residentBytes: CAN_READ_MEMORY ? undefined : process.memoryUsage.rss() });
-    }, HEARTBEAT_MS);
+    setInterval(this.#sendHeartbeat, HEARTBEAT_MS);
     return new Promise((resolve) => (this.#exit = resolve));
   }
+
+  readonly #sendHeartbeat = (): void => {
+    this.#sender.send({ type: "heartbeat", residentBytes: CAN_READ_MEMORY ? undefined : process.memoryUsage.rss() });
+  };
 
   #handle(message: ParentMessage): void {
     if (message.type === "exit") this.#exit();
@@ -117,7 +121,8 @@ class ParentLink implements Parent {
     while (runner && !runner.isIdle && performance.now() < deadline) await sleep(10);
 
     console.info(`${stoppedLine(process.pid)}, because its parent is gone`);
-    process.exit(1);
+    // This listener comes after those of the app.
+    process.on("exit", killGroup.bind(null, process.pid)).exit(1);
   }
 }
 

@@ -2,13 +2,13 @@
 
 import { CANCELLATION_MS } from "../consumer/index.js";
 import type { Job, Jobs } from "../dispatcher/jobs.js";
-import type { Pool } from "../dispatcher/pool.js";
+import { WAITING_MAX, type Pool } from "../dispatcher/pool.js";
 import { monotonicMs, RELEASE, START_WAIT_MS, type Settlement } from "../dispatcher/protocol.js";
 import { describeInterruption, Slots } from "../dispatcher/slots.js";
 import type { Logger } from "../tasks/worker.js";
 import { WorkerError } from "./arguments.js";
 import { blame } from "./blame.js";
-import { formatBytes } from "./memory.js";
+import { formatBytes } from "./system.js";
 import type { ChildMessage } from "./protocol.js";
 import type { Ending, Subprocess } from "./subprocess.js";
 
@@ -65,6 +65,8 @@ export class ProcessPool implements Pool {
   #pausedUntil = -Infinity;
   /** The processes in a row that could not start. */
   #failures = 0;
+  /** Whether a suspect's process could not start beside the others, as when the app binds a port at its import. */
+  #isCrowded = false;
   #isStopping = false;
 
   constructor(jobs: Jobs, options: PoolOptions) {
@@ -76,6 +78,12 @@ export class ProcessPool implements Pool {
   /** The processes that take jobs. */
   get serving(): Subprocess[] {
     return [...this.#processes].filter(isShared).flatMap(({ state, child }) => (state === "serving" ? child : []));
+  }
+
+  /** A retired process lasts as long as its jobs wait, and a waiting job has no slot that would limit their number. */
+  get waitingMax(): number {
+    const retired = this.#count(({ state }) => state === "retired");
+    return retired >= RETIRED_PER_PROCESS * this.#options.processes ? 1 : WAITING_MAX;
   }
 
   add(child: Subprocess, suspect?: Job): void {
@@ -130,26 +138,17 @@ export class ProcessPool implements Pool {
   }
 
   advance(now: number): void {
-    const { concurrency, processes, spawn } = this.#options;
     for (const job of this.#jobs.ready) {
       if (this.#jobs.taken >= this.#total) break;
-      if (job.slots && job.slots.taken < concurrency) job.slots.resume(job);
+      if (job.slots && job.slots.taken < this.#options.concurrency) job.slots.resume(job);
     }
 
-    let shared = 0;
-    let isolated = 0;
-    for (const process of this.#processes) {
-      this.#endIfDone(process, now);
-      if (process.suspect?.hasSlot) isolated++;
-      if (isShared(process) && (process.state === "starting" || process.state === "serving")) shared++;
-    }
+    for (const process of this.#processes) this.#endIfDone(process, now);
     if (this.#isStopping || now < this.#pausedUntil) return;
 
-    for (; shared < processes; shared++) this.add(spawn());
-    for (const job of this.#jobs.queued) {
-      if (isolated++ >= processes || this.#jobs.taken >= this.#total) break;
-      this.add(spawn(), job);
-    }
+    if (this.#jobs.queued.size > 0) this.#startSuspects(now);
+    else if (this.#isCrowded) this.#isCrowded = this.#count((process) => !isShared(process)) > 0;
+    while (this.#count(takesJobs) < this.#options.processes && this.#hasRoom()) this.add(this.#options.spawn());
   }
 
   check(now: number): void {
@@ -190,6 +189,31 @@ export class ProcessPool implements Pool {
     const processes = [...this.#processes];
     for (const process of processes) if (process.state !== "ending") this.#exit(process, now);
     await Promise.all(processes.map(({ child }) => child.ended));
+  }
+
+  #count(matches: (process: Process) => boolean): number {
+    let count = 0;
+    for (const process of this.#processes) if (matches(process)) count++;
+    return count;
+  }
+
+  #startSuspects(now: number): void {
+    const { processes, spawn } = this.#options;
+    for (const job of this.#jobs.queued) {
+      // A suspect that blocks its process may never end, and the others must not wait for it.
+      const isolated = this.#count((process) => process.suspect?.hasSlot === true && !isHung(process, now));
+      if (isolated >= processes || this.#jobs.taken >= this.#total || !this.#hasRoom()) break;
+      this.add(spawn(), job);
+    }
+
+    if (this.#hasRoom() || this.#count((process) => !takesJobs(process)) > 0) return;
+    const serving = [...this.#processes].find(({ state }) => state === "serving");
+    if (serving) this.#retire(serving, "mortarmq-worker: a job that must run alone needs the place of a process", now);
+  }
+
+  /** Whether another process can start. A suspect that waits for a result needs one that runs the other job. */
+  #hasRoom(): boolean {
+    return !this.#isCrowded || this.#count(({ suspect }) => suspect?.state !== "waiting") < this.#options.processes;
   }
 
   #freeOf(process: Process, now: number): number {
@@ -259,7 +283,7 @@ export class ProcessPool implements Pool {
       const outlook = state === "serving" && !this.#isStopping ? ", and is replaced" : "";
       logger.warn(`mortarmq-worker: process ${child.pid} ended with ${ending.text}${outlook}`);
       if (lastWords?.subject && !process.jobs.has(lastWords.serial ?? 0)) {
-        logger.warn(`${lastWords.subject} has ended that process after its function returned; is an await missing?`);
+        logger.warn(`${lastWords.subject} had started the code that ended that process; is an await missing?`);
       }
       // An app that fails without any job would otherwise be imported in a tight loop.
       if (process.starts === 0 && now - process.spawnedAt < RESTART_PAUSE_MS)
@@ -271,14 +295,18 @@ export class ProcessPool implements Pool {
 
   #handleFailedStart(process: Process, { text }: Ending, now: number): void {
     const { logger, stop } = this.#options;
-    if (process.suspect) process.finish(process.suspect, RELEASE);
+    const { suspect } = process;
+    if (suspect && (suspect.interruption || this.#isStopping)) process.finish(suspect, RELEASE);
+    else if (suspect) process.requeue(suspect);
     if (this.#isStopping) return;
 
     logger.warn(`mortarmq-worker: process ${process.child.pid} ended with ${text} before it could serve`);
     this.#pausedUntil = now + RESTART_PAUSE_MS;
-    // The process that is being replaced may still hold something that the app needs, such as a port.
-    if ([...this.#processes].some((other) => isShared(other) && other.state === "retired")) return;
-    if (++this.#failures < FAILURES_MAX) return;
+
+    // Another process may hold something that the app needs, such as a port, and a retired one will free it.
+    const mayBeCrowdedOut = (suspect && !this.#isCrowded) || this.#count(({ state }) => state === "retired") > 0;
+    this.#isCrowded ||= suspect !== undefined;
+    if (mayBeCrowdedOut || ++this.#failures < FAILURES_MAX) return;
     stop({ error: new WorkerError(`${FAILURES_MAX} processes in a row could not start`) });
   }
 
@@ -296,14 +324,19 @@ export class ProcessPool implements Pool {
     this.#retire(process, `mortarmq-worker: a process ${process.fault}${listJobs(process)}`, now);
   }
 
-  /** A process that is blocked in its only slot wastes none, and may just be computing. */
   #checkBlock(process: Process, now: number): void {
     const { concurrency, logger } = this.#options;
-    if (process.state !== "serving" || process.blockedMs(now) < BLOCK_MAX_MS || process.taken >= concurrency) return;
+    const blockedMs = process.blockedMs(now);
+    if (blockedMs === 0 || process.killAt < Infinity) return;
+    const problem = `has been blocked for ${Math.floor(blockedMs / 1000)} s${listJobs(process)}`;
 
-    process.state = "retired";
-    const problem = `has been blocked for ${BLOCK_MAX_MS / 1000} s${listJobs(process)}`;
-    logger.warn(`mortarmq-worker: process ${process.child.pid} ${problem}, and is replaced`);
+    if (blockedMs > sharedBlockMaxMs(process)) {
+      this.#retire(process, `mortarmq-worker: a process ${problem}`, now);
+    } else if (blockedMs > BLOCK_MAX_MS && process.state === "serving" && process.taken < concurrency) {
+      // Its job may just be computing, so it gets no deadline.
+      process.state = "retired";
+      logger.warn(`mortarmq-worker: process ${process.child.pid} ${problem}, and is replaced`);
+    }
   }
 
   /** Gives the other jobs of a process the grace period. */
@@ -335,6 +368,22 @@ export class ProcessPool implements Pool {
   }
 }
 
+function isHung(process: Process, now: number): boolean {
+  return process.state === "retired" && process.blockedMs(now) > BLOCK_MAX_MS;
+}
+
+function takesJobs(process: Process): boolean {
+  return isShared(process) && (process.state === "starting" || process.state === "serving");
+}
+
+/** How long a block of one job's process may keep its other jobs from running. */
+function sharedBlockMaxMs({ started }: Process): number {
+  if (started.length < 2) return Infinity;
+  return Math.max(
+    ...started.map(({ fields, task }) => Math.max(BLOCKED_LEASES_MAX * fields.lease_ms, task.timeoutMs ?? 0)),
+  );
+}
+
 function isShared({ suspect }: Process): boolean {
   return suspect === undefined;
 }
@@ -349,5 +398,8 @@ const POSTPONE: Settlement = { action: "postpone", delay_ms: 1000 };
 export const RESTART_PAUSE_MS = 1000;
 export const FAILURES_MAX = 5;
 const BLOCK_MAX_MS = 10_000;
+const BLOCKED_LEASES_MAX = 5;
+/** The retired processes, for each of `--processes`, at which no task with a waiting job gets another. */
+const RETIRED_PER_PROCESS = 8;
 /** The time that a process without jobs has for the app's cleanup. */
 export const EXIT_MS = 5000;

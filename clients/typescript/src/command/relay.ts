@@ -36,8 +36,9 @@ export class RelayedNodes extends Nodes {
 
       failures = (await child.hello) ? 0 : failures + 1;
       const { text } = await child.ended;
+      this.#child = undefined;
       for (const end of this.#pending.values()) end({ error: { message: `the relay process ended with ${text}` } });
-      if (failures === FAILURES_MAX) throw new WorkerError(`${FAILURES_MAX} relay processes in a row could not start`);
+      if (failures === FAILURES_MAX) throw new WorkerError(START_PROBLEM);
       await sleep(RESTART_PAUSE_MS);
     }
   }
@@ -51,6 +52,7 @@ export class RelayedNodes extends Nodes {
   override exchange(url: string, request: HttpRequest, limitMs: number, signal?: AbortSignal): Promise<HttpResponse> {
     const id = ++this.#lastId;
     const child = this.#child;
+    if (!child) return Promise.reject(new Error("the relay process is being replaced"));
 
     return new Promise((resolve, reject) => {
       const giveUp = (): void => this.#pending.get(id)?.({ error: { message: "timed out" } });
@@ -66,9 +68,12 @@ export class RelayedNodes extends Nodes {
       });
 
       // Before its hello, the app may not have set up its transport.
-      void child?.hello.then(() => {
+      void child.hello.then(() => {
         if (this.#pending.has(id)) child.send({ type: "request", id, url, request, limitMs });
       });
     });
   }
 }
+
+const START_PROBLEM =
+  "the process that relays the requests cannot start; it imports the app too, so that must not bind a fixed port";

@@ -24,7 +24,7 @@ export function stopSignal(): AbortSignal {
   return controller.signal;
 }
 
-/** For a child, which its parent stops. Returns the signals that it has got, as from a terminal. */
+/** For a child, which its parent stops. Returns the signals that it has got, as from systemd. */
 export function ignoreSignals(): Set<string> {
   const names = new Set<string>();
   const record = (name: string): void => void names.add(name);

@@ -6,7 +6,7 @@ import type { Readable, Writable } from "node:stream";
 
 import { Timeout } from "../timeout.js";
 import { receive, Sender } from "./channel.js";
-import { CAN_READ_MEMORY, readResidentBytes } from "./memory.js";
+import { CAN_READ_MEMORY, HAS_GROUPS, killGroup, readResidentBytes } from "./system.js";
 import { ASSIGNMENT_VARIABLE, INPUT_FD, OUTPUT_FD } from "./protocol.js";
 import type { Assignment, ChildMessage, Hello, ParentMessage } from "./protocol.js";
 
@@ -28,7 +28,6 @@ export class Subprocess {
   readonly ended: Promise<Ending>;
   /** Gets the messages of each read. */
   onMessages: ((messages: ChildMessage[]) => void) | undefined;
-  readonly #process: ChildProcess | undefined;
   readonly #sender: Sender<ParentMessage>;
   #reportedBytes: number | undefined;
 
@@ -41,7 +40,6 @@ export class Subprocess {
     const output = (pipes[OUTPUT_FD] as Readable | undefined)?.on("error", () => undefined);
 
     this.pid = child?.pid ?? 0;
-    this.#process = child;
     this.#sender = new Sender((line) => input?.write(line));
     Subprocess.all.add(this);
 
@@ -72,7 +70,7 @@ export class Subprocess {
   }
 
   kill(): void {
-    if (this.pid > 0) this.#process?.kill("SIGKILL");
+    if (Subprocess.all.has(this)) killGroup(this.pid);
   }
 
   #handle(onHello: (hello: Hello) => void, batch: unknown[]): void {
@@ -90,6 +88,8 @@ function start(args: string[], assignment: Assignment): ChildProcess | undefined
   try {
     return spawn(process.execPath, [...process.execArgv, process.argv[1] as string, ...args], {
       env: { ...process.env, [ASSIGNMENT_VARIABLE]: JSON.stringify(assignment) },
+      // Its own process group lets the parent end the processes that its jobs start. It can still read the terminal.
+      detached: HAS_GROUPS,
       stdio: ["inherit", "inherit", "inherit", "pipe", "pipe"],
     });
   } catch (error) {
@@ -105,10 +105,12 @@ function endOf(child: ChildProcess | undefined): Promise<Ending> {
       if (child.pid === undefined) resolve({ status: 1, text: message });
     });
     child?.on("exit", (code, signal) => {
+      // A process that a job has started would run beside the job's retry.
+      if (HAS_GROUPS) killGroup(child.pid ?? 0);
       const status = code ?? 128 + constants.signals[signal as NodeJS.Signals];
       const ending = { status, text: signal ?? `status ${status}` };
 
-      // A process that the child has started can keep the pipes open.
+      // A process that has left the group can keep the pipes open.
       const timeout = new Timeout(DRAIN_MS, resolve.bind(null, ending));
       child.on("close", () => {
         timeout.clear();

@@ -97,10 +97,12 @@ export class Supervisor {
     for (const child of children) pool.add(child);
     this.#isReady = () => dispatcher.isServing && pool.serving.length > 0;
 
-    if (nodes instanceof RelayedNodes)
+    if (nodes instanceof RelayedNodes) {
+      console.info("mortarmq-worker: another process relays the requests, so that they use the app's own transport");
       nodes.run(spawn).catch((error: unknown) => {
         stop({ error });
       });
+    }
     this.#onStop(() => {
       this.#forwardSignal(pool.serving);
       stop();

@@ -7,8 +7,8 @@
 import { setMaxListeners } from "node:events";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
-import { Conditions } from "../conditions.js";
 import { RefusedError, UnreachableError, type MortarMQError } from "../errors.js";
+import { Conditions } from "./conditions.js";
 import { GroupSettings } from "./group.js";
 import { ACK, BATCH_MAX, COMMITTED, Lease, LEASE_MIN_MS, Leases, RELEASE, type Settlement } from "./leases.js";
 import { encodeBatch, type Publish } from "../message.js";

@@ -9,7 +9,7 @@
 import { setMaxListeners } from "node:events";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
-import { Conditions } from "../conditions.js";
+import { Conditions } from "../consumer/conditions.js";
 import { CANCELLATION_MS, SLOW_LEASES } from "../consumer/index.js";
 import { BATCH_MAX } from "../consumer/leases.js";
 import type { MortarMQError } from "../errors.js";
@@ -76,7 +76,7 @@ export class Dispatcher {
     const { logger, standby } = options;
     const { signal } = this.#running;
     this.#route = new WorkRoute(nodes, jobs, standby);
-    this.#intake = new Intake(jobs, logger, pool.prepare.bind(pool));
+    this.#intake = new Intake(jobs, pool, logger);
     this.#renewer = new Renewer(jobs, this.#route, {
       timeoutMs: nodes.timeoutMs,
       logger,
@@ -164,10 +164,11 @@ export class Dispatcher {
       const max = Math.ceil(this.#wanted() / Math.min(this.#jobs.tasks.size, 2));
       // The first poll does not wait, so that a mistake in the configuration shows at once.
       const receive = this.#intake.receive(max, this.#route.hasConnected ? this.#pollWaitMs : 0);
+      const sentAt = performance.now();
       try {
         const response = receive && (await this.#ask(receive, this.#route.receive(receive, signal)));
-        const isFutile = !response || response.errors.length === receive.topics.length;
-        if (isFutile) await sleep(PAUSE_MS, undefined, { signal });
+        const pauseMs = sentAt + pollIntervalMs(receive, response) - performance.now();
+        if (pauseMs > 0) await sleep(pauseMs, undefined, { signal });
       } catch (error) {
         if (!isOutageOfRoute(error)) throw error;
         await backOff(this.#nodes, { action: "receive jobs", error, warn: this.#warn, signal });
@@ -369,6 +370,12 @@ export class Dispatcher {
   };
 }
 
+/** The least time from one poll to the next. A broker that does not wait must not get a flood of requests. */
+function pollIntervalMs(receive: Receive | undefined, response: WorkResponse | undefined): number {
+  if (!receive || !response || response.errors.length === receive.topics.length) return PAUSE_MS;
+  return response.jobs.length === 0 && receive.wait_ms > 0 ? EMPTY_POLL_MS : 0;
+}
+
 function clamp(value: number, least: number, most: number): number {
   return Math.min(Math.max(value, least), most);
 }
@@ -384,6 +391,7 @@ const LINGER_MS = 1;
 const LINGER_MAX_MS = 10;
 /** The pause after a poll of which the broker could serve no task. */
 const PAUSE_MS = 250;
+const EMPTY_POLL_MS = 50;
 /** The pause between the settlements, or the renewals, of tasks that are unavailable. */
 const RETRY_MS = 100;
 /** How long after the end of its wait the last poll may still respond. */

@@ -2,29 +2,31 @@
 
 import type { Logger } from "../tasks/worker.js";
 import type { Jobs } from "./jobs.js";
+import type { Pool } from "./pool.js";
 import { isTemporary, type Receive, type WorkResponse } from "./route.js";
 
 export class Intake {
   readonly #jobs: Jobs;
   readonly #logger: Logger;
-  readonly #prepare: (task: string) => void;
+  readonly #pool: Pool;
   /** The status of each topic that had an error in the last response, so that it is logged once. */
   #errors = new Map<string, number>();
   #hasWarnedOfWaiting = false;
 
-  constructor(jobs: Jobs, logger: Logger, prepare: (task: string) => void) {
+  constructor(jobs: Jobs, pool: Pool, logger: Logger) {
     this.#jobs = jobs;
     this.#logger = logger;
-    this.#prepare = prepare;
+    this.#pool = pool;
   }
 
   /** The `receive` of a request, or nothing if no task may have another job. */
   receive(max: number, waitMs: number): Receive | undefined {
+    const { waitingMax } = this.#pool;
     const topics = [];
     const running: [string, number][] = [];
     for (const { name, unfinished, waiting } of this.#jobs.tasks.values()) {
-      if (waiting >= WAITING_MAX) {
-        this.#warnOfWaiting(name);
+      if (waiting >= waitingMax) {
+        this.#warnOfWaiting(name, waiting);
         continue;
       }
       topics.push(name);
@@ -46,17 +48,14 @@ export class Intake {
       const problem =
         status === 404 ? "its topic was deleted, with its jobs" : `cannot receive jobs, and will keep trying: ${error}`;
       if (known.get(topic) !== status) this.#logger.warn(`mortarmq ${topic}: ${problem}`);
-      if (status === 404) this.#prepare(topic);
+      if (status === 404) this.#pool.prepare(topic);
     }
     return undefined;
   }
 
-  #warnOfWaiting(task: string): void {
+  #warnOfWaiting(task: string, waiting: number): void {
     if (this.#hasWarnedOfWaiting) return;
     this.#hasWarnedOfWaiting = true;
-    this.#logger.warn(`mortarmq ${task}: ${WAITING_MAX} jobs wait for results, so no further one starts meanwhile`);
+    this.#logger.warn(`mortarmq ${task}: ${waiting} jobs wait for results, so no further one starts meanwhile`);
   }
 }
-
-/** A waiting job has no slot, so nothing else limits the memory and the leases that those of one task take. */
-const WAITING_MAX = 1000;

@@ -7,6 +7,8 @@ import { describeInterruption, Slots } from "./slots.js";
 
 /** The runners of a dispatcher. Times are by `performance.now`. */
 export interface Pool {
+  /** The number of waiting jobs at which a task gets no more. */
+  readonly waitingMax: number;
   /** The number of new jobs that could start now. */
   free(now: number): number;
   /** Starts a job that has just arrived. It may instead release the job, or leave a suspect queued. */
@@ -32,6 +34,7 @@ export interface LocalOptions {
 
 /** One runner on the dispatcher's own event loop, which can be neither killed nor replaced. There is no I/O here. */
 export class LocalPool implements Pool {
+  readonly waitingMax = WAITING_MAX;
   readonly #jobs: Jobs;
   readonly #options: LocalOptions;
   readonly #slots: Slots;
@@ -133,4 +136,6 @@ export class LocalPool implements Pool {
   }
 }
 
+/** A waiting job has no slot, so nothing else limits the memory and the leases that those of one task take. */
+export const WAITING_MAX = 1000;
 const STUCK_REMEDY = "make the function obey its signal, or use the command mortarmq-worker, which can kill it";

@@ -72,15 +72,16 @@ export class WorkRoute {
     const options = { signal, waitMs: receive.wait_ms };
     if (this.hasConnected) return this.#send({ receive }, options);
 
-    for (let hasBrokerAnswered = false; ; hasBrokerAnswered = true) {
+    for (let misses = 0; ; misses++) {
       try {
         return await this.#send({ receive }, { ...options, finalCode: "UPGRADE_REQUIRED" });
       } catch (error) {
-        if (!(error instanceof RefusedError) || (error.code && error.code !== "UPGRADE_REQUIRED")) throw error;
-        if (error.code ?? (hasBrokerAnswered && error.status === 404)) throw upgradeError(error);
-        if (hasBrokerAnswered || isTransient(error)) return this.#send({ receive }, { ...options, hasConnected: true });
+        if (!(error instanceof RefusedError)) throw error;
+        const { code, status } = error;
+        if (code === "UPGRADE_REQUIRED" || (!code && status === 404 && misses > 0)) throw upgradeError(error);
+        if (code || misses > 0 || isTransient(error)) throw error;
       }
-      // An old broker sends the same 404 as a proxy without a backend, so a route that it has tells them apart.
+      // An old broker sends the same 404 as a proxy without a backend, so this waits until a broker responds.
       await send(this.#nodes, { method: "GET", path: "/topics", hasConnected: true, signal });
     }
   }

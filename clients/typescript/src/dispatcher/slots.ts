@@ -40,6 +40,13 @@ export class Slots {
     this.#all.move(job, "sent");
   }
 
+  /** Undoes `reserve`. */
+  requeue(job: Job): void {
+    this.jobs.delete(job.serial);
+    this.#all.move(job, "queued");
+    job.slots = undefined;
+  }
+
   start({ serial, fields }: Job, startBy?: number): void {
     this.send({ type: "start", serial, fields, startBy });
   }

@@ -235,24 +235,15 @@ function mayPass(error: unknown): error is MortarMQError {
 
 /** A logger that throws, as one can on an odd error, must not keep a job from its settlement. */
 function guarded(logger: Logger): Logger {
-  const guard = (write: (message: string, error?: unknown) => void) => (message: string, error?: unknown) => {
+  function write(level: keyof Logger, message: string, error?: unknown): void {
     try {
-      write(message, error);
+      if (level === "error") logger.error(message, error);
+      else logger[level](message);
     } catch {
       console.error(message);
     }
-  };
-  return {
-    info: guard((message) => {
-      logger.info(message);
-    }),
-    warn: guard((message) => {
-      logger.warn(message);
-    }),
-    error: guard((message, error) => {
-      logger.error(message, error);
-    }),
-  };
+  }
+  return { info: write.bind(null, "info"), warn: write.bind(null, "warn"), error: write.bind(null, "error") };
 }
 
 const DRAIN_POLL_WAIT_MS = 50;

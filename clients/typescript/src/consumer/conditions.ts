@@ -1,6 +1,6 @@
 /** Lets the loops of a worker wait for its state. */
 
-import { Timeout } from "./timeout.js";
+import { Timeout } from "../timeout.js";
 
 /** Call `check` after each change of the state that the conditions read. */
 export class Conditions {
