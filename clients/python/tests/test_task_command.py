@@ -2,6 +2,7 @@
 
 import os
 import signal
+import socket
 import subprocess
 import sys
 import tomllib
@@ -16,7 +17,8 @@ from mortarmq.tasks import App, JobFailedError
 from mortarmq.testing import Broker
 
 PROGRAM = """
-import asyncio, atexit, ctypes, logging, multiprocessing, os, pathlib, ssl, subprocess, time
+import asyncio, atexit, ctypes, logging, multiprocessing, os, pathlib, socket, ssl, subprocess, sys, time
+from concurrent.futures import ThreadPoolExecutor
 from mortarmq import Client
 from mortarmq.tasks import App
 
@@ -52,11 +54,43 @@ def convert() -> None:
 
 @other.task(max_attempts=1)
 def crash() -> None:
+    pathlib.Path(f"running-{subprocess.Popen(['sleep', '600']).pid}").touch()
     ctypes.string_at(0)
 
 @other.task
 def measure(text: str) -> int:
     return len(text)
+
+@other.task(max_attempts=1, timeout=0.2)
+def spin() -> None:
+    pathlib.Path(f"running-{os.getpid()}").touch()
+    while True:
+        time.sleep(0.01)
+
+@other.task
+def wait_on_thread(job: str) -> None:
+    with ThreadPoolExecutor() as threads:
+        threads.submit(other.job(job).result).result()
+
+def with_port():
+    other.listener = socket.create_server(("127.0.0.1", int(os.environ["PORT"])))
+    return other
+
+def with_tracing():
+    from mortarmq.otel import OpenTelemetry
+    from opentelemetry.sdk.trace import TracerProvider, export
+
+    provider = TracerProvider()
+    exporter = export.ConsoleSpanExporter(out=sys.stderr, formatter=lambda span: f"span {span.name}\\n")
+    provider.add_span_processor(export.SimpleSpanProcessor(exporter))
+    traced = App(Client(tracing=OpenTelemetry(provider)))
+    traced.task(wait.__wrapped__)
+    return traced
+
+def with_broken_logging():
+    logging.basicConfig()
+    logging.getLogger("mortarmq").addFilter(lambda record: 1 / ("started" not in record.msg))
+    return other
 
 def with_logging():
     logging.basicConfig(filename="app.log", format="app: %(message)s")
@@ -104,6 +138,11 @@ def enqueue(app, name, **arguments):
 
 def running_pids(directory):
     return {int(file.name.removeprefix("running-")) for file in directory.glob("running-*")}
+
+
+def is_running(pid):
+    with suppress(OSError):
+        return ") Z " not in Path(f"/proc/{pid}/stat").read_text()
 
 
 def read_until(process, text):
@@ -186,21 +225,63 @@ def test_timeout_also_kills_the_programs_of_a_job(app, launch, tmp_path):
     with pytest.raises(JobFailedError, match="exceeded its timeout"):
         enqueue(app, "convert").result(30)
 
-    def is_running(pid):
-        with suppress(OSError):
-            return ") Z " not in Path(f"/proc/{pid}/stat").read_text()
-
     (program,) = running_pids(tmp_path)
     until(lambda: not is_running(program))
 
 
-def test_segmentation_fault_names_its_job(app, launch):
+def test_segmentation_fault_names_its_job_and_ends_its_programs(app, launch, tmp_path):
     worker = launch("shop:other")
     job = enqueue(app, "crash")
     with pytest.raises(JobFailedError, match="WorkerLostError: the job's process was killed by SIGSEGV"):
         job.result(30)
     read_until(worker, f"the job {job.id} failed")
     assert enqueue(app, "measure", text="x" * 900_000).result(30) == 900_000
+    until(lambda: not any(map(is_running, running_pids(tmp_path))))
+
+
+def test_process_is_replaced_after_it_has_interrupted_a_thread(app, launch, tmp_path):
+    launch("shop:other")
+    with pytest.raises(JobFailedError, match="exceeded its timeout"):
+        enqueue(app, "spin").result(30)
+    until(lambda: not any(map(is_running, running_pids(tmp_path))))
+    assert enqueue(app, "measure", text="abc").result(30) == 3
+
+
+def test_app_that_binds_a_port_can_isolate_a_suspect(app, launch, monkeypatch):
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        monkeypatch.setenv("PORT", str(free.getsockname()[1]))
+    launch("shop:with_port")
+    assert enqueue(app, "measure", text="a").result(30) == 1
+
+    with pytest.raises(JobFailedError, match="SIGSEGV"):
+        enqueue(app, "crash").result(40)
+    assert enqueue(app, "measure", text="ab").result(30) == 2
+
+
+def test_wait_on_a_thread_without_the_context_is_reported(app, launch):
+    worker = launch("shop:other")
+    read_until(worker, "started")
+    enqueue(app, "wait_on_thread", job=app.client.publish("measure", {"text": ""}, delay=3600).id)
+    read_until(worker, "copy_context")
+
+
+def test_last_settlement_has_its_span(app, launch, tmp_path):
+    worker = launch("shop:with_tracing")
+    enqueue(app, "wait", file="done")
+    until(lambda: running_pids(tmp_path))
+    worker.terminate()
+    read_until(worker, "is stopping")
+
+    (tmp_path / "done").touch()
+    assert worker.stderr.read() == "span process wait\nspan ack wait\n"
+
+
+def test_failing_log_filter_ends_no_process(app, launch):
+    worker = launch("shop:with_broken_logging")
+    read_until(worker, "ZeroDivisionError")
+    assert enqueue(app, "measure", text="a").result(30) == 1
+    worker.terminate()
+    assert "ended with status" not in worker.stderr.read()
 
 
 def test_supervisor_logs_through_the_app_and_lets_it_clean_up(launch, tmp_path):

@@ -154,6 +154,39 @@ def test_blocked_loop_charges_only_its_holder(pool):
     assert pool.settled() == {"holder": "nack", "neighbor": "release"}
 
 
+def test_hung_loop_does_not_keep_its_jobs_forever(pool):
+    pool.dispatcher.tasks["async"] = TaskInfo("async", None, True)
+    pool.receive("async", "holder", "a", "b")
+    runner = pool.attempts["holder"].runner
+    for attempt in pool.attempts.values():
+        attempt.lease = 1
+
+    pool.advance(5.25 + GRACE, loop_holder="holder")
+    assert pool.dispatcher.must_kill(runner, pool.now)
+    pool.dispatcher.remove(runner, None)
+    assert set(pool.settled().values()) == {"release"}
+
+    pool.start_runners()
+    pool.receive("async", "holder", "a")
+    pool.start_runners()
+    pool.start("holder")
+    assert pool.attempts["a"].runner is None
+
+    pool.advance(10.25, loop_holder="holder")
+    assert pool.attempts["a"].runner.is_isolated
+
+
+def test_waiting_jobs_keep_a_bounded_number_of_processes():
+    pool = Driver(Pool(Arguments("app", None, 1, 1, GRACE, 1, None, None)))
+    for number in range(8):
+        pool.start_runners()
+        pool.receive("plain", str(number))
+        pool.report("waiting", str(number))
+
+    pool.start_runners()
+    assert pool.dispatcher.begin_receive().topics == ["timed", "async"]
+
+
 def test_suspect_runs_alone_in_one_process():
     local = Driver(LocalDispatcher(3, GRACE))
     local.start_runners()

@@ -242,6 +242,21 @@ def test_stuck_job_keeps_its_lease_until_it_stops(app, serve, gate, caplog, is_a
         job.result(30)
 
 
+def test_async_job_has_not_stopped_while_its_thread_runs(app, serve, gate, caplog):
+    @app.task(timeout=0.1, max_attempts=1)
+    async def offload():
+        await asyncio.to_thread(gate.wait)
+
+    job = offload.enqueue()
+    serve()
+    until(lambda: "has not stopped" in caplog.text)
+    assert job.status()["state"] == "leased"
+
+    gate.set()
+    with pytest.raises(JobFailedError, match="exceeded its timeout"):
+        job.result(30)
+
+
 def test_run_fails_if_stuck_jobs_hold_every_slot(app, serve, gate):
     job = app.task(lambda: gate.wait(), name="stuck", timeout=0.1).enqueue()
     with pytest.raises(RuntimeError, match=f"has not stopped: {job.id} of stuck"):

@@ -78,17 +78,20 @@ class OpenTelemetry:
 
     @contextmanager
     def _settle(self, request: Request, settling: Settling, url: str) -> Iterator[_Traced]:
-        first = settling.messages[0]
-        attributes = _common("settle", settling.action, first.topic, url) | _batch(len(settling.messages))
-        attributes["messaging.consumer.group.name"] = first.group
-
-        with self._span(SpanKind.CLIENT, attributes, (message.headers for message in settling.messages)):
+        with self._span(SpanKind.CLIENT, _settling(settling, url), (it.headers for it in settling.messages)):
             yield _Traced(request)
+
+    def _record_settlement(self, settling: Settling, url: str, started_ns: int, ended_ns: int) -> None:
+        """For a request that has ended, possibly in another process."""
+        attributes = _settling(settling, url)
+        links = list(_links(message.headers for message in settling.messages))
+        name = _name(attributes)
+        span = self._tracer.start_span(name, None, SpanKind.CLIENT, attributes, links, start_time=started_ns)
+        span.end(ended_ns)
 
     @contextmanager
     def _span(self, kind: SpanKind, attributes: _Attributes, linked: Iterable[Mapping[str, str]]) -> Iterator[Span]:
-        name = f"{attributes['messaging.operation.name']} {attributes['messaging.destination.name']}"
-        span = self._tracer.start_span(name, kind=kind, attributes=attributes, links=list(_links(linked)))
+        span = self._tracer.start_span(_name(attributes), kind=kind, attributes=attributes, links=list(_links(linked)))
 
         with trace.use_span(span, end_on_exit=True, record_exception=False, set_status_on_exception=False):
             try:
@@ -113,6 +116,16 @@ def _common(operation_type: str, name: str, topic: str, url: str) -> _Attributes
         "server.address": server.hostname or "",
         "server.port": server.port or (443 if server.scheme == "https" else 80),
     }
+
+
+def _settling(settling: Settling, url: str) -> _Attributes:
+    first = settling.messages[0]
+    attributes = _common("settle", settling.action, first.topic, url) | _batch(len(settling.messages))
+    return attributes | {"messaging.consumer.group.name": first.group}
+
+
+def _name(attributes: _Attributes) -> str:
+    return f"{attributes['messaging.operation.name']} {attributes['messaging.destination.name']}"
 
 
 def _position(partition: int, sequence: int) -> _Attributes:

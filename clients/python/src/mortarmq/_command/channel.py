@@ -3,7 +3,7 @@
 It carries the commands and events of a runner, and these messages:
 
 - to the supervisor, `("hello", JSON)` once the child serves, and `("failed", TEXT)` to stop the command;
-- to the child, `("log", FIELDS)` for the app's log handlers, and `("exit",)` when it has no more jobs.
+- to the child, `("log", FIELDS)` and `("settled", FIELDS)` for its `Telemetry`, and `("exit",)` after its last job.
 """
 
 import marshal
@@ -40,6 +40,7 @@ class Hello(TypedDict):
     """Whether the app has TLS settings that cannot leave its process."""
     log_level: int
     has_log_handlers: bool
+    has_tracing: bool
 
 
 class Channel:

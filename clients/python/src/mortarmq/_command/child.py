@@ -21,12 +21,14 @@ from ..message import log
 from ..tasks import App, TaskWorker
 from ..tasks._definition import Definition
 from ..tasks._failure import summarize
+from ..tasks._waiting import Wait
 from ..tasks._worker.runner import Runner
 from .arguments import Arguments
 from .channel import Channel, Hello, Orders
-from .logs import configure_child_logging, emit_forwarded
+from .logs import configure_child_logging
 from .relay import serve_relay
 from .system import end_with_parent
+from .telemetry import Telemetry
 
 _HEARTBEAT_INTERVAL = 0.25
 
@@ -102,15 +104,18 @@ def _serve(app: App, tasks: Sequence[Definition], channel: Channel, orders: Orde
 
     client._nodes.has_connected = True
     report(("hello", json.dumps(_hello(client, tasks, has_log_handlers))))
+    Wait.warns_outside_jobs = True
+    telemetry = Telemetry(client)
     try:
-        _follow_commands(runner, channel)
+        _follow_commands(runner, telemetry, channel)
     except BaseException:
         traceback.print_exc()
         _exit_now()
+    telemetry.flush()
     runner.close()
 
 
-def _follow_commands(runner: Runner, channel: Channel) -> None:
+def _follow_commands(runner: Runner, telemetry: Telemetry, channel: Channel) -> None:
     heartbeat_at = 0.0
     while True:
         if (now := time.monotonic()) >= heartbeat_at:
@@ -122,8 +127,8 @@ def _follow_commands(runner: Runner, channel: Channel) -> None:
         for command in channel.receive():
             if command[0] == "exit":
                 return
-            if command[0] == "log":
-                emit_forwarded(command[1])
+            if command[0] in ("log", "settled"):
+                telemetry.add(command)
             else:
                 runner.handle(command)
         if not channel.is_open:
@@ -148,6 +153,7 @@ def _hello(client: Client, tasks: Sequence[Definition], has_log_handlers: bool) 
         needs_relay=uses_tls and (isinstance(ca, ssl.SSLContext) or _default_trust() != _TRUST_BEFORE_APP),
         log_level=log.getEffectiveLevel(),
         has_log_handlers=has_log_handlers,
+        has_tracing=client._tracing is not None,
     )
 
 
@@ -157,7 +163,7 @@ def _default_trust() -> object:
 
 
 def _ignore_stop_signals() -> None:
-    """Ctrl-C and systemd signal every process, but only the supervisor may stop this one.
+    """systemd signals every process of a service, but only the supervisor may stop this one.
 
     `SIG_IGN` would also apply to the programs that a job starts.
     """

@@ -1,7 +1,7 @@
 """The logging of the command. The supervisor has no handler of the app, so a child emits its records."""
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any
 
 from ..message import log
@@ -18,10 +18,6 @@ def configure_child_logging() -> bool:
     # `logging.config.dictConfig` disables existing loggers by default.
     log.disabled = False
     return has_handlers
-
-
-def emit_forwarded(fields: Mapping[str, Any]) -> None:
-    log.handle(logging.makeLogRecord(fields))
 
 
 class ForwardingHandler(logging.StreamHandler):  # type: ignore[type-arg]

@@ -9,11 +9,12 @@ import math
 from ..message import log
 from ..tasks._worker.dispatcher import Dispatcher
 from ..tasks._worker.protocol import RELEASE, Settlement
-from ..tasks._worker.state import STOP_TIMEOUT, Attempt, RunnerState, list_ids
+from ..tasks._worker.state import BLOCKED_LEASES_MAX, STOP_TIMEOUT, Attempt, RunnerState, list_ids
 from .arguments import Arguments
 
 _BLOCKED_MAX = 10.0
 """A process that is blocked for this long is replaced, if it could otherwise take jobs."""
+_RETIRED_PER_PROCESS = 8
 _POSTPONE = Settlement("postpone", delay_ms=1000)
 
 
@@ -43,6 +44,14 @@ class Pool(Dispatcher):
         runner.exceeded_limit = problem
         log.warning("worker %d %s, and is replaced; its jobs: %s", runner.pid, problem, list_ids(runner.started()))
         self._retire_with_deadline(runner, now)
+
+    def make_exclusive(self, isolated: RunnerState, now: float) -> None:
+        """Keeps the suspect of a process that has failed to start, for another try when the others have ended."""
+        isolated.pid = 0
+        isolated.is_exclusive = True
+        for runner in self.runners:
+            if runner.pid:
+                self._retire_with_deadline(runner, now)
 
     def must_kill(self, runner: RunnerState, now: float) -> bool:
         """Whether its deadline has passed, or it has only jobs that will not stop."""
@@ -74,11 +83,33 @@ class Pool(Dispatcher):
     def tick(self, now: float) -> None:
         super().tick(now)
         for runner in self.runners:
-            blocked_for = max(now - runner.heard_at, runner.loop_blocked_for)
-            if blocked_for >= _BLOCKED_MAX and runner.free_slots > 0 and not runner.is_retired:
-                runner.is_retired = True
-                problem = f"has been blocked for {blocked_for:.0f} s, and is replaced"
-                log.warning("worker %d %s; its jobs: %s", runner.pid, problem, list_ids(runner.started()))
+            if (runner.is_blocked or runner.is_loop_blocked) and runner.kill_at == math.inf:
+                self._check_block(runner, now)
+
+    def _check_block(self, runner: RunnerState, now: float) -> None:
+        """A job without a timeout may block its process for any time, but not its neighbors."""
+        blocked_for = _blocked_for(runner, now)
+        blocked = runner.blocked()
+        limits = (max(BLOCKED_LEASES_MAX * attempt.lease, attempt.task.timeout or 0) for attempt in blocked)
+        if len(blocked) > 1 and blocked_for > max(limits):
+            self._retire_with_deadline(runner, now)
+        elif blocked_for >= _BLOCKED_MAX and runner.free_slots > 0 and not runner.is_retired:
+            runner.is_retired = True
+        else:
+            return
+
+        problem = f"has been blocked for {blocked_for:.0f} s, and is replaced"
+        log.warning("worker %d %s; its jobs: %s", runner.pid, problem, list_ids(runner.started()))
+
+    def _waiting_max(self) -> int:
+        # Each job that waits can keep a retired process alive.
+        retired = sum(runner.is_retired for runner in self.runners)
+        return 1 if retired >= _RETIRED_PER_PROCESS * self._arguments.processes else super()._waiting_max()
+
+    def _handle_interruption(self, runner: RunnerState, now: float) -> None:
+        if not runner.is_retired:
+            log.warning("worker %d is replaced, because interrupting a thread can leave a lock held", runner.pid)
+        self._retire_with_deadline(runner, now)
 
     def _queue_suspect(self, attempt: Attempt) -> None:
         if len(self._suspects) < self._slots:
@@ -87,8 +118,9 @@ class Pool(Dispatcher):
             self._finish(attempt, _POSTPONE)
 
     def _start_suspects(self, now: float) -> None:
-        # One whose job waits for a result does not count, because that result may need another suspect.
-        active = sum(runner.is_isolated and runner.free_slots <= 0 for runner in self.runners)
+        # One that is hung does not count, and neither does one whose job waits, because it may need another suspect.
+        isolated = (runner for runner in self.runners if runner.is_isolated)
+        active = sum(runner.free_slots <= 0 and _blocked_for(runner, now) < _BLOCKED_MAX for runner in isolated)
         for _ in range(min(self._arguments.processes - active, self._free_slots, len(self._suspects))):
             runner = RunnerState(free_slots=1, jobs_left=1, is_isolated=True, is_retired=True)
             self.runners.append(runner)
@@ -101,6 +133,10 @@ class Pool(Dispatcher):
     def _retire_with_deadline(self, runner: RunnerState, now: float) -> None:
         runner.is_retired = True
         runner.kill_at = min(runner.kill_at, now + self._grace, self.grace_ends_at + STOP_TIMEOUT)
+
+
+def _blocked_for(runner: RunnerState, now: float) -> float:
+    return max(now - runner.heard_at, runner.loop_blocked_for)
 
 
 def _charge(attempt: Attempt, runner: RunnerState, cause: str | None) -> Settlement | None:

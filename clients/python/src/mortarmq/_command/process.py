@@ -14,7 +14,6 @@ from .._consumer.signals import STOP_SIGNALS
 from ..tasks._worker.clock import monotonic
 from ..tasks._worker.state import RunnerState
 from .channel import CHILD_VARIABLE, Channel, Orders
-from .system import kill_tree
 
 
 class Child:
@@ -56,8 +55,7 @@ class Child:
     def kill(self) -> None:
         self.is_killed = True
         self.runner.is_retired = True
-        if self.process.poll() is None:
-            kill_tree(self.process.pid)
+        kill_group(self.process)
 
 
 def start_process(
@@ -65,7 +63,8 @@ def start_process(
 ) -> subprocess.Popen[bytes]:
     """Runs this command line again, so that the child has the same interpreter flags, path and `sys.argv`.
 
-    The sockets pass to the child, and are closed here.
+    The sockets pass to the child, and are closed here. It leads a session, and so a process group for `kill_group`.
+    With only a group of its own, it would be suspended when it reads from the terminal.
     """
     descriptors = [connection.fileno() for connection in sockets]
     orders = Orders(parent=os.getpid(), sockets=descriptors, tasks=tasks, is_relay=is_relay)
@@ -74,11 +73,18 @@ def start_process(
     # The child inherits the mask, so that no signal reaches it before it has its handlers.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
     try:
-        return subprocess.Popen([sys.executable, *sys.orig_argv[1:]], env=environment, pass_fds=descriptors)
+        command = [sys.executable, *sys.orig_argv[1:]]
+        return subprocess.Popen(command, env=environment, pass_fds=descriptors, start_new_session=True)
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         for connection in sockets:
             connection.close()
+
+
+def kill_group(process: subprocess.Popen[bytes]) -> None:
+    """Kills a child with the programs that its jobs have started, which would otherwise run beside their retries."""
+    with suppress(OSError):
+        os.killpg(process.pid, signal.SIGKILL)
 
 
 def describe_end(status: int) -> str:

@@ -1,6 +1,7 @@
 """Sends the supervisor's requests from a child that runs no job.
 
 It is used only if the app has its own SSL context, whose keys and settings cannot be copied to the supervisor.
+The app is then imported by two processes at once.
 """
 
 import os

@@ -21,6 +21,8 @@ from ..tasks._worker.lanes import Lanes
 from ..tasks._worker.local import TICK
 from ..tasks._worker.monitor import Monitor
 from ..tasks._worker.protocol import TaskInfo
+from ..tasks._worker.requests import Settled
+from ..tasks._worker.state import RunnerState
 from ..tasks.worker import log_start, log_stop
 from . import relay
 from .arguments import Arguments
@@ -29,13 +31,12 @@ from .health import HealthServer
 from .inbox import Inbox
 from .logs import ForwardingHandler
 from .pool import Pool
-from .process import Child, describe_end, start_process
+from .process import Child, describe_end, kill_group, start_process
+from .restarts import FAILURES_MAX, Restarts
 from .system import resident_bytes
 
 _EXIT_TIME_MIN = 1.0
 """The time for a child's normal exit, even if the grace period is over."""
-_RESTART_PAUSE = 1.0
-_START_FAILURES_MAX = 5
 _START_TIMEOUT_MIN = 60.0
 """A replacement has this time to serve, or ten times what the first child took."""
 _MEMORY_INTERVAL = 0.25
@@ -69,8 +70,7 @@ class Supervisor:
         self._has_logged_stop = False
         self._ticked_at = monotonic()
         self._measured_at = -math.inf
-        self._restart_at = -math.inf
-        self._start_failures = 0
+        self._restarts = Restarts()
         self._start_timeout = math.inf
 
     def run(self) -> int:
@@ -139,7 +139,7 @@ class Supervisor:
             if self._is_signaled:
                 self._pool.stop(now)
             if self._relay and (status := self._relay.poll()) is not None:
-                self._fail(f"the process that sends the requests {describe_end(status)}")
+                self._fail(f"the process that sends the requests with the app's SSL context {describe_end(status)}")
             self._log_stop()
             self._check_memory(now)
             self._pool.tick(now)
@@ -160,12 +160,11 @@ class Supervisor:
 
     def _start_children(self, now: float) -> None:
         with self._monitor:
-            wanted = [runner for runner in self._pool.runners if not runner.pid]
-            for runner in [it for it in wanted if it.is_retired and not it.attempts]:
-                wanted.remove(runner)
+            for runner in [it for it in self._pool.runners if not it.pid and it.is_retired and not it.attempts]:
                 self._pool.remove(runner, None)
+            due = self._restarts.due(self._pool.runners, now)
 
-        for runner in wanted if now >= self._restart_at else ():
+        for runner in due:
             try:
                 self._children.append(Child(runner, list(self._pool.tasks) or None))
             except OSError as error:
@@ -177,7 +176,7 @@ class Supervisor:
             return
 
         child.runner.send = child.send
-        self._start_failures = 0
+        self._restarts.failures = 0
         if self._is_too_large_for_a_job(child):
             return
 
@@ -195,6 +194,7 @@ class Supervisor:
             log_start(pid, hello["urls"], self._arguments.concurrency, self._pool.tasks)
         if is_first_hello and not self._is_signaled:
             self._lanes = Lanes(self._connect(hello), self._pool, self._monitor, self._inbox)
+            self._lanes.on_settled = self._forward_spans if hello["has_tracing"] else None
             self._lanes.start()
 
     def _connect(self, hello: Hello) -> Client:
@@ -246,37 +246,55 @@ class Supervisor:
         elif child.exit_by is not None and now >= child.exit_by:
             log.warning("worker %d exits without waiting for its threads, because the grace period is over", runner.pid)
             child.kill()
-        elif runner.is_retired and not runner.attempts and not child.is_ending:
+        elif runner.is_retired and not runner.attempts and not child.is_ending and not self._awaits_spans(runner):
             child.exit_by = max(min(now + self._arguments.grace, self._pool.grace_ends_at), now + _EXIT_TIME_MIN)
             child.send(("exit",))
+
+    def _awaits_spans(self, runner: RunnerState) -> bool:
+        """Whether its process may be the only one that can record the spans of its last settlements."""
+        leases = self._pool.leases
+        has_tracing = self._hello is not None and self._hello["has_tracing"]
+        return has_tracing and not leases.failing_tasks and any(it.runner is runner for it in leases.held)
 
     def _record_end(self, child: Child, status: int, now: float) -> None:
         runner = child.runner
         self._children.remove(child)
         child.channel.close()
+        kill_group(child.process)
 
         if runner.send is None and not child.is_ending and not self._pool.is_stopping:
-            problem = f"{describe_end(status)} before it served"
-            if not child.is_first:
-                self._record_start_failure(problem, now)
-            elif status < 0:
-                self._fail(f"the first process {problem}", 128 - status)
-            else:
-                # The child has printed its error.
-                self._fail("", status)
-        elif not child.is_ending:
+            self._record_early_end(child, status, now)
+            return
+
+        if not child.is_ending:
             sequel = "" if runner.is_isolated or self._pool.is_stopping else ", and is replaced"
             log.error("worker %d ended with status %d%s", runner.pid, status, sequel)
             if not runner.jobs_started:
-                self._restart_at = now + _RESTART_PAUSE
+                self._restarts.pause(now)
         self._pool.remove(runner, None if child.is_ending else describe_end(status))
+
+    def _record_early_end(self, child: Child, status: int, now: float) -> None:
+        problem = f"{describe_end(status)} before it served"
+        # If several processes have served at once, nothing that they hold can be the cause.
+        may_conflict = self._arguments.processes == 1 and bool(self._children)
+        if child.is_first:
+            # A child that has exited has printed its error.
+            self._fail(f"the first process {problem}" if status < 0 else "", 128 - status if status < 0 else status)
+        elif not may_conflict:
+            self._record_start_failure(problem, now)
+        else:
+            log.warning("a new process %s, and is tried again when the others have ended", problem)
+            self._restarts.record_conflict(now)
+            if child.runner.is_isolated:
+                self._pool.make_exclusive(child.runner, now)
+                return
+        self._pool.remove(child.runner, None)
 
     def _record_start_failure(self, problem: str, now: float) -> None:
         log.error("a new process %s", problem)
-        self._restart_at = now + _RESTART_PAUSE
-        self._start_failures += 1
-        if self._start_failures >= _START_FAILURES_MAX:
-            self._fail(f"{_START_FAILURES_MAX} processes in a row have failed to start")
+        self._restarts.record_failure(now)
+        if self._restarts.failures >= FAILURES_MAX:
+            self._fail(f"{FAILURES_MAX} processes in a row have failed to start")
 
     def _log_stop(self) -> None:
         if not self._pool.is_stopping or self._has_logged_stop or self._hello is None:
@@ -291,13 +309,18 @@ class Supervisor:
                 log_stop(child.runner.pid, len(child.runner.attempts))
 
     def _forward_log(self, fields: dict[str, Any]) -> bool:
-        """A child that may never emit the record does not get it."""
-        if self._hello and self._hello["has_log_handlers"]:
-            for child in self._children.copy():
-                is_responsive = monotonic() - child.runner.heard_at < _HEARD_RECENTLY
-                if child.is_serving and is_responsive and child.runner.kill_at == math.inf:
-                    child.send(("log", fields))
-                    return True
+        return self._hello is not None and self._hello["has_log_handlers"] and self._forward(("log", fields))
+
+    def _forward_spans(self, settled: Settled) -> None:
+        self._forward(("settled", tuple(settled)))
+
+    def _forward(self, message: tuple[Any, ...]) -> bool:
+        """Returns false if there is no child that is likely to emit it."""
+        for child in self._children.copy():
+            is_responsive = monotonic() - child.runner.heard_at < _HEARD_RECENTLY
+            if child.is_serving and is_responsive and child.runner.kill_at == math.inf:
+                child.send(message)
+                return True
         return False
 
     def _fail(self, text: str, status: int = 1) -> None:
@@ -308,7 +331,7 @@ class Supervisor:
         for child in self._children:
             child.kill()
         if self._relay:
-            self._relay.kill()
+            kill_group(self._relay)
 
 
 def _exit_status(failure: BaseException | None) -> int:

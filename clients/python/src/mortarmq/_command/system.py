@@ -29,20 +29,3 @@ def resident_bytes(pid: int) -> int:
             return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
         return int(subprocess.run(["ps", "-o", "rss=", "-p", str(pid)], capture_output=True).stdout) * 1024
     return 0
-
-
-def kill_tree(pid: int) -> None:
-    """Also kills the programs that its jobs have started, unless they have left its process group."""
-    for target in [pid, *_descendants(pid)]:
-        with suppress(OSError):
-            if target == pid or os.getpgid(target) == os.getpgrp():
-                os.kill(target, signal.SIGKILL)
-
-
-def _descendants(pid: int) -> list[int]:
-    children: list[int] = []
-    with suppress(OSError):
-        for thread in Path(f"/proc/{pid}/task").iterdir():
-            with suppress(OSError):
-                children += map(int, (thread / "children").read_text().split())
-    return [it for child in children for it in (child, *_descendants(child))]

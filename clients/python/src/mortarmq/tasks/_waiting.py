@@ -13,6 +13,7 @@ from typing import Any, TypeVar, cast
 from .. import views
 from ..client import Client
 from ..errors import UnavailableError, UnreachableError
+from ..message import log
 from ._results import Query, results_of
 from ._worker.execution import current_execution
 
@@ -23,6 +24,11 @@ Steps = Generator[tuple[Future[Any], float], None, T]
 _SLOT_KEPT = 0.05
 """A job keeps its slot for this much of a wait. Otherwise reading a finished result would put it behind a new job."""
 _READ_TIMEOUT_MIN = 1.0
+_WARN_AFTER = 5.0
+_OUTSIDE_JOB_WARNING = (
+    "a thread without the context of a job waits for a result, so its job keeps its slot, which that result may need; "
+    "start the thread's function with `contextvars.copy_context().run`"
+)
 
 
 class _UnreachableTimeoutError(UnreachableError, TimeoutError):
@@ -35,6 +41,9 @@ class _UnavailableTimeoutError(UnavailableError, TimeoutError):
 
 class Wait:
     """Inside a job, `for_end` may give up the job's slot, so `reclaim_slot` must follow."""
+
+    warns_outside_jobs = False
+    """Is set in a process that runs only jobs, until it has warned."""
 
     def __init__(self, client: Client) -> None:
         self._results = results_of(client)
@@ -79,6 +88,11 @@ class Wait:
                 return
             self._has_given_up_slot = True
             self._execution.begin_wait()
+        elif not self._execution and Wait.warns_outside_jobs and timeout > _WARN_AFTER:
+            yield from self._until_done(query.future, _WARN_AFTER)
+            if not query.future.done() and Wait.warns_outside_jobs:
+                Wait.warns_outside_jobs = False
+                log.warning(_OUTSIDE_JOB_WARNING)
         yield from self._until_done(query.future, deadline - time.monotonic())
 
     def _until_done(self, future: Future[Any], timeout: float) -> Steps[None]:

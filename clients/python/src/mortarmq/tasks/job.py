@@ -59,7 +59,8 @@ class Job(Generic[R]):
         """Waits until the job has ended, through retries and outages, and returns what its function returned.
 
         A superseded job has the outcome of the job that runs in its place. All waits of a client share four
-        connections. Inside a job, this gives up the job's slot, and needs a free one again before it returns.
+        connections. Inside a job, this gives up the job's slot, and needs a free one again before it returns. A thread
+        that the job starts does so only with the job's context: run its function with `contextvars.copy_context().run`.
 
         Raises:
             TimeoutError: The job has not ended after `timeout` seconds. It continues. If its state is unknown because

@@ -23,6 +23,7 @@ class TaskWorker:
 
     - end a job that ignores its interruption, such as one in a long `time.sleep`. The job keeps its slot and its lease
       until it stops;
+    - replace the process after it has interrupted a blocking function, which can leave a lock held;
     - renew leases while a call holds the GIL;
     - outlive a job that crashes the process, which costs every running job an attempt.
 

@@ -125,6 +125,8 @@ class Dispatcher(ABC):
             runner.loop_blocked_for = event[1]
             runner.loop_holder = None if event[2] is None else runner.attempts.get(event[2])
             self._check_progress(runner, now)
+        elif event[0] == "interrupting":
+            self._handle_interruption(runner, now)
         elif event[0] == "started":
             for started in filter(None, map(runner.attempts.get, event[1])):
                 started.started_at = now
@@ -201,6 +203,14 @@ class Dispatcher(ABC):
     def _handle_stuck(self, attempt: Attempt, runner: RunnerState, now: float) -> None:
         """Deals with a job that was told to stop, and has not."""
 
+    @abstractmethod
+    def _handle_interruption(self, runner: RunnerState, now: float) -> None:
+        """Deals with a runner in which an exception may have left a lock held."""
+
+    def _waiting_max(self) -> int:
+        """With this many waiting jobs, a task is not asked for more."""
+        return _WAITING_MAX
+
     def _wanted(self) -> int:
         if self.is_stopping:
             return 0
@@ -208,7 +218,7 @@ class Dispatcher(ABC):
         return min(min(self._free_slots, capacity) - self._requested, BATCH_MAX)
 
     def _topics(self) -> list[str]:
-        excluded = {name for name, count in self._waiting.items() if count >= _WAITING_MAX}
+        excluded = {name for name, count in self._waiting.items() if count >= self._waiting_max()}
         if len(self.leases.retries) > BATCH_MAX:
             excluded.update(self.leases.failing_tasks)
         if all(runner.is_loop_blocked for runner in self.runners if runner.capacity()):
@@ -330,7 +340,7 @@ class Dispatcher(ABC):
         if not runner.is_blocked and not runner.is_loop_blocked:
             return
 
-        blocked = [attempt for attempt in runner.started() if runner.is_blocked or attempt.task.is_async]
+        blocked = runner.blocked()
         for attempt in blocked if len(blocked) > 1 else ():
             is_holder = attempt is runner.loop_holder and not runner.is_blocked
             if not is_holder and not _was_overdue_before_block(attempt, runner):

@@ -3,9 +3,15 @@
 import asyncio
 import threading
 from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
+from typing import ParamSpec, TypeVar
 
 from ..._consumer.runtime import Heartbeat
+from .execution import current_execution
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 _STOP_TIMEOUT = 1.0
 
@@ -15,6 +21,7 @@ class EventLoop:
 
     def __init__(self, fail: Callable[[BaseException], None]) -> None:
         self.loop = asyncio.new_event_loop()
+        self.loop.set_default_executor(_Executor(thread_name_prefix="asyncio"))
         self.heartbeat = Heartbeat(self.loop)
         self._fail = fail
         self._is_closed = False
@@ -43,3 +50,14 @@ class EventLoop:
         except BaseException as error:
             if not self._is_closed:
                 self._fail(error)
+
+
+class _Executor(ThreadPoolExecutor):
+    """Notes each call with its job. Canceling the job does not stop a call that has begun."""
+
+    def submit(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        call = super().submit(function, *args, **kwargs)
+        if execution := current_execution.get():
+            execution.thread_calls.add(call)
+            call.add_done_callback(execution.thread_calls.discard)
+        return call

@@ -33,6 +33,8 @@ class Execution:
         """Cancels its asyncio task."""
         self.was_stopped = False
         """Whether it was told to stop before its function had ended."""
+        self.thread_calls: set[Future[Any]] = set()
+        """Its unfinished calls in the event loop's executor, as with `asyncio.to_thread`."""
         self._report = report
         self._pid = os.getpid()
         self._has_returned = False
@@ -147,6 +149,10 @@ class Execution:
 
     def _interrupt_thread(self) -> None:
         """The exception arrives between two bytecodes, so a call that blocks in C ends first."""
+        if self._has_returned:
+            return
+
+        self._report(("interrupting",))
         # Some builds of Python lack ctypes.
         with suppress(ImportError, AttributeError):
             import ctypes

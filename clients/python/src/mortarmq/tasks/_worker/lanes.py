@@ -5,8 +5,8 @@ A busy worker does not poll: each settlement also asks for the next jobs, which 
 
 import math
 import threading
+import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import nullcontext
 from typing import Any, cast
 
 from ..._consumer import TRANSIENT, worker_headers
@@ -19,7 +19,7 @@ from .clock import monotonic
 from .dispatcher import Dispatcher, Receive
 from .leases import Result
 from .monitor import Gate, Monitor
-from .requests import renewal_item, send_first, settlement_item, settlement_spans, work_request
+from .requests import Settled, describe_settled, renewal_item, send_first, settlement_item, work_request
 from .state import STOP_TIMEOUT, Attempt, list_ids
 
 _LINGER = 0.002
@@ -39,6 +39,8 @@ _WARN_AFTER = 5.0
 class Lanes:
     def __init__(self, client: Client, dispatcher: Dispatcher, monitor: Monitor, gate: Gate | None = None) -> None:
         """The settle lane waits at `gate`."""
+        self.on_settled: Callable[[Settled], None] | None = None
+        """Records spans."""
         self._client = client
         self._dispatcher = dispatcher
         self._leases = dispatcher.leases
@@ -191,14 +193,18 @@ class Lanes:
 
     def _send_settlements(self, batch: list[Attempt], receive: Receive | None) -> Mapping[str, Any]:
         request = work_request([settlement_item(attempt) for attempt in batch], receive)
+        started_ns = time.time_ns()
         try:
-            with settlement_spans(self._client, request, batch) if self._client._tracing else nullcontext():
-                return self._send(request)
+            response = self._send(request)
         except MortarMQError as error:
             if isinstance(error, InvalidRequestError) and len(batch) > 1:
                 # One invalid item must not keep the others from being settled.
                 return {"results": [self._send_settlements([attempt], None)["results"][0] for attempt in batch]}
             return {"results": [self._result_of(error)] * len(batch)}
+
+        if self.on_settled:
+            self.on_settled(describe_settled(batch, started_ns))
+        return response
 
     def _renew_due(self, *, are_retries: bool) -> None:
         with self._monitor:

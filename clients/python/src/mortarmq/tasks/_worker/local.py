@@ -1,5 +1,6 @@
 """A dispatcher whose only runner is in its own process, so that it can neither kill a job nor outlive a crash."""
 
+import functools
 import math
 from collections.abc import Sequence
 
@@ -11,13 +12,12 @@ from .dispatcher import Dispatcher
 from .lanes import Lanes
 from .monitor import Monitor
 from .protocol import RELEASE, Event
+from .requests import record_spans
 from .runner import Runner
-from .state import Attempt, RunnerState, list_ids
+from .state import BLOCKED_LEASES_MAX, Attempt, RunnerState, list_ids
 
 TICK = 0.05
 """The interval at which time limits are checked."""
-_BLOCKED_LEASES_MAX = 5
-"""If the event loop is blocked for this many lease lengths, the leases of its jobs without a timeout expire."""
 
 
 class LocalDispatcher(Dispatcher):
@@ -47,10 +47,10 @@ class LocalDispatcher(Dispatcher):
             self.stop(now, RuntimeError(f"{problem}; restart the process, or use `python -m mortarmq worker`"))
 
     def tick(self, now: float) -> None:
-        # Nothing here can end a hung event loop, so other workers must get its jobs.
+        # Nothing here can end a hung event loop, so the leases of its jobs are left to expire.
         for attempt in self.runner.attempts.values() if self.runner.is_loop_blocked else ():
             is_unlimited = attempt.task.is_async and attempt.task.timeout is None
-            if is_unlimited and self.runner.loop_blocked_for > _BLOCKED_LEASES_MAX * attempt.lease:
+            if is_unlimited and self.runner.loop_blocked_for > BLOCKED_LEASES_MAX * attempt.lease:
                 attempt.is_renewed = False
         super().tick(now)
 
@@ -89,6 +89,9 @@ class LocalDispatcher(Dispatcher):
             attempt.id,
         )
 
+    def _handle_interruption(self, runner: RunnerState, now: float) -> None:
+        """This process cannot be replaced."""
+
 
 class LocalWorker:
     """Connects a dispatcher, its lanes and its runner. Use the dispatcher only inside `monitor`."""
@@ -98,6 +101,8 @@ class LocalWorker:
         self.dispatcher = LocalDispatcher(slots, grace)
         self.dispatcher.tasks = {task.name: task.info() for task in tasks}
         self.lanes = Lanes(client, self.dispatcher, self.monitor)
+        if client._tracing:
+            self.lanes.on_settled = functools.partial(record_spans, client)
         self.runner = Runner(client, tasks, self._handle, self.lanes.fail)
         self.dispatcher.runner.send = self.runner.handle
 

@@ -5,8 +5,9 @@ import inspect
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, nullcontext, suppress
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 
 from ..._consumer import TRANSIENT
 from ..._consumer.handler import OUTAGE_PAUSE, InheritedPoolError, find_mistake, is_outage
@@ -23,6 +24,8 @@ from .protocol import ACK, COMMITTED, RELEASE, STOPPED, Settlement
 
 _RESULT_BYTES_MAX = 4096
 """The broker's limit."""
+_COMMITTERS_MAX = 32
+_THREAD_CHECK_INTERVAL = 0.02
 
 logged_error: ContextVar[BaseException | None] = ContextVar("mortarmq_logged_error", default=None)
 """The error of this attempt, if a framework has already logged its traceback."""
@@ -35,6 +38,8 @@ class Outcomes:
         self._client = client
         self._closed = closed
         self._fail = fail
+        # The jobs may fill the event loop's own executor.
+        self._committers = ThreadPoolExecutor(_COMMITTERS_MAX, "mortarmq")
 
     def run(self, execution: Execution, *, is_callers_thread: bool = False) -> Settlement:
         """On the thread that has called `drain`, a `KeyboardInterrupt` is probably the user's, and stops the worker."""
@@ -60,10 +65,16 @@ class Outcomes:
                 result = await execution.call_async()
                 execution.check_result()
                 if isinstance(result, Publish):
-                    return await asyncio.to_thread(self._commit, execution, result)
+                    commit = self._committers.submit(copy_context().run, self._commit, execution, result)
+                    return await asyncio.wrap_future(commit)
                 return _success(execution, result)
         except BaseException as error:
             settlement = self._failure(execution, error)
+
+        # The code of a stopped job includes its calls on threads.
+        while settlement is STOPPED and execution.thread_calls:
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(_THREAD_CHECK_INTERVAL)
 
         if settlement is RELEASE:
             execution.report_return()

@@ -56,6 +56,8 @@ Event = (
     | tuple[Literal["returned"], int]
     # Its code has stopped. The tuple has the fields of a `Settlement`.
     | tuple[Literal["finished"], int, tuple[Any, ...]]
+    # A thread is about to get an exception, which can leave any lock of the process held.
+    | tuple[Literal["interrupting"]]
     # For how long the event loop has been blocked, and by which attempt if that is known.
     | tuple[Literal["heartbeat"], float, int | None]
 )

@@ -1,8 +1,9 @@
 """The requests of `POST /v1/work`, each of which settles, renews and receives the jobs of any tasks."""
 
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
-from typing import Any
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
 
 from ..._durations import milliseconds
 from ..._operations import path
@@ -12,7 +13,17 @@ from ...errors import MortarMQError, NotFoundError, UnavailableError
 from ...message import Delivery, decode_delivery
 from .._definition import GROUP
 from .dispatcher import Receive
+from .protocol import Action
 from .state import Attempt
+
+
+class Settled(NamedTuple):
+    """A request that has settled jobs, for tracing. It can cross a pipe."""
+
+    jobs: list[tuple[Action, dict[str, Any]]]
+    """Each action, with its message."""
+    started_ns: int
+    ended_ns: int
 
 
 def work_request(items: Sequence[str], receive: Receive | None) -> Request:
@@ -77,20 +88,21 @@ def renewal_item(attempt: Attempt) -> str:
     return f'{_item(attempt, "extend")},"lease_ms":{milliseconds("lease", attempt.lease)}}}'
 
 
-@contextmanager
-def settlement_spans(client: Client, request: Request, batch: Sequence[Attempt]) -> Iterator[None]:
+def describe_settled(batch: Sequence[Attempt], started_ns: int) -> Settled:
+    jobs = [(it.settlement.action, it.message | {"payload": ""}) for it in batch if it.settlement]
+    return Settled(jobs, started_ns, time.time_ns())
+
+
+def record_spans(client: Client, settled: Settled) -> None:
     """Records one span for each task and action."""
     assert client._tracing is not None
-    groups: dict[tuple[str, str], list[Delivery]] = {}
-    for attempt in batch:
-        assert attempt.settlement is not None
-        key = (attempt.task.name, attempt.settlement.action)
-        groups.setdefault(key, []).append(decode_delivery(attempt.message, GROUP))
+    groups: dict[tuple[str, Action], list[Delivery]] = {}
+    for action, fields in settled.jobs:
+        groups.setdefault((fields["topic"], action), []).append(decode_delivery(fields, GROUP))
 
-    with ExitStack() as spans:
-        for (_, action), messages in groups.items():
-            spans.enter_context(client._tracing._settle(request, Settling(action, messages), client._nodes.current))
-        yield
+    for (_, action), messages in groups.items():
+        settling = Settling(action, messages)
+        client._tracing._record_settlement(settling, client._nodes.current, settled.started_ns, settled.ended_ns)
 
 
 def _item(attempt: Attempt, action: str) -> str:

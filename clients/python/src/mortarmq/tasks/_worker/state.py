@@ -13,6 +13,8 @@ STOP_TIMEOUT = 1.0
 """A job that has not stopped this long after it was told to is stuck."""
 BLOCKED_AFTER = 1.0
 """A process or an event loop that has made no progress for this long is blocked."""
+BLOCKED_LEASES_MAX = 5
+"""A block of this many lease lengths counts as a hang, unless a timeout allows more."""
 
 StopCause = Literal["timeout", "cancel", "lost lease", "grace"]
 
@@ -76,6 +78,8 @@ class RunnerState:
     """The attempt that blocks its event loop, if that is known."""
     is_isolated: bool = False
     """Whether it exists for one suspect."""
+    is_exclusive: bool = False
+    """Whether its process starts only when all others have ended."""
     is_retired: bool = False
     """Whether it gets no more jobs, and ends when its jobs have."""
     kill_at: float = math.inf
@@ -94,6 +98,10 @@ class RunnerState:
 
     def started(self) -> list[Attempt]:
         return [attempt for attempt in self.attempts.values() if attempt.started_at is not None]
+
+    def blocked(self) -> list[Attempt]:
+        """The jobs that a block of its process or its event loop holds up."""
+        return [it for it in self.started() if self.is_blocked or (self.is_loop_blocked and it.task.is_async)]
 
     def command(self, command: Command) -> None:
         assert self.send is not None, "a runner gets commands only when it is ready"

@@ -1,0 +1,44 @@
+"""Emits the supervisor's log records and spans in a child, which has the app's handlers and tracer."""
+
+import logging
+import queue
+import threading
+import traceback
+from contextlib import suppress
+from typing import Any
+
+from ..client import Client
+from ..message import log
+from ..tasks._worker.requests import Settled, record_spans
+
+_BACKLOG_MAX = 10_000
+
+
+class Telemetry:
+    """Has a thread of its own, because the app's handlers may be slow or fail, and the child must still respond."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._messages: queue.Queue[tuple[Any, ...]] = queue.Queue(_BACKLOG_MAX)
+        threading.Thread(target=self._emit_all, name="mortarmq", daemon=True).start()
+
+    def add(self, message: tuple[Any, ...]) -> None:
+        with suppress(queue.Full):
+            self._messages.put_nowait(message)
+
+    def flush(self) -> None:
+        """The supervisor limits the time of a child's exit."""
+        self._messages.join()
+
+    def _emit_all(self) -> None:
+        while True:
+            kind, content = self._messages.get()
+            try:
+                if kind == "log":
+                    log.handle(logging.makeLogRecord(content))
+                else:
+                    record_spans(self._client, Settled(*content))
+            except BaseException:
+                traceback.print_exc()
+            finally:
+                self._messages.task_done()
