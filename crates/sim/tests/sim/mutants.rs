@@ -95,6 +95,13 @@ fn later_seeds_detect_bugs_in_the_limits() {
     }
 }
 
+#[test]
+fn seeds_with_task_workers_detect_the_retry_of_a_canceled_job() {
+    mutants::choose_named(Some("canceled-lease-retried"));
+    let mut failures = (130..150).filter_map(|seed| play(&draw(seed), Keep::default()).failure);
+    assert!(failures.any(|text| text.contains("canceled-delivered")));
+}
+
 const LIMIT_BUGS: [(&str, u64, &str); 3] = [
     ("lease-limit-exceeded", 33, "but max_leases is"),
     ("key-limit-spares-retries", 1010, "but max_leases_per_key is"),

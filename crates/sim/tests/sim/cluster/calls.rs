@@ -1,13 +1,13 @@
 //! Calls: routing through any node, retries across a change of leader, and waiting receives.
 
 use mortarmq_node::{
-    Call, CallReply, CallResponse, ErrorCode, GroupName, Node, Outcome, Output, Query, QueryResponse, Receive,
-    Received, Settlement,
+    Call, CallReply, CallResponse, Candidate, ErrorCode, GroupName, Node, Outcome, Output, Query, QueryResponse,
+    Receive, Received, Settlement,
 };
 use mortarmq_shard::{LeaseStyle, SettleKind};
 use mortarmq_sim::plan::{Settings, Shape};
 use mortarmq_sim::script::Script;
-use mortarmq_types::{Cause, MemberId, TopicIncarnation};
+use mortarmq_types::{Cause, MemberId, TopicIncarnation, mutants};
 
 use crate::support::{commit_index, idle, message};
 
@@ -18,12 +18,14 @@ struct Cluster {
     leader: usize,
     follower: usize,
     last_holder: u64,
+    /// The topics that each receive chooses among, if any.
+    among: Vec<Candidate>,
 }
 
 impl Cluster {
     fn new() -> Self {
         let (sim, topic, leader) = idle(Script::settings(70), 1);
-        let mut cluster = Self { sim, topic, leader, follower: (leader + 1) % 3, last_holder: 0 };
+        let mut cluster = Self { sim, topic, leader, follower: (leader + 1) % 3, last_holder: 0, among: Vec::new() };
         // The first receive creates the group.
         assert_eq!(cluster.receive_now(leader).messages.len(), 0);
         cluster
@@ -55,7 +57,7 @@ impl Cluster {
             keeps_order: false,
             style: LeaseStyle::Plain,
             worker: Some(Box::default()),
-            among: Vec::new(),
+            among: self.among.clone(),
         };
         self.sim.call(node, Call::Receive(receive))
     }
@@ -149,6 +151,29 @@ fn p5_retried_receive_gets_first_lease() {
         [first, second].map(|message| (message.seq.get(), message.cause)),
         [(1, Cause::First), (2, Cause::First)]
     );
+}
+
+/// Whether the retry of a receive among two topics gets the lease of its first attempt, although both have further messages.
+fn retried_choice_gets_first_lease() -> bool {
+    let mut cluster = Cluster::new();
+    let other = cluster.sim.declare("other", 1);
+    cluster.among = vec![Candidate { topic: cluster.topic, running: 1 }, Candidate { topic: other, running: 0 }];
+    cluster.receive_now(cluster.leader);
+    cluster.store();
+    let id = cluster.sim.call(cluster.leader, Call::Publish(message(other, 0, 1)));
+    assert!(cluster.reply(id).result.is_ok());
+
+    let id = cluster.lose_reply(|cluster| cluster.receive(cluster.follower, 0, None));
+    let Received { group, messages, .. } = cluster.received(id);
+    (group.topic, messages[0].cause) == (other, Cause::First)
+}
+
+#[test]
+fn p5_retried_choice_gets_first_lease() {
+    assert!(retried_choice_gets_first_lease());
+
+    mutants::choose_named(Some("choice-forgets-leases"));
+    assert!(!retried_choice_gets_first_lease(), "the planted bug goes unnoticed");
 }
 
 #[test]
