@@ -165,7 +165,7 @@ impl Backend for Node {
             Call::Receive(receive) => {
                 let record = self.last.lock().expect("not poisoned").take();
                 let messages = record.into_iter().map(delivery).collect();
-                Ok(CallResponse::Received(Received { group: receive.group, messages, is_repeatable: false }))
+                Ok(CallResponse::Received(Received::new(receive.group, messages)))
             }
             Call::Settle { items, .. } => Ok(CallResponse::Settled(vec![Settlement::Done; items.len()])),
             Call::Sync | Call::SyncTopic(_) => Ok(CallResponse::Synced),

@@ -94,20 +94,13 @@ impl GroupPartition {
         now: Now,
         ended: &mut Vec<Ended>,
     ) -> Result<Settled, SettleError> {
-        match how {
-            Settle::Resume => return self.resume_held(seq, delivery_id),
-            Settle::AckMessage | Settle::AckHidden | Settle::Hide { .. } => {
-                return self.settle_visibility(seq, delivery_id, how, rules, now, ended);
-            }
-            Settle::Ack
-            | Settle::Commit
-            | Settle::Nack { .. }
-            | Settle::DeadLetter
-            | Settle::Release
-            | Settle::Postpone(_)
-            | Settle::Extend
-            | Settle::Hold => {}
+        if how == Settle::Resume {
+            return self.resume_held(seq, delivery_id);
         }
+        if matches!(how, Settle::AckMessage | Settle::AckHidden | Settle::Hide { .. }) {
+            return self.settle_visibility(seq, delivery_id, how, rules, now, ended);
+        }
+
         let lease = self.entries.lease(seq);
         // A message that a purge has yet to remove already counts as dropped.
         let is_it = |lease: &Lease| {

@@ -166,10 +166,7 @@ impl Node {
             Query::Defaults => defaults::view(state).into(),
             Query::Leader => leader_view(engine).into(),
             Query::Nodes => cluster.cluster_view(base).into(),
-            Query::Shards => QueryResponse::Shards(ShardsView {
-                moves: outgoing_moves.views(state),
-                ..shards::view(engine, cluster)
-            }),
+            Query::Shards => ShardsView { moves: outgoing_moves.views(state), ..shards::view(engine, cluster) }.into(),
             Query::Loads => plans::loads(state).into(),
             Query::Family(_) => topics::family(state, named().0).into(),
             Query::FamilySize(key) => MoveResponse::Size(family_size(state, key)).into(),
