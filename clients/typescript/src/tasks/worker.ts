@@ -82,7 +82,12 @@ export class TaskWorker {
 
   /** Creates the topics, and applies the settings of the tasks. */
   async prepare(): Promise<void> {
-    for (const outcome of await Promise.allSettled(this.tasks.map((task) => this.#prepare(task)))) {
+    const remaining = this.tasks.values();
+    const lanes = Array.from({ length: PREPARE_LANES }, async () => {
+      for (const task of remaining) if (!this.#isStopping) await this.#prepare(task);
+    });
+
+    for (const outcome of await Promise.allSettled(lanes)) {
       if (outcome.status === "rejected") throw outcome.reason;
     }
   }
@@ -246,6 +251,8 @@ function guarded(logger: Logger): Logger {
   return { info: write.bind(null, "info"), warn: write.bind(null, "warn"), error: write.bind(null, "error") };
 }
 
+/** Hundreds of requests at once would each take a connection, and time out behind one another. */
+const PREPARE_LANES = 8;
 const DRAIN_POLL_WAIT_MS = 50;
 /** The broker may need a moment to finish deleting a topic. */
 const RECREATION_PAUSE_MS = 500;
