@@ -126,7 +126,8 @@ def stored_result(job: views.Job) -> object:
     state, subject = job["state"], f"the job {job['id']} of {job['topic']}"
     if state not in ENDED:
         reason = f" ({job['reason']})" if job["reason"] else ""
-        remedy = ": no worker runs this task, so start one" if job["reason"] == "no_consumer" else ""
+        is_unserved = job["reason"] == "no_consumer"
+        remedy = ": no worker runs this task, so start one, or wait if all are busy" if is_unserved else ""
         raise TimeoutError(f"{subject} is still {state}{reason}{remedy}")
     if state == "settled":
         raise ResultUnavailableError(f"{subject} has ended, and may have failed: retention removed its outcome", job)
