@@ -109,6 +109,8 @@ fn a_worker_serves_two_shards_and_outlasts_one() {
     let api = machines.http(2);
     let topics = [api.topic("old"), api.create("new", json!({"preset": "jobs"}))];
     assert_eq!([machines.shard_of("old"), machines.shard_of("new")], [0, 1]);
+    // An ordered topic would give one job per response.
+    topics[0].patch(json!({"order": "none"})).expect(200);
     topics.iter().for_each(|topic| topic.fill(20));
 
     let mut held: Vec<Value> = Vec::new();
@@ -132,9 +134,13 @@ fn a_worker_serves_two_shards_and_outlasts_one() {
     for (job, result) in held.iter().zip(response["results"].as_array().unwrap()) {
         assert_eq!(result["status"] == 204, job["topic"] == "old", "{result}");
     }
-    for _ in 0..8 {
-        assert_eq!(column(&json!(receive(&api, &["old", "new"], 2)), "topic"), json!(["old", "old"]));
+    let mut rest = Vec::new();
+    while rest.len() < 16 {
+        let jobs = receive(&api, &["old", "new"], 2);
+        assert!(!jobs.is_empty(), "the healthy shard has served only {} of its 16 jobs", rest.len());
+        rest.extend(jobs);
     }
+    assert_eq!(column(&json!(rest), "topic"), json!(vec!["old"; 16]));
 
     machines.restart(3);
     wait_for(LONG, || receive(&api, &["old", "new"], 2).pop().filter(|job| job["topic"] == "new"));

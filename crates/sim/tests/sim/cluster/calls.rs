@@ -153,8 +153,8 @@ fn p5_retried_receive_gets_first_lease() {
     );
 }
 
-/// Whether the retry of a receive among two topics gets the lease of its first attempt, although both have further messages.
-fn retried_choice_gets_first_lease() -> bool {
+#[test]
+fn p5_retried_choice_gets_first_lease() {
     let mut cluster = Cluster::new();
     let other = cluster.sim.declare("other", 1);
     cluster.among = vec![Candidate { topic: cluster.topic, running: 1 }, Candidate { topic: other, running: 0 }];
@@ -165,15 +165,14 @@ fn retried_choice_gets_first_lease() -> bool {
 
     let id = cluster.lose_reply(|cluster| cluster.receive(cluster.follower, 0, None));
     let Received { group, messages, .. } = cluster.received(id);
-    (group.topic, messages[0].cause) == (other, Cause::First)
+    assert_eq!((group.topic, messages[0].cause), (other, Cause::First));
 }
 
 #[test]
-fn p5_retried_choice_gets_first_lease() {
-    assert!(retried_choice_gets_first_lease());
-
+#[should_panic(expected = "is leased to a receive, but is missing from its reply")]
+fn p5_choice_that_forgets_its_leases_is_caught() {
     mutants::choose_named(Some("choice-forgets-leases"));
-    assert!(!retried_choice_gets_first_lease(), "the planted bug goes unnoticed");
+    p5_retried_choice_gets_first_lease();
 }
 
 #[test]
