@@ -4,7 +4,7 @@ import { test } from "node:test";
 import { App } from "mortarmq/tasks";
 
 import { gate, newLogger, newName, proxied, startNode, warnings, work, writeFiles } from "./support-tasks.js";
-import { batchOf, client, downUrl, until } from "./support.js";
+import { batchOf, client, downUrl, serve, until } from "./support.js";
 
 test("5,000 results share four connections and one signal", async (t) => {
   const texts = warnings(t);
@@ -31,6 +31,23 @@ test("5,000 results share four connections and one signal", async (t) => {
   assert((await results).every((result, index) => result === index % 1000));
   assert(most <= 4, `${most} connections`);
   assert.deepEqual(texts, []);
+});
+
+test("responses that arrive together open no fifth connection", async (t) => {
+  const sockets = new Set();
+  const held = [];
+  const { url } = await serve(t, (_request, body, response) => {
+    const job = { topic: "any", state: "acked", result: 1 };
+    const results = JSON.parse(body).ids.map((id, at) => (at < 500 ? { id, status: 200, job } : { id, status: 202 }));
+    sockets.add(response.socket);
+    held.push(() => response.end(JSON.stringify({ results })));
+  });
+  const timer = setInterval(() => held.splice(0).forEach((respond) => respond()), 20);
+  t.after(() => clearInterval(timer));
+
+  const app = new App(url);
+  await Promise.all(Array.from({ length: 8000 }, (_, n) => app.job(`id${n}`).result()));
+  assert(sockets.size <= 4, `${sockets.size} connections`);
 });
 
 test("a result passes those that never come", async (t) => {

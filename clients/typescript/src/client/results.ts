@@ -5,7 +5,7 @@
  * ids, and those that do not fit into the others, take turns in it.
  */
 
-import { setTimeout as sleep } from "node:timers/promises";
+import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
 import { MortarMQError, UnavailableError, UnreachableError } from "../errors.js";
 import type { Nodes } from "../nodes.js";
@@ -163,7 +163,7 @@ export class Results {
     if (batch && --batch.wanted === 0) batch.controller.abort();
   }
 
-  /** Waits for a turn of the event loop, in which more ids may come, and a connection becomes free again. */
+  /** Waits for a turn of the event loop, in which more ids may come. */
   #schedule(): void {
     if (this.#isScheduled) return;
     this.#isScheduled = true;
@@ -189,6 +189,8 @@ export class Results {
     this.#lanes++;
     if (isLong) this.#longLanes++;
     await this.#serve(batch, waitMs, isSingle);
+    // The connection is free only in the next turn. Before that, another lane's turn would open a new one.
+    await nextTurn();
     this.#lanes--;
     if (isLong) this.#longLanes--;
 
