@@ -59,7 +59,8 @@ class Worker:
             lines = re.findall(r"worker \d+ (?:started|serves) ", self.log())
             return len(lines) >= processes or self.process.poll() is not None
 
-        until(has_started, timeout_s=120)
+        # Creating 500 topics takes minutes with a debug build on a busy machine.
+        until(has_started, timeout_s=600)
         return self.process.poll() is None
 
     def pids(self) -> list[int]:

@@ -66,6 +66,7 @@ def test_stop_during_the_import_takes_no_job(site):
     assert site.leases(job) == []
 
 
+@pytest.mark.long
 def test_stop_releases_a_blocked_job_after_the_grace_period(site):
     worker = site.start(grace_s=0)
     run = site.wait_for_start(site.enqueue("plain", "freeze"))
@@ -77,6 +78,7 @@ def test_stop_releases_a_blocked_job_after_the_grace_period(site):
 
 
 @pytest.mark.long
+@pytest.mark.timeout(900)
 def test_idle_worker_needs_no_more_for_500_tasks_than_for_one(site):
     def count_threads_and_sockets(worker):
         threads = sum(len(os.listdir(f"/proc/{pid}/task")) for pid in worker.pids())

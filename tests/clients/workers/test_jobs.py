@@ -29,7 +29,7 @@ def start_neighbors(site):
 
 def test_timeout_stops_the_job_and_keeps_max_leases(site):
     site.start()
-    jobs = [site.enqueue("limited", does) for does in ("hang", "overrun")]
+    jobs = [site.enqueue("limited", does, variant=1) for does in ("hang", "overrun")]
 
     for job in jobs:
         status = site.wait_for_end(job)
@@ -52,12 +52,13 @@ def test_cancel_stops_a_running_job(site):
             client.cancel(jobs[0])
         assert [client.cancel(job, running=True)["state"] for job in jobs] == ["canceled"] * 2
 
-    assert site.wait_for_start(site.enqueue("plain", "hold")).pid == runs[0].pid, "a job that stops costs no process"
     until(lambda: all("end" in run.events for run in site.records.runs() if run.job in jobs))
+    assert site.wait_for_start(site.enqueue("plain", "hold")).pid == runs[0].pid, "a job that stops costs no process"
     assert_succeeds_at_first_attempt(site, [neighbor])
     assert [(site.status(job)["state"], len(site.records.runs(job))) for job in jobs] == [("canceled", 1)] * 2
 
 
+@pytest.mark.long
 def test_cancel_kills_the_process_of_a_blocked_job(site):
     site.start("--concurrency=1", lease_s=3)
     run = site.wait_for_start(site.enqueue("plain", "freeze"))
@@ -153,6 +154,7 @@ def test_job_that_stays_above_max_memory_is_dead(site):
     assert "memory" in status["last_error"]
 
 
+@pytest.mark.long
 def test_waiting_jobs_give_up_their_slots(site):
     site.start("--concurrency=2")
     children = site.enqueue_many(4, "plain", "work", delay_ms=3_600_000)

@@ -57,6 +57,9 @@ class Run:
         else:
             time.sleep(TICK)
         record("tick", run=self.name)
+        # The other variant must be interrupted.
+        if self.choose(True, False):
+            current_job().check_lease()
 
     def choose(self, *variants):
         return variants[self.variant % len(variants)]
