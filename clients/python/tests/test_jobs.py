@@ -115,3 +115,15 @@ def test_schedules(client, topic):
     assert [it["name"] for it in client.schedules(topic)] == ["leap"]
     with pytest.raises(InvalidRequestError, match="Mars/Olympus"):
         client.set_schedule(topic, "bad", 1, cron="@daily", time_zone="Mars/Olympus")
+
+
+def test_name_of_another_type_is_named(client):
+    for call, text in [
+        (lambda: client.pause("mail", 30), "group must be a str, not int; for a time, pass `duration=30`"),
+        (lambda: client.resume("mail", 30), "name of the group must be a str, not int"),
+        (lambda: client.get_topic(["mail"]), "name of the topic must be a str, not list"),
+        (lambda: client.get_schedule("mail", None), "name of the schedule must be a str, not NoneType"),
+        (lambda: client.get_exchange(1), "name of the exchange must be a str, not int"),
+    ]:
+        with pytest.raises(TypeError, match=text):
+            call()

@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from harness import until
-from mortarmq import Delivery, Postpone, RefusedError, _retry, sqlite
+from mortarmq import Delivery, Postpone, RefusedError, Retry, _retry, sqlite
 
 
 def test_postpone_costs_no_attempt(client, topic, drain):
@@ -77,3 +77,24 @@ def test_old_broker_stops_the_worker(client, topic, drain, stub, monkeypatch, st
     drain(topic, seen.append)
     assert [(it.attempt, it.cause) for it in seen] == [(1, "released")]
     assert len(stub.requests) == 1
+
+
+def test_timestamp_as_a_delay_is_reported(client, topic, start, caplog):
+    for control in (lambda delay: Retry(delay=delay), lambda delay: Postpone(delay, pause_task=True)):
+        with pytest.raises(ValueError, match="looks like a timestamp"):
+            control(time.time())
+
+    client.publish(topic, 1)
+    start(topic, lambda message: message.postpone(time.time()))
+    until(lambda: "looks like a timestamp" in caplog.text)
+
+
+def test_plain_worker_cannot_pause(client, topic, drain):
+    def handle(message):
+        raise Postpone(1, pause_task=True)
+
+    client.update_group(topic, max_attempts=1)
+    client.publish(topic, 1)
+    drain(topic, handle)
+    (letter,) = client.list_dead_letters(topic)
+    assert "only a task can use pause_task" in letter.error

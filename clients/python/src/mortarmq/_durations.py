@@ -5,6 +5,10 @@ from datetime import timedelta
 
 Duration = float | timedelta
 
+_YEAR_MS = 365 * 86_400_000
+_TIMESTAMP_MIN_MS = 10**12
+"""As a timestamp, this is in 2001. As a delay, it is 31 years."""
+
 
 def seconds(name: str, duration: Duration) -> float:
     if isinstance(duration, timedelta):
@@ -20,3 +24,9 @@ def milliseconds(name: str, duration: Duration) -> int:
     if not math.isfinite(value):
         raise ValueError(f"{name} must be finite, not {duration}")
     return math.ceil(round(value, 6))
+
+
+def warning_for_delay(delay_ms: float) -> str | None:
+    if not _TIMESTAMP_MIN_MS <= delay_ms < math.inf:
+        return None
+    return f"a delay of {int(delay_ms // _YEAR_MS)} years looks like a timestamp; pass the seconds from now"

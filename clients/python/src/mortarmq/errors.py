@@ -2,7 +2,7 @@
 
 from typing import ClassVar, Literal
 
-from ._durations import Duration, seconds
+from ._durations import Duration, seconds, warning_for_delay
 from .views import Job, JobState
 
 
@@ -131,19 +131,31 @@ class Retry(Exception):
 
 
 class Postpone(Exception):
-    """Raise this in a handler to get the message again after `delay` seconds, without using up an attempt."""
+    """Raise this in a handler to get the message again after `delay` seconds, without using up an attempt.
 
-    def __init__(self, delay: Duration) -> None:
-        self.delay = _checked_delay(delay, _POSTPONE_DELAY_MAX)
+    Args:
+        pause_task: For a task: no worker starts any of its jobs for `delay`, which may then be up to 24 hours.
+    """
+
+    pause_task = False
+
+    def __init__(self, delay: Duration, *, pause_task: bool = False) -> None:
+        if not isinstance(pause_task, bool):
+            raise TypeError("pause_task must be True or False; the pause lasts for `delay`")
+        self.delay = _checked_delay(delay, _PAUSE_MAX if pause_task else _POSTPONE_DELAY_MAX)
+        self.pause_task = pause_task
         super().__init__(self.delay)
 
 
 def _checked_delay(duration: Duration, limit: int) -> float:
     delay = seconds("delay", duration)
     if not 0 <= delay <= limit:
-        raise ValueError(f"delay must be from 0 to {limit} seconds, not {duration}")
+        problem = f"delay must be from 0 to {limit} seconds, not {duration}"
+        hint = warning_for_delay(delay * 1000)
+        raise ValueError(f"{problem}: {hint}" if hint else problem)
     return delay
 
 
 _RETRY_DELAY_MAX = 12 * 3600
+_PAUSE_MAX = 24 * 3600
 _POSTPONE_DELAY_MAX = 100 * 365 * 86_400

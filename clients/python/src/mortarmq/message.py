@@ -9,7 +9,7 @@ from contextvars import ContextVar
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, NamedTuple, NoReturn, Self, TypeVar
 
-from ._durations import Duration, milliseconds
+from ._durations import Duration, milliseconds, warning_for_delay
 from .errors import HandlerTimeoutError, LeaseLostError, Postpone
 
 M = TypeVar("M", bound="Message")
@@ -231,12 +231,6 @@ def check_str(name: str, value: object) -> None:
         raise TypeError(f"{name} must be a str, not {type(value).__name__}")
 
 
-def warning_for_delay(delay_ms: int) -> str | None:
-    if delay_ms < _TIMESTAMP_MIN_MS:
-        return None
-    return f"a delay of {delay_ms // _YEAR_MS} years looks like a timestamp; pass the seconds from now"
-
-
 def _warning_for(fields: dict[str, Any]) -> str | None:
     """Describes a valid message that its sender is unlikely to have meant."""
     if "delay_ms" in fields and (warning := warning_for_delay(fields["delay_ms"])):
@@ -277,8 +271,5 @@ def _text(fields: dict[str, Any], name: str) -> str:
     return a2b_base64(text).decode(errors="surrogateescape") if f"{name}_encoding" in fields else text
 
 
-_YEAR_MS = 365 * 86_400_000
-_TIMESTAMP_MIN_MS = 10**12
-"""As a timestamp, this is in 2001. As a delay, it is 31 years."""
 _NOT_JSON = (str, bytes, bytearray, memoryview)
 _decode_json = json.JSONDecoder().decode

@@ -72,6 +72,8 @@ class Group(Counters):
     """The most that a failing message waits in all backoffs. Absent if attempts are unlimited."""
     waiting: NotRequired[list[Wait]]
     paused: NotRequired[bool]
+    resumes_in_ms: NotRequired[int]
+    """Present during a pause that has a duration."""
     consumers: NotRequired[int]
 
 

@@ -262,17 +262,26 @@ def balance(topic: str | None = None) -> Operation[views.Balance]:
     return cast(views.Balance, (yield Request("GET", "/balance", {"topic": topic})))
 
 
+def path(topic: str, *route: str) -> str:
+    """The path of a topic, and of a route below it, such as `"groups", NAME, "pause"`."""
+    # Of the parts of a route, only the name that follows "groups" or "schedules" comes from the caller.
+    below = "".join(f"/{segment(route[0].removesuffix('s'), name)}" for name in route)
+    return f"/topics/{segment('topic', topic)}{below}"
+
+
+def segment(subject: str, name: str) -> str:
+    """The name of a topic, group or other `subject`, as a part of a path."""
+    if not isinstance(name, str | bytes):
+        raise TypeError(f"the name of the {subject} must be a str, not {type(name).__name__}")
+    # URL parsers remove such a segment, so the request would go to another route.
+    if name in ("", ".", ".."):
+        raise ValueError(f"{name!r} is not the name of any {subject}")
+    return _quote_segment(name)
+
+
 @functools.lru_cache(1024)
-def path(*names: str) -> str:
-    return "/topics/" + segments(names, "a topic, group or schedule")
-
-
-def segments(names: Sequence[str], subject: str) -> str:
-    for name in names:
-        # URL parsers remove such a segment, so the request would go to another route.
-        if name in ("", ".", ".."):
-            raise ValueError(f"{name!r} is not the name of {subject}")
-    return "/".join(quote(name, safe="") for name in names)
+def _quote_segment(name: str) -> str:
+    return quote(name, safe="")
 
 
 def all_pages(request: Request, field: str) -> Operation[list[Any]]:

@@ -8,7 +8,7 @@ from .. import views
 from .._durations import Duration
 from .._retry import Request, Sending
 from ..message import Outgoing, Routed, check_str, encode
-from . import Operation, all_pages, segments, store_once
+from . import Operation, all_pages, segment, store_once
 
 
 def route(
@@ -124,4 +124,4 @@ def list_bindings(source: str) -> Operation[list[views.Binding]]:
 
 
 def _path(*names: str) -> str:
-    return "/exchanges/" + segments(names, "an exchange")
+    return "/exchanges/" + "/".join(segment("exchange", name) for name in names)

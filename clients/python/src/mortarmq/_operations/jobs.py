@@ -9,11 +9,11 @@ from enum import Enum
 from typing import Any, cast
 
 from .. import views
-from .._durations import Duration, milliseconds, seconds
+from .._durations import Duration, milliseconds, seconds, warning_for_delay
 from .._retry import Request
 from ..errors import JobConflictError, NotFoundError, OutcomeUnknownError, UnavailableError, UnreachableError
-from ..message import DeadLetter, Message, Published, log, warning_for_delay
-from . import Operation, path, segments
+from ..message import DeadLetter, Message, Published, log
+from . import Operation, path, segment
 
 ENDED = ("acked", "dead", "canceled", "dropped", "settled")
 _PAGE_SIZE = 1000
@@ -134,9 +134,27 @@ def retry_batch(ids: Iterable[str], *, group: str | None = None) -> Operation[li
     return _change_batch("retry", ids, {"group": group})
 
 
-def pause(topic: str, group: str = "default") -> Operation[views.Group]:
-    """Stops deliveries to a group. Publishing continues, and workers finish the messages that they hold."""
-    return cast(views.Group, (yield Request("POST", path(topic, "groups", group, "pause"), since="0.3.0")))
+def pause(topic: str, group: str = "default", *, duration: Duration | None = None) -> Operation[views.Group]:
+    """Stops deliveries to a group. Publishing continues, and workers finish the messages that they hold.
+
+    Args:
+        duration: Seconds after which the group resumes by itself. It never shortens a pause, and needs MortarMQ 0.5.0.
+    """
+    if isinstance(group, int | float | timedelta):
+        raise TypeError(f"group must be a str, not {type(group).__name__}; for a time, pass `duration={group!r}`")
+
+    request = Request("POST", path(topic, "groups", group, "pause"), since="0.3.0")
+    if duration is None:
+        return cast(views.Group, (yield request))
+
+    duration_ms = milliseconds("duration", duration)
+    if warning := warning_for_delay(duration_ms):
+        log.warning("%s", warning)
+
+    paused: views.Group = yield replace(request, body={"duration_ms": duration_ms})
+    if paused.get("paused") and "resumes_in_ms" not in paused:
+        log.warning("%s/%s: is paused until `resume`: it already was, or the broker is older than 0.5.0", topic, group)
+    return paused
 
 
 def resume(topic: str, group: str = "default") -> Operation[views.Group]:
@@ -213,7 +231,7 @@ def _request(method: str, first: object, position: object, action: str, query: d
     job_id = first.id if isinstance(first, Published) else first
     if not isinstance(job_id, str):
         raise TypeError("pass the id of a job, the result of `publish`, or a topic and a position")
-    return Request(method, f"/jobs/{segments([job_id], 'a job')}{action}", query, since="0.4.0")
+    return Request(method, f"/jobs/{segment('job', job_id)}{action}", query, since="0.4.0")
 
 
 def _path_of_position(topic: str, position: object) -> str:

@@ -23,7 +23,7 @@ from .._consumer import TRANSIENT
 from .._durations import milliseconds
 from .._fork import PerProcess
 from .._nodes import Nodes
-from .._operations import segments
+from .._operations import segment
 from .._operations.jobs import ENDED
 from .._retry import Request, error_of_item, is_certificate_error, is_temporary
 from ..client import Client
@@ -277,14 +277,14 @@ def _pause(asked: int, settled: int, wait: float, elapsed: float) -> float:
 
 def _check_id(job_id: str) -> None:
     """One caller's id must not fail the request that it shares with others."""
-    if len(segments([job_id], "a job")) > _ID_LENGTH_MAX:
+    if len(segment("job", job_id)) > _ID_LENGTH_MAX:
         raise InvalidRequestError(f"{job_id[:_ID_LENGTH_MAX]!r} is not the id of a job")
 
 
 def _fetch_one(client: Client, job_id: str, wait: float | None) -> _Answers:
     """For a broker of 0.4.0."""
     query = {"group": GROUP, "wait": wait and f"{milliseconds('wait', wait)}ms"}
-    request = Request("GET", f"/jobs/{segments([job_id], 'a job')}", query, since="0.4.0", expected_field="state")
+    request = Request("GET", f"/jobs/{segment('job', job_id)}", query, since="0.4.0", expected_field="state")
     job = _send(client, request, wait)
     if wait and job["state"] not in ENDED:
         return {}
