@@ -14,14 +14,13 @@ from psycopg import AsyncConnection, Connection, Error, ProgrammingError, Rollba
 from psycopg.pq import TransactionStatus
 from psycopg_pool import AsyncConnectionPool, ConnectionPool, NullConnectionPool, PoolTimeout, TooManyRequests
 
-from ._consumer.handler import InheritedPoolError, check_callable, mark_outage
-from ._database import BusinessKey, check_finished, record_of
+from ._consumer.handler import IdempotentCall, InheritedPoolError, mark_outage
+from ._database import check_finished
+from ._database.decorator import AsyncDecorator, BusinessKey, Decorator, IdempotentFunction, check_key
 from ._database.outbox import DEFAULT_TABLE, async_insert, encode_row, insert
 from ._database.sql import find_transaction_control
 from ._database.table import CREATE_IN_POSTGRES, MAKE_DURABLE_IN_POSTGRES, RECORD
 from ._durations import Duration
-from ._fork import ExitInChild
-from .message import Delivery
 
 # A commit evaluates this cursor and fails, and a rollback removes it. That covers what bypasses `_CheckedCursor`.
 _GUARD = "DECLARE _mortarmq_guard CURSOR WITH HOLD FOR SELECT concat('an idempotent function must not commit')::int"
@@ -76,33 +75,35 @@ async def async_enqueue(
     return await async_insert(connection, row)
 
 
-def idempotent(
-    pool: ConnectionPool[Any], *, key: BusinessKey, scope: str | None = None
-) -> Callable[[Callable[[Delivery, Connection[Any]], object]], Callable[[Delivery], None]]:
-    """Decorates a function of a message and a connection, so that it takes effect once per business key.
+def idempotent(pool: ConnectionPool[Any], *, key: BusinessKey, scope: str | None = None) -> Decorator[Connection[Any]]:
+    """Decorates a handler or a task, so that it takes effect once per business key.
 
-    The key is recorded in the table `_mortarmq_handled`, in the same transaction as the function's writes. A message
-    whose key is recorded is skipped. The function must not commit or roll back; it raises an exception to undo.
+    A handler takes a message and a connection. A task, below `@app.task`, takes its arguments and a connection named
+    `db`. A type checker accepts the task's arguments as keywords only if `db` comes first.
+
+    The key is recorded in the table `_mortarmq_handled`, in the same transaction as the function's writes. If it is
+    already there, the function is skipped, and a task's result is `None`. The function must not commit or roll back;
+    it raises an exception to undo.
 
     Args:
         pool: It should have as many connections as the worker's concurrency. Open it after any `fork`.
-        key: Returns the business key of a message, such as its payment id.
-        scope: Handlers with the same scope share their keys. Defaults to `topic/group`.
+        key: Gets the message or the task's arguments, and returns the business key, such as a payment id.
+        scope: Functions with the same scope share their keys. Defaults to `topic/group`.
     """
-    check_callable("key", key, "message")
+    check_key(key)
     if isinstance(pool, str | Connection | AsyncConnection | AsyncConnectionPool):
         raise TypeError(f"idempotent needs a ConnectionPool, not {type(pool).__name__}")
 
-    def decorate(apply: Callable[[Delivery, Connection[Any]], object]) -> Callable[[Delivery], None]:
-        check_callable("the decorated function", apply, "message", "db")
+    def decorate(apply: Callable[..., object], /) -> Any:
+        function = IdempotentFunction(apply, key, scope)
         if inspect.iscoroutinefunction(apply):
             raise TypeError("idempotent needs a plain function; for asyncio, use async_idempotent")
 
         has_table = False
 
-        def handler(message: Delivery) -> None:
+        def handler(*args: object, **kwargs: object) -> object:
             nonlocal has_table
-            record = record_of(message, key, scope)
+            call = function.bind(args, kwargs)
 
             for checkout in _checkouts(pool):
                 with checkout:
@@ -114,36 +115,36 @@ def idempotent(
                             has_table = True
 
                         with db.transaction():
-                            if db.execute(RECORD, record).rowcount:
-                                db.execute(_GUARD)
-                                checkout.has_started = True
-                                with _confined_to_transaction(db), ExitInChild():
-                                    check_finished(message, apply(message, db))
-                                db.execute(_FINISH, prepare=False)
-                    return
+                            if not db.execute(RECORD, call.record).rowcount:
+                                return None
+                            db.execute(_GUARD)
+                            checkout.has_started = True
+                            with _confined_to_transaction(db), IdempotentCall():
+                                check_finished(call.message, result := call.apply(db))
+                            db.execute(_FINISH, prepare=False)
+                    return result if call.keeps_result else None
+            raise AssertionError("the last checkout suppresses no error")
 
-        return handler
+        return function.describe(handler)
 
     return decorate
 
 
 def async_idempotent(
     pool: AsyncConnectionPool[Any], *, key: BusinessKey, scope: str | None = None
-) -> Callable[[Callable[[Delivery, AsyncConnection[Any]], Awaitable[object]]], Callable[[Delivery], Awaitable[None]]]:
-    """As `idempotent`, for an `AsyncWorker`."""
-    check_callable("key", key, "message")
+) -> AsyncDecorator[AsyncConnection[Any]]:
+    """As `idempotent`, for an `AsyncWorker` or an `async` task."""
+    check_key(key)
     if isinstance(pool, str | Connection | AsyncConnection | ConnectionPool):
         raise TypeError(f"async_idempotent needs an AsyncConnectionPool, not {type(pool).__name__}")
 
-    def decorate(
-        apply: Callable[[Delivery, AsyncConnection[Any]], Awaitable[object]],
-    ) -> Callable[[Delivery], Awaitable[None]]:
-        check_callable("the decorated function", apply, "message", "db")
+    def decorate(apply: Callable[..., Awaitable[object]], /) -> Any:
+        function = IdempotentFunction(apply, key, scope)
         has_table = False
 
-        async def handler(message: Delivery) -> None:
+        async def handler(*args: object, **kwargs: object) -> object:
             nonlocal has_table
-            record = record_of(message, key, scope)
+            call = function.bind(args, kwargs)
 
             for checkout in _checkouts(pool):
                 with checkout:
@@ -155,15 +156,17 @@ def async_idempotent(
                             has_table = True
 
                         async with db.transaction():
-                            if (await db.execute(RECORD, record)).rowcount:
-                                await db.execute(_GUARD)
-                                checkout.has_started = True
-                                with _confined_to_transaction(db), ExitInChild():
-                                    check_finished(message, await apply(message, db))
-                                await db.execute(_FINISH, prepare=False)
-                    return
+                            if not (await db.execute(RECORD, call.record)).rowcount:
+                                return None
+                            await db.execute(_GUARD)
+                            checkout.has_started = True
+                            with _confined_to_transaction(db), IdempotentCall():
+                                check_finished(call.message, result := await call.apply(db))
+                            await db.execute(_FINISH, prepare=False)
+                    return result if call.keeps_result else None
+            raise AssertionError("the last checkout suppresses no error")
 
-        return handler
+        return function.describe(handler)
 
     return decorate
 

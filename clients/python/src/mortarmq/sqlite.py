@@ -5,12 +5,13 @@ import os
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
+from typing import Any
 
-from ._consumer.handler import check_callable, mark_outage
-from ._database import BusinessKey, check_finished, record_of
+from ._consumer.handler import IdempotentCall, mark_outage
+from ._database import check_finished
+from ._database.decorator import BusinessKey, Decorator, IdempotentFunction, check_key
 from ._database.table import CREATE_IN_SQLITE
-from ._fork import ExitInChild
-from .message import Delivery, log
+from .message import log
 
 _RECORD = "INSERT INTO _mortarmq_handled (scope, key) VALUES (?, ?) ON CONFLICT DO NOTHING"
 _BUSY_TIMEOUT = 30
@@ -20,19 +21,23 @@ _ENDED = "the transaction has ended; did the handler catch an SQL error?"
 
 def idempotent(
     database: str | os.PathLike[str] | Callable[[], sqlite3.Connection], *, key: BusinessKey, scope: str | None = None
-) -> Callable[[Callable[[Delivery, sqlite3.Connection], object]], Callable[[Delivery], None]]:
-    """Decorates a function of a message and a connection, so that it takes effect once per business key.
+) -> Decorator[sqlite3.Connection]:
+    """Decorates a handler or a task, so that it takes effect once per business key.
 
-    The key is recorded in the table `_mortarmq_handled`, in the same transaction as the function's writes. A message
-    whose key is recorded is skipped. The function must not commit or roll back; it raises an exception to undo.
+    A handler takes a message and a connection. A task, below `@app.task`, takes its arguments and a connection named
+    `db`. A type checker accepts the task's arguments as keywords only if `db` comes first.
+
+    The key is recorded in the table `_mortarmq_handled`, in the same transaction as the function's writes. If it is
+    already there, the function is skipped, and a task's result is `None`. The function must not commit or roll back;
+    it raises an exception to undo.
 
     Args:
         database: The file, or a function that opens a new connection to it. Its authorizer, trace callback and
             `synchronous` setting are replaced.
-        key: Returns the business key of a message, such as its payment id.
-        scope: Handlers with the same scope share their keys. Defaults to `topic/group`.
+        key: Gets the message or the task's arguments, and returns the business key, such as a payment id.
+        scope: Functions with the same scope share their keys. Defaults to `topic/group`.
     """
-    check_callable("key", key, "message")
+    check_key(key)
     if isinstance(database, sqlite3.Connection):
         raise TypeError("database must be a file or a function that opens a connection, not a Connection")
     if database in ("", ":memory:"):
@@ -40,22 +45,25 @@ def idempotent(
 
     connect = database if callable(database) else functools.partial(sqlite3.connect, database, timeout=_BUSY_TIMEOUT)
 
-    def decorate(apply: Callable[[Delivery, sqlite3.Connection], object]) -> Callable[[Delivery], None]:
-        check_callable("the decorated function", apply, "message", "db")
+    def decorate(apply: Callable[..., object], /) -> Any:
+        function = IdempotentFunction(apply, key, scope)
 
-        def handler(message: Delivery) -> None:
-            record = record_of(message, key, scope)
+        def handler(*args: object, **kwargs: object) -> object:
+            call = function.bind(args, kwargs)
             # Closing a connection rolls its transaction back.
             with closing(connect()) as db:
                 _begin(db)
                 db.execute(CREATE_IN_SQLITE)
-                if db.execute(_RECORD, record).rowcount:
-                    with _confined_to_transaction(db), ExitInChild():
-                        check_finished(message, apply(message, db))
-                    # Unlike `commit`, this fails if an error that the function caught has ended the transaction.
-                    db.execute("COMMIT")
+                if not db.execute(_RECORD, call.record).rowcount:
+                    return None
 
-        return handler
+                with _confined_to_transaction(db), IdempotentCall():
+                    check_finished(call.message, result := call.apply(db))
+                # Unlike `commit`, this fails if an error that the function caught has ended the transaction.
+                db.execute("COMMIT")
+            return result if call.keeps_result else None
+
+        return function.describe(handler)
 
     return decorate
 

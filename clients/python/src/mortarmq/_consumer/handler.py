@@ -6,6 +6,7 @@ import functools
 import inspect
 import time
 from collections.abc import Sequence
+from contextvars import ContextVar
 from types import AsyncGeneratorType, CoroutineType, FunctionType, GeneratorType, MethodType
 
 from .._fork import ExitInChild
@@ -19,6 +20,12 @@ _FUTURES = (asyncio.Future, concurrent.futures.Future)
 OUTAGE_PAUSE = 1.0
 """A released message returns at once, so the worker holds it this long while the database is unavailable."""
 _OUTAGE_NOTE = "The database was unavailable, so the idempotent function did not run."
+MAY_SKIP = "_mortarmq_may_skip"
+"""An attribute of an idempotent wrapper, which may return `None` whatever the annotation of its function says."""
+DECLARE_TASK = "_mortarmq_declare_task"
+"""An attribute of a wrapper: a function that `App.task` calls with the task's name, and that may refuse it."""
+
+is_in_idempotent_call: ContextVar[bool] = ContextVar("mortarmq_idempotent", default=False)
 
 
 class InheritedPoolError(RuntimeError):
@@ -44,6 +51,18 @@ class HandlerCall(ExitInChild):
             check_not_postponed(self._lease.message)
 
 
+class IdempotentCall(ExitInChild):
+    """Surrounds one call of an idempotent function."""
+
+    def __enter__(self) -> None:
+        super().__enter__()
+        self._token = is_in_idempotent_call.set(True)
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        super().__exit__(kind, error, trace)
+        is_in_idempotent_call.reset(self._token)
+
+
 def check_not_postponed(message: Delivery) -> None:
     """A broad `except` in a handler must not turn `Delivery.postpone` into an ack."""
     if message._postponed_for is not None:
@@ -66,7 +85,8 @@ def check_callable(name: str, function: object, *parameters: str) -> None:
         raise TypeError(f"{rule}, not {type(function).__name__}")
 
     # Other callables, and decorators that supply arguments, may declare a signature that is not their own.
-    if isinstance(function, _FUNCTIONS) and not hasattr(function, "__signature__"):
+    has_own_signature = not hasattr(function, "__signature__") or hasattr(function, MAY_SKIP)
+    if isinstance(function, _FUNCTIONS) and has_own_signature:
         try:
             inspect.signature(function, follow_wrapped=False).bind(*parameters)
         except TypeError as error:

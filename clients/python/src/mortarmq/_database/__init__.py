@@ -1,18 +1,10 @@
 """The parts that the idempotent handlers of all databases share."""
 
 import inspect
-from collections.abc import Callable
 from uuid import UUID
 
 from .._consumer.handler import check_not_postponed, find_mistake, has_pending_future, warn_if_suspicious
 from ..message import Delivery, Publish
-
-BusinessKey = Callable[[Delivery], str | int | UUID]
-
-
-def record_of(message: Delivery, key: BusinessKey, scope: str | None) -> tuple[str, str]:
-    """The row of `_mortarmq_handled` that stands for a message."""
-    return f"{message.topic}/{message.group}" if scope is None else scope, key_text(key(message))
 
 
 def key_text(value: object) -> str:

@@ -10,13 +10,11 @@ from uuid import UUID
 from django.db import DEFAULT_DB_ALIAS, InterfaceError, NotSupportedError, OperationalError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from .._consumer.handler import mark_outage
+from .._consumer.handler import MAY_SKIP, IdempotentCall, mark_outage
 from .._database import check_finished, key_text
 from .._database.sql import find_transaction_control
 from .._database.table import CREATE_IN_POSTGRES, CREATE_IN_SQLITE, MAKE_DURABLE_IN_POSTGRES, RECORD
-from .._fork import ExitInChild
 from ..tasks import current_job
-from ..tasks._codec import MAY_SKIP
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -55,7 +53,7 @@ def idempotent(
             with ExitStack() as stack:
                 if not _begin(stack, connection, record):
                     return None
-                with _confined_to_transaction(connection), ExitInChild():
+                with _confined_to_transaction(connection), IdempotentCall():
                     check_finished(current_job(), result := function(*args, **kwargs))
                 return result
 

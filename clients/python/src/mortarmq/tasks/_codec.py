@@ -9,12 +9,10 @@ from contextlib import suppress
 from types import NoneType, UnionType
 from typing import Any, NamedTuple, NoReturn
 
+from .._consumer.handler import MAY_SKIP
 from ..message import Publish
 from ._key import canonical
 from ._plain import Convert, plain_converter
-
-MAY_SKIP = "_mortarmq_may_skip"
-"""An attribute of a wrapper that may return `None`, whatever the annotation of its function says."""
 
 
 class _Converter(NamedTuple):

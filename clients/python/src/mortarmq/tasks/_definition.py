@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, TypedDict
 from zoneinfo import ZoneInfo
 
+from .._consumer.handler import DECLARE_TASK
 from .._durations import Duration, milliseconds, seconds
 from ._codec import Codec
 from ._key import derive_key
@@ -82,6 +83,8 @@ class Definition:
             raise ValueError(f"{self.name}: timeout must be above 0")
         self._check_options()
         self._check_key_options()
+        if declare_task := getattr(function, DECLARE_TASK, None):
+            declare_task(self.name)
         self._check_function()
 
     @functools.cached_property
