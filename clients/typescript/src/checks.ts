@@ -34,6 +34,17 @@ export function isIntegerIn(value: number, least: number, most = Infinity): bool
   return Number.isInteger(value) && value >= least && value <= most;
 }
 
+export function checkFlag(name: string, value: unknown): void {
+  if (value !== undefined && typeof value !== "boolean") throw new TypeError(`${name} must be true or false`);
+}
+
+/** Whether a delay is so long, over 30 years, that it is probably `Date.now()` plus the delay. */
+export function isTimestamp(delayMs: number): boolean {
+  return delayMs >= 1e12;
+}
+
+export const TIMESTAMP_WARNING = "a delayMs of over 30 years looks like a timestamp; it counts from now";
+
 export function warn(text: string): void {
   process.emitWarning(text, "MortarMQWarning");
 }

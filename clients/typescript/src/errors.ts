@@ -1,5 +1,6 @@
 /** The errors that the client throws, and those with which a handler settles its message. */
 
+import { isTimestamp, TIMESTAMP_WARNING, warn } from "./checks.js";
 import type { Job, JobState } from "./views.js";
 
 export interface ErrorDetails {
@@ -149,6 +150,7 @@ export class Postpone extends Error {
     if (typeof delayMs !== "number") throw new TypeError("delayMs must be a number, as in `new Postpone({ delayMs })`");
     super(`postponed for ${delayMs} ms`);
     this.delayMs = checkedDelay(delayMs, POSTPONE_DELAY_MAX_MS);
+    if (isTimestamp(delayMs)) warn(TIMESTAMP_WARNING);
   }
 }
 

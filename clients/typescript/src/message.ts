@@ -2,7 +2,7 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
-import { checkJson, checkNames, warn, warnOfOptions } from "./checks.js";
+import { checkJson, checkNames, isTimestamp, TIMESTAMP_WARNING, warn, warnOfOptions } from "./checks.js";
 import { Postpone } from "./errors.js";
 
 export interface PublishOptions {
@@ -252,13 +252,6 @@ export function wholeMs(name: string, ms: number): number {
   if (!Number.isFinite(ms)) throw new RangeError(`${name} must be a finite number, not ${ms}`);
   return Math.ceil(ms);
 }
-
-/** Whether a delay is so long, over 30 years, that it is probably `Date.now()` plus the delay. */
-export function isTimestamp(delayMs: number): boolean {
-  return delayMs >= 1e12;
-}
-
-export const TIMESTAMP_WARNING = "a delayMs of over 30 years looks like a timestamp; it counts from now";
 
 /** Describes a valid message that its sender is unlikely to have meant. */
 function warningFor({ headers, delay_ms = 0, ttl_ms = 0 }: Encoded): string | undefined {

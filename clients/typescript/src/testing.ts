@@ -10,8 +10,9 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 
-import { checkNames } from "./checks.js";
+import { checkFlag, checkNames } from "./checks.js";
 import { Client } from "./client/index.js";
+import { listTestBroker, unlistTestBroker } from "./client/redirect.js";
 import type { ClientOptions } from "./nodes.js";
 import { Timeout } from "./timeout.js";
 
@@ -20,6 +21,11 @@ export interface BrokerOptions {
   binary?: string;
   /** Keys of the node's configuration. A relative `data_dir` is inside the temporary directory. */
   config?: Record<string, unknown>;
+  /**
+   * Whether every `App` of this process and its children uses this broker until `stop`, unless its client leads to
+   * another test broker; true by default. Turn it off to reach the broker through a proxy.
+   */
+  redirectApps?: boolean;
 }
 
 /** One node on a free loopback port, with a temporary data directory. */
@@ -30,10 +36,14 @@ export class Broker {
   readonly #config: Record<string, unknown>;
   readonly #directory = mkdtempSync(resolve(tmpdir(), "mortarmq-"));
   #process: ChildProcess | undefined;
+  #isListed = false;
 
   /** Starts an empty broker. Call `stop` when the test ends, or declare it with `await using`. */
   static async start(options: BrokerOptions = {}): Promise<Broker> {
-    checkNames(options, ["binary", "config"]);
+    checkNames(options, ["binary", "config", "redirectApps"]);
+    const { redirectApps = true } = options;
+    checkFlag("redirectApps", redirectApps);
+
     const broker = new Broker(options);
     try {
       await broker.restart();
@@ -41,6 +51,9 @@ export class Broker {
       await broker.stop();
       throw error;
     }
+
+    broker.#isListed = redirectApps;
+    if (redirectApps) listTestBroker(broker.url);
     return broker;
   }
 
@@ -81,6 +94,8 @@ export class Broker {
   /** Kills the node and deletes its data. */
   async stop(): Promise<void> {
     await this.kill();
+    if (this.#isListed) unlistTestBroker(this.url);
+    this.#isListed = false;
     rmSync(this.#directory, { recursive: true, force: true });
     running.delete(this);
     if (running.size === 0) process.off("exit", Broker.#removeAll);

@@ -3,6 +3,7 @@ import { test } from "node:test";
 
 import { Postpone } from "mortarmq";
 
+import { warnings } from "./support-tasks.js";
 import { client, counters, drain, failure, newTopic } from "./support.js";
 
 test("postponing costs no attempt", async (t) => {
@@ -20,6 +21,14 @@ test("postponing costs no attempt", async (t) => {
   assert(performance.now() - started >= 300);
   assert.deepEqual(attempts, [1, 1, 1]);
   assert.deepEqual(await counters(topic), { delivered: 1 });
+});
+
+test("a timestamp in place of a delay warns", (t) => {
+  const texts = warnings(t);
+  new Postpone({ delayMs: 60_000 });
+  assert.deepEqual(texts, []);
+  new Postpone({ delayMs: Date.now() + 60_000 });
+  assert.match(texts.join(), /looks like a timestamp/);
 });
 
 test("a returned Postpone is no ack", async (t) => {

@@ -8,7 +8,8 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Worker } from "mortarmq";
 import { Broker } from "mortarmq/testing";
 
-export const broker = await Broker.start();
+// Many tests reach it through a proxy.
+export const broker = await Broker.start({ redirectApps: false });
 export const client = broker.client();
 after(() => broker.stop());
 

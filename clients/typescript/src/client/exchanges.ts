@@ -1,7 +1,7 @@
 /** The arguments and requests of the calls on exchanges. */
 
-import { checkNames, warn } from "../checks.js";
-import { encode, isTimestamp, TIMESTAMP_WARNING, type PublishOptions } from "../message.js";
+import { checkNames, isTimestamp, TIMESTAMP_WARNING, warn } from "../checks.js";
+import { encode, type PublishOptions } from "../message.js";
 import { segments, type Request } from "../request.js";
 import type { Binding, ExchangeType } from "../views.js";
 

@@ -2,9 +2,9 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { checkNames, checkNoOptions, isObject, warn } from "../checks.js";
+import { checkNames, checkNoOptions, isObject, isTimestamp, TIMESTAMP_WARNING, warn } from "../checks.js";
 import { JobConflictError, OutcomeUnknownError, UnavailableError, type MortarMQError } from "../errors.js";
-import { isTimestamp, TIMESTAMP_WARNING, wholeMs } from "../message.js";
+import { wholeMs } from "../message.js";
 import type { Nodes } from "../nodes.js";
 import { errorOfResponse, isTransient, path, segments, send, type Body, type Request } from "../request.js";
 import type { Job, JobState } from "../views.js";

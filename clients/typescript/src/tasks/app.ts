@@ -3,6 +3,7 @@
 import { checkNames, checkNoOptions, warn } from "../checks.js";
 import { Client } from "../client/index.js";
 import { idOf } from "../client/jobs.js";
+import { redirected } from "../client/redirect.js";
 import { PARENT, type SupervisedOptions } from "../command/protocol.js";
 import type { ClientOptions } from "../nodes.js";
 import { drain, type DrainOptions } from "./drain.js";
@@ -17,8 +18,7 @@ type TaskOf<Input, Result, Decoded = Input> = Task<Exclude<Input, undefined>, Aw
 
 /** It connects with its first request, and needs no closing. */
 export class App {
-  /** A test can replace it with that of a test broker. */
-  client: Client;
+  #client: Client;
   readonly #tasks = new Map<string, Definition>();
   /** The running workers that were asked to serve all tasks. */
   readonly #workers = new Set<TaskWorker>();
@@ -26,7 +26,16 @@ export class App {
   /** Takes a client, or the argument for a new one. By default it uses `MORTARMQ_URL`, or the local node. */
   constructor(client: Client | ClientOptions | string | string[] = {}) {
     checkNoOptions(arguments[1]);
-    this.client = client instanceof Client ? client : new Client(client);
+    this.#client = client instanceof Client ? client : new Client(client);
+  }
+
+  /** While a `Broker` of `mortarmq/testing` runs, this is a client of that broker. */
+  get client(): Client {
+    return redirected(this.#client);
+  }
+
+  set client(client: Client) {
+    this.#client = client;
   }
 
   /**

@@ -34,6 +34,24 @@ export async function* listTaskJobs(
   }
 }
 
+/** The inputs of the jobs that are pending, delayed or retrying, in the order in which they were stored. */
+export async function listWaitingInputs(client: Client, task: Definition): Promise<unknown[]> {
+  // A job can become due between two lists, and is then in both.
+  const jobs = new Map<string, ListedJob>();
+  for (const state of ["delayed", "retrying", "pending"] as const) {
+    for await (const job of listTaskJobs(client, task, state)) jobs.set(job.id, job);
+  }
+
+  return [...jobs.values()].sort(byAge).map(({ id, input, inputError }) => {
+    if (inputError !== undefined) throw new Error(`cannot read the job ${id} of ${task.name}: ${inputError}`);
+    return input;
+  });
+}
+
+function byAge({ view: a }: ListedJob, { view: b }: ListedJob): number {
+  return (a.message?.timestamp_ms ?? 0) - (b.message?.timestamp_ms ?? 0) || a.sequence - b.sequence;
+}
+
 async function decodeInput(task: Definition, { message }: Job): Promise<Pick<ListedJob, "input" | "inputError">> {
   if (!message) return { inputError: "the message is unavailable; reading it needs the `consume` grant" };
 

@@ -1,8 +1,8 @@
 /** The options of a task, and the broker's settings that they stand for. */
 
-import { checkNames, isIntegerIn } from "../checks.js";
+import { checkFlag, checkNames, isIntegerIn } from "../checks.js";
 
-/** A worker applies the settings that are given, and leaves all others but `keep_latest` as they are. */
+/** A worker declares these to the broker, which resets an option once no live worker of the app declares it. */
 export interface TaskOptions<Input = unknown> {
   /**
    * The time after which the context's `signal` aborts; no limit by default. The attempt fails when its function has
@@ -65,9 +65,7 @@ export function checkOptions(options: TaskOptions & { schema?: unknown }): void 
     throw new RangeError("timeoutMs must be an integer from 1 to 2147483647");
   if (!isIntegerIn(debounceMs, 1)) throw new RangeError("debounceMs must be an integer of at least 1");
 
-  for (const name of FLAGS) {
-    if (!["boolean", "undefined"].includes(typeof options[name])) throw new TypeError(`${name} must be true or false`);
-  }
+  for (const name of FLAGS) checkFlag(name, options[name]);
   for (const name of SETTINGS.keys()) {
     const value = options[name];
     if (value !== undefined && !isIntegerIn(value, 0)) throw new RangeError(`${name} must be an integer of at least 0`);

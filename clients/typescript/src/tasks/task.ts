@@ -11,7 +11,7 @@ import { encodeInput, type StandardSchema } from "./input.js";
 import { JobHandle } from "./job.js";
 import { checkForProducer } from "./keep-latest.js";
 import { deriveKey } from "./key.js";
-import { listTaskJobs, type ListedJob } from "./listing.js";
+import { listTaskJobs, listWaitingInputs, type ListedJob } from "./listing.js";
 import { headersOf, isUnique, type TaskOptions } from "./options.js";
 import { asMessage, isTopicMissing, openTopic, presetWarning, priorityConflict } from "./topic.js";
 
@@ -65,6 +65,8 @@ export interface Task<Input, Result, Decoded = unknown> {
   enqueue(input: Input, options?: EnqueueOptions): Promise<JobHandle<Stored<Result>>>;
   /** The task's jobs in one state, `pending` by default, with their input. It reads a page at a time. */
   listJobs(state?: JobFilter): AsyncGenerator<ListedJob<Decoded, Stored<Result>>, void>;
+  /** For tests: the inputs of the jobs that are pending, delayed or retrying, oldest first. */
+  enqueued(): Promise<Decoded[]>;
 }
 
 /** A function that returns nothing, or a `Publish`, has the result `null`. */
@@ -100,8 +102,13 @@ export function createTask(definition: Definition, app: { readonly client: Clien
     return listTaskJobs(app.client, definition, state);
   }
 
+  async function enqueued(): Promise<unknown[]> {
+    checkNoOptions(arguments[0]);
+    return listWaitingInputs(app.client, definition);
+  }
+
   Object.defineProperty(call, "name", { value: name });
-  return Object.assign(call, { enqueue, listJobs }) as Task<unknown, unknown>;
+  return Object.assign(call, { enqueue, listJobs, enqueued }) as Task<unknown, unknown>;
 }
 
 class Producer {

@@ -1,0 +1,73 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { App } from "mortarmq/tasks";
+import { Broker } from "mortarmq/testing";
+import { z } from "zod";
+
+import { newLogger, newName, PACKAGE, startNode } from "./support-tasks.js";
+import { broker as production, client } from "./support.js";
+
+async function startBroker(t) {
+  const broker = await Broker.start();
+  t.after(() => broker.stop());
+  return broker;
+}
+
+test("a test runs no job of the app's own broker", async (t) => {
+  const app = new App({ urls: production.url, timeoutMs: 6000 });
+  const seen = [];
+  const remind = app.task(newName(), (user) => void seen.push(user));
+  const real = await remind.enqueue("a real customer", { delayMs: 7 * 86_400_000 });
+
+  const broker = await startBroker(t);
+  await remind.enqueue("a test user");
+  await app.drain({ skipDelays: true });
+  assert.deepEqual(seen, ["a test user"]);
+
+  await broker.stop();
+  assert.equal((await app.job(real.id).status()).state, "scheduled");
+  assert.equal(process.env.MORTARMQ_TEST_BROKERS, undefined);
+});
+
+test("a child process uses the test's broker", async (t) => {
+  const [broker, name] = [await startBroker(t), newName()];
+  const program = `import { App } from "mortarmq/tasks"; await new App().task("${name}", () => {}).enqueue(1);`;
+  const child = startNode(t, PACKAGE, "--input-type=module", "--eval", program);
+  assert.equal(await child.exited, 0, child.output);
+
+  assert.equal((await broker.client().getGroup(name)).depth, 1);
+  await assert.rejects(client.getTopic(name), { code: "UNKNOWN_TOPIC" });
+});
+
+test("an app uses the newest test broker, unless it names another", async (t) => {
+  const name = newName();
+  const anywhere = new App(client).task(name, () => {});
+  const older = await startBroker(t);
+  const pinned = new App(older.client()).task(name, () => {});
+  await anywhere.enqueue("first");
+
+  const newer = await startBroker(t);
+  await anywhere.enqueue("second");
+  await pinned.enqueue("third");
+  assert.deepEqual(await anywhere.enqueued(), ["second"]);
+
+  await newer.stop();
+  assert.deepEqual(await anywhere.enqueued(), ["first", "third"]);
+  await assert.rejects(Broker.start({ redirectApps: "no" }), /redirectApps must be true or false/);
+});
+
+test("enqueued lists the waiting inputs in order", async () => {
+  const app = new App(client);
+  const task = app.task(newName(), { schema: z.number(), backoffMs: 3_600_000 }, (n) => assert.notEqual(n, 1));
+  assert.deepEqual(await task.enqueued(), []);
+
+  for (const n of [0, 1]) await task.enqueue(n);
+  await app.drain({ logger: newLogger() });
+  const later = Array.from({ length: 30 }, (_, index) => index + 2);
+  for (const n of later) await task.enqueue(n, { delayMs: n % 2 ? 3_600_000 : 0 });
+  assert.deepEqual(await task.enqueued(), [1, ...later]);
+
+  await client.publish(task.name, { old: true });
+  await assert.rejects(task.enqueued(), /cannot read the job .* invalid input/);
+});
