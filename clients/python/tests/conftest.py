@@ -73,7 +73,8 @@ def loop():
 
 @pytest.fixture(scope="session")
 def broker():
-    with Broker() as broker:
+    """It outlives each test, so it must not capture the apps that later tests point at a stub or a proxy."""
+    with Broker(redirect_apps=False) as broker:
         yield broker
 
 

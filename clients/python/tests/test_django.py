@@ -117,6 +117,24 @@ def test_failure_logs_one_traceback(tasks, queues, framework, caplog, monkeypatc
     assert f"the job {result.id} failed in attempt 1" in caplog.text
 
 
+def test_middleware_and_on_dead_apply_to_a_queue(tasks, queues, monkeypatch):
+    seen = []
+    for name in ("middleware", "dead_handlers"):
+        monkeypatch.setattr(queues._registry, name, [])
+
+    @queues.middleware
+    def note(job):
+        seen.append((job.task, job.arguments["args"]))
+        yield
+
+    queues.on_dead(lambda job: seen.append(job.id))
+    result = tasks.divide.enqueue(1, 0)
+    with pytest.raises(ZeroDivisionError):
+        queues.drain(raise_errors=True)
+    queues.drain(skip_delays=True)
+    assert (seen[0], seen[-1]) == (("django.default", [1, 0]), result.id)
+
+
 def test_ends_without_a_result(tasks, queues):
     canceled, unstored = tasks.divide.enqueue(1), tasks.unserializable.enqueue()
     queues.job(canceled.id).cancel()

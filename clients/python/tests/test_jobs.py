@@ -1,6 +1,7 @@
 """One job, priorities, pausing and schedules."""
 
 import json
+import time
 from datetime import timedelta
 from zoneinfo import ZoneInfo
 
@@ -127,3 +128,15 @@ def test_name_of_another_type_is_named(client):
     ]:
         with pytest.raises(TypeError, match=text):
             call()
+
+
+def test_pause_with_a_duration_ends_by_itself(client, topic, drain, caplog):
+    client.publish(topic, 1)
+    started = time.monotonic()
+    assert 0 < client.pause(topic, duration=0.5)["resumes_in_ms"] <= 500
+    drain(topic, lambda message: None)
+    assert time.monotonic() - started >= 0.5
+
+    client.pause(topic)
+    client.pause(topic, duration=1)
+    assert "is paused until `resume`" in caplog.text

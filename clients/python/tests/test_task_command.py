@@ -102,6 +102,35 @@ def with_context():
     secure.task(measure.__wrapped__)
     return secure
 
+def with_hooks():
+    def note(text):
+        with open("events", "a") as file:
+            print(text, file=file)
+
+    async def close():
+        await asyncio.sleep(0.2)
+        note(f"stop {os.getpid()}")
+
+    other.on_start(lambda: note(f"start {os.getpid()}"))
+    other.on_stop(close)
+    other.on_dead(lambda job: note(f"dead {job.task} {job.id} {job.error.partition(':')[0]}"))
+    return other
+
+def with_failing_hook():
+    other.on_start(lambda: {}["database"])
+    return other
+
+def with_error_tracker():
+    # As Sentry does, it sees records without being a handler.
+    def track(record):
+        if record.levelno >= logging.ERROR:
+            with open("events", "a") as file:
+                print(record.task, record.job_id, record.attempt, file=file)
+        return True
+
+    logging.getLogger("mortarmq").addFilter(track)
+    return other
+
 stuck = App()
 
 @stuck.task
@@ -168,7 +197,12 @@ def test_logs_and_sigterm(app, launch, tmp_path):
 
     assert {running.result(0)} == running_pids(tmp_path) - {worker.pid}
     assert (waiting.status()["state"], waiting.status()["attempts"]) == ("pending", 0)
-    for text in ("wait: created its topic", "concurrency 1, for wait, fail", f"{failed.id} failed", "KeyError: 'user'"):
+    for text in (
+        "wait: created its topic",
+        "concurrency 1, for wait, fail",
+        f"{failed.id} is dead",
+        "KeyError: 'user'",
+    ):
         assert text in log
 
 
@@ -234,7 +268,7 @@ def test_segmentation_fault_names_its_job_and_ends_its_programs(app, launch, tmp
     job = enqueue(app, "crash")
     with pytest.raises(JobFailedError, match="WorkerLostError: the job's process was killed by SIGSEGV"):
         job.result(30)
-    read_until(worker, f"the job {job.id} failed")
+    read_until(worker, f"the job {job.id} is dead")
     assert enqueue(app, "measure", text="x" * 900_000).result(30) == 900_000
     until(lambda: not any(map(is_running, running_pids(tmp_path))))
 
@@ -274,6 +308,48 @@ def test_last_settlement_has_its_span(app, launch, tmp_path):
 
     (tmp_path / "done").touch()
     assert worker.stderr.read() == "span process wait\nspan ack wait\n"
+
+
+def events(directory):
+    file = directory / "events"
+    return file.read_text().splitlines() if file.exists() else []
+
+
+def test_each_process_runs_the_hooks(app, launch, tmp_path):
+    worker = launch("shop:with_hooks", "--task", "measure", "--max-jobs", "1")
+    assert read_until(worker, "started").endswith("for measure\n")
+    assert enqueue(app, "measure", text="a").result(30) == 1
+    until(lambda: len(events(tmp_path)) == 3)
+    assert enqueue(app, "measure", text="ab").result(30) == 2
+    worker.terminate()
+    assert worker.wait() == 0
+
+    for pid in [line.split()[1] for line in events(tmp_path) if "start" in line][:2]:
+        assert [line for line in events(tmp_path) if line.endswith(f" {pid}")] == [f"start {pid}", f"stop {pid}"]
+
+
+def test_failing_start_hook_fails_the_command(launch):
+    worker = launch("shop:with_failing_hook")
+    output = worker.stderr.read()
+    assert (worker.wait(), "KeyError: 'database'" in output, "started" in output) == (1, True, False)
+
+
+def test_on_dead_follows_a_crash_and_a_timeout(app, launch, tmp_path):
+    read_until(launch("shop:with_hooks"), "started")
+    crashed, timed_out = enqueue(app, "crash"), enqueue(app, "convert")
+    expected = {f"dead crash {crashed.id} WorkerLostError", f"dead convert {timed_out.id} HandlerTimeoutError"}
+    until(lambda: expected <= set(events(tmp_path)))
+
+
+@pytest.mark.parametrize("task", ["crash", "convert"])
+def test_death_with_its_process_is_one_error_in_the_app(app, launch, tmp_path, task):
+    worker = launch("shop:with_error_tracker")
+    job = enqueue(app, task)
+    until(lambda: events(tmp_path))
+    worker.terminate()
+
+    assert worker.stderr.read().count(" ERROR ") == 1
+    assert events(tmp_path) == [f"{task} {job.id} 1"]
 
 
 def test_failing_log_filter_ends_no_process(app, launch):

@@ -224,3 +224,19 @@ def test_invalid_settlement_is_repeated_in_a_plainer_form(pool):
         leases.record_settlement(attempt, {"status": 400})
     assert sent == [Settlement("ack", result="1"), Settlement("ack", "the broker has refused it"), ACK]
     assert not leases.held
+
+
+def test_pause_holds_back_its_task_until_the_broker_has_it(pool):
+    dispatcher = pool.dispatcher
+    pool.receive("plain", "throttled")
+    poll = dispatcher.begin_receive(poll_wait=1)
+    pool.report("finished", "throttled", tuple(Settlement("postpone", delay_ms=5000, pauses_task=True)))
+
+    during = dispatcher.begin_receive()
+    assert during.topics == ["timed", "async"]
+    dispatcher.accept(during, [], pool.now)
+    assert pool.settled() == {"throttled": "postpone"}
+
+    dispatcher.accept(poll, [{"id": "early", "topic": "plain", "lease_ms": 30_000, "attempt": 1}], pool.now)
+    assert pool.settled() == {"early": "release"}
+    assert "plain" in dispatcher.begin_receive().topics

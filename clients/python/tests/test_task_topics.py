@@ -65,7 +65,7 @@ def test_worker_applies_and_logs_only_named_settings(mortarmq_client, caplog):
 def test_cron_is_set_once_and_deleted_with_its_option(mortarmq_client, caplog):
     for _ in range(2):
         start_and_stop(declare(mortarmq_client, cron="@yearly", time_zone="Asia/Tokyo", cron_arguments={"to": "é"})[0])
-    assert caplog.text.count("set its schedule to '@yearly' in Asia/Tokyo") == 1
+    assert caplog.text.count('set its schedule to "@yearly" in Asia/Tokyo') == 1
 
     app, _ = declare(mortarmq_client)
     job = app.job(mortarmq_client.run_schedule("mail", "task").id)
@@ -161,7 +161,7 @@ def test_worker_reports_what_it_may_not_change(clients, caplog):
     start_and_stop(declare(clients["consume"], rate_limit=5, cron="@daily")[0])
 
     settings, schedule = (it.message for it in caplog.records if it.levelname == "ERROR")
-    assert "mortarmq groups set mail/default rate_limit=5" in settings
+    assert "runs without its settings (rate_limit is 0, not 5): to apply them" in settings
     assert "its schedule differs" in schedule
 
 
@@ -173,5 +173,5 @@ def test_unique_needs_no_ownership(clients):
 
 
 def test_invalid_cron_names_its_task(mortarmq_client):
-    with pytest.raises(InvalidRequestError, match="the schedule of the task mail: "):
+    with pytest.raises(InvalidRequestError, match="the task mail: invalid cron expression"):
         start_and_stop(declare(mortarmq_client, cron="61 * * * *")[0])

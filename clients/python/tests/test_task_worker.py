@@ -389,15 +389,15 @@ def test_threads_do_not_grow_with_the_tasks(app, serve):
     before = threading.active_count()
     serve(concurrency=1)
     until(lambda: all(job.status()["state"] == "acked" for job in jobs))
-    # The thread of `run`, four lanes, and one for the jobs.
-    assert threading.active_count() <= before + 6
+    # The thread of `run`, four lanes, one for the declarations, and one for the jobs.
+    assert threading.active_count() <= before + 7
 
 
 NOT_FOUND = httpx.Response(404, text="404 page not found")
 
 
 def test_worker_names_the_release_that_it_needs(relay):
-    relay.intercept = lambda route, forward: NOT_FOUND if route == "work" else forward()
+    relay.intercept = lambda route, forward: NOT_FOUND if route in ("declarations", "work") else forward()
     app = App(Client(relay.url))
     app.task(lambda: None, name="needs-an-upgrade")
     for run in (TaskWorker(app).run, app.drain):

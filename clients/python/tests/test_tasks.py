@@ -4,12 +4,13 @@ import asyncio
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from harness import until
-from mortarmq import JobConflictError, Publish
+from mortarmq import Client, JobConflictError, Publish
 from mortarmq.tasks import App, JobFailedError, Postpone, Reject, ResultUnavailableError, Retry, current_job
 from mortarmq.testing import Broker
 
@@ -182,7 +183,7 @@ def test_failure_keeps_its_trace_and_can_be_retried(app, caplog):
     text = raised.value.job["last_error"]
     assert text.startswith("RuntimeError: no such user\nTraceback")
     assert all(part in text for part in ("return users[user]", "KeyError: 'ada'", "direct cause"))
-    assert f"greet: the job {job.id} failed in attempt 3" in caplog.text
+    assert f"greet: the job {job.id} is dead after 3 attempts: RuntimeError: no such user" in caplog.text
 
     users["ada"] = "hello"
     job.retry()
@@ -256,10 +257,9 @@ def test_results_at_the_limits(app, serve):
     assert [job.result(30) for job in jobs] == results
 
 
-def test_forgotten_outcome_is_not_a_result(app, stub, monkeypatch):
+def test_forgotten_outcome_is_not_a_result(stub):
     stub.responses = [(200, {}, '{"id":"a","topic":"t","state":"settled"}')]
-    monkeypatch.setenv("MORTARMQ_URL", stub.url)
-    with pytest.raises(ResultUnavailableError, match="retention"):
+    with closing(App(Client(stub.url))) as app, pytest.raises(ResultUnavailableError, match="retention"):
         app.job("a").result()
 
 

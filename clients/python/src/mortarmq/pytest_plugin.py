@@ -10,7 +10,7 @@ from .testing import Broker
 
 @pytest.fixture
 def mortarmq_broker(monkeypatch: pytest.MonkeyPatch) -> Iterator[Broker]:
-    """An empty broker. `MORTARMQ_URL` names it, so a `Client()` in the code under test connects to it."""
+    """An empty broker, which every `App` uses. `MORTARMQ_URL` names it, so a new `Client()` connects to it too."""
     with Broker() as broker:
         monkeypatch.setenv("MORTARMQ_URL", broker.url)
         monkeypatch.delenv("MORTARMQ_TOKEN", raising=False)

@@ -10,6 +10,7 @@ import time
 from pathlib import Path
 from typing import Self
 
+from . import _test_brokers
 from ._fork import process_id
 
 _START_TIMEOUT = 60
@@ -20,19 +21,24 @@ class Broker:
 
     Args:
         binary: The `mortarmq` executable. Defaults to `MORTARMQ_BINARY`, and then to the one on the `PATH`.
+        redirect_apps: While it runs, every `App` that does not point at a test broker uses the newest one, without
+            its credentials or TLS, also in child processes. Pass `False` to reach it through a proxy.
         config: Keys of the node's configuration. A relative `data_dir` is inside the temporary directory.
     """
 
     url: str
     """The address for a client. It stays the same after a restart."""
 
-    def __init__(self, binary: str | os.PathLike[str] | None = None, **config: object) -> None:
+    def __init__(
+        self, binary: str | os.PathLike[str] | None = None, *, redirect_apps: bool = True, **config: object
+    ) -> None:
         name = os.fspath(binary or os.environ.get("MORTARMQ_BINARY") or "mortarmq")
         if not (found := shutil.which(name)):
             raise FileNotFoundError(f"cannot find the broker {name!r}: install it, or set MORTARMQ_BINARY to its path")
         self._binary = os.path.abspath(found)
         listeners = dict.fromkeys(("listen_client", "listen_admin", "listen_http"), "127.0.0.1:0")
         self._config: dict[str, object] = {**listeners, "data_dir": "data", "disk_reserve_bytes": 0, **config}
+        self._redirects_apps = redirect_apps
         self._process: subprocess.Popen[bytes] | None = None
         self._owner = process_id()
 
@@ -42,14 +48,17 @@ class Broker:
         try:
             self.restart()
         except BaseException:
-            self.__exit__()
+            self._remove()
             raise
+
+        if self._redirects_apps:
+            _test_brokers.add(self.url)
         return self
 
     def __exit__(self, *exception: object) -> None:
         if self._owner == process_id():
-            self.kill()
-            shutil.rmtree(self._directory)
+            _test_brokers.remove(self.url)
+            self._remove()
 
     def kill(self) -> None:
         """Ends the node with SIGKILL, and keeps its data."""
@@ -81,3 +90,7 @@ class Broker:
                 raise RuntimeError(f"the broker did not start:\n{log.read_text()}")
             time.sleep(0.01)
         self.url, self._config["listen_http"] = ready.groups()
+
+    def _remove(self) -> None:
+        self.kill()
+        shutil.rmtree(self._directory)

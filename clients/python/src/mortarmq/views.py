@@ -105,6 +105,7 @@ class JobMessage(TypedDict):
     key_encoding: NotRequired[Literal["base64"]]
     priority: NotRequired[int]
     timestamp_ms: int
+    commit_index: int
 
 
 class Job(TypedDict):

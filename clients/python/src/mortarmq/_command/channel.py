@@ -24,7 +24,7 @@ class Orders(TypedDict):
     sockets: list[int]
     """The descriptor of its channel, or those of a relay's connections."""
     tasks: list[str] | None
-    """Those that the first child has reported. A child that is given them configures no topic."""
+    """Those that the first child has reported. A child that is given them creates no topic."""
     is_relay: bool
 
 
@@ -32,6 +32,7 @@ class Hello(TypedDict):
     """All that the supervisor learns of the app."""
 
     tasks: list[tuple[str, float | None, bool]]
+    declaration: dict[str, Any]
     urls: list[str]
     headers: dict[str, str]
     timeout: float

@@ -19,9 +19,11 @@ from ..client import Client
 from ..errors import MortarMQError
 from ..message import log
 from ..tasks import App, TaskWorker
+from ..tasks._declaration import Declaration, declaration_of
 from ..tasks._definition import Definition
 from ..tasks._failure import summarize
 from ..tasks._waiting import Wait
+from ..tasks._worker.protocol import TaskInfo
 from ..tasks._worker.runner import Runner
 from .arguments import Arguments
 from .channel import Channel, Hello, Orders
@@ -95,15 +97,16 @@ def _serve(app: App, tasks: Sequence[Definition], channel: Channel, orders: Orde
 
     client = app.client
     has_log_handlers = configure_child_logging()
-    runner = Runner(client, tasks, report, fail)
-    # A replacement makes no request, so that an outage cannot fail it, and so that it undoes no later change.
+    declaration = declaration_of(app._registry, tasks)
+    runner = Runner(app._registry, tasks, report, fail)
+    # A replacement makes no request, so that an outage cannot fail it.
     if orders["tasks"] is None:
         with client._nodes.outage.enabled():
-            for task in tasks:
-                runner.configure(task.name)
+            runner.prepare_topics()
 
     client._nodes.has_connected = True
-    report(("hello", json.dumps(_hello(client, tasks, has_log_handlers))))
+    runner.start()
+    report(("hello", json.dumps(_hello(client, runner.served, declaration, has_log_handlers))))
     Wait.warns_outside_jobs = True
     telemetry = Telemetry(client)
     try:
@@ -112,6 +115,7 @@ def _serve(app: App, tasks: Sequence[Definition], channel: Channel, orders: Orde
         traceback.print_exc()
         _exit_now()
     telemetry.flush()
+    runner.end_threads()
     runner.close()
 
 
@@ -140,12 +144,13 @@ def _exit_now() -> NoReturn:
     os._exit(1)
 
 
-def _hello(client: Client, tasks: Sequence[Definition], has_log_handlers: bool) -> Hello:
+def _hello(client: Client, tasks: Sequence[TaskInfo], declaration: Declaration, has_log_handlers: bool) -> Hello:
     nodes = client._nodes
     uses_tls = any(url.startswith("https:") for url in nodes.urls)
     ca = nodes.tls_ca if uses_tls else None
     return Hello(
-        tasks=[task.info() for task in tasks],
+        tasks=list(tasks),
+        declaration=declaration,
         urls=nodes.urls,
         headers=nodes.headers,
         timeout=nodes.timeout,

@@ -1,12 +1,14 @@
 """The logging of the command. The supervisor has no handler of the app, so a child emits its records."""
 
 import logging
+from collections import deque
 from collections.abc import Callable
 from typing import Any
 
 from ..message import log
 
 _FORMAT = "%(asctime)s %(levelname)s %(message)s"
+_BACKLOG_MAX = 1000
 
 
 def configure_child_logging() -> bool:
@@ -21,14 +23,39 @@ def configure_child_logging() -> bool:
 
 
 class ForwardingHandler(logging.StreamHandler):  # type: ignore[type-arg]
-    """Writes a record to stderr if `forward` finds no child for it."""
+    """Writes a record to stderr if no child can emit it, or if the app has no handler.
+
+    An error about a job instead waits for a child. It is often logged just when the only process has died, and an
+    error tracker in the app may see records without a handler.
+
+    Args:
+        forward: Sends the fields of a record to a child, and returns false if there is no suitable one.
+    """
 
     def __init__(self, forward: Callable[[dict[str, Any]], bool]) -> None:
         super().__init__()
         self.setFormatter(logging.Formatter(_FORMAT))
+        self.app_has_handlers = False
         self._forward = forward
+        self._backlog: deque[logging.LogRecord] = deque()
 
     def emit(self, record: logging.LogRecord) -> None:
-        fields = {name: it for name, it in vars(record).items() if type(it) in (str, int, float)}
-        if not self._forward(fields | {"msg": record.getMessage(), "args": ()}):
+        if record.levelno >= logging.ERROR and hasattr(record, "job_id") and len(self._backlog) < _BACKLOG_MAX:
+            self._backlog.append(record)
+        elif not (self.app_has_handlers and self._forward(_fields(record))):
             super().emit(record)
+
+    def forward_backlog(self) -> None:
+        """Only one thread may call this and `write_backlog`."""
+        while self._backlog and self._forward(_fields(self._backlog[0])):
+            self._backlog.popleft()
+
+    def write_backlog(self) -> None:
+        """Comes when no child will serve again."""
+        while self._backlog:
+            super().emit(self._backlog.popleft())
+
+
+def _fields(record: logging.LogRecord) -> dict[str, Any]:
+    fields = {name: it for name, it in vars(record).items() if type(it) in (str, int, float)}
+    return fields | {"msg": record.getMessage(), "args": ()}

@@ -67,7 +67,7 @@ class Pool(Dispatcher):
         is_culprit_unknown = bool(cause) or (is_blocked and not charges)
 
         for attempt, nack in charges.items():
-            log.error("%s: the job %s failed in attempt %d: %s", *_name(attempt), nack.reason)
+            attempt.log.failure(nack, str(nack.reason))
         released = [attempt for attempt in started if attempt not in charges]
         suspects = [attempt for attempt in released if is_culprit_unknown or attempt.stop_cause == "timeout"]
         if released:
@@ -127,7 +127,7 @@ class Pool(Dispatcher):
             self._assign(self._suspects.popleft(), runner)
 
     def _handle_stuck(self, attempt: Attempt, runner: RunnerState, now: float) -> None:
-        attempt.warn(f"has not stopped, so the worker {runner.pid} is killed when its other jobs have ended")
+        attempt.log.warning("has not stopped, so the worker %d is killed when its other jobs have ended", runner.pid)
         self._retire_with_deadline(runner, now)
 
     def _retire_with_deadline(self, runner: RunnerState, now: float) -> None:
@@ -146,7 +146,3 @@ def _charge(attempt: Attempt, runner: RunnerState, cause: str | None) -> Settlem
     if cause and runner.jobs_started == 1:
         return Settlement("nack", f"WorkerLostError: the job's process {cause}")
     return None
-
-
-def _name(attempt: Attempt) -> tuple[str, str, int]:
-    return attempt.task.name, attempt.id, attempt.message["attempt"]

@@ -1,12 +1,14 @@
 """The first process of the command. It runs no code of the app, so no job can block it or crash it."""
 
 import json
+import logging
 import math
 import os
 import signal
 import socket
 import subprocess
 import sys
+import threading
 import time
 from contextlib import ExitStack
 from typing import Any
@@ -62,6 +64,8 @@ class Supervisor:
         self._lanes: Lanes | None = None
         """`None` until the first hello."""
         self._hello: Hello | None = None
+        self._has_declared = False
+        self._log_handler = ForwardingHandler(lambda fields: self._forward(("log", fields)))
         self._children: list[Child] = []
         self._inbox = Inbox(self._children, self._handle)
         self._relay: subprocess.Popen[bytes] | None = None
@@ -77,11 +81,12 @@ class Supervisor:
         """Returns the exit status."""
         for number in STOP_SIGNALS:
             signal.signal(number, self._on_signal)
-        log.addHandler(ForwardingHandler(self._forward_log))
+        log.addHandler(self._log_handler)
         log.setLevel("INFO")
         log.propagate = False
 
         with self._resources:
+            self._resources.callback(self._log_handler.write_backlog)
             self._resources.callback(self._kill_all)
             self._serve_health()
             while not self._tick():
@@ -144,6 +149,7 @@ class Supervisor:
             self._check_memory(now)
             self._pool.tick(now)
             self._pool.add_replacements()
+            self._log_handler.forward_backlog()
             for child in self._children:
                 self._end_if_due(child, now)
             is_done = self._pool.is_stopping and self._is_done()
@@ -164,9 +170,10 @@ class Supervisor:
                 self._pool.remove(runner, None)
             due = self._restarts.due(self._pool.runners, now)
 
+        names = [task.name for task in self._pool.tasks.values() if not task.is_on_dead]
         for runner in due:
             try:
-                self._children.append(Child(runner, list(self._pool.tasks) or None))
+                self._children.append(Child(runner, names or None))
             except OSError as error:
                 self._record_start_failure(f"cannot be started: {error}", now)
                 return
@@ -186,16 +193,32 @@ class Supervisor:
             self._start_timeout = max(10 * (now - child.started_at), _START_TIMEOUT_MIN)
             self._pool.tasks = {task[0]: TaskInfo(*task) for task in hello["tasks"]}
             log.setLevel(hello["log_level"])
+            self._log_handler.app_has_handlers = hello["has_log_handlers"]
         self._pool.begin_serving(child.runner, now)
 
-        is_only_one = self._arguments.processes == 1
-        if is_first_hello or not (is_only_one or child.runner.is_isolated):
-            pid = os.getpid() if is_only_one else child.runner.pid
-            log_start(pid, hello["urls"], self._arguments.concurrency, self._pool.tasks)
+        if self._has_declared and self._arguments.processes > 1 and not child.runner.is_isolated:
+            self._log_start(child.runner.pid)
         if is_first_hello and not self._is_signaled:
-            self._lanes = Lanes(self._connect(hello), self._pool, self._monitor, self._inbox)
+            self._lanes = Lanes(self._connect(hello), self._pool, self._monitor, hello["declaration"], self._inbox)
             self._lanes.on_settled = self._forward_spans if hello["has_tracing"] else None
-            self._lanes.start()
+            # The first declaration can take as long as an outage, in which the children still need supervision.
+            threading.Thread(target=self._start_lanes, args=(self._lanes,), name="mortarmq", daemon=True).start()
+
+    def _start_lanes(self, lanes: Lanes) -> None:
+        try:
+            lanes.declarer.start()
+            with self._monitor:
+                self._has_declared = True
+                serving = [child.runner.pid for child in self._children if child.is_serving]
+                for pid in [os.getpid()] if self._arguments.processes == 1 else serving:
+                    self._log_start(pid)
+            lanes.start()
+        except BaseException as error:
+            lanes.fail(error)
+
+    def _log_start(self, pid: int) -> None:
+        assert self._hello is not None
+        log_start(pid, self._hello["urls"], self._arguments.concurrency, self._pool.tasks.values())
 
     def _connect(self, hello: Hello) -> Client:
         client = Client(hello["urls"], token="", tls_ca=hello["tls_ca"], timeout=hello["timeout"])
@@ -268,7 +291,9 @@ class Supervisor:
 
         if not child.is_ending:
             sequel = "" if runner.is_isolated or self._pool.is_stopping else ", and is replaced"
-            log.error("worker %d ended with status %d%s", runner.pid, status, sequel)
+            # If a job is at fault, its death is the error.
+            level = logging.WARNING if runner.started() else logging.ERROR
+            log.log(level, "worker %d ended with status %d%s", runner.pid, status, sequel)
             if not runner.jobs_started:
                 self._restarts.pause(now)
         self._pool.remove(runner, None if child.is_ending else describe_end(status))
@@ -297,7 +322,7 @@ class Supervisor:
             self._fail(f"{FAILURES_MAX} processes in a row have failed to start")
 
     def _log_stop(self) -> None:
-        if not self._pool.is_stopping or self._has_logged_stop or self._hello is None:
+        if not self._pool.is_stopping or self._has_logged_stop or not self._has_declared:
             return
 
         self._has_logged_stop = True
@@ -308,15 +333,13 @@ class Supervisor:
             if child.is_serving:
                 log_stop(child.runner.pid, len(child.runner.attempts))
 
-    def _forward_log(self, fields: dict[str, Any]) -> bool:
-        return self._hello is not None and self._hello["has_log_handlers"] and self._forward(("log", fields))
-
     def _forward_spans(self, settled: Settled) -> None:
         self._forward(("settled", tuple(settled)))
 
     def _forward(self, message: tuple[Any, ...]) -> bool:
         """Returns false if there is no child that is likely to emit it."""
-        for child in self._children.copy():
+        # The process of a suspect is the most likely to crash.
+        for child in sorted(self._children, key=lambda it: it.runner.is_isolated):
             is_responsive = monotonic() - child.runner.heard_at < _HEARD_RECENTLY
             if child.is_serving and is_responsive and child.runner.kill_at == math.inf:
                 child.send(message)

@@ -45,6 +45,10 @@ class Heartbeat:
         was_blocked = any(later - earlier > 2 * _HEARTBEAT for earlier, later in itertools.pairwise(times))
         return times[0] if was_blocked else times[-1]
 
+    def stop(self) -> None:
+        """Call it on the loop's thread."""
+        self._timer.cancel()
+
     def _beat(self) -> None:
         self.record_progress()
         self._beats = (*self._beats[-_CATCH_UP_BEATS:], time.monotonic())

@@ -275,7 +275,7 @@ def segment(subject: str, name: str) -> str:
         raise TypeError(f"the name of the {subject} must be a str, not {type(name).__name__}")
     # URL parsers remove such a segment, so the request would go to another route.
     if name in ("", ".", ".."):
-        raise ValueError(f"{name!r} is not the name of any {subject}")
+        raise ValueError(f"{name!r} is not the name of {'an' if subject == 'exchange' else 'a'} {subject}")
     return _quote_segment(name)
 
 

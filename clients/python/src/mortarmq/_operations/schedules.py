@@ -34,16 +34,22 @@ def set_schedule(
         time_zone: The zone of `cron`, such as "Europe/Berlin". Defaults to UTC.
         interval: Seconds between occurrences, in place of `cron`.
     """
+    message = Outgoing(value, key=key, headers=headers, ttl=ttl, priority=priority)
+    body = encode_schedule(message, cron=cron, time_zone=time_zone, interval=interval)
+    request = Request("PUT", path(topic, "schedules", name), body=body, since="0.3.0", final_code="QUOTA_EXCEEDED")
+    return cast(views.Schedule, (yield request))
+
+
+def encode_schedule(
+    message: Outgoing, *, cron: str | None, time_zone: str | ZoneInfo | None, interval: Duration | None = None
+) -> dict[str, object]:
     # An empty context keeps the trace of a calling handler out of all future messages.
-    (message,) = Context().run(encode_batch, [Outgoing(value, key=key, headers=headers, ttl=ttl, priority=priority)])
+    (encoded,) = Context().run(encode_batch, [message])
 
     interval_ms = None if interval is None else milliseconds("interval", interval)
     zone_name = None if time_zone is None else str(time_zone)
-    fields = {"cron": cron, "time_zone": zone_name, "interval_ms": interval_ms, "message": message}
-    body = {field: given for field, given in fields.items() if given is not None}
-
-    request = Request("PUT", path(topic, "schedules", name), body=body, since="0.3.0", final_code="QUOTA_EXCEEDED")
-    return cast(views.Schedule, (yield request))
+    fields = {"cron": cron, "time_zone": zone_name, "interval_ms": interval_ms, "message": encoded}
+    return {field: given for field, given in fields.items() if given is not None}
 
 
 def get_schedule(topic: str, name: str) -> Operation[views.Schedule]:

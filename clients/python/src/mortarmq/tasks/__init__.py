@@ -14,13 +14,15 @@ from ..errors import Postpone, Reject, Retry
 from ._worker.execution import current_job
 from .app import App
 from .job import Job, JobFailedError, ResultUnavailableError
-from .listing import ListedJob
+from .listing import DeadJob, ListedJob
+from .middleware import RunningJob, provide
 from .task import AsyncTask, Enqueuer, OutboxEnqueuer, Task
 from .worker import TaskWorker
 
 __all__ = [
     "App",
     "AsyncTask",
+    "DeadJob",
     "Enqueuer",
     "Job",
     "JobFailedError",
@@ -30,7 +32,9 @@ __all__ = [
     "Reject",
     "ResultUnavailableError",
     "Retry",
+    "RunningJob",
     "Task",
     "TaskWorker",
     "current_job",
+    "provide",
 ]

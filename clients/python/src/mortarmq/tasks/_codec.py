@@ -4,9 +4,9 @@ import functools
 import inspect
 import operator
 import typing
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
-from types import NoneType, UnionType
+from types import NoneType, SimpleNamespace, UnionType
 from typing import Any, NamedTuple, NoReturn
 
 from .._consumer.handler import MAY_SKIP
@@ -23,17 +23,21 @@ class _Converter(NamedTuple):
 class Codec:
     """Its methods raise `TypeError` for a value that does not match its annotation."""
 
-    def __init__(self, name: str, function: Callable[..., object]) -> None:
+    def __init__(self, name: str, function: Callable[..., object], provided: Collection[str]) -> None:
+        """The parameters that are `provided` by middleware are no arguments."""
         self._name = name
+        self._provided = provided
         self._signature = inspect.signature(function)
         try:
-            hints = typing.get_type_hints(function, include_extras=True)
+            hints = _type_hints(function, provided)
         except NameError as error:
             raise TypeError(f"{name}: its annotations must be defined at run time, but {error}") from None
 
         self._parameters: dict[str, _Converter] = {}
         self._other_keywords: _Converter | None = None
         for parameter in self._signature.parameters.values():
+            if parameter.name in provided:
+                continue
             converter = _converter(hints.get(parameter.name, Any), f"{name}: the argument {parameter.name}")
             if parameter.kind is parameter.VAR_KEYWORD:
                 self._other_keywords = converter
@@ -46,7 +50,7 @@ class Codec:
     def encode_arguments(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, object]:
         """Leaves out the defaults, so that those of the worker's version apply."""
         self._check_call(args, kwargs)
-        named = dict(zip(self._parameters, args, strict=False), **kwargs)
+        named = dict(zip(self._signature.parameters, args, strict=False), **kwargs)
         return {name: self._convert(name, self._converter_of(name).encode, value) for name, value in named.items()}
 
     def without_defaults(self, arguments: Mapping[str, object]) -> dict[str, object]:
@@ -71,7 +75,7 @@ class Codec:
     def _defaults(self) -> dict[str, str]:
         defaults = {}
         for name, parameter in self._signature.parameters.items():
-            if parameter.default is not parameter.empty:
+            if parameter.default is not parameter.empty and name not in self._provided:
                 # No argument can equal a default that has no JSON form, such as a sentinel.
                 with suppress(TypeError):
                     defaults[name] = canonical(self._convert(name, self._parameters[name].encode, parameter.default))
@@ -87,6 +91,9 @@ class Codec:
             raise TypeError(f"{self._name}: {error}") from None
 
     def _converter_of(self, name: str) -> _Converter:
+        if name in self._provided:
+            raise TypeError(f"{self._name}: middleware provides {name}, so it cannot be an argument of a job")
+
         converter = self._parameters.get(name, self._other_keywords)
         assert converter is not None, "the signature has accepted an unknown argument"
         return converter
@@ -97,6 +104,17 @@ class Codec:
         except (ValueError, OverflowError, RecursionError) as error:
             subject = "the result" if argument is None else f"the argument {argument}"
             raise TypeError(f"{self._name}: {subject} is invalid: {error}") from None
+
+
+def _type_hints(function: Callable[..., object], provided: Collection[str]) -> dict[str, Any]:
+    """Skips the provided parameters, whose types may be imported only for the type checker."""
+    if not provided:
+        return typing.get_type_hints(function, include_extras=True)
+
+    annotations = {name: it for name, it in inspect.get_annotations(function).items() if name not in provided}
+    return typing.get_type_hints(
+        SimpleNamespace(__annotations__=annotations, __wrapped__=function), include_extras=True
+    )
 
 
 def _converter(annotation: Any, subject: str) -> _Converter:

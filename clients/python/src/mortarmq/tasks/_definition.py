@@ -12,7 +12,7 @@ from .._consumer.handler import DECLARE_TASK
 from .._durations import Duration, milliseconds, seconds
 from ._codec import Codec
 from ._key import derive_key
-from ._worker.protocol import TaskInfo
+from .middleware import provided_parameters
 
 GROUP = "default"
 """The consumer group of every task."""
@@ -62,9 +62,10 @@ _TOPIC_NAME = re.compile(r"[A-Za-z0-9._@:~-]{1,200}")
 
 
 class Definition:
-    def __init__(self, function: Callable[..., Any], options: TaskOptions) -> None:
+    def __init__(self, function: Callable[..., Any], options: TaskOptions, app_name: str | None) -> None:
         self.function = function
-        self.name: str = options.get("name", getattr(function, "__name__", ""))
+        own_name = options.get("name", getattr(function, "__name__", ""))
+        self.name: str = f"{app_name}.{own_name}" if app_name and own_name else own_name
         self.options = options
         self.is_async = inspect.iscoroutinefunction(function)
         self.timeout = seconds("timeout", options["timeout"]) if "timeout" in options else None
@@ -76,6 +77,7 @@ class Definition:
         """`None` until this process has seen the topic. Only saves requests, since a topic can be deleted."""
         self.has_checked_keep_latest = False
         self.has_warned_of_key = False
+        self.dead_handlers: list[Callable[..., object]] = []
 
         if not _TOPIC_NAME.fullmatch(self.name):
             raise ValueError(f"{self.name!r} cannot name a topic: pass a `name` of ASCII letters, digits and `._-`")
@@ -86,18 +88,30 @@ class Definition:
         if declare_task := getattr(function, DECLARE_TASK, None):
             declare_task(self.name)
         self._check_function()
+        self.provided = provided_parameters(function)
 
     @functools.cached_property
     def codec(self) -> Codec:
         """Is built at first use, because an annotation may name a class that its module defines later."""
-        return Codec(self.name, self.function)
+        return Codec(self.name, self.function, self.provided.keys())
 
-    def info(self) -> TaskInfo:
-        return TaskInfo(self.name, self.timeout, self.is_async)
+    def forget_topic(self) -> None:
+        """Makes the next enqueue read the topic again."""
+        self.topic_max_priority = None
+        self.has_checked_keep_latest = False
 
     def check_annotations(self) -> None:
         """Raises now if an annotation cannot be converted, which would fail every job."""
         _ = self.codec
+
+    def check_direct_call(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> None:
+        """A direct call runs no middleware, so the function would get the placeholder from `provide`."""
+        if not self.provided:
+            return
+
+        passed = inspect.signature(self.function).bind_partial(*args, **kwargs).arguments
+        if missing := self.provided.keys() - passed.keys():
+            raise TypeError(f"{self.name}: a direct call runs no middleware, so it must pass {min(missing)}")
 
     def derived_key(self, payload: Mapping[str, object]) -> str | None:
         """The key of a job that is given none."""

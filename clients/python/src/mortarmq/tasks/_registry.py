@@ -1,37 +1,49 @@
-"""The state that an app shares with its tasks and jobs: the definitions and the clients."""
+"""The state that an app shares with its tasks and jobs: the definitions, the code around them, and the clients."""
 
 import os
 import threading
+from collections.abc import Callable
 
+from .. import _test_brokers
 from ..client import AsyncClient, Client
 from ._definition import Definition
 from ._results import close_results
 from ._successors import Successors
+from .middleware import Middleware
 
 _VARIABLES = ("MORTARMQ_URL", "MORTARMQ_TOKEN", "MORTARMQ_TLS_CA")
 
 
 class Registry:
-    def __init__(self, client: Client | None) -> None:
+    def __init__(self, client: Client | None, name: str | None) -> None:
+        self.name = name
         self.definitions: dict[str, Definition] = {}
+        self.middleware: list[Middleware] = []
+        """The outermost is first."""
+        self.start_hooks: list[Callable[[], object]] = []
+        self.stop_hooks: list[Callable[[], object]] = []
+        self.dead_handlers: list[Callable[..., object]] = []
+        """The `on_dead` handlers for all tasks."""
         self.successors = Successors()
         self._given = client
         self._defaults: dict[tuple[str | None, ...], Client] = {}
         """By the values of the environment variables."""
+        self._test_clients: dict[str, Client] = {}
+        """By the URL of their test broker."""
+        self._last_used: Client | None = None
         # An `AsyncClient` serves one event loop at a time, and each thread may run its own.
         self._thread = threading.local()
 
     @property
     def client(self) -> Client:
-        """An app is created at import, before a test starts its broker, so the default follows the environment."""
-        if self._given:
-            return self._given
+        """An app is created at import, before a test starts its broker, so this follows the environment."""
+        client = self._given or self._default_client()
+        if (test_urls := _test_brokers.urls()) and not set(client._nodes.urls) <= set(test_urls):
+            client = self._test_client(test_urls[-1], client)
 
-        variables = tuple(map(os.environ.get, _VARIABLES))
-        if variables not in self._defaults:
-            self.close()
-            self._defaults.setdefault(variables, Client())
-        return self._defaults[variables]
+        if client is not self._last_used:
+            self._switch_to(client)
+        return client
 
     @property
     def async_client(self) -> AsyncClient:
@@ -42,11 +54,38 @@ class Registry:
         return current
 
     def close(self) -> None:
-        for client in [self._given] if self._given else list(self._defaults.values()):
-            client.close()
-            close_results(client)
+        for client in filter(None, [self._given, *self._defaults.values(), *self._test_clients.values()]):
+            _close(client)
 
     async def aclose(self) -> None:
         if client := vars(self._thread).pop("client", None):
             await client.aclose()
         self.close()
+
+    def _default_client(self) -> Client:
+        variables = tuple(map(os.environ.get, _VARIABLES))
+        return self._defaults.get(variables) or self._defaults.setdefault(variables, Client())
+
+    def _test_client(self, url: str, replaced: Client) -> Client:
+        if url not in self._test_clients:
+            client = Client(url, token="", timeout=replaced._nodes.timeout, tracing=replaced._tracing)
+            self._test_clients.setdefault(url, client)
+        return self._test_clients[url]
+
+    def _switch_to(self, client: Client) -> None:
+        """Forgets what was learned from the previous broker."""
+        previous = self._last_used
+        self._last_used = client
+        if previous is None:
+            return
+
+        self.successors = Successors()
+        for definition in self.definitions.values():
+            definition.forget_topic()
+        if previous is not self._given:
+            _close(previous)
+
+
+def _close(client: Client) -> None:
+    client.close()
+    close_results(client)

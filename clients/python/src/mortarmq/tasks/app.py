@@ -1,18 +1,28 @@
 """The app, which holds the tasks of a program."""
 
-from collections.abc import Callable, Coroutine
+import re
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from ..client import Client
 from ..message import check_str
+from ._checks import check_dead_handler, check_hook
 from ._definition import Definition, TaskOptions
-from ._drain import drain
+from ._drain import drain, drain_async
 from ._registry import Registry
 from .job import Job
-from .task import AsyncTask, Task
+from .middleware import Middleware, RunningJob
+from .task import AsyncTask, DeadHandler, Task
 
 P = ParamSpec("P")
 R = TypeVar("R")
+MiddlewareFunction = TypeVar(
+    "MiddlewareFunction", bound=Callable[[RunningJob], Iterator[object] | AsyncIterator[object]]
+)
+Hook = TypeVar("Hook", bound=Callable[[], object])
+
+_NAME = re.compile(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*")
+_NAME_LENGTH_MAX = 64
 
 
 class _Decorator(Protocol):
@@ -28,13 +38,23 @@ class App:
 
     Args:
         client: Gives the nodes, credentials, timeout and tracing, also for asyncio. The default is `Client()`, which
-            is replaced whenever its environment variables change.
+            is replaced whenever its environment variables change. While a `mortarmq.testing.Broker` runs, the app
+            uses that instead.
+        name: Prefixes the names of its tasks, as in `billing.charge`, so that apps can share a cluster. It also lets
+            the broker delete the schedule of a task that has left the code.
     """
 
-    def __init__(self, client: Client | None = None) -> None:
+    def __init__(self, client: Client | None = None, *, name: str | None = None) -> None:
         if not isinstance(client, Client | None):
             raise TypeError(f"App takes a Client, also for asyncio, not {type(client).__name__}: App(Client(url))")
-        self._registry = Registry(client)
+        if name is not None:
+            _check_name(name)
+        self._registry = Registry(client, name)
+
+    @property
+    def name(self) -> str | None:
+        """The prefix of its tasks' names."""
+        return self._registry.name
 
     @property
     def client(self) -> Client:
@@ -55,11 +75,11 @@ class App:
     def task(self, function: Callable[..., Any] | None = None, /, **options: Unpack[TaskOptions]) -> Any:
         """Declares a task. Its topic is created at first use, and a worker applies these options when it starts.
 
-        An option that is left out leaves its setting as it is, except for `cron`.
+        An option that is removed from the code is reset once no running worker of the app declares it.
         Durations are seconds or a `timedelta`.
 
         Args:
-            name: The name of the task and its topic. Defaults to the function's.
+            name: The name of the task and its topic. Defaults to the function's. The app's name prefixes it.
             timeout: How long an attempt may run. Then the function is interrupted, and fails once it has stopped.
             max_attempts: Attempts until the job is dead; 0 for no limit. A new topic has 40, which take about a day.
             backoff: The wait before the first retry, which doubles up to `max_backoff`. A new topic has 2 s and 1 h.
@@ -80,27 +100,81 @@ class App:
         if not callable(function):
             raise TypeError("the options of a task are keywords, as in `@app.task(name=...)`")
 
-        definition = Definition(function, options)
+        definition = Definition(function, options, self.name)
         if self._registry.definitions.setdefault(definition.name, definition) is not definition:
             raise ValueError(f"the app already has a task named {definition.name}; pass another `name`")
         return (AsyncTask if definition.is_async else Task)(self._registry, definition)
+
+    def middleware(self, function: MiddlewareFunction) -> MiddlewareFunction:
+        """Registers a generator function that surrounds every attempt, as a context manager would.
+
+            @app.middleware
+            def session(job: RunningJob) -> Iterator[Session]:
+                with Session(engine) as db, db.begin():
+                    yield db
+
+        The first one is the outermost. It runs in the job's thread and context, and counts toward its timeout. Its
+        exception fails the attempt, and if it swallows one, the attempt succeeds with `None`. A task gets the yielded
+        value with `provide`. An `async` middleware needs all functions to be `async`.
+        """
+        middleware = Middleware(function)
+        if any(it.function == function for it in self._registry.middleware):
+            raise ValueError(f"the app already has the middleware {middleware.name}")
+        self._registry.middleware.append(middleware)
+        return function
+
+    def on_start(self, hook: Hook) -> Hook:
+        """Registers a function that each process runs before its first job. Its exception fails the worker's start.
+
+        An `async` hook runs on the event loop of the `async` jobs.
+        """
+        check_hook("on_start", hook)
+        self._registry.start_hooks.append(hook)
+        return hook
+
+    def on_stop(self, hook: Hook) -> Hook:
+        """Registers a function that each process runs after its last job, unless it crashes or is killed.
+
+        The last one runs first. An exception is logged, and the other hooks still run.
+        """
+        check_hook("on_stop", hook)
+        self._registry.stop_hooks.append(hook)
+        return hook
+
+    def on_dead(self, handler: DeadHandler) -> DeadHandler:
+        """Registers a function of a `DeadJob`, which a worker runs at least once for every job that dies from then on.
+
+        That includes a death by a timeout or a crash. The handlers of the job's task run first, and all share its
+        `timeout`. If one raises, all run again after a backoff, without a limit; `Reject` gives up. Middleware does
+        not surround a handler, but its parameters can use `provide`.
+        """
+        check_dead_handler(handler)
+        self._registry.dead_handlers.append(handler)
+        return handler
 
     def job(self, job_id: str) -> Job[Any]:
         """The job with this id. It sends no request, so a wrong id fails in the methods of the job."""
         check_str("job_id", job_id)
         return Job(job_id, self._registry)
 
-    def drain(self, *, skip_delays: bool = False) -> int:
+    def drain(self, *, skip_delays: bool = False, raise_errors: bool = False) -> int:
         """For tests: runs jobs until none is due, one at a time, and returns the number of attempts.
 
-        Blocking functions run on the calling thread. A failure is logged and stored, not raised. No schedule is set.
-        While one waits in `Job.result`, the others run on other threads. A function that ignores its timeout is
-        waited for.
+        It runs middleware, hooks and `on_dead` as a worker does, but sets no schedule. Blocking functions run on the
+        calling thread. While one waits in `Job.result`, the others run on other threads. A function that ignores its
+        timeout is waited for.
 
         Args:
-            skip_delays: Also run delayed jobs and retries, so that a job that always fails ends up dead.
+            skip_delays: Also run delayed jobs and retries, so that a job that always fails ends up dead. This also ends
+                a pause that has a duration, but not the backoff of `on_dead`.
+            raise_errors: Stop at the first failed attempt, and raise its exception. Otherwise a failure is only logged
+                and stored. `Postpone` is no failure, and `Retry` is one only in the last attempt.
         """
-        return drain(self._registry, skip_delays=skip_delays)
+        return drain(self._registry, skip_delays=skip_delays, raise_errors=raise_errors)
+
+    async def adrain(self, *, skip_delays: bool = False, raise_errors: bool = False) -> int:
+        """As `drain`, but `async` functions run on the caller's event loop, and blocking ones on a thread."""
+        return await drain_async(self._registry, skip_delays=skip_delays, raise_errors=raise_errors)
 
     def close(self) -> None:
         """Closes the connections of the blocking calls. The app stays usable."""
@@ -109,3 +183,10 @@ class App:
     async def aclose(self) -> None:
         """Also closes the connections of the running event loop."""
         await self._registry.aclose()
+
+
+def _check_name(name: str) -> None:
+    check_str("name", name)
+    if not _NAME.fullmatch(name) or len(name) > _NAME_LENGTH_MAX:
+        rule = f"up to {_NAME_LENGTH_MAX} ASCII letters, digits, `_` and `-`, with single dots between them"
+        raise ValueError(f"{name!r} cannot name an app: use {rule}")

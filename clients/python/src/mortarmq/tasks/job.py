@@ -127,7 +127,7 @@ def stored_result(job: views.Job) -> object:
     if state not in ENDED:
         reason = f" ({job['reason']})" if job["reason"] else ""
         is_unserved = job["reason"] == "no_consumer"
-        remedy = ": no worker runs this task, so start one, or wait if all are busy" if is_unserved else ""
+        remedy = ": no worker runs this task, so start one" if is_unserved else ""
         raise TimeoutError(f"{subject} is still {state}{reason}{remedy}")
     if state == "settled":
         raise ResultUnavailableError(f"{subject} has ended, and may have failed: retention removed its outcome", job)

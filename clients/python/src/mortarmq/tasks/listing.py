@@ -1,14 +1,15 @@
-"""The jobs that a task lists."""
+"""Jobs with their arguments: those that a task lists, and the dead ones that it reports."""
 
 import base64
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from .. import views
 from ..errors import NotFoundError
 from ._codec import Codec
+from ._definition import Definition
 from ._registry import Registry
 from .job import Job
 
@@ -31,11 +32,38 @@ class ListedJob(Job[R]):
             self.arguments_error = "the message is unavailable; reading it needs the `consume` grant"
             return
 
-        # A job from another version of the application must not hide the others.
-        try:
-            self.arguments = codec.decode_arguments(json.loads(base64.b64decode(view["message"]["value_base64"])))
-        except (TypeError, ValueError, RecursionError) as error:
-            self.arguments_error = str(error)
+        payload = base64.b64decode(view["message"]["value_base64"])
+        self.arguments, self.arguments_error = _decode(codec, payload)
+
+
+class DeadJob(Job[Any]):
+    """A job that has failed for good, as an `on_dead` handler gets it. It stays dead unless `retry` is called."""
+
+    def __init__(self, task: Definition, dead_letter: Mapping[str, Any], payload: bytes, registry: Registry) -> None:
+        super().__init__(dead_letter["job_id"], registry)
+        self.task = task.name
+        """The name of its task."""
+        self.attempts: int = dead_letter["attempts"]
+        self.reason: str = dead_letter["reason"]
+        """`nacked`, `rejected`, `lease_expired`, `consumer_lost`, `ttl` or `overflow`."""
+        self.error: str = dead_letter.get("error") or ""
+        """The first 512 bytes of its last error. `status` has all of it."""
+
+        arguments, arguments_error = _decode(task.codec, payload)
+        self.arguments = arguments
+        """The arguments by name, as the function gets them, but without defaults."""
+        self.arguments_error = arguments_error
+        """Why `arguments` is `None`."""
+
+
+def arguments_in_order(jobs: Iterable[ListedJob[object]]) -> list[dict[str, Any]]:
+    """The arguments of the jobs, in the order of their enqueue. Raises `ValueError` for any that cannot be decoded."""
+    by_id = {}
+    for job in jobs:
+        if job.arguments is None:
+            raise ValueError(f"cannot read the arguments of the job {job.id}: {job.arguments_error}")
+        by_id[job.id] = (_enqueue_order(job.view["message"]), job.arguments)
+    return [arguments for _, arguments in sorted(by_id.values(), key=lambda pair: pair[0])]
 
 
 @contextmanager
@@ -46,3 +74,16 @@ def allow_missing_topic() -> Iterator[None]:
     except NotFoundError as error:
         if error.code != "UNKNOWN_TOPIC":
             raise
+
+
+def _decode(codec: Codec, payload: bytes) -> tuple[dict[str, Any] | None, str | None]:
+    """Returns the arguments or the error, because a job from another version of the application must not be hidden."""
+    try:
+        return codec.decode_arguments(json.loads(payload)), None
+    except (TypeError, ValueError, RecursionError) as error:
+        return None, str(error)
+
+
+def _enqueue_order(message: views.JobMessage) -> tuple[int, int, bytes]:
+    """The jobs of one commit have no order across partitions, so their payloads give them a repeatable one."""
+    return message["timestamp_ms"], message["commit_index"], base64.b64decode(message["value_base64"])

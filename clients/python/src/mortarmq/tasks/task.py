@@ -4,24 +4,30 @@ import functools
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from datetime import datetime
-from typing import Any, Generic, ParamSpec, TypeVar, cast, overload
+from typing import Any, Generic, NoReturn, ParamSpec, TypeVar, cast, overload
 
 from .. import _operations as operations
 from .. import views
+from .._consumer.handler import is_in_idempotent_call
 from .._database import outbox
 from .._durations import Duration, seconds
 from .._operations import Operation
 from ..errors import NotFoundError
 from ..message import log
+from ._checks import check_dead_handler
 from ._definition import GROUP, Definition
-from ._keep_latest import check_for_producer
 from ._registry import Registry
-from ._topic import ensure_topic
+from ._topic import ensure_topic, prepare_for_jobs
+from ._worker.execution import current_execution
 from .job import Job
-from .listing import ListedJob, allow_missing_topic
+from .listing import DeadJob, ListedJob, allow_missing_topic, arguments_in_order
 
 P = ParamSpec("P")
 R = TypeVar("R", covariant=True)
+DeadHandler = TypeVar("DeadHandler", bound=Callable[[DeadJob], object])
+
+_WAITING: tuple[views.JobFilter, ...] = ("retrying", "delayed", "pending")
+"""A job that becomes due between two lists is in the later one."""
 _NO_CONNECTION = object()
 """The default, so that `connection=None` fails instead of enqueuing outside the transaction."""
 
@@ -52,6 +58,29 @@ class Enqueuer(Generic[P, R]):
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """As `enqueue`, for asyncio."""
         return await self._registry.async_client._run(self._enqueue(args, kwargs))
+
+    def follow_up(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Inside a job, enqueues another in the commit of its ack. If the attempt fails, nothing is enqueued.
+
+        A job can have up to 1,000 follow-ups, all of one task. This does no I/O, so asyncio needs no other form.
+
+        Raises:
+            TypeError: An argument does not match the function's signature or annotations.
+            ValueError: The job has too many follow-ups, or one of another task.
+            RuntimeError: No job is running here, or its function is idempotent.
+        """
+        task = self._definition
+        if "idempotency_key" in self._options:
+            raise TypeError(f"{task.name}: a follow-up is stored exactly once, so it takes no idempotency_key")
+        execution = current_execution.get()
+        if execution is None or not execution.is_running():
+            raise RuntimeError(f"{task.name}: follow_up works only inside a job that a worker or `drain` runs")
+        if is_in_idempotent_call.get():
+            problem = "an idempotent function is skipped when its job runs again, which would lose the follow-up"
+            raise RuntimeError(f"{task.name}: {problem}; enqueue it with `options(connection=db)`")
+
+        payload = task.codec.encode_arguments(args, kwargs)
+        execution.follow_ups.add(task, payload, _job_options(task, self._options, payload))
 
     @overload
     def options(
@@ -169,6 +198,10 @@ class OutboxEnqueuer(Generic[P]):
         row = await self._registry.async_client._run(self._prepare(args, kwargs))
         return await outbox.async_insert(self._connection, row)
 
+    def follow_up(self, /, *args: P.args, **kwargs: P.kwargs) -> NoReturn:
+        """Always raises, because a job is stored either in the connection's transaction or in the commit of an ack."""
+        raise TypeError(f"{self._definition.name}: follow_up cannot be combined with connection; use `enqueue`")
+
     def _prepare(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> Operation[outbox.Row]:
         task = self._definition
         payload = task.codec.encode_arguments(args, kwargs)
@@ -202,11 +235,29 @@ class _BaseTask(Enqueuer[P, R]):
             ):
                 yield ListedJob(view, self._registry, self._definition.codec)
 
+    def enqueued(self) -> list[dict[str, Any]]:
+        """For tests: the arguments of the jobs that wait, even for a delay or a retry, in the order of their enqueue.
+
+        Use it as in `assert mail.enqueued() == [{"user": 7}]`. The follow-ups of one job are sorted by their JSON.
+        """
+        return arguments_in_order(job for state in _WAITING for job in self.list_jobs(state))
+
+    async def aenqueued(self) -> list[dict[str, Any]]:
+        """As `enqueued`, for asyncio."""
+        return arguments_in_order([job for state in _WAITING async for job in self.alist_jobs(state)])
+
+    def on_dead(self, handler: DeadHandler) -> DeadHandler:
+        """Registers a function of a `DeadJob` for this task. `App.on_dead` describes when it runs."""
+        check_dead_handler(handler)
+        self._definition.dead_handlers.append(handler)
+        return handler
+
 
 class Task(_BaseTask[P, R]):
     """A function that `App.task` has decorated. Calling it runs the function here, without the broker."""
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        self._definition.check_direct_call(args, kwargs)
         return cast(R, self._definition.function(*args, **kwargs))
 
 
@@ -214,6 +265,7 @@ class AsyncTask(_BaseTask[P, R]):
     """As `Task`, for an `async def` function."""
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
+        self._definition.check_direct_call(args, kwargs)
         return cast(Coroutine[Any, Any, R], self._definition.function(*args, **kwargs))
 
 
@@ -226,14 +278,7 @@ def _job_options(task: Definition, given: Mapping[str, Any], payload: Mapping[st
 
 
 def _prepare_topic(task: Definition, options: Mapping[str, Any]) -> Operation[None]:
-    """Sends requests only for the first job that needs them."""
-    priority = options.get("priority", 0)
-    if task.topic_max_priority is None or priority > task.topic_max_priority:
-        yield from ensure_topic(task, priority)
-
-    if options.get("key") and not task.has_checked_keep_latest:
-        yield from check_for_producer(task)
-        task.has_checked_keep_latest = True
+    return prepare_for_jobs(task, priority=options.get("priority", 0), has_key=bool(options.get("key")))
 
 
 def _publish_options(given: Mapping[str, Any]) -> dict[str, Any]:

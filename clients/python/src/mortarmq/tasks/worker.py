@@ -3,13 +3,17 @@
 import os
 import time
 from collections.abc import Iterable, Sequence
+from contextlib import closing
 
 from .._consumer.signals import stop_on_signals
 from .._durations import Duration, seconds
 from ..message import log
+from ._declaration import declaration_of
 from ._definition import Definition
 from ._worker.clock import monotonic
-from ._worker.local import TICK, LocalWorker
+from ._worker.local import TICK, LocalDispatcher, LocalWorker
+from ._worker.protocol import TaskInfo
+from ._worker.routines import check_tasks
 from .app import App
 
 CONCURRENCY = 8
@@ -28,7 +32,7 @@ class TaskWorker:
     - outlive a job that crashes the process, which costs every running job an attempt.
 
     Args:
-        tasks: The names of the tasks to serve. Defaults to all.
+        tasks: The names of the tasks to serve, with or without the app's name. Defaults to all.
         concurrency: How many jobs run at once, over all tasks.
         grace: Seconds that running jobs get to finish when the worker stops.
     """
@@ -46,8 +50,7 @@ class TaskWorker:
             raise ValueError("concurrency must be at least 1")
         if not self._grace >= 0:
             raise ValueError("grace must be at least 0")
-        for task in self._tasks:
-            task.check_annotations()
+        check_tasks(app._registry, self._tasks)
 
     def run(self) -> None:
         """Runs jobs until `stop`, or on the main thread until SIGINT or SIGTERM. It outlasts outages.
@@ -55,21 +58,24 @@ class TaskWorker:
         Raises:
             RefusedError: At the start, the broker is unreachable, is older than 0.5.0, or rejects the credentials or an
                 option.
+            Exception: That of a start hook.
             RuntimeError: Jobs that do not stop have held every slot for the grace period.
         """
-        client = self._app.client
-        with stop_on_signals(self.stop), client._nodes.outage.enabled():
-            worker = LocalWorker(client, self._tasks, self._concurrency, self._grace)
+        registry = self._app._registry
+        check_tasks(registry, self._tasks)
+        dispatcher = LocalDispatcher(self._concurrency, self._grace)
+        worker = LocalWorker(registry, self._tasks, dispatcher, declaration_of(registry, self._tasks))
+
+        with stop_on_signals(self.stop), worker.client._nodes.outage.enabled(), closing(worker.runner):
             try:
-                for task in self._tasks:
-                    worker.runner.configure(task.name)
-                log_start(os.getpid(), client._nodes.urls, self._concurrency, worker.dispatcher.tasks)
+                worker.start()
+                log_start(os.getpid(), worker.client._nodes.urls, self._concurrency, dispatcher.tasks.values())
                 self._serve(worker)
             finally:
                 worker.stop()
                 self._is_stopped = False
 
-        if failure := worker.dispatcher.failure:
+        if failure := dispatcher.failure:
             raise failure
 
     def stop(self) -> None:
@@ -94,8 +100,9 @@ class TaskWorker:
             log_stop(os.getpid(), worker.dispatcher.unfinished)
 
 
-def log_start(pid: int, urls: Sequence[str], concurrency: int, tasks: Iterable[str]) -> None:
-    log.info("worker %d started on %s with concurrency %d, for %s", pid, ",".join(urls), concurrency, ", ".join(tasks))
+def log_start(pid: int, urls: Sequence[str], concurrency: int, tasks: Iterable[TaskInfo]) -> None:
+    names = ", ".join(task.name for task in tasks if not task.is_on_dead)
+    log.info("worker %d started on %s with concurrency %d, for %s", pid, ",".join(urls), concurrency, names)
 
 
 def log_stop(pid: int, running: int) -> None:
@@ -107,7 +114,8 @@ def _select(app: App, names: Iterable[str] | None) -> list[Definition]:
         raise TypeError("tasks must be a list of names, not a str")
 
     known = app._registry.definitions
-    selected = list(known if names is None else dict.fromkeys(names))
+    full_names = {name.removeprefix(f"{app.name}."): name for name in known if app.name} | {it: it for it in known}
+    selected = list(known if names is None else dict.fromkeys(full_names.get(name, name) for name in names))
     if not selected:
         raise ValueError("there is no task to serve; import the modules of the tasks in the module of the app")
     if unknown := [name for name in selected if name not in known]:

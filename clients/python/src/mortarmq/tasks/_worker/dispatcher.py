@@ -5,14 +5,16 @@
 - A job has a slot from its dispatch until its code has stopped, except while it waits for the result of another.
 - Its lease is renewed until the broker has confirmed its settlement.
 - A free slot goes first to a job whose wait is over, then to a suspect, and only then to a new job.
+- Once a job has paused its task, no job of that task goes to a runner unless the broker leased it after the pause.
 """
 
 import itertools
 import math
 from abc import ABC, abstractmethod
 from collections import Counter, deque
-from collections.abc import Sequence
-from typing import Any, NamedTuple
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import Any
 
 from ..._consumer.leases import BATCH_MAX
 from ..._durations import milliseconds
@@ -35,13 +37,16 @@ _STOP_TEXTS: dict[StopCause, str] = {
 }
 
 
-class Receive(NamedTuple):
+@dataclass(slots=True, eq=False)
+class Receive:
     """A request for jobs. Its slots are reserved until `Dispatcher.accept`."""
 
     topics: list[str]
     max: int
     running: dict[str, int]
     wait_ms: int
+    paused: set[str] = field(default_factory=set)
+    """The tasks that a job has paused since this request began. Their jobs may have been leased before the pause."""
 
 
 class Dispatcher(ABC):
@@ -57,9 +62,13 @@ class Dispatcher(ABC):
         """The first error that has stopped it."""
         self.dispatched_at = -math.inf
         """When it last sent jobs to a runner."""
+        self.attempts_started = 0
+        """Without those of `on_dead`."""
         self._grace = grace
         self._slots = slots
         self._free_slots = slots
+        self._receives: set[Receive] = set()
+        """Those in flight."""
         self._requested = 0
         """The slots that the receives in flight have reserved."""
         self._promised = 0
@@ -95,10 +104,13 @@ class Dispatcher(ABC):
             count = math.ceil(count / 2)
         self._requested += count
         self._promised += 0 if poll_wait else count
-        return Receive(topics, count, dict(self._running), milliseconds("wait", poll_wait or 0))
+        receive = Receive(topics, count, dict(self._running), milliseconds("wait", poll_wait or 0))
+        self._receives.add(receive)
+        return receive
 
     def accept(self, receive: Receive, messages: Sequence[dict[str, Any]], now: float) -> None:
         """Ends a receive, also one that has failed."""
+        self._receives.remove(receive)
         self._requested -= receive.max
         self._promised -= 0 if receive.wait_ms else receive.max
         if not self._requested:
@@ -107,7 +119,7 @@ class Dispatcher(ABC):
         ordinary = []
         for message in messages:
             attempt = self._hold(message, now)
-            if self.is_stopping:
+            if self.is_stopping or attempt.task.name in receive.paused:
                 self._finish(attempt, RELEASE)
             elif message.get("isolated") or message["id"] in self._suspect_ids:
                 self._queue_suspect(attempt)
@@ -131,6 +143,7 @@ class Dispatcher(ABC):
             for started in filter(None, map(runner.attempts.get, event[1])):
                 started.started_at = now
                 runner.jobs_started += 1
+                self.attempts_started += 0 if started.task.is_on_dead else 1
         elif event[0] == "skipped":
             for skipped in filter(None, map(runner.attempts.get, event[1])):
                 self._finish(skipped, RELEASE)
@@ -160,7 +173,7 @@ class Dispatcher(ABC):
             return
 
         timeout = attempt.task.timeout if cause == "timeout" else None
-        attempt.warn(f"exceeded its timeout of {timeout:g} s" if timeout else _STOP_TEXTS[cause])
+        attempt.log.warning(f"exceeded its timeout of {timeout:g} s" if timeout else _STOP_TEXTS[cause])
         runner = attempt.runner
         if runner is None or runner.send is None:
             self._finish(attempt, RELEASE)
@@ -176,15 +189,13 @@ class Dispatcher(ABC):
 
     def stop(self, now: float, failure: BaseException | None = None) -> None:
         """Takes no more jobs, and begins the grace period."""
-        self.failure = self.failure or failure
+        self.failure = failure if self.failure is None else self.failure
         if self.is_stopping:
             return
 
         self.is_stopping = True
         self.grace_ends_at = now + self._grace
-        for attempt in list(self.leases.held):
-            if attempt.settlement is None and (attempt.runner is None or attempt.runner.send is None):
-                self._finish(attempt, RELEASE)
+        self._release_unsent(self.leases.held)
 
     def configure(self, topic: str) -> None:
         """Has a runner create a deleted topic again."""
@@ -219,6 +230,7 @@ class Dispatcher(ABC):
 
     def _topics(self) -> list[str]:
         excluded = {name for name, count in self._waiting.items() if count >= self._waiting_max()}
+        excluded.update(attempt.task.name for attempt in self.leases.pausing)
         if len(self.leases.retries) > BATCH_MAX:
             excluded.update(self.leases.failing_tasks)
         if all(runner.is_loop_blocked for runner in self.runners if runner.capacity()):
@@ -301,13 +313,28 @@ class Dispatcher(ABC):
     def _record_end(self, attempt: Attempt, settlement: Settlement) -> None:
         if settlement.action == "stopped":
             settlement = attempt.timeout_nack() or RELEASE
+            if settlement.reason:
+                attempt.log.failure(settlement, settlement.reason)
 
         if attempt.stop_cause == "timeout" and settlement is RELEASE:
-            attempt.warn("is released, and will run alone, because another job may have blocked it")
+            attempt.log.warning("is released, and will run alone, because another job may have blocked it")
             self._suspect(attempt)
         elif self._suspect_ids and settlement.action != "release" and not attempt.is_stuck:
             self._suspect_ids.pop(attempt.id, None)
         self._finish(attempt, settlement)
+        if settlement.pauses_task:
+            self._hold_back(attempt.task)
+
+    def _hold_back(self, task: TaskInfo) -> None:
+        """Keeps the jobs that the broker has leased before the pause of their task from starting."""
+        for receive in self._receives:
+            receive.paused.add(task.name)
+        self._release_unsent(attempt for attempt in self.leases.held if attempt.task is task)
+
+    def _release_unsent(self, attempts: Iterable[Attempt]) -> None:
+        for attempt in list(attempts):
+            if attempt.settlement is None and (attempt.runner is None or attempt.runner.send is None):
+                self._finish(attempt, RELEASE)
 
     def _finish(self, attempt: Attempt, settlement: Settlement) -> None:
         """Settles a job whose code does not run."""
@@ -366,7 +393,7 @@ class Dispatcher(ABC):
                 self.stop_job(attempt, "timeout", now)
         elif duration >= _SLOW_LEASES * attempt.lease and not attempt.is_reported_slow:
             attempt.is_reported_slow = True
-            attempt.warn(f"has run for {duration:.0f} s; set `timeout` to limit that")
+            attempt.log.warning("has run for %.0f s; set `timeout` to limit that", duration)
 
 
 def _was_overdue_before_block(attempt: Attempt, runner: RunnerState) -> bool:

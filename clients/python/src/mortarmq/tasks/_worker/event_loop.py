@@ -2,9 +2,10 @@
 
 import asyncio
 import threading
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import Context
 from typing import ParamSpec, TypeVar
 
 from ..._consumer.runtime import Heartbeat
@@ -17,22 +18,49 @@ _STOP_TIMEOUT = 1.0
 
 
 class EventLoop:
-    """Runs on a thread of its own, until `close`."""
+    """An event loop that other code runs. Create it on the loop's thread, or before the loop starts."""
 
-    def __init__(self, fail: Callable[[BaseException], None]) -> None:
-        self.loop = asyncio.new_event_loop()
-        self.loop.set_default_executor(_Executor(thread_name_prefix="asyncio"))
-        self.heartbeat = Heartbeat(self.loop)
-        self._fail = fail
-        self._is_closed = False
-        self._thread = threading.Thread(target=self._run, name="mortarmq", daemon=True)
-        self._thread.start()
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self.heartbeat = Heartbeat(loop)
 
     def call_soon(self, callback: Callable[..., object], *arguments: object) -> None:
         """Any thread may call it."""
         # The loop may have just closed.
         with suppress(RuntimeError):
             self.loop.call_soon_threadsafe(callback, *arguments)
+
+    def wait_for(self, awaitable: Awaitable[object], context: Context) -> None:
+        """Awaits it on the loop in this very context, and raises its exception. Call it from another thread."""
+        outcome: Future[None] = Future()
+
+        async def run() -> None:
+            try:
+                await awaitable
+            except BaseException as error:
+                outcome.set_exception(error)
+            else:
+                outcome.set_result(None)
+
+        # The loop keeps only a weak reference to a task.
+        tasks: list[asyncio.Task[None]] = []
+        self.loop.call_soon_threadsafe(lambda: tasks.append(asyncio.Task(run(), loop=self.loop, context=context)))
+        outcome.result()
+
+    def close(self) -> None:
+        self.call_soon(self.heartbeat.stop)
+
+
+class OwnEventLoop(EventLoop):
+    """Runs on a thread of its own, until `close`."""
+
+    def __init__(self, fail: Callable[[BaseException], None]) -> None:
+        super().__init__(asyncio.new_event_loop())
+        self.loop.set_default_executor(_Executor(thread_name_prefix="asyncio"))
+        self._fail = fail
+        self._is_closed = False
+        self._thread = threading.Thread(target=self._run, name="mortarmq", daemon=True)
+        self._thread.start()
 
     def close(self) -> None:
         """Cancels what still runs, but does not wait for a function that blocks the loop."""

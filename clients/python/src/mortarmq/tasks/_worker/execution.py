@@ -1,18 +1,20 @@
 """One attempt inside its runner: how it is interrupted, and how it gives up its slot while it waits."""
 
+import inspect
 import os
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, InvalidStateError
 from contextlib import contextmanager, suppress
-from contextvars import ContextVar
-from typing import Any
+from contextvars import Context, ContextVar
+from typing import Any, Protocol
 
-from ..._consumer.handler import check_not_postponed
+from ..._consumer.handler import check_not_postponed, find_mistake
 from ..._fork import ExitInChild
-from ...message import Delivery, handled
-from .._definition import Definition
-from .protocol import Report
+from ...message import Delivery, Publish, decode_delivery, handled
+from .._follow_ups import FollowUps
+from .logs import JobLog
+from .protocol import Report, TaskInfo
 
 _INTERRUPT_DELAY = 0.5
 """A function that checks `lease_lost` has this time to stop in its own way, before its thread gets an exception."""
@@ -22,13 +24,31 @@ class JobInterrupted(BaseException):
     """Is raised in the thread of a job that must stop. Like `KeyboardInterrupt`, it passes `except Exception`."""
 
 
+class Routine(Protocol):
+    """The code that a runner runs for the messages of one topic."""
+
+    info: TaskInfo
+    group: str
+
+    def call(self, execution: "Execution") -> object: ...
+
+    async def call_async(self, execution: "Execution") -> object: ...
+
+    def encode_result(self, result: object) -> object: ...
+
+
 class Execution:
     """The dispatcher's thread calls `stop` and `resume`, and the job's own code calls the rest."""
 
-    def __init__(self, number: int, task: Definition, message: Delivery, report: Report) -> None:
+    def __init__(self, number: int, routine: Routine, fields: dict[str, Any], report: Report) -> None:
         self.number = number
-        self.task = task
-        self.message = message
+        self.routine = routine
+        self.fields = fields
+        """Its message as the broker sent it."""
+        self.message = decode_delivery(fields, routine.group)
+        self.follow_ups = FollowUps()
+        self.function_context: Context | None = None
+        """The context inside its middleware, if it has any. It has the parent for the span of its transaction."""
         self.cancel: Callable[[], object] | None = None
         """Cancels its asyncio task."""
         self.was_stopped = False
@@ -47,13 +67,17 @@ class Execution:
         # `stop` must not take this lock: its caller holds the dispatcher's, which a report takes inside this one.
         self._waits_lock = threading.Lock()
 
+    @property
+    def log(self) -> JobLog:
+        return JobLog(self.fields)
+
     def call(self) -> object:
-        """Calls a blocking function, which `stop` can interrupt."""
+        """Calls a blocking routine, which `stop` can interrupt."""
         try:
             with ExitInChild():
                 self._thread = threading.get_ident()
                 self.message.check_lease()
-                return self.task.function(**self._arguments())
+                return self.routine.call(self)
         finally:
             try:
                 self._record_return()
@@ -65,15 +89,22 @@ class Execution:
         try:
             with ExitInChild():
                 self.message.check_lease()
-                return await self.task.function(**self._arguments())
+                return await self.routine.call_async(self)
         finally:
             self._record_return()
 
-    def check_result(self) -> None:
-        """Raises if the function has returned although it was stopped or postponed."""
+    def check_result(self, result: object) -> None:
+        """Raises if the attempt has failed although its function has returned."""
         if self.was_stopped:
             self.message.check_lease()
         check_not_postponed(self.message)
+
+        if mistake := find_mistake(result):
+            if inspect.iscoroutine(result):
+                result.close()
+            raise mistake
+        if self.follow_ups.task and isinstance(result, Publish):
+            raise TypeError("a job that has a follow-up cannot also return Publish, because one commit has one target")
 
     def report_return(self) -> None:
         """Comes before anything slow that follows the function, which must not count toward its timeout."""
@@ -89,7 +120,7 @@ class Execution:
 
         if self.cancel:
             self.cancel()
-        elif not self.task.is_async:
+        elif not self.routine.info.is_async:
             timer = threading.Timer(_INTERRUPT_DELAY, self._interrupt_thread)
             timer.daemon = True
             timer.start()
@@ -139,9 +170,6 @@ class Execution:
             self._waits -= 1
             if self._waits:
                 self._report(("waiting", self.number))
-
-    def _arguments(self) -> dict[str, object]:
-        return self.task.codec.decode_arguments(self.message.json())
 
     def _record_return(self) -> None:
         with self._stop_lock:

@@ -15,9 +15,12 @@ from ..._retry import Request, error_of_item, is_temporary
 from ...client import Client
 from ...errors import InvalidRequestError, MortarMQError
 from ...message import log
+from .._declaration import Declaration
 from .clock import monotonic
+from .declarer import Declarer
 from .dispatcher import Dispatcher, Receive
 from .leases import Result
+from .logs import warn_of_tasks
 from .monitor import Gate, Monitor
 from .requests import Settled, describe_settled, renewal_item, send_first, settlement_item, work_request
 from .state import STOP_TIMEOUT, Attempt, list_ids
@@ -37,8 +40,17 @@ _WARN_AFTER = 5.0
 
 
 class Lanes:
-    def __init__(self, client: Client, dispatcher: Dispatcher, monitor: Monitor, gate: Gate | None = None) -> None:
+    def __init__(
+        self,
+        client: Client,
+        dispatcher: Dispatcher,
+        monitor: Monitor,
+        declaration: Declaration,
+        gate: Gate | None = None,
+    ) -> None:
         """The settle lane waits at `gate`."""
+        self.declarer = Declarer(client, declaration, dispatcher, monitor)
+        """Start it before the lanes."""
         self.on_settled: Callable[[Settled], None] | None = None
         """Records spans."""
         self._client = client
@@ -90,6 +102,7 @@ class Lanes:
                     "these jobs are not settled, and return when their leases end: %s",
                     list_ids(list(self._leases.held)),
                 )
+        self.declarer.wait_for_stop()
 
     def receive(self, wait: float = 0) -> bool:
         """Asks for jobs once, and returns whether any came."""
@@ -146,10 +159,15 @@ class Lanes:
             with self._monitor:
                 self._monitor.wait(lambda: queue or self._closed.is_set(), None, self._gate)
                 linger = dispatcher.dispatched_at + _LINGER - monotonic()
-                self._monitor.wait(lambda: not dispatcher.busy_slots or len(queue) >= BATCH_MAX, linger, self._gate)
+                self._monitor.wait(self._is_batch_complete, linger, self._gate)
                 batch = self._leases.take(queue)
                 receive = dispatcher.begin_receive() if batch else None
             self._settle_batch(batch, receive)
+
+    def _is_batch_complete(self) -> bool:
+        """A pause never lingers, because other workers start jobs of its task until the broker has it."""
+        leases = self._leases
+        return not self._dispatcher.busy_slots or len(leases.settlements) >= BATCH_MAX or bool(leases.pausing)
 
     def _renew(self) -> None:
         while not self._closed.wait(_CHECK_INTERVAL):
@@ -172,13 +190,14 @@ class Lanes:
 
     def _warn_of_failures(self, failing_since: dict[str, float]) -> None:
         """Warns once for each task, except in an outage, which has its own line."""
+        problems = {}
         with self._monitor:
             for name in {attempt.task.name for attempt in self._leases.retries} & self._leases.failing_tasks.keys():
                 is_lasting = monotonic() > failing_since.get(name, math.inf) + _WARN_AFTER
                 if is_lasting and not self._client._nodes.outage.is_down:
                     failing_since[name] = math.inf
-                    problem = self._leases.failing_tasks[name]
-                    log.warning("%s: cannot settle jobs, and will keep trying: %s", name, problem)
+                    problems[name] = self._leases.failing_tasks[name]
+        warn_of_tasks("cannot settle jobs, and will keep trying", problems)
 
     def _settle_batch(self, batch: list[Attempt], receive: Receive | None) -> None:
         if not batch:
@@ -254,18 +273,24 @@ class Lanes:
         if "errors" not in response:
             return
 
-        for item in response["errors"]:
-            self._handle_topic_error(item)
-        self._topic_errors = {item["topic"]: item["status"] for item in response["errors"]}
+        errors = response["errors"]
+        new = [item for item in errors if self._topic_errors.get(item["topic"]) != item["status"]]
+        temporary = {item["topic"]: item.get("error", "") for item in new if is_temporary(item["status"])}
+        warn_of_tasks("cannot receive jobs, and will keep trying", temporary)
 
-    def _handle_topic_error(self, item: Mapping[str, Any]) -> None:
-        topic = item["topic"]
-        is_new = self._topic_errors.get(topic) != item["status"]
-        if item["status"] == 404:
-            if is_new:
-                log.warning("%s: the topic was deleted with its jobs, and is created again", topic)
-            self._dispatcher.configure(topic)
-        elif not is_temporary(item["status"]):
-            self._dispatcher.stop(monotonic(), error_of_item(item))
-        elif is_new:
-            log.warning("%s: cannot receive jobs, and will keep trying: %s", topic, item.get("error"))
+        for item in errors:
+            if item["status"] == 404:
+                self._handle_missing_topic(item["topic"])
+            elif not is_temporary(item["status"]):
+                self._dispatcher.stop(monotonic(), error_of_item(item))
+        self._topic_errors = {item["topic"]: item["status"] for item in errors}
+
+    def _handle_missing_topic(self, topic: str) -> None:
+        # The group that reads dead letters exists only while the broker has the declaration.
+        if self._dispatcher.tasks[topic].is_on_dead:
+            return
+
+        if self._topic_errors.get(topic) != 404:
+            log.warning("%s: the topic was deleted with its jobs, and is created again", topic)
+        self._dispatcher.configure(topic)
+        self.declarer.repeat_soon()

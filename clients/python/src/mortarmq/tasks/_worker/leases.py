@@ -27,10 +27,14 @@ class Leases:
         """As `settlements`, for the failing tasks."""
         self.failing_tasks: dict[str, str] = {}
         """With the error of the last item."""
+        self.pausing: set[Attempt] = set()
+        """Those whose settlement pauses their task, until the broker has responded to it."""
         self._deferred: list[Attempt] = []
 
     def settle(self, attempt: Attempt, settlement: Settlement) -> None:
         attempt.settlement = settlement
+        if settlement.pauses_task:
+            self.pausing.add(attempt)
         if settlement.action == "committed":
             del self.held[attempt]
         else:
@@ -70,11 +74,12 @@ class Leases:
 
         settlement = attempt.settlement
         assert settlement is not None
+        self.pausing.discard(attempt)
         if result["status"] in (404, 410):
             if settlement.action == "ack" and not (result.get("acked") or result.get("canceled")):
-                attempt.warn("lost its lease before its ack, so it may run again")
+                attempt.log.warning("lost its lease before its ack, so it may run again")
         elif result["status"] != 204:
-            attempt.warn(f"cannot be settled with {settlement.action}: {result.get('error')}")
+            attempt.log.warning("cannot be settled with %s: %s", settlement.action, result.get("error"))
             if result["status"] in (400, 413) and (plain := _plainest_form(settlement)) != settlement:
                 self.settle(attempt, plain)
                 return

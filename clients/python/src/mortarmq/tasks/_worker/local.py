@@ -4,11 +4,12 @@ import functools
 import math
 from collections.abc import Sequence
 
-from ...client import Client
-from ...message import log
+from .._declaration import Declaration
 from .._definition import Definition
+from .._registry import Registry
 from .clock import monotonic
 from .dispatcher import Dispatcher
+from .event_loop import EventLoop
 from .lanes import Lanes
 from .monitor import Monitor
 from .protocol import RELEASE, Event
@@ -82,11 +83,9 @@ class LocalDispatcher(Dispatcher):
             self._send(self.runner, [self._isolated], now)
 
     def _handle_stuck(self, attempt: Attempt, runner: RunnerState, now: float) -> None:
-        log.error(
-            "%s: the job %s has not stopped, and keeps its slot and its lease until it does; "
-            "only `python -m mortarmq worker` can end such a job",
-            attempt.task.name,
-            attempt.id,
+        attempt.log.warning(
+            "has not stopped, and keeps its slot and its lease until it does; "
+            "only `python -m mortarmq worker` can end such a job"
         )
 
     def _handle_interruption(self, runner: RunnerState, now: float) -> None:
@@ -94,17 +93,38 @@ class LocalDispatcher(Dispatcher):
 
 
 class LocalWorker:
-    """Connects a dispatcher, its lanes and its runner. Use the dispatcher only inside `monitor`."""
+    """Connects a dispatcher, its lanes and its runner. Use the dispatcher only inside `monitor`.
 
-    def __init__(self, client: Client, tasks: Sequence[Definition], slots: int, grace: float) -> None:
+    `stop` must follow a `start` that has succeeded, and `runner.close` must come last in any case.
+    """
+
+    def __init__(
+        self,
+        registry: Registry,
+        tasks: Sequence[Definition],
+        dispatcher: LocalDispatcher,
+        declaration: Declaration,
+        loop: EventLoop | None = None,
+    ) -> None:
+        self.client = registry.client
         self.monitor = Monitor()
-        self.dispatcher = LocalDispatcher(slots, grace)
-        self.dispatcher.tasks = {task.name: task.info() for task in tasks}
-        self.lanes = Lanes(client, self.dispatcher, self.monitor)
-        if client._tracing:
-            self.lanes.on_settled = functools.partial(record_spans, client)
-        self.runner = Runner(client, tasks, self._handle, self.lanes.fail)
-        self.dispatcher.runner.send = self.runner.handle
+        self.dispatcher = dispatcher
+        self.runner = Runner(registry, tasks, self._handle, self.fail, loop)
+        dispatcher.tasks = {task.name: task for task in self.runner.served}
+        dispatcher.runner.send = self.runner.handle
+
+        self.lanes = Lanes(self.client, dispatcher, self.monitor, declaration)
+        if self.client._tracing:
+            self.lanes.on_settled = functools.partial(record_spans, self.client)
+
+    def start(self) -> None:
+        """Does all that precedes the first receive. An app whose start hook fails changes no settings."""
+        self.runner.prepare_topics()
+        self.runner.start()
+        self.lanes.declarer.start()
+
+    def fail(self, error: BaseException) -> None:
+        self.lanes.fail(error)
 
     def tick(self) -> None:
         now = monotonic()
@@ -121,7 +141,7 @@ class LocalWorker:
                 self.tick()
         finally:
             self.lanes.close()
-            self.runner.close()
+            self.runner.end_threads()
 
     def _wait_for_end(self) -> bool:
         with self.monitor:

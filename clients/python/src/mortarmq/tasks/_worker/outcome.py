@@ -1,26 +1,23 @@
-"""Runs the function of one attempt, and turns whatever it does into a settlement."""
+"""Runs the routine of one attempt, and turns whatever it does into a settlement."""
 
 import asyncio
-import inspect
 import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import suppress
 from contextvars import ContextVar, copy_context
 
-from ..._consumer import TRANSIENT
-from ..._consumer.handler import OUTAGE_PAUSE, InheritedPoolError, find_mistake, is_outage
-from ..._durations import milliseconds
-from ..._operations import transaction
+from ..._consumer.handler import OUTAGE_PAUSE, InheritedPoolError, is_outage
+from ..._durations import milliseconds, warning_for_delay
 from ..._retry import encode_json
 from ...client import Client
-from ...errors import OutcomeUnknownError, Postpone, Reject, Retry, StaleLeaseError
-from ...message import Delivery, Publish, encode_batch, handled, log
-from .._definition import GROUP
+from ...errors import HandlerTimeoutError, Postpone, Reject, Retry
+from ...message import Publish, handled
 from .._failure import describe, summarize
+from .commit import Committer
 from .execution import Execution, current_execution
-from .protocol import ACK, COMMITTED, RELEASE, STOPPED, Settlement
+from .protocol import ACK, RELEASE, STOPPED, Settlement
 
 _RESULT_BYTES_MAX = 4096
 """The broker's limit."""
@@ -35,19 +32,19 @@ class Outcomes:
     """`run` and `run_async` need a context of their own. They raise nothing that a job raises."""
 
     def __init__(self, client: Client, closed: threading.Event, fail: Callable[[BaseException], None]) -> None:
-        self._client = client
-        self._closed = closed
+        self.stops_at_failure = False
+        """Whether the exception of a failed attempt stops the worker."""
         self._fail = fail
+        self._committer = Committer(client, closed)
         # The jobs may fill the event loop's own executor.
-        self._committers = ThreadPoolExecutor(_COMMITTERS_MAX, "mortarmq")
+        self._commit_threads = ThreadPoolExecutor(_COMMITTERS_MAX, "mortarmq")
 
     def run(self, execution: Execution, *, is_callers_thread: bool = False) -> Settlement:
         """On the thread that has called `drain`, a `KeyboardInterrupt` is probably the user's, and stops the worker."""
         try:
-            with self._enter(execution):
-                result = execution.call()
-                execution.check_result()
-                return self._commit(execution, result) if isinstance(result, Publish) else _success(execution, result)
+            _enter(execution)
+            execution.check_result(result := execution.call())
+            return self._commit(execution, result) if _has_output(execution, result) else _ack(execution, result)
         except BaseException as error:
             if is_callers_thread and isinstance(error, KeyboardInterrupt):
                 self._fail(error)
@@ -61,13 +58,12 @@ class Outcomes:
 
     async def run_async(self, execution: Execution) -> Settlement:
         try:
-            with self._enter(execution):
-                result = await execution.call_async()
-                execution.check_result()
-                if isinstance(result, Publish):
-                    commit = self._committers.submit(copy_context().run, self._commit, execution, result)
-                    return await asyncio.wrap_future(commit)
-                return _success(execution, result)
+            _enter(execution)
+            execution.check_result(result := await execution.call_async())
+            if _has_output(execution, result):
+                commit = self._commit_threads.submit(copy_context().run, self._commit, execution, result)
+                return await asyncio.wrap_future(commit)
+            return _ack(execution, result)
         except BaseException as error:
             settlement = self._failure(execution, error)
 
@@ -82,103 +78,104 @@ class Outcomes:
                 await asyncio.sleep(OUTAGE_PAUSE)
         return settlement
 
-    def _enter(self, execution: Execution) -> AbstractContextManager[None]:
-        handled.set(execution.message)
-        current_execution.set(execution)
-        tracing = self._client._tracing
-        return tracing._process(execution.message, self._client._nodes.current) if tracing else nullcontext()
-
-    def _commit(self, execution: Execution, output: Publish) -> Settlement:
-        """Acks the job with its output, through any outage. Raises a refusal, unless the lease has ended."""
-        if not (messages := encode_batch(output.messages)):
-            return ACK
-
-        job = execution.message
-        request = transaction(job.topic, GROUP, [job.receipt_handle], output.topic, messages)
-        request.is_abandoned = self._closed.is_set
-        request.outlasts_proxy = True
-        execution.report_return()
-
-        may_be_committed = False
-        while not self._closed.is_set():
-            try:
-                self._client._send(request)
-                return COMMITTED
-            except StaleLeaseError as error:
-                if not error.acked:
-                    log.warning("%s: the job %s lost its lease before its transaction", job.topic, job.id)
-                    return RELEASE
-                if error.committed is False or not may_be_committed:
-                    log.warning("%s: dropped the output of the job %s, which was already acked", job.topic, job.id)
-                return COMMITTED
-            except TRANSIENT as error:
-                may_be_committed |= isinstance(error, OutcomeUnknownError)
-                log.warning("%s: cannot commit a transaction, and will keep trying: %s", job.topic, error.args[0])
-                self._closed.wait(min(self._client._nodes.timeout / 20, 1))
-        return RELEASE
+    def _commit(self, execution: Execution, result: object) -> Settlement:
+        context = execution.function_context or copy_context()
+        if isinstance(result, Publish):
+            return context.run(self._committer.publish, execution, result)
+        return context.run(self._committer.follow_up, execution, _ack(execution, result))
 
     def _failure(self, execution: Execution, error: BaseException) -> Settlement:
+        settlement = self._settlement_of(execution, error)
+        if self.stops_at_failure and (failure := _failure_to_raise(execution, error)) is not None:
+            # A worker that stops must not take the attempt for one that is still running.
+            execution.report_return()
+            self._fail(failure)
+        return settlement
+
+    def _settlement_of(self, execution: Execution, error: BaseException) -> Settlement:
         """Returns `RELEASE` if the job is not at fault."""
         if execution.was_stopped:
             return STOPPED
 
-        job = execution.message
         # Reading an exception can run its own code, and so can fail in any way.
         try:
             if is_outage(error):
-                log.warning("%s: cannot use the database, and will keep trying: %s", job.topic, error)
+                execution.log.warning("cannot use the database, and will keep trying: %s", error)
                 return RELEASE
             if isinstance(error, InheritedPoolError):
                 self._fail(error)
                 return RELEASE
-            return _settlement_of(job, error)
+            return _postpone(execution, error) if isinstance(error, Postpone) else _charge(execution, error)
         except BaseException:
-            summary = summarize(error)
+            nack = Settlement("nack", summary := summarize(error))
             with suppress(BaseException):
-                log.error("%s: the job %s failed in attempt %d: %s", job.topic, job.id, job.attempt, summary)
-            return Settlement("nack", summary)
+                execution.log.failure(nack, summary)
+            return nack
 
 
-def _success(execution: Execution, result: object) -> Settlement:
+def _enter(execution: Execution) -> None:
+    handled.set(execution.message)
+    current_execution.set(execution)
+
+
+def _has_output(execution: Execution, result: object) -> bool:
+    return execution.follow_ups.task is not None or isinstance(result, Publish)
+
+
+def _ack(execution: Execution, result: object) -> Settlement:
     """The function has done its work, so a result that cannot be stored must not make it run again."""
-    if mistake := find_mistake(result):
-        if inspect.iscoroutine(result):
-            result.close()
-        raise mistake
-
     try:
-        if (value := execution.task.codec.encode_result(result)) is None:
+        if (value := execution.routine.encode_result(result)) is None:
             return ACK
         text = encode_json(value)
         if (size := len(text.encode())) > _RESULT_BYTES_MAX:
             raise ValueError(f"the result has {size} bytes of JSON, and the limit is {_RESULT_BYTES_MAX}")
     except Exception as error:
         problem = summarize(error)
-        log.error("%s: the job %s has run, but has no result: %s", execution.task.name, execution.message.id, problem)
+        execution.log.error("has run, but has no result: %s", problem)
         return Settlement("ack", problem)
     return Settlement("ack", result=text)
 
 
-def _settlement_of(message: Delivery, error: BaseException) -> Settlement:
-    if isinstance(error, Postpone):
-        return Settlement("postpone", delay_ms=milliseconds("delay", error.delay))
+def _postpone(execution: Execution, postponement: Postpone) -> Settlement:
+    delay_ms = milliseconds("delay", postponement.delay)
+    if warning := warning_for_delay(delay_ms):
+        execution.log.warning("is postponed, but %s", warning)
+    return Settlement("postpone", delay_ms=delay_ms, pauses_task=postponement.pause_task and delay_ms > 0)
 
+
+def _charge(execution: Execution, error: BaseException) -> Settlement:
+    """Logs a failure that costs an attempt."""
     _drop_own_frames(error)
-    job = (message.topic, message.id, message.attempt)
-    if isinstance(error, Reject):
-        log.warning("%s: the job %s was rejected in attempt %d: %s", *job, summarize(error))
-        return Settlement("dead", describe(error))
-    if isinstance(error, Retry):
-        log.warning("%s: the job %s failed in attempt %d: %s", *job, summarize(error))
-        # A delay of 0 would select the group's backoff.
-        return Settlement("nack", describe(error), max(milliseconds("delay", error.delay), 1))
+    if isinstance(error, Reject) and execution.routine.info.is_on_dead:
+        execution.log.error("has given up: %s", summarize(error), error=error)
+        return ACK
 
-    description = describe(error)
-    if logged_error.get() is error:
-        log.error("%s: the job %s failed in attempt %d: %s", *job, summarize(error))
-    else:
-        log.error("%s: the job %s failed in attempt %d", *job, exc_info=(type(error), error, error.__traceback__))
-    return Settlement("nack", description)
+    # A delay of 0 would select the group's backoff.
+    delay_ms = max(milliseconds("delay", error.delay), 1) if isinstance(error, Retry) else None
+    settlement = Settlement("dead" if isinstance(error, Reject) else "nack", describe(error), delay_ms)
+
+    has_traceback = logged_error.get() is not error and not _is_requested_retry(execution, error)
+    execution.log.failure(settlement, summarize(error), error if has_traceback else None)
+    return settlement
+
+
+def _failure_to_raise(execution: Execution, error: BaseException) -> BaseException | None:
+    """Returns `None` if the attempt has not failed."""
+    if not execution.was_stopped:
+        return None if isinstance(error, Postpone) or _is_requested_retry(execution, error) else error
+    if isinstance(error, HandlerTimeoutError):
+        return error
+
+    if timeout := execution.message._exceeded_timeout:
+        failure = HandlerTimeoutError(f"{execution.message.topic} exceeded its timeout of {timeout:g} s")
+        failure.__cause__ = error
+        return failure
+    return None
+
+
+def _is_requested_retry(execution: Execution, error: BaseException) -> bool:
+    return isinstance(error, Retry) and not execution.fields.get("last_attempt")
 
 
 def _drop_own_frames(error: BaseException) -> None:

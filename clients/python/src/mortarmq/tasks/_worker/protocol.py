@@ -5,6 +5,9 @@ A message names an attempt by a number, which the dispatcher never reuses.
 
 from typing import Any, Literal, NamedTuple, Protocol
 
+DEAD_LETTERS = "$dlq."
+"""Prefixes the name of a task to give the topic of its dead letters."""
+
 Action = Literal["ack", "nack", "release", "postpone", "dead", "committed", "stopped"]
 """A transaction has already acked a `committed` job. The dispatcher decides how a `stopped` one is settled."""
 
@@ -16,6 +19,8 @@ class Settlement(NamedTuple):
     delay_ms: int | None = None
     result: str | None = None
     """Encoded as JSON."""
+    pauses_task: bool = False
+    """For a postponement, whether all jobs of the task wait for its delay."""
 
 
 ACK = Settlement("ack")
@@ -30,6 +35,11 @@ class TaskInfo(NamedTuple):
     name: str
     timeout: float | None
     is_async: bool
+
+    @property
+    def is_on_dead(self) -> bool:
+        """Whether it is the hidden task that runs the `on_dead` handlers of another."""
+        return self.name.startswith(DEAD_LETTERS)
 
 
 Command = (

@@ -35,8 +35,8 @@ def work_request(items: Sequence[str], receive: Receive | None) -> Request:
     if items:
         body += f',"settle":[{",".join(items)}]'
     if receive:
-        terms = receive._asdict() | {"payload_encoding": "base64"}
-        body += f',"receive":{encode_json(terms)}'
+        terms = {"topics": receive.topics, "max": receive.max, "running": receive.running, "wait_ms": receive.wait_ms}
+        body += f',"receive":{encode_json(terms | {"payload_encoding": "base64"})}'
 
     request = Request("POST", "/work", body=f"{body}}}".encode(), is_abandoned=lambda: True)
     request.wait = receive.wait_ms / 1000 if receive else 0
@@ -46,7 +46,7 @@ def work_request(items: Sequence[str], receive: Receive | None) -> Request:
 
 
 def send_first(client: Client, request: Request, topic: str) -> Any:
-    """Sends a worker's first request, and raises a permanent error if the broker is too old for it.
+    """Sends a worker's first request of a route, and raises a permanent error if the broker is too old for it.
 
     A broker of 0.4.0 answers with the same 404 as a proxy without a backend. Only the broker also finds the topic.
     """
@@ -73,7 +73,7 @@ def send_first(client: Client, request: Request, topic: str) -> Any:
 
 def settlement_item(attempt: Attempt) -> str:
     assert attempt.settlement is not None
-    action, reason, delay_ms, result = attempt.settlement
+    action, reason, delay_ms, result, pauses_task = attempt.settlement
     item = _item(attempt, action)
     if reason:
         item += f',"{"result_error" if action == "ack" else "reason"}":{encode_json(reason)}'
@@ -81,6 +81,8 @@ def settlement_item(attempt: Attempt) -> str:
         item += f',"delay_ms":{delay_ms}'
     if result is not None:
         item += f',"result":{result}'
+    if pauses_task:
+        item += ',"pause":true'
     return item + "}"
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import functools
+import inspect
 import queue
 import threading
 from collections import deque
@@ -11,16 +12,20 @@ from contextvars import copy_context
 from typing import Any
 
 from ..._consumer import TRANSIENT
-from ...client import Client
 from ...errors import MortarMQError
-from ...message import decode_delivery
-from .._definition import GROUP, Definition
-from .._topic import configure_schedule, configure_topic
+from ...message import log
+from .._definition import Definition
+from .._failure import summarize
+from .._registry import Registry
+from .._topic import prepare_for_worker
+from ..middleware import name_of
 from .clock import monotonic
-from .event_loop import EventLoop
-from .execution import Execution
+from .event_loop import EventLoop, OwnEventLoop
+from .execution import Execution, Routine
 from .outcome import Outcomes
 from .protocol import Command, Event, Report, Settlement
+from .routines import DeadRoutine, TaskRoutine, tracing_middleware
+from .state import BLOCKED_AFTER
 
 _QUICK = 0.001
 """The end of a job that is quicker than this may be reported with those of the next, since a report costs as much."""
@@ -28,29 +33,42 @@ _Queue = queue.SimpleQueue[Execution | None]
 
 
 class Runner:
-    """It decides nothing: the dispatcher limits how many jobs it has. Each job gets a copy of the creator's context.
+    """It decides nothing: the dispatcher limits how many jobs it has.
+
+    Each job gets a copy of the creator's context, with the changes that the start hooks have made to it.
 
     Args:
         fail: Stops the worker.
+        loop: For the `async` functions. By default, the runner starts its own if it needs one.
     """
 
     def __init__(
         self,
-        client: Client,
+        registry: Registry,
         tasks: Sequence[Definition],
         report: Report,
         fail: Callable[[BaseException], None],
+        loop: EventLoop | None = None,
     ) -> None:
-        self.sets_schedules = True
-        self._client = client
+        self._registry = registry
+        self._client = registry.client
         self._tasks = {task.name: task for task in tasks}
+        tracing = tracing_middleware(self._client)
+        ordinary = [TaskRoutine(task, tracing + registry.middleware) for task in tasks]
+        dead = [DeadRoutine(task, registry, tracing) for task in tasks]
+        # The command may send the dead letters of a task whose handlers have left the code since its first process.
+        self._routines: dict[str, Routine] = {it.info.name: it for it in ordinary} | {it.info.name: it for it in dead}
+        self.served = [it.info for it in ordinary] + [it.info for it in dead if it.handlers]
+        """The tasks for which the dispatcher asks, including the hidden ones."""
+
         self._report = report
         self._fail = fail
         self._context = copy_context()
         self._closed = threading.Event()
-        self._outcomes = Outcomes(client, self._closed, fail)
+        self.outcomes = Outcomes(self._client, self._closed, fail)
+        self._has_started = False
         self._executions: dict[int, Execution] = {}
-        self._loop = EventLoop(fail) if any(task.is_async for task in tasks) else None
+        self._loop = loop or (OwnEventLoop(fail) if any(task.is_async for task in self.served) else None)
         self._async_jobs: dict[asyncio.Task[Any] | None, int] = {}
         """The number of the attempt that each asyncio task runs."""
         self._ready: _Queue = queue.SimpleQueue()
@@ -63,11 +81,16 @@ class Runner:
         self._unreported: deque[Event] = deque()
         self._configuring: set[str] = set()
 
-    def configure(self, name: str) -> None:
-        """Creates the topic of a task, and applies its settings and schedule."""
-        self._client._run(configure_topic(self._tasks[name]))
-        if self.sets_schedules:
-            self._client._run(configure_schedule(self._tasks[name]))
+    def prepare_topics(self) -> None:
+        """Creates the missing topics of its tasks, and checks the others."""
+        for task in self._tasks.values():
+            self._client._run(prepare_for_worker(task))
+
+    def start(self) -> None:
+        """Runs the start hooks, and raises the error of one that fails. A blocking hook runs on this thread."""
+        for hook in self._registry.start_hooks:
+            self._call_hook(hook)
+        self._has_started = True
 
     def handle(self, command: Command) -> None:
         """Only one thread at a time may call it. It never waits for a job."""
@@ -93,26 +116,50 @@ class Runner:
     def serve(self) -> None:
         """Lends this thread until `close`. It runs each blocking job that comes while `is_lent_thread_idle`."""
         while execution := self._lent.get():
-            settlement = self._context.copy().run(self._outcomes.run, execution, is_callers_thread=True)
+            settlement = self._context.copy().run(self.outcomes.run, execution, is_callers_thread=True)
             self.is_lent_thread_idle = True
             self._finish(execution, settlement)
             self._flush()
 
-    def close(self) -> None:
+    def end_threads(self) -> None:
+        """Ends `serve`, the commits that still wait for the broker, and all threads that no job holds."""
         self._closed.set()
         self._lent.put(None)
         for _ in range(self._thread_count):
             self._ready.put(None)
-        if self._loop:
-            self._loop.close()
+
+    def close(self) -> None:
+        """Follows `end_threads`. It runs the stop hooks if `start` has succeeded, the blocking ones on this thread."""
+        try:
+            for hook in reversed(self._registry.stop_hooks) if self._has_started else ():
+                self._call_stop_hook(hook)
+        finally:
+            if self._loop:
+                self._loop.close()
+
+    def _call_hook(self, hook: Callable[[], object]) -> None:
+        if inspect.isawaitable(result := self._context.run(hook)):
+            self._loop = self._loop or OwnEventLoop(self._fail)
+            self._loop.wait_for(result, self._context)
+
+    def _call_stop_hook(self, hook: Callable[[], object]) -> None:
+        is_loop_held = self._loop and self._async_jobs and self._loop.heartbeat.blocked_for() >= BLOCKED_AFTER
+        if is_loop_held and inspect.iscoroutinefunction(hook):
+            log.error("the on_stop hook %s cannot run, because a job blocks the event loop", name_of(hook))
+            return
+
+        try:
+            self._call_hook(hook)
+        except Exception as error:
+            log.exception("the on_stop hook %s failed: %s", name_of(hook), summarize(error))
 
     def _run(self, jobs: list[tuple[int, dict[str, Any]]], start_by: float) -> None:
         blocking = []
         for number, fields in jobs:
-            task = self._tasks[fields["topic"]]
-            execution = Execution(number, task, decode_delivery(fields, GROUP), self._report)
+            routine = self._routines[fields["topic"]]
+            execution = Execution(number, routine, fields, self._report)
             self._executions[number] = execution
-            if task.is_async:
+            if routine.info.is_async:
                 assert self._loop is not None
                 self._loop.call_soon(self._create_task, self._loop, execution, start_by)
             else:
@@ -167,7 +214,7 @@ class Runner:
                 self._flush()
 
             started_at = monotonic()
-            settlement = self._context.copy().run(self._outcomes.run, execution)
+            settlement = self._context.copy().run(self.outcomes.run, execution)
             # The report may bring the next job, which must find this thread idle.
             self._idle.append(None)
             self._finish(execution, settlement)
@@ -189,7 +236,7 @@ class Runner:
             return
 
         started_at = monotonic()
-        self._finish(execution, await self._outcomes.run_async(execution))
+        self._finish(execution, await self.outcomes.run_async(execution))
         loop.heartbeat.record_progress()
         if monotonic() > started_at + _QUICK:
             self._flush()
@@ -204,7 +251,7 @@ class Runner:
     def _configure_again(self, name: str) -> None:
         """After a temporary failure, or a response from a proxy, the dispatcher asks again."""
         try:
-            self.configure(name)
+            self._client._run(prepare_for_worker(self._tasks[name]))
         except MortarMQError as error:
             is_temporary = isinstance(error, TRANSIENT) or (error.status is not None and error.code is None)
             if not is_temporary and error.status != 404:

@@ -5,8 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-from ...message import log
-from .._definition import GROUP
+from .logs import JobLog
 from .protocol import Command, Settlement, TaskInfo
 
 STOP_TIMEOUT = 1.0
@@ -49,8 +48,9 @@ class Attempt:
     def id(self) -> str:
         return str(self.message["id"])
 
-    def warn(self, text: str) -> None:
-        log.warning("%s/%s: the job %s %s", self.task.name, GROUP, self.id, text)
+    @property
+    def log(self) -> JobLog:
+        return JobLog(self.message)
 
     def timeout_nack(self) -> Settlement | None:
         """Its settlement, if it has exceeded its timeout by its own fault."""

@@ -1,0 +1,59 @@
+"""Describes an app to the broker, which then applies its settings and schedules. There is no I/O here."""
+
+import inspect
+import sys
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+from .._operations.schedules import encode_schedule
+from ..message import Outgoing
+from ._definition import Definition
+from ._registry import Registry
+
+Declaration = dict[str, Any]
+"""The body of `POST /v1/declarations`, without `worker` and `phase`."""
+
+_SOURCE_BYTES_MAX = 200
+"""The broker's limit."""
+
+
+def declaration_of(registry: Registry, served: Sequence[Definition], *, sets_schedules: bool = True) -> Declaration:
+    declaration: Declaration = {
+        "tasks": [_describe(registry, task, sets_schedules=sets_schedules) for task in served],
+        "other_tasks": sorted(registry.definitions.keys() - {task.name for task in served}),
+    }
+    if registry.name:
+        declaration["app"] = registry.name
+    if not sets_schedules:
+        declaration["skip_schedules"] = True
+    return declaration
+
+
+def _describe(registry: Registry, task: Definition, *, sets_schedules: bool) -> dict[str, object]:
+    settings = {name: value for name, value in task.settings.items() if name != "max_priority"}
+    fields: dict[str, object] = {"topic": task.name, "source": _source(task.function), "settings": settings}
+    if sets_schedules and "cron" in task.options:
+        fields["schedule"] = _schedule(task)
+    if task.dead_handlers or registry.dead_handlers:
+        fields["on_dead"] = True
+    return fields
+
+
+def _schedule(task: Definition) -> dict[str, object]:
+    payload = task.codec.encode_arguments((), task.options.get("cron_arguments", {}))
+    key = task.derived_key(payload)
+    message = Outgoing(payload, key=key, headers=task.headers(key))
+    return encode_schedule(message, cron=task.options["cron"], time_zone=task.options.get("time_zone", "UTC"))
+
+
+def _source(function: Callable[..., object]) -> str:
+    """Lets the broker warn if two apps without a name declare one topic."""
+    module = getattr(function, "__module__", None)
+    if module == "__main__":
+        # The worker command would import the same script under this name.
+        module = Path(getattr(sys.modules[module], "__file__", module)).stem
+
+    name = getattr(function, "__qualname__", type(function).__qualname__)
+    text = f"{module}.{name}({', '.join(inspect.signature(function).parameters)})"
+    return text.encode(errors="replace")[:_SOURCE_BYTES_MAX].decode(errors="ignore")

@@ -1,0 +1,64 @@
+"""The jobs that an attempt has enqueued with `follow_up`, which wait for the commit of its ack."""
+
+import json
+import threading
+import time
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any, NamedTuple
+
+from .._database import outbox
+from .._durations import milliseconds
+from .._operations import Operation
+from .._retry import encode_json
+from ..message import Outgoing, encode_batch
+from ._definition import Definition
+from ._topic import prepare_for_jobs
+
+_COUNT_MAX = 1000
+"""The broker's limit on the messages of a transaction."""
+
+
+class _FollowUp(NamedTuple):
+    message: dict[str, Any]
+    run_at: datetime | None
+
+
+class FollowUps:
+    """Any thread of the job may add one."""
+
+    def __init__(self) -> None:
+        self.task: Definition | None = None
+        """The task of all of them, or `None` while there is none."""
+        self._jobs: list[_FollowUp] = []
+        self._lock = threading.Lock()
+
+    def add(self, task: Definition, payload: Mapping[str, object], options: Mapping[str, Any]) -> None:
+        # The function may change the arguments after this call.
+        copy = json.loads(encode_json(payload).encode())
+        (message,) = encode_batch([Outgoing(copy, **{name: it for name, it in options.items() if name != "run_at"})])
+        if outbox.add_span_context:
+            message = outbox.add_span_context(message)
+
+        with self._lock:
+            if self.task and self.task is not task:
+                problem = f"this job already has a follow-up of {self.task.name}, and one commit has one target task"
+                raise ValueError(f"{task.name}: {problem}; use `enqueue`, or follow up with a task that does both")
+            if len(self._jobs) >= _COUNT_MAX:
+                raise ValueError(f"{task.name}: a job can have at most {_COUNT_MAX} follow-ups; split its work")
+            self.task = task
+            self._jobs.append(_FollowUp(message, options.get("run_at")))
+
+    def messages(self) -> list[dict[str, object]]:
+        """Call it just before the commit, from which a delay counts."""
+        return [message | {"delay_ms": _delay_ms(run_at)} if run_at else message for message, run_at in self._jobs]
+
+    def prepare_topic(self) -> Operation[None]:
+        assert self.task is not None
+        priority = max(job.message.get("priority", 0) for job in self._jobs)
+        has_key = any(job.message.get("key") for job in self._jobs)
+        return prepare_for_jobs(self.task, priority=priority, has_key=has_key)
+
+
+def _delay_ms(run_at: datetime) -> int:
+    return milliseconds("run_at", max(run_at.timestamp() - time.time(), 0))

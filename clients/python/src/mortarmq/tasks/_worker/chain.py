@@ -1,0 +1,76 @@
+"""Calls a function inside its middleware."""
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, ExitStack, suppress
+from contextvars import copy_context
+from typing import Any
+
+from ..._fork import ExitInChild
+from ..middleware import Middleware, RunningJob
+from .execution import Execution
+from .logs import identify
+
+Invoke = Callable[[Execution, Mapping[str, object]], Any]
+"""Calls the function with the arguments of the job, and with the provided values by parameter."""
+
+
+class Chain:
+    """The caller checks the result again, because middleware can swallow the exception of a job that must stop.
+
+    Args:
+        middleware: The outermost is first.
+        provided: By parameter. Those that are not in `middleware` run inside it.
+    """
+
+    def __init__(self, invoke: Invoke, middleware: Sequence[Middleware], provided: Mapping[str, Middleware]) -> None:
+        self._invoke = invoke
+        self._provided = provided
+        self._layers = list({it.function: it for it in (*middleware, *provided.values())}.values())
+
+    def call(self, execution: Execution) -> object:
+        if not self._layers:
+            return self._invoke(execution, {})
+
+        job = _running_job(execution)
+        with ExitStack() as stack:
+            values = {layer.function: layer.enter(stack, job) for layer in self._layers}
+            execution.function_context = copy_context()
+            # A process that the function has forked must not leave the middleware, and commit its parent's transaction.
+            with ExitInChild():
+                result = self._invoke(execution, self._by_parameter(values))
+            execution.check_result(result)
+            return result
+
+        # A middleware has swallowed an exception.
+        return None
+
+    async def call_async(self, execution: Execution) -> object:
+        if not self._layers:
+            return await self._invoke(execution, {})
+
+        job = _running_job(execution)
+        async with AsyncExitStack() as stack:
+            values = {layer.function: await layer.enter_async(stack, job) for layer in self._layers}
+            execution.function_context = copy_context()
+            with ExitInChild():
+                result = await self._invoke(execution, self._by_parameter(values))
+            execution.check_result(result)
+            return result
+
+        return None
+
+    def _by_parameter(self, values: Mapping[Any, object]) -> dict[str, object]:
+        return {name: values[middleware.function] for name, middleware in self._provided.items()}
+
+
+def _running_job(execution: Execution) -> RunningJob:
+    payload = None
+    # The call of the function raises this error again, where the middleware sees it.
+    with suppress(ValueError, RecursionError):
+        payload = execution.message.json()
+
+    task, job_id = identify(execution.fields)
+    is_last_attempt = bool(execution.fields.get("last_attempt"))
+    return RunningJob(
+        task, job_id, execution.message.attempt, is_last_attempt, payload if isinstance(payload, dict) else {}
+    )

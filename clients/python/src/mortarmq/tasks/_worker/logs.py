@@ -1,0 +1,68 @@
+"""The log records of a worker. One about a job has the fields `task`, `job_id` and `attempt`."""
+
+import logging
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from ...message import log
+from .protocol import DEAD_LETTERS, Settlement
+
+_NAMES_MAX = 5
+
+
+class JobLog(NamedTuple):
+    """Logs about one attempt. Each text continues the sentence "TASK: the job ID"."""
+
+    message: Mapping[str, Any]
+    """As the broker sent it."""
+
+    def warning(self, text: str, *arguments: object, error: BaseException | None = None) -> None:
+        self._log(logging.WARNING, text, arguments, error)
+
+    def error(self, text: str, *arguments: object, error: BaseException | None = None) -> None:
+        self._log(logging.ERROR, text, arguments, error)
+
+    def failure(self, settlement: Settlement, cause: str, error: BaseException | None = None) -> None:
+        """Only a death is an error, so that an error tracker gets one event for each dead job."""
+        attempt = self.message["attempt"]
+        if settlement.action == "dead" or self.message.get("last_attempt"):
+            self.error(
+                "is dead after %s: %s", "1 attempt" if attempt == 1 else f"{attempt} attempts", cause, error=error
+            )
+            return
+
+        delay = (settlement.delay_ms or self.message.get("retry_delay_ms", 0)) / 1000
+        self.warning("failed in attempt %d, and is retried in %.1f s: %s", attempt, delay, cause, error=error)
+
+    def _log(self, level: int, text: str, arguments: tuple[object, ...], error: BaseException | None) -> None:
+        if not log.isEnabledFor(level):
+            return
+
+        task, job_id = identify(self.message)
+        subject = "on_dead for the job" if "dead_letter" in self.message else "the job"
+        exc_info = None if error is None else (type(error), error, error.__traceback__)
+        file, line, function, _ = log.findCaller(stacklevel=3)
+        template = f"%s: {subject} %s {text}"
+        record = log.makeRecord(log.name, level, file, line, template, (task, job_id, *arguments), exc_info, function)
+
+        # `extra` would raise if the app's record factory sets one of these fields too.
+        vars(record).update(task=task, job_id=job_id, attempt=self.message["attempt"])
+        log.handle(record)
+
+
+def identify(message: Mapping[str, Any]) -> tuple[str, str]:
+    """The task and the id of a message's job. For a dead letter, that is the job that has died."""
+    if dead_letter := message.get("dead_letter"):
+        return message["topic"].removeprefix(DEAD_LETTERS), dead_letter["job_id"]
+    return message["topic"], message["id"]
+
+
+def warn_of_tasks(text: str, problems: Mapping[str, str]) -> None:
+    """Logs one line for all tasks that have the same problem, as when their shard is down."""
+    tasks_by_problem: dict[str, list[str]] = {}
+    for task, problem in problems.items():
+        tasks_by_problem.setdefault(problem, []).append(task)
+
+    for problem, tasks in tasks_by_problem.items():
+        more = f" and {len(tasks) - _NAMES_MAX} more" if len(tasks) > _NAMES_MAX else ""
+        log.warning("%s%s: %s: %s", ", ".join(tasks[:_NAMES_MAX]), more, text, problem)

@@ -1,0 +1,135 @@
+"""The code that a runner runs for a message: the function of a task, or its `on_dead` handlers."""
+
+import asyncio
+import inspect
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+from ...client import Client
+from ...errors import Reject
+from ...message import Publish
+from .._definition import GROUP, Definition
+from .._registry import Registry
+from ..listing import DeadJob
+from ..middleware import Middleware, RunningJob, provided_parameters
+from .chain import Chain
+from .execution import Execution, current_job
+from .protocol import DEAD_LETTERS, TaskInfo
+
+
+class TaskRoutine:
+    group = GROUP
+
+    def __init__(self, task: Definition, middleware: Sequence[Middleware]) -> None:
+        self.info = TaskInfo(task.name, task.timeout, task.is_async)
+        self._task = task
+        self._chain = Chain(self._invoke, middleware, task.provided)
+
+    def call(self, execution: Execution) -> object:
+        return self._chain.call(execution)
+
+    async def call_async(self, execution: Execution) -> object:
+        return await self._chain.call_async(execution)
+
+    def encode_result(self, result: object) -> object:
+        return self._task.codec.encode_result(result)
+
+    def _invoke(self, execution: Execution, provided: Mapping[str, object]) -> Any:
+        return self._task.function(**self._task.codec.decode_arguments(execution.message.json()), **provided)
+
+
+class DeadRoutine:
+    """A hidden task, whose jobs are the dead letters of another. It is `async` if any of its handlers is.
+
+    Every handler runs even if an earlier one has failed, because that one may never succeed.
+    """
+
+    group = "on_dead"
+
+    def __init__(self, task: Definition, registry: Registry, tracing: Sequence[Middleware]) -> None:
+        self.handlers = [
+            _DeadHandler(it, task, registry, tracing) for it in task.dead_handlers + registry.dead_handlers
+        ]
+        self.info = TaskInfo(DEAD_LETTERS + task.name, task.timeout, any(it.is_async for it in self.handlers))
+
+    def call(self, execution: Execution) -> None:
+        errors: list[Exception] = []
+        for handler in self._handlers_for(execution):
+            with _collect_error(execution, errors):
+                _check_result(execution, handler.chain.call(execution))
+        _raise_first(errors)
+
+    async def call_async(self, execution: Execution) -> None:
+        errors: list[Exception] = []
+        for handler in self._handlers_for(execution):
+            with _collect_error(execution, errors):
+                if handler.is_async:
+                    _check_result(execution, await handler.chain.call_async(execution))
+                else:
+                    _check_result(execution, await asyncio.to_thread(handler.chain.call, execution))
+        _raise_first(errors)
+
+    def encode_result(self, result: object) -> None:
+        return None
+
+    def _handlers_for(self, execution: Execution) -> list["_DeadHandler"]:
+        """A message that has died in another group of the topic is no job of the task."""
+        dead_letter = execution.fields.get("dead_letter", {})
+        return self.handlers if dead_letter.get("group") == GROUP else []
+
+
+class _DeadHandler:
+    def __init__(
+        self, function: Callable[..., object], task: Definition, registry: Registry, tracing: Sequence[Middleware]
+    ) -> None:
+        def invoke(execution: Execution, provided: Mapping[str, object]) -> object:
+            job = DeadJob(task, execution.fields["dead_letter"], execution.message.value, registry)
+            return function(job, **provided)
+
+        self.is_async = inspect.iscoroutinefunction(function)
+        self.chain = Chain(invoke, tracing, provided_parameters(function))
+
+
+def check_tasks(registry: Registry, tasks: Sequence[Definition]) -> None:
+    """Raises `TypeError` now for a mistake that would fail every job of a task."""
+    async_middleware = next((it for it in registry.middleware if it.is_async), None)
+    for task in tasks:
+        task.check_annotations()
+        if async_middleware and not task.is_async:
+            problem = f"the async middleware {async_middleware.name} cannot surround the blocking task {task.name}"
+            raise TypeError(f"{problem}; remove `@app.middleware`, and let the async tasks ask for it with `provide`")
+
+
+def tracing_middleware(client: Client) -> list[Middleware]:
+    """Is empty if the client has no tracing."""
+    if (tracing := client._tracing) is None:
+        return []
+
+    def trace(job: RunningJob) -> Iterator[None]:
+        with tracing._process(current_job(), client._nodes.current):
+            yield
+
+    return [Middleware(trace)]
+
+
+@contextmanager
+def _collect_error(execution: Execution, errors: list[Exception]) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        if execution.was_stopped:
+            raise
+        errors.append(error)
+
+
+def _check_result(execution: Execution, result: object) -> None:
+    execution.check_result(result)
+    if isinstance(result, Publish):
+        raise TypeError("an on_dead handler cannot return Publish; use `follow_up`")
+
+
+def _raise_first(errors: Sequence[Exception]) -> None:
+    """`Reject` gives up only if no other handler needs a retry."""
+    if errors:
+        raise next((error for error in errors if not isinstance(error, Reject)), errors[0])

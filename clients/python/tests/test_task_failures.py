@@ -1,0 +1,240 @@
+"""What follows a failure: log records, `on_dead`, and the pause of a throttled task."""
+
+import asyncio
+import logging
+import re
+import threading
+import time
+from datetime import date
+
+import pytest
+
+from harness import until
+from mortarmq import Publish, Worker
+from mortarmq.tasks import Postpone, Reject, Retry, current_job, provide
+
+
+def records(caplog, level):
+    return [it for it in caplog.records if it.levelname == level]
+
+
+def failing(app, error, name="charge", **options):
+    def charge(day: date = date.min) -> None:
+        raise error
+
+    return app.task(charge, name=name, **options)
+
+
+def test_retry_is_a_warning_and_a_death_is_an_error(app, caplog):
+    error = ConnectionError("the bank is down")
+    job = failing(app, error, max_attempts=2, backoff=60).enqueue()
+    app.drain(skip_delays=True)
+
+    (retry,), (death,) = records(caplog, "WARNING"), records(caplog, "ERROR")
+    cause = "ConnectionError: the bank is down"
+    match = re.fullmatch(
+        rf"charge: the job {job.id} failed in attempt 1, and is retried in (.+) s: {cause}", retry.message
+    )
+    assert 30 <= float(match[1]) <= 60
+    assert death.message == f"charge: the job {job.id} is dead after 2 attempts: {cause}"
+    for attempt, record in enumerate([retry, death], 1):
+        assert (record.task, record.job_id, record.attempt, record.exc_info[1]) == ("charge", job.id, attempt, error)
+
+
+@pytest.mark.parametrize(("error", "attempts"), [(Reject("no"), "1 attempt"), (Retry("no", delay=7), "2 attempts")])
+def test_requested_death_is_an_error(app, caplog, error, attempts):
+    failing(app, error, max_attempts=2).enqueue()
+    app.drain(skip_delays=True)
+
+    (death,) = records(caplog, "ERROR")
+    assert f"is dead after {attempts}: mortarmq.errors.{type(error).__name__}: no" in death.message
+    assert death.exc_info[1] is error
+    assert ("is retried in 7.0 s" in caplog.text) == isinstance(error, Retry)
+
+
+def test_death_by_timeout_is_one_error(app, caplog):
+    @app.task(timeout=0.05, max_attempts=2)
+    async def hang() -> None:
+        await asyncio.sleep(30)
+
+    job = hang.enqueue()
+    app.drain(skip_delays=True)
+
+    (death,) = records(caplog, "ERROR")
+    assert "is dead after 2 attempts: HandlerTimeoutError" in death.message
+    assert "failed in attempt 1, and is retried in" in caplog.text
+    assert {(it.task, it.job_id) for it in [death, *records(caplog, "WARNING")]} == {("hang", job.id)}
+
+
+def test_fields_replace_those_of_a_record_factory(app, caplog, monkeypatch):
+    def create(*arguments):
+        record = logging.LogRecord(*arguments)
+        record.task = "-"
+        return record
+
+    monkeypatch.setattr(logging, "_logRecordFactory", create)
+    failing(app, Reject()).enqueue()
+    app.drain()
+    assert [it.task for it in records(caplog, "ERROR")] == ["charge"]
+
+
+def test_postponing_by_a_timestamp_warns(app, caplog):
+    failing(app, Postpone(time.time())).enqueue()
+    app.drain()
+    (warning,) = records(caplog, "WARNING")
+    assert "looks like a timestamp" in warning.message
+
+
+def test_on_dead_gets_the_job_which_stays_dead(app):
+    seen, surrounded = [], []
+    charge, other = failing(app, KeyError("card"), max_attempts=2), failing(app, Reject("no"), name="other")
+
+    def session(job):
+        yield job.task, job.id
+
+    @app.middleware
+    def note(job):
+        surrounded.append(job.task)
+        yield
+
+    @app.on_dead
+    async def alert(job):
+        seen.append(("app", job.task, job.reason, (await job.astatus())["state"]))
+        await app.aclose()
+
+    @charge.on_dead
+    def refund(job, db=provide(session)):  # noqa: B008
+        seen.append((db, job.arguments, job.attempts, job.error.partition("\n")[0]))
+
+    job = charge.enqueue(date.max)
+    assert app.drain(skip_delays=True) == 2
+    other.enqueue()
+    assert app.drain() == 1
+    assert seen == [
+        (("charge", job.id), {"day": date.max}, 2, "KeyError: 'card'"),
+        ("app", "charge", "nacked", "dead"),
+        ("app", "other", "rejected", "dead"),
+    ]
+    assert surrounded == ["charge", "charge", "other"]
+
+    job.retry()
+    assert (app.drain(skip_delays=True), len(seen)) == (2, 5)
+
+
+def test_on_dead_runs_for_arguments_that_cannot_be_decoded(app):
+    seen = []
+    failing(app, Reject(), max_attempts=1).on_dead(seen.append)
+    app.drain()
+    app.client.publish("charge", {"wrong": 1})
+    app.drain()
+    assert (seen[0].arguments, "'wrong'" in seen[0].arguments_error) == (None, True)
+
+
+def test_on_dead_can_retry_its_job_and_follow_up(app):
+    errors = [Reject()]
+    mail = app.task(lambda to: None, name="mail")
+
+    @app.task
+    def flaky() -> str:
+        if errors:
+            raise errors.pop()
+        return "done"
+
+    @flaky.on_dead
+    def revive(job):
+        job.retry()
+
+    failing(app, Reject()).enqueue()
+    app.on_dead(lambda job: mail.options(delay=3600).follow_up(job.task) if job.task == "charge" else None)
+    job = flaky.enqueue()
+    app.drain()
+    assert (job.result(0), mail.enqueued()) == ("done", [{"to": "charge"}])
+
+
+def test_failing_on_dead_is_retried_and_holds_up_no_other(app, serve, caplog):
+    attempts, others = [], []
+    charge = failing(app, Reject(), max_attempts=1)
+    app.on_dead(others.append)
+
+    @charge.on_dead
+    def refund(job):
+        attempts.append(current_job().attempt)
+        raise Retry(delay=0.01) if len(attempts) < 3 else Reject("no account")
+
+    job = charge.enqueue()
+    serve()
+    until(lambda: "has given up" in caplog.text)
+    assert (attempts, others) == ([1, 2, 3], [job] * 3)
+    assert f"charge: on_dead for the job {job.id} failed in attempt 2" in caplog.text
+    assert [(it.task, it.job_id) for it in records(caplog, "ERROR")] == [("charge", job.id)] * 2
+    assert job.status()["state"] == "dead"
+
+
+@pytest.mark.parametrize(
+    "handler", [lambda job: 1 / 0, lambda job: Publish("charge", [{}])], ids=["raises", "publishes"]
+)
+def test_drain_ends_although_on_dead_always_fails(app, handler, caplog):
+    failing(app, Reject()).enqueue()
+    app.on_dead(handler)
+    assert app.drain(skip_delays=True) == 1
+    assert "on_dead for the job" in caplog.text
+
+
+def test_on_dead_ignores_other_groups(app):
+    def reject(message):
+        raise Reject
+
+    seen = []
+    work = app.task(lambda: None, name="work")
+    work.on_dead(seen.append)
+    work.enqueue()
+    app.drain()
+    app.client.create_group("work", "audit")
+    Worker(app.client, "work", reject, group="audit").run(until_empty=True)
+
+    app.drain()
+    assert (seen, app.client.get_group("$dlq.work", "on_dead")["delivered"]) == ([], 1)
+
+
+def test_on_dead_must_be_a_function_of_the_job(app):
+    with pytest.raises(TypeError, match=r"on_dead must be a function of \(job\)"):
+        app.on_dead(lambda: None)
+
+
+def test_throttled_task_backs_off_as_a_whole(app, serve):
+    refused, lock = [], threading.Lock()
+    opens_at = None
+
+    @app.task
+    def sync(row: int) -> None:
+        nonlocal opens_at
+        time.sleep(0.02)
+        with lock:
+            opens_at = opens_at or time.monotonic() + 1.5
+        if (left := opens_at - time.monotonic()) > 0:
+            refused.append(row)
+            raise Postpone(left, pause_task=True)
+
+    jobs = [sync.enqueue(row) for row in range(40)]
+    serve(concurrency=4)
+    for job in jobs:
+        job.result(30)
+    assert 1 <= len(refused) <= 4
+
+
+def test_drain_skips_the_pause_of_a_task_with_its_delays(app):
+    errors = [Postpone(3600, pause_task=True)]
+
+    @app.task
+    def sync() -> None:
+        if errors:
+            raise errors.pop()
+
+    sync.enqueue()
+    sync.enqueue()
+    assert (app.drain(), app.drain(skip_delays=True), sync.enqueued()) == (1, 2, [])
+
+
+def test_pause_is_at_most_a_day():
+    with pytest.raises(ValueError, match="from 0 to 86400 seconds"):
+        Postpone(86_401, pause_task=True)

@@ -1,0 +1,282 @@
+"""Middleware, provided values, and the hooks of a worker."""
+
+# ruff: noqa: B008
+
+import asyncio
+import threading
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from contextvars import ContextVar
+
+import pytest
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+from mortarmq import Client, Publish
+from mortarmq.otel import OpenTelemetry
+from mortarmq.tasks import App, RunningJob, TaskWorker, current_job, provide
+
+
+def session(job: RunningJob) -> Iterator[str]:
+    yield f"session of {job.task}"
+
+
+def recorder(events, name):
+    def middleware(job):
+        events.append(f"enter {name}")
+        try:
+            yield name
+        except BaseException as error:
+            events.append(f"{name} saw {type(error).__name__}")
+            raise
+        events.append(f"leave {name}")
+
+    return middleware
+
+
+def test_first_registered_is_outermost_and_runs_once(app):
+    events = []
+    outer, own = app.middleware(recorder(events, "outer")), recorder(events, "own")
+    app.middleware(recorder(events, "inner"))
+
+    @app.task
+    def work(first: str = provide(own), second: str = provide(outer), third: str = provide(own)) -> None:
+        events.append((first, second, third))
+
+    work.enqueue()
+    app.drain(raise_errors=True)
+    entered, left = ["enter outer", "enter inner", "enter own"], ["leave own", "leave inner", "leave outer"]
+    assert events == [*entered, ("own", "outer", "own"), *left]
+
+
+def test_middleware_sees_the_job_in_its_thread_and_context(app, serve):
+    seen, tenant = [], ContextVar("tenant")
+
+    @app.middleware
+    def note(job):
+        seen.append(job)
+        tenant.set(threading.current_thread())
+        yield
+
+    @app.task(max_attempts=2, backoff=0)
+    def charge(order: int) -> bool:
+        return 1 / (current_job().attempt - 1) and tenant.get() is threading.current_thread()
+
+    job = charge.enqueue(7)
+    serve()
+    assert job.result(30) is True
+    assert seen == [RunningJob("charge", job.id, attempt, attempt == 2, {"order": 7}) for attempt in (1, 2)]
+
+
+@pytest.mark.parametrize(("payload", "error"), [({"wrong": 1}, "TypeError"), ("{", "JSONDecodeError")])
+def test_middleware_surrounds_a_message_that_cannot_be_decoded(app, payload, error):
+    events = []
+    app.middleware(recorder(events, "it"))
+    app.task(lambda: None, name="strict")
+    app.drain()
+    app.client.publish("strict", payload)
+    app.drain()
+    assert events == ["enter it", f"it saw {error}"]
+
+
+def test_middleware_sees_the_failure_of_a_function_that_returns(app):
+    events = []
+    app.middleware(recorder(events, "it"))
+
+    @app.task
+    def swallow() -> None:
+        with suppress(Exception):
+            current_job().postpone(3600)
+
+    swallow.enqueue()
+    app.drain()
+    assert events == ["enter it", "it saw Postpone"]
+
+
+def test_middleware_decides_the_outcome(app):
+    def forgive(job):
+        with suppress(ZeroDivisionError):
+            yield
+
+    def fail_to_commit(job):
+        yield
+        raise ConnectionError("no commit")
+
+    def skip(job):
+        yield from ()
+
+    def enqueue(middleware, divisor):
+        return app.task(lambda _=provide(middleware): 1 / divisor, name=middleware.__name__).enqueue()
+
+    forgiven, failed, skipped = enqueue(forgive, 0), enqueue(fail_to_commit, 1), enqueue(skip, 1)
+    app.drain()
+    assert forgiven.result(0) is None
+    assert failed.status()["last_error"].startswith("ConnectionError: no commit")
+    assert "the middleware skip did not yield" in skipped.status()["last_error"]
+
+
+def test_timeout_covers_middleware_which_cannot_swallow_it(app):
+    @app.middleware
+    async def slow(job):
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(30)
+        with suppress(Exception):
+            yield
+
+    @app.task(timeout=0.1)
+    async def quick() -> None: ...
+
+    job = quick.enqueue()
+    app.drain()
+    assert job.status()["last_error"].startswith("HandlerTimeoutError")
+
+
+def test_async_task_takes_both_kinds(app):
+    async def connection(job):
+        yield asyncio.current_task()
+
+    @app.task
+    async def work(db: str = provide(session), link: object = provide(connection)) -> list[object]:
+        return [db, link is asyncio.current_task()]
+
+    job = work.enqueue()
+    app.drain(raise_errors=True)
+    assert job.result(0) == ["session of work", True]
+
+
+def test_provided_parameter_is_no_argument(app):
+    @app.task(unique=True, max_attempts=1)
+    def charge(order: int, db: "OnlyForTheTypeChecker" = provide(session), **more: str) -> str:  # noqa: F821
+        return db
+
+    for call in (lambda: charge.enqueue(1, "db"), lambda: charge.enqueue(1, db="db")):
+        with pytest.raises(TypeError, match="middleware provides db"):
+            call()
+    with pytest.raises(TypeError, match="a direct call runs no middleware, so it must pass db"):
+        charge(1)
+    assert charge(1, "own") == "own"
+
+    job = charge.enqueue(1)
+    assert charge.enqueued() == [{"order": 1}]
+    forged = app.job(app.client.publish("charge", {"order": 2, "db": "forged"}).id)
+    app.drain()
+    assert job.result(0) == "session of charge"
+    assert "middleware provides db" in forged.status()["last_error"]
+
+
+def test_mistakes_are_named():
+    async def connection(job):
+        yield
+
+    app = App()
+    app.middleware(connection)
+    app.task(lambda: None, name="blocking")
+    for use, text in [
+        (lambda: app.middleware(lambda job: None), "must be a function that yields"),
+        (lambda: provide(contextmanager(session)), "without `@contextmanager`"),
+        (lambda: app.middleware(lambda: (yield)), r"must be a function of \(job\)"),
+        (lambda: app.middleware(connection), "already has the middleware connection"),
+        (lambda: app.task(lambda db=provide(connection): None, name="a"), "must be `async`"),
+        (lambda: TaskWorker(app), "cannot surround the blocking task blocking; .* `provide`"),
+        (app.drain, "cannot surround the blocking task"),
+        (lambda: app.on_start(lambda worker: None), r"on_start must be a function of \(\)"),
+        (lambda: app.on_stop(lambda: (yield)), "on_stop cannot be a generator"),
+    ]:
+        with pytest.raises((TypeError, ValueError), match=text):
+            use()
+
+
+def test_span_surrounds_middleware_and_is_the_parent_of_the_output(mortarmq_broker):
+    exporter, provider = InMemorySpanExporter(), TracerProvider(shutdown_on_exit=False)
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    current = []
+    with closing(App(Client(tracing=OpenTelemetry(provider)))) as app:
+
+        @app.middleware
+        def note(job):
+            current.append(trace.get_current_span().name)
+            yield
+
+        third = app.task(lambda: None, name="third")
+        app.task(lambda: third.follow_up(), name="second")
+        app.task(lambda: Publish("second", [{}]), name="first").enqueue()
+        app.drain(raise_errors=True)
+
+    spans = {span.name: span for span in exporter.get_finished_spans()}
+    assert current == ["process first", "process second", "process third"]
+    for parent, child in [
+        ("send first", "process first"),
+        ("process first", "send second"),
+        ("send second", "process second"),
+        ("process second", "send third"),
+        ("process second", "process third"),
+    ]:
+        assert spans[child].parent.span_id == spans[parent].context.span_id, child
+
+
+@pytest.mark.parametrize("runner", ["drain", "adrain", "worker"])
+def test_hooks_surround_the_jobs_on_their_event_loop(app, serve, runner, caplog):
+    events, loops, pool = [], set(), ContextVar("pool")
+
+    async def note(event):
+        loops.add(asyncio.get_running_loop())
+        events.append(event)
+
+    @app.task
+    async def work() -> None:
+        await note(f"job with {pool.get()}")
+
+    app.on_start(lambda: pool.set("the pool"))
+    app.on_start(lambda: note("start"))
+    app.on_stop(lambda: note("first stop"))
+    app.on_stop(lambda: 1 / 0)
+    app.on_stop(lambda: events.append("last stop"))
+
+    job = work.enqueue()
+    if runner == "worker":
+        run = serve()
+        job.result(30)
+        run.stop()
+        run.result()
+    else:
+        assert (app.drain() if runner == "drain" else asyncio.run(app.adrain())) == 1
+
+    assert (events, len(loops)) == (["start", "job with the pool", "last stop", "first stop"], 1)
+    assert "the on_stop hook <lambda> failed: ZeroDivisionError" in caplog.text
+
+
+def test_failing_start_hook_fails_the_start(app):
+    stops = []
+    job = app.task(lambda: None, name="work").enqueue()
+    app.on_stop(lambda: stops.append(1))
+
+    @app.on_start
+    async def connect():
+        raise ConnectionError("no database")
+
+    for run in (app.drain, TaskWorker(app).run):
+        with pytest.raises(ConnectionError, match="no database"):
+            run()
+    assert (job.status()["state"], stops) == ("pending", [])
+
+
+def test_job_that_blocks_the_event_loop_does_not_hang_the_stop(app, serve, caplog):
+    started, released = threading.Event(), threading.Event()
+
+    @app.task
+    async def block() -> None:
+        started.set()
+        released.wait(30)
+
+    @app.on_stop
+    async def close() -> None: ...
+
+    block.enqueue()
+    run = serve(grace=0.2)
+    assert started.wait(30)
+    run.stop()
+    run.result(20)
+    released.set()
+    assert "the on_stop hook close cannot run" in caplog.text

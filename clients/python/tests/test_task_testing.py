@@ -1,0 +1,170 @@
+"""What a user's tests rely on: the test broker, `raise_errors`, `adrain` and `enqueued`."""
+
+import asyncio
+import os
+import socket
+import subprocess
+import sys
+import threading
+import time
+from contextlib import closing
+
+import pytest
+
+from mortarmq import Client, HandlerTimeoutError
+from mortarmq.tasks import App, Postpone, Reject, Retry
+from mortarmq.testing import Broker
+
+
+@pytest.fixture
+def elsewhere():
+    """An address that refuses connections."""
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{closed.getsockname()[1]}"
+
+
+def test_no_app_reaches_another_broker():
+    with Broker(redirect_apps=False) as real, closing(App(Client(real.url, token="", timeout=6))) as app:
+        remind = app.task(lambda user: None, name="remind")
+        precious = remind.options(delay=3600).enqueue("a customer")
+
+        with Broker() as broker:
+            remind.enqueue("a test user")
+            assert (remind.enqueued(), app.drain(skip_delays=True)) == ([{"user": "a test user"}], 1)
+            assert (app.client._nodes.urls, app.client._nodes.timeout) == ([broker.url], 6)
+
+        assert precious.status()["state"] == "scheduled"
+        assert "MORTARMQ_TEST_BROKERS" not in os.environ
+
+
+def test_child_process_uses_the_test_broker_without_its_credentials(mortarmq_client, elsewhere):
+    program = f"""
+from mortarmq import Client
+from mortarmq.tasks import App
+
+app = App(Client("https://{elsewhere}", token="secret"))
+app.task(lambda: None, name="remind").enqueue()
+assert "Authorization" not in app.client._nodes.headers
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
+    assert [topic["name"] for topic in mortarmq_client.list_topics()] == ["remind"]
+
+
+def test_app_keeps_the_test_broker_that_it_points_at(mortarmq_broker, elsewhere):
+    with Broker() as newest:
+        assert App(Client(mortarmq_broker.url)).client._nodes.urls == [mortarmq_broker.url]
+        assert App(Client([mortarmq_broker.url, f"http://{elsewhere}"])).client._nodes.urls == [newest.url]
+
+
+def test_knowledge_of_a_topic_does_not_outlive_its_broker(caplog, elsewhere):
+    with closing(App(Client(f"http://{elsewhere}"))) as app:
+        mail = app.task(lambda: None, name="mail")
+        with Broker():
+            mail.enqueue()
+        with Broker():
+            app.client.create_topic("mail", preset="simple")
+            mail.enqueue()
+    assert "has the preset simple" in caplog.text
+
+
+@pytest.mark.parametrize("error", [AssertionError(), Reject(), SystemExit()], ids=repr)
+def test_raise_errors_stops_at_the_first_failure(app, error):
+    errors = [Postpone(0), Retry(delay=60), error]
+
+    @app.task
+    def fail() -> None:
+        raise errors.pop(0)
+
+    job = fail.enqueue()
+    with pytest.raises(type(error)) as raised:
+        app.drain(skip_delays=True, raise_errors=True)
+    assert raised.value is error
+    assert (job.status()["attempts"], type(error).__name__ in job.status()["last_error"]) == (2, True)
+
+
+def test_raise_errors_leaves_later_jobs_alone(app):
+    invert = app.task(lambda number: 1 / number, name="invert", ordered=True, max_attempts=1)
+    _, later = (invert.options(key="k").enqueue(number) for number in (0, 1))
+    with pytest.raises(ZeroDivisionError):
+        app.drain(raise_errors=True)
+    assert (later.status()["state"], later.status()["attempts"]) == ("pending", 0)
+
+
+def test_raise_errors_covers_the_last_retry_and_on_dead(app):
+    @app.task(max_attempts=1)
+    def busy() -> None:
+        raise Retry(delay=1)
+
+    busy.on_dead(lambda job: 1 / 0)
+    busy.enqueue()
+    for error in (Retry, ZeroDivisionError):
+        with pytest.raises(error):
+            app.drain(raise_errors=True)
+
+
+def test_raise_errors_covers_a_timeout(app):
+    job = app.task(lambda: time.sleep(0.3), name="slow", timeout=0.05).enqueue()
+    with pytest.raises(HandlerTimeoutError):
+        app.drain(raise_errors=True)
+    assert job.status()["last_error"].startswith("HandlerTimeoutError")
+
+
+def test_adrain_uses_the_callers_event_loop(app):
+    seen = []
+    blocking = app.task(lambda: seen.append(threading.current_thread() is threading.main_thread()), name="blocking")
+
+    @app.task
+    async def query(divisor: int) -> float:
+        seen.append(asyncio.get_running_loop())
+        await blocking.aenqueue()
+        return 1 / divisor
+
+    async def main():
+        await query.aenqueue(1)
+        assert await query.aenqueued() == [{"divisor": 1}]
+        assert (await app.adrain(), seen) == (2, [asyncio.get_running_loop(), False])
+
+        await query.aenqueue(0)
+        with pytest.raises(ZeroDivisionError):
+            await app.adrain(raise_errors=True)
+        await app.aclose()
+
+    asyncio.run(main())
+
+
+def test_canceled_adrain_releases_its_job_and_runs_the_stop_hooks(app):
+    started, stops = asyncio.Event(), []
+    app.on_stop(lambda: stops.append(1))
+
+    @app.task
+    async def hang() -> None:
+        started.set()
+        await asyncio.sleep(30)
+
+    async def main():
+        drain = asyncio.create_task(app.adrain())
+        await started.wait()
+        drain.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await drain
+
+    job = hang.enqueue()
+    asyncio.run(main())
+    assert (job.status()["state"], job.status()["attempts"], stops) == ("pending", 0, [1])
+
+
+def test_enqueued_lists_the_waiting_jobs_in_order(app):
+    invert = app.task(lambda number: 1 / number, name="invert", backoff=3600)
+    assert invert.enqueued() == []
+    invert.enqueue(-1)
+    invert.enqueue(0)
+    app.drain()
+
+    for number in range(1, 50):
+        invert.options(delay=3600 if number % 3 else None).enqueue(number)
+    assert invert.enqueued() == [{"number": number} for number in range(50)]
+
+    app.client.publish("invert", {"wrong": 1})
+    with pytest.raises(ValueError, match="cannot read the arguments"):
+        invert.enqueued()
