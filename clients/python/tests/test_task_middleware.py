@@ -280,3 +280,18 @@ def test_job_that_blocks_the_event_loop_does_not_hang_the_stop(app, serve, caplo
     run.result(20)
     released.set()
     assert "the on_stop hook close cannot run" in caplog.text
+
+
+def test_canceled_stop_hook_holds_up_no_other(app, caplog):
+    stops = []
+    app.task(lambda: None, name="work")
+    app.on_stop(lambda: stops.append(1))
+
+    @app.on_stop
+    async def await_canceled_task():
+        task = asyncio.create_task(asyncio.sleep(30))
+        task.cancel()
+        await task
+
+    app.drain()
+    assert (stops, "await_canceled_task failed" in caplog.text) == ([1], True)

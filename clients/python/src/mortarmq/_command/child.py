@@ -22,9 +22,9 @@ from ..tasks import App, TaskWorker
 from ..tasks._declaration import Declaration, declaration_of
 from ..tasks._definition import Definition
 from ..tasks._failure import summarize
+from ..tasks._runner.runner import Runner
 from ..tasks._waiting import Wait
 from ..tasks._worker.protocol import TaskInfo
-from ..tasks._worker.runner import Runner
 from .arguments import Arguments
 from .channel import Channel, Hello, Orders
 from .logs import configure_child_logging
@@ -105,7 +105,7 @@ def _serve(app: App, tasks: Sequence[Definition], channel: Channel, orders: Orde
             runner.prepare_topics()
 
     client._nodes.has_connected = True
-    runner.start()
+    runner.hooks.start()
     report(("hello", json.dumps(_hello(client, runner.served, declaration, has_log_handlers))))
     Wait.warns_outside_jobs = True
     telemetry = Telemetry(client)

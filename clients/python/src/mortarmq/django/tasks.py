@@ -26,8 +26,8 @@ from ..message import Message, log
 from ..tasks import App, Task, current_job
 from ..tasks._definition import GROUP
 from ..tasks._failure import describe
-from ..tasks._worker.execution import JobInterrupted
-from ..tasks._worker.outcome import logged_error
+from ..tasks._runner.execution import JobInterrupted
+from ..tasks._runner.outcome import logged_error
 from . import _declared, _results
 from ._framework import BaseTaskBackend, base, exceptions, signals, task_backends
 

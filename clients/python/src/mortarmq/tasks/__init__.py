@@ -11,7 +11,7 @@
 """
 
 from ..errors import Postpone, Reject, Retry
-from ._worker.execution import current_job
+from ._runner.execution import current_job
 from .app import App
 from .job import Job, JobFailedError, ResultUnavailableError
 from .listing import DeadJob, ListedJob

@@ -11,9 +11,9 @@ from ..views import JobFilter
 from ._declaration import declaration_of
 from ._definition import GROUP
 from ._registry import Registry
-from ._worker.event_loop import EventLoop
+from ._runner.event_loop import EventLoop
+from ._runner.routines import check_tasks
 from ._worker.local import TICK, LocalDispatcher, LocalWorker
-from ._worker.routines import check_tasks
 
 _SKIPS_MAX = 1000
 """The highest `max_attempts`. A job that is delayed more often probably postpones or enqueues itself forever."""

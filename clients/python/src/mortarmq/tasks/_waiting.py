@@ -15,7 +15,7 @@ from ..client import Client
 from ..errors import UnavailableError, UnreachableError
 from ..message import log
 from ._results import Query, results_of
-from ._worker.execution import current_execution
+from ._runner.execution import current_execution
 
 T = TypeVar("T")
 Steps = Generator[tuple[Future[Any], float], None, T]

@@ -17,8 +17,8 @@ from ..message import log
 from ._checks import check_dead_handler
 from ._definition import GROUP, Definition
 from ._registry import Registry
+from ._runner.execution import current_execution
 from ._topic import ensure_topic, prepare_for_jobs
-from ._worker.execution import current_execution
 from .job import Job
 from .listing import DeadJob, ListedJob, allow_missing_topic, arguments_in_order
 

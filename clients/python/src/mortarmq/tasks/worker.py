@@ -10,10 +10,10 @@ from .._durations import Duration, seconds
 from ..message import log
 from ._declaration import declaration_of
 from ._definition import Definition
+from ._runner.routines import check_tasks
 from ._worker.clock import monotonic
 from ._worker.local import TICK, LocalDispatcher, LocalWorker
 from ._worker.protocol import TaskInfo
-from ._worker.routines import check_tasks
 from .app import App
 
 CONCURRENCY = 8

@@ -7,14 +7,14 @@ from collections.abc import Sequence
 from .._declaration import Declaration
 from .._definition import Definition
 from .._registry import Registry
+from .._runner.event_loop import EventLoop
+from .._runner.runner import Runner
 from .clock import monotonic
 from .dispatcher import Dispatcher
-from .event_loop import EventLoop
 from .lanes import Lanes
 from .monitor import Monitor
 from .protocol import RELEASE, Event
 from .requests import record_spans
-from .runner import Runner
 from .state import BLOCKED_LEASES_MAX, Attempt, RunnerState, list_ids
 
 TICK = 0.05
@@ -120,7 +120,7 @@ class LocalWorker:
     def start(self) -> None:
         """Does all that precedes the first receive. An app whose start hook fails changes no settings."""
         self.runner.prepare_topics()
-        self.runner.start()
+        self.runner.hooks.start()
         self.lanes.declarer.start()
 
     def fail(self, error: BaseException) -> None:

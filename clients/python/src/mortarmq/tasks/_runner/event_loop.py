@@ -32,20 +32,20 @@ class EventLoop:
 
     def wait_for(self, awaitable: Awaitable[object], context: Context) -> None:
         """Awaits it on the loop in this very context, and raises its exception. Call it from another thread."""
-        outcome: Future[None] = Future()
 
-        async def run() -> None:
+        async def capture_error() -> BaseException | None:
             try:
                 await awaitable
             except BaseException as error:
-                outcome.set_exception(error)
-            else:
-                outcome.set_result(None)
+                return error
+            return None
 
-        # The loop keeps only a weak reference to a task.
-        tasks: list[asyncio.Task[None]] = []
-        self.loop.call_soon_threadsafe(lambda: tasks.append(asyncio.Task(run(), loop=self.loop, context=context)))
-        outcome.result()
+        # Only one thread can be in a context, so the caller is woken from another task, which has a different one.
+        async def run() -> BaseException | None:
+            return await asyncio.Task(capture_error(), context=context)
+
+        if (error := asyncio.run_coroutine_threadsafe(run(), self.loop).result()) is not None:
+            raise error
 
     def close(self) -> None:
         self.call_soon(self.heartbeat.stop)

@@ -2,7 +2,6 @@
 
 import asyncio
 import functools
-import inspect
 import queue
 import threading
 from collections import deque
@@ -13,19 +12,17 @@ from typing import Any
 
 from ..._consumer import TRANSIENT
 from ...errors import MortarMQError
-from ...message import log
 from .._definition import Definition
-from .._failure import summarize
 from .._registry import Registry
 from .._topic import prepare_for_worker
-from ..middleware import name_of
-from .clock import monotonic
+from .._worker.clock import monotonic
+from .._worker.protocol import Command, Event, Report, Settlement
+from .._worker.state import BLOCKED_AFTER
 from .event_loop import EventLoop, OwnEventLoop
 from .execution import Execution, Routine
+from .hooks import Hooks
 from .outcome import Outcomes
-from .protocol import Command, Event, Report, Settlement
 from .routines import DeadRoutine, TaskRoutine, tracing_middleware
-from .state import BLOCKED_AFTER
 
 _QUICK = 0.001
 """The end of a job that is quicker than this may be reported with those of the next, since a report costs as much."""
@@ -50,7 +47,6 @@ class Runner:
         fail: Callable[[BaseException], None],
         loop: EventLoop | None = None,
     ) -> None:
-        self._registry = registry
         self._client = registry.client
         self._tasks = {task.name: task for task in tasks}
         tracing = tracing_middleware(self._client)
@@ -66,7 +62,7 @@ class Runner:
         self._context = copy_context()
         self._closed = threading.Event()
         self.outcomes = Outcomes(self._client, self._closed, fail)
-        self._has_started = False
+        self.hooks = Hooks(registry, self._context, self._event_loop)
         self._executions: dict[int, Execution] = {}
         self._loop = loop or (OwnEventLoop(fail) if any(task.is_async for task in self.served) else None)
         self._async_jobs: dict[asyncio.Task[Any] | None, int] = {}
@@ -85,12 +81,6 @@ class Runner:
         """Creates the missing topics of its tasks, and checks the others."""
         for task in self._tasks.values():
             self._client._run(prepare_for_worker(task))
-
-    def start(self) -> None:
-        """Runs the start hooks, and raises the error of one that fails. A blocking hook runs on this thread."""
-        for hook in self._registry.start_hooks:
-            self._call_hook(hook)
-        self._has_started = True
 
     def handle(self, command: Command) -> None:
         """Only one thread at a time may call it. It never waits for a job."""
@@ -114,7 +104,7 @@ class Runner:
             self._report(("heartbeat", self._loop.heartbeat.blocked_for(), holder))
 
     def serve(self) -> None:
-        """Lends this thread until `close`. It runs each blocking job that comes while `is_lent_thread_idle`."""
+        """Lends this thread until `end_threads`. It runs each blocking job that comes while `is_lent_thread_idle`."""
         while execution := self._lent.get():
             settlement = self._context.copy().run(self.outcomes.run, execution, is_callers_thread=True)
             self.is_lent_thread_idle = True
@@ -129,29 +119,17 @@ class Runner:
             self._ready.put(None)
 
     def close(self) -> None:
-        """Follows `end_threads`. It runs the stop hooks if `start` has succeeded, the blocking ones on this thread."""
+        """Follows `end_threads`. It runs the stop hooks, and then ends the event loop."""
+        blocked_for = self._loop.heartbeat.blocked_for() if self._loop and self._async_jobs else 0
         try:
-            for hook in reversed(self._registry.stop_hooks) if self._has_started else ():
-                self._call_stop_hook(hook)
+            self.hooks.stop(is_loop_blocked=blocked_for >= BLOCKED_AFTER)
         finally:
             if self._loop:
                 self._loop.close()
 
-    def _call_hook(self, hook: Callable[[], object]) -> None:
-        if inspect.isawaitable(result := self._context.run(hook)):
-            self._loop = self._loop or OwnEventLoop(self._fail)
-            self._loop.wait_for(result, self._context)
-
-    def _call_stop_hook(self, hook: Callable[[], object]) -> None:
-        is_loop_held = self._loop and self._async_jobs and self._loop.heartbeat.blocked_for() >= BLOCKED_AFTER
-        if is_loop_held and inspect.iscoroutinefunction(hook):
-            log.error("the on_stop hook %s cannot run, because a job blocks the event loop", name_of(hook))
-            return
-
-        try:
-            self._call_hook(hook)
-        except Exception as error:
-            log.exception("the on_stop hook %s failed: %s", name_of(hook), summarize(error))
+    def _event_loop(self) -> EventLoop:
+        self._loop = self._loop or OwnEventLoop(self._fail)
+        return self._loop
 
     def _run(self, jobs: list[tuple[int, dict[str, Any]]], start_by: float) -> None:
         blocking = []

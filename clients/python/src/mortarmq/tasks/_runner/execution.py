@@ -13,8 +13,8 @@ from ..._consumer.handler import check_not_postponed, find_mistake
 from ..._fork import ExitInChild
 from ...message import Delivery, Publish, decode_delivery, handled
 from .._follow_ups import FollowUps
-from .logs import JobLog
-from .protocol import Report, TaskInfo
+from .._worker.logs import JobLog
+from .._worker.protocol import Report, TaskInfo
 
 _INTERRUPT_DELAY = 0.5
 """A function that checks `lease_lost` has this time to stop in its own way, before its thread gets an exception."""

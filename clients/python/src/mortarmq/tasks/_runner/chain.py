@@ -6,9 +6,9 @@ from contextvars import copy_context
 from typing import Any
 
 from ..._fork import ExitInChild
+from .._worker.logs import identify
 from ..middleware import Middleware, RunningJob
 from .execution import Execution
-from .logs import identify
 
 Invoke = Callable[[Execution, Mapping[str, object]], Any]
 """Calls the function with the arguments of the job, and with the provided values by parameter."""

@@ -11,11 +11,11 @@ from ...errors import Reject
 from ...message import Publish
 from .._definition import GROUP, Definition
 from .._registry import Registry
+from .._worker.protocol import DEAD_LETTERS, TaskInfo
 from ..listing import DeadJob
 from ..middleware import Middleware, RunningJob, provided_parameters
 from .chain import Chain
 from .execution import Execution, current_job
-from .protocol import DEAD_LETTERS, TaskInfo
 
 
 class TaskRoutine:

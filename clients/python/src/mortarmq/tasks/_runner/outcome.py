@@ -15,9 +15,9 @@ from ...client import Client
 from ...errors import HandlerTimeoutError, Postpone, Reject, Retry
 from ...message import Publish, handled
 from .._failure import describe, summarize
+from .._worker.protocol import ACK, RELEASE, STOPPED, Settlement
 from .commit import Committer
 from .execution import Execution, current_execution
-from .protocol import ACK, RELEASE, STOPPED, Settlement
 
 _RESULT_BYTES_MAX = 4096
 """The broker's limit."""

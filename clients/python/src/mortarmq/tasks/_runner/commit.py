@@ -11,8 +11,8 @@ from ...client import Client
 from ...errors import NotFoundError, OutcomeUnknownError, StaleLeaseError
 from ...message import Publish, encode_batch
 from .._follow_ups import FollowUps
+from .._worker.protocol import ACK, COMMITTED, RELEASE, Settlement
 from .execution import Execution
-from .protocol import ACK, COMMITTED, RELEASE, Settlement
 
 
 class Committer:
