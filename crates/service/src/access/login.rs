@@ -33,7 +33,7 @@ impl Queue {
     /// Authenticates a request.
     ///
     /// # Errors
-    /// `NOT_AUTHENTICATED`, after a delay and without a hint at the reason; `RATE_LIMITED` after too many wrong passwords; or the
+    /// `NOT_AUTHENTICATED`, after a delay and without a hint at which part is wrong; `RATE_LIMITED` after too many wrong passwords; or the
     /// error of a node that cannot confirm that its catalog's users are current.
     pub async fn login(&self, credentials: Credentials<'_>, address: IpAddr) -> Result<Caller, Failure> {
         let rights = match credentials {
@@ -47,7 +47,8 @@ impl Queue {
         };
         let Some(rights) = rights else {
             tokio::time::sleep(WRONG_TOKEN_DELAY).await;
-            return Err(not_authenticated());
+            let is_missing = matches!(credentials, Credentials::Missing);
+            return Err(if is_missing { no_credentials() } else { wrong_credentials() });
         };
         Ok(Caller { rights, address })
     }
@@ -58,7 +59,7 @@ impl Queue {
     /// # Errors
     /// `NOT_AUTHENTICATED`, or the error of a node that cannot confirm that its catalog's users are current.
     pub async fn refresh(&self, caller: &Caller) -> Result<Caller, Failure> {
-        let rights = self.current_rights(&caller.rights).await?.ok_or_else(not_authenticated)?;
+        let rights = self.current_rights(&caller.rights).await?.ok_or_else(wrong_credentials)?;
         Ok(Caller { rights, address: caller.address })
     }
 
@@ -146,8 +147,16 @@ impl Caller {
     }
 }
 
-fn not_authenticated() -> Failure {
+fn no_credentials() -> Failure {
     Failure::new(ErrorCode::NotAuthenticated, "authentication required")
+}
+
+/// The text does not say which part is wrong, so that it reveals no name.
+fn wrong_credentials() -> Failure {
+    Failure::new(
+        ErrorCode::NotAuthenticated,
+        "authentication failed: the token, or the name and password, are not valid",
+    )
 }
 
 pub(crate) fn forbidden(text: &str) -> Failure {

@@ -14,8 +14,13 @@ fn only_health_checks_work_without_credentials() {
     let anonymous = node.apis[0].without("authorization").without("x-narad-client");
     assert_eq!(anonymous.get("/healthz").expect(200).json()["status"], "ok");
     assert_eq!(anonymous.get("/readyz").expect(200).json()["status"], "ready");
-    let callers = [anonymous.login("nobody", "x"), anonymous.login("admin", "x"), anonymous.clone()];
-    let responses = callers.map(|api| api.get("/v1/topics").expect_refused(401, "authentication required"));
+    let callers = [
+        (anonymous.login("nobody", "x"), "authentication failed"),
+        (anonymous.login("admin", "x"), "authentication failed"),
+        (anonymous.with("authorization", "Bearer wrong"), "authentication failed"),
+        (anonymous.clone(), "authentication required"),
+    ];
+    let responses = callers.map(|(api, text)| api.get("/v1/topics").expect_refused(401, text));
     for response in &responses {
         assert!(response.header("www-authenticate").is_some_and(|value| value.starts_with("Basic realm=")));
     }
