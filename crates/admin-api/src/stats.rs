@@ -140,6 +140,9 @@ pub struct GroupStats {
     /// Whether the group is paused; omitted if it is not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
+    /// The time that is left of a pause with a duration.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resumes_in_ms: Option<u64>,
     /// Whether the group is at its topic's length limit, which therefore refuses publishes; omitted if it is not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub full: bool,

@@ -95,6 +95,27 @@ table! {
         audit: logged(if *is_paused { "pause group" } else { "resume group" }, json!({"group": group})),
     }
 
+    /// Pauses a group for some time, unless it is already paused for longer.
+    PauseFor { topic: String, group: String, duration_ms: u64 } -> GroupView {
+        apply_version: 5,
+        target: Target::Topic(topic),
+        audit: logged("pause group", json!({"group": group, "duration_ms": duration_ms})),
+    }
+
+    /// Tells the leader of a shard that a task worker is alive, or stopping. It changes no replicated state.
+    Heartbeat(shard: ShardId, heartbeat: WorkerHeartbeat) -> HeartbeatReply {
+        apply_version: 5,
+        target: Target::Shard(*shard),
+        audit: None,
+    }
+
+    /// Brings a topic in line with the declarations of its live workers.
+    Declare(request: Box<DeclareTask>) -> Declared {
+        apply_version: 5,
+        target: Target::Topic(&request.topic),
+        audit: request.audit(),
+    }
+
     /// Deletes a topic, with its groups and dead letters.
     DeleteTopic { name: String } -> () {
         apply_version: 1,

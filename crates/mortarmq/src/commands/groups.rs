@@ -29,8 +29,10 @@ pub(crate) enum Command {
     /// Stop a consumer group's deliveries until it is resumed
     ///
     /// Publishes continue, and consumers can still settle and renew what they hold. Columns: group, topic, paused, in_flight, lag (its backlog).
-    #[command(after_help = "Examples:\n  mortarmq groups pause orders/billing")]
-    Pause(pause::Args),
+    #[command(
+        after_help = "Examples:\n  mortarmq groups pause orders/billing\n  mortarmq groups pause mail/default --for 10m"
+    )]
+    Pause(pause::PauseArgs),
     /// Let a paused consumer group deliver again
     ///
     /// Columns: group, topic, paused, in_flight, lag (its backlog).
@@ -48,8 +50,8 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
         Command::Keys(args) => keys::run(args),
         Command::Seek(args) => seek::run(args),
         Command::Set(args) => set::run(args),
-        Command::Pause(args) => pause::run(args, "pause"),
-        Command::Resume(args) => pause::run(args, "resume"),
+        Command::Pause(args) => pause::pause(args),
+        Command::Resume(args) => pause::resume(args),
         Command::Delete(args) => delete::run(args),
     }
 }

@@ -91,6 +91,7 @@ fn stats() -> StatsView {
         scheduled: 0,
         retrying: 0,
         paused: false,
+        resumes_in_ms: None,
         full: false,
         waiting_by: BTreeMap::from([("no_credit".to_owned(), 1)]),
         retries_by: BTreeMap::new(),

@@ -2,7 +2,7 @@
 
 use mortarmq_calls::refusal::{failure, unknown, unknown_topic};
 use mortarmq_calls::{Failure, QueryResponse, Settings};
-use mortarmq_shard::command::{ChangeGroup, SetPaused};
+use mortarmq_shard::command::{ChangeGroup, PauseFor, SetPaused};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{ChangeQueue, Command, CreateGroup, Outcome, Refusal, SettingsPatch, StartPolicy, State, Topic};
@@ -111,16 +111,34 @@ pub(crate) fn pause_change(
     group: &str,
     is_paused: bool,
 ) -> Result<(Command, Change), Failure> {
-    let (topic, found) = state.topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
-    let creates_queue = is_paused && implies_queue(found, group);
-    if !creates_queue && !found.groups.contains_key(group) {
-        return Err(unknown_group(name, group));
+    let topic = topic_with_group(state, name, group, is_paused)?;
+    Ok((Command::SetPaused(SetPaused { topic, group: group.to_owned(), is_paused }), Change::Pause))
+}
+
+pub(crate) fn timed_pause(
+    state: &State,
+    name: &str,
+    group: String,
+    duration_ms: u64,
+) -> Result<(Command, Change), Failure> {
+    if duration_ms > PAUSE_MAX_MS {
+        let text = format!("a pause lasts at most 31 days, not {duration_ms} ms: give a duration, not a time");
+        return Err(Failure::new(ErrorCode::MalformedPayload, text));
     }
 
-    Ok((Command::SetPaused(SetPaused { topic, group: group.to_owned(), is_paused }), Change::Pause))
+    let topic = topic_with_group(state, name, &group, true)?;
+    Ok((Command::PauseFor(PauseFor { topic, group, duration_ms }), Change::Pause))
+}
+
+fn topic_with_group(state: &State, name: &str, group: &str, may_create: bool) -> Result<TopicIncarnation, Failure> {
+    let (topic, found) = state.topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
+    let creates_queue = may_create && implies_queue(found, group);
+    if creates_queue || found.groups.contains_key(group) { Ok(topic) } else { Err(unknown_group(name, group)) }
 }
 
 /// Whether a change creates its group. Beside other groups, a new queue would look like a success while their workers are unaffected.
 fn implies_queue(topic: &Topic, group: &str) -> bool {
     group == QUEUE_GROUP && topic.groups.is_empty()
 }
+
+const PAUSE_MAX_MS: u64 = 31 * 86_400_000;

@@ -69,7 +69,7 @@ struct Dispatch {
     in_flight: BTreeMap<GroupId, InFlight>,
     /// Groups whose last commands left the state at `state_entries_max`. They are checked again once it has capacity.
     awaiting_capacity: BTreeSet<GroupId>,
-    /// When each group that has reached its `rate_limit` may deliver again.
+    /// When each group that has reached its `rate_limit`, or is paused for some time, may deliver again.
     rate_timers: Timers<GroupId>,
     /// The group that the next batch serves first, because the last one had no capacity for it.
     first_group: GroupId,

@@ -12,7 +12,7 @@ use crate::admin::catalog::catalog_change;
 use crate::admin::changes::{
     defaults_change, describe_topic, placement_change, propose_change, topic_change, topic_deletion,
 };
-use crate::admin::groups::{group_change, pause_change};
+use crate::admin::groups::{group_change, pause_change, timed_pause};
 use crate::admin::jobs::job_change;
 use crate::admin::operations::{group_deletion, propose_for_groups, purge, seek};
 use crate::admin::queries::Requester;
@@ -97,6 +97,9 @@ impl Node {
             }
             Op::SetPaused { topic, group, is_paused } => {
                 propose_change(engine, id, pause_change(state, &topic, &group, is_paused)?)?;
+            }
+            Op::PauseFor { topic, group, duration_ms } => {
+                propose_change(engine, id, timed_pause(state, &topic, group, duration_ms)?)?;
             }
             Op::DeadLetters(selection) => self.redrives.begin_run(&mut engine.base, id, &selection),
             Op::RetryJob { job, dead_letter } => {

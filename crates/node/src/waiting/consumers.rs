@@ -129,9 +129,10 @@ impl<'a> Demand<'a> {
 }
 
 fn reached_limit(diagnosis: &Diagnosis<'_>, group: &Group) -> Option<(WaitReason, Option<u64>)> {
-    if group.is_paused {
+    let now = diagnosis.engine.base.topic_now(group.topic);
+    if group.is_paused_at(now) {
         Some((WaitReason::Paused, None))
-    } else if group.rate_limited_until(diagnosis.engine.base.topic_now(group.topic)).is_some() {
+    } else if group.rate_limited_until(now).is_some() {
         Some((WaitReason::RateLimit, Some(group.settings.get(Setting::RateLimit))))
     } else if group.lease_allowance(0) == 0 {
         Some((WaitReason::MaxLeases, Some(group.settings.get(Setting::MaxLeases))))

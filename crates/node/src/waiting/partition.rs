@@ -99,7 +99,8 @@ impl<'a> PartitionDiagnosis<'a> {
             return Some(wait);
         }
 
-        if self.state.groups[&self.id].is_paused {
+        let group = &self.state.groups[&self.id];
+        if group.is_paused_at(self.state.now(&self.state.topics[&group.topic])) {
             return Some(self.wait(WaitReason::Paused, None));
         }
 

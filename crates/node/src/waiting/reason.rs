@@ -11,7 +11,7 @@ pub enum WaitReason {
     Unavailable,
     /// The segment writer is too far behind (failure rule 8).
     Disk,
-    /// An operator has paused the group.
+    /// An operator or a job has paused the group.
     Paused,
     /// Neither the index nor the record gives the next message's key, so nothing may overtake it (P8, P11).
     UnreadableIndex,

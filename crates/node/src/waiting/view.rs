@@ -93,6 +93,11 @@ impl Awaited {
         let now = state.now(topic);
         let timed = |status, due| Self { status, due: Some(topic.clock.cluster_time(due)), member: wait.member };
 
+        if wait.reason == WaitReason::Paused
+            && let Some(end) = group.resumes_at(now)
+        {
+            return timed(" for another ", end);
+        }
         if wait.reason == WaitReason::RateLimit
             && let Some(until) = group.rate_limited_until(now)
         {

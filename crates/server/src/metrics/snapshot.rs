@@ -230,9 +230,10 @@ fn retries_series(topics: &[TopicStats]) -> Series {
 }
 
 fn paused_series(topics: &[TopicStats]) -> Series {
-    let mut paused = Series::gauge("mortarmq_group_paused", "1 if the group is paused, otherwise 0");
+    let mut paused = Series::gauge("mortarmq_group_paused", "1 if the group is paused without a duration, otherwise 0");
     for (topic, group) in groups(topics) {
-        paused.add(&[("topic", &topic.topic), ("group", &group.group)], u64::from(group.paused));
+        let needs_resume = group.paused && group.resumes_in_ms.is_none();
+        paused.add(&[("topic", &topic.topic), ("group", &group.group)], u64::from(needs_resume));
     }
     paused
 }

@@ -31,6 +31,7 @@ fn group(name: &str, counters: [u64; 4], dropped_by: &[(&'static str, u64)]) -> 
         scheduled: 3,
         retrying: 0,
         paused: false,
+        resumes_in_ms: None,
         full: false,
         waiting_by: BTreeMap::from([("no_credit".to_owned(), 1)]),
         retries_by: BTreeMap::from([("nacked".to_owned(), 4)]),

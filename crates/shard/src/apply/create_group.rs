@@ -122,6 +122,7 @@ pub(super) fn insert(
         history_ends: BTreeMap::new(),
         is_spared: false,
         is_paused: false,
+        paused_until: None,
         rate: RateWindow::default(),
         cursor: 0,
         reserved: None,

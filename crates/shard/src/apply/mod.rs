@@ -250,6 +250,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::ChangeTopic(change) => change_topic::apply(state, &change, effects),
         Command::ChangeGroup(change) => change_group::apply(state, &change, effects),
         Command::SetPaused(command) => set_paused::apply(state, command, effects).unwrap_or_else(Outcome::Refused),
+        Command::PauseFor(command) => set_paused::pause_for(state, command, effects).unwrap_or_else(Outcome::Refused),
         Command::ChangeDefaults(patch) => change_defaults::apply(state, &patch, effects),
         Command::RaiseApplyVersion { version } => raise_apply_version::apply(state, version, effects),
         Command::SetNodes(table) => set_nodes::apply(state, table),

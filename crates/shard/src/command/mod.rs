@@ -21,6 +21,7 @@ mod links;
 pub mod members;
 mod move_tasks;
 mod owner;
+mod pause;
 mod placement;
 pub mod publish;
 mod recurring;
@@ -56,6 +57,7 @@ pub use job::{ChangeJob, JobAction};
 pub use links::{Feed, NewLink};
 pub use move_tasks::{EndMoveTask, MoveTaskMessage, MoveTaskPage, StartMoveTask};
 pub use owner::{OwnerAction, OwnerCommand};
+pub use pause::{PauseFor, SetPaused};
 pub use placement::{PlacementCommand, Rejoin};
 pub use publish::{PublishRun, PublishRunBuilder, RecordSizes};
 pub use recurring::{Editor, Occurrence, Overdue, RecurringAction, RecurringCommand};
@@ -200,6 +202,8 @@ commands! {
     66 => SetRoom { topic: TopicIncarnation, room: Room }, since 4;
     /// Moves the position of a fair group ahead.
     67 => LookAhead(LookAhead), since 4;
+    /// Pauses a group for some time.
+    69 => PauseFor(PauseFor), since 5;
 }
 
 impl Command {
@@ -222,6 +226,7 @@ impl Command {
             Self::JoinGroup(_)
             | Self::CreateGroup(_)
             | Self::SetPaused(_)
+            | Self::PauseFor(_)
             | Self::Attach { .. }
             | Self::ChangeJob(_)
             | Self::StartMoveTask(_) => all + 5,
@@ -331,17 +336,6 @@ pub struct ChangeGroup {
 }
 
 fields!(ChangeGroup { group, settings });
-
-/// Pauses or resumes a group. Pausing a topic's queue creates it if needed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SetPaused {
-    pub topic: TopicIncarnation,
-    pub group: String,
-    /// Whether the group is paused afterward.
-    pub is_paused: bool,
-}
-
-fields!(SetPaused { topic, group, is_paused });
 
 /// Stores one message.
 #[derive(Clone, Debug, PartialEq, Eq)]

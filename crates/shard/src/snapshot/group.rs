@@ -149,6 +149,7 @@ pub(super) fn take(
         history_ends: BTreeMap::new(),
         is_spared: false,
         is_paused: false,
+        paused_until: None,
         rate: RateWindow::default(),
         cursor,
         reserved,

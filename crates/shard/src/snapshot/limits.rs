@@ -5,7 +5,8 @@
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
 //! | group | 8 | the group | |
-//! | is_paused | 1 | 1 if it is paused | a restart that resumes it |
+//! | is_paused | 1 | bit 0 if it is paused; from version 5 on, bit 1 if `paused_until` follows | a restart that resumes it |
+//! | paused_until | 8 | the end of a pause with a duration | the same |
 //! | buckets | 8 + n × 24 | cluster time, lease time and deliveries, oldest first | a second burst after a restart |
 
 use bytes::{BufMut, BytesMut};
@@ -27,7 +28,11 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
         out.put_u64(groups.len() as u64);
         for (id, saved) in groups {
             out.put_u64(id.get());
-            out.put_u8(saved.group.is_paused.into());
+            let Group { is_paused, paused_until, .. } = saved.group;
+            out.put_u8(u8::from(is_paused) | u8::from(paused_until.is_some()) << 1);
+            if let Some(end) = paused_until {
+                out.put_u64(end.get());
+            }
             out.put_u64(saved.group.rate.buckets.len() as u64);
             for bucket in &saved.group.rate.buckets {
                 out.put_u64(bucket.time.get());
@@ -41,6 +46,7 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
 pub(super) fn take(reader: &mut Reader, state: &mut State) -> Result<(), SnapshotError> {
     let Some(mut body) = reader.optional_section(Section::Limits)? else { return Ok(()) };
 
+    let flags_max = if reader.version < 5 { 1 } else { 3 };
     let mut id = GroupId::ZERO;
     for _ in 0..body.count("groups", 17)? {
         id = body.group_id("group", id, state.last_group_id)?;
@@ -50,10 +56,12 @@ pub(super) fn take(reader: &mut Reader, state: &mut State) -> Result<(), Snapsho
 
         let now = state.group_now(id);
         let group = state.group_mut(id).expect("checked above");
-        group.is_paused = match body.u8()? {
-            flag @ (0 | 1) => flag == 1,
-            found => return Err(body.wrong("is_paused", found.into())),
-        };
+        let flags = body.u8()?;
+        if flags > flags_max {
+            return Err(body.wrong("is_paused", flags.into()));
+        }
+        group.is_paused = flags & 1 != 0;
+        group.paused_until = if flags & 2 == 0 { None } else { Some(TopicTime::new(body.u64()?)) };
         group.rate = take_window(&mut body, now)?;
         if !is_listed(group) {
             return Err(body.wrong("group", id.get()));
@@ -77,5 +85,5 @@ fn take_window(body: &mut Body, now: Now) -> Result<RateWindow, SnapshotError> {
 }
 
 fn is_listed(group: &Group) -> bool {
-    group.is_paused || !group.rate.buckets.is_empty()
+    group.is_paused || group.paused_until.is_some() || !group.rate.buckets.is_empty()
 }

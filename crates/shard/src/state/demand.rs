@@ -42,7 +42,7 @@ impl State {
 
         // The allowance that is left of the rate would stop and start the workers in each window.
         let by_rate = Some(group.settings.get(Setting::RateLimit)).filter(|limit| *limit != 0).unwrap_or(u64::MAX);
-        let allowed = if group.is_paused { 0 } else { by_rate.min(group.lease_allowance(0)) };
+        let allowed = if group.is_paused_at(now) { 0 } else { by_rate.min(group.lease_allowance(0)) };
         Demand { runnable: demand.runnable.min(allowed), ..demand }
     }
 }

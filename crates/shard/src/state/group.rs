@@ -34,6 +34,8 @@ pub struct Group {
     pub(crate) is_spared: bool,
     /// Whether an operator has paused it. It then grants no lease, and does not expire.
     pub is_paused: bool,
+    /// The end of a pause with a duration. It stays set until the group next tries to lease after that time.
+    pub(crate) paused_until: Option<TopicTime>,
     /// The deliveries that count toward its `rate_limit`.
     pub(crate) rate: RateWindow,
     /// The partition that the next `Deliver` visits first, for round-robin fairness.
@@ -90,7 +92,8 @@ impl Group {
         }
 
         let wait_ms = if self.is_spared { after_ms.max(SPARED_MIN_MS) } else { after_ms };
-        topic.clock.timer(self.idle_since.map(|since| since.after_ms(wait_ms)))
+        let pause_end = self.paused_until.unwrap_or_default();
+        topic.clock.timer(self.idle_since.map(|since| since.max(pause_end).after_ms(wait_ms)))
     }
 
     /// A copy of the group without its partitions, which a snapshot stores separately.

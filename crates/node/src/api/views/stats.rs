@@ -74,6 +74,7 @@ pub(crate) fn group_stats(state: &State, group: &Group, now: ClusterTime) -> Gro
             depth: partition.counters(found.last_seq).depth,
         })
         .collect();
+    let clock = state.now_at(topic, now);
     GroupStats {
         group: group.name.clone(),
         produced: counters.produced,
@@ -88,7 +89,8 @@ pub(crate) fn group_stats(state: &State, group: &Group, now: ClusterTime) -> Gro
             .filter(|reason| dropped(**reason) > 0)
             .map(|reason| (reason.word().to_owned(), dropped(*reason)))
             .collect(),
-        paused: group.is_paused,
+        paused: group.is_paused_at(clock),
+        resumes_in_ms: group.resumes_at(clock).map(|end| end.since_ms(clock.cluster)),
         full: !topic.evicts_overflow() && state.check_free_room(group, 1).is_err(),
         in_flight: group.partitions.made().map(|(_, partition)| partition.in_flight()).sum(),
         scheduled: group

@@ -130,12 +130,13 @@ impl Consumers {
         }
     }
 
-    /// Has a group woken when its rate allows the next delivery, if it allows none at `time`.
+    /// Has a group woken when its rate and a pause with a duration allow the next delivery, if they allow none at `time`.
     pub(in crate::consume) fn set_rate_timer(&mut self, base: &Base, id: GroupId, time: ClusterTime) {
         let state = base.state();
         let until = state.groups.get(&id).and_then(|group| {
             let topic = &state.topics[&group.topic];
-            topic.clock.timer(group.rate_limited_until(state.now_at(topic, time)))
+            let now = state.now_at(topic, time);
+            topic.clock.timer(group.rate_limited_until(now).max(group.resumes_at(now)))
         });
         self.dispatch_mut().rate_timers.set(id, until);
     }

@@ -39,13 +39,26 @@ impl Group {
     /// Whether the group is paused, or has a `rate_limit` or `max_leases`.
     #[must_use]
     pub fn is_limited(&self) -> bool {
-        self.is_paused || self.rate_limit().is_some() || self.settings.get(Setting::MaxLeases) != 0
+        let has_pause = self.is_paused || self.paused_until.is_some();
+        has_pause || self.rate_limit().is_some() || self.settings.get(Setting::MaxLeases) != 0
+    }
+
+    /// Whether the group is paused at `now`, with or without a duration.
+    #[must_use]
+    pub fn is_paused_at(&self, now: Now) -> bool {
+        self.is_paused || self.resumes_at(now).is_some()
+    }
+
+    /// When the group's pause ends by itself; `None` if it is not paused at `now`, or is paused until it is resumed.
+    #[must_use]
+    pub fn resumes_at(&self, now: Now) -> Option<TopicTime> {
+        self.paused_until.filter(|end| now.cluster < *end && !self.is_paused)
     }
 
     /// The number of messages that the group may lease at `now`, once `freed` of its leases have ended.
     #[must_use]
     pub fn allowance(&self, now: Now, freed: u64) -> u64 {
-        let mut is_paused = self.is_paused;
+        let mut is_paused = self.is_paused_at(now);
         mutant!(PauseIgnored, is_paused = false);
         if is_paused {
             return 0;
@@ -75,8 +88,12 @@ impl Group {
         self.rate.full_until(self.rate_limit()?, now)
     }
 
-    /// Counts new leases toward the rate.
+    /// Counts new leases toward the rate, and forgets a pause that is over.
     pub(crate) fn count_deliveries(&mut self, now: Now, deliveries: u64) {
+        if let Some(end) = self.paused_until.take_if(|end| *end <= now.cluster) {
+            // This keeps the group's expiry where it is.
+            self.idle_since = self.idle_since.map(|since| since.max(end));
+        }
         if deliveries > 0
             && let Some(rate) = self.rate_limit()
         {

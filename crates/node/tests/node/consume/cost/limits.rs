@@ -33,6 +33,11 @@ impl Group {
         self.rig.admin(set_paused(is_paused)).expect("no crash").result.expect("the group exists");
     }
 
+    fn pause_for(&mut self, duration_ms: u64) {
+        let pause = AdminOperation::PauseFor { topic: "orders".to_owned(), group: "billing".to_owned(), duration_ms };
+        self.rig.admin(pause).expect("no crash").result.expect("the group exists");
+    }
+
     fn restarted(self, options: RigOptions) -> Self {
         let disk = self.rig.disk.clone();
         drop(self.rig);
@@ -83,6 +88,43 @@ fn resume_wakes_every_consumer() {
         group.set_paused(false);
         assert_eq!(group.numbers().len(), 4, "{waiting:?}");
     }
+}
+
+#[test]
+fn pause_with_a_duration_ends_on_time() {
+    for waiting in ALL {
+        let mut group = Group::new(4, RigOptions::DEFAULT);
+        group.add(waiting, 4);
+        [700, 100].into_iter().for_each(|duration_ms| group.pause_for(duration_ms));
+        group.fill();
+
+        let wait = waits_of(&mut group.rig).remove(0);
+        assert_eq!((&*wait.reason, wait.due_in_ms), ("paused", Some(700)), "{waiting:?}");
+        group.assert_idle_for(699);
+        group.rig.advance(1).expect("no crash");
+        assert_eq!(group.numbers().len(), 4, "{waiting:?}");
+        assert!(!group.stored().is_limited(), "the group is back on the fast path");
+    }
+}
+
+#[test]
+fn pause_with_a_duration_outlasts_a_restart_and_never_ends_one_without() {
+    let mut group = Group::new(4, RigOptions::DEFAULT);
+    group.add(Waiting::Receive, 1);
+    group.pause_for(900);
+    group.fill();
+    group.rig.node.handle_checkpoint_request(group.rig.now);
+    group.rig.pump().expect("no crash");
+
+    let mut group = group.restarted(RigOptions::DEFAULT);
+    group.add(Waiting::Receive, 1);
+    group.assert_idle_for(800);
+
+    group.set_paused(true);
+    group.pause_for(1);
+    group.assert_idle_for(500);
+    group.set_paused(false);
+    assert_eq!(group.numbers().len(), 1);
 }
 
 #[test]
@@ -184,6 +226,18 @@ fn rate_outlasts_reboot_and_clock_jump() {
     group.assert_idle_for(900);
     group.rig.advance(100).expect("no crash");
     assert_eq!(group.numbers().len(), 1);
+}
+
+#[test]
+fn group_does_not_expire_during_a_pause_with_a_duration() {
+    let mut group = Group::limited(json!({"expire_idle_ms": 8000}));
+    group.add(Waiting::Receive, 1);
+    group.pause_for(200_000);
+
+    for (ms, groups) in [(207_000, 1), (3000, 0)] {
+        group.rig.advance(ms).expect("no crash");
+        assert_eq!(group.rig.node.shard().state().topics[&group.topic].groups.len(), groups);
+    }
 }
 
 #[test]
