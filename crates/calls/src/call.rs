@@ -30,6 +30,9 @@ pub enum Call {
         acks: Vec<Receipt>,
         /// One batch publish.
         run: PublishRun,
+        /// The [encoded](mortarmq_shard::ledger::JobResult) result of the acked job. It needs apply version 5.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        result: Option<String>,
     },
     /// Runs a query.
     Query(Query),
@@ -189,6 +192,7 @@ impl Call {
             Self::Admin(operation) => operation.apply_version(),
             Self::Publish(run) if run.is_routes() => 3,
             Self::Receive(receive) if !receive.among.is_empty() => 5,
+            Self::Transaction { result: Some(_), .. } => 5,
             Self::Settle { items, .. } => items.iter().map(|(_, kind)| version_of(kind)).max().unwrap_or(1),
             Self::Publish(_) | Self::Receive(_) | Self::Transaction { .. } | Self::Sync | Self::SyncTopic(_) => 1,
         }

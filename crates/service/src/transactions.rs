@@ -20,6 +20,8 @@ pub struct Acks<'a> {
     pub group: &'a str,
     /// At least one lease.
     pub receipts: &'a [Receipt],
+    /// The [encoded](mortarmq_shard::ledger::JobResult) result of the job, if there is exactly one.
+    pub result: Option<&'a str>,
 }
 
 /// The result of a transaction.
@@ -62,8 +64,8 @@ impl Queue {
 
             let run = self.validated_run(target, &listing, publish, bodies).await?;
             let group = GroupName { topic: source.id, name: acks.group.to_owned() };
-            let reply =
-                self.call(Call::Transaction { group, acks: acks.receipts.to_vec(), run }, Outcome::Unknown).await;
+            let (acks, result) = (acks.receipts.to_vec(), acks.result.map(str::to_owned));
+            let reply = self.call(Call::Transaction { group, acks, run, result }, Outcome::Unknown).await;
             match reply.result? {
                 CallResponse::Published(messages) => Ok(Transacted::Stored(Stored {
                     position: reply.position,

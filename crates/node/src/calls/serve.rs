@@ -335,8 +335,9 @@ fn translate(engine: &mut Engine, slot: u64, call: Call) -> Option<Work> {
             let (group_id, items) = settle_items(state, &group, items);
             Some(Work::Request(to, Request::SettleGroup { group: group_id, items }))
         }
-        Call::Transaction { group, acks, run } => {
-            let (group_id, acks) = settle_items(state, &group, acks.into_iter().map(|ack| (ack, SettleKind::Ack)));
+        Call::Transaction { group, acks, run, result } => {
+            let kind = result.map_or(SettleKind::Ack, |result| SettleKind::AckWith { result });
+            let (group_id, acks) = settle_items(state, &group, acks.into_iter().map(|ack| (ack, kind.clone())));
             Some(Work::Request(to, Request::Transaction { source: Source::Group(group_id), acks, run }))
         }
         Call::Receive(receive) => Some(Work::Receive(slot, receive)),

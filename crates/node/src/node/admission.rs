@@ -2,7 +2,7 @@
 
 use mortarmq_calls::{Failure, Request};
 use mortarmq_shard::command::{CreateTopic, ITEMS_MAX, OwnerAction, OwnerCommand};
-use mortarmq_shard::{Command, SettleItem, SettleKind};
+use mortarmq_shard::{Command, SettleItem};
 use mortarmq_types::Mutant;
 use mortarmq_wire::ErrorCode;
 
@@ -145,7 +145,7 @@ impl Node {
 /// Rejects settles whose command could not be decoded from the log (P11).
 fn check_settles(request: &Request) -> Result<(), Failure> {
     match request {
-        Request::Transaction { acks, .. } if acks.is_empty() || acks.iter().any(|ack| ack.kind != SettleKind::Ack) => {
+        Request::Transaction { acks, .. } if acks.is_empty() || !acks.iter().all(|ack| ack.kind.is_ack()) => {
             malformed("a transaction has at least one ack, and no other settle")
         }
         Request::Settle { items, .. }

@@ -8,12 +8,12 @@ use bytes::{BufMut, BytesMut};
 use super::batch::KIND_PUBLISH_BATCH;
 use super::codec::{CommandError, Fields};
 use super::field::Field;
-use super::{ITEMS_MAX, PublishBatch, Route, Settle, SettleKind};
+use super::{ITEMS_MAX, PublishBatch, Route, Settle};
 
 /// Acks deliveries of one group and stores messages in one topic, or does neither.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
-    /// The deliveries. Every item is a [`SettleKind::Ack`].
+    /// The deliveries. Every item is an ack, which from apply version 5 on can have a result.
     pub acks: Settle,
     /// The messages.
     pub batch: PublishBatch,
@@ -68,7 +68,7 @@ impl Field for Transaction {
 
     fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
         let acks: Settle = fields.read("acks")?;
-        if let Some(place) = acks.items.iter().position(|item| item.kind != SettleKind::Ack) {
+        if let Some(place) = acks.items.iter().position(|item| !item.kind.is_ack()) {
             return Err(CommandError::Field { field: "ack", found: place as u64 });
         }
         let mut publish = Fields::new(fields.long_bytes()?);
@@ -83,7 +83,7 @@ impl Field for Transaction {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, NewRoute, RecordSizes, SettleItem, codec};
+    use crate::command::{Command, NewRoute, RecordSizes, SettleItem, SettleKind, codec};
     use crate::record::NewRecord;
 
     /// A commit of `count` releases and one route.

@@ -19,6 +19,8 @@ impl Command {
     fn version_of_fields(&self) -> u32 {
         if let Self::ChangeJob(change) = self {
             change.action.apply_version()
+        } else if self.has_fields_of_version_5() {
+            5
         } else if self.has_fields_of_version_4() {
             4
         } else if self.has_fields_of_version_3() {
@@ -39,6 +41,10 @@ impl Command {
             Self::JoinGroup(join) => join.settings.is_exclusive(),
             _ => false,
         }
+    }
+
+    fn has_fields_of_version_5(&self) -> bool {
+        matches!(self, Self::Transaction(both) if both.acks.items.iter().any(|item| item.kind != SettleKind::Ack))
     }
 
     fn has_fields_of_version_4(&self) -> bool {

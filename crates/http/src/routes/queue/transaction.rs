@@ -3,10 +3,13 @@
 use bytes::Bytes;
 use mortarmq_calls::{ErrorCode, Receipt};
 use mortarmq_service::{Acks, Transacted};
+use mortarmq_shard::SettleKind;
 use serde::Deserialize;
+use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 use super::accepted::Accepted;
+use super::ack_body::{ack_with, ack_without_result};
 use super::batch::{self, BatchMessage, Texts};
 use super::options::{ProduceOptions, refuse_if_draining};
 use super::{group_of, handle};
@@ -27,6 +30,12 @@ struct Transaction<'a> {
     #[serde(borrow)]
     #[schema(value_type = Vec<BatchMessage>, required = true, min_items = 1, max_items = 1000)]
     messages: Texts<'a>,
+    /// With one handle, the result of its job: any JSON value of up to 4096 bytes.
+    #[serde(borrow)]
+    #[schema(value_type = Option<Value>)]
+    result: Option<&'a RawValue>,
+    /// With one handle, why its job has no result, although it should.
+    result_error: Option<String>,
 }
 
 /// Ack and produce in one commit
@@ -50,9 +59,10 @@ pub(crate) async fn answer(
     Headers(headers): Headers,
 ) -> RouteResult {
     let group = group_of(&parameters)?;
-    let ((receipts, target), messages, _permit) = batch::read(&node, headers, &body, split).await?;
+    let (Terms { receipts, ack, target }, messages, _permit) = batch::read(&node, headers, &body, split).await?;
     refuse_if_draining(&node)?;
-    let acks = Acks { topic: &topic, group: &group, receipts: &receipts };
+    let result = Some(ack.text()).filter(|text| !text.is_empty());
+    let acks = Acks { topic: &topic, group: &group, receipts: &receipts, result };
     match node.queue().transact(&node.caller, acks, &target, &messages).await? {
         Transacted::Stored(stored) => Accepted::new(&node, stored).await.into_body(),
         Transacted::AlreadyAcked { is_committed } => {
@@ -62,11 +72,15 @@ pub(crate) async fn answer(
     }
 }
 
-/// The leases and the target topic.
-type Terms = (Vec<Receipt>, String);
+/// A transaction without its messages.
+struct Terms {
+    receipts: Vec<Receipt>,
+    ack: SettleKind,
+    target: String,
+}
 
 fn split(body: &Bytes) -> Result<(Terms, Texts<'_>), Refusal> {
-    let Transaction { receipt_handles, topic, messages } = body::parse(body)?;
+    let Transaction { receipt_handles, topic, messages, result, result_error } = body::parse(body)?;
     let handles = receipt_handles.map(|handles| handles.0).unwrap_or_default();
     if handles.is_empty() {
         return Err(Refusal::parameter("receipt_handles required: send 1 to 100"));
@@ -74,5 +88,13 @@ fn split(body: &Bytes) -> Result<(Terms, Texts<'_>), Refusal> {
     let parse = |(index, text): (usize, &String)| {
         handle::parse(text).ok_or_else(|| Refusal::parameter(format!("receipt handle {index} is malformed")))
     };
-    Ok(((handles.iter().enumerate().map(parse).collect::<Result<_, _>>()?, topic), messages))
+    let receipts = handles.iter().enumerate().map(parse).collect::<Result<_, _>>()?;
+
+    let ack = match (result, result_error, handles.len()) {
+        (None, None, _) => SettleKind::Ack,
+        (Some(result), None, 1) => ack_with(result)?,
+        (None, Some(error), 1) => ack_without_result(&error),
+        _ => return Err(Refusal::parameter("send a result or a result_error, not both, and only with one handle")),
+    };
+    Ok((Terms { receipts, ack, target: topic }, messages))
 }

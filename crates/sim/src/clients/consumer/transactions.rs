@@ -75,7 +75,12 @@ impl World {
         }
         let (group, items) =
             self.receipts(number, transaction.acks[0].held.topic, singles.collect::<Vec<SingleSettle>>());
-        let call = Call::Transaction { group, acks: items.into_iter().map(|(receipt, _)| receipt).collect(), run };
+        let call = Call::Transaction {
+            group,
+            acks: items.into_iter().map(|(receipt, _)| receipt).collect(),
+            run,
+            result: None,
+        };
         let id = self.call(Caller::Client(Client::Consumer(number)), call);
         self.consumers[number].calls.get_or_insert_default().transactions.insert(id, transaction);
     }

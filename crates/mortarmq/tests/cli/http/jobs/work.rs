@@ -82,6 +82,21 @@ fn each_item_and_topic_fails_by_itself() {
 }
 
 #[test]
+fn transaction_stores_the_result_of_its_job() {
+    let (_node, mail) = queue(json!({"preset": "jobs"}));
+    let job = enqueue(&mail);
+    let handle = receive(&mail.api, &["mail"], 1)[0]["receipt_handle"].clone();
+    let body =
+        |handles| json!({"receipt_handles": handles, "topic": "mail", "messages": [{"payload": 8}], "result": [1]});
+
+    mail.post("/transaction", body(vec![&handle, &handle]).to_string()).expect_refused(400, "only with one handle");
+    mail.post("/transaction", body(vec![&handle]).to_string()).expect(202);
+    assert_fields(&mail.api.get(&job).json(), json!({"state": "acked", "result": [1]}));
+    assert_eq!(mail.post("/transaction", body(vec![&handle]).to_string()).expect(410).json()["committed"], true);
+    assert_eq!(mail.stored(), 2);
+}
+
+#[test]
 fn invalid_request_changes_nothing() {
     let (_node, mail) = queue(json!({"preset": "jobs"}));
     let job = enqueue(&mail);
