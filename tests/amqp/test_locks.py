@@ -19,6 +19,7 @@ pytestmark = pytest.mark.skipif("AMQP_URL" in os.environ, reason="specific to Mo
 SECRET = "salary"
 MESSAGE = {"payload": SECRET}
 T = "/v1/topics/{topic}"
+LEASE = {"topic": "{topic}", "receipt_handle": "0:0:1"}
 JOB_CHANGES = {"cancel": "", "reschedule": "delay_ms=60000", "retry": ""}
 
 # The routes that read or change a queue's messages, or where they go, each with a query and a body. `{topic}` is the
@@ -40,6 +41,15 @@ GUARDED: dict[str, list[tuple[str, Any]]] = {
     **{f"POST /v1/jobs/{verb}": [(query, {"ids": ["{id}"]})] for verb, query in JOB_CHANGES.items()},
     f"POST {T}/jobs/{{partition}}/{{offset}}/cancel": [("", {})],
     f"POST {T}/jobs/{{partition}}/{{offset}}/reschedule": [("", {"delay_ms": 60_000})],
+    "POST /v1/jobs/status": [("", {"ids": ["{id}"]})],
+    "POST /v1/work": [
+        ("", {"receive": {"topics": ["{topic}"], "max": 1}}),
+        ("", {"settle": [{**LEASE, "action": "ack"}]}),
+        ("", {"settle": [{**LEASE, "action": "postpone", "delay_ms": 1, "pause": True}]}),
+    ],
+    "POST /v1/declarations": [
+        ("", {"worker": "w", "phase": "start", "tasks": [{"topic": "{topic}", "on_dead": True}]})
+    ],
     f"POST {T}/purge": [("", {})],
     f"PATCH {T}": [("", {"dead_letter_exchange": "{name}"}), ("", {"ttl_ms": 1})],
     f"DELETE {T}": [("", None)],
@@ -116,7 +126,11 @@ def call(secured: Node, name: str) -> Callable[..., Response]:
 
         target, body = json.loads(text)
         method, path = target.split(" ")
-        headers = {"Authorization": f"Bearer {token(user)}", "Content-Type": "application/json"}
+        headers = {
+            "Authorization": f"Bearer {token(user)}",
+            "Content-Type": "application/json",
+            "X-Narad-Client": "test",
+        }
         data = None if body is None else json.dumps(body).encode()
         return request(secured.ports["http"], method, path, data, headers)
 
@@ -156,7 +170,8 @@ def test_http_refuses_others(call: Callable[..., Response], channel: Any, locked
     cases = [(query, body, topic) for query, body in GUARDED[route] for topic in (f"$dlq.{locked}", locked)]
     for case in cases:
         response = call("intruder", route, *case)
-        [result] = response.json().get("results") or [{"status": response.status, **response.json()}]
+        body = response.json()
+        [result] = body.get("results") or body.get("errors") or [{"status": response.status, **body}]
         assert result["status"] in (403, 409), (case, response.body)
         assert result["code"] in ("FORBIDDEN", "QUEUE_LOCKED"), case
     assert ready(channel, locked) == 1

@@ -68,6 +68,8 @@ pub enum FindingKind {
     OldLease,
     /// Messages are ready, and nobody consumes them.
     NoConsumer,
+    /// The schedule of a task adds jobs, and no worker declares the task.
+    OrphanSchedule,
     /// Dead letters stay.
     DeadLetters,
     /// A group is paused.

@@ -20,6 +20,7 @@ mod jobs;
 mod links;
 mod message_id;
 mod messages;
+mod notices;
 mod plans;
 mod retries;
 mod schedules;
@@ -60,9 +61,10 @@ pub use jobs::{JobChanged, JobChanges, JobPage, JobView, ListedJob, Successor};
 pub use links::{AttachRequest, ChildView, ChildrenView, DROPPED_HEADER, LinkBalance, link_name};
 pub use message_id::MessageId;
 pub use messages::{
-    DeadLetter, DeadLetterAction, DeadLetterCounts, DeadLetterInfo, DeadLetterPage, DeadLetterProgress,
+    DeadJob, DeadLetter, DeadLetterAction, DeadLetterCounts, DeadLetterInfo, DeadLetterPage, DeadLetterProgress,
     DeadLetterRequest, DeadLetterRun, Header, Message, MessagePage, Origin,
 };
+pub use notices::{Notice, NoticeLevel};
 pub use plans::{LargeFamily, PlanSteps, PlanView, RebalanceRequest, StepView};
 pub use retries::total_backoff_ms;
 pub use schedules::{ScheduleMessage, SchedulePage, ScheduleStats, ScheduleView};

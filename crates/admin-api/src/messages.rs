@@ -86,6 +86,21 @@ pub struct DeadLetterInfo {
     pub not_forwarded: Option<String>,
 }
 
+/// The job whose death a dead letter reports to a task worker.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct DeadJob {
+    /// Its id; `null` if the dead letter does not name it.
+    pub job_id: Option<String>,
+    /// The group in which it died.
+    pub group: String,
+    /// The number of attempts.
+    pub attempts: u32,
+    /// The cause that ended the last attempt, `rejected`, `ttl` or `overflow`.
+    pub reason: String,
+    /// The start of the consumer's error text; empty if there was none.
+    pub error: String,
+}
+
 /// The message that a dead letter was copied from.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct Origin {

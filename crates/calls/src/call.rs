@@ -1,6 +1,6 @@
 //! Calls: requests that belong to no connection. Any node accepts them and routes them to the leader.
 
-use mortarmq_admin_api::WorkerName;
+use mortarmq_admin_api::{DeadJob, WorkerName};
 use mortarmq_shard::{LeaseStyle, PublishRun, Published, Routed, SettleKind};
 use mortarmq_types::{DeliveryId, MemberId, Partition, Position, Seq, TopicIncarnation};
 use serde::{Deserialize, Serialize};
@@ -76,7 +76,7 @@ pub struct Receive {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker: Option<Box<Worker>>,
     /// If there are any, the leader chooses one of these topics, and `group.topic` only decides the shard. Each has a group of the
-    /// same name. It needs apply version 5, plain leases and no partition.
+    /// same name, except for a [dead-letter topic](mortarmq_shard::dead_letter::worker_group). It needs apply version 5, plain leases and no partition.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub among: Vec<Candidate>,
 }
@@ -155,6 +155,18 @@ pub struct Received {
     /// The topics that such a receive could not lease from, and why.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<(TopicIncarnation, Failure)>,
+    /// For such a receive, one item for each message, unless their group is gone.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub details: Vec<JobDetails>,
+}
+
+/// What a task worker learns about a job besides its message.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct JobDetails {
+    /// The backoff if this attempt fails; `None` if it is the last.
+    pub retry_delay_ms: Option<u64>,
+    /// Set if the message is a dead letter.
+    pub dead_job: Option<Box<DeadJob>>,
 }
 
 /// The result of settling one receipt.
@@ -254,7 +266,7 @@ impl Received {
     /// Messages under plain leases.
     #[must_use]
     pub const fn new(group: GroupName, messages: Vec<Delivery>) -> Self {
-        Self { group, messages, is_repeatable: false, is_isolated: false, skipped: Vec::new() }
+        Self { group, messages, is_repeatable: false, is_isolated: false, skipped: Vec::new(), details: Vec::new() }
     }
 
     /// The call that returns the messages to their group without counting an attempt; `None` if there are none.

@@ -22,6 +22,10 @@ mod stream;
 
 pub use admin::backups::{BackupId, BackupOperation, PinnedBackup, ShardBackup};
 pub use admin::catalog::{CatalogChange, Settings};
+pub use admin::declarations::{
+    DeclareTask, Declared, DeclarerRights, HEARTBEAT_INTERVAL_MS, HeartbeatReply, NewDeclaration, ServedTask,
+    WorkerHeartbeat,
+};
 pub use admin::jobs::{JobAddress, JobChange, JobFilter, JobPositions, JobResponse, JobSummary};
 pub use admin::moves::{MoveCall, MoveResponse};
 pub use admin::nodes::{NewShards, NodeChange, NodeEdit, PEERS_MAX, SizeRule};
@@ -32,7 +36,9 @@ pub use admin::schedules::{ScheduleChange, ScheduleList, ScheduleSelection, Sche
 pub use admin::views::{
     DeadLetterView, DeadLettersView, PeekView, PeekedMessage, QueueView, TopicsView, exchange_view,
 };
-pub use call::{Call, CallReply, CallResponse, Candidate, GroupName, Receipt, Receive, Received, Settlement, Worker};
+pub use call::{
+    Call, CallReply, CallResponse, Candidate, GroupName, JobDetails, Receipt, Receive, Received, Settlement, Worker,
+};
 pub use connection::{FromConnection, HostQuery, HostResponse, StreamEnd, ToConnection};
 pub use delivery::Delivery;
 pub use fold::{SingleSettle, fold};

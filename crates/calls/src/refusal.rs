@@ -37,7 +37,11 @@ pub fn failure(refusal: &Refusal) -> Failure {
         Refusal::UnknownUser => ErrorCode::UnknownUser,
         Refusal::UserExists => ErrorCode::UserExists,
         Refusal::Recurring(error) => schedule_code(error),
-        Refusal::RepositionInProgress | Refusal::Move(_) | Refusal::ProfileVersion | Refusal::NodeTableVersion => {
+        Refusal::RepositionInProgress
+        | Refusal::Move(_)
+        | Refusal::ProfileVersion
+        | Refusal::DeclarationsChanged
+        | Refusal::NodeTableVersion => {
             return back_pressure(&format!("{refusal}: retry later"));
         }
         Refusal::Exchange(error) => exchange_code(error),

@@ -146,6 +146,8 @@ responses! {
         Demand(api::DemandView),
         Keys(api::KeysView),
         Findings(api::FindingsView),
+        Heartbeat(crate::HeartbeatReply),
+        Declared(crate::Declared),
     }
     other {
         /// The operation has no result to describe.

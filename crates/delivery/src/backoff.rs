@@ -1,8 +1,20 @@
 //! Exponential backoff with deterministic jitter: the delay before a redelivery.
 
-use mortarmq_types::{DeliveryId, Seq};
+use mortarmq_types::{Attempt, DeliveryId, Seq};
 
 use crate::rules::GroupRules;
+
+impl GroupRules {
+    /// The backoff that follows if a delivery fails; `None` if it is the message's last attempt.
+    #[must_use]
+    pub fn retry_delay_ms(&self, attempt: Attempt, seq: Seq, delivery: DeliveryId) -> Option<u64> {
+        (!self.is_last(attempt)).then(|| backoff_ms(self, attempt.get().saturating_add(1), seq, delivery))
+    }
+
+    pub(crate) const fn is_last(&self, attempt: Attempt) -> bool {
+        self.max_attempts != 0 && attempt.get() >= self.max_attempts
+    }
+}
 
 /// The delay in milliseconds before attempt `attempt` of a message whose delivery `ended` failed.
 ///

@@ -119,9 +119,7 @@ impl Failure {
         let cause = self.cause();
         match self {
             Self::Rejected => Some(Death::Rejected),
-            _ if cause.counts() && rules.max_attempts != 0 && attempt.get() >= rules.max_attempts => {
-                Some(Death::Exhausted(cause))
-            }
+            _ if cause.counts() && rules.is_last(attempt) => Some(Death::Exhausted(cause)),
             Self::Expired
             | Self::Lost
             | Self::Nacked { .. }

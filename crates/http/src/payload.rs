@@ -7,6 +7,7 @@ use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use mortarmq_admin_api::DeadJob;
 use mortarmq_calls::{Delivery, JobSummary, PeekedMessage};
 use mortarmq_service::contents::{Contents, PROPERTIES_HEADER};
 use mortarmq_shard::record::Record;
@@ -155,6 +156,15 @@ pub(crate) struct Lease<'a> {
     /// Set by `POST /v1/work` if the message is suspected of crashing its workers, and should run alone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) isolated: Option<bool>,
+    /// Set by `POST /v1/work`, except in the last attempt: the backoff if this attempt fails.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) retry_delay_ms: Option<u64>,
+    /// Set by `POST /v1/work` if a failure of this attempt makes the job dead.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_attempt: Option<bool>,
+    /// Set by `POST /v1/work` for a message of a dead-letter topic.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) dead_letter: Option<&'a DeadJob>,
 }
 
 /// One header of a message. A part that is not UTF-8 is in Base64, and marked by its encoding.

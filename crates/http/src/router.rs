@@ -39,6 +39,7 @@ fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(queue::consume::answer))
         .routes(routes!(queue::ack::answer))
         .routes(routes!(queue::work::work))
+        .routes(routes!(to::declarations::declare))
         .routes(routes!(queue::transaction::answer))
         .routes(routes!(to::topics::answer, to::create_topic::answer))
         .routes(routes!(to::topic::answer, to::change_topic::answer, to::delete_topic::answer))

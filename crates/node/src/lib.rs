@@ -71,6 +71,7 @@ pub use mortarmq_calls::{
     NodeChange, NodeEdit, PinnedBackup, Query, QueryResponse, QueueView, Receipt, Receive, Received, Settings,
     Settlement, ShardBackup, SizeRule, Worker,
 };
+pub use mortarmq_calls::{DeclareTask, DeclarerRights, NewDeclaration, ServedTask, WorkerHeartbeat};
 pub use mortarmq_calls::{FamilyLoad, NewPlan};
 pub use mortarmq_calls::{
     FromConnection, HostQuery, HostResponse, Needs, PEERS_MAX, SingleSettle, StreamEnd, ToConnection, fold,

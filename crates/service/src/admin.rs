@@ -27,6 +27,8 @@ pub(crate) struct Slots {
     operations: Semaphore,
     /// The share of `operations` that slow redrives of owners and changes of jobs can occupy, so that an admin can always act.
     pub(crate) owners: Semaphore,
+    /// The operations of task workers, which neither wait for an operator nor delay one.
+    workers: Semaphore,
 }
 
 impl Slots {
@@ -36,6 +38,7 @@ impl Slots {
             queries: Semaphore::new(32),
             operations: Semaphore::new(64),
             owners: Semaphore::new(32),
+            workers: Semaphore::new(256),
         }
     }
 }
@@ -197,7 +200,24 @@ impl Queue {
         operation: AdminOperation,
         audit: Option<Audit>,
     ) -> Result<(Position, QueryResponse), Failure> {
-        let _slot = self.slots.operations.acquire().await;
+        self.run_in_slot(&self.slots.operations, operation, audit).await
+    }
+
+    pub(crate) async fn run_for_worker(
+        &self,
+        operation: AdminOperation,
+        audit: Option<Audit>,
+    ) -> Result<(Position, QueryResponse), Failure> {
+        self.run_in_slot(&self.slots.workers, operation, audit).await
+    }
+
+    async fn run_in_slot(
+        &self,
+        slots: &Semaphore,
+        operation: AdminOperation,
+        audit: Option<Audit>,
+    ) -> Result<(Position, QueryResponse), Failure> {
+        let _slot = slots.acquire().await;
         let reply = as_query_reply(self.call(Call::Admin(operation), Outcome::Unknown).await);
 
         if let Some(audit) = audit {
@@ -236,6 +256,7 @@ fn has_changed(response: &QueryResponse) -> bool {
         QueryResponse::Objections(_) => false,
         QueryResponse::Plan(plan) => plan.id.is_some(),
         QueryResponse::Job(job) => !job.is_conflict,
+        QueryResponse::Declared(declared) => declared.has_changed,
         _ => true,
     }
 }

@@ -13,6 +13,7 @@ mod backend;
 mod backups;
 pub mod connection;
 pub mod contents;
+mod declarations;
 mod exchanges;
 mod findings;
 mod jobs;
@@ -36,6 +37,7 @@ pub use access::login::{Caller, Credentials};
 pub use backend::{Backend, Responder};
 pub use backups::BackupScope;
 pub use contents::Contents;
+pub use declarations::{AppDeclaration, AppDeclared, Phase, TaskDeclaration};
 pub use exchanges::{
     CreatedExchange, DefinedExchange, Page, RouteEntry, VisibleExchanges, check_binding, check_exchange,
 };

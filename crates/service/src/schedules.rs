@@ -256,19 +256,23 @@ pub(crate) fn hide_messages(caller: &Caller, catalog: &Catalog, schedules: &mut 
     }
 }
 
-fn checked_timing(mut timing: Timing) -> Result<Timing, Failure> {
+pub(crate) fn checked_timing(timing: Timing) -> Result<Timing, Failure> {
     let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() * 1000;
     Calendar::new(timing.cron.as_deref(), timing.time_zone.as_deref(), timing.interval_ms)
         .and_then(|calendar| calendar.first_after(now_ms))
         .map_err(|error| invalid(error.to_string()))?;
+    Ok(with_zone(timing))
+}
 
+/// Gives a cron expression the default zone, unless it has one.
+pub(crate) fn with_zone(mut timing: Timing) -> Timing {
     if timing.cron.is_some() {
         timing.time_zone.get_or_insert_with(|| DEFAULT_ZONE.to_owned());
     }
-    Ok(timing)
+    timing
 }
 
-fn definition(caller: &Caller, timing: Timing, message: &Message) -> Result<Definition, Failure> {
+pub(crate) fn definition(caller: &Caller, timing: Timing, message: &Message) -> Result<Definition, Failure> {
     if message.times.delay_ms != 0 {
         return Err(invalid("a schedule's message cannot have delay_ms; schedule it for the later time"));
     }

@@ -24,11 +24,20 @@ use mortarmq_delivery::{Death, Ended};
 use mortarmq_types::{Attempt, DeliveryId, GroupId, Partition, Seq, TopicIncarnation};
 
 use crate::effect::MessageLocation;
-
 use crate::ledger::longest_start;
+use crate::names::source_name;
 
 /// The group that every dead-letter topic is created with. It tracks which dead letters are still outstanding.
 pub const DEAD_LETTER_GROUP: &str = "default";
+
+/// The group of a dead-letter topic through which task workers learn of dead jobs. Acking there leaves a job dead.
+pub const ON_DEAD_GROUP: &str = "on_dead";
+
+/// The group that a task worker of `group` consumes in a topic.
+#[must_use]
+pub fn worker_group<'a>(topic: &str, group: &'a str) -> &'a str {
+    if source_name(topic).is_some() { ON_DEAD_GROUP } else { group }
+}
 
 /// The number of headers that the broker adds.
 pub const DEAD_LETTER_HEADERS: usize = 8;

@@ -17,6 +17,7 @@ pub mod catalog;
 pub mod command;
 pub mod dead_letter;
 pub mod deaths;
+pub mod declaration;
 pub mod defaults;
 pub mod effect;
 pub mod exchange;

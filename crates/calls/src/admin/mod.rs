@@ -2,6 +2,7 @@
 
 pub(crate) mod backups;
 pub(crate) mod catalog;
+pub(crate) mod declarations;
 pub(crate) mod jobs;
 pub(crate) mod moves;
 pub(crate) mod nodes;

@@ -13,8 +13,9 @@ use serde_json::{Value, json};
 
 use super::table::{Target, table};
 use crate::{
-    BackupId, BackupOperation, CatalogChange, JobAddress, JobChange, JobResponse, MoveCall, MoveResponse, NewPlan,
-    NewShards, NodeChange, NodeEdit, PinnedBackup, QueryResponse, Settings,
+    BackupId, BackupOperation, CatalogChange, DeclareTask, Declared, HeartbeatReply, JobAddress, JobChange,
+    JobResponse, MoveCall, MoveResponse, NewPlan, NewShards, NodeChange, NodeEdit, PinnedBackup, QueryResponse,
+    Settings, WorkerHeartbeat,
 };
 
 table! {
@@ -307,6 +308,17 @@ impl DeadLetterOperation {
             DeadLetterAction::Redrive => logged("redrive", json!(self)),
             DeadLetterAction::Purge => logged("purge dead letters", json!(self)),
         }
+    }
+}
+
+impl DeclareTask {
+    fn audit(&self) -> Option<AuditEntry> {
+        let mut details = json!({"app": self.app});
+        if let Some(declaration) = &self.declaration {
+            details["settings"] = json!(declaration.settings);
+            details["timing"] = json!(declaration.schedule.as_ref().map(|schedule| &schedule.timing));
+        }
+        logged("declare task", details)
     }
 }
 

@@ -23,6 +23,7 @@ const KINDS = {
   full: ["Full", "bad"],
   old_lease: ["Old lease", "warn"],
   no_consumer: ["No consumer", "warn"],
+  orphan_schedule: ["Schedule without a worker", "warn"],
   dead_letters: ["Dead letters", "warn"],
   paused: ["Paused", "warn"],
 };

@@ -13,6 +13,7 @@ pub(crate) mod children;
 pub(crate) mod connections;
 pub(crate) mod create_group;
 pub(crate) mod create_topic;
+pub(crate) mod declarations;
 pub(crate) mod decommission;
 pub(crate) mod defaults;
 pub(crate) mod delete_group;

@@ -2,9 +2,10 @@
 
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
+use bytes::Bytes;
 use mortarmq_admin_api::{ScheduleMessage, SchedulePage, ScheduleView};
 use mortarmq_calls::{ErrorCode, ScheduleList, ScheduleSelection, ScheduleStatus, queries};
-use mortarmq_service::{Publish, timing_warning};
+use mortarmq_service::{Message, Publish, timing_warning};
 use mortarmq_shard::IdempotencyKey;
 use mortarmq_shard::recurring::{Definition, PER_TOPIC_MAX, RecurringError, Timing};
 use mortarmq_types::Partition;
@@ -25,7 +26,7 @@ use crate::response::{Mark, Partial, RouteResult, ask, json_with_status, survey}
 /// A message, and either a cron expression or an interval.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-struct SetSchedule<'a> {
+pub(super) struct SetSchedule<'a> {
     /// Five fields, or six with the second first.
     cron: Option<String>,
     /// The IANA name of the expression's zone; `UTC` by default.
@@ -36,6 +37,18 @@ struct SetSchedule<'a> {
     #[serde(borrow)]
     #[schema(value_type = ScheduleMessage)]
     message: &'a RawValue,
+}
+
+impl SetSchedule<'_> {
+    /// `body` is the request from which it was parsed.
+    pub(super) fn into_parts(self, body: &Bytes) -> Result<(Timing, Message), Refusal> {
+        let Self { cron, time_zone, interval_ms, message } = self;
+        let timing = Timing { cron, time_zone, interval_ms: interval_ms.map(parse_interval).transpose()? };
+        if !message.get().starts_with('{') {
+            return Err(Refusal::parameter("message must be an object with a payload"));
+        }
+        Ok((timing, parse_item(body, message)?))
+    }
 }
 
 /// List all schedules
@@ -95,12 +108,7 @@ pub(crate) async fn set_schedule(
     body: RawBody,
 ) -> RouteResult {
     let encoding = Encoding::of(&parameters)?;
-    let SetSchedule { cron, time_zone, interval_ms, message } = body::parse(body.bytes()?)?;
-    let timing = Timing { cron, time_zone, interval_ms: interval_ms.map(parse_interval).transpose()? };
-    if !message.get().starts_with('{') {
-        return Err(Refusal::parameter("message must be an object with a payload"));
-    }
-    let message = parse_item(body.bytes()?, message)?;
+    let (timing, message) = body::parse::<SetSchedule<'_>>(body.bytes()?)?.into_parts(body.bytes()?)?;
 
     let warnings = Vec::from_iter(timing_warning(&timing));
     let (status, existed) = node.queue().set_schedule(&node.caller, &topic, &name, timing, message).await?;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use mortarmq_admin_api::{Finding, FindingKind, FindingsView, GroupStats, group_command, topic_argument};
 use mortarmq_calls::member_text;
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
+use mortarmq_shard::declaration::TASK_SCHEDULE;
 use mortarmq_shard::names::source_name;
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{Group, Role, Setting, State, Topic};
@@ -36,6 +37,7 @@ pub(crate) fn view(
         }
 
         findings.extend(unread(state, admin, *id, topic));
+        findings.extend(orphan_schedule(engine, consumers, *id, topic));
         for &id in topic.groups.values() {
             let group = &state.groups[&id];
             if group.is_paused || state.counters(group).depth > 0 {
@@ -48,7 +50,7 @@ pub(crate) fn view(
 
     // A new leader learns of an HTTP or SQS worker only with its next poll.
     if engine.base.clock.last_turn().since_ms(leads_since) < LASTING_S * 1000 {
-        findings.retain(|finding| finding.kind != FindingKind::NoConsumer);
+        findings.retain(|finding| !matches!(finding.kind, FindingKind::NoConsumer | FindingKind::OrphanSchedule));
     }
     FindingsView::of(findings)
 }
@@ -62,6 +64,21 @@ fn unread(state: &State, admin: &Admin, id: TopicIncarnation, topic: &Topic) -> 
     let remedy = format!("start a consumer, or look at them: mortarmq peek {}", topic_argument(&topic.name));
     let finding = Finding::new(FindingKind::NoConsumer, detail, remedy);
     Some(Finding { topic: Some(topic.name.clone()), messages, age_s, ..finding })
+}
+
+/// A declared schedule whose workers are all gone. The broker cannot tell whether they are stopped, or their code has lost the task.
+fn orphan_schedule(engine: &Engine, consumers: &Consumers, id: TopicIncarnation, topic: &Topic) -> Option<Finding> {
+    topic.declarations.schedule()?;
+    let schedule = engine.base.state().recurring.get(&topic.name, TASK_SCHEDULE)?;
+    if schedule.is_paused || consumers.heartbeats()?.has_had_worker(id, engine.base.clock.last_turn()) {
+        return None;
+    }
+
+    let detail = format!("its schedule {TASK_SCHEDULE} adds jobs, but no worker runs the task");
+    let command = format!("mortarmq schedules delete {} {TASK_SCHEDULE}", topic_argument(&topic.name));
+    let remedy = format!("start a worker, or delete the schedule if the task has left the code: {command}");
+    let finding = Finding::new(FindingKind::OrphanSchedule, detail, remedy);
+    Some(Finding { topic: Some(topic.name.clone()), age_s: LASTING_S, ..finding })
 }
 
 /// A group that has unsettled messages, or is paused.

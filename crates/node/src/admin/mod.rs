@@ -4,6 +4,7 @@ pub(crate) mod ages;
 pub(crate) mod backups;
 pub(crate) mod catalog;
 pub(crate) mod changes;
+pub(crate) mod declarations;
 pub(crate) mod findings;
 pub(crate) mod group_load;
 pub(crate) mod group_view;

@@ -75,7 +75,9 @@ impl PendingCall {
             Call::Publish(run) => run.check().unwrap_or(false),
             Call::Admin(AdminOperation::ShardBackup(..)) => true,
             Call::Admin(operation) => {
-                use AdminOperation::{Backup, BeginBackup, CancelMove, Job, Move, Placement, Transfer, TransferShard};
+                use AdminOperation::{
+                    Backup, BeginBackup, CancelMove, Declare, Heartbeat, Job, Move, Placement, Transfer, TransferShard,
+                };
                 matches!(
                     operation,
                     Transfer { .. }
@@ -83,6 +85,8 @@ impl PendingCall {
                         | BeginBackup
                         | Backup(..)
                         | Job(_)
+                        | Heartbeat(..)
+                        | Declare(_)
                         | Placement(_)
                         | Move(..)
                         | CancelMove(_)

@@ -3,6 +3,7 @@
 mod batches;
 mod deadline;
 pub(crate) mod deliveries;
+pub(crate) mod heartbeats;
 mod inspect;
 pub(crate) mod join;
 mod members;
@@ -27,6 +28,7 @@ use mortarmq_wire::ErrorCode;
 use crate::api::address::Address;
 use crate::api::config::Now;
 use crate::base::Base;
+use crate::consume::heartbeats::Heartbeats;
 use crate::consume::members::expiry::Expiries;
 use crate::consume::pulls::Pulls;
 use crate::consume::scheduler::Rotation;
@@ -59,6 +61,7 @@ struct Dispatch {
     pulls: Pulls,
     takes: Takes,
     workers: Workers,
+    heartbeats: Heartbeats,
     expiries: Expiries,
     /// Held messages that are queued for a retry.
     retries: VecDeque<(GroupId, Unsent)>,
@@ -78,6 +81,15 @@ struct Dispatch {
 impl Consumers {
     pub(crate) fn begin_leadership(&mut self) {
         self.dispatch = Some(Dispatch::default());
+    }
+
+    /// The heartbeats of task workers, if this node is the leader.
+    pub(crate) fn heartbeats(&self) -> Option<&Heartbeats> {
+        self.dispatch.as_ref().map(|dispatch| &dispatch.heartbeats)
+    }
+
+    pub(crate) fn heartbeats_mut(&mut self) -> Option<&mut Heartbeats> {
+        self.dispatch.as_mut().map(|dispatch| &mut dispatch.heartbeats)
     }
 
     pub(crate) fn end_leadership(&mut self) {

@@ -11,6 +11,9 @@ use std::hash::{Hash, Hasher};
 
 use mortarmq_admin_api::{GroupStats, WorkerName, WorkerView};
 use mortarmq_calls::Worker;
+use mortarmq_shard::dead_letter::worker_group;
+use mortarmq_shard::names::source_name;
+use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{DeliverEffect, Group, State};
 use mortarmq_types::{GroupId, MemberId, MonotonicTime, Partition};
 use xxhash_rust::xxh3::Xxh3Default;
@@ -156,11 +159,24 @@ impl Consumers {
         let group = &base.state().groups[&id];
         let workers: u64 = self.tally_workers(base, id).iter().map(Tally::count).sum();
         // A lease from an earlier leader shows that there is a worker, though not which.
-        let has_worker = stats.in_flight > 0 && group.members.is_empty();
+        let has_worker = (stats.in_flight > 0 && group.members.is_empty()) || self.has_task_worker(base, group);
         let consumers = (group.consumers.len() as u64 + workers).max(u64::from(has_worker));
 
         stats.consumers = Some(consumers);
         stats.state = String::from(if consumers == 0 { "empty" } else { "active" });
+    }
+
+    /// Whether a task worker serves a group, even if it has no free slot to ask for a job.
+    pub(crate) fn has_task_worker(&self, base: &Base, group: &Group) -> bool {
+        let state = base.state();
+        let name = &state.topics[&group.topic].name;
+        let task = match source_name(name).and_then(|source| state.topic_by_name(source)) {
+            Some((id, source)) if source.declarations.has_on_dead() => id,
+            Some(_) | None => group.topic,
+        };
+
+        group.name == worker_group(name, QUEUE_GROUP)
+            && self.heartbeats().is_some_and(|heartbeats| heartbeats.has_worker(task, base.clock.last_turn()))
     }
 
     /// The name of a lease's holder, unless it uses the wire protocol or has not polled this leader yet.

@@ -2,7 +2,7 @@
 
 use mortarmq_admin_api::Repositioned;
 use mortarmq_calls::refusal::{back_pressure, failure, unknown, unknown_topic};
-use mortarmq_calls::{AdminOperation, CatalogChange, Failure, QueryResponse, ShardBackup};
+use mortarmq_calls::{AdminOperation, CatalogChange, Declared, Failure, QueryResponse, ShardBackup};
 use mortarmq_shard::command::PlacementCommand;
 use mortarmq_shard::placement::PlacementError;
 use mortarmq_shard::{Outcome, Rule};
@@ -12,6 +12,7 @@ use crate::admin::catalog::catalog_change;
 use crate::admin::changes::{
     defaults_change, describe_topic, placement_change, propose_change, topic_change, topic_deletion,
 };
+use crate::admin::declarations;
 use crate::admin::groups::{group_change, pause_change, timed_pause};
 use crate::admin::jobs::job_change;
 use crate::admin::operations::{group_deletion, propose_for_groups, purge, seek};
@@ -109,6 +110,11 @@ impl Node {
             Op::Job(change) => propose_change(engine, id, job_change(base, &change)?)?,
 
             Op::ChangeTopic { topic, settings } => propose_change(engine, id, topic_change(state, &topic, &settings)?)?,
+            Op::Heartbeat(_, heartbeat) => {
+                let reply = declarations::heartbeat(base, &mut self.consumers, &heartbeat)?;
+                engine.base.reply(id, Ok(reply.into()));
+            }
+            Op::Declare(request) => declarations::declare(engine, &self.consumers, id, &request)?,
             Op::DeleteTopic { name } => propose_change(engine, id, topic_deletion(name))?,
             Op::ChangeDefaults { values } => propose_change(engine, id, defaults_change(&values)?)?,
             Op::Catalog(change) => self.change_catalog(id, change)?,
@@ -188,6 +194,7 @@ impl Node {
                 Ok(QueryResponse::Repositioned(Repositioned { dropped, ..Repositioned::default() }))
             }
             (_, Change::Delete { .. } | Change::Create | Change::Other) => Ok(QueryResponse::Done),
+            (_, Change::Declare { notices }) => Ok(Declared { has_changed: true, notices }.into()),
             (_, Change::Defaults) => Ok(QueryResponse::Defaults(defaults::view(self.engine.base.state()))),
             (_, Change::Nodes) => Ok(QueryResponse::Nodes(self.cluster.cluster_view(&self.engine.base))),
             (_, Change::Plan) => Ok(QueryResponse::Plan(plans::remaining(self.engine.base.state().placement.plan()))),

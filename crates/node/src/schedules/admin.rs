@@ -6,7 +6,7 @@ use mortarmq_admin_api::ScheduleStats;
 use mortarmq_calendar::Occurrences;
 use mortarmq_calls::refusal::{failure, unknown};
 use mortarmq_calls::{Failure, QueryResponse, ScheduleChange, ScheduleList, ScheduleSelection, ScheduleStatus};
-use mortarmq_shard::command::{Overdue, RecurringAction, RecurringCommand};
+use mortarmq_shard::command::{Editor, Overdue, RecurringAction, RecurringCommand};
 use mortarmq_shard::recurring::{Definition, Recurring, RecurringError, TOPIC_BYTES_MAX};
 use mortarmq_shard::{Command, Outcome, Refusal, Rule, Topic};
 use mortarmq_types::{TopicIncarnation, WallTime};
@@ -111,12 +111,7 @@ pub(crate) fn schedule_change(
 
     let (action, change) = match change {
         ScheduleChange::Set { editor, definition, schema_version } => {
-            let first_at = first_occurrence(base, found, &name, &definition)?;
-            let action = match overdue(base, found, &name, &definition) {
-                Some(overdue) => RecurringAction::Retime { editor, definition, schema_version, first_at, overdue },
-                None => RecurringAction::Set { editor, definition, schema_version, first_at },
-            };
-            (action, described)
+            (set_action(base, found, &name, editor, definition, schema_version)?, described)
         }
         ScheduleChange::Reset(editor) => {
             let stored = stored?;
@@ -135,6 +130,22 @@ pub(crate) fn schedule_change(
     };
 
     Ok((Command::Recurring(RecurringCommand { topic, name, action }.into()), change))
+}
+
+/// The action that creates or replaces a schedule.
+pub(crate) fn set_action(
+    base: &Base,
+    topic: &Topic,
+    name: &str,
+    editor: Editor,
+    definition: Arc<Definition>,
+    schema_version: u32,
+) -> Result<RecurringAction, Failure> {
+    let first_at = first_occurrence(base, topic, name, &definition)?;
+    Ok(match overdue(base, topic, name, &definition) {
+        Some(overdue) => RecurringAction::Retime { editor, definition, schema_version, first_at, overdue },
+        None => RecurringAction::Set { editor, definition, schema_version, first_at },
+    })
 }
 
 /// The occurrences without a message that a schedule leaves behind by getting another timing.
@@ -158,7 +169,12 @@ fn overdue(base: &Base, topic: &Topic, name: &str, definition: &Definition) -> O
 }
 
 /// Checks that a definition can be published, and returns when it first will be.
-fn first_occurrence(base: &Base, topic: &Topic, name: &str, definition: &Arc<Definition>) -> Result<WallTime, Failure> {
+pub(crate) fn first_occurrence(
+    base: &Base,
+    topic: &Topic,
+    name: &str,
+    definition: &Arc<Definition>,
+) -> Result<WallTime, Failure> {
     let state = base.state();
     let invalid = |text: String| Failure::new(ErrorCode::MalformedPayload, text);
     definition.check_target(topic).map_err(|refusal| failure(&refusal))?;

@@ -15,7 +15,8 @@ pub(super) struct Demand<'a> {
     group: &'a Group,
     members: BTreeMap<MemberId, Readiness>,
     most_ready: Option<MemberId>,
-    has_leases: bool,
+    /// Whether it has a worker without a session, as a lease or a heartbeat shows.
+    has_worker: bool,
     /// The limit of the whole group that is reached, with its value.
     limit: Option<(WaitReason, Option<u64>)>,
     /// The priority that the consumers get next, or 0.
@@ -78,7 +79,7 @@ impl<'a> Demand<'a> {
             group,
             members,
             most_ready,
-            has_leases,
+            has_worker: has_leases || diagnosis.consumers.has_task_worker(&diagnosis.engine.base, group),
             limit: reached_limit(diagnosis, group),
             next_priority: OnceCell::new(),
         }
@@ -100,7 +101,7 @@ impl<'a> Demand<'a> {
         }
 
         let Some(mut member) = self.most_ready else {
-            let reason = if self.has_leases { WaitReason::NotPolling } else { WaitReason::NoConsumer };
+            let reason = if self.has_worker { WaitReason::NotPolling } else { WaitReason::NoConsumer };
             return Some(Wait::new(reason, partition));
         };
 

@@ -93,6 +93,8 @@ pub(crate) enum Change {
     TopicMove(Option<MoveId>),
     /// Sets a schedule.
     Schedule { topic: String, name: String },
+    /// Stores the declarations of a task. The notices describe the changes.
+    Declare { notices: Vec<mortarmq_admin_api::Notice> },
     /// Creates a topic.
     Create,
     /// A change of a link, an exchange, a user or a move task, whose response describes nothing.

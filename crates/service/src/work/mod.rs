@@ -3,17 +3,22 @@
 //! Each topic succeeds or fails by itself, so a shard that is down stops only its own.
 
 mod receive;
+mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::{OptionFuture, join_all};
 use mortarmq_calls::refusal::unknown;
-use mortarmq_calls::{Failure, Receipt, Settlement, Worker};
+use mortarmq_calls::{AdminOperation, Failure, Receipt, Settlement, Worker};
+use mortarmq_shard::dead_letter::worker_group;
 use mortarmq_shard::{Rule, SettleKind};
 use mortarmq_wire::{ErrorCode, Outcome};
 
 use self::receive::Reception;
+pub(crate) use self::topics::OfferedTopics;
+use crate::access::Action;
+use crate::access::audit::Audit;
 use crate::access::login::Caller;
 use crate::messages::{Messages, check_group};
 use crate::queue::Queue;
@@ -21,7 +26,7 @@ use crate::queue::Queue;
 /// One request of a worker.
 #[derive(Clone, Copy, Debug)]
 pub struct Work<'a> {
-    /// The consumer group, in every topic.
+    /// The consumer group, in every topic that is not a dead-letter topic.
     pub group: &'a str,
     /// The leases to settle or renew.
     pub changes: &'a [LeaseChange<'a>],
@@ -38,6 +43,8 @@ pub struct LeaseChange<'a> {
     pub receipt: Receipt,
     /// The action.
     pub kind: SettleKind,
+    /// The time for which to pause the group first; 0 for no pause.
+    pub pause_ms: u64,
 }
 
 /// The terms on which a worker takes jobs.
@@ -77,7 +84,8 @@ impl Queue {
         self.require_task_workers()?;
         check_group(group)?;
 
-        let settle = async { Ok(self.change_leases(caller, work).await) };
+        let unpaused = self.pause_groups(caller, work).await;
+        let settle = async { Ok(self.change_leases(caller, work, unpaused).await) };
         let receive = OptionFuture::from(offer.map(|offer| self.receive_among(caller, group, offer)));
         let (settlements, reception) = self.in_one_commit(settle, receive).await?;
         let Reception { jobs, errors, was_served } = reception.unwrap_or_default();
@@ -101,22 +109,53 @@ impl Queue {
         Err(Failure::new(ErrorCode::UpgradeRequired, text))
     }
 
-    /// Makes one call for each topic, and returns the results in the order of the changes.
-    async fn change_leases(&self, caller: &Caller, work: Work<'_>) -> Vec<Result<Settlement, Failure>> {
+    /// Commits the pauses before any lease ends, so that nobody gets a job for the slot that it frees. Returns the topics whose pause
+    /// has failed. A consumer needs no further grant, because it could as well postpone every job.
+    async fn pause_groups<'a>(&self, caller: &Caller, work: Work<'a>) -> BTreeMap<&'a str, Failure> {
+        let mut longest: BTreeMap<&str, u64> = BTreeMap::new();
+        for change in work.changes.iter().filter(|change| change.pause_ms > 0) {
+            let duration_ms = longest.entry(change.topic).or_default();
+            *duration_ms = change.pause_ms.max(*duration_ms);
+        }
+
+        let pauses = longest.into_iter().map(|(topic, duration_ms)| async move {
+            let pause = async {
+                caller.require(Action::Consume, topic)?;
+                self.check_lock(caller, topic).await?;
+
+                let group = worker_group(topic, work.group).to_owned();
+                let operation = AdminOperation::PauseFor { topic: topic.to_owned(), group, duration_ms };
+                let audit = Audit::from_operation(&caller.rights, &operation);
+                self.run_for_worker(operation, audit).await
+            };
+            within_patience(pause).await.err().map(|failure| (topic, failure))
+        });
+        join_all(pauses).await.into_iter().flatten().collect()
+    }
+
+    /// Makes one call for each topic that has not `failed` already, and returns the results in the order of the changes.
+    async fn change_leases(
+        &self,
+        caller: &Caller,
+        work: Work<'_>,
+        failed: BTreeMap<&str, Failure>,
+    ) -> Vec<Result<Settlement, Failure>> {
         let mut by_topic: BTreeMap<&str, Vec<(Receipt, SettleKind)>> = BTreeMap::new();
-        for LeaseChange { topic, receipt, kind } in work.changes {
+        for LeaseChange { topic, receipt, kind, .. } in work.changes.iter().filter(|it| !failed.contains_key(it.topic))
+        {
             by_topic.entry(topic).or_default().push((*receipt, kind.clone()));
         }
 
         let offered = work.offer.iter().flat_map(|offer| offer.topics).map(|(topic, _)| *topic);
         let is_shared = !by_topic.is_empty() && self.spans_shards(by_topic.keys().copied().chain(offered));
         let calls = by_topic.iter().map(|(topic, items)| async move {
-            let settle = self.settle(caller, topic, work.group, items);
+            let settle = self.settle(caller, topic, worker_group(topic, work.group), items);
             let result = if is_shared { within_patience(settle).await } else { settle.await };
             (*topic, result.map(|(_, settlements)| settlements.into_iter()))
         });
 
         let mut results: BTreeMap<_, _> = join_all(calls).await.into_iter().collect();
+        results.extend(failed.into_iter().map(|(topic, failure)| (topic, Err(failure))));
         let next_result = |change: &LeaseChange<'_>| match results.get_mut(change.topic).expect("it has had a call") {
             Ok(settlements) => Ok(settlements.next().expect("a settle has one result for each receipt")),
             Err(failure) => Err(failure.clone()),

@@ -10,7 +10,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use mortarmq_calls::refusal::unexpected_response;
 use mortarmq_calls::{Call, CallResponse, Candidate, Failure, GroupName, Receive, Received};
-use mortarmq_shard::{Catalog, LeaseStyle};
+use mortarmq_shard::LeaseStyle;
 use mortarmq_types::{ShardId, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, Outcome};
 
@@ -18,7 +18,7 @@ use super::{Offer, PATIENCE, within_patience};
 use crate::access::Action;
 use crate::access::login::Caller;
 use crate::messages::{Messages, Unsent, new_holder, random_id};
-use crate::queue::{Queue, lock, out_of_reach, stopping, unknown_topic};
+use crate::queue::{Queue, lock, stopping};
 
 /// The result of a receive.
 #[derive(Debug, Default)]
@@ -102,18 +102,12 @@ impl Queue {
         topics: &[(&'a str, u32)],
         errors: &mut Vec<(&'a str, Failure)>,
     ) -> Vec<Part<'a>> {
-        let mut catalog = self.catalog();
-        let mut sync = Ok(());
-        if topics.iter().any(|(name, _)| catalog.topic(name).is_none()) {
-            sync = within_patience(self.current_catalog()).await.map(|current| catalog = current);
-        }
+        let offered = self.offered_topics(topics.iter().map(|(name, _)| *name)).await;
 
-        let placement = self.backend.placement();
         let mut parts: BTreeMap<ShardId, Part<'a>> = BTreeMap::new();
         for &(name, running) in topics {
-            match find_topic(caller, &catalog, name, &sync) {
-                Ok(topic) => {
-                    let shard = placement.as_ref().and_then(|table| table.shard_of(topic)).unwrap_or_default();
+            match offered.find(caller, name) {
+                Ok((shard, topic)) => {
                     let part = parts.entry(shard).or_insert_with(|| Part { shard, ..Part::default() });
                     part.candidates.push(Candidate { topic, running });
                     part.names.insert(topic, name);
@@ -236,23 +230,6 @@ impl<'a> Part<'a> {
     fn fail(&self, failure: &Failure, errors: &mut Vec<(&'a str, Failure)>) {
         errors.extend(self.names.values().map(|name| (*name, failure.clone())));
     }
-}
-
-/// The incarnation of a topic that the caller may consume. `sync` is the result of bringing the catalog up to date.
-fn find_topic(
-    caller: &Caller,
-    catalog: &Catalog,
-    name: &str,
-    sync: &Result<(), Failure>,
-) -> Result<TopicIncarnation, Failure> {
-    caller.require(Action::Consume, name)?;
-    let listing = catalog.topic(name).ok_or_else(|| sync.clone().err().unwrap_or_else(|| unknown_topic(name)))?;
-    if listing.is_placeholder {
-        return Err(out_of_reach(name));
-    }
-
-    caller.check_lock(catalog, name)?;
-    Ok(listing.id)
 }
 
 const fn is_absence(failure: &Failure) -> bool {

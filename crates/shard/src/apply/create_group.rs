@@ -65,7 +65,7 @@ pub(super) fn add(state: &mut State, create: CreateGroup) -> Result<GroupId, Ref
 
 /// Any consumer can create groups. They may take a quarter of the catalog on one topic, and must leave a sixteenth for the queues
 /// and links of new topics.
-fn check_quota(state: &State, topic: &Topic) -> Result<(), Refusal> {
+pub(super) fn check_quota(state: &State, topic: &Topic) -> Result<(), Refusal> {
     let partitions = topic.partitions.len();
     let per_topic = GROUPS_MAX.min(GROUP_PARTITIONS_MAX / partitions) / 4;
     let limits = [

@@ -121,6 +121,7 @@ pub(super) fn insert(
         has_ttl: false,
         has_keys: false,
         uniqueness: Default::default(),
+        declarations: Default::default(),
         has_read_group: false,
         producers: Producers::default(),
         keys: Keys::default(),

@@ -1,6 +1,7 @@
 //! Dead-lettering: the command that settles a dead message on its group also stores its dead letter.
 //!
-//! The dead-letter topic is created with the first dead letter. It has the same partitions as its source and is deleted with it.
+//! The dead-letter topic is created with the first dead letter, or for a task that handles them. It has the partitions of its source, and
+//! is deleted with it.
 //! Neither it nor its group `default` counts toward the catalog limits, because a limit must never lose a message. Their number
 //! is still bounded: there is at most one such topic per created topic.
 //!
@@ -94,7 +95,7 @@ fn place(source: &Topic, target: &Topic, own: Partition, key: KeyHash) -> Partit
 }
 
 /// Returns a topic's dead-letter topic, creating it if needed.
-fn topic_for(state: &mut State, source: TopicIncarnation) -> TopicIncarnation {
+pub(super) fn topic_for(state: &mut State, source: TopicIncarnation) -> TopicIncarnation {
     let topic = &state.topics[&source];
     let name = dead_letter_name(&topic.name);
     if let Some(found) = state.names.get(&name_key(&name)) {

@@ -14,6 +14,7 @@ mod change_user;
 mod create_group;
 mod create_topic;
 mod dead_letter;
+mod declare;
 mod delayed;
 mod delete_group;
 mod delete_topic;
@@ -251,6 +252,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::ChangeGroup(change) => change_group::apply(state, &change, effects),
         Command::SetPaused(command) => set_paused::apply(state, command, effects).unwrap_or_else(Outcome::Refused),
         Command::PauseFor(command) => set_paused::pause_for(state, command, effects).unwrap_or_else(Outcome::Refused),
+        Command::Declare(command) => declare::apply(state, *command, effects).unwrap_or_else(Outcome::Refused),
         Command::ChangeDefaults(patch) => change_defaults::apply(state, &patch, effects),
         Command::RaiseApplyVersion { version } => raise_apply_version::apply(state, version, effects),
         Command::SetNodes(table) => set_nodes::apply(state, table),

@@ -9,6 +9,7 @@ pub mod batch;
 mod catalog;
 pub mod codec;
 pub mod dead_letters;
+mod declare;
 mod deliver;
 mod evict;
 mod exchange;
@@ -47,6 +48,7 @@ pub use batch::{Batch, BatchBuilder, BatchTime};
 pub use catalog::{ChangeQueue, ChangeUser, CreateQueue, NextSchema, UserChange};
 pub use codec::CommandError;
 pub use dead_letters::{DeadLetter, DropDead, Redrive};
+pub use declare::Declare;
 pub use deliver::{Deliver, Grant, IndexRange, LeaseStyle, LookAhead, Take};
 pub use evict::Evict;
 pub use exchange::ExchangeCommand;
@@ -204,6 +206,8 @@ commands! {
     67 => LookAhead(LookAhead), since 4;
     /// Pauses a group for some time.
     69 => PauseFor(PauseFor), since 5;
+    /// Stores the declarations of a task, and applies them.
+    70 => Declare(Box<Declare>), since 5;
 }
 
 impl Command {
@@ -235,6 +239,7 @@ impl Command {
             Self::SetRoom { .. } => 0,
             Self::CreateQueue(_)
             | Self::ChangeQueue(_)
+            | Self::Declare(_)
             | Self::Evict(_)
             | Self::EvictGroup { .. }
             | Self::LookAhead(_)

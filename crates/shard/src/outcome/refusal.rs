@@ -129,6 +129,9 @@ pub enum Refusal {
     /// A profile is based on a version that is not the current one.
     #[error("another request changed the queue at the same time; nothing was changed")]
     ProfileVersion,
+    /// A declaration is based on others than the topic's current ones.
+    #[error("another worker declared the task at the same time; nothing was changed")]
+    DeclarationsChanged,
     /// A change of the node table is based on a version that is not the current one.
     #[error("another request changed the cluster's nodes at the same time; nothing was changed")]
     NodeTableVersion,

@@ -22,7 +22,8 @@ pub enum Preset {
 
 impl Preset {
     /// The value of an unset setting. If the preset [is simple](Self::is_simple), `resolve` replaces the order, attempts and backoff.
-    pub(super) const fn value_of(self, setting: Setting) -> u64 {
+    #[must_use]
+    pub const fn value_of(self, setting: Setting) -> u64 {
         match (self, setting, setting.range()) {
             (Self::Amqp, Setting::Partitions | Setting::Overflow, _) => 1,
             (Self::Amqp, Setting::RetentionMs | Setting::KeepSettled, _) => 0,

@@ -34,6 +34,8 @@ pub enum Section {
     Lifetimes,
     /// The runs of unique and distinct messages.
     Uniqueness,
+    /// The declarations of tasks.
+    Declarations,
     /// The schedules.
     Recurring,
     /// The presets, and the sources of settings.
@@ -69,6 +71,7 @@ impl std::fmt::Display for Section {
             Self::Queues => write!(formatter, "the profiles and move tasks"),
             Self::Lifetimes => write!(formatter, "the lifetimes of temporary topics"),
             Self::Uniqueness => write!(formatter, "the uniqueness of messages"),
+            Self::Declarations => write!(formatter, "the declarations"),
             Self::Recurring => write!(formatter, "the schedules"),
             Self::Sources => write!(formatter, "the sources of settings"),
             Self::Forwarding => write!(formatter, "the positions of the forwarder"),
@@ -193,6 +196,7 @@ impl Section {
             Self::Placement => (26, 0, 0),
             Self::Reserved => (27, 0, 0),
             Self::Uniqueness => (28, 0, 0),
+            Self::Declarations => (29, 0, 0),
         };
         let mut tag = [kind; TAG_BYTES];
         tag[1..9].copy_from_slice(&u64::to_be_bytes(owner));

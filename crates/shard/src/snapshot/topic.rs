@@ -44,6 +44,7 @@
 //!
 //! An idempotency key is: hash (16), partition (2), sequence (8), commit index (8), index within the command (2), first use (8).
 
+pub mod declarations;
 pub mod lifetimes;
 pub mod uniqueness;
 
@@ -140,6 +141,7 @@ pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError>
         has_ttl: false,
         has_keys: false,
         uniqueness: Default::default(),
+        declarations: Default::default(),
         has_read_group: false,
         producers: Producers::default(),
         keys: Keys::default(),

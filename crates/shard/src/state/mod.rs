@@ -48,6 +48,7 @@ pub mod timers;
 use crate::catalog::{Catalog, Listing};
 use crate::command::Room;
 use crate::dead_letter::DEAD_LETTER_GROUP;
+use crate::declaration::Declarations;
 use crate::exchange::traffic::Routing;
 use crate::family::Move;
 use crate::family::ties::Ties;
@@ -199,6 +200,8 @@ pub struct Topic {
     /// Its lock, and the times that lead to its automatic deletion.
     pub lifetime: Lifetime,
     pub partitions: Vec<Arc<PartitionState>>,
+    /// What the code of its task workers says about it.
+    pub declarations: Declarations,
     /// Its groups by name.
     pub groups: BTreeMap<String, GroupId>,
     /// The links to its children, ascending.

@@ -3,7 +3,7 @@
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
-use mortarmq_calls::{Delivery, GroupName, Received};
+use mortarmq_calls::{Delivery, GroupName, JobDetails, Received};
 use mortarmq_service::{Messages, Permit};
 use mortarmq_types::MonotonicTime;
 use serde::Serialize;
@@ -28,14 +28,19 @@ pub(super) fn respond(
     encoding: Encoding,
     write: impl Fn(Vec<Message<'_>>, Vec<u8>) -> Vec<u8>,
 ) -> Response {
-    let Received { group, mut messages, is_isolated, .. } = received;
+    let Received { group, mut messages, is_isolated, details, .. } = received;
     let has_priorities = node.queue().catalog().has_priorities(topic);
     let job_id = node.job_ids(group.topic);
     let render = |deliveries: &[Delivery]| {
         let bytes = deliveries.iter().map(|delivery| delivery.record.body().len() + 576).sum();
-        let messages = deliveries.iter().map(|delivery| {
+        let messages = deliveries.iter().enumerate().map(|(index, delivery)| {
             let id = job_id(delivery.partition, delivery.seq);
-            let lease = Lease { isolated: is_isolated.then_some(true), ..lease_of(&group, delivery, now) };
+            let mut lease = Lease { isolated: is_isolated.then_some(true), ..lease_of(&group, delivery, now) };
+            if let Some(JobDetails { retry_delay_ms, dead_job }) = details.get(index) {
+                lease.retry_delay_ms = *retry_delay_ms;
+                lease.last_attempt = retry_delay_ms.is_none().then_some(true);
+                lease.dead_letter = dead_job.as_deref();
+            }
             Message::delivered(topic, delivery, lease, encoding).with_id(id).with_priority(has_priorities)
         });
         write(messages.collect(), Vec::with_capacity(bytes))
@@ -73,7 +78,7 @@ fn lease_of<'a>(group: &'a GroupName, delivery: &Delivery, now: MonotonicTime) -
         attempt: Some(attempt.get().into()),
         cause: Some(cause.word()),
         previous_delivery_id: Some(previous.get()),
-        isolated: None,
+        ..Lease::default()
     }
 }
 

@@ -9,6 +9,7 @@ use mortarmq_admin_api::ErrorBody;
 use mortarmq_calls::{Failure, Settlement};
 use mortarmq_service::{LeaseChange, Offer, Work, WorkDone};
 use mortarmq_shard::SettleKind;
+use mortarmq_shard::dead_letter::worker_group;
 use mortarmq_shard::ledger::{TEXT_BYTES_MAX, longest_start};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::settings::{AGE_MAX_MS, LEASE_MAX_MS};
@@ -34,7 +35,7 @@ use crate::wait::Wait;
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct WorkRequest<'a> {
-    /// The consumer group in every topic; `default` if absent.
+    /// The consumer group in every topic; `default` if absent. In a dead-letter topic, it is always `on_dead`.
     group: Option<String>,
     /// The leases, of any topics.
     #[serde(borrow)]
@@ -63,6 +64,9 @@ struct WorkItem<'a> {
     delay_ms: Option<u64>,
     /// For `extend`: the new duration, if not the group's.
     lease_ms: Option<u64>,
+    /// For `postpone`: first pauses the group for `delay_ms`, which must then be at most 24 hours.
+    #[serde(default)]
+    pause: bool,
 }
 
 /// The same actions as those of an ack.
@@ -123,9 +127,9 @@ struct WorkResult {
     canceled: Option<bool>,
 }
 
-/// The response that a consume of only this topic would get.
+/// The response that a request about only this topic would get.
 #[derive(Serialize, ToSchema)]
-struct TopicError<'a> {
+pub(in crate::routes) struct TopicError<'a> {
     topic: &'a str,
     status: u16,
     #[serde(flatten)]
@@ -176,7 +180,9 @@ pub(crate) async fn work(
 
     let mut settlements = settlements.into_iter();
     let result_of = |change: Result<LeaseChange<'_>, Refusal>| match change {
-        Ok(change) => WorkResult::new(settlements.next().expect("each change has a result"), &change.kind, group),
+        Ok(LeaseChange { topic, kind, .. }) => {
+            WorkResult::new(settlements.next().expect("each change has a result"), &kind, worker_group(topic, group))
+        }
         Err(refusal) => WorkResult::refused(refusal),
     };
     let results = &parsed.into_iter().map(result_of).collect::<Vec<_>>();
@@ -233,7 +239,12 @@ impl WorkItem<'_> {
             }
             (action, ..) => return Err(Refusal::parameter(action.usage())),
         };
-        Ok(LeaseChange { topic: &self.topic, receipt, kind })
+        let pause_ms = match kind {
+            _ if !self.pause => 0,
+            SettleKind::Postpone { delay_ms: delay_ms @ ..=PAUSE_MAX_MS } => delay_ms,
+            _ => return Err(Refusal::parameter("only a postpone of at most 24 hours can pause its group")),
+        };
+        Ok(LeaseChange { topic: &self.topic, receipt, kind, pause_ms })
     }
 }
 
@@ -243,7 +254,7 @@ impl LeaseAction {
             Self::Ack => "ack takes only a result or a result_error",
             Self::Nack => "nack takes only a reason, and a delay_ms of at most 12 hours",
             Self::Release => "release takes no further field",
-            Self::Postpone => "postpone needs a delay_ms of at most 100 years, and takes no other field",
+            Self::Postpone => "postpone needs a delay_ms of at most 100 years, and takes only pause besides",
             Self::Dead => "dead takes only a reason",
             Self::Extend => "extend takes only a lease_ms, from 1 ms to 12 hours",
         }
@@ -270,8 +281,11 @@ impl WorkResult {
 }
 
 impl<'a> TopicError<'a> {
-    fn new((topic, failure): (&'a str, Failure)) -> Self {
+    pub(in crate::routes) fn new((topic, failure): (&'a str, Failure)) -> Self {
         let (status, error) = Refusal::from(failure).into_parts();
         Self { topic, status: status.as_u16(), error }
     }
 }
+
+/// Bounds the harm of a job that misreads the response of a server.
+const PAUSE_MAX_MS: u64 = 86_400_000;

@@ -45,7 +45,7 @@ fn row_of_kind(kind: FindingKind, detail: String, command: &str) -> Row {
         FindingKind::MissingReplicas => Row::finding("shards", detail, command),
         FindingKind::Blocked | FindingKind::Paused => Row::finding("delivery", detail, command),
         FindingKind::OldLease => Row::warning("delivery", detail, command),
-        FindingKind::Full | FindingKind::NoConsumer | FindingKind::DeadLetters => {
+        FindingKind::Full | FindingKind::NoConsumer | FindingKind::OrphanSchedule | FindingKind::DeadLetters => {
             Row::warning("queues", detail, command)
         }
     }

@@ -9,6 +9,7 @@ use super::load::Load;
 use super::machines::Machines;
 use super::resize::assert_refused;
 use crate::http::client::{Api, assert_fields, column, sorted_payloads};
+use crate::http::jobs::declarations::{declare, nightly};
 use crate::http::jobs::work::{item, receive, work};
 use crate::support::{Broker, run, wait_for};
 use crate::{released, sqs};
@@ -144,6 +145,35 @@ fn a_worker_serves_two_shards_and_outlasts_one() {
 
     machines.restart(3);
     wait_for(LONG, || receive(&api, &["old", "new"], 2).pop().filter(|job| job["topic"] == "new"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn declarations_move_with_their_topic_and_are_removed_in_any_shard() {
+    let folder = tempfile::tempdir().unwrap();
+    let broker = single_with_two_shards(&folder, &[]);
+    let api = Api::new(&broker.listen.http);
+    let [_, gone] = ["kept", "gone"].map(|name| api.create(name, json!({"preset": "jobs"})));
+    let old = json!([{"topic": "kept"}, {"topic": "gone", "schedule": nightly(), "on_dead": true}]);
+    let new = json!([{"topic": "kept"}]);
+    assert_eq!(column(&api.get("/v1/cluster/shards").json()["shards"], "topics"), json!([2, 1]));
+    declare(&api, Some("shop"), "a", "start", &old);
+
+    for (topic, shard) in [("kept", "0"), ("gone", "1")] {
+        broker.rows(&["topics", "move", topic, "--shard", shard]);
+    }
+    gone.fill(1);
+    work(&api, json!({"settle": [item(&receive(&api, &["gone"], 1)[0], "dead", json!({}))]}));
+    assert_eq!(receive(&api, &["kept", "$dlq.gone"], 1)[0]["dead_letter"]["reason"], "rejected");
+
+    // The new shard has not heard the old worker, so it first waits for any others of that version.
+    declare(&api, Some("shop"), "a", "stop", &old);
+    declare(&api, Some("shop"), "b", "start", &new);
+    gone.get("/schedules/task").expect(200);
+    wait_for(Duration::from_secs(60), || {
+        declare(&api, Some("shop"), "b", "run", &new).contains("deleted its schedule").then_some(())
+    });
+    assert_eq!(broker.rows(&["dlq", "list", "gone"]).lines().count(), 1);
 }
 
 #[test]

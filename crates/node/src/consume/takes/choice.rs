@@ -12,14 +12,16 @@
 use std::collections::VecDeque;
 
 use mortarmq_calls::refusal::failure;
-use mortarmq_calls::{Candidate, Failure, Needs, Receive, Received};
+use mortarmq_calls::{Candidate, Delivery, Failure, JobDetails, Needs, Receive, Received};
 use mortarmq_delivery::Order;
+use mortarmq_shard::dead_letter::worker_group;
 use mortarmq_shard::{Command, Outcome, Refusal, State};
 use mortarmq_types::{GroupId, Partition, TopicIncarnation, mutants};
 
 use super::waits::{QueueKey, Wait};
 use super::{creation, must_log_poll, take};
 use crate::api::config::Now;
+use crate::api::views::dead_letters::dead_job;
 use crate::base::Base;
 use crate::consume::Consumers;
 use crate::consume::scheduler::supply::has_supply;
@@ -80,8 +82,9 @@ impl Choice {
             self.skipped.push((id, failure(&Refusal::UnknownTopic)));
             return None;
         };
-        let Some(&group) = topic.groups.get(&receive.group.name) else {
-            return Some(creation(state, id, topic, receive));
+        let Some(&group) = topic.groups.get(worker_group(&topic.name, &receive.group.name)) else {
+            // Only a declaration creates the group of a dead-letter topic, so that one also deletes it.
+            return (!topic.holds_dead_letters()).then(|| creation(state, id, topic, receive));
         };
         if let Err(refusal) = state.check_take(group) {
             self.skipped.push((id, failure(&refusal)));
@@ -107,9 +110,17 @@ impl Wait {
         let Some(choice) = self.choice else { return };
         received.skipped = choice.skipped;
 
-        let Some(first) = received.messages.first() else { return };
-        let own = state.groups.get(&self.queue.0).map(|group| &group.partitions[first.partition.index()]);
-        received.is_isolated = own.is_some_and(|own| own.holds_alone(self.receive.holder));
+        let Some((first, group)) = received.messages.first().zip(state.groups.get(&self.queue.0)) else { return };
+        received.group.name.clone_from(&group.name);
+        received.is_isolated = group.partitions[first.partition.index()].holds_alone(self.receive.holder);
+
+        let rules = group.settings.rules();
+        let is_dead_letter = state.topics[&group.topic].holds_dead_letters();
+        let details = |delivery: &Delivery| JobDetails {
+            retry_delay_ms: rules.retry_delay_ms(delivery.attempt, delivery.seq, delivery.delivery_id),
+            dead_job: is_dead_letter.then(|| dead_job(state, group.topic, &delivery.record).into()),
+        };
+        received.details = received.messages.iter().map(details).collect();
     }
 }
 

@@ -3,6 +3,7 @@
 mod ages;
 mod changes;
 mod crashes;
+mod declarations;
 mod deletion;
 mod old_jobs;
 mod operations;

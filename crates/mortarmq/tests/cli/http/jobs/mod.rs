@@ -1,6 +1,7 @@
 //! The status, cancel, reschedule and postponement of one job.
 
 mod commands;
+pub(crate) mod declarations;
 mod failover;
 mod ids;
 mod lists;

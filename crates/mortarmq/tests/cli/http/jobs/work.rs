@@ -1,5 +1,7 @@
 //! `POST /v1/work`: one request for the leases and jobs of many topics.
 
+use std::time::{Duration, Instant};
+
 use serde_json::{Value, json};
 
 use super::{enqueue, queue};
@@ -79,6 +81,44 @@ fn each_item_and_topic_fails_by_itself() {
     assert_eq!(column(&response["results"], "status"), json!([400, 400, 413, 400, 404, 204, 410]));
     assert_eq!(column(&response["messages"], "offset"), json!([2]));
     assert_fields(&response["errors"][0], json!({"topic": "missing", "status": 404, "code": "UNKNOWN_TOPIC"}));
+}
+
+#[test]
+fn job_learns_what_its_failure_would_mean() {
+    let (_node, mail) = queue(json!({"preset": "jobs", "max_attempts": 2, "retry_backoff_base_ms": 600_000}));
+    let job = enqueue(&mail);
+
+    let first = receive(&mail.api, &["mail"], 1).remove(0);
+    work(&mail.api, json!({"settle": [item(&first, "nack", json!({}))]}));
+    let waited_ms =
+        first["retry_delay_ms"].as_u64().unwrap() - mail.api.get(&job).json()["due_in_ms"].as_u64().unwrap();
+    assert!(waited_ms < 5000 && first.get("last_attempt").is_none(), "{first}");
+
+    mail.api.post(&format!("{job}/reschedule?delay_ms=0"), json!({})).expect(200);
+    assert_fields(&receive(&mail.api, &["mail"], 1)[0], json!({"last_attempt": true, "retry_delay_ms": null}));
+}
+
+#[test]
+fn postponement_can_pause_its_task() {
+    let (_node, mail) = queue(json!({"preset": "jobs"}));
+    (0..3).for_each(|_| drop(enqueue(&mail)));
+    let held = receive(&mail.api, &["mail"], 2);
+    let pause = |job: &Value, delay_ms: u64| item(job, "postpone", json!({"delay_ms": delay_ms, "pause": true}));
+
+    let settle = [pause(&held[0], 86_400_001), item(&held[0], "ack", json!({"pause": true})), pause(&held[0], 600_000)];
+    let response = work(&mail.api, json!({"settle": settle, "receive": {"topics": ["mail"], "max": 1}}));
+    assert_eq!((column(&response["results"], "status"), &response["messages"]), (json!([400, 400, 204]), &json!([])));
+
+    work(&mail.api, json!({"settle": [pause(&held[1], 1)]}));
+    let group = mail.get("/groups/default").json();
+    assert!(group["paused"] == true && group["resumes_in_ms"].as_u64() > Some(500_000), "{group}");
+
+    assert_eq!(mail.post("/groups/default/resume", "{}").expect(200).json().get("paused"), None);
+    mail.post("/groups/default/pause", r#"{"duration_ms": 1800000000000}"#).expect_refused(400, "not a time");
+    let began = Instant::now();
+    mail.post("/groups/default/pause", r#"{"duration_ms": 300}"#).expect(200);
+    assert_eq!(receive(&mail.api, &["mail"], 1).len(), 1);
+    assert!(began.elapsed() >= Duration::from_millis(290));
 }
 
 #[test]

@@ -1,0 +1,191 @@
+//! `POST /v1/declarations`: the settings, the schedule and the dead jobs of a task.
+
+use serde_json::{Value, json};
+
+use super::work::{item, receive, work};
+use super::{enqueue, queue};
+use crate::http::client::{Api, Response, assert_fields, column};
+use crate::support::Cluster;
+
+fn send(api: &Api, body: Value) -> Response {
+    api.with("x-narad-client", "test host:1").post("/v1/declarations", body)
+}
+
+/// Sends a worker's heartbeat, and returns the texts of its notices.
+#[track_caller]
+pub(crate) fn declare(api: &Api, app: Option<&str>, worker: &str, phase: &str, tasks: &Value) -> String {
+    let response = send(api, json!({"app": app, "worker": worker, "phase": phase, "tasks": tasks})).expect(200).json();
+    assert_eq!(response["errors"], json!([]));
+    column(&response["notices"], "text").to_string()
+}
+
+pub(crate) fn nightly() -> Value {
+    json!({"cron": "0 3 * * *", "message": {"payload": {}}})
+}
+
+#[test]
+fn options_and_schedule_follow_the_live_workers() {
+    let (_node, mail) = queue(json!({"preset": "jobs", "lease_ms": 7000}));
+    mail.api.topic("mail/groups/default").patch(json!({"max_attempts": 9})).expect(200);
+    let old = json!([{"topic": "mail", "settings": {"max_attempts": 1}, "schedule": nightly()}]);
+    let new = json!([{"topic": "mail"}]);
+    let settings = || mail.get("/groups/default").json()["settings"].clone();
+
+    let notices = declare(&mail.api, None, "a", "start", &old);
+    assert!(notices.contains("changed max_attempts from 9 to 1") && notices.contains("set its schedule"), "{notices}");
+    declare(&mail.api, None, "b", "start", &new);
+    assert_eq!(settings()["max_attempts"], 1);
+
+    // A worker of release 0.4.0 deletes a schedule that its code lacks.
+    mail.api.delete("/v1/topics/mail/schedules/task").expect(204);
+    declare(&mail.api, None, "a", "run", &old);
+    declare(&mail.api, None, "a", "stop", &old);
+    mail.get("/schedules/task").expect(200);
+
+    let notices = declare(&mail.api, None, "b", "run", &new);
+    assert!(notices.contains("reset max_attempts=1") && notices.contains("deleted its schedule"), "{notices}");
+    assert_fields(&settings(), json!({"max_attempts": 40, "lease_ms": 7000}));
+    mail.get("/schedules/task").expect(404);
+}
+
+#[test]
+fn named_app_removes_only_the_schedules_of_tasks_that_have_left_its_code() {
+    let (_node, api) = Cluster::single();
+    let topics = ["kept", "elsewhere", "gone"].map(|name| api.create(name, json!({"preset": "jobs"})));
+    let old = json!(["kept", "elsewhere", "gone"].map(|name| json!({"topic": name, "schedule": nightly()})));
+    for phase in ["start", "stop"] {
+        declare(&api, Some("shop"), "a", phase, &old);
+    }
+
+    let mut body =
+        json!({"app": "shop", "worker": "b", "phase": "start", "tasks": [old[0]], "other_tasks": ["elsewhere"]});
+    send(&api, body.clone()).expect(200);
+    assert_eq!(topics.each_ref().map(|topic| topic.get("/schedules/task").status), [200, 200, 404]);
+
+    body["worker"] = json!("drain");
+    body["tasks"] = json!([{"topic": "elsewhere"}]);
+    body["skip_schedules"] = json!(true);
+    send(&api, body).expect(200);
+    topics[1].get("/schedules/task").expect(200);
+}
+
+#[test]
+fn both_apps_of_one_topic_get_a_warning() {
+    let (_node, mail) = queue(json!({"preset": "jobs"}));
+    let task = |source| json!([{"topic": "mail", "source": source}]);
+
+    assert_eq!(declare(&mail.api, None, "a", "start", &task("shop.mail")), "[]");
+    assert!(declare(&mail.api, None, "b", "start", &task("billing.mail")).contains("shop.mail also declares"));
+    assert!(declare(&mail.api, None, "a", "run", &task("shop.mail")).contains("billing.mail also declares"));
+}
+
+#[test]
+fn stopped_app_keeps_its_schedule_beside_another() {
+    let (_node, mail) = queue(json!({"preset": "jobs"}));
+    for phase in ["start", "stop"] {
+        declare(&mail.api, Some("shop"), "a", phase, &json!([{"topic": "mail", "schedule": nightly()}]));
+    }
+
+    assert!(
+        declare(&mail.api, Some("billing"), "b", "start", &json!([{"topic": "mail"}])).contains("the app shop also")
+    );
+    mail.get("/schedules/task").expect(200);
+}
+
+#[test]
+fn busy_worker_counts_as_a_consumer() {
+    let (_node, mail) = queue(json!({"preset": "jobs"}));
+    work(&mail.api, json!({"receive": {"topics": ["mail"], "max": 1}}));
+    let job = enqueue(&mail);
+
+    for (phase, reason) in [("start", "not_polling"), ("stop", "no_consumer")] {
+        declare(&mail.api, None, "a", phase, &json!([{"topic": "mail"}]));
+        assert_eq!(mail.api.get(&job).json()["reason"], reason);
+    }
+}
+
+#[test]
+fn on_dead_sees_each_later_death_and_leaves_the_job_dead() {
+    let (_node, mail) = queue(json!({"preset": "jobs"}));
+    let kill = || {
+        let dead = item(&receive(&mail.api, &["mail"], 1)[0], "dead", json!({"reason": "no address"}));
+        work(&mail.api, json!({"settle": [dead]}));
+    };
+    enqueue(&mail);
+    kill();
+    declare(&mail.api, None, "a", "start", &json!([{"topic": "mail", "on_dead": true}]));
+
+    // Each death is reported even if the job is retried, and the worker restarts beside an old version.
+    let job = enqueue(&mail);
+    kill();
+    mail.api.post(&format!("{job}/retry"), json!({})).expect(200);
+    kill();
+    declare(&mail.api, None, "a", "stop", &json!([{"topic": "mail", "on_dead": true}]));
+    assert!(declare(&mail.api, None, "old", "start", &json!([{"topic": "mail"}])).contains("2 waiting calls are kept"));
+
+    let deaths = receive(&mail.api, &["mail", "$dlq.mail"], 5);
+    let expected = json!({"job_id": job.rsplit('/').next(), "group": "default", "attempts": 1, "reason": "rejected", "error": "no address"});
+    assert_eq!(column(&json!(deaths), "dead_letter"), json!([expected, expected]));
+
+    let acks: Vec<_> = deaths.iter().map(|death| item(death, "ack", json!({}))).collect();
+    assert_eq!(column(&work(&mail.api, json!({"settle": acks}))["results"], "status"), json!([204, 204]));
+    assert_eq!(mail.api.get(&job).json()["state"], "dead");
+    mail.api.post(&format!("{job}/retry"), json!({})).expect(200);
+}
+
+#[test]
+fn invalid_declaration_changes_nothing() {
+    let (_node, mail) = queue(json!({"preset": "jobs"}));
+    let request = |task: Value| json!({"worker": "a", "phase": "start", "tasks": [task]});
+    let bad_cron = json!({"cron": "0 25 * * *", "message": {"payload": {}}});
+
+    for (task, status, cause) in [
+        (json!({"topic": "mail", "settings": {"max_attempts": 1, "ttl_ms": 5}}), 400, "cannot declare ttl_ms"),
+        (json!({"topic": "mail", "settings": {"max_attempts": 5000}}), 400, "max_attempts"),
+        (json!({"topic": "mail", "settings": {"max_attempts": 1}, "schedule": bad_cron}), 400, "25"),
+        (json!({"topic": "missing"}), 404, "missing"),
+    ] {
+        let response = send(&mail.api, request(task)).expect(200).json();
+        assert_eq!(response["errors"][0]["status"], status, "{response}");
+        assert!(response["errors"][0]["error"].as_str().unwrap().contains(cause), "{response}");
+    }
+    send(&mail.api, request(json!({"topic": "mail", "source": "a\nb"}))).expect_refused(400, "control character");
+    assert_eq!(mail.get("").json()["settings"]["max_attempts"], 40);
+}
+
+#[test]
+#[ignore = "slow"]
+fn worker_changes_and_removes_only_what_its_grants_allow() {
+    let cluster = Cluster::secured(1, &[]);
+    let admin = &cluster.apis[0];
+    let [mail, stream] =
+        [("mail", "jobs"), ("stream", "standard")].map(|(name, preset)| admin.create(name, json!({"preset": preset})));
+    let user = |name, actions: &[&str]| {
+        admin.create_user(name, actions.iter().map(|action| json!({"action": action, "patterns": ["*"]})).collect())
+    };
+    let (worker, consumer) = (user("worker", &["consume", "produce", "create"]), user("consumer", &["consume"]));
+    let task = |topic, limit| json!([{"topic": topic, "settings": {"rate_limit": limit}, "schedule": nightly()}]);
+
+    let notices = declare(&consumer, None, "c", "start", &task("mail", 1));
+    assert!(notices.contains("runs without its settings") && notices.contains("needs the grant produce"), "{notices}");
+    mail.get("/schedules/task").expect(404);
+
+    for phase in ["start", "stop"] {
+        declare(&worker, Some("shop"), "w", phase, &task("mail", 5));
+    }
+    declare(&consumer, Some("shop"), "c", "start", &json!([{"topic": "mail"}]));
+    declare(&consumer, Some("shop"), "d", "start", &json!([{"topic": "stream"}]));
+    assert_eq!(mail.get("").json()["settings"]["rate_limit"], 5);
+    mail.get("/schedules/task").expect(200);
+
+    // The second of two credentials may not replace the first one's schedule, and must not remove it.
+    for name in ["first", "second"] {
+        declare(&user(name, &["consume", "produce"]), None, name, "start", &task("stream", 0));
+        stream.get("/schedules/task").expect(200);
+    }
+
+    assert!(declare(&worker, None, "x", "start", &task("stream", 5)).contains("runs without its settings"));
+    assert_eq!(stream.get("").json()["settings"]["rate_limit"], 0);
+    let body = json!({"worker": "p", "phase": "start", "tasks": [{"topic": "mail"}]});
+    assert_eq!(send(&user("producer", &["produce"]), body).expect(200).json()["errors"][0]["status"], 403);
+}

@@ -1,0 +1,264 @@
+//! Decides which declarations a topic keeps after a worker's request, and how its settings and schedule change as a result.
+//!
+//! A setting changes when its declared value does, so an operator's change lasts until then, or until a worker that declares it starts.
+
+use mortarmq_admin_api::{Notice, NoticeLevel, group_command};
+use mortarmq_calls::refusal::{back_pressure, failure};
+use mortarmq_calls::{DeclareTask, Failure, NewDeclaration};
+use mortarmq_shard::command::{Declare, Editor, RecurringAction};
+use mortarmq_shard::dead_letter::ON_DEAD_GROUP;
+use mortarmq_shard::declaration::{DECLARATIONS_MAX, Declaration, Declarations, TASK_SCHEDULE, TASK_SETTINGS};
+use mortarmq_shard::names::dead_letter_name;
+use mortarmq_shard::queue::QUEUE_GROUP;
+use mortarmq_shard::recurring::{Recurring, Timing};
+use mortarmq_shard::settings::{Preset, Scope, Source, UNSET};
+use mortarmq_shard::{Listing, Refusal, Setting, SettingsPatch, Topic};
+use mortarmq_types::TopicIncarnation;
+use mortarmq_wire::ErrorCode;
+
+use crate::api::options;
+use crate::base::Base;
+use crate::consume::heartbeats::Heartbeats;
+use crate::schedules::admin::{first_occurrence, set_action};
+
+pub(super) struct Plan<'a> {
+    base: &'a Base,
+    id: TopicIncarnation,
+    topic: &'a Topic,
+    /// The task's schedule as it is now.
+    schedule: Option<&'a Recurring>,
+    request: &'a DeclareTask,
+    notices: Vec<Notice>,
+}
+
+impl<'a> Plan<'a> {
+    pub(super) fn new(base: &'a Base, id: TopicIncarnation, request: &'a DeclareTask) -> Self {
+        let topic = &base.state().topics[&id];
+        let schedule = base.state().recurring.get(&topic.name, TASK_SCHEDULE).map(|schedule| &**schedule);
+        Self { base, id, topic, schedule, request, notices: Vec::new() }
+    }
+
+    /// Returns the command, unless nothing changes, and the lines for the worker's log.
+    pub(super) fn build(mut self, heartbeats: &Heartbeats) -> Result<(Option<Declare>, Vec<Notice>), Failure> {
+        let own = self.request.declaration.as_ref().map(|declaration| self.allowed_part(declaration)).transpose()?;
+        let declarations = self.next_declarations(heartbeats, own.as_ref())?;
+
+        let own = own.unwrap_or_default();
+        let settings = self.settings_change(&declarations, &own);
+        let schedule = self.schedule_change(&declarations, &own)?;
+        self.check_on_dead(&declarations);
+        let lacks_group = declarations.has_on_dead() && self.base.state().on_dead_group(self.id).is_none();
+
+        let stored = &self.topic.declarations;
+        let has_change = declarations != *stored || !settings.values.is_empty() || schedule.is_some() || lacks_group;
+        let command = Declare { topic: self.id, replaces: stored.ids(), declarations, settings, schedule };
+        Ok((has_change.then_some(command), self.notices))
+    }
+
+    /// The declaration without the parts that the worker's rights do not allow.
+    fn allowed_part(&mut self, declared: &NewDeclaration) -> Result<Declaration, Failure> {
+        let DeclareTask { app, rights, schema_version, .. } = self.request;
+        let mut own = Declaration {
+            id: declared.id(app, rights),
+            app: app.clone(),
+            source: declared.source.clone(),
+            settings: task_settings(declared)?,
+            schedule: declared.schedule.clone(),
+            schema_version: *schema_version,
+            has_on_dead: declared.has_on_dead,
+        };
+
+        // Its dead letters would never reach the worker.
+        if own.has_on_dead && self.listing().profile.dead_letter_topic.is_some() {
+            let text = "on_dead cannot see the dead jobs of a queue with an SQS redrive policy: remove either";
+            return Err(Failure::new(ErrorCode::InvalidTopic, text));
+        }
+
+        if !self.may_configure() {
+            let differences = std::mem::take(&mut own.settings).differences(|it| it.show(self.actual(it)));
+            if !differences.is_empty() {
+                let text = format!("runs without its settings ({}): {SETTINGS_REMEDY}", differences.join("; "));
+                self.notify(NoticeLevel::Error, text);
+            }
+        }
+        if !self.may_schedule()
+            && let Some(definition) = own.schedule.take()
+            && self.schedule.is_none_or(|schedule| schedule.definition != definition)
+        {
+            self.notify(NoticeLevel::Error, format!("its schedule differs from its cron option: {SCHEDULE_REMEDY}"));
+        }
+
+        // It is stored even if a newer one is in force, and must be valid when its turn comes.
+        if let Some(definition) = &own.schedule {
+            first_occurrence(self.base, self.topic, TASK_SCHEDULE, definition)?;
+        }
+        Ok(own)
+    }
+
+    fn next_declarations(&self, heartbeats: &Heartbeats, own: Option<&Declaration>) -> Result<Declarations, Failure> {
+        let is_removed = |other: &Declaration| {
+            // An app that gets a name takes over the declarations that it has made without one.
+            let is_of_app = other.app == self.request.app || (own.is_some() && other.app.is_empty());
+            let is_concerned = is_of_app && own.is_none_or(|own| own.id != other.id);
+            is_concerned && heartbeats.is_dead(self.id, other.id) && self.may_remove(other)
+        };
+        let mut next: Vec<_> = self.topic.declarations.0.iter().filter(|other| !is_removed(other)).cloned().collect();
+        let Some(own) = own else { return Ok(Declarations(next)) };
+
+        // A version that restarts keeps its place, so that it does not overrule a newer one during a deploy.
+        if let Some(stored) = next.iter_mut().find(|stored| stored.id == own.id) {
+            stored.clone_from(own);
+            return Ok(Declarations(next));
+        }
+
+        if next.len() == DECLARATIONS_MAX {
+            // Those that need no rights go first, so that a consumer cannot push out the others.
+            let removable = next.iter().enumerate().filter(|(_, other)| self.may_remove(other));
+            let oldest =
+                removable.min_by_key(|(_, other)| !other.settings.values.is_empty() || other.schedule.is_some());
+            let full = Refusal::CatalogQuota { what: "versions of one task", limit: DECLARATIONS_MAX };
+            next.remove(oldest.ok_or_else(|| failure(&full))?.0);
+        }
+        next.push(own.clone());
+        Ok(Declarations(next))
+    }
+
+    fn settings_change(&mut self, next: &Declarations, own: &Declaration) -> SettingsPatch {
+        let mut patch = SettingsPatch::default();
+        for setting in TASK_SETTINGS {
+            let (old, new) = (self.topic.declarations.setting(setting), next.setting(setting));
+            let is_enforced = self.request.is_starting && own.settings.get(setting).is_some();
+            let is_explicit = self.topic.settings.source(setting) == Source::Topic;
+            let (key, actual) = (setting.key(), setting.show(self.actual(setting)));
+
+            match (old, new) {
+                (_, Some(value)) if (old != new || is_enforced) && value != self.actual(setting) => {
+                    patch.add(setting, value);
+                    self.notify(NoticeLevel::Info, format!("changed {key} from {actual} to {}", setting.show(value)));
+                }
+                // The group has this value already, but the topic's would show once the group's is gone.
+                (_, Some(value)) if old != new && value != self.topic.settings.get(setting) => {
+                    patch.add(setting, value)
+                }
+                // Another value is an operator's.
+                (Some(value), None) if is_explicit && value == self.topic.settings.get(setting) => {
+                    patch.add(setting, UNSET);
+                    self.notify(
+                        NoticeLevel::Info,
+                        format!("reset {key}={}, which no worker declares any more", setting.show(value)),
+                    );
+                }
+                (_, None) if is_explicit && self.request.is_starting => {
+                    self.notify(NoticeLevel::Info, format!("keeps {key}={actual}, which no worker has set"));
+                }
+                _ => {}
+            }
+        }
+        patch
+    }
+
+    fn schedule_change(&mut self, next: &Declarations, own: &Declaration) -> Result<Option<RecurringAction>, Failure> {
+        if !self.may_schedule() {
+            return Ok(None);
+        }
+        let old = self.topic.declarations.schedule().map(|(definition, _)| definition);
+        let editor = Editor { is_manager: true, ..self.request.rights.editor.clone() };
+
+        let Some((definition, schema_version)) = next.schedule() else {
+            // Workers of release 0.4.0 have set schedules without a declaration.
+            let Some(schedule) = self.schedule.filter(|_| old.is_some() || self.request.is_starting) else {
+                return Ok(None);
+            };
+
+            let timing = timing_text(&schedule.definition.timing);
+            self.notify(
+                NoticeLevel::Warning,
+                format!("deleted its schedule {timing}, which no worker declares any more"),
+            );
+            return Ok(Some(RecurringAction::Delete(editor)));
+        };
+
+        let is_own = own.schedule.as_ref() == Some(definition);
+        let is_enforced = is_own && (self.request.is_starting || self.schedule.is_none());
+        let is_current = self.schedule.is_some_and(|schedule| schedule.definition == *definition);
+        if is_current || (old == Some(definition) && !is_enforced) {
+            return Ok(None);
+        }
+
+        let schema_version = if is_own { own.schema_version } else { schema_version };
+        if schema_version != self.listing().schema_version() {
+            return Err(back_pressure("a worker has yet to check its schedule against the topic's new schema: retry"));
+        }
+        self.notify(NoticeLevel::Info, format!("set its schedule to {}", timing_text(&definition.timing)));
+        set_action(self.base, self.topic, TASK_SCHEDULE, editor, definition.clone(), schema_version).map(Some)
+    }
+
+    /// Warns if the last handler of dead jobs goes before it has seen them all.
+    fn check_on_dead(&mut self, next: &Declarations) {
+        let state = self.base.state();
+        let unseen = state.on_dead_group(self.id).map_or(0, |group| state.counters(&state.groups[&group]).depth);
+        if unseen > 0 && self.topic.declarations.has_on_dead() && !next.has_on_dead() {
+            let command = group_command("delete", &dead_letter_name(&self.topic.name), ON_DEAD_GROUP);
+            let text = format!(
+                "no worker has on_dead any more, so its {unseen} waiting calls are kept; to drop them: {command}"
+            );
+            self.notify(NoticeLevel::Warning, text);
+        }
+    }
+
+    /// The value of a setting that governs the task's jobs.
+    fn actual(&self, setting: Setting) -> u64 {
+        match self.topic.groups.get(QUEUE_GROUP) {
+            Some(group) => self.base.state().groups[group].settings.get(setting),
+            None => self.topic.settings.get(setting),
+        }
+    }
+
+    /// A worker that could have created a task's topic may configure it, so it does not matter which process was first.
+    fn may_configure(&self) -> bool {
+        let rights = &self.request.rights;
+        rights.editor.is_manager || (rights.may_create && self.topic.settings.preset() == Preset::Jobs)
+    }
+
+    fn may_schedule(&self) -> bool {
+        let rights = &self.request.rights;
+        let is_own = self.schedule.is_none_or(|schedule| schedule.check_editor(&rights.editor).is_ok());
+        rights.may_schedule && (self.may_configure() || is_own)
+    }
+
+    /// A worker removes only a declaration that it could have stored.
+    fn may_remove(&self, declaration: &Declaration) -> bool {
+        (declaration.settings.values.is_empty() || self.may_configure())
+            && (declaration.schedule.is_none() || self.may_schedule())
+    }
+
+    fn listing(&self) -> &'a Listing {
+        self.base.state().catalog.topic(&self.topic.name).expect("catalog invariant 1: every topic is listed")
+    }
+
+    fn notify(&mut self, level: NoticeLevel, text: String) {
+        self.notices.push(Notice { topic: self.topic.name.clone(), level, text });
+    }
+}
+
+fn task_settings(declared: &NewDeclaration) -> Result<SettingsPatch, Failure> {
+    let settings = SettingsPatch::from_json(&declared.settings, Scope::Topic).map_err(options::refused)?;
+    let Some((other, _)) = settings.values.iter().find(|(setting, _)| !TASK_SETTINGS.contains(setting)) else {
+        return Ok(settings);
+    };
+
+    let text = format!("a task cannot declare {}, only {}", other.key(), TASK_SETTINGS.map(Setting::key).join(", "));
+    Err(Failure::new(ErrorCode::InvalidTopic, text))
+}
+
+fn timing_text(timing: &Timing) -> String {
+    match &timing.cron {
+        Some(cron) => format!("{cron:?} in {}", timing.time_zone.as_deref().unwrap_or_default()),
+        None => format!("every {} ms", timing.interval_ms.unwrap_or_default()),
+    }
+}
+
+const SETTINGS_REMEDY: &str =
+    "to apply them, a worker must own the topic, or have the grant create on one of the preset jobs";
+const SCHEDULE_REMEDY: &str =
+    "to set it, a worker needs the grant produce, and to replace that of another credential also create";

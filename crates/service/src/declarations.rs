@@ -1,0 +1,292 @@
+//! The heartbeat of a task worker, which declares its tasks. Each shard's leader names the topics that need a change, and this module
+//! requests those changes with the worker's rights. A shard that is down delays only its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream};
+use mortarmq_admin_api::{Notice, NoticeLevel};
+use mortarmq_calls::{
+    AdminOperation, DeclareTask, Declared, DeclarerRights, Failure, HeartbeatReply, NewDeclaration, ServedTask,
+    Settings, WorkerHeartbeat,
+};
+use mortarmq_shard::Catalog;
+use mortarmq_shard::command::Editor;
+use mortarmq_shard::names::check_name;
+use mortarmq_shard::recurring::Timing;
+use mortarmq_types::{ShardId, TopicIncarnation};
+use mortarmq_wire::ErrorCode;
+
+use crate::access::Action;
+use crate::access::audit::Audit;
+use crate::access::login::Caller;
+use crate::admin::typed;
+use crate::messages::Message;
+use crate::queue::Queue;
+use crate::schedules::{checked_timing, definition, with_zone};
+use crate::warnings::timing_warning;
+use crate::work::{OfferedTopics, within_patience};
+
+/// What a worker's code says about its tasks.
+#[derive(Clone, Copy, Debug)]
+pub struct AppDeclaration<'a> {
+    /// The name of the app, if it has one.
+    pub app: Option<&'a str>,
+    /// Identifies one run of the worker.
+    pub worker: &'a str,
+    pub phase: Phase,
+    /// The tasks that the worker serves.
+    pub tasks: &'a [TaskDeclaration],
+    /// The topics of the app's other tasks.
+    pub other_tasks: &'a [String],
+    /// Whether the worker leaves all schedules, and the tasks that it lacks, as they are.
+    pub skips_schedules: bool,
+}
+
+/// The moment in a worker's run at which it declares its tasks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// Before its first job.
+    Start,
+    /// At each heartbeat.
+    Run,
+    /// After its last job.
+    Stop,
+}
+
+/// One task of a worker.
+#[derive(Clone, Debug)]
+pub struct TaskDeclaration {
+    /// The name of its topic.
+    pub topic: String,
+    /// Where its code is.
+    pub source: String,
+    pub settings: Settings,
+    pub schedule: Option<(Timing, Message)>,
+    /// Whether the worker handles its dead jobs.
+    pub has_on_dead: bool,
+}
+
+/// The result of a heartbeat.
+#[derive(Debug, Default)]
+pub struct AppDeclared {
+    /// The lines for the worker's log.
+    pub notices: Vec<Notice>,
+    /// The topics that could not be declared.
+    pub errors: Vec<(String, Failure)>,
+}
+
+/// The tasks of one shard.
+#[derive(Default)]
+struct Part {
+    heartbeat: WorkerHeartbeat,
+    requests: BTreeMap<TopicIncarnation, DeclareTask>,
+}
+
+/// One heartbeat, on its way through the shards.
+struct Round<'a> {
+    queue: &'a Queue,
+    caller: &'a Caller,
+    app: AppDeclaration<'a>,
+    topics: OfferedTopics,
+}
+
+impl Queue {
+    /// Records that a worker is alive or stopping, and brings its topics in line with the declarations of the live workers.
+    ///
+    /// # Errors
+    /// If the request is invalid, or no task has succeeded and another node or a later attempt might.
+    pub async fn declare_app(&self, caller: &Caller, app: AppDeclaration<'_>) -> Result<AppDeclared, Failure> {
+        self.require_task_workers()?;
+        app.check()?;
+
+        let topics = self.offered_topics(app.tasks.iter().map(|task| task.topic.as_str())).await;
+        let round = Round { queue: self, caller, app, topics };
+        let mut result = AppDeclared::default();
+        let parts = round.split_by_shard(&mut result.errors);
+
+        for declared in join_all(parts.into_iter().map(|(shard, part)| round.serve(shard, part))).await {
+            result.notices.extend(declared.notices);
+            result.errors.extend(declared.errors);
+        }
+
+        let temporary: Vec<_> = result.errors.iter().filter(|(_, failure)| failure.is_temporary()).collect();
+        match temporary.first() {
+            Some((_, failure)) if temporary.len() == app.tasks.len() => Err(failure.clone()),
+            Some(_) | None => Ok(result),
+        }
+    }
+}
+
+impl AppDeclaration<'_> {
+    fn check(&self) -> Result<(), Failure> {
+        let is_line = |text: &str, most: usize| text.len() <= most && !text.contains(char::is_control);
+        let topics: BTreeSet<_> = self.tasks.iter().map(|task| task.topic.to_lowercase()).collect();
+
+        let problem = if let Some(Err(error)) = self.app.map(check_name) {
+            format!("invalid app name: {error}")
+        } else if self.worker.is_empty() || !is_line(self.worker, WORKER_BYTES_MAX) {
+            format!("worker must have 1 to {WORKER_BYTES_MAX} bytes, and no control character")
+        } else if !self.tasks.iter().all(|task| is_line(&task.source, SOURCE_BYTES_MAX)) {
+            format!("a source must have at most {SOURCE_BYTES_MAX} bytes, and no control character")
+        } else if topics.is_empty() || topics.len() < self.tasks.len() {
+            "tasks must name at least one topic, and each only once, whatever its case".to_owned()
+        } else if self.skips_schedules && self.tasks.iter().any(|task| task.schedule.is_some()) {
+            "a task cannot have a schedule if schedules are skipped".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(Failure::new(ErrorCode::MalformedPayload, problem))
+    }
+}
+
+impl Round<'_> {
+    fn split_by_shard(&self, errors: &mut Vec<(String, Failure)>) -> BTreeMap<ShardId, Part> {
+        let mut parts: BTreeMap<ShardId, Part> = BTreeMap::new();
+        for task in self.app.tasks {
+            let found = self.topics.find(self.caller, &task.topic);
+            match found.and_then(|found| Ok((found, self.new_declaration(task)?))) {
+                Ok(((shard, topic), declaration)) => {
+                    let request =
+                        DeclareTask { is_starting: self.app.phase == Phase::Start, ..self.request(&task.topic) };
+                    parts.entry(shard).or_default().add(topic, request, declaration);
+                }
+                Err(failure) => errors.push((task.topic.clone(), failure)),
+            }
+        }
+
+        if parts.is_empty() {
+            return parts;
+        }
+
+        // Keeping a schedule needs no grant, because a worker may have grants only for the tasks that it serves.
+        for listing in self.app.other_tasks.iter().filter_map(|name| self.catalog().topic(name)) {
+            parts.entry(self.topics.shard_of(listing.id)).or_default().heartbeat.other_tasks.push(listing.id);
+        }
+
+        // Any shard can have a task that has left the code.
+        if self.removes_orphans()
+            && let Some(placement) = self.queue.backend.placement()
+        {
+            for (shard, _) in placement.shards().iter().filter(|(_, row)| row.is_open) {
+                parts.entry(*shard).or_default();
+            }
+        }
+        parts
+    }
+
+    async fn serve(&self, shard: ShardId, Part { heartbeat, mut requests }: Part) -> AppDeclared {
+        let HeartbeatReply { outdated, orphans, notices } = match self.send_heartbeat(shard, heartbeat).await {
+            Ok(reply) => reply,
+            Err(failure) => {
+                let errors = requests.into_values().map(|request| (request.topic, failure.clone())).collect();
+                return AppDeclared { notices: Vec::new(), errors };
+            }
+        };
+
+        let outdated = BTreeSet::from_iter(outdated);
+        requests.retain(|topic, _| self.app.phase == Phase::Start || outdated.contains(topic));
+        let mut requests: Vec<_> = requests.into_values().collect();
+        if self.removes_orphans() {
+            let allowed = orphans.iter().filter(|name| self.topics.find(self.caller, name).is_ok());
+            requests.extend(allowed.map(|name| self.request(name)));
+        }
+
+        let mut result = AppDeclared { notices, errors: Vec::new() };
+        let declare = |request: DeclareTask| async move { (self.declare(request.clone()).await, request) };
+        let mut outcomes = stream::iter(requests).map(declare).buffered(DECLARES_AT_ONCE);
+        while let Some(outcome) = outcomes.next().await {
+            match outcome {
+                (Ok(notices), _) => result.notices.extend(notices),
+                // The worker has no such task to report on. Its next heartbeat tries again.
+                (Err(_), DeclareTask { declaration: None, .. }) => {}
+                (Err(failure), request) => result.errors.push((request.topic, failure)),
+            }
+        }
+        result
+    }
+
+    async fn send_heartbeat(&self, shard: ShardId, mut heartbeat: WorkerHeartbeat) -> Result<HeartbeatReply, Failure> {
+        self.app.worker.clone_into(&mut heartbeat.worker);
+        self.app.app.unwrap_or_default().clone_into(&mut heartbeat.app);
+        heartbeat.is_stopping = self.app.phase == Phase::Stop;
+
+        let call = self.queue.run_for_worker(AdminOperation::Heartbeat(shard, heartbeat), None);
+        let has_other_shards = self.queue.backend.placement().is_some_and(|placement| placement.shards().len() > 1);
+        let response = if has_other_shards { within_patience(call).await } else { call.await };
+        Ok(typed(response?)?.1)
+    }
+
+    async fn declare(&self, mut request: DeclareTask) -> Result<Vec<Notice>, Failure> {
+        let mut notices = Vec::new();
+        if let Some(NewDeclaration { schedule: Some(schedule), .. }) = &request.declaration {
+            // The search for an occurrence that never comes is too slow for a socket thread, or for the leader's loop.
+            let timing = schedule.timing.clone();
+            let timing = self.queue.schemas.run(move || checked_timing(timing)).await?;
+            let warning = |text| Notice { topic: request.topic.clone(), level: NoticeLevel::Warning, text };
+            notices.extend(timing_warning(&timing).map(warning));
+
+            let (listing, values) = (self.queue.listing(&request.topic).await?, vec![schedule.value.clone()]);
+            request.schema_version = self.queue.validate_against(&request.topic, &listing, values, false).await?;
+        }
+
+        let operation = AdminOperation::Declare(request.into());
+        let mut tries = 1;
+        loop {
+            let audit = Audit::from_operation(&self.caller.rights, &operation);
+            match self.queue.run_for_worker(operation.clone(), audit).await.and_then(typed::<Declared>) {
+                // Another worker was first, and has usually left nothing to change.
+                Err(failure) if failure.code == ErrorCode::Backpressure && tries < TRIES_MAX => tries += 1,
+                declared => return Ok([declared?.1.notices, notices].concat()),
+            }
+        }
+    }
+
+    fn new_declaration(&self, task: &TaskDeclaration) -> Result<NewDeclaration, Failure> {
+        let schedule = match &task.schedule {
+            Some((timing, message)) => Some(Arc::new(definition(self.caller, with_zone(timing.clone()), message)?)),
+            None => None,
+        };
+        let (source, settings) = (task.source.clone(), task.settings.clone());
+        Ok(NewDeclaration { source, settings, schedule, has_on_dead: task.has_on_dead })
+    }
+
+    /// A request without a declaration.
+    fn request(&self, topic: &str) -> DeclareTask {
+        let rights = &self.caller.rights;
+        let name = rights.name().unwrap_or_default().to_owned();
+        DeclareTask {
+            topic: topic.to_owned(),
+            app: self.app.app.unwrap_or_default().to_owned(),
+            rights: DeclarerRights {
+                editor: Editor { name, is_manager: self.caller.manages(self.catalog(), topic) },
+                may_create: rights.may(Action::Create, topic),
+                may_schedule: rights.may(Action::Produce, topic) && !self.app.skips_schedules,
+            },
+            ..DeclareTask::default()
+        }
+    }
+
+    const fn removes_orphans(&self) -> bool {
+        self.app.app.is_some() && !self.app.skips_schedules
+    }
+
+    fn catalog(&self) -> &Catalog {
+        &self.topics.catalog
+    }
+}
+
+impl Part {
+    fn add(&mut self, topic: TopicIncarnation, request: DeclareTask, declaration: NewDeclaration) {
+        let id = declaration.id(&request.app, &request.rights);
+        self.heartbeat.tasks.push(ServedTask { topic, declaration: id, source: declaration.source.clone() });
+        self.requests.insert(topic, DeclareTask { declaration: Some(declaration), ..request });
+    }
+}
+
+const WORKER_BYTES_MAX: usize = 64;
+const SOURCE_BYTES_MAX: usize = 200;
+/// The changes of one request that share a commit.
+const DECLARES_AT_ONCE: usize = 64;
+const TRIES_MAX: u32 = 5;
