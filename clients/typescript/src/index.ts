@@ -14,6 +14,7 @@ export { Client } from "./client/index.js";
 export type { CancelOptions, JobChange, JobFilter, JobId, JobOptions } from "./client/jobs.js";
 export type { ListOptions, Position, WaitOptions } from "./client/jobs.js";
 export type { PeekOptions } from "./client/pages.js";
+export type { PauseOptions } from "./client/pause.js";
 export type { BatchOptions } from "./client/publish.js";
 export type { ScheduleOptions } from "./client/schedules.js";
 export type { Settings } from "./client/settings.js";

@@ -60,6 +60,8 @@ export interface Group extends Counters {
   total_backoff_ms?: number;
   waiting?: Wait[];
   paused?: boolean;
+  /** The time until its pause ends, if that has a duration. */
+  resumes_in_ms?: number;
   consumers?: number;
 }
 
@@ -106,6 +108,8 @@ export interface JobMessage {
   key_encoding?: "base64";
   priority?: number;
   timestamp_ms: number;
+  /** Ascends with the commits of its shard. */
+  commit_index?: number;
 }
 
 export interface Schedule {

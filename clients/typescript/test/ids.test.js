@@ -165,5 +165,6 @@ test("the group defaults", async () => {
   assert.equal((await client.seek(topic, "earliest")).replayed, 1);
 
   await assert.rejects(client.updateGroup(topic, { rate_limit: 1 }, "audit"), /group must come before/);
-  await assert.rejects(client.pause(topic, { group: "audit" }), /an object is not the name/);
+  await assert.rejects(client.pause(topic, { group: "audit" }), /unknown name "group"/);
+  await assert.rejects(client.resume(topic, { group: "audit" }), /an object is not the name/);
 });

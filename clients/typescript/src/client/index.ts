@@ -17,6 +17,7 @@ import { cancelJob, changeJobs, checkTopicOf, listJobs, readJob, rescheduleReque
 import type { CancelOptions, JobChange, JobFilter, JobId, JobOptions } from "./jobs.js";
 import type { ListOptions, Position, WaitOptions } from "./jobs.js";
 import { allPages, peek, type PeekOptions } from "./pages.js";
+import { pause, type PauseOptions } from "./pause.js";
 import { locations, produce, storeOnce, type BatchOptions, type StoredFields } from "./publish.js";
 import { runSchedule, scheduleRequest, type ScheduleOptions } from "./schedules.js";
 import { withoutUnset, type Settings } from "./settings.js";
@@ -293,10 +294,11 @@ export class Client {
     return changeJobs(this.#nodes, "retry", ids, options);
   }
 
-  /** Stops deliveries to a group. Publishing continues, and workers finish the messages that they hold. */
-  async pause(topic: string, group = "default"): Promise<Group> {
-    checkNoOptions(arguments[2]);
-    return this.#send({ method: "POST", path: path(topic, "groups", group, "pause"), since: "0.3.0" });
+  /** Stops deliveries to a group, or else to `default`. Publishing continues, and workers finish what they hold. */
+  pause(topic: string, group?: string, options?: PauseOptions): Promise<Group>;
+  pause(topic: string, options: PauseOptions): Promise<Group>;
+  async pause(topic: string, ...rest: unknown[]): Promise<Group> {
+    return pause(this.#nodes, topic, rest);
   }
 
   /** Ends a pause. */
