@@ -1,6 +1,6 @@
 /** The errors that the client throws, and those with which a handler settles its message. */
 
-import { isTimestamp, TIMESTAMP_WARNING, warn } from "./checks.js";
+import { checkFlag, isTimestamp, TIMESTAMP_WARNING, warn } from "./checks.js";
 import type { Job, JobState } from "./views.js";
 
 export interface ErrorDetails {
@@ -145,21 +145,27 @@ export class Retry extends Error {
 export class Postpone extends Error {
   override name = "Postpone";
   readonly delayMs: number;
+  /** In a task: no worker starts any of its jobs for `delayMs`, which is then at most 24 h. */
+  readonly pauseTask?: boolean;
 
-  constructor({ delayMs }: { delayMs: number }) {
+  constructor({ delayMs, pauseTask }: { delayMs: number; pauseTask?: boolean }) {
     if (typeof delayMs !== "number") throw new TypeError("delayMs must be a number, as in `new Postpone({ delayMs })`");
+    checkFlag("pauseTask", pauseTask);
     super(`postponed for ${delayMs} ms`);
-    this.delayMs = checkedDelay(delayMs, POSTPONE_DELAY_MAX_MS);
+    this.delayMs = checkedDelay(delayMs, pauseTask ? PAUSE_MAX_MS : POSTPONE_DELAY_MAX_MS);
+    this.pauseTask = pauseTask;
     if (isTimestamp(delayMs)) warn(TIMESTAMP_WARNING);
   }
 }
 
 function checkedDelay(delayMs: number, limitMs: number): number {
   if (!(delayMs >= 0 && delayMs <= limitMs)) {
-    throw new RangeError(`delayMs must be from 0 to ${limitMs}, not ${delayMs}`);
+    const hint = isTimestamp(delayMs) ? ", which looks like a timestamp" : "";
+    throw new RangeError(`delayMs must be from 0 to ${limitMs}, not ${delayMs}${hint}`);
   }
   return delayMs;
 }
 
 const RETRY_DELAY_MAX_MS = 12 * 3600_000;
+const PAUSE_MAX_MS = 24 * 3600_000;
 const POSTPONE_DELAY_MAX_MS = 100 * 365 * 86_400_000;

@@ -29,6 +29,8 @@ export interface ClientOptions {
   tracing?: Tracing;
 }
 
+export const CLIENT_OPTIONS = ["urls", "token", "auth", "timeoutMs", "tracing"] as const;
+
 /** The configuration of a client, and the node that it currently uses. */
 export class Nodes {
   readonly urls: readonly string[];
@@ -39,7 +41,7 @@ export class Nodes {
   readonly #tracing: Tracing | undefined;
 
   constructor(options: ClientOptions) {
-    checkNames(options, ["urls", "token", "auth", "timeoutMs", "tracing"]);
+    checkNames(options, CLIENT_OPTIONS);
     if (options.tracing && typeof options.tracing.process !== "function") {
       throw new TypeError("tracing must be `new OpenTelemetry()` from mortarmq/otel");
     }

@@ -8,6 +8,7 @@ import { failureSettlement, isVerdict, suspiciousResultCheck, truncate } from ".
 import type { Consumer, Options } from "./consumer/index.js";
 import { ACK, LEASE_MIN_MS, type Settlement } from "./consumer/leases.js";
 import { Runner, type Work } from "./consumer/runner.js";
+import { Postpone } from "./errors.js";
 import type { Delivery } from "./message.js";
 
 /** Its return acks the message, and an exception nacks it. See also `Publish`, `Reject`, `Retry` and `Postpone`. */
@@ -131,6 +132,7 @@ export class Worker {
   }
 
   #settleError({ topic, partition, sequence, attempt }: Delivery, error: unknown): Settlement {
+    if (error instanceof Postpone && error.pauseTask) error = new TypeError(PAUSE_PROBLEM, { cause: error });
     if (isVerdict(error)) return failureSettlement(error, truncate(error.message, REASON_MAX));
 
     const text = `mortarmq: the handler failed for ${topic} ${partition}:${sequence}, attempt ${attempt}`;
@@ -150,5 +152,6 @@ const WORKER_OPTIONS = [
   "duplicates",
   "logger",
 ] as const;
+const PAUSE_PROBLEM = "only a task can use pauseTask; call `client.pause(topic, { durationMs })` before you postpone";
 /** In bytes. A 0.3.0 broker keeps no more, and a proxy may refuse a longer URL. */
 const REASON_MAX = 1024;

@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 
 import { Client } from "mortarmq";
+import { App } from "mortarmq/tasks";
 
 import { broker, client, serve, until } from "./support.js";
 
@@ -17,11 +18,25 @@ export function newName() {
   return `task${names++}`;
 }
 
-/** A logger whose `lines` collects all levels. */
+/** A logger whose `lines` collects the messages of all levels, and `records` their other arguments too. */
 export function newLogger() {
   const lines = [];
-  const record = (text) => lines.push(text);
-  return { lines, info: record, warn: record, error: record };
+  const records = [];
+  const writer = (level) => (message, error, job) => {
+    lines.push(message);
+    records.push({ level, message, error, job });
+  };
+  return { lines, records, info: writer("info"), warn: writer("warn"), error: writer("error") };
+}
+
+/** An app whose logger keeps its records. */
+export function newApp(options) {
+  const logger = newLogger();
+  return { app: new App(client, { logger, ...options }), records: logger.records };
+}
+
+export function fail() {
+  throw new Error("boom");
 }
 
 /** Starts a worker that ends with the test, and waits until its topics exist. */
@@ -36,7 +51,7 @@ export async function work(t, app, options) {
 
   t.after(() => stop().catch(() => {}));
   await Promise.race([done, until(() => logger.lines.some((line) => line.includes(" serves ")))]);
-  return { log: logger.lines, done, stop };
+  return { log: logger.lines, records: logger.records, done, stop };
 }
 
 /** A promise with its `open`, for a job that must wait for the test. */
@@ -53,8 +68,8 @@ export async function polls(topic) {
 }
 
 /**
- * A client whose requests pass a proxy. `intercept` can delay, replace or destroy each response of the broker.
- * `refuse` gets each response first, and returns whether it has sent it without the broker.
+ * A client whose requests pass a proxy, with that proxy's `url`. `intercept` can delay, replace or destroy each
+ * response of the broker. `refuse` gets each response first, and returns whether it has sent it without the broker.
  */
 export async function proxied(t, intercept, { refuse, ...options } = {}) {
   const { url } = await serve(t, async (request, body, response) => {
@@ -66,7 +81,7 @@ export async function proxied(t, intercept, { refuse, ...options } = {}) {
     await intercept(request.url, text, response, body.toString());
     if (!response.headersSent) response.writeHead(reply.status || 502).end(text);
   });
-  return new Client({ urls: url, token: "", ...options });
+  return Object.assign(new Client({ urls: url, token: "", ...options }), { url });
 }
 
 /** Collects the warnings of the process during a test. */

@@ -1,11 +1,12 @@
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { test } from "node:test";
 
-import { App } from "mortarmq/tasks";
+import { App, Postpone, Retry } from "mortarmq/tasks";
 import { Broker } from "mortarmq/testing";
 import { z } from "zod";
 
-import { newLogger, newName, PACKAGE, startNode } from "./support-tasks.js";
+import { fail, newApp, newLogger, newName, PACKAGE, startNode } from "./support-tasks.js";
 import { broker as production, client } from "./support.js";
 
 async function startBroker(t) {
@@ -55,6 +56,45 @@ test("an app uses the newest test broker, unless it names another", async (t) =>
   await newer.stop();
   assert.deepEqual(await anywhere.enqueued(), ["first", "third"]);
   await assert.rejects(Broker.start({ redirectApps: "no" }), /redirectApps must be true or false/);
+});
+
+test("raiseErrors throws the first failure, and settles it", async () => {
+  const { app } = newApp();
+  const error = new Error("1 is not 2");
+  const task = app.task(newName(), () => Promise.reject(error));
+  const jobs = [await task.enqueue(), await task.enqueue()];
+
+  await assert.rejects(app.drain({ raiseErrors: true, skipDelays: true }), (thrown) => thrown === error);
+  const statuses = await Promise.all(jobs.map((job) => job.status()));
+  assert.deepEqual(statuses.map(({ state, attempts }) => `${state} ${attempts}`).sort(), ["pending 0", "scheduled 1"]);
+  await assert.rejects(app.drain({ raiseErrors: 1 }), /raiseErrors must be true or false/);
+});
+
+test("raiseErrors lets a job postpone itself, and retry until its last attempt", async () => {
+  const { app } = newApp();
+  const verdicts = [
+    new Postpone({ delayMs: 1 }),
+    new Retry("first", { delayMs: 1 }),
+    new Retry("last", { delayMs: 1 }),
+  ];
+  await app.task(newName(), { maxAttempts: 2 }, () => Promise.reject(verdicts.shift())).enqueue();
+  await assert.rejects(app.drain({ raiseErrors: true, skipDelays: true }), { name: "Retry", message: "last" });
+});
+
+test("raiseErrors throws a timeout, and the errors of middleware and onDead", async () => {
+  const slow = newApp().app;
+  await slow.task(newName(), { timeoutMs: 20 }, (_input, { signal }) => once(signal, "abort")).enqueue();
+  await assert.rejects(slow.drain({ raiseErrors: true }), { name: "HandlerTimeoutError" });
+
+  const surrounded = newApp().app.use(fail);
+  await surrounded.task(newName(), () => {}).enqueue();
+  await assert.rejects(surrounded.drain({ raiseErrors: true }), /boom/);
+
+  const { app } = newApp();
+  app.onDead(() => Promise.reject(new Error("in onDead")));
+  await app.task(newName(), { maxAttempts: 1 }, fail).enqueue();
+  await assert.rejects(app.drain({ raiseErrors: true }), /boom/);
+  await assert.rejects(app.drain({ raiseErrors: true }), /in onDead/);
 });
 
 test("enqueued lists the waiting inputs in order", async () => {

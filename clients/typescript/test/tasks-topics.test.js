@@ -42,13 +42,14 @@ test("only a worker changes settings", async (t) => {
   assert.equal((await client.getGroup(name)).settings.rate_limit, 5);
 
   assert.deepEqual(await deploy(t, name, options), [
+    "keeps max_attempts=3, which no worker has set",
+    'changed order from "none" to "key"',
     "changed rate_limit from 5 to 7",
     "changed max_leases from 9 to 2",
-    "changed order from none to key",
   ]);
   const { rate_limit, max_leases, max_attempts, lease_ms } = (await client.getGroup(name)).settings;
   assert.deepEqual([rate_limit, max_leases, max_attempts, lease_ms], [7, 2, 3, 5000]);
-  assert.deepEqual(await deploy(t, name, options), []);
+  assert.deepEqual(await deploy(t, name, options), ["keeps max_attempts=3, which no worker has set"]);
 });
 
 test("a schedule follows cron", async (t) => {
@@ -66,7 +67,9 @@ test("a schedule follows cron", async (t) => {
     assert.deepEqual(await deploy(t, name, options), ['set its schedule to "0 9 * * MON" in Asia/Tokyo']);
     assert.deepEqual(await deploy(t, name, options), []);
   }
-  assert.deepEqual(await deploy(t, name, {}), ["deleted its schedule, because the task has no cron"]);
+  assert.deepEqual(await deploy(t, name, {}), [
+    'deleted its schedule "0 9 * * MON" in Asia/Tokyo, which no worker declares any more',
+  ]);
   assert.deepEqual(await client.schedules(name), []);
 });
 

@@ -6,7 +6,7 @@ import { Publish } from "mortarmq";
 import { App, Postpone, Reject, Retry } from "mortarmq/tasks";
 import { z } from "zod";
 
-import { newLogger, newName, work } from "./support-tasks.js";
+import { fail, newLogger, newName, work } from "./support-tasks.js";
 import { client } from "./support.js";
 
 /** An app with one task, and a quiet `drain`. */
@@ -15,10 +15,6 @@ function define(options, handler) {
   const logger = newLogger();
   const task = app.task(newName(), options, handler);
   return { app, task, log: logger.lines, drain: (options) => app.drain({ logger, ...options }) };
-}
-
-function fail() {
-  throw new Error("boom");
 }
 
 test("any JSON is an input and a result", async () => {
@@ -180,7 +176,12 @@ test("a failure keeps its stack and causes", async () => {
     assert.match(last_error, /^TypeError: fetch failed.*\n +at .*outer[^]*\nCaused by: RangeError: root.*\n +at inner/);
     assert.doesNotMatch(last_error, /secret/);
     await assert.rejects(job.result(), { state: "dead", message: /TypeError: fetch failed/ });
-    assert(log.includes(`mortarmq ${task.name}: the job ${job.id} failed in attempt 2`), log);
+    assert(
+      log.some((line) =>
+        line.startsWith(`mortarmq ${task.name}: the job ${job.id} is dead after 2 attempts: TypeError: fetch failed`),
+      ),
+      log,
+    );
   }
 });
 

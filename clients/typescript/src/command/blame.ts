@@ -1,9 +1,9 @@
 /** Decides which job loses an attempt when a process ends. There is no I/O here. */
 
 import type { Job, Jobs } from "../dispatcher/jobs.js";
-import { RELEASE, timeoutProblem } from "../dispatcher/protocol.js";
+import type { Log } from "../dispatcher/log.js";
+import { RELEASE, timeoutReason } from "../dispatcher/protocol.js";
 import type { Slots } from "../dispatcher/slots.js";
-import type { Logger } from "../tasks/worker.js";
 
 export interface Death {
   pid: number;
@@ -17,15 +17,12 @@ export interface Death {
 }
 
 /** Finishes the jobs of a process that has ended. Only one that is known to be at fault loses an attempt. */
-export function blame(jobs: Jobs, slots: Slots, { pid, fault, culprit }: Death, logger: Logger): void {
+export function blame(jobs: Jobs, slots: Slots, { pid, fault, culprit }: Death, log: Log): void {
   const { started } = slots;
   const named = started.find(({ serial }) => serial === culprit);
   const charge = (job: Job, reason: string): void => {
     jobs.suspect(job);
-    if (!job.wasBlocked || job.interruption?.cause !== "timeout") {
-      logger.warn(`${job.subject} failed in attempt ${job.fields.attempt}: ${reason}`);
-    }
-    slots.finish(job, { action: "nack", reason });
+    slots.charge(job, reason);
   };
 
   const suspects = [];
@@ -34,18 +31,19 @@ export function blame(jobs: Jobs, slots: Slots, { pid, fault, culprit }: Death, 
     if (!job.isStarted || (cause && cause !== "timeout")) {
       slots.finish(job, RELEASE);
     } else if (cause === "timeout") {
-      charge(job, `HandlerTimeoutError: ${timeoutProblem(job.task)}`);
+      charge(job, timeoutReason(job.task));
     } else if (fault && slots.starts === 1) {
       charge(job, `WorkerLostError: its process ${fault}`);
     } else {
       if (fault ? job === (named ?? job) : job.wasBlocked) suspects.push(job);
-      else logger.warn(`${job.subject} has ended with process ${pid}, and runs again without losing an attempt`);
+      else
+        log.warn(`${job.subject} has ended with process ${pid}, and runs again without losing an attempt`, job.fields);
       slots.finish(job, RELEASE);
     }
   }
 
   for (const job of suspects) {
     jobs.suspect(job);
-    logger.warn(`${job.subject} has ended with process ${pid}; it loses no attempt, and runs alone next`);
+    log.warn(`${job.subject} has ended with process ${pid}; it loses no attempt, and runs alone next`, job.fields);
   }
 }

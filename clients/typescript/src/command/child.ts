@@ -5,25 +5,26 @@ import { Socket } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Worker as Thread } from "node:worker_threads";
 
-import { truncate } from "../consumer/handler.js";
 import { CANCELLATION_MS } from "../consumer/index.js";
-import { subjectOf, type Report } from "../dispatcher/protocol.js";
+import type { Log, LogRecord } from "../dispatcher/log.js";
+import type { Report } from "../dispatcher/protocol.js";
 import { HEARTBEAT_MS } from "../dispatcher/slots.js";
 import { exchange, transportInUse } from "../http.js";
 import type { SystemError } from "../request.js";
+import { summarize } from "../runner/failure.js";
 import type { Runner } from "../runner/index.js";
-import { stoppedLine } from "../tasks/worker.js";
+import { stoppedLine } from "../tasks/worker/index.js";
 import type { Arguments } from "./arguments.js";
 import { receive, Sender } from "./channel.js";
 import { loadApp } from "./load.js";
 import { INPUT_FD, OUTPUT_FD, PARENT } from "./protocol.js";
-import type { Assignment, ChildMessage, Parent, ParentMessage, Settings, SupervisedOptions } from "./protocol.js";
+import type { Assignment, ChildMessage, Parent, ParentMessage, Role, Settings, SupervisedOptions } from "./protocol.js";
 import { CAN_READ_MEMORY, killGroup } from "./system.js";
 
 /** @param signals Has the signals that this process has got itself. */
 export async function runChild(args: Arguments, assignment: Assignment, signals: Set<string>): Promise<void> {
   startWatchdog(assignment.parentPid);
-  const link = new ParentLink(assignment, signals);
+  const link = new ParentLink(assignment.role, args.file, signals);
 
   const app = await loadApp(args.file);
   const { concurrency, tasks, graceMs } = args;
@@ -32,18 +33,21 @@ export async function runChild(args: Arguments, assignment: Assignment, signals:
 }
 
 class ParentLink implements Parent {
-  readonly mustPrepare: boolean;
+  readonly role: Role;
+  readonly file: string;
   readonly #signals: Set<string>;
   readonly #input = new Socket({ fd: INPUT_FD, readable: true, writable: false });
   readonly #sender = new Sender<ChildMessage>(writeLine);
   /** As it was before the app was imported. */
   readonly #transport = transportInUse();
   #runner: Runner | undefined;
+  #log: Log | undefined;
   /** Until there is a runner, nothing needs finishing. */
   #exit: () => void = () => process.exit(0);
 
-  constructor({ mustPrepare }: Assignment, signals: Set<string>) {
-    this.mustPrepare = mustPrepare;
+  constructor(role: Role, file: string, signals: Set<string>) {
+    this.role = role;
+    this.file = file;
     this.#signals = signals;
 
     receive(this.#input, (messages) => {
@@ -63,8 +67,9 @@ class ParentLink implements Parent {
     this.#sender.send({ type: "stop", problem: failure && summarize(failure.error) });
   };
 
-  serve(settings: Settings, runner: Runner): Promise<void> {
+  serve(settings: Settings, runner: Runner, log: Log): Promise<void> {
     this.#runner = runner;
+    this.#log = log;
     this.#input.ref();
     this.#reportExit(runner);
 
@@ -83,8 +88,15 @@ class ParentLink implements Parent {
   #handle(message: ParentMessage): void {
     if (message.type === "exit") this.#exit();
     else if (message.type === "request") void this.#relay(message);
+    else if (message.type === "log") this.#write(message.record);
     else if (message.type !== "signal") this.#runner?.handle(message);
     else if (!this.#signals.has(message.name)) process.emit(message.name, message.name);
+  }
+
+  #write(record: LogRecord): void {
+    this.#log?.write(record);
+    // The next job may end the process, and the parent would then have another one write the record again.
+    this.#sender.sendNow({ type: "logged" });
   }
 
   async #relay({ id, url, request, limitMs }: ParentMessage & { type: "request" }): Promise<void> {
@@ -108,8 +120,7 @@ class ParentLink implements Parent {
     });
     process.on("exit", () => {
       const { current } = runner;
-      const subject = current && subjectOf(current.fields);
-      this.#sender.sendNow({ type: "exiting", serial: current?.serial, subject, problem });
+      this.#sender.sendNow({ type: "exiting", serial: current?.serial, fields: current?.fields, problem });
     });
   }
 
@@ -120,7 +131,7 @@ class ParentLink implements Parent {
     const deadline = performance.now() + CANCELLATION_MS;
     while (runner && !runner.isIdle && performance.now() < deadline) await sleep(10);
 
-    console.info(`${stoppedLine(process.pid)}, because its parent is gone`);
+    (this.#log ?? console).info(`${stoppedLine(process.pid)}, because its parent is gone`);
     // This listener comes after those of the app.
     process.on("exit", killGroup.bind(null, process.pid)).exit(1);
   }
@@ -138,19 +149,8 @@ function writeLine(line: string): void {
   }
 }
 
-function summarize(error: unknown): string {
-  try {
-    return truncate(String(error), SUMMARY_MAX).toWellFormed();
-  } catch {
-    return "a value that cannot be described";
-  }
-}
-
 function startWatchdog(parentPid: number): void {
   // The application's flags and preloaded modules are not meant for this thread.
   const options = { execArgv: [], env: {}, workerData: parentPid };
   new Thread(new URL("./watchdog.js", import.meta.url), options).on("error", console.error).unref();
 }
-
-/** In bytes. It leaves room for the rest of a stored error. */
-const SUMMARY_MAX = 2048;

@@ -2,15 +2,15 @@
 
 import { CANCELLATION_MS } from "../consumer/index.js";
 import type { Job, Jobs } from "../dispatcher/jobs.js";
+import type { Log } from "../dispatcher/log.js";
 import { WAITING_MAX, type Pool } from "../dispatcher/pool.js";
-import { monotonicMs, RELEASE, START_WAIT_MS, type Settlement } from "../dispatcher/protocol.js";
+import { monotonicMs, RELEASE, START_WAIT_MS, subjectOf, type Settlement } from "../dispatcher/protocol.js";
 import { describeInterruption, Slots } from "../dispatcher/slots.js";
-import type { Logger } from "../tasks/worker.js";
 import { WorkerError } from "./arguments.js";
 import { blame } from "./blame.js";
 import { formatBytes } from "./system.js";
 import type { ChildMessage } from "./protocol.js";
-import type { Ending, Subprocess } from "./subprocess.js";
+import { Subprocess, type Ending } from "./subprocess.js";
 
 export interface PoolOptions {
   processes: number;
@@ -20,7 +20,7 @@ export interface PoolOptions {
   maxMemoryBytes: number;
   /** How long a process may take to import the app. */
   startMaxMs: number;
-  logger: Logger;
+  log: Log;
   spawn: () => Subprocess;
   /** Called when a process that shares the jobs begins to serve. */
   onServing: (child: Subprocess) => void;
@@ -48,8 +48,8 @@ class Process extends Slots {
   isKilled = false;
   lastWords: (ChildMessage & { type: "exiting" }) | undefined;
 
-  constructor(jobs: Jobs, child: Subprocess, suspect: Job | undefined, logger: Logger) {
-    super(jobs, child.send.bind(child), logger);
+  constructor(jobs: Jobs, child: Subprocess, suspect: Job | undefined, log: Log) {
+    super(jobs, child.send.bind(child), log);
     this.child = child;
     this.suspect = suspect;
   }
@@ -86,8 +86,17 @@ export class ProcessPool implements Pool {
     return retired >= RETIRED_PER_PROCESS * this.#options.processes ? 1 : WAITING_MAX;
   }
 
+  /** A serving process whose event loop turns. */
+  responsive(now: number): Subprocess | undefined {
+    for (const process of this.#processes) {
+      const { state, child } = process;
+      if (state === "serving" && process.blockedMs(now) === 0 && Subprocess.all.has(child)) return child;
+    }
+    return undefined;
+  }
+
   add(child: Subprocess, suspect?: Job): void {
-    const process = new Process(this.#jobs, child, suspect, this.#options.logger);
+    const process = new Process(this.#jobs, child, suspect, this.#options.log);
     this.#processes.add(process);
     if (suspect) process.reserve(suspect);
 
@@ -134,7 +143,7 @@ export class ProcessPool implements Pool {
     this.#start(best, job);
     if (best.sent < this.#options.maxJobs) return;
     best.state = "retired";
-    this.#options.logger.info(`mortarmq-worker: process ${best.child.pid} has had ${best.sent} jobs, and is replaced`);
+    this.#options.log.info(`mortarmq-worker: process ${best.child.pid} has had ${best.sent} jobs, and is replaced`);
   }
 
   advance(now: number): void {
@@ -166,7 +175,7 @@ export class ProcessPool implements Pool {
       }
       for (const job of process.checkTimeouts(now)) {
         if (job.interruption?.cause === "shutdown") continue;
-        this.#retire(process, `${job.subject} has not stopped after ${describeInterruption(job)}`, now);
+        this.#retire(process, `${job.subject} has not stopped after ${describeInterruption(job)}`, now, job);
       }
       this.#checkMemory(process, now);
       this.#checkBlock(process, now);
@@ -253,6 +262,7 @@ export class ProcessPool implements Pool {
     switch (message.type) {
       case "hello":
       case "response":
+      case "logged":
         break;
       case "heartbeat":
         process.handleHeartbeat(now);
@@ -270,7 +280,7 @@ export class ProcessPool implements Pool {
 
   #handleEnd(process: Process, ending: Ending): void {
     const { child, state, lastWords, isKilled } = process;
-    const { logger } = this.#options;
+    const { log } = this.#options;
     const now = performance.now();
     this.#processes.delete(process);
     if (state === "starting") {
@@ -281,30 +291,32 @@ export class ProcessPool implements Pool {
     const crash = `ended with ${ending.text}${lastWords?.problem ? `: ${lastWords.problem}` : ""}`;
     if (state !== "ending") {
       const outlook = state === "serving" && !this.#isStopping ? ", and is replaced" : "";
-      logger.warn(`mortarmq-worker: process ${child.pid} ended with ${ending.text}${outlook}`);
-      if (lastWords?.subject && !process.jobs.has(lastWords.serial ?? 0)) {
-        logger.warn(`${lastWords.subject} had started the code that ended that process; is an await missing?`);
+      log.warn(`mortarmq-worker: process ${child.pid} ended with ${ending.text}${outlook}`);
+      if (lastWords?.fields && !process.jobs.has(lastWords.serial ?? 0)) {
+        const problem = "had started the code that ended that process; is an await missing?";
+        log.warn(`${subjectOf(lastWords.fields)} ${problem}`, lastWords.fields);
       }
       // An app that fails without any job would otherwise be imported in a tight loop.
       if (process.starts === 0 && now - process.spawnedAt < RESTART_PAUSE_MS)
         this.#pausedUntil = now + RESTART_PAUSE_MS;
     }
     const fault = isKilled ? process.fault : crash;
-    blame(this.#jobs, process, { pid: child.pid, fault, culprit: lastWords?.serial }, logger);
+    blame(this.#jobs, process, { pid: child.pid, fault, culprit: lastWords?.serial }, log);
   }
 
   #handleFailedStart(process: Process, { text }: Ending, now: number): void {
-    const { logger, stop } = this.#options;
+    const { log, stop } = this.#options;
     const { suspect } = process;
     if (suspect && (suspect.interruption || this.#isStopping)) process.finish(suspect, RELEASE);
     else if (suspect) process.requeue(suspect);
     if (this.#isStopping) return;
 
-    logger.warn(`mortarmq-worker: process ${process.child.pid} ended with ${text} before it could serve`);
+    log.warn(`mortarmq-worker: process ${process.child.pid} ended with ${text} before it could serve`);
     this.#pausedUntil = now + RESTART_PAUSE_MS;
 
-    // Another process may hold something that the app needs, such as a port, and a retired one will free it.
-    const mayBeCrowdedOut = (suspect && !this.#isCrowded) || this.#count(({ state }) => state === "retired") > 0;
+    // Another process may hold something that the app needs, such as a port, and one that is on its way out frees it.
+    const leaving = this.#count(({ state }) => state === "retired" || state === "ending");
+    const mayBeCrowdedOut = (suspect && !this.#isCrowded) || leaving > 0;
     this.#isCrowded ||= suspect !== undefined;
     if (mayBeCrowdedOut || ++this.#failures < FAILURES_MAX) return;
     stop({ error: new WorkerError(`${FAILURES_MAX} processes in a row could not start`) });
@@ -325,7 +337,7 @@ export class ProcessPool implements Pool {
   }
 
   #checkBlock(process: Process, now: number): void {
-    const { concurrency, logger } = this.#options;
+    const { concurrency, log } = this.#options;
     const blockedMs = process.blockedMs(now);
     if (blockedMs === 0 || process.killAt < Infinity) return;
     const problem = `has been blocked for ${Math.floor(blockedMs / 1000)} s${listJobs(process)}`;
@@ -335,15 +347,15 @@ export class ProcessPool implements Pool {
     } else if (blockedMs > BLOCK_MAX_MS && process.state === "serving" && process.taken < concurrency) {
       // Its job may just be computing, so it gets no deadline.
       process.state = "retired";
-      logger.warn(`mortarmq-worker: process ${process.child.pid} ${problem}, and is replaced`);
+      log.warn(`mortarmq-worker: process ${process.child.pid} ${problem}, and is replaced`);
     }
   }
 
   /** Gives the other jobs of a process the grace period. */
-  #retire(process: Process, reason: string, now: number): void {
+  #retire(process: Process, reason: string, now: number, job?: Job): void {
     process.state = "retired";
     process.killAt = Math.min(process.killAt, now + this.#options.graceMs);
-    this.#options.logger.warn(`${reason}, so process ${process.child.pid} is replaced`);
+    this.#options.log.warn(`${reason}, so process ${process.child.pid} is replaced`, job?.fields);
   }
 
   #endIfDone(process: Process, now: number): void {

@@ -1,24 +1,37 @@
 /** The messages between the command's parent and its children, beyond those between a dispatcher and a runner. */
 
-import type { Order, Report, TaskInfo } from "../dispatcher/protocol.js";
+import type { Declaration } from "../dispatcher/declarer.js";
+import type { Log, LogRecord } from "../dispatcher/log.js";
+import type { JobFields, Order, Report, TaskInfo } from "../dispatcher/protocol.js";
 import type { HttpRequest } from "../http.js";
 import type { Nodes } from "../nodes.js";
 import type { Runner } from "../runner/index.js";
-import type { RunOptions } from "../tasks/worker.js";
+import type { RunOptions } from "../tasks/worker/index.js";
 
 /** What a child is started with. */
 export interface Assignment {
   parentPid: number;
-  /** Only the first children configure the topics. An outage would fail a later one, and its code may be outdated. */
-  mustPrepare: boolean;
+  role: Role;
 }
+
+/**
+ * - `first`: it creates the topics and declares the tasks. An outage would fail a later one, and its code may differ.
+ * - `replacement`: it only runs jobs.
+ * - `relay`: it only sends the parent's requests, so it runs no hooks.
+ */
+export type Role = "first" | "replacement" | "relay";
 
 /** What the parent needs to know of the app, which it never imports. */
 export interface Settings {
   nodes: Pick<Nodes, "urls" | "current" | "headers" | "timeoutMs">;
   tasks: TaskInfo[];
+  /** Only the first children have one. */
+  declaration: Declaration | undefined;
   concurrency: number;
   graceMs: number;
+  /** Whether the app has a logger other than `console`. */
+  hasLogger: boolean;
+  hasStopHooks: boolean;
 }
 
 export interface Hello extends Settings {
@@ -41,7 +54,9 @@ export type ChildMessage =
   | RelayedResponse
   | { type: "heartbeat"; residentBytes?: number }
   /** The process is exiting in the context of this attempt, which may have ended. */
-  | { type: "exiting"; serial?: number; subject?: string; problem?: string }
+  | { type: "exiting"; serial?: number; fields?: JobFields; problem?: string }
+  /** Answers the oldest `log` without an answer. */
+  | { type: "logged" }
   /** The whole worker must stop, and with a `problem` fail. */
   | { type: "stop"; problem?: string };
 
@@ -50,15 +65,18 @@ export type ParentMessage =
   | { type: "request"; id: number; url: string; request: HttpRequest; limitMs: number }
   /** The parent has got this signal, for which the app may have a handler. */
   | { type: "signal"; name: NodeJS.Signals }
+  | { type: "log"; record: LogRecord }
   | { type: "exit" };
 
 /** The command, as `App.run` sees it in a child. */
 export interface Parent {
-  mustPrepare: boolean;
+  role: Role;
+  /** The file that exports the app. */
+  file: string;
   report: (report: Report) => void;
   stop: (failure?: { error: unknown }) => void;
   /** Resolves when the process is to end. */
-  serve(settings: Settings, runner: Runner): Promise<void>;
+  serve(settings: Settings, runner: Runner, log: Log): Promise<void>;
 }
 
 /** The option of `App.run` that has the `Parent`. The app may be of another copy of this package. */

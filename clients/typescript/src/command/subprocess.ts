@@ -4,11 +4,12 @@ import { spawn, type ChildProcess } from "node:child_process";
 import { constants } from "node:os";
 import type { Readable, Writable } from "node:stream";
 
+import type { LogRecord } from "../dispatcher/log.js";
 import { Timeout } from "../timeout.js";
 import { receive, Sender } from "./channel.js";
 import { CAN_READ_MEMORY, HAS_GROUPS, killGroup, readResidentBytes } from "./system.js";
 import { ASSIGNMENT_VARIABLE, INPUT_FD, OUTPUT_FD } from "./protocol.js";
-import type { Assignment, ChildMessage, Hello, ParentMessage } from "./protocol.js";
+import type { Assignment, ChildMessage, Hello, ParentMessage, Role } from "./protocol.js";
 
 /** How a process has ended. */
 export interface Ending {
@@ -29,11 +30,15 @@ export class Subprocess {
   /** Gets the messages of each read. */
   onMessages: ((messages: ChildMessage[]) => void) | undefined;
   readonly #sender: Sender<ParentMessage>;
+  /** Each ends a call of `log`, oldest first. */
+  readonly #unlogged: ((isWritten: boolean) => void)[] = [];
   #reportedBytes: number | undefined;
+  /** The time that the app's stop hooks may take. */
+  #stopHooksMs = 0;
 
   /** @param args The command's arguments. */
-  constructor(args: string[], { mustPrepare }: Pick<Assignment, "mustPrepare">) {
-    const child = start(args, { parentPid: process.pid, mustPrepare });
+  constructor(args: string[], role: Role) {
+    const child = start(args, { parentPid: process.pid, role });
     // A process that cannot be started may have no pipes.
     const pipes = (child?.stdio ?? []) as unknown[];
     const input = (pipes[INPUT_FD] as Writable | undefined)?.on("error", () => undefined);
@@ -47,6 +52,7 @@ export class Subprocess {
       Subprocess.all.delete(this);
       input?.destroy();
       output?.destroy();
+      for (const resolve of this.#unlogged.splice(0)) resolve(false);
     });
     this.hello = new Promise((resolve) => {
       if (output) receive(output, this.#handle.bind(this, resolve));
@@ -62,10 +68,19 @@ export class Subprocess {
     this.#sender.send(message);
   }
 
-  /** Lets the process exit normally, so that the app's handlers run, and kills it if it has not after `limitMs`. */
+  /** Has the process write a record to the app's logger. Resolves to false if it ends first. */
+  log(record: LogRecord): Promise<boolean> {
+    this.send({ type: "log", record });
+    return new Promise((resolve) => this.#unlogged.push(resolve));
+  }
+
+  /**
+   * Lets the process exit normally, so that the app's handlers run, and kills it if it has not after `limitMs`.
+   * An app with stop hooks gets at least the grace period.
+   */
   exit(limitMs: number): void {
     this.send({ type: "exit" });
-    const timeout = new Timeout(limitMs, this.kill.bind(this));
+    const timeout = new Timeout(Math.max(limitMs, this.#stopHooksMs), this.kill.bind(this));
     void this.ended.then(timeout.clear.bind(timeout));
   }
 
@@ -77,6 +92,8 @@ export class Subprocess {
     const messages = batch as ChildMessage[];
     for (const message of messages) {
       if (message.type === "hello") onHello(message);
+      if (message.type === "hello" && message.hasStopHooks) this.#stopHooksMs = message.graceMs;
+      if (message.type === "logged") this.#unlogged.shift()?.(true);
       if (message.type === "heartbeat") this.#reportedBytes = message.residentBytes;
     }
     this.onMessages?.(messages);

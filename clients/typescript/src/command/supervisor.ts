@@ -1,17 +1,19 @@
 /** The command's parent. It runs the dispatcher and never imports the app, so no job can stop it. */
 
 import { CANCELLATION_MS } from "../consumer/index.js";
+import type { Declaration } from "../dispatcher/declarer.js";
 import { Dispatcher } from "../dispatcher/index.js";
 import { Jobs } from "../dispatcher/jobs.js";
 import { MortarMQError } from "../errors.js";
 import { Nodes } from "../nodes.js";
 import { logOutages } from "../outage.js";
 import { path, send } from "../request.js";
-import { servesLine, stoppedLine, stoppingLine } from "../tasks/worker.js";
+import { taskNames } from "../tasks/worker/index.js";
 import type { Arguments } from "./arguments.js";
 import { serveHealth } from "./health.js";
+import { Forwarder, ServiceLog } from "./log.js";
 import { ProcessPool } from "./pool.js";
-import type { Hello } from "./protocol.js";
+import type { Hello, Role } from "./protocol.js";
 import { RelayedNodes } from "./relay.js";
 import { Subprocess } from "./subprocess.js";
 
@@ -39,7 +41,7 @@ export class Supervisor {
     if (this.#stopping.aborted) return 0;
 
     const startedAt = performance.now();
-    const children = Array.from({ length: processes }, () => new Subprocess(ARGS, { mustPrepare: true }));
+    const children = Array.from({ length: processes }, () => new Subprocess(ARGS, "first"));
     const outcome = await this.#awaitHellos(children);
     if (typeof outcome === "number") {
       for (const child of children) child.exit(CANCELLATION_MS);
@@ -76,46 +78,69 @@ export class Supervisor {
     const { processes, maxJobs = Infinity, maxMemoryBytes = Infinity } = this.#args;
     const { tasks, concurrency, graceMs } = hello;
     const nodes = await connect(hello);
-    const log = new ServiceLog(processes, hello);
+    const forwarder = new Forwarder(hello, () => pool.responsive(performance.now()));
+    const { log } = forwarder;
+    const service = new ServiceLog(log, processes, hello);
 
-    // A later process loads the code that is on the disk by then, and must still have these tasks.
-    const taskFlags = this.#args.tasks ? [] : tasks.map(({ name }) => `--task=${name}`);
-    const spawn = (): Subprocess => new Subprocess([...taskFlags, ...ARGS], { mustPrepare: false });
     const stop = (failure?: { error: unknown }): void => {
-      log.stopping(pool.serving);
+      service.stopping(pool.serving);
       pool.close();
       dispatcher.stop(failure);
     };
     const changed = (): void => {
+      forwarder.flush();
       dispatcher.changed();
+    };
+    const onStarted = (): void => {
+      service.started(pool.serving);
     };
 
     const jobs = new Jobs(tasks);
+    const spawn = (): Subprocess => this.#spawn(hello, "replacement");
     const limits = { processes, concurrency, graceMs, maxJobs, maxMemoryBytes, startMaxMs };
-    const pool = new ProcessPool(jobs, { ...limits, logger: console, spawn, onServing: log.serving, changed, stop });
-    const dispatcher = new Dispatcher(nodes, jobs, pool, { graceMs, logger: console });
+    const pool: ProcessPool = new ProcessPool(jobs, {
+      ...limits,
+      log,
+      spawn,
+      onServing: service.serving,
+      changed,
+      stop,
+    });
+    const declaration = hello.declaration as Declaration;
+    const dispatcher = new Dispatcher(nodes, jobs, pool, { declaration, graceMs, log, onStarted });
     for (const child of children) pool.add(child);
     this.#isReady = () => dispatcher.isServing && pool.serving.length > 0;
 
     if (nodes instanceof RelayedNodes) {
-      console.info("mortarmq-worker: another process relays the requests, so that they use the app's own transport");
-      nodes.run(spawn).catch((error: unknown) => {
-        stop({ error });
-      });
+      log.info("mortarmq-worker: another process relays the requests, so that they use the app's own transport");
+      nodes
+        .run(() => this.#spawn(hello, "relay"))
+        .catch((error: unknown) => {
+          stop({ error });
+        });
     }
     this.#onStop(() => {
       this.#forwardSignal(pool.serving);
       stop();
     });
-    logOutages(nodes, console);
+    logOutages(nodes, log);
 
     try {
       await dispatcher.run();
+      // The app's logger ends with the last child.
+      if (hello.hasLogger) service.stopped();
     } finally {
       pool.close();
       await Promise.all([pool.end(), nodes instanceof RelayedNodes && nodes.close()]);
+      forwarder.close();
     }
-    log.stopped();
+    service.stopped();
+  }
+
+  /** A later process loads the code that is on the disk by then, and must still have the tasks of the first. */
+  #spawn({ tasks }: Hello, role: Role): Subprocess {
+    const taskFlags = this.#args.tasks ? [] : taskNames(tasks).map((name) => `--task=${name}`);
+    return new Subprocess([...taskFlags, ...ARGS], role);
   }
 
   #onStop(listener: () => void): void {
@@ -128,35 +153,6 @@ export class Supervisor {
     const name: unknown = this.#stopping.reason;
     if (this.#args.processes > 1 || (name !== "SIGTERM" && name !== "SIGINT")) return;
     for (const child of children) child.send({ type: "signal", name });
-  }
-}
-
-/** Logs the start and the stop of each process, or those of the command if it has only one. */
-class ServiceLog {
-  readonly #isPerProcess: boolean;
-  readonly #hello: Hello;
-  #hasServed = false;
-  #stoppingPids: number[] | undefined;
-
-  constructor(processes: number, hello: Hello) {
-    this.#isPerProcess = processes > 1;
-    this.#hello = hello;
-  }
-
-  readonly serving = ({ pid }: Subprocess): void => {
-    if (this.#hasServed && !this.#isPerProcess) return;
-    this.#hasServed = true;
-    console.info(servesLine(this.#isPerProcess ? pid : process.pid, this.#hello.tasks, this.#hello.concurrency));
-  };
-
-  stopping(children: Subprocess[]): void {
-    if (this.#stoppingPids) return;
-    this.#stoppingPids = this.#isPerProcess && children.length > 0 ? children.map(({ pid }) => pid) : [process.pid];
-    for (const pid of this.#stoppingPids) console.info(stoppingLine(pid));
-  }
-
-  stopped(): void {
-    for (const pid of this.#stoppingPids ?? []) console.info(stoppedLine(pid));
   }
 }
 

@@ -57,7 +57,7 @@ export class Consumer {
     this.leases = new Leases(options.concurrency, options.prefetch);
     this.#nodes = nodes;
     this.#options = options;
-    this.#standby = new Standby(nodes, options.group, [{ name: options.topic }]);
+    this.#standby = new Standby(nodes, [{ name: options.topic, group: options.group }]);
     this.#onReceived = onReceived;
     this.#leaseMs = options.leaseMs ?? LEASE_MIN_MS;
 

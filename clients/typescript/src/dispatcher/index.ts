@@ -16,9 +16,10 @@ import type { MortarMQError } from "../errors.js";
 import type { Nodes } from "../nodes.js";
 import { backOff, outageLogOf } from "../outage.js";
 import type { Standby } from "../standby/index.js";
-import type { Logger } from "../tasks/worker.js";
+import { Declarer, type Declaration } from "./declarer.js";
 import { Intake } from "./intake.js";
 import type { Job, Jobs } from "./jobs.js";
+import type { Log } from "./log.js";
 import type { Pool } from "./pool.js";
 import { RELEASE, type Interruption } from "./protocol.js";
 import { Renewer } from "./renewer.js";
@@ -26,8 +27,11 @@ import { isOutageOfRoute, isTemporary, WorkRoute, type Outcome, type Receive, ty
 import { HEARTBEAT_MS } from "./slots.js";
 
 export interface DispatcherOptions {
+  declaration: Declaration;
   graceMs: number;
-  logger: Logger;
+  log: Log;
+  /** Called when the broker has the declaration, before the first job is taken. */
+  onStarted: () => void;
   /** Replaces the wait that follows from the number of tasks. */
   pollWaitMs?: number;
   /** Needed if jobs can block the dispatcher's event loop. */
@@ -48,6 +52,7 @@ export class Dispatcher {
   readonly #pollWaitMs: number;
   readonly #tickMs: number;
   readonly #route: WorkRoute;
+  readonly #declarer: Declarer;
   readonly #intake: Intake;
   readonly #renewer: Renewer;
   readonly #conditions = new Conditions();
@@ -58,6 +63,7 @@ export class Dispatcher {
   /** The number of jobs whose settlements the main loop is sending. */
   #settling = 0;
   #batchMax = BATCH_MAX;
+  #hasDeclared = false;
   #isStopping = false;
   #canSettle = true;
   #isSettleFailureLogged = false;
@@ -73,13 +79,14 @@ export class Dispatcher {
     const timeouts = [...jobs.tasks.values()].map(({ timeoutMs = Infinity }) => timeoutMs);
     this.#tickMs = clamp(Math.min(...timeouts) / 10, TICK_MIN_MS, TICK_MAX_MS);
 
-    const { logger, standby } = options;
+    const { declaration, log, standby } = options;
     const { signal } = this.#running;
     this.#route = new WorkRoute(nodes, jobs, standby);
-    this.#intake = new Intake(jobs, pool, logger);
+    this.#declarer = new Declarer(nodes, declaration, { log, recreate: this.#recreate, standby });
+    this.#intake = new Intake(jobs, pool, log, this.#recreate);
     this.#renewer = new Renewer(jobs, this.#route, {
       timeoutMs: nodes.timeoutMs,
-      logger,
+      log,
       signal,
       standby,
       interrupt: this.#interrupt,
@@ -98,6 +105,7 @@ export class Dispatcher {
     if (this.#isStopping) return;
 
     this.#isStopping = true;
+    this.#declarer.stop();
     for (const job of this.#jobs.queued) this.#jobs.finish(job, RELEASE);
     this.changed();
   }
@@ -110,7 +118,7 @@ export class Dispatcher {
 
   async run(): Promise<void> {
     const poll = this.#stopOnFailure(this.#poll(), this.#polling);
-    const loops = [this.#watch(), ...LANES.flatMap((lane) => [this.#settle(lane), this.#renew(lane)])];
+    const loops = [this.#declare(), this.#watch(), ...LANES.flatMap((lane) => [this.#settle(lane), this.#renew(lane)])];
     const others = loops.map((loop) => this.#stopOnFailure(loop, this.#running));
     await this.#conditions.until(() => this.#isStopping);
 
@@ -128,12 +136,27 @@ export class Dispatcher {
     if (this.#failure) throw this.#failure.error;
   }
 
+  #declare(): Promise<void> {
+    return this.#declarer.run(() => {
+      if (this.#isStopping) return;
+      this.#options.onStarted();
+      this.#hasDeclared = true;
+      this.changed();
+    });
+  }
+
+  /** A new topic has neither the task's schedule nor the group of its `onDead` handlers. */
+  readonly #recreate = (task: string): void => {
+    this.#pool.prepare(task);
+    this.#declarer.repeat();
+  };
+
   async #finishJobs(): Promise<void> {
     const unfinished = (): Job[] => [...this.#jobs.held].filter((job) => !job.isDecided);
     await this.#conditions.until(() => this.#jobs.unfinished === 0, this.#options.graceMs);
 
     for (const job of unfinished()) {
-      this.#options.logger.warn(`${job.subject} has outlasted the grace period, and is told to stop`);
+      this.#options.log.warn(`${job.subject} has outlasted the grace period, and is told to stop`, job.fields);
       this.#interrupt(job, "shutdown");
     }
     await this.#conditions.until(() => unfinished().length === 0, CANCELLATION_MS);
@@ -146,7 +169,7 @@ export class Dispatcher {
 
   /** How many jobs to ask for now. No two requests may fill the same slots. */
   #wanted(): number {
-    if (this.#isStopping) return 0;
+    if (this.#isStopping || !this.#hasDeclared) return 0;
     return Math.min(this.#pool.free(performance.now()) - this.#jobs.asked, BATCH_MAX);
   }
 
@@ -178,10 +201,11 @@ export class Dispatcher {
 
   /** Keeps the slots of a request until its jobs are placed. */
   async #ask(receive: Receive, request: Promise<WorkResponse>): Promise<WorkResponse> {
+    const sentAt = performance.now();
     this.#jobs.asked += receive.max;
     try {
       const response = await request;
-      this.#accept(response);
+      this.#accept(response, sentAt);
       return response;
     } finally {
       this.#jobs.asked -= receive.max;
@@ -189,7 +213,7 @@ export class Dispatcher {
     }
   }
 
-  #accept({ jobs, errors }: WorkResponse): void {
+  #accept({ jobs, errors }: WorkResponse, sentAt: number): void {
     const now = performance.now();
     if (jobs.length > 0) this.#latest = { jobs, at: now };
     // A pause of the event loop is no block while no lease is held.
@@ -197,7 +221,9 @@ export class Dispatcher {
 
     for (const job of jobs) {
       this.#jobs.add(job);
-      if (this.#isStopping || now >= job.deadline) this.#jobs.finish(job, RELEASE);
+      // The response to a request from before a pause can arrive after the pause is confirmed.
+      const mayBePaused = job.task.pauses > 0 || sentAt < job.task.pausedAt;
+      if (this.#isStopping || mayBePaused || now >= job.deadline) this.#jobs.finish(job, RELEASE);
       else this.#pool.place(job, now);
     }
 
@@ -243,7 +269,8 @@ export class Dispatcher {
   /** Lets the short jobs of one response share a request. */
   async #linger(): Promise<void> {
     const { jobs, at } = this.#latest;
-    const isComplete = (): boolean => jobs.findLast((job) => job.state !== "finished") === undefined;
+    // Other workers keep starting the jobs of a task until the broker has its pause.
+    const isComplete = (): boolean => this.#jobs.hasPause || !jobs.findLast((job) => job.state !== "finished");
     do {
       if (isComplete() || performance.now() - at > LINGER_MAX_MS) break;
       await this.#conditions.until(isComplete, LINGER_MS, { extensions: 0 });
@@ -292,9 +319,10 @@ export class Dispatcher {
     const { action, ...details } = job.settlement ?? RELEASE;
     job.task.isUnavailable = isTemporary(outcome);
     if (job.task.isUnavailable) return true;
+    if (details.pause) this.#jobs.confirmPause(job, performance.now());
 
     if (status !== 204 && status !== 404 && status !== 410) {
-      this.#options.logger.warn(`${job.subject} was not settled as it asked: ${error}`);
+      this.#options.log.warn(`${job.subject} was not settled as it asked: ${error}`, job.fields);
       if (details.result !== undefined) {
         job.settlement = { action, result_error: "the broker has refused it" };
         return true;
@@ -342,7 +370,7 @@ export class Dispatcher {
 
       job.isReportedSlow = true;
       const problem = `has run for ${Math.round(limitMs / 1000)} s; set the task's timeoutMs to limit that`;
-      this.#options.logger.warn(`${job.subject} ${problem}`);
+      this.#options.log.warn(`${job.subject} ${problem}`, job.fields);
     }
   }
 
@@ -366,7 +394,7 @@ export class Dispatcher {
   }
 
   readonly #warn = (text: string): void => {
-    this.#options.logger.warn(`mortarmq: ${text}`);
+    this.#options.log.warn(`mortarmq: ${text}`);
   };
 }
 

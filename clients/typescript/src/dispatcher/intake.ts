@@ -1,22 +1,25 @@
 /** Decides which tasks a dispatcher asks for, and deals with those that the broker cannot serve. */
 
-import type { Logger } from "../tasks/worker.js";
 import type { Jobs } from "./jobs.js";
+import type { Log } from "./log.js";
 import type { Pool } from "./pool.js";
+import { isDeadLetterTopic } from "./protocol.js";
 import { isTemporary, type Receive, type WorkResponse } from "./route.js";
 
 export class Intake {
   readonly #jobs: Jobs;
-  readonly #logger: Logger;
+  readonly #log: Log;
   readonly #pool: Pool;
+  readonly #recreate: (task: string) => void;
   /** The status of each topic that had an error in the last response, so that it is logged once. */
   #errors = new Map<string, number>();
   #hasWarnedOfWaiting = false;
 
-  constructor(jobs: Jobs, pool: Pool, logger: Logger) {
+  constructor(jobs: Jobs, pool: Pool, log: Log, recreate: (task: string) => void) {
     this.#jobs = jobs;
-    this.#logger = logger;
+    this.#log = log;
     this.#pool = pool;
+    this.#recreate = recreate;
   }
 
   /** The `receive` of a request, or nothing if no task may have another job. */
@@ -24,7 +27,8 @@ export class Intake {
     const { waitingMax } = this.#pool;
     const topics = [];
     const running: [string, number][] = [];
-    for (const { name, unfinished, waiting } of this.#jobs.tasks.values()) {
+    for (const { name, unfinished, waiting, pauses } of this.#jobs.tasks.values()) {
+      if (pauses > 0) continue;
       if (waiting >= waitingMax) {
         this.#warnOfWaiting(name, waiting);
         continue;
@@ -41,21 +45,25 @@ export class Intake {
     const known = this.#errors;
     this.#errors = new Map(errors.map(({ topic, status }) => [topic, status]));
 
+    const problems = [];
     for (const outcome of errors) {
       const { topic, status, error = "" } = outcome;
       if (status !== 404 && !isTemporary(outcome)) return outcome;
+      // The group of the `onDead` handlers exists only while the broker has their declaration.
+      if (status === 404 && isDeadLetterTopic(topic)) continue;
 
       const problem =
         status === 404 ? "its topic was deleted, with its jobs" : `cannot receive jobs, and will keep trying: ${error}`;
-      if (known.get(topic) !== status) this.#logger.warn(`mortarmq ${topic}: ${problem}`);
-      if (status === 404) this.#pool.prepare(topic);
+      if (known.get(topic) !== status) problems.push({ topic, problem });
+      if (status === 404) this.#recreate(topic);
     }
+    this.#log.warnOfTopics(problems);
     return undefined;
   }
 
   #warnOfWaiting(task: string, waiting: number): void {
     if (this.#hasWarnedOfWaiting) return;
     this.#hasWarnedOfWaiting = true;
-    this.#logger.warn(`mortarmq ${task}: ${waiting} jobs wait for results, so no further one starts meanwhile`);
+    this.#log.warn(`mortarmq ${task}: ${waiting} jobs wait for results, so no further one starts meanwhile`);
   }
 }

@@ -1,7 +1,7 @@
 /** The jobs that a dispatcher holds, from their lease until the broker has their settlement. There is no I/O here. */
 
 import type { SharedLeases } from "../standby/pages.js";
-import { subjectOf, type Interruption, type JobFields, type Settlement, type TaskInfo } from "./protocol.js";
+import { RELEASE, subjectOf, type Interruption, type JobFields, type Settlement, type TaskInfo } from "./protocol.js";
 import type { Slots } from "./slots.js";
 
 /**
@@ -16,6 +16,12 @@ export type JobState = "queued" | "sent" | "running" | "waiting" | "ready" | "co
 export interface TaskState extends TaskInfo {
   unfinished: number;
   waiting: number;
+  /** The number of attempts that have ever started. */
+  starts: number;
+  /** The number of its jobs that ask to pause it, until the broker has their settlements. */
+  pauses: number;
+  /** When the broker last confirmed a pause. */
+  pausedAt: number;
   /** Whether its last settlement or renewal failed temporarily, as when its shard is down. */
   isUnavailable: boolean;
 }
@@ -98,14 +104,22 @@ export class Jobs {
   asked = 0;
   /** The ids of the jobs that must run alone, oldest first. */
   readonly #suspects = new Set<string>();
+  /** The sum of `pauses` of all tasks. */
+  #pauses = 0;
 
   constructor(tasks: readonly TaskInfo[]) {
-    const states = tasks.map((task) => ({ ...task, unfinished: 0, waiting: 0, isUnavailable: false }));
+    const initial = { unfinished: 0, waiting: 0, starts: 0, pauses: 0, pausedAt: -Infinity, isUnavailable: false };
+    const states = tasks.map((task) => ({ ...task, ...initial }));
     this.tasks = new Map(states.map((task) => [task.name, task]));
   }
 
   get unfinished(): number {
     return this.held.size - this.finished.size;
+  }
+
+  /** Whether the pause of any task waits for the broker. */
+  get hasPause(): boolean {
+    return this.#pauses > 0;
   }
 
   add(job: Job): void {
@@ -123,6 +137,18 @@ export class Jobs {
     job.settlement = settlement;
     this.move(job, "finished");
     if (settlement.action === "committed") this.remove(job);
+    if (!settlement.pause) return;
+
+    job.task.pauses++;
+    this.#pauses++;
+    for (const queued of this.queued) if (queued.task === job.task) this.finish(queued, RELEASE);
+  }
+
+  /** Records that the broker has answered the settlement of a job that has asked for a pause. */
+  confirmPause({ task }: Job, now: number): void {
+    task.pauses--;
+    this.#pauses--;
+    task.pausedAt = now;
   }
 
   /** Forgets a finished job whose lease has ended. */

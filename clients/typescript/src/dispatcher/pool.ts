@@ -1,7 +1,7 @@
 /** Decides where and when jobs run. */
 
-import type { Logger } from "../tasks/worker.js";
 import type { Job, Jobs } from "./jobs.js";
+import type { Log } from "./log.js";
 import { RELEASE, type Order, type Report } from "./protocol.js";
 import { describeInterruption, Slots } from "./slots.js";
 
@@ -27,7 +27,7 @@ export interface LocalOptions {
   concurrency: number;
   /** How long stuck jobs may hold every slot before `fail` is called. */
   stuckMaxMs: number;
-  logger: Logger;
+  log: Log;
   send: (order: Order) => void;
   fail: (error: Error) => void;
 }
@@ -45,11 +45,7 @@ export class LocalPool implements Pool {
   constructor(jobs: Jobs, options: LocalOptions) {
     this.#jobs = jobs;
     this.#options = options;
-    this.#slots = new Slots(jobs, options.send, options.logger);
-  }
-
-  get starts(): number {
-    return this.#slots.starts;
+    this.#slots = new Slots(jobs, options.send, options.log);
   }
 
   handleReport(report: Report, now: number): void {
@@ -84,13 +80,15 @@ export class LocalPool implements Pool {
   }
 
   check(now: number): void {
-    const { concurrency, stuckMaxMs, logger, fail } = this.#options;
+    const { concurrency, stuckMaxMs, log, fail } = this.#options;
     this.#slots.handleHeartbeat(now);
 
     for (const job of this.#slots.checkTimeouts(now)) {
       if (job.interruption?.cause === "shutdown") continue;
       const problem = `has not stopped after ${describeInterruption(job)}, and keeps its slot and its lease`;
-      logger.error(`${job.subject} ${problem}`, new Error(STUCK_REMEDY));
+      // A job that is about to die gets its one error when it has stopped.
+      const level = job.fields.last_attempt && job.interruption?.cause === "timeout" ? "warn" : "error";
+      log[level](`${job.subject} ${problem}; ${STUCK_REMEDY}`, job.fields);
     }
 
     const stuck = this.#slots.started.filter((job) => job.isStuck).length;

@@ -2,9 +2,11 @@
 
 import type { LeaseFields } from "../consumer/leases.js";
 
-/** What a dispatcher knows of a task. */
+/** What a dispatcher knows of a task. The `onDead` handlers of a task are one more task, which reads its dead letters. */
 export interface TaskInfo {
+  /** Also its topic. */
   name: string;
+  group: string;
   timeoutMs?: number;
 }
 
@@ -13,6 +15,19 @@ export interface JobFields extends LeaseFields {
   id: string;
   /** Set if the broker suspects the job of crashing its workers. */
   isolated?: true;
+  /** The backoff if this attempt fails. The last attempt has none. */
+  retry_delay_ms?: number;
+  last_attempt?: true;
+  /** Set if the message is the dead letter of a job. */
+  dead_letter?: DeathFields;
+}
+
+export interface DeathFields {
+  job_id: string;
+  group: string;
+  attempts: number;
+  reason: "nacked" | "rejected" | "lease_expired" | "consumer_lost" | "ttl" | "overflow";
+  error: string;
 }
 
 /** How a lease is to end, under the broker's names. After `committed`, a transaction has already ended it. */
@@ -22,6 +37,8 @@ export interface Settlement {
   result_error?: string;
   reason?: string;
   delay_ms?: number;
+  /** With `postpone`: the whole task pauses for `delay_ms`. */
+  pause?: true;
 }
 
 /** Why a job is told to stop. */
@@ -49,7 +66,8 @@ export type Report =
   | { type: "ready"; serial: number }
   /** Its function has returned a transaction, so it is too late to stop it. */
   | { type: "committing"; serial: number }
-  | { type: "finished"; serial: number; settlement: Settlement; wantsSettled?: true };
+  /** With `hasTimedOut`, the dispatcher decides whether the job loses the attempt, and logs that. */
+  | { type: "finished"; serial: number; settlement: Settlement; hasTimedOut?: true; wantsSettled?: true };
 
 export const RELEASE: Settlement = { action: "release" };
 
@@ -65,7 +83,27 @@ export function timeoutProblem({ timeoutMs }: TaskInfo): string {
   return `the handler exceeded its timeout of ${String(timeoutMs)} ms`;
 }
 
-/** Begins a line of the log. */
-export function subjectOf({ topic, id }: Pick<JobFields, "topic" | "id">): string {
-  return `mortarmq ${topic}: the job ${id}`;
+/** The stored error of an attempt that has timed out. */
+export function timeoutReason(task: TaskInfo): string {
+  return `HandlerTimeoutError: ${timeoutProblem(task)}`;
 }
+
+/** Begins a line of the log. */
+export function subjectOf({ topic, id, dead_letter }: JobFields): string {
+  return `mortarmq ${taskOf(topic)}: ${dead_letter ? `onDead for the job ${dead_letter.job_id}` : `the job ${id}`}`;
+}
+
+export function deadLetterTopicOf(task: string): string {
+  return DEAD_LETTER_PREFIX + task;
+}
+
+export function isDeadLetterTopic(topic: string): boolean {
+  return topic.startsWith(DEAD_LETTER_PREFIX);
+}
+
+/** The name of the task whose jobs or dead letters a topic has. */
+export function taskOf(topic: string): string {
+  return isDeadLetterTopic(topic) ? topic.slice(DEAD_LETTER_PREFIX.length) : topic;
+}
+
+const DEAD_LETTER_PREFIX = "$dlq.";

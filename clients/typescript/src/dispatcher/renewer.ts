@@ -2,16 +2,15 @@
 
 import { BATCH_MAX, LEASE_MIN_MS } from "../consumer/leases.js";
 import type { Standby } from "../standby/index.js";
-import { GROUP } from "../tasks/options.js";
-import type { Logger } from "../tasks/worker.js";
 import type { Job, Jobs } from "./jobs.js";
+import type { Log } from "./log.js";
 import type { Interruption } from "./protocol.js";
 import { isOutageOfRoute, isTemporary, type Outcome, type WorkRoute } from "./route.js";
 
 export interface RenewerOptions {
   /** The client's limit on a request. */
   timeoutMs: number;
-  logger: Logger;
+  log: Log;
   signal: AbortSignal;
   standby: Standby | undefined;
   interrupt: (job: Job, cause: Interruption) => void;
@@ -54,10 +53,11 @@ export class Renewer {
   }
 
   warnOfLoss(jobs: Job[], cause: string): void {
-    const { logger, standby } = this.#options;
+    const { log, standby } = this.#options;
     for (const task of new Set(jobs.map((job) => job.task))) {
-      const count = jobs.filter((job) => job.task === task).length;
-      logger.warn(`mortarmq ${task.name}/${GROUP}: lost ${count} leases: ${cause}${standby?.isPolling ? REMEDY : ""}`);
+      const lost = jobs.filter((job) => job.task === task);
+      const problem = `lost ${lost.length} leases: ${cause}${standby?.isPolling ? REMEDY : ""}`;
+      log.warn(`mortarmq ${task.name}/${task.group}: ${problem}`, lost.length === 1 ? lost[0]?.fields : undefined);
     }
   }
 
@@ -90,7 +90,7 @@ export class Renewer {
 
   #cancel(job: Job): void {
     if (job.isDecided || job.interruption) return;
-    this.#options.logger.warn(`${job.subject} was canceled, and is told to stop`);
+    this.#options.log.warn(`${job.subject} was canceled, and is told to stop`, job.fields);
     this.#options.interrupt(job, "canceled");
   }
 

@@ -72,18 +72,9 @@ export class WorkRoute {
     const options = { signal, waitMs: receive.wait_ms };
     if (this.hasConnected) return this.#send({ receive }, options);
 
-    for (let misses = 0; ; misses++) {
-      try {
-        return await this.#send({ receive }, { ...options, finalCode: "UPGRADE_REQUIRED" });
-      } catch (error) {
-        if (!(error instanceof RefusedError)) throw error;
-        const { code, status } = error;
-        if (code === "UPGRADE_REQUIRED" || (!code && status === 404 && misses > 0)) throw upgradeError(error);
-        if (code || misses > 0 || isTransient(error)) throw error;
-      }
-      // An old broker sends the same 404 as a proxy without a backend, so this waits until a broker responds.
-      await send(this.#nodes, { method: "GET", path: "/topics", hasConnected: true, signal });
-    }
+    return firstRequest(this.#nodes, signal, () =>
+      this.#send({ receive }, { ...options, finalCode: UPGRADE_REQUIRED }),
+    );
   }
 
   errorOf(outcome: Outcome): MortarMQError {
@@ -126,6 +117,24 @@ export class WorkRoute {
     return this.#standby.receive(request, receive.wait_ms > 0 ? START_WAIT_MS : undefined);
   }
 }
+
+/** Sends a request to a route of task workers, and fails with a remedy if the broker is too old to have it. */
+export async function firstRequest<T>(nodes: Nodes, signal: AbortSignal, request: () => Promise<T>): Promise<T> {
+  for (let misses = 0; ; misses++) {
+    try {
+      return await request();
+    } catch (error) {
+      if (!(error instanceof RefusedError)) throw error;
+      const { code, status } = error;
+      if (code === UPGRADE_REQUIRED || (!code && status === 404 && misses > 0)) throw upgradeError(error);
+      if (code || misses > 0 || isTransient(error)) throw error;
+    }
+    // An old broker sends the same 404 as a proxy without a backend, so this waits until a broker responds.
+    await send(nodes, { method: "GET", path: "/topics", hasConnected: true, signal });
+  }
+}
+
+export const UPGRADE_REQUIRED = "UPGRADE_REQUIRED";
 
 /** Whether a request can succeed later. Without a code, the error is that of a proxy, such as its limit on sizes. */
 export function isOutageOfRoute(error: unknown): error is MortarMQError {

@@ -1,9 +1,9 @@
 /** The jobs of one runner, as the dispatcher sees them. There is no I/O here. */
 
 import { CANCELLATION_MS } from "../consumer/index.js";
-import type { Logger } from "../tasks/worker.js";
 import type { Job, Jobs } from "./jobs.js";
-import { RELEASE, type Interruption, type Order, type Report, type Settlement } from "./protocol.js";
+import type { Log } from "./log.js";
+import { RELEASE, timeoutReason, type Interruption, type Order, type Report, type Settlement } from "./protocol.js";
 
 export class Slots {
   /** Its unfinished jobs, by their serials. */
@@ -14,14 +14,14 @@ export class Slots {
   starts = 0;
   readonly send: (order: Order) => void;
   readonly #all: Jobs;
-  readonly #logger: Logger;
+  readonly #log: Log;
   /** When its event loop was last known to turn. */
   #seenAt = performance.now();
 
-  constructor(all: Jobs, send: (order: Order) => void, logger: Logger) {
+  constructor(all: Jobs, send: (order: Order) => void, log: Log) {
     this.send = send;
     this.#all = all;
-    this.#logger = logger;
+    this.#log = log;
   }
 
   get started(): Job[] {
@@ -69,13 +69,22 @@ export class Slots {
 
   finish(job: Job, settlement: Settlement): void {
     this.jobs.delete(job.serial);
-    const mayBeInnocent = job.wasBlocked && job.interruption?.cause === "timeout" && settlement.action === "nack";
-    if (mayBeInnocent) {
+    this.#all.finish(job, settlement);
+  }
+
+  /** Fails and logs an attempt that has timed out or lost its process, unless another job may be the cause. */
+  charge(job: Job, reason: string): void {
+    if (job.wasBlocked && job.interruption?.cause === "timeout") {
       const problem = "timed out while its event loop was blocked, perhaps by another job";
-      this.#logger.warn(`${job.subject} ${problem}; it loses no attempt, and runs alone next`);
+      this.#log.warn(`${job.subject} ${problem}; it loses no attempt, and runs alone next`, job.fields);
       this.#all.suspect(job);
+      this.finish(job, RELEASE);
+      return;
     }
-    this.#all.finish(job, mayBeInnocent ? RELEASE : settlement);
+
+    const settlement: Settlement = { action: "nack", reason };
+    this.#log.failure(job.fields, settlement, reason);
+    this.finish(job, settlement);
   }
 
   /** Records that its event loop turns. */
@@ -93,6 +102,7 @@ export class Slots {
     switch (report.type) {
       case "started":
         this.starts++;
+        job.task.starts++;
         job.startedAt = now;
         this.#all.move(job, "running");
         break;
@@ -107,7 +117,8 @@ export class Slots {
         break;
       case "finished":
         if (report.wantsSettled) job.onSettled = this.send.bind(null, { type: "settled", serial: job.serial });
-        this.finish(job, report.settlement);
+        if (report.hasTimedOut) this.charge(job, timeoutReason(job.task));
+        else this.finish(job, report.settlement);
     }
   }
 

@@ -2,19 +2,32 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
-import { timeoutProblem, type Interruption, type JobFields, type Report } from "../dispatcher/protocol.js";
+import { timeoutProblem, type Interruption, type JobFields } from "../dispatcher/protocol.js";
+import type { Report, TaskInfo } from "../dispatcher/protocol.js";
 import { HandlerTimeoutError, LeaseLostError } from "../errors.js";
 import { Delivery } from "../message.js";
-import type { Context, Definition } from "../tasks/task.js";
+import type { RunningJob } from "../tasks/task.js";
+import type { FollowUps } from "./follow-ups.js";
+import type { Middleware } from "./middleware.js";
+
+/** A task, as a runner sees it. */
+export interface Work extends TaskInfo {
+  middleware: readonly Middleware[];
+  /** Calls the application's function. */
+  call(attempt: Attempt): unknown;
+}
 
 export class Attempt {
   readonly serial: number;
   readonly fields: JobFields;
-  readonly task: Definition;
+  readonly task: Work;
   readonly message: Delivery;
+  readonly job: RunningJob;
   readonly startBy: number | undefined;
   /** Why it was told to stop. */
   stopReason: LeaseLostError | undefined;
+  /** Created by its first follow-up. */
+  followUps: FollowUps | undefined;
   readonly #report: (report: Report) => void;
   /** Created on demand, because it costs more than all the rest of a short job. */
   #controller: AbortController | undefined;
@@ -27,13 +40,14 @@ export class Attempt {
 
   constructor(
     { serial, fields, startBy }: { serial: number; fields: JobFields; startBy?: number },
-    task: Definition,
+    task: Work,
     report: (report: Report) => void,
   ) {
     this.serial = serial;
     this.fields = fields;
     this.task = task;
     this.message = new Delivery(fields, this);
+    this.job = new JobContext(this);
     this.startBy = startBy;
     this.#report = report;
   }
@@ -52,12 +66,12 @@ export class Attempt {
     if (this.stopReason || this.#hasReturned) return;
     this.stopReason =
       cause === "timeout"
-        ? new HandlerTimeoutError(timeoutProblem({ name: this.task.name, timeoutMs: this.task.options.timeoutMs }))
+        ? new HandlerTimeoutError(timeoutProblem(this.task))
         : new LeaseLostError(`the job ${this.fields.id} of ${this.task.name} must stop: ${PROBLEMS[cause]}`);
     this.#controller?.abort(this.stopReason);
   }
 
-  /** Records that its function has ended. Waits that it has left behind no longer concern the worker. */
+  /** Records that its function and its middleware have ended. Waits that it has left behind no longer concern the worker. */
   markReturned(): void {
     this.#hasReturned = true;
     this.resume();
@@ -105,16 +119,29 @@ export class Attempt {
   }
 }
 
-/** The part of an attempt that its function sees. */
-export class JobContext implements Context {
+/** The part of an attempt that its function and its middleware see. */
+class JobContext implements RunningJob {
+  readonly task: string;
   readonly id: string;
   readonly attempt: number;
+  readonly isLastAttempt: boolean;
   readonly #attempt: Attempt;
 
   constructor(attempt: Attempt) {
+    this.task = attempt.task.name;
     this.id = attempt.fields.id;
     this.attempt = attempt.fields.attempt;
+    this.isLastAttempt = attempt.fields.last_attempt ?? false;
     this.#attempt = attempt;
+  }
+
+  get input(): unknown {
+    const { message } = this.#attempt;
+    try {
+      return message.json();
+    } catch {
+      return Buffer.from(message.value).toString();
+    }
   }
 
   get signal(): AbortSignal {

@@ -28,6 +28,17 @@ export function describeFailure(error: unknown): string {
   return parts.join("").toWellFormed();
 }
 
+/** The error's type and message, for a line of the log. It never throws. */
+export function summarize(error: unknown): string {
+  try {
+    return truncate(traceOf(error).title, SUMMARY_MAX).toWellFormed();
+  } catch {
+    return UNDESCRIBABLE;
+  }
+}
+
+export const UNDESCRIBABLE = "Error: the thrown value cannot be described";
+
 /** The error itself, its causes, and the parts of an `AggregateError`. A set visits what is added during the loop. */
 function causesOf(error: unknown): Set<unknown> {
   const found = new Set([error]);
@@ -51,6 +62,8 @@ function isError(value: unknown): value is Error {
   return value instanceof Error || types.isNativeError(value);
 }
 
+/** In bytes. It leaves room for the rest of a stored error. */
+const SUMMARY_MAX = 2048;
 const ERRORS_MAX = 8;
 /** A getter can produce a new cause at every step. */
 const VISITS_MAX = 1000;

@@ -6,34 +6,36 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { findMistake, isOutage } from "../consumer/handler.js";
 import { BUSY_MAX_MS, OUTAGE_PAUSE_MS } from "../consumer/runner.js";
-import { transact } from "../consumer/transaction.js";
-import { monotonicMs, RELEASE, subjectOf } from "../dispatcher/protocol.js";
+import type { Log } from "../dispatcher/log.js";
+import { monotonicMs, RELEASE, timeoutReason } from "../dispatcher/protocol.js";
 import type { Interruption, Order, Report, Settlement } from "../dispatcher/protocol.js";
 import { HandlerTimeoutError } from "../errors.js";
-import { encodeBatch, inherited, Publish } from "../message.js";
+import { inherited, Publish } from "../message.js";
 import type { Nodes } from "../nodes.js";
-import { transaction } from "../request.js";
-import { validate } from "../tasks/input.js";
-import { GROUP } from "../tasks/options.js";
-import type { Definition } from "../tasks/task.js";
-import type { Logger } from "../tasks/worker.js";
-import { Attempt, currentAttempt, JobContext } from "./attempt.js";
-import { ACK, settleError, settleResult } from "./settlement.js";
+import { Attempt, currentAttempt, type Work } from "./attempt.js";
+import { checkOneOutput, commit, outputOf } from "./commit.js";
+import { summarize } from "./failure.js";
+import { surround, type Middleware } from "./middleware.js";
+import { ACK, isPlannedRetry, settleError, settleResult } from "./settlement.js";
 
 export interface RunnerOptions {
-  tasks: readonly Definition[];
-  logger: Logger;
+  tasks: readonly Work[];
+  log: Log;
   /** A report of `started` must have left the process when this returns. */
   report: (report: Report) => void;
   /** Creates the topic of a task again. */
-  prepare: (task: Definition) => void;
+  prepare: (task: string) => void;
+  /** Gets the error of each attempt that fails without asking for its retry, before the attempt is settled. */
+  onFailure?: (error: unknown) => void;
 }
 
 /** Functions start with the context in which this was created. */
 export class Runner {
   readonly #nodes: Nodes;
   readonly #options: RunnerOptions;
-  readonly #tasks: Map<string, Definition>;
+  readonly #tasks: Map<string, Work>;
+  /** Surrounds the middleware of the app, and the commit of a job's output. */
+  readonly #outermost: Middleware[];
   readonly #context = new AsyncResource("mortarmq");
   readonly #running = new AbortController();
   /** The unfinished attempts, by their serials. */
@@ -49,6 +51,7 @@ export class Runner {
     this.#nodes = nodes;
     this.#options = options;
     this.#tasks = new Map(options.tasks.map((task) => [task.name, task]));
+    this.#outermost = tracingMiddleware(nodes);
     setMaxListeners(0, this.#running.signal);
   }
 
@@ -65,7 +68,7 @@ export class Runner {
   handle(order: Order): void {
     switch (order.type) {
       case "start": {
-        const attempt = new Attempt(order, this.#tasks.get(order.fields.topic) as Definition, this.#options.report);
+        const attempt = new Attempt(order, this.#tasks.get(order.fields.topic) as Work, this.#options.report);
         this.#attempts.set(order.serial, attempt);
         this.#unstarted.push(attempt);
         if (!this.#isStarting) this.#scheduleStart();
@@ -84,7 +87,7 @@ export class Runner {
         this.#spans.delete(order.serial);
         break;
       case "prepare":
-        this.#options.prepare(this.#tasks.get(order.task) as Definition);
+        this.#options.prepare(order.task);
     }
   }
 
@@ -142,72 +145,88 @@ export class Runner {
     // Each storage slows down every promise of the process, so this one stays off until a job needs it.
     const context = (message.traceparent ?? message.headers["message-id"]) === undefined ? undefined : message;
     const process = (): Promise<Settlement> => inherited.run(context, () => this.#process(attempt));
-    const { tracing, current } = this.#nodes;
 
     let settlement;
     try {
-      settlement = await (tracing ? tracing.process(message, current, process) : process());
+      settlement = await surround(this.#outermost, attempt.job, process);
     } catch (error) {
       settlement = await this.#settleFailure(attempt, error);
     }
-    this.#finish(attempt, settlement);
+    this.#finish(attempt, settlement as Settlement);
   }
 
   async #process(attempt: Attempt): Promise<Settlement> {
-    const { name, schema, handler } = attempt.task;
+    const { task, job, fields } = attempt;
+    const { log, report } = this.#options;
 
     let result;
     try {
-      const payload = attempt.message.json();
-      result = await handler(schema ? await validate(name, schema, payload) : payload, new JobContext(attempt));
+      result = await surround(task.middleware, job, () => callFunction(attempt));
     } catch (error) {
       throw attempt.stopReason ?? error;
     } finally {
       attempt.markReturned();
     }
-
-    // A function that was told to stop may have returned without doing its work.
     if (attempt.stopReason) throw attempt.stopReason;
-    const mistake = findMistake(result);
-    if (mistake) throw mistake;
-    if (result instanceof Publish) return this.#commit(attempt, result);
-    return settleResult(attempt.fields, result, this.#options.logger);
+    if (!(result instanceof Publish || attempt.followUps?.target)) return settleResult(fields, result, log);
+
+    const output = await outputOf(attempt, result, log);
+    if (output.messages.length === 0) return ACK;
+    report({ type: "committing", serial: attempt.serial });
+    return commit(this.#nodes, fields, output, { log, signal: this.#running.signal });
   }
 
-  async #commit({ serial, fields }: Attempt, output: Publish): Promise<Settlement> {
-    const messages = encodeBatch(output.messages);
-    if (messages.length === 0) return ACK;
-    const request = transaction(fields.topic, GROUP, [fields.receipt_handle], output.topic, messages);
-
-    this.#options.report({ type: "committing", serial });
-    const isAcked = await transact(this.#nodes, { ...request, signal: this.#running.signal }, (text) => {
-      this.#options.logger.warn(`${subjectOf(fields)}: ${text}`);
-    });
-    return isAcked ? { action: "committed" } : RELEASE;
-  }
-
-  async #settleFailure({ fields, stopReason }: Attempt, error: unknown): Promise<Settlement> {
-    const { logger } = this.#options;
+  async #settleFailure({ task, fields, stopReason }: Attempt, error: unknown): Promise<Settlement> {
+    const { log, onFailure } = this.#options;
     if (this.#running.signal.aborted || (stopReason && !(stopReason instanceof HandlerTimeoutError))) return RELEASE;
-    if (!isOutage(error)) return settleError(fields, error, logger);
+    if (onFailure && !isPlannedRetry(fields, error)) onFailure(error);
 
-    logger.error(`mortarmq ${fields.topic}/${fields.group}: cannot use the database, and will keep trying`, error);
+    if (stopReason) return { action: "nack", reason: timeoutReason(task) };
+    if (!isOutage(error)) return settleError(fields, error, log);
+
+    const problem = `cannot use the database, and will keep trying: ${summarize(error)}`;
+    log.error(`mortarmq ${fields.topic}/${fields.group}: ${problem}`, fields, error);
     await sleep(OUTAGE_PAUSE_MS);
     return RELEASE;
   }
 
-  #finish({ serial, message }: Attempt, settlement: Settlement): void {
+  #finish({ serial, message, stopReason }: Attempt, settlement: Settlement): void {
     this.#attempts.delete(serial);
+    const hasTimedOut = stopReason && settlement.action === "nack" ? true : undefined;
     const { tracing, current } = this.#nodes;
     if (!tracing || settlement.action === "committed") {
-      this.#options.report({ type: "finished", serial, settlement });
+      this.#options.report({ type: "finished", serial, settlement, hasTimedOut });
       return;
     }
 
     // The dispatcher sends the request, but only this process has the application's tracer.
     const settled = new Promise<void>((resolve) => this.#spans.set(serial, resolve));
-    this.#options.report({ type: "finished", serial, settlement, wantsSettled: true });
+    this.#options.report({ type: "finished", serial, settlement, hasTimedOut, wantsSettled: true });
     const span = { action: settlement.action, messages: [message] };
     void tracing.request({ method: "POST", path: "/work", span }, current, () => settled);
   }
+}
+
+/** Checks the outcome of the function inside the middleware, so that a transaction there rolls back if the job fails. */
+async function callFunction(attempt: Attempt): Promise<unknown> {
+  let result;
+  try {
+    result = await attempt.task.call(attempt);
+  } catch (error) {
+    throw attempt.stopReason ?? error;
+  }
+
+  // A function that was told to stop may have returned without doing its work.
+  if (attempt.stopReason) throw attempt.stopReason;
+  const mistake = findMistake(result);
+  if (mistake) throw mistake;
+  checkOneOutput(attempt.followUps, result);
+  return result;
+}
+
+/** Records a span of each attempt, if the client has `tracing`. */
+function tracingMiddleware(nodes: Nodes): Middleware[] {
+  const { tracing } = nodes;
+  if (!tracing) return [];
+  return [(_job, next) => tracing.process((currentAttempt.getStore() as Attempt).message, nodes.current, next)];
 }

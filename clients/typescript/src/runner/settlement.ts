@@ -1,38 +1,45 @@
 /** Turns the result or the error of a job's function into its settlement. */
 
-import { failureSettlement, isVerdict, truncate } from "../consumer/handler.js";
+import { failureSettlement, truncate } from "../consumer/handler.js";
+import type { Log } from "../dispatcher/log.js";
 import { subjectOf, type JobFields, type Settlement } from "../dispatcher/protocol.js";
+import { Postpone, Retry } from "../errors.js";
 import { copyAsJson } from "../tasks/json.js";
-import type { Logger } from "../tasks/worker.js";
-import { describeFailure, STORED_MAX } from "./failure.js";
+import { describeFailure, STORED_MAX, summarize, UNDESCRIBABLE } from "./failure.js";
 
 /** The job has done its work, so a result that cannot be stored must not make it run again. */
-export function settleResult(job: JobFields, result: unknown, logger: Logger): Settlement {
+export function settleResult(job: JobFields, result: unknown, log: Log): Settlement {
   if (result === undefined) return ACK;
   try {
     return { action: "ack", result: storable(result) };
   } catch (error) {
     const problem = describeSafely(() => (error instanceof Error ? error.message : String(error)));
-    logger.warn(`${subjectOf(job)} has run, but its result is not stored: ${problem}`);
+    log.warn(`${subjectOf(job)} has run, but its result is not stored: ${problem}`, job);
     return { action: "ack", result_error: problem };
   }
 }
 
 /** It never throws, although the error can be any value, with getters that throw or fields that were overwritten. */
-export function settleError(job: JobFields, error: unknown, logger: Logger): Settlement {
-  const text = `${subjectOf(job)} failed in attempt ${job.attempt}`;
+export function settleError(job: JobFields, error: unknown, log: Log): Settlement {
   try {
     const { settle: action, delay_ms } = failureSettlement(error, "");
     if (delay_ms !== undefined && !(Number.isSafeInteger(delay_ms) && delay_ms >= 0)) throw new RangeError();
-    if (action === "postpone") return { action, delay_ms };
+    if (error instanceof Postpone) return { action, delay_ms, pause: error.pauseTask && delay_ms ? true : undefined };
 
-    if (isVerdict(error)) logger.warn(`${text}: ${error.name}: ${error.message}`);
-    else logger.error(text, error);
-    return { action, reason: describeSafely(() => describeFailure(error)), delay_ms };
+    const settlement = { action, reason: describeSafely(() => describeFailure(error)), delay_ms };
+    log.failure(job, settlement, summarize(error), isPlannedRetry(job, error) ? undefined : error);
+    // A dead letter cannot die again.
+    return action === "dead" && job.dead_letter ? ACK : settlement;
   } catch {
-    logger.warn(`${text}: ${UNDESCRIBABLE}`);
-    return { action: "nack", reason: UNDESCRIBABLE };
+    const settlement: Settlement = { action: "nack", reason: UNDESCRIBABLE };
+    log.failure(job, settlement, UNDESCRIBABLE);
+    return settlement;
   }
+}
+
+/** Whether a function has thrown the error to run again later, and will. */
+export function isPlannedRetry(job: JobFields, error: unknown): boolean {
+  return error instanceof Postpone || (error instanceof Retry && !job.last_attempt);
 }
 
 function describeSafely(describe: () => string): string {
@@ -52,4 +59,3 @@ function storable(result: unknown): unknown {
 }
 
 export const ACK: Settlement = { action: "ack" };
-const UNDESCRIBABLE = "Error: the thrown value cannot be described";

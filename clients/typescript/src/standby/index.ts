@@ -4,6 +4,7 @@
  * After such a block it also polls, because the leases in a response that nobody reads would expire too.
  *
  * The long polls of a task worker always go through the thread, so that it can release a job that arrives during a block.
+ * The thread also repeats that worker's declaration during a block, or the broker would take it for dead.
  */
 
 import { once } from "node:events";
@@ -19,7 +20,6 @@ import { Pages, type Slots } from "./pages.js";
 export interface Registration {
   nodes: Pick<Nodes, "urls" | "headers" | "timeoutMs">;
   topics: readonly StandbyTopic[];
-  group: string;
   /** Carries `SharedLeases`, and polls with their results. It closes when the worker has stopped. */
   port: MessagePort;
   /** One element: when the event loop last made progress. */
@@ -30,6 +30,7 @@ export interface Registration {
 
 export interface StandbyTopic {
   name: string;
+  group: string;
   /** Its leases are renewed during a block of this length, even if the event loop would otherwise count as hung. */
   timeoutMs?: number;
 }
@@ -55,6 +56,13 @@ export interface Delegation {
   claimed: Int32Array;
 }
 
+/** A request that tells the broker that a worker is alive. */
+export interface Heartbeat {
+  /** Absent when the worker is stopping. */
+  heartbeat: Request | undefined;
+  intervalMs: number;
+}
+
 /** Whether the caller is the first of the two threads to take the messages of a poll. */
 export function claim({ claimed }: Delegation): boolean {
   return Atomics.exchange(claimed, 0, 1) === 0;
@@ -72,7 +80,7 @@ export class Standby {
   readonly #pages: Pages;
   readonly #progressAt = new Float64Array(new SharedArrayBuffer(8));
 
-  constructor(nodes: Nodes, group: string, topics: readonly StandbyTopic[]) {
+  constructor(nodes: Nodes, topics: readonly StandbyTopic[]) {
     this.#nodes = nodes;
     this.#pages = new Pages(topics, (page) => {
       if (thread) this.#channel.port1.postMessage(page);
@@ -82,7 +90,6 @@ export class Standby {
     const registration: Registration = {
       nodes,
       topics,
-      group,
       port,
       progressAt: this.#progressAt,
       origin: clockOrigin(),
@@ -130,6 +137,11 @@ export class Standby {
 
     this.#turnAt = now;
     this.recordProgress();
+  }
+
+  /** Has the thread send a request at its interval, for as long as the event loop is blocked. */
+  setHeartbeat(heartbeat: Heartbeat): void {
+    if (thread) this.#channel.port1.postMessage(heartbeat);
   }
 
   recordProgress(): void {

@@ -8,11 +8,11 @@ import { BATCH_MAX } from "../consumer/leases.js";
 import { Nodes } from "../nodes.js";
 import { path, send } from "../request.js";
 import { claim, clockOrigin, poll, type Delegation, type Received, type Registration } from "./index.js";
-import type { StandbyTopic } from "./index.js";
+import type { Heartbeat, StandbyTopic } from "./index.js";
 import { handleAt, Pages, type SharedLeases } from "./pages.js";
 
 interface Slot {
-  topic: string;
+  topic: StandbyTopic;
   shared: SharedLeases;
   index: number;
 }
@@ -26,6 +26,7 @@ class Renewer {
   #held: SharedLeases[] = [];
   #polling: AbortController | undefined;
   #isRenewing = false;
+  #heartbeats: NodeJS.Timeout | undefined;
 
   constructor(worker: Registration) {
     this.#worker = worker;
@@ -35,13 +36,15 @@ class Renewer {
       this.#hold(page);
     });
 
-    worker.port.on("message", (message: SharedLeases | Delegation | "hang up") => {
+    worker.port.on("message", (message: SharedLeases | Delegation | Heartbeat | "hang up") => {
       if (message === "hang up") this.#polling?.abort();
       else if ("handles" in message) this.#hold(message);
+      else if ("heartbeat" in message) this.#setHeartbeat(message);
       else void this.#poll(message);
     });
     worker.port.on("close", () => {
       this.#polling?.abort();
+      clearInterval(this.#heartbeats);
       renewers.delete(this);
     });
   }
@@ -70,6 +73,18 @@ class Renewer {
     this.#held = [...this.#held.filter(({ ended }) => ended.includes(0)), page];
   }
 
+  /** The worker sets it again after each request of its own, so the timer fires only while those stay out. */
+  #setHeartbeat({ heartbeat, intervalMs }: Heartbeat): void {
+    clearInterval(this.#heartbeats);
+    if (!heartbeat) return;
+
+    this.#heartbeats = setInterval(() => {
+      if (this.#blockedMs() < BLOCKED_MS) return;
+      // The worker meets any failure in its own next request, and reports it.
+      send(this.#nodes, { ...heartbeat, isSingleAttempt: true }).catch(() => undefined);
+    }, intervalMs);
+  }
+
   async #poll(delegation: Delegation): Promise<void> {
     this.#polling = new AbortController();
     const limited = {
@@ -90,11 +105,12 @@ class Renewer {
   /** The messages of one response are all of one topic. */
   async #release({ body: { messages = [] }, shared, first }: Received): Promise<void> {
     shared.ended.fill(1, first, first + messages.length);
+    const { name, group } = this.#topicAt(shared, first);
     try {
       await send(this.#nodes, {
         method: "POST",
-        path: path(this.#topicAt(shared, first).name, "ack"),
-        query: { group: this.#worker.group, settle: "release" },
+        path: path(name, "ack"),
+        query: { group, settle: "release" },
         body: { receipt_handles: messages.map((message) => message.receipt_handle) },
       });
     } catch (error) {
@@ -105,7 +121,7 @@ class Renewer {
 
   #overdue(shared: SharedLeases): Slot[] {
     const now = this.#now();
-    const blockedMs = now - (this.#worker.progressAt[0] ?? 0);
+    const blockedMs = this.#blockedMs();
 
     const slots = [];
     // The slots from the first one without a deadline are unused.
@@ -113,22 +129,22 @@ class Renewer {
       const deadline = shared.deadlines[index] ?? 0;
       const leaseMs = shared.lengthsMs[index] ?? 0;
       const isDue = now < deadline && deadline < now + leaseMs / 2;
-      const { name, timeoutMs = 0 } = this.#topicAt(shared, index);
-      const isHung = blockedMs > Math.max(BLOCKED_LEASES_MAX * leaseMs, timeoutMs);
-      if (isDue && !isHung) slots.push({ topic: name, shared, index });
+      const topic = this.#topicAt(shared, index);
+      const isHung = blockedMs > Math.max(BLOCKED_LEASES_MAX * leaseMs, topic.timeoutMs ?? 0);
+      if (isDue && !isHung) slots.push({ topic, shared, index });
     }
     return slots;
   }
 
-  async #extend(topic: string, slots: Slot[]): Promise<void> {
+  async #extend({ name, group }: StandbyTopic, slots: Slot[]): Promise<void> {
     const leaseMs = Math.max(...slots.map(({ shared, index }) => shared.lengthsMs[index] ?? 0));
     const deadline = this.#now() + leaseMs;
 
     try {
       const { results } = await send<{ results: { status: number }[] }>(this.#nodes, {
         method: "POST",
-        path: path(topic, "ack"),
-        query: { group: this.#worker.group, extend: "true", lease_ms: leaseMs },
+        path: path(name, "ack"),
+        query: { group, extend: "true", lease_ms: leaseMs },
         body: { receipt_handles: slots.map(({ shared, index }) => handleAt(shared, index)) },
         timeoutMs: Math.min(leaseMs, this.#nodes.timeoutMs),
       });
@@ -147,6 +163,10 @@ class Renewer {
     return this.#worker.topics[topics[index] ?? 0] as StandbyTopic;
   }
 
+  #blockedMs(): number {
+    return this.#now() - (this.#worker.progressAt[0] ?? 0);
+  }
+
   #now(): number {
     return performance.now() + this.#clockOffset;
   }
@@ -157,6 +177,8 @@ function hasLease({ deadlines, ended }: SharedLeases): boolean {
 }
 
 const TICK_MS = 100;
+/** An event loop that turns records its progress more often than this. */
+const BLOCKED_MS = 1000;
 /** After this long, the worker polls for itself again. */
 const POLL_TIMEOUT_MS = 9000;
 /** An event loop that is blocked for this many lease lengths counts as hung, and its leases are left to expire. */

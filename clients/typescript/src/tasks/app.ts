@@ -1,32 +1,58 @@
 /** The tasks of an application, with the client that they use. */
 
-import { checkNames, checkNoOptions, warn } from "../checks.js";
+import { checkNames, checkNoOptions, isObject } from "../checks.js";
 import { Client } from "../client/index.js";
 import { idOf } from "../client/jobs.js";
 import { redirected } from "../client/redirect.js";
 import { PARENT, type SupervisedOptions } from "../command/protocol.js";
-import type { ClientOptions } from "../nodes.js";
-import { drain, type DrainOptions } from "./drain.js";
+import { checkLogger, type Logger } from "../dispatcher/log.js";
+import { CLIENT_OPTIONS, type ClientOptions } from "../nodes.js";
+import type { Middleware, ProvidedBy } from "../runner/middleware.js";
 import type { StandardSchema } from "./input.js";
 import { JobHandle } from "./job.js";
 import { checkOptions, type TaskOptions } from "./options.js";
-import { createTask, type Context, type Definition, type Task } from "./task.js";
-import { TaskWorker, type RunOptions } from "./worker.js";
+import { Registry, type Hook } from "./registry.js";
+import { createTask, type Definition, type RunningJob, type Task } from "./task.js";
+import type { DeadHandler } from "./worker/dead.js";
+import { drain, type DrainOptions } from "./worker/drain.js";
+import { TaskWorker, type RunOptions } from "./worker/index.js";
+
+export interface AppOptions {
+  /** Keeps its tasks apart from those of other apps: in the app `billing`, the task `charge` is `billing.charge`. */
+  name?: string;
+  /** The default of `run` and `drain`, which `mortarmq-worker` uses too; `console` by default. */
+  logger?: Logger;
+}
 
 /** An omitted input arrives as `{}`, so the types allow it only for a function without one. */
-type TaskOf<Input, Result, Decoded = Input> = Task<Exclude<Input, undefined>, Awaited<Result>, Decoded>;
+type TaskOf<Input, Result, Decoded, Provided> = Task<Exclude<Input, undefined>, Awaited<Result>, Decoded, Provided>;
 
-/** It connects with its first request, and needs no closing. */
-export class App {
+/** It connects with its first request, and needs no closing. `Provided` has the values of its middleware. */
+export class App<Provided = object> {
   #client: Client;
-  readonly #tasks = new Map<string, Definition>();
-  /** The running workers that were asked to serve all tasks. */
-  readonly #workers = new Set<TaskWorker>();
+  readonly #logger: Logger | undefined;
+  readonly #registry: Registry;
 
   /** Takes a client, or the argument for a new one. By default it uses `MORTARMQ_URL`, or the local node. */
-  constructor(client: Client | ClientOptions | string | string[] = {}) {
-    checkNoOptions(arguments[1]);
+  constructor(client: Client | (ClientOptions & AppOptions) | string | string[] = {}, options: AppOptions = {}) {
+    checkNoOptions(arguments[2]);
+    if (isObject(client) && !(client instanceof Client)) {
+      checkNoOptions(options);
+      checkNames(client as ClientOptions & AppOptions, [...APP_OPTIONS, ...CLIENT_OPTIONS]);
+      const { name, logger, ...others } = client as ClientOptions & AppOptions;
+      options = { name, logger };
+      client = others;
+    }
+    checkNames(options, APP_OPTIONS);
+    if (options.logger !== undefined) checkLogger(options.logger);
+
     this.#client = client instanceof Client ? client : new Client(client);
+    this.#logger = options.logger;
+    this.#registry = new Registry(options.name);
+  }
+
+  get name(): string | undefined {
+    return this.#registry.name;
   }
 
   /** While a `Broker` of `mortarmq/testing` runs, this is a client of that broker. */
@@ -46,27 +72,71 @@ export class App {
   task<Input, Output, Result>(
     name: string,
     options: TaskOptions<NoInfer<Input>> & { schema: StandardSchema<Input, Output> },
-    handler: (input: Output, context: Context) => Result,
-  ): TaskOf<Input, Result, Output>;
+    handler: (input: Output, job: RunningJob & Provided) => Result,
+  ): TaskOf<Input, Result, Output, Provided>;
   task<Result, Input = void>(
     name: string,
     options: TaskOptions<NoInfer<Input>> & { schema?: undefined },
-    handler: (input: Input, context: Context) => Result,
-  ): TaskOf<Input, Result>;
-  task<Result, Input = void>(name: string, handler: (input: Input, context: Context) => Result): TaskOf<Input, Result>;
+    handler: (input: Input, job: RunningJob & Provided) => Result,
+  ): TaskOf<Input, Result, Input, Provided>;
+  task<Result, Input = void>(
+    name: string,
+    handler: (input: Input, job: RunningJob & Provided) => Result,
+  ): TaskOf<Input, Result, Input, Provided>;
   task(name: string, ...rest: unknown[]): unknown {
     const [given, handler, surplus] = rest.length === 1 ? [{}, ...rest] : rest;
     if (typeof name !== "string" || name === "" || typeof handler !== "function" || surplus !== undefined) {
       throw new TypeError("expected a task's name, its options if it has any, and then its function");
     }
-    if (this.#tasks.has(name)) throw new TypeError(`the app already has a task named ${name}`);
     checkOptions(given as TaskOptions);
-    if (this.#workers.size > 0) warn(`the task ${name} is not served, because the worker has already started`);
 
     const { schema, ...options } = given as TaskOptions & { schema?: StandardSchema };
-    const definition = { name, schema, options, handler: handler as Definition["handler"] };
-    this.#tasks.set(name, definition);
-    return createTask(definition, this);
+    const definition: Definition = {
+      name: this.#registry.topicOf(name),
+      schema,
+      options,
+      handler: handler as Definition["handler"],
+      deadHandlers: [],
+    };
+    this.#registry.add(definition);
+    return createTask(definition, this, this.#registry);
+  }
+
+  /**
+   * Surrounds every attempt of every task, inside its timeout. The first middleware is the outermost.
+   *
+   * @returns This app, with a type that has the values that the middleware passes to `next`.
+   * @example
+   * const app = new App().use((job, next) => db.transaction((tx) => next({ tx })));
+   * app.task("charge", (order: number, { tx }) => tx.query("..."));
+   */
+  use<Returned>(middleware: Middleware<Provided, Returned>): App<Provided & ProvidedBy<Awaited<Returned>>>;
+  use(...args: unknown[]): unknown {
+    this.#registry.middleware.push(this.#registry.accept("use", args) as Middleware);
+    return this;
+  }
+
+  /** Runs a function in each process of a worker, before its first job. An exception fails the start. */
+  onStart(hook: Hook): void;
+  onStart(...args: unknown[]): void {
+    this.#registry.startHooks.push(this.#registry.accept("onStart", args) as Hook);
+  }
+
+  /** Runs a function in each process of a worker, after its last job. The last one registered runs first. */
+  onStop(hook: Hook): void;
+  onStop(...args: unknown[]): void {
+    this.#registry.stopHooks.push(this.#registry.accept("onStop", args) as Hook);
+  }
+
+  /**
+   * Runs a function at least once for each job that dies, however it does. The job stays dead, and can be retried.
+   *
+   * After an exception, all handlers of that death run again, with a backoff and without a limit. `Reject` gives up.
+   * The task's `timeoutMs` applies, and middleware does not.
+   */
+  onDead(handler: DeadHandler): void;
+  onDead(...args: unknown[]): void {
+    this.#registry.deadHandlers.push(this.#registry.accept("onDead", args) as DeadHandler);
   }
 
   /** The handle of a job that any process has enqueued. The type of its result is not checked. */
@@ -75,7 +145,7 @@ export class App {
   }
 
   /**
-   * Applies the settings of the tasks, and runs their jobs until `signal` aborts. `mortarmq-worker` calls it.
+   * Declares the tasks to the broker, and runs their jobs until `signal` aborts. `mortarmq-worker` calls it.
    *
    * Without that command, nothing can stop a job that ignores its `signal` or blocks the event loop, and a crash costs
    * every running job an attempt. It fails when jobs that do not stop have held every slot for `graceMs`.
@@ -84,34 +154,36 @@ export class App {
    *   a setting.
    */
   async run(options: RunOptions = {}): Promise<void> {
-    const worker = new TaskWorker(this.client, this.#tasks, options, { isDrain: false });
-    const { signal, tasks } = options;
+    checkNames(options, ["concurrency", "tasks", "graceMs", "signal", "logger"]);
+    const { signal, logger = this.#logger } = options;
+    const worker = new TaskWorker(this.client, this.#registry, { ...options, logger });
     if (signal?.aborted) return;
 
+    const running = { tasks: options.tasks };
     signal?.addEventListener("abort", worker.stop);
-    if (!tasks) this.#workers.add(worker);
+    this.#registry.workers.add(running);
     const parent = (options as SupervisedOptions)[PARENT];
     try {
-      await (parent ? worker.serve(parent) : worker.prepareAndRun());
+      await (parent ? worker.serve(parent) : worker.run());
     } finally {
       signal?.removeEventListener("abort", worker.stop);
-      this.#workers.delete(worker);
+      this.#registry.workers.delete(running);
     }
   }
 
   /**
-   * For tests: runs jobs until none is due, and returns the number of attempts.
+   * For tests: runs jobs until none is due, and returns the number of attempts. Middleware, hooks and `onDead` run too.
    *
-   * A failure is logged and stored, not thrown. No schedule is set.
+   * A failure is logged and stored, and with `raiseErrors` also thrown. No schedule is set.
    */
   async drain(options: DrainOptions = {}): Promise<number> {
-    checkNames(options, ["skipDelays", "concurrency", "tasks", "logger"]);
-    const { concurrency = 1, tasks, logger } = options;
-    const worker = new TaskWorker(this.client, this.#tasks, { concurrency, tasks, logger }, { isDrain: true });
-    await drain(this.client, worker, options);
-    return worker.attempts;
+    checkNames(options, ["skipDelays", "raiseErrors", "concurrency", "tasks", "logger"]);
+    const { logger = this.#logger } = options;
+    return drain(this.client, this.#registry, { ...options, logger });
   }
 
   /** Lets `mortarmq-worker` recognize an app from another copy of this package. */
   readonly [Symbol.toStringTag] = "MortarMQApp";
 }
+
+const APP_OPTIONS = ["name", "logger"] as const;

@@ -4,12 +4,15 @@
  * @module
  */
 
+export type { LogFields, Logger } from "../dispatcher/log.js";
 export { Postpone, Reject, Retry } from "../errors.js";
-export { App } from "./app.js";
-export type { DrainOptions } from "./drain.js";
+export type { Middleware, Next, Outcome } from "../runner/middleware.js";
+export { App, type AppOptions } from "./app.js";
 export { InvalidInputError, type StandardSchema } from "./input.js";
 export { JobFailedError, JobHandle, ResultTimeoutError, ResultUnavailableError, type ResultOptions } from "./job.js";
 export type { ListedJob } from "./listing.js";
 export type { TaskOptions } from "./options.js";
-export type { Context, EnqueueOptions, OutboxEnqueueOptions, Task } from "./task.js";
-export type { Logger, RunOptions } from "./worker.js";
+export type { Context, EnqueueOptions, FollowUpOptions, OutboxEnqueueOptions, RunningJob, Task } from "./task.js";
+export type { DeadHandler, DeadJob } from "./worker/dead.js";
+export type { DrainOptions } from "./worker/drain.js";
+export type { RunOptions } from "./worker/index.js";

@@ -142,7 +142,7 @@ function unknownJob(id: string): Job {
 function resultOf(job: Job): unknown {
   const { state, reason, cause, last_error, result_error } = job;
   if (!hasEnded(job)) {
-    const remedy = reason === "no_consumer" ? ": no worker runs this task, so start one, or wait if all are busy" : "";
+    const remedy = reason === "no_consumer" ? ": no worker runs this task, so start one" : "";
     throw new ResultTimeoutError(job, `is still ${state}${reason ? ` (${reason})` : ""}${remedy}`);
   }
   if (job.superseded_by) throw new ResultTimeoutError(job, "has more successors than could be read");

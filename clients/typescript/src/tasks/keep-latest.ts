@@ -2,12 +2,13 @@
 
 import { warn } from "../checks.js";
 import type { Client } from "../client/index.js";
+import type { Log } from "../dispatcher/log.js";
 import { ConflictError, ForbiddenError } from "../errors.js";
 import { upgradeRemedy } from "../request.js";
 import type { Topic } from "../views.js";
 import { GROUP, isUnique } from "./options.js";
 import type { Definition } from "./task.js";
-import { unlessMissing, type Log } from "./topic.js";
+import { unlessMissing } from "./topic.js";
 
 /** Comes before the first job with a key. It changes only a group of an old broker that has never had a job. */
 export async function checkForProducer(client: Client, task: Definition): Promise<void> {
@@ -46,7 +47,8 @@ export async function checkForWorker(client: Client, task: Definition, topic: To
 
   if (isOn && !isUnique(task.options)) {
     const effect = "jobs of one key run one at a time, and those of other producers supersede each other";
-    log.warn(`its group has keep_latest, so ${effect}; to end that, run \`${commandToUnset(task)}\``);
+    const remedy = `to end that, run \`${commandToUnset(task)}\``;
+    log.warn(`mortarmq ${task.name}: its group has keep_latest, so ${effect}; ${remedy}`);
   }
 }
 

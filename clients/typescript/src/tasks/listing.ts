@@ -2,7 +2,7 @@
 
 import type { Client } from "../client/index.js";
 import { idOf, type JobFilter } from "../client/jobs.js";
-import type { Job } from "../views.js";
+import type { Job, JobMessage } from "../views.js";
 import { validate } from "./input.js";
 import { JobHandle } from "./job.js";
 import { GROUP } from "./options.js";
@@ -26,7 +26,7 @@ export async function* listTaskJobs(
 ): AsyncGenerator<ListedJob, void> {
   try {
     for await (const view of client.listJobs(task.name, state, { group: GROUP, includeMessages: true })) {
-      yield Object.assign(new JobHandle(client, idOf(view)), { view }, await decodeInput(task, view));
+      yield Object.assign(new JobHandle(client, idOf(view)), { view }, await inputOf(task, view));
     }
   } catch (error) {
     // A task has no topic until its first job or worker.
@@ -48,16 +48,31 @@ export async function listWaitingInputs(client: Client, task: Definition): Promi
   });
 }
 
+/** The broker keeps no order among the jobs of one commit, so their payloads give one that a test can rely on. */
 function byAge({ view: a }: ListedJob, { view: b }: ListedJob): number {
-  return (a.message?.timestamp_ms ?? 0) - (b.message?.timestamp_ms ?? 0) || a.sequence - b.sequence;
+  if (!a.message || !b.message) return 0;
+  return (
+    a.message.timestamp_ms - b.message.timestamp_ms ||
+    (a.message.commit_index ?? 0) - (b.message.commit_index ?? 0) ||
+    Buffer.compare(bytesOf(a.message), bytesOf(b.message))
+  );
 }
 
-async function decodeInput(task: Definition, { message }: Job): Promise<Pick<ListedJob, "input" | "inputError">> {
-  if (!message) return { inputError: "the message is unavailable; reading it needs the `consume` grant" };
+function bytesOf({ value_base64 }: JobMessage): Buffer {
+  return Buffer.from(value_base64, "base64");
+}
 
-  // A job from another version of the application must not hide the others.
+type Decoded = Pick<ListedJob, "input" | "inputError">;
+
+async function inputOf(task: Definition, { message }: Job): Promise<Decoded> {
+  if (!message) return { inputError: "the message is unavailable; reading it needs the `consume` grant" };
+  return decodeInput(task, bytesOf(message));
+}
+
+/** It never throws, because a job from another version of the application must not hide the others. */
+export async function decodeInput(task: Definition, value: Uint8Array): Promise<Decoded> {
   try {
-    const payload: unknown = JSON.parse(Buffer.from(message.value_base64, "base64").toString());
+    const payload: unknown = JSON.parse(Buffer.from(value).toString());
     return { input: task.schema ? await validate(task.name, task.schema, payload) : payload };
   } catch (error) {
     return { inputError: error instanceof Error ? error.message : String(error) };

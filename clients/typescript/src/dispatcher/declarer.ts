@@ -1,0 +1,211 @@
+/**
+ * The route `POST /v1/declarations`, which tells the broker what a worker's code declares, and that the worker is alive.
+ * The broker compares and applies the settings and schedules, and words the lines for the log.
+ */
+
+import { randomUUID } from "node:crypto";
+
+import { Conditions } from "../consumer/conditions.js";
+import { InvalidRequestError, MortarMQError } from "../errors.js";
+import { workerHeaders, type Nodes } from "../nodes.js";
+import { outageLogOf } from "../outage.js";
+import { errorOfResponse, send, type Request } from "../request.js";
+import type { Standby } from "../standby/index.js";
+import { Timeout } from "../timeout.js";
+import type { Log } from "./log.js";
+import { firstRequest, isOutageOfRoute, isTemporary, UPGRADE_REQUIRED, type Outcome } from "./route.js";
+
+/** What the code of a worker declares, under the broker's names. */
+export interface Declaration {
+  app?: string;
+  tasks: TaskDeclaration[];
+  /** The tasks that are in the code, but that this worker does not serve. */
+  other_tasks: string[];
+  skip_schedules?: true;
+}
+
+export interface TaskDeclaration {
+  topic: string;
+  /** Tells two apps without a name apart. */
+  source: string;
+  settings: object;
+  schedule?: object;
+  on_dead?: true;
+}
+
+interface Response {
+  interval_ms: number;
+  notices?: { topic: string; level: keyof typeof LEVELS; text: string }[];
+  errors?: Refusal[];
+}
+
+type Refusal = Outcome & { topic: string };
+
+export interface DeclarerOptions {
+  log: Log;
+  /** Has the topic of a task created again. */
+  recreate: (task: string) => void;
+  /** Declares while jobs block the event loop. */
+  standby: Standby | undefined;
+}
+
+export class Declarer {
+  readonly #nodes: Nodes;
+  readonly #declaration: Declaration;
+  readonly #options: DeclarerOptions;
+  readonly #worker = randomUUID();
+  readonly #conditions = new Conditions();
+  readonly #running = new AbortController();
+  /** It stays `start` until the broker has taken every task. */
+  #phase: "start" | "run" = "start";
+  #intervalMs = RETRY_MS;
+  #mustRepeat = false;
+  #isStopping = false;
+  /** The problems of the last response, so that each is logged once. */
+  #logged = new Set<string>();
+  #isFailureLogged = false;
+
+  constructor(nodes: Nodes, declaration: Declaration, options: DeclarerOptions) {
+    this.#nodes = nodes;
+    this.#declaration = declaration;
+    this.#options = options;
+  }
+
+  /** Declares until `stop`, and calls `onStarted` when jobs may be taken. Rejects if the broker refuses the start. */
+  async run(onStarted: () => void): Promise<void> {
+    try {
+      await this.#declare();
+      onStarted();
+      while (await this.#untilDue()) await this.#declare();
+    } catch (error) {
+      if (!this.#running.signal.aborted) throw error;
+    } finally {
+      await this.#sendStop();
+    }
+  }
+
+  /** Declares again within a second, as a topic that was deleted needs. */
+  repeat(): void {
+    this.#mustRepeat = true;
+    this.#conditions.check();
+  }
+
+  /** A request in flight may end first, because it would revive the worker if it reached the broker after the stop. */
+  stop(): void {
+    this.#isStopping = true;
+    this.#conditions.check();
+    this.#updateStandby();
+    new Timeout(STOP_MS / 2, this.#running.abort.bind(this.#running)).unref();
+  }
+
+  /** Returns false if the worker is stopping instead. */
+  async #untilDue(): Promise<boolean> {
+    await this.#conditions.until(() => this.#isStopping || this.#mustRepeat, this.#intervalMs);
+    if (this.#mustRepeat) await this.#conditions.until(() => this.#isStopping, RETRY_MS);
+    return !this.#isStopping;
+  }
+
+  async #declare(): Promise<void> {
+    this.#mustRepeat = false;
+    let response: Response;
+    try {
+      response = await this.#send();
+    } catch (error) {
+      if (!(error instanceof MortarMQError) || (this.#phase === "start" && !mayPass(error))) throw error;
+      this.#handleFailure(error);
+      return;
+    }
+
+    const { interval_ms, errors = [] } = response;
+    const invalid = this.#phase === "start" && errors.find(({ status }) => INVALID_STATUSES.includes(status));
+    if (invalid) throw this.#errorOf(invalid);
+    this.#logResponse(response);
+
+    for (const { topic, status } of errors) if (status === 404) this.#options.recreate(topic);
+    if (errors.some((refusal) => refusal.status === 404 || isTemporary(refusal))) this.#mustRepeat = true;
+    else this.#phase = "run";
+    this.#intervalMs = interval_ms;
+    this.#updateStandby();
+  }
+
+  #updateStandby(): void {
+    const heartbeat = this.#isStopping ? undefined : this.#request(this.#phase);
+    this.#options.standby?.setHeartbeat({ heartbeat, intervalMs: this.#intervalMs });
+  }
+
+  #send(): Promise<Response> {
+    const { signal } = this.#running;
+    const request = { ...this.#request(this.#phase), signal };
+    if (this.#phase === "run") return send(this.#nodes, { ...request, hasConnected: true });
+    return firstRequest(this.#nodes, signal, () => send(this.#nodes, { ...request, finalCode: UPGRADE_REQUIRED }));
+  }
+
+  async #sendStop(): Promise<void> {
+    try {
+      const signal = AbortSignal.timeout(STOP_MS);
+      await send(this.#nodes, { ...this.#request("stop"), signal, isSingleAttempt: true });
+    } catch {
+      // The broker also notices when the declarations of a worker end.
+    }
+  }
+
+  #request(phase: "start" | "run" | "stop"): Request {
+    const body = { ...this.#declaration, worker: this.#worker, phase };
+    return { method: "POST", path: "/declarations", body, headers: workerHeaders() };
+  }
+
+  #handleFailure({ problem }: MortarMQError): void {
+    this.#mustRepeat = true;
+    if (this.#isFailureLogged || outageLogOf(this.#nodes)?.isDown) return;
+
+    this.#isFailureLogged = true;
+    this.#options.log.warn(`mortarmq: cannot declare the tasks, and will keep trying: ${problem}`);
+  }
+
+  #logResponse({ notices = [], errors = [] }: Response): void {
+    const { log } = this.#options;
+    const known = this.#logged;
+    this.#logged = new Set();
+    this.#isFailureLogged = false;
+    const isNew = (line: string): boolean => {
+      this.#logged.add(line);
+      return !known.has(line);
+    };
+
+    for (const { topic, level, text } of notices) {
+      const line = `mortarmq ${topic}: ${text}`;
+      if (level === "info" || isNew(line)) log[LEVELS[level]](line);
+    }
+
+    // A missing topic is logged when it is created again.
+    const refusals = errors.filter(({ topic, status }) => status !== 404 && isNew(`${topic} ${status}`));
+    log.warnOfTopics(
+      refusals.map(({ topic, error = "" }) => ({
+        topic,
+        problem: `cannot declare the task, and will keep trying: ${error}`,
+      })),
+    );
+  }
+
+  #errorOf(refusal: Refusal): MortarMQError {
+    const error = errorOfResponse(this.#nodes.current, refusal.status, { outcome: "refused", ...refusal }, "");
+    const { code, status } = error;
+    const isOfSchedule = /schedule|cron|zone/i.test(error.problem);
+
+    const problem = `cannot set the ${isOfSchedule ? "schedule" : "options"} of the task ${refusal.topic}: ${error.problem}`;
+    const remedy = `Correct the task's ${isOfSchedule ? "cron, timeZone or cronInput" : "options"}.`;
+    return new InvalidRequestError(problem, { code, status, remedy });
+  }
+}
+
+/** A proxy's limit on sizes is final here, because a declaration cannot be split as settlements can. */
+function mayPass(error: MortarMQError): boolean {
+  return error.status !== 413 && isOutageOfRoute(error);
+}
+
+const LEVELS = { info: "info", warning: "warn", error: "error" } as const;
+/** The statuses with which the broker refuses an option or a schedule for good. */
+const INVALID_STATUSES = [400, 409, 413, 422];
+const RETRY_MS = 1000;
+/** How long a stopping worker waits for the broker to take note. */
+const STOP_MS = 700;

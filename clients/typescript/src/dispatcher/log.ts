@@ -1,0 +1,131 @@
+/** The log of a task worker, and how its records reach the application's logger. */
+
+import { Console } from "node:console";
+
+import { subjectOf, taskOf, type JobFields, type Settlement } from "./protocol.js";
+
+/**
+ * Each message is complete by itself. A line about a job also has the job's fields, and the error if there is one.
+ * A logger with a method `child`, such as pino, gets them through that, with the error as `err`.
+ */
+export interface Logger {
+  info(message: string): void;
+  warn(message: string, error?: unknown, job?: LogFields): void;
+  error(message: string, error: unknown, job?: LogFields): void;
+}
+
+/** Names the job that a line of the log is about. */
+export interface LogFields {
+  task: string;
+  jobId: string;
+  attempt: number;
+}
+
+export interface LogRecord {
+  level: keyof Logger;
+  message: string;
+  job?: LogFields;
+  /** Only a runner has errors, so the records of a dispatcher are JSON. */
+  error?: unknown;
+}
+
+export class Log {
+  readonly write: (record: LogRecord) => void;
+
+  constructor(write: (record: LogRecord) => void) {
+    this.write = write;
+  }
+
+  info(message: string): void {
+    this.write({ level: "info", message });
+  }
+
+  warn(message: string, job?: JobFields, error?: unknown): void {
+    this.write({ level: "warn", message, job: job && fieldsOf(job), error });
+  }
+
+  error(message: string, job?: JobFields, error?: unknown): void {
+    this.write({ level: "error", message, job: job && fieldsOf(job), error });
+  }
+
+  /** Logs a failed attempt: a warning if the job is retried, and otherwise its one error. */
+  failure(job: JobFields, { action, delay_ms }: Settlement, problem: string, error?: unknown): void {
+    const { attempt } = job;
+    if (action === "dead" || job.last_attempt) {
+      const outcome = job.dead_letter ? "gives up" : "is dead";
+      this.error(
+        `${subjectOf(job)} ${outcome} after ${attempt} attempt${attempt > 1 ? "s" : ""}: ${problem}`,
+        job,
+        error,
+      );
+    } else {
+      const delay = formatDuration(delay_ms ?? job.retry_delay_ms ?? 0);
+      this.warn(`${subjectOf(job)} failed in attempt ${attempt}, and is retried in ${delay}: ${problem}`, job, error);
+    }
+  }
+
+  /** Logs one line for each distinct problem, because a shard that is down gives all its tasks the same one. */
+  warnOfTopics(problems: readonly { topic: string; problem: string }[]): void {
+    for (const distinct of new Set(problems.map(({ problem }) => problem))) {
+      const topics = problems.filter(({ problem }) => problem === distinct).map(({ topic }) => topic);
+      const others = topics.length > NAMED_MAX ? ` and ${topics.length - NAMED_MAX} more` : "";
+      this.warn(`mortarmq ${topics.slice(0, NAMED_MAX).join(", ")}${others}: ${distinct}`);
+    }
+  }
+}
+
+export function checkLogger(logger: Logger): void {
+  if (LEVELS.some((level) => typeof (logger as Partial<Logger> | null)?.[level] !== "function")) {
+    throw new TypeError("logger must have the methods info, warn and error");
+  }
+}
+
+/** A logger that throws, as one can on an odd error, must not keep a job from its settlement. */
+export function writeRecord(logger: Logger, record: LogRecord): void {
+  try {
+    if (logger instanceof Console || logger[record.level] === console[record.level]) writeToConsole(logger, record);
+    else writeWithFields(logger, record);
+  } catch {
+    console.error(record.message);
+  }
+}
+
+/** The fields would only repeat the message. */
+function writeToConsole(logger: Logger, { level, message, error }: LogRecord): void {
+  if (error === undefined) (logger as Console)[level](message);
+  else (logger as Console)[level](message.replaceAll("%", "%%"), error);
+}
+
+function writeWithFields(logger: Logger, { level, message, job, error: thrown }: LogRecord): void {
+  // An error tracker needs an error also where nothing was thrown, as after a crash.
+  const error = thrown ?? (level === "error" ? new Error(message) : undefined);
+  if (level === "info" || (!job && error === undefined)) {
+    (logger as Console)[level](message);
+  } else if (hasChildren(logger)) {
+    const child = logger.child(error === undefined ? { ...job } : { ...job, err: error });
+    // winston finds the stack only in a second argument, but pino would take that as the value of a placeholder.
+    if (error === undefined || message.includes("%")) child[level](message);
+    else child[level](message, error);
+  } else {
+    logger[level](message, error, job);
+  }
+}
+
+function hasChildren(logger: Logger): logger is Logger & { child(fields: object): Console } {
+  return "child" in logger && typeof logger.child === "function";
+}
+
+/** The handlers of a death are logged under the job that has died. */
+function fieldsOf({ topic, id, attempt, dead_letter }: JobFields): LogFields {
+  return { task: taskOf(topic), jobId: dead_letter?.job_id ?? id, attempt };
+}
+
+function formatDuration(ms: number): string {
+  const seconds = ms / 1000;
+  if (seconds < 120) return `${seconds.toFixed(1)} s`;
+  return seconds < 7200 ? `${Math.round(seconds / 60)} min` : `${(seconds / 3600).toFixed(1)} h`;
+}
+
+const LEVELS = ["info", "warn", "error"] as const;
+/** The topics that one line names. */
+const NAMED_MAX = 5;

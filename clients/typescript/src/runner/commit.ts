@@ -1,0 +1,63 @@
+/** Acks a job and stores the jobs that it has produced, in one commit. */
+
+import { transact } from "../consumer/transaction.js";
+import type { Log } from "../dispatcher/log.js";
+import { RELEASE, subjectOf, type JobFields, type Settlement } from "../dispatcher/protocol.js";
+import { encodeBatch, Publish } from "../message.js";
+import type { Nodes } from "../nodes.js";
+import { transaction } from "../request.js";
+import { isTopicMissing } from "../tasks/topic.js";
+import type { Attempt } from "./attempt.js";
+import type { FollowUps } from "./follow-ups.js";
+import { ACK, settleResult } from "./settlement.js";
+
+/** What a transaction stores. */
+export interface Output {
+  topic: string;
+  messages: object[];
+  /** Has the job's result. */
+  ack: Settlement;
+  /** Creates the topic again if it was deleted. */
+  reopen?: () => Promise<unknown>;
+}
+
+/** The output of an attempt whose function has returned `result`, from its `Publish` or its follow-ups. */
+export async function outputOf({ fields, followUps }: Attempt, result: unknown, log: Log): Promise<Output> {
+  const target = followUps?.target;
+  if (!target) {
+    const { topic, messages } = result as Publish;
+    return { topic, messages: encodeBatch(messages), ack: ACK };
+  }
+
+  checkOneOutput(followUps, result);
+  const messages = await followUps.messages();
+  return { topic: target.name, messages, ack: settleResult(fields, result, log), reopen: () => target.reopen() };
+}
+
+export function checkOneOutput(followUps: FollowUps | undefined, result: unknown): void {
+  if (result instanceof Publish && followUps?.target) {
+    throw new TypeError("a job with follow-ups cannot also return Publish, because one commit has one target");
+  }
+}
+
+/** Outlasts outages, and throws a refusal. */
+export async function commit(
+  nodes: Nodes,
+  job: JobFields,
+  output: Output,
+  { log, signal }: { log: Log; signal: AbortSignal },
+): Promise<Settlement> {
+  const { result, result_error } = output.ack;
+  const { body, ...request } = transaction(job.topic, job.group, [job.receipt_handle], output.topic, output.messages);
+  const send = (): Promise<boolean> =>
+    transact(nodes, { ...request, body: { ...body, result, result_error }, signal }, (text) => {
+      log.warn(`${subjectOf(job)}: ${text}`, job);
+    });
+
+  const isAcked = await send().catch(async (error: unknown) => {
+    if (!output.reopen || !isTopicMissing(error)) throw error;
+    await output.reopen();
+    return send();
+  });
+  return isAcked ? { action: "committed" } : RELEASE;
+}

@@ -1,0 +1,70 @@
+/** Everything that the code of an app has registered, as its workers read it. */
+
+import { warn } from "../checks.js";
+import type { Middleware } from "../runner/middleware.js";
+import type { Definition } from "./task.js";
+import type { DeadHandler } from "./worker/dead.js";
+
+export type Hook = () => unknown;
+
+export class Registry {
+  readonly name: string | undefined;
+  /** By the names of their topics. */
+  readonly tasks = new Map<string, Definition>();
+  readonly middleware: Middleware[] = [];
+  readonly startHooks: Hook[] = [];
+  readonly stopHooks: Hook[] = [];
+  readonly deadHandlers: DeadHandler[] = [];
+  /** The options of the workers that are running. */
+  readonly workers = new Set<{ tasks?: readonly string[] }>();
+
+  constructor(name: unknown) {
+    if (name !== undefined && !(typeof name === "string" && NAME.test(name))) {
+      const rule = '1 to 200 letters, digits, ".", "_" and "-"';
+      throw new TypeError(`the name of an app must be ${rule}, not ${JSON.stringify(name)}`);
+    }
+    this.name = name;
+  }
+
+  topicOf(task: string): string {
+    return this.name === undefined ? task : `${this.name}.${task}`;
+  }
+
+  add(task: Definition): void {
+    if (this.tasks.has(task.name)) throw new TypeError(`the app already has a task named ${task.name}`);
+    if ([...this.workers].some(({ tasks }) => !tasks)) {
+      warn(`the task ${task.name} is not served, because the worker has already started`);
+    }
+    this.tasks.set(task.name, task);
+  }
+
+  /** Returns the function that is the only argument of a method. */
+  accept(method: "use" | "onStart" | "onStop" | "onDead", args: unknown[]): unknown {
+    if (args.length !== 1 || typeof args[0] !== "function") throw new TypeError(`${method} takes one function`);
+    if (this.workers.size > 0 && (method === "onStart" || method === "onDead")) {
+      warn(`${method} may have no effect, because the worker has already started`);
+    }
+    return args[0];
+  }
+
+  /** Finds tasks by their names, with or without that of the app. */
+  select(names: readonly string[] = [...this.tasks.keys()]): Definition[] {
+    if (!Array.isArray(names)) throw new TypeError("tasks must be an array of names");
+    if (names.length === 0) throw new TypeError("there is no task to serve");
+
+    const tasks = names.map((name: string) => {
+      const task = this.tasks.get(name) ?? this.tasks.get(this.topicOf(name));
+      if (task) return task;
+      throw new TypeError(`unknown task ${JSON.stringify(name)}; expected one of ${[...this.tasks.keys()].join(", ")}`);
+    });
+    return [...new Set(tasks)];
+  }
+
+  /** The functions that run when a job of a task dies, in order. */
+  deadHandlersOf(task: Definition): DeadHandler[] {
+    return [...task.deadHandlers, ...this.deadHandlers];
+  }
+}
+
+/** The broker's rule for the names of groups. */
+const NAME = /^(?!\.\.?$)[\w.-]{1,200}$/;

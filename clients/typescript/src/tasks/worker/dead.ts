@@ -1,0 +1,70 @@
+/** The `onDead` handlers of a task. A worker runs them as one more task, whose jobs are the dead letters. */
+
+import type { Client } from "../../client/index.js";
+import { findMistake } from "../../consumer/handler.js";
+import { deadLetterTopicOf, type DeathFields, type TaskInfo } from "../../dispatcher/protocol.js";
+import { Reject } from "../../errors.js";
+import { Publish } from "../../message.js";
+import type { Attempt, Work } from "../../runner/attempt.js";
+import { JobHandle } from "../job.js";
+import { decodeInput } from "../listing.js";
+import { GROUP } from "../options.js";
+import type { Registry } from "../registry.js";
+import type { Context, Definition } from "../task.js";
+
+/** A job that has died. It may have been retried since. */
+export interface DeadJob<Input = unknown, Result = unknown> extends JobHandle<Result> {
+  /** The name of its task. */
+  readonly task: string;
+  /** The input, as the task's function gets it. */
+  readonly input?: Input;
+  /** Why `input` is absent. */
+  readonly inputError?: string;
+  readonly attempts: number;
+  readonly reason: DeathFields["reason"];
+  /** The first 512 bytes of its last error. `status()` has all of it. */
+  readonly error: string;
+}
+
+/** The context has the dead job's id, and the attempt and the signal of the handler. */
+export type DeadHandler<Input = unknown, Result = unknown> = (job: DeadJob<Input, Result>, context: Context) => unknown;
+
+export function deadLetterInfo({ name, options }: Definition): TaskInfo {
+  return { name: deadLetterTopicOf(name), group: "on_dead", timeoutMs: options.timeoutMs };
+}
+
+export function deadLetterWork(client: Client, registry: Registry, task: Definition): Work {
+  async function call({ fields, message, signal }: Attempt): Promise<void> {
+    const death = fields.dead_letter;
+    // A failure in another group is no death of the task's job.
+    if (death?.group !== GROUP) return;
+
+    const { job_id: id, attempts, reason, error } = death;
+    const details = { task: task.name, ...(await decodeInput(task, message.value)), attempts, reason, error };
+    const job = Object.assign(new JobHandle(client, id), details);
+    await callAll(registry.deadHandlersOf(task), job, { id, attempt: fields.attempt, signal });
+  }
+  return { ...deadLetterInfo(task), middleware: [], call };
+}
+
+/** One handler that fails must not keep the others from running. `Reject` counts only if none needs a retry. */
+async function callAll(handlers: DeadHandler[], job: DeadJob, context: Context): Promise<void> {
+  const errors = [];
+  for (const handler of handlers) {
+    context.signal.throwIfAborted();
+    try {
+      checkResult(await handler(job, context));
+    } catch (error) {
+      errors.push(error);
+    }
+  }
+
+  const retried = errors.filter((error) => !(error instanceof Reject));
+  if (errors.length > 0) throw (retried.length > 0 ? retried : errors)[0];
+}
+
+function checkResult(result: unknown): void {
+  if (result instanceof Publish) throw new TypeError("onDead cannot return Publish; use a task's `followUp`");
+  const mistake = findMistake(result);
+  if (mistake) throw mistake;
+}

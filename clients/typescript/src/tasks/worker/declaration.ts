@@ -1,0 +1,77 @@
+/** Describes the tasks of an app for the broker. */
+
+import { readFile, realpath } from "node:fs/promises";
+import { basename, dirname, join, resolve } from "node:path";
+
+import { scheduleRequest } from "../../client/schedules.js";
+import { truncate } from "../../consumer/handler.js";
+import type { Declaration } from "../../dispatcher/declarer.js";
+import { encodeInput } from "../input.js";
+import { deriveKey } from "../key.js";
+import { headersOf, isUnique, settingsOf } from "../options.js";
+import type { Registry } from "../registry.js";
+import type { Definition } from "../task.js";
+import { asMessage } from "../topic.js";
+
+export interface DeclarationOptions {
+  /** The file of the app, or the program's entry script. */
+  file: string;
+  skipSchedules: boolean;
+}
+
+export async function declarationOf(
+  registry: Registry,
+  served: readonly Definition[],
+  { file, skipSchedules }: DeclarationOptions,
+): Promise<Declaration> {
+  const source = truncate(await sourceOf(file), SOURCE_MAX);
+  const tasks = served.map(async (task) => ({
+    topic: task.name,
+    source,
+    // `max_priority` is fixed when the topic is created.
+    settings: { ...settingsOf(task.options), max_priority: undefined },
+    schedule: skipSchedules ? undefined : await scheduleOf(task),
+    on_dead: registry.deadHandlersOf(task).length > 0 || undefined,
+  }));
+
+  const others = [...registry.tasks.values()].filter((task) => !served.includes(task));
+  return {
+    app: registry.name,
+    tasks: await Promise.all(tasks),
+    other_tasks: others.map(({ name }) => name),
+    skip_schedules: skipSchedules || undefined,
+  };
+}
+
+async function scheduleOf({ name, schema, options }: Definition): Promise<object | undefined> {
+  const { cron, timeZone, cronInput } = options;
+  if (cron === undefined) return undefined;
+
+  const { payload } = await encodeInput(name, schema, cronInput);
+  const key = isUnique(options) ? deriveKey(name, payload) : undefined;
+  const headers = key ? headersOf(name, options) : {};
+  return scheduleRequest(name, "task", asMessage(payload), { cron, timeZone, key, headers }).body;
+}
+
+/** The name of the package that has a file, or else the file's name. Unlike a path, it stays the same in a deploy. */
+async function sourceOf(file: string): Promise<string> {
+  // The entry script can be a link in `node_modules/.bin`.
+  let path = await realpath(file).catch(() => resolve(file));
+  for (; path !== dirname(path); path = dirname(path)) {
+    const name = await packageNameIn(dirname(path));
+    if (name) return name;
+  }
+  return basename(file);
+}
+
+async function packageNameIn(directory: string): Promise<string | undefined> {
+  try {
+    const { name } = JSON.parse(await readFile(join(directory, "package.json"), "utf8")) as { name?: unknown };
+    return typeof name === "string" ? name : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+/** The broker's limit, in bytes. */
+const SOURCE_MAX = 200;

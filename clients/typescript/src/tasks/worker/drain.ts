@@ -1,0 +1,138 @@
+/** For tests: runs a worker until no job is due. */
+
+import { setTimeout as sleep } from "node:timers/promises";
+import { isDeepStrictEqual } from "node:util";
+
+import { checkFlag } from "../../checks.js";
+import type { Client } from "../../client/index.js";
+import { isDeadLetterTopic, type TaskInfo } from "../../dispatcher/protocol.js";
+import type { Group } from "../../views.js";
+import type { Registry } from "../registry.js";
+import { unlessMissing } from "../topic.js";
+import { taskNames, TaskWorker, type RunOptions } from "./index.js";
+
+export interface DrainOptions extends Pick<RunOptions, "tasks" | "logger"> {
+  /** 1 by default. */
+  concurrency?: number;
+  /** Also runs delayed jobs and retries at once, and ends pauses that have a duration, so that every job ends. */
+  skipDelays?: boolean;
+  /**
+   * Stops at the first failed attempt, settles it as usual, and throws its error.
+   * `Postpone` is no failure, and `Retry` is one only in the last attempt.
+   */
+  raiseErrors?: boolean;
+}
+
+/** Returns the number of attempts. */
+export async function drain(client: Client, registry: Registry, options: DrainOptions): Promise<number> {
+  const { skipDelays = false, raiseErrors = false, concurrency = 1, tasks, logger } = options;
+  checkFlag("raiseErrors", raiseErrors);
+  const worker = new TaskWorker(client, registry, { concurrency, tasks, logger }, { raiseErrors });
+
+  const ended = new AbortController();
+  let watching: Promise<void> | undefined;
+  try {
+    await worker.run(() => {
+      watching = watch(client, worker, skipDelays, ended.signal).finally(worker.stop);
+      // Its failure is thrown when the worker has stopped.
+      watching.catch(() => undefined);
+    });
+  } finally {
+    ended.abort();
+    await Promise.allSettled([watching]);
+  }
+  await watching;
+  return worker.attempts;
+}
+
+async function watch(client: Client, worker: TaskWorker, skipDelays: boolean, signal: AbortSignal): Promise<void> {
+  // The retries of `onDead` have no limit, so skipping their backoff might never end.
+  const topics = taskNames(worker.served);
+  // A job that waits for a delayed one ends only after that delay is skipped.
+  const waitingOf = (topic: string): number => (skipDelays ? worker.waitingOf(topic) : 0);
+
+  for (let round = 0; round <= ROUNDS_MAX;) {
+    const hasWaiting = await untilNothingIsDue(client, worker.served, waitingOf, signal);
+    if (!skipDelays || signal.aborted) return;
+
+    const skipped = await Promise.all(
+      topics.flatMap((topic) => [skipDelaysOf(client, topic), skipPause(client, topic)]),
+    );
+    if (skipped.includes(true)) round++;
+    else if (!hasWaiting) return;
+  }
+  throw new Error(`jobs are still delayed after ${ROUNDS_MAX} rounds; a task may retry or enqueue itself forever`);
+}
+
+/**
+ * Returns whether jobs that wait for results remain.
+ *
+ * A job can enqueue one in a topic that was already read, so only two equal readings in a row count.
+ */
+async function untilNothingIsDue(
+  client: Client,
+  tasks: readonly TaskInfo[],
+  waitingOf: (topic: string) => number,
+  signal: AbortSignal,
+): Promise<boolean> {
+  let previous: unknown;
+  while (!signal.aborted) {
+    const readings = (await Promise.all(tasks.map((task) => readGroup(client, task)))).flat();
+    const counters = readings.map(({ group }) => [group.produced, group.depth, group.scheduled]);
+    const isQuiet = readings.every(({ topic, group }) => hasNothingDue(group, waitingOf(topic)));
+
+    if (isQuiet && isDeepStrictEqual(counters, previous)) return readings.some(({ group }) => group.in_flight > 0);
+    previous = isQuiet ? counters : undefined;
+    await sleep(INTERVAL_MS);
+  }
+  return false;
+}
+
+/** The group of the `onDead` handlers can be missing, as when the worker lacks a grant. */
+async function readGroup(client: Client, task: TaskInfo): Promise<{ topic: string; group: Group }[]> {
+  const request = client.getGroup(task.name, task.group);
+  const group = await (isDeadLetterTopic(task.name) ? unlessMissing(request) : request);
+  return group ? [{ topic: task.name, group }] : [];
+}
+
+function hasNothingDue(
+  { depth, scheduled, in_flight, paused = false, waiting = [] }: Group,
+  waitingJobs: number,
+): boolean {
+  if (in_flight > waitingJobs) return false;
+  if (depth === scheduled + in_flight || paused) return true;
+
+  // The remaining jobs may wait behind a retry of their key.
+  const reasons = waiting.map(({ reason }) => reason);
+  return (
+    reasons.includes("key_order") && reasons.every((reason) => ["key_order", "backoff", "delayed"].includes(reason))
+  );
+}
+
+/** Returns whether any job was delayed. */
+async function skipDelaysOf(client: Client, topic: string): Promise<boolean> {
+  const jobs = [];
+  for (const state of ["delayed", "retrying"] as const) {
+    for await (const job of client.listJobs(topic, state)) jobs.push(job);
+  }
+
+  for (let start = 0; start < jobs.length; start += BULK_MAX) {
+    for (const { job, error } of await client.runNowBatch(jobs.slice(start, start + BULK_MAX))) {
+      // With `job`, the error only says that the job has started in the meantime.
+      if (error && !job) throw error;
+    }
+  }
+  return jobs.length > 0;
+}
+
+/** Returns whether the task had a pause with a duration. */
+async function skipPause(client: Client, topic: string): Promise<boolean> {
+  const isTimed = typeof (await client.getGroup(topic)).resumes_in_ms === "number";
+  if (isTimed) await client.resume(topic);
+  return isTimed;
+}
+
+const INTERVAL_MS = 10;
+const BULK_MAX = 1000;
+/** The broker's limit on `max_attempts`. */
+const ROUNDS_MAX = 1000;

@@ -1,0 +1,254 @@
+/** The worker of an app. It has a dispatcher of its own, or serves that of the command. */
+
+import { isIntegerIn } from "../../checks.js";
+import { nodesOf, type Client } from "../../client/index.js";
+import type { Parent } from "../../command/protocol.js";
+import type { Declaration } from "../../dispatcher/declarer.js";
+import { Dispatcher } from "../../dispatcher/index.js";
+import { Jobs } from "../../dispatcher/jobs.js";
+import { checkLogger, Log, writeRecord, type Logger } from "../../dispatcher/log.js";
+import { LocalPool } from "../../dispatcher/pool.js";
+import { isDeadLetterTopic, type Report, type TaskInfo } from "../../dispatcher/protocol.js";
+import { logOutages } from "../../outage.js";
+import type { Attempt, Work } from "../../runner/attempt.js";
+import { summarize } from "../../runner/failure.js";
+import { Runner } from "../../runner/index.js";
+import { Standby } from "../../standby/index.js";
+import { validate } from "../input.js";
+import { GROUP } from "../options.js";
+import type { Registry } from "../registry.js";
+import type { Definition } from "../task.js";
+import { deadLetterInfo, deadLetterWork } from "./dead.js";
+import { declarationOf } from "./declaration.js";
+import { Topics } from "./topics.js";
+
+export interface RunOptions {
+  /** How many jobs run at once, of all tasks together; 8 by default. Use 1 for functions that block. */
+  concurrency?: number;
+  /** The names of the tasks to serve, with or without that of the app; all by default. */
+  tasks?: readonly string[];
+  /** The time that running jobs get to finish when the worker stops; 25 s by default. */
+  graceMs?: number;
+  /** Aborting it stops the worker. */
+  signal?: AbortSignal;
+  /** Defaults to that of the app, and then to `console`. */
+  logger?: Logger;
+}
+
+/** Makes a worker that of a drain, which leaves schedules alone, logs only problems, and stops quickly. */
+interface Drain {
+  raiseErrors: boolean;
+}
+
+export class TaskWorker {
+  /** Its tasks, and then the dead letters of those with `onDead` handlers. */
+  readonly served: TaskInfo[];
+  readonly #client: Client;
+  readonly #registry: Registry;
+  readonly #tasks: Definition[];
+  readonly #concurrency: number;
+  readonly #graceMs: number;
+  readonly #hasLogger: boolean;
+  readonly #log: Log;
+  readonly #drain: Drain | undefined;
+  readonly #jobs: Jobs;
+  readonly #stopping = new AbortController();
+  readonly #topics: Topics;
+  /** Stops the dispatcher, once there is one. */
+  #stopDispatcher: ((failure?: { error: unknown }) => void) | undefined;
+
+  constructor(client: Client, registry: Registry, options: RunOptions, drain?: Drain) {
+    const { concurrency = 8, graceMs = 25_000, logger = console } = options;
+    if (!isIntegerIn(concurrency, 1)) throw new RangeError("concurrency must be an integer of at least 1");
+    if (!(graceMs >= 0)) throw new RangeError("graceMs must be at least 0");
+    checkLogger(logger);
+
+    this.#client = client;
+    this.#registry = registry;
+    this.#tasks = registry.select(options.tasks ?? undefined);
+    this.#concurrency = concurrency;
+    this.#graceMs = graceMs;
+    this.#hasLogger = logger !== console;
+    this.#log = new Log((record) => {
+      if (!drain || record.level !== "info") writeRecord(logger, record);
+    });
+    this.#drain = drain;
+
+    const withHandlers = this.#tasks.filter((task) => registry.deadHandlersOf(task).length > 0);
+    this.served = [...this.#tasks.map(infoOf), ...withHandlers.map(deadLetterInfo)];
+    this.#jobs = new Jobs(this.served);
+    this.#topics = new Topics(client, this.#log, this.#stopping.signal);
+  }
+
+  /** The number of attempts that it has started, without those of `onDead` handlers. */
+  get attempts(): number {
+    return this.#tasks.reduce((sum, { name }) => sum + (this.#jobs.tasks.get(name)?.starts ?? 0), 0);
+  }
+
+  /** The number of jobs of a task that wait for a result. */
+  waitingOf(task: string): number {
+    return this.#jobs.tasks.get(task)?.waiting ?? 0;
+  }
+
+  /** Serves the tasks in this process until `stop`. It calls `onStarted` before it takes the first job. */
+  async run(onStarted?: () => void): Promise<void> {
+    const hasServed = await this.#loggingOutages(async () => {
+      const declaration = await this.#prepare(process.argv[1] ?? process.argv0);
+      return this.#betweenHooks(() => this.#dispatch(declaration, onStarted));
+    });
+    if (hasServed) this.#log.info(stoppedLine(process.pid));
+  }
+
+  /** Runs the jobs that the command's dispatcher sends, until that ends this process. */
+  async serve(parent: Parent): Promise<void> {
+    const { role, file } = parent;
+    const declaration = role === "first" ? await this.#loggingOutages(() => this.#prepare(file)) : undefined;
+    const serve = (): Promise<void> => this.#serveParent(parent, declaration);
+    await (role === "relay" ? serve() : this.#betweenHooks(serve));
+  }
+
+  readonly stop = (): void => {
+    if (this.#isStopping()) return;
+    this.#stopping.abort();
+    this.#log.info(stoppingLine(process.pid));
+    this.#stopDispatcher?.();
+  };
+
+  #isStopping(): boolean {
+    return this.#stopping.signal.aborted;
+  }
+
+  /** Creates the topics, and returns the declaration of their tasks. */
+  async #prepare(file: string): Promise<Declaration> {
+    await this.#topics.open(this.#tasks);
+    return declarationOf(this.#registry, this.#tasks, { file, skipSchedules: this.#drain !== undefined });
+  }
+
+  /** Returns false if the worker was stopped before the start hooks. */
+  async #betweenHooks(serve: () => Promise<void>): Promise<boolean> {
+    const { startHooks, stopHooks } = this.#registry;
+    if (this.#isStopping()) return false;
+    for (const hook of startHooks) await hook();
+
+    try {
+      if (!this.#isStopping()) await serve();
+    } finally {
+      for (const hook of stopHooks.toReversed()) {
+        try {
+          await hook();
+        } catch (error) {
+          this.#log.error(`mortarmq: an onStop hook failed: ${summarize(error)}`, undefined, error);
+        }
+      }
+    }
+    return true;
+  }
+
+  async #dispatch(declaration: Declaration, onStarted?: () => void): Promise<void> {
+    const nodes = nodesOf(this.#client);
+    const log = this.#log;
+    const runner = this.#newRunner((report) => {
+      pool.handleReport(report, performance.now());
+      if (report.type !== "started") dispatcher.changed();
+    });
+    const pool = new LocalPool(this.#jobs, {
+      concurrency: this.#concurrency,
+      stuckMaxMs: this.#drain ? Infinity : this.#graceMs,
+      log,
+      send: runner.handle.bind(runner),
+      fail: this.#fail,
+    });
+    const standby = new Standby(nodes, this.served);
+    const dispatcher = new Dispatcher(nodes, this.#jobs, pool, {
+      declaration,
+      graceMs: this.#graceMs,
+      log,
+      pollWaitMs: this.#drain ? DRAIN_POLL_WAIT_MS : undefined,
+      standby,
+      onStarted: () => {
+        log.info(servesLine(process.pid, this.served, this.#concurrency));
+        onStarted?.();
+      },
+    });
+
+    this.#stopDispatcher = dispatcher.stop.bind(dispatcher);
+    try {
+      await dispatcher.run();
+    } finally {
+      this.#stopping.abort();
+      runner.close();
+      standby.close();
+    }
+  }
+
+  async #serveParent(parent: Parent, declaration: Declaration | undefined): Promise<void> {
+    const { urls, current, headers, timeoutMs } = nodesOf(this.#client);
+    const settings = {
+      nodes: { urls, current, headers, timeoutMs },
+      tasks: this.served,
+      declaration,
+      concurrency: this.#concurrency,
+      graceMs: this.#graceMs,
+      hasLogger: this.#hasLogger,
+      hasStopHooks: this.#registry.stopHooks.length > 0,
+    };
+    const runner = this.#newRunner(parent.report);
+
+    this.#stopDispatcher = parent.stop;
+    await parent.serve(settings, runner, this.#log);
+    runner.close();
+  }
+
+  /** Logs when the broker is lost and when it is back. */
+  async #loggingOutages<T>(action: () => Promise<T>): Promise<T> {
+    const stopLogging = logOutages(nodesOf(this.#client), this.#log);
+    return action().finally(stopLogging);
+  }
+
+  #newRunner(report: (report: Report) => void): Runner {
+    const registry = this.#registry;
+    // The command's first process may have had `onDead` handlers that this one's code lacks.
+    const tasks = this.#tasks.flatMap((task) => [workOf(registry, task), deadLetterWork(this.#client, registry, task)]);
+    const prepare = (task: string): void => {
+      this.#topics.recreate(registry.tasks.get(task) as Definition).catch(this.#fail);
+    };
+    const onFailure = this.#drain?.raiseErrors ? this.#fail : undefined;
+    return new Runner(nodesOf(this.#client), { tasks, log: this.#log, report, prepare, onFailure });
+  }
+
+  readonly #fail = (error: unknown): void => {
+    this.#stopDispatcher?.({ error });
+  };
+}
+
+function infoOf({ name, options }: Definition): TaskInfo {
+  return { name, group: GROUP, timeoutMs: options.timeoutMs };
+}
+
+function workOf({ middleware }: Registry, task: Definition): Work {
+  const { name, schema, handler } = task;
+  function call({ message, job }: Attempt): unknown {
+    const payload = message.json();
+    return schema ? validate(name, schema, payload).then((input) => handler(input, job)) : handler(payload, job);
+  }
+  return { ...infoOf(task), middleware, call };
+}
+
+/** The names of a worker's tasks, without the dead letters that it reads. */
+export function taskNames(served: readonly TaskInfo[]): string[] {
+  return served.map(({ name }) => name).filter((name) => !isDeadLetterTopic(name));
+}
+
+export function servesLine(pid: number, served: readonly TaskInfo[], concurrency: number): string {
+  return `mortarmq: worker ${pid} serves ${taskNames(served).join(", ")} with concurrency ${concurrency}`;
+}
+
+export function stoppingLine(pid: number): string {
+  return `mortarmq: worker ${pid} is stopping, and finishes its running jobs`;
+}
+
+export function stoppedLine(pid: number): string {
+  return `mortarmq: worker ${pid} has stopped`;
+}
+
+const DRAIN_POLL_WAIT_MS = 50;
