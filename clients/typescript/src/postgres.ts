@@ -10,11 +10,14 @@ import { inspect, types } from "node:util";
 
 import type { Pool, PoolClient } from "pg";
 
-import { checkNames, checkNoOptions, warn } from "./checks.js";
+import { checkNames, checkNoOptions, isObject, warn } from "./checks.js";
 import { findMistake, markOutage, suspiciousResultCheck } from "./consumer/handler.js";
 import { checkNotPostponed, Publish, type Delivery } from "./message.js";
 import { encodeRow, insert, type Connection, type OutboxOptions } from "./outbox.js";
+import { currentAttempt } from "./runner/attempt.js";
 import { findTransactionControl } from "./sql.js";
+import { GROUP } from "./tasks/options.js";
+import type { RunningJob } from "./tasks/task.js";
 
 export type { Connection, OutboxOptions };
 
@@ -35,12 +38,19 @@ export async function enqueue(
   return insert(connection, encodeRow(topic, value, options));
 }
 
-export interface IdempotentOptions {
-  /** Returns the business key of a message, such as its payment id. */
-  key: (message: Delivery) => string | number | bigint;
-  /** Handlers with the same scope share their keys. Defaults to `topic/group`. */
+export interface IdempotentOptions<Input = Delivery> {
+  /** Returns the business key of a message, such as its payment id. In a task, it gets the input and the job. */
+  key: (input: Input, ...job: JobArgument<Input, RunningJob>) => string | number | bigint;
+  /** Handlers with the same scope share their keys. Defaults to `topic/group`, which for a task is `TASK/default`. */
   scope?: string;
 }
+
+type JobArgument<Input, Job> = [Input] extends [Delivery] ? [] : [job: Job];
+
+/** The handler of a worker, or the function of a task. That has no result if its key was recorded before. */
+export type Idempotent<Input, Result, Job> = [Input] extends [Delivery]
+  ? (message: Delivery) => Promise<void>
+  : (input: Input, job: Job) => Promise<Awaited<Result> | undefined>;
 
 /**
  * Wraps a function of a message and a connection, so that it takes effect once per business key.
@@ -49,12 +59,15 @@ export interface IdempotentOptions {
  * whose key is recorded is skipped. The function must not commit or roll back; it throws to undo.
  *
  * @param pool It should have as many connections as the worker's concurrency.
+ * @example
+ * // As the function of a task, it passes on the input in place of a message, and the job.
+ * app.task("charge", idempotent(pool, { key: (input: Payment) => input.id }, (input, db, job) => db.query("...")));
  */
-export function idempotent(
+export function idempotent<Input = Delivery, Result = unknown, Job extends RunningJob = RunningJob>(
   pool: Pool,
-  options: IdempotentOptions,
-  apply: (message: Delivery, db: PoolClient) => unknown,
-): (message: Delivery) => Promise<void> {
+  options: IdempotentOptions<Input>,
+  apply: (input: Input, db: PoolClient, ...job: JobArgument<Input, Job>) => Result,
+): Idempotent<Input, Result, Job> {
   checkNames(options, ["key", "scope"]);
   const { key, scope } = options;
   if (typeof key !== "function") throw new TypeError("key must be a function of the message");
@@ -67,32 +80,69 @@ export function idempotent(
 
   const warnIfSuspicious = suspiciousResultCheck(warn);
   let hasTable = false;
-  return async (message) => {
-    const record = [scope ?? `${message.topic}/${message.group}`, checked(key(message))];
+  // A worker warns of a handler that declares a second parameter.
+  const handle = async (input: Input, ...[second]: unknown[]): Promise<unknown> => {
+    const call = callOf(input, second);
+    const job = call.job as JobArgument<Input, Job>;
+    const record = [scope ?? call.scope, checked(key(input, ...job))];
     const { db, isNew } = await begin(pool, record, hasTable);
     hasTable = true;
 
+    let result;
     try {
-      const result = isNew && (await confineToTransaction(db, (confined) => apply(message, confined)));
-      checkNotPostponed(message);
-      const mistake = findMistake(result);
-      if (mistake) throw mistake;
+      const followUps = countFollowUps();
+      if (isNew) result = await confineToTransaction(db, (confined) => apply(input, confined, ...job));
+      checkNotPostponed(input as Delivery);
+      checkResult(result, { hasFollowUps: countFollowUps() > followUps });
       warnIfSuspicious(result);
 
-      // After a crash between the two commits, the function would be skipped and its output lost.
-      if (result instanceof Publish)
-        throw new TypeError(
-          "an idempotent function must not return Publish; return it from a handler that calls this one",
-        );
       // A function that was told to stop may have returned with only a part of its work done.
-      message.signal.throwIfAborted();
+      call.signal.throwIfAborted();
       await db.query(COMMIT).catch(explainFailedCommit);
     } catch (error) {
       await rollBack(db);
       throw error;
     }
     release(db);
+    return call.job.length > 0 ? result : undefined;
   };
+  return handle as Idempotent<Input, Result, Job>;
+}
+
+/** What differs between a call by a worker, with a message, and one by a task, with an input and a job. */
+interface Call {
+  scope: string;
+  signal: AbortSignal;
+  /** The last argument of the application's functions, which only a task has. */
+  job: [] | [RunningJob];
+}
+
+function callOf(first: unknown, second: unknown): Call {
+  if (isObject(second) && typeof second.task === "string") {
+    const job = second as unknown as RunningJob;
+    return { scope: `${job.task}/${GROUP}`, signal: job.signal, job: [job] };
+  }
+
+  const { topic, group, signal } = Object(first) as Partial<Delivery>;
+  if (!signal) throw new TypeError("an idempotent function takes a message, or the input and the job of a task");
+  return { scope: `${String(topic)}/${String(group)}`, signal, job: [] };
+}
+
+function countFollowUps(): number {
+  return currentAttempt.getStore()?.followUps?.size ?? 0;
+}
+
+function checkResult(result: unknown, { hasFollowUps }: { hasFollowUps: boolean }): void {
+  const mistake = findMistake(result);
+  if (mistake) throw mistake;
+
+  // After a crash between the two commits, the function would be skipped and its output lost.
+  if (result instanceof Publish) {
+    throw new TypeError("an idempotent function must not return Publish; return it from a handler that calls this one");
+  }
+  if (hasFollowUps) {
+    throw new TypeError("an idempotent function must not call followUp; use `enqueue(input, { connection: db })`");
+  }
 }
 
 /** Begins a transaction and records the key. It passes every connection that a restart of the server has ended. */

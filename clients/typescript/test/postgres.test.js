@@ -11,6 +11,7 @@ import { Publish } from "mortarmq";
 import { idempotent } from "mortarmq/postgres";
 import pg from "pg";
 
+import { newApp, newName } from "./support-tasks.js";
 import { batchOf, client, downUrl, drain, newTopic, start, until } from "./support.js";
 
 /** A schema of its own, with a table for effects. */
@@ -177,4 +178,36 @@ test("an array of promises commits with the key", async (t) => {
   const { handler, effects } = await database(t);
   await handler((message, db) => [insert(message, db), sleep(50).then(() => insert(message, db))])(delivery(1));
   assert.deepEqual(await effects(), ["g", "g"]);
+});
+
+test("a task applies each key once, and has the function's result", async (t) => {
+  const { pool, effects } = await database(t);
+  const { app } = newApp();
+  const apply = async ({ payment }, db, { attempt }) => (await insert({ group: payment }, db), attempt);
+  const charge = app.task(newName(), idempotent(pool, { key: ({ payment }) => payment }, apply));
+  const refund = app.task(newName(), idempotent(pool, { key: (_input, { id }) => id }, apply));
+
+  const first = await charge.enqueue({ payment: "a" });
+  await app.drain({ raiseErrors: true });
+  const repeat = await charge.enqueue({ payment: "a" });
+  for (const payment of "bb") await refund.enqueue({ payment });
+  await app.drain({ raiseErrors: true });
+
+  assert.deepEqual([await first.result(), await repeat.result()], [1, null]);
+  assert.deepEqual(await effects(), ["a", "b", "b"]);
+  assert.equal(await charge({ payment: "c" }), 1);
+  const { rows } = await pool.query("SELECT scope FROM _mortarmq_handled WHERE key = 'a'");
+  assert.deepEqual(rows, [{ scope: `${charge.name}/default` }]);
+});
+
+test("an idempotent task needs its job, and has no follow-up", async (t) => {
+  const { handler, effects } = await database(t);
+  await assert.rejects(handler(insert)({ id: 1 }), /takes a message, or the input and the job of a task/);
+
+  const { app } = newApp();
+  const mail = app.task(newName(), () => {});
+  const apply = (input, db) => insert(input, db).then(() => mail.followUp());
+  await app.task(newName(), handler(apply)).enqueue({ id: 1, group: "a" });
+  await assert.rejects(app.drain({ raiseErrors: true }), /must not call followUp/);
+  assert.deepEqual(await effects(), []);
 });

@@ -6,8 +6,10 @@ import { PACKAGE, startNode, writeFiles } from "./support-tasks.js";
 
 // The compiler reports an `@ts-expect-error` that has no error after it.
 const PROGRAM = `
-  import { Client, Publish } from "mortarmq";
-  import { App } from "mortarmq/tasks";
+  import { Client, Publish, Worker, type Delivery } from "mortarmq";
+  import { idempotent } from "mortarmq/postgres";
+  import { App, type Context, type Next, type RunningJob, type Task } from "mortarmq/tasks";
+  import pino from "pino";
   import { z } from "zod";
 
   type Same<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false;
@@ -55,6 +57,52 @@ const PROGRAM = `
   const published = await client.publish("t", 1);
   await Promise.all([client.job("t", published), client.job(published), client.reschedule("id", 1)]);
   await client.updateGroup("t", { rate_limit: 10 });
+  await Promise.all([client.pause("t"), client.pause("t", "g"), client.pause("t", { durationMs: 1 })]);
+  // @ts-expect-error
+  await client.pause("t", 30);
+
+  await resize.followUp({ width: 1 }, { delayMs: 1 });
+  // @ts-expect-error
+  await resize.followUp({ width: "1" });
+  // @ts-expect-error
+  await resize.followUp({ width: 1 }, { idempotencyKey: "k" });
+  typeOf(await resize.enqueued()).is<{ width: number }[]>();
+  split.onDead((job) => typeOf(job.input).is<{ tags: string[]; limit: number } | undefined>());
+  const general: Task<{ width: number }, string> = resize;
+  await Promise.all([{ width: 1 }].map(general));
+  app.task("context", (_input: number, context: Context) => context.id);
+
+  declare function transaction<T>(run: (tx: { query(): number }) => Promise<T>): Promise<T>;
+  const withUser = (job: RunningJob, next: Next) => next({ user: job.id });
+  const billing = new App({ name: "billing", logger: pino(), timeoutMs: 1 })
+    .use(async (_job, next) => transaction((tx) => next({ tx })))
+    .use(async (job, next) => void (job.tx.query(), await next()))
+    .use((_job, next) => next())
+    .use(withUser);
+  const charge = billing.task("charge", (order: number, { tx, user }) => user.repeat(tx.query() + order));
+  typeOf(await (await charge.enqueue(1)).result()).is<string>();
+  await charge(1, { tx: { query: () => 1 }, user: "ada" });
+  // @ts-expect-error
+  await charge(1);
+  // @ts-expect-error
+  app.task("unprovided", (_input: number, { tx }) => tx);
+  const plain: App = app.use((_job, next) => next());
+  plain.client = new App(client, { name: "shop", logger: console }).client;
+  await plain.run({ logger: { info(_text: string) {}, warn(_text: string) {}, error(_text: string, _error: unknown) {} } });
+
+  declare const pool: import("pg").Pool;
+  const handler = idempotent(pool, { key: (message) => message.text() }, (message, db) => db.query(message.topic));
+  typeOf(handler).is<(message: Delivery) => Promise<void>>();
+  new Worker(client, "t", idempotent(pool, { key: (message) => message.text() }, (message) => message.attempt));
+  const pay = app.task("pay", idempotent(pool, { key: (input: { id: string }) => input.id }, async ({ id }) => id));
+  typeOf(await (await pay.enqueue({ id: "a" })).result()).is<string | null>();
+  // @ts-expect-error
+  await pay.enqueue({ id: 1 });
+  const tag = billing.task("tag", { schema }, idempotent(pool, { key: (_input, job) => job.id }, (input, _db, { user }) => {
+    typeOf(input).is<{ tags: string[]; limit: number }>();
+    return user;
+  }));
+  typeOf(await (await tag.enqueue({ tags: "a" })).result()).is<string | null>();
 `;
 
 test("the compiler checks inputs and results", async (t) => {
