@@ -45,18 +45,8 @@ pub fn failure(refusal: &Refusal) -> Failure {
             return back_pressure(&format!("{refusal}: retry later"));
         }
         Refusal::Exchange(error) => exchange_code(error),
-        Refusal::Placement(
-            PlacementError::NoPermit | PlacementError::NoShard | PlacementError::Gap | PlacementError::SpansShards,
-        ) => return unplaced(),
-        Refusal::Placement(
-            PlacementError::UnknownShard(_)
-            | PlacementError::IneligibleNode(_)
-            | PlacementError::NotOpen(_)
-            | PlacementError::PlanRunning
-            | PlacementError::AwaitsRestore(_)
-            | PlacementError::UnknownMove(_)
-            | PlacementError::Done(_),
-        ) => ErrorCode::MalformedPayload,
+        Refusal::Placement(error) if is_unplaced(error) => return unplaced(),
+        Refusal::Placement(_) => ErrorCode::MalformedPayload,
         Refusal::UnknownLink => ErrorCode::UnknownLink,
         Refusal::Name(_)
         | Refusal::Link(LinkError::SameTopic | LinkError::DelayTooLong { .. })
@@ -97,6 +87,19 @@ pub fn failure(refusal: &Refusal) -> Failure {
     let retry_after_ms =
         if matches!(code, ErrorCode::Backpressure | ErrorCode::QueueFull) { DELAYED_RETRY_AFTER_MS } else { 0 };
     Failure { retry_after_ms, ..Failure::new(code, format!("{refusal}{}", advice(cause))) }
+}
+
+const fn is_unplaced(error: &PlacementError) -> bool {
+    match error {
+        PlacementError::NoPermit | PlacementError::NoShard | PlacementError::Gap | PlacementError::SpansShards => true,
+        PlacementError::UnknownShard(_)
+        | PlacementError::IneligibleNode(_)
+        | PlacementError::NotOpen(_)
+        | PlacementError::PlanRunning
+        | PlacementError::AwaitsRestore(_)
+        | PlacementError::UnknownMove(_)
+        | PlacementError::Done(_) => false,
+    }
 }
 
 const fn advice(refusal: &Refusal) -> &'static str {

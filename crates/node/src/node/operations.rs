@@ -110,14 +110,11 @@ impl Node {
             Op::Job(change) => propose_change(engine, id, job_change(base, &change)?)?,
 
             Op::ChangeTopic { topic, settings } => propose_change(engine, id, topic_change(state, &topic, &settings)?)?,
-            Op::Heartbeat(_, heartbeat) => {
-                let reply = declarations::heartbeat(base, &mut self.consumers, &heartbeat)?;
-                engine.base.reply(id, Ok(reply.into()));
-            }
-            Op::Declare(request) => declarations::declare(engine, &self.consumers, id, &request)?,
             Op::DeleteTopic { name } => propose_change(engine, id, topic_deletion(name))?,
             Op::ChangeDefaults { values } => propose_change(engine, id, defaults_change(&values)?)?,
             Op::Catalog(change) => self.change_catalog(id, change)?,
+            Op::Heartbeat(_, heartbeat) => declarations::heartbeat(engine, &mut self.consumers, id, &heartbeat)?,
+            Op::Declare(request) => declarations::declare(engine, &self.consumers, id, &request)?,
 
             Op::Transfer { to } | Op::TransferShard { to, .. } => self.cluster.begin_transfer(engine, now, id, to),
             Op::Readmit { node } => self.cluster.begin_readmission(engine, now, id, node),

@@ -13,38 +13,25 @@ use mortarmq_shard::{Command, State};
 
 use self::plan::Plan;
 use crate::admin::changes::propose_change;
-use crate::base::Base;
 use crate::consume::Consumers;
 use crate::consume::heartbeats::Heartbeats;
 use crate::engine::Engine;
 use crate::write::waiter::Change;
 
+/// Records a heartbeat, and responds at once.
 pub(crate) fn heartbeat(
-    base: &Base,
+    engine: &mut Engine,
     consumers: &mut Consumers,
+    query: u64,
     heartbeat: &WorkerHeartbeat,
-) -> Result<HeartbeatReply, Failure> {
-    let state = base.state();
+) -> Result<(), Failure> {
+    let state = engine.base.state();
     let heartbeats = consumers.heartbeats_mut().ok_or_else(|| not_leader(None))?;
-    heartbeats.record(state, heartbeat, base.clock.last_turn());
+    heartbeats.record(state, heartbeat, engine.base.clock.last_turn());
 
-    let mut reply = HeartbeatReply::default();
-    if heartbeat.is_stopping {
-        return Ok(reply);
-    }
-
-    for task in heartbeat.tasks.iter().filter(|task| state.topics.contains_key(&task.topic)) {
-        reply.notices.extend(rival_warning(state, heartbeats, &heartbeat.app, task));
-        if is_outdated(state, heartbeats, task) {
-            reply.outdated.push(task.topic);
-        }
-    }
-
-    // Without a name, the tasks that a worker lacks may belong to any other app.
-    if !heartbeat.app.is_empty() {
-        reply.orphans = orphans(state, heartbeats, &heartbeat.app);
-    }
-    Ok(reply)
+    let reply = if heartbeat.is_stopping { HeartbeatReply::default() } else { review(state, heartbeats, heartbeat) };
+    engine.base.reply(query, Ok(reply.into()));
+    Ok(())
 }
 
 /// Responds at once if nothing must change.
@@ -66,6 +53,23 @@ pub(crate) fn declare(
             Ok(())
         }
     }
+}
+
+/// Finds the topics that need the attention of a heartbeat's worker.
+fn review(state: &State, heartbeats: &mut Heartbeats, heartbeat: &WorkerHeartbeat) -> HeartbeatReply {
+    let mut reply = HeartbeatReply::default();
+    for task in heartbeat.tasks.iter().filter(|task| state.topics.contains_key(&task.topic)) {
+        reply.notices.extend(rival_warning(state, heartbeats, &heartbeat.app, task));
+        if is_outdated(state, heartbeats, task) {
+            reply.outdated.push(task.topic);
+        }
+    }
+
+    // Without a name, the tasks that a worker lacks may belong to any other app.
+    if !heartbeat.app.is_empty() {
+        reply.orphans = orphans(state, heartbeats, &heartbeat.app);
+    }
+    reply
 }
 
 fn is_outdated(state: &State, heartbeats: &Heartbeats, task: &ServedTask) -> bool {
