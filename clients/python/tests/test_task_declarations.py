@@ -44,18 +44,19 @@ def test_removed_option_is_reset(mortarmq_client):
         assert mortarmq_client.get_group("mail")["settings"]["max_attempts"] == options.get("max_attempts", 40)
 
 
-def test_schedule_leaves_with_its_task_but_not_with_a_selection(mortarmq_client):
-    def release(*names):
+@pytest.mark.parametrize(
+    ("code", "kept"), [(["mail"], ["shop.mail"]), (["mail", "report"], ["shop.mail", "shop.report"])]
+)
+def test_schedule_leaves_with_its_task_but_not_with_a_selection(mortarmq_client, code, kept):
+    def release(names):
         app = App(mortarmq_client, name="shop")
         for name in names:
             app.task(lambda: None, name=name, cron="@yearly")
         return app
 
-    start_and_stop(release("mail", "report"))
-    start_and_stop(release("mail", "report"), tasks=["mail"])
-    assert len(mortarmq_client.schedules()) == 2
-    start_and_stop(release("mail"))
-    assert [it["topic"] for it in mortarmq_client.schedules()] == ["shop.mail"]
+    start_and_stop(release(["mail", "report"]))
+    start_and_stop(release(code), tasks=["mail"])
+    assert [it["topic"] for it in mortarmq_client.schedules()] == kept
 
 
 def test_two_apps_on_one_topic_get_a_warning(app, serve, caplog):
