@@ -148,7 +148,7 @@ impl<'a> Plan<'a> {
                         format!("reset {key}={}, which no worker declares any more", setting.show(value)),
                     );
                 }
-                (_, None) if is_explicit && self.request.is_starting => {
+                (_, None) if is_explicit && self.request.is_starting && !self.is_in_code(setting) => {
                     self.notify(NoticeLevel::Info, format!("keeps {key}={actual}, which no worker has set"));
                 }
                 _ => {}
@@ -204,6 +204,11 @@ impl<'a> Plan<'a> {
             );
             self.notify(NoticeLevel::Warning, text);
         }
+    }
+
+    /// Whether the worker's code has a setting, even if its rights do not let it declare that.
+    fn is_in_code(&self, setting: Setting) -> bool {
+        self.request.declaration.as_ref().is_some_and(|declared| declared.settings.contains_key(setting.key()))
     }
 
     /// The value of a setting that governs the task's jobs.

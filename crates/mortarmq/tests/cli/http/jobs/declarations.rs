@@ -178,6 +178,10 @@ fn worker_changes_and_removes_only_what_its_grants_allow() {
     assert_eq!(mail.get("").json()["settings"]["rate_limit"], 5);
     mail.get("/schedules/task").expect(200);
 
+    let agreeing = json!([{"topic": "mail", "settings": {"lease_ms": 7000}}]);
+    mail.patch(json!({"lease_ms": 7000})).expect(200);
+    assert!(!declare(&consumer, Some("shop"), "c", "start", &agreeing).contains("lease_ms"));
+
     // The second of two credentials may not replace the first one's schedule, and must not remove it.
     for name in ["first", "second"] {
         declare(&user(name, &["consume", "produce"]), None, name, "start", &task("stream", 0));
