@@ -45,7 +45,8 @@ def install_python(run, directory, *requirements):
     run(sys.executable, "-m", "venv", "--without-pip", "venv")
     python = directory / "venv/bin/python"
     run("pip", "--python", python, "install", "--no-compile", *requirements)
-    save_examples("python", directory, ["shop.py", "hello.py", "parcels.py", "test_signup.py", "pay.py"], run.url)
+    names = ["shop.py", "test_billing.py", "hello.py", "parcels.py", "test_signup.py", "pay.py"]
+    save_examples("python", directory, names, run.url)
     return python
 
 
@@ -61,6 +62,7 @@ def test_python_installs_from_a_wheel(run, tmp_path):
     assert run(python, "parcels.py") == "parcel-7 packed\nparcel-7 sent\n"
     assert run(python, "pay.py") == "paid 100\n"
     assert "1 passed" in run(python, "-m", "pytest", "test_signup.py")
+    assert "1 passed" in run(python, "-m", "pytest", "test_billing.py")
 
     # Under `--strict`, a comment that silences no error is an error itself.
     (tmp_path / "typed.py").write_text(
