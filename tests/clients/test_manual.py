@@ -1,7 +1,7 @@
 """The examples of the README and of the guides run as they are written.
 
-A block that starts with a file's name in a comment is saved under that name. A guide with a `text` block opens with
-one program in each language, and that block is the output of both.
+A block that starts with a file's name in a comment is saved under that name. The `text` blocks of a guide are the
+outputs of its first programs, in both languages.
 """
 
 import os
@@ -131,14 +131,29 @@ def test_first_task(shell, language):
         assert shell.run(PROGRAMS[language].format("order")) == "42\n"
     if language == "python":
         assert "1 passed" in shell.run("python -m pytest -p mortarmq.pytest_plugin test_shop.py")
+    else:
+        assert "# pass 1" in shell.run("node --test-reporter tap test_shop.mjs")
 
 
 @pytest.mark.parametrize("language", PROGRAMS)
 @pytest.mark.parametrize("guide", GUIDES_WITH_OUTPUT)
 def test_guide_prints_its_output(shell, guide, language):
-    (program,) = shell.save(f"docs/guides/{guide}", language)
+    outputs = blocks(f"docs/guides/{guide}", "text")
+    programs = shell.save(f"docs/guides/{guide}", language)[: len(outputs)]
 
-    assert [shell.run(PROGRAMS[language].format(program))] == blocks(f"docs/guides/{guide}", "text")
+    assert [shell.run(PROGRAMS[language].format(program)) for program in programs] == outputs
+
+
+@pytest.mark.parametrize("language", PROGRAMS)
+def test_idempotent_task(shell, language, tmp_path):
+    shell.save("docs/guides/transactions.md", language)
+    if language == "javascript":
+        (tmp_path / "node_modules/pg").symlink_to(ROOT / "clients/typescript/node_modules/pg")
+        # The other suites use the same server.
+        subprocess.run([f"{os.environ['POSTGRES_BIN']}/createdb", "transactions_guide"], check=True)
+        shell.variables["PGDATABASE"] = "transactions_guide"
+
+    assert shell.run(PROGRAMS[language].format("payments")) == "paid 100\n"
 
 
 @pytest.mark.parametrize("language", PROGRAMS)
