@@ -3,6 +3,7 @@
 from flask import Flask, request, url_for
 from flask.typing import ResponseReturnValue
 
+from database import transaction
 from mortarmq import InvalidRequestError, JobConflictError, MortarMQError, NotFoundError
 from mortarmq.views import Job
 from tasks import count_words, queue
@@ -40,6 +41,13 @@ def status(job_id: str) -> ResponseReturnValue:
 def cancel(job_id: str) -> ResponseReturnValue:
     find(job_id)
     return {"state": queue.job(job_id).cancel()["state"]}
+
+
+@app.get("/totals")
+def totals() -> ResponseReturnValue:
+    with transaction() as db:
+        jobs, done, words = db.execute("SELECT count(*), count(words), ifnull(sum(words), 0) FROM outcomes").fetchone()
+    return {"done": done, "failed": jobs - done, "words": words}
 
 
 def find(job_id: str) -> Job:

@@ -17,10 +17,11 @@ WORKER = [sys.executable, "-m", "mortarmq", "worker", "tasks:queue"]
 
 
 @pytest.fixture
-def web(monkeypatch):
+def web(monkeypatch, tmp_path):
     monkeypatch.chdir(EXAMPLE)
     monkeypatch.syspath_prepend(EXAMPLE)
     monkeypatch.delenv("MORTARMQ_TOKEN", raising=False)
+    monkeypatch.setenv("DATABASE", str(tmp_path / "words.db"))
 
     with Broker() as broker:
         monkeypatch.setenv("MORTARMQ_URL", broker.url)
@@ -38,6 +39,12 @@ def submit(web, headers=None, **body):
     return response.json["url"]
 
 
+def test_own_tests_pass():
+    command = [sys.executable, "-m", "pytest", "-p", "mortarmq.pytest_plugin", "-p", "no:cacheprovider"]
+    done = subprocess.run(command, cwd=EXAMPLE, stdout=subprocess.PIPE, text=True)
+    assert done.returncode == 0, done.stdout
+
+
 def test_submit_status_cancel(web):
     done = submit(web, {"Idempotency-Key": "a"}, text="to be or not to be")
     assert submit(web, {"Idempotency-Key": "a"}, text="to be or not to be") == done
@@ -52,6 +59,8 @@ def test_submit_status_cancel(web):
     failed = submit(web, text=" ")
     until(lambda: web.get(failed).json["state"] == "dead")
     assert web.get(failed).json["error"] == "mortarmq.errors.Reject: the text is empty"
+    until(lambda: web.get("/totals").json["failed"])
+    assert web.get("/totals").json == {"done": 1, "failed": 1, "words": 6}
 
 
 def test_bad_requests(web):
@@ -60,8 +69,8 @@ def test_bad_requests(web):
     assert web.get("/jobs/1").status_code == 400
 
     with Broker() as other, Client(other.url) as client:
-        client.create_topic("count_words")
-        foreign = client.publish("count_words", {"text": "a"})
+        client.create_topic("words.count_words")
+        foreign = client.publish("words.count_words", {"text": "a"})
     submit(web, text="a")
     assert web.get(f"/jobs/{foreign.id}").status_code == 404
 
