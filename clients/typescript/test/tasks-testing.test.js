@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
 
+import { NotFoundError } from "mortarmq";
 import { App, Postpone, Retry } from "mortarmq/tasks";
 import { Broker } from "mortarmq/testing";
 import { z } from "zod";
@@ -110,4 +111,26 @@ test("enqueued lists the waiting inputs in order", async () => {
 
   await client.publish(task.name, { old: true });
   await assert.rejects(task.enqueued(), /cannot read the job .* invalid input/);
+});
+
+test("a job's handle from before the test broker does not reach its own broker", async (t) => {
+  const app = new App(client);
+  const real = await app.task(newName(), () => {}).enqueue(undefined, { delayMs: 3_600_000 });
+
+  const broker = await startBroker(t);
+  for (const method of ["status", "result", "runNow", "retry", "cancel"]) {
+    await assert.rejects(real[method](...(method === "result" ? [{ timeoutMs: 0 }] : [])), NotFoundError, method);
+  }
+  await broker.stop();
+  assert.equal((await real.status()).state, "scheduled");
+});
+
+test("a test that restores the environment stays on the test broker", async (t) => {
+  const task = new App(client).task(newName(), () => {});
+  const broker = await startBroker(t);
+  delete process.env.MORTARMQ_TEST_BROKERS;
+
+  await task.enqueue();
+  await assert.rejects(client.getTopic(task.name), { code: "UNKNOWN_TOPIC" });
+  assert.equal((await broker.client().getGroup(task.name)).depth, 1);
 });

@@ -1,5 +1,6 @@
 /** Keeps the apps of a test away from every broker but those that the test has started. */
 
+import { shared } from "../shared.js";
 import { Client, nodesOf } from "./index.js";
 
 /** Returns the client itself, unless test brokers run and it leads to another broker. */
@@ -18,11 +19,13 @@ export function redirected(client: Client): Client {
 }
 
 export function listTestBroker(url: string): void {
-  process.env[VARIABLE] = [...listedBrokers(), url].join(",");
+  ownBrokers.add(url);
+  process.env[VARIABLE] = listedBrokers().join(",");
 }
 
 export function unlistTestBroker(url: string): void {
   substitutes.delete(url);
+  ownBrokers.delete(url);
 
   const others = listedBrokers().filter((listed) => listed !== url);
   if (others.length > 0) process.env[VARIABLE] = others.join(",");
@@ -30,10 +33,13 @@ export function unlistTestBroker(url: string): void {
 }
 
 function listedBrokers(): string[] {
-  return process.env[VARIABLE]?.split(",").filter(Boolean) ?? [];
+  const inherited = process.env[VARIABLE]?.split(",").filter((url) => url && !ownBrokers.has(url)) ?? [];
+  return [...inherited, ...ownBrokers];
 }
 
-/** Has the URLs of the test brokers, newest last. Child processes and other copies of this package read it too. */
+/** Has the URLs of the test brokers, newest last. Child processes inherit it. */
 const VARIABLE = "MORTARMQ_TEST_BROKERS";
+/** Those that this process has started. They count even after a test has restored an earlier environment. */
+const ownBrokers = shared("testBrokers", () => new Set<string>());
 /** By the URL of a test broker. Tasks remember their topics for each client, so no client serves two brokers. */
 const substitutes = new Map<string, WeakMap<Client, Client>>();

@@ -3,6 +3,7 @@
 import { checkNames, checkNoOptions, isObject } from "../checks.js";
 import type { Client } from "../client/index.js";
 import { hasEnded, type CancelOptions } from "../client/jobs.js";
+import { redirected } from "../client/redirect.js";
 import { ForbiddenError } from "../errors.js";
 import { isTransient, isUntrusted } from "../request.js";
 import { currentAttempt } from "../runner/attempt.js";
@@ -55,11 +56,16 @@ export class ResultTimeoutError extends ResultError {
 /** It holds only the job's id, from which `App.job` rebuilds it in any process. */
 export class JobHandle<Result = unknown> {
   readonly id: string;
-  readonly #client: Client;
+  readonly #origin: Client;
 
   constructor(client: Client, id: string) {
     this.id = id;
-    this.#client = client;
+    this.#origin = client;
+  }
+
+  /** A handle can be older than the broker of a test. */
+  get #client(): Client {
+    return redirected(this.#origin);
   }
 
   /** Its state, attempts and last error, and its result once it has one. */
