@@ -53,7 +53,7 @@ test("no option of an app is ignored", () => {
   }
   assert.throws(() => new App({ nmae: "a" }), /unknown name "nmae".*name, logger, urls/);
   assert.throws(() => new App(client, { timeoutMs: 1 }), /unknown name "timeoutMs"/);
-  assert.throws(() => new App({}, { name: "a" }), /does not take/);
+  assert.throws(() => new App({}, { timeoutMs: 1 }), /unknown name "timeoutMs"/);
   assert.throws(() => new App({ logger: {} }), /logger must have/);
 });
 
@@ -172,4 +172,11 @@ test("a deleted topic gets its schedule again", async (t) => {
   await deploy(t, name, { cron: "@yearly" });
   await client.deleteTopic(name);
   await until(() => client.getSchedule(name, "task").catch(() => false), 8000);
+});
+
+test("the options of an app can follow any form of its client", () => {
+  for (const first of [undefined, { timeoutMs: 1 }, "http://127.0.0.1:1", client]) {
+    assert.equal(new App(first, { name: "shop" }).name, "shop");
+  }
+  assert.throws(() => new App({ name: "shop" }, { name: "billing" }), /name is in both arguments/);
 });

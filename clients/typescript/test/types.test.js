@@ -87,6 +87,9 @@ const PROGRAM = `
   // @ts-expect-error
   app.task("unprovided", (_input: number, { tx }) => tx);
   const plain: App = app.use((_job, next) => next());
+  const apps: App[] = [plain, billing];
+  // @ts-expect-error
+  const provided: typeof billing = plain;
   plain.client = new App(client, { name: "shop", logger: console }).client;
   await plain.run({ logger: { info(_text: string) {}, warn(_text: string) {}, error(_text: string, _error: unknown) {} } });
 

@@ -36,14 +36,16 @@ export class App<Provided = object> {
   /** Takes a client, or the argument for a new one. By default it uses `MORTARMQ_URL`, or the local node. */
   constructor(client: Client | (ClientOptions & AppOptions) | string | string[] = {}, options: AppOptions = {}) {
     checkNoOptions(arguments[2]);
+    checkNames(options, APP_OPTIONS);
     if (isObject(client) && !(client instanceof Client)) {
-      checkNoOptions(options);
       checkNames(client as ClientOptions & AppOptions, [...APP_OPTIONS, ...CLIENT_OPTIONS]);
-      const { name, logger, ...others } = client as ClientOptions & AppOptions;
+      const twice = APP_OPTIONS.find((name) => name in options && name in (client as object));
+      if (twice) throw new TypeError(`${twice} is in both arguments of App`);
+
+      const { name = options.name, logger = options.logger, ...others } = client as ClientOptions & AppOptions;
       options = { name, logger };
       client = others;
     }
-    checkNames(options, APP_OPTIONS);
     if (options.logger !== undefined) checkLogger(options.logger);
 
     this.#client = client instanceof Client ? client : new Client(client);
@@ -69,20 +71,21 @@ export class App<Provided = object> {
    *
    * A job can run more than once. An exception retries it; see also `Retry`, `Postpone` and `Reject`.
    */
-  task<Input, Output, Result>(
+  // `Values` keeps `Provided` out of the return types, so that an app with middleware is assignable to `App`.
+  task<Input, Output, Result, Values = Provided>(
     name: string,
     options: TaskOptions<NoInfer<Input>> & { schema: StandardSchema<Input, Output> },
     handler: (input: Output, job: RunningJob & Provided) => Result,
-  ): TaskOf<Input, Result, Output, Provided>;
-  task<Result, Input = void>(
+  ): TaskOf<Input, Result, Output, NoInfer<Values>>;
+  task<Result, Input = void, Values = Provided>(
     name: string,
     options: TaskOptions<NoInfer<Input>> & { schema?: undefined },
     handler: (input: Input, job: RunningJob & Provided) => Result,
-  ): TaskOf<Input, Result, Input, Provided>;
-  task<Result, Input = void>(
+  ): TaskOf<Input, Result, Input, NoInfer<Values>>;
+  task<Result, Input = void, Values = Provided>(
     name: string,
     handler: (input: Input, job: RunningJob & Provided) => Result,
-  ): TaskOf<Input, Result, Input, Provided>;
+  ): TaskOf<Input, Result, Input, NoInfer<Values>>;
   task(name: string, ...rest: unknown[]): unknown {
     const [given, handler, surplus] = rest.length === 1 ? [{}, ...rest] : rest;
     if (typeof name !== "string" || name === "" || typeof handler !== "function" || surplus !== undefined) {
@@ -122,7 +125,10 @@ export class App<Provided = object> {
     this.#registry.startHooks.push(this.#registry.accept("onStart", args) as Hook);
   }
 
-  /** Runs a function in each process of a worker, after its last job. The last one registered runs first. */
+  /**
+   * Runs a function in each process of a worker, after its last job. The last one registered runs first.
+   * Together they have the grace period, and at least 5 s.
+   */
   onStop(hook: Hook): void;
   onStop(...args: unknown[]): void {
     this.#registry.stopHooks.push(this.#registry.accept("onStop", args) as Hook);
