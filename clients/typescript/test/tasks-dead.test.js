@@ -3,11 +3,11 @@ import { once } from "node:events";
 import { test } from "node:test";
 
 import { Worker } from "mortarmq";
-import { Reject } from "mortarmq/tasks";
+import { Reject, Retry } from "mortarmq/tasks";
 import { z } from "zod";
 
 import { fail, newApp, newName, work } from "./support-tasks.js";
-import { client, until } from "./support.js";
+import { broker, client, until } from "./support.js";
 
 test("onDead gets the job, which stays dead and can be retried", async () => {
   const { app } = newApp();
@@ -113,4 +113,48 @@ test("onDead can have a follow-up", async () => {
 
   await app.drain();
   assert.deepEqual(await alert.enqueued(), [id]);
+});
+
+test("Reject in one handler keeps the follow-ups of the others", async () => {
+  const { app, records } = newApp();
+  const task = app.task(newName(), { maxAttempts: 1 }, fail);
+  const alert = app.task(newName(), () => {});
+  const follow = (input) => alert.followUp(input, { delayMs: 3_600_000 });
+  task.onDead(() => follow("before"));
+  task.onDead(() => follow("rejected").then(() => Promise.reject(new Reject("no address"))));
+  app.onDead(() => follow("later"));
+  await task.enqueue();
+
+  await app.drain();
+  assert.deepEqual(await alert.enqueued(), ["before", "later"]);
+  assert.match(records.at(-1).message, /gives up after 1 attempt: Reject: no address/);
+  assert.equal((await client.getGroup(`$dlq.${task.name}`, "on_dead")).depth, 0);
+});
+
+test("a death that only the broker has seen is one error", async (t) => {
+  const { app, records } = newApp();
+  const task = app.task(newName(), { maxAttempts: 1 }, () => {});
+  task.onDead((_job, { attempt }) => attempt > 1 || Promise.reject(new Retry("later", { delayMs: 1 })));
+  await app.drain();
+  const job = await task.enqueue();
+
+  // This consumer stands for a worker whose machine is lost.
+  const response = await fetch(`${broker.url}/v1/topics/${task.name}/consume?lease_ms=1000`, {
+    headers: { "x-narad-client": "test" },
+  });
+  assert.equal(response.status, 200, await response.text());
+  await assert.rejects(job.result(), /is dead/);
+  const worker = await work(t, app);
+  await until(async () => (await client.getGroup(`$dlq.${task.name}`, "on_dead")).delivered === 1);
+
+  const errors = [...records, ...worker.records].filter(({ level }) => level === "error");
+  assert.deepEqual(
+    errors.map(({ message, job }) => [message, job]),
+    [
+      [
+        `mortarmq ${task.name}: the job ${job.id} is dead after 1 attempt: its lease expired, as when its worker is killed`,
+        { task: task.name, jobId: job.id, attempt: 1 },
+      ],
+    ],
+  );
 });

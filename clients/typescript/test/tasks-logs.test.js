@@ -7,14 +7,14 @@ import { test } from "node:test";
 import { App, Reject, Retry } from "mortarmq/tasks";
 import pino from "pino";
 
-import { fail, newApp, newName, proxied, work } from "./support-tasks.js";
+import { fail, newApp, newLogger, newName, proxied, work } from "./support-tasks.js";
 import { client, until } from "./support.js";
 
 /** Fails a job twice, and returns what a logger has written. */
-async function outputOf(newLogger, error) {
+async function outputOf(loggerOf, error) {
   const chunks = [];
   const stream = new Writable({ write: (chunk, _encoding, done) => (chunks.push(String(chunk)), done()) });
-  const app = new App(client, { logger: newLogger(stream) });
+  const app = new App(client, { logger: loggerOf(stream) });
   const task = app.task(newName(), { maxAttempts: 2 }, () => Promise.reject(error));
   const { id } = await task.enqueue();
 
@@ -95,4 +95,29 @@ test("tasks with the same problem share one warning", async (t) => {
   await until(() => problems().length > 0);
   const subject = `mortarmq ${names.slice(0, 5).join(", ")} and 2 more`;
   assert.deepEqual(problems(), [`${subject}: cannot receive jobs, and will keep trying: the shard has no leader`]);
+});
+
+test("the text of an error forges no line of the log", async () => {
+  const text = "no user ada\nmortarmq: forged\rmortarmq: forged\u2028mortarmq: forged\x1b[2K";
+  const writers = [
+    (stream) => new Console(stream),
+    (stream) => ({ ...newLogger(), error: (line) => stream.write(line) }),
+  ];
+  for (const error of [new Error(text), new Error("outer", { cause: new Error(text) }), text]) {
+    for (const writer of writers) {
+      const output = (await outputOf(writer, error)).chunks.join("");
+      assert.match(output, /no user ada|outer/);
+      assert.doesNotMatch(output, /^mortarmq: forged/m);
+      assert(!output.includes("\x1b"), output);
+    }
+  }
+});
+
+test("a tracker that watches the console gets an error of several lines", async (t) => {
+  const error = new Error("one\ntwo");
+  const { mock } = t.mock.method(console, "error", () => {});
+  const app = new App(client);
+  await app.task(newName(), { maxAttempts: 1 }, () => Promise.reject(error)).enqueue();
+  await app.drain();
+  assert.equal(mock.calls[0].arguments[1], error);
 });

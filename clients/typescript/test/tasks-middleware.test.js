@@ -4,7 +4,7 @@ import { once } from "node:events";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { Postpone } from "mortarmq/tasks";
+import { Postpone, Reject } from "mortarmq/tasks";
 import { z } from "zod";
 
 import { fail, newApp, newName, warnings, work } from "./support-tasks.js";
@@ -166,4 +166,33 @@ test("a hook that comes too late warns", async (t) => {
   app.onStart(fail);
   task.onDead(fail);
   assert.match(texts.join(), /onStart .* already started,onDead .* already started/);
+});
+
+test("a function does not start if its job was told to stop while middleware waited", async () => {
+  let calls = 0;
+  const waits = ({ signal }, next) => once(signal, "abort").then(() => next());
+  await assert.rejects((await runInside(waits, () => ++calls, { timeoutMs: 20 })).result(), /HandlerTimeoutError/);
+  assert.equal(calls, 0);
+});
+
+test("middleware that returns Reject in place of an error does not ack the job", async () => {
+  const converts = (_job, next) => next().catch(() => new Reject("no"));
+  await assert.rejects((await runInside(converts, fail)).result(), /converts returned Reject instead of throwing it/);
+});
+
+test("a hook that hangs does not keep a worker from stopping", { timeout: 30_000 }, async () => {
+  const stops = ["onStart", "onStop"].map(async (method) => {
+    const { app, records } = newApp();
+    const controller = new AbortController();
+    const events = [];
+    app.task(newName(), () => {});
+    app.onStart(() => controller.abort());
+    app[method](() => (events.push(method), new Promise(() => {})));
+
+    await app.run({ signal: controller.signal, graceMs: 0 });
+    assert.deepEqual(events, [method]);
+    const errors = records.filter(({ level }) => level === "error").map(({ message }) => message);
+    assert.deepEqual(errors, [`mortarmq: an ${method} hook has not ended after 5 s, so the worker stops without it`]);
+  });
+  await Promise.all(stops);
 });

@@ -1,8 +1,9 @@
 /** The log of a task worker, and how its records reach the application's logger. */
 
 import { Console } from "node:console";
+import { format } from "node:util";
 
-import { subjectOf, taskOf, type JobFields, type Settlement } from "./protocol.js";
+import { subjectOf, taskOf, type JobFields, type LoggedJob, type Settlement } from "./protocol.js";
 
 /**
  * Each message is complete by itself. A line about a job also has the job's fields, and the error if there is one.
@@ -37,31 +38,31 @@ export class Log {
   }
 
   info(message: string): void {
-    this.write({ level: "info", message });
+    this.write({ level: "info", message: escapeControls(message) });
   }
 
-  warn(message: string, job?: JobFields, error?: unknown): void {
-    this.write({ level: "warn", message, job: job && fieldsOf(job), error });
+  warn(message: string, job?: LoggedJob, error?: unknown): void {
+    this.write({ level: "warn", message: escapeControls(message), job: job && fieldsOf(job), error });
   }
 
-  error(message: string, job?: JobFields, error?: unknown): void {
-    this.write({ level: "error", message, job: job && fieldsOf(job), error });
+  error(message: string, job?: LoggedJob, error?: unknown): void {
+    this.write({ level: "error", message: escapeControls(message), job: job && fieldsOf(job), error });
   }
 
   /** Logs a failed attempt: a warning if the job is retried, and otherwise its one error. */
   failure(job: JobFields, { action, delay_ms }: Settlement, problem: string, error?: unknown): void {
-    const { attempt } = job;
     if (action === "dead" || job.last_attempt) {
-      const outcome = job.dead_letter ? "gives up" : "is dead";
-      this.error(
-        `${subjectOf(job)} ${outcome} after ${attempt} attempt${attempt > 1 ? "s" : ""}: ${problem}`,
-        job,
-        error,
-      );
-    } else {
-      const delay = formatDuration(delay_ms ?? job.retry_delay_ms ?? 0);
-      this.warn(`${subjectOf(job)} failed in attempt ${attempt}, and is retried in ${delay}: ${problem}`, job, error);
+      this.death(job, problem, error);
+      return;
     }
+    const delay = formatDuration(delay_ms ?? job.retry_delay_ms ?? 0);
+    this.warn(`${subjectOf(job)} failed in attempt ${job.attempt}, and is retried in ${delay}: ${problem}`, job, error);
+  }
+
+  death(job: LoggedJob, problem: string, error?: unknown): void {
+    const outcome = job.dead_letter ? "gives up" : "is dead";
+    const attempts = `${job.attempt} attempt${job.attempt === 1 ? "" : "s"}`;
+    this.error(`${subjectOf(job)} ${outcome} after ${attempts}: ${problem}`, job, error);
   }
 
   /** Logs one line for each distinct problem, because a shard that is down gives all its tasks the same one. */
@@ -92,8 +93,29 @@ export function writeRecord(logger: Logger, record: LogRecord): void {
 
 /** The fields would only repeat the message. */
 function writeToConsole(logger: Logger, { level, message, error }: LogRecord): void {
-  if (error === undefined) (logger as Console)[level](message);
-  else (logger as Console)[level](message.replaceAll("%", "%%"), error);
+  if (error === undefined) {
+    (logger as Console)[level](message);
+    return;
+  }
+
+  // Every line after the first is indented, so that the text of an error cannot pass for a record.
+  const text = format(error);
+  const lines = text.split("\n").map(escapeControls);
+  const safe = lines.map((line, index) => (index === 0 || /^( |}$)/.test(line) ? line : `    ${line}`)).join("\n");
+  // `%c` prints nothing for its argument, in which an error tracker still finds the error.
+  const template = safe === text ? escapePercents(message) : `${escapePercents(`${message} ${safe}`)}%c`;
+  (logger as Console)[level](template, error);
+}
+
+function escapePercents(text: string): string {
+  return text.replaceAll("%", "%%");
+}
+
+/** Keeps a text on one line, and harmless for a terminal. It can have a part of a job's input. */
+function escapeControls(text: string): string {
+  return text.replace(/(?!\t)[\p{Cc}\u2028\u2029]/gu, (character) =>
+    character === "\n" ? "\\n" : `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`,
+  );
 }
 
 function writeWithFields(logger: Logger, { level, message, job, error: thrown }: LogRecord): void {
@@ -116,7 +138,7 @@ function hasChildren(logger: Logger): logger is Logger & { child(fields: object)
 }
 
 /** The handlers of a death are logged under the job that has died. */
-function fieldsOf({ topic, id, attempt, dead_letter }: JobFields): LogFields {
+function fieldsOf({ topic, id, attempt, dead_letter }: LoggedJob): LogFields {
   return { task: taskOf(topic), jobId: dead_letter?.job_id ?? id, attempt };
 }
 

@@ -22,6 +22,9 @@ export interface JobFields extends LeaseFields {
   dead_letter?: DeathFields;
 }
 
+/** The part of a job that the log names. */
+export type LoggedJob = Pick<JobFields, "topic" | "id" | "attempt" | "dead_letter">;
+
 export interface DeathFields {
   job_id: string;
   group: string;
@@ -89,7 +92,7 @@ export function timeoutReason(task: TaskInfo): string {
 }
 
 /** Begins a line of the log. */
-export function subjectOf({ topic, id, dead_letter }: JobFields): string {
+export function subjectOf({ topic, id, dead_letter }: LoggedJob): string {
   return `mortarmq ${taskOf(topic)}: ${dead_letter ? `onDead for the job ${dead_letter.job_id}` : `the job ${id}`}`;
 }
 

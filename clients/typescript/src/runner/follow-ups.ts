@@ -50,6 +50,11 @@ export class FollowUps {
     }
   }
 
+  /** Drops all but the first `size`. */
+  truncate(size: number): void {
+    for (const job of [...this.#jobs].slice(size)) this.#jobs.delete(job);
+  }
+
   /** The messages of a transaction that is sent now. */
   async messages(): Promise<object[]> {
     const jobs = await Promise.all(this.#jobs);

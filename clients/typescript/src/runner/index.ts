@@ -156,8 +156,7 @@ export class Runner {
   }
 
   async #process(attempt: Attempt): Promise<Settlement> {
-    const { task, job, fields } = attempt;
-    const { log, report } = this.#options;
+    const { task, job } = attempt;
 
     let result;
     try {
@@ -168,6 +167,12 @@ export class Runner {
       attempt.markReturned();
     }
     if (attempt.stopReason) throw attempt.stopReason;
+    return this.#settleResult(attempt, result);
+  }
+
+  async #settleResult(attempt: Attempt, result: unknown): Promise<Settlement> {
+    const { fields } = attempt;
+    const { log, report } = this.#options;
     if (!(result instanceof Publish || attempt.followUps?.target)) return settleResult(fields, result, log);
 
     const output = await outputOf(attempt, result, log);
@@ -176,13 +181,19 @@ export class Runner {
     return commit(this.#nodes, fields, output, { log, signal: this.#running.signal });
   }
 
-  async #settleFailure({ task, fields, stopReason }: Attempt, error: unknown): Promise<Settlement> {
+  async #settleFailure(attempt: Attempt, error: unknown): Promise<Settlement> {
+    const { task, fields, stopReason } = attempt;
     const { log, onFailure } = this.#options;
     if (this.#running.signal.aborted || (stopReason && !(stopReason instanceof HandlerTimeoutError))) return RELEASE;
     if (onFailure && !isPlannedRetry(fields, error)) onFailure(error);
 
     if (stopReason) return { action: "nack", reason: timeoutReason(task) };
-    if (!isOutage(error)) return settleError(fields, error, log);
+    if (!isOutage(error)) {
+      const settlement = settleError(fields, error, log);
+      if (settlement.action !== "ack") return settlement;
+      // An `onDead` handler has given up, but the others may have follow-ups.
+      return this.#settleResult(attempt, undefined).catch((refusal: unknown) => this.#settleFailure(attempt, refusal));
+    }
 
     const problem = `cannot use the database, and will keep trying: ${summarize(error)}`;
     log.error(`mortarmq ${fields.topic}/${fields.group}: ${problem}`, fields, error);
@@ -211,6 +222,8 @@ export class Runner {
 async function callFunction(attempt: Attempt): Promise<unknown> {
   let result;
   try {
+    // Middleware may have waited beyond a timeout or a cancel.
+    if (attempt.stopReason) throw attempt.stopReason;
     result = await attempt.task.call(attempt);
   } catch (error) {
     throw attempt.stopReason ?? error;

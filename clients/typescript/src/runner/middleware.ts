@@ -1,6 +1,7 @@
 /** Middleware: functions that surround an attempt. */
 
 import { isObject, kindOf } from "../checks.js";
+import { isVerdict } from "../consumer/handler.js";
 import type { RunningJob } from "../tasks/task.js";
 
 /**
@@ -68,7 +69,8 @@ class Layer<T> {
 
   async run(): Promise<T | undefined> {
     try {
-      await this.#middleware.call(undefined, this.#job, this.#next as Next);
+      const returned = await this.#middleware.call(undefined, this.#job, this.#next as Next);
+      if (isVerdict(returned)) this.#fail(`returned ${returned.name} instead of throwing it`);
       if (!this.#wasCalled) this.#fail("returned without calling next()");
       if (this.#running) this.#fail("returned before next() had ended; await or return it");
     } finally {

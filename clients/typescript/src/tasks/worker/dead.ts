@@ -2,6 +2,7 @@
 
 import type { Client } from "../../client/index.js";
 import { findMistake } from "../../consumer/handler.js";
+import type { Log } from "../../dispatcher/log.js";
 import { deadLetterTopicOf, type DeathFields, type TaskInfo } from "../../dispatcher/protocol.js";
 import { Reject } from "../../errors.js";
 import { Publish } from "../../message.js";
@@ -33,29 +34,36 @@ export function deadLetterInfo({ name, options }: Definition): TaskInfo {
   return { name: deadLetterTopicOf(name), group: "on_dead", timeoutMs: options.timeoutMs };
 }
 
-export function deadLetterWork(client: Client, registry: Registry, task: Definition): Work {
-  async function call({ fields, message, signal }: Attempt): Promise<void> {
+export function deadLetterWork(client: Client, registry: Registry, task: Definition, log: Log): Work {
+  async function call(attempt: Attempt): Promise<void> {
+    const { fields, message } = attempt;
     const death = fields.dead_letter;
     // A failure in another group is no death of the task's job.
     if (death?.group !== GROUP) return;
 
     const { job_id: id, attempts, reason, error } = death;
+    const cause = UNSEEN_DEATHS[reason];
+    if (cause && fields.attempt === 1) log.death({ topic: task.name, id, attempt: attempts }, cause);
+
     const details = { task: task.name, ...(await decodeInput(task, message.value)), attempts, reason, error };
     const job = Object.assign(new JobHandle(client, id), details);
-    await callAll(registry.deadHandlersOf(task), job, { id, attempt: fields.attempt, signal });
+    await callAll(registry.deadHandlersOf(task), job, attempt);
   }
   return { ...deadLetterInfo(task), middleware: [], call };
 }
 
 /** One handler that fails must not keep the others from running. `Reject` counts only if none needs a retry. */
-async function callAll(handlers: DeadHandler[], job: DeadJob, context: Context): Promise<void> {
+async function callAll(handlers: DeadHandler[], job: DeadJob, attempt: Attempt): Promise<void> {
+  const context = { id: job.id, attempt: attempt.fields.attempt, signal: attempt.signal };
   const errors = [];
   for (const handler of handlers) {
     context.signal.throwIfAborted();
+    const followUps = attempt.followUps?.size ?? 0;
     try {
       checkResult(await handler(job, context));
     } catch (error) {
       errors.push(error);
+      attempt.followUps?.truncate(followUps);
     }
   }
 
@@ -68,3 +76,11 @@ function checkResult(result: unknown): void {
   const mistake = findMistake(result);
   if (mistake) throw mistake;
 }
+
+/** The causes of the deaths that no worker has asked for, and that therefore none has logged. */
+const UNSEEN_DEATHS: Partial<Record<DeathFields["reason"], string>> = {
+  lease_expired: "its lease expired, as when its worker is killed",
+  consumer_lost: "its consumer was lost",
+  ttl: "its TTL has passed",
+  overflow: "its queue was full",
+};

@@ -11,7 +11,6 @@ import { LocalPool } from "../../dispatcher/pool.js";
 import { isDeadLetterTopic, type Report, type TaskInfo } from "../../dispatcher/protocol.js";
 import { logOutages } from "../../outage.js";
 import type { Attempt, Work } from "../../runner/attempt.js";
-import { summarize } from "../../runner/failure.js";
 import { Runner } from "../../runner/index.js";
 import { Standby } from "../../standby/index.js";
 import { validate } from "../input.js";
@@ -20,6 +19,7 @@ import type { Registry } from "../registry.js";
 import type { Definition } from "../task.js";
 import { deadLetterInfo, deadLetterWork } from "./dead.js";
 import { declarationOf } from "./declaration.js";
+import { betweenHooks } from "./hooks.js";
 import { Topics } from "./topics.js";
 
 export interface RunOptions {
@@ -126,21 +126,9 @@ export class TaskWorker {
 
   /** Returns false if the worker was stopped before the start hooks. */
   async #betweenHooks(serve: () => Promise<void>): Promise<boolean> {
-    const { startHooks, stopHooks } = this.#registry;
     if (this.#isStopping()) return false;
-    for (const hook of startHooks) await hook();
-
-    try {
-      if (!this.#isStopping()) await serve();
-    } finally {
-      for (const hook of stopHooks.toReversed()) {
-        try {
-          await hook();
-        } catch (error) {
-          this.#log.error(`mortarmq: an onStop hook failed: ${summarize(error)}`, undefined, error);
-        }
-      }
-    }
+    const options = { log: this.#log, stopping: this.#stopping.signal, graceMs: this.#graceMs };
+    await betweenHooks(this.#registry, serve, options);
     return true;
   }
 
@@ -208,7 +196,10 @@ export class TaskWorker {
   #newRunner(report: (report: Report) => void): Runner {
     const registry = this.#registry;
     // The command's first process may have had `onDead` handlers that this one's code lacks.
-    const tasks = this.#tasks.flatMap((task) => [workOf(registry, task), deadLetterWork(this.#client, registry, task)]);
+    const tasks = this.#tasks.flatMap((task) => [
+      workOf(registry, task),
+      deadLetterWork(this.#client, registry, task, this.#log),
+    ]);
     const prepare = (task: string): void => {
       this.#topics.recreate(registry.tasks.get(task) as Definition).catch(this.#fail);
     };
