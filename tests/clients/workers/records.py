@@ -61,7 +61,7 @@ class Records:
         self._path = path
         self._offset = 0
         self._runs: dict[str, Run] = {}
-        self._importers: dict[int, int] = {}
+        self._lines: list[dict] = []
 
     def runs(self, job: str | None = None) -> list[Run]:
         """The runs of one job or of all, in the order of their starts."""
@@ -70,8 +70,12 @@ class Records:
 
     def importers(self, worker: int) -> list[int]:
         """The processes of a worker that have imported the app."""
+        return [line["pid"] for line in self.lines("import") if line["worker"] == worker]
+
+    def lines(self, *events: str) -> list[dict]:
+        """The records of these kinds, in the order in which they were written."""
         self._read()
-        return [pid for pid, owner in self._importers.items() if owner == worker]
+        return [line for line in self._lines if line["event"] in events]
 
     def _read(self) -> None:
         with self._path.open("rb") as file:
@@ -80,13 +84,14 @@ class Records:
         whole = data[: data.rfind(b"\n") + 1]
         self._offset += len(whole)
 
-        for line in whole.splitlines():
-            self._apply(**json.loads(line))
+        for line in map(json.loads, whole.splitlines()):
+            if "run" in line:
+                self._apply(**line)
+            else:
+                self._lines.append(line)
 
-    def _apply(self, event: str, time: float, pid: int, worker: int, run: str = "", job: str = "", attempt: int = 0):
-        if event == "import":
-            self._importers[pid] = worker
-        elif event == "start":
+    def _apply(self, event: str, time: float, pid: int, worker: int, run: str, job: str = "", attempt: int = 0):
+        if event == "start":
             self._runs[run] = Run(run, job, attempt, worker, pid, time, time)
         # An interrupt can come between the start of a function and its first record.
         elif run in self._runs:

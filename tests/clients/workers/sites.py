@@ -22,7 +22,14 @@ MEMORY_LIMIT = "180MiB"
 """Above the size of a fresh process, and below that of one that has leaked."""
 
 ENDED = ("acked", "dead", "canceled")
+_OWN_PREFIXES = ("MORTARMQ_", "SENTRY_", "npm_")
 _CLIENTS = Path(os.environ.get("WORKER_CLIENTS") or Path(__file__).parents[3] / "clients").absolute()
+
+
+def seeds_in(variable: str) -> range:
+    """The seeds that an environment variable chooses, as `7` or `100..200`. Empty if it is not set."""
+    first, _, end = os.environ.get(variable, "").partition("..")
+    return range(int(first), int(end or int(first) + 1)) if first else range(0)
 
 
 def is_alive(pid: int) -> bool:
@@ -100,15 +107,18 @@ class Site:
         (directory / "node_modules/mortarmq").symlink_to(_CLIENTS / "typescript")
         self.records = Records(directory / "records")
 
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("MORTARMQ_", "npm_"))}
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith(_OWN_PREFIXES)}
         self.variables = inherited | {"MORTARMQ_URL": url, "PYTHONPATH": str(_CLIENTS / "python/src")}
 
-    def launch(self, *flags: object, grace_s: int = 25, lease_s: int = 30, **variables: str) -> Worker:
-        """Starts a worker, and does not wait for it."""
+    def launch(
+        self, *flags: object, program: str = "app", grace_s: int = 25, lease_s: int = 30, **variables: str
+    ) -> Worker:
+        """Starts a worker for an app of the directory `programs`, and does not wait for it."""
         if self.language == "python":
-            command = [sys.executable, "-m", "mortarmq", "worker", "app:app", f"--grace={grace_s}"]
+            command = [sys.executable, "-m", "mortarmq", "worker", f"{program}:app", f"--grace={grace_s}"]
         else:
-            command = ["node", "node_modules/mortarmq/dist/command/main.js", "app.mjs", f"--grace-ms={grace_s * 1000}"]
+            main = "node_modules/mortarmq/dist/command/main.js"
+            command = ["node", main, f"{program}.mjs", f"--grace-ms={grace_s * 1000}"]
 
         self.workers.append(Worker(self, [*command, *map(str, flags)], variables | {"LEASE_S": str(lease_s)}))
         return self.workers[-1]
@@ -143,6 +153,15 @@ class Site:
 
     def status(self, job: str) -> dict:
         return self.node.http("GET", f"/v1/jobs/{job}?group=default").json()
+
+    def group(self, topic: str, name: str = "default") -> dict:
+        return self.node.http("GET", f"/v1/topics/{topic}/groups/{name}").json()
+
+    def messages(self, topic: str) -> list[dict]:
+        """The first 1,000 messages of each partition, including settled ones."""
+        partitions = range(self.node.http("GET", f"/v1/topics/{topic}").json()["partitions"])
+        pages = (self.node.http("GET", f"/v1/topics/{topic}/peek?partition={it}&max=1000") for it in partitions)
+        return [message for page in pages for message in page.json()["messages"]]
 
     def wait_for_end(self, job: str) -> dict:
         return until(lambda: (status := self.status(job))["state"] in ENDED and status, timeout_s=60)

@@ -3,7 +3,6 @@
 `WORKER_SEEDS=7` or `WORKER_SEEDS=100..200` chooses the seeds. A seed repeats the plan, though not its timing.
 """
 
-import os
 from collections import Counter
 
 import pytest
@@ -11,6 +10,7 @@ import pytest
 from .plan import draw
 from .rules import check
 from .search import Search
+from .sites import seeds_in
 
 SHORT_SEEDS = [1, 2]
 LONG_SEEDS = range(100, 150)
@@ -18,10 +18,8 @@ STORIES_MAX = 6
 
 
 def seeds():
-    if chosen := os.environ.get("WORKER_SEEDS"):
-        first, _, end = chosen.partition("..")
-        return range(int(first), int(end or int(first) + 1))
-    return SHORT_SEEDS + [pytest.param(seed, marks=pytest.mark.long) for seed in LONG_SEEDS]
+    defaults = SHORT_SEEDS + [pytest.param(seed, marks=pytest.mark.long) for seed in LONG_SEEDS]
+    return seeds_in("WORKER_SEEDS") or defaults
 
 
 @pytest.mark.timeout(400)

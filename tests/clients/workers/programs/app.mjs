@@ -3,9 +3,9 @@
 import { existsSync, openSync, writeSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { App, JobFailedError } from "mortarmq/tasks";
+import { App, JobFailedError, Reject } from "mortarmq/tasks";
 
-const TICK_MS = 50;
+export const TICK_MS = 50;
 const LEAK_BYTES = 200 << 20;
 const RECORDS = openSync("records", "a");
 
@@ -14,7 +14,7 @@ const leaked = [];
 let runs = 0;
 
 /** Its clock is that of Python's `time.monotonic`. */
-function record(event, fields) {
+export function record(event, fields) {
   const time = Number(process.hrtime.bigint()) / 1e9;
   const line = { event, time, pid: process.pid, worker: Number(process.env.WORKER), ...fields };
   writeSync(RECORDS, `${JSON.stringify(line)}\n`);
@@ -86,6 +86,10 @@ class Run {
     throw this.choose(...oddErrors());
   }
 
+  reject() {
+    throw new Reject("no retry can help");
+  }
+
   async exit() {
     await this.work();
     process.exit(this.choose(3, 0, 1));
@@ -144,9 +148,9 @@ function oddErrors() {
   ];
 }
 
-function declare(name, options) {
+export function declare(name, options, owner = app) {
   const common = { leaseMs: process.env.LEASE_S * 1000, backoffMs: 50, maxBackoffMs: 100 };
-  app.task(name, { ...common, ...options }, (input, job) => new Run(input, job).perform(input.does));
+  return owner.task(name, { ...common, ...options }, (input, job) => new Run(input, job).perform(input.does));
 }
 
 // In Python, the tasks that end in `_async` run on the event loop, and the others on threads.

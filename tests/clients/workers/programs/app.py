@@ -1,6 +1,7 @@
 """The app of the worker tests, which app.mjs mirrors. A job does what its arguments say, and records its progress.
 
 Each behavior is a coroutine, so that blocking and `async` tasks share it. In a blocking task it never suspends.
+The other apps in this directory build on this one.
 """
 
 import asyncio
@@ -15,7 +16,7 @@ import threading
 import time
 from contextlib import suppress
 
-from mortarmq.tasks import App, JobFailedError, current_job
+from mortarmq.tasks import App, JobFailedError, Reject, current_job
 
 TICK = 0.05
 LEAK_BYTES = 200 << 20
@@ -102,6 +103,9 @@ class Run:
             await asyncio.gather(exit_in_subtask())
         raise error
 
+    async def do_reject(self):
+        raise Reject("no retry can help")
+
     async def do_exit(self):
         await self.do_work()
         os._exit(self.choose(3, 0, 1))
@@ -159,7 +163,7 @@ async def exit_in_subtask():
     sys.exit(2)
 
 
-def declare(name, *, is_async=False, **options):
+def declare(name, *, app=app, is_async=False, **options):
     async def awaiting(does: str, ms: int = 0, variant: int = 0, other: str = "") -> str:
         return await Run(True, ms, variant, other).perform(does)
 
@@ -170,7 +174,7 @@ def declare(name, *, is_async=False, **options):
             return stop.value
 
     common = {"lease": int(os.environ["LEASE_S"]), "backoff": 0.05, "max_backoff": 0.1}
-    app.task(name=name, **common, **options)(awaiting if is_async else blocking)
+    return app.task(name=name, **common, **options)(awaiting if is_async else blocking)
 
 
 declare("plain", max_attempts=3)
