@@ -19,8 +19,9 @@ YEARLY = {"cron": "0 0 1 1 *", "cron_arguments": {"does": "work"}}
 SETTINGS = ("max_attempts", "max_leases", "rate_limit")
 STYLES = ["beside", "beside", "rolling", "rolling", "recreate", "restart"]
 """The old workers stay, end after the new one starts, or end before it. A restart replaces one with its own version."""
-REMOVAL_TIMEOUT_S = 70
-"""The broker removes the declarations of a killed worker within a minute."""
+STOP_TIMEOUT_S = 20
+"""Above the interval of heartbeats, and below the silence after which the broker takes a worker for dead."""
+KILL_TIMEOUT_S = 60
 
 
 def tick(version, **options):
@@ -74,6 +75,7 @@ class Fleet:
         self.site = site
         self.workers = {}
         """The workers of each live version. The newest version is last."""
+        self._timeout_s = STOP_TIMEOUT_S
 
     def start(self, version, *flags):
         worker = start_app(self.site, "shop", VERSIONS[version], *flags)
@@ -86,6 +88,7 @@ class Fleet:
         for worker in workers:
             if kills:
                 worker.destroy()
+                self._timeout_s = KILL_TIMEOUT_S
             else:
                 assert worker.stop() == 0
 
@@ -101,7 +104,7 @@ class Fleet:
         return state
 
     def wait_until_followed(self):
-        deadline = time.monotonic() + REMOVAL_TIMEOUT_S
+        deadline = time.monotonic() + self._timeout_s
         while (state := state_of(self.site, "shop")) != self.declared() and time.monotonic() < deadline:
             time.sleep(0.2)
         assert state == self.declared()
