@@ -8,6 +8,7 @@ import sys
 import threading
 import time
 from contextlib import closing
+from unittest import mock
 
 import pytest
 
@@ -36,6 +37,11 @@ def test_no_app_reaches_another_broker():
 
         assert precious.status()["state"] == "scheduled"
         assert "MORTARMQ_TEST_BROKERS" not in os.environ
+
+
+def test_cleared_environment_frees_no_app(mortarmq_broker, elsewhere):
+    with mock.patch.dict(os.environ, clear=True):
+        assert App(Client(f"http://{elsewhere}")).client._nodes.urls == [mortarmq_broker.url]
 
 
 def test_child_process_uses_the_test_broker_without_its_credentials(mortarmq_client, elsewhere):
