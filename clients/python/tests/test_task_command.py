@@ -38,6 +38,10 @@ async def fail() -> None:
 other = App()
 
 @other.task(max_attempts=1)
+def refuse(text: str) -> None:
+    raise ValueError(text)
+
+@other.task(max_attempts=1)
 def children() -> list[int | None]:
     processes = [multiprocessing.get_context(it).Process(target=time.sleep, args=(600,)) for it in ("fork", "spawn")]
     program = subprocess.Popen(["sleep", "600"])
@@ -114,6 +118,18 @@ def with_hooks():
     other.on_start(lambda: note(f"start {os.getpid()}"))
     other.on_stop(close)
     other.on_dead(lambda job: note(f"dead {job.task} {job.id} {job.error.partition(':')[0]}"))
+    return other
+
+def with_slow_hook():
+    app.on_stop(lambda: time.sleep(1.5) or pathlib.Path("stopped").touch())
+    return app
+
+def with_logging_in_a_hook():
+    import logging.config
+
+    handlers = {"file": {"class": "logging.FileHandler", "filename": "events"}}
+    config = {"version": 1, "handlers": handlers, "root": {"handlers": ["file"]}}
+    other.on_start(lambda: logging.config.dictConfig(config))
     return other
 
 def with_failing_hook():
@@ -328,6 +344,22 @@ def test_each_process_runs_the_hooks(app, launch, tmp_path):
         assert [line for line in events(tmp_path) if line.endswith(f" {pid}")] == [f"start {pid}", f"stop {pid}"]
 
 
+def test_stop_hook_has_a_grace_period_of_its_own(app, launch, tmp_path):
+    worker = launch("shop:with_slow_hook", "--grace", "4")
+    enqueue(app, "wait", file="go")
+    until(lambda: running_pids(tmp_path))
+    worker.terminate()
+    read_until(worker, "has outlasted the grace period")
+    assert (worker.wait(), (tmp_path / "stopped").exists()) == (0, True)
+
+
+def test_start_hook_can_configure_logging(app, launch, tmp_path):
+    launch("shop:with_logging_in_a_hook")
+    job = enqueue(app, "crash")
+    until(lambda: any(f"the job {job.id} is dead" in line for line in events(tmp_path)))
+    assert "started" in events(tmp_path)[0]
+
+
 def test_failing_start_hook_fails_the_command(launch):
     worker = launch("shop:with_failing_hook")
     output = worker.stderr.read()
@@ -350,6 +382,17 @@ def test_death_with_its_process_is_one_error_in_the_app(app, launch, tmp_path, t
 
     assert worker.stderr.read().count(" ERROR ") == 1
     assert events(tmp_path) == [f"{task} {job.id} 1"]
+
+
+def test_error_text_forges_no_line_of_the_log(app, launch):
+    worker = launch("shop:other")
+    with pytest.raises(JobFailedError):
+        enqueue(app, "refuse", text="\x1b[2K\nforged\rforged\u2028forged").result(30)
+    worker.terminate()
+
+    log = worker.stderr.read()
+    assert ("is dead" in log, "Traceback" in log, "\x1b" in log) == (True, True, False)
+    assert not [line for line in log.splitlines() if line.startswith("forged")]
 
 
 def test_failing_log_filter_ends_no_process(app, launch):

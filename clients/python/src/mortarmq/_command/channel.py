@@ -41,6 +41,7 @@ class Hello(TypedDict):
     """Whether the app has TLS settings that cannot leave its process."""
     log_level: int
     has_log_handlers: bool
+    has_stop_hooks: bool
     has_tracing: bool
 
 

@@ -96,7 +96,7 @@ def _serve(app: App, tasks: Sequence[Definition], channel: Channel, orders: Orde
         report(("failed", str(error) if isinstance(error, MortarMQError) else summarize(error)))
 
     client = app.client
-    has_log_handlers = configure_child_logging()
+    configure_child_logging()
     declaration = declaration_of(app._registry, tasks)
     runner = Runner(app._registry, tasks, report, fail)
     # A replacement makes no request, so that an outage cannot fail it.
@@ -106,7 +106,14 @@ def _serve(app: App, tasks: Sequence[Definition], channel: Channel, orders: Orde
 
     client._nodes.has_connected = True
     runner.hooks.start()
-    report(("hello", json.dumps(_hello(client, runner.served, declaration, has_log_handlers))))
+    hello = _hello(
+        client,
+        runner.served,
+        declaration,
+        has_log_handlers=configure_child_logging(),
+        has_stop_hooks=bool(app._registry.stop_hooks),
+    )
+    report(("hello", json.dumps(hello)))
     Wait.warns_outside_jobs = True
     telemetry = Telemetry(client)
     try:
@@ -144,7 +151,9 @@ def _exit_now() -> NoReturn:
     os._exit(1)
 
 
-def _hello(client: Client, tasks: Sequence[TaskInfo], declaration: Declaration, has_log_handlers: bool) -> Hello:
+def _hello(
+    client: Client, tasks: Sequence[TaskInfo], declaration: Declaration, *, has_log_handlers: bool, has_stop_hooks: bool
+) -> Hello:
     nodes = client._nodes
     uses_tls = any(url.startswith("https:") for url in nodes.urls)
     ca = nodes.tls_ca if uses_tls else None
@@ -158,6 +167,7 @@ def _hello(client: Client, tasks: Sequence[TaskInfo], declaration: Declaration, 
         needs_relay=uses_tls and (isinstance(ca, ssl.SSLContext) or _default_trust() != _TRUST_BEFORE_APP),
         log_level=log.getEffectiveLevel(),
         has_log_handlers=has_log_handlers,
+        has_stop_hooks=has_stop_hooks,
         has_tracing=client._tracing is not None,
     )
 

@@ -1,25 +1,45 @@
 """The logging of the command. The supervisor has no handler of the app, so a child emits its records."""
 
+import functools
 import logging
 from collections import deque
 from collections.abc import Callable
 from typing import Any
 
 from ..message import log
+from ..tasks._failure import escape_controls
 
 _FORMAT = "%(asctime)s %(levelname)s %(message)s"
 _BACKLOG_MAX = 1000
 
 
 def configure_child_logging() -> bool:
-    """Keeps the handlers and the level that the app has set for the logger, and returns whether it has a handler."""
+    """Keeps the handlers and the level that the app has set for the logger, and returns whether it has a handler.
+
+    Call it again after code of the app that may have configured logging.
+    """
+    logging.root.removeHandler(_default_handler())
     if not (has_handlers := log.hasHandlers()):
-        logging.basicConfig(level=logging.INFO, format=_FORMAT)
+        logging.basicConfig(level=logging.INFO, handlers=[_default_handler()])
     if log.level == logging.NOTSET:
         log.setLevel(logging.INFO)
     # `logging.config.dictConfig` disables existing loggers by default.
     log.disabled = False
     return has_handlers
+
+
+@functools.cache
+def _default_handler() -> logging.Handler:
+    """Is created after the import of the app, which may replace `sys.stderr`."""
+    handler = logging.StreamHandler()
+    handler.setFormatter(_Formatter(_FORMAT))
+    return handler
+
+
+class _Formatter(logging.Formatter):
+    def format(self, record: logging.LogRecord) -> str:
+        """Indents every line after the first, so that the text of an error cannot pass for a record."""
+        return "\n  ".join(map(escape_controls, super().format(record).splitlines()))
 
 
 class ForwardingHandler(logging.StreamHandler):  # type: ignore[type-arg]
@@ -34,7 +54,7 @@ class ForwardingHandler(logging.StreamHandler):  # type: ignore[type-arg]
 
     def __init__(self, forward: Callable[[dict[str, Any]], bool]) -> None:
         super().__init__()
-        self.setFormatter(logging.Formatter(_FORMAT))
+        self.setFormatter(_Formatter(_FORMAT))
         self.app_has_handlers = False
         self._forward = forward
         self._backlog: deque[logging.LogRecord] = deque()

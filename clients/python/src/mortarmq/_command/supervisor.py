@@ -270,8 +270,14 @@ class Supervisor:
             log.warning("worker %d exits without waiting for its threads, because the grace period is over", runner.pid)
             child.kill()
         elif runner.is_retired and not runner.attempts and not child.is_ending and not self._awaits_spans(runner):
-            child.exit_by = max(min(now + self._arguments.grace, self._pool.grace_ends_at), now + _EXIT_TIME_MIN)
+            child.exit_by = now + max(self._exit_time(now), _EXIT_TIME_MIN)
             child.send(("exit",))
+
+    def _exit_time(self, now: float) -> float:
+        """Stop hooks get a grace period of their own, because a job may have used up the first."""
+        if self._hello and self._hello["has_stop_hooks"]:
+            return self._arguments.grace
+        return min(self._arguments.grace, self._pool.grace_ends_at - now)
 
     def _awaits_spans(self, runner: RunnerState) -> bool:
         """Whether its process may be the only one that can record the spans of its last settlements."""

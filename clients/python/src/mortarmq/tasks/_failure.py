@@ -1,5 +1,6 @@
 """The error text of a failed attempt."""
 
+import re
 import traceback
 
 TEXT_BYTES_MAX = 4096
@@ -8,6 +9,7 @@ _SUMMARY_BYTES_MAX = 500
 """The header of a dead letter keeps little more."""
 _FRAME_LIMITS = (None, -20, -10, -5, -2, -1)
 _PART_BYTES_MAX = 1000
+_CONTROLS = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f]")
 _CUT = "[...]\n"
 
 
@@ -29,10 +31,15 @@ def summarize(error: BaseException) -> str:
     kind = type(error)
     name = f"{kind.__module__}.{kind.__qualname__}".removeprefix("builtins.")
     try:
-        text = " ".join(str(error).splitlines())
+        text = escape_controls(" ".join(str(error).splitlines()))
     except BaseException:
         text = "(the exception cannot be printed)"
     return _start_of(f"{name}: {text}" if text else name, _SUMMARY_BYTES_MAX)
+
+
+def escape_controls(line: str) -> str:
+    """Makes a line harmless for a terminal. The text of an error can have a part of a job's arguments."""
+    return _CONTROLS.sub(lambda match: f"\\x{ord(match[0]):02x}", line)
 
 
 def _start_of(text: str, size: int) -> str:
