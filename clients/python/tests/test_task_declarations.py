@@ -8,8 +8,8 @@ import httpx
 import pytest
 
 from harness import until
-from mortarmq import Client, ConflictError
-from mortarmq.tasks import App, TaskWorker
+from mortarmq import Client, ConflictError, UnavailableError
+from mortarmq.tasks import App, Reject, TaskWorker
 
 
 def start_and_stop(app, **options):
@@ -73,7 +73,7 @@ def test_two_apps_on_one_topic_get_a_warning(app, serve, caplog):
 
 
 class Script:
-    """Answers an app's declarations with its `responses` in turn, and repeats the last."""
+    """Answers an app's declarations with its `responses` in turn, and repeats the last. `None` asks the broker."""
 
     def __init__(self, app, monkeypatch):
         self.responses = [{}]
@@ -90,6 +90,8 @@ class Script:
 
         self.bodies.append(request.body)
         response = self.responses[min(len(self.bodies), len(self.responses)) - 1]
+        if response is None:
+            return self._send(request)
         if isinstance(response, Exception):
             raise response
         return {"interval_ms": 20, "notices": [], "errors": []} | response
@@ -141,6 +143,37 @@ def test_temporary_error_holds_up_no_job_and_is_one_line(app, script, serve, cap
     until(lambda: "run" in script.phases())
     (warning,) = caplog.messages
     assert warning == "t1, t2, t3, t4, t5 and 2 more: cannot declare the settings, and will keep trying: problem 503"
+
+
+def rejecting(app, seen):
+    @app.task
+    def charge() -> None:
+        raise Reject
+
+    charge.on_dead(seen.append)
+    return charge
+
+
+@pytest.mark.parametrize("failure", [{"errors": [error_item("charge", 503)]}, UnavailableError("busy")], ids=type)
+def test_no_job_dies_before_its_on_dead_is_declared(app, script, serve, failure):
+    seen, script.responses = [], [failure, failure, None]
+    job = rejecting(app, seen).enqueue()
+    serve()
+    until(lambda: seen == [job])
+
+
+def test_on_dead_misses_no_job_of_a_topic_that_is_created_again(app, script, serve, caplog):
+    seen, script.responses = [], [None]
+    charge = rejecting(app, seen)
+    charge.enqueue()
+    serve()
+    until(lambda: seen)
+
+    script.responses = [UnavailableError("busy")] * (len(script.bodies) + 2) + [None]
+    app.client.delete_topic("charge")
+    until(lambda: "is created again" in caplog.text)
+    job = charge.enqueue()
+    until(lambda: seen[1:] == [job])
 
 
 def test_conflict_fails_only_the_start(app, script, serve, caplog):

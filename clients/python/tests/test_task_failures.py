@@ -3,14 +3,18 @@
 import asyncio
 import logging
 import re
+import sys
 import threading
 import time
 from datetime import date
+from typing import Annotated
 
+import pydantic
 import pytest
 
 from harness import until
 from mortarmq import Publish, Worker
+from mortarmq._retry import Request
 from mortarmq.tasks import Postpone, Reject, Retry, current_job, provide
 
 
@@ -64,6 +68,30 @@ def test_death_by_timeout_is_one_error(app, caplog):
     assert "is dead after 2 attempts: HandlerTimeoutError" in death.message
     assert "failed in attempt 1, and is retried in" in caplog.text
     assert {(it.task, it.job_id) for it in [death, *records(caplog, "WARNING")]} == {("hang", job.id)}
+
+
+def test_death_that_only_the_broker_sees_is_one_error(app, serve, caplog):
+    calls, errors = [], [Retry(delay=0.01), Postpone(0)]
+    charge = failing(app, KeyError("card"), max_attempts=2, backoff=3600)
+
+    @charge.on_dead
+    def refund(job):
+        calls.append(job)
+        if errors:
+            raise errors.pop()
+
+    job = charge.enqueue()
+    app.drain()
+    job.run_now()
+    # A worker takes the last attempt, and is never heard of again.
+    app.client._send(Request("GET", "/topics/charge/consume", {"lease_ms": 1000, "wait": "10s"}))
+    serve()
+    until(lambda: len(calls) == 3)
+
+    (death,) = records(caplog, "ERROR")
+    cause = "its lease expired, as when its worker is killed"
+    assert death.message == f"charge: the job {job.id} is dead after 2 attempts: {cause}"
+    assert (death.task, death.job_id, death.attempt) == ("charge", job.id, 2)
 
 
 def test_fields_replace_those_of_a_record_factory(app, caplog, monkeypatch):
@@ -130,6 +158,51 @@ def test_on_dead_runs_for_arguments_that_cannot_be_decoded(app):
     assert (seen[0].arguments, "'wrong'" in seen[0].arguments_error) == (None, True)
 
 
+def test_on_dead_runs_although_a_validator_is_broken(app):
+    @app.task(max_attempts=1)
+    def ship(country: Annotated[str, pydantic.AfterValidator(lambda code: {"de": "de"}[code])]) -> None: ...
+
+    seen = []
+    ship.on_dead(seen.append)
+    app.drain()
+    app.client.publish("ship", {"country": "xx"})
+    app.drain()
+    (listed,) = ship.list_jobs("dead")
+    assert [(it.arguments, it.arguments_error) for it in [*seen, listed]] == [(None, "KeyError: 'xx'")] * 2
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_on_dead_that_gives_up_drops_only_its_own_follow_ups(app, caplog, is_async):
+    mail = app.task(lambda to: None, name="mail").options(delay=3600)
+    charge = failing(app, Reject())
+    charge.on_dead(lambda job: mail.follow_up("customer"))
+
+    def give_up(job):
+        mail.follow_up("nobody")
+        raise Reject("no account")
+
+    async def give_up_async(job):
+        give_up(job)
+
+    app.on_dead(give_up_async if is_async else give_up)
+    app.on_dead(lambda job: mail.follow_up("support"))
+    charge.enqueue()
+    app.drain()
+
+    stored = [it["message"]["payload"] for it in app.client.list_jobs("mail", "delayed", include_messages=True)]
+    assert sorted(it["to"] for it in stored) == ["customer", "support"]
+    assert (caplog.text.count("gives up"), app.client.get_group("$dlq.charge", "on_dead")["depth"]) == (1, 0)
+
+
+def test_on_dead_that_exits_holds_up_no_other(app):
+    seen = []
+    job = failing(app, Reject()).enqueue()
+    app.on_dead(lambda job: sys.exit(1))
+    app.on_dead(seen.append)
+    app.drain()
+    assert seen == [job]
+
+
 def test_on_dead_can_retry_its_job_and_follow_up(app):
     errors = [Reject()]
     mail = app.task(lambda to: None, name="mail")
@@ -163,7 +236,7 @@ def test_failing_on_dead_is_retried_and_holds_up_no_other(app, serve, caplog):
 
     job = charge.enqueue()
     serve()
-    until(lambda: "has given up" in caplog.text)
+    until(lambda: "gives up after 3 attempts" in caplog.text)
     assert (attempts, others) == ([1, 2, 3], [job] * 3)
     assert f"charge: on_dead for the job {job.id} failed in attempt 2" in caplog.text
     assert [(it.task, it.job_id) for it in records(caplog, "ERROR")] == [("charge", job.id)] * 2

@@ -1,12 +1,14 @@
 """Jobs that are enqueued in the commit of another's ack."""
 
 import time
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from mortarmq import Publish, sqlite
+from mortarmq import Client, Publish, sqlite
 from mortarmq.tasks import App, ResultUnavailableError, current_job
+from mortarmq.testing import Broker
 
 
 @pytest.fixture
@@ -102,6 +104,18 @@ def test_mistakes_fail_at_the_call(app, mail, tmp_path):
     order.enqueue()
     app.drain(raise_errors=True)
     assert len(mail.enqueued()) == 1000
+
+
+def test_follow_up_of_another_app_needs_the_same_broker(app, mortarmq_broker):
+    with Broker() as far, closing(App(Client(far.url))) as remote, closing(App(Client(mortarmq_broker.url))) as near:
+        lost, kept = remote.task(lambda: None, name="lost"), near.task(lambda: None, name="kept")
+        order = app.task(lambda is_far: (lost if is_far else kept).follow_up(), name="order")
+        order.enqueue(False)
+        assert (app.drain(raise_errors=True), kept.enqueued()) == (1, [{}])
+
+        order.enqueue(True)
+        with pytest.raises(ValueError, match="lost: its app has other nodes than this job's"):
+            app.drain(raise_errors=True)
 
 
 def test_follow_up_needs_a_job():

@@ -3,10 +3,12 @@
 # ruff: noqa: B008
 
 import asyncio
+import functools
 import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from contextvars import ContextVar
+from dataclasses import dataclass
 
 import pytest
 from opentelemetry import trace
@@ -16,7 +18,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 from mortarmq import Client, Publish
 from mortarmq.otel import OpenTelemetry
-from mortarmq.tasks import App, RunningJob, TaskWorker, current_job, provide
+from mortarmq.tasks import App, Reject, RunningJob, TaskWorker, current_job, provide
 
 
 def session(job: RunningJob) -> Iterator[str]:
@@ -126,11 +128,50 @@ def test_timeout_covers_middleware_which_cannot_swallow_it(app):
             yield
 
     @app.task(timeout=0.1)
-    async def quick() -> None: ...
+    async def quick() -> None:
+        calls.append(1)
 
+    calls = []
     job = quick.enqueue()
     app.drain()
     assert job.status()["last_error"].startswith("HandlerTimeoutError")
+    assert not calls
+
+
+@dataclass(frozen=True)
+class Declined(Reject):
+    code: int
+
+
+@pytest.mark.parametrize("error", [Declined(51), StopAsyncIteration(), RuntimeError()], ids=repr)
+@pytest.mark.parametrize("is_async", [False, True])
+def test_middleware_passes_any_exception_on(app, error, is_async):
+    async def connection(job):
+        yield
+
+    def charge(_: object = provide(session)) -> None:
+        raise error
+
+    async def charge_async(_: object = provide(connection)) -> None:
+        raise error
+
+    app.task(charge_async if is_async else charge).enqueue()
+    with pytest.raises(type(error)) as raised:
+        app.drain(raise_errors=True)
+    assert raised.value is error
+
+
+@pytest.mark.parametrize("divisor", [0, 1])
+def test_middleware_that_yields_twice_is_named(app, divisor):
+    @app.middleware
+    def repeat(job):
+        with suppress(ZeroDivisionError):
+            yield
+        yield
+
+    app.task(lambda: 1 / divisor, name="work").enqueue()
+    with pytest.raises(RuntimeError, match="the middleware repeat yielded twice"):
+        app.drain(raise_errors=True)
 
 
 def test_async_task_takes_both_kinds(app):
@@ -262,7 +303,18 @@ def test_failing_start_hook_fails_the_start(app):
     assert (job.status()["state"], stops) == ("pending", [])
 
 
-def test_job_that_blocks_the_event_loop_does_not_hang_the_stop(app, serve, caplog):
+def test_late_registration_warns(app, caplog):
+    work = app.task(lambda: None, name="work")
+    app.on_start(lambda: (app.middleware(session), app.on_dead(print), work.on_dead(print)))
+    app.drain()
+    app.on_dead(print)
+    assert [it.partition(",")[0] for it in caplog.messages] == [
+        f"{name} has no effect on the running worker" for name in ("middleware", "on_dead", "on_dead")
+    ]
+
+
+@pytest.mark.parametrize("is_wrapped", [False, True])
+def test_job_that_blocks_the_event_loop_does_not_hang_the_stop(app, serve, caplog, is_wrapped):
     started, released = threading.Event(), threading.Event()
 
     @app.task
@@ -270,9 +322,9 @@ def test_job_that_blocks_the_event_loop_does_not_hang_the_stop(app, serve, caplo
         started.set()
         released.wait(30)
 
-    @app.on_stop
     async def close() -> None: ...
 
+    app.on_stop(functools.wraps(close)(lambda: close()) if is_wrapped else close)
     block.enqueue()
     run = serve(grace=0.2)
     assert started.wait(30)
@@ -280,6 +332,26 @@ def test_job_that_blocks_the_event_loop_does_not_hang_the_stop(app, serve, caplo
     run.result(20)
     released.set()
     assert "the on_stop hook close cannot run" in caplog.text
+
+
+@pytest.mark.parametrize("kind", ["on_start", "on_stop"])
+def test_async_hook_that_hangs_does_not_hang_the_stop(app, serve, caplog, kind):
+    started, canceled = threading.Event(), threading.Event()
+    app.task(lambda: None, name="work")
+    app.on_start(lambda: started.set())
+
+    async def hang():
+        try:
+            await asyncio.sleep(30)
+        except asyncio.CancelledError:
+            canceled.set()
+
+    getattr(app, kind)(hang)
+    run = serve(grace=0)
+    assert started.wait(30)
+    run.stop()
+    assert (run.result(20), canceled.wait(30)) == (None, True)
+    assert caplog.messages == [f"the {kind} hook hang has not ended after 5 s, so the worker stops without it"]
 
 
 def test_canceled_stop_hook_holds_up_no_other(app, caplog):

@@ -132,7 +132,7 @@ class Pool(Dispatcher):
 
     def _retire_with_deadline(self, runner: RunnerState, now: float) -> None:
         runner.is_retired = True
-        runner.kill_at = min(runner.kill_at, now + self._grace, self.grace_ends_at + STOP_TIMEOUT)
+        runner.kill_at = min(runner.kill_at, now + self.grace, self.grace_ends_at + STOP_TIMEOUT)
 
 
 def _blocked_for(runner: RunnerState, now: float) -> float:

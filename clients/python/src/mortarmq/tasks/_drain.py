@@ -61,7 +61,7 @@ def _create_worker(registry: Registry, loop: EventLoop | None, *, raise_errors: 
 def _run(worker: LocalWorker, registry: Registry, skip_delays: bool) -> None:
     """Blocking code runs on this thread, where a test may have its transaction. Another thread asks for jobs."""
     with closing(worker.runner):
-        worker.start()
+        worker.start(lambda: worker.dispatcher.is_stopping)
         feeder = threading.Thread(target=_feed, args=(worker, registry, skip_delays), name="mortarmq", daemon=True)
         feeder.start()
         try:

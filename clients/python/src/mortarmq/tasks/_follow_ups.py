@@ -11,6 +11,7 @@ from .._database import outbox
 from .._durations import milliseconds
 from .._operations import Operation
 from .._retry import encode_json
+from ..client import Client
 from ..message import Outgoing, encode_batch
 from ._definition import Definition
 from ._topic import prepare_for_jobs
@@ -25,15 +26,24 @@ class _FollowUp(NamedTuple):
 
 
 class FollowUps:
-    """Any thread of the job may add one."""
+    """Any thread of the job may add one. `client` is that of the job's worker."""
 
-    def __init__(self) -> None:
+    def __init__(self, client: Client) -> None:
         self.task: Definition | None = None
         """The task of all of them, or `None` while there is none."""
+        self._client = client
         self._jobs: list[_FollowUp] = []
         self._lock = threading.Lock()
 
-    def add(self, task: Definition, payload: Mapping[str, object], options: Mapping[str, Any]) -> None:
+    @property
+    def count(self) -> int:
+        return len(self._jobs)
+
+    def add(self, client: Client, task: Definition, payload: Mapping[str, object], options: Mapping[str, Any]) -> None:
+        # The commit goes to this job's cluster, where no worker of the other app may ever look.
+        if set(client._nodes.urls).isdisjoint(self._client._nodes.urls):
+            raise ValueError(f"{task.name}: its app has other nodes than this job's, so use `enqueue`")
+
         # The function may change the arguments after this call.
         copy = json.loads(encode_json(payload).encode())
         (message,) = encode_batch([Outgoing(copy, **{name: it for name, it in options.items() if name != "run_at"})])
@@ -48,6 +58,12 @@ class FollowUps:
                 raise ValueError(f"{task.name}: a job can have at most {_COUNT_MAX} follow-ups; split its work")
             self.task = task
             self._jobs.append(_FollowUp(message, options.get("run_at")))
+
+    def truncate(self, count: int) -> None:
+        """Keeps only the first `count`."""
+        with self._lock:
+            del self._jobs[count:]
+            self.task = self.task if self._jobs else None
 
     def messages(self) -> list[dict[str, object]]:
         """Call it just before the commit, from which a delay counts."""

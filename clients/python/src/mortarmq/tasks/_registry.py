@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from .. import _test_brokers
 from ..client import AsyncClient, Client
+from ..message import log
 from ._definition import Definition
 from ._results import close_results
 from ._successors import Successors
@@ -24,6 +25,8 @@ class Registry:
         self.stop_hooks: list[Callable[[], object]] = []
         self.dead_handlers: list[Callable[..., object]] = []
         """The `on_dead` handlers for all tasks."""
+        self.runners: set[object] = set()
+        """Those that run its jobs in this process. Each has read the middleware and the handlers at its start."""
         self.successors = Successors()
         self._given = client
         self._defaults: dict[tuple[str | None, ...], Client] = {}
@@ -52,6 +55,10 @@ class Registry:
         if current is None or current._nodes is not client._nodes:
             current = self._thread.client = client._to_async()
         return current
+
+    def warn_if_running(self, decorator: str) -> None:
+        if self.runners:
+            log.warning("%s has no effect on the running worker, so use it when the app is imported", decorator)
 
     def close(self) -> None:
         for client in filter(None, [self._given, *self._defaults.values(), *self._test_clients.values()]):

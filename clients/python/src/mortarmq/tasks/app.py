@@ -120,6 +120,7 @@ class App:
         middleware = Middleware(function)
         if any(it.function == function for it in self._registry.middleware):
             raise ValueError(f"the app already has the middleware {middleware.name}")
+        self._registry.warn_if_running("middleware")
         self._registry.middleware.append(middleware)
         return function
 
@@ -135,7 +136,8 @@ class App:
     def on_stop(self, hook: Hook) -> Hook:
         """Registers a function that each process runs after its last job, unless it crashes or is killed.
 
-        The last one runs first. An exception is logged, and the other hooks still run.
+        The last one runs first. An exception is logged, and the other hooks still run. All of them get one more grace
+        period, but only the worker command can end a blocking one.
         """
         check_hook("on_stop", hook)
         self._registry.stop_hooks.append(hook)
@@ -147,8 +149,12 @@ class App:
         That includes a death by a timeout or a crash. The handlers of the job's task run first, and all share its
         `timeout`. If one raises, all run again after a backoff, without a limit; `Reject` gives up. Middleware does
         not surround a handler, but its parameters can use `provide`.
+
+        A worker also logs the deaths that only the broker has seen, such as that of an expired lease, if their task has
+        a handler.
         """
         check_dead_handler(handler)
+        self._registry.warn_if_running("on_dead")
         self._registry.dead_handlers.append(handler)
         return handler
 

@@ -10,6 +10,7 @@ from .. import views
 from ..errors import NotFoundError
 from ._codec import Codec
 from ._definition import Definition
+from ._failure import summarize
 from ._registry import Registry
 from .job import Job
 
@@ -82,6 +83,9 @@ def _decode(codec: Codec, payload: bytes) -> tuple[dict[str, Any] | None, str | 
         return codec.decode_arguments(json.loads(payload)), None
     except (TypeError, ValueError, RecursionError) as error:
         return None, str(error)
+    except Exception as error:
+        # A validator of the application can raise anything.
+        return None, summarize(error)
 
 
 def _enqueue_order(message: views.JobMessage) -> tuple[int, int, bytes]:

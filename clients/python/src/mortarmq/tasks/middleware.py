@@ -3,7 +3,7 @@
 import inspect
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
-from dataclasses import dataclass
+from dataclasses import FrozenInstanceError, dataclass
 from typing import Any, TypeVar, cast
 
 from .._consumer.handler import check_callable
@@ -56,26 +56,56 @@ class Middleware:
 
     def enter(self, stack: ExitStack | AsyncExitStack, job: RunningJob) -> object:
         """Runs the function up to its `yield`, and returns that value. The rest runs when `stack` ends."""
-        try:
-            return stack.enter_context(self._open(job))
-        except RuntimeError as error:
-            self._explain(error)
-            raise
+        manager = self._open(job)
+
+        def leave(*exception: Any) -> bool:
+            with _Correction(self.name, exception[1]):
+                return bool(manager.__exit__(*exception))
+            return False
+
+        with _Correction(self.name, None):
+            value = manager.__enter__()
+        stack.push(leave)
+        return value
 
     async def enter_async(self, stack: AsyncExitStack, job: RunningJob) -> object:
         if not self.is_async:
             return self.enter(stack, job)
+        manager = self._open(job)
 
-        try:
-            return await stack.enter_async_context(self._open(job))
-        except RuntimeError as error:
-            self._explain(error)
-            raise
+        async def leave(*exception: Any) -> bool:
+            with _Correction(self.name, exception[1]):
+                return bool(await manager.__aexit__(*exception))
+            return False
 
-    def _explain(self, error: RuntimeError) -> None:
-        """The text of `contextlib` names neither the function nor a remedy."""
-        if error.args == ("generator didn't yield",):
+        with _Correction(self.name, None):
+            value = await manager.__aenter__()
+        stack.push_async_exit(leave)
+        return value
+
+
+@dataclass(slots=True)
+class _Correction:
+    """Surrounds a step of a middleware, and corrects the errors that `contextlib` itself raises."""
+
+    name: str
+    thrown: BaseException | None
+    """The exception that the step passes to the middleware."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
+        # The texts of `contextlib` name neither the function nor a remedy.
+        if type(error) is RuntimeError and str(error) == "generator didn't yield":
             error.args = (f"the middleware {self.name} did not yield; to skip a job, raise Reject or Postpone",)
+        elif type(error) is RuntimeError and str(error).startswith("generator didn't stop"):
+            error.args = (f"the middleware {self.name} yielded twice; to retry a job, let its exception pass",)
+
+        # It assigns to an exception that passes through, and the refusal of a frozen dataclass must not replace that.
+        if isinstance(error, FrozenInstanceError) and "__traceback__" in str(error):
+            return self.thrown is not None and error.__context__ is self.thrown
+        return False
 
 
 def provided_parameters(function: Callable[..., object]) -> dict[str, Middleware]:

@@ -66,7 +66,7 @@ class Enqueuer(Generic[P, R]):
 
         Raises:
             TypeError: An argument does not match the function's signature or annotations.
-            ValueError: The job has too many follow-ups, or one of another task.
+            ValueError: The job has too many follow-ups or one of another task, or this task's app has other nodes.
             RuntimeError: No job is running here, or its function is idempotent.
         """
         task = self._definition
@@ -80,7 +80,7 @@ class Enqueuer(Generic[P, R]):
             raise RuntimeError(f"{task.name}: {problem}; enqueue it with `options(connection=db)`")
 
         payload = task.codec.encode_arguments(args, kwargs)
-        execution.follow_ups.add(task, payload, _job_options(task, self._options, payload))
+        execution.follow_ups.add(self._registry.client, task, payload, _job_options(task, self._options, payload))
 
     @overload
     def options(
@@ -249,6 +249,7 @@ class _BaseTask(Enqueuer[P, R]):
     def on_dead(self, handler: DeadHandler) -> DeadHandler:
         """Registers a function of a `DeadJob` for this task. `App.on_dead` describes when it runs."""
         check_dead_handler(handler)
+        self._registry.warn_if_running("on_dead")
         self._definition.dead_handlers.append(handler)
         return handler
 

@@ -68,7 +68,7 @@ class TaskWorker:
 
         with stop_on_signals(self.stop), worker.client._nodes.outage.enabled(), closing(worker.runner):
             try:
-                worker.start()
+                worker.start(lambda: self._is_stopped)
                 log_start(os.getpid(), worker.client._nodes.urls, self._concurrency, dispatcher.tasks.values())
                 self._serve(worker)
             finally:

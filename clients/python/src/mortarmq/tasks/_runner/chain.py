@@ -34,7 +34,7 @@ class Chain:
         job = _running_job(execution)
         with ExitStack() as stack:
             values = {layer.function: layer.enter(stack, job) for layer in self._layers}
-            execution.function_context = copy_context()
+            _prepare_call(execution)
             # A process that the function has forked must not leave the middleware, and commit its parent's transaction.
             with ExitInChild():
                 result = self._invoke(execution, self._by_parameter(values))
@@ -51,7 +51,7 @@ class Chain:
         job = _running_job(execution)
         async with AsyncExitStack() as stack:
             values = {layer.function: await layer.enter_async(stack, job) for layer in self._layers}
-            execution.function_context = copy_context()
+            _prepare_call(execution)
             with ExitInChild():
                 result = await self._invoke(execution, self._by_parameter(values))
             execution.check_result(result)
@@ -61,6 +61,12 @@ class Chain:
 
     def _by_parameter(self, values: Mapping[Any, object]) -> dict[str, object]:
         return {name: values[middleware.function] for name, middleware in self._provided.items()}
+
+
+def _prepare_call(execution: Execution) -> None:
+    # The job may have been told to stop while it was in its middleware.
+    execution.message.check_lease()
+    execution.function_context = copy_context()
 
 
 def _running_job(execution: Execution) -> RunningJob:

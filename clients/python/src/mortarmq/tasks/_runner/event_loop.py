@@ -9,12 +9,14 @@ from contextvars import Context
 from typing import ParamSpec, TypeVar
 
 from ..._consumer.runtime import Heartbeat
+from .._worker.state import BLOCKED_AFTER
 from .execution import current_execution
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 _STOP_TIMEOUT = 1.0
+_CHECK_INTERVAL = 0.25
 
 
 class EventLoop:
@@ -30,8 +32,17 @@ class EventLoop:
         with suppress(RuntimeError):
             self.loop.call_soon_threadsafe(callback, *arguments)
 
-    def wait_for(self, awaitable: Awaitable[object], context: Context) -> None:
-        """Awaits it on the loop in this very context, and raises its exception. Call it from another thread."""
+    def is_responsive(self) -> bool:
+        """Waits until the loop runs a callback, or counts as blocked. Call it from another thread."""
+        has_run = threading.Event()
+        self.call_soon(has_run.set)
+        while not has_run.wait(_CHECK_INTERVAL):
+            if self.heartbeat.blocked_for() >= BLOCKED_AFTER:
+                return False
+        return True
+
+    def submit(self, awaitable: Awaitable[object], context: Context) -> Future[BaseException | None]:
+        """Awaits it on the loop in this very context. The result is its exception. Call it from another thread."""
 
         async def capture_error() -> BaseException | None:
             try:
@@ -44,8 +55,7 @@ class EventLoop:
         async def run() -> BaseException | None:
             return await asyncio.Task(capture_error(), context=context)
 
-        if (error := asyncio.run_coroutine_threadsafe(run(), self.loop).result()) is not None:
-            raise error
+        return asyncio.run_coroutine_threadsafe(run(), self.loop)
 
     def close(self) -> None:
         self.call_soon(self.heartbeat.stop)

@@ -14,7 +14,7 @@ from ..._fork import ExitInChild
 from ...message import Delivery, Publish, decode_delivery, handled
 from .._follow_ups import FollowUps
 from .._worker.logs import JobLog
-from .._worker.protocol import Report, TaskInfo
+from .._worker.protocol import Report, Settlement, TaskInfo
 
 _INTERRUPT_DELAY = 0.5
 """A function that checks `lease_lost` has this time to stop in its own way, before its thread gets an exception."""
@@ -40,17 +40,23 @@ class Routine(Protocol):
 class Execution:
     """The dispatcher's thread calls `stop` and `resume`, and the job's own code calls the rest."""
 
-    def __init__(self, number: int, routine: Routine, fields: dict[str, Any], report: Report) -> None:
+    def __init__(
+        self, number: int, routine: Routine, fields: dict[str, Any], follow_ups: FollowUps, report: Report
+    ) -> None:
         self.number = number
         self.routine = routine
         self.fields = fields
         """Its message as the broker sent it."""
         self.message = decode_delivery(fields, routine.group)
-        self.follow_ups = FollowUps()
+        self.follow_ups = follow_ups
+        self.rejection: BaseException | None = None
+        """The `Reject` of an `on_dead` handler that has given up. The attempt still succeeds for the other handlers."""
         self.function_context: Context | None = None
         """The context inside its middleware, if it has any. It has the parent for the span of its transaction."""
         self.cancel: Callable[[], object] | None = None
         """Cancels its asyncio task."""
+        self.on_end: Callable[[Settlement], None] | None = None
+        """A blocking function sets this for a framework that announces outcomes. It runs outside the timeout."""
         self.was_stopped = False
         """Whether it was told to stop before its function had ended."""
         self.thread_calls: set[Future[Any]] = set()

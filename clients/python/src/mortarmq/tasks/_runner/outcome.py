@@ -10,6 +10,7 @@ from contextvars import ContextVar, copy_context
 
 from ..._consumer.handler import OUTAGE_PAUSE, InheritedPoolError, is_outage
 from ..._durations import milliseconds, warning_for_delay
+from ..._fork import ExitInChild
 from ..._retry import encode_json
 from ...client import Client
 from ...errors import HandlerTimeoutError, Postpone, Reject, Retry
@@ -44,12 +45,16 @@ class Outcomes:
         try:
             _enter(execution)
             execution.check_result(result := execution.call())
-            return self._commit(execution, result) if _has_output(execution, result) else _ack(execution, result)
+            self._report_rejection(execution)
+            settlement = self._commit(execution, result) if _has_output(execution, result) else _ack(execution, result)
+            _call_on_end(execution, settlement)
+            return settlement
         except BaseException as error:
             if is_callers_thread and isinstance(error, KeyboardInterrupt):
                 self._fail(error)
                 return RELEASE
             settlement = self._failure(execution, error)
+            _call_on_end(execution, settlement)
 
         if settlement is RELEASE:
             execution.report_return()
@@ -60,6 +65,7 @@ class Outcomes:
         try:
             _enter(execution)
             execution.check_result(result := await execution.call_async())
+            self._report_rejection(execution)
             if _has_output(execution, result):
                 commit = self._commit_threads.submit(copy_context().run, self._commit, execution, result)
                 return await asyncio.wrap_future(commit)
@@ -82,15 +88,27 @@ class Outcomes:
         context = execution.function_context or copy_context()
         if isinstance(result, Publish):
             return context.run(self._committer.publish, execution, result)
-        return context.run(self._committer.follow_up, execution, _ack(execution, result))
+
+        ack = _ack(execution, result)
+        settlement = context.run(self._committer.follow_up, execution, ack)
+        return ack._replace(action="committed") if settlement.action == "committed" else settlement
 
     def _failure(self, execution: Execution, error: BaseException) -> Settlement:
         settlement = self._settlement_of(execution, error)
+        self._stop_if_asked(execution, error)
+        return settlement
+
+    def _report_rejection(self, execution: Execution) -> None:
+        if (error := execution.rejection) is not None:
+            _drop_own_frames(error)
+            execution.log.death(summarize(error), error)
+            self._stop_if_asked(execution, error)
+
+    def _stop_if_asked(self, execution: Execution, error: BaseException) -> None:
         if self.stops_at_failure and (failure := _failure_to_raise(execution, error)) is not None:
             # A worker that stops must not take the attempt for one that is still running.
             execution.report_return()
             self._fail(failure)
-        return settlement
 
     def _settlement_of(self, execution: Execution, error: BaseException) -> Settlement:
         """Returns `RELEASE` if the job is not at fault."""
@@ -116,6 +134,19 @@ class Outcomes:
 def _enter(execution: Execution) -> None:
     handled.set(execution.message)
     current_execution.set(execution)
+
+
+def _call_on_end(execution: Execution, settlement: Settlement) -> None:
+    """After a failure, its exception is still being handled, so a framework can log the traceback."""
+    if execution.on_end is None:
+        return
+
+    execution.report_return()
+    try:
+        with ExitInChild():
+            execution.on_end(settlement)
+    except BaseException as error:
+        execution.log.error("has ended, but announcing that has failed: %s", summarize(error), error=error)
 
 
 def _has_output(execution: Execution, result: object) -> bool:
@@ -147,10 +178,6 @@ def _postpone(execution: Execution, postponement: Postpone) -> Settlement:
 def _charge(execution: Execution, error: BaseException) -> Settlement:
     """Logs a failure that costs an attempt."""
     _drop_own_frames(error)
-    if isinstance(error, Reject) and execution.routine.info.is_on_dead:
-        execution.log.error("has given up: %s", summarize(error), error=error)
-        return ACK
-
     # A delay of 0 would select the group's backoff.
     delay_ms = max(milliseconds("delay", error.delay), 1) if isinstance(error, Retry) else None
     settlement = Settlement("dead" if isinstance(error, Reject) else "nack", describe(error), delay_ms)

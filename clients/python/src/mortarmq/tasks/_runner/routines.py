@@ -1,6 +1,7 @@
 """The code that a runner runs for a message: the function of a task, or its `on_dead` handlers."""
 
 import asyncio
+import functools
 import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -11,11 +12,21 @@ from ...errors import Reject
 from ...message import Publish
 from .._definition import GROUP, Definition
 from .._registry import Registry
+from .._worker.logs import JobLog
 from .._worker.protocol import DEAD_LETTERS, TaskInfo
 from ..listing import DeadJob
 from ..middleware import Middleware, RunningJob, provided_parameters
 from .chain import Chain
 from .execution import Execution, current_job
+
+_UNSEEN_CAUSES = {
+    "lease_expired": "its lease expired, as when its worker is killed",
+    "consumer_lost": "its consumer was lost",
+    "ttl": "its TTL has passed",
+    "overflow": "its queue was full",
+}
+"""By the reason of a dead letter. A worker has logged each other death when it caused it."""
+_LOGGED_MAX = 1024
 
 
 class TaskRoutine:
@@ -52,31 +63,39 @@ class DeadRoutine:
             _DeadHandler(it, task, registry, tracing) for it in task.dead_handlers + registry.dead_handlers
         ]
         self.info = TaskInfo(DEAD_LETTERS + task.name, task.timeout, any(it.is_async for it in self.handlers))
+        # A postponement repeats the first attempt.
+        self._log_death_once = functools.lru_cache(_LOGGED_MAX)(functools.partial(_log_death, task.name))
 
     def call(self, execution: Execution) -> None:
-        errors: list[Exception] = []
+        errors: list[BaseException] = []
         for handler in self._handlers_for(execution):
             with _collect_error(execution, errors):
                 _check_result(execution, handler.chain.call(execution))
-        _raise_first(errors)
+        _conclude(execution, errors)
 
     async def call_async(self, execution: Execution) -> None:
-        errors: list[Exception] = []
+        errors: list[BaseException] = []
         for handler in self._handlers_for(execution):
             with _collect_error(execution, errors):
                 if handler.is_async:
                     _check_result(execution, await handler.chain.call_async(execution))
                 else:
                     _check_result(execution, await asyncio.to_thread(handler.chain.call, execution))
-        _raise_first(errors)
+        _conclude(execution, errors)
 
     def encode_result(self, result: object) -> None:
         return None
 
     def _handlers_for(self, execution: Execution) -> list["_DeadHandler"]:
-        """A message that has died in another group of the topic is no job of the task."""
-        dead_letter = execution.fields.get("dead_letter", {})
-        return self.handlers if dead_letter.get("group") == GROUP else []
+        """Also logs a death that no worker has seen."""
+        death = execution.fields.get("dead_letter", {})
+        # A message that has died in another group of the topic is no job of the task.
+        if death.get("group") != GROUP:
+            return []
+
+        if death["reason"] in _UNSEEN_CAUSES and execution.message.attempt == 1:
+            self._log_death_once(death["job_id"], death["attempts"], death["reason"], execution.fields["id"])
+        return self.handlers
 
 
 class _DeadHandler:
@@ -113,13 +132,21 @@ def tracing_middleware(client: Client) -> list[Middleware]:
     return [Middleware(trace)]
 
 
+def _log_death(task: str, job_id: str, attempts: int, reason: str, _dead_letter_id: str) -> None:
+    """The id of the dead letter tells the cache one death of a job from the next."""
+    JobLog({"topic": task, "id": job_id, "attempt": attempts}).death(_UNSEEN_CAUSES[reason])
+
+
 @contextmanager
-def _collect_error(execution: Execution, errors: list[Exception]) -> Iterator[None]:
+def _collect_error(execution: Execution, errors: list[BaseException]) -> Iterator[None]:
+    """Surrounds one handler, and drops its follow-ups if it fails."""
+    count = execution.follow_ups.count
     try:
         yield
-    except Exception as error:
-        if execution.was_stopped:
+    except BaseException as error:
+        if execution.was_stopped or isinstance(error, KeyboardInterrupt):
             raise
+        execution.follow_ups.truncate(count)
         errors.append(error)
 
 
@@ -129,7 +156,9 @@ def _check_result(execution: Execution, result: object) -> None:
         raise TypeError("an on_dead handler cannot return Publish; use `follow_up`")
 
 
-def _raise_first(errors: Sequence[Exception]) -> None:
+def _conclude(execution: Execution, errors: Sequence[BaseException]) -> None:
     """`Reject` gives up only if no other handler needs a retry."""
-    if errors:
-        raise next((error for error in errors if not isinstance(error, Reject)), errors[0])
+    for error in errors:
+        if not isinstance(error, Reject):
+            raise error
+    execution.rejection = errors[0] if errors else None

@@ -13,11 +13,11 @@ from typing import Any
 from ..._consumer import TRANSIENT
 from ...errors import MortarMQError
 from .._definition import Definition
+from .._follow_ups import FollowUps
 from .._registry import Registry
 from .._topic import prepare_for_worker
 from .._worker.clock import monotonic
 from .._worker.protocol import Command, Event, Report, Settlement
-from .._worker.state import BLOCKED_AFTER
 from .event_loop import EventLoop, OwnEventLoop
 from .execution import Execution, Routine
 from .hooks import Hooks
@@ -47,6 +47,7 @@ class Runner:
         fail: Callable[[BaseException], None],
         loop: EventLoop | None = None,
     ) -> None:
+        self._registry = registry
         self._client = registry.client
         self._tasks = {task.name: task for task in tasks}
         tracing = tracing_middleware(self._client)
@@ -76,6 +77,7 @@ class Runner:
         self.is_lent_thread_idle = False
         self._unreported: deque[Event] = deque()
         self._configuring: set[str] = set()
+        registry.runners.add(self)
 
     def prepare_topics(self) -> None:
         """Creates the missing topics of its tasks, and checks the others."""
@@ -120,9 +122,9 @@ class Runner:
 
     def close(self) -> None:
         """Follows `end_threads`. It runs the stop hooks, and then ends the event loop."""
-        blocked_for = self._loop.heartbeat.blocked_for() if self._loop and self._async_jobs else 0
+        self._registry.runners.discard(self)
         try:
-            self.hooks.stop(is_loop_blocked=blocked_for >= BLOCKED_AFTER)
+            self.hooks.stop()
         finally:
             if self._loop:
                 self._loop.close()
@@ -135,7 +137,7 @@ class Runner:
         blocking = []
         for number, fields in jobs:
             routine = self._routines[fields["topic"]]
-            execution = Execution(number, routine, fields, self._report)
+            execution = Execution(number, routine, fields, FollowUps(self._client), self._report)
             self._executions[number] = execution
             if routine.info.is_async:
                 assert self._loop is not None

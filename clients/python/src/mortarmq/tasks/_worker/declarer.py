@@ -37,6 +37,7 @@ class Declarer:
     def __init__(self, client: Client, declaration: Declaration, dispatcher: Dispatcher, monitor: Monitor) -> None:
         self._client = client
         self._body: Declaration = declaration | {"worker": secrets.token_hex(16)}
+        self._with_on_dead = {task["topic"] for task in declaration["tasks"] if task.get("on_dead")}
         self._dispatcher = dispatcher
         self._monitor = monitor
         self._phase: _Phase = "start"
@@ -57,6 +58,8 @@ class Declarer:
             RefusedError: The broker is too old, or it refuses the credentials or an option.
         """
         self._is_idle.clear()
+        with self._monitor:
+            self._dispatcher.undeclared |= self._with_on_dead
         try:
             self._declare()
         except BaseException:
@@ -64,8 +67,9 @@ class Declarer:
             raise
         threading.Thread(target=self._repeat, name="mortarmq", daemon=True).start()
 
-    def repeat_soon(self) -> None:
+    def repeat_soon(self, topic: str) -> None:
         """For a topic that is created again, without its declaration. Call it inside the monitor."""
+        self._dispatcher.undeclared |= self._with_on_dead & {topic}
         self._due_at = min(self._due_at, monotonic() + _RETRY_INTERVAL)
 
     def wait_for_stop(self) -> None:
@@ -97,7 +101,11 @@ class Declarer:
             self._log(response.get("notices", ()), errors)
             for item in errors:
                 self._handle_error(item)
-            if not any(item["status"] == 404 or is_temporary(item["status"]) for item in errors):
+
+            pending = {item["topic"] for item in errors if item["status"] == 404 or is_temporary(item["status"])}
+            with self._monitor:
+                self._dispatcher.undeclared &= pending
+            if not pending:
                 self._phase = "run"
                 interval = response["interval_ms"] / 1000
 
@@ -131,6 +139,7 @@ class Declarer:
         if item["status"] == 404:
             with self._monitor:
                 self._dispatcher.configure(item["topic"])
+                self.repeat_soon(item["topic"])
 
     def _is_fatal(self, item: _Item) -> bool:
         return self._phase == "start" and item["status"] in _INVALID

@@ -5,6 +5,7 @@
 - A job has a slot from its dispatch until its code has stopped, except while it waits for the result of another.
 - Its lease is renewed until the broker has confirmed its settlement.
 - A free slot goes first to a job whose wait is over, then to a suspect, and only then to a new job.
+- A task that has `on_dead` is asked for jobs only when the broker has responded to its declaration.
 - Once a job has paused its task, no job of that task goes to a runner unless the broker leased it after the pause.
 """
 
@@ -56,6 +57,8 @@ class Dispatcher(ABC):
         self.leases = Leases()
         self.runners: list[RunnerState] = []
         self.tasks: dict[str, TaskInfo] = {}
+        self.undeclared: set[str] = set()
+        """The tasks whose `on_dead` the broker may not know yet. It would never report their deaths."""
         self.grace_ends_at = math.inf
         self.is_stopping = False
         self.failure: BaseException | None = None
@@ -64,7 +67,7 @@ class Dispatcher(ABC):
         """When it last sent jobs to a runner."""
         self.attempts_started = 0
         """Without those of `on_dead`."""
-        self._grace = grace
+        self.grace = grace
         self._slots = slots
         self._free_slots = slots
         self._receives: set[Receive] = set()
@@ -194,7 +197,7 @@ class Dispatcher(ABC):
             return
 
         self.is_stopping = True
-        self.grace_ends_at = now + self._grace
+        self.grace_ends_at = now + self.grace
         self._release_unsent(self.leases.held)
 
     def configure(self, topic: str) -> None:
@@ -230,7 +233,7 @@ class Dispatcher(ABC):
 
     def _topics(self) -> list[str]:
         excluded = {name for name, count in self._waiting.items() if count >= self._waiting_max()}
-        excluded.update(attempt.task.name for attempt in self.leases.pausing)
+        excluded.update(self.undeclared, (attempt.task.name for attempt in self.leases.pausing))
         if len(self.leases.retries) > BATCH_MAX:
             excluded.update(self.leases.failing_tasks)
         if all(runner.is_loop_blocked for runner in self.runners if runner.capacity()):

@@ -2,7 +2,7 @@
 
 import functools
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from .._declaration import Declaration
 from .._definition import Definition
@@ -43,7 +43,7 @@ class LocalDispatcher(Dispatcher):
         """Stops the worker when stuck jobs have held every slot for the grace period."""
         stuck = [attempt for attempt in self.runner.attempts.values() if attempt.is_stuck]
         self._exhausted_at = min(self._exhausted_at, now) if len(stuck) >= self._slots else math.inf
-        if now >= self._exhausted_at + self._grace and not self.is_stopping:
+        if now >= self._exhausted_at + self.grace and not self.is_stopping:
             problem = f"every slot is held by a job that has not stopped: {list_ids(stuck)}"
             self.stop(now, RuntimeError(f"{problem}; restart the process, or use `python -m mortarmq worker`"))
 
@@ -110,6 +110,7 @@ class LocalWorker:
         self.monitor = Monitor()
         self.dispatcher = dispatcher
         self.runner = Runner(registry, tasks, self._handle, self.fail, loop)
+        self.runner.hooks.grace = dispatcher.grace
         dispatcher.tasks = {task.name: task for task in self.runner.served}
         dispatcher.runner.send = self.runner.handle
 
@@ -117,11 +118,11 @@ class LocalWorker:
         if self.client._tracing:
             self.lanes.on_settled = functools.partial(record_spans, self.client)
 
-    def start(self) -> None:
+    def start(self, is_stopping: Callable[[], bool]) -> None:
         """Does all that precedes the first receive. An app whose start hook fails changes no settings."""
         self.runner.prepare_topics()
-        self.runner.hooks.start()
-        self.lanes.declarer.start()
+        if self.runner.hooks.start(is_stopping):
+            self.lanes.declarer.start()
 
     def fail(self, error: BaseException) -> None:
         self.lanes.fail(error)

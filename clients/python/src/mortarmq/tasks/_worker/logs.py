@@ -24,15 +24,18 @@ class JobLog(NamedTuple):
 
     def failure(self, settlement: Settlement, cause: str, error: BaseException | None = None) -> None:
         """Only a death is an error, so that an error tracker gets one event for each dead job."""
-        attempt = self.message["attempt"]
         if settlement.action == "dead" or self.message.get("last_attempt"):
-            self.error(
-                "is dead after %s: %s", "1 attempt" if attempt == 1 else f"{attempt} attempts", cause, error=error
-            )
+            self.death(cause, error)
             return
 
+        attempt = self.message["attempt"]
         delay = (settlement.delay_ms or self.message.get("retry_delay_ms", 0)) / 1000
         self.warning("failed in attempt %d, and is retried in %.1f s: %s", attempt, delay, cause, error=error)
+
+    def death(self, cause: str, error: BaseException | None = None) -> None:
+        attempt = self.message["attempt"]
+        text = "gives up after %s: %s" if "dead_letter" in self.message else "is dead after %s: %s"
+        self.error(text, "1 attempt" if attempt == 1 else f"{attempt} attempts", cause, error=error)
 
     def _log(self, level: int, text: str, arguments: tuple[object, ...], error: BaseException | None) -> None:
         if not log.isEnabledFor(level):
