@@ -7,73 +7,30 @@ import sys
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, timezone
 from importlib import import_module
-from pathlib import Path
 
-import django
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DatabaseError, connections, transaction
+from django.test import override_settings
 from django.utils.connection import ConnectionProxy
 
+from django_project.fixtures import *  # noqa: F403
+from django_project.fixtures import errors, outcome, status
 from harness import until
 from mortarmq import Worker
 from mortarmq.django.db import idempotent
 
 
-@pytest.fixture(scope="module", autouse=True)
-def project(tmp_path_factory):
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("DJANGO_SETTINGS_MODULE", "django_project.settings")
-        patch.setenv("SQLITE_FILE", str(tmp_path_factory.mktemp("django") / "db"))
-        # Django sets the time zone of the process, which later tests would inherit.
-        patch.setenv("TZ", "UTC")
-        django.setup()
-        yield
-        connections.close_all()
-
-
-@pytest.fixture
-def framework():
-    return import_module("mortarmq.django._framework")
-
-
-@pytest.fixture
-def tasks():
-    tasks = import_module("django_project.tasks")
-    tasks.calls.clear()
-    return tasks
-
-
-@pytest.fixture
-def queues(mortarmq_broker):
-    with closing(import_module("mortarmq.django.tasks").app()) as app:
-        yield app
-
-
-@pytest.fixture
-def database():
-    return "default"
-
-
-@pytest.fixture
-def payments(database):
-    model = import_module("django_project.models").Payment
-    with connections[database].schema_editor() as editor:
-        editor.create_model(model)
-    yield model.objects.using(database)
-    with connections[database].schema_editor() as editor:
-        editor.delete_model(model)
-
-
 def test_result(tasks, queues):
     result = tasks.divide.using(priority=-100).enqueue(6, b=3)
-    assert (result.status, tasks.divide.get_result(result.id).status) == ("READY", "READY")
+    assert (status(result), status(tasks.divide.get_result(result.id))) == ("READY", "READY")
     queues.drain()
 
     found = tasks.divide.get_result(result.id)
-    assert (found.status, found.return_value, found.attempts, found.errors) == ("SUCCESSFUL", 2, 1, [])
+    assert (status(found), found.return_value, errors(found)) == ("SUCCESSFUL", 2, [])
+    assert getattr(found, "attempts", 1) == 1
     assert (found.args, found.kwargs, found.task.priority) == ([6], {"b": 3}, -100)
     assert found.enqueued_at <= found.started_at <= found.finished_at <= datetime.now(UTC) + timedelta(minutes=1)
 
@@ -82,19 +39,22 @@ def test_failure(tasks, queues):
     result = tasks.divide.enqueue(1, 0)
     queues.drain()
     result.refresh()
-    assert (result.status, result.attempts, result.finished_at) == ("READY", 1, None)
+    assert (status(result), getattr(result, "attempts", 1), result.finished_at) == ("READY", 1, None)
 
     queues.drain(skip_delays=True)
     result.refresh()
-    (error,) = result.errors
-    assert (result.status, result.attempts, error.exception_class) == ("FAILED", 2, ZeroDivisionError)
-    assert "return a / b" in error.traceback
+    ((kind, text),) = errors(result)
+    assert (status(result), getattr(result, "attempts", 2), kind) == ("FAILED", 2, ZeroDivisionError)
+    assert "return a / b" in text
 
 
-def test_dead_job_outlasts_its_retention(tasks, queues):
-    result = tasks.divide.using(priority=7).enqueue(1, 0)
+@pytest.mark.parametrize("on_commit", [False, True])
+def test_dead_job_outlasts_its_retention(tasks, configure, on_commit):
+    queues = configure(on_commit=on_commit)
+    with transaction.atomic():
+        result = tasks.divide.using(priority=7).enqueue(1, 0)
     queues.drain(skip_delays=True)
-    job = queues.job(result.id).status()
+    (job,) = queues.client.list_jobs("django.default", "dead")
     queues.client.update_topic(job["topic"], retention_bytes=1)
     for _ in range(5):
         tasks.divide.using(priority=7).enqueue(1)
@@ -103,18 +63,27 @@ def test_dead_job_outlasts_its_retention(tasks, queues):
     found = tasks.divide.get_result(result.id)
     assert (found.id, found.status, found.args, found.task.priority) == (result.id, "FAILED", [1, 0], 7)
 
-    queues.job(result.id).retry()
-    assert tasks.divide.get_result(result.id).status == "READY"
+    assert found.enqueued_at == result.enqueued_at
+    queues.job(job["id"]).retry()
+    assert status(tasks.divide.get_result(result.id)) == "READY"
 
 
 @pytest.mark.parametrize("propagates", [True, False])
-def test_failure_logs_one_traceback(tasks, queues, framework, caplog, monkeypatch, propagates):
+def test_each_failure_logs_one_traceback_and_only_a_death_is_an_error(
+    tasks, queues, framework, caplog, monkeypatch, propagates
+):
     monkeypatch.setattr(logging.getLogger(framework.signals.__package__), "propagate", propagates)
     result = tasks.divide.enqueue(1, 0)
     queues.drain()
 
     assert caplog.text.count("Traceback") == 1
     assert f"the job {result.id} failed in attempt 1" in caplog.text
+    assert {record.levelname for record in caplog.records} == {"WARNING"}
+
+    caplog.clear()
+    queues.drain(skip_delays=True)
+    assert caplog.text.count("return a / b") == 1
+    assert {record.levelname for record in caplog.records} == {"ERROR"}
 
 
 def test_middleware_and_on_dead_apply_to_a_queue(tasks, queues, monkeypatch):
@@ -143,7 +112,7 @@ def test_ends_without_a_result(tasks, queues):
     assert tasks.calls == ["unserializable"]
     for result, name in [(canceled, "JobFailedError"), (unstored, "ResultUnavailableError")]:
         result.refresh()
-        assert (result.status, result.errors[-1].exception_class.__name__) == ("FAILED", name)
+        assert (result.status, errors(result)[-1][0].__name__) == ("FAILED", name)
 
 
 def test_priority_spans_tasks_and_defer_waits(tasks, queues):
@@ -156,29 +125,128 @@ def test_priority_spans_tasks_and_defer_waits(tasks, queues):
     assert queues.job(later.id).status()["due_in_ms"] > 3_000_000
 
 
-def test_context_queue_and_signals(tasks, queues, framework):
-    seen = []
+@pytest.mark.parametrize("on_commit", [False, True])
+def test_get_result_equals_the_result_of_enqueue(tasks, configure, on_commit):
+    configure(on_commit=on_commit)
+    later = datetime.now(timezone(timedelta(hours=2))) + timedelta(hours=1)
+    with transaction.atomic():
+        results = [tasks.echo.using(run_after=at, priority=3).enqueue({1: ("a",)}) for at in (None, later) * 2]
 
-    def record(task_result, **_):
-        seen.append(task_result.status)
+    assert [tasks.echo.get_result(result.id) for result in results] == results
+    assert any(result.enqueued_at.microsecond for result in results)
 
-    for name in ("task_enqueued", "task_started", "task_finished"):
-        getattr(framework.signals, name).connect(record)
-    result = tasks.describe.enqueue({1: (b"a",)})
+
+def test_times_without_time_zones(tasks, queues, framework):
+    if not hasattr(framework.base, "TaskContext"):
+        pytest.skip("django-tasks 0.7 refuses a naive run_after")
+    with override_settings(USE_TZ=False):
+        result = tasks.echo.using(run_after=datetime.now() + timedelta(hours=1)).enqueue(1)
+        assert tasks.echo.get_result(result.id) == result
+        assert abs(result.enqueued_at - datetime.now()) < timedelta(minutes=1)
+    assert 3_000_000 < queues.job(result.id).status()["due_in_ms"] <= 3_600_000
+
+
+def test_job_of_another_producer_has_the_time_of_the_broker(tasks, queues):
+    queues.drain()
+    call = {"task": tasks.urgent.module_path, "args": [], "kwargs": {}}
+    published = queues.client.publish("django.default", call)
+
+    stored = queues.client.trace("django.default", published.partition, published.sequence)["events"][0]
+    assert round(tasks.urgent.get_result(published.id).enqueued_at.timestamp() * 1000) == stored["time_ms"]
+
+
+def test_context(tasks, queues):
+    if "takes_context" not in tasks.FEATURES:
+        pytest.skip("django-tasks 0.7 has no context")
+    result = tasks.describe.enqueue()
     queues.drain()
 
     result.refresh()
-    assert result.return_value == {"id": result.id, "attempt": 1, "value": {"1": ["a"]}}
+    assert result.return_value == {"id": result.id, "attempt": 1}
+
+
+def test_queue_and_signals(tasks, queues, framework, signals):
+    # Before 0.9, django-tasks refuses bytes.
+    result = tasks.echo.enqueue({1: (b"a" if hasattr(framework.base, "TASK_MIN_PRIORITY") else "a",)})
+    queues.drain()
+
+    result.refresh()
+    assert result.return_value == {"1": ["a"]}
     assert queues.job(result.id).status()["topic"] == "django.mail"
-    assert seen == ["READY", "RUNNING", "SUCCESSFUL"]
+    started = ["RUNNING"] if hasattr(framework.signals, "task_started") else []
+    assert [seen["status"] for _, seen in signals] == ["READY", *started, "SUCCESSFUL"]
+
+
+@pytest.mark.parametrize(
+    ("behavior", "statuses"),
+    [
+        ("returns", ["SUCCESSFUL"]),
+        ("returns too much", ["FAILED"]),
+        ("returns an object", ["FAILED"]),
+        ("returns NaN", ["FAILED"]),
+        ("returns a generator", ["READY", "FAILED"]),
+        ("raises", ["READY", "FAILED"]),
+        ("raises once", ["READY", "SUCCESSFUL"]),
+        ("rejects", ["FAILED"]),
+        ("retries", ["READY", "FAILED"]),
+        ("postpones", ["READY", "SUCCESSFUL"]),
+        ("exits", ["READY", "FAILED"]),
+        ("times out", ["READY", "FAILED"]),
+        ("hides its timeout", ["READY", "FAILED"]),
+    ],
+)
+def test_signal_agrees_with_the_stored_result(tasks, configure, signals, behavior, statuses):
+    queues = configure(backoff=600, max_backoff=600, timeout=0.2 if "time" in behavior else 60)
+    result = tasks.behave.using(run_after=datetime.now(UTC)).enqueue(behavior)
+
+    for attempt, expected in enumerate(statuses):
+        queues.drain(skip_delays=attempt > 0)
+        result.refresh()
+        assert status(result) == expected
+        assert signals[-1] == ("task_finished", outcome(result))
+    assert len(tasks.calls) == len(statuses)
+
+
+def test_signal_agrees_after_middleware_and_with_a_follow_up(tasks, configure, signals):
+    queues = configure(max_attempts=1, topic_prefix="wrapped.")
+    following = queues.task(lambda: None, name="following")
+
+    @queues.middleware
+    def interfere(job):
+        yield
+        if job.arguments.get("args") == ["returns"]:
+            raise OSError
+        if job.arguments:
+            following.follow_up()
+
+    for behavior in ("returns", "returns too much"):
+        result = tasks.behave.enqueue(behavior)
+        queues.drain()
+        result.refresh()
+        assert (status(result), signals[-1]) == ("FAILED", ("task_finished", outcome(result)))
+
+
+@pytest.mark.parametrize("error", [OSError, SystemExit])
+def test_receiver_that_fails_repeats_no_job(tasks, queues, framework, error):
+    def fail(**_):
+        raise error
+
+    result = tasks.echo.enqueue(1)
+    framework.signals.task_finished.connect(fail)
+    try:
+        queues.drain(skip_delays=True)
+    finally:
+        framework.signals.task_finished.disconnect(fail)
+    assert (tasks.echo.get_result(result.id).return_value, tasks.calls) == (1, [1])
 
 
 def test_unknown_results(tasks, queues, framework):
     queues.client.create_topic("other")
-    for result_id in ("", "nonsense", queues.client.publish("other", 1).id):
-        with pytest.raises(framework.exceptions.TaskResultDoesNotExist):
+    never_issued = "01900000-0000-7064-8000-000000000000"
+    for result_id in ("", "nonsense", never_issued, queues.client.publish("other", 1).id):
+        with pytest.raises(framework.ResultDoesNotExist):
             tasks.divide.get_result(result_id)
-    with pytest.raises(framework.exceptions.TaskResultMismatch):
+    with pytest.raises(getattr(framework.exceptions, "TaskResultMismatch", framework.ResultDoesNotExist)):
         tasks.urgent.get_result(tasks.divide.enqueue(1).id)
 
 
@@ -192,16 +260,20 @@ def test_message_runs_only_a_declared_task(tasks, queues, path):
     assert (tasks.calls, "this" in sys.modules) == ([], False)
 
 
-def test_worker_command_finds_the_tasks(tasks, queues, payments):
+def test_worker_command_finds_the_tasks(tasks, queues, payments, worker):
     result = tasks.pay.enqueue(7)
-    command = [sys.executable, "-m", "mortarmq", "worker", "mortarmq.django.tasks:app"]
-    with subprocess.Popen(command, cwd=Path(__file__).parent) as worker:
-        try:
-            until(lambda: result.refresh() or result.is_finished)
-        finally:
-            worker.terminate()
+    worker()
+    until(lambda: result.refresh() or result.is_finished)
+    assert (result.return_value, payments.get().amount) == (7, 7)
 
-    assert (worker.returncode, result.return_value, payments.get().amount) == (0, 7, 7)
+
+def test_keyboard_interrupt_fails_only_its_job(tasks, queues, worker):
+    interrupted = [tasks.interrupt.enqueue(), tasks.interrupt_async.enqueue()]
+    worker()
+    for result in interrupted:
+        until(lambda result=result: result.refresh() or result.is_finished)
+        assert (status(result), errors(result)[0][0]) == ("FAILED", KeyboardInterrupt)
+    assert queues.job(tasks.echo.enqueue(1).id).result(30) == 1
 
 
 def test_drain_sees_the_transaction_of_a_test(tasks, queues, payments):
@@ -219,6 +291,11 @@ def test_bad_settings():
         ({"OPTIONS": {"url": ""}}, "unknown option 'url'"),
         ({"OPTIONS": {"unique": True}}, "share their queue"),
         ({"QUEUES": []}, "must list"),
+        ({"OPTIONS": {"on_commit": "other"}}, "on_commit .* alias of a database, not 'other'"),
+        ({"OPTIONS": {"outbox": ["postgres"]}}, "outbox .* alias of a database"),
+        ({"OPTIONS": {"outbox": True}}, "outbox .* needs PostgreSQL, and the database 'default' is SQLite"),
+        ({"OPTIONS": {"outbox_table": "jobs"}}, "outbox_table .* needs the option outbox"),
+        ({"OPTIONS": {"outbox": "postgres", "outbox_table": "a.b.c"}}, "outbox_table"),
     ]:
         with pytest.raises(ImproperlyConfigured, match=text):
             backend.Backend("default", params)

@@ -2,8 +2,10 @@ import os
 
 import django
 
-INSTALLED_APPS = ["django_project", *(["django_tasks"] if django.VERSION < (6,) else [])]
+USES_BACKPORT = django.VERSION < (6,) or "USES_BACKPORT" in os.environ
+INSTALLED_APPS = ["django_project", *(["django_tasks"] if USES_BACKPORT else [])]
 DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
+USE_TZ = True
 DATABASES = {
     "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": os.environ["SQLITE_FILE"]},
     "postgres": {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ.get("PGDATABASE", "postgres")},
@@ -12,6 +14,8 @@ TASKS = {
     "default": {
         "BACKEND": "mortarmq.django.tasks.Backend",
         "QUEUES": ["default", "mail"],
+        # Before 0.10, django-tasks waits for the commit unless this is false. Later releases ignore it.
+        "ENQUEUE_ON_COMMIT": False,
         "OPTIONS": {"max_attempts": 2},
     }
 }

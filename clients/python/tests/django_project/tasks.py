@@ -1,13 +1,20 @@
-import django
+import inspect
+import time
+from contextlib import suppress
+
+from django.apps import apps
+
+from mortarmq.tasks import Postpone, Reject, Retry, current_job
 
 from .models import Payment
 
-if django.VERSION >= (6,):
-    from django.tasks import task
-else:
+if apps.is_installed("django_tasks"):
     from django_tasks import task
+else:
+    from django.tasks import task
 
 calls = []
+FEATURES = inspect.signature(task).parameters
 
 
 @task
@@ -21,9 +28,24 @@ def urgent():
     calls.append("urgent")
 
 
-@task(queue_name="mail", takes_context=True)
-def describe(context, value):
-    return {"id": context.task_result.id, "attempt": context.attempt, "value": value}
+@task(queue_name="mail")
+def echo(value):
+    calls.append(value)
+    return value
+
+
+if "takes_context" in FEATURES:
+
+    @task(takes_context=True)
+    def describe(context):
+        return {"id": context.task_result.id, "attempt": context.attempt}
+
+
+if "enqueue_on_commit" in FEATURES:
+
+    @task(enqueue_on_commit=False)
+    def at_once():
+        calls.append("at_once")
 
 
 @task
@@ -35,6 +57,60 @@ async def pay(amount):
 def unserializable():
     calls.append("unserializable")
     return object()
+
+
+@task
+def interrupt():
+    raise KeyboardInterrupt
+
+
+@task
+async def interrupt_async():
+    raise KeyboardInterrupt
+
+
+def _raise(error):
+    raise error
+
+
+def _outlast_timeout():
+    while not current_job().lease_lost:
+        time.sleep(0.01)
+
+
+def _hide_timeout():
+    _outlast_timeout()
+    with suppress(Exception):
+        current_job().check_lease()
+    return 1
+
+
+def _postpone_once():
+    if calls.count("postpones") == 1:
+        raise Postpone(60)
+
+
+BEHAVIORS = {
+    "returns": lambda: {1: (2.5, "é")},
+    "returns too much": lambda: "a" * 5000,
+    "returns an object": object,
+    "returns NaN": lambda: float("nan"),
+    "returns a generator": lambda: (it for it in ()),
+    "raises": lambda: 1 / 0,
+    "raises once": lambda: 1 / (current_job().attempt - 1),
+    "rejects": lambda: _raise(Reject("no")),
+    "retries": lambda: _raise(Retry(60)),
+    "postpones": _postpone_once,
+    "exits": lambda: _raise(SystemExit(3)),
+    "times out": lambda: _outlast_timeout() or current_job().check_lease(),
+    "hides its timeout": _hide_timeout,
+}
+
+
+@task
+def behave(behavior):
+    calls.append(behavior)
+    return BEHAVIORS[behavior]()
 
 
 def undeclared():

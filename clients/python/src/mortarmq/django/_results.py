@@ -3,22 +3,33 @@
 from __future__ import annotations
 
 import builtins
+import dataclasses
 import json
 import re
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, ParamSpec, TypeVar
 
 from django.conf import settings
+from django.utils.module_loading import import_string
 
 from .. import Client, Message, errors, views
 from ..tasks import JobFailedError, ResultUnavailableError
 from ..tasks._failure import summarize
 from ..tasks.job import stored_result
-from ._framework import base, normalize_json
+from . import _result_ids
+from ._framework import FAILED, READY, RUNNING, SUCCESSFUL, base, normalize_json
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
+ENQUEUED_AT = "django-enqueued-at"
+"""A header, in milliseconds since 1970. The response to a publish does not have the broker's time."""
+RUN_AFTER = "django-run-after"
+"""A header. The broker keeps only the next due time of a job."""
+
+_FIELDS = {field.name for field in dataclasses.fields(base.TaskResult)}
+"""They differ between the releases of the backport."""
 _END_STAGES = ("acked", "dead", "dropped")
 _REDRIVE_SOURCE = re.compile(r"from sequence (\d+) of (\S+)")
 
@@ -32,33 +43,35 @@ def to_datetime(timestamp: float) -> datetime:
     return datetime.fromtimestamp(timestamp, UTC if settings.USE_TZ else None)
 
 
-def new_result(
-    task: base.Task[P, R], backend: str, job_id: str, args: list[Any], kwargs: dict[str, Any], enqueued_at: float
-) -> base.TaskResult[P, R]:
-    return base.TaskResult(
-        task=task,
-        id=job_id,
-        status=base.TaskResultStatus.READY,
-        enqueued_at=to_datetime(enqueued_at),
-        started_at=None,
-        finished_at=None,
-        last_attempted_at=None,
-        args=args,
-        kwargs=kwargs,
-        backend=backend,
-        errors=[],
-        worker_ids=[],
-    )
+def new_result(task: base.Task[P, R], backend: str, message: Message) -> base.TaskResult[P, R]:
+    """The result of a job that has not started."""
+    call = message.json()
+    fields: dict[str, Any] = {
+        "task": task,
+        "id": message.headers.get(_result_ids.HEADER, message.id),
+        "status": READY,
+        "enqueued_at": to_datetime(int(message.headers.get(ENQUEUED_AT, message.timestamp * 1000)) / 1000),
+        "started_at": None,
+        "finished_at": None,
+        "last_attempted_at": None,
+        "args": call["args"],
+        "kwargs": call["kwargs"],
+        "backend": backend,
+        "errors": [],
+        "worker_ids": [],
+        "metadata": {},
+    }
+    return base.TaskResult(**{name: value for name, value in fields.items() if name in _FIELDS})
 
 
 def update(result: base.TaskResult[..., Any], **fields: object) -> None:
     """A `TaskResult` is frozen, and Django's own backends change it like this too."""
-    for name, value in fields.items():
-        object.__setattr__(result, name, value)
+    for name in fields.keys() & _FIELDS:
+        object.__setattr__(result, name, fields[name])
 
 
-def to_error(text: str) -> base.TaskError:
-    """Reads the error text of an attempt, which begins with the exception's type if the function has raised one."""
+def set_error(result: base.TaskResult[..., Any], text: str) -> None:
+    """Takes the error text of an attempt, which begins with the exception's type if the function has raised one."""
     name = text.partition("\n")[0].partition(":")[0]
     if hasattr(builtins, name):
         name = f"builtins.{name}"
@@ -66,7 +79,27 @@ def to_error(text: str) -> base.TaskError:
         name = f"{errors.__name__}.{name}"
     elif "." not in name or " " in name:
         name = "builtins.Exception"
-    return base.TaskError(exception_class_path=name, traceback=text)
+
+    if "errors" in _FIELDS:
+        update(result, errors=[base.TaskError(exception_class_path=name, traceback=text)])
+        return
+
+    # django-tasks 0.7 has the class itself.
+    update(result, _exception_class=Exception, _traceback=text)
+    with suppress(ImportError):
+        update(result, _exception_class=import_string(name))
+
+
+def set_end(result: base.TaskResult[..., Any], job: views.Job) -> bool:
+    """Sets the status, and the value or the error, if the job has ended. Returns whether it has."""
+    try:
+        update(result, status=SUCCESSFUL, _return_value=stored_result(job))
+    except TimeoutError:
+        return False
+    except (JobFailedError, ResultUnavailableError) as error:
+        update(result, status=FAILED)
+        set_error(result, (job["state"] == "dead" and job["last_error"]) or summarize(error))
+    return True
 
 
 def stored_call(client: Client, job: views.Job, trace: views.Trace) -> Message | None:
@@ -85,27 +118,21 @@ def stored_call(client: Client, job: views.Job, trace: views.Trace) -> Message |
     return None
 
 
-def add_status(result: base.TaskResult[..., Any], job: views.Job, trace: views.Trace) -> None:
+def add_status(result: base.TaskResult[..., Any], message: Message, job: views.Job, trace: views.Trace) -> None:
     """Fills in what has happened to the job since its enqueue."""
+    stored_at = [event["time_ms"] for event in trace["events"] if event["stage"] == "stored"]
+    if stored_at and ENQUEUED_AT not in message.headers:
+        update(result, enqueued_at=to_datetime(stored_at[0] / 1000))
+
     events = [event for event in trace["events"] if event["path"] == f"{job['topic']}/{job['group']}"]
     if starts := [to_datetime(event["time_ms"] / 1000) for event in events if event["stage"] == "leased"]:
         update(result, started_at=starts[0], last_attempted_at=starts[-1])
 
     # Django counts the attempts by these ids, and the broker does not record the worker.
-    result.worker_ids.extend(["unknown"] * job["attempts"])
+    update(result, status=RUNNING if job["state"] == "leased" else READY, worker_ids=["unknown"] * job["attempts"])
     if job["last_error"]:
-        result.errors.append(to_error(job["last_error"]))
+        set_error(result, job["last_error"])
 
-    try:
-        update(result, status=base.TaskResultStatus.SUCCESSFUL, _return_value=stored_result(job))
-    except TimeoutError:
-        is_running = job["state"] == "leased"
-        update(result, status=base.TaskResultStatus.RUNNING if is_running else base.TaskResultStatus.READY)
-        return
-    except (JobFailedError, ResultUnavailableError) as error:
-        update(result, status=base.TaskResultStatus.FAILED)
-        if job["state"] != "dead" or not result.errors:
-            result.errors.append(to_error(summarize(error)))
-
-    if ends := [event["time_ms"] for event in events if event["stage"] in _END_STAGES]:
+    ends = [event["time_ms"] for event in events if event["stage"] in _END_STAGES]
+    if set_end(result, job) and ends:
         update(result, finished_at=to_datetime(ends[-1] / 1000))

@@ -1,6 +1,6 @@
 """A backend for Django's tasks framework.
 
-    TASKS = {"default": {"BACKEND": "mortarmq.django.tasks.Backend"}}
+    TASKS = {"default": {"BACKEND": "mortarmq.django.tasks.Backend", "OPTIONS": {"on_commit": True}}}
 
 `python -m mortarmq worker mortarmq.django.tasks:app` runs the jobs. Each of Django's queues is one topic, because its
 priorities order the jobs of different tasks.
@@ -8,28 +8,27 @@ priorities order the jobs of different tasks.
 
 from __future__ import annotations
 
-import logging
-import os
-import socket
+import functools
 import time
 from contextlib import suppress
+from datetime import datetime
 from typing import Any, ParamSpec, TypeVar
 
 import django
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
+from django.db import DEFAULT_DB_ALIAS, connections
 
+from .._database.outbox import DEFAULT_TABLE, Row, encode_row
+from .._retry import encode_json
 from ..client import Client
-from ..errors import InvalidRequestError, NotFoundError, Postpone
-from ..message import Message, log
-from ..tasks import App, Task, current_job
-from ..tasks._definition import GROUP
-from ..tasks._failure import describe
-from ..tasks._runner.execution import JobInterrupted
-from ..tasks._runner.outcome import logged_error
-from . import _declared, _results
-from ._framework import BaseTaskBackend, base, exceptions, signals, task_backends
+from ..errors import InvalidRequestError, NotFoundError
+from ..message import Message
+from ..tasks import App, Job, Task, current_job
+from ..tasks.task import Enqueuer
+from . import _attempts, _declared, _held, _result_ids, _results
+from ._framework import MAX_PRIORITY, MIN_PRIORITY, BaseTaskBackend, ResultDoesNotExist, base, signals, task_backends
+from ._outbox import Outbox
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -46,7 +45,7 @@ _TASK_OPTIONS = (
     "lease",
 )
 _KEY_OPTIONS = ("fair", "max_leases_per_key", "key_interval", "unique", "debounce")
-_OPTIONS = (*_CLIENT_OPTIONS, *_TASK_OPTIONS, "topic_prefix", "imports")
+_OPTIONS = (*_CLIENT_OPTIONS, *_TASK_OPTIONS, "topic_prefix", "imports", "on_commit", "outbox", "outbox_table")
 
 _Queue = Task[[str, list[Any], dict[str, Any]], object]
 _shared: dict[str, tuple[App, dict[str, _Queue]]] = {}
@@ -85,6 +84,7 @@ class Backend(BaseTaskBackend):
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         super().__init__(alias, params)
+        self.options = params.get("OPTIONS", {})
         if keyed := self.options.keys() & _KEY_OPTIONS:
             problem = f"TASKS cannot have {min(keyed)!r}: Django's tasks share their queue, and their jobs have no key"
             raise ImproperlyConfigured(f"{problem}; declare such a task with mortarmq.tasks")
@@ -93,8 +93,14 @@ class Backend(BaseTaskBackend):
         if not self.queues:
             raise ImproperlyConfigured("QUEUES in TASKS must list the queues, so that a worker can serve each")
 
+        # Before 0.10, django-tasks has a setting of its own for this, which is true by default.
+        self._on_commit = self._database_option("on_commit", getattr(self, "enqueue_on_commit", False))
+        self._outbox = self._create_outbox()
+
         configuration = repr((alias, sorted(self.queues), self.options))
         self._app, self._queues = _shared.get(configuration) or _shared.setdefault(configuration, self._create_app())
+        self._queue_names = {queue.name: name for name, queue in self._queues.items()}
+        """By topic."""
 
     def validate_task(self, task: base.Task[..., Any]) -> None:
         super().validate_task(task)
@@ -102,114 +108,154 @@ class Backend(BaseTaskBackend):
 
     def enqueue(self, task: base.Task[P, R], args: list[Any], kwargs: dict[str, Any]) -> base.TaskResult[P, R]:
         self.validate_task(task)
-        args, kwargs = _results.to_json(args), _results.to_json(kwargs)
+        message = self._message_of(task, args, kwargs)
 
-        # Without `USE_TZ`, a naive time is local.
-        run_at = task.run_after.astimezone() if task.run_after else None
-        queue = self._queues[task.queue_name].options(
-            run_at=run_at, priority=int(task.priority) - base.TASK_MIN_PRIORITY
-        )
-        job = queue.enqueue(task.module_path, args, kwargs)
+        # Before 0.10, django-tasks lets a task overrule its backend.
+        preference = getattr(task, "enqueue_on_commit", None)
+        outbox = None if preference is False else self._outbox
+        awaited = _held.open_transactions(preference is not False and (self._on_commit or bool(preference)))
+        if not outbox and not awaited:
+            message.id = self._publish(task, message).id
+            result = _results.new_result(task, self.alias, message)
+            signals.task_enqueued.send(type(self), task_result=result)
+            return result
 
-        result = _results.new_result(task, self.alias, job.id, args, kwargs, time.time())
-        signals.task_enqueued.send(type(self), task_result=result)
+        message.id = _result_ids.new_id(message.topic, message.priority, int(message.headers[_results.ENQUEUED_AT]))
+        message.headers[_result_ids.HEADER] = message.id
+        result = _results.new_result(task, self.alias, message)
+        send = functools.partial(self._send, result, message, outbox)
+        if outbox and awaited in ([], [outbox.alias]):
+            send()
+        else:
+            # A job that no broker would accept must fail now, while its transaction can still roll back.
+            _to_row(task, message)
+            _held.hold(message, awaited, send)
         return result
 
     def get_result(self, result_id: str) -> base.TaskResult[..., Any]:
         """Needs the `consume` grant, because a result includes the task's name and arguments."""
-        client = self._app.client
-        try:
-            job = client.job(str(result_id), group=GROUP)
-        except (NotFoundError, InvalidRequestError, ValueError) as error:
-            raise exceptions.TaskResultDoesNotExist(result_id) from error
+        result_id, client = str(result_id), self._app.client
+        if unsent := self._find_unsent(result_id):
+            return self._result_of(unsent.topic, unsent)
 
-        queue = next((name for name, it in self._queues.items() if it.name == job["topic"]), None)
-        if queue is None or job["state"] == "settled":
-            raise exceptions.TaskResultDoesNotExist(result_id)
+        try:
+            job = self.job(result_id).status()
+        except (NotFoundError, InvalidRequestError, ValueError) as error:
+            raise ResultDoesNotExist(result_id) from error
+        if job["topic"] not in self._queue_names or job["state"] == "settled":
+            raise ResultDoesNotExist(result_id)
 
         trace = client.trace(job["topic"], job["partition"], job["sequence"])
         if not (message := _results.stored_call(client, job, trace)):
-            raise exceptions.TaskResultDoesNotExist(result_id)
+            raise ResultDoesNotExist(result_id)
 
-        result = self._result_of(queue, message)
-        _results.update(result, id=job["id"])
-        _results.add_status(result, job, trace)
+        result = self._result_of(job["topic"], message)
+        _results.update(result, id=result_id)
+        _results.add_status(result, message, job, trace)
         return result
+
+    def job(self, result_id: str) -> Job[Any]:
+        """The job of a result, which you can wait for, cancel or retry.
+
+        Raises:
+            TaskResultDoesNotExist: The job has waited for a commit or in the outbox, and the broker does not have it.
+        """
+        if not (topics := self._topics_of(result_id)):
+            return self._app.job(result_id)
+
+        for topic in topics:
+            with suppress(LookupError, NotFoundError, InvalidRequestError):
+                return self._app.job(_result_ids.find_job_id(self._app.client, topic, result_id))
+        raise ResultDoesNotExist(result_id)
+
+    def save_metadata(self, result_id: str, metadata: dict[str, Any]) -> None:
+        """Only django-tasks 0.11 has metadata."""
+        raise NotImplementedError("this backend does not store metadata; return it from the task")
+
+    def _database_option(self, name: str, default: bool) -> bool | str:
+        value = self.options.get(name, default)
+        if isinstance(value, bool) or (isinstance(value, str) and value in connections):
+            return value
+        raise ImproperlyConfigured(f"{name} in TASKS must be True, False or the alias of a database, not {value!r}")
+
+    def _create_outbox(self) -> Outbox | None:
+        if alias := self._database_option("outbox", False):
+            return Outbox(DEFAULT_DB_ALIAS if alias is True else alias, self.options.get("outbox_table", DEFAULT_TABLE))
+        if "outbox_table" in self.options:
+            raise ImproperlyConfigured("outbox_table in TASKS needs the option outbox")
+        return None
 
     def _create_app(self) -> tuple[App, dict[str, _Queue]]:
         connection = {name: value for name, value in self.options.items() if name in _CLIENT_OPTIONS}
         settings = {name: value for name, value in self.options.items() if name in _TASK_OPTIONS}
-        settings["max_priority"] = base.TASK_MAX_PRIORITY - base.TASK_MIN_PRIORITY
+        settings["max_priority"] = MAX_PRIORITY - MIN_PRIORITY
 
         app = App(Client(**connection) if connection else None)
         return app, {queue: self._add_queue(app, queue, settings) for queue in sorted(self.queues)}
 
     def _add_queue(self, app: App, queue: str, settings: dict[str, Any]) -> _Queue:
         def run(task: str, args: list[Any], kwargs: dict[str, Any]) -> object:
-            _close_old_connections()
-            try:
-                return self._run(self._result_of(queue, current_job()))
-            finally:
-                _close_old_connections()
+            job = current_job()
+            return _attempts.run(type(self), app.client, self._result_of(job.topic, job))
 
         return app.task(run, name=self.options.get("topic_prefix", "django.") + queue, **settings)
 
-    def _result_of(self, queue: str, message: Message) -> base.TaskResult[..., Any]:
-        call = message.json()
+    def _message_of(self, task: base.Task[..., Any], args: list[Any], kwargs: dict[str, Any]) -> Message:
+        call = {"task": task.module_path, "args": _results.to_json(args), "kwargs": _results.to_json(kwargs)}
+        headers = {_results.ENQUEUED_AT: str(int(time.time() * 1000))}
+        if task.run_after:
+            headers[_results.RUN_AFTER] = task.run_after.isoformat()
+
+        topic, priority = self._queues[task.queue_name].name, int(task.priority) - MIN_PRIORITY
+        return Message(encode_json(call).encode(), topic=topic, headers=headers, priority=priority)
+
+    def _publish(self, task: base.Task[..., Any], message: Message) -> Job[object]:
+        queue = self._queues[task.queue_name]
+        options = {"headers": message.headers, "priority": message.priority, "delay": _delay_of(task)}
+        return Enqueuer[..., object](queue._registry, queue._definition, options).enqueue(**message.json())
+
+    def _send(self, result: base.TaskResult[..., Any], message: Message, outbox: Outbox | None) -> None:
+        # A receiver that fails must not make Django skip the other callbacks of the commit.
+        announce = functools.partial(signals.task_enqueued.send_robust, type(self), task_result=result)
+        if outbox:
+            outbox.insert(result.id, _to_row(result.task, message), on_commit=announce)
+        else:
+            self._publish(result.task, message)
+            announce()
+
+    def _topics_of(self, result_id: str) -> list[str]:
+        """Is empty for an id that the broker has chosen."""
+        return [topic for topic in self._queue_names if _result_ids.belongs_to(result_id, topic)]
+
+    def _find_unsent(self, result_id: str) -> Message | None:
+        if not (topics := self._topics_of(result_id)):
+            return None
+        message = _held.find(result_id) or (self._outbox.find(result_id) if self._outbox else None)
+        return message if message and message.topic in topics else None
+
+    def _result_of(self, topic: str, message: Message) -> base.TaskResult[..., Any]:
+        path = message.json()["task"]
         # A web process may not have imported the module of the task yet.
-        if not _declared.find(call["task"]):
+        if not _declared.find(path):
             _declared.import_modules(self.options.get("imports", ()))
-        if not (task := _declared.find(call["task"])):
-            raise LookupError(f"no task {call['task']} is declared here; list its module in the option `imports`")
+        if not (task := _declared.find(path)):
+            raise LookupError(f"no task {path} is declared here; list its module in the option `imports`")
 
-        assert message.id is not None
-        task = task.using(priority=message.priority + base.TASK_MIN_PRIORITY, queue_name=queue, backend=self.alias)
-        return _results.new_result(task, self.alias, message.id, call["args"], call["kwargs"], message.timestamp)
-
-    def _run(self, result: base.TaskResult[..., Any]) -> object:
-        """Runs one attempt, and sends Django's signals. A receiver that fails must not make the task run again."""
-        now = _results.to_datetime(time.time())
-        _results.update(result, status=base.TaskResultStatus.RUNNING, started_at=now, last_attempted_at=now)
-        result.worker_ids.extend(["unknown"] * (current_job().attempt - 1) + [f"{socket.gethostname()}:{os.getpid()}"])
-        signals.task_started.send_robust(type(self), task_result=result)
-
-        context = [base.TaskContext(task_result=result)] if result.task.takes_context else []
-        try:
-            value = result.task.call(*context, *result.args, **result.kwargs)
-        except Postpone:
-            raise
-        except (Exception, JobInterrupted) as error:
-            result.errors.append(_results.to_error(describe(error)))
-            self._finish(result, base.TaskResultStatus.FAILED)
-            if _framework_logs_failures():
-                logged_error.set(error)
-            raise
-
-        # The worker reports a value that is not JSON, and does not run the task again.
-        with suppress(TypeError, ValueError):
-            value = _results.to_json(value)
-        _results.update(result, _return_value=value)
-        self._finish(result, base.TaskResultStatus.SUCCESSFUL)
-        return value
-
-    def _finish(self, result: base.TaskResult[..., Any], status: base.TaskResultStatus) -> None:
-        _results.update(result, status=status, finished_at=_results.to_datetime(time.time()))
-        signals.task_finished.send_robust(type(self), task_result=result)
+        run_after = message.headers.get(_results.RUN_AFTER)
+        task = task.using(
+            priority=message.priority + MIN_PRIORITY,
+            queue_name=self._queue_names[topic],
+            run_after=datetime.fromisoformat(run_after) if run_after else None,
+            backend=self.alias,
+        )
+        return _results.new_result(task, self.alias, message)
 
 
-def _framework_logs_failures() -> bool:
-    """Whether the traceback that Django logs on `task_finished` goes everywhere that the worker's would."""
-    logger = logging.getLogger(signals.__package__)
-    return logger.isEnabledFor(logging.ERROR) and _handlers(log) <= _handlers(logger)
+def _delay_of(task: base.Task[..., Any]) -> float | None:
+    """Without `USE_TZ`, a naive time is local."""
+    return max(task.run_after.timestamp() - time.time(), 0) if task.run_after else None
 
 
-def _handlers(logger: logging.Logger) -> set[logging.Handler]:
-    inherited = _handlers(logger.parent) if logger.propagate and logger.parent else set()
-    return {*logger.handlers, *inherited}
-
-
-def _close_old_connections() -> None:
-    """As Django does around a request. Under `drain`, a connection may be inside the transaction of a test."""
-    for connection in connections.all(initialized_only=True):
-        if not connection.in_atomic_block:
-            connection.close_if_unusable_or_obsolete()
+def _to_row(task: base.Task[..., Any], message: Message) -> Row:
+    options: dict[str, Any] = {"headers": message.headers, "priority": message.priority, "delay": _delay_of(task)}
+    return encode_row(message.topic, message.value, **options)

@@ -54,9 +54,13 @@ class Attempt:
 
     def timeout_nack(self) -> Settlement | None:
         """Its settlement, if it has exceeded its timeout by its own fault."""
-        if self.stop_cause != "timeout" or self.is_delayed:
+        if self.stop_cause != "timeout" or self.is_delayed or self.task.timeout is None:
             return None
-        return Settlement("nack", f"HandlerTimeoutError: the handler exceeded its timeout of {self.task.timeout:g} s")
+        return timeout_settlement(self.task.timeout)
+
+
+def timeout_settlement(timeout: float) -> Settlement:
+    return Settlement("nack", f"HandlerTimeoutError: the handler exceeded its timeout of {timeout:g} s")
 
 
 @dataclass(slots=True, eq=False)

@@ -1,0 +1,109 @@
+"""Runs one attempt of a Django task, and sends signals that agree with what `get_result` will return."""
+
+from __future__ import annotations
+
+import functools
+import json
+import logging
+import os
+import socket
+import time
+from contextlib import suppress
+from typing import Any, cast
+
+from django.db import connections
+
+from .. import views
+from ..client import Client
+from ..errors import MortarMQError, Reject
+from ..message import log
+from ..tasks._definition import GROUP
+from ..tasks._runner.execution import Execution, current_execution
+from ..tasks._runner.outcome import logged_error
+from ..tasks._worker.protocol import Settlement
+from ..tasks._worker.state import timeout_settlement
+from . import _results
+from ._framework import FAILED, READY, RUNNING, base, signals
+
+
+def run(sender: type, client: Client, result: base.TaskResult[..., Any]) -> object:
+    """A receiver that fails must not make the task run again."""
+    execution = current_execution.get()
+    assert execution is not None
+    _close_old_connections()
+    _start(execution, client, result)
+    # Only the worker knows how the attempt ends: a timeout, middleware or the size of the value can still fail it.
+    execution.on_end = functools.partial(_finish, sender, execution, result)
+    if hasattr(signals, "task_started"):
+        signals.task_started.send_robust(sender, task_result=result)
+
+    context = [base.TaskContext(task_result=result)] if getattr(result.task, "takes_context", False) else []
+    try:
+        value = result.task.call(*context, *result.args, **result.kwargs)
+    except BaseException as error:
+        is_death = isinstance(error, Reject) or execution.fields.get("last_attempt")
+        if is_death and _framework_logs_failures():
+            logged_error.set(error)
+        raise
+
+    # The worker reports a value that is not JSON, and does not run the task again.
+    with suppress(TypeError, ValueError, RecursionError):
+        value = _results.to_json(value)
+    return value
+
+
+def _start(execution: Execution, client: Client, result: base.TaskResult[..., Any]) -> None:
+    job = execution.message
+    now = _results.to_datetime(time.time())
+    worker_ids = ["unknown"] * (job.attempt - 1) + [f"{socket.gethostname()}:{os.getpid()}"]
+    _results.update(result, status=RUNNING, started_at=now, last_attempted_at=now, worker_ids=worker_ids)
+
+    if job.attempt > 1 and job.id:
+        with suppress(MortarMQError):
+            if text := client.job(job.id, group=GROUP)["last_error"]:
+                _results.set_error(result, text)
+
+
+def _finish(sender: type, execution: Execution, result: base.TaskResult[..., Any], settlement: Settlement) -> None:
+    if timeout := execution.message._exceeded_timeout:
+        settlement = timeout_settlement(timeout)
+
+    try:
+        # After a cancel or the loss of its lease, the attempt does not decide what becomes of the job.
+        if settlement.action != "stopped":
+            _apply(settlement, execution, result)
+            signals.task_finished.send_robust(sender, task_result=result)
+    finally:
+        _close_old_connections()
+
+
+def _apply(settlement: Settlement, execution: Execution, result: base.TaskResult[..., Any]) -> None:
+    job, now = execution.message, _results.to_datetime(time.time())
+    if settlement.action in ("postpone", "release"):
+        _results.update(result, status=READY, worker_ids=getattr(result, "worker_ids", [])[:-1])
+    elif settlement.action in ("nack", "dead"):
+        _results.set_error(result, settlement.reason or "")
+        is_dead = settlement.action == "dead" or execution.fields.get("last_attempt")
+        _results.update(result, status=FAILED if is_dead else READY, finished_at=now if is_dead else None)
+    else:
+        acked = {"id": job.id, "topic": job.topic, "state": "acked", "result_error": settlement.reason}
+        _results.set_end(result, cast(views.Job, acked | {"result": json.loads(settlement.result or "null")}))
+        _results.update(result, finished_at=now)
+
+
+def _framework_logs_failures() -> bool:
+    """Whether the traceback that Django logs on `task_finished` goes everywhere that the worker's would."""
+    logger = logging.getLogger(signals.__package__)
+    return logger.isEnabledFor(logging.ERROR) and _handlers(log) <= _handlers(logger)
+
+
+def _handlers(logger: logging.Logger) -> set[logging.Handler]:
+    inherited = _handlers(logger.parent) if logger.propagate and logger.parent else set()
+    return {*logger.handlers, *inherited}
+
+
+def _close_old_connections() -> None:
+    """As Django does around a request. Under `drain`, a connection may be inside the transaction of a test."""
+    for connection in connections.all(initialized_only=True):
+        if not connection.in_atomic_block:
+            connection.close_if_unusable_or_obsolete()
