@@ -1,5 +1,7 @@
 /** Checks for mistakes that would otherwise change a call silently, above all in JavaScript. */
 
+import { types } from "node:util";
+
 /** Throws unless `options` is an object with no other names than these. It shows no value, which may be a secret. */
 export function checkNames<T extends object>(
   options: T,
@@ -28,6 +30,11 @@ export function warnOfOptions(surplus: unknown): void {
 /** Whether a value is an object literal or an instance of an ordinary class. */
 export function isObject(value: unknown): value is Record<string, unknown> {
   return kindOf(value) === "Object";
+}
+
+/** In Jest, the errors of Node.js are of another realm, and so no instances of `Error`. */
+export function isError(value: unknown): value is Error {
+  return value instanceof Error || types.isNativeError(value);
 }
 
 export function isIntegerIn(value: number, least: number, most = Infinity): boolean {
@@ -61,7 +68,7 @@ export function checkJson(value: unknown, name: string): void {
   if (value === undefined || value === null) return;
   const hasToJson = typeof (value as Date).toJSON === "function";
   const json: unknown = hasToJson ? (value as Date).toJSON(name) : value;
-  if (json === null && value instanceof Date) throw lossy("an Invalid Date", name);
+  if (json === null && types.isDate(value)) throw lossy("an Invalid Date", name);
   if (Array.isArray(json)) {
     for (const item of json) checkJson(item, name);
   } else if (kindOf(json) === "Object") {

@@ -1,6 +1,7 @@
 /** The errors that the client throws, and those with which a handler settles its message. */
 
 import { checkFlag, isTimestamp, TIMESTAMP_WARNING, warn } from "./checks.js";
+import { shareClasses } from "./shared.js";
 import type { Job, JobState } from "./views.js";
 
 export interface ErrorDetails {
@@ -169,3 +170,23 @@ function checkedDelay(delayMs: number, limitMs: number): number {
 const RETRY_DELAY_MAX_MS = 12 * 3600_000;
 const PAUSE_MAX_MS = 24 * 3600_000;
 const POSTPONE_DELAY_MAX_MS = 100 * 365 * 86_400_000;
+
+shareClasses({
+  MortarMQError,
+  OutcomeUnknownError,
+  RefusedError,
+  UnreachableError,
+  UnavailableError,
+  AuthenticationError,
+  ForbiddenError,
+  NotFoundError,
+  ConflictError,
+  JobConflictError,
+  InvalidRequestError,
+  StaleLeaseError,
+  LeaseLostError,
+  HandlerTimeoutError,
+  Reject,
+  Retry,
+  Postpone,
+});

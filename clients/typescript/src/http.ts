@@ -126,7 +126,9 @@ function findHeader(namesAndValues: Buffer[], name: string): string | undefined 
 function startFetch(url: string, request: HttpRequest): Exchange {
   const controller = new AbortController();
   const read = async (): Promise<HttpResponse> => {
-    const response = await fetch(url, { ...request, redirect: "manual", signal: controller.signal });
+    // Next.js replaces `fetch` with one that caches by default.
+    const options = { ...request, cache: "no-store", redirect: "manual", signal: controller.signal } as const;
+    const response = await fetch(url, options);
     return {
       status: response.status,
       header: (name) => response.headers.get(name) ?? undefined,

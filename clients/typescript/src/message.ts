@@ -1,9 +1,11 @@
 /** Messages, and their JSON form in the HTTP API. */
 
 import { AsyncLocalStorage } from "node:async_hooks";
+import { types } from "node:util";
 
 import { checkJson, checkNames, isTimestamp, TIMESTAMP_WARNING, warn, warnOfOptions } from "./checks.js";
 import { Postpone } from "./errors.js";
+import { shared, shareClasses } from "./shared.js";
 
 export interface PublishOptions {
   /** Messages with the same key are handled in order. */
@@ -199,7 +201,7 @@ export interface DeadLetter {
 }
 
 /** The message whose handler is running, if it has a trace context, which publishes copy, or a `message-id`. */
-export const inherited = new AsyncLocalStorage<Message | undefined>();
+export const inherited = shared("inherited", () => new AsyncLocalStorage<Message | undefined>());
 
 export const PUBLISH_OPTIONS = ["key", "headers", "delayMs", "ttlMs", "priority", "idempotencyKey"] as const;
 const MESSAGE_FIELDS = ["value", ...PUBLISH_OPTIONS] as const;
@@ -213,7 +215,7 @@ interface Encoded extends Record<string, unknown> {
 /** The message as an element of a batch produce. */
 export function encode(message: Outgoing): Encoded {
   const { value, key, delayMs, ttlMs, priority, idempotencyKey } = message;
-  if (value === undefined || typeof value === "function" || value instanceof Promise) {
+  if (value === undefined || typeof value === "function" || types.isPromise(value)) {
     throw new TypeError("a message needs a value: bytes, a string, or anything that JSON can represent");
   }
   checkNames(message, MESSAGE_FIELDS, "a message");
@@ -271,12 +273,14 @@ function traceContext({ headers: { traceparent, tracestate } }: Message): object
 function bytesOf(value: unknown): Buffer | undefined {
   if (typeof value === "string") return Buffer.from(value);
   if (ArrayBuffer.isView(value)) return Buffer.from(value.buffer, value.byteOffset, value.byteLength);
-  return value instanceof ArrayBuffer ? Buffer.from(value) : undefined;
+  return types.isArrayBuffer(value) ? Buffer.from(value) : undefined;
 }
 
 function decodeText(text: string, encoding: string | undefined): string {
   return encoding ? Buffer.from(text, "base64").toString("latin1") : text;
 }
 
-const postponements = new WeakMap<Delivery, Postpone>();
+const postponements = shared("postponements", () => new WeakMap<Delivery, Postpone>());
 const utf8 = new TextDecoder("utf-8", { fatal: true });
+
+shareClasses({ Publish, Message, Delivery });

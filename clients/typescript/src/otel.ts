@@ -7,11 +7,13 @@
 import { context, propagation, ROOT_CONTEXT, SpanKind, SpanStatusCode, trace } from "@opentelemetry/api";
 import type { Attributes, Context, Link, Span, SpanOptions, Tracer, TracerProvider } from "@opentelemetry/api";
 
+import { isError } from "./checks.js";
 import { MortarMQError, Postpone } from "./errors.js";
 import { inherited, type Delivery } from "./message.js";
 import type { Tracing } from "./nodes.js";
 import { outboxTracing } from "./outbox.js";
 import type { Request } from "./request.js";
+import { shareClasses } from "./shared.js";
 
 interface Carrier {
   headers?: Record<string, string>;
@@ -101,9 +103,9 @@ export class OpenTelemetry implements Tracing {
 
 function recordFailure(span: Span, error: unknown): void {
   const code = error instanceof MortarMQError ? error.code : undefined;
-  span.setAttribute("error.type", code ?? (error instanceof Error ? error.name : "_OTHER"));
+  span.setAttribute("error.type", code ?? (isError(error) ? error.name : "_OTHER"));
   span.setStatus({ code: SpanStatusCode.ERROR });
-  if (error instanceof Error) span.recordException(error);
+  if (isError(error)) span.recordException(error);
 }
 
 function common(operationType: string, name: string, topic: string, url: string): Attributes {
@@ -150,3 +152,5 @@ function withActiveContext(message: Carrier): Carrier {
   propagation.inject(context.active(), injected);
   return withContext(message, injected);
 }
+
+shareClasses({ OpenTelemetry });

@@ -4,6 +4,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import type { MortarMQError } from "./errors.js";
 import type { Nodes } from "./nodes.js";
+import { shared } from "./shared.js";
 
 interface Logger {
   info(message: string): void;
@@ -75,4 +76,4 @@ export async function backOff(nodes: Nodes, { action, error, warn, signal }: Set
   await sleep(Math.min(nodes.timeoutMs / 20, 1000), undefined, { signal });
 }
 
-const logs = new WeakMap<Nodes, OutageLog>();
+const logs = shared("outageLogs", () => new WeakMap<Nodes, OutageLog>());

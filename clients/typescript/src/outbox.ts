@@ -4,6 +4,7 @@ import { randomUUID } from "node:crypto";
 
 import { checkJson, checkNames, isIntegerIn, isObject } from "./checks.js";
 import { encodeBatch, inherited, type PublishOptions } from "./message.js";
+import { shared } from "./shared.js";
 
 /** A `pg.Client`, or a client from `pool.connect()`, after `BEGIN`. */
 export interface Connection {
@@ -31,7 +32,10 @@ interface Fields {
 }
 
 /** `OpenTelemetry` sets this, because an insert has no client whose `tracing` it could use. */
-export const outboxTracing: { addSpanContext?: (fields: Pick<Fields, "headers">) => Pick<Fields, "headers"> } = {};
+export const outboxTracing: { addSpanContext?: (fields: Pick<Fields, "headers">) => Pick<Fields, "headers"> } = shared(
+  "outboxTracing",
+  () => ({}),
+);
 
 export function encodeRow(topic: string, value: unknown, options: OutboxOptions): Row {
   checkNames(options, ["key", "headers", "priority", "delayMs", "table"]);

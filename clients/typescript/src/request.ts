@@ -2,7 +2,7 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { checkJson, isObject, warn } from "./checks.js";
+import { checkJson, isError, isObject, warn } from "./checks.js";
 import type { Combiner, Sent } from "./client/combine.js";
 import {
   AuthenticationError,
@@ -219,6 +219,8 @@ async function attempt(
     response = await nodes.exchange(url + target, request, limitMs, signal);
   } catch (error) {
     signal?.throwIfAborted();
+    // With such an error from its `fetch`, Next.js stops prerendering a route. It must get that error back.
+    if (isError(error) && "digest" in error) throw error;
     return { error: errorWithoutResponse(url, error as SystemError) };
   }
 

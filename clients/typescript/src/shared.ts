@@ -9,3 +9,20 @@ export function shared<T>(name: string, create: () => T): T {
   if (!(key in globalThis)) Object.defineProperty(globalThis, key, { value: create() });
   return Reflect.get(globalThis, key) as T;
 }
+
+/**
+ * Makes `instanceof` recognize the instances of these classes from every copy. A subclass keeps the usual rule.
+ * It also restores their names, which a minifier changes, and from which errors get theirs.
+ */
+export function shareClasses(classes: Record<string, { readonly prototype: object }>): void {
+  for (const [name, type] of Object.entries(classes)) {
+    const mark = Symbol.for(`mortarmq.class.${name}`);
+    Object.defineProperty(type.prototype, mark, { value: true });
+
+    function hasInstance(this: object, value: unknown): boolean {
+      if (this !== type) return Function.prototype[Symbol.hasInstance].call(this, value);
+      return typeof value === "object" && value !== null && mark in value;
+    }
+    Object.defineProperties(type, { name: { value: name }, [Symbol.hasInstance]: { value: hasInstance } });
+  }
+}

@@ -12,8 +12,9 @@ import { join, resolve } from "node:path";
 
 import { checkFlag, checkNames } from "./checks.js";
 import { Client } from "./client/index.js";
-import { listTestBroker, unlistTestBroker } from "./client/redirect.js";
+import { listTestBroker, realProcess, unlistTestBroker } from "./client/redirect.js";
 import type { ClientOptions } from "./nodes.js";
+import { shareClasses } from "./shared.js";
 import { Timeout } from "./timeout.js";
 
 export interface BrokerOptions {
@@ -63,7 +64,7 @@ export class Broker {
     this.#config = { ...listeners, data_dir: "data", disk_reserve_bytes: 0, ...config };
     // With a relative path, the node would use the data of a node in the working directory.
     this.#config.data_dir = resolve(this.#directory, this.#config.data_dir as string);
-    if (running.size === 0) process.once("exit", Broker.#removeAll);
+    if (running.size === 0) realProcess().once("exit", Broker.#removeAll);
     running.add(this);
   }
 
@@ -98,7 +99,7 @@ export class Broker {
     this.#isListed = false;
     rmSync(this.#directory, { recursive: true, force: true });
     running.delete(this);
-    if (running.size === 0) process.off("exit", Broker.#removeAll);
+    if (running.size === 0) realProcess().off("exit", Broker.#removeAll);
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -140,3 +141,5 @@ const running = new Set<Broker>();
 const ANY_PORT = "127.0.0.1:0";
 const START_TIMEOUT_MS = 60_000;
 const OUTPUT_MAX = 64 * 1024;
+
+shareClasses({ Broker });

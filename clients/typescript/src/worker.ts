@@ -2,7 +2,7 @@
 
 import { inspect } from "node:util";
 
-import { checkNames, isIntegerIn } from "./checks.js";
+import { checkNames, isError, isIntegerIn } from "./checks.js";
 import { nodesOf, type Client } from "./client/index.js";
 import { failureSettlement, isVerdict, suspiciousResultCheck, truncate } from "./consumer/handler.js";
 import type { Consumer, Options } from "./consumer/index.js";
@@ -10,6 +10,7 @@ import { ACK, LEASE_MIN_MS, type Settlement } from "./consumer/leases.js";
 import { Runner, type Work } from "./consumer/runner.js";
 import { Postpone } from "./errors.js";
 import type { Delivery } from "./message.js";
+import { shareClasses } from "./shared.js";
 
 /** Its return acks the message, and an exception nacks it. See also `Publish`, `Reject`, `Retry` and `Postpone`. */
 export type Handler = (message: Delivery) => unknown;
@@ -137,7 +138,7 @@ export class Worker {
 
     const text = `mortarmq: the handler failed for ${topic} ${partition}:${sequence}, attempt ${attempt}`;
     this.#options.logger.error(text, error);
-    const reason = error instanceof Error ? `${error.name}: ${error.message}` : error;
+    const reason = isError(error) ? `${error.name}: ${error.message}` : error;
     return { settle: "nack", reason: truncate(typeof reason === "string" ? reason : inspect(reason), REASON_MAX) };
   }
 }
@@ -155,3 +156,5 @@ const WORKER_OPTIONS = [
 const PAUSE_PROBLEM = "only a task can use pauseTask; call `client.pause(topic, { durationMs })` before you postpone";
 /** In bytes. A 0.3.0 broker keeps no more, and a proxy may refuse a longer URL. */
 const REASON_MAX = 1024;
+
+shareClasses({ Worker });

@@ -8,9 +8,6 @@
  * idempotency key and its own outcome.
  */
 
-// The import keeps working when a test fakes the timers.
-import { nextTick } from "node:process";
-
 import { OutcomeUnknownError } from "../errors.js";
 import type { Attempt } from "../request.js";
 
@@ -118,6 +115,8 @@ function shareOf({ url, sentAt, result }: Sent, index: number, count: number): S
   return isRefusal ? undefined : { url, sentAt, result };
 }
 
+/** It keeps working when a test fakes the timers. */
+const nextTick = process.nextTick.bind(process);
 /** The longest wait for the previous request, which may have gone to a node that hangs. */
 const PATIENCE_MS = 100;
 /** This many messages take the application about as long as a request takes the broker. */

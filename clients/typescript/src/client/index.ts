@@ -1,12 +1,14 @@
 /** The client: publishing, and the calls on topics, groups, jobs, schedules, exchanges and dead letters. */
 
 import { randomUUID } from "node:crypto";
+import { types } from "node:util";
 
 import { checkNames, checkNoOptions, isObject, warnOfOptions } from "../checks.js";
 import { checkIdempotencyKey, encodeBatch, PUBLISH_OPTIONS } from "../message.js";
 import type { DeadLetter, Message, Outgoing, Published, PublishOptions } from "../message.js";
 import { Nodes, type ClientOptions } from "../nodes.js";
 import { path, send, transaction, type Request } from "../request.js";
+import { shared, shareClasses } from "../shared.js";
 import type { Balance, Binding, DeadLetterCounts, Dropped, Exchange, ExchangeType, Group } from "../views.js";
 import type { Job, Moved, Schedule, Topic, TopicSummary, Trace } from "../views.js";
 import { Combiner } from "./combine.js";
@@ -26,20 +28,23 @@ import { createTopic, ensureTopic } from "./topics.js";
 type SeekTarget = "earliest" | "latest" | Date;
 
 /** Gives the worker access to a client's nodes. */
-export let nodesOf: (client: Client) => Nodes;
+export function nodesOf(client: Client): Nodes {
+  const nodes = nodesByClient.get(client);
+  if (!nodes) throw new TypeError("expected a Client of mortarmq 0.5.0 or later");
+  return nodes;
+}
+
+const nodesByClient = shared("nodes", () => new WeakMap<Client, Nodes>());
 
 /** A client. It connects with its first request, and needs no closing. */
 export class Client {
   readonly #nodes: Nodes;
   readonly #combiner = new Combiner();
 
-  static {
-    nodesOf = (client) => client.#nodes;
-  }
-
   constructor(options: ClientOptions | string | string[] = {}) {
     if (arguments.length > 1) throw new TypeError("Client takes one argument: pass `{ urls, ...options }`");
     this.#nodes = new Nodes(typeof options === "string" || Array.isArray(options) ? { urls: options } : options);
+    nodesByClient.set(this, this.#nodes);
   }
 
   /**
@@ -186,7 +191,7 @@ export class Client {
   async seek(topic: string, ...rest: [string, SeekTarget] | [SeekTarget]): Promise<Moved> {
     checkNoOptions(arguments[3]);
     const [group, to] = rest.length === 1 ? ["default", ...rest] : rest;
-    const body = to instanceof Date ? { time_ms: to.getTime() } : { to };
+    const body = types.isDate(to) ? { time_ms: to.getTime() } : { to };
     return this.#send({ method: "POST", path: path(topic, "groups", group, "seek"), body, isRepeatable: false });
   }
 
@@ -412,3 +417,5 @@ function lastArgument(settings: Settings, surplus: unknown): Settings {
   warnOfOptions(surplus);
   return settings;
 }
+
+shareClasses({ Client });

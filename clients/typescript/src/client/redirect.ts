@@ -1,5 +1,7 @@
 /** Keeps the apps of a test away from every broker but those that the test has started. */
 
+import { runInThisContext } from "node:vm";
+
 import { shared } from "../shared.js";
 import { Client, nodesOf } from "./index.js";
 
@@ -20,16 +22,25 @@ export function redirected(client: Client): Client {
 
 export function listTestBroker(url: string): void {
   ownBrokers.add(url);
-  process.env[VARIABLE] = listedBrokers().join(",");
+  writeVariable(listedBrokers());
 }
 
 export function unlistTestBroker(url: string): void {
   substitutes.delete(url);
   ownBrokers.delete(url);
+  writeVariable(listedBrokers().filter((listed) => listed !== url));
+}
 
-  const others = listedBrokers().filter((listed) => listed !== url);
-  if (others.length > 0) process.env[VARIABLE] = others.join(",");
-  else Reflect.deleteProperty(process.env, VARIABLE);
+/** Jest gives each test file a copy of `process`. Child processes do not inherit its `env`, and it never exits. */
+export function realProcess(): NodeJS.Process {
+  return runInThisContext("process") as NodeJS.Process;
+}
+
+function writeVariable(urls: string[]): void {
+  for (const { env } of [process, realProcess()]) {
+    if (urls.length > 0) env[VARIABLE] = urls.join(",");
+    else Reflect.deleteProperty(env, VARIABLE);
+  }
 }
 
 function listedBrokers(): string[] {

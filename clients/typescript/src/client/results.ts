@@ -7,6 +7,7 @@
 
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
+import { isError } from "../checks.js";
 import { MortarMQError, UnavailableError, UnreachableError } from "../errors.js";
 import type { Nodes } from "../nodes.js";
 import { errorOfResponse, isTransient, isUntrusted, send, type Body, type Request } from "../request.js";
@@ -228,7 +229,7 @@ export class Results {
       if (answer === undefined || isTemporary(answer)) continue;
       hasAnswered = true;
       for (const waiter of watch.waiters) {
-        if (answer instanceof Error) this.#end(waiter).reject(answer);
+        if (isError(answer)) this.#end(waiter).reject(answer);
         else this.#end(waiter).resolve(answer);
       }
     }

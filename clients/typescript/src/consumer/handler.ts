@@ -2,8 +2,10 @@
 
 import { types } from "node:util";
 
+import { isError } from "../checks.js";
 import { Postpone, Reject, Retry } from "../errors.js";
 import { Publish } from "../message.js";
+import { shared } from "../shared.js";
 import type { Settlement } from "./leases.js";
 
 /** Whether a handler has thrown the error to choose its settlement. */
@@ -29,7 +31,7 @@ export function truncate(text: string, bytes: number): string {
 export function findMistake(result: unknown): TypeError | undefined {
   if (result === undefined) return undefined;
   if (isVerdict(result)) return new TypeError(`the handler returned ${result.name} instead of throwing it`);
-  if (result === Postpone || result === Reject || result === Retry)
+  if (typeof result === "function" && isVerdict(result.prototype))
     return new TypeError("the handler returned an error class instead of throwing an instance");
   if (types.isGeneratorObject(result))
     return new TypeError("the handler returned a generator instead of doing its work");
@@ -53,7 +55,7 @@ export function suspiciousResultCheck(warn: (text: string) => void): (result: un
 }
 
 function suspiciousKind(result: unknown): string | undefined {
-  if (result instanceof Error) return "an error";
+  if (isError(result)) return "an error";
   if (typeof result === "function") return "a function";
   if (Array.isArray(result) && result.some(types.isPromise)) return "promises without Promise.all";
   return undefined;
@@ -61,11 +63,11 @@ function suspiciousKind(result: unknown): string | undefined {
 
 /** Makes the worker release the message. The error keeps its type, for callers that catch it. */
 export function markOutage(error: unknown): void {
-  if (error instanceof Error) outages.add(error);
+  if (isError(error)) outages.add(error);
 }
 
 export function isOutage(error: unknown): boolean {
   return outages.has(error as Error);
 }
 
-const outages = new WeakSet<Error>();
+const outages = shared("outages", () => new WeakSet<Error>());

@@ -15,7 +15,8 @@ import { encodeBatch, type Publish } from "../message.js";
 import { workerHeaders, type Nodes } from "../nodes.js";
 import { backOff } from "../outage.js";
 import { isTransient, path, send, transaction, upgradeRemedy, type Request } from "../request.js";
-import { Standby, type Received, type ResponseBody } from "../standby/index.js";
+import { Standby } from "../standby/index.js";
+import type { Received, ResponseBody } from "../standby/protocol.js";
 import { Timeout } from "../timeout.js";
 import { transact } from "./transaction.js";
 

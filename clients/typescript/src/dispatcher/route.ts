@@ -3,8 +3,9 @@
 import { InvalidRequestError, OutcomeUnknownError, RefusedError, type MortarMQError } from "../errors.js";
 import { workerHeaders, type Nodes } from "../nodes.js";
 import { errorOfResponse, isTransient, send, type Body, type Request } from "../request.js";
-import { poll, type Received, type Standby } from "../standby/index.js";
+import type { Standby } from "../standby/index.js";
 import { Pages } from "../standby/pages.js";
+import { poll, type Received } from "../standby/protocol.js";
 import { GROUP } from "../tasks/options.js";
 import { Job, type Jobs } from "./jobs.js";
 import { START_WAIT_MS, type JobFields } from "./protocol.js";

@@ -6,6 +6,7 @@ import { timeoutProblem, type Interruption, type JobFields } from "../dispatcher
 import type { Report, TaskInfo } from "../dispatcher/protocol.js";
 import { HandlerTimeoutError, LeaseLostError } from "../errors.js";
 import { Delivery } from "../message.js";
+import { shared } from "../shared.js";
 import type { RunningJob } from "../tasks/task.js";
 import type { FollowUps } from "./follow-ups.js";
 import type { Middleware } from "./middleware.js";
@@ -60,6 +61,10 @@ export class Attempt {
 
   get hasReturned(): boolean {
     return this.#hasReturned;
+  }
+
+  throwIfStopped(): void {
+    if (this.stopReason) throw this.stopReason;
   }
 
   interrupt(cause: Interruption): void {
@@ -150,7 +155,7 @@ class JobContext implements RunningJob {
 }
 
 /** The attempt that has started the calling code. It may have ended since. */
-export const currentAttempt = new AsyncLocalStorage<Attempt>();
+export const currentAttempt = shared("currentAttempt", () => new AsyncLocalStorage<Attempt>());
 
 /** A job that reads a result that is already there must not lose its slot to a long one. */
 const SLOT_KEPT_MS = 50;

@@ -1,7 +1,8 @@
 /** Describes a failed attempt for the broker: the stack traces of an error and its causes. */
 
-import { inspect, types } from "node:util";
+import { inspect } from "node:util";
 
+import { isError } from "../checks.js";
 import { truncate } from "../consumer/handler.js";
 
 /** The most that the broker keeps of a result or an error, in bytes. */
@@ -45,9 +46,16 @@ function causesOf(error: unknown): Set<unknown> {
   for (const link of found) {
     if (!isError(link) || found.size > VISITS_MAX) continue;
     if (link.cause !== undefined) found.add(link.cause);
-    if (link instanceof AggregateError) for (const part of link.errors) found.add(part);
+    if (isAggregate(link)) for (const part of link.errors) found.add(part);
   }
   return found;
+}
+
+function isAggregate(error: Error): error is AggregateError {
+  return (
+    error instanceof AggregateError ||
+    (error.name === "AggregateError" && "errors" in error && Array.isArray(error.errors))
+  );
 }
 
 function traceOf(error: unknown): { title: string; frames: string } {
@@ -56,10 +64,6 @@ function traceOf(error: unknown): { title: string; frames: string } {
   // The first line of `stack` can be older than the error's name and message.
   const frames = /(\n +at .*)+$/.exec(String(error.stack).trimEnd())?.[0] ?? "";
   return { title: `${error.name}: ${error.message}`, frames };
-}
-
-function isError(value: unknown): value is Error {
-  return value instanceof Error || types.isNativeError(value);
 }
 
 /** In bytes. It leaves room for the rest of a stored error. */

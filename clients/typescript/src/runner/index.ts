@@ -166,7 +166,7 @@ export class Runner {
     } finally {
       attempt.markReturned();
     }
-    if (attempt.stopReason) throw attempt.stopReason;
+    attempt.throwIfStopped();
     return this.#settleResult(attempt, result);
   }
 
@@ -220,17 +220,18 @@ export class Runner {
 
 /** Checks the outcome of the function inside the middleware, so that a transaction there rolls back if the job fails. */
 async function callFunction(attempt: Attempt): Promise<unknown> {
+  // Middleware may have waited beyond a timeout or a cancel.
+  attempt.throwIfStopped();
+
   let result;
   try {
-    // Middleware may have waited beyond a timeout or a cancel.
-    if (attempt.stopReason) throw attempt.stopReason;
     result = await attempt.task.call(attempt);
   } catch (error) {
     throw attempt.stopReason ?? error;
   }
 
   // A function that was told to stop may have returned without doing its work.
-  if (attempt.stopReason) throw attempt.stopReason;
+  attempt.throwIfStopped();
   const mistake = findMistake(result);
   if (mistake) throw mistake;
   checkOneOutput(attempt.followUps, result);

@@ -1,5 +1,6 @@
 /** Turns the result or the error of a job's function into its settlement. */
 
+import { isError } from "../checks.js";
 import { failureSettlement, truncate } from "../consumer/handler.js";
 import type { Log } from "../dispatcher/log.js";
 import { subjectOf, type JobFields, type Settlement } from "../dispatcher/protocol.js";
@@ -13,7 +14,7 @@ export function settleResult(job: JobFields, result: unknown, log: Log): Settlem
   try {
     return { action: "ack", result: storable(result) };
   } catch (error) {
-    const problem = describeSafely(() => (error instanceof Error ? error.message : String(error)));
+    const problem = describeSafely(() => (isError(error) ? error.message : String(error)));
     log.warn(`${subjectOf(job)} has run, but its result is not stored: ${problem}`, job);
     return { action: "ack", result_error: problem };
   }

@@ -8,65 +8,15 @@
  */
 
 import { once } from "node:events";
-import { MessageChannel, Worker as Thread, type MessagePort } from "node:worker_threads";
+import { MessageChannel, Worker as Thread } from "node:worker_threads";
 
 import { warn } from "../checks.js";
-import { LEASE_MIN_MS, type LeaseFields } from "../consumer/leases.js";
 import type { Nodes } from "../nodes.js";
-import { send, type Request } from "../request.js";
-import { Pages, type Slots } from "./pages.js";
-
-/** Introduces a worker to the thread. */
-export interface Registration {
-  nodes: Pick<Nodes, "urls" | "headers" | "timeoutMs">;
-  topics: readonly StandbyTopic[];
-  /** Carries `SharedLeases`, and polls with their results. It closes when the worker has stopped. */
-  port: MessagePort;
-  /** One element: when the event loop last made progress. */
-  progressAt: Float64Array;
-  /** The worker's `clockOrigin`. All shared times are by its `performance.now`. */
-  origin: number;
-}
-
-export interface StandbyTopic {
-  name: string;
-  group: string;
-  /** Its leases are renewed during a block of this length, even if the event loop would otherwise count as hung. */
-  timeoutMs?: number;
-}
-
-/** The response to a consume or an ack. */
-export interface ResponseBody {
-  messages?: LeaseFields[];
-  results?: { status: number; acked?: true }[];
-}
-
-export interface Received extends Slots {
-  body: ResponseBody;
-  /** The length for which the leases are renewed. */
-  leaseMs: number;
-}
-
-/** A poll for the thread to send. The message "hang up" ends it. */
-export interface Delegation {
-  request: Request;
-  /** How long the event loop has to claim the messages. Without it, the thread renews their leases. */
-  claimMs: number | undefined;
-  /** One element, for `claim`. */
-  claimed: Int32Array;
-}
-
-/** A request that tells the broker that a worker is alive. */
-export interface Heartbeat {
-  /** Absent when the worker is stopping. */
-  heartbeat: Request | undefined;
-  intervalMs: number;
-}
-
-/** Whether the caller is the first of the two threads to take the messages of a poll. */
-export function claim({ claimed }: Delegation): boolean {
-  return Atomics.exchange(claimed, 0, 1) === 0;
-}
+import type { Request } from "../request.js";
+import { Pages } from "./pages.js";
+import { claim, clockOrigin, poll } from "./protocol.js";
+import type { Delegation, Heartbeat, Received, Registration, StandbyTopic } from "./protocol.js";
+import { THREAD_SOURCE } from "./source.js";
 
 export class Standby {
   readonly #nodes: Nodes;
@@ -171,24 +121,7 @@ export class Standby {
   }
 }
 
-/** Sends a request that receives. `leasedAt` is called after the response, for the time from which its leases count. */
-export async function poll(nodes: Nodes, request: Request, pages: Pages, leasedAt: () => number): Promise<Received> {
-  const body = (await send<ResponseBody | undefined>(nodes, request)) ?? {};
-  const { messages = [] } = body;
-
-  const askedMs = request.query?.lease_ms ?? request.query?.receive_lease_ms;
-  const leaseMs = Math.max(Number(askedMs ?? messages.at(-1)?.lease_ms ?? 0), LEASE_MIN_MS);
-  const { shared, first } = pages.add(messages, leasedAt(), leaseMs);
-  return { body, leaseMs, shared, first };
-}
-
-/** The zero of this thread's `performance.now`, on a monotonic clock that all threads share. */
-export function clockOrigin(): number {
-  const now = performance.now();
-  return Number(process.hrtime.bigint()) / 1e6 - now;
-}
-
-/** Workers also run without the thread, as in a bundle that lacks its file. */
+/** Workers also run without the thread, as where Node.js has no permission to start one. */
 function startThread(): void {
   const giveUp = (error: unknown): void => {
     thread = null;
@@ -197,8 +130,7 @@ function startThread(): void {
 
   try {
     // The application's flags and preloaded modules are not meant for this thread.
-    const options = { execArgv: [], env: { ...process.env, NODE_OPTIONS: "" } };
-    thread = new Thread(new URL("./thread.js", import.meta.url), options);
+    thread = new Thread(THREAD_SOURCE, { eval: true, execArgv: [], env: { ...process.env, NODE_OPTIONS: "" } });
     thread.on("error", giveUp).unref();
   } catch (error) {
     giveUp(error);

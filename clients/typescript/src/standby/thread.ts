@@ -7,9 +7,9 @@ import { MortarMQError } from "../errors.js";
 import { BATCH_MAX } from "../consumer/leases.js";
 import { Nodes } from "../nodes.js";
 import { path, send } from "../request.js";
-import { claim, clockOrigin, poll, type Delegation, type Received, type Registration } from "./index.js";
-import type { Heartbeat, StandbyTopic } from "./index.js";
 import { handleAt, Pages, type SharedLeases } from "./pages.js";
+import { claim, clockOrigin, poll } from "./protocol.js";
+import type { Delegation, Heartbeat, Received, Registration, StandbyTopic } from "./protocol.js";
 
 interface Slot {
   topic: StandbyTopic;

@@ -8,6 +8,7 @@ import { PARENT, type SupervisedOptions } from "../command/protocol.js";
 import { checkLogger, type Logger } from "../dispatcher/log.js";
 import { CLIENT_OPTIONS, type ClientOptions } from "../nodes.js";
 import type { Middleware, ProvidedBy } from "../runner/middleware.js";
+import { shareClasses } from "../shared.js";
 import type { StandardSchema } from "./input.js";
 import { JobHandle } from "./job.js";
 import { checkOptions, type TaskOptions } from "./options.js";
@@ -38,6 +39,8 @@ export class App<Provided = object> {
     checkNoOptions(arguments[2]);
     checkNames(options, APP_OPTIONS);
     if (isObject(client) && !(client instanceof Client)) {
+      // It has no enumerable properties, so it would pass for empty options, and select the default broker.
+      if ("publish" in client) throw new TypeError("App needs a Client of mortarmq 0.5.0 or later");
       checkNames(client as ClientOptions & AppOptions, [...APP_OPTIONS, ...CLIENT_OPTIONS]);
       const twice = APP_OPTIONS.find((name) => name in options && name in (client as object));
       if (twice) throw new TypeError(`${twice} is in both arguments of App`);
@@ -193,3 +196,5 @@ export class App<Provided = object> {
 }
 
 const APP_OPTIONS = ["name", "logger"] as const;
+
+shareClasses({ App });

@@ -1,5 +1,6 @@
 /** Validates the input of a task: at `enqueue` as the worker will see it, and again at the worker. */
 
+import { shareClasses } from "../shared.js";
 import { copyAsJson, formatPath, type Path } from "./json.js";
 
 /** A validator that implements https://standardschema.dev, as zod, Valibot and ArkType do. */
@@ -83,7 +84,12 @@ function conversionIssue({ path }: { path: Path }): Issue {
 function isSameJson(value: unknown, json: unknown): boolean {
   if (typeof json !== "object") return value === json;
   // A schema that restores a class returns an instance, which has `toJSON` again.
-  return value instanceof Object && !("toJSON" in value) && JSON.stringify(value) === JSON.stringify(json);
+  return (
+    typeof value === "object" &&
+    value !== null &&
+    !("toJSON" in value) &&
+    JSON.stringify(value) === JSON.stringify(json)
+  );
 }
 
 function valueAt(root: unknown, path: Path): unknown {
@@ -98,3 +104,5 @@ function locationOf({ path = [] }: Issue): string {
   const keys = Array.from(path, (segment) => (typeof segment === "object" ? segment.key : segment));
   return formatPath("input", keys);
 }
+
+shareClasses({ InvalidInputError });

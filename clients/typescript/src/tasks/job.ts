@@ -7,6 +7,7 @@ import { redirected } from "../client/redirect.js";
 import { ForbiddenError } from "../errors.js";
 import { isTransient, isUntrusted } from "../request.js";
 import { currentAttempt } from "../runner/attempt.js";
+import { shareClasses } from "../shared.js";
 import type { Job, JobState } from "../views.js";
 import { GROUP } from "./options.js";
 import { waitForLast } from "./successors.js";
@@ -167,3 +168,5 @@ function resultOf(job: Job): unknown {
     throw new ResultUnavailableError(job, `has succeeded, but its result was not stored: ${result_error}`);
   return job.result;
 }
+
+shareClasses({ JobHandle, JobFailedError, ResultUnavailableError, ResultTimeoutError });

@@ -1,5 +1,6 @@
 /** The jobs that a task lists. */
 
+import { isError } from "../checks.js";
 import type { Client } from "../client/index.js";
 import { idOf, type JobFilter } from "../client/jobs.js";
 import type { Job, JobMessage } from "../views.js";
@@ -75,6 +76,6 @@ export async function decodeInput(task: Definition, value: Uint8Array): Promise<
     const payload: unknown = JSON.parse(Buffer.from(value).toString());
     return { input: task.schema ? await validate(task.name, task.schema, payload) : payload };
   } catch (error) {
-    return { inputError: error instanceof Error ? error.message : String(error) };
+    return { inputError: isError(error) ? error.message : String(error) };
   }
 }

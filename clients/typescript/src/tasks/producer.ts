@@ -1,5 +1,7 @@
 /** Stores the jobs of one task: at once, through the outbox, or with the ack of another job. */
 
+import { types } from "node:util";
+
 import { checkNames, isIntegerIn, warn } from "../checks.js";
 import type { Client } from "../client/index.js";
 import { encodeBatch, type Published, type PublishOptions } from "../message.js";
@@ -93,7 +95,7 @@ export class Producer {
     const { runAt, delayMs, priority, key } = options;
     const { maxPriority = 0, ordered, fair, debounceMs } = this.#task.options;
 
-    if (runAt !== undefined && !(runAt instanceof Date && Number.isFinite(runAt.getTime()))) {
+    if (runAt !== undefined && !(types.isDate(runAt) && Number.isFinite(runAt.getTime()))) {
       throw new TypeError("runAt must be a valid Date");
     }
     if (runAt !== undefined && delayMs !== undefined) throw new TypeError("pass runAt or delayMs, not both");
