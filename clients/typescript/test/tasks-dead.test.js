@@ -3,7 +3,7 @@ import { once } from "node:events";
 import { test } from "node:test";
 
 import { Worker } from "mortarmq";
-import { Reject, Retry } from "mortarmq/tasks";
+import { Postpone, Reject, Retry } from "mortarmq/tasks";
 import { z } from "zod";
 
 import { fail, newApp, newName, work } from "./support-tasks.js";
@@ -134,7 +134,8 @@ test("Reject in one handler keeps the follow-ups of the others", async () => {
 test("a death that only the broker has seen is one error", async (t) => {
   const { app, records } = newApp();
   const task = app.task(newName(), { maxAttempts: 1 }, () => {});
-  task.onDead((_job, { attempt }) => attempt > 1 || Promise.reject(new Retry("later", { delayMs: 1 })));
+  const verdicts = [new Postpone({ delayMs: 1 }), new Retry("later", { delayMs: 1 })];
+  task.onDead(() => verdicts.length === 0 || Promise.reject(verdicts.shift()));
   await app.drain();
   const job = await task.enqueue();
 

@@ -48,7 +48,7 @@ test("a task of a named app has both names", async () => {
 });
 
 test("no option of an app is ignored", () => {
-  for (const name of ["", "a b", "$dlq", "..", "a".repeat(201), 1]) {
+  for (const name of ["", "a b", "$dlq", "..", "a..b", ".a", "a.", "a".repeat(65), 1]) {
     assert.throws(() => new App({ name }), /the name of an app must be/);
   }
   assert.throws(() => new App({ nmae: "a" }), /unknown name "nmae".*name, logger, urls/);
@@ -179,4 +179,23 @@ test("the options of an app can follow any form of its client", () => {
     assert.equal(new App(first, { name: "shop" }).name, "shop");
   }
   assert.throws(() => new App({ name: "shop" }, { name: "billing" }), /name is in both arguments/);
+});
+
+test("a task with onDead gets no job until the broker has its declaration", async (t) => {
+  const [watched, other] = [newName(), newName()];
+  let isDown = true;
+  const own = await proxied(t, (url, text, response) => {
+    const errors = [{ topic: watched, status: 503, error: "no leader" }];
+    if (isDown && url === "/v1/declarations") response.end(JSON.stringify({ ...JSON.parse(text), errors }));
+  });
+  const app = new App(own);
+  const task = app.task(watched, () => isDown);
+  task.onDead(fail);
+  const job = await task.enqueue();
+  const probe = app.task(other, () => {});
+
+  await work(t, app);
+  for (let count = 0; count < 3; count++) await (await probe.enqueue()).result();
+  isDown = false;
+  assert.equal(await job.result(), false);
 });

@@ -2,6 +2,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { Publish } from "mortarmq";
+import { App } from "mortarmq/tasks";
+import { Broker } from "mortarmq/testing";
 import { z } from "zod";
 
 import { fail, newApp, newName } from "./support-tasks.js";
@@ -100,4 +102,15 @@ test("a follow-up excludes Publish, and cannot come after its job", async () => 
   });
   await late;
   assert.deepEqual(await mail.enqueued(), []);
+});
+
+test("a follow-up of an app on another cluster is refused", async (t) => {
+  const { mail, run } = setUp();
+  const elsewhere = await Broker.start({ redirectApps: false });
+  t.after(() => elsewhere.stop());
+  await mail.enqueue(0, { delayMs: 3_600_000 });
+
+  const remote = new App(elsewhere.client()).task(mail.name, fail);
+  await assert.rejects((await run(() => remote.followUp(1))).result(), /has other nodes than this job's/);
+  assert.deepEqual(await mail.enqueued(), [0]);
 });

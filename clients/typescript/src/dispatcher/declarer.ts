@@ -50,6 +50,8 @@ export interface DeclarerOptions {
 }
 
 export class Declarer {
+  /** The tasks whose `onDead` the broker may not know yet. It would never report their deaths, so they get no jobs. */
+  readonly undeclared: Set<string>;
   readonly #nodes: Nodes;
   readonly #declaration: Declaration;
   readonly #options: DeclarerOptions;
@@ -69,6 +71,7 @@ export class Declarer {
     this.#nodes = nodes;
     this.#declaration = declaration;
     this.#options = options;
+    this.undeclared = new Set(declaration.tasks.filter((task) => task.on_dead).map(({ topic }) => topic));
   }
 
   /** Declares until `stop`, and calls `onStarted` when jobs may be taken. Rejects if the broker refuses the start. */
@@ -85,7 +88,8 @@ export class Declarer {
   }
 
   /** Declares again within a second, as a topic that was deleted needs. */
-  repeat(): void {
+  repeat(topic: string): void {
+    if (this.#declaration.tasks.some((task) => task.topic === topic && task.on_dead)) this.undeclared.add(topic);
     this.#mustRepeat = true;
     this.#conditions.check();
   }
@@ -107,6 +111,8 @@ export class Declarer {
 
   async #declare(): Promise<void> {
     this.#mustRepeat = false;
+    // The response says nothing of a topic that is deleted meanwhile.
+    const sent = [...this.undeclared];
     let response: Response;
     try {
       response = await this.#send();
@@ -121,8 +127,11 @@ export class Declarer {
     if (invalid) throw this.#errorOf(invalid);
     this.#logResponse(response);
 
+    const pending = errors.filter((refusal) => refusal.status === 404 || isTemporary(refusal));
+    for (const topic of sent) if (!pending.some((refusal) => refusal.topic === topic)) this.undeclared.delete(topic);
+
     for (const { topic, status } of errors) if (status === 404) this.#options.recreate(topic);
-    if (errors.some((refusal) => refusal.status === 404 || isTemporary(refusal))) this.#mustRepeat = true;
+    if (pending.length > 0) this.#mustRepeat = true;
     else this.#phase = "run";
     this.#intervalMs = interval_ms;
     this.#updateStandby();

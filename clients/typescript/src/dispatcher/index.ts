@@ -83,7 +83,7 @@ export class Dispatcher {
     const { signal } = this.#running;
     this.#route = new WorkRoute(nodes, jobs, standby);
     this.#declarer = new Declarer(nodes, declaration, { log, recreate: this.#recreate, standby });
-    this.#intake = new Intake(jobs, pool, log, this.#recreate);
+    this.#intake = new Intake(jobs, pool, { log, recreate: this.#recreate, undeclared: this.#declarer.undeclared });
     this.#renewer = new Renewer(jobs, this.#route, {
       timeoutMs: nodes.timeoutMs,
       log,
@@ -148,7 +148,7 @@ export class Dispatcher {
   /** A new topic has neither the task's schedule nor the group of its `onDead` handlers. */
   readonly #recreate = (task: string): void => {
     this.#pool.prepare(task);
-    this.#declarer.repeat();
+    this.#declarer.repeat(task);
   };
 
   async #finishJobs(): Promise<void> {

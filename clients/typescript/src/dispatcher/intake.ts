@@ -6,20 +6,30 @@ import type { Pool } from "./pool.js";
 import { isDeadLetterTopic } from "./protocol.js";
 import { isTemporary, type Receive, type WorkResponse } from "./route.js";
 
+export interface IntakeOptions {
+  log: Log;
+  /** Has the topic of a task created again. */
+  recreate: (task: string) => void;
+  /** The tasks that must get no job yet. */
+  undeclared: ReadonlySet<string>;
+}
+
 export class Intake {
   readonly #jobs: Jobs;
   readonly #log: Log;
   readonly #pool: Pool;
   readonly #recreate: (task: string) => void;
+  readonly #undeclared: ReadonlySet<string>;
   /** The status of each topic that had an error in the last response, so that it is logged once. */
   #errors = new Map<string, number>();
   #hasWarnedOfWaiting = false;
 
-  constructor(jobs: Jobs, pool: Pool, log: Log, recreate: (task: string) => void) {
+  constructor(jobs: Jobs, pool: Pool, { log, recreate, undeclared }: IntakeOptions) {
     this.#jobs = jobs;
     this.#log = log;
     this.#pool = pool;
     this.#recreate = recreate;
+    this.#undeclared = undeclared;
   }
 
   /** The `receive` of a request, or nothing if no task may have another job. */
@@ -28,7 +38,7 @@ export class Intake {
     const topics = [];
     const running: [string, number][] = [];
     for (const { name, unfinished, waiting, pauses } of this.#jobs.tasks.values()) {
-      if (pauses > 0) continue;
+      if (pauses > 0 || this.#undeclared.has(name)) continue;
       if (waiting >= waitingMax) {
         this.#warnOfWaiting(name, waiting);
         continue;

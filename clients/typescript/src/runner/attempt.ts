@@ -25,6 +25,8 @@ export class Attempt {
   readonly message: Delivery;
   readonly job: RunningJob;
   readonly startBy: number | undefined;
+  /** Those of the nodes to which its follow-ups go. */
+  readonly urls: readonly string[];
   /** Why it was told to stop. */
   stopReason: LeaseLostError | undefined;
   /** Created by its first follow-up. */
@@ -42,6 +44,7 @@ export class Attempt {
   constructor(
     { serial, fields, startBy }: { serial: number; fields: JobFields; startBy?: number },
     task: Work,
+    urls: readonly string[],
     report: (report: Report) => void,
   ) {
     this.serial = serial;
@@ -50,6 +53,7 @@ export class Attempt {
     this.message = new Delivery(fields, this);
     this.job = new JobContext(this);
     this.startBy = startBy;
+    this.urls = urls;
     this.#report = report;
   }
 

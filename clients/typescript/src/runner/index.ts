@@ -68,7 +68,8 @@ export class Runner {
   handle(order: Order): void {
     switch (order.type) {
       case "start": {
-        const attempt = new Attempt(order, this.#tasks.get(order.fields.topic) as Work, this.#options.report);
+        const task = this.#tasks.get(order.fields.topic) as Work;
+        const attempt = new Attempt(order, task, this.#nodes.urls, this.#options.report);
         this.#attempts.set(order.serial, attempt);
         this.#unstarted.push(attempt);
         if (!this.#isStarting) this.#scheduleStart();

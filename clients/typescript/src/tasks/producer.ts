@@ -3,7 +3,7 @@
 import { types } from "node:util";
 
 import { checkNames, isIntegerIn, warn } from "../checks.js";
-import type { Client } from "../client/index.js";
+import { nodesOf, type Client } from "../client/index.js";
 import { encodeBatch, type Published, type PublishOptions } from "../message.js";
 import { encodeRow, insertPrepared } from "../outbox.js";
 import { upgradeRemedy } from "../request.js";
@@ -70,6 +70,10 @@ export class Producer {
         ? "after its job has ended; is an `await` missing?"
         : "outside a job; use `enqueue` there";
       throw new Error(`followUp of ${name} was called ${problem}`);
+    }
+    // The commit goes to this job's cluster, where no worker of the other app may ever look.
+    if (!nodesOf(client).urls.some((url) => attempt.urls.includes(url))) {
+      throw new TypeError(`the app of ${name} has other nodes than this job's, so use \`enqueue\``);
     }
 
     attempt.followUps ??= new FollowUps();

@@ -20,7 +20,7 @@ export class Registry {
 
   constructor(name: unknown) {
     if (name !== undefined && !(typeof name === "string" && NAME.test(name))) {
-      const rule = '1 to 200 letters, digits, ".", "_" and "-"';
+      const rule = 'up to 64 letters, digits, "_" and "-", with single dots between them';
       throw new TypeError(`the name of an app must be ${rule}, not ${JSON.stringify(name)}`);
     }
     this.name = name;
@@ -66,5 +66,5 @@ export class Registry {
   }
 }
 
-/** The broker's rule for the names of groups. */
-const NAME = /^(?!\.\.?$)[\w.-]{1,200}$/;
+/** As in the Python client, so that a service in either language can join an app. */
+const NAME = /^(?=.{1,64}$)[\w-]+(\.[\w-]+)*$/;

@@ -35,6 +35,9 @@ export function deadLetterInfo({ name, options }: Definition): TaskInfo {
 }
 
 export function deadLetterWork(client: Client, registry: Registry, task: Definition, log: Log): Work {
+  // The ids of the dead letters whose deaths it has logged. A postponement repeats the first attempt.
+  const logged = new Set<string>();
+
   async function call(attempt: Attempt): Promise<void> {
     const { fields, message } = attempt;
     const death = fields.dead_letter;
@@ -43,7 +46,11 @@ export function deadLetterWork(client: Client, registry: Registry, task: Definit
 
     const { job_id: id, attempts, reason, error } = death;
     const cause = UNSEEN_DEATHS[reason];
-    if (cause && fields.attempt === 1) log.death({ topic: task.name, id, attempt: attempts }, cause);
+    if (cause && fields.attempt === 1 && !logged.has(fields.id)) {
+      if (logged.size >= LOGGED_MAX) logged.clear();
+      logged.add(fields.id);
+      log.death({ topic: task.name, id, attempt: attempts }, cause);
+    }
 
     const details = { task: task.name, ...(await decodeInput(task, message.value)), attempts, reason, error };
     const job = Object.assign(new JobHandle(client, id), details);
@@ -77,6 +84,7 @@ function checkResult(result: unknown): void {
   if (mistake) throw mistake;
 }
 
+const LOGGED_MAX = 1024;
 /** The causes of the deaths that no worker has asked for, and that therefore none has logged. */
 const UNSEEN_DEATHS: Partial<Record<DeathFields["reason"], string>> = {
   lease_expired: "its lease expired, as when its worker is killed",
