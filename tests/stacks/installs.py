@@ -1,10 +1,16 @@
 """Installs software by name and version. It stays in the build directory until its version changes."""
 
 import os
+import shlex
 import subprocess
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
+
+# docs/reference/clients.md lists the versions that the stacks test.
+OLDEST_PYTHON, NEWEST_PYTHON = "3.11.17", "3.15.1"
+OLDEST_NODE, NEWEST_NODE = "20.5.1", "26.10.0"
+
 _STACKS = Path(os.environ["target"], "stacks")  # noqa: SIM112
 
 
@@ -18,9 +24,22 @@ def install_once(name: str, inputs: str, script: str, cwd: Path = ROOT) -> Path:
 
 
 def runtime(package: str) -> Path:
-    """The directory with the programs of a package of conda-forge, such as `nodejs=20.4.0`."""
+    """The directory with the programs of a package of conda-forge, such as `nodejs=20.5.1`."""
     script = f'micromamba create -q -y -p "$1/env" --override-channels -c conda-forge {package}'
     return install_once(package.replace("=", "-"), "", script) / "env/bin"
+
+
+def python_with(name: str, version: str, *arguments: str) -> Path:
+    """The interpreter of a virtual environment. The arguments go to `pip install`, in the root of the repository."""
+    python = shlex.quote(str(runtime(f"python={version}") / "python"))
+    script = f'{python} -m venv "$1" && "$1/bin/pip" install --quiet --no-compile {shlex.join(arguments)}'
+    lists = "".join((ROOT / it).read_text() for it in arguments if it.endswith(".txt"))
+    return install_once(name, lists, script) / "bin/python"
+
+
+def python_stack(name: str, version: str, *packages: str) -> Path:
+    """The interpreter of a virtual environment with these packages and the client's dependency."""
+    return python_with(name, version, "--constraint", "tests/stacks/constraints.txt", "httptools", *packages)
 
 
 def node_packages(directory: Path) -> Path:

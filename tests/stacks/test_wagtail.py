@@ -1,0 +1,64 @@
+"""A new Wagtail site on PostgreSQL, with only the settings of the Django page. Wagtail enqueues inside transactions."""
+
+import os
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from harness import until
+from harness.postgres import PASSWORD
+from installs import NEWEST_PYTHON, OLDEST_PYTHON, ROOT, python_stack
+
+# The maintained releases, each with another release of django-tasks.
+STACKS = {
+    "7.0.10": (OLDEST_PYTHON, "Django==5.2.20 django-tasks==0.7.0 django-treebeard==4.8.0 draftjs_exporter==5.2.0"),
+    "7.4.5": (OLDEST_PYTHON, "Django==5.2.20 django-tasks==0.10.0 django-treebeard==5.3.1 draftjs_exporter==5.2.0"),
+    "8.1.1": (NEWEST_PYTHON, "Django==6.1.4 django-tasks==0.12.0 django-treebeard==5.3.1 draftjs_exporter==7.3.2"),
+}
+DOCUMENTS = 100
+
+
+def documented_settings(uses_outbox):
+    page = (ROOT / "docs/clients/django.md").read_text()
+    settings = re.search(r"^TASKS = .*\n", page, re.M)[0]
+    return settings + (re.search(r'^TASKS.*"outbox".*\n', page, re.M)[0] if uses_outbox else "")
+
+
+@pytest.mark.parametrize(
+    ("release", "mode"),
+    [*((release, mode) for release in STACKS for mode in ("plain", "atomic_requests")), ("8.1.1", "outbox")],
+)
+def test_renamed_documents_are_found(release, mode, node, start, outbox, tmp_path):
+    version, packages = STACKS[release]
+    python = python_stack(f"wagtail-{release}", version, f"wagtail=={release}", "psycopg[binary]", *packages.split())
+    subprocess.run([python.with_name("wagtail"), "start", "mysite"], cwd=tmp_path, check=True)
+    site = tmp_path / "mysite"
+
+    database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "postgres", "PASSWORD": PASSWORD}
+    database |= {"HOST": "127.0.0.1", "PORT": outbox.server.port, "ATOMIC_REQUESTS": mode != "plain"}
+    with (site / "mysite/settings/base.py").open("a") as settings:
+        settings.write(f"DATABASES = {{'default': {database}}}\n{documented_settings(mode == 'outbox')}")
+        # Wagtail's search needs this on PostgreSQL.
+        settings.write("INSTALLED_APPS += ['django.contrib.postgres']\n")
+        if "Django==5" in packages:
+            settings.write("INSTALLED_APPS += ['django_tasks']\n")
+
+    variables = {
+        "MORTARMQ_URL": node.url,
+        "DJANGO_SETTINGS_MODULE": "mysite.settings.dev",
+        "PYTHONPATH": f"{os.environ['PYTHONPATH']}:{site}:{ROOT / 'tests'}",
+    }
+    inside = {"cwd": site, "env": os.environ | variables, "check": True}
+    subprocess.run([python, "manage.py", "migrate", "--verbosity", "0"], **inside)
+
+    start(python, "-m", "mortarmq", "worker", "mortarmq.django.tasks:app", cwd=site, **variables)
+    until(lambda: "django.default" in node.http("GET", "/v1/topics").body.decode(), 120)
+    if mode == "outbox":
+        outbox.relay([node])
+
+    editor = [python, Path(__file__).with_name("wagtail_editor.py"), str(DOCUMENTS)]
+    assert int(subprocess.run(editor, stdout=subprocess.PIPE, **inside).stdout) == DOCUMENTS
+    counters = node.balance("django.default")
+    assert counters["delivered"] == counters["produced"] >= 2 * DOCUMENTS
