@@ -4,6 +4,7 @@ import logging
 import os
 import subprocess
 import sys
+import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -78,12 +79,12 @@ def test_each_failure_logs_one_traceback_and_only_a_death_is_an_error(
 
     assert caplog.text.count("Traceback") == 1
     assert f"the job {result.id} failed in attempt 1" in caplog.text
-    assert {record.levelname for record in caplog.records} == {"WARNING"}
+    assert max(record.levelno for record in caplog.records) == logging.WARNING
 
     caplog.clear()
     queues.drain(skip_delays=True)
     assert caplog.text.count("return a / b") == 1
-    assert {record.levelname for record in caplog.records} == {"ERROR"}
+    assert max(record.levelno for record in caplog.records) == logging.ERROR
 
 
 def test_middleware_and_on_dead_apply_to_a_queue(tasks, queues, monkeypatch):
@@ -274,6 +275,21 @@ def test_keyboard_interrupt_fails_only_its_job(tasks, queues, worker):
         until(lambda result=result: result.refresh() or result.is_finished)
         assert (status(result), errors(result)[0][0]) == ("FAILED", KeyboardInterrupt)
     assert queues.job(tasks.echo.enqueue(1).id).result(30) == 1
+
+
+def test_slow_receiver_does_not_time_out_its_job(tasks, configure, framework, caplog):
+    def linger(**_):
+        time.sleep(1.5)
+
+    queues = configure(timeout=0.2, max_attempts=1)
+    result = tasks.echo.enqueue(1)
+    framework.signals.task_finished.connect(linger)
+    try:
+        queues.drain()
+    finally:
+        framework.signals.task_finished.disconnect(linger)
+    assert tasks.echo.get_result(result.id).return_value == 1
+    assert "timeout" not in caplog.text
 
 
 def test_drain_sees_the_transaction_of_a_test(tasks, queues, payments):

@@ -33,7 +33,7 @@ def run(sender: type, client: Client, result: base.TaskResult[..., Any]) -> obje
     _close_old_connections()
     _start(execution, client, result)
     # Only the worker knows how the attempt ends: a timeout, middleware or the size of the value can still fail it.
-    execution.on_end = functools.partial(_finish, sender, execution, result)
+    finish = execution.on_end = functools.partial(_finish, sender, execution, result)
     if hasattr(signals, "task_started"):
         signals.task_started.send_robust(sender, task_result=result)
 
@@ -41,6 +41,7 @@ def run(sender: type, client: Client, result: base.TaskResult[..., Any]) -> obje
     try:
         value = result.task.call(*context, *result.args, **result.kwargs)
     except BaseException as error:
+        execution.on_end = functools.partial(finish, error=error)
         is_death = isinstance(error, Reject) or execution.fields.get("last_attempt")
         if is_death and _framework_logs_failures():
             logged_error.set(error)
@@ -64,7 +65,13 @@ def _start(execution: Execution, client: Client, result: base.TaskResult[..., An
                 _results.set_error(result, text)
 
 
-def _finish(sender: type, execution: Execution, result: base.TaskResult[..., Any], settlement: Settlement) -> None:
+def _finish(
+    sender: type,
+    execution: Execution,
+    result: base.TaskResult[..., Any],
+    settlement: Settlement,
+    error: BaseException | None = None,
+) -> None:
     if timeout := execution.message._exceeded_timeout:
         settlement = timeout_settlement(timeout)
 
@@ -72,9 +79,22 @@ def _finish(sender: type, execution: Execution, result: base.TaskResult[..., Any
         # After a cancel or the loss of its lease, the attempt does not decide what becomes of the job.
         if settlement.action != "stopped":
             _apply(settlement, execution, result)
-            signals.task_finished.send_robust(sender, task_result=result)
+            summary = str(settlement.reason).partition("\n")[0]
+            _send_finished(sender, result, RuntimeError(summary) if error is None else error)
     finally:
         _close_old_connections()
+
+
+def _send_finished(sender: type, result: base.TaskResult[..., Any], error: BaseException) -> None:
+    if result.status != FAILED:
+        signals.task_finished.send_robust(sender, task_result=result)
+        return
+
+    # Django logs the exception that is being handled.
+    try:
+        raise error
+    except BaseException:
+        signals.task_finished.send_robust(sender, task_result=result)
 
 
 def _apply(settlement: Settlement, execution: Execution, result: base.TaskResult[..., Any]) -> None:

@@ -47,15 +47,16 @@ class Outcomes:
             execution.check_result(result := execution.call())
             self._report_rejection(execution)
             settlement = self._commit(execution, result) if _has_output(execution, result) else _ack(execution, result)
-            _call_on_end(execution, settlement)
-            return settlement
         except BaseException as error:
             if is_callers_thread and isinstance(error, KeyboardInterrupt):
                 self._fail(error)
                 return RELEASE
             settlement = self._failure(execution, error)
+        else:
             _call_on_end(execution, settlement)
+            return settlement
 
+        _call_on_end(execution, settlement)
         if settlement is RELEASE:
             execution.report_return()
             time.sleep(OUTAGE_PAUSE)
@@ -137,14 +138,15 @@ def _enter(execution: Execution) -> None:
 
 
 def _call_on_end(execution: Execution, settlement: Settlement) -> None:
-    """After a failure, its exception is still being handled, so a framework can log the traceback."""
-    if execution.on_end is None:
+    if (on_end := execution.on_end) is None:
         return
 
+    # It may refer to the execution, and so would keep the job's memory until a garbage collection.
+    execution.on_end = None
     execution.report_return()
     try:
         with ExitInChild():
-            execution.on_end(settlement)
+            on_end(settlement)
     except BaseException as error:
         execution.log.error("has ended, but announcing that has failed: %s", summarize(error), error=error)
 
