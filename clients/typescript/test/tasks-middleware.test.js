@@ -196,3 +196,11 @@ test("a hook that hangs does not keep a worker from stopping", { timeout: 30_000
   });
   await Promise.all(stops);
 });
+
+test("a direct call names the provided value that it lacks", async () => {
+  const app = newApp().app.use((_job, next) => next({ db: 1 }));
+  await assert.rejects(app.task(newName(), (_input, { db }) => db)(), /reads "db".*as in `task\(input, \{ db \}\)`/);
+
+  const plain = app.task(newName(), async (_input, job) => JSON.parse(JSON.stringify(await job)).attempt);
+  assert.equal(await plain(), 1);
+});

@@ -48,6 +48,20 @@ export function provide(job: RunningJob, values: unknown): void {
   Object.assign(job, values);
 }
 
+/** For a direct call that passes no values: reading one throws. Only running the middleware would show their names. */
+export function withoutProvided(job: RunningJob): RunningJob {
+  return new Proxy(job, {
+    get(target, name): unknown {
+      // `await` and `JSON.stringify` look for these two in any object.
+      if (typeof name === "symbol" || name in target || name === "then" || name === "toJSON")
+        return Reflect.get(target, name);
+
+      const remedy = `pass it, as in \`task(input, { ${name} })\``;
+      throw new TypeError(`${job.task} reads "${name}", but no middleware runs in a direct call; ${remedy}`);
+    },
+  });
+}
+
 /** One middleware in one attempt. */
 class Layer<T> {
   readonly #middleware: Middleware;

@@ -5,7 +5,7 @@ import type { Client } from "../client/index.js";
 import type { JobFilter } from "../client/jobs.js";
 import type { Publish, PublishOptions } from "../message.js";
 import type { Connection } from "../outbox.js";
-import { provide } from "../runner/middleware.js";
+import { provide, withoutProvided } from "../runner/middleware.js";
 import { encodeInput, type StandardSchema } from "./input.js";
 import type { JobHandle } from "./job.js";
 import { listTaskJobs, listWaitingInputs, type ListedJob } from "./listing.js";
@@ -120,7 +120,8 @@ export function createTask(
     const job = { task: name, id: "", attempt: 1, isLastAttempt: false, input: payload, signal };
     // `Array.map` passes an index.
     if (isObject(provided)) provide(job, provided);
-    return handler(output, job);
+    const isLacking = registry.middleware.length > 0 && !isObject(provided);
+    return handler(output, isLacking ? withoutProvided(job) : job);
   }
 
   async function enqueue(input: unknown, options: EnqueueOptions | OutboxEnqueueOptions = {}): Promise<unknown> {
