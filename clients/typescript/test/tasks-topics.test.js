@@ -139,7 +139,7 @@ test("grants", async (t) => {
 
     assert.deepEqual(await deploy(t, "mail", { rateLimit: 5 }, worker), []);
     const { log, stop } = await work(t, release("mail", { rateLimit: 6, cron: "@daily" }, worker).app);
-    assert.match(log.join(), /runs without its settings.*rate_limit=6.*its schedule differs/);
+    assert.match(log.join(), /runs without its settings \(rate_limit is 5, not 6\).*its schedule differs/);
     assert.equal(await job.result(), 1);
     await assert.rejects(new App(owner).job(job.id).result(), { name: "ForbiddenError" });
     await stop();
