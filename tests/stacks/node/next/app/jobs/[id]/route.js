@@ -1,0 +1,11 @@
+import { app } from "../../tasks.js";
+
+export async function GET(_request, { params }) {
+  const job = app.job((await params).id);
+  return Response.json(
+    await job.status().then(
+      ({ state }) => state,
+      ({ name }) => name,
+    ),
+  );
+}
