@@ -1,11 +1,22 @@
 """The clients' own tests, on each supported version of their runtimes and of Django's tasks."""
 
+import json
 import os
 import subprocess
 
 import pytest
 
-from installs import NEWEST_NODE, NEWEST_PYTHON, OLDEST_NODE, OLDEST_PYTHON, ROOT, install_once, python_with, runtime
+from installs import (
+    EARLY_NODE,
+    NEWEST_NODE,
+    NEWEST_PYTHON,
+    OLDEST_NODE,
+    OLDEST_PYTHON,
+    ROOT,
+    install_once,
+    python_with,
+    runtime,
+)
 
 # Python, Django and django-tasks. The default run has Django 5.2 with django-tasks 0.12.
 DJANGO_VERSIONS = [
@@ -56,8 +67,29 @@ def test_nodejs(version):
     subprocess.run([f"{os.environ['POSTGRES_BIN']}/createdb", database], check=True)
     variables = os.environ | {"PATH": f"{runtime(f'nodejs={version}')}:{os.environ['PATH']}", "PGDATABASE": database}
 
-    script = f'[ "$(node --version)" = v{version} ] && node --test --test-reporter spec test/*.test.js'
+    assert subprocess.check_output(["node", "--version"], env=variables, text=True) == f"v{version}\n"
+    script = "node --test --test-reporter spec --test-timeout 120000 test/*.test.js"
     assert subprocess.run(script, shell=True, cwd=ROOT / "clients/typescript", env=variables).returncode == 0
+
+
+def test_early_nodejs_runs_a_job(node, start, tmp_path):
+    (tmp_path / "node_modules").mkdir()
+    (tmp_path / "node_modules/mortarmq").symlink_to(ROOT / "clients/typescript")
+    (tmp_path / "shop.mjs").write_text("""
+import { App } from "mortarmq/tasks";
+export const app = new App();
+export const double = app.task("double", { timeoutMs: 60_000 }, async ({ number }) => 2 * number);
+""")
+    program = 'import { double } from "./shop.mjs"; console.log(await (await double.enqueue({ number: 21 })).result());'
+    (tmp_path / "main.mjs").write_text(program)
+
+    nodejs = runtime(f"nodejs={EARLY_NODE}") / "node"
+    command = json.loads((ROOT / "clients/typescript/package.json").read_text())["bin"]["mortarmq-worker"]
+    worker = start(nodejs, ROOT / "clients/typescript" / command, "shop.mjs")
+    main = start(nodejs, "main.mjs")
+    assert (main.wait(120), main.log.read_text()) == (0, "42\n")
+    worker.terminate()
+    assert worker.wait(60) == 0
 
 
 @pytest.mark.parametrize(("version", "django", "backport"), DJANGO_VERSIONS)
@@ -91,6 +123,11 @@ def test_reference_lists_the_tested_versions():
     rows = {cells[1]: cells[-2].split(", ") for line in section.splitlines() if (cells := line.split("|"))[1:]}
     pythons, djangos, backports = zip(*DJANGO_VERSIONS, strict=True)
 
-    tested = {"Python": pythons, "Node.js": (OLDEST_NODE, NEWEST_NODE), "Django": djangos, "`django-tasks`": backports}
+    tested = {
+        "Python": pythons,
+        "Node.js": (EARLY_NODE, OLDEST_NODE, NEWEST_NODE),
+        "Django": djangos,
+        "`django-tasks`": backports,
+    }
     for name, versions in tested.items():
         assert {it.strip() for it in rows[f" {name} "]} == {it.rpartition(".")[0] for it in versions if it}

@@ -242,8 +242,9 @@ def test_refused_job_does_not_lose_the_others(tasks, configure):
     assert tasks.calls == [1]
 
 
-def test_outbox_needs_no_broker(tasks, configure, mortarmq_broker, relay):
-    queues = configure(outbox="postgres", outbox_table=TABLE)
+@pytest.mark.parametrize("on_commit", [False, True])
+def test_outbox_row_joins_the_transaction_without_a_broker(tasks, configure, mortarmq_broker, relay, on_commit):
+    queues = configure(on_commit=on_commit, outbox="postgres", outbox_table=TABLE)
     mortarmq_broker.kill()
     with transaction.atomic("postgres"):
         result = tasks.echo.enqueue(1)
