@@ -1,7 +1,7 @@
 /** The errors that the client throws, and those with which a handler settles its message. */
 
 import { checkFlag, isTimestamp, TIMESTAMP_WARNING, warn } from "./checks.js";
-import { shareClasses } from "./shared.js";
+import { shareClasses } from "./copies.js";
 import type { Job, JobState } from "./views.js";
 
 export interface ErrorDetails {

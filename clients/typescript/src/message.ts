@@ -5,7 +5,7 @@ import { types } from "node:util";
 
 import { checkJson, checkNames, isTimestamp, TIMESTAMP_WARNING, warn, warnOfOptions } from "./checks.js";
 import { Postpone } from "./errors.js";
-import { shared, shareClasses } from "./shared.js";
+import { shared, shareClasses } from "./copies.js";
 
 export interface PublishOptions {
   /** Messages with the same key are handled in order. */

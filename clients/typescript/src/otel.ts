@@ -13,7 +13,7 @@ import { inherited, type Delivery } from "./message.js";
 import type { Tracing } from "./nodes.js";
 import { outboxTracing } from "./outbox.js";
 import type { Request } from "./request.js";
-import { shareClasses } from "./shared.js";
+import { shareClasses } from "./copies.js";
 
 interface Carrier {
   headers?: Record<string, string>;

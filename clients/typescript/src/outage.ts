@@ -4,7 +4,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import type { MortarMQError } from "./errors.js";
 import type { Nodes } from "./nodes.js";
-import { shared } from "./shared.js";
+import { shared } from "./copies.js";
 
 interface Logger {
   info(message: string): void;

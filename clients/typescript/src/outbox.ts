@@ -4,7 +4,7 @@ import { randomUUID } from "node:crypto";
 
 import { checkJson, checkNames, isIntegerIn, isObject } from "./checks.js";
 import { encodeBatch, inherited, type PublishOptions } from "./message.js";
-import { shared } from "./shared.js";
+import { shared } from "./copies.js";
 
 /** A `pg.Client`, or a client from `pool.connect()`, after `BEGIN`. */
 export interface Connection {

@@ -14,7 +14,7 @@ import { checkFlag, checkNames } from "./checks.js";
 import { Client } from "./client/index.js";
 import { listTestBroker, realProcess, unlistTestBroker } from "./client/redirect.js";
 import type { ClientOptions } from "./nodes.js";
-import { shareClasses } from "./shared.js";
+import { shareClasses } from "./copies.js";
 import { Timeout } from "./timeout.js";
 
 export interface BrokerOptions {

@@ -10,7 +10,7 @@ import { ACK, LEASE_MIN_MS, type Settlement } from "./consumer/leases.js";
 import { Runner, type Work } from "./consumer/runner.js";
 import { Postpone } from "./errors.js";
 import type { Delivery } from "./message.js";
-import { shareClasses } from "./shared.js";
+import { shareClasses } from "./copies.js";
 
 /** Its return acks the message, and an exception nacks it. See also `Publish`, `Reject`, `Retry` and `Postpone`. */
 export type Handler = (message: Delivery) => unknown;

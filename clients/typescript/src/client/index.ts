@@ -8,7 +8,7 @@ import { checkIdempotencyKey, encodeBatch, PUBLISH_OPTIONS } from "../message.js
 import type { DeadLetter, Message, Outgoing, Published, PublishOptions } from "../message.js";
 import { Nodes, type ClientOptions } from "../nodes.js";
 import { path, send, transaction, type Request } from "../request.js";
-import { shared, shareClasses } from "../shared.js";
+import { shared, shareClasses } from "../copies.js";
 import type { Balance, Binding, DeadLetterCounts, Dropped, Exchange, ExchangeType, Group } from "../views.js";
 import type { Job, Moved, Schedule, Topic, TopicSummary, Trace } from "../views.js";
 import { Combiner } from "./combine.js";

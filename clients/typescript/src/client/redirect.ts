@@ -2,7 +2,7 @@
 
 import { runInThisContext } from "node:vm";
 
-import { shared } from "../shared.js";
+import { shared } from "../copies.js";
 import { Client, nodesOf } from "./index.js";
 
 /** Returns the client itself, unless test brokers run and it leads to another broker. */

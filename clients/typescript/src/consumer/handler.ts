@@ -5,7 +5,7 @@ import { types } from "node:util";
 import { isError } from "../checks.js";
 import { Postpone, Reject, Retry } from "../errors.js";
 import { Publish } from "../message.js";
-import { shared } from "../shared.js";
+import { shared } from "../copies.js";
 import type { Settlement } from "./leases.js";
 
 /** Whether a handler has thrown the error to choose its settlement. */

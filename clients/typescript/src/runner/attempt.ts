@@ -6,7 +6,7 @@ import { timeoutProblem, type Interruption, type JobFields } from "../dispatcher
 import type { Report, TaskInfo } from "../dispatcher/protocol.js";
 import { HandlerTimeoutError, LeaseLostError } from "../errors.js";
 import { Delivery } from "../message.js";
-import { shared } from "../shared.js";
+import { shared } from "../copies.js";
 import type { RunningJob } from "../tasks/task.js";
 import type { FollowUps } from "./follow-ups.js";
 import type { Middleware } from "./middleware.js";

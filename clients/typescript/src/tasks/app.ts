@@ -8,7 +8,7 @@ import { PARENT, type SupervisedOptions } from "../command/protocol.js";
 import { checkLogger, type Logger } from "../dispatcher/log.js";
 import { CLIENT_OPTIONS, type ClientOptions } from "../nodes.js";
 import type { Middleware, ProvidedBy } from "../runner/middleware.js";
-import { shareClasses } from "../shared.js";
+import { shareClasses } from "../copies.js";
 import type { StandardSchema } from "./input.js";
 import { JobHandle } from "./job.js";
 import { checkOptions, type TaskOptions } from "./options.js";

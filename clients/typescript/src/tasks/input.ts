@@ -1,6 +1,6 @@
 /** Validates the input of a task: at `enqueue` as the worker will see it, and again at the worker. */
 
-import { shareClasses } from "../shared.js";
+import { shareClasses } from "../copies.js";
 import { copyAsJson, formatPath, type Path } from "./json.js";
 
 /** A validator that implements https://standardschema.dev, as zod, Valibot and ArkType do. */

@@ -7,7 +7,7 @@ import { redirected } from "../client/redirect.js";
 import { ForbiddenError } from "../errors.js";
 import { isTransient, isUntrusted } from "../request.js";
 import { currentAttempt } from "../runner/attempt.js";
-import { shareClasses } from "../shared.js";
+import { shareClasses } from "../copies.js";
 import type { Job, JobState } from "../views.js";
 import { GROUP } from "./options.js";
 import { waitForLast } from "./successors.js";
