@@ -45,6 +45,10 @@ class Outbox:
         statement = f"SELECT FROM mortarmq_outbox WHERE {condition} LIMIT 1"
         until(lambda: not self.db.execute(statement).rowcount, timeout_s)
 
+    def end_sessions(self):
+        """Ends the database sessions of the relays."""
+        self.db.execute("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name ~ 'outbox'")
+
     def cli(self, *arguments, **variables):
         done = subprocess.run(**self._command(arguments, variables), capture_output=True, text=True, timeout=60)
         assert PASSWORD not in done.stdout + done.stderr

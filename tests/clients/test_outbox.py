@@ -1,4 +1,4 @@
-"""`mortarmq outbox`, between a real PostgreSQL and a real node. `test_outbox_faults.py` has the slow tests."""
+"""`mortarmq outbox`, between a real PostgreSQL and a real node. The other `test_outbox_*.py` have special cases."""
 
 import json
 import statistics
@@ -282,35 +282,3 @@ def test_token_limits_the_topics(outbox, tmp_path):
         outbox.wait_until_empty("topic = 'jobs'")
         first, second = outbox.select("error")
         assert ("FORBIDDEN" in first[0], second[0]) == (True, None)
-
-
-def test_tls_is_verified(outbox, node, client):
-    def status(query, *arguments, host="127.0.0.1"):
-        url = outbox.url.replace("127.0.0.1", host) + query
-        return outbox.cli("status", *arguments, MORTARMQ_OUTBOX_URL=url)
-
-    assert node.cli("init").returncode == 0
-    ca = ("--postgres-ca", str(node.directory / "mortarmq-ca.pem"))
-    assert "server does not support TLS" in status("", *ca).stderr
-
-    for setting, name in [("ssl_cert_file", "mortarmq-cert.pem"), ("ssl_key_file", "mortarmq-key.pem")]:
-        file = outbox.server.write(name, (node.directory / name).read_text())
-        outbox.db.execute(f"ALTER SYSTEM SET {setting} = '{file}'")
-    outbox.db.execute("ALTER SYSTEM SET ssl = on")
-    outbox.db.execute("SELECT pg_reload_conf()")
-    try:
-        until(lambda: status("", *ca).returncode == 0)
-        for failed in (status("?sslmode=require"), status("?hostaddr=127.0.0.1", *ca, host="other.invalid")):
-            assert (failed.returncode, "certificate" in failed.stderr, "--postgres-ca" in failed.stderr) == (
-                1,
-                True,
-                True,
-            )
-
-        outbox.fill("jobs", 2, "repeat('x', 500000)")
-        outbox.relay([node], *ca, MORTARMQ_OUTBOX_URL=f"{outbox.url}?sslmode=verify-full&channel_binding=require")
-        outbox.wait_until_empty()
-        assert values(client) == ["x" * 500_000] * 2
-    finally:
-        outbox.db.execute("ALTER SYSTEM RESET ALL")
-        outbox.db.execute("SELECT pg_reload_conf()")

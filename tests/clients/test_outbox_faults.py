@@ -120,8 +120,9 @@ def test_long_outage_repeats_one_batch_with_one_effect(outbox, tmp_path):
         client.create_topic("orders", partitions=1)
         outbox.db.execute(TABLES)
         outbox.fill("orders", 1500, "json_build_object('number', n)::text")
-        # The lock lets the relay read and publish, but not delete.
+        # The relay's batch is stored, but its commit fails, and the lock stops its next round.
         with outbox.held_relay(node) as relay:
+            outbox.end_sessions()
             (gate := outbox.connect()).execute("LOCK mortarmq_outbox IN SHARE MODE")
         until(lambda: node.balance("orders").get("produced") == 1000)
         relay.kill()

@@ -19,9 +19,9 @@ PASSWORD = "correct-horse"
 
 
 class Postgres:
-    """Listens on loopback and on a Unix socket, and requires `PASSWORD`."""
+    """Listens on loopback and on a Unix socket, and requires `PASSWORD`. With a primary, it is a standby of that."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, primary: "Postgres | None" = None) -> None:
         self.directory = directory
         self.port = free_port()
         self.process: subprocess.Popen[bytes] | None = None
@@ -29,6 +29,11 @@ class Postgres:
         self._user = pwd.getpwnam("nobody").pw_uid if os.geteuid() == 0 else None
 
         os.chown(directory, self._user or -1, -1)
+        if primary:
+            options = ["--dbname", primary.url(), "--write-recovery-conf", "--checkpoint=fast"]
+            assert self._spawn("pg_basebackup", *options, "--no-sync").wait() == 0, self.log()
+            return
+
         self.write("password", PASSWORD)
         options = ["--username=postgres", "--pwfile=password", "--auth=scram-sha-256", "--encoding=UTF8", "--no-locale"]
         assert self._spawn("initdb", *options, "--no-sync").wait() == 0, self.log()
@@ -93,10 +98,10 @@ class Postgres:
 
 
 @contextmanager
-def running_postgres() -> Iterator[Postgres]:
-    """Runs an empty server for the length of a block."""
+def running_postgres(primary: Postgres | None = None) -> Iterator[Postgres]:
+    """Runs an empty server, or a standby, for the length of a block."""
     with tempfile.TemporaryDirectory() as directory:
-        server = Postgres(Path(directory))
+        server = Postgres(Path(directory), primary)
         try:
             server.start()
             yield server

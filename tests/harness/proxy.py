@@ -4,7 +4,7 @@ import select
 import socket
 import socketserver
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
 _METHODS = (b"GET /", b"POST /", b"PUT /", b"PATCH /", b"DELETE /")
@@ -26,6 +26,8 @@ class Proxy(socketserver.ThreadingTCPServer):
         self.is_holding = threading.Event()
         # While this is a status, the proxy answers each new request with it, as if it had no backend.
         self.error_status: int | None = None
+        # This sees each piece of a request. It returns a status to answer with, 0 to disconnect, or None to pass it on.
+        self.inspect: Callable[[bytes], int | None] = lambda _: None
         self.connections: set[socket.socket] = set()
         self.connections_max = 0
 
@@ -68,6 +70,10 @@ class _Connection(socketserver.BaseRequestHandler):
                     self.server.allow_posts.wait()
                 if source is not upstream and data.startswith(_METHODS) and (status := self.server.error_status):
                     self.refuse(status)
+                    return
+                if source is not upstream and (status := self.server.inspect(data)) is not None:
+                    if status:
+                        self.refuse(status)
                     return
                 other[source].sendall(data)
 

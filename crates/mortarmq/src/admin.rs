@@ -29,6 +29,8 @@ pub(crate) struct Admin {
     bases: Vec<String>,
     /// The index of the address in use; out of range until one is chosen.
     chosen: AtomicUsize,
+    /// The index of the address that the next choice tries first.
+    preferred: AtomicUsize,
     token: Option<String>,
 }
 
@@ -99,7 +101,7 @@ impl Admin {
             .proxy(None)
             .build()
             .new_agent();
-        Self { agent, bases, chosen: AtomicUsize::new(usize::MAX), token }
+        Self { agent, bases, chosen: AtomicUsize::new(usize::MAX), preferred: AtomicUsize::new(0), token }
     }
 
     /// Sends a GET and parses the JSON response.
@@ -328,7 +330,8 @@ impl Admin {
     /// The first ready node, or else the first that responds at all.
     fn choose(&self) -> usize {
         let mut responding = None;
-        for (index, base) in self.bases.iter().enumerate().filter(|_| self.bases.len() > 1) {
+        let in_turn = self.bases.iter().enumerate().cycle().skip(self.preferred.load(Ordering::Relaxed));
+        for (index, base) in in_turn.take(self.bases.len()).filter(|_| self.bases.len() > 1) {
             match self.agent.get(format!("{base}/readyz")).config().timeout_global(Some(PROBE_LIMIT)).build().call() {
                 Ok(response) if response.status().is_success() => return index,
                 Ok(_) => responding = responding.or(Some(index)),
@@ -351,6 +354,11 @@ impl Admin {
     /// Makes the next request look for a ready node.
     pub(crate) fn choose_again(&self) {
         self.chosen.store(usize::MAX, Ordering::Relaxed);
+    }
+
+    /// As [`Admin::choose_again`], but the node in use comes last, since it may be ready and still fail.
+    fn choose_another(&self) {
+        self.preferred.store(self.chosen.swap(usize::MAX, Ordering::Relaxed).wrapping_add(1), Ordering::Relaxed);
     }
 
     fn exchange_once(&self, route: Route<'_>, method: Method<'_>) -> Result<Response<String>, Failure> {

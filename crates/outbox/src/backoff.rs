@@ -30,6 +30,10 @@ impl Outage {
         Self { subject, current: None, backoff: Backoff::default() }
     }
 
+    pub(crate) fn is_current(&self) -> bool {
+        self.current.is_some()
+    }
+
     /// Counts a failure, and returns the pause before the next attempt.
     pub(crate) fn fail(&mut self, error: &dyn Display) -> Duration {
         let error = one_line(&error.to_string());

@@ -1,27 +1,27 @@
 //! Publishes the rows that applications insert into a PostgreSQL table, so that a message commits with its transaction.
 //!
-//! A [`Table`] names the table and gives its definition. A [`Database`] is parsed from a URL, and `connection` and `tls` connect
-//! to it. The [`Relay`] works in rounds of one transaction each: `statements` has their SQL, `row` and `body` encode the messages, and
-//! `batch` sends them to a [`Broker`] and finds those that it rejects. `backoff` spaces the retries. [`status()`] summarizes the rows that wait.
+//! A [`Table`] names the table and gives its definition. A [`Database`] is parsed from a URL, and its module connects to it.
+//! The [`Relay`] gives each topic in turn a `round`, which is one transaction, and `topic` keeps what the rounds have learned.
+//! `statements` has their SQL, `row` and `body` encode the messages for a [`Broker`], and `backoff` spaces the retries.
+//! [`status()`] summarizes the rows that wait.
 //!
 //! Start with `relay.rs`. All functions block.
 
 mod backoff;
-mod batch;
 mod body;
-mod connection;
+mod broker;
 mod database;
 mod relay;
+mod round;
 mod row;
 mod statements;
 mod status;
 mod table;
-mod tls;
+mod topic;
 
-pub use batch::{Broker, BrokerError};
 pub use body::Body;
-pub use connection::{DatabaseError, SetupError};
-pub use database::{Database, UrlError};
+pub use broker::{Broker, BrokerError};
+pub use database::{Database, DatabaseError, SetupError, UrlError};
 pub use relay::{Relay, StartError};
-pub use status::{TopicStatus, status};
+pub use status::{Status, TopicStatus, status};
 pub use table::{Table, TableError};

@@ -7,32 +7,34 @@ use std::time::{Duration, Instant};
 use mortarmq_text::one_line;
 use mortarmq_wire::ErrorCode;
 
-use crate::backoff::{Backoff, Outage};
-use crate::batch::{self, Broker, BrokerError, PublishError, Published};
-use crate::connection::{Connection, DatabaseError};
-use crate::database::Database;
-use crate::statements::{BATCH_ROWS, TOPICS_MAX, Transaction};
+use crate::backoff::Outage;
+use crate::broker::{Broker, BrokerError, CHECK_TIMEOUT};
+use crate::database::{Access, Connection, Database, DatabaseError};
+use crate::round::{Outcome, Round};
+use crate::statements::{TOPICS_MAX, Transaction};
 use crate::table::Table;
+use crate::topic::Topic;
 
 /// Moves the rows of a table to a broker. Several relays may serve one table.
 ///
 /// # Invariants
-/// 1. A row is deleted only after the broker has confirmed it, in the transaction that locked and read it.
-/// 2. Rows are read only under the table's advisory lock, so that two relays cannot reorder a key.
-/// 3. Everything in memory only schedules the rounds. A relay that restarts loses nothing.
+/// 1. Rows are read only under the table's advisory lock, so that two relays cannot reorder a key.
+/// 2. Everything in memory only shapes the rounds. A relay that restarts loses nothing.
 pub struct Relay<'a> {
     database: &'a Database,
     table: &'a Table,
     broker: &'a dyn Broker,
     poll: Duration,
     connection: Option<Connection>,
+    /// The number of connections so far. Each starts at another host, because the last one may be why the rounds fail.
+    connections: usize,
     /// The topics that have yet to get their round in this pass.
     rotation: VecDeque<String>,
     /// The last topic of a full listing, after which the pass continues; otherwise empty.
     listed_through: String,
-    /// Whether a round of this pass has changed a row.
+    /// Whether a round of this pass has made progress.
     has_progress: bool,
-    paused: HashMap<String, Pause>,
+    topics: HashMap<String, Topic>,
     /// When this relay last checked whether the one that has the lock is frozen.
     holder_checked_at: Instant,
     database_outage: Outage,
@@ -50,16 +52,6 @@ pub enum StartError {
     Broker(BrokerError),
 }
 
-/// A topic that is left out of the rotation for a while.
-struct Pause {
-    until: Instant,
-    backoff: Backoff,
-    /// Whether the broker refused the whole topic. Then one row is enough to see if it still does.
-    is_refused: bool,
-    /// The reason that was last logged; empty if there is none.
-    logged: String,
-}
-
 impl<'a> Relay<'a> {
     /// Creates a relay that looks for rows every `poll` while it is idle.
     #[must_use]
@@ -70,10 +62,11 @@ impl<'a> Relay<'a> {
             broker,
             poll,
             connection: None,
+            connections: 0,
             rotation: VecDeque::new(),
             listed_through: String::new(),
             has_progress: false,
-            paused: HashMap::new(),
+            topics: HashMap::new(),
             holder_checked_at: Instant::now(),
             database_outage: Outage::of("the database"),
             broker_outage: Outage::of("the broker"),
@@ -92,29 +85,22 @@ impl<'a> Relay<'a> {
         }
 
         tracing::info!("relaying the table {}", one_line(&self.table.to_string()));
-        loop {
-            let pause = match self.with_connection(Self::round) {
-                Ok(pause) => pause,
-                Err(error) => self.database_outage.fail(&error),
-            };
-            if stop.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
-                return Ok(());
-            }
-        }
+        while stop.recv_timeout(self.step()) == Err(RecvTimeoutError::Timeout) {}
+        Ok(())
     }
 
     /// Returns the pause before the next check if the database or the broker is down.
     fn check_setup(&mut self) -> Result<Option<Duration>, StartError> {
         let mut pause = None;
-        match self.with_connection(Self::check_table) {
-            Ok(()) => {}
+        match self.check_table() {
+            Ok(()) => self.database_outage.end(),
             Err(error) if error.setup_error().is_some() => return Err(StartError::Database(error)),
             Err(error) => pause = Some(self.database_outage.fail(&error)),
         }
 
-        match self.broker.check() {
-            Ok(()) => self.broker_outage.end(),
-            Err(error) if matches!(error.refusal, Some(ErrorCode::NotAuthenticated | ErrorCode::AuthFailed)) => {
+        match self.check_broker() {
+            Ok(()) => {}
+            Err(error) if matches!(error.code, Some(ErrorCode::NotAuthenticated | ErrorCode::AuthFailed)) => {
                 return Err(StartError::Broker(error));
             }
             Err(error) => pause = pause.max(Some(self.broker_outage.fail(&error))),
@@ -122,61 +108,71 @@ impl<'a> Relay<'a> {
         Ok(pause)
     }
 
-    /// Runs the statements of a round for a topic that cannot exist, which checks the columns and the privileges.
-    fn check_table(&mut self, connection: &Connection) -> Result<(), DatabaseError> {
-        let transaction = Transaction::begin(connection, self.table)?;
-        transaction.read("", 0)?;
-        transaction.postpone("", &[])?;
-        transaction.delete("", &[])?;
-        transaction.roll_back()
-    }
-
-    /// Drops the connection after any error. That rolls back, and finds the new primary after a failover.
-    fn with_connection<T>(
-        &mut self,
-        work: fn(&mut Self, &Connection) -> Result<T, DatabaseError>,
-    ) -> Result<T, DatabaseError> {
-        let connection = self.connection.take().map_or_else(|| Connection::open(self.database), Ok)?;
-        let result = work(self, &connection)?;
+    fn check_table(&mut self) -> Result<(), DatabaseError> {
+        let connection = self.take_connection()?;
+        let transaction = Transaction::begin(&connection, self.table)?;
+        transaction.check()?;
+        transaction.roll_back()?;
 
         self.connection = Some(connection);
-        self.database_outage.end();
-        Ok(result)
+        Ok(())
     }
 
-    /// Runs one transaction, and returns the pause before the next.
-    fn round(&mut self, connection: &Connection) -> Result<Duration, DatabaseError> {
-        let start = Instant::now();
-        let transaction = Transaction::begin(connection, self.table)?;
-        let topic = if self.lock(&transaction)? { self.next_topic(&transaction)? } else { None };
-        let Some(topic) = topic else {
-            transaction.commit()?;
-            return Ok(self.poll);
-        };
+    fn check_broker(&mut self) -> Result<(), BrokerError> {
+        self.broker.check(Instant::now() + CHECK_TIMEOUT)?;
+        self.broker_outage.end();
+        Ok(())
+    }
 
-        let is_refused = self.paused.get(&topic).is_some_and(|pause| pause.is_refused);
-        let rows = match transaction.read(&topic, if is_refused { 1 } else { BATCH_ROWS }) {
-            Err(error) if error.is_locked() => {
-                transaction.roll_back()?;
-                self.back_off(&topic, Some("another transaction has locked one of its rows"));
-                return Ok(self.pause_after_round());
-            }
-            rows => rows?,
-        };
-        if rows.is_empty() {
-            transaction.commit()?;
-            // Passing over many blocked rows takes time, which the database should not spend at every poll.
-            self.pause(&topic).until = Instant::now() + (start.elapsed() * 4).min(BLOCKED_PAUSE_MAX);
-            return Ok(self.pause_after_round());
+    /// The caller puts the connection back unless it has failed. Dropping it rolls back, and finds the new primary after a failover.
+    fn take_connection(&mut self) -> Result<Connection, DatabaseError> {
+        self.connection.take().map(Ok).unwrap_or_else(|| {
+            self.connections += 1;
+            Connection::open(self.database, Access::Write, self.connections - 1)
+        })
+    }
+
+    /// Runs a round unless the broker is still down, and returns the pause before the next step.
+    fn step(&mut self) -> Duration {
+        if self.broker_outage.is_current()
+            && let Err(error) = self.check_broker()
+        {
+            return self.broker_outage.fail(&error);
         }
 
-        // If the relay was frozen during the read, the time for the broker has passed, and nothing is sent.
-        let read_at = Instant::now().min(start + READ_TIME_MAX);
-        // A crash between the publish and the commit leaves the rows, and their idempotency keys absorb the repeat (P3).
-        let published = batch::publish(self.broker, &topic, &rows, read_at);
-        record(&transaction, &topic, &published)?;
-        transaction.commit()?;
-        Ok(self.schedule(&topic, &published))
+        let outcome = match self.round() {
+            Ok(outcome) => outcome,
+            Err(error) => return self.database_outage.fail(&error),
+        };
+        self.database_outage.end();
+        match outcome {
+            None => return self.poll,
+            Some(Outcome::Outage(error)) => return self.broker_outage.fail(&error),
+            Some(Outcome::Progress) => self.has_progress = true,
+            Some(Outcome::Waiting) => {}
+        }
+
+        // The relay is idle after a whole pass without progress.
+        let is_pass_over = self.rotation.is_empty() && self.listed_through.is_empty();
+        if is_pass_over && !self.has_progress { self.poll } else { Duration::ZERO }
+    }
+
+    /// Runs one transaction. Returns `None` if it has no topic to work on.
+    fn round(&mut self) -> Result<Option<Outcome>, DatabaseError> {
+        let connection = self.take_connection()?;
+        let transaction = Transaction::begin(&connection, self.table)?;
+        let name = if self.lock(&transaction)? { self.next_topic(&transaction)? } else { None };
+
+        let outcome = match name.and_then(|name| self.topics.get_mut(&name)) {
+            None => transaction.commit().map(|()| None)?,
+            Some(topic) => match Round::new(transaction, self.broker, topic).run() {
+                Ok(outcome) => Some(outcome),
+                // The round has counted this against its topic. If the database is at fault, the next round finds that out.
+                Err(_) => return Ok(Some(Outcome::Waiting)),
+            },
+        };
+        self.connection = Some(connection);
+        Ok(outcome)
     }
 
     /// Tries to take the table's lock. If a frozen relay has it, it is free in a later round.
@@ -196,103 +192,22 @@ impl<'a> Relay<'a> {
         if self.rotation.is_empty() {
             if self.listed_through.is_empty() {
                 self.has_progress = false;
+                self.topics.retain(|_, topic| std::mem::take(&mut topic.is_listed));
             }
-            let topics = transaction.topics(&self.listed_through)?;
-            self.listed_through = topics.get(TOPICS_MAX - 1).cloned().unwrap_or_default();
+            let names = transaction.topics(&self.listed_through)?;
+            self.listed_through = names.get(TOPICS_MAX - 1).cloned().unwrap_or_default();
 
-            let now = Instant::now();
-            self.paused.retain(|_, pause| now < pause.until + PAUSE_MEMORY);
-            self.rotation.extend(topics);
-            self.rotation.retain(|topic| self.paused.get(topic).is_none_or(|pause| pause.until <= now));
+            for name in names {
+                let topic = self.topics.entry(name.clone()).or_insert_with(|| Topic::new(name.clone()));
+                topic.is_listed = true;
+                if topic.ready_at <= Instant::now() {
+                    self.rotation.push_back(name);
+                }
+            }
         }
         Ok(self.rotation.pop_front())
     }
-
-    /// Logs the result of a committed round, and returns the pause before the next.
-    fn schedule(&mut self, topic: &str, published: &Published) -> Duration {
-        if let Some(first) = published.invalid.first() {
-            let rows = published.invalid.len();
-            let error = one_line(&first.error);
-            tracing::warn!(
-                topic,
-                rows,
-                first_id = first.id,
-                "invalid rows stay in the table and block their keys: {error}"
-            );
-        }
-        if !published.confirmed.is_empty() {
-            self.broker_outage.end();
-        }
-        self.has_progress |= published.has_progress();
-
-        match &published.error {
-            None => {
-                if self.paused.remove(topic).is_some_and(|pause| !pause.logged.is_empty()) {
-                    tracing::info!(topic, "the topic continues");
-                }
-            }
-            Some(PublishError::Busy(error) | PublishError::Unusable { error, .. }) => {
-                self.broker_outage.end();
-                if published.has_progress() {
-                    self.pause(topic).backoff = Backoff::default();
-                }
-                self.back_off(topic, Some(error));
-                self.pause(topic).is_refused = !published.has_progress();
-            }
-            Some(PublishError::Outage(error)) => {
-                // Only the shard of this topic may be down, so the others go first.
-                self.back_off(topic, None);
-                return self.broker_outage.fail(error);
-            }
-        }
-        self.pause_after_round()
-    }
-
-    fn back_off(&mut self, topic: &str, reason: Option<&str>) {
-        let pause = self.pause(topic);
-        pause.until = Instant::now() + pause.backoff.fail();
-
-        if let Some(reason) = reason.filter(|reason| *reason != pause.logged) {
-            tracing::warn!(topic, "the topic waits: {}", one_line(reason));
-            reason.clone_into(&mut pause.logged);
-        }
-    }
-
-    fn pause(&mut self, topic: &str) -> &mut Pause {
-        self.paused.entry(topic.to_owned()).or_insert_with(|| Pause {
-            until: Instant::now(),
-            backoff: Backoff::default(),
-            is_refused: false,
-            logged: String::new(),
-        })
-    }
-
-    /// The relay is idle after a whole pass without progress.
-    fn pause_after_round(&self) -> Duration {
-        let is_pass_over = self.rotation.is_empty() && self.listed_through.is_empty();
-        if is_pass_over && !self.has_progress { self.poll } else { Duration::ZERO }
-    }
 }
 
-/// Writes the broker's responses to the table.
-fn record(transaction: &Transaction<'_>, topic: &str, published: &Published) -> Result<(), DatabaseError> {
-    if !published.confirmed.is_empty() {
-        transaction.delete(topic, &published.confirmed)?;
-    }
-    if !published.invalid.is_empty() {
-        transaction.postpone(topic, &published.invalid)?;
-    }
-    if let Some(PublishError::Unusable { id, error }) = &published.error {
-        transaction.set_error(topic, *id, error)?;
-    }
-    Ok(())
-}
-
-/// With the time for the broker, this is the 30 s after which a frozen relay loses the lock.
-const READ_TIME_MAX: Duration = Duration::from_secs(20);
 /// The check lists all locks of the database, which is too costly for every poll.
 const HOLDER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The longest time for which blocked keys delay the other keys of their topic.
-const BLOCKED_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A topic's pause is forgotten this long after its end, because the topic's rows may have been deleted.
-const PAUSE_MEMORY: Duration = Duration::from_secs(60);

@@ -11,10 +11,10 @@ use serde_json::value::RawValue;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Columns<'a> {
     pub(crate) id: i64,
-    pub(crate) message_id: &'a str,
+    pub(crate) message_id: Option<&'a str>,
     pub(crate) key: Option<&'a str>,
     /// Empty if the row is too large to read.
-    pub(crate) value: &'a [u8],
+    pub(crate) value: Option<&'a [u8]>,
     /// A JSON object; `None` if the row is too large to read.
     pub(crate) headers: Option<&'a str>,
     pub(crate) priority: i32,
@@ -25,7 +25,9 @@ pub(crate) struct Columns<'a> {
 #[derive(Debug)]
 pub(crate) struct Row {
     pub(crate) id: i64,
-    pub(crate) key: Option<String>,
+    pub(crate) message_id: String,
+    /// About the size of its key, headers and value, and no less.
+    pub(crate) size_bytes: usize,
     /// The message as JSON, or the reason why the row is invalid.
     pub(crate) message: Result<String, String>,
 }
@@ -46,15 +48,20 @@ struct Options<'a> {
 
 impl Row {
     pub(crate) fn new(columns: Columns<'_>) -> Self {
-        Self { id: columns.id, key: columns.key.map(str::to_owned), message: encode(columns) }
+        let message_id = columns.message_id.unwrap_or_default().to_owned();
+        let texts = [columns.key, columns.headers].map(|text| text.map_or(0, str::len));
+        let size_bytes = columns.value.map_or(0, <[u8]>::len) + texts.iter().sum::<usize>() + MESSAGE_ID_BYTES;
+        Self { id: columns.id, message_id, size_bytes, message: encode(columns) }
     }
 }
 
 fn encode(columns: Columns<'_>) -> Result<String, String> {
+    let message_id = columns.message_id.ok_or("the message_id is NULL")?;
+    let value = columns.value.ok_or("the value is NULL")?;
     let text = columns.headers.ok_or("the value and the headers are too large for a message")?;
     let given: BTreeMap<String, &RawValue> = serde_json::from_str(text).map_err(|_| "headers must be a JSON object")?;
 
-    let mut headers = BTreeMap::from([("message-id".to_owned(), columns.message_id.to_owned())]);
+    let mut headers = BTreeMap::from([("message-id".to_owned(), message_id.to_owned())]);
     for (name, value) in given {
         let value = serde_json::from_str(value.get()).map_err(|_| format!("the header {name:?} must be a string"))?;
         headers.insert(name, value);
@@ -62,7 +69,7 @@ fn encode(columns: Columns<'_>) -> Result<String, String> {
 
     let options = Options {
         payload_encoding: "base64",
-        idempotency_key: columns.message_id,
+        idempotency_key: message_id,
         headers,
         key: columns.key,
         priority: Some(columns.priority).filter(|&priority| priority != 0),
@@ -73,11 +80,14 @@ fn encode(columns: Columns<'_>) -> Result<String, String> {
     // Base64 needs no escaping. A serializer would scan it, and grow its buffer to twice the size.
     let fields = options.strip_prefix('{').expect("a struct serializes as an object");
     let mut message = String::from(r#"{"payload":""#);
-    message.reserve_exact(columns.value.len().div_ceil(3) * 4 + r#"","#.len() + fields.len());
-    STANDARD.encode_string(columns.value, &mut message);
+    message.reserve_exact(value.len().div_ceil(3) * 4 + r#"","#.len() + fields.len());
+    STANDARD.encode_string(value, &mut message);
     message.extend([r#"","#, fields]);
     Ok(message)
 }
+
+/// The header `message-id`, with its name and lengths.
+const MESSAGE_ID_BYTES: usize = 56;
 
 #[cfg(test)]
 mod tests {
@@ -86,7 +96,8 @@ mod tests {
     use super::{Columns, encode};
 
     fn with_headers(headers: &str) -> Result<Value, String> {
-        let columns = Columns { message_id: "m", value: b"\xff", headers: Some(headers), ..Columns::default() };
+        let columns =
+            Columns { message_id: Some("m"), value: Some(b"\xff"), headers: Some(headers), ..Columns::default() };
         encode(columns).map(|text| serde_json::from_str(&text).unwrap())
     }
 

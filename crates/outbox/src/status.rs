@@ -2,9 +2,18 @@
 
 use std::time::Duration;
 
-use crate::connection::{Connection, DatabaseError};
-use crate::database::Database;
+use crate::database::{Access, Connection, Database, DatabaseError};
+use crate::statements::forbid_hidden_rows;
 use crate::table::Table;
+
+/// What waits in a table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Status {
+    /// Each topic that has rows, in the order of their names.
+    pub topics: Vec<TopicStatus>,
+    /// How old a committed row may be that the server cannot show. It is zero on a primary, and [`Duration::MAX`] on a standby that has stopped following.
+    pub lag: Duration,
+}
 
 /// The rows of one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,11 +30,11 @@ pub struct TopicStatus {
     pub first_error: Option<(i64, String)>,
 }
 
-/// Summarizes each topic that has rows, in the order of their names. It takes no lock, and needs only the privilege `SELECT`.
+/// Summarizes a table. It takes no lock, and needs only the privilege `SELECT`.
 ///
 /// # Errors
 /// If the database cannot be reached, or the table cannot be read.
-pub fn status(database: &Database, table: &Table) -> Result<Vec<TopicStatus>, DatabaseError> {
+pub fn status(database: &Database, table: &Table) -> Result<Status, DatabaseError> {
     let statement = format!(
         "SELECT topic::text, waiting, age_ms, failed, first_id::bigint,
                 (SELECT error::text FROM {table} found WHERE found.topic = summary.topic AND found.id = first_id)
@@ -37,8 +46,10 @@ pub fn status(database: &Database, table: &Table) -> Result<Vec<TopicStatus>, Da
          ORDER BY topic"
     );
 
-    let connection = Connection::open(database)?;
+    let connection = Connection::open(database, Access::Read, 0)?;
     connection.execute("BEGIN READ ONLY; SET LOCAL statement_timeout = '20s'")?;
+    forbid_hidden_rows(&connection, table, Access::Read)?;
+    let lag = if connection.is_standby { standby_lag(&connection)? } else { Duration::ZERO };
     let rows = connection.query(&statement, &[])?;
     connection.execute("COMMIT")?;
 
@@ -52,5 +63,14 @@ pub fn status(database: &Database, table: &Table) -> Result<Vec<TopicStatus>, Da
             first_error: row.try_get::<_, Option<i64>>(4)?.zip(row.try_get(5)?),
         });
     }
-    Ok(topics)
+    Ok(Status { topics, lag })
+}
+
+fn standby_lag(connection: &Connection) -> Result<Duration, DatabaseError> {
+    let statement = "
+        SELECT CASE WHEN pg_last_wal_receive_lsn() <= pg_last_wal_replay_lsn() THEN 0
+                    ELSE 1000 * extract(epoch FROM now() - pg_last_xact_replay_timestamp()) END::bigint
+        FROM pg_stat_wal_receiver WHERE NOT pg_is_wal_replay_paused()";
+    let lags_ms = connection.query_map(statement, &[], |row| row.try_get::<_, Option<i64>>(0))?;
+    Ok(lags_ms.first().copied().flatten().map_or(Duration::MAX, |lag_ms| Duration::from_millis(lag_ms.unsigned_abs())))
 }

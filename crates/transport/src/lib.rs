@@ -25,5 +25,6 @@ pub use connector::{Connector, Roots, is_host, provider};
 pub use fault::{FileFault, TlsFault};
 pub use linger::{linger, linger_for};
 pub use mutual::{Mutual, MutualFiles};
+pub use pem::read_private_key;
 pub use stream::Stream;
 pub use validity::Validity;

@@ -30,6 +30,14 @@ pub(crate) fn private_key(text: &[u8], origin: &str) -> Result<PrivateKeyDer<'st
     PrivateKeyDer::from_pem_slice(text).map_err(|error| no_pem(origin, "private key", &error))
 }
 
+/// Reads the first private key in a PEM file.
+///
+/// # Errors
+/// If the file cannot be read, or has no key that is not encrypted.
+pub fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, FileFault> {
+    private_key(&read(path)?, &path.display().to_string())
+}
+
 fn no_pem(origin: &str, what: &'static str, error: &pem::Error) -> FileFault {
     let reason = match error {
         pem::Error::NoItemsFound => "no matching PEM section".to_owned(),

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use mortarmq_outbox::{Database, DatabaseError, Relay, SetupError, StartError, Table, UrlError};
+use mortarmq_outbox::{Database, DatabaseError, Relay, SetupError, StartError, Status, Table, UrlError};
 use mortarmq_transport::Roots;
 
 use crate::admin::{Admin, AdminArgs};
@@ -33,7 +33,7 @@ pub(crate) enum Command {
     /// Show the rows that wait in the table
     ///
     /// MORTARMQ_OUTBOX_URL names the database. Columns: topic, waiting, oldest_ms, failed, and the error_id and error of the first
-    /// failed row. Exits with 1 if a row has failed or is too old, or if the table cannot be read.
+    /// failed row. Exits with 1 if a row has failed or is too old, or if the table cannot be read whole.
     #[command(after_help = "Examples:\n  mortarmq outbox status\n  mortarmq outbox status --max-age 5m --json")]
     Status(StatusArgs),
 }
@@ -49,7 +49,7 @@ pub(crate) struct TableArg {
 struct DatabaseArgs {
     #[command(flatten)]
     name: TableArg,
-    /// Use TLS to the database, and trust only the CAs in this PEM file instead of the system's
+    /// Use TLS to the database, and trust only the CAs or certificates in this PEM file instead of the system's
     #[arg(long, value_name = "FILE", value_parser = mortarmq_text::path::expand)]
     postgres_ca: Option<PathBuf>,
 }
@@ -129,8 +129,8 @@ fn relay(args: RelayArgs) -> Result<(), Failure> {
 }
 
 fn status(args: &StatusArgs) -> Result<(), Failure> {
-    let topics = mortarmq_outbox::status(&args.database.parse()?, &args.database.name.table);
-    let topics = topics.map_err(|error| database_failure(&error))?;
+    let status = mortarmq_outbox::status(&args.database.parse()?, &args.database.name.table);
+    let Status { topics, lag } = status.map_err(|error| database_failure(&error))?;
 
     let mut rows = Rows::listed(COLUMNS, args.rows).even_if_unread();
     for topic in &topics {
@@ -155,6 +155,10 @@ fn status(args: &StatusArgs) -> Result<(), Failure> {
         let what = format!("a row has waited for more than {}", humantime::format_duration(args.max_age));
         return Err(Failure::local(what, "check that a relay runs, and read its log"));
     }
+    if lag > args.max_age {
+        let what = "the database is a standby that is behind its primary, where rows may wait";
+        return Err(Failure::local(what, "name the primary in MORTARMQ_OUTBOX_URL"));
+    }
     if topics.is_empty() {
         note("the outbox is empty");
     }
@@ -167,17 +171,37 @@ impl DatabaseArgs {
             return Err(Failure::arguments(format!("{URL_VARIABLE} is not set, or is not UTF-8"), URL_REMEDY));
         };
 
-        Database::new(&url, self.postgres_ca.as_deref().map(Roots::from)).map_err(|error| {
-            let is_about_ca = matches!(error, UrlError::Ca(_) | UrlError::RootCertificate | UrlError::UnusedCa);
-            Failure::arguments(chain(&error), if is_about_ca { TLS_REMEDY } else { URL_REMEDY })
-        })
+        let database = Database::new(&url, self.postgres_ca.as_deref().map(Roots::from)).map_err(|error| {
+            let remedy = match error {
+                UrlError::Ca(_) => CERTIFICATE_REMEDY,
+                UrlError::ClientCertificate(_) => "name PEM files in sslcert and sslkey; the key cannot be encrypted",
+                UrlError::UnusedCa => "name a host in MORTARMQ_OUTBOX_URL, and remove its sslmode",
+                UrlError::Scheme
+                | UrlError::Ambiguous
+                | UrlError::Invalid
+                | UrlError::Parameter(_)
+                | UrlError::NoHost => URL_REMEDY,
+            };
+            Failure::arguments(chain(&error), remedy)
+        })?;
+
+        if let names @ [_, ..] = database.unused_parameters() {
+            note(format!("these parameters of {URL_VARIABLE} have no effect: {}", names.join(", ")));
+        }
+        Ok(database)
     }
 }
 
 fn database_failure(error: &DatabaseError) -> Failure {
     let remedy = match error.setup_error() {
         Some(SetupError::Url) => "check the user, the password and the database in MORTARMQ_OUTBOX_URL",
-        Some(SetupError::Tls) => TLS_REMEDY,
+        Some(SetupError::NoTls) => {
+            "set ssl = on in the database; the reference of the outbox lists when TLS is required"
+        }
+        Some(SetupError::Certificate) => CERTIFICATE_REMEDY,
+        Some(SetupError::RowSecurity) => {
+            "let the user see all rows: CREATE POLICY relay ON the table TO the user USING (true), with no restrictive policy"
+        }
         Some(SetupError::Table) => "create the table as `mortarmq outbox schema` prints it, or name it with --table",
         Some(SetupError::Privilege) => {
             "grant SELECT, UPDATE and DELETE on the table to the user of MORTARMQ_OUTBOX_URL"
@@ -189,6 +213,6 @@ fn database_failure(error: &DatabaseError) -> Failure {
 
 const URL_VARIABLE: &str = "MORTARMQ_OUTBOX_URL";
 const URL_REMEDY: &str = "set MORTARMQ_OUTBOX_URL to postgres://USER:PASSWORD@HOST:PORT/DATABASE";
-const TLS_REMEDY: &str =
-    "either pass the database's CA as --postgres-ca FILE, or turn TLS off with sslmode=disable in the URL";
+const CERTIFICATE_REMEDY: &str = "pass the database's CA or its own certificate as --postgres-ca FILE; \
+    if the certificate names another host, add sslmode=verify-ca to the URL";
 const COLUMNS: &[&str] = &["topic", "waiting", "oldest_ms", "failed", "error_id", "error"];

@@ -1,19 +1,26 @@
-//! TLS for the PostgreSQL driver. The published adapter for rustls would add a second X.509 parser to the build.
+//! TLS for the PostgreSQL driver.
 
 use std::io;
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use mortarmq_transport::{FileFault, Roots};
+use mortarmq_transport::Roots;
 use ring::digest;
+use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::{TLS12, TLS13};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::Socket;
 use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
 
-/// The CAs that a server's certificate must lead to.
+use super::UrlError;
+use super::certificate::Verifier;
+use super::url::Parameters;
+
+/// The settings of a handshake.
 #[derive(Clone)]
 pub(crate) struct Tls(Arc<ClientConfig>);
 
@@ -25,26 +32,37 @@ pub(crate) struct Handshake {
 }
 
 /// Starts handshakes. One type serves with and without TLS, so that the driver is compiled once.
-pub(crate) struct Connector(pub(crate) Option<Tls>);
+pub(crate) struct Connector(Option<Tls>);
 
 /// An established TLS connection.
 pub(crate) struct Stream(tokio_rustls::client::TlsStream<Socket>);
 
 impl Tls {
-    pub(crate) fn new(roots: &Roots) -> Result<Self, FileFault> {
-        // This rejects a file without a usable certificate.
-        mortarmq_transport::Connector::new(roots)?;
-        let mut store = RootCertStore::empty();
-        store.add_parsable_certificates(roots.certificates()?);
+    /// Takes the parameters that concern the handshake.
+    pub(super) fn new(verifier: Verifier, parameters: &mut Parameters) -> Result<Self, UrlError> {
+        let oldest = [("TLSv1", 0), ("TLSv1.1", 0), ("TLSv1.2", 0), ("TLSv1.3", 1)];
+        let oldest = parameters.choice("ssl_min_protocol_version", &oldest)?.unwrap_or(0);
+        let newest = [("TLSv1.2", 0), ("TLSv1.3", 1)];
+        let newest = parameters.choice("ssl_max_protocol_version", &newest[oldest..])?.unwrap_or(1);
 
-        let mut config = ClientConfig::builder_with_provider(mortarmq_transport::provider())
-            .with_safe_default_protocol_versions()
-            .expect("the provider supports the default versions")
-            .with_root_certificates(store)
-            .with_no_client_auth();
+        let builder = ClientConfig::builder_with_provider(mortarmq_transport::provider())
+            .with_protocol_versions(&[&TLS12, &TLS13][oldest..=newest])
+            .expect("the provider supports both versions")
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+        let mut config = match client_certificate(parameters)? {
+            Some(key) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))),
+            None => builder.with_no_client_auth(),
+        };
+
+        config.enable_sni = parameters.choice("sslsni", &[("0", false), ("1", true)])?.unwrap_or(true);
         // A server requires this with `sslnegotiation=direct`.
         config.alpn_protocols = vec![b"postgresql".to_vec()];
         Ok(Self(Arc::new(config)))
+    }
+
+    pub(super) fn connector(tls: Option<&Self>) -> Connector {
+        Connector(tls.cloned())
     }
 }
 
@@ -65,7 +83,7 @@ impl TlsConnect<Socket> for Handshake {
 
     fn connect(self, socket: Socket) -> Self::Future {
         Box::pin(async move {
-            let Tls(config) = self.tls.expect("without CAs, the driver's mode is `disable`");
+            let Tls(config) = self.tls.expect("without settings, the driver's mode is `disable`");
             let name = ServerName::try_from(self.host).map_err(io::Error::other)?;
             tokio_rustls::TlsConnector::from(config).connect(name, socket).await.map(Stream)
         })
@@ -101,27 +119,34 @@ impl AsyncWrite for Stream {
     }
 }
 
+fn client_certificate(parameters: &mut Parameters) -> Result<Option<CertifiedKey>, UrlError> {
+    if parameters.choice("sslcertmode", &[("allow", true), ("disable", false)])? == Some(false) {
+        return Ok(None);
+    }
+    let Some(file) = parameters.take_file("sslcert")? else { return Ok(None) };
+    let key_file = parameters.take("sslkey")?.unwrap_or_else(|| file.clone());
+
+    let chain = Roots::File(file.into()).certificates().map_err(UrlError::ClientCertificate)?;
+    let key = mortarmq_transport::read_private_key(Path::new(&key_file)).map_err(UrlError::ClientCertificate)?;
+    let key = mortarmq_transport::provider().key_provider.load_private_key(key);
+    Ok(Some(CertifiedKey::new(chain, key.map_err(|_| UrlError::Parameter("sslkey".to_owned()))?)))
+}
+
 /// Hashes a certificate with the function of its signature. `None` unless that is RSA or ECDSA with SHA-2.
 ///
 /// # Source
 /// RFC 5929, section 4.1.
 fn end_point_hash(certificate: &[u8]) -> Option<Vec<u8>> {
-    let fields = sequence(certificate)?;
-    let algorithm = sequence(fields.get(1)?)?;
-    let identifier = yasna::parse_der(algorithm.first()?, |reader| reader.read_oid()).ok()?;
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    let identifier: Vec<u64> = parsed.signature_algorithm.algorithm.iter()?.collect();
 
-    let function = match identifier.components().as_slice() {
+    let function = match identifier.as_slice() {
         [1, 2, 840, 113_549, 1, 1, 11] | [1, 2, 840, 10_045, 4, 3, 2] => &digest::SHA256,
         [1, 2, 840, 113_549, 1, 1, 12] | [1, 2, 840, 10_045, 4, 3, 3] => &digest::SHA384,
         [1, 2, 840, 113_549, 1, 1, 13] | [1, 2, 840, 10_045, 4, 3, 4] => &digest::SHA512,
         _ => return None,
     };
     Some(digest::digest(function, certificate).as_ref().to_vec())
-}
-
-/// The encoded elements of a DER sequence.
-fn sequence(der: &[u8]) -> Option<Vec<Vec<u8>>> {
-    yasna::parse_der(der, |reader| reader.collect_sequence_of(|element| element.read_der())).ok()
 }
 
 #[cfg(test)]

@@ -1,0 +1,259 @@
+//! The settings of the database, from a URL as libpq reads it.
+//!
+//! `url` splits the URL, and `hosts` finds its addresses. A `connection` tries each of them, with `tls` and the rules of `certificate`.
+
+mod certificate;
+mod connection;
+mod error;
+mod hosts;
+mod tls;
+mod url;
+
+use std::path::Path;
+use std::time::Duration;
+
+use mortarmq_transport::Roots;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use tokio_postgres::Config;
+use tokio_postgres::config::{ChannelBinding, SslNegotiation};
+
+use certificate::{NameCheck, Verifier};
+pub(crate) use connection::{Access, Connection};
+pub use error::{DatabaseError, SetupError};
+use hosts::Host;
+use tls::Tls;
+use url::Parameters;
+pub use url::UrlError;
+
+/// The settings for connecting to PostgreSQL. It has no `Debug`, because it holds the password.
+pub struct Database {
+    /// The driver's settings, without any host.
+    config: Config,
+    hosts: Vec<Host>,
+    security: Security,
+    is_target: Target,
+    unused_parameters: Vec<String>,
+}
+
+/// Whether a connection over TCP has TLS. A Unix socket never does.
+enum Security {
+    Off,
+    /// Only if the server demands it. The certificate is not verified, because no TLS would be accepted as well.
+    Allowed(Tls),
+    Required(Tls),
+}
+
+/// The values of `sslmode`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Mode {
+    Disable,
+    Allow,
+    Prefer,
+    Require,
+    VerifyCa,
+    VerifyFull,
+}
+
+/// Whether a server may be used, given whether it is a standby and whether it is read-only.
+type Target = fn(bool, bool) -> bool;
+
+impl Database {
+    /// Parses a URL. `roots` requires TLS, and replaces both `sslrootcert` and the system's CAs.
+    ///
+    /// # Errors
+    /// If the URL is invalid, or a file that it names cannot be loaded.
+    pub fn new(url: &str, roots: Option<Roots>) -> Result<Self, UrlError> {
+        let mut parameters = Parameters::parse(url)?;
+        let hosts = Host::take_all(&mut parameters)?;
+        let config = take_config(&mut parameters)?;
+        let security = Security::take(&mut parameters, &config, &hosts, roots)?;
+        let is_target = parameters.choice("target_session_attrs", &TARGETS)?.unwrap_or(|_, _| true);
+        Ok(Self { config, hosts, security, is_target, unused_parameters: parameters.into_unused()? })
+    }
+
+    /// The names of the URL's parameters that have no effect.
+    #[must_use]
+    pub fn unused_parameters(&self) -> &[String] {
+        &self.unused_parameters
+    }
+}
+
+impl Security {
+    /// Unlike libpq, this verifies the certificate wherever it requires TLS, and requires TLS by default unless all hosts are local.
+    fn take(
+        parameters: &mut Parameters,
+        config: &Config,
+        hosts: &[Host],
+        roots: Option<Roots>,
+    ) -> Result<Self, UrlError> {
+        let mode = parameters.choice("sslmode", &MODES)?.unwrap_or(Mode::Prefer);
+        if mode == Mode::Disable || hosts.iter().all(Host::is_socket) {
+            return if roots.is_some() { Err(UrlError::UnusedCa) } else { Ok(Self::Off) };
+        }
+
+        let own_roots = match roots {
+            Some(_) => None,
+            None if mode >= Mode::VerifyCa => parameters.take("sslrootcert")?,
+            None => parameters.take_file("sslrootcert")?,
+        };
+        let name_check = match mode {
+            Mode::VerifyFull => NameCheck::Always,
+            Mode::VerifyCa => NameCheck::Never,
+            // A URL that names its CAs is meant for libpq, which checks the name only in the mode `verify-full`.
+            _ if own_roots.is_some() => NameCheck::Never,
+            _ => NameCheck::UnlessPinned,
+        };
+        let roots = roots.or(own_roots.map(|file| Roots::from(Path::new(&file))));
+
+        let is_required = roots.is_some()
+            || mode >= Mode::Require
+            || (mode == Mode::Prefer && !hosts.iter().all(Host::is_local))
+            || config.get_channel_binding() == ChannelBinding::Require
+            || config.get_ssl_negotiation() == SslNegotiation::Direct;
+        if !is_required {
+            return Tls::new(Verifier::accepting_all(), parameters).map(Self::Allowed);
+        }
+        let verifier = Verifier::new(&roots.unwrap_or(Roots::System), name_check).map_err(UrlError::Ca)?;
+        Tls::new(verifier, parameters).map(Self::Required)
+    }
+}
+
+/// Takes the parameters that the driver handles, and lets it parse their values.
+fn take_config(parameters: &mut Parameters) -> Result<Config, UrlError> {
+    let mut url = "postgres://?".to_owned();
+    let mut config = Config::new();
+    for name in DRIVER_PARAMETERS {
+        let Some(value) = parameters.take(name)? else { continue };
+        let driver_name = match name {
+            "fallback_application_name" => "application_name",
+            "keepalives_count" => "keepalives_retries",
+            same => same,
+        };
+        url.extend([driver_name, "="].into_iter().chain(utf8_percent_encode(&value, NON_ALPHANUMERIC)).chain(["&"]));
+        config = url.parse().map_err(|_| UrlError::Parameter(name.to_owned()))?;
+    }
+
+    if let Some(password) = parameters.take_bytes("password") {
+        config.password(password);
+    }
+    if config.get_application_name().is_none() {
+        config.application_name("mortarmq outbox");
+    }
+    if config.get_connect_timeout().is_none() {
+        config.connect_timeout(CONNECT_TIMEOUT);
+    }
+    Ok(config)
+}
+
+/// The time for one address, unless the URL has `connect_timeout`.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Of two names for one setting, the later one wins.
+const DRIVER_PARAMETERS: [&str; 14] = [
+    "user",
+    "dbname",
+    "options",
+    "fallback_application_name",
+    "application_name",
+    "channel_binding",
+    "sslnegotiation",
+    "connect_timeout",
+    "tcp_user_timeout",
+    "keepalives",
+    "keepalives_idle",
+    "keepalives_interval",
+    "keepalives_count",
+    "keepalives_retries",
+];
+const MODES: [(&str, Mode); 6] = [
+    ("disable", Mode::Disable),
+    ("allow", Mode::Allow),
+    ("prefer", Mode::Prefer),
+    ("require", Mode::Require),
+    ("verify-ca", Mode::VerifyCa),
+    ("verify-full", Mode::VerifyFull),
+];
+const TARGETS: [(&str, Target); 6] = [
+    ("any", |_, _| true),
+    ("prefer-standby", |_, _| true),
+    ("primary", |is_standby, _| !is_standby),
+    ("standby", |is_standby, _| is_standby),
+    ("read-write", |_, is_read_only| !is_read_only),
+    ("read-only", |_, is_read_only| is_read_only),
+];
+
+#[cfg(test)]
+mod tests {
+    use mortarmq_transport::Roots;
+
+    use super::{Database, Security, UrlError};
+
+    #[test]
+    fn only_a_local_host_goes_without_tls_by_default() {
+        for (rest, expected) in [
+            ("localhost/shop", false),
+            ("u:p@127.0.0.1:1/shop", false),
+            ("[::1]/shop", false),
+            ("u@/shop?host=/run/db", false),
+            ("u@%2Frun%2Fdb/shop?sslmode=require", false),
+            ("db.example/shop?sslmode=disable", false),
+            ("db.example/shop?sslmode=allow", false),
+            ("db.example/shop", true),
+            ("db.example/shop?sslmode=prefer", true),
+            ("localhost,db.example/shop", true),
+            ("localhost/shop?hostaddr=192.0.2.1", true),
+            ("localhost/shop?sslmode=require", true),
+            ("localhost/shop?ssl=true", true),
+            ("localhost/shop?sslrootcert=system", true),
+            ("localhost/shop?application_name=a&sslmode=verify-full", true),
+            ("localhost/shop?channel_binding=require", true),
+        ] {
+            let is_required = match Database::new(&format!("postgres://{rest}"), None) {
+                Ok(database) => matches!(database.security, Security::Required(_)),
+                // This machine has no CAs, and only TLS needs them.
+                Err(UrlError::Ca(_)) => true,
+                Err(error) => panic!("{rest}: {error}"),
+            };
+            assert_eq!(is_required, expected, "{rest}");
+        }
+    }
+
+    #[test]
+    fn no_error_quotes_the_password() {
+        for (url, expected) in [
+            ("host=db password=horse", "must start with"),
+            ("postgres://u:a@horse@db/shop", "ambiguous"),
+            ("postgres://u:a/horse@db/shop", "ambiguous"),
+            ("postgres://db?password=a@horse", "ambiguous"),
+            ("postgres://u:horse/shop", "invalid port"),
+            ("postgres://localhost/shop?password=a&horse=b", "unknown"),
+            ("postgres://localhost:1/a?horse=b@db/shop", "unknown"),
+            ("postgres://u:a?horse/shop", "invalid port"),
+            ("postgres://u:horse@localhost/shop?port=1&schema=public", r#""schema" is unknown"#),
+            ("postgres://u:horse@localhost/shop?sslmode=horse", r#""sslmode" is unknown"#),
+            ("postgres://u:horse@a,b/shop?port=1,2,3", "invalid port"),
+        ] {
+            let error = Database::new(url, None).err().expect(url);
+            let text = format!("{} {error:?}", mortarmq_util::error_chain(&error));
+            assert!(text.contains(expected) && !text.contains("horse"), "{url}: {text}");
+        }
+    }
+
+    #[test]
+    fn credentials_end_where_libpq_ends_them() {
+        for (rest, user, password) in [
+            ("u:a?b:c%2F%ff@localhost/shop", "u", &b"a?b:c/\xff"[..]),
+            ("localhost/shop?user=u@server&password=p", "u@server", b"p"),
+        ] {
+            let config = Database::new(&format!("postgres://{rest}"), None).unwrap().config;
+            assert_eq!((config.get_user(), config.get_password()), (Some(user), Some(password)), "{rest}");
+        }
+    }
+
+    #[test]
+    fn a_ca_is_never_ignored() {
+        let roots = || Some(Roots::Pem(b"no certificate".to_vec()));
+        assert!(matches!(Database::new("postgres://localhost?sslmode=disable", roots()), Err(UrlError::UnusedCa)));
+        assert!(matches!(Database::new("postgres://?host=/run/db", roots()), Err(UrlError::UnusedCa)));
+        assert!(matches!(Database::new("postgres://localhost", roots()), Err(UrlError::Ca(_))));
+    }
+}
