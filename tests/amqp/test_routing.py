@@ -52,6 +52,20 @@ def test_headers(confirming, queue, arguments, matched):
     assert b"".join(drain(confirming, queue)) == matched
 
 
+@pytest.mark.parametrize("size", [256, 5000, 60_000])
+def test_a_long_match_value(confirming, queue, size):
+    values = ["v" * (size - 1) + end for end in "ab"]
+    confirming.exchange_declare(queue, "headers")
+    confirming.queue_bind(queue, queue, arguments={"text": values[0]})
+    for value in (*values, values[0][:255]):
+        confirming.basic_publish(queue, "", value[-1], BasicProperties(headers={"text": value}))
+    assert drain(confirming, queue) == [b"a"]
+
+    confirming.queue_unbind(queue, queue, arguments={"text": values[0]})
+    confirming.basic_publish(queue, "", "a", BasicProperties(headers={"text": values[0]}))
+    assert drain(confirming, queue) == []
+
+
 def test_every_header_is_matched_behind_another_exchange(confirming, queue):
     entry = f"{queue}.entry"
     confirming.exchange_declare(entry, "fanout")

@@ -44,7 +44,16 @@ impl Command {
     }
 
     fn has_fields_of_version_5(&self) -> bool {
-        matches!(self, Self::Transaction(both) if both.acks.items.iter().any(|item| item.kind != SettleKind::Ack))
+        match self {
+            Self::Transaction(both) => both.acks.items.iter().any(|item| item.kind != SettleKind::Ack),
+            Self::Exchange(command) => match &**command {
+                ExchangeCommand::Bind { binding, .. }
+                | ExchangeCommand::Unbind { binding, .. }
+                | ExchangeCommand::Variant { binding, .. } => binding.has_long_value(),
+                ExchangeCommand::Create(_) | ExchangeCommand::Delete { .. } => false,
+            },
+            _ => false,
+        }
     }
 
     fn has_fields_of_version_4(&self) -> bool {

@@ -61,9 +61,18 @@ impl Binding {
 
         for (name, value) in &self.header_match.headers {
             check_length(name.len(), KEY_BYTES_MAX, "bytes in a header name")?;
-            check_length(value.as_ref().map_or(0, String::len), KEY_BYTES_MAX, "bytes in a match value")?;
+            check_length(value.as_ref().map_or(0, String::len), VALUE_BYTES_MAX, "bytes in a match value")?;
         }
-        Ok(())
+        check_length(self.value_lengths().sum(), VALUES_BYTES_MAX, "bytes in the values of a match")
+    }
+
+    /// Whether it matches a value that is longer than a key, which needs apply version 5.
+    pub(crate) fn has_long_value(&self) -> bool {
+        self.value_lengths().any(|length| length > KEY_BYTES_MAX)
+    }
+
+    fn value_lengths(&self) -> impl Iterator<Item = usize> {
+        self.header_match.headers.values().flatten().map(String::len)
     }
 
     /// The size that counts toward [`TABLE_BYTES_MAX`](super::TABLE_BYTES_MAX), in an exchange of this type.
@@ -124,5 +133,9 @@ pub fn header_digest(name: &[u8], value: &[u8]) -> [u8; 12] {
 const NAME_DIGEST_BYTES: usize = 6;
 /// Several times as many as a record can have, because `any` may list alternatives.
 const MATCHED_HEADERS_MAX: usize = 255;
+/// Less than a command can hold of one text, so that a truncated value is never valid.
+const VALUE_BYTES_MAX: usize = 65_000;
+/// A frame of RabbitMQ holds no more.
+const VALUES_BYTES_MAX: usize = 128 << 10;
 /// Each word of a pattern can add a node to the trie, however short it is.
 const WORD_BYTES: usize = 16;

@@ -528,6 +528,30 @@ fn vhosts_that_differ_in_case_share_no_names() {
 }
 
 #[test]
+fn long_match_values_need_version_5() {
+    let bind_values = |lengths: &[usize]| {
+        let mut binding = Binding::new(Destination::Topic("a".into()), "");
+        let values = lengths.iter().map(|length| Some("v".repeat(*length)));
+        binding.header_match.headers = (0..).map(|index: u8| index.to_string()).zip(values).collect();
+        bind_to(binding)
+    };
+    let too_long = |what, found, limit| Outcome::Refused(ExchangeError::TooLong { what, found, limit }.into());
+
+    let mut bench = Bench::with_exchange(ExchangeType::Headers, Defaults::BUILD).at_version_4();
+    let early = Outcome::Refused(Refusal::ApplyVersion { needed: 5, active: 4 });
+    assert_eq!(bench.run(&[bind_values(&[256])]).outcomes, [early]);
+
+    bench.run(&[Command::RaiseApplyVersion { version: 5 }]);
+    let commands = [bind_values(&[65_000, 65_000]), bind_values(&[65_001]), bind_values(&[50_000; 3])];
+    let expected = [
+        Outcome::Exchange { existed: false },
+        too_long("bytes in a match value", 65_001, 65_000),
+        too_long("bytes in the values of a match", 150_000, 128 << 10),
+    ];
+    assert_eq!(bench.run(&commands).outcomes, expected);
+}
+
+#[test]
 #[ignore = "slow"]
 fn table_is_limited() {
     let mut bench = Bench::with_exchange(ExchangeType::Headers, Defaults::BUILD);
