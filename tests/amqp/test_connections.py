@@ -139,12 +139,33 @@ def test_update_secret_keeps_the_connection(peer: Peer) -> None:
 
 
 def test_the_client_closes_the_socket_first(node: Node, peer: Peer) -> None:
-    peer.open()
-    start = time.monotonic()
-    peer.call(0, CLOSE, Connection.CloseOk)
+    peer.open().call(0, CLOSE, Connection.CloseOk)
 
+    # amqplib sends its close ahead of the publishes that it has queued.
+    for _ in range(5):
+        assert select.select([peer.socket], [], [], 0.5)[0] == [], "the broker did not wait for the client"
+        peer.send(publish(1, "absent", b"late"))
+
+
+@pytest.mark.long
+def test_a_closed_connection_ends_in_time(node: Node, peer: Peer) -> None:
+    peer.open().call(0, CLOSE, Connection.CloseOk)
+    peer.socket.settimeout(60)
     assert peer.input.read() == b""
-    assert time.monotonic() - start > 0.99, "the broker did not wait for the client"
+
+
+@pytest.mark.parametrize("nowait", [False, True])
+def test_delete_is_answered_before_its_cancels(peer: Peer, name: str, nowait: bool) -> None:
+    peer.open()
+    for _ in range(10):
+        peer.call(1, Queue.Declare(queue=name, durable=True), Queue.DeclareOk)
+        for tag in "ab":
+            peer.call(1, Basic.Consume(queue=name, consumer_tag=tag), Basic.ConsumeOk)
+
+        peer.send(method(1, Queue.Delete(queue=name, nowait=nowait)))
+        if not nowait:
+            peer.expect(Queue.DeleteOk)
+        assert {peer.expect(Basic.Cancel).consumer_tag for _ in "ab"} == {"a", "b"}
 
 
 def test_p6_no_close_ok_after_an_error(node: Node, peer: Peer) -> None:

@@ -73,7 +73,7 @@ class Peer:
         """Returns the broker's reply to the credentials."""
         self.send(PROTOCOL_HEADER)
         self.expect(spec.Connection.Start)
-        properties = {"capabilities": {"connection.blocked": True}}
+        properties = {"capabilities": {"connection.blocked": True, "consumer_cancel_notify": True}}
         return self.call(0, spec.Connection.StartOk(properties, mechanism, response), object)
 
     def open(self, channels: int = 1, frame_max: int = 131_072, heartbeat: int = 0) -> Self:

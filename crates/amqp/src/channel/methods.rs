@@ -42,9 +42,11 @@ impl<U: Upstream> Channel<U> {
             self.inbox.expedite_settles();
         }
 
+        self.write_cancels(frames);
         while self.is_running() && self.lookup.is_none() && self.can_continue(frames) {
             if let Some(step) = self.step.take() {
                 self.run_step(step, frames);
+                self.write_cancels(frames);
             } else if let Some(input) = self.inbox.pop() {
                 self.method = input.method_id();
                 self.method_bytes = input.held_bytes();

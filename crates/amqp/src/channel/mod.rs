@@ -21,7 +21,7 @@ use std::collections::VecDeque;
 use std::iter::repeat_n;
 use std::sync::Arc;
 
-use amq_protocol::protocol::{AMQPClass, basic, channel};
+use amq_protocol::protocol::{AMQPClass, basic, channel, queue};
 use amq_protocol::types::ShortString;
 use mortarmq_admin_api::{ChannelView, WorkerName};
 use mortarmq_calls::Reply;
@@ -76,6 +76,8 @@ pub struct Channel<U> {
     prefetch: Prefetch,
     members: Members,
     deliveries: Deliveries,
+    /// The tags of the consumers whose `basic.cancel` waits for the reply to a `queue.delete`.
+    canceled: Vec<ShortString>,
     closing: Closing,
 }
 
@@ -175,6 +177,7 @@ impl<U: Upstream> Channel<U> {
             prefetch: Prefetch::default(),
             members: Members::default(),
             deliveries: Deliveries::default(),
+            canceled: Vec::new(),
             closing: Closing::default(),
         }
     }
@@ -392,6 +395,8 @@ impl<U: Upstream> Channel<U> {
 impl MethodId {
     /// The id of `basic.publish`.
     pub const PUBLISH: Self = Self { class: basic::CLASS_ID, method: basic::Publish::METHOD_ID };
+
+    const QUEUE_DELETE: Self = Self { class: queue::CLASS_ID, method: queue::Delete::METHOD_ID };
 
     /// The id of a method.
     #[must_use]

@@ -25,6 +25,10 @@ impl<A: Account> Connection<A> {
         if matches!(self.stage, Stage::Draining | Stage::Stopping) {
             self.stage_deadline = Some(now.after_ms(STOP_MS));
         }
+
+        self.now = now;
+        self.client_wait_ms = CLIENT_MS;
+        self.extend_closing();
     }
 
     /// Reports that the socket has ended or failed.
@@ -38,6 +42,9 @@ impl<A: Account> Connection<A> {
 
     /// Handles the client's `connection.close`.
     pub(super) fn handle_close(&mut self) {
+        if self.stage == Stage::Open {
+            self.client_wait_ms = BUSY_CLIENT_MS;
+        }
         self.end_channels(Ending::Closed);
         self.stage = Stage::Draining;
     }
@@ -78,7 +85,11 @@ impl<A: Account> Connection<A> {
     /// Restarts the wait for the client to read the last frames, or to respond to them.
     pub(super) fn extend_closing(&mut self) {
         if matches!(self.stage, Stage::AwaitingClient | Stage::Flushing) {
-            let wait_ms = if self.writer.unwritten().is_empty() { CLIENT_MS } else { FLUSH_MS };
+            let wait_ms = if self.writer.unwritten().is_empty() {
+                self.client_wait_ms
+            } else {
+                self.client_wait_ms.max(FLUSH_MS)
+            };
             self.stage_deadline = Some(self.now.after_ms(wait_ms));
         }
     }
@@ -140,4 +151,6 @@ fn shutdown() -> Exception {
 /// Enough for a transfer of leadership. With the next two, it fits into the 10 s that a shutdown waits for connections.
 const STOP_MS: u64 = 3000;
 const FLUSH_MS: u64 = 5000;
-const CLIENT_MS: u64 = 1000;
+pub(super) const CLIENT_MS: u64 = 1000;
+/// As in RabbitMQ. amqplib sends its `connection.close` ahead of the frames that it has queued, and fails if it cannot write them.
+const BUSY_CLIENT_MS: u64 = 30_000;

@@ -58,6 +58,8 @@ pub struct Connection<A: Account> {
     full_at: Option<u64>,
     /// Whether the client was last sent `connection.blocked`.
     is_blocked: bool,
+    /// How long the client may take to close the socket, or to respond, after the broker's last frame.
+    client_wait_ms: u64,
 }
 
 /// A client that has logged in.
@@ -114,6 +116,7 @@ impl<A: Account> Connection<A> {
             writer: Writer::default(),
             full_at: None,
             is_blocked: false,
+            client_wait_ms: closing::CLIENT_MS,
         }
     }
 

@@ -83,7 +83,18 @@ impl<U: Upstream> Channel<U> {
         // The client's own cancel deletes an auto-delete queue.
         let is_canceling = matches!(self.step, Some(Step::Cancel { subscription: own, .. }) if own == subscription);
         if self.config.accepts_cancel && !is_canceling {
-            frames.basic(basic::AMQPMethod::Cancel(basic::Cancel { consumer_tag: consumer.tag, nowait: true }));
+            self.canceled.push(consumer.tag);
+            self.write_cancels(frames);
+        }
+    }
+
+    /// Tells the client of the consumers that have lost their queues. A program may close at that, so its own delete is answered first.
+    pub(super) fn write_cancels(&mut self, frames: &mut Frames<'_>) {
+        if self.method == MethodId::QUEUE_DELETE && (self.lookup.is_some() || self.step.is_some()) {
+            return;
+        }
+        for consumer_tag in self.canceled.drain(..) {
+            frames.basic(basic::AMQPMethod::Cancel(basic::Cancel { consumer_tag, nowait: true }));
         }
     }
 
