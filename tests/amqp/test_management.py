@@ -6,7 +6,7 @@ from urllib.parse import quote, urlencode
 import pytest
 
 from harness import until
-from harness.nodes import running, token, token_entry
+from harness.nodes import Cluster, free_port, request, running, token, token_entry
 from support import Consumer, get
 from support.management import ManagedNode
 
@@ -77,17 +77,64 @@ def test_counts(api, confirming, name):
 def test_rates_rise_and_fall(api, confirming, name):
     def rates():
         stats = api(f"queues/{name}/orders")["message_stats"]
-        return [stats.get(f"{event}_details", {}).get("rate") for event in ("publish", "ack")]
+        return [stats.get(f"{event}_details", {}).get("rate") for event in ("publish", "deliver_get", "ack")]
 
     def relay():
         confirming.basic_publish("", "orders", b"order")
         confirming.basic_ack(get(confirming, "orders")[0].delivery_tag)
 
     confirming.queue_declare("orders")
-    assert rates() == [None, None], "a rate needs an earlier request"
+    assert rates() == [None] * 3, "a rate needs an earlier request"
 
     until(lambda: relay() or all(rates()))
-    until(lambda: rates() == [0, 0], interval_s=0.5)
+    until(lambda: rates() == [0] * 3, interval_s=0.5)
+
+
+def test_deliveries_are_counted_and_totaled(api, confirming, name):
+    def counts(target=f"queues/{name}/orders"):
+        stats = api(target)["message_stats"]
+        return [stats[event] for event in ("publish", "deliver_get", "deliver", "ack")]
+
+    before = counts("overview")
+    confirming.queue_declare("orders")
+    for _ in range(4):
+        confirming.basic_publish("", "orders", b"order")
+    tags = [get(confirming, "orders")[0].delivery_tag for _ in range(3)]
+    assert counts() == [4, 3, 3, 0]
+
+    confirming.basic_ack(tags[0])
+    confirming.basic_reject(tags[1], requeue=False)
+    confirming.basic_reject(tags[2])
+    confirming.basic_qos()
+    assert counts() == [4, 3, 3, 1], "a counter never falls"
+
+    get(confirming, "orders")
+    until(lambda: counts() == [4, 4, 4, 1])
+    assert counts(f"vhosts/{name}") == [4, 4, 4, 1]
+    assert [now - then for now, then in zip(counts("overview"), before, strict=True)] == [4, 4, 4, 1]
+
+
+def test_a_monitor_finds_the_node_running(api, node):
+    (found,) = api("nodes", "monitor")
+    overview = api("overview", "monitor")
+    assert (found["running"], found["name"]) == (True, overview["node"])
+    assert [(it["protocol"], it["port"]) for it in overview["listeners"]] == [("amqp", node.ports["amqp"])]
+
+    assert (api(f"nodes/{found['name']}"), api(f"nodes/{found['name']}/memory")) == (found, {})
+    assert api("nodes/absent", status=404)["error"] == "Object Not Found"
+
+
+@pytest.mark.long
+def test_a_stopped_node_is_not_running(tmp_path):
+    def running_nodes():
+        return [found["running"] for found in request(port, "GET", "/api/nodes").json()]
+
+    cluster, port = Cluster(tmp_path), free_port()
+    cluster.nodes[1].config["listen_management"] = f"127.0.0.1:{port}"
+    with running(*cluster.nodes):
+        until(lambda: running_nodes() == [True] * 3)
+        cluster.nodes[2].kill()
+        until(lambda: running_nodes() == [True, True, False])
 
 
 def test_paging_and_filters(api, channel, name):

@@ -26,7 +26,7 @@ CASES = {
 }
 
 # RabbitMQ's total of exchanges includes those for its log and traces.
-ONLY_THE_TYPE = {"product_name", "product_version", "rate", "exchanges"}
+ONLY_THE_TYPE = {"product_name", "product_version", "rate", "exchanges", "node", "listeners", "deliver"}
 TARGETS = [
     "overview",
     "vhosts",

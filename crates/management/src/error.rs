@@ -45,7 +45,7 @@ impl Error {
             _ => "use the console, the command line or the HTTP API of MortarMQ",
         };
         let reason =
-            format!("MortarMQ only reads the overview, vhosts, queues, exchanges and bindings here; {instead}");
+            format!("MortarMQ only reads the overview, nodes, vhosts, queues, exchanges and bindings here; {instead}");
         Self::new(status, "not_supported", reason)
     }
 }

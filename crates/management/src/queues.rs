@@ -8,7 +8,7 @@ use mortarmq_shard::names::{is_reply_queue, is_reserved};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use serde_json::{Map, Value, json};
 
-use crate::rates::Rates;
+use crate::rates::{Events, Rates};
 
 /// The counts of some queues.
 #[derive(Clone, Copy, Default)]
@@ -16,16 +16,32 @@ pub(crate) struct Totals {
     ready: u64,
     unacked: u64,
     pub(crate) consumers: u64,
+    events: Events,
 }
 
 impl Totals {
-    pub(crate) fn of(topic: &TopicStats) -> Self {
-        match group_of(topic) {
-            Some(group) => {
-                Self { ready: group.ready(), unacked: group.in_flight, consumers: group.consumers.unwrap_or(0) }
+    pub(crate) fn of(topic: &TopicStats, rates: &Rates) -> Self {
+        let Some(group) = group_of(topic) else {
+            let events = rates.observe(&topic.id, [topic.produced, 0, 0, 0]);
+            return Self { ready: topic.unread, events, ..Self::default() };
+        };
+
+        // The broker counts the ways in which a delivery can end, and not its start.
+        let redelivered: u64 = group.retries_by.values().sum();
+        let delivered = group.in_flight + group.delivered + group.dlq + group.retrying + redelivered;
+        let events = rates.observe(&topic.id, [topic.produced, delivered, group.delivered, redelivered]);
+        Self { ready: group.ready(), unacked: group.in_flight, consumers: group.consumers.unwrap_or(0), events }
+    }
+
+    pub(crate) fn message_stats(self) -> Value {
+        let mut stats = json!({});
+        for (name, index) in [("publish", 0), ("deliver_get", 1), ("deliver", 1), ("ack", 2), ("redeliver", 3)] {
+            stats[name] = self.events.counts[index].into();
+            if let Some(rates) = self.events.rates {
+                stats[format!("{name}_details")] = json!({"rate": (rates[index] * 100.0).round() / 100.0});
             }
-            None => Self { ready: topic.unread, ..Self::default() },
         }
+        stats
     }
 
     pub(crate) fn messages(self) -> Value {
@@ -38,6 +54,7 @@ impl std::ops::AddAssign for Totals {
         self.ready += other.ready;
         self.unacked += other.unacked;
         self.consumers += other.consumers;
+        self.events += other.events;
     }
 }
 
@@ -61,7 +78,7 @@ pub(crate) fn name_of(topic: &str, catalog: &Catalog) -> String {
 /// Returns `None` if the topic has just been deleted.
 pub(crate) fn describe(topic: &TopicStats, catalog: &Catalog, rates: &Rates) -> Option<Value> {
     let listing = catalog.topic(&topic.topic)?;
-    let totals = Totals::of(topic);
+    let totals = Totals::of(topic, rates);
 
     let mut queue = totals.messages();
     queue["name"] = name_of(&topic.topic, catalog).into();
@@ -69,7 +86,7 @@ pub(crate) fn describe(topic: &TopicStats, catalog: &Catalog, rates: &Rates) -> 
     queue["consumers"] = totals.consumers.into();
     queue["exclusive"] = listing.is_locked.into();
     queue["state"] = "running".into();
-    queue["message_stats"] = message_stats(topic, rates);
+    queue["message_stats"] = totals.message_stats();
 
     // A topic from another interface has no declaration, and is always durable.
     queue["durable"] = true.into();
@@ -81,22 +98,6 @@ pub(crate) fn describe(topic: &TopicStats, catalog: &Catalog, rates: &Rates) -> 
         queue["arguments"] = arguments.into();
     }
     Some(queue)
-}
-
-fn message_stats(topic: &TopicStats, rates: &Rates) -> Value {
-    let (acked, redelivered) =
-        group_of(topic).map_or((0, 0), |group| (group.delivered, group.retries_by.values().sum()));
-    let counts = [topic.produced, acked, redelivered];
-    let rates = rates.observe(&topic.id, counts);
-
-    let mut stats = json!({});
-    for (index, name) in ["publish", "ack", "redeliver"].into_iter().enumerate() {
-        stats[name] = counts[index].into();
-        if let Some(rates) = rates {
-            stats[format!("{name}_details")] = json!({"rate": rates[index]});
-        }
-    }
-    stats
 }
 
 fn group_of(topic: &TopicStats) -> Option<&GroupStats> {

@@ -19,11 +19,13 @@ use tokio::sync::Semaphore;
 use crate::error::Error;
 use crate::exchanges;
 use crate::list::Selection;
+use crate::nodes::Node;
 use crate::queues::{self, Totals};
 use crate::rates::Rates;
 
 struct Api {
     queue: Arc<Queue>,
+    node: Node,
     rates: Rates,
     /// Bounds the memory and the threads that lists of many thousand objects take.
     lists: Arc<Semaphore>,
@@ -37,8 +39,8 @@ struct Context {
 }
 
 /// Builds the API on top of the queue service.
-pub fn router(queue: Arc<Queue>) -> Router {
-    let api = Api { queue, rates: Rates::default(), lists: Arc::new(Semaphore::new(LISTS_MAX)) };
+pub fn router(queue: Arc<Queue>, node: Node) -> Router {
+    let api = Api { queue, node, rates: Rates::default(), lists: Arc::new(Semaphore::new(LISTS_MAX)) };
     Router::new().fallback(answer).with_state(Arc::new(api))
 }
 
@@ -64,6 +66,10 @@ async fn route(api: Arc<Api>, parts: &Parts) -> Result<Response, Error> {
     let request = Context { api, caller, selection: Selection::parse(parts.uri.query().unwrap_or_default())? };
     match segments[..] {
         ["overview"] => request.overview().await,
+        ["nodes"] => request.nodes().await,
+        ["nodes", name] => Ok(request.one(request.node(name).await?)),
+        // Telegraf asks for this of every node, and none of its fields has a value here.
+        ["nodes", name, "memory"] => request.node(name).await.map(|_| request.one(json!({}))),
         ["vhosts"] => request.vhosts(None).await,
         ["vhosts", vhost] => request.vhosts(Some(request.vhost(vhost)?)).await,
         ["queues"] => request.queues(None).await,
@@ -85,13 +91,26 @@ impl Context {
         let visible = self.api.queue.visible_exchanges(&self.caller).await?;
         let exchanges = exchanges::all(&visible, &self.api.queue.catalog(), &self.caller, None).len();
 
-        let totals: Totals = queues.iter().map(Totals::of).sum();
+        let totals: Totals = queues.iter().map(|queue| Totals::of(queue, &self.api.rates)).sum();
         Ok(self.one(json!({
             "product_name": "MortarMQ",
             "product_version": env!("CARGO_PKG_VERSION"),
+            "node": self.api.node.name(),
+            "listeners": self.api.node.listeners(),
+            "message_stats": totals.message_stats(),
             "queue_totals": totals.messages(),
             "object_totals": {"queues": queues.len(), "exchanges": exchanges, "consumers": totals.consumers},
         })))
+    }
+
+    async fn nodes(&self) -> Result<Response, Error> {
+        let nodes = self.api.node.describe_all(&self.api.queue).await;
+        self.list(move |_| nodes).await
+    }
+
+    async fn node(&self, name: &str) -> Result<Value, Error> {
+        let nodes = self.api.node.describe_all(&self.api.queue).await;
+        nodes.into_iter().find(|node| node["name"] == name).ok_or_else(Error::not_found)
     }
 
     /// Lists the vhosts that have an object, or describes one, which need not.
@@ -102,12 +121,13 @@ impl Context {
         let in_use = exchanges::vhosts(&visible, &self.api.queue.catalog(), &self.caller);
         let mut totals: BTreeMap<_, _> = in_use.into_keys().map(|name| (name, Totals::default())).collect();
         for queue in &queues {
-            *totals.entry(Vhost::of(&queue.topic).to_string()).or_default() += Totals::of(queue);
+            *totals.entry(Vhost::of(&queue.topic).to_string()).or_default() += Totals::of(queue, &self.api.rates);
         }
 
         let describe = |(name, totals): (String, Totals)| {
             let mut row = totals.messages();
             row["name"] = name.into();
+            row["message_stats"] = totals.message_stats();
             row
         };
         match only.map(|vhost| vhost.to_string()) {

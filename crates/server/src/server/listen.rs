@@ -65,7 +65,7 @@ impl Listeners<'_> {
             self.serve_sqs(listener);
         }
         if let Some(listener) = management_listener {
-            self.serve_management(listener);
+            self.serve_management(listener, amqp);
         }
         self.serve_http(admin_listener, http_listener);
 
@@ -142,10 +142,11 @@ impl Listeners<'_> {
         runtime.spawn(listener::amqp::listen(self.listener(socket, ListenerKind::Amqp), api, queue, alive));
     }
 
-    fn serve_management(&self, listener: TcpListener) {
+    fn serve_management(&self, listener: TcpListener, amqp: Option<SocketAddr>) {
         let shared = &self.process.shared;
+        let node = mortarmq_management::Node { id: self.config.node_id.get(), amqp };
         let server = HttpServer {
-            router: mortarmq_management::router(Arc::clone(&shared.queue)),
+            router: mortarmq_management::router(Arc::clone(&shared.queue), node),
             hosts: self.hosts(),
             is_long_running: |_| false,
             stopping: shared.stop.subscribe(),

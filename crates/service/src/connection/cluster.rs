@@ -39,6 +39,14 @@ impl Queue {
         self.other_registries.get_or_init(|| Box::new(others));
     }
 
+    /// The other nodes, each with whether it responds now.
+    pub async fn other_nodes(&self) -> Vec<(NodeId, bool)> {
+        let request = RegistryRequest::List { search: String::new(), from: ConnectionKey::default(), limit: 0 };
+        let silent = self.ask_registries(None, &request).await.missing_nodes;
+        let nodes = self.other_registries.get().into_iter().flat_map(|others| others.nodes());
+        nodes.map(|node| (node, !silent.contains(&node.get()))).collect()
+    }
+
     /// Lists the connections that contain a text. It needs the `admin` grant.
     ///
     /// # Errors
