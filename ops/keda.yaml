@@ -5,6 +5,9 @@
 #   kubectl create secret generic mail-worker --from-literal=token=TOKEN
 #
 # Replace NAMESPACE and the image. If the chart has networkPolicy.clientsFrom, list KEDA's namespace there.
+#
+# The two URLs are those of a broker without TLS. With TLS, change them to https://. Unless its CA is a public one, also give that
+# to the worker as MORTARMQ_TLS_CA, and to KEDA as the parameter `ca` of the TriggerAuthentication.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

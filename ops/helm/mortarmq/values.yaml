@@ -50,6 +50,10 @@ sqs:
 amqp:
   enabled: false
 
+# The read-only part of RabbitMQ's management API, for KEDA and monitoring tools, on port 15672, or 15671 with TLS.
+management:
+  enabled: false
+
 # Relays that publish the rows of a PostgreSQL outbox table; see docs/guides/outbox.md.
 outbox:
   enabled: false
@@ -121,7 +125,7 @@ serviceAccount:
 
 networkPolicy:
   # Restricts the peer port to the nodes, and the others to the listed sources. An empty list allows any source.
-  # clientsFrom covers the wire protocol, HTTP, SQS and AMQP. operatorsFrom covers the admin port, which has the console.
+  # clientsFrom covers the wire protocol, HTTP, SQS, AMQP and its management API. operatorsFrom covers the admin port, which has the console.
   # The HTTP port serves the admin API too, so only grants keep clients away from it.
   enabled: false
   clientsFrom: []

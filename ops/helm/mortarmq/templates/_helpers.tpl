@@ -43,6 +43,11 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- include "mortarmq.optionalPort" (dict "address" (.Values.config).listen_amqp "enabled" (.Values.amqp).enabled "port" $port) -}}
 {{- end }}
 
+{{- define "mortarmq.managementPort" -}}
+{{- $port := empty .Values.tls.existingSecret | ternary 15672 15671 -}}
+{{- include "mortarmq.optionalPort" (dict "address" (.Values.config).listen_management "enabled" (.Values.management).enabled "port" $port) -}}
+{{- end }}
+
 {{/* The image has no sleep command, and the sleep action of a hook needs Kubernetes 1.30. */}}
 {{- define "mortarmq.preStopSeconds" -}}
 {{- $canSleep := semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version -}}

@@ -9,6 +9,9 @@
     {{- with include "mortarmq.amqpPort" . }}
     listen_amqp = "0.0.0.0:{{ . }}"
     {{- end }}
+    {{- with include "mortarmq.managementPort" . }}
+    listen_management = "0.0.0.0:{{ . }}"
+    {{- end }}
     data_dir = "/var/lib/mortarmq"
     {{- if .Values.tls.existingSecret }}
     tls_cert = "/etc/mortarmq/tls/tls.crt"

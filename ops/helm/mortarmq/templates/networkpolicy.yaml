@@ -13,7 +13,7 @@ spec:
       from:
         - podSelector:
             matchLabels: {{- include "mortarmq.selector" . | nindent 14 }}
-    - ports: [{ port: client }, { port: http }{{ if include "mortarmq.sqsPort" . }}, { port: sqs }{{ end }}{{ if include "mortarmq.amqpPort" . }}, { port: amqp }{{ end }}]
+    - ports: [{ port: client }, { port: http }{{ if include "mortarmq.sqsPort" . }}, { port: sqs }{{ end }}{{ if include "mortarmq.amqpPort" . }}, { port: amqp }{{ end }}{{ if include "mortarmq.managementPort" . }}, { port: management }{{ end }}]
       {{- with .Values.networkPolicy.clientsFrom }}
       from: {{- toYaml . | nindent 8 }}
       {{- end }}

@@ -36,3 +36,6 @@ spec:
     {{- with include "mortarmq.amqpPort" . }}
     - { name: amqp, port: {{ . }}, targetPort: amqp }
     {{- end }}
+    {{- with include "mortarmq.managementPort" . }}
+    - { name: management, port: {{ . }}, targetPort: management }
+    {{- end }}

@@ -133,6 +133,9 @@ spec:
             {{- with include "mortarmq.amqpPort" . }}
             - { name: amqp, containerPort: {{ . }} }
             {{- end }}
+            {{- with include "mortarmq.managementPort" . }}
+            - { name: management, containerPort: {{ . }} }
+            {{- end }}
           {{- with include "mortarmq.preStopSeconds" . | int }}
           # Kubernetes removes the endpoint and stops the pod at the same time, so new connections still arrive for a moment.
           lifecycle:
