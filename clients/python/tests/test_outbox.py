@@ -150,7 +150,8 @@ def test_pools_and_autocommit_are_rejected(database, resize):
         for db in (database.observer, session):
             with pytest.raises(RuntimeError, match="outside a transaction"):
                 enqueue(db, "t", 1)
-    with sqlalchemy.create_engine("sqlite://").connect() as db, pytest.raises(TypeError, match="needs PostgreSQL"):
+    unpooled = sqlalchemy.create_engine("sqlite://", poolclass=sqlalchemy.NullPool)
+    with unpooled.connect() as db, pytest.raises(TypeError, match="needs PostgreSQL"):
         enqueue(db, "t", 1)
     assert database.select("id") == []
 
