@@ -2,11 +2,13 @@
 //! failures.
 
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mortarmq_client::{Client, ClientError, ClientOptions, ErrorCode, Outcome, ReconnectOptions, SettleError};
 use mortarmq_testbed::workload;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::Notify;
 
 use crate::contexts::ContextArg;
 use crate::errors::{Failure, PASS_A_TOKEN, chain};
@@ -160,10 +162,11 @@ pub(crate) fn warn_on_stderr() {
     let _ = stderr.without_time().with_target(false).with_ansi(false).try_init();
 }
 
-/// A stop request: Ctrl-C or SIGTERM.
+/// A stop request: Ctrl-C, SIGTERM, or the end of standard input if that is watched.
 pub(crate) struct Stop {
     interrupt: Signal,
     terminate: Signal,
+    input_end: Arc<Notify>,
 }
 
 impl Stop {
@@ -177,11 +180,35 @@ impl Stop {
                 )
             })
         };
-        Ok(Self { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
+        Ok(Self {
+            interrupt: listen(SignalKind::interrupt())?,
+            terminate: listen(SignalKind::terminate())?,
+            input_end: Arc::default(),
+        })
+    }
+
+    /// Makes the end of standard input a stop request. A pipe ends even if its writer is killed.
+    pub(crate) fn watch_input(&self) -> Result<(), Failure> {
+        let input_end = Arc::clone(&self.input_end);
+        let watch = move || {
+            _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+            input_end.notify_one();
+        };
+        let thread = std::thread::Builder::new().name("stdin".to_owned()).spawn(watch);
+        thread.map(drop).map_err(|error| Failure::local(chain(&error), "raise the thread limit"))
+    }
+
+    /// Waits for the next request.
+    pub(crate) async fn wanted(&mut self) {
+        let input_end = Arc::clone(&self.input_end);
+        tokio::select! {
+            () = self.signaled() => {}
+            () = input_end.notified() => {}
+        }
     }
 
     /// Waits for the next stop signal.
-    pub(crate) async fn wanted(&mut self) {
+    pub(crate) async fn signaled(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}

@@ -37,6 +37,9 @@ pub(crate) struct Args {
     /// and the environment, except for loopback addresses in the environment
     #[arg(long)]
     dev: bool,
+    /// Stop gracefully when standard input ends, so that a node never outlives the program that started it with a pipe
+    #[arg(long)]
+    stop_on_eof: bool,
     /// Configuration file (.toml or .json)
     #[arg(long, env = "MORTARMQ_CONFIG", value_name = "FILE", value_parser = mortarmq_text::path::expand)]
     config: Option<PathBuf>,
@@ -53,7 +56,7 @@ pub(crate) fn run(args: Args) -> Result<(), Failure> {
 }
 
 fn configure_and_serve(args: Args) -> Result<(), Failure> {
-    let Args { dev, config: file, mut flags } = args;
+    let Args { dev, stop_on_eof, config: file, mut flags } = args;
     if dev {
         flags.set_development(file.as_deref());
     }
@@ -67,13 +70,12 @@ fn configure_and_serve(args: Args) -> Result<(), Failure> {
     if dev && !config.is_listen_management_set {
         config.offer_management();
     }
-    serve(&config, &origins, &|| try_load(file.as_deref(), flags.given.clone()).map(|(config, _)| config)).map_err(
-        |failure| match config.log_format {
-            // Keep stderr valid JSON lines, even for a failed start.
-            "json" => failure.logged(),
-            _ => failure,
-        },
-    )
+    let reread = || try_load(file.as_deref(), flags.given.clone()).map(|(config, _)| config);
+    serve(&config, &origins, &reread, stop_on_eof).map_err(|failure| match config.log_format {
+        // Keep stderr valid JSON lines, even for a failed start.
+        "json" => failure.logged(),
+        _ => failure,
+    })
 }
 
 fn start_remedy(error: &StartError) -> String {
@@ -84,7 +86,12 @@ fn start_remedy(error: &StartError) -> String {
     }
 }
 
-fn serve(config: &Config, origins: &[Origin], reread: &dyn Fn() -> Result<Config, ConfigError>) -> Result<(), Failure> {
+fn serve(
+    config: &Config,
+    origins: &[Origin],
+    reread: &dyn Fn() -> Result<Config, ConfigError>,
+    stop_on_eof: bool,
+) -> Result<(), Failure> {
     logs::install(config);
     // Install the signal handlers first: a signal may arrive as soon as the node reports that it is ready.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -95,6 +102,10 @@ fn serve(config: &Config, origins: &[Origin], reread: &dyn Fn() -> Result<Config
         let _ = signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()));
         (Stop::new()?, reload::Wish::new()?)
     };
+
+    if stop_on_eof {
+        stop.watch_input()?;
+    }
 
     warn_of_readable_secrets(config, origins);
     if let Some(unused) = &config.unused_data_dir {
@@ -134,7 +145,7 @@ fn serve(config: &Config, origins: &[Origin], reread: &dyn Fn() -> Result<Config
     systemd::notify("STOPPING=1");
     tracing::info!("stopping: finishing requests in flight; a second signal exits immediately");
     std::thread::spawn(move || {
-        runtime.block_on(stop.wanted());
+        runtime.block_on(stop.signaled());
         // All acknowledged data is on disk; the next start replays the journal.
         tracing::warn!("second signal received; exiting immediately");
         logs::flush();

@@ -1,9 +1,9 @@
 //! Node shutdown, and the log output up to that point.
 
 use std::fs::File;
-use std::io::{PipeReader, Write};
+use std::io::{BufRead, BufReader, PipeReader, Write};
 use std::os::fd::OwnedFd;
-use std::process::Child;
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use mortarmq_lossyfs::LossyFs;
@@ -53,6 +53,30 @@ fn a_second_signal_ends_a_node_at_once_and_nothing_confirmed_is_lost() {
     disk.set_sync_delay(Duration::ZERO);
     broker.restart();
     assert!(broker.found.starts_with("recovered 10 messages"), "{}", broker.found);
+}
+
+#[test]
+fn the_end_of_its_input_stops_a_node_only_on_request() {
+    for flags in [&["--stop-on-eof"][..], &[]] {
+        let folder = tempfile::tempdir().expect("a folder");
+        let mut serve = mortarmq();
+        serve.arg("serve").args(flags).arg("--data-dir").arg(folder.path().join("data"));
+        serve.args(["client", "admin", "http"].map(|name| format!("--listen-{name}=127.0.0.1:0")));
+        serve.arg("--disk-reserve-bytes=0").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut node = Process(serve.spawn().expect("the binary runs"));
+
+        // Without the flag, the node starts although its input has ended.
+        let input = node.0.stdin.take().filter(|_| !flags.is_empty());
+        let mut banner = BufReader::new(node.0.stdout.take().expect("it is piped")).lines();
+        assert!(banner.any(|line| line.expect("it is text") == "ready"), "{flags:?}");
+
+        if let Some(mut input) = input {
+            input.write_all(b"any text\n").expect("the node reads its input");
+            drop(input);
+            let status = wait_for(Duration::from_secs(30), || node.0.try_wait().expect("it is a child"));
+            assert_eq!(status.code(), Some(0));
+        }
+    }
 }
 
 /// A pipe that is full, and its reader, which must stay open.
