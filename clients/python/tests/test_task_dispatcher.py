@@ -61,7 +61,7 @@ class Driver:
         leases = self.dispatcher.leases
         batch = leases.take(leases.settlements)
         for attempt in batch:
-            leases.record_settlement(attempt, {"status": 204})
+            leases.record_settlement(attempt, {"status": 204}, self.now)
         return {attempt.id: attempt.settlement.action for attempt in batch}
 
 

@@ -18,6 +18,7 @@ export interface Death {
 
 /** Finishes the jobs of a process that has ended. Only one that is known to be at fault loses an attempt. */
 export function blame(jobs: Jobs, slots: Slots, { pid, fault, culprit }: Death, log: Log): void {
+  slots.takeOverDeaths();
   const { started } = slots;
   const named = started.find(({ serial }) => serial === culprit);
   const charge = (job: Job, reason: string): void => {

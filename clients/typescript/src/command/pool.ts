@@ -360,7 +360,10 @@ export class ProcessPool implements Pool {
 
   #endIfDone(process: Process, now: number): void {
     if (process.state !== "retired") return;
-    const { jobs, killAt } = process;
+    const { jobs, deaths, killAt } = process;
+    // Only this process has the errors of these jobs, but it does not wait out an outage for them.
+    const awaitsBroker = [...deaths.values()].some((job) => job.isDead === undefined && !job.task.isUnavailable);
+    if (jobs.size === 0 && awaitsBroker) return;
 
     if (jobs.size === 0) this.#exit(process, now);
     else if (killAt < Infinity && (now >= killAt || [...jobs.values()].every((job) => job.isStuck)))

@@ -129,6 +129,7 @@ export class Dispatcher {
     await poll;
 
     await this.#conditions.until(() => !this.#canSettle || this.#isSettled(), this.#nodes.timeoutMs);
+    for (const job of this.#jobs.held) job.slots?.conclude(job, false);
     if (this.#jobs.held.size > 0) this.#warn("some jobs are not settled; they return when their leases end");
     this.#running.abort();
     this.#conditions.check();
@@ -305,7 +306,7 @@ export class Dispatcher {
 
   /** The broker also fails a whole request if all its items are of shards that are down. */
   #handleSettleFailure(batch: Job[], error: MortarMQError): void {
-    for (const { task } of batch) task.isUnavailable = true;
+    for (const job of batch) job.task.isUnavailable = job.mayBeSettled = true;
     if (error.status === 413) this.#batchMax = Math.ceil(batch.length / 2);
 
     if (this.#isSettleFailureLogged || outageLogOf(this.#nodes)?.isDown) return;
@@ -318,6 +319,7 @@ export class Dispatcher {
     const { status, acked, canceled, error = "" } = outcome;
     const { action, ...details } = job.settlement ?? RELEASE;
     job.task.isUnavailable = isTemporary(outcome);
+    job.mayBeSettled ||= job.task.isUnavailable;
     if (job.task.isUnavailable) return true;
     if (details.pause) this.#jobs.confirmPause(job, performance.now());
 
@@ -332,8 +334,12 @@ export class Dispatcher {
         return true;
       }
     }
+    const isGone = status === 410 && !acked && !canceled;
+    // A lease that is gone before its time was ended by the earlier request whose response was lost.
+    const isStored = status === 204 || (isGone && job.mayBeSettled && performance.now() < job.deadline);
     this.#jobs.remove(job);
-    return !(action === "ack" && status === 410 && !acked && !canceled);
+    job.slots?.conclude(job, isStored);
+    return !(action === "ack" && isGone);
   }
 
   async #renew(lane: Lane): Promise<void> {

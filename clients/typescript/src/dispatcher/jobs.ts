@@ -1,7 +1,8 @@
 /** The jobs that a dispatcher holds, from their lease until the broker has their settlement. There is no I/O here. */
 
 import type { SharedLeases } from "../standby/pages.js";
-import { RELEASE, subjectOf, type Interruption, type JobFields, type Settlement, type TaskInfo } from "./protocol.js";
+import { isFatal, RELEASE, subjectOf } from "./protocol.js";
+import type { Interruption, JobFields, Settlement, TaskInfo } from "./protocol.js";
 import type { Slots } from "./slots.js";
 
 /**
@@ -43,6 +44,12 @@ export class Job {
   wasBlocked = false;
   isReportedSlow = false;
   settlement: Settlement | undefined;
+  /** Whether a request with its settlement has failed, which the broker may have stored all the same. */
+  mayBeSettled = false;
+  /** Its error without the stack, if its settlement is fatal. */
+  fatalError: string | undefined;
+  /** Absent until `Slots.conclude`. */
+  isDead: boolean | undefined;
   /** Called when the broker has the settlement. */
   onSettled: (() => void) | undefined;
   readonly #shared: SharedLeases;
@@ -135,6 +142,7 @@ export class Jobs {
 
   finish(job: Job, settlement: Settlement): void {
     job.settlement = settlement;
+    if (isFatal(job.fields, settlement)) job.fatalError = (settlement.reason ?? "").split(/\n +at /)[0];
     this.move(job, "finished");
     if (settlement.action === "committed") this.remove(job);
     if (!settlement.pause) return;

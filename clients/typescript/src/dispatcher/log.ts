@@ -3,7 +3,7 @@
 import { Console } from "node:console";
 import { format } from "node:util";
 
-import { subjectOf, taskOf, type JobFields, type LoggedJob, type Settlement } from "./protocol.js";
+import { isFatal, subjectOf, taskOf, type JobFields, type LoggedJob, type Settlement } from "./protocol.js";
 
 /**
  * Each message is complete by itself. A line about a job also has the job's fields, and the error if there is one.
@@ -49,14 +49,23 @@ export class Log {
     this.write({ level: "error", message: escapeControls(message), job: job && fieldsOf(job), error });
   }
 
-  /** Logs a failed attempt: a warning if the job is retried, and otherwise its one error. */
-  failure(job: JobFields, { action, delay_ms }: Settlement, problem: string, error?: unknown): void {
+  /** Logs a failed attempt. A fatal one is not logged yet, because its job can still run again. It gets a `conclusion`. */
+  failure(job: JobFields, settlement: Settlement, problem: string, error?: unknown): void {
+    if (isFatal(job, settlement)) return;
+    const { action, delay_ms } = settlement;
     if (action === "dead" || job.last_attempt) {
       this.death(job, problem, error);
       return;
     }
     const delay = formatDuration(delay_ms ?? job.retry_delay_ms ?? 0);
     this.warn(`${subjectOf(job)} failed in attempt ${job.attempt}, and is retried in ${delay}: ${problem}`, job, error);
+  }
+
+  /** Logs a fatal attempt, once the broker has responded to its settlement or the worker has given up. */
+  conclusion(job: LoggedJob, isDead: boolean, problem: string, error?: unknown): void {
+    const doubt = `failed in attempt ${job.attempt}, but the broker has not confirmed its death`;
+    if (isDead) this.death(job, problem, error);
+    else this.warn(`${subjectOf(job)} ${doubt}: ${problem}`, job, error);
   }
 
   death(job: LoggedJob, problem: string, error?: unknown): void {

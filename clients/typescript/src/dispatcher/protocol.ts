@@ -56,6 +56,8 @@ export type Order =
   | { type: "resume"; serial: number }
   /** Sent only if the runner has asked for it. */
   | { type: "settled"; serial: number }
+  /** Has the runner log an attempt that has finished with a fatal settlement. */
+  | { type: "conclude"; serial: number; isDead: boolean }
   /** The topic of the task was deleted. */
   | { type: "prepare"; task: string };
 
@@ -69,6 +71,8 @@ export type Report =
   | { type: "ready"; serial: number }
   /** Its function has returned a transaction, so it is too late to stop it. */
   | { type: "committing"; serial: number }
+  /** Answers `conclude`. */
+  | { type: "concluded"; serial: number }
   /** With `hasTimedOut`, the dispatcher decides whether the job loses the attempt, and logs that. */
   | { type: "finished"; serial: number; settlement: Settlement; hasTimedOut?: true; wantsSettled?: true };
 
@@ -80,6 +84,11 @@ export const START_WAIT_MS = 1000;
 /** A clock that all processes of a machine share. */
 export function monotonicMs(): number {
   return Number(process.hrtime.bigint()) / 1e6;
+}
+
+/** Whether the job dies if the broker stores the settlement. A dead letter cannot die again. */
+export function isFatal({ last_attempt, dead_letter }: JobFields, { action }: Settlement): boolean {
+  return (action === "dead" || (action === "nack" && last_attempt === true)) && !dead_letter;
 }
 
 export function timeoutProblem({ timeoutMs }: TaskInfo): string {

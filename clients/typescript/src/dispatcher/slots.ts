@@ -8,6 +8,8 @@ import { RELEASE, timeoutReason, type Interruption, type Order, type Report, typ
 export class Slots {
   /** Its unfinished jobs, by their serials. */
   readonly jobs = new Map<number, Job>();
+  /** The fatal attempts that its runner has finished and has yet to log, by their serials. */
+  readonly deaths = new Map<number, Job>();
   /** The number of its jobs that have a slot. `Jobs` keeps it. */
   taken = 0;
   /** The number of jobs that it has ever started. */
@@ -87,6 +89,22 @@ export class Slots {
     this.finish(job, settlement);
   }
 
+  /** Logs a fatal attempt, through the runner if that has the error. */
+  conclude(job: Job, isDead: boolean): void {
+    if (job.fatalError === undefined || job.isDead !== undefined) return;
+    job.isDead = isDead;
+    if (this.deaths.has(job.serial)) this.send({ type: "conclude", serial: job.serial, isDead });
+    else this.#log.conclusion(job.fields, isDead, job.fatalError);
+  }
+
+  /** Call it when the runner has ended. The errors have ended with it, so only their texts are logged. */
+  takeOverDeaths(): void {
+    for (const { fields, isDead, fatalError = "" } of this.deaths.values()) {
+      if (isDead !== undefined) this.#log.conclusion(fields, isDead, fatalError);
+    }
+    this.deaths.clear();
+  }
+
   /** Records that its event loop turns. */
   handleHeartbeat(now: number): void {
     this.#recordBlock(now);
@@ -95,6 +113,11 @@ export class Slots {
 
   handleReport(report: Report, now: number): void {
     this.handleHeartbeat(now);
+    if (report.type === "concluded") {
+      this.deaths.delete(report.serial);
+      return;
+    }
+
     const job = this.jobs.get(report.serial);
     // The job was released because it did not start in time.
     if (!job) return;
@@ -119,6 +142,7 @@ export class Slots {
         if (report.wantsSettled) job.onSettled = this.send.bind(null, { type: "settled", serial: job.serial });
         if (report.hasTimedOut) this.charge(job, timeoutReason(job.task));
         else this.finish(job, report.settlement);
+        if (!report.hasTimedOut && job.fatalError !== undefined) this.deaths.set(job.serial, job);
     }
   }
 

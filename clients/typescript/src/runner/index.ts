@@ -7,7 +7,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { findMistake, isOutage } from "../consumer/handler.js";
 import { BUSY_MAX_MS, OUTAGE_PAUSE_MS } from "../consumer/runner.js";
 import type { Log } from "../dispatcher/log.js";
-import { monotonicMs, RELEASE, timeoutReason } from "../dispatcher/protocol.js";
+import { isFatal, monotonicMs, RELEASE, timeoutReason } from "../dispatcher/protocol.js";
 import type { Interruption, Order, Report, Settlement } from "../dispatcher/protocol.js";
 import { HandlerTimeoutError } from "../errors.js";
 import { inherited, Publish } from "../message.js";
@@ -21,7 +21,7 @@ import { ACK, isPlannedRetry, settleError, settleResult } from "./settlement.js"
 export interface RunnerOptions {
   tasks: readonly Work[];
   log: Log;
-  /** A report of `started` must have left the process when this returns. */
+  /** A report of `started` or `concluded` must have left the process when this returns. */
   report: (report: Report) => void;
   /** Creates the topic of a task again. */
   prepare: (task: string) => void;
@@ -43,6 +43,8 @@ export class Runner {
   readonly #unstarted: Attempt[] = [];
   /** Ends the span of each settlement that the broker does not have yet. */
   readonly #spans = new Map<number, () => void>();
+  /** Logs each fatal attempt whose settlement the broker does not have yet, in the context of its job. */
+  readonly #deaths = new Map<number, (isDead: boolean) => void>();
   #isStarting = false;
   /** When the event loop last had a turn, if attempts have started since. */
   #busySince: number | undefined;
@@ -64,7 +66,7 @@ export class Runner {
     return currentAttempt.getStore();
   }
 
-  /** Runs none of the application's code before it returns. */
+  /** Runs none of the application's code before it returns, except its logger. */
   handle(order: Order): void {
     switch (order.type) {
       case "start": {
@@ -86,6 +88,12 @@ export class Runner {
       case "settled":
         this.#spans.get(order.serial)?.();
         this.#spans.delete(order.serial);
+        break;
+      case "conclude":
+        // The report comes first, or a crash during the logger would have the dispatcher log the death again.
+        this.#options.report({ type: "concluded", serial: order.serial });
+        this.#deaths.get(order.serial)?.(order.isDead);
+        this.#deaths.delete(order.serial);
         break;
       case "prepare":
         this.#options.prepare(order.task);
@@ -191,6 +199,13 @@ export class Runner {
     if (stopReason) return { action: "nack", reason: timeoutReason(task) };
     if (!isOutage(error)) {
       const settlement = settleError(fields, error, log);
+      if (isFatal(fields, settlement)) {
+        const problem = summarize(error);
+        const conclude = (isDead: boolean): void => {
+          log.conclusion(fields, isDead, problem, error);
+        };
+        this.#deaths.set(attempt.serial, AsyncResource.bind(conclude));
+      }
       if (settlement.action !== "ack") return settlement;
       // An `onDead` handler has given up, but the others may have follow-ups.
       return this.#settleResult(attempt, undefined).catch((refusal: unknown) => this.#settleFailure(attempt, refusal));

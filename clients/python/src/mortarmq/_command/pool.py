@@ -60,6 +60,12 @@ class Pool(Dispatcher):
 
     def remove(self, runner: RunnerState, crash: str | None) -> None:
         """Settles the jobs of a process that has ended. `crash` says how, unless the supervisor has killed it."""
+        # The exceptions of these attempts have ended with the process, so only their first lines are logged.
+        while runner.deaths:
+            attempt = runner.deaths.pop(next(iter(runner.deaths)))
+            if attempt.is_dead is not None:
+                attempt.log.conclusion(attempt.is_dead, str(attempt.fatal_error))
+
         started = runner.started()
         cause = crash or runner.exceeded_limit
         charges = {attempt: nack for attempt in started if (nack := _charge(attempt, runner, cause))}

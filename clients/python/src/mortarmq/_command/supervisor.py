@@ -269,7 +269,7 @@ class Supervisor:
         elif child.exit_by is not None and now >= child.exit_by:
             log.warning("worker %d exits without waiting for its threads, because the grace period is over", runner.pid)
             child.kill()
-        elif runner.is_retired and not runner.attempts and not child.is_ending and not self._awaits_spans(runner):
+        elif runner.is_retired and not runner.attempts and not child.is_ending and not self._awaits_broker(runner):
             child.exit_by = now + max(self._exit_time(now), _EXIT_TIME_MIN)
             child.send(("exit",))
 
@@ -279,11 +279,12 @@ class Supervisor:
             return self._arguments.grace
         return min(self._arguments.grace, self._pool.grace_ends_at - now)
 
-    def _awaits_spans(self, runner: RunnerState) -> bool:
-        """Whether its process may be the only one that can record the spans of its last settlements."""
+    def _awaits_broker(self, runner: RunnerState) -> bool:
+        """Whether its process may be the only one that can record the spans or deaths of its last settlements."""
         leases = self._pool.leases
         has_tracing = self._hello is not None and self._hello["has_tracing"]
-        return has_tracing and not leases.failing_tasks and any(it.runner is runner for it in leases.held)
+        awaited = (it for it in leases.held if has_tracing or it.fatal_error is not None)
+        return not leases.failing_tasks and any(it.runner is runner for it in awaited)
 
     def _record_end(self, child: Child, status: int, now: float) -> None:
         runner = child.runner

@@ -137,7 +137,7 @@ export class TaskWorker {
     const log = this.#log;
     const runner = this.#newRunner((report) => {
       pool.handleReport(report, performance.now());
-      if (report.type !== "started") dispatcher.changed();
+      if (report.type !== "started" && report.type !== "concluded") dispatcher.changed();
     });
     const pool = new LocalPool(this.#jobs, {
       concurrency: this.#concurrency,

@@ -6,14 +6,14 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, InvalidStateError
 from contextlib import contextmanager, suppress
-from contextvars import Context, ContextVar
+from contextvars import Context, ContextVar, copy_context
 from typing import Any, Protocol
 
 from ..._consumer.handler import check_not_postponed, find_mistake
 from ..._fork import ExitInChild
 from ...message import Delivery, Publish, decode_delivery, handled
 from .._follow_ups import FollowUps
-from .._worker.logs import JobLog
+from .._worker.logs import JobLog, is_fatal
 from .._worker.protocol import Report, Settlement, TaskInfo
 
 _INTERRUPT_DELAY = 0.5
@@ -57,6 +57,8 @@ class Execution:
         """Cancels its asyncio task."""
         self.on_end: Callable[[Settlement], None] | None = None
         """A blocking function sets this for a framework that announces outcomes. It runs outside the timeout."""
+        self.log_conclusion: Callable[[bool], None] | None = None
+        """Is set if the attempt is fatal, and takes whether the broker has stored the death."""
         self.was_stopped = False
         """Whether it was told to stop before its function had ended."""
         self.thread_calls: set[Future[Any]] = set()
@@ -111,6 +113,13 @@ class Execution:
             raise mistake
         if self.follow_ups.task and isinstance(result, Publish):
             raise TypeError("a job that has a follow-up cannot also return Publish, because one commit has one target")
+
+    def log_failure(self, settlement: Settlement, cause: str, error: BaseException | None = None) -> None:
+        """The record of a fatal attempt is written later, but still in the job's context."""
+        self.log.failure(settlement, cause, error)
+        if is_fatal(self.fields, settlement):
+            log, context = self.log, copy_context()
+            self.log_conclusion = lambda is_dead: context.run(log.conclusion, is_dead, cause, error)
 
     def report_return(self) -> None:
         """Comes before anything slow that follows the function, which must not count toward its timeout."""

@@ -128,7 +128,7 @@ class Outcomes:
         except BaseException:
             nack = Settlement("nack", summary := summarize(error))
             with suppress(BaseException):
-                execution.log.failure(nack, summary)
+                execution.log_failure(nack, summary)
             return nack
 
 
@@ -185,7 +185,7 @@ def _charge(execution: Execution, error: BaseException) -> Settlement:
     settlement = Settlement("dead" if isinstance(error, Reject) else "nack", describe(error), delay_ms)
 
     has_traceback = logged_error.get() is not error and not _is_requested_retry(execution, error)
-    execution.log.failure(settlement, summarize(error), error if has_traceback else None)
+    execution.log_failure(settlement, summarize(error), error if has_traceback else None)
     return settlement
 
 

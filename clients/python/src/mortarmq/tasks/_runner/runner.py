@@ -18,6 +18,7 @@ from .._registry import Registry
 from .._topic import prepare_for_worker
 from .._worker.clock import monotonic
 from .._worker.protocol import Command, Event, Report, Settlement
+from .deaths import DeathLog
 from .event_loop import EventLoop, OwnEventLoop
 from .execution import Execution, Routine
 from .hooks import Hooks
@@ -65,6 +66,7 @@ class Runner:
         self.outcomes = Outcomes(self._client, self._closed, fail)
         self.hooks = Hooks(registry, self._context, self._event_loop)
         self._executions: dict[int, Execution] = {}
+        self._deaths = DeathLog(report)
         self._loop = loop or (OwnEventLoop(fail) if any(task.is_async for task in self.served) else None)
         self._async_jobs: dict[asyncio.Task[Any] | None, int] = {}
         """The number of the attempt that each asyncio task runs."""
@@ -88,6 +90,8 @@ class Runner:
         """Only one thread at a time may call it. It never waits for a job."""
         if command[0] == "run":
             self._run(command[1], command[2])
+        elif command[0] == "conclude":
+            self._deaths.conclude(command[1], command[2])
         elif command[0] == "configure":
             if command[1] not in self._configuring:
                 self._configuring.add(command[1])
@@ -124,6 +128,7 @@ class Runner:
         """Follows `end_threads`. It runs the stop hooks, and then ends the event loop."""
         self._registry.runners.discard(self)
         try:
+            self._deaths.close()
             self.hooks.stop()
         finally:
             if self._loop:
@@ -163,6 +168,9 @@ class Runner:
 
     def _finish(self, execution: Execution, settlement: Settlement) -> None:
         del self._executions[execution.number]
+        if execution.log_conclusion:
+            # Its context refers to the execution, so leaving it there would make a cycle.
+            self._deaths.records[execution.number], execution.log_conclusion = execution.log_conclusion, None
         self._unreported.append(("finished", execution.number, tuple(settlement)))
 
     def _flush(self, *more: Event) -> None:

@@ -21,6 +21,7 @@ from ..._consumer.leases import BATCH_MAX
 from ..._durations import milliseconds
 from ...message import log
 from .leases import Leases
+from .logs import is_fatal
 from .protocol import RELEASE, Event, Settlement, TaskInfo
 from .state import BLOCKED_AFTER, STOP_TIMEOUT, Attempt, RunnerState, StopCause
 
@@ -147,6 +148,8 @@ class Dispatcher(ABC):
                 started.started_at = now
                 runner.jobs_started += 1
                 self.attempts_started += 0 if started.task.is_on_dead else 1
+        elif event[0] == "concluded":
+            del runner.deaths[event[1]]
         elif event[0] == "skipped":
             for skipped in filter(None, map(runner.attempts.get, event[1])):
                 self._finish(skipped, RELEASE)
@@ -318,6 +321,8 @@ class Dispatcher(ABC):
             settlement = attempt.timeout_nack() or RELEASE
             if settlement.reason:
                 attempt.log.failure(settlement, settlement.reason)
+        elif attempt.runner and is_fatal(attempt.message, settlement):
+            attempt.runner.deaths[attempt.number] = attempt
 
         if attempt.stop_cause == "timeout" and settlement is RELEASE:
             attempt.log.warning("is released, and will run alone, because another job may have blocked it")

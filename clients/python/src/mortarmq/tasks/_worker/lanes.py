@@ -97,6 +97,8 @@ class Lanes:
     def close(self) -> None:
         with self._monitor:
             self._closed.set()
+            for attempt in self._leases.held:
+                attempt.conclude(is_dead=False)
             if self._leases.held:
                 log.warning(
                     "these jobs are not settled, and return when their leases end: %s",
@@ -206,7 +208,7 @@ class Lanes:
         response = self._send_settlements(batch, receive)
         with self._monitor:
             for attempt, result in zip(batch, response["results"], strict=True):
-                self._leases.record_settlement(attempt, result)
+                self._leases.record_settlement(attempt, result, monotonic())
             if receive:
                 self._accept(receive, response)
 

@@ -6,6 +6,7 @@ from typing import Any
 
 from ..._consumer.leases import BATCH_MAX
 from ..._retry import is_temporary
+from .logs import is_fatal
 from .protocol import RELEASE, Settlement
 from .state import Attempt, StopCause
 
@@ -33,6 +34,8 @@ class Leases:
 
     def settle(self, attempt: Attempt, settlement: Settlement) -> None:
         attempt.settlement = settlement
+        if is_fatal(attempt.message, settlement):
+            attempt.fatal_error = attempt.fatal_error or (settlement.reason or "").partition("\n")[0]
         if settlement.pauses_task:
             self.pausing.add(attempt)
         if settlement.action == "committed":
@@ -67,8 +70,9 @@ class Leases:
             and (attempt.task.name in self.failing_tasks) == are_retries
         ]
 
-    def record_settlement(self, attempt: Attempt, result: Result) -> None:
+    def record_settlement(self, attempt: Attempt, result: Result, now: float) -> None:
         if self._has_failed_temporarily(attempt, result):
+            attempt.may_be_settled = True
             self._enqueue(attempt)
             return
 
@@ -84,6 +88,7 @@ class Leases:
                 self.settle(attempt, plain)
                 return
         del self.held[attempt]
+        attempt.conclude(is_dead=_is_stored(attempt, result, now))
 
     def record_renewal(self, attempt: Attempt, result: Result, sent_at: float) -> StopCause | None:
         """Returns why the job must stop, if it must."""
@@ -112,6 +117,13 @@ class Leases:
                 self.retries[other] = self.settlements.pop(other)
         self.failing_tasks[name] = result.get("error", "")
         return True
+
+
+def _is_stored(attempt: Attempt, result: Result, now: float) -> bool:
+    """A lease that is gone before its time was ended by the earlier request whose response was lost."""
+    if result["status"] != 410 or result.get("acked") or result.get("canceled"):
+        return bool(result["status"] == 204)
+    return attempt.may_be_settled and now < attempt.lease_ends_at
 
 
 def _plainest_form(settlement: Settlement) -> Settlement:

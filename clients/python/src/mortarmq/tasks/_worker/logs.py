@@ -23,7 +23,12 @@ class JobLog(NamedTuple):
         self._log(logging.ERROR, text, arguments, error)
 
     def failure(self, settlement: Settlement, cause: str, error: BaseException | None = None) -> None:
-        """Only a death is an error, so that an error tracker gets one event for each dead job."""
+        """Only a death is an error, so that an error tracker gets one event for each dead job.
+
+        A fatal attempt is not logged yet, because its job can still run again. It gets a `conclusion`.
+        """
+        if is_fatal(self.message, settlement):
+            return
         if settlement.action == "dead" or self.message.get("last_attempt"):
             self.death(cause, error)
             return
@@ -31,6 +36,14 @@ class JobLog(NamedTuple):
         attempt = self.message["attempt"]
         delay = (settlement.delay_ms or self.message.get("retry_delay_ms", 0)) / 1000
         self.warning("failed in attempt %d, and is retried in %.1f s: %s", attempt, delay, cause, error=error)
+
+    def conclusion(self, is_dead: bool, cause: str, error: BaseException | None = None) -> None:
+        """Logs a fatal attempt, once the broker has responded to its settlement or the worker has given up."""
+        if is_dead:
+            self.death(cause, error)
+        else:
+            text = "failed in attempt %d, but the broker has not confirmed its death: %s"
+            self.warning(text, self.message["attempt"], cause, error=error)
 
     def death(self, cause: str, error: BaseException | None = None) -> None:
         attempt = self.message["attempt"]
@@ -51,6 +64,12 @@ class JobLog(NamedTuple):
         # `extra` would raise if the app's record factory sets one of these fields too.
         vars(record).update(task=task, job_id=job_id, attempt=self.message["attempt"])
         log.handle(record)
+
+
+def is_fatal(message: Mapping[str, Any], settlement: Settlement) -> bool:
+    """Whether the job dies if the broker stores the settlement. A dead letter cannot die again."""
+    is_last_failure = settlement.action == "nack" and bool(message.get("last_attempt"))
+    return (settlement.action == "dead" or is_last_failure) and "dead_letter" not in message
 
 
 def identify(message: Mapping[str, Any]) -> tuple[str, str]:

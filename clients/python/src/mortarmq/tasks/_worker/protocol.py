@@ -49,6 +49,8 @@ Command = (
     | tuple[Literal["stop"], int, float | None]
     # Grants the slot that a `resuming` attempt has asked for.
     | tuple[Literal["resume"], int]
+    # Logs an attempt that has finished with a fatal settlement, and says whether the broker has stored the death.
+    | tuple[Literal["conclude"], int, bool]
     # Creates the deleted topic of a task again.
     | tuple[Literal["configure"], str]
 )
@@ -66,6 +68,8 @@ Event = (
     | tuple[Literal["returned"], int]
     # Its code has stopped. The tuple has the fields of a `Settlement`.
     | tuple[Literal["finished"], int, tuple[Any, ...]]
+    # Answers `conclude`.
+    | tuple[Literal["concluded"], int]
     # A thread is about to get an exception, which can leave any lock of the process held.
     | tuple[Literal["interrupting"]]
     # For how long the event loop has been blocked, and by which attempt if that is known.

@@ -43,6 +43,12 @@ class Attempt:
     stop_by: float = math.inf
     is_stuck: bool = False
     settlement: Settlement | None = None
+    may_be_settled: bool = False
+    """Whether a request with its settlement has failed, which the broker may have stored all the same."""
+    fatal_error: str | None = None
+    """The first line of its error, if its settlement is fatal."""
+    is_dead: bool | None = None
+    """`None` until `conclude`."""
 
     @property
     def id(self) -> str:
@@ -51,6 +57,17 @@ class Attempt:
     @property
     def log(self) -> JobLog:
         return JobLog(self.message)
+
+    def conclude(self, *, is_dead: bool) -> None:
+        """Logs a fatal attempt, through its runner if that has the exception."""
+        if self.fatal_error is None or self.is_dead is not None:
+            return
+
+        self.is_dead = is_dead
+        if self.runner and self.number in self.runner.deaths:
+            self.runner.command(("conclude", self.number, is_dead))
+        else:
+            self.log.conclusion(is_dead, self.fatal_error)
 
     def timeout_nack(self) -> Settlement | None:
         """Its settlement, if it has exceeded its timeout by its own fault."""
@@ -73,6 +90,8 @@ class RunnerState:
     pid: int = 0
     attempts: dict[int, Attempt] = field(default_factory=dict)
     """The unfinished ones, by number."""
+    deaths: dict[int, Attempt] = field(default_factory=dict)
+    """The fatal attempts that it has finished and has yet to log, by number."""
     jobs_started: int = 0
     heard_at: float = math.inf
     """The time of its last heartbeat."""
