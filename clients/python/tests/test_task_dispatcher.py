@@ -209,7 +209,7 @@ def test_failing_task_is_settled_apart_from_the_others(pool):
     for name in ("b", "other"):
         pool.report("finished", name, ACK)
 
-    leases.record_settlement(first, {"status": 503})
+    leases.record_settlement(first, {"status": 503}, 0)
     assert ({attempt.id for attempt in leases.retries}, pool.settled()) == ({"a", "b"}, {"other": "ack"})
 
 
@@ -221,7 +221,7 @@ def test_invalid_settlement_is_repeated_in_a_plainer_form(pool):
     sent = []
     for attempt in itertools.chain.from_iterable(iter(lambda: leases.take(leases.settlements), [])):
         sent.append(attempt.settlement)
-        leases.record_settlement(attempt, {"status": 400})
+        leases.record_settlement(attempt, {"status": 400}, 0)
     assert sent == [Settlement("ack", result="1"), Settlement("ack", "the broker has refused it"), ACK]
     assert not leases.held
 
