@@ -174,3 +174,41 @@ def test_enqueued_lists_the_waiting_jobs_in_order(app):
     app.client.publish("invert", {"wrong": 1})
     with pytest.raises(ValueError, match="cannot read the arguments"):
         invert.enqueued()
+
+
+@pytest.mark.parametrize(
+    ("error", "skip_delays", "runs"),
+    [
+        (Postpone(3, pause_task=True), True, 3),
+        (Postpone(3), True, 21),
+        (Postpone(0), False, 21),
+        (KeyError("card"), False, 21),
+    ],
+)
+def test_drain_names_a_job_that_never_ends(app, monkeypatch, error, skip_delays, runs):
+    monkeypatch.setattr("mortarmq.tasks._drain._REPEATS_MAX", 20)
+    call = mock.Mock(side_effect=[error] * 30 + [None])
+    job = app.task(lambda: call(), name="sync", max_attempts=0, backoff=0).enqueue()
+
+    with pytest.raises(RuntimeError, match=f"sync: the job {job.id} has run {runs} times"):
+        app.drain(skip_delays=skip_delays)
+    assert call.call_count == runs
+
+
+def test_drain_names_a_job_that_on_dead_always_retries(app, monkeypatch):
+    monkeypatch.setattr("mortarmq.tasks._drain._REPEATS_MAX", 5)
+    call = mock.Mock(side_effect=[Reject()] * 30 + [None])
+    job = app.task(lambda: call(), name="sync").enqueue()
+    app.on_dead(lambda dead: dead.retry())
+
+    with pytest.raises(RuntimeError, match=f"sync: the job {job.id} has run 6 times"):
+        app.drain()
+
+
+def test_drain_names_a_job_that_enqueues_itself_with_a_delay(app, monkeypatch):
+    monkeypatch.setattr("mortarmq.tasks._drain._SKIPS_MAX", 3)
+    poll = app.task(lambda: poll.options(delay=60).follow_up(), name="poll")
+    poll.enqueue()
+
+    with pytest.raises(RuntimeError, match=r"poll: the job \S+ is still delayed after 3 skips"):
+        app.drain(skip_delays=True)

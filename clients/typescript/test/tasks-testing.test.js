@@ -7,6 +7,7 @@ import { App, Postpone, Retry } from "mortarmq/tasks";
 import { Broker } from "mortarmq/testing";
 import { z } from "zod";
 
+import { Repeats } from "../dist/tasks/worker/repeats.js";
 import { fail, newApp, newLogger, newName, PACKAGE, startNode } from "./support-tasks.js";
 import { broker as production, client } from "./support.js";
 
@@ -133,4 +134,23 @@ test("a test that restores the environment stays on the test broker", async (t) 
   await task.enqueue();
   await assert.rejects(client.getTopic(task.name), { code: "UNKNOWN_TOPIC" });
   assert.equal((await broker.client().getGroup(task.name)).depth, 1);
+});
+
+test("a drain names a job that always pauses its task", async () => {
+  const { app } = newApp();
+  let runs = 0;
+  const task = app.task(newName(), () => {
+    if (++runs < 110) throw new Postpone({ delayMs: 3000, pauseTask: true });
+  });
+  const { id } = await task.enqueue();
+  await assert.rejects(app.drain({ skipDelays: true }), new RegExp(`${task.name}: the job ${id} has run 101 times`));
+});
+
+test("a drain allows a job 1,000 runs without success", () => {
+  for (const action of ["nack", "postpone", "dead", "release"]) {
+    const repeats = new Repeats();
+    const count = (id) => repeats.count({ topic: "sync", id }, { action });
+    for (let run = 0; run < 1000; run++) assert.equal(count("a") ?? count("b"), undefined);
+    assert.match(count("a").message, /sync: the job a has run 1001 times/);
+  }
 });

@@ -191,7 +191,7 @@ export class Dispatcher {
       const sentAt = performance.now();
       try {
         const response = receive && (await this.#ask(receive, this.#route.receive(receive, signal)));
-        const pauseMs = sentAt + pollIntervalMs(receive, response) - performance.now();
+        const pauseMs = sentAt + Math.min(pollIntervalMs(receive, response), this.#pollWaitMs) - performance.now();
         if (pauseMs > 0) await sleep(pauseMs, undefined, { signal });
       } catch (error) {
         if (!isOutageOfRoute(error)) throw error;

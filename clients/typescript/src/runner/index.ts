@@ -8,7 +8,7 @@ import { findMistake, isOutage } from "../consumer/handler.js";
 import { BUSY_MAX_MS, OUTAGE_PAUSE_MS } from "../consumer/runner.js";
 import type { Log } from "../dispatcher/log.js";
 import { isFatal, monotonicMs, RELEASE, timeoutReason } from "../dispatcher/protocol.js";
-import type { Interruption, Order, Report, Settlement } from "../dispatcher/protocol.js";
+import type { Interruption, JobFields, Order, Report, Settlement } from "../dispatcher/protocol.js";
 import { HandlerTimeoutError } from "../errors.js";
 import { inherited, Publish } from "../message.js";
 import type { Nodes } from "../nodes.js";
@@ -27,6 +27,8 @@ export interface RunnerOptions {
   prepare: (task: string) => void;
   /** Gets the error of each attempt that fails without asking for its retry, before the attempt is settled. */
   onFailure?: (error: unknown) => void;
+  /** Gets each attempt that has finished, before it is settled. */
+  onFinished?: (job: JobFields, settlement: Settlement) => void;
 }
 
 /** Functions start with the context in which this was created. */
@@ -217,8 +219,9 @@ export class Runner {
     return RELEASE;
   }
 
-  #finish({ serial, message, stopReason }: Attempt, settlement: Settlement): void {
+  #finish({ serial, fields, message, stopReason }: Attempt, settlement: Settlement): void {
     this.#attempts.delete(serial);
+    this.#options.onFinished?.(fields, settlement);
     const hasTimedOut = stopReason && settlement.action === "nack" ? true : undefined;
     const { tracing, current } = this.#nodes;
     if (!tracing || settlement.action === "committed") {

@@ -4,21 +4,53 @@ import asyncio
 import itertools
 import threading
 import time
+from collections import Counter
 from contextlib import closing
 
 from ..client import Client
-from ..views import JobFilter
+from ..views import Job, JobFilter
 from ._declaration import declaration_of
 from ._definition import GROUP
 from ._registry import Registry
 from ._runner.event_loop import EventLoop
 from ._runner.routines import check_tasks
+from ._worker.clock import monotonic
 from ._worker.local import TICK, LocalDispatcher, LocalWorker
+from ._worker.logs import identify
+from ._worker.protocol import Settlement
+from ._worker.state import Attempt
 
+_REPEATS_MAX = 1000
+"""The highest `max_attempts`. A job that runs more often without success probably never ends."""
+_PAUSE_REPEATS = 10
+"""The repeats that a pause of the task counts as, so that a mock that always throttles fails its test in seconds."""
 _SKIPS_MAX = 1000
-"""The highest `max_attempts`. A job that is delayed more often probably postpones or enqueues itself forever."""
+"""Ends a chain of delayed jobs, in which each enqueues the next."""
 _BATCH_MAX = 1000
 _WAITING: tuple[JobFilter, ...] = ("delayed", "retrying")
+
+
+class _Dispatcher(LocalDispatcher):
+    """Fails when a job does not end."""
+
+    def __init__(self) -> None:
+        super().__init__(slots=1, grace=0)
+        self._runs: Counter[str] = Counter()
+        self._repeats: Counter[str] = Counter()
+
+    def _record_end(self, attempt: Attempt, settlement: Settlement) -> None:
+        super()._record_end(attempt, settlement)
+        if settlement.action in ("ack", "committed"):
+            return
+
+        self._runs[attempt.id] += 1
+        self._repeats[attempt.id] += _PAUSE_REPEATS if settlement.pauses_task else 1
+        if self._repeats[attempt.id] > _REPEATS_MAX:
+            task, job_id = identify(attempt.message)
+            subject = f"{task}: {'on_dead for ' if attempt.task.is_on_dead else ''}the job {job_id}"
+            runs = self._runs[attempt.id]
+            problem = f"has run {runs} times without success; does it postpone itself or fail forever?"
+            self.stop(monotonic(), RuntimeError(f"{subject} {problem}"))
 
 
 def drain(registry: Registry, *, skip_delays: bool, raise_errors: bool) -> int:
@@ -52,7 +84,7 @@ def _create_worker(registry: Registry, loop: EventLoop | None, *, raise_errors: 
     check_tasks(registry, tasks)
 
     declaration = declaration_of(registry, tasks, sets_schedules=False)
-    worker = LocalWorker(registry, tasks, LocalDispatcher(slots=1, grace=0), declaration, loop)
+    worker = LocalWorker(registry, tasks, _Dispatcher(), declaration, loop)
     worker.runner.outcomes.stops_at_failure = raise_errors
     worker.runner.is_lent_thread_idle = True
     return worker
@@ -97,9 +129,12 @@ def _receive_until_empty(worker: LocalWorker, registry: Registry, skip_delays: b
         if worker.lanes.receive():
             continue
 
-        if skip_delays and (_skip_delays(registry) or _skip_pauses(registry)):
+        if skip_delays and (job := _skip_delays(registry)):
             if (skips := skips + 1) > _SKIPS_MAX:
-                raise RuntimeError(f"jobs are still delayed after {_SKIPS_MAX} skips; does one repeat forever?")
+                subject = f"{job['topic']}: the job {job['id']}"
+                raise RuntimeError(f"{subject} is still delayed after {_SKIPS_MAX} skips; does it repeat forever?")
+        elif skip_delays and _skip_pauses(registry):
+            continue
         elif is_last and not any(_has_due_jobs(registry.client, name) for name in registry.definitions):
             return
         else:
@@ -123,12 +158,13 @@ def _wait_for_slot(worker: LocalWorker) -> bool:
     return False
 
 
-def _skip_delays(registry: Registry) -> bool:
-    """Makes up to one batch of waiting jobs due, and returns whether there were any."""
+def _skip_delays(registry: Registry) -> Job | None:
+    """Makes up to one batch of waiting jobs due, and returns the first."""
     client = registry.client
     lists = (client.list_jobs(name, state, group=GROUP) for name in registry.definitions for state in _WAITING)
-    jobs = itertools.islice(itertools.chain.from_iterable(lists), _BATCH_MAX)
-    return bool(client.run_now_batch([job["id"] for job in jobs], group=GROUP))
+    jobs = list(itertools.islice(itertools.chain.from_iterable(lists), _BATCH_MAX))
+    client.run_now_batch([job["id"] for job in jobs], group=GROUP)
+    return jobs[0] if jobs else None
 
 
 def _skip_pauses(registry: Registry) -> bool:

@@ -175,6 +175,9 @@ class App:
                 a pause that has a duration, but not the backoff of `on_dead`.
             raise_errors: Stop at the first failed attempt, and raise its exception. Otherwise a failure is only logged
                 and stored. `Postpone` is no failure, and `Retry` is one only in the last attempt.
+
+        Raises:
+            RuntimeError: A job keeps failing or postponing itself, or delayed jobs keep coming.
         """
         return drain(self._registry, skip_delays=skip_delays, raise_errors=raise_errors)
 

@@ -6,7 +6,7 @@ import { isDeepStrictEqual } from "node:util";
 import { checkFlag } from "../../checks.js";
 import type { Client } from "../../client/index.js";
 import { isDeadLetterTopic, type TaskInfo } from "../../dispatcher/protocol.js";
-import type { Group } from "../../views.js";
+import type { Group, Job } from "../../views.js";
 import type { Registry } from "../registry.js";
 import { unlessMissing } from "../topic.js";
 import { taskNames, TaskWorker, type RunOptions } from "./index.js";
@@ -51,17 +51,21 @@ async function watch(client: Client, worker: TaskWorker, skipDelays: boolean, si
   // A job that waits for a delayed one ends only after that delay is skipped.
   const waitingOf = (topic: string): number => (skipDelays ? worker.waitingOf(topic) : 0);
 
-  for (let round = 0; round <= ROUNDS_MAX;) {
+  for (let round = 0; ;) {
     const hasWaiting = await untilNothingIsDue(client, worker.served, waitingOf, signal);
     if (!skipDelays || signal.aborted) return;
 
-    const skipped = await Promise.all(
-      topics.flatMap((topic) => [skipDelaysOf(client, topic), skipPause(client, topic)]),
-    );
-    if (skipped.includes(true)) round++;
-    else if (!hasWaiting) return;
+    const [jobs, pauses] = await Promise.all([
+      Promise.all(topics.map((topic) => skipDelaysOf(client, topic))),
+      Promise.all(topics.map((topic) => skipPause(client, topic))),
+    ]);
+    const job = jobs.find(Boolean);
+    if (!job && !pauses.includes(true) && !hasWaiting) return;
+    if (job && ++round > ROUNDS_MAX) {
+      const subject = `mortarmq ${job.topic}: the job ${String(job.id)}`;
+      throw new Error(`${subject} is still delayed after ${ROUNDS_MAX} rounds; does it repeat forever?`);
+    }
   }
-  throw new Error(`jobs are still delayed after ${ROUNDS_MAX} rounds; a task may retry or enqueue itself forever`);
 }
 
 /**
@@ -109,8 +113,8 @@ function hasNothingDue(
   );
 }
 
-/** Returns whether any job was delayed. */
-async function skipDelaysOf(client: Client, topic: string): Promise<boolean> {
+/** Returns the first job that was delayed. */
+async function skipDelaysOf(client: Client, topic: string): Promise<Job | undefined> {
   const jobs = [];
   for (const state of ["delayed", "retrying"] as const) {
     for await (const job of client.listJobs(topic, state)) jobs.push(job);
@@ -122,7 +126,7 @@ async function skipDelaysOf(client: Client, topic: string): Promise<boolean> {
       if (error && !job) throw error;
     }
   }
-  return jobs.length > 0;
+  return jobs[0];
 }
 
 /** Returns whether the task had a pause with a duration. */
@@ -134,5 +138,5 @@ async function skipPause(client: Client, topic: string): Promise<boolean> {
 
 const INTERVAL_MS = 10;
 const BULK_MAX = 1000;
-/** The broker's limit on `max_attempts`. */
+/** Ends a chain of delayed jobs, in which each enqueues the next. */
 const ROUNDS_MAX = 1000;

@@ -11,7 +11,7 @@ import { LocalPool } from "../../dispatcher/pool.js";
 import { isDeadLetterTopic, type Report, type TaskInfo } from "../../dispatcher/protocol.js";
 import { logOutages } from "../../outage.js";
 import type { Attempt, Work } from "../../runner/attempt.js";
-import { Runner } from "../../runner/index.js";
+import { Runner, type RunnerOptions } from "../../runner/index.js";
 import { Standby } from "../../standby/index.js";
 import { validate } from "../input.js";
 import { GROUP } from "../options.js";
@@ -20,6 +20,7 @@ import type { Definition } from "../task.js";
 import { deadLetterInfo, deadLetterWork } from "./dead.js";
 import { declarationOf } from "./declaration.js";
 import { betweenHooks } from "./hooks.js";
+import { Repeats } from "./repeats.js";
 import { Topics } from "./topics.js";
 
 export interface RunOptions {
@@ -204,7 +205,12 @@ export class TaskWorker {
       this.#topics.recreate(registry.tasks.get(task) as Definition).catch(this.#fail);
     };
     const onFailure = this.#drain?.raiseErrors ? this.#fail : undefined;
-    return new Runner(nodesOf(this.#client), { tasks, log: this.#log, report, prepare, onFailure });
+    const repeats = this.#drain && new Repeats();
+    const onFinished: RunnerOptions["onFinished"] = (job, settlement) => {
+      const error = repeats?.count(job, settlement);
+      if (error) this.#fail(error);
+    };
+    return new Runner(nodesOf(this.#client), { tasks, log: this.#log, report, prepare, onFailure, onFinished });
   }
 
   readonly #fail = (error: unknown): void => {
