@@ -92,6 +92,7 @@ def test_death_that_only_the_broker_sees_is_one_error(app, serve, caplog):
     cause = "its lease expired, as when its worker is killed"
     assert death.message == f"charge: the job {job.id} is dead after 2 attempts: {cause}"
     assert (death.task, death.job_id, death.attempt) == ("charge", job.id, 2)
+    assert calls[0].error.startswith(cause)
 
 
 def test_fields_replace_those_of_a_record_factory(app, caplog, monkeypatch):

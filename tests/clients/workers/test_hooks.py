@@ -98,6 +98,7 @@ def test_on_dead_outlasts_killed_workers(site):
     wait_for_handlers(site, "once")
     calls = lines_of(site, job, "on_dead")
     assert {(it["worker"], it["reason"]) for it in calls} == {(it.number, "lease_expired") for it in (second, third)}
+    assert {it["error"] for it in calls} == {"its lease expired, as when its worker is killed"}
     assert site.status(job)["state"] == "dead"
 
     with Client(site.node.url, token="") as client:

@@ -15,6 +15,13 @@ from ._registry import Registry
 from .job import Job
 
 R = TypeVar("R", covariant=True)
+UNSEEN_CAUSES = {
+    "lease_expired": "its lease expired, as when its worker is killed",
+    "consumer_lost": "its consumer was lost",
+    "ttl": "its TTL has passed",
+    "overflow": "its queue was full",
+}
+"""By the reason of a dead letter. A worker has logged each other death when it caused it."""
 
 
 class ListedJob(Job[R]):
@@ -47,8 +54,8 @@ class DeadJob(Job[Any]):
         self.attempts: int = dead_letter["attempts"]
         self.reason: str = dead_letter["reason"]
         """`nacked`, `rejected`, `lease_expired`, `consumer_lost`, `ttl` or `overflow`."""
-        self.error: str = dead_letter.get("error") or ""
-        """The first 512 bytes of its last error. `status` has all of it."""
+        self.error: str = UNSEEN_CAUSES.get(self.reason) or dead_letter.get("error") or f"it was {self.reason}"
+        """The first 512 bytes of its last error, of which `status` has all. Without one, it describes `reason`."""
 
         arguments, arguments_error = _decode(task.codec, payload)
         self.arguments = arguments

@@ -23,7 +23,7 @@ export interface DeadJob<Input = unknown, Result = unknown> extends JobHandle<Re
   readonly inputError?: string;
   readonly attempts: number;
   readonly reason: DeathFields["reason"];
-  /** The first 512 bytes of its last error. `status()` has all of it. */
+  /** The first 512 bytes of its last error, of which `status()` has all. Without one, it describes `reason`. */
   readonly error: string;
 }
 
@@ -44,8 +44,9 @@ export function deadLetterWork(client: Client, registry: Registry, task: Definit
     // A failure in another group is no death of the task's job.
     if (death?.group !== GROUP) return;
 
-    const { job_id: id, attempts, reason, error } = death;
+    const { job_id: id, attempts, reason } = death;
     const cause = UNSEEN_DEATHS[reason];
+    const error = cause ?? (death.error || `it was ${reason}`);
     if (cause && fields.attempt === 1 && !logged.has(fields.id)) {
       if (logged.size >= LOGGED_MAX) logged.clear();
       logged.add(fields.id);

@@ -14,18 +14,11 @@ from .._definition import GROUP, Definition
 from .._registry import Registry
 from .._worker.logs import JobLog
 from .._worker.protocol import DEAD_LETTERS, TaskInfo
-from ..listing import DeadJob
+from ..listing import UNSEEN_CAUSES, DeadJob
 from ..middleware import Middleware, RunningJob, provided_parameters
 from .chain import Chain
 from .execution import Execution, current_job
 
-_UNSEEN_CAUSES = {
-    "lease_expired": "its lease expired, as when its worker is killed",
-    "consumer_lost": "its consumer was lost",
-    "ttl": "its TTL has passed",
-    "overflow": "its queue was full",
-}
-"""By the reason of a dead letter. A worker has logged each other death when it caused it."""
 _LOGGED_MAX = 1024
 
 
@@ -93,7 +86,7 @@ class DeadRoutine:
         if death.get("group") != GROUP:
             return []
 
-        if death["reason"] in _UNSEEN_CAUSES and execution.message.attempt == 1:
+        if death["reason"] in UNSEEN_CAUSES and execution.message.attempt == 1:
             self._log_death_once(death["job_id"], death["attempts"], death["reason"], execution.fields["id"])
         return self.handlers
 
@@ -134,7 +127,7 @@ def tracing_middleware(client: Client) -> list[Middleware]:
 
 def _log_death(task: str, job_id: str, attempts: int, reason: str, _dead_letter_id: str) -> None:
     """The id of the dead letter tells the cache one death of a job from the next."""
-    JobLog({"topic": task, "id": job_id, "attempt": attempts}).death(_UNSEEN_CAUSES[reason])
+    JobLog({"topic": task, "id": job_id, "attempt": attempts}).death(UNSEEN_CAUSES[reason])
 
 
 @contextmanager
