@@ -77,8 +77,19 @@ test("pino gets the fields, the error and its stack", async () => {
 test("the console gets the stack, and no fields", async () => {
   const error = new Error("no /cards/%d0");
   const { chunks, task, id } = await outputOf((stream) => new Console(stream), error);
-  const line = `mortarmq ${task}: the job ${id} is dead after 2 attempts: Error: no /cards/%d0`;
-  assert.equal(chunks[1], `${line} ${error.stack}\n`);
+  assert.equal(chunks[1], `mortarmq ${task}: the job ${id} is dead after 2 attempts: ${error.stack}\n`);
+});
+
+test("the console gets the text of any error once", async () => {
+  class BankError extends Error {}
+  const renamed = new Error("other");
+  void renamed.stack;
+  renamed.message = "declined";
+
+  for (const error of [new BankError("declined"), new Error("declined\nagain"), "declined", { declined: 1 }, renamed]) {
+    const { chunks } = await outputOf((stream) => new Console(stream), error);
+    for (const chunk of chunks) assert.equal(chunk.match(/declined/g).length, 1, chunk);
+  }
 });
 
 test("tasks with the same problem share one warning", async (t) => {

@@ -3,6 +3,8 @@
 import { Console } from "node:console";
 import { format } from "node:util";
 
+import { isError } from "../checks.js";
+import { summarize } from "../runner/failure.js";
 import { isFatal, subjectOf, taskOf, type JobFields, type LoggedJob, type Settlement } from "./protocol.js";
 
 /**
@@ -111,8 +113,12 @@ function writeToConsole(logger: Logger, { level, message, error }: LogRecord): v
   const text = format(error);
   const lines = text.split("\n").map(escapeControls);
   const safe = lines.map((line, index) => (index === 0 || /^( |}$)/.test(line) ? line : `    ${line}`)).join("\n");
+  // The message ends with the error's summary, and the text begins with it, unless the error has changed since its stack.
+  const summary = ` ${escapeControls(summarize(error))}`;
+  const isRepeated = message.endsWith(summary) && (!isError(error) || text.includes(error.message));
+  const start = isRepeated ? message.slice(0, -summary.length) : message;
   // `%c` prints nothing for its argument, in which an error tracker still finds the error.
-  const template = safe === text ? escapePercents(message) : `${escapePercents(`${message} ${safe}`)}%c`;
+  const template = safe === text ? escapePercents(start) : `${escapePercents(`${start} ${safe}`)}%c`;
   (logger as Console)[level](template, error);
 }
 
