@@ -65,3 +65,11 @@ def test_canceled_job_is_not_logged_as_dead(site, worker):
     (line,) = until(lambda: logged(site, "its own cause"))
     assert (line["job"], line["is_error"], "is dead" in line["message"]) == (job, False, False)
     assert site.wait_for_end(job)["state"] == "canceled"
+
+
+def test_crash_of_the_only_process_reaches_the_logger(site, worker):
+    held = site.wait_for_start(site.enqueue("plain", "hold")).job
+    site.enqueue("once", "exit")
+
+    until(lambda: logged(site, "ended with status 3, and is replaced") and logged(site, held))
+    assert "ended with" not in worker.log()

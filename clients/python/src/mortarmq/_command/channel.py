@@ -2,7 +2,8 @@
 
 It carries the commands and events of a runner, and these messages:
 
-- to the supervisor, `("hello", JSON)` once the child serves, and `("failed", TEXT)` to stop the command;
+- to the supervisor, `("hello", JSON)` once the child serves, `("logged",)` to answer the oldest `log`, and
+  `("failed", TEXT)` to stop the command;
 - to the child, `("log", FIELDS)` and `("settled", FIELDS)` for its `Telemetry`, and `("exit",)` after its last job.
 """
 

@@ -115,7 +115,7 @@ def _serve(app: App, tasks: Sequence[Definition], channel: Channel, orders: Orde
     )
     report(("hello", json.dumps(hello)))
     Wait.warns_outside_jobs = True
-    telemetry = Telemetry(client)
+    telemetry = Telemetry(client, report)
     try:
         _follow_commands(runner, telemetry, channel)
     except BaseException:

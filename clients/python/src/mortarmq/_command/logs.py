@@ -43,16 +43,16 @@ class _Formatter(logging.Formatter):
 
 
 class ForwardingHandler(logging.StreamHandler):  # type: ignore[type-arg]
-    """Writes a record to stderr if no child can emit it, or if the app has no handler.
+    """Has a child emit the records. After a crash there is none for a moment, so it keeps them until there is.
 
-    An error about a job instead waits for a child. It is often logged just when the only process has died, and an
+    If the app has no handler, a record goes to stderr instead. An error about a job still goes to a child, because an
     error tracker in the app may see records without a handler.
 
     Args:
-        forward: Sends the fields of a record to a child, and returns false if there is no suitable one.
+        forward: Sends a record to a child, and returns false if there is no suitable one.
     """
 
-    def __init__(self, forward: Callable[[dict[str, Any]], bool]) -> None:
+    def __init__(self, forward: Callable[[logging.LogRecord], bool]) -> None:
         super().__init__()
         self.setFormatter(_Formatter(_FORMAT))
         self.app_has_handlers = False
@@ -60,22 +60,36 @@ class ForwardingHandler(logging.StreamHandler):  # type: ignore[type-arg]
         self._backlog: deque[logging.LogRecord] = deque()
 
     def emit(self, record: logging.LogRecord) -> None:
-        if record.levelno >= logging.ERROR and hasattr(record, "job_id") and len(self._backlog) < _BACKLOG_MAX:
-            self._backlog.append(record)
-        elif not (self.app_has_handlers and self._forward(_fields(record))):
+        is_for_child = self.app_has_handlers or (record.levelno >= logging.ERROR and hasattr(record, "job_id"))
+        if not is_for_child:
             super().emit(record)
+            return
+
+        self._backlog.append(record)
+        self.forward_backlog()
+        if len(self._backlog) > _BACKLOG_MAX:
+            super().emit(self._backlog.popleft())
 
     def forward_backlog(self) -> None:
-        """Only one thread may call this and `write_backlog`."""
-        while self._backlog and self._forward(_fields(self._backlog[0])):
-            self._backlog.popleft()
+        assert self.lock is not None
+        with self.lock:
+            while self._backlog and self._forward(self._backlog[0]):
+                self._backlog.popleft()
+
+    def take_back(self, records: deque[logging.LogRecord]) -> None:
+        """Keeps the records that a child has not emitted before its end."""
+        assert self.lock is not None
+        with self.lock:
+            self._backlog.extendleft(reversed(records))
 
     def write_backlog(self) -> None:
         """Comes when no child will serve again."""
-        while self._backlog:
-            super().emit(self._backlog.popleft())
+        assert self.lock is not None
+        with self.lock:
+            while self._backlog:
+                super().emit(self._backlog.popleft())
 
 
-def _fields(record: logging.LogRecord) -> dict[str, Any]:
+def fields_of(record: logging.LogRecord) -> dict[str, Any]:
     fields = {name: it for name, it in vars(record).items() if type(it) in (str, int, float)}
     return fields | {"msg": record.getMessage(), "args": ()}

@@ -1,11 +1,13 @@
 """The supervisor's handle of one child."""
 
 import json
+import logging
 import os
 import signal
 import socket
 import subprocess
 import sys
+from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
@@ -14,6 +16,7 @@ from .._consumer.signals import STOP_SIGNALS
 from ..tasks._worker.clock import monotonic
 from ..tasks._worker.state import RunnerState
 from .channel import CHILD_VARIABLE, Channel, Orders
+from .logs import fields_of
 
 
 class Child:
@@ -36,6 +39,8 @@ class Child:
         self.exit_by: float | None = None
         """Is set when it is told to exit."""
         self.is_killed = False
+        self.unlogged: deque[logging.LogRecord] = deque()
+        """The records that it was sent and has not begun to emit, the oldest first."""
         runner.pid = self.process.pid
 
     @property
@@ -51,6 +56,10 @@ class Child:
         # The supervisor learns from the exit status that the child has ended.
         with suppress(OSError):
             self.channel.send(message)
+
+    def log(self, record: logging.LogRecord) -> None:
+        self.unlogged.append(record)
+        self.send(("log", fields_of(record)))
 
     def kill(self) -> None:
         self.is_killed = True

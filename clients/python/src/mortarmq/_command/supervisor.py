@@ -65,7 +65,7 @@ class Supervisor:
         """`None` until the first hello."""
         self._hello: Hello | None = None
         self._has_declared = False
-        self._log_handler = ForwardingHandler(lambda fields: self._forward(("log", fields)))
+        self._log_handler = ForwardingHandler(self._forward_record)
         self._children: list[Child] = []
         self._inbox = Inbox(self._children, self._handle)
         self._relay: subprocess.Popen[bytes] | None = None
@@ -124,6 +124,8 @@ class Supervisor:
     def _handle(self, child: Child, message: Any) -> None:
         if message[0] == "hello":
             self._record_hello(child, json.loads(message[1]), monotonic())
+        elif message[0] == "logged":
+            child.unlogged.popleft()
         elif message[0] == "failed":
             self._fail(message[1])
         else:
@@ -291,6 +293,7 @@ class Supervisor:
         self._children.remove(child)
         child.channel.close()
         kill_group(child.process)
+        self._log_handler.take_back(child.unlogged)
 
         if runner.send is None and not child.is_ending and not self._pool.is_stopping:
             self._record_early_end(child, status, now)
@@ -341,17 +344,22 @@ class Supervisor:
                 log_stop(child.runner.pid, len(child.runner.attempts))
 
     def _forward_spans(self, settled: Settled) -> None:
-        self._forward(("settled", tuple(settled)))
+        if child := self._emitter():
+            child.send(("settled", tuple(settled)))
 
-    def _forward(self, message: tuple[Any, ...]) -> bool:
-        """Returns false if there is no child that is likely to emit it."""
+    def _forward_record(self, record: logging.LogRecord) -> bool:
+        if child := self._emitter():
+            child.log(record)
+        return child is not None
+
+    def _emitter(self) -> Child | None:
+        """A child that is likely to emit a record or a span."""
         # The process of a suspect is the most likely to crash.
         for child in sorted(self._children, key=lambda it: it.runner.is_isolated):
             is_responsive = monotonic() - child.runner.heard_at < _HEARD_RECENTLY
             if child.is_serving and is_responsive and child.runner.kill_at == math.inf:
-                child.send(message)
-                return True
-        return False
+                return child
+        return None
 
     def _fail(self, text: str, status: int = 1) -> None:
         with self._monitor:

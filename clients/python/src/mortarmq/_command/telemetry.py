@@ -4,7 +4,7 @@ import logging
 import queue
 import threading
 import traceback
-from contextlib import suppress
+from collections.abc import Callable
 from typing import Any
 
 from ..client import Client
@@ -17,14 +17,18 @@ _BACKLOG_MAX = 10_000
 class Telemetry:
     """Has a thread of its own, because the app's handlers may be slow or fail, and the child must still respond."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, report: Callable[[tuple[Any, ...]], None]) -> None:
         self._client = client
+        self._report = report
         self._messages: queue.Queue[tuple[Any, ...]] = queue.Queue(_BACKLOG_MAX)
         threading.Thread(target=self._emit_all, name="mortarmq", daemon=True).start()
 
     def add(self, message: tuple[Any, ...]) -> None:
-        with suppress(queue.Full):
+        try:
             self._messages.put_nowait(message)
+        except queue.Full:
+            if message[0] == "log":
+                self._report(("logged",))
 
     def flush(self) -> None:
         """The supervisor limits the time of a child's exit."""
@@ -35,6 +39,8 @@ class Telemetry:
             kind, content = self._messages.get()
             try:
                 if kind == "log":
+                    # The report comes first, or a crash during a handler would repeat the record.
+                    self._report(("logged",))
                     log.handle(logging.makeLogRecord(content))
                 else:
                     record_spans(self._client, Settled(*content))
