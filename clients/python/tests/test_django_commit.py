@@ -259,6 +259,21 @@ def test_outbox_row_joins_the_transaction_without_a_broker(tasks, configure, mor
     assert tasks.echo.get_result(result.id).return_value == 1
 
 
+def test_job_waits_for_the_relay(tasks, configure, relay, monkeypatch):
+    queues = configure(outbox="postgres", outbox_table=TABLE)
+    queues.drain()
+    with transaction.atomic("postgres"):
+        result = tasks.echo.enqueue(1)
+        with pytest.raises(Exception, match="waits for a commit or in the outbox"):
+            tasks.echo.get_backend().job(result.id)
+
+    with monkeypatch.context() as patch:
+        patch.setattr("mortarmq.django._outbox.sleep", lambda _: relay())
+        job = tasks.echo.get_backend().job(result.id)
+    queues.drain()
+    assert job.result(30) == 1
+
+
 def test_manual_transaction_is_refused(tasks, configure):
     queues = configure(on_commit=True)
     transaction.set_autocommit(False)

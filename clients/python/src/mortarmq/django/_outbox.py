@@ -3,12 +3,15 @@
 import json
 from collections.abc import Callable
 from dataclasses import replace
+from time import monotonic, sleep
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, transaction
 
 from .._database import outbox
 from ..message import Message
+
+_RELAY_WAIT_S = 10
 
 
 class Outbox:
@@ -29,6 +32,12 @@ class Outbox:
         with transaction.atomic(self.alias, savepoint=False):
             outbox.insert(connection, replace(row, table=self._quoted_table, parameters=parameters))
             connection.on_commit(on_commit)
+
+    def wait_for_relay(self, result_id: str) -> None:
+        """Gives a row some time to leave. Inside a transaction, it may be uncommitted, or stay visible."""
+        deadline = monotonic() + _RELAY_WAIT_S
+        while not connections[self.alias].in_atomic_block and monotonic() < deadline and self.find(result_id):
+            sleep(0.05)
 
     def find(self, result_id: str) -> Message | None:
         """The relay deletes a row only after the broker has stored it."""

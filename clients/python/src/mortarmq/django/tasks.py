@@ -155,17 +155,21 @@ class Backend(BaseTaskBackend):
         return result
 
     def job(self, result_id: str) -> Job[Any]:
-        """The job of a result, which you can wait for, cancel or retry.
+        """The job of a result, which you can wait for, cancel or retry. It waits up to 10 s for the outbox's relay.
 
         Raises:
-            TaskResultDoesNotExist: The job has waited for a commit or in the outbox, and the broker does not have it.
+            TaskResultDoesNotExist: The broker does not have the job, or not yet.
         """
         if not (topics := self._topics_of(result_id)):
             return self._app.job(result_id)
 
+        if self._outbox:
+            self._outbox.wait_for_relay(result_id)
         for topic in topics:
             with suppress(LookupError, NotFoundError, InvalidRequestError):
                 return self._app.job(_result_ids.find_job_id(self._app.client, topic, result_id))
+        if self._find_unsent(result_id):
+            raise ResultDoesNotExist(f"{result_id} has no job yet: it waits for a commit or in the outbox")
         raise ResultDoesNotExist(result_id)
 
     def save_metadata(self, result_id: str, metadata: dict[str, Any]) -> None:
