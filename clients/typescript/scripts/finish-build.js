@@ -36,6 +36,9 @@ const source = JSON.stringify(bundle("dist/cjs/standby/thread.js"));
 write("dist/standby/source.js", `export const THREAD_SOURCE = ${source};\n`);
 write("dist/cjs/standby/source.js", `exports.THREAD_SOURCE = ${source};\n`);
 
+write("dist/own-file.js", "export const OWN_FILE = import.meta.url;\n");
+write("dist/cjs/own-file.js", 'exports.OWN_FILE = typeof __filename === "string" ? __filename : undefined;\n');
+
 // Both formats have the same declarations, or the compiler would take a class of one for another type in the other.
 for (const entry of Object.values(JSON.parse(readFileSync("package.json", "utf8")).exports)) {
   if (!entry.import) continue;

@@ -4,21 +4,22 @@
  * @module
  */
 
-import { spawn, type ChildProcess } from "node:child_process";
-import { once } from "node:events";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 
+import { BrokerProcess, findBinary, StartError, STOP_ON_EOF } from "./broker.js";
 import { checkFlag, checkNames } from "./checks.js";
 import { Client } from "./client/index.js";
 import { listTestBroker, realProcess, unlistTestBroker } from "./client/redirect.js";
 import type { ClientOptions } from "./nodes.js";
 import { shareClasses } from "./copies.js";
-import { Timeout } from "./timeout.js";
 
 export interface BrokerOptions {
-  /** The `mortarmq` executable. Defaults to `MORTARMQ_BINARY`, and then to the one on the `PATH`. */
+  /**
+   * The `mortarmq` executable. Defaults to `MORTARMQ_BINARY`, then to that of the package `mortarmq-server`, and then
+   * to the one on the `PATH`.
+   */
   binary?: string;
   /** Keys of the node's configuration. A relative `data_dir` is inside the temporary directory. */
   config?: Record<string, unknown>;
@@ -36,7 +37,7 @@ export class Broker {
   readonly #binary: string;
   readonly #config: Record<string, unknown>;
   readonly #directory = mkdtempSync(resolve(tmpdir(), "mortarmq-"));
-  #process: ChildProcess | undefined;
+  #process: BrokerProcess | undefined;
   #isListed = false;
 
   /** Starts an empty broker. Call `stop` when the test ends, or declare it with `await using`. */
@@ -45,7 +46,7 @@ export class Broker {
     const { redirectApps = true } = options;
     checkFlag("redirectApps", redirectApps);
 
-    const broker = new Broker(options);
+    const broker = new Broker(findBinary(options.binary), options.config);
     try {
       await broker.restart();
     } catch (error) {
@@ -58,7 +59,7 @@ export class Broker {
     return broker;
   }
 
-  private constructor({ binary = process.env.MORTARMQ_BINARY || "mortarmq", config }: BrokerOptions) {
+  private constructor(binary: string, config: BrokerOptions["config"]) {
     const listeners = { listen_client: ANY_PORT, listen_admin: ANY_PORT, listen_http: ANY_PORT };
     this.#binary = binary;
     this.#config = { ...listeners, data_dir: "data", disk_reserve_bytes: 0, ...config };
@@ -77,7 +78,7 @@ export class Broker {
   async kill(): Promise<void> {
     const child = this.#process;
     this.#process = undefined;
-    if (child?.kill("SIGKILL")) await once(child, "exit");
+    await child?.kill();
   }
 
   /** Kills the node if it is running, and starts it on the same port and data. */
@@ -85,10 +86,13 @@ export class Broker {
     await this.kill();
     const file = join(this.#directory, "node.json");
     writeFileSync(file, JSON.stringify(this.#config));
-    // The variables of the developer's own node would override the configuration.
-    const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !/^(MORTARMQ|NARAD)_/.test(name)));
-    this.#process = spawn(this.#binary, ["serve", "--config", file], { env, stdio: ["ignore", "pipe", "pipe"] });
-    this.url = await urlOnceReady(this.#process);
+
+    try {
+      await this.#serve(["--config", file, STOP_ON_EOF]);
+    } catch (error) {
+      if (!(error instanceof StartError && error.isTooOld)) throw error;
+      await this.#serve(["--config", file]);
+    }
     this.#config.listen_http = new URL(this.url).host;
   }
 
@@ -106,40 +110,20 @@ export class Broker {
     return this.stop();
   }
 
+  async #serve(flags: string[]): Promise<void> {
+    this.#process = new BrokerProcess(this.#binary, flags);
+    this.url = await this.#process.ready;
+  }
+
   static readonly #removeAll = (): void => {
     for (const broker of running) {
-      broker.#process?.kill("SIGKILL");
+      void broker.#process?.kill();
       rmSync(broker.#directory, { recursive: true, force: true, maxRetries: 3 });
     }
   };
 }
 
-function urlOnceReady(child: ChildProcess): Promise<string> {
-  return new Promise((resolve, reject) => {
-    let output = "";
-    const timeout = new Timeout(START_TIMEOUT_MS, () => child.kill("SIGKILL")).unref();
-    const read = (data: Buffer): void => {
-      output = (output + data.toString()).slice(-OUTPUT_MAX);
-      const url = /^http +(\S+).*^ready$/ms.exec(output)?.[1];
-      if (url === undefined) return;
-      timeout.clear();
-      resolve(url);
-    };
-    child.stdout?.on("data", read);
-    child.stderr?.on("data", read);
-    child.once("error", (cause) => {
-      const text = `cannot run the broker ${JSON.stringify(child.spawnfile)}: install it, or set MORTARMQ_BINARY to its path`;
-      reject(new Error(text, { cause }));
-    });
-    child.once("close", () => {
-      reject(new Error(`the broker did not start:\n${output}`));
-    });
-  });
-}
-
 const running = new Set<Broker>();
 const ANY_PORT = "127.0.0.1:0";
-const START_TIMEOUT_MS = 60_000;
-const OUTPUT_MAX = 64 * 1024;
 
 shareClasses({ Broker });

@@ -2,25 +2,22 @@
 
 import json
 import os
-import re
 import shutil
-import subprocess
 import tempfile
-import time
 from pathlib import Path
 from typing import Self
 
 from . import _test_brokers
+from ._broker import STOP_ON_EOF, BrokerProcess, StartError, find_binary
 from ._fork import process_id
-
-_START_TIMEOUT = 60
 
 
 class Broker:
     """One node on a free loopback port, with a temporary data directory. It runs for the length of a `with` block.
 
     Args:
-        binary: The `mortarmq` executable. Defaults to `MORTARMQ_BINARY`, and then to the one on the `PATH`.
+        binary: The `mortarmq` executable. Defaults to `MORTARMQ_BINARY`, then to that of the package
+            `mortarmq-server`, and then to the one on the `PATH`.
         redirect_apps: While it runs, every `App` that does not point at a test broker uses the newest one, without
             its credentials or TLS, also in child processes. Pass `False` to reach it through a proxy.
         config: Keys of the node's configuration. A relative `data_dir` is inside the temporary directory.
@@ -32,14 +29,11 @@ class Broker:
     def __init__(
         self, binary: str | os.PathLike[str] | None = None, *, redirect_apps: bool = True, **config: object
     ) -> None:
-        name = os.fspath(binary or os.environ.get("MORTARMQ_BINARY") or "mortarmq")
-        if not (found := shutil.which(name)):
-            raise FileNotFoundError(f"cannot find the broker {name!r}: install it, or set MORTARMQ_BINARY to its path")
-        self._binary = os.path.abspath(found)
+        self._binary = find_binary(binary)
         listeners = dict.fromkeys(("listen_client", "listen_admin", "listen_http"), "127.0.0.1:0")
         self._config: dict[str, object] = {**listeners, "data_dir": "data", "disk_reserve_bytes": 0, **config}
         self._redirects_apps = redirect_apps
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: BrokerProcess | None = None
         self._owner = process_id()
 
     def __enter__(self) -> Self:
@@ -67,29 +61,24 @@ class Broker:
 
         if self._process:
             self._process.kill()
-            self._process.wait()
             self._process = None
 
     def restart(self) -> None:
         """Kills the node if it is running, and starts it on the same port and data."""
         self.kill()
-        config, log = self._directory / "node.json", self._directory / "log"
+        config = self._directory / "node.json"
         # With a relative path, the node would use the data of a node in the working directory.
         data = self._directory / str(self._config["data_dir"])
         config.write_text(json.dumps(self._config | {"data_dir": str(data)}))
-        # The variables of the developer's own node would override the configuration.
-        environment = {
-            name: value for name, value in os.environ.items() if not name.startswith(("MORTARMQ_", "NARAD_"))
-        }
-        with log.open("wb") as output:
-            command = [self._binary, "serve", "--config", str(config)]
-            self._process = subprocess.Popen(command, env=environment, stdout=output, stderr=output)
-        deadline = time.monotonic() + _START_TIMEOUT
-        while not (ready := re.search(r"^http +(https?://(\S+)).*^ready$", log.read_text(), re.MULTILINE | re.DOTALL)):
-            if self._process.poll() is not None or time.monotonic() > deadline:
-                raise RuntimeError(f"the broker did not start:\n{log.read_text()}")
-            time.sleep(0.01)
-        self.url, self._config["listen_http"] = ready.groups()
+
+        try:
+            self._process = BrokerProcess(self._binary, ["--config", str(config), STOP_ON_EOF])
+        except StartError as error:
+            if not error.is_too_old:
+                raise
+            self._process = BrokerProcess(self._binary, ["--config", str(config)])
+        self.url = self._process.url
+        self._config["listen_http"] = self.url.partition("://")[2]
 
     def _remove(self) -> None:
         self.kill()
