@@ -47,7 +47,7 @@ export class Nodes {
     }
     this.#tracing = options.tracing;
 
-    const { urls = process.env.MORTARMQ_URL || "http://127.0.0.1:7191", timeoutMs = 20_000 } = options;
+    const { urls = process.env.MORTARMQ_URL || DEFAULT_URL, timeoutMs = 20_000 } = options;
     const listed = (typeof urls === "string" ? urls.split(",") : urls).map((url) => url.trim());
     this.urls = [...new Set(listed.filter(Boolean).map(baseUrl))];
     if (this.urls[0] === undefined) throw new TypeError("urls is empty: pass the URL of at least one node");
@@ -77,6 +77,8 @@ export class Nodes {
     if (this.current === failed) this.current = this.urls[(this.urls.indexOf(failed) + 1) % this.urls.length] ?? failed;
   }
 }
+
+export const DEFAULT_URL = "http://127.0.0.1:7191";
 
 /** Names a worker to the broker, which shows it to the operator. */
 export function workerHeaders(): Record<string, string> {

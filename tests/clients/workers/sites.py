@@ -6,12 +6,14 @@ import shutil
 import signal
 import subprocess
 import sys
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from harness import until
 from harness.nodes import Node
 
+from .network import Network
 from .records import Lease, Records, Run, leases_of
 
 LANGUAGES = ["python", "typescript"]
@@ -93,12 +95,18 @@ class Worker:
 
 
 class Site:
-    """Its programs connect to `url`. The test's own requests go straight to the node."""
+    """Its programs connect to `url`. The test's own requests go straight to the node.
 
-    def __init__(self, language: str, directory: Path, node: Node, url: str) -> None:
+    `prefix` comes before the command of each worker.
+    """
+
+    def __init__(
+        self, language: str, directory: Path, node: Node | Network, url: str, prefix: Sequence[str] = ()
+    ) -> None:
         self.language = language
         self.directory = directory
         self.node = node
+        self._prefix = prefix
         self.workers: list[Worker] = []
         self._callers: list[subprocess.Popen[str]] = []
 
@@ -120,7 +128,11 @@ class Site:
             main = "node_modules/mortarmq/dist/command/main.js"
             command = ["node", main, f"{program}.mjs", f"--grace-ms={grace_s * 1000}"]
 
-        self.workers.append(Worker(self, [*command, *map(str, flags)], variables | {"LEASE_S": str(lease_s)}))
+        return self.run([*command, *map(str, flags)], variables | {"LEASE_S": str(lease_s)})
+
+    def run(self, command: list[str], variables: dict[str, str]) -> Worker:
+        """Starts any command as a worker is started."""
+        self.workers.append(Worker(self, [*self._prefix, *command], variables))
         return self.workers[-1]
 
     def start(self, *flags: object, **options) -> Worker:

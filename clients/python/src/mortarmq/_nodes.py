@@ -9,6 +9,8 @@ from collections.abc import Sequence
 from ._http import parse_url
 from ._outage import OutageLog
 
+DEFAULT_URL = "http://127.0.0.1:7191"
+
 
 class Nodes:
     """The configuration of a client, and the node that it currently uses."""
@@ -22,7 +24,7 @@ class Nodes:
         timeout: float,
     ) -> None:
         if urls is None:
-            urls = os.environ.get("MORTARMQ_URL") or "http://127.0.0.1:7191"
+            urls = os.environ.get("MORTARMQ_URL") or DEFAULT_URL
         listed = urls.split(",") if isinstance(urls, str) else urls
         self.urls = list(dict.fromkeys(_base_url(url.strip()) for url in listed if url.strip()))
         if not self.urls:

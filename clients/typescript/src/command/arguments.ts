@@ -7,6 +7,7 @@ export const USAGE = `Usage: mortarmq-worker FILE [OPTIONS]
 Runs the jobs of the App that FILE exports. On SIGTERM or SIGINT, it finishes the running jobs and exits.
 A second signal ends it at once.
 
+  --dev               Start a local broker if none runs, and restart when the source changes
   --concurrency N     Jobs that run at once in each process (default: 8, or 1 with several processes)
   --task NAME         Serve only this task; can be repeated (default: all)
   --processes N       Worker processes, for tasks that compute (default: 1)
@@ -24,6 +25,7 @@ export class WorkerError extends Error {}
 
 export interface Arguments {
   file: string;
+  dev: boolean;
   processes: number;
   concurrency: number | undefined;
   tasks: string[] | undefined;
@@ -45,6 +47,7 @@ export function parseArguments(args: string[]): Arguments | "help" {
 
   return {
     file,
+    dev: values.dev ?? false,
     processes,
     // A process computes one job at a time, so it would keep further ones from idle processes.
     concurrency: integer("--concurrency", values.concurrency, 1) ?? (processes > 1 ? 1 : undefined),
@@ -84,6 +87,7 @@ const UNITS = new Map(Object.entries({ b: 1, kb: 1e3, mb: 1e6, gb: 1e9, kib: 2 *
 const SYNTAX = {
   allowPositionals: true,
   options: {
+    dev: { type: "boolean" },
     concurrency: { type: "string" },
     task: { type: "string", multiple: true },
     processes: { type: "string" },

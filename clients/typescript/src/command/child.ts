@@ -5,6 +5,7 @@ import { Socket } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Worker as Thread } from "node:worker_threads";
 
+import { nodesOf } from "../client/index.js";
 import { CANCELLATION_MS } from "../consumer/index.js";
 import type { Log, LogRecord } from "../dispatcher/log.js";
 import type { Report } from "../dispatcher/protocol.js";
@@ -16,6 +17,7 @@ import type { Runner } from "../runner/index.js";
 import { stoppedLine } from "../tasks/worker/index.js";
 import type { Arguments } from "./arguments.js";
 import { receive, Sender } from "./channel.js";
+import { checkAddress } from "./dev/address.js";
 import { loadApp } from "./load.js";
 import { INPUT_FD, OUTPUT_FD, PARENT } from "./protocol.js";
 import type { Assignment, ChildMessage, Parent, ParentMessage, Role, Settings, SupervisedOptions } from "./protocol.js";
@@ -27,6 +29,7 @@ export async function runChild(args: Arguments, assignment: Assignment, signals:
   const link = new ParentLink(assignment.role, args.file, signals);
 
   const app = await loadApp(args.file);
+  if (args.dev) checkAddress(nodesOf(app.client).urls, "the app's client");
   const { concurrency, tasks, graceMs } = args;
   const options: SupervisedOptions = { concurrency, tasks, graceMs, [PARENT]: link };
   await app.run(options);

@@ -3,14 +3,16 @@
 
 import { MortarMQError } from "../errors.js";
 import { parseArguments, USAGE, UsageError, WorkerError } from "./arguments.js";
-import { ASSIGNMENT_VARIABLE, type Assignment } from "./protocol.js";
-import { ignoreSignals, stopSignal } from "./signals.js";
+import { ASSIGNMENT_VARIABLE, DEV_VARIABLE, type Assignment } from "./protocol.js";
+import { endWithReloader, ignoreSignals, stopSignal } from "./signals.js";
 
 /** The imports come after the signal handlers, because a process with the id 1 loses a signal that has none. */
 async function main(): Promise<number> {
   const assignment = process.env[ASSIGNMENT_VARIABLE];
+  const reloaderPid = process.env[DEV_VARIABLE];
   // A task may start this command again.
   Reflect.deleteProperty(process.env, ASSIGNMENT_VARIABLE);
+  Reflect.deleteProperty(process.env, DEV_VARIABLE);
 
   const args = parseArguments(process.argv.slice(2));
   if (args === "help") {
@@ -20,6 +22,13 @@ async function main(): Promise<number> {
 
   if (assignment === undefined) {
     const stopping = stopSignal();
+    if (reloaderPid !== undefined) {
+      endWithReloader(Number(reloaderPid));
+    } else if (args.dev) {
+      const { Reloader } = await import("./dev/index.js");
+      return new Reloader(stopping).run();
+    }
+
     const { Supervisor } = await import("./supervisor.js");
     return new Supervisor(args, stopping).run();
   }

@@ -88,6 +88,8 @@ export interface SupervisedOptions extends RunOptions {
 
 /** The variable with a child's `Assignment`. */
 export const ASSIGNMENT_VARIABLE = "MORTARMQ_WORKER_PARENT";
+/** Marks the supervisor that a `Reloader` has started. Its value is the reloader's pid. */
+export const DEV_VARIABLE = "MORTARMQ_WORKER_DEV";
 /** A child has one pipe for each direction, so that it can read asynchronously and write synchronously. */
 export const INPUT_FD = 3;
 export const OUTPUT_FD = 4;

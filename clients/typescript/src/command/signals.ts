@@ -24,6 +24,13 @@ export function stopSignal(): AbortSignal {
   return controller.signal;
 }
 
+/** The broker of `--dev` stops with a killed reloader, so the supervisor could settle no job any more. */
+export function endWithReloader(reloaderPid: number): void {
+  setInterval(() => {
+    if (process.ppid !== reloaderPid) process.exit(1);
+  }, PARENT_CHECK_MS).unref();
+}
+
 /** For a child, which its parent stops. Returns the signals that it has got, as from systemd. */
 export function ignoreSignals(): Set<string> {
   const names = new Set<string>();

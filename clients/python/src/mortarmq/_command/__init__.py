@@ -5,6 +5,7 @@ import os
 from .arguments import parse_arguments
 from .channel import CHILD_VARIABLE
 from .child import run_child, run_unsupervised
+from .dev import DEV_VARIABLE, Reloader, end_with_reloader
 from .supervisor import Supervisor
 
 
@@ -16,4 +17,9 @@ def main() -> int:
     # A job may start a worker command of its own.
     if orders := os.environ.pop(CHILD_VARIABLE, None):
         return run_child(arguments, orders)
+
+    if reloader := os.environ.pop(DEV_VARIABLE, None):
+        end_with_reloader(int(reloader))
+    elif arguments.dev:
+        return Reloader().run()
     return Supervisor(arguments).run()

@@ -9,6 +9,10 @@ from ..tasks.worker import CONCURRENCY, GRACE
 _UNITS = {"kb": 10**3, "mb": 10**6, "gb": 10**9, "tb": 10**12, "kib": 2**10, "mib": 2**20, "gib": 2**30, "tib": 2**40}
 
 
+class UsageError(Exception):
+    """A mistake in the command line, which needs no stack trace."""
+
+
 @dataclass(frozen=True, slots=True)
 class Arguments:
     app: str
@@ -20,6 +24,7 @@ class Arguments:
     max_memory: int | None
     """In bytes."""
     health_port: int | None
+    dev: bool
 
 
 def parse_arguments() -> Arguments:
@@ -28,6 +33,7 @@ def parse_arguments() -> Arguments:
     add = parser.add_subparsers(required=True).add_parser("worker", help=summary, description=summary).add_argument
 
     add("app", metavar="MODULE:NAME", help="an App, or a function that returns one; NAME defaults to `app`")
+    add("--dev", action="store_true", help="start a local broker if none runs, and restart when the source changes")
     add("--task", action="append", metavar="NAME", help="serve only this task; can be repeated")
     add("--concurrency", type=_count, metavar="N", help=f"jobs at once per process ({CONCURRENCY}, or 1 with several)")
     add("--processes", type=_count, default=1, metavar="N", help="processes, for CPU-bound tasks (%(default)s)")

@@ -25,18 +25,15 @@ from ..tasks._failure import summarize
 from ..tasks._runner.runner import Runner
 from ..tasks._waiting import Wait
 from ..tasks._worker.protocol import TaskInfo
-from .arguments import Arguments
+from .arguments import Arguments, UsageError
 from .channel import Channel, Hello, Orders
+from .dev import check_address
 from .logs import configure_child_logging
 from .relay import serve_relay
 from .system import end_with_parent
 from .telemetry import Telemetry
 
 _HEARTBEAT_INTERVAL = 0.25
-
-
-class _UsageError(Exception):
-    pass
 
 
 def run_child(arguments: Arguments, encoded_orders: str) -> int:
@@ -53,12 +50,14 @@ def run_child(arguments: Arguments, encoded_orders: str) -> int:
         with reset_in_children(_restore_stop_signals):
             app = _load_app(arguments.app)
             _ignore_stop_signals()
+            if arguments.dev:
+                check_address(app.client._nodes.urls, "the app's client")
             if orders["is_relay"]:
                 serve_relay(app.client, sockets)
             else:
                 tasks = _create_worker(app, arguments, orders["tasks"] or arguments.task)._tasks
                 _serve(app, tasks, Channel(sockets[0]), orders)
-    except (_UsageError, MortarMQError) as error:
+    except (UsageError, MortarMQError) as error:
         return _print_error(error)
     finally:
         for connection in sockets:
@@ -70,11 +69,13 @@ def run_unsupervised(arguments: Arguments) -> int:
     """For Windows, where a child cannot inherit a socket."""
     try:
         if arguments.processes > 1 or arguments.max_jobs or arguments.max_memory or arguments.health_port:
-            raise _UsageError("--processes, --max-jobs, --max-memory and --health-port need Linux or another Unix")
+            raise UsageError("--processes, --max-jobs, --max-memory and --health-port need Linux or another Unix")
+        if arguments.dev:
+            raise UsageError("--dev needs Linux or another Unix")
         worker = _create_worker(_load_app(arguments.app), arguments, arguments.task)
         configure_child_logging()
         worker.run()
-    except (_UsageError, MortarMQError) as error:
+    except (UsageError, MortarMQError) as error:
         return _print_error(error)
     return 0
 
@@ -82,7 +83,7 @@ def run_unsupervised(arguments: Arguments) -> int:
 def _print_error(error: Exception) -> int:
     """Returns the exit status."""
     print(f"error: {error}", file=sys.stderr)
-    return 2 if isinstance(error, _UsageError) else 1
+    return 2 if isinstance(error, UsageError) else 1
 
 
 def _serve(app: App, tasks: Sequence[Definition], channel: Channel, orders: Orders) -> None:
@@ -197,13 +198,13 @@ def _create_worker(app: App, arguments: Arguments, tasks: list[str] | None) -> T
     try:
         return TaskWorker(app, tasks=tasks, concurrency=arguments.concurrency, grace=arguments.grace)
     except (TypeError, ValueError) as error:
-        raise _UsageError(error) from error
+        raise UsageError(error) from error
 
 
 def _load_app(target: str) -> App:
     module_name, _, name = target.partition(":")
     if not module_name or module_name.startswith(".") or module_name.endswith(".py") or "/" in module_name:
-        raise _UsageError(f"expected a module and a name, such as shop.tasks:app, not {target!r}")
+        raise UsageError(f"expected a module and a name, such as shop.tasks:app, not {target!r}")
 
     try:
         module = importlib.import_module(module_name)
@@ -211,12 +212,12 @@ def _load_app(target: str) -> App:
         # A failed import inside the module needs its stack trace.
         if not f"{module_name}.".startswith(f"{error.name}."):
             raise
-        raise _UsageError(f"{error}; run this in the project's directory, or set PYTHONPATH") from error
+        raise UsageError(f"{error}; run this in the project's directory, or set PYTHONPATH") from error
 
     found = getattr(module, name or "app", None)
     app = found() if isinstance(found, FunctionType) else found
     if not isinstance(app, App):
-        raise _UsageError(f"{module_name}:{name or 'app'} is not a mortarmq.tasks.App, or a function that returns one")
+        raise UsageError(f"{module_name}:{name or 'app'} is not a mortarmq.tasks.App, or a function that returns one")
     return app
 
 

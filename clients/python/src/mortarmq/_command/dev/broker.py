@@ -1,0 +1,84 @@
+"""The broker of `worker --dev`."""
+
+import socket
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from ..._broker import STOP_ON_EOF, BrokerProcess, StartError, find_binary
+from ..._nodes import DEFAULT_URL
+
+_HOST, _PORT = DEFAULT_URL.removeprefix("http://").split(":")
+_CONSOLE = "http://127.0.0.1:7190/"
+_DIRECTORY = Path(".mortarmq")
+_CONFLICT_TIMEOUT = 5.0
+"""How long a broker that is starting or stopping may hold the ports or the data without listening."""
+
+
+class BrokerError(Exception):
+    pass
+
+
+class LocalBroker:
+    """Uses the broker at the default address, or starts one. The ports decide between workers that try at once."""
+
+    def __init__(self, say: Callable[[str], None]) -> None:
+        self.is_up = False
+        self._say = say
+        self._process: BrokerProcess | None = None
+        self._failing_since: float | None = None
+
+    def ensure(self) -> bool:
+        """Returns whether a broker has just come up. Call it often, because it tries only one start."""
+        if self._process:
+            if self._process.is_running:
+                return False
+            self._say("the broker has ended: " + self._process.output().rstrip().rpartition("\n")[2])
+            self.close()
+
+        if not _is_listening():
+            self.is_up = self._try_start()
+            return self.is_up
+        if self.is_up:
+            return False
+
+        self._say(f"using the running broker at {DEFAULT_URL}; its console is normally at {_CONSOLE}")
+        self.is_up = True
+        self._failing_since = None
+        return True
+
+    def close(self) -> None:
+        """Stops the broker if this process has started it."""
+        if self._process:
+            self._process.stop()
+        self._process = None
+        self.is_up = False
+
+    def _try_start(self) -> bool:
+        data = _DIRECTORY.absolute() / "data"
+        flags = [STOP_ON_EOF, f"--data-dir={data}", "--disk-reserve-bytes=0", f"--listen-http={_HOST}:{_PORT}"]
+        try:
+            binary = find_binary()
+            _DIRECTORY.mkdir(exist_ok=True)
+            (_DIRECTORY / ".gitignore").write_text("*\n")
+            # A terminal's Ctrl-C must not reach the broker, which the running jobs still need.
+            self._process = BrokerProcess(binary, flags, has_own_group=True)
+        except OSError as error:
+            raise BrokerError(error) from error
+        except StartError as error:
+            if error.is_too_old:
+                raise BrokerError(f"--dev needs MortarMQ 0.5.0 or newer, and {binary} is older") from error
+            self._failing_since = self._failing_since or time.monotonic()
+            if time.monotonic() > self._failing_since + _CONFLICT_TIMEOUT:
+                raise BrokerError(str(error).rstrip()) from error
+            return False
+
+        self._failing_since = None
+        self._say(f"started a broker with its data in {_DIRECTORY}; its console is at {_CONSOLE}")
+        return True
+
+
+def _is_listening() -> bool:
+    with socket.socket() as probe:
+        probe.settimeout(1)
+        return probe.connect_ex((_HOST, int(_PORT))) == 0

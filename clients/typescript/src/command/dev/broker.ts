@@ -1,0 +1,90 @@
+/** The broker of `--dev`. */
+
+import { mkdirSync, writeFileSync } from "node:fs";
+import { connect } from "node:net";
+import { join, resolve } from "node:path";
+
+import { BrokerProcess, findBinary, StartError, STOP_ON_EOF } from "../../broker.js";
+import { DEFAULT_URL } from "../../nodes.js";
+import { WorkerError } from "../arguments.js";
+
+/** Uses the broker at the default address, or starts one. The ports decide between workers that try at once. */
+export class LocalBroker {
+  isUp = false;
+  readonly #say: (text: string) => void;
+  #process: BrokerProcess | undefined;
+  #failingSince: number | undefined;
+
+  constructor(say: (text: string) => void) {
+    this.#say = say;
+  }
+
+  /** Returns whether a broker has just come up. Call it often, because it tries only one start. */
+  async ensure(): Promise<boolean> {
+    if (this.#process) {
+      if (this.#process.isRunning) return false;
+      this.#say(`the broker has ended: ${this.#process.output.trimEnd().split("\n").at(-1) ?? ""}`);
+      await this.close();
+    }
+
+    if (!(await isListening())) {
+      this.isUp = await this.#tryStart();
+      return this.isUp;
+    }
+    if (this.isUp) return false;
+
+    this.#say(`using the running broker at ${DEFAULT_URL}; its console is normally at ${CONSOLE}`);
+    this.isUp = true;
+    this.#failingSince = undefined;
+    return true;
+  }
+
+  /** Stops the broker if this process has started it. */
+  async close(): Promise<void> {
+    await this.#process?.stop();
+    this.#process = undefined;
+    this.isUp = false;
+  }
+
+  async #tryStart(): Promise<boolean> {
+    const data = resolve(DIRECTORY, "data");
+    const flags = [STOP_ON_EOF, `--data-dir=${data}`, "--disk-reserve-bytes=0", `--listen-http=${ADDRESS.host}`];
+    let binary = "";
+    try {
+      binary = findBinary();
+      mkdirSync(DIRECTORY, { recursive: true });
+      writeFileSync(join(DIRECTORY, ".gitignore"), "*\n");
+      // A terminal's Ctrl-C must not reach the broker, which the running jobs still need.
+      const started = new BrokerProcess(binary, flags, { hasOwnGroup: true });
+      await started.ready;
+      this.#process = started;
+    } catch (error) {
+      if (!(error instanceof StartError)) throw new WorkerError((error as Error).message);
+      if (error.isTooOld) throw new WorkerError(`--dev needs MortarMQ 0.5.0 or newer, and ${binary} is older`);
+      this.#failingSince ??= performance.now();
+      if (performance.now() > this.#failingSince + CONFLICT_TIMEOUT_MS) throw new WorkerError(error.message.trimEnd());
+      return false;
+    }
+
+    this.#failingSince = undefined;
+    this.#say(`started a broker with its data in ${DIRECTORY}; its console is at ${CONSOLE}`);
+    return true;
+  }
+}
+
+function isListening(): Promise<boolean> {
+  return new Promise((resolve) => {
+    const probe = connect({ host: ADDRESS.hostname, port: Number(ADDRESS.port), timeout: 1000 });
+    const finish = (isConnected: boolean) => (): void => {
+      probe.destroy();
+      resolve(isConnected);
+    };
+    probe.on("connect", finish(true)).on("error", finish(false)).on("timeout", finish(false));
+  });
+}
+
+const ADDRESS = new URL(DEFAULT_URL);
+const CONSOLE = "http://127.0.0.1:7190/";
+const DIRECTORY = ".mortarmq";
+/** How long a broker that is starting or stopping may hold the ports or the data without listening. */
+const CONFLICT_TIMEOUT_MS = 5000;
