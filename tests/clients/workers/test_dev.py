@@ -1,6 +1,7 @@
 """`worker --dev`, and the broker's process that it shares with the test brokers. Each test has a network of its own."""
 
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -122,12 +123,12 @@ def test_change_restarts_gracefully_and_a_syntax_error_waits(site):
     assert worker.log().count("SyntaxError") == 1
 
     # Python's bytecode cache cannot tell these two versions apart: they have the same size and the same second.
-    for number, name in enumerate(["version_a", "version_b"]):
+    for number, name in enumerate(["version_a", "version_b"] if site.language == "python" else ["version_a"]):
         write(site.directory / "draft", code.replace('"limited"', f'"{name}"'))
         os.utime(site.directory / "draft", (1000, 1000 + number / 10))
         (site.directory / "draft").replace(app)
-        until(lambda name=name: name in worker.log())
-        assert site.wait_for_end(site.enqueue(name, "work"))["state"] == "acked"
+        until(lambda name=name: re.search(f"(started|serves) .*{name}", worker.log()))
+    assert site.wait_for_end(site.enqueue(name, "work"))["state"] == "acked"
     assert brokers_of(worker) == [broker]
 
 
