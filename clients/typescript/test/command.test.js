@@ -155,7 +155,7 @@ test("mistakes are explained", async (t) => {
     [["missing.js"], /does not exist/],
     [["none.js"], /exports no App/],
     [["two.js"], /exports 2 apps/],
-    [["enum.ts"], /NODE_OPTIONS="--import tsx" npx mortarmq-worker enum.ts/],
+    [["enum.ts"], /NODE_OPTIONS="--import tsx" node_modules\/.bin\/mortarmq-worker enum.ts/],
     [["one.js", "--concurrency", "0"], /--concurrency must be/],
     [["one.js", "--queue", "a"], /Unknown option/],
     [["one.js", "--task", "typo"], /unknown task "typo"; expected one of only/],

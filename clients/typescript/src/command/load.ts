@@ -31,7 +31,7 @@ async function load(file: string): Promise<{ default?: Record<string, unknown> }
     throw new UsageError(
       `Node.js ${process.versions.node} cannot load ${file}: ${message}\n` +
         "Pass the compiled .js file, or install tsx and run:\n\n" +
-        `  NODE_OPTIONS="--import tsx" npx mortarmq-worker ${file}\n\n` +
+        `  NODE_OPTIONS="--import tsx" node_modules/.bin/mortarmq-worker ${file}\n\n` +
         "Node.js 22.18 and later load TypeScript that has no enums or other syntax that needs compiling.",
     );
   }
