@@ -47,6 +47,9 @@ jobs:
           cache: npm
           cache-dependency-path: "**/package-lock.json"
 
+      # The tests of `worker --dev` run in user namespaces, which Ubuntu restricts.
+      - if: matrix.part == 'client_tests'
+        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - if: matrix.part == 'client_tests' || matrix.part == 'lints'
         run: bash .ci/run ${{ matrix.part }}
       # FUSE, loop devices and network namespaces need root. The cache is then saved by the runner's user.

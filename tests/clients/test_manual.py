@@ -119,7 +119,8 @@ def test_first_screen_of_the_readme(shell):
     (commands,) = (block for block in blocks("README.md", "sh") if "worker" in block)
     worker, enqueue = commands.splitlines()
 
-    with shell.worker(worker.removesuffix(" &")):
+    # `--dev` needs the default address, so `.ci/check-release` runs it in a network of its own.
+    with shell.worker(worker.removesuffix(" --dev &")):
         assert shell.run(enqueue).strip() == enqueue.rpartition("# ")[2] == "42"
 
 
