@@ -156,7 +156,8 @@ def test_two_workers_share_a_broker_and_the_other_one_starts_it_again(site):
     delayed = site.enqueue("plain", "work", delay_ms=3_600_000)
 
     assert owner.stop() == 0
-    until(lambda: "started a broker" in other.log())
+    until(lambda: "only if it ran in this directory" in other.log())
+    assert f"started a broker with its data in {site.directory}" in other.log()
     assert site.status(delayed)["state"] == "scheduled"
     assert_serves(site)
 
@@ -183,7 +184,8 @@ def test_port_of_another_program_is_reported(site, network):
     with network.socket() as squatter:
         squatter.bind(("127.0.0.1", ADMIN_PORT))
         squatter.listen()
-        assert_fails(site.launch("--dev"), 1, f"cannot listen on 127.0.0.1:{ADMIN_PORT}")
+        assert_fails(worker := site.launch("--dev"), 1, f"cannot listen on 127.0.0.1:{ADMIN_PORT}")
+    assert "--listen-admin" not in worker.log(), "the worker has no such flag"
 
 
 def install_package(site, root, binary):

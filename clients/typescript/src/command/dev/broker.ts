@@ -14,6 +14,8 @@ export class LocalBroker {
   readonly #say: (text: string) => void;
   #process: BrokerProcess | undefined;
   #failingSince: number | undefined;
+  /** Whether the last broker was one that this process had not started. */
+  #hasBorrowed = false;
 
   constructor(say: (text: string) => void) {
     this.#say = say;
@@ -23,18 +25,22 @@ export class LocalBroker {
   async ensure(): Promise<boolean> {
     if (this.#process) {
       if (this.#process.isRunning) return false;
-      this.#say(`the broker has ended: ${this.#process.output.trimEnd().split("\n").at(-1) ?? ""}`);
+      this.#say("the broker has ended; starting it again");
       await this.close();
     }
 
     if (!(await isListening())) {
       this.isUp = await this.#tryStart();
+      if (this.isUp && this.#hasBorrowed) {
+        this.#hasBorrowed = false;
+        this.#say("the previous broker's jobs are here only if it ran in this directory; else they wait in its own");
+      }
       return this.isUp;
     }
     if (this.isUp) return false;
 
-    this.#say(`using the running broker at ${DEFAULT_URL}; its console is normally at ${CONSOLE}`);
-    this.isUp = true;
+    this.#say(`${DEFAULT_URL} is in use, so no broker is started; its console is normally at ${CONSOLE}`);
+    this.isUp = this.#hasBorrowed = true;
     this.#failingSince = undefined;
     return true;
   }
@@ -62,12 +68,12 @@ export class LocalBroker {
       if (!(error instanceof StartError)) throw new WorkerError((error as Error).message);
       if (error.isTooOld) throw new WorkerError(`--dev needs MortarMQ 0.5.0 or newer, and ${binary} is older`);
       this.#failingSince ??= performance.now();
-      if (performance.now() > this.#failingSince + CONFLICT_TIMEOUT_MS) throw new WorkerError(error.message.trimEnd());
-      return false;
+      if (performance.now() <= this.#failingSince + CONFLICT_TIMEOUT_MS) return false;
+      throw new WorkerError(error.message.trimEnd().replace(FLAG_ADVICE, REMEDY));
     }
 
     this.#failingSince = undefined;
-    this.#say(`started a broker with its data in ${DIRECTORY}; its console is at ${CONSOLE}`);
+    this.#say(`started a broker with its data in ${resolve(DIRECTORY)}; its console is at ${CONSOLE}`);
     return true;
   }
 }
@@ -86,5 +92,7 @@ function isListening(): Promise<boolean> {
 const ADDRESS = new URL(DEFAULT_URL);
 const CONSOLE = "http://127.0.0.1:7190/";
 const DIRECTORY = ".mortarmq";
+const FLAG_ADVICE = /, or choose another with --[\w-]+/;
+const REMEDY = ", or run `mortarmq serve` with other settings first";
 /** How long a broker that is starting or stopping may hold the ports or the data without listening. */
 const CONFLICT_TIMEOUT_MS = 5000;

@@ -1,5 +1,6 @@
 """The broker of `worker --dev`."""
 
+import re
 import socket
 import time
 from collections.abc import Callable
@@ -11,6 +12,8 @@ from ..._nodes import DEFAULT_URL
 _HOST, _PORT = DEFAULT_URL.removeprefix("http://").split(":")
 _CONSOLE = "http://127.0.0.1:7190/"
 _DIRECTORY = Path(".mortarmq")
+_FLAG_ADVICE = re.compile(r", or choose another with --[\w-]+")
+_REMEDY = ", or run `mortarmq serve` with other settings first"
 _CONFLICT_TIMEOUT = 5.0
 """How long a broker that is starting or stopping may hold the ports or the data without listening."""
 
@@ -27,23 +30,30 @@ class LocalBroker:
         self._say = say
         self._process: BrokerProcess | None = None
         self._failing_since: float | None = None
+        self._has_borrowed = False
+        """Whether the last broker was one that this process had not started."""
 
     def ensure(self) -> bool:
         """Returns whether a broker has just come up. Call it often, because it tries only one start."""
         if self._process:
             if self._process.is_running:
                 return False
-            self._say("the broker has ended: " + self._process.output().rstrip().rpartition("\n")[2])
+            self._say("the broker has ended; starting it again")
             self.close()
 
         if not _is_listening():
             self.is_up = self._try_start()
+            if self.is_up and self._has_borrowed:
+                self._has_borrowed = False
+                self._say(
+                    "the previous broker's jobs are here only if it ran in this directory; else they wait in its own"
+                )
             return self.is_up
         if self.is_up:
             return False
 
-        self._say(f"using the running broker at {DEFAULT_URL}; its console is normally at {_CONSOLE}")
-        self.is_up = True
+        self._say(f"{DEFAULT_URL} is in use, so no broker is started; its console is normally at {_CONSOLE}")
+        self.is_up = self._has_borrowed = True
         self._failing_since = None
         return True
 
@@ -70,11 +80,11 @@ class LocalBroker:
                 raise BrokerError(f"--dev needs MortarMQ 0.5.0 or newer, and {binary} is older") from error
             self._failing_since = self._failing_since or time.monotonic()
             if time.monotonic() > self._failing_since + _CONFLICT_TIMEOUT:
-                raise BrokerError(str(error).rstrip()) from error
+                raise BrokerError(_FLAG_ADVICE.sub(_REMEDY, str(error).rstrip())) from error
             return False
 
         self._failing_since = None
-        self._say(f"started a broker with its data in {_DIRECTORY}; its console is at {_CONSOLE}")
+        self._say(f"started a broker with its data in {data.parent}; its console is at {_CONSOLE}")
         return True
 
 
