@@ -24,7 +24,7 @@ class Arguments:
     max_memory: int | None
     """In bytes."""
     health_port: int | None
-    dev: bool
+    dev: bool = False
 
 
 def parse_arguments() -> Arguments:
