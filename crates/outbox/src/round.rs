@@ -84,7 +84,8 @@ impl<'a> Round<'a> {
             (Ok(_), None) => {}
             // A large batch or one of its rows may be what has ended the session.
             (Err(error), Some(attempt)) => {
-                if let Some(row) = self.shrink(&attempt) {
+                self.shrink(&attempt);
+                if let Some(row) = attempt.lone_row() {
                     self.topic.suspect(row, &error.to_string());
                 }
             }
@@ -145,8 +146,8 @@ impl<'a> Round<'a> {
         };
 
         let attempt = self.attempt.take().expect("it was set above");
-        let lone_row = self.shrink(&attempt);
-        match (failure, lone_row) {
+        self.shrink(&attempt);
+        match (failure, attempt.lone_row()) {
             (Failure::Broker(error), _) => self.handle_broker_error(&error, &attempt),
             (Failure::Database(error), Some(row)) => self.handle_row_error(&error, row).map(|()| None),
             (Failure::Database(_), None) => Ok(None),
@@ -176,12 +177,11 @@ impl<'a> Round<'a> {
         Ok(())
     }
 
-    /// Makes the next batch smaller than one that has failed. Returns the row if that had only one.
-    fn shrink(&mut self, attempt: &Attempt) -> Option<Candidate> {
+    /// Makes the next batch smaller than one that has failed.
+    fn shrink(&mut self, attempt: &Attempt) {
         let rows = if attempt.read.is_empty() { attempt.batch.len() } else { attempt.read.len() };
         self.has_failed_retry |= attempt.batch[0].is_retry;
         self.topic.shrink(&attempt.batch[..rows], attempt.start.elapsed());
-        attempt.lone_row()
     }
 
     /// Handles a row that could not be read or deleted, while the session has stayed usable.
