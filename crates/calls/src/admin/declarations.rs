@@ -13,7 +13,7 @@ use crate::Settings;
 /// How often a worker sends a heartbeat.
 pub const HEARTBEAT_INTERVAL_MS: u64 = 10_000;
 
-/// A worker's sign of life, with its tasks in one shard.
+/// A worker's heartbeat, with its tasks in one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct WorkerHeartbeat {
     /// Identifies one run of the worker.
