@@ -96,7 +96,7 @@ export const double = app.task("double", { timeoutMs: 60_000 }, async ({ number 
 def test_django(run_python_tests, version, django, backport):
     python = python_with_tools(version)
     variables = django_variables(python, django, backport) | ({"USES_BACKPORT": "1"} if backport else {})
-    run_python_tests(python, "tests/test_django.py", "tests/test_django_commit.py", variables=variables)
+    run_python_tests(python, *sorted(ROOT.glob("clients/python/tests/test_django*.py")), variables=variables)
 
 
 @pytest.mark.parametrize(

@@ -1,20 +1,34 @@
 import inspect
+import json
+import os
 import time
 from contextlib import suppress
 
 from django.apps import apps
+from django.dispatch import receiver
 
 from mortarmq.tasks import Postpone, Reject, Retry, current_job
+from mortarmq.tasks._worker.requests import work_request
 
+from .fixtures import outcome
 from .models import Payment
 
 if apps.is_installed("django_tasks"):
     from django_tasks import task
+    from django_tasks.signals import task_finished
 else:
     from django.tasks import task
+    from django.tasks.signals import task_finished
 
 calls = []
 FEATURES = inspect.signature(task).parameters
+
+if "FINISHED_FILE" in os.environ:
+
+    @receiver(task_finished)
+    def record_end(task_result, **_):
+        with open(os.environ["FINISHED_FILE"], "a") as file:
+            print(json.dumps(outcome(task_result)), file=file)
 
 
 @task
@@ -90,6 +104,16 @@ def _postpone_once():
         raise Postpone(60)
 
 
+def _cancel():
+    behave.get_backend().job(current_job().id).cancel(running=True)
+
+
+def _lose_lease():
+    job = current_job()
+    item = json.dumps({"topic": job.topic, "receipt_handle": job.receipt_handle, "action": "nack"})
+    behave.get_backend()._app.client._send(work_request([item], None))
+
+
 BEHAVIORS = {
     "returns": lambda: {1: (2.5, "é")},
     "returns too much": lambda: "a" * 5000,
@@ -104,6 +128,11 @@ BEHAVIORS = {
     "exits": lambda: _raise(SystemExit(3)),
     "times out": lambda: _outlast_timeout() or current_job().check_lease(),
     "hides its timeout": _hide_timeout,
+    "is canceled": _cancel,
+    "is canceled, and raises": lambda: _cancel() or 1 / 0,
+    "is canceled, and stopped": lambda: _cancel() or _outlast_timeout(),
+    "loses its lease": _lose_lease,
+    "crashes": lambda: os._exit(3),
 }
 
 

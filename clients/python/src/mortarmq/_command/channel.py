@@ -32,7 +32,7 @@ class Orders(TypedDict):
 class Hello(TypedDict):
     """All that the supervisor learns of the app."""
 
-    tasks: list[tuple[str, float | None, bool]]
+    tasks: list[tuple[str, float | None, bool, bool]]
     declaration: dict[str, Any]
     urls: list[str]
     headers: dict[str, str]

@@ -24,6 +24,8 @@ class Pool(Dispatcher):
     def __init__(self, arguments: Arguments) -> None:
         super().__init__(arguments.concurrency * arguments.processes, arguments.grace)
         self._arguments = arguments
+        self._orphans: list[Attempt] = []
+        """The attempts whose outcome another process must announce, because their own has ended."""
 
     def add_replacements(self) -> None:
         """Retires the processes that may get no more jobs, and asks for new ones."""
@@ -60,13 +62,14 @@ class Pool(Dispatcher):
 
     def remove(self, runner: RunnerState, crash: str | None) -> None:
         """Settles the jobs of a process that has ended. `crash` says how, unless the supervisor has killed it."""
-        # The exceptions of these attempts have ended with the process, so only their first lines are logged.
-        while runner.deaths:
-            attempt = runner.deaths.pop(next(iter(runner.deaths)))
-            if attempt.is_dead is not None:
-                attempt.log.conclusion(attempt.is_dead, str(attempt.fatal_error))
-
         started = runner.started()
+        self._orphans += [it for it in [*runner.unconcluded.values(), *started] if it.task.announces]
+        while runner.unconcluded:
+            attempt = runner.unconcluded.pop(next(iter(runner.unconcluded)))
+            if attempt.has_log_record:
+                attempt.has_log_record = False
+                attempt.log_conclusion()
+
         cause = crash or runner.exceeded_limit
         charges = {attempt: nack for attempt in started if (nack := _charge(attempt, runner, cause))}
         is_blocked = runner.is_blocked or runner.is_loop_blocked
@@ -91,6 +94,13 @@ class Pool(Dispatcher):
         for runner in self.runners:
             if (runner.is_blocked or runner.is_loop_blocked) and runner.kill_at == math.inf:
                 self._check_block(runner, now)
+        self._announce_orphans()
+
+    def _announce_orphans(self) -> None:
+        if runner := next((it for it in self.runners if it.send and not it.is_retired and not it.is_blocked), None):
+            for attempt in [it for it in self._orphans if it.conclusion]:
+                self._orphans.remove(attempt)
+                runner.conclude(attempt)
 
     def _check_block(self, runner: RunnerState, now: float) -> None:
         """A job without a timeout may block its process for any time, but not its neighbors."""

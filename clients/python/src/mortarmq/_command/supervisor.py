@@ -282,10 +282,10 @@ class Supervisor:
         return min(self._arguments.grace, self._pool.grace_ends_at - now)
 
     def _awaits_broker(self, runner: RunnerState) -> bool:
-        """Whether its process may be the only one that can record the spans or deaths of its last settlements."""
+        """Whether its process may be the only one that can record, log or announce its last settlements."""
         leases = self._pool.leases
         has_tracing = self._hello is not None and self._hello["has_tracing"]
-        awaited = (it for it in leases.held if has_tracing or it.fatal_error is not None)
+        awaited = (it for it in leases.held if has_tracing or it.fatal_error is not None or it.task.announces)
         return not leases.failing_tasks and any(it.runner is runner for it in awaited)
 
     def _record_end(self, child: Child, status: int, now: float) -> None:

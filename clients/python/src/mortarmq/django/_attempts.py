@@ -1,4 +1,4 @@
-"""Runs one attempt of a Django task, and sends signals that agree with what `get_result` will return."""
+"""Runs one attempt of a Django task, and sends `task_finished` once the broker has stored its outcome."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import os
 import socket
 import time
 from contextlib import suppress
+from contextvars import Context, copy_context
 from typing import Any, cast
 
 from django.db import connections
@@ -18,10 +19,8 @@ from ..client import Client
 from ..errors import MortarMQError, Reject
 from ..message import log
 from ..tasks._definition import GROUP
-from ..tasks._runner.execution import Execution, current_execution
-from ..tasks._runner.outcome import logged_error
+from ..tasks._runner.execution import Execution, current_execution, logged_error
 from ..tasks._worker.protocol import Settlement
-from ..tasks._worker.state import timeout_settlement
 from . import _results
 from ._framework import FAILED, READY, RUNNING, base, signals
 
@@ -32,8 +31,8 @@ def run(sender: type, client: Client, result: base.TaskResult[..., Any]) -> obje
     assert execution is not None
     _close_old_connections()
     _start(execution, client, result)
-    # Only the worker knows how the attempt ends: a timeout, middleware or the size of the value can still fail it.
-    finish = execution.on_end = functools.partial(_finish, sender, execution, result)
+    # A timeout, middleware, a cancel or the size of the value can still change how the attempt ends.
+    finish = execution.on_stored = functools.partial(_finish, sender, execution, result, copy_context())
     if hasattr(signals, "task_started"):
         signals.task_started.send_robust(sender, task_result=result)
 
@@ -41,16 +40,34 @@ def run(sender: type, client: Client, result: base.TaskResult[..., Any]) -> obje
     try:
         value = result.task.call(*context, *result.args, **result.kwargs)
     except BaseException as error:
-        execution.on_end = functools.partial(finish, error=error)
+        execution.on_stored = functools.partial(finish, error=error)
         is_death = isinstance(error, Reject) or execution.fields.get("last_attempt")
         if is_death and _framework_logs_failures():
             logged_error.set(error)
         raise
+    finally:
+        _close_old_connections()
 
     # The worker reports a value that is not JSON, and does not run the task again.
     with suppress(TypeError, ValueError, RecursionError):
         value = _results.to_json(value)
     return value
+
+
+def announce(sender: type, result: base.TaskResult[..., Any], error: BaseException) -> None:
+    """Sends `task_finished`. Django logs the error if the result has failed."""
+    _close_old_connections()
+    try:
+        if result.status == FAILED:
+            # Django logs the exception that is being handled.
+            try:
+                raise error
+            except BaseException:
+                signals.task_finished.send_robust(sender, task_result=result)
+        else:
+            signals.task_finished.send_robust(sender, task_result=result)
+    finally:
+        _close_old_connections()
 
 
 def _start(execution: Execution, client: Client, result: base.TaskResult[..., Any]) -> None:
@@ -69,37 +86,18 @@ def _finish(
     sender: type,
     execution: Execution,
     result: base.TaskResult[..., Any],
+    context: Context,
     settlement: Settlement,
     error: BaseException | None = None,
 ) -> None:
-    if timeout := execution.message._exceeded_timeout:
-        settlement = timeout_settlement(timeout)
-
-    try:
-        # After a cancel or the loss of its lease, the attempt does not decide what becomes of the job.
-        if settlement.action != "stopped":
-            _apply(settlement, execution, result)
-            summary = str(settlement.reason).partition("\n")[0]
-            _send_finished(sender, result, RuntimeError(summary) if error is None else error)
-    finally:
-        _close_old_connections()
-
-
-def _send_finished(sender: type, result: base.TaskResult[..., Any], error: BaseException) -> None:
-    if result.status != FAILED:
-        signals.task_finished.send_robust(sender, task_result=result)
-        return
-
-    # Django logs the exception that is being handled.
-    try:
-        raise error
-    except BaseException:
-        signals.task_finished.send_robust(sender, task_result=result)
+    _apply(settlement, execution, result)
+    summary = str(settlement.reason).partition("\n")[0]
+    context.run(announce, sender, result, RuntimeError(summary) if error is None else error)
 
 
 def _apply(settlement: Settlement, execution: Execution, result: base.TaskResult[..., Any]) -> None:
     job, now = execution.message, _results.to_datetime(time.time())
-    if settlement.action in ("postpone", "release"):
+    if settlement.action == "postpone":
         _results.update(result, status=READY, worker_ids=getattr(result, "worker_ids", [])[:-1])
     elif settlement.action in ("nack", "dead"):
         _results.set_error(result, settlement.reason or "")

@@ -19,6 +19,7 @@ from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 
+from .. import views
 from .._database.outbox import DEFAULT_TABLE, Row, encode_row
 from .._retry import encode_json
 from ..client import Client
@@ -134,7 +135,7 @@ class Backend(BaseTaskBackend):
 
     def get_result(self, result_id: str) -> base.TaskResult[..., Any]:
         """Needs the `consume` grant, because a result includes the task's name and arguments."""
-        result_id, client = str(result_id), self._app.client
+        result_id = str(result_id)
         if unsent := self._find_unsent(result_id):
             return self._result_of(unsent.topic, unsent)
 
@@ -142,16 +143,9 @@ class Backend(BaseTaskBackend):
             job = self.job(result_id).status()
         except (NotFoundError, InvalidRequestError, ValueError) as error:
             raise ResultDoesNotExist(result_id) from error
-        if job["topic"] not in self._queue_names or job["state"] == "settled":
+        if not (result := self._stored_result(job)):
             raise ResultDoesNotExist(result_id)
-
-        trace = client.trace(job["topic"], job["partition"], job["sequence"])
-        if not (message := _results.stored_call(client, job, trace)):
-            raise ResultDoesNotExist(result_id)
-
-        result = self._result_of(job["topic"], message)
         _results.update(result, id=result_id)
-        _results.add_status(result, message, job, trace)
         return result
 
     def job(self, result_id: str) -> Job[Any]:
@@ -202,7 +196,36 @@ class Backend(BaseTaskBackend):
             job = current_job()
             return _attempts.run(type(self), app.client, self._result_of(job.topic, job))
 
-        return app.task(run, name=self.options.get("topic_prefix", "django.") + queue, **settings)
+        task = app.task(run, name=self.options.get("topic_prefix", "django.") + queue, **settings)
+        task._definition.announce_end = self._announce_end
+        return task
+
+    def _announce_end(self, job_id: str, attempt: int) -> None:
+        """Sends `task_finished` if the job has ended with this attempt. A later attempt announces its own outcome."""
+        try:
+            job = self._app.job(job_id).status()
+            has_ended = job["attempts"] == attempt and job["state"] not in ("pending", "scheduled", "leased")
+            result = self._stored_result(job) if has_ended else None
+        except (NotFoundError, LookupError):
+            # The topic is deleted, or the message names no task, and so has no result.
+            return
+
+        if result and result.is_finished:
+            cause = job["last_error"] if job["state"] == "dead" else None
+            _attempts.announce(type(self), result, RuntimeError(cause or f"the job is {job['state']}"))
+
+    def _stored_result(self, job: views.Job) -> base.TaskResult[..., Any] | None:
+        if job["topic"] not in self._queue_names or job["state"] == "settled":
+            return None
+
+        trace = self._app.client.trace(job["topic"], job["partition"], job["sequence"])
+        if not (message := _results.stored_call(self._app.client, job, trace)):
+            return None
+
+        result = self._result_of(job["topic"], message)
+        _results.update(result, id=message.headers.get(_result_ids.HEADER, job["id"]))
+        _results.add_status(result, message, job, trace)
+        return result
 
     def _message_of(self, task: base.Task[..., Any], args: list[Any], kwargs: dict[str, Any]) -> Message:
         call = {"task": task.module_path, "args": _results.to_json(args), "kwargs": _results.to_json(kwargs)}

@@ -78,6 +78,11 @@ class Definition:
         self.has_checked_keep_latest = False
         self.has_warned_of_key = False
         self.dead_handlers: list[Callable[..., object]] = []
+        self.announce_end: Callable[[str, int], None] | None = None
+        """Is set by a framework that announces outcomes, and whose function sets `Execution.on_stored`.
+
+        It gets the job id and the number of an attempt that may have ended its job without a call of `on_stored`.
+        """
 
         if not _TOPIC_NAME.fullmatch(self.name):
             raise ValueError(f"{self.name!r} cannot name a topic: pass a `name` of ASCII letters, digits and `._-`")

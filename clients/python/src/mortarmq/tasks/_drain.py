@@ -38,6 +38,15 @@ class _Dispatcher(LocalDispatcher):
         self._runs: Counter[str] = Counter()
         self._repeats: Counter[str] = Counter()
 
+    @property
+    def is_concluded(self) -> bool:
+        """Announcements run on the caller's thread too, and may enqueue jobs."""
+        # In an outage, the next receive raises the error.
+        return not self.runner.announcing and (not self.runner.unconcluded or bool(self.leases.failing_tasks))
+
+    def _wanted(self) -> int:
+        return super()._wanted() if self.is_concluded else 0
+
     def _record_end(self, attempt: Attempt, settlement: Settlement) -> None:
         super()._record_end(attempt, settlement)
         if settlement.action in ("ack", "committed"):
@@ -144,11 +153,12 @@ def _receive_until_empty(worker: LocalWorker, registry: Registry, skip_delays: b
 def _wait_for_slot(worker: LocalWorker) -> bool:
     """Waits until no job runs or is being settled. Returns false if the worker has failed."""
     dispatcher = worker.dispatcher
+    assert isinstance(dispatcher, _Dispatcher)
 
     def is_idle() -> bool:
         # In an outage, the next receive raises the error.
         is_settled = dispatcher.leases.failing_tasks or not any(it.settlement for it in dispatcher.leases.held)
-        return bool(is_settled) and not dispatcher.busy_slots
+        return bool(is_settled) and dispatcher.is_concluded and not dispatcher.busy_slots
 
     while not dispatcher.is_stopping:
         worker.tick()

@@ -55,8 +55,8 @@ class Execution:
         """The context inside its middleware, if it has any. It has the parent for the span of its transaction."""
         self.cancel: Callable[[], object] | None = None
         """Cancels its asyncio task."""
-        self.on_end: Callable[[Settlement], None] | None = None
-        """A blocking function sets this for a framework that announces outcomes. It runs outside the timeout."""
+        self.on_stored: Callable[[Settlement], None] | None = None
+        """The function of a task that has `announce_end` sets this. It gets the settlement that the broker confirms."""
         self.log_conclusion: Callable[[bool], None] | None = None
         """Is set if the attempt is fatal, and takes whether the broker has stored the death."""
         self.was_stopped = False
@@ -119,7 +119,10 @@ class Execution:
         self.log.failure(settlement, cause, error)
         if is_fatal(self.fields, settlement):
             log, context = self.log, copy_context()
-            self.log_conclusion = lambda is_dead: context.run(log.conclusion, is_dead, cause, error)
+            unlogged = None if logged_error.get() is error else error
+            self.log_conclusion = lambda is_dead: context.run(
+                log.conclusion, is_dead, cause, unlogged if is_dead else error
+            )
 
     def report_return(self) -> None:
         """Comes before anything slow that follows the function, which must not count toward its timeout."""
@@ -207,6 +210,8 @@ class Execution:
 
 
 current_execution: ContextVar[Execution | None] = ContextVar("mortarmq_execution", default=None)
+logged_error: ContextVar[BaseException | None] = ContextVar("mortarmq_logged_error", default=None)
+"""The error of this attempt, if a framework logs its traceback when it announces the death."""
 
 
 def current_job() -> Delivery:

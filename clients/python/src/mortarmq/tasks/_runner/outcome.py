@@ -6,11 +6,10 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from contextvars import ContextVar, copy_context
+from contextvars import copy_context
 
 from ..._consumer.handler import OUTAGE_PAUSE, InheritedPoolError, is_outage
 from ..._durations import milliseconds, warning_for_delay
-from ..._fork import ExitInChild
 from ..._retry import encode_json
 from ...client import Client
 from ...errors import HandlerTimeoutError, Postpone, Reject, Retry
@@ -24,9 +23,6 @@ _RESULT_BYTES_MAX = 4096
 """The broker's limit."""
 _COMMITTERS_MAX = 32
 _THREAD_CHECK_INTERVAL = 0.02
-
-logged_error: ContextVar[BaseException | None] = ContextVar("mortarmq_logged_error", default=None)
-"""The error of this attempt, if a framework has already logged its traceback."""
 
 
 class Outcomes:
@@ -53,10 +49,8 @@ class Outcomes:
                 return RELEASE
             settlement = self._failure(execution, error)
         else:
-            _call_on_end(execution, settlement)
             return settlement
 
-        _call_on_end(execution, settlement)
         if settlement is RELEASE:
             execution.report_return()
             time.sleep(OUTAGE_PAUSE)
@@ -137,20 +131,6 @@ def _enter(execution: Execution) -> None:
     current_execution.set(execution)
 
 
-def _call_on_end(execution: Execution, settlement: Settlement) -> None:
-    if (on_end := execution.on_end) is None:
-        return
-
-    # It may refer to the execution, and so would keep the job's memory until a garbage collection.
-    execution.on_end = None
-    execution.report_return()
-    try:
-        with ExitInChild():
-            on_end(settlement)
-    except BaseException as error:
-        execution.log.error("has ended, but announcing that has failed: %s", summarize(error), error=error)
-
-
 def _has_output(execution: Execution, result: object) -> bool:
     return execution.follow_ups.task is not None or isinstance(result, Publish)
 
@@ -184,8 +164,7 @@ def _charge(execution: Execution, error: BaseException) -> Settlement:
     delay_ms = max(milliseconds("delay", error.delay), 1) if isinstance(error, Retry) else None
     settlement = Settlement("dead" if isinstance(error, Reject) else "nack", describe(error), delay_ms)
 
-    has_traceback = logged_error.get() is not error and not _is_requested_retry(execution, error)
-    execution.log_failure(settlement, summarize(error), error if has_traceback else None)
+    execution.log_failure(settlement, summarize(error), None if _is_requested_retry(execution, error) else error)
     return settlement
 
 

@@ -17,6 +17,7 @@ from .._worker.protocol import DEAD_LETTERS, TaskInfo
 from ..listing import UNSEEN_CAUSES, DeadJob
 from ..middleware import Middleware, RunningJob, provided_parameters
 from .chain import Chain
+from .conclusions import announcing
 from .execution import Execution, current_job
 
 _LOGGED_MAX = 1024
@@ -26,7 +27,7 @@ class TaskRoutine:
     group = GROUP
 
     def __init__(self, task: Definition, middleware: Sequence[Middleware]) -> None:
-        self.info = TaskInfo(task.name, task.timeout, task.is_async)
+        self.info = TaskInfo(task.name, task.timeout, task.is_async, task.announce_end is not None)
         self._task = task
         self._chain = Chain(self._invoke, middleware, task.provided)
 
@@ -56,8 +57,9 @@ class DeadRoutine:
             _DeadHandler(it, task, registry, tracing) for it in task.dead_handlers + registry.dead_handlers
         ]
         self.info = TaskInfo(DEAD_LETTERS + task.name, task.timeout, any(it.is_async for it in self.handlers))
+        self._announces = task.announce_end is not None
         # A postponement repeats the first attempt.
-        self._log_death_once = functools.lru_cache(_LOGGED_MAX)(functools.partial(_log_death, task.name))
+        self._log_death_once = functools.lru_cache(_LOGGED_MAX)(functools.partial(_log_death, task))
 
     def call(self, execution: Execution) -> None:
         errors: list[BaseException] = []
@@ -68,7 +70,9 @@ class DeadRoutine:
 
     async def call_async(self, execution: Execution) -> None:
         errors: list[BaseException] = []
-        for handler in self._handlers_for(execution):
+        # An announcement blocks.
+        find = functools.partial(self._handlers_for, execution)
+        for handler in await asyncio.to_thread(find) if self._announces else find():
             with _collect_error(execution, errors):
                 if handler.is_async:
                     _check_result(execution, await handler.chain.call_async(execution))
@@ -80,7 +84,7 @@ class DeadRoutine:
         return None
 
     def _handlers_for(self, execution: Execution) -> list["_DeadHandler"]:
-        """Also logs a death that no worker has seen."""
+        """Also logs and announces a death that no worker has seen."""
         death = execution.fields.get("dead_letter", {})
         # A message that has died in another group of the topic is no job of the task.
         if death.get("group") != GROUP:
@@ -125,9 +129,12 @@ def tracing_middleware(client: Client) -> list[Middleware]:
     return [Middleware(trace)]
 
 
-def _log_death(task: str, job_id: str, attempts: int, reason: str, _dead_letter_id: str) -> None:
+def _log_death(task: Definition, job_id: str, attempts: int, reason: str, _dead_letter_id: str) -> None:
     """The id of the dead letter tells the cache one death of a job from the next."""
-    JobLog({"topic": task, "id": job_id, "attempt": attempts}).death(UNSEEN_CAUSES[reason])
+    JobLog({"topic": task.name, "id": job_id, "attempt": attempts}).death(UNSEEN_CAUSES[reason])
+    if task.announce_end:
+        with announcing(task.name, job_id, attempts):
+            task.announce_end(job_id, attempts)
 
 
 @contextmanager

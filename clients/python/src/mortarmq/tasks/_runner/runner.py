@@ -17,8 +17,8 @@ from .._follow_ups import FollowUps
 from .._registry import Registry
 from .._topic import prepare_for_worker
 from .._worker.clock import monotonic
-from .._worker.protocol import Command, Event, Report, Settlement
-from .deaths import DeathLog
+from .._worker.protocol import Command, Conclusion, Event, Report, Settlement
+from .conclusions import Conclusions
 from .event_loop import EventLoop, OwnEventLoop
 from .execution import Execution, Routine
 from .hooks import Hooks
@@ -66,7 +66,7 @@ class Runner:
         self.outcomes = Outcomes(self._client, self._closed, fail)
         self.hooks = Hooks(registry, self._context, self._event_loop)
         self._executions: dict[int, Execution] = {}
-        self._deaths = DeathLog(report)
+        self._conclusions = Conclusions(self._tasks, self._context, report)
         self._loop = loop or (OwnEventLoop(fail) if any(task.is_async for task in self.served) else None)
         self._async_jobs: dict[asyncio.Task[Any] | None, int] = {}
         """The number of the attempt that each asyncio task runs."""
@@ -74,8 +74,8 @@ class Runner:
         self._thread_count = 0
         self._idle: list[None] = []
         """One item for each thread that has no job, and that no job in `_ready` waits for."""
-        self._lent: _Queue = queue.SimpleQueue()
-        """The jobs for the thread that has called `serve`."""
+        self._lent: queue.SimpleQueue[Execution | tuple[int, Conclusion] | None] = queue.SimpleQueue()
+        """The jobs and conclusions for the thread that has called `serve`."""
         self.is_lent_thread_idle = False
         self._unreported: deque[Event] = deque()
         self._configuring: set[str] = set()
@@ -91,7 +91,10 @@ class Runner:
         if command[0] == "run":
             self._run(command[1], command[2])
         elif command[0] == "conclude":
-            self._deaths.conclude(command[1], command[2])
+            if self.is_lent_thread_idle:
+                self._lent.put((command[1], Conclusion(*command[2])))
+            else:
+                self._conclusions.start(command[1], Conclusion(*command[2]))
         elif command[0] == "configure":
             if command[1] not in self._configuring:
                 self._configuring.add(command[1])
@@ -112,6 +115,10 @@ class Runner:
     def serve(self) -> None:
         """Lends this thread until `end_threads`. It runs each blocking job that comes while `is_lent_thread_idle`."""
         while execution := self._lent.get():
+            if isinstance(execution, tuple):
+                self._conclusions.run(*execution)
+                continue
+
             settlement = self._context.copy().run(self.outcomes.run, execution, is_callers_thread=True)
             self.is_lent_thread_idle = True
             self._finish(execution, settlement)
@@ -128,7 +135,7 @@ class Runner:
         """Follows `end_threads`. It runs the stop hooks, and then ends the event loop."""
         self._registry.runners.discard(self)
         try:
-            self._deaths.close()
+            self._conclusions.close()
             self.hooks.stop()
         finally:
             if self._loop:
@@ -168,9 +175,8 @@ class Runner:
 
     def _finish(self, execution: Execution, settlement: Settlement) -> None:
         del self._executions[execution.number]
-        if execution.log_conclusion:
-            # Its context refers to the execution, so leaving it there would make a cycle.
-            self._deaths.records[execution.number], execution.log_conclusion = execution.log_conclusion, None
+        if execution.log_conclusion or execution.on_stored:
+            self._conclusions.keep(execution)
         self._unreported.append(("finished", execution.number, tuple(settlement)))
 
     def _flush(self, *more: Event) -> None:

@@ -148,8 +148,10 @@ class Dispatcher(ABC):
                 started.started_at = now
                 runner.jobs_started += 1
                 self.attempts_started += 0 if started.task.is_on_dead else 1
+        elif event[0] == "concluding":
+            runner.unconcluded.pop(event[1], None)
         elif event[0] == "concluded":
-            del runner.deaths[event[1]]
+            runner.announcing.discard(event[1])
         elif event[0] == "skipped":
             for skipped in filter(None, map(runner.attempts.get, event[1])):
                 self._finish(skipped, RELEASE)
@@ -231,7 +233,8 @@ class Dispatcher(ABC):
     def _wanted(self) -> int:
         if self.is_stopping:
             return 0
-        capacity = sum(runner.capacity() for runner in self.runners)
+        # Announcements have no slot, so slow ones would otherwise pile up without a limit.
+        capacity = sum(runner.capacity() - len(runner.announcing) for runner in self.runners)
         return min(min(self._free_slots, capacity) - self._requested, BATCH_MAX)
 
     def _topics(self) -> list[str]:
@@ -317,12 +320,13 @@ class Dispatcher(ABC):
         _decrement(self._waiting, attempt.task.name)
 
     def _record_end(self, attempt: Attempt, settlement: Settlement) -> None:
+        attempt.has_log_record = is_fatal(attempt.message, settlement)
+        if attempt.runner and (attempt.has_log_record or attempt.task.announces):
+            attempt.runner.unconcluded[attempt.number] = attempt
         if settlement.action == "stopped":
             settlement = attempt.timeout_nack() or RELEASE
             if settlement.reason:
                 attempt.log.failure(settlement, settlement.reason)
-        elif attempt.runner and is_fatal(attempt.message, settlement):
-            attempt.runner.deaths[attempt.number] = attempt
 
         if attempt.stop_cause == "timeout" and settlement is RELEASE:
             attempt.log.warning("is released, and will run alone, because another job may have blocked it")

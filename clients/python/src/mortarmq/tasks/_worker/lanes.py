@@ -98,7 +98,7 @@ class Lanes:
         with self._monitor:
             self._closed.set()
             for attempt in self._leases.held:
-                attempt.conclude(is_dead=False)
+                attempt.conclude(is_stored=False, is_answered=False)
             if self._leases.held:
                 log.warning(
                     "these jobs are not settled, and return when their leases end: %s",

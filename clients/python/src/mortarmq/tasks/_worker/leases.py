@@ -40,6 +40,8 @@ class Leases:
             self.pausing.add(attempt)
         if settlement.action == "committed":
             del self.held[attempt]
+            # Another attempt may have acked the job first, with another result.
+            attempt.conclude(is_stored=False)
         else:
             self._enqueue(attempt)
 
@@ -88,7 +90,7 @@ class Leases:
                 self.settle(attempt, plain)
                 return
         del self.held[attempt]
-        attempt.conclude(is_dead=_is_stored(attempt, result, now))
+        attempt.conclude(is_stored=_is_stored(attempt, result, now))
 
     def record_renewal(self, attempt: Attempt, result: Result, sent_at: float) -> StopCause | None:
         """Returns why the job must stop, if it must."""
@@ -121,9 +123,12 @@ class Leases:
 
 def _is_stored(attempt: Attempt, result: Result, now: float) -> bool:
     """A lease that is gone before its time was ended by the earlier request whose response was lost."""
-    if result["status"] != 410 or result.get("acked") or result.get("canceled"):
+    if result.get("canceled"):
+        return False
+    if result["status"] != 410 or result.get("acked"):
         return bool(result["status"] == 204)
-    return attempt.may_be_settled and now < attempt.lease_ends_at
+    is_ack = attempt.settlement is not None and attempt.settlement.action == "ack"
+    return attempt.may_be_settled and not is_ack and now < attempt.lease_ends_at
 
 
 def _plainest_form(settlement: Settlement) -> Settlement:

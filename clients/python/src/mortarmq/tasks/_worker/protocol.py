@@ -35,11 +35,25 @@ class TaskInfo(NamedTuple):
     name: str
     timeout: float | None
     is_async: bool
+    announces: bool = False
+    """Whether a framework announces the outcome of each attempt, so that each needs a `conclude`."""
 
     @property
     def is_on_dead(self) -> bool:
         """Whether it is the hidden task that runs the `on_dead` handlers of another."""
         return self.name.startswith(DEAD_LETTERS)
+
+
+class Conclusion(NamedTuple):
+    """What has become of an attempt, once the broker has responded to its settlement or the worker has given up."""
+
+    topic: str
+    job_id: str
+    attempt: int
+    stored: tuple[Any, ...] | None
+    """The fields of its `Settlement`, if the broker is known to have stored that."""
+    may_have_ended: bool
+    """Whether it is worth asking the broker if the job has ended with this attempt."""
 
 
 Command = (
@@ -49,8 +63,8 @@ Command = (
     | tuple[Literal["stop"], int, float | None]
     # Grants the slot that a `resuming` attempt has asked for.
     | tuple[Literal["resume"], int]
-    # Logs an attempt that has finished with a fatal settlement, and says whether the broker has stored the death.
-    | tuple[Literal["conclude"], int, bool]
+    # Logs a fatal attempt, and announces the outcome if its task does that. The tuple has the fields of a `Conclusion`.
+    | tuple[Literal["conclude"], int, tuple[Any, ...]]
     # Creates the deleted topic of a task again.
     | tuple[Literal["configure"], str]
 )
@@ -68,7 +82,9 @@ Event = (
     | tuple[Literal["returned"], int]
     # Its code has stopped. The tuple has the fields of a `Settlement`.
     | tuple[Literal["finished"], int, tuple[Any, ...]]
-    # Answers `conclude`.
+    # The work of a `conclude` begins.
+    | tuple[Literal["concluding"], int]
+    # The work of a `conclude` is done.
     | tuple[Literal["concluded"], int]
     # A thread is about to get an exception, which can leave any lock of the process held.
     | tuple[Literal["interrupting"]]

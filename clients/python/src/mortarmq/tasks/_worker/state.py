@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from .logs import JobLog
-from .protocol import Command, Settlement, TaskInfo
+from .protocol import Command, Conclusion, Settlement, TaskInfo
 
 STOP_TIMEOUT = 1.0
 """A job that has not stopped this long after it was told to is stuck."""
@@ -47,7 +47,9 @@ class Attempt:
     """Whether a request with its settlement has failed, which the broker may have stored all the same."""
     fatal_error: str | None = None
     """The first line of its error, if its settlement is fatal."""
-    is_dead: bool | None = None
+    has_log_record: bool = False
+    """Whether its runner logs its conclusion, because that has its exception."""
+    conclusion: Conclusion | None = None
     """`None` until `conclude`."""
 
     @property
@@ -58,16 +60,27 @@ class Attempt:
     def log(self) -> JobLog:
         return JobLog(self.message)
 
-    def conclude(self, *, is_dead: bool) -> None:
-        """Logs a fatal attempt, through its runner if that has the exception."""
-        if self.fatal_error is None or self.is_dead is not None:
+    def conclude(self, *, is_stored: bool, is_answered: bool = True) -> None:
+        """Logs a fatal attempt, and has an outcome announced."""
+        if (self.fatal_error is None and not self.task.announces) or self.conclusion:
             return
 
-        self.is_dead = is_dead
-        if self.runner and self.number in self.runner.deaths:
-            self.runner.command(("conclude", self.number, is_dead))
-        else:
-            self.log.conclusion(is_dead, self.fatal_error)
+        stored = tuple(self.settlement) if is_stored and self.settlement else None
+        action = stored[0] if stored else None
+        # A release or a postponement costs no attempt, so the end of the next attempt would pass for that of this one.
+        may_have_ended = is_answered and (action not in ("release", "postpone") or self.stop_cause == "cancel")
+        # The broker also confirms the release of a canceled job, so that says nothing about its state.
+        stored = None if action == "release" else stored
+        self.conclusion = Conclusion(self.task.name, self.id, self.message["attempt"], stored, may_have_ended)
+        if not self.has_log_record:
+            self.log_conclusion()
+        if self.runner and self.number in self.runner.unconcluded:
+            self.runner.conclude(self)
+
+    def log_conclusion(self) -> None:
+        """Logs only the first line of the error of a fatal attempt."""
+        if self.conclusion and self.fatal_error is not None:
+            self.log.conclusion(self.conclusion.stored is not None, self.fatal_error)
 
     def timeout_nack(self) -> Settlement | None:
         """Its settlement, if it has exceeded its timeout by its own fault."""
@@ -90,8 +103,10 @@ class RunnerState:
     pid: int = 0
     attempts: dict[int, Attempt] = field(default_factory=dict)
     """The unfinished ones, by number."""
-    deaths: dict[int, Attempt] = field(default_factory=dict)
-    """The fatal attempts that it has finished and has yet to log, by number."""
+    unconcluded: dict[int, Attempt] = field(default_factory=dict)
+    """The attempts that it has finished, and has yet to log or announce, by number."""
+    announcing: set[int] = field(default_factory=set)
+    """The numbers of the attempts whose outcome it was told to announce, until it has."""
     jobs_started: int = 0
     heard_at: float = math.inf
     """The time of its last heartbeat."""
@@ -125,6 +140,12 @@ class RunnerState:
     def blocked(self) -> list[Attempt]:
         """The jobs that a block of its process or its event loop holds up."""
         return [it for it in self.started() if self.is_blocked or (self.is_loop_blocked and it.task.is_async)]
+
+    def conclude(self, attempt: Attempt) -> None:
+        assert attempt.conclusion is not None
+        if attempt.task.announces:
+            self.announcing.add(attempt.number)
+        self.command(("conclude", attempt.number, tuple(attempt.conclusion)))
 
     def command(self, command: Command) -> None:
         assert self.send is not None, "a runner gets commands only when it is ready"

@@ -1,0 +1,157 @@
+"""`task_finished` reports only what the broker has stored."""
+
+import json
+import threading
+
+import pytest
+from django.db import transaction
+
+from django_project.fixtures import *  # noqa: F403
+from django_project.fixtures import outcome, status
+from harness import until
+from mortarmq.tasks import Reject, TaskWorker
+from mortarmq.tasks._worker.dispatcher import Receive
+from mortarmq.tasks._worker.requests import work_request
+from mortarmq.tasks._worker.state import Attempt
+
+
+@pytest.fixture
+def receive(framework):
+    """Connects a receiver of `task_finished` until the end of the test."""
+    receivers = []
+
+    def connect(function):
+        receivers.append(lambda task_result, **_: function(task_result))
+        framework.signals.task_finished.connect(receivers[-1])
+
+    yield connect
+    for receiver in receivers:
+        framework.signals.task_finished.disconnect(receiver)
+
+
+@pytest.fixture
+def finished(receive):
+    """Returns the status of each signal so far, and checks that its receiver has found the same stored result."""
+    seen = []
+
+    @receive
+    def record(result):
+        signaled = outcome(result)
+        result.refresh()
+        seen.append((signaled, outcome(result)))
+
+    def statuses():
+        assert [signaled for signaled, _ in seen] == [stored for _, stored in seen]
+        return [signaled["status"] for signaled, _ in seen]
+
+    return statuses
+
+
+@pytest.mark.parametrize(
+    ("behavior", "statuses"),
+    [
+        ("returns", ["SUCCESSFUL"]),
+        ("returns too much", ["FAILED"]),
+        ("raises", ["READY", "FAILED"]),
+        ("postpones", ["READY", "SUCCESSFUL"]),
+        ("is canceled", ["FAILED"]),
+        ("is canceled, and raises", ["FAILED"]),
+        ("is canceled, and stopped", ["FAILED"]),
+        ("loses its lease", ["FAILED"]),
+    ],
+)
+def test_receiver_finds_the_stored_result(tasks, configure, finished, behavior, statuses):
+    queues = configure(backoff=600, max_backoff=600, lease=1 if "stopped" in behavior else 30)
+    tasks.behave.enqueue(behavior)
+    queues.drain(skip_delays=True)
+    assert finished() == statuses
+
+
+def test_excused_timeout_of_the_last_attempt_is_no_failure(tasks, configure, signals, monkeypatch):
+    timeout_nack = Attempt.timeout_nack
+
+    def excuse_the_first(attempt):
+        attempt.is_delayed = len(tasks.calls) == 1
+        return timeout_nack(attempt)
+
+    monkeypatch.setattr(Attempt, "timeout_nack", excuse_the_first)
+    queues = configure(timeout=0.2, max_attempts=1)
+    tasks.behave.enqueue("times out")
+    queues.drain(skip_delays=True)
+    assert [seen["status"] for name, seen in signals if name == "task_finished"] == ["FAILED"]
+    assert len(tasks.calls) == 2
+
+
+def test_job_that_middleware_rejects(tasks, configure, finished):
+    queues = configure(topic_prefix="guarded.", on_commit=True)
+
+    @queues.middleware
+    def guard(job):
+        if job.arguments["args"] == [1]:
+            raise Reject("no")
+        yield
+
+    with transaction.atomic():
+        tasks.echo.enqueue(1)
+    queues.drain()
+    assert (finished(), tasks.calls) == (["FAILED"], [])
+
+
+def test_death_that_only_on_dead_reports(tasks, configure, finished):
+    queues = configure(topic_prefix="abandoned.", max_attempts=1, lease=1)
+    queues.on_dead(lambda job: None)
+    queues.drain()
+    result = tasks.urgent.enqueue()
+    assert queues.client._send(work_request([], Receive(["abandoned.default"], 1, {}, 0)))["messages"]
+
+    until(lambda: result.refresh() or result.is_finished)
+    queues.drain()
+    assert finished() == ["FAILED"]
+
+
+@pytest.mark.parametrize("behavior", ["crashes", "returns"])
+def test_worker_command_announces_the_end(tasks, queues, worker, tmp_path, monkeypatch, behavior):
+    monkeypatch.setenv("FINISHED_FILE", str(file := tmp_path / "finished"))
+    result = tasks.behave.enqueue(behavior)
+    worker()
+
+    until(lambda: file.exists() and file.read_text().endswith("\n"))
+    result.refresh()
+    assert status(result) == ("FAILED" if behavior == "crashes" else "SUCCESSFUL")
+    assert json.loads(file.read_text()) == outcome(result)
+
+
+def test_drain_runs_receivers_on_its_thread_and_the_jobs_that_they_enqueue(tasks, queues, receive):
+    threads = []
+
+    @receive
+    def continue_counting(result):
+        threads.append(threading.current_thread())
+        if result.return_value < 10:
+            tasks.echo.enqueue(result.return_value + 2)
+
+    tasks.echo.enqueue(0)
+    tasks.echo.enqueue(1)
+    queues.drain()
+    assert (sorted(tasks.calls), threads) == (list(range(12)), [threading.current_thread()] * 12)
+
+
+def test_worker_takes_no_more_jobs_while_its_receivers_are_busy(tasks, queues, receive):
+    entered, gate = [], threading.Event()
+    receive(lambda result: entered.append(result.id) or gate.wait(60))
+    for number in range(20):
+        tasks.echo.enqueue(number)
+
+    worker = TaskWorker(queues, concurrency=2)
+    (thread := threading.Thread(target=worker.run)).start()
+    try:
+        until(lambda: len(tasks.calls) == len(entered) >= 2)
+        until(lambda: not list(queues.client.list_jobs("django.mail", "running")))
+        assert len(tasks.calls) <= 4
+        gate.set()
+        until(lambda: len(tasks.calls) == 20)
+    finally:
+        gate.set()
+        worker.stop()
+        thread.join()
+    assert len(set(entered)) == len(entered) == 20
