@@ -117,6 +117,35 @@ def test_rollback_drops_only_its_jobs(tasks, run, signals, framework):
             result.refresh()
 
 
+@pytest.mark.parametrize("using", ["default", "postgres"])
+@pytest.mark.parametrize("reuses_ids", [False, True])
+def test_manual_savepoint_drops_only_its_jobs(tasks, run, signals, framework, using, reuses_ids):
+    with transaction.atomic(using):
+        transaction.clean_savepoints(using)
+        first = connections[using].savepoint()
+        dropped = [tasks.echo.enqueue(1)]
+        with transaction.atomic(using):
+            dropped.append(tasks.echo.enqueue(2))
+        transaction.savepoint_rollback(first, using)
+        tasks.echo.enqueue(3)
+        transaction.savepoint_commit(first, using)
+
+        if reuses_ids:
+            transaction.clean_savepoints(using)
+        second = connections[using].savepoint()
+        dropped.append(tasks.echo.enqueue(4))
+        transaction.savepoint_rollback(second, using)
+        tasks.echo.enqueue(5)
+        with rolled_back(using):
+            dropped.append(tasks.echo.enqueue(6))
+
+    assert len(signals) == 2
+    assert run() == [3, 5]
+    for result in dropped:
+        with pytest.raises(framework.ResultDoesNotExist):
+            result.refresh()
+
+
 def test_job_outside_a_transaction(tasks, run, signals):
     result = tasks.echo.enqueue(1)
     assert signals == [("task_enqueued", outcome(tasks.echo.get_result(result.id)))]

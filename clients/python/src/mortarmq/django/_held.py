@@ -9,6 +9,7 @@ from django.db import connections
 
 from .._consumer import TRANSIENT
 from ..message import Message, log
+from . import _savepoints
 
 _held: WeakValueDictionary[str | None, "_HeldJob"] = WeakValueDictionary()
 """By result id. Django does not report a rollback, but it drops the callbacks, which have the only other references."""
@@ -27,7 +28,7 @@ def hold(message: Message, aliases: Sequence[str], send: Callable[[], object]) -
     """Calls `send` once all these databases have committed. A rollback in any of them drops the job."""
     job = _held[message.id] = _HeldJob(message, aliases, send)
     for alias in aliases:
-        connections[alias].on_commit(functools.partial(job.record_commit, alias))
+        _savepoints.on_commit(alias, functools.partial(job.record_commit, alias))
 
 
 def find(result_id: str) -> Message | None:

@@ -10,6 +10,7 @@ from django.db import connections, transaction
 
 from .._database import outbox
 from ..message import Message
+from . import _savepoints
 
 _RELAY_WAIT_S = 10
 
@@ -31,7 +32,7 @@ class Outbox:
         connection = connections[self.alias]
         with transaction.atomic(self.alias, savepoint=False):
             outbox.insert(connection, replace(row, table=self._quoted_table, parameters=parameters))
-            connection.on_commit(on_commit)
+            _savepoints.on_commit(self.alias, on_commit)
 
     def wait_for_relay(self, result_id: str) -> None:
         """Gives a row some time to leave. Inside a transaction, it may be uncommitted, or stay visible."""
