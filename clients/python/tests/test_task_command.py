@@ -155,6 +155,13 @@ async def sleep() -> None:
     await asyncio.to_thread(time.sleep, 600)
 """
 
+WINDOWS = """
+import os, signal, time, types
+del os.fork, os.register_at_fork, os.killpg, signal.SIGKILL, signal.SIGHUP, signal.pthread_sigmask, time.clock_gettime
+import mortarmq._command
+mortarmq._command.os = types.SimpleNamespace(name="nt")
+"""
+
 
 @pytest.fixture
 def launch(app, tmp_path):
@@ -445,3 +452,24 @@ def test_mistakes_are_named(launch, arguments, text):
     process = launch(*arguments.split())
     output = process.stderr.read()
     assert (process.wait(), text in output, "Traceback" in output) == (2, True, False), output
+
+
+@pytest.mark.parametrize("end", ["stop", "kill"])
+def test_several_processes_on_windows(app, launch, tmp_path, monkeypatch, end):
+    """Every process lacks the calls that only Unix has."""
+    (tmp_path / "sitecustomize.py").write_text(WINDOWS)
+    monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(tmp_path), *sys.path]))
+    worker = launch("shop:app", "--processes", "2")
+    read_until(worker, "started")
+    jobs = [enqueue(app, "wait", file="done") for _ in range(2)]
+    until(lambda: len(running_pids(tmp_path)) == 2)
+
+    worker.send_signal(signal.SIGINT) if end == "stop" else worker.kill()
+    for _ in jobs:
+        read_until(worker, "is stopping; running jobs: 1")
+    (tmp_path / "done").touch()
+    assert {job.result(30) for job in jobs} == running_pids(tmp_path)
+    assert worker.wait() == (0 if end == "stop" else -signal.SIGKILL)
+    until(lambda: not any(map(is_running, running_pids(tmp_path))))
+
+    assert launch("shop:missing", "--processes", "2").wait() == 2

@@ -4,9 +4,10 @@ import os
 
 from .arguments import parse_arguments
 from .channel import CHILD_VARIABLE
-from .child import run_child, run_unsupervised
+from .child import run_child
 from .dev import DEV_VARIABLE, Reloader, end_with_reloader
 from .supervisor import Supervisor
+from .unsupervised import run_unsupervised
 
 
 def main() -> int:

@@ -48,39 +48,24 @@ def run_child(arguments: Arguments, encoded_orders: str) -> int:
     _ignore_stop_signals()
     try:
         with reset_in_children(_restore_stop_signals):
-            app = _load_app(arguments.app)
+            app = load_app(arguments.app)
             _ignore_stop_signals()
             if arguments.dev:
                 check_address(app.client._nodes.urls, "the app's client")
             if orders["is_relay"]:
                 serve_relay(app.client, sockets)
             else:
-                tasks = _create_worker(app, arguments, orders["tasks"] or arguments.task)._tasks
+                tasks = create_worker(app, arguments, orders["tasks"] or arguments.task)._tasks
                 _serve(app, tasks, Channel(sockets[0]), orders)
     except (UsageError, MortarMQError) as error:
-        return _print_error(error)
+        return print_error(error)
     finally:
         for connection in sockets:
             connection.close()
     return 0
 
 
-def run_unsupervised(arguments: Arguments) -> int:
-    """For Windows, where a child cannot inherit a socket."""
-    try:
-        if arguments.processes > 1 or arguments.max_jobs or arguments.max_memory or arguments.health_port:
-            raise UsageError("--processes, --max-jobs, --max-memory and --health-port need Linux or another Unix")
-        if arguments.dev:
-            raise UsageError("--dev needs Linux or another Unix")
-        worker = _create_worker(_load_app(arguments.app), arguments, arguments.task)
-        configure_child_logging()
-        worker.run()
-    except (UsageError, MortarMQError) as error:
-        return _print_error(error)
-    return 0
-
-
-def _print_error(error: Exception) -> int:
+def print_error(error: Exception) -> int:
     """Returns the exit status."""
     print(f"error: {error}", file=sys.stderr)
     return 2 if isinstance(error, UsageError) else 1
@@ -193,7 +178,7 @@ def _restore_stop_signals() -> None:
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
-def _create_worker(app: App, arguments: Arguments, tasks: list[str] | None) -> TaskWorker:
+def create_worker(app: App, arguments: Arguments, tasks: list[str] | None) -> TaskWorker:
     """It selects the tasks, and checks them and the options."""
     try:
         return TaskWorker(app, tasks=tasks, concurrency=arguments.concurrency, grace=arguments.grace)
@@ -201,7 +186,7 @@ def _create_worker(app: App, arguments: Arguments, tasks: list[str] | None) -> T
         raise UsageError(error) from error
 
 
-def _load_app(target: str) -> App:
+def load_app(target: str) -> App:
     module_name, _, name = target.partition(":")
     if not module_name or module_name.startswith(".") or module_name.endswith(".py") or "/" in module_name:
         raise UsageError(f"expected a module and a name, such as shop.tasks:app, not {target!r}")
