@@ -1,28 +1,35 @@
 """The examples of the README and of the guides run as they are written.
 
 A block that starts with a file's name in a comment is saved under that name. The `text` blocks of a guide are the
-outputs of its first programs, in both languages.
+outputs of its first programs, in both languages. The recipes that need a framework run in `tests/stacks`.
 """
 
+import json
 import os
 import re
 import shlex
 import subprocess
 import sys
+import threading
 from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
 
 from harness import until
+from harness.nodes import free_port
 from mortarmq import Client
 from mortarmq.testing import Broker
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).resolve().parents[2]
 GUIDES_WITH_OUTPUT = sorted(page.name for page in ROOT.glob("docs/guides/*.md") if "```text" in page.read_text())
 WORKERS = {"python": "python -m mortarmq worker {}:app", "javascript": "node_modules/.bin/mortarmq-worker {}.mjs"}
 PROGRAMS = {"python": "python {}.py", "javascript": "node {}.mjs"}
+EVALUATORS = {"python": ["python", "-c"], "javascript": ["node", "--input-type=module", "--eval"]}
 
+RECIPES = "docs/guides/recipes.md"
+PRODUCTION = "docs/guides/production.md"
 DJANGO_GUIDE = "docs/clients/django.md"
 DJANGO_ADDITIONS = {
     "mysite/settings.py": 'INSTALLED_APPS += ["shop", "django_tasks"]\nALLOWED_HOSTS = ["testserver"]\n',
@@ -71,13 +78,16 @@ def blocks(page, language):
 
 @pytest.fixture
 def shell(tmp_path):
-    """Saves the examples that start with a file's name, and runs commands beside them and an empty broker."""
+    """Saves the examples that start with a file's name, and runs commands beside them and an empty broker.
+
+    The commands find the binary under test by its name.
+    """
 
     class Shell:
         def save(self, page, language):
             """Returns the names of the files without their suffixes. A file that exists is extended."""
-            if language == "javascript":
-                (tmp_path / "package.json").write_text("{}")
+            if language != "python" and not (tmp_path / "package.json").exists():
+                (tmp_path / "package.json").write_text('{"type":"module"}')
                 self.run(f"npm install --silent {shlex.quote(str(ROOT / 'clients/typescript'))}")
 
             names = []
@@ -99,6 +109,9 @@ def shell(tmp_path):
             assert process.returncode == 0, output
             return output
 
+        def evaluate(self, language, program):
+            return self.run(shlex.join([*EVALUATORS[language], program]))
+
         @contextmanager
         def worker(self, command):
             with self.start(command) as process:
@@ -108,8 +121,14 @@ def shell(tmp_path):
                     process.terminate()
             assert process.returncode == 0
 
-    with Broker() as broker:
-        variables = {**os.environ, "MORTARMQ_URL": broker.url, "MORTARMQ_TOKEN": ""}
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin/mortarmq").symlink_to(os.environ["MORTARMQ_BINARY"])
+
+    # The examples must find the broker as a user's programs do, by the variables.
+    with Broker(redirect_apps=False) as broker:
+        variables = {**os.environ, "MORTARMQ_URL": broker.url, "MORTARMQ_ADMIN": broker.url, "MORTARMQ_TOKEN": ""}
+        # The configuration directory hides the contexts of the person who runs the tests.
+        variables |= {"PATH": f"{tmp_path / 'bin'}:{os.environ['PATH']}", "XDG_CONFIG_HOME": str(tmp_path)}
         Shell.url, Shell.variables = broker.url, variables
         yield Shell()
 
@@ -130,10 +149,19 @@ def test_first_task(shell, language):
 
     with shell.worker(WORKERS[language].format("shop")):
         assert shell.run(PROGRAMS[language].format("order")) == "42\n"
+
+
+@pytest.mark.parametrize("language", PROGRAMS)
+def test_testing_guide_leaves_the_real_broker_alone(shell, language):
+    shell.save("docs/guides/tasks.md", language)
+    shell.save("docs/guides/testing.md", language)
+
     if language == "python":
-        assert "1 passed" in shell.run("python -m pytest -p mortarmq.pytest_plugin test_shop.py")
+        assert "2 passed" in shell.run("python -m pytest -p mortarmq.pytest_plugin test_receipts.py test_shop.py")
     else:
-        assert "# pass 1" in shell.run("node --test-reporter tap test_shop.mjs")
+        assert "# pass 2" in shell.run("node --test --test-reporter tap test_receipts.mjs test_shop.mjs")
+    with Client(shell.url, token="") as client:
+        assert not list(client.list_topics())
 
 
 @pytest.mark.parametrize("language", PROGRAMS)
@@ -145,16 +173,18 @@ def test_guide_prints_its_output(shell, guide, language):
     assert [shell.run(PROGRAMS[language].format(program)) for program in programs] == outputs
 
 
-@pytest.mark.parametrize("language", PROGRAMS)
-def test_idempotent_task(shell, language, tmp_path):
-    shell.save("docs/guides/transactions.md", language)
-    if language == "javascript":
-        (tmp_path / "node_modules/pg").symlink_to(ROOT / "clients/typescript/node_modules/pg")
-        # The other suites use the same server.
-        subprocess.run([f"{os.environ['POSTGRES_BIN']}/createdb", "transactions_guide"], check=True)
-        shell.variables["PGDATABASE"] = "transactions_guide"
+def test_commands_list_and_retry_a_dead_job(shell):
+    shell.save("docs/guides/dead-letters.md", "python")
+    list_dead, retry, retry_all = blocks("docs/guides/dead-letters.md", "sh")[0].splitlines()
+    shell.run("python charge.py")
 
-    assert shell.run(PROGRAMS[language].format("payments")) == "paid 100\n"
+    for command in (retry, retry_all):
+        shell.evaluate("python", "import charge; charge.app.drain(skip_delays=True)")
+        rows = shell.run(list_dead).splitlines()
+        assert all("the bank is down" in row for row in rows)
+
+        shell.run(command.replace("ID", rows[0].split()[0]))
+        assert len(shell.run(list_dead).splitlines()) == (len(rows) - 1 if command == retry else 0)
 
 
 @pytest.mark.parametrize("language", PROGRAMS)
@@ -165,6 +195,134 @@ def test_schedules(shell, language):
         assert shell.run(PROGRAMS[language].format("later")) == "sent\n"
         until(client.schedules)
         assert client.job(client.run_schedule("report", "task"), wait=60)["result"] == "sent"
+
+
+@pytest.mark.parametrize("language", PROGRAMS)
+def test_worker_serves_the_tasks_of_other_modules(shell, language):
+    shell.save(RECIPES, language)
+
+    with shell.worker(WORKERS[language].format("worker")), Client(shell.url, token="") as client:
+        until(lambda: list(client.list_topics()))
+        job = client.publish("shop.welcome", {"user": "anna"})
+        assert client.job(job.id, wait=60)["result"] == "welcome, anna"
+
+
+def test_sqlalchemy_recipe_commits_the_attempt(shell, outbox):
+    shell.save(RECIPES, "python")
+    outbox.db.execute("CREATE TABLE users (name text, active boolean)")
+    shell.variables["DATABASE_URL"] = "postgresql+psycopg://" + outbox.url.partition("://")[2]
+
+    shell.evaluate("python", "from users import app, sign_up; sign_up('anna'); app.drain(raise_errors=True)")
+    assert outbox.db.execute("SELECT * FROM users").fetchall() == [("anna", True)]
+
+
+@pytest.fixture
+def throttling_api():
+    """A server that responds with 429. Yields its URL and the paths that were requested."""
+    paths = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_PUT(self):
+            paths.append(self.path)
+            self.send_response(429)
+            self.send_header("Retry-After", "600")
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=[0.05]).start()
+        yield f"http://127.0.0.1:{server.server_port}", paths
+        server.shutdown()
+
+
+@pytest.mark.parametrize("language", PROGRAMS)
+def test_one_429_holds_back_all_jobs(shell, throttling_api, language):
+    programs = {
+        "python": "from contacts import app, sync; [sync.enqueue(contact) for contact in range(3)]; app.drain()",
+        "javascript": """
+            import { sync } from "./contacts.mjs";
+            import { app } from "./jobs.mjs";
+            for (const contact of [0, 1, 2]) await sync.enqueue({ contact });
+            await app.drain();
+        """,
+    }
+    url, paths = throttling_api
+    shell.save(RECIPES, language)
+    shell.variables |= {"CRM_URL": url, "no_proxy": "*"}
+    shell.evaluate(language, programs[language])
+
+    assert len(paths) == 1
+    with Client(shell.url, token="") as client:
+        (postponed,) = (job for state in ("delayed", "retrying") for job in client.list_jobs("shop.sync", state))
+        assert postponed["attempts"] == 0
+        assert 500_000 < postponed["due_in_ms"] <= 600_000
+
+
+def test_python_logs_have_the_job_id(shell):
+    shell.save(RECIPES, "python")
+    program = """
+import sys
+sys.stderr = sys.stdout
+from logs import app, ship
+job = ship.enqueue(17)
+app.drain()
+print(job.id)
+"""
+    *records, job_id = shell.evaluate("python", program).splitlines()
+    assert f"INFO {job_id} shipped order 17" in records
+
+
+def compose_command(language, key, port):
+    """A command of the Compose file, whose form for Node.js is the comment below it, with another health port."""
+    (compose,) = (block for block in blocks(PRODUCTION, "yaml") if "services:" in block)
+    python, node = re.search(rf"{key}: (\[.*)\n *# Node.js: (.*)", compose.replace("8080", str(port))).groups()
+    return shlex.join(word for word in json.loads(python if language == "python" else node) if word != "CMD")
+
+
+@pytest.mark.parametrize("language", PROGRAMS)
+def test_production_worker_with_tokens_and_health_check(shell, language):
+    enqueues = {
+        "python": "from shop import welcome; print(welcome.enqueue('anna').id)",
+        "javascript": 'import { welcome } from "./shop.mjs"; console.log((await welcome.enqueue({ user: "anna" })).id)',
+    }
+    shell.save(PRODUCTION, language)
+    tokens, entries = {}, []
+    for command in blocks(PRODUCTION, "sh")[0].splitlines():
+        with shell.start(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+            entry, notice = process.communicate()
+        entries.append(json.loads(entry))
+        tokens[entries[-1]["name"]] = max(notice.split(), key=len)
+
+    def is_healthy():
+        with shell.start(compose_command(language, "test", port), stderr=subprocess.DEVNULL) as check:
+            return check.wait() == 0
+
+    port = free_port()
+    with Broker(redirect_apps=False, tokens=entries) as broker, Client(broker.url, token=tokens["web"]) as web:
+        shell.variables |= {"MORTARMQ_URL": broker.url, "MORTARMQ_TOKEN": tokens["web"], "no_proxy": "*"}
+        job_id = shell.evaluate(language, enqueues[language]).strip()
+        assert not is_healthy()
+
+        shell.variables["MORTARMQ_TOKEN"] = tokens["worker"]
+        with shell.worker(compose_command(language, "command", port)):
+            until(is_healthy)
+            assert web.job(job_id, wait=60)["result"] == "welcome, anna"
+
+
+@pytest.mark.parametrize("language", PROGRAMS)
+def test_changed_task_runs_an_old_job(shell, language):
+    programs = {
+        "python": "import shop, shop_v2; job = shop.welcome.enqueue('anna'); shop_v2.app.drain(); print(job.result(0))",
+        "javascript": """
+            import { welcome } from "./shop.mjs";
+            import { app } from "./shop_v2.mjs";
+            const job = await welcome.enqueue({ user: "anna" });
+            await app.drain();
+            console.log((await job.status()).result);
+        """,
+    }
+    shell.save(PRODUCTION, language)
+
+    assert shell.evaluate(language, programs[language]) == "hello, anna\n"
 
 
 @pytest.fixture
@@ -223,47 +381,39 @@ def test_django_tests_leave_the_development_broker_alone(shell, django_site):
 
 def test_tracing(shell):
     (python,), (typescript,) = (blocks("docs/clients/tracing.md", language) for language in ("python", "ts"))
-    shell.run(shlex.join(["python", "-c", python]))
+    shell.evaluate("python", python)
 
     # In the package's own directory, its name and its optional dependency both resolve.
     subprocess.run(["node", "--input-type=module", "--eval", typescript], cwd=ROOT / "clients/typescript", check=True)
 
 
-def test_guide_needs_no_broker_terms():
-    assert not re.search(r"\b(partition|sequence|lease)", (ROOT / "docs/guides/tasks.md").read_text(), re.I)
+def job_guides():
+    """The guides that the sections about jobs list, in the manual's table of contents."""
+    sections = (ROOT / "docs/README.md").read_text().partition("## Send messages")[0]
+    return sorted(set(re.findall(r"\((guides/[\w-]+\.md)", sections)))
 
 
-@pytest.mark.parametrize(
-    ("language", "program", "suffix"), [("python", sys.executable, "py"), ("javascript", "node", "mjs")]
-)
-def test_outbox_guide(outbox, node, tmp_path, language, program, suffix):
-    for example in blocks("docs/guides/outbox.md", language):
-        (tmp_path / example.split()[1]).write_text(example)
-    (tmp_path / "node_modules").mkdir()
-    (tmp_path / "node_modules/mortarmq").symlink_to(ROOT / "clients/typescript")
-    (tmp_path / "node_modules/pg").symlink_to(ROOT / "clients/typescript/node_modules/pg")
+@pytest.mark.parametrize("guide", job_guides())
+def test_job_guide_needs_no_broker_terms(guide):
+    code_and_link_targets = r"^```.*?^```|`[^`\n]*`|\]\([^)]*\)"
+    prose = re.sub(code_and_link_targets, "", (ROOT / "docs" / guide).read_text(), flags=re.M | re.S)
+
+    assert not re.findall(r"\b(?:partition|sequence|lease|topic|consumer|n?ack)(?:s|e?d)?\b", prose, re.I)
+
+
+@pytest.mark.parametrize("language", PROGRAMS)
+def test_outbox_guide(shell, outbox, tmp_path, language):
+    shell.save("docs/guides/outbox.md", language)
+    if language == "javascript":
+        (tmp_path / "node_modules/pg").symlink_to(ROOT / "clients/typescript/node_modules/pg")
     outbox.db.execute("DROP TABLE mortarmq_outbox; CREATE TABLE orders (id int); CREATE TABLE shipments (id int)")
+    shell.variables["DATABASE_URL"] = outbox.url
+    shell.variables["PATH"] += f":{os.environ['POSTGRES_BIN']}"
 
-    # The guide's commands find the binary under test, and psql, by their names.
-    (tmp_path / "mortarmq").symlink_to(os.environ["MORTARMQ_BINARY"])
-    variables = {
-        "PATH": f"{tmp_path}:{os.environ['POSTGRES_BIN']}:{os.environ['PATH']}",
-        "PYTHONPATH": os.environ["PYTHONPATH"],
-        "XDG_CONFIG_HOME": str(node.directory),
-        "DATABASE_URL": outbox.url,
-        "MORTARMQ_URL": node.url,
-        "MORTARMQ_SERVER": node.address("client"),
-        "MORTARMQ_ADMIN": node.address("admin"),
-    }
+    setup, relay = blocks("docs/guides/outbox.md", "sh")[0].splitlines()
+    shell.run(shlex.join(["bash", "-ec", setup]))
+    shell.run(PROGRAMS[language].format("order"))
 
-    def start(*command):
-        process = outbox.stack.enter_context(subprocess.Popen(command, cwd=tmp_path, env=variables))
-        outbox.stack.callback(process.kill)
-        return process
-
-    *setup, relay = blocks("docs/guides/outbox.md", "sh")[0].splitlines()
-    assert start("bash", "-ec", "\n".join(setup)).wait() == 0
-    start("bash", "-c", f"exec env {relay}")
-    start(program, f"ship.{suffix}")
-    assert start(program, f"order.{suffix}").wait() == 0
-    assert until(lambda: outbox.db.execute("SELECT id FROM shipments").fetchall()) == [(17,)]
+    relay = shlex.join(["bash", "-c", f"exec env {relay}"])
+    with shell.worker(relay), shell.worker(WORKERS[language].format("shipping")):
+        assert until(lambda: outbox.db.execute("SELECT id FROM shipments").fetchall()) == [(17,)]

@@ -1,0 +1,105 @@
+"""The manual's recipes for FastAPI, Fastify, Express, NestJS and pino run as they are written."""
+
+import json
+import shlex
+
+import pytest
+
+from clients.test_manual import RECIPES, shell
+from installs import OLDEST_PYTHON, ROOT, install_once, python_stack
+from mortarmq import Client
+
+__all__ = ["shell"]
+
+NODE_PACKAGES = (
+    "fastify@5.12.10 express@5.3.0 pino@10.4.0 "
+    "@nestjs/common@12.8.0 @nestjs/core@12.8.0 reflect-metadata@0.2.2 rxjs@7.8.2 @types/node@20.19.43"
+)
+
+# Each program requests a job from its server, which is `web`, and prints the job's result.
+REQUESTS = {
+    "fastify": """
+        const { job } = (await web.inject({ method: "POST", url: "/users/anna" })).json();
+        await app.drain({ raiseErrors: true });
+        console.log((await web.inject(`/jobs/${job}`)).json().result);
+    """,
+    "express": """
+        const server = await new Promise((resolve) => { const it = web.listen(0, "127.0.0.1", () => resolve(it)); });
+        const response = await fetch(`http://127.0.0.1:${server.address().port}/users/anna`, { method: "POST" });
+        const { job } = await response.json();
+        server.close();
+        await app.drain({ raiseErrors: true });
+        console.log((await app.job(job).status()).result);
+    """,
+}
+
+MAIL_MODULE = """
+import { Injectable, Module } from "@nestjs/common";
+
+@Injectable()
+class Greeting {
+  text = "welcome";
+}
+
+@Injectable()
+export class MailService {
+  constructor(private readonly greeting: Greeting) {}
+
+  welcome(user: string) {
+    return `${this.greeting.text}, ${user}`;
+  }
+}
+
+@Module({ providers: [Greeting, MailService] })
+export class MailModule {}
+"""
+
+
+@pytest.fixture
+def node_project(shell, tmp_path):
+    """The recipes for Node.js, beside the client and the frameworks."""
+    script = f'cd "$1" && echo {{}} >package.json && npm install --ignore-scripts --no-audit {NODE_PACKAGES}'
+    shell.save(RECIPES, "javascript")
+    for package in (install_once("recipes-node", "", script) / "node_modules").glob("[!.]*"):
+        (tmp_path / "node_modules" / package.name).symlink_to(package)
+    return shell
+
+
+def test_fastapi(shell):
+    python = python_stack("recipes-python", OLDEST_PYTHON, "fastapi==0.170.10", "httpx==0.29.0", "pytest==9.2.0")
+    shell.save(RECIPES, "python")
+
+    assert "1 passed" in shell.run(f"{shlex.quote(str(python))} -m pytest -p mortarmq.pytest_plugin test_api.py")
+
+
+@pytest.mark.parametrize("server", REQUESTS)
+def test_route_enqueues_a_job(node_project, server):
+    imports = f'import {{ web }} from "./{server}.mjs"; import {{ app }} from "./jobs.mjs";'
+
+    assert node_project.evaluate("javascript", imports + REQUESTS[server]) == "welcome, anna\n"
+
+
+def test_task_uses_a_provider_of_nestjs(node_project, tmp_path):
+    node_project.save(RECIPES, "ts")
+    (tmp_path / "mail.module.ts").write_text(MAIL_MODULE)
+    compiler = shlex.quote(str(ROOT / "clients/typescript/node_modules/.bin/tsc"))
+    options = "--strict --skipLibCheck --target es2022 --module nodenext --types node --outDir dist"
+    node_project.run(f"{compiler} {options} --experimentalDecorators --emitDecoratorMetadata tasks.ts")
+
+    worker = node_project.worker("node_modules/.bin/mortarmq-worker dist/tasks.js")
+    with worker, Client(node_project.url, token="") as client:
+        client.create_topic("shop.welcome", preset="jobs", exist_ok=True)
+        job = client.publish("shop.welcome", {"user": "anna"})
+        assert client.job(job.id, wait=60)["result"] == "welcome, anna"
+
+
+def test_pino_logs_have_the_job_id(node_project):
+    program = """
+        import { app, ship } from "./logs.mjs";
+        console.log(JSON.stringify({ enqueued: (await ship.enqueue({ order: 17 })).id }));
+        await app.drain({ raiseErrors: true });
+    """
+    records = [json.loads(line) for line in node_project.evaluate("javascript", program).splitlines()]
+
+    (job_id,) = (it["enqueued"] for it in records if "enqueued" in it)
+    assert [it["jobId"] for it in records if it.get("msg") == "shipped order 17"] == [job_id]
