@@ -23,7 +23,7 @@ use bytes::Bytes;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
 pub(crate) use indexes::Indexes;
-pub(crate) use reader::{read, read_page};
+pub(crate) use reader::{read_page, visit};
 pub(crate) use repair::{repair, sound_entries};
 pub(crate) use verify::{check_entry, intact_entry_bytes, last_payload};
 pub(crate) use writer::LedgerTail;

@@ -1,10 +1,10 @@
 //! Reads the ledger: the history of one sequence, or all entries page by page.
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::PoisonError;
 
 use bytes::Bytes;
-use mortarmq_types::{Partition, Seq, TopicIncarnation};
+use mortarmq_types::Seq;
 
 use super::blocks::{BLOCK_BYTES, Block, Blocks};
 use super::indexes::INDEX_BYTES_MAX;
@@ -13,68 +13,74 @@ use super::{LedgerExtent, LedgerPage, LedgerRecord};
 use crate::disk::Window;
 use crate::segment::{FILE_HEADER_BYTES, FileIdentity, Key, Kind, ReadError, Shared, read_error};
 
-/// Reads every payload that covers `seq`, in append order.
-pub(crate) fn read(
-    shared: &Shared,
-    (topic, partition): (TopicIncarnation, Partition),
-    seq: Seq,
-) -> Result<Vec<Bytes>, ReadError> {
+/// Takes one payload, and says whether to go on.
+pub(crate) type Visitor<'a> = dyn FnMut(Bytes) -> ControlFlow<()> + 'a;
+
+/// Visits the payloads that cover `seq`, newest first.
+pub(crate) fn visit(shared: &Shared, key: Key, seq: Seq, visitor: &mut Visitor<'_>) -> Result<(), ReadError> {
     let holds = |extent: &&LedgerExtent| extent.lowest_seq <= seq && seq < extent.end_seq;
-    let files = shared.view((topic, partition), |view| view.ledgers.iter().filter(holds).copied().collect::<Vec<_>>());
-    let mut found = Vec::new();
+    let files = shared.view(key, |view| view.ledgers.iter().rev().filter(holds).copied().collect::<Vec<_>>());
+
     for extent in files.unwrap_or_default() {
-        let identity = shared.identity((topic, partition), Kind::Ledger, extent.number);
+        let identity = shared.identity(key, Kind::Ledger, extent.number);
         let index = shared.indexes().of(identity);
 
         let mut blocks = index.lock().unwrap_or_else(PoisonError::into_inner);
-        let result = read_file(shared, identity, extent.bytes, &mut blocks, seq, &mut found);
+        let result = visit_file(shared, identity, extent.bytes, &mut blocks, seq, visitor);
         drop(blocks);
 
         // A read that has failed may have added blocks too.
         shared.indexes().account(identity, INDEX_BYTES_MAX);
-        result?;
+        if result?.is_break() {
+            break;
+        }
     }
-    Ok(found.into_iter().map(|record| record.payload).collect())
+    Ok(())
 }
 
-/// Scans the blocks that may cover `seq`, and indexes the entries after the last block.
-fn read_file(
+/// Indexes the entries after the last block, and then scans the earlier blocks that may cover `seq`.
+fn visit_file(
     shared: &Shared,
     identity: FileIdentity,
     file_bytes: u64,
     blocks: &mut Blocks,
     seq: Seq,
-    found: &mut Vec<LedgerRecord>,
-) -> Result<(), ReadError> {
-    blocks.reopen_last(file_bytes);
+    visitor: &mut Visitor<'_>,
+) -> Result<ControlFlow<()>, ReadError> {
+    let mut found = Vec::new();
+    let mut visit = |found: &mut Vec<LedgerRecord>| found.drain(..).rev().try_for_each(|entry| visitor(entry.payload));
 
-    for block in blocks.covering(seq) {
+    blocks.reopen_last(file_bytes);
+    let indexed = blocks.end();
+    if indexed < file_bytes {
+        let mut covered = Vec::new();
+        let is_wanted = |header: &EntryHeader, end| {
+            covered.push(header.seqs());
+            if end >= file_bytes.min(blocks.end() + BLOCK_BYTES) {
+                blocks.push(Block::new(blocks.end()..end, std::mem::take(&mut covered)));
+            }
+            header.holds(seq)
+        };
+        scan(shared, identity, file_bytes, indexed..file_bytes, is_wanted, &mut found)?;
+    }
+
+    for block in blocks.covering(seq).rev().filter(|block| block.offsets.end <= indexed) {
+        if visit(&mut found).is_break() {
+            return Ok(ControlFlow::Break(()));
+        }
+
         let mut covered = Vec::new();
         let is_wanted = |header: &EntryHeader, _| {
             covered.push(header.seqs());
             header.holds(seq)
         };
-        scan(shared, identity, block.offsets.end, block.offsets.clone(), is_wanted, found)?;
+        scan(shared, identity, block.offsets.end, block.offsets.clone(), is_wanted, &mut found)?;
 
         if !block.has_runs() {
             *block = Block::new(block.offsets.clone(), covered);
         }
     }
-
-    let rest = blocks.end()..file_bytes;
-    if rest.is_empty() {
-        return Ok(());
-    }
-
-    let mut covered = Vec::new();
-    let is_wanted = |header: &EntryHeader, end| {
-        covered.push(header.seqs());
-        if end >= file_bytes.min(blocks.end() + BLOCK_BYTES) {
-            blocks.push(Block::new(blocks.end()..end, std::mem::take(&mut covered)));
-        }
-        header.holds(seq)
-    };
-    scan(shared, identity, file_bytes, rest, is_wanted, found).map(drop)
+    Ok(visit(&mut found))
 }
 
 /// Reads the entries that start within `max_bytes` of a position, which is a file's number and an offset.

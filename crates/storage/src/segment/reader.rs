@@ -1,6 +1,7 @@
 //! Reads records and index entries from any thread, bypassing the shard's event loop.
 
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -153,9 +154,29 @@ impl SegmentReader {
         partition: Partition,
         seq: Seq,
     ) -> Result<Vec<Bytes>, ReadError> {
+        let mut payloads = Vec::new();
+        self.visit_ledger(topic, partition, seq, |payload| {
+            payloads.push(payload);
+            ControlFlow::Continue(())
+        })?;
+        payloads.reverse();
+        Ok(payloads)
+    }
+
+    /// Visits the same payloads, newest first, until `visitor` breaks. Memory is bounded by the size of one file.
+    ///
+    /// # Errors
+    /// As [`Self::read_ledger`].
+    pub fn visit_ledger(
+        &self,
+        topic: TopicIncarnation,
+        partition: Partition,
+        seq: Seq,
+        mut visitor: impl FnMut(Bytes) -> ControlFlow<()>,
+    ) -> Result<(), ReadError> {
         let key = (topic, partition);
-        match ledger::read(&self.shared, key, seq) {
-            Err(_) if self.shared.view(key, |_| ()).is_none() => Ok(Vec::new()),
+        match ledger::visit(&self.shared, key, seq, &mut visitor) {
+            Err(_) if self.shared.view(key, |_| ()).is_none() => Ok(()),
             read => read,
         }
     }

@@ -58,6 +58,21 @@ fn cost_does_not_grow_with_the_jobs() {
 }
 
 #[test]
+fn newest_event_costs_one_block() {
+    let mut ledger = Ledger::new(2000, 64 << 20);
+    ledger.append(&[1; 4000]);
+    ledger.cost_of(1000);
+
+    let before = ledger.disk.read_bytes();
+    ledger
+        .writer
+        .reader()
+        .visit_ledger(TOPIC, PARTITION, Seq::FIRST, |_| std::ops::ControlFlow::Break(()))
+        .expect("read");
+    assert!((1..33 << 10).contains(&(ledger.disk.read_bytes() - before)));
+}
+
+#[test]
 fn growing_file_is_indexed_once() {
     let mut ledger = Ledger::new(2000, 64 << 20);
     let first = ledger.cost_of(1000);
