@@ -52,6 +52,18 @@ pub struct JobView {
     /// Up to ten other groups in which the message is unsettled, and links that copy it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<TraceStanding>,
+    /// Only in the response to a cancel with `children`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub children: Option<CanceledChildren>,
+}
+
+/// What a cancel has done to the children of a job, and to theirs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct CanceledChildren {
+    /// Those that this request has canceled.
+    pub canceled: u64,
+    /// Those that may still run: they are running, the caller may not cancel them, or the request has failed or run out of time.
+    pub left: u64,
 }
 
 /// The message that has superseded a job.

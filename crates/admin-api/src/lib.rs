@@ -57,7 +57,7 @@ pub use groups::{
     Repositioned, SeekRequest, WorkerName, WorkerView, group_command, group_set_command, topic_argument,
 };
 pub use job_state::JobState;
-pub use jobs::{JobChanged, JobChanges, JobPage, JobView, ListedJob, Successor};
+pub use jobs::{CanceledChildren, JobChanged, JobChanges, JobPage, JobView, ListedJob, Successor};
 pub use links::{AttachRequest, ChildView, ChildrenView, DROPPED_HEADER, LinkBalance, link_name};
 pub use message_id::MessageId;
 pub use messages::{

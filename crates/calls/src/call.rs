@@ -215,7 +215,9 @@ impl Call {
     pub fn held_bytes(&self) -> usize {
         let variable = match self {
             Self::Publish(run) => run.commands.len(),
-            Self::Settle { items, .. } => items.iter().map(|item| size_of_val(item) + item.1.text().len()).sum(),
+            Self::Settle { items, .. } => {
+                items.iter().map(|item| size_of_val(item) + item.1.text().len() + item.1.saved_bytes()).sum()
+            }
             Self::Transaction { acks, run, .. } => size_of_val(&acks[..]) + run.commands.len(),
             Self::Receive(receive) => size_of_val(&receive.among[..]),
             Self::Query(_) | Self::Admin(_) | Self::Sync | Self::SyncTopic(_) => 0,
@@ -226,6 +228,7 @@ impl Call {
 
 const fn version_of(kind: &SettleKind) -> u32 {
     match kind {
+        _ if kind.is_of_version_5() => 5,
         SettleKind::AckWith { .. } => 4,
         SettleKind::Postpone { .. } => 3,
         _ => 1,

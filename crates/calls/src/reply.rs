@@ -148,6 +148,7 @@ responses! {
         Findings(api::FindingsView),
         Heartbeat(crate::HeartbeatReply),
         Declared(crate::Declared),
+        Saved(crate::SavedValues),
     }
     other {
         /// The operation has no result to describe.

@@ -201,6 +201,16 @@ impl Request {
         }
     }
 
+    /// The number and the bytes of the messages or saved values that it adds. Only a request without any may use the disk reserve.
+    #[must_use]
+    pub fn growth(&self) -> Option<(u64, u64)> {
+        if let Self::Settle { items, .. } | Self::SettleGroup { items, .. } = self {
+            let bytes: usize = items.iter().map(|item| item.kind.saved_bytes()).sum();
+            return (bytes > 0).then_some((1, bytes as u64));
+        }
+        self.run().map(|run| (run.count.into(), run.commands.len() as u64))
+    }
+
     /// As [`Self::run`].
     pub const fn run_mut(&mut self) -> Option<&mut PublishRun> {
         match self {

@@ -65,7 +65,7 @@ pub(crate) struct Bounded<T, const MAX: usize>(pub(crate) Vec<T>);
 
 /// The fields of a JSON object, in order and unparsed, so that their values cost no more memory than their text.
 #[derive(Debug, Default)]
-pub(crate) struct Fields<'a>(pub(crate) Vec<(String, &'a RawValue)>);
+pub(crate) struct Fields<'a, const MAX: usize = FIELDS_MAX>(pub(crate) Vec<(String, &'a RawValue)>);
 
 impl Budgets {
     pub(crate) fn new() -> Self {
@@ -380,13 +380,13 @@ impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for BoundedVisitor
     }
 }
 
-impl<'de: 'a, 'a> Deserialize<'de> for Fields<'a> {
+impl<'de: 'a, 'a, const MAX: usize> Deserialize<'de> for Fields<'a, MAX> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_map(Self::default())
     }
 }
 
-impl<'de: 'a, 'a> Visitor<'de> for Fields<'a> {
+impl<'de: 'a, 'a, const MAX: usize> Visitor<'de> for Fields<'a, MAX> {
     type Value = Self;
 
     fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -395,8 +395,8 @@ impl<'de: 'a, 'a> Visitor<'de> for Fields<'a> {
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut fields: A) -> Result<Self, A::Error> {
         while let Some(field) = fields.next_entry()? {
-            if self.0.len() == FIELDS_MAX {
-                return Err(de::Error::custom(format!("too many fields: the limit is {FIELDS_MAX}")));
+            if self.0.len() == MAX {
+                return Err(de::Error::custom(format!("too many fields: the limit is {MAX}")));
             }
             self.0.push(field);
         }

@@ -107,6 +107,8 @@ fn jobs_table() -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(jobs::by_position::cancel))
         .routes(routes!(jobs::by_position::reschedule))
         .routes(routes!(jobs::by_position::retry))
+        .routes(routes!(jobs::saved::saved_values_by_id))
+        .routes(routes!(jobs::saved::saved_values))
         .routes(routes!(jobs::statuses::job_statuses))
         .routes(routes!(jobs::bulk::cancel_jobs))
         .routes(routes!(jobs::bulk::reschedule_jobs))

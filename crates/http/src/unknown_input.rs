@@ -198,7 +198,7 @@ pub(crate) fn check_ack_body(body: &[u8], read: &[&str]) -> Result<(), Refusal> 
 
 /// The keys of a JSON object, or the words of anything else, such as a form or JSON whose quotes a shell has removed.
 fn names_in(body: &[u8]) -> Vec<String> {
-    if let Ok(Fields(fields)) = body::parse(body) {
+    if let Ok(Fields(fields)) = body::parse::<Fields<'_>>(body) {
         return fields.into_iter().map(|(name, _)| name).collect();
     }
 

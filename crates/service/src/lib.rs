@@ -41,7 +41,7 @@ pub use declarations::{AppDeclaration, AppDeclared, Phase, TaskDeclaration};
 pub use exchanges::{
     CreatedExchange, DefinedExchange, Page, RouteEntry, VisibleExchanges, check_binding, check_exchange,
 };
-pub use jobs::{JOBS_AT_ONCE, JobList, JobSelection, ListedJob};
+pub use jobs::{JOBS_AT_ONCE, JobList, JobSelection, ListedJob, Postponed};
 pub use limits::{Limits, Permit};
 pub use links::Parent;
 pub use messages::{Message, Messages, Publish, Receive, Stored, Visibility, random_id};

@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | version | 1 | [`LEDGER_VERSION`]; an unknown version is rejected (P11) |
 //! | kind | 1 | 1 leased, 2 extended, 3 lease ended, 4 acked, 5 dead, 6 dropped, 7 redriven, 8 replayed, 12 rescheduled, 13 postponed, |
-//! | | | 14 dead by TTL, 15 dead by overflow |
+//! | | | 14 dead by TTL, 15 dead by overflow, 16 saved |
 //! | cause | 1 | leased, lease ended: its cause; dead: the last attempt's, 0 if rejected; dropped: reason number; else 0 |
 //! | group | 8 | the group's id |
 //! | first_seq, count | 8, 4 | the range of messages; up to 2³² − 1 in one dropped or replayed event |
@@ -19,11 +19,13 @@
 //! | detail | n | UTF-8. Nack: the error text. Dead message: its [`DeathDetail`]. |
 //! | | | Redriven message: the dead letter it came from. Redriven dead letter: the message it became. |
 //! | | | Rescheduled or postponed message: its delay. Acked message: its [`JobResult`], if it has one. |
-//! | | | Superseded message: `by sequence N`. |
+//! | | | Superseded message: `by sequence N`. Save: its [`SavedValue`]. |
 
 mod death_detail;
+mod saved_value;
 
 pub use death_detail::DeathDetail;
+pub use saved_value::{SaveError, SavedValue, VALUE_BYTES_MAX};
 
 use crate::rule::Rule;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -35,12 +37,17 @@ pub const LEDGER_VERSION: u8 = 1;
 /// Precedes the sequence of the later message in the detail of a superseded one.
 pub const SUCCESSOR_PREFIX: &str = "by sequence ";
 
-/// The longest result or error text of a settle, in bytes.
+/// The longest error text of a settle, in bytes. Before apply version 5, it is also the longest result.
 pub const TEXT_BYTES_MAX: usize = 4096;
 
 /// The longest detail kept, in bytes. From apply version 4 on, it holds a settle's whole text after the location of a dead letter.
-pub(crate) fn detail_bytes_max(apply_version: u32) -> usize {
-    if Rule::LongLedgerDetails.is_in_force(apply_version) { TEXT_BYTES_MAX + 512 } else { 1024 }
+/// A value is never cut.
+pub(crate) fn detail_bytes_max(kind: LedgerKind, apply_version: u32) -> usize {
+    match kind {
+        LedgerKind::Acked | LedgerKind::Saved => usize::MAX,
+        _ if Rule::LongLedgerDetails.is_in_force(apply_version) => TEXT_BYTES_MAX + 512,
+        _ => 1024,
+    }
 }
 
 /// The result that an ack has stored with a job.
@@ -55,6 +62,8 @@ pub enum JobResult<'a> {
 impl<'a> JobResult<'a> {
     /// No JSON text starts like this.
     const ERROR_PREFIX: &'static str = "error: ";
+    /// The longest encoding before apply version 5.
+    pub(crate) const SHORT_BYTES_MAX: usize = Self::ERROR_PREFIX.len() + TEXT_BYTES_MAX;
 
     /// The detail of the ack's event.
     #[must_use]
@@ -99,6 +108,8 @@ pub enum LedgerKind {
     Rescheduled,
     /// The consumer that has just released the message gave it a new due time.
     Postponed,
+    /// The consumer saved a value, which also restarted the lease.
+    Saved,
 }
 
 impl LedgerKind {
@@ -176,6 +187,7 @@ impl LedgerEvent {
             LedgerKind::Postponed => (13, 0),
             LedgerKind::Dead(Death::Expired) => (14, 0),
             LedgerKind::Dead(Death::Overflow) => (15, 0),
+            LedgerKind::Saved => (SAVED, 0),
         };
         out.put_slice(&[LEDGER_VERSION, kind, cause]);
         out.put_u64(self.group.get());
@@ -225,6 +237,7 @@ impl LedgerEvent {
             13 => LedgerKind::Postponed,
             14 => LedgerKind::Dead(Death::Expired),
             15 => LedgerKind::Dead(Death::Overflow),
+            SAVED => LedgerKind::Saved,
             found => return Err(LedgerError::Field { field: "kind", found }),
         };
         Ok(Self {
@@ -242,6 +255,12 @@ impl LedgerEvent {
             epoch: Epoch::new(bytes.get_u64()),
             detail: String::from_utf8_lossy(&bytes).into_owned(),
         })
+    }
+
+    /// Reads an event if it is a save, and costs little if it is not.
+    #[must_use]
+    pub fn decode_save(bytes: &Bytes) -> Option<Self> {
+        bytes.starts_with(&[LEDGER_VERSION, SAVED]).then(|| Self::decode(bytes.clone()).ok())?
     }
 
     /// The event for a single message of the run; `None` if `seq` is outside the run.
@@ -296,6 +315,8 @@ pub fn longest_start(text: &str, bytes: usize) -> &str {
     &text[..end]
 }
 
+/// The number of [`LedgerKind::Saved`].
+const SAVED: u8 = 16;
 const FIXED_BYTES: usize = 3 + 8 + 8 + 4 + 8 + 4 + 8 + 8 + 8 + 8 + 8 + 8;
 
 #[cfg(test)]
@@ -385,7 +406,7 @@ mod tests {
         let redriven = LedgerEvent { kind: LedgerKind::Redriven, previous: DeliveryId::new(9), ..event(3, 0) };
         assert_eq!((redriven.encode()[1], LedgerEvent::decode(redriven.encode())), (7, Ok(redriven)));
         let mut bytes = event(3, 0).encode().to_vec();
-        for (kind, reason) in [(6, 10), (9, 0), (16, 0)] {
+        for (kind, reason) in [(6, 10), (9, 0), (17, 0)] {
             bytes[1..3].copy_from_slice(&[kind, reason]);
             assert!(LedgerEvent::decode(bytes.clone().into()).is_err(), "kind {kind}, reason {reason}");
         }

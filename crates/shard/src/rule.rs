@@ -276,6 +276,8 @@ rules! {
 
     /// Before, a receive named exactly one topic, a wait exactly one job, and a leased job could not be canceled.
     TaskWorkers, since 5;
+    /// Before, a job could save no value, and its result had at most 4 KiB.
+    SavedValues, since 5;
 
     // Version 5: retention and working groups.
 

@@ -32,6 +32,8 @@ const LATER: &[&str] = &[
     "canceled-lease-retried",
     // The retry of a receive among several topics does not collect the leases of its first attempt (P5).
     "choice-forgets-leases",
+    // A save is stored although its lease has ended (P5).
+    "save-ignores-lease",
 ];
 
 /// The name of every bug that `mortarmq_types::mutants::choose_named` can select.

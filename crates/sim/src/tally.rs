@@ -187,6 +187,7 @@ pub const RARE_STATES: &[&str] = &[
     "receive chose another topic",
     "job rescheduled",
     "result returned",
+    "saved value read",
     "job postponed",
     "start from a checkpoint",
     "recovery interrupted",

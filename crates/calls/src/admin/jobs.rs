@@ -87,6 +87,15 @@ pub struct JobResponse {
     pub redriven_from: Option<Seq>,
 }
 
+/// The values that a job has saved.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct SavedValues {
+    /// Each name with its last JSON text, in the order of those saves.
+    pub values: Vec<(String, String)>,
+    /// Whether none can be missing.
+    pub is_complete: bool,
+}
+
 /// The part of a job's status that needs no disk read.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct JobSummary {

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::table::{Target, table};
 use crate::{
     DeadLettersView, FamilyLoad, JobAddress, JobFilter, JobPositions, JobResponse, JobSummary, MetadataView,
-    MoveResponse, PeekView, QueueView, ScheduleList, ScheduleSelection, TopicsView,
+    MoveResponse, PeekView, QueueView, SavedValues, ScheduleList, ScheduleSelection, TopicsView,
 };
 
 table! {
@@ -117,6 +117,11 @@ table! {
     /// the response comes once there is one, unless it is stale.
     EndedJobs { of: JobAddress, jobs: Vec<(Partition, Seq)>, waits: bool } -> JobPositions {
         apply_version: 5, target: Target::Topic(&of.topic), audience: Audience::AnyGrant
+    }
+
+    /// The values that a job has saved, or the one of a name. The service checks the grant for that name.
+    Saved { job: JobAddress, name: Option<String> } -> SavedValues {
+        apply_version: 5, target: Target::Topic(&job.topic), audience: Audience::AnyGrant
     }
 
     /// Up to `limit` jobs of a group, from the position of `first` on. The search stops after a bounded number of steps.

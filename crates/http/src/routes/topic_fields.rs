@@ -17,7 +17,7 @@ pub(super) struct TopicFields<'a>(Vec<(String, &'a RawValue)>);
 
 impl<'a> TopicFields<'a> {
     pub(super) fn of(body: &'a RawBody) -> Result<Self, Refusal> {
-        let Fields(fields) = body::parse(body.bytes()?)?;
+        let Fields(fields) = body::parse::<Fields<'_>>(body.bytes()?)?;
 
         let mut texts = UniqueKeys::default();
         for (name, value) in &fields {

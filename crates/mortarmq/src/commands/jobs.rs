@@ -6,7 +6,7 @@ mod target;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use mortarmq_admin_api::{Committed, JobState, JobView};
+use mortarmq_admin_api::{CanceledChildren, Committed, JobState, JobView};
 use mortarmq_text::units;
 use serde::Deserialize;
 use serde_json::json;
@@ -51,6 +51,9 @@ pub(crate) enum Command {
         /// Also cancel a job that is running; its worker stops it after its next renewal
         #[arg(long)]
         running: bool,
+        /// Also cancel the unfinished jobs that its steps have enqueued, and theirs
+        #[arg(long)]
+        children: bool,
         #[command(flatten)]
         args: Args,
     },
@@ -92,10 +95,10 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
         Command::Status(args) => print_status(&Target::new(args)?, args.rows),
         Command::Result { timeout, args } => print_result(&Target::new(args)?, *timeout),
         Command::List(args) => list::run(args),
-        // A broker of 0.4.0 refuses the field, whatever its value.
-        Command::Cancel { running: false, args } => change(args, Change { verb: "cancel", body: json!({}) }),
-        Command::Cancel { running: true, args } => {
-            change(args, Change { verb: "cancel", body: json!({"running": true}) })
+        Command::Cancel { running, children, args } => {
+            // A broker of 0.4.0 refuses these fields, whatever their values.
+            let options = [("running", *running), ("children", *children)].into_iter().filter(|(_, is_on)| *is_on);
+            change(args, Change { verb: "cancel", body: options.collect() })
         }
         Command::Reschedule { delay, args } => change(args, reschedule(*delay)),
         Command::Run(args) => change(args, reschedule(0)),
@@ -118,6 +121,7 @@ fn change(args: &Args, change: Change) -> Result<(), Failure> {
                 warn(format_args!("{}: {}", result.id, result.error.as_ref().map_or("failed", |body| &body.error)));
             }
         }
+        result.job.iter().for_each(note_children);
         result.warnings.iter().for_each(|warning| warn(format_args!("{}: {warning}", result.id)));
     }
     rows.finish()?;
@@ -195,8 +199,19 @@ fn print_one(response: &Committed<JobView>, args: RowArgs) -> Result<(), Failure
     if let Some(command) = retry_command(job) {
         note(format_args!("  run it again: mortarmq {}", one_line(&command)));
     }
+    note_children(job);
     response.warnings.iter().for_each(warn);
     Ok(())
+}
+
+fn note_children(job: &JobView) {
+    let Some(CanceledChildren { canceled, left }) = job.children else { return };
+    note(format_args!("  children canceled: {canceled}"));
+    if left > 0 {
+        warn(format_args!(
+            "children that may still run: {left}; repeat the command, with --running to stop running ones"
+        ));
+    }
 }
 
 /// A broker without job ids cannot retry a job either.

@@ -12,7 +12,7 @@ use crate::output::{Cell, RowArgs, Rows, note, note_wait, one_line, utc};
 /// Show one message's history, with the cause of every delivery
 ///
 /// Columns: time, commit_index, path (`TOPIC/GROUP`), stage (stored, leased, extended, lease_ended, acked, dead,
-/// dropped, redriven, replayed, rescheduled, postponed or copied), delivery_id, attempt, member (the consumer), cause,
+/// dropped, redriven, replayed, rescheduled, postponed, saved or copied), delivery_id, attempt, member (the consumer), cause,
 /// detail. The message's current state in each group follows on stderr, with the reason if it waits; `gone` means past
 /// retention.
 ///

@@ -46,6 +46,7 @@ impl Admin {
             ReadResult::Records(_)
             | ReadResult::Index(_)
             | ReadResult::Trace { .. }
+            | ReadResult::Saved(_)
             | ReadResult::File(_)
             | ReadResult::Piece(_)
             | ReadResult::Done

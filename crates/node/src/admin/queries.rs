@@ -11,6 +11,7 @@ use mortarmq_types::{NodeId, Partition, Position, Seq, TopicIncarnation, mutant}
 use mortarmq_wire::{ErrorCode, RecordBody};
 
 use crate::admin::Admin;
+use crate::admin::jobs::saved_response;
 use crate::admin::traces::trace_response;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::api::views::shards;
@@ -52,6 +53,7 @@ pub(crate) enum ResponseKind {
     Messages,
     DeadLetters,
     Trace(Seq),
+    Saved(Seq),
 }
 
 impl Admin {
@@ -71,6 +73,7 @@ impl Admin {
                 Ok(messages_response(engine.base.state(), &reading, messages))
             }
             ReadResult::Trace { record, ledger } => trace_response(engine, consumers, &reading, record, ledger),
+            ReadResult::Saved(saved) => saved.and_then(|saved| saved_response(engine, &reading, saved)).map(Into::into),
             ReadResult::Failed(text) => Err(Failure::new(ErrorCode::Internal, text)),
             ReadResult::Index(_)
             | ReadResult::Since(_)
@@ -180,7 +183,9 @@ fn messages_response(state: &State, reading: &PendingRead, mut messages: Vec<Pee
             staying::explain(state, reading.topic, &mut view.dead_letters);
             QueryResponse::DeadLetters(view)
         }
-        ResponseKind::Messages | ResponseKind::Trace(_) => QueryResponse::Peek(PeekView { topic: name, messages }),
+        ResponseKind::Messages | ResponseKind::Trace(_) | ResponseKind::Saved(_) => {
+            QueryResponse::Peek(PeekView { topic: name, messages })
+        }
     }
 }
 

@@ -19,6 +19,7 @@ use crate::api::views::trace;
 use crate::base::Base;
 use crate::consume::Consumers;
 use crate::engine::Engine;
+use crate::read::history::unreadable;
 use crate::read::recent::Stored;
 use crate::waiting::Diagnosis;
 
@@ -60,7 +61,6 @@ pub(super) fn trace_response(
         Ok(None) => {}
         Err(reason) => events.push(unreadable_event(&reason)),
     }
-    let unreadable = |error| Failure::new(ErrorCode::Internal, format!("cannot read the ledger: {error}"));
     for payload in payloads {
         if let Some(event) = LinkEvent::decode(&payload).map_err(unreadable)? {
             events.push(link_event(engine.base.state(), &reading.name, &event, seq));
@@ -162,6 +162,7 @@ fn ledger_event(state: &State, topic: &str, event: &LedgerEvent) -> TraceEvent {
         LedgerKind::Replayed => ("replayed", None),
         LedgerKind::Rescheduled => ("rescheduled", None),
         LedgerKind::Postponed => ("postponed", None),
+        LedgerKind::Saved => ("saved", None),
     };
     let detail = match (event.previous.get(), event.detail.as_str()) {
         // A result has its own grant and lifetime, so only the job's status shows it.

@@ -311,6 +311,14 @@ pub enum ReadJob {
         /// The message.
         seq: Seq,
     },
+    /// The values that a job has saved, or the one of a name.
+    Saved {
+        topic: TopicIncarnation,
+        partition: Partition,
+        seq: Seq,
+        group: mortarmq_types::GroupId,
+        name: Option<String>,
+    },
     /// The next entries of a moving family.
     Piece {
         /// An empty chunk for each partition, which says where to continue.
@@ -373,6 +381,8 @@ pub enum ReadResult {
         /// The payloads of the ledger.
         ledger: Vec<bytes::Bytes>,
     },
+    /// The result of [`ReadJob::Saved`].
+    Saved(Result<mortarmq_calls::SavedValues, mortarmq_calls::Failure>),
     /// The result of [`ReadJob::Since`].
     Since(Vec<Seq>),
     /// The result of [`ReadJob::File`]: all of the requested bytes.

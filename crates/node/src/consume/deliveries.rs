@@ -183,6 +183,7 @@ impl Consumers {
             ReadResult::Failed(reason) => (VecDeque::new(), reason),
             ReadResult::Index(_)
             | ReadResult::Trace { .. }
+            | ReadResult::Saved(_)
             | ReadResult::Since(_)
             | ReadResult::File(_)
             | ReadResult::Piece(_)

@@ -246,6 +246,7 @@ impl Redrives {
             }
             ReadResult::Index(_)
             | ReadResult::Trace { .. }
+            | ReadResult::Saved(_)
             | ReadResult::Since(_)
             | ReadResult::File(_)
             | ReadResult::Piece(_)

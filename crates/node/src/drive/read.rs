@@ -1,11 +1,14 @@
 //! Executes read jobs, such as payloads for deliveries, peeks and traces.
 
+use std::ops::ControlFlow;
+
 use mortarmq_storage::{ReadError, SegmentReader, StoredRecord};
 use mortarmq_types::{Partition, Seq};
 use mortarmq_util::error_chain;
 
 use crate::api::envelope::key_and_size;
 use crate::api::output::{ReadJob, ReadResult};
+use crate::read::history::{LastValues, Outline};
 
 /// Executes one read. Unreadable or corrupt data yields `Failed` and is never served (P11).
 #[must_use]
@@ -49,8 +52,17 @@ fn try_read(reader: &SegmentReader, job: &ReadJob) -> Result<ReadResult, ReadErr
         ReadJob::Trace { topic, partition, seq } => {
             let records = reader.read_records(topic, partition, seq, seq.next(), 0);
             let record = records.map(|records| records.into_iter().find(|record| record.seq == seq));
-            let ledger = reader.read_ledger(topic, partition, seq)?;
-            Ok(ReadResult::Trace { record: record.map_err(|error| error_chain(&error)), ledger })
+            let mut outline = Outline::default();
+            reader.visit_ledger(topic, partition, seq, |payload| {
+                outline.add(payload);
+                ControlFlow::Continue(())
+            })?;
+            Ok(ReadResult::Trace { record: record.map_err(|error| error_chain(&error)), ledger: outline.finish() })
+        }
+        ReadJob::Saved { topic, partition, seq, group, ref name } => {
+            let mut values = LastValues::new(group, name.as_deref());
+            reader.visit_ledger(topic, partition, seq, |payload| values.add(payload))?;
+            Ok(ReadResult::Saved(values.finish()))
         }
     }
 }

@@ -57,21 +57,21 @@ impl Engine {
         if !is_local && let Some(failure) = self.refusal_to_serve() {
             return Some(failure);
         }
-        let run = request.run()?;
+        let (count, bytes) = request.growth()?;
         if let Some(failure) = self.base.refusal_for_space() {
             return Some(failure);
         }
-        let pending = self.writes.proposer().pending_bytes() + run.commands.len() as u64;
+        let pending = self.writes.proposer().pending_bytes() + bytes;
         if pending > self.base.config.max_pending_bytes {
-            self.writes.back_pressure += u64::from(run.count);
+            self.writes.back_pressure += count;
             return Some(back_pressure("too many writes are waiting for the journal; nothing was stored: retry"));
         }
-        self.refusal_for_lag(run)
+        self.refusal_for_lag(count)
     }
 
-    pub(super) fn refusal_for_lag(&mut self, run: &PublishRun) -> Option<Failure> {
+    pub(super) fn refusal_for_lag(&mut self, count: u64) -> Option<Failure> {
         if self.base.segments.unwritten_bytes() > self.base.config.unwritten_bytes_max {
-            self.writes.back_pressure += u64::from(run.count);
+            self.writes.back_pressure += count;
             return Some(back_pressure("the segment writer is lagging; nothing was stored: retry"));
         }
         None

@@ -91,7 +91,7 @@ impl Engine {
 
     /// Repeats the early checks, because the copies of a few parked bytes can be far more than the disk keeps up with.
     fn check_disk(&mut self, run: &PublishRun) -> Result<(), Failure> {
-        self.base.refusal_for_space().or_else(|| self.refusal_for_lag(run)).map_or(Ok(()), Err)
+        self.base.refusal_for_space().or_else(|| self.refusal_for_lag(run.count.into())).map_or(Ok(()), Err)
     }
 
     /// Finds a route's targets, and checks that the disk can take its copies.

@@ -175,7 +175,7 @@ impl OutgoingMoves {
 
     /// Charges a publish to its family's allowance, if the family is throttled.
     pub(crate) fn charge(&mut self, base: &Base, request: &Request) -> Result<(), Failure> {
-        let Some(run) = request.run() else { return Ok(()) };
+        let Some((_, added)) = request.growth() else { return Ok(()) };
         self.throttled.retain(|_, allowance| base.clock.last_turn() < allowance.until);
 
         for Allowance { family, bytes, .. } in self.throttled.values_mut() {
@@ -188,7 +188,7 @@ impl OutgoingMoves {
                     "the topic grows faster than its move can copy it; nothing was stored: retry",
                 ));
             }
-            *bytes -= run.commands.len() as i64;
+            *bytes -= added.cast_signed();
         }
         Ok(())
     }

@@ -160,6 +160,9 @@ fn check_items(items: &[SettleItem]) -> Result<(), Failure> {
     if delivery_count(items) > ITEMS_MAX as u64 || items.len() > ITEMS_MAX {
         return malformed(&format!("a settle request may contain at most {ITEMS_MAX} deliveries"));
     }
+    if items.iter().any(|item| item.kind.saved().len() > ITEMS_MAX) {
+        return malformed(&format!("a save may contain at most {ITEMS_MAX} values"));
+    }
     if items.iter().any(|item| extends_too_long(&item.kind)) {
         return malformed(LEASE_TOO_LONG);
     }

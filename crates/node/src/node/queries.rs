@@ -191,6 +191,9 @@ impl Node {
             Query::EndedJobs { of, jobs, waits } => {
                 return admin.query_ended_jobs(&mut engine.base, requester, of, jobs.clone(), *waits).map(|()| None);
             }
+            Query::Saved { job, name } => {
+                return admin.begin_saved(engine, requester, job, name.clone()).map(|()| None);
+            }
             Query::JobList { first, filter, limit } => {
                 return admin.list_jobs(engine, requester, first, *filter, *limit);
             }

@@ -123,7 +123,10 @@ impl OpenBatch {
         for SettleItem { partition, first_seq, count, kind, .. } in &settle.items {
             if matches!(
                 kind,
-                SettleKind::Extend | SettleKind::ExtendFor { lease_ms: 1.. } | SettleKind::Hide { for_ms: 1.. }
+                SettleKind::Extend
+                    | SettleKind::Save { .. }
+                    | SettleKind::ExtendFor { lease_ms: 1.. }
+                    | SettleKind::Hide { for_ms: 1.. }
             ) {
                 continue;
             }

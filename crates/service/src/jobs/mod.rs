@@ -1,11 +1,13 @@
 //! The operations on jobs: `ids` finds one, `wait` waits for its end, `change` cancels, reschedules or retries it, `list` pages
-//! through many, and `message` reads their payloads.
+//! through many, and `message` reads their payloads. For steps, `saved` reads a job's values and `wake` ends its wait for other jobs.
 
 mod change;
 mod ids;
 mod list;
 mod message;
+mod saved;
 mod wait;
+mod wake;
 
 use std::collections::BTreeSet;
 
@@ -16,6 +18,8 @@ use mortarmq_shard::Catalog;
 use mortarmq_types::{Partition, Seq};
 
 pub use self::list::{JobList, JobSelection, ListedJob};
+pub use self::wake::Postponed;
+pub(crate) use self::wake::WATCHED_JOBS_MAX;
 use crate::access::Action;
 use crate::access::login::Caller;
 use crate::messages::Stored;

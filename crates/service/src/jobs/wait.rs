@@ -64,15 +64,12 @@ impl Queue {
         self.require_task_workers()?;
         let _permit = self.job_waits.admit(caller, jobs.len().div_ceil(JOBS_PER_PERMIT))?;
 
-        let catalog = self.catalog();
         let mut by_topic: BTreeMap<_, Vec<usize>> = BTreeMap::new();
         for (index, job) in jobs.iter().enumerate() {
             by_topic.entry((&job.topic, job.incarnation, &job.group)).or_default().push(index);
         }
 
-        let is_hidden =
-            |topic: &str| caller.require_visible(topic).and_then(|()| caller.check_lock(&catalog, topic)).is_err();
-        let hidden = by_topic.extract_if(.., |(topic, ..), _| is_hidden(topic));
+        let hidden = by_topic.extract_if(.., |(topic, ..), _| self.is_hidden(caller, topic));
         let mut ended: Vec<_> = hidden.flat_map(|(_, indexes)| indexes).collect();
 
         if ended.is_empty() && !wait.is_zero() {
@@ -97,6 +94,10 @@ impl Queue {
         Ok(ended)
     }
 
+    pub(super) fn is_hidden(&self, caller: &Caller, topic: &str) -> bool {
+        caller.require_visible(topic).and_then(|()| caller.check_lock(&self.catalog(), topic)).is_err()
+    }
+
     /// Those of the jobs at `indexes`, which share their topic and group, whose status is final.
     async fn find_ended(&self, jobs: &[JobAddress], indexes: &[usize], waits: bool) -> Vec<usize> {
         let position = |index: &usize| (jobs[*index].partition, jobs[*index].seq);
@@ -110,7 +111,7 @@ impl Queue {
 
     /// Repeats a query until a leader with a majority has responded. It takes no slot, because it can wait for long and its response
     /// is small.
-    async fn until_confirmed<R: FromResponse>(&self, query: Query) -> QueryReply<R> {
+    pub(super) async fn until_confirmed<R: FromResponse>(&self, query: Query) -> QueryReply<R> {
         loop {
             let reply: QueryReply<R> =
                 as_query_reply(self.call(Call::Query(query.clone()), Outcome::Refused).await).typed();

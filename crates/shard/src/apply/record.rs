@@ -68,7 +68,7 @@ fn event(state: &State, group: GroupId, time: TopicTime, happened: &Happened<'_>
         // Most events have no detail, and copying even an empty one is a call.
         detail: match happened.detail {
             "" => String::new(),
-            detail => longest_start(detail, detail_bytes_max(state.defaults().apply_version)).to_owned(),
+            detail => longest_start(detail, detail_bytes_max(happened.kind, state.defaults().apply_version)).to_owned(),
         },
     }
 }

@@ -1,4 +1,4 @@
-//! `Settle`: acks, nacks, dead-letters, releases, postpones or extends deliveries, each identified by its delivery id (P6, wire rule 3).
+//! `Settle`: acks, nacks, dead-letters, releases, postpones or extends deliveries, or saves values under them, each identified by its delivery id (P6, wire rule 3).
 
 use super::record::{Happened, record};
 use super::{change_job, ends};
@@ -8,7 +8,7 @@ use crate::ledger::LedgerKind;
 use crate::outcome::{Outcome, Refusal, SettleCode};
 use crate::state::State;
 use mortarmq_delivery::{Delay, Ended, GroupRules, Settle as Action, SettleError, Settled};
-use mortarmq_types::{Attempt, DeliveryId, GroupId, MemberId, Partition, Seq};
+use mortarmq_types::{Attempt, DeliveryId, GroupId, MemberId, Partition, Seq, mutant};
 
 pub(super) fn apply(state: &mut State, settle: Settle, effects: &mut Vec<Effect>) -> Outcome {
     apply_with_ack(state, settle, Action::Ack, effects)
@@ -63,6 +63,7 @@ fn apply_item(
     ended.clear();
     ended.reserve(ITEMS_MAX.min(item.count as usize));
     let mut extended = Vec::new();
+    let mut saved = Vec::new();
     let mut postponed = Vec::new();
     let limited_before = partition.limited_entries(&rules);
     for place in 0..u64::from(item.count) {
@@ -70,19 +71,17 @@ fn apply_item(
         let delivery = DeliveryId::new(item.first_delivery.get().wrapping_add(place));
         let result = partition.settle(seq, delivery, how, &rules, now, ended);
         let is_applied = matches!(result, Ok(Settled::Done) | Err(SettleError::Canceled));
-        if matches!(how, Action::Extend | Action::Hide { for_ms: 1.. }) && is_applied {
+        let mut saves = result == Ok(Settled::Done);
+        mutant!("save-ignores-lease", saves = true);
+        if saves && matches!(item.kind, SettleKind::Save { .. }) {
+            saved.extend(item.kind.saved().iter().map(|value| under_lease(LedgerKind::Saved, (seq, delivery), value)));
+        } else if matches!(how, Action::Extend | Action::Hide { for_ms: 1.. }) && is_applied {
             extended.push((seq, delivery));
         }
         if is_postponed && result == Ok(Settled::Done) && partition.lease_of(seq).is_some() {
             postponed.push(seq);
         }
-        codes.push(match result {
-            Ok(Settled::Done) => SettleCode::Done,
-            Ok(Settled::Again) => SettleCode::Again,
-            Err(SettleError::Stale) => SettleCode::Stale,
-            Err(SettleError::Unknown) => SettleCode::Unknown,
-            Err(SettleError::Canceled) => SettleCode::Canceled,
-        });
+        codes.push(code_of(result));
     }
     // Room to pass over another message can come free although no delivery has ended.
     let has_made_room = ended.is_empty() && partition.limited_entries(&rules) < limited_before;
@@ -91,6 +90,9 @@ fn apply_item(
     if !extended.is_empty() {
         record_extended(state, id, item.partition, extended, effects);
     }
+    if !saved.is_empty() {
+        record(state, id, item.partition, saved.into_iter(), effects);
+    }
     if let SettleKind::Postpone { delay_ms } = item.kind {
         let detail = change_job::due_in(delay_ms);
         let happened = postponed.into_iter().map(|seq| change_job::deferred(LedgerKind::Postponed, seq, &detail));
@@ -98,6 +100,16 @@ fn apply_item(
     }
     if has_made_room || matches!(item.kind, SettleKind::Resume | SettleKind::Hide { for_ms: 0 }) {
         effects.push(Effect::GroupProgressed(id));
+    }
+}
+
+const fn code_of(result: Result<Settled, SettleError>) -> SettleCode {
+    match result {
+        Ok(Settled::Done) => SettleCode::Done,
+        Ok(Settled::Again) => SettleCode::Again,
+        Err(SettleError::Stale) => SettleCode::Stale,
+        Err(SettleError::Unknown) => SettleCode::Unknown,
+        Err(SettleError::Canceled) => SettleCode::Canceled,
     }
 }
 
@@ -118,16 +130,14 @@ pub(super) fn record_extended(
     extended: Vec<(Seq, DeliveryId)>,
     effects: &mut Vec<Effect>,
 ) {
-    let happened = extended.into_iter().map(|(seq, delivery_id)| Happened {
-        kind: LedgerKind::Extended,
-        seq,
-        delivery_id,
-        attempt: Attempt::ZERO,
-        member: MemberId::ZERO,
-        previous: DeliveryId::ZERO,
-        detail: "",
-    });
+    let happened = extended.into_iter().map(|delivery| under_lease(LedgerKind::Extended, delivery, ""));
     record(state, id, partition, happened, effects);
+}
+
+/// The ledger entry for an event that leaves a delivery live.
+const fn under_lease(kind: LedgerKind, (seq, delivery_id): (Seq, DeliveryId), detail: &str) -> Happened<'_> {
+    let previous = DeliveryId::ZERO;
+    Happened { kind, seq, delivery_id, attempt: Attempt::ZERO, member: MemberId::ZERO, previous, detail }
 }
 
 fn action(kind: &SettleKind, ack: Action, is_dead_letter: bool, delay: Delay) -> Action {
@@ -140,7 +150,7 @@ fn action(kind: &SettleKind, ack: Action, is_dead_letter: bool, delay: Delay) ->
         SettleKind::DeadLetter { .. } => Action::DeadLetter,
         SettleKind::Release | SettleKind::Postpone { delay_ms: 0 } => Action::Release,
         SettleKind::Postpone { delay_ms } => Action::Postpone(Delay { ms: *delay_ms, ..delay }),
-        SettleKind::Extend | SettleKind::ExtendFor { .. } => Action::Extend,
+        SettleKind::Extend | SettleKind::ExtendFor { .. } | SettleKind::Save { .. } => Action::Extend,
         SettleKind::Hold { .. } => Action::Hold,
         SettleKind::Resume => Action::Resume,
         SettleKind::AckMessage => Action::AckMessage,

@@ -153,15 +153,23 @@ impl Fields {
         if length > self.bytes.len() {
             return Err(CommandError::TooShort);
         }
-        let bytes = self.bytes.split_to(length);
-        String::from_utf8(bytes.to_vec())
-            .map_err(|error| CommandError::Field { field: "text", found: error.utf8_error().valid_up_to() as u64 })
+        to_text(&self.bytes.split_to(length))
+    }
+
+    /// Reads UTF-8 text with a u32 length prefix.
+    pub(super) fn long_text(&mut self) -> Result<String, CommandError> {
+        to_text(&self.long_bytes()?)
     }
 
     pub(super) fn count(&mut self, field: &'static str, most: usize) -> Result<usize, CommandError> {
         let count = usize::from(self.u16()?);
         if count > most { Err(CommandError::Field { field, found: count as u64 }) } else { Ok(count) }
     }
+}
+
+fn to_text(bytes: &[u8]) -> Result<String, CommandError> {
+    String::from_utf8(bytes.to_vec())
+        .map_err(|error| CommandError::Field { field: "text", found: error.utf8_error().valid_up_to() as u64 })
 }
 
 fn framed(out: &mut BytesMut, kind: Kind, fill: impl FnOnce(&mut BytesMut)) {
@@ -178,6 +186,11 @@ pub(super) fn put_text(out: &mut BytesMut, text: &str) {
     }
     out.put_u16(u16::try_from(end).expect("truncated to 16 bits"));
     out.put_slice(&text.as_bytes()[..end]);
+}
+
+pub(super) fn put_long_text(out: &mut BytesMut, text: &str) {
+    out.put_u32(u32::try_from(text.len()).expect("a request is far smaller than 4 GiB"));
+    out.put_slice(text.as_bytes());
 }
 
 impl Field for SettingsPatch {

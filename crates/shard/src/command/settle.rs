@@ -1,8 +1,9 @@
 //! The `Settle` command and its encoding.
 
 use super::ITEMS_MAX;
-use super::codec::{CommandError, Fields, put_text};
+use super::codec::{CommandError, Fields, put_long_text, put_text};
 use super::field::Field;
+use crate::ledger::JobResult;
 use bytes::{BufMut, BytesMut};
 use mortarmq_types::{DeliveryId, GroupId, Partition, Seq};
 
@@ -76,10 +77,15 @@ pub enum SettleKind {
         /// The delay; 0 is a plain release.
         delay_ms: u64,
     },
-    /// As [`Self::Ack`], and keeps a result in the message's history. Needs apply version 4.
+    /// As [`Self::Ack`], and keeps a result in the message's history. Needs apply version 4, or 5 for one over 4 KiB.
     AckWith {
-        /// An encoded [`JobResult`](crate::ledger::JobResult).
+        /// An encoded [`JobResult`].
         result: String,
+    },
+    /// As [`Self::Extend`], and keeps values in the message's history. Needs apply version 5.
+    Save {
+        /// At most [`ITEMS_MAX`] encoded [`SavedValue`](crate::ledger::SavedValue)s.
+        values: Vec<String>,
     },
 }
 
@@ -97,6 +103,28 @@ impl SettleKind {
             Self::Nack { error, .. } | Self::DeadLetter { error } | Self::Hold { error } => error,
             Self::AckWith { result } => result,
             _ => "",
+        }
+    }
+
+    /// The values that it saves.
+    #[must_use]
+    pub fn saved(&self) -> &[String] {
+        if let Self::Save { values } = self { values } else { &[] }
+    }
+
+    /// The bytes of those values.
+    #[must_use]
+    pub fn saved_bytes(&self) -> usize {
+        self.saved().iter().map(String::len).sum()
+    }
+
+    /// Whether it needs apply version 5.
+    #[must_use]
+    pub const fn is_of_version_5(&self) -> bool {
+        match self {
+            Self::AckWith { result } => result.len() > JobResult::SHORT_BYTES_MAX,
+            Self::Save { .. } => true,
+            _ => false,
         }
     }
 
@@ -146,9 +174,20 @@ impl Field for Settle {
                     out.put_u8(11);
                     out.put_u64(*delay_ms);
                 }
-                SettleKind::AckWith { result } => {
+                SettleKind::AckWith { result } if !item.kind.is_of_version_5() => {
                     out.put_u8(12);
                     put_text(out, result);
+                }
+                SettleKind::AckWith { result } => {
+                    out.put_u8(13);
+                    put_long_text(out, result);
+                }
+                SettleKind::Save { values } => {
+                    out.put_u8(14);
+                    out.put_u16(u16::try_from(values.len()).expect("a save has at most ITEMS_MAX values"));
+                    for value in values {
+                        put_long_text(out, value);
+                    }
                 }
             }
         }
@@ -179,6 +218,11 @@ impl Field for Settle {
                     10 => SettleKind::Hide { for_ms: fields.lease_ms()? },
                     11 => SettleKind::Postpone { delay_ms: fields.u64()? },
                     12 => SettleKind::AckWith { result: fields.text()? },
+                    13 => SettleKind::AckWith { result: fields.long_text()? },
+                    14 => {
+                        let values = (0..fields.count("values", ITEMS_MAX)?).map(|_| fields.long_text());
+                        SettleKind::Save { values: values.collect::<Result<_, _>>()? }
+                    }
                     found => return Err(CommandError::Field { field: "kind", found: u64::from(found) }),
                 },
             };
@@ -198,16 +242,26 @@ mod tests {
     use crate::command::{Command, codec};
 
     #[test]
-    fn ack_with_a_result_keeps_its_bytes() {
-        let kind = SettleKind::AckWith { result: "[]".to_owned() };
+    fn results_and_saves_keep_their_bytes() {
+        let long = "7".repeat(1 << 16);
+        assert_encoding(SettleKind::AckWith { result: "[]".to_owned() }, b"\x0c\0\x02[]", 4);
+        assert_encoding(
+            SettleKind::AckWith { result: long.clone() },
+            &[b"\x0d\0\x01\0\0", long.as_bytes()].concat(),
+            5,
+        );
+        assert_encoding(SettleKind::Save { values: vec!["1 a\n2".to_owned()] }, b"\x0e\0\x01\0\0\0\x051 a\n2", 5);
+    }
+
+    fn assert_encoding(kind: SettleKind, golden: &[u8], apply_version: u32) {
         let item = SettleItem { partition: 2.into(), first_seq: 3.into(), first_delivery: 4.into(), count: 1, kind };
         let command = Command::Settle(Settle { group: 1.into(), items: vec![item] });
         let mut encoded = BytesMut::new();
         codec::encode(&mut encoded, &command);
 
-        let golden = b"\0\0\0\0\0\0\0\x01\0\x01\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x04\0\x01\x0c\0\x02[]";
-        assert_eq!(encoded[5..], golden[..]);
-        assert_eq!(command.apply_version(), 4);
+        let head = b"\0\0\0\0\0\0\0\x01\0\x01\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x04\0\x01";
+        assert_eq!(encoded[5..], [head, golden].concat());
+        assert_eq!(command.apply_version(), apply_version);
         assert_eq!(codec::decode(encoded.freeze().slice(4..)), Ok(command));
     }
 }

@@ -45,6 +45,7 @@ impl Command {
 
     fn has_fields_of_version_5(&self) -> bool {
         match self {
+            Self::Settle(settle) => settle.items.iter().any(|item| item.kind.is_of_version_5()),
             Self::Transaction(both) => both.acks.items.iter().any(|item| item.kind != SettleKind::Ack),
             Self::Exchange(command) => match &**command {
                 ExchangeCommand::Bind { binding, .. }

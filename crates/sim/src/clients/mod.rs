@@ -10,6 +10,7 @@ pub(crate) mod operator;
 pub(crate) mod producer;
 pub(crate) mod results;
 pub(crate) mod router;
+pub(crate) mod saves;
 pub(crate) mod schedules;
 mod stored;
 pub(crate) mod value;

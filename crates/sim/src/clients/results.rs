@@ -16,9 +16,9 @@ pub(crate) struct Results {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Job {
-    topic: usize,
-    incarnation: TopicIncarnation,
+pub(super) struct Job {
+    pub(super) topic: usize,
+    pub(super) incarnation: TopicIncarnation,
     group: usize,
     partition: Partition,
     seq: Seq,
@@ -42,16 +42,20 @@ impl World {
             return;
         }
 
+        let query = Query::JobEnd(self.address_of(job));
+        self.call(Caller::Result { wait: self.results.waits.len() }, Call::Query(query));
+        self.results.waits.push(job);
+    }
+
+    pub(super) fn address_of(&self, job: Job) -> JobAddress {
         let plan = self.topics.get(job.topic);
-        let address = JobAddress {
+        JobAddress {
             topic: plan.name.clone(),
             group: Some(plan.groups[job.group].name.clone()),
             partition: job.partition,
             seq: job.seq,
             incarnation: Some(job.incarnation),
-        };
-        self.call(Caller::Result { wait: self.results.waits.len() }, Call::Query(Query::JobEnd(address)));
-        self.results.waits.push(job);
+        }
     }
 
     /// Adds a result to most acks.
@@ -72,6 +76,7 @@ impl World {
 
         self.results.jobs.entry(job).or_default().confirmed = Some(settle.delivery_id.get());
         self.check_result(job);
+        self.check_saves(job);
     }
 
     pub(crate) fn wait_ended(&mut self, wait: usize, replied: &Replied) {
@@ -108,7 +113,13 @@ impl World {
     }
 
     /// The job behind a consumer's message, if this run has results.
-    fn job_of(&self, consumer: usize, incarnation: TopicIncarnation, partition: Partition, seq: Seq) -> Option<Job> {
+    pub(super) fn job_of(
+        &self,
+        consumer: usize,
+        incarnation: TopicIncarnation,
+        partition: Partition,
+        seq: Seq,
+    ) -> Option<Job> {
         let is_supported = self.newest_state().is_some_and(|state| state.has(Rule::JobResults));
         let consumer = &self.consumers[consumer];
 

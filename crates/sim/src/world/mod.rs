@@ -51,6 +51,7 @@ use crate::clients::operator::Operator;
 use crate::clients::producer::Producer;
 use crate::clients::results::Results;
 use crate::clients::router::Router;
+use crate::clients::saves::Saves;
 use crate::history::Histories;
 use crate::plan::Settings;
 use crate::tally::Tally;
@@ -77,6 +78,7 @@ pub(crate) struct World {
     pub(crate) consumers: Vec<Consumer>,
     pub(crate) jobs: Jobs,
     pub(crate) results: Results,
+    pub(crate) saves: Saves,
     pub(crate) amqp: Amqp,
     pub(crate) operator: Operator,
     pub(crate) move_tasks: MoveTaskClient,

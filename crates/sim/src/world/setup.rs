@@ -22,6 +22,7 @@ use crate::clients::operator::Operator;
 use crate::clients::producer::Producer;
 use crate::clients::results::Results;
 use crate::clients::router::Router;
+use crate::clients::saves::Saves;
 use crate::history::Histories;
 use crate::plan::{Anchor, Fault, FaultKind, Plan, Settings, Way};
 use crate::tally::Tally;
@@ -54,6 +55,7 @@ impl World {
             consumers,
             jobs: Jobs::new(plan, topics.len()),
             results: Results::default(),
+            saves: Saves::default(),
             amqp: Amqp::new(Rng::stream(seed, 205)),
             operator: Operator::default(),
             move_tasks: MoveTaskClient::new(Rng::stream(seed, 81)),

@@ -102,6 +102,13 @@ fn seeds_with_task_workers_detect_the_retry_of_a_canceled_job() {
     assert!(failures.any(|text| text.contains("canceled-delivered")));
 }
 
+#[test]
+fn seeds_with_task_workers_detect_a_save_without_a_lease() {
+    mutants::choose_named(Some("save-ignores-lease"));
+    let mut failures = (130..150).filter_map(|seed| play(&draw(seed), Keep::default()).failure);
+    assert!(failures.any(|text| text.contains("no live lease has saved")));
+}
+
 const LIMIT_BUGS: [(&str, u64, &str); 3] = [
     ("lease-limit-exceeded", 33, "but max_leases is"),
     ("key-limit-spares-retries", 1010, "but max_leases_per_key is"),

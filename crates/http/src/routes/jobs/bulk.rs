@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use super::{CancelRequest, Change, GroupOption, RescheduleRequest, apply, by_id, delay_of, group_of, running_of};
+use super::{CancelRequest, Change, GroupOption, RescheduleRequest, apply, by_id, cancel_of, delay_of, group_of};
 use crate::body::{Bounded, JsonBody};
 use crate::intake::Context;
 use crate::parameters::Parameters;
@@ -31,6 +31,8 @@ pub(crate) struct ManyJobs {
     delay_ms: Option<Value>,
     /// Only for a cancel: also cancels the jobs that are leased.
     running: Option<bool>,
+    /// Only for a cancel: also cancels the unfinished jobs that their steps have enqueued, and theirs.
+    children: Option<bool>,
 }
 
 /// Cancel many jobs
@@ -42,8 +44,8 @@ pub(crate) async fn cancel_jobs(
     parameters: Parameters,
     JsonBody(mut jobs): JsonBody<ManyJobs>,
 ) -> RouteResult {
-    let running = running_of(&parameters, jobs.running.take())?;
-    change_all(&node, &parameters, jobs, Change::Cancel { running }).await
+    let cancel = cancel_of(&parameters, jobs.running.take(), jobs.children.take())?;
+    change_all(&node, &parameters, jobs, cancel).await
 }
 
 /// Reschedule many jobs, or run them now
@@ -72,15 +74,15 @@ pub(crate) async fn retry_jobs(
 }
 
 async fn change_all(node: &Context, parameters: &Parameters, jobs: ManyJobs, change: Change) -> RouteResult {
-    let ManyJobs { ids: Bounded(ids), group, delay_ms, running } = jobs;
+    let ManyJobs { ids: Bounded(ids), group, delay_ms, running, children } = jobs;
     if ids.is_empty() {
         return Err(Refusal::parameter("ids required: send 1 to 1000"));
     }
     if delay_ms.is_some() {
         return Err(Refusal::parameter("only a reschedule takes delay_ms"));
     }
-    if running.is_some() {
-        return Err(Refusal::parameter("only a cancel takes running"));
+    if running.is_some() || children.is_some() {
+        return Err(Refusal::parameter("only a cancel takes running or children"));
     }
     let group = group_of(parameters, group)?;
 

@@ -17,7 +17,7 @@ use crate::refusal::Refusal;
 use crate::response::{RouteResult, json};
 
 /// The topic, partition and offset.
-type JobPath = Segments<(String, String, String)>;
+pub(super) type JobPath = Segments<(String, String, String)>;
 
 /// Show a job's status by position
 #[utoipa::path(get, path = "/v1/topics/{topic}/jobs/{partition}/{offset}", operation_id = "job", tag = "jobs",
@@ -67,7 +67,10 @@ pub(crate) async fn retry(node: Context, path: JobPath, parameters: Parameters, 
     json(&apply(&node, job, Change::Retry).await?)
 }
 
-fn address(Segments((topic, partition, offset)): JobPath, group: Option<String>) -> Result<JobAddress, Refusal> {
+pub(super) fn address(
+    Segments((topic, partition, offset)): JobPath,
+    group: Option<String>,
+) -> Result<JobAddress, Refusal> {
     Ok(JobAddress {
         topic,
         group,

@@ -4,9 +4,10 @@ pub(crate) mod bulk;
 pub(crate) mod by_id;
 pub(crate) mod by_position;
 pub(crate) mod list;
+pub(crate) mod saved;
 pub(crate) mod statuses;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use mortarmq_admin_api::{Committed, JobState, JobView};
 use mortarmq_calls::{JobAddress, JobResponse, queries};
@@ -29,7 +30,7 @@ use crate::wait::Wait;
 /// The change that a route makes.
 #[derive(Clone, Copy, Debug)]
 enum Change {
-    Cancel { running: bool },
+    Cancel { running: bool, children: bool },
     Reschedule { delay_ms: u64 },
     Retry,
 }
@@ -52,6 +53,8 @@ struct CancelRequest {
     group: Option<String>,
     /// Also cancels the job if it is leased. Its worker learns of that with its next renewal.
     running: Option<bool>,
+    /// Also cancels the unfinished jobs that its steps have enqueued, and theirs.
+    children: Option<bool>,
 }
 
 /// The options of a reschedule.
@@ -118,9 +121,13 @@ async fn respond_with_status(node: &Context, job: JobAddress, parameters: Parame
 async fn apply(node: &Context, job: JobAddress, change: Change) -> Result<Committed<JobView>, Refusal> {
     let Context { caller, .. } = node;
     let (position, JobResponse { view, is_conflict, warnings, .. }) = match change {
-        Change::Cancel { running } => {
+        Change::Cancel { running, children } => {
             let action = if running { JobAction::CancelRunning } else { JobAction::Cancel };
-            node.queue().change_job(caller, job, action).await?
+            if children {
+                node.queue().cancel_with_children(caller, job, action, Instant::now() + bulk::TIME_MAX).await?
+            } else {
+                node.queue().change_job(caller, job, action).await?
+            }
         }
         Change::Reschedule { delay_ms } => {
             node.queue().change_job(caller, job, JobAction::Reschedule { delay_ms }).await?
@@ -160,13 +167,17 @@ fn only_group(parameters: &Parameters, body: &RawBody) -> Result<Option<String>,
 
 /// The `group` and the change of a cancel.
 fn canceling(parameters: &Parameters, body: &RawBody) -> Result<(Option<String>, Change), Refusal> {
-    let CancelRequest { group, running } = body::parse(body.bytes()?)?;
-    Ok((group_of(parameters, group)?, Change::Cancel { running: running_of(parameters, running)? }))
+    let CancelRequest { group, running, children } = body::parse(body.bytes()?)?;
+    Ok((group_of(parameters, group)?, cancel_of(parameters, running, children)?))
 }
 
-fn running_of(parameters: &Parameters, in_body: Option<bool>) -> Result<bool, Refusal> {
-    let in_query = (parameters.count("running") > 0).then(|| parameters.flag("running")).transpose()?;
-    Ok(either("running", in_query, in_body)?.unwrap_or_default())
+/// A cancel with the options of the query, and those of the body.
+fn cancel_of(parameters: &Parameters, running: Option<bool>, children: Option<bool>) -> Result<Change, Refusal> {
+    let flag = |name, in_body| {
+        let in_query = (parameters.count(name) > 0).then(|| parameters.flag(name)).transpose()?;
+        either(name, in_query, in_body).map(Option::unwrap_or_default)
+    };
+    Ok(Change::Cancel { running: flag("running", running)?, children: flag("children", children)? })
 }
 
 /// The `group` and the change of a reschedule.

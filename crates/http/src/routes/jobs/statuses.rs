@@ -1,5 +1,6 @@
 //! `POST /v1/jobs/status`: the statuses of many jobs, or a wait for the end of any of them.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
@@ -87,8 +88,9 @@ pub(crate) async fn job_statuses(node: Context, JsonBody(request): JsonBody<Stat
     // The credential may have been revoked during the wait.
     let caller = node.queue().refresh(&node.caller).await?;
     let deadline = Instant::now() + TIME_MAX;
+    let result_bytes = AtomicUsize::new(0);
     let reads = shown.into_iter().map(|index| {
-        let (place, status) = (places[index], status_of(&node, &caller, jobs[index].clone()));
+        let (place, status) = (places[index], status_of(&node, &caller, jobs[index].clone(), &result_bytes));
         async move { (place, before(deadline, status).await) }
     });
     let mut reads = stream::iter(reads).buffer_unordered(JOBS_AT_ONCE).boxed();
@@ -101,12 +103,24 @@ pub(crate) async fn job_statuses(node: Context, JsonBody(request): JsonBody<Stat
 }
 
 /// A stale status is an error, because the result has no field that could mark it.
-async fn status_of(node: &Context, caller: &Caller, job: JobAddress) -> Result<Box<JobResponse>, Refusal> {
+async fn status_of(
+    node: &Context,
+    caller: &Caller,
+    job: JobAddress,
+    result_bytes: &AtomicUsize,
+) -> Result<Box<JobResponse>, Refusal> {
+    if result_bytes.load(Ordering::Relaxed) >= RESULT_BYTES_MAX {
+        return Err(Refusal::new(ErrorCode::RateLimited, "the response is full of results: ask for this job again"));
+    }
+
     let reply = node.queue().query(caller, queries::Job { job }).await;
     if reply.is_stale {
         return Err(Refusal::new(ErrorCode::InSyncReplicasNotEnough, "the job's shard has no leader: retry shortly"));
     }
-    Ok(reply.result?)
+
+    let response = reply.result?;
+    result_bytes.fetch_add(response.result.as_ref().map_or(0, String::len), Ordering::Relaxed);
+    Ok(response)
 }
 
 /// Runs one job's step, unless the request is out of time.
@@ -131,3 +145,6 @@ impl<'a> StatusResult<'a> {
         }
     }
 }
+
+/// Bounds the memory of a response, and fits 1,000 results of 4 KiB.
+const RESULT_BYTES_MAX: usize = 8 << 20;

@@ -1,19 +1,19 @@
-//! `POST /v1/topics/{topic}/ack`: acks, nacks, extends, releases, postpones or dead-letters one lease or a batch of them.
-//! A batch can lease the next messages in the same commit.
+//! `POST /v1/topics/{topic}/ack`: acks, nacks, extends, releases, postpones or dead-letters one lease or a batch of them, or saves
+//! values under one. A batch can lease the next messages in the same commit.
 
 use axum::Extension;
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use mortarmq_admin_api::ErrorBody;
 use mortarmq_calls::{ErrorCode, Failure, Outcome, Settlement};
-use mortarmq_service::Receive;
-use mortarmq_shard::ledger::{TEXT_BYTES_MAX, longest_start};
+use mortarmq_service::{Postponed, Receive};
+use mortarmq_shard::ledger::{TEXT_BYTES_MAX, VALUE_BYTES_MAX, longest_start};
 use mortarmq_shard::settings::{AGE_MAX_MS, LEASE_MAX_MS};
 use mortarmq_shard::{Rule, SettleKind};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::ack_body::AckBody;
+use super::ack_body::{AckBody, Until};
 use super::leased::{self, MESSAGES_MAX, PAYLOAD_BYTES_MAX, to_line};
 use super::worker::{ClientPort, identify_worker};
 use super::{group_of, handle, lease_of, with_position};
@@ -23,6 +23,7 @@ use crate::parameters::{Headers, Parameters, Segments, either};
 use crate::payload::{Encoding, Message};
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, json};
+use crate::routes::jobs::saved::parse_save;
 
 /// The results of a batch, in the order of its handles.
 #[derive(Default, Serialize, ToSchema)]
@@ -63,8 +64,8 @@ struct AckResult {
         ("receipt_handle" = Option<String>, Query, example = "0:0:1", description = "The lease. Omit it to send a batch."),
         ("group" = Option<String>, Query, description = "The group that the message was consumed in."),
         ("extend" = Option<String>, Query, pattern = "^(true|1|0|false)$", description = "`true` renews the lease; `0` nacks."),
-        ("settle" = Option<String>, Query, pattern = "^(ack|nack|release|postpone|dead)$",
-            description = "`nack` retries after the group's backoff, `release` and `postpone` count no attempt, and `dead` dead-letters."),
+        ("settle" = Option<String>, Query, pattern = "^(ack|nack|release|postpone|dead|save)$",
+            description = "`nack` retries after the group's backoff, `release` and `postpone` count no attempt, `dead` dead-letters, and `save` renews the lease and keeps the body's `values`."),
         ("lease_ms" = Option<u32>, Query, maximum = 43_200_000, description = "The new duration of an extended lease."),
         ("delivery_lease_ms" = Option<u32>, Query, maximum = 43_200_000, description = "Another name of `lease_ms`."),
         ("delay_ms" = Option<u64>, Query, description = "The delay of a postponement, or of a nack (at most 12 hours)."),
@@ -96,15 +97,13 @@ pub(crate) async fn answer(
     let is_single = single.is_some();
     let next = next_of(&parameters, is_single)?;
 
-    let mut body = match single {
-        Some(handle) => AckBody::of_single(body.bytes()?, handle)?,
-        None => AckBody::of_batch(body.bytes()?)?,
-    };
-    let kind = kind_of(&parameters, reason_of(&parameters, body.reason.take())?)?;
+    let (mut body, kind) = read(&parameters, single, body.bytes()?)?;
     if kind != SettleKind::Ack || !node.queue().has(Rule::JobResults) {
         body.ignore_result();
     }
-    let (handles, kinds): (Vec<_>, Vec<_>) = body.into_items(&kind)?.into_iter().unzip();
+    let until = body.until.take();
+    let result_bytes_max = if node.queue().has(Rule::SavedValues) { VALUE_BYTES_MAX } else { TEXT_BYTES_MAX };
+    let (handles, kinds): (Vec<_>, Vec<_>) = body.into_items(&kind, result_bytes_max)?.into_iter().unzip();
 
     let receipts: Vec<_> = handles.iter().map(|text| handle::parse(text)).collect();
     let malformed = || Refusal::parameter("receipt handle is malformed");
@@ -131,6 +130,11 @@ pub(crate) async fn answer(
         (position, settlements, None)
     };
 
+    if let (Some(Until(ids)), [(receipt, SettleKind::Postpone { delay_ms })]) = (&until, &items[..]) {
+        let postponed = Postponed { topic: &topic, group: &group, receipt: *receipt, delay_ms: *delay_ms };
+        node.api.queue.wake_after(&node.caller, postponed, settlements[0], ids);
+    }
+
     let retried = settlements.contains(&Settlement::Retried).then_some([("mortar-deduplicated", "true")]);
     let mut settlements = settlements.into_iter();
     let mut results = receipts.iter().map(|receipt| match receipt.and_then(|_| settlements.next()) {
@@ -153,6 +157,34 @@ pub(crate) async fn answer(
         }
     };
     Ok(with_position((retried, response).into_response(), position))
+}
+
+/// The body and the action of a request. `single` is the handle in its query.
+fn read<'a>(
+    parameters: &Parameters,
+    single: Option<String>,
+    bytes: &'a [u8],
+) -> Result<(AckBody<'a>, SettleKind), Refusal> {
+    let settle = parameters.text("settle")?.unwrap_or_default();
+    let mut body = match (single, settle.as_str()) {
+        (Some(handle), "save") => {
+            let is_given = |name: &&str| parameters.count(name) > 0;
+            if let Some(name) =
+                ["extend", "lease_ms", "delivery_lease_ms", "delay_ms", "reason"].into_iter().find(is_given)
+            {
+                return Err(Refusal::parameter(format!("conflicting parameters: settle=save takes no {name}")));
+            }
+            return Ok((AckBody::of_handle(handle), parse_save(bytes)?));
+        }
+        (None, "save") => {
+            return Err(Refusal::parameter("receipt_handle required: a save names one lease, in the query"));
+        }
+        (Some(handle), _) => AckBody::of_single(bytes, handle, settle == "postpone")?,
+        (None, _) => AckBody::of_batch(bytes)?,
+    };
+
+    let kind = kind_of(parameters, &settle, reason_of(parameters, body.reason.take())?)?;
+    Ok((body, kind))
 }
 
 /// The parameters have names of their own, which release 0.3.0 ignores. It thus settles, and its response lacks `messages`.
@@ -178,9 +210,8 @@ fn reason_of(parameters: &Parameters, in_body: Option<String>) -> Result<Option<
 }
 
 /// The action that the query asks for. A parameter that the action would ignore is an error, because it suggests a mistake.
-fn kind_of(parameters: &Parameters, reason: Option<String>) -> Result<SettleKind, Refusal> {
-    let (extend, settle) =
-        (parameters.text("extend")?.unwrap_or_default(), parameters.text("settle")?.unwrap_or_default());
+fn kind_of(parameters: &Parameters, settle: &str, reason: Option<String>) -> Result<SettleKind, Refusal> {
+    let extend = parameters.text("extend")?.unwrap_or_default();
     if settle == "postpone" {
         return postponement(parameters, &extend, reason.as_deref());
     }
@@ -193,7 +224,7 @@ fn kind_of(parameters: &Parameters, reason: Option<String>) -> Result<SettleKind
         "0" => Some(false),
         _ => return Err(Refusal::parameter("invalid extend: expected true to extend the lease, or 0 to nack")),
     };
-    Ok(match (extend, settle.as_str(), lease_of(parameters)?, delay_ms, reason) {
+    Ok(match (extend, settle, lease_of(parameters)?, delay_ms, reason) {
         (None, "" | "ack", None, None, None) => SettleKind::Ack,
         (Some(true), "", None, None, None) => SettleKind::Extend,
         (Some(true), "", Some(lease_ms), None, None) => SettleKind::ExtendFor { lease_ms },
@@ -214,7 +245,7 @@ fn kind_of(parameters: &Parameters, reason: Option<String>) -> Result<SettleKind
                  and reason a nack or settle=dead";
             return Err(Refusal::parameter(text));
         }
-        _ => return Err(Refusal::parameter("invalid settle: expected ack, nack, release, postpone or dead")),
+        _ => return Err(Refusal::parameter("invalid settle: expected ack, nack, release, postpone, dead or save")),
     })
 }
 

@@ -11,6 +11,19 @@ use crate::body::{self, Bounded, Fields};
 use crate::refusal::Refusal;
 use crate::unknown_input::check_ack_body;
 
+/// The ids of the jobs that a postponed one waits for.
+#[derive(Deserialize)]
+#[serde(try_from = "Bounded<String, 1000>")]
+pub(super) struct Until(pub(super) Vec<String>);
+
+impl TryFrom<Bounded<String, 1000>> for Until {
+    type Error = &'static str;
+
+    fn try_from(Bounded(ids): Bounded<String, 1000>) -> Result<Self, Self::Error> {
+        if ids.is_empty() { Err("until needs 1 to 1000 ids") } else { Ok(Self(ids)) }
+    }
+}
+
 /// The leases to settle, if the query names none, and what to record.
 #[derive(Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -18,7 +31,7 @@ use crate::unknown_input::check_ack_body;
 pub(super) struct AckBody<'a> {
     #[schema(value_type = Option<Vec<String>>, min_items = 1, max_items = 100)]
     receipt_handles: Option<Bounded<String, 100>>,
-    /// The result of a single ack: any JSON value of up to 4096 bytes.
+    /// The result of a single ack: any JSON value of up to 64 KiB.
     #[serde(borrow)]
     #[schema(value_type = Option<Value>)]
     result: Option<&'a RawValue>,
@@ -30,6 +43,9 @@ pub(super) struct AckBody<'a> {
     result_error: Option<String>,
     /// The error text of a nack or dead letter, as in the query.
     pub(super) reason: Option<String>,
+    /// For a single `settle=postpone`: ends the delay once all these jobs have ended or are unknown.
+    #[schema(value_type = Option<Vec<String>>, min_items = 1, max_items = 1000)]
+    pub(super) until: Option<Until>,
 }
 
 impl<'a> AckBody<'a> {
@@ -41,6 +57,9 @@ impl<'a> AckBody<'a> {
         }
 
         let body = parsed?;
+        if body.until.is_some() {
+            return Err(Refusal::parameter("until needs one receipt_handle, in the query"));
+        }
         if body.result.is_some() {
             return Err(Refusal::parameter("a batch takes results, with one value for each of its receipt_handles"));
         }
@@ -48,12 +67,9 @@ impl<'a> AckBody<'a> {
     }
 
     /// The body of a request with a handle in its query. It may be anything, such as the message that the consumer received.
-    pub(super) fn of_single(bytes: &'a [u8], handle: String) -> Result<Self, Refusal> {
-        let mut body = Self {
-            receipt_handles: Some(Bounded(Vec::from_iter((!handle.is_empty()).then_some(handle)))),
-            ..Self::default()
-        };
-        let Ok(Fields(fields)) = body::parse(bytes) else {
+    pub(super) fn of_single(bytes: &'a [u8], handle: String, is_postponed: bool) -> Result<Self, Refusal> {
+        let mut body = Self::of_handle(handle);
+        let Ok(Fields(fields)) = body::parse::<Fields<'_>>(bytes) else {
             check_ack_body(bytes, &[])?;
             return Ok(body);
         };
@@ -63,11 +79,22 @@ impl<'a> AckBody<'a> {
                 "result" => body.result = Some(value).filter(|value| !is_null(value)),
                 "result_error" => body.result_error = text(&name, value)?,
                 "reason" => body.reason = text(&name, value)?,
+                "until" if !is_postponed => return Err(Refusal::parameter("only settle=postpone takes until")),
+                "until" => {
+                    let invalid = |error| Refusal::parameter(format!("invalid until: {error}"));
+                    body.until = serde_json::from_str(value.get()).map_err(invalid)?;
+                }
                 _ => {}
             }
         }
         check_ack_body(bytes, &["result", "result_error", "reason"])?;
         Ok(body)
+    }
+
+    /// A body that only names one lease.
+    pub(super) fn of_handle(handle: String) -> Self {
+        let handles = Vec::from_iter((!handle.is_empty()).then_some(handle));
+        Self { receipt_handles: Some(Bounded(handles)), ..Self::default() }
     }
 
     /// Ignores the result of a single settle, as release 0.3.0 does.
@@ -76,7 +103,11 @@ impl<'a> AckBody<'a> {
     }
 
     /// Each handle with its action, which is `kind` unless the body adds a result to an ack.
-    pub(super) fn into_items(self, kind: &SettleKind) -> Result<Vec<(String, SettleKind)>, Refusal> {
+    pub(super) fn into_items(
+        self,
+        kind: &SettleKind,
+        result_bytes_max: usize,
+    ) -> Result<Vec<(String, SettleKind)>, Refusal> {
         let handles = self.receipt_handles.map(|handles| handles.0).unwrap_or_default();
         if handles.is_empty() {
             return Err(Refusal::parameter(
@@ -92,18 +123,20 @@ impl<'a> AckBody<'a> {
             (Some(values), None) if values.len() != handles.len() => {
                 return Err(Refusal::parameter("results needs one value for each of the receipt_handles"));
             }
-            (Some(values), None) => values.into_iter().map(ack_with).collect::<Result<_, _>>()?,
+            (Some(values), None) => {
+                values.into_iter().map(|value| ack_with(value, result_bytes_max)).collect::<Result<_, _>>()?
+            }
             (None, Some(error)) => vec![ack_without_result(&error); handles.len()],
         };
         Ok(handles.into_iter().zip(kinds).collect())
     }
 }
 
-pub(super) fn ack_with(value: &RawValue) -> Result<SettleKind, Refusal> {
+pub(super) fn ack_with(value: &RawValue, bytes_max: usize) -> Result<SettleKind, Refusal> {
     let bytes = value.get().len();
-    if bytes > TEXT_BYTES_MAX {
+    if bytes > bytes_max {
         let text = format!(
-            "a result has {bytes} bytes, and the limit is {TEXT_BYTES_MAX}; nothing was settled: store it elsewhere and send \
+            "a result has {bytes} bytes, and the limit is {bytes_max}; nothing was settled: store it elsewhere and send \
              a reference, or ack with a result_error"
         );
         return Err(Refusal::new(ErrorCode::TooLarge, text));

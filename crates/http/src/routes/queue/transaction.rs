@@ -4,6 +4,7 @@ use bytes::Bytes;
 use mortarmq_calls::{ErrorCode, Receipt};
 use mortarmq_service::{Acks, Transacted};
 use mortarmq_shard::SettleKind;
+use mortarmq_shard::ledger::VALUE_BYTES_MAX;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
@@ -30,7 +31,7 @@ struct Transaction<'a> {
     #[serde(borrow)]
     #[schema(value_type = Vec<BatchMessage>, required = true, min_items = 1, max_items = 1000)]
     messages: Texts<'a>,
-    /// With one handle, the result of its job: any JSON value of up to 4096 bytes.
+    /// With one handle, the result of its job: any JSON value of up to 64 KiB.
     #[serde(borrow)]
     #[schema(value_type = Option<Value>)]
     result: Option<&'a RawValue>,
@@ -92,7 +93,7 @@ fn split(body: &Bytes) -> Result<(Terms, Texts<'_>), Refusal> {
 
     let ack = match (result, result_error, handles.len()) {
         (None, None, _) => SettleKind::Ack,
-        (Some(result), None, 1) => ack_with(result)?,
+        (Some(result), None, 1) => ack_with(result, VALUE_BYTES_MAX)?,
         (None, Some(error), 1) => ack_without_result(&error),
         _ => return Err(Refusal::parameter("send a result or a result_error, not both, and only with one handle")),
     };

@@ -7,10 +7,10 @@ use axum::Extension;
 use axum::http::StatusCode;
 use mortarmq_admin_api::ErrorBody;
 use mortarmq_calls::{Failure, Settlement};
-use mortarmq_service::{LeaseChange, Offer, Work, WorkDone};
+use mortarmq_service::{LeaseChange, Offer, Postponed, Work, WorkDone};
 use mortarmq_shard::SettleKind;
 use mortarmq_shard::dead_letter::worker_group;
-use mortarmq_shard::ledger::{TEXT_BYTES_MAX, longest_start};
+use mortarmq_shard::ledger::{TEXT_BYTES_MAX, VALUE_BYTES_MAX, longest_start};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::settings::{AGE_MAX_MS, LEASE_MAX_MS};
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,7 @@ use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 use super::ack::outcome_of;
-use super::ack_body::{ack_with, ack_without_result};
+use super::ack_body::{Until, ack_with, ack_without_result};
 use super::handle;
 use super::leased::{self, MESSAGES_MAX, PAYLOAD_BYTES_MAX, to_line};
 use super::worker::{ClientPort, identify_worker};
@@ -52,7 +52,7 @@ struct WorkItem<'a> {
     topic: String,
     receipt_handle: String,
     action: LeaseAction,
-    /// For `ack`: any JSON value of up to 4096 bytes.
+    /// For `ack`: any JSON value of up to 64 KiB.
     #[serde(borrow)]
     #[schema(value_type = Option<Value>)]
     result: Option<&'a RawValue>,
@@ -67,6 +67,9 @@ struct WorkItem<'a> {
     /// For `postpone`: first pauses the group for `delay_ms`, which must then be at most 24 hours.
     #[serde(default)]
     pause: bool,
+    /// For `postpone`: ends the delay once all these jobs have ended or are unknown.
+    #[schema(value_type = Option<Vec<String>>, min_items = 1, max_items = 1000)]
+    until: Option<Until>,
 }
 
 /// The same actions as those of an ack.
@@ -179,13 +182,22 @@ pub(crate) async fn work(
         Box::pin(node.queue().work(&node.caller, Work { group, changes: &changes, offer })).await?;
 
     let mut settlements = settlements.into_iter();
-    let result_of = |change: Result<LeaseChange<'_>, Refusal>| match change {
-        Ok(LeaseChange { topic, kind, .. }) => {
-            WorkResult::new(settlements.next().expect("each change has a result"), &kind, worker_group(topic, group))
+    let result_of = |(item, change): (&WorkItem<'_>, Result<LeaseChange<'_>, Refusal>)| match change {
+        Ok(LeaseChange { topic, receipt, kind, .. }) => {
+            let (result, group) = (settlements.next().expect("each change has a result"), worker_group(topic, group));
+            if let (Some(Until(ids)), Some(delay_ms), Ok(settlement)) = (&item.until, item.delay_ms, &result) {
+                node.api.queue.wake_after(
+                    &node.caller,
+                    Postponed { topic, group, receipt, delay_ms },
+                    *settlement,
+                    ids,
+                );
+            }
+            WorkResult::new(result, &kind, group)
         }
         Err(refusal) => WorkResult::refused(refusal),
     };
-    let results = &parsed.into_iter().map(result_of).collect::<Vec<_>>();
+    let results = &items.iter().zip(parsed).map(result_of).collect::<Vec<_>>();
     let errors = &errors.into_iter().map(TopicError::new).collect::<Vec<_>>();
 
     Ok(wait.report(match jobs {
@@ -225,7 +237,7 @@ impl WorkItem<'_> {
 
         let kind = match (self.action, self.result, &self.result_error, &self.reason, self.delay_ms, self.lease_ms) {
             (Ack, None, None, None, None, None) => SettleKind::Ack,
-            (Ack, Some(result), None, None, None, None) => ack_with(result)?,
+            (Ack, Some(result), None, None, None, None) => ack_with(result, VALUE_BYTES_MAX)?,
             (Ack, None, Some(text), None, None, None) => ack_without_result(text),
             (Nack, None, None, _, delay_ms @ (None | Some(..=LEASE_MAX_MS)), None) => {
                 SettleKind::Nack { delay_ms: delay_ms.map_or(0, narrow), error: error() }
@@ -239,6 +251,9 @@ impl WorkItem<'_> {
             }
             (action, ..) => return Err(Refusal::parameter(action.usage())),
         };
+        if self.until.is_some() && !matches!(kind, SettleKind::Postpone { .. }) {
+            return Err(Refusal::parameter("only a postpone takes until"));
+        }
         let pause_ms = match kind {
             _ if !self.pause => 0,
             SettleKind::Postpone { delay_ms: delay_ms @ ..=PAUSE_MAX_MS } => delay_ms,
@@ -254,7 +269,7 @@ impl LeaseAction {
             Self::Ack => "ack takes only a result or a result_error",
             Self::Nack => "nack takes only a reason, and a delay_ms of at most 12 hours",
             Self::Release => "release takes no further field",
-            Self::Postpone => "postpone needs a delay_ms of at most 100 years, and takes only pause besides",
+            Self::Postpone => "postpone needs a delay_ms of at most 100 years, and takes only pause and until besides",
             Self::Dead => "dead takes only a reason",
             Self::Extend => "extend takes only a lease_ms, from 1 ms to 12 hours",
         }

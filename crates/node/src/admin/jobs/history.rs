@@ -43,7 +43,7 @@ pub(super) fn add(
                 end = None;
                 view.last_error = None;
             }
-            LedgerKind::Extended | LedgerKind::Rescheduled | LedgerKind::Postponed => {}
+            LedgerKind::Extended | LedgerKind::Rescheduled | LedgerKind::Postponed | LedgerKind::Saved => {}
         }
     }
 

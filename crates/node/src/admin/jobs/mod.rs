@@ -6,6 +6,7 @@
 mod dead;
 mod history;
 mod list;
+mod saved;
 mod view;
 mod waiters;
 
@@ -20,6 +21,7 @@ use mortarmq_wire::ErrorCode;
 
 pub(crate) use self::dead::DeadJobs;
 pub(crate) use self::list::{PendingList, maybe_canceled};
+pub(super) use self::saved::saved_response;
 pub(crate) use self::view::due_at_ms;
 pub(crate) use self::waiters::JobWaiters;
 use self::waiters::{Awaited, Waiter};

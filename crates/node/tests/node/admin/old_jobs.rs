@@ -1,8 +1,9 @@
 //! The status of jobs as days pass, and after the deletion of a group (P4, P6).
 
 use mortarmq_admin_api::JobState;
-use mortarmq_calls::{JobAddress, JobFilter, JobResponse, queries};
+use mortarmq_calls::{JobAddress, JobFilter, JobResponse, SavedValues, queries};
 use mortarmq_node::{AdminOperation, QueryResponse, Request};
+use mortarmq_shard::ledger::SavedValue;
 use mortarmq_shard::{SettleKind, Times};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
@@ -34,6 +35,10 @@ impl Jobs {
 
     /// Settles all that a group has, and returns how many jobs that were.
     fn work(&mut self, group: &str, kind: &SettleKind) -> usize {
+        self.work_in_steps(group, &[kind])
+    }
+
+    fn work_in_steps(&mut self, group: &str, kinds: &[&SettleKind]) -> usize {
         self.subscription += 1;
         let subscription = self.subscription;
         self.rig
@@ -42,7 +47,10 @@ impl Jobs {
         self.rig.advance(100).unwrap();
 
         let deliveries = self.rig.take_deliveries();
-        let settles = deliveries.iter().rev().map(|delivery| settle(subscription, delivery, kind.clone()));
+        let settles = deliveries
+            .iter()
+            .rev()
+            .flat_map(|delivery| kinds.iter().map(|&kind| settle(subscription, delivery, kind.clone())));
         self.rig
             .request(CONNECTION, settles.chain([Request::Heartbeat { subscription, leave: true }]).collect())
             .unwrap();
@@ -67,6 +75,12 @@ impl Jobs {
             QueryResponse::Job(job) => *job,
             other => panic!("{other:?}"),
         }
+    }
+
+    fn saved(&mut self, seq: u64) -> (usize, bool) {
+        let reply = self.rig.query(queries::Saved { job: address(seq), name: None }.into()).unwrap();
+        let SavedValues { values, is_complete } = reply.typed().result.unwrap();
+        (values.len(), is_complete)
     }
 
     /// Whether the ledger files still have an event of a job.
@@ -132,6 +146,27 @@ fn result_lasts_from_the_end() {
             assert!(!jobs.is_on_disk(20), "the ledger files are gone");
         }
     }
+}
+
+#[test]
+fn values_outlast_a_long_sleep_and_are_never_lost_in_silence() {
+    let mut jobs = Jobs::new(5, &json!({"preset": "jobs"}));
+    let value = SavedValue { number: 1, name: "page", json: &"7".repeat(4000) }.encode().unwrap();
+    jobs.enqueue(20);
+    jobs.work_in_steps(
+        "default",
+        &[&SettleKind::Save { values: vec![value] }, &SettleKind::Postpone { delay_ms: 8 * DAY_MS }],
+    );
+
+    jobs.pass_days(9);
+    assert_eq!(jobs.work("default", &fail("the bank is down")), 20);
+    jobs.pass_days(6);
+    assert_eq!(jobs.saved(20), (1, true));
+
+    jobs.pass_days(2);
+    jobs.retry(20);
+    jobs.work("default", &SettleKind::Release);
+    assert_eq!(jobs.saved(20), (0, false));
 }
 
 #[test]

@@ -150,6 +150,7 @@ fn handle(rig: &mut Rig, record: &mut Record, salt: u64) -> Result<(), Crashed> 
             | SettleKind::AckHidden
             | SettleKind::Postpone { .. }
             | SettleKind::AckWith { .. }
+            | SettleKind::Save { .. }
             | SettleKind::Hide { .. } => {
                 unreachable!("a wire client never sends this")
             }

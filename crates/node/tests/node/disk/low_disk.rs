@@ -45,7 +45,7 @@ fn is_acked(results: &[Result<Response, Failure>]) -> bool {
 }
 
 #[test]
-fn rule_8_low_disk_rejects_only_publishes() {
+fn rule_8_low_disk_rejects_only_publishes_and_saves() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     request(&mut rig, publish(topic, 9, 1..11, b""));
@@ -63,6 +63,8 @@ fn rule_8_low_disk_rejects_only_publishes() {
         let deliveries = rig.take_deliveries();
         assert!(!deliveries.is_empty(), "deliveries go on behind {acked}");
         for delivery in deliveries {
+            let save = settle(1, &delivery, SettleKind::Save { values: vec!["0 page\n1".to_owned()] });
+            assert_eq!(codes(&request(&mut rig, save)), [(ErrorCode::StorageHighWatermark, Outcome::Refused)]);
             assert!(is_acked(&request(&mut rig, settle(1, &delivery, SettleKind::Ack))), "acks go on");
             acked += 1;
         }

@@ -339,7 +339,11 @@ impl Witness {
             }
             LedgerKind::Replayed => return self.begin_life(seq, 0, End::Replayed, world),
             LedgerKind::Redriven => return self.begin_life(seq, previous, End::Redriven, world),
-            LedgerKind::Leased(_) | LedgerKind::Extended | LedgerKind::Rescheduled | LedgerKind::Postponed => return,
+            LedgerKind::Leased(_)
+            | LedgerKind::Extended
+            | LedgerKind::Rescheduled
+            | LedgerKind::Postponed
+            | LedgerKind::Saved => return,
         };
         if self.live(seq).map(|seen| seen.id) != Some(id) {
             self.broken.insert("P6 settled is final");

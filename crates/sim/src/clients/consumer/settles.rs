@@ -95,6 +95,7 @@ impl World {
         }
         self.consumers[number].held.insert(id, held);
         self.consider_wait(number, delivery);
+        self.consider_saves(number, delivery);
         if !self.decide_timeout(number, delivery, lease_ms) {
             self.decide(number, id, lease_ms);
         }
@@ -228,6 +229,7 @@ impl World {
         let mut singles = said.iter().map(PendingSettle::single).collect::<Vec<_>>();
         for (single, settle) in singles.iter_mut().zip(&said) {
             self.add_result(number, settle.held.topic, single);
+            self.add_save(number, settle.held.topic, single);
         }
 
         let consumer = &mut self.consumers[number];
@@ -258,6 +260,9 @@ impl World {
                         self.end_lease_of_later_extends(number, &said);
                         if said.what == What::Ack && said.txn.is_none() && !said.held.was_retried {
                             self.confirm_result(number, said.held.topic, &said.single());
+                        }
+                        if said.what == What::Extend {
+                            self.confirm_save(number, said.held.topic, &said.single());
                         }
                     }
                     self.check_handle(&said, outcome);

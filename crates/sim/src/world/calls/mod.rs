@@ -48,6 +48,10 @@ pub(crate) enum Caller {
     Result {
         wait: usize,
     },
+    /// A step in a check of a job's saved values, with its number.
+    Save {
+        check: usize,
+    },
     /// An attach or detach, with its number in the history.
     Link {
         change: usize,
@@ -280,6 +284,7 @@ impl World {
             Caller::Change { reached } => self.changed(reached, &replied.reply),
             Caller::Inspector(inspection) => self.inspected(inspection, &replied.reply),
             Caller::Result { wait } => self.wait_ended(wait, &replied),
+            Caller::Save { check } => self.save_replied(check, &replied),
             Caller::Job { change } => self.job_changed(change, &replied),
             Caller::Link { change } => self.link_changed(change, &replied.reply),
             Caller::Group(call) => self.group_changed(call, &replied),

@@ -8,6 +8,7 @@ mod lists;
 mod results;
 mod running;
 mod statuses;
+mod steps;
 pub(crate) mod work;
 
 use std::time::{Instant, SystemTime};

@@ -56,9 +56,9 @@ fn invalid_result_settles_nothing() {
     let (_node, mail) = queue(json!({}));
     let job = enqueue(&mail);
     let message = mail.take("");
-    let large = "x".repeat(4095);
+    let large = "x".repeat(65_535);
 
-    ack_with(&mail, &message, &json!({"result": large}).to_string()).expect_refused(413, "4097 bytes");
+    ack_with(&mail, &message, &json!({"result": large}).to_string()).expect_refused(413, "65537 bytes");
     for body in [
         r#"{"result": oops}"#,
         r#"{"results": [1]}"#,

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_delivery::{Death, DropReason, JobState};
 use mortarmq_shard::command::{CreateTopic, Deliver, Evict, Forward, LookAhead, Settle};
-use mortarmq_shard::ledger::{LedgerKind, TEXT_BYTES_MAX};
+use mortarmq_shard::ledger::{LedgerKind, TEXT_BYTES_MAX, VALUE_BYTES_MAX};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
     Applied, BatchBuilder, ChangeGroup, ChangeJob, ChangeTopic, Command, DeadLetterCode, Defaults, Effect, Grant,
@@ -37,6 +37,8 @@ enum Property {
     Progress,
     /// A job's history keeps the result of the ack that settled it, and of no other.
     Result,
+    /// A job's history keeps the values that were saved under a live lease, whole, and no others.
+    Saves,
 }
 
 /// The topic `jobs` with random settings, a `neighbor` that gets the same messages, and a `target` for dead letters.
@@ -69,6 +71,14 @@ fn properties_hold_for_all_queue_settings() {
 fn version_3_breaks_each_property() {
     let broken: BTreeSet<_> = (0..100).flat_map(|seed| World::play(seed, 3)).collect();
     assert_eq!(broken.len(), 6, "only {broken:?}");
+}
+
+/// The details of the ledger events of one kind.
+fn details(applied: &Applied, kind: LedgerKind) -> impl Iterator<Item = &String> {
+    applied.effects.iter().filter_map(move |effect| match effect {
+        Effect::Ledger(it) if it.event.kind == kind => Some(&it.event.detail),
+        _ => None,
+    })
 }
 
 impl World {
@@ -189,8 +199,27 @@ impl World {
                 1 => SettleKind::Nack { delay_ms: 300, error: String::new() },
                 _ => SettleKind::Ack,
             };
-            self.settle(group, SettleItem { partition, first_seq, first_delivery, count: 1, kind });
+            let item = SettleItem { partition, first_seq, first_delivery, count: 1, kind };
+            self.save(group, &item);
+            self.settle(group, item.clone());
+            let has_saved = self.save(group, &item);
+            self.expect(Property::Saves, !has_saved);
         }
+    }
+
+    /// Tries to save two values under the lease of an item, and returns whether that is confirmed.
+    fn save(&mut self, group: GroupId, item: &SettleItem) -> bool {
+        if self.history.shard.state().defaults().apply_version < 5 {
+            return false;
+        }
+        let values = vec!["a".to_owned(), "b".repeat(VALUE_BYTES_MAX)];
+        let item = SettleItem { kind: SettleKind::Save { values: values.clone() }, ..item.clone() };
+        let applied = self.run(&Command::Settle(Settle { group, items: vec![item] }));
+
+        let is_done = applied.outcomes == [Outcome::Settled(vec![SettleCode::Done])];
+        let kept = details(&applied, LedgerKind::Saved);
+        self.expect(Property::Saves, kept.eq(values.iter().filter(|_| is_done)));
+        is_done
     }
 
     /// Settles a delivery, with a result if that is an ack, and then tries to ack it with another result.
@@ -211,10 +240,7 @@ impl World {
         }
         let second = self.run(&Command::Settle(Settle { group, items: vec![rival] }));
 
-        let kept = first.effects.iter().chain(&second.effects).filter_map(|effect| match effect {
-            Effect::Ledger(it) if it.event.kind == LedgerKind::Acked => Some(&it.event.detail),
-            _ => None,
-        });
+        let kept = details(&first, LedgerKind::Acked).chain(details(&second, LedgerKind::Acked));
         self.expect(Property::Result, kept.eq((is_ack && is_done).then_some(&result)));
     }
 

@@ -98,6 +98,7 @@ impl Model {
                 self.fail_without_backoff(id, number, seq, Failure::Nacked { delay_ms: 0 });
             }
             SettleKind::ExtendFor { lease_ms } => self.extend(id, number, seq, lease, u64::from(*lease_ms)),
+            SettleKind::Save { .. } => unreachable!("the model of queue settings has saves, which need version 5"),
             SettleKind::Resume | SettleKind::AckMessage | SettleKind::AckHidden | SettleKind::Hide { .. } => {
                 unreachable!("answered above")
             }
@@ -130,6 +131,7 @@ fn verb(kind: &SettleKind, nothing_dies: bool) -> Option<SettleVerb> {
         SettleKind::Release | SettleKind::Postpone { .. } => Some(SettleVerb::Release),
         SettleKind::Extend
         | SettleKind::ExtendFor { .. }
+        | SettleKind::Save { .. }
         | SettleKind::Hold { .. }
         | SettleKind::Hide { .. }
         | SettleKind::Resume => None,

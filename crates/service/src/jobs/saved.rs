@@ -1,0 +1,135 @@
+//! Reads the values that a job has saved, and cancels the children that they name.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Instant;
+
+use futures_util::future::join_all;
+use mortarmq_admin_api::{CanceledChildren, JobState, MessageId};
+use mortarmq_calls::{Failure, JobAddress, JobResponse, QueryReply, SavedValues, queries};
+use mortarmq_shard::command::JobAction;
+use mortarmq_types::Position;
+use mortarmq_wire::{ErrorCode, Outcome};
+use serde::Deserialize;
+
+use super::{JOBS_AT_ONCE, confirmed};
+use crate::access::Action;
+use crate::access::login::Caller;
+use crate::queue::Queue;
+
+/// The value that a client saves when a job has enqueued children.
+#[derive(Deserialize)]
+struct ChildrenStep {
+    #[serde(rename = "$step")]
+    kind: String,
+    ids: Vec<String>,
+}
+
+impl Queue {
+    /// The last value of each name that a job has saved, or of one name. A worker skips steps by it, so it is never stale.
+    ///
+    /// # Errors
+    /// Unless the caller may consume. A producer may read the names in [`PUBLIC_NAMES`].
+    pub async fn saved_values(
+        &self,
+        caller: &Caller,
+        job: JobAddress,
+        name: Option<String>,
+    ) -> Result<QueryReply<SavedValues>, Failure> {
+        let is_public = name.as_deref().is_some_and(|name| PUBLIC_NAMES.contains(&name));
+        if !(is_public && caller.rights.may(Action::Produce, &job.topic)) {
+            caller.require(Action::Consume, &job.topic)?;
+        }
+        self.require_task_workers()?;
+
+        let reply = self.query(caller, queries::Saved { job, name }).await;
+        let position = reply.position;
+        Ok(QueryReply { position, is_stale: false, result: Ok(confirmed(reply)?) })
+    }
+
+    /// Cancels a job, then its unfinished children, and theirs. No child is canceled after `deadline`. The parent comes first, so that it
+    /// does not resume, and if it is canceled already, the request continues with its children.
+    ///
+    /// # Errors
+    /// With the outcome `unknown`, any of them may be canceled. The request is safe to repeat.
+    pub async fn cancel_with_children(
+        &self,
+        caller: &Caller,
+        job: JobAddress,
+        action: JobAction,
+        deadline: Instant,
+    ) -> Result<(Position, JobResponse), Failure> {
+        self.require_task_workers()?;
+        let (position, mut response) = self.change_job(caller, job.clone(), action).await?;
+
+        if response.view.state == JobState::Canceled {
+            let children = self.children_of(job).await.map_err(|failure| {
+                let message = format!("the job is canceled, but its children are not: {}", failure.message);
+                Failure { outcome: Outcome::Unknown, message, ..failure }
+            })?;
+            response.is_conflict = false;
+            response.view.children = Some(self.cancel_trees(caller, children.into(), action, deadline).await);
+        }
+        Ok((position, response))
+    }
+
+    async fn cancel_trees(
+        &self,
+        caller: &Caller,
+        mut open: VecDeque<MessageId>,
+        action: JobAction,
+        deadline: Instant,
+    ) -> CanceledChildren {
+        let mut counts = CanceledChildren::default();
+        // Values are the workers' own, so they can name a job twice, or in a cycle.
+        let mut seen = BTreeSet::new();
+
+        while !open.is_empty() && Instant::now() < deadline && open.len() + seen.len() <= DESCENDANTS_MAX {
+            let ids = open.drain(..open.len().min(JOBS_AT_ONCE)).filter(|id| seen.insert(id.to_string()));
+            let cancels: Vec<_> = ids.map(|id| self.cancel_child(caller, id, action)).collect();
+            for result in join_all(cancels).await {
+                match result {
+                    Ok((is_canceled, children)) => {
+                        counts.canceled += u64::from(is_canceled);
+                        open.extend(children);
+                    }
+                    Err(failure) => counts.left += u64::from(failure.code != ErrorCode::UnknownJob),
+                }
+            }
+        }
+        counts.left += open.len() as u64;
+        counts
+    }
+
+    /// Returns whether this request has canceled the job, and the children that are to follow it.
+    async fn cancel_child(
+        &self,
+        caller: &Caller,
+        id: MessageId,
+        action: JobAction,
+    ) -> Result<(bool, Vec<MessageId>), Failure> {
+        let job = self.find_job(id, None).await?;
+        let (_, response) = self.change_job(caller, job.clone(), action).await?;
+
+        match response.view.state {
+            // A job that has succeeded meant its children to outlive it.
+            JobState::Acked => Ok((false, Vec::new())),
+            _ if response.view.has_ended() => Ok((!response.is_conflict, self.children_of(job).await?)),
+            _ => Err(Failure::new(ErrorCode::JobConflict, "the job is running")),
+        }
+    }
+
+    async fn children_of(&self, job: JobAddress) -> Result<Vec<MessageId>, Failure> {
+        let saved = confirmed(self.run_query(queries::Saved { job, name: None }).await)?;
+
+        let steps =
+            saved.values.iter().filter(|(name, json)| json.starts_with('{') && !PUBLIC_NAMES.contains(&&**name));
+        let steps = steps.filter_map(|(_, json)| serde_json::from_str::<ChildrenStep>(json).ok());
+        let ids = steps.filter(|step| step.kind == "children").flat_map(|step| step.ids);
+        Ok(ids.filter_map(|id| MessageId::parse(&id)).collect())
+    }
+}
+
+/// The values that are meant for whoever enqueued the job.
+const PUBLIC_NAMES: [&str; 2] = ["progress", "waiting_for"];
+/// Bounds the memory of one cancel.
+const DESCENDANTS_MAX: usize = 1_000_000;
