@@ -11,7 +11,7 @@ PROGRAM = """
 from typing import assert_type
 from uuid import UUID, uuid4
 
-from mortarmq.tasks import App, Job
+from mortarmq.tasks import App, Job, Progress, step
 
 app = App()
 
@@ -39,6 +39,34 @@ async def main() -> None:
     assert_type(await count("a"), int)
     assert_type(await (await count.aenqueue("a")).aresult(), int)
     await count.aenqueue(1)  # type: ignore[arg-type]
+
+def fetch(url: str) -> bytes: return b""
+async def afetch(url: str) -> bytes: return b""
+
+def steps() -> None:
+    assert_type(step.run("a", fetch, "url"), bytes)
+    assert_type(step.wait("b", step.start("c", resize, uuid4(), width=200)), str)
+    assert_type(step.wait("b", step.start("c", names), return_exceptions=True), list[str] | Exception)
+    assert_type(step.wait("b", step.map("c", resize, [uuid4()], width=200)), list[str])
+    assert_type(step.map("c", resize.options(delay=1), [uuid4()], 200), list[Job[str]])
+    assert_type(step.wait("b", step.map("c", count, ["a"]), return_exceptions=True), list[int | Exception])
+    assert_type(count.enqueue_many(["a"]), list[Job[int]])
+    assert_type(resize.options(key="k").enqueue_many([uuid4()], width=200)[0].progress(), Progress)
+
+    step.run("a", fetch, 1)  # type: ignore[arg-type]
+    step.start("c", resize, uuid4())  # type: ignore[call-arg]
+    step.start("c", ping.options(connection=object()))  # type: ignore[arg-type]
+    step.map("c", count, [1])  # type: ignore[arg-type]
+    step.map("c", resize, [uuid4()], width="200")  # type: ignore[arg-type]
+    step.wait("b", "an id")  # type: ignore[arg-type]
+    count.enqueue_many([1])  # type: ignore[list-item]
+
+async def async_steps() -> None:
+    assert_type(await step.arun("a", afetch, "url"), bytes)
+    assert_type(await step.await_("b", await step.astart("c", count, "a")), int)
+    assert_type(await step.await_("b", await step.amap("c", count, ["a"]), timeout=1), list[int])
+    assert_type(await count.aenqueue_many(["a"]), list[Job[int]])
+    await step.arun("a", fetch, "url")  # type: ignore[arg-type]
 
 resize.enqueue(uuid4(), width="200")  # type: ignore[arg-type]
 resize.enqueue(uuid4())  # type: ignore[call-arg]

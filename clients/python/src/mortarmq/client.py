@@ -186,12 +186,12 @@ class Client(_BaseClient[Transport, Latch]):
     def _to_async(self) -> "AsyncClient":
         return AsyncClient._sharing(self._nodes, self._tracing)
 
-    def _run(self, steps: Operation[T]) -> T:
+    def _run(self, steps: Operation[T], send: Callable[[Request], Any] | None = None) -> T:
         try:
             request = next(steps)
             while True:
                 try:
-                    body = self._send(request)
+                    body = (send or self._send)(request)
                 except MortarMQError as error:
                     request = steps.throw(error)
                 else:

@@ -108,6 +108,12 @@ class JobMessage(TypedDict):
     commit_index: int
 
 
+class CanceledChildren(TypedDict):
+    canceled: int
+    left: int
+    """The unfinished ones that were not canceled, such as those that are running."""
+
+
 class Job(TypedDict):
     """One message in one group."""
 
@@ -136,6 +142,8 @@ class Job(TypedDict):
     """Why its worker could not store the result."""
     message: NotRequired[JobMessage]
     """Present only in a list, if the credentials may consume."""
+    children: NotRequired[CanceledChildren]
+    """Present only in the response to a cancel with `children`."""
 
 
 JobFilter = Literal["pending", "delayed", "retrying", "running", "dead"]

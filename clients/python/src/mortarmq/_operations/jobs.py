@@ -1,7 +1,7 @@
 """The methods for jobs, and for pausing a group."""
 
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
@@ -51,18 +51,25 @@ def job(
 
 
 def cancel(
-    topic: str | Published, position: Position = _OMITTED, *, group: str | None = None, running: bool = False
+    topic: str | Published,
+    position: Position = _OMITTED,
+    *,
+    group: str | None = None,
+    running: bool = False,
+    children: bool = False,
 ) -> Operation[views.Job]:
     """Drops a waiting job, so that its group does not run it. It also succeeds if the job is already canceled.
 
     Args:
         running: Also cancel a job that is running. It is canceled at once and for good, and a task's worker stops it
             at the next renewal of its lease. This needs MortarMQ 0.5.0.
+        children: Also cancel the unfinished jobs that its steps have started, and theirs. This needs MortarMQ 0.5.0.
 
     Raises:
         JobConflictError: The job has ended, or it is running and `running` is false.
     """
-    request = _request("POST", topic, position, "/cancel", {"group": group, "running": "true" if running else None})
+    flags = {"running": "true" if running else None, "children": "true" if children else None}
+    request = _request("POST", topic, position, "/cancel", {"group": group} | flags)
     try:
         return cast(views.Job, (yield request))
     except (JobConflictError, OutcomeUnknownError) as error:
@@ -114,10 +121,11 @@ def retry(topic: str | Published, position: Position = _OMITTED, *, group: str |
 
 
 def cancel_batch(
-    ids: Iterable[str], *, group: str | None = None, running: bool = False
+    ids: Iterable[str], *, group: str | None = None, running: bool = False, children: bool = False
 ) -> Operation[list[views.JobChange]]:
     """Cancels up to 1,000 jobs, as `cancel` does. Each succeeds or fails alone, so check each outcome's `status`."""
-    changes = yield from _change_batch("cancel", ids, {"group": group, "running": True if running else None})
+    fields = {"group": group, "running": True if running else None, "children": True if children else None}
+    changes = yield from _change_batch("cancel", ids, fields)
     return [
         {"id": it["id"], "status": 200, "job": it["job"]} if "job" in it and it["job"]["state"] == "canceled" else it
         for it in changes
@@ -209,7 +217,7 @@ def _read(request: Request) -> Operation[Any]:
         return None
 
 
-def _change_batch(action: str, ids: Iterable[str], fields: dict[str, object]) -> Operation[list[views.JobChange]]:
+def _change_batch(action: str, ids: Iterable[str], fields: Mapping[str, object]) -> Operation[list[views.JobChange]]:
     listed = list(ids)
     if isinstance(ids, str) or not all(isinstance(it, str) for it in listed):
         raise TypeError("ids must be a list of job ids, each a str")

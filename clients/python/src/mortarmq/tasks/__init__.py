@@ -11,9 +11,10 @@
 """
 
 from ..errors import Postpone, Reject, Retry
+from . import step
 from ._runner.execution import current_job
 from .app import App
-from .job import Job, JobFailedError, ResultUnavailableError
+from .job import Job, JobFailedError, Progress, ResultUnavailableError
 from .listing import DeadJob, ListedJob
 from .middleware import RunningJob, provide
 from .task import AsyncTask, Enqueuer, OutboxEnqueuer, Task
@@ -29,6 +30,7 @@ __all__ = [
     "ListedJob",
     "OutboxEnqueuer",
     "Postpone",
+    "Progress",
     "Reject",
     "ResultUnavailableError",
     "Retry",
@@ -37,4 +39,5 @@ __all__ = [
     "TaskWorker",
     "current_job",
     "provide",
+    "step",
 ]

@@ -15,7 +15,7 @@ from ._key import canonical
 from ._plain import Convert, plain_converter
 
 
-class _Converter(NamedTuple):
+class Converter(NamedTuple):
     encode: Convert
     decode: Convert
 
@@ -33,8 +33,8 @@ class Codec:
         except NameError as error:
             raise TypeError(f"{name}: its annotations must be defined at run time, but {error}") from None
 
-        self._parameters: dict[str, _Converter] = {}
-        self._other_keywords: _Converter | None = None
+        self._parameters: dict[str, Converter] = {}
+        self._other_keywords: Converter | None = None
         for parameter in self._signature.parameters.values():
             if parameter.name in provided:
                 continue
@@ -90,7 +90,7 @@ class Codec:
         except TypeError as error:
             raise TypeError(f"{self._name}: {error}") from None
 
-    def _converter_of(self, name: str) -> _Converter:
+    def _converter_of(self, name: str) -> Converter:
         if name in self._provided:
             raise TypeError(f"{self._name}: middleware provides {name}, so it cannot be an argument of a job")
 
@@ -106,6 +106,28 @@ class Codec:
             raise TypeError(f"{self._name}: {subject} is invalid: {error}") from None
 
 
+def result_converter(function: Callable[..., object], subject: str) -> Converter:
+    """For the value of any callable. Without a return annotation that is defined at run time, it must be plain JSON."""
+    annotation: Any = Any
+    with suppress(NameError, KeyError, TypeError):
+        target = function.func if isinstance(function, functools.partial) else function
+        returns = {"return": inspect.get_annotations(target)["return"]}
+        holder = SimpleNamespace(__annotations__=returns, __wrapped__=target)
+        annotation = _stored_type(typing.get_type_hints(holder, include_extras=True)["return"])
+
+    try:
+        return _cached_converter(annotation)
+    except TypeError:
+        # The annotation cannot be hashed or converted, and the error must name the subject.
+        return _converter(annotation, subject)
+
+
+@functools.lru_cache(256)
+def _cached_converter(annotation: Any) -> Converter:
+    """A job may have thousands of steps, and pydantic takes long to build an adapter."""
+    return _converter(annotation, "")
+
+
 def _type_hints(function: Callable[..., object], provided: Collection[str]) -> dict[str, Any]:
     """Skips the provided parameters, whose types may be imported only for the type checker."""
     if not provided:
@@ -117,10 +139,10 @@ def _type_hints(function: Callable[..., object], provided: Collection[str]) -> d
     )
 
 
-def _converter(annotation: Any, subject: str) -> _Converter:
+def _converter(annotation: Any, subject: str) -> Converter:
     """Plain JSON types never go through pydantic, so that installing it does not change what they accept."""
     if convert := plain_converter(annotation):
-        return _Converter(convert, convert)
+        return Converter(convert, convert)
 
     name = inspect.formatannotation(annotation)
     try:
@@ -133,7 +155,7 @@ def _converter(annotation: Any, subject: str) -> _Converter:
         adapter = Adapter(annotation)
     except ValueError as error:
         raise TypeError(f"{subject} has the type {name}, which has no JSON form; pass an id instead") from error
-    return _Converter(adapter.encode, adapter.decode)
+    return Converter(adapter.encode, adapter.decode)
 
 
 def _stored_type(returns: Any) -> Any:
@@ -143,3 +165,6 @@ def _stored_type(returns: Any) -> Any:
     return functools.reduce(
         operator.or_, (NoneType if it in (Publish, NoReturn, typing.Never) else it for it in members)
     )
+
+
+JSON = _converter(Any, "a value")

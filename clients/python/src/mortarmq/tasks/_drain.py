@@ -5,15 +5,17 @@ import itertools
 import threading
 import time
 from collections import Counter
-from contextlib import closing
+from contextlib import closing, suppress
 
 from ..client import Client
+from ..errors import JobConflictError, NotFoundError
 from ..views import Job, JobFilter
 from ._declaration import declaration_of
 from ._definition import GROUP
 from ._registry import Registry
 from ._runner.event_loop import EventLoop
-from ._runner.routines import check_tasks
+from ._runner.routines import DeadRoutine, check_tasks
+from ._status import has_ended, read_jobs
 from ._worker.clock import monotonic
 from ._worker.local import TICK, LocalDispatcher, LocalWorker
 from ._worker.logs import identify
@@ -31,10 +33,11 @@ _WAITING: tuple[JobFilter, ...] = ("delayed", "retrying")
 
 
 class _Dispatcher(LocalDispatcher):
-    """Fails when a job does not end."""
+    """Notes the jobs that wait for others, and fails when a job does not end."""
 
-    def __init__(self) -> None:
+    def __init__(self, registry: Registry) -> None:
         super().__init__(slots=1, grace=0)
+        self._waiting_parents = registry.waiting_parents
         self._runs: Counter[str] = Counter()
         self._repeats: Counter[str] = Counter()
 
@@ -49,6 +52,10 @@ class _Dispatcher(LocalDispatcher):
 
     def _record_end(self, attempt: Attempt, settlement: Settlement) -> None:
         super()._record_end(attempt, settlement)
+        parent = (attempt.id, DeadRoutine.group if attempt.task.is_on_dead else GROUP)
+        self._waiting_parents.pop(parent, None)
+        if settlement.until:
+            self._waiting_parents[parent] = settlement.until
         if settlement.action in ("ack", "committed"):
             return
 
@@ -93,7 +100,7 @@ def _create_worker(registry: Registry, loop: EventLoop | None, *, raise_errors: 
     check_tasks(registry, tasks)
 
     declaration = declaration_of(registry, tasks, sets_schedules=False)
-    worker = LocalWorker(registry, tasks, _Dispatcher(), declaration, loop)
+    worker = LocalWorker(registry, tasks, _Dispatcher(registry), declaration, loop)
     worker.runner.outcomes.stops_at_failure = raise_errors
     worker.runner.is_lent_thread_idle = True
     return worker
@@ -101,6 +108,7 @@ def _create_worker(registry: Registry, loop: EventLoop | None, *, raise_errors: 
 
 def _run(worker: LocalWorker, registry: Registry, skip_delays: bool) -> None:
     """Blocking code runs on this thread, where a test may have its transaction. Another thread asks for jobs."""
+    worker.runner.host.skips_sleeps = skip_delays
     with closing(worker.runner):
         worker.start(lambda: worker.dispatcher.is_stopping)
         feeder = threading.Thread(target=_feed, args=(worker, registry, skip_delays), name="mortarmq", daemon=True)
@@ -135,7 +143,7 @@ def _receive_until_empty(worker: LocalWorker, registry: Registry, skip_delays: b
         # A job may enqueue others, so only a receive that follows the end of every job can be the last.
         with worker.monitor:
             is_last = not worker.dispatcher.leases.held
-        if worker.lanes.receive():
+        if worker.lanes.receive() or (is_last and _wake_parents(registry)):
             continue
 
         if skip_delays and (job := _skip_delays(registry)):
@@ -166,6 +174,18 @@ def _wait_for_slot(worker: LocalWorker) -> bool:
             if worker.monitor.wait(is_idle, TICK):
                 return not dispatcher.is_stopping
     return False
+
+
+def _wake_parents(registry: Registry) -> bool:
+    """Returns whether the wait of any job is over. The broker wakes it too, but maybe only after the drain's end."""
+    client, parents = registry.client, registry.waiting_parents
+    over = [it for it, ids in list(parents.items()) if all(map(has_ended, client._run(read_jobs(ids)).values()))]
+    for job_id, group in over:
+        parents.pop((job_id, group), None)
+        # It may have been canceled or deleted.
+        with suppress(JobConflictError, NotFoundError):
+            client.run_now(job_id, group=group)
+    return bool(over)
 
 
 def _skip_delays(registry: Registry) -> Job | None:

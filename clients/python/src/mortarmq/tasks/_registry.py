@@ -28,6 +28,8 @@ class Registry:
         self.runners: set[object] = set()
         """Those that run its jobs in this process. Each has read the middleware and the handlers at its start."""
         self.successors = Successors()
+        self.waiting_parents: dict[tuple[str, str], tuple[str, ...]] = {}
+        """The jobs that `drain` has left in a `step.wait`, by id and group, with the ids that they wait for."""
         self._given = client
         self._defaults: dict[tuple[str | None, ...], Client] = {}
         """By the values of the environment variables."""
@@ -87,6 +89,7 @@ class Registry:
             return
 
         self.successors = Successors()
+        self.waiting_parents.clear()
         for definition in self.definitions.values():
             definition.forget_topic()
         if previous is not self._given:

@@ -240,8 +240,7 @@ class Results:
             self._fallback_until = time.monotonic() + _FALLBACK_TIME
             return None
 
-        items = zip(ids, body["results"], strict=True)
-        return {job_id: _outcome_of(item, "stale" in body) for job_id, item in items if item["status"] != 202}
+        return answers_of(ids, body)
 
     def _record_outage(self, error: Exception) -> None:
         """Warns once of an outage that any other request would have reported, since a wait may have no timeout."""
@@ -265,6 +264,13 @@ def results_of(client: Client) -> Results:
 def close_results(client: Client) -> None:
     if results := _by_client.get(client):
         results.get().close()
+
+
+def answers_of(ids: list[str], body: Mapping[str, Any]) -> _Answers:
+    """Reads a response of `POST /v1/jobs/status`. It also leaves out the jobs whose results did not fit into it."""
+    items = dict(zip(ids, body["results"], strict=True))
+    unanswered = (202, 429) if any(item["status"] == 200 for item in items.values()) else (202,)
+    return {job_id: _outcome_of(it, "stale" in body) for job_id, it in items.items() if it["status"] not in unanswered}
 
 
 def _pause(asked: int, settled: int, wait: float, elapsed: float) -> float:

@@ -16,6 +16,7 @@ from ..errors import UnavailableError, UnreachableError
 from ..message import log
 from ._results import Query, results_of
 from ._runner.execution import current_execution
+from ._worker.logs import identify
 
 T = TypeVar("T")
 Steps = Generator[tuple[Future[Any], float], None, T]
@@ -29,6 +30,7 @@ _OUTSIDE_JOB_WARNING = (
     "a thread without the context of a job waits for a result, so its job keeps its slot, which that result may need; "
     "start the thread's function with `contextvars.copy_context().run`"
 )
+_warned_tasks: dict[str, object] = {}
 
 
 class _UnreachableTimeoutError(UnreachableError, TimeoutError):
@@ -88,6 +90,7 @@ class Wait:
                 return
             self._has_given_up_slot = True
             self._execution.begin_wait()
+            _suggest_step_wait(identify(self._execution.fields)[0])
         elif not self._execution and Wait.warns_outside_jobs and timeout > _WARN_AFTER:
             yield from self._until_done(query.future, _WARN_AFTER)
             if not query.future.done() and Wait.warns_outside_jobs:
@@ -155,6 +158,12 @@ async def _wait_async(future: Future[Any], timeout: float) -> None:
     finally:
         if timer:
             timer.cancel()
+
+
+def _suggest_step_wait(task: str) -> None:
+    """Warns once for each task, even if its jobs call this at the same time."""
+    if _warned_tasks.setdefault(task, token := object()) is token:
+        log.warning("%s: a job waits in `result`, which holds its lease and its memory; use `step.wait`", task)
 
 
 def _outcome(query: Query) -> views.Job:

@@ -1,14 +1,16 @@
 """The handle of an enqueued job, and the errors of its result."""
 
 import math
-from typing import Generic, TypeVar, cast
+from typing import Any, Generic, NamedTuple, TypeVar, cast
 
 from .. import views
 from .._durations import Duration, seconds
+from .._operations import Operation
 from .._operations.jobs import ENDED
 from ..errors import ForbiddenError
 from ._definition import GROUP
 from ._registry import Registry
+from ._status import PROGRESS, WAITING_FOR, has_ended, read_jobs, read_saved
 from ._waiting import Steps, Wait, run, run_async
 
 R = TypeVar("R", covariant=True)
@@ -32,6 +34,17 @@ class ResultUnavailableError(_ResultError):
 
     With the state `acked`, it has succeeded. With `settled`, it ended too long ago to say how, and may not have run.
     """
+
+
+class Progress(NamedTuple):
+    """How far a job has come."""
+
+    value: Any
+    """The last value of `step.progress`, or `None`."""
+    ended: int
+    """How many jobs of its `step.wait` have ended."""
+    total: int
+    """How many jobs it waits for. Both counts stay until the job saves its next step, and are then 0."""
 
 
 class Job(Generic[R]):
@@ -70,17 +83,23 @@ class Job(Generic[R]):
         """
         return run(self._result(timeout))
 
-    def cancel(self, *, running: bool = False) -> views.Job:
+    def progress(self) -> Progress:
+        """The job's `step.progress`, and the state of its `step.wait`. Counting needs a grant on the jobs' topics."""
+        return self._registry.client._run(self._progress())
+
+    def cancel(self, *, running: bool = False, children: bool = False) -> views.Job:
         """Keeps a waiting job from running.
 
         Args:
             running: Also cancel it if it is running. It is canceled at once and for good, and its worker interrupts it
                 at the next renewal of its lease.
+            children: Also cancel the unfinished jobs that its steps have started, and theirs. The returned `children`
+                counts those that were `canceled` and those that are `left`. A repeat continues with the latter.
 
         Raises:
             JobConflictError: It has ended otherwise, or it is running and `running` is false.
         """
-        return self._registry.client.cancel(self.id, group=GROUP, running=running)
+        return self._registry.client.cancel(self.id, group=GROUP, running=running, children=children)
 
     def run_now(self) -> views.Job:
         """Ends its delay or backoff. Raises `JobConflictError` if it is running or has ended."""
@@ -96,14 +115,23 @@ class Job(Generic[R]):
     async def aresult(self, timeout: Duration | None = None) -> R:
         return await run_async(self._result(timeout))
 
-    async def acancel(self, *, running: bool = False) -> views.Job:
-        return await self._registry.async_client.cancel(self.id, group=GROUP, running=running)
+    async def aprogress(self) -> Progress:
+        return await self._registry.async_client._run(self._progress())
+
+    async def acancel(self, *, running: bool = False, children: bool = False) -> views.Job:
+        return await self._registry.async_client.cancel(self.id, group=GROUP, running=running, children=children)
 
     async def arun_now(self) -> views.Job:
         return await self._registry.async_client.run_now(self.id, group=GROUP)
 
     async def aretry(self) -> views.Job:
         return await self._registry.async_client.retry(self.id, group=GROUP)
+
+    def _progress(self) -> Operation[Progress]:
+        value = (yield from read_saved(self.id, GROUP, PROGRESS))["values"].get(PROGRESS)
+        ids = (yield from read_saved(self.id, GROUP, WAITING_FOR))["values"].get(WAITING_FOR, [])
+        jobs = yield from read_jobs(ids)
+        return Progress(value, sum(has_ended(jobs[job_id]) for job_id in ids), len(ids))
 
     def _result(self, timeout: Duration | None) -> Steps[R]:
         limit = math.inf if timeout is None else seconds("timeout", timeout)

@@ -2,9 +2,9 @@
 
 import functools
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
-from typing import Any, Generic, NoReturn, ParamSpec, TypeVar, cast, overload
+from typing import Any, Generic, NoReturn, ParamSpec, Protocol, TypeVar, cast, overload
 
 from .. import _operations as operations
 from .. import views
@@ -13,23 +13,37 @@ from .._database import outbox
 from .._durations import Duration, seconds
 from .._operations import Operation
 from ..errors import NotFoundError
-from ..message import log
+from ..message import Outgoing, Published, log
 from ._checks import check_dead_handler
 from ._definition import GROUP, Definition
 from ._registry import Registry
 from ._runner.execution import current_execution
+from ._steps.base import inside_run
+from ._steps.inline import call_directly
 from ._topic import ensure_topic, prepare_for_jobs
 from .job import Job
 from .listing import DeadJob, ListedJob, allow_missing_topic, arguments_in_order
 
 P = ParamSpec("P")
+Q = ParamSpec("Q")
+S = TypeVar("S")
+T = TypeVar("T")
+Input = TypeVar("Input", contravariant=True)
 R = TypeVar("R", covariant=True)
 DeadHandler = TypeVar("DeadHandler", bound=Callable[[DeadJob], object])
 
+BATCH_MAX = 1000
+"""The broker's limit on the messages of one publish, and on the jobs of one wait."""
 _WAITING: tuple[views.JobFilter, ...] = ("retrying", "delayed", "pending")
 """A job that becomes due between two lists is in the later one."""
 _NO_CONNECTION = object()
 """The default, so that `connection=None` fails instead of enqueuing outside the transaction."""
+
+
+class _TakesInput(Protocol[Input, Q, R]):
+    """An `Enqueuer` with its first parameter split off. In the type of `self`, mypy cannot infer a `Concatenate`."""
+
+    def enqueue(self, first: Input, /, *args: Q.args, **kwargs: Q.kwargs) -> Job[R]: ...
 
 
 class Enqueuer(Generic[P, R]):
@@ -59,6 +73,23 @@ class Enqueuer(Generic[P, R]):
         """As `enqueue`, for asyncio."""
         return await self._registry.async_client._run(self._enqueue(args, kwargs))
 
+    def enqueue_many(
+        self: _TakesInput[T, Q, S], inputs: Iterable[T], /, *args: Q.args, **kwargs: Q.kwargs
+    ) -> list[Job[S]]:
+        """Stores up to 1,000 jobs, all or none. Each has one input as its first argument, and they share the others.
+
+        An `idempotency_key` applies to the whole batch. Otherwise like `enqueue`.
+        """
+        task = cast("Enqueuer[..., S]", self)
+        return task._registry.client._run(task._enqueue_many(task._payloads(inputs, args, kwargs)))
+
+    async def aenqueue_many(
+        self: _TakesInput[T, Q, S], inputs: Iterable[T], /, *args: Q.args, **kwargs: Q.kwargs
+    ) -> list[Job[S]]:
+        """As `enqueue_many`, for asyncio."""
+        task = cast("Enqueuer[..., S]", self)
+        return await task._registry.async_client._run(task._enqueue_many(task._payloads(inputs, args, kwargs)))
+
     def follow_up(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Inside a job, enqueues another in the commit of its ack. If the attempt fails, nothing is enqueued.
 
@@ -67,7 +98,7 @@ class Enqueuer(Generic[P, R]):
         Raises:
             TypeError: An argument does not match the function's signature or annotations.
             ValueError: The job has too many follow-ups or one of another task, or this task's app has other nodes.
-            RuntimeError: No job is running here, or its function is idempotent.
+            RuntimeError: No job is running here, its function is idempotent, or this is inside `step.run`.
         """
         task = self._definition
         if "idempotency_key" in self._options:
@@ -78,6 +109,8 @@ class Enqueuer(Generic[P, R]):
         if is_in_idempotent_call.get():
             problem = "an idempotent function is skipped when its job runs again, which would lose the follow-up"
             raise RuntimeError(f"{task.name}: {problem}; enqueue it with `options(connection=db)`")
+        if inside_run.get():
+            raise RuntimeError(f"{task.name}: a resume would skip a follow-up inside `step.run`, so add it outside")
 
         payload = task.codec.encode_arguments(args, kwargs)
         execution.follow_ups.add(self._registry.client, task, payload, _job_options(task, self._options, payload))
@@ -152,17 +185,39 @@ class Enqueuer(Generic[P, R]):
         task = self._definition
         payload = task.codec.encode_arguments(args, kwargs)
         options = _job_options(task, self._options, payload)
-        yield from _prepare_topic(task, options)
+        published = yield from _store(
+            task, options, lambda: operations.publish(task.name, payload, **_publish_options(options))
+        )
+        return self._job_of(published)
 
-        try:
-            published = yield from operations.publish(task.name, payload, **_publish_options(options))
-        except NotFoundError:
-            yield from ensure_topic(task, options.get("priority", 0))
-            yield from _prepare_topic(task, options)
-            published = yield from operations.publish(task.name, payload, **_publish_options(options))
+    def _payloads(
+        self, inputs: Iterable[object], args: tuple[object, ...], kwargs: Mapping[str, object]
+    ) -> list[dict[str, object]]:
+        if isinstance(inputs, str | bytes | Mapping):
+            raise TypeError(f"{self.name}: inputs must be a list with an item per job, not {type(inputs).__name__}")
+        return [self._definition.codec.encode_arguments((first, *args), kwargs) for first in inputs]
 
+    def _enqueue_many(
+        self, payloads: Sequence[Mapping[str, object]], step_key: str | None = None
+    ) -> Operation[list[Job[R]]]:
+        task = self._definition
+        if len(payloads) > BATCH_MAX:
+            raise ValueError(f"{task.name}: {len(payloads)} jobs exceed a batch's limit of {BATCH_MAX}")
+        if not payloads:
+            return []
+
+        shared = _publish_options(self._options)
+        idempotency_key = shared.pop("idempotency_key", step_key)
+        options = [_job_options(task, shared, payload) for payload in payloads]
+        messages = [Outgoing(payload, **it) for payload, it in zip(payloads, options, strict=True)]
+        published = yield from _store(
+            task, options[0], lambda: operations.publish_batch(task.name, messages, idempotency_key=idempotency_key)
+        )
+        return [self._job_of(it) for it in published]
+
+    def _job_of(self, published: Published) -> Job[R]:
         if published.id is None:
-            raise RuntimeError(f"{task.name}: the job is stored, but has no id; tasks need MortarMQ 0.4.0 or later")
+            raise RuntimeError(f"{self.name}: the job is stored, but has no id; tasks need MortarMQ 0.4.0 or later")
         return Job(published.id, self._registry)
 
 
@@ -259,7 +314,7 @@ class Task(_BaseTask[P, R]):
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         self._definition.check_direct_call(args, kwargs)
-        return cast(R, self._definition.function(*args, **kwargs))
+        return cast(R, call_directly(self._definition.function, args, kwargs, is_async=False))
 
 
 class AsyncTask(_BaseTask[P, R]):
@@ -267,7 +322,7 @@ class AsyncTask(_BaseTask[P, R]):
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         self._definition.check_direct_call(args, kwargs)
-        return cast(Coroutine[Any, Any, R], self._definition.function(*args, **kwargs))
+        return cast(Coroutine[Any, Any, R], call_directly(self._definition.function, args, kwargs, is_async=True))
 
 
 def _job_options(task: Definition, given: Mapping[str, Any], payload: Mapping[str, object]) -> Mapping[str, Any]:
@@ -276,6 +331,17 @@ def _job_options(task: Definition, given: Mapping[str, Any], payload: Mapping[st
     if key is None:
         return given
     return {**given, "key": key, "delay": given.get("delay", task.debounce), "headers": task.headers(key)}
+
+
+def _store(task: Definition, options: Mapping[str, Any], publish: Callable[[], Operation[T]]) -> Operation[T]:
+    """Also creates the topic again if it has been deleted since this process saw it."""
+    yield from _prepare_topic(task, options)
+    try:
+        return (yield from publish())
+    except NotFoundError:
+        yield from ensure_topic(task, options.get("priority", 0))
+        yield from _prepare_topic(task, options)
+        return (yield from publish())
 
 
 def _prepare_topic(task: Definition, options: Mapping[str, Any]) -> Operation[None]:

@@ -8,7 +8,7 @@ from typing import Any
 from ..._fork import ExitInChild
 from .._worker.logs import identify
 from ..middleware import Middleware, RunningJob
-from .execution import Execution
+from .execution import Execution, Suspension
 
 Invoke = Callable[[Execution, Mapping[str, object]], Any]
 """Calls the function with the arguments of the job, and with the provided values by parameter."""
@@ -29,7 +29,7 @@ class Chain:
 
     def call(self, execution: Execution) -> object:
         if not self._layers:
-            return self._invoke(execution, {})
+            return self._call_function(execution, {})
 
         job = _running_job(execution)
         with ExitStack() as stack:
@@ -37,7 +37,7 @@ class Chain:
             _prepare_call(execution)
             # A process that the function has forked must not leave the middleware, and commit its parent's transaction.
             with ExitInChild():
-                result = self._invoke(execution, self._by_parameter(values))
+                result = self._call_function(execution, self._by_parameter(values))
             execution.check_result(result)
             return result
 
@@ -46,17 +46,32 @@ class Chain:
 
     async def call_async(self, execution: Execution) -> object:
         if not self._layers:
-            return await self._invoke(execution, {})
+            return await self._await_function(execution, {})
 
         job = _running_job(execution)
         async with AsyncExitStack() as stack:
             values = {layer.function: await layer.enter_async(stack, job) for layer in self._layers}
             _prepare_call(execution)
             with ExitInChild():
-                result = await self._invoke(execution, self._by_parameter(values))
+                result = await self._await_function(execution, self._by_parameter(values))
             execution.check_result(result)
             return result
 
+        return None
+
+    def _call_function(self, execution: Execution, provided: Mapping[str, object]) -> object:
+        """To middleware, a suspension is a normal end. A rollback would undo the writes of steps that are saved."""
+        try:
+            return self._invoke(execution, provided)
+        except* Suspension:
+            pass
+        return None
+
+    async def _await_function(self, execution: Execution, provided: Mapping[str, object]) -> object:
+        try:
+            return await self._invoke(execution, provided)
+        except* Suspension:
+            pass
         return None
 
     def _by_parameter(self, values: Mapping[Any, object]) -> dict[str, object]:

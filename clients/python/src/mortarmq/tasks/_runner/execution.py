@@ -3,18 +3,25 @@
 import inspect
 import os
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, InvalidStateError
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
-from typing import Any, Protocol
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from ..._consumer.handler import check_not_postponed, find_mistake
 from ..._fork import ExitInChild
+from ...client import Client
+from ...errors import LeaseLostError
 from ...message import Delivery, Publish, decode_delivery, handled
 from .._follow_ups import FollowUps
 from .._worker.logs import JobLog, is_fatal
 from .._worker.protocol import Report, Settlement, TaskInfo
+
+if TYPE_CHECKING:
+    from .._steps.attempt import AttemptSteps
 
 _INTERRUPT_DELAY = 0.5
 """A function that checks `lease_lost` has this time to stop in its own way, before its thread gets an exception."""
@@ -22,6 +29,34 @@ _INTERRUPT_DELAY = 0.5
 
 class JobInterrupted(BaseException):
     """Is raised in the thread of a job that must stop. Like `KeyboardInterrupt`, it passes `except Exception`."""
+
+
+class Suspension(BaseException):
+    """Ends the run of a job that sleeps or waits, or whose worker is stopping. It passes `except Exception`.
+
+    Args:
+        wake_at_ms: By the wall clock. `None` releases the job.
+        until: The jobs whose end wakes it early.
+    """
+
+    def __init__(self, wake_at_ms: int | None, until: tuple[str, ...] = ()) -> None:
+        super().__init__(wake_at_ms, until)
+
+    def settlement(self) -> Settlement:
+        wake_at_ms, until = self.args
+        if wake_at_ms is None:
+            return Settlement("release")
+        return Settlement("postpone", delay_ms=max(wake_at_ms - time.time_ns() // 1_000_000, 1), until=until)
+
+
+@dataclass(slots=True)
+class Host:
+    """The parts of a runner that the steps of its jobs use."""
+
+    client: Client
+    is_stopping: bool = False
+    skips_sleeps: bool = False
+    """Whether a sleep is over when its job resumes, for `drain`."""
 
 
 class Routine(Protocol):
@@ -40,15 +75,18 @@ class Routine(Protocol):
 class Execution:
     """The dispatcher's thread calls `stop` and `resume`, and the job's own code calls the rest."""
 
-    def __init__(
-        self, number: int, routine: Routine, fields: dict[str, Any], follow_ups: FollowUps, report: Report
-    ) -> None:
+    def __init__(self, number: int, routine: Routine, fields: dict[str, Any], host: Host, report: Report) -> None:
         self.number = number
         self.routine = routine
         self.fields = fields
         """Its message as the broker sent it."""
         self.message = decode_delivery(fields, routine.group)
-        self.follow_ups = follow_ups
+        self.host = host
+        self.follow_ups = FollowUps(host.client)
+        self.steps: AttemptSteps | None = None
+        """Is created at its first step."""
+        self.suspension: Suspension | None = None
+        """Replaces its result and its follow-ups, but not an error."""
         self.rejection: BaseException | None = None
         """The `Reject` of an `on_dead` handler that has given up. The attempt still succeeds for the other handlers."""
         self.function_context: Context | None = None
@@ -144,6 +182,13 @@ class Execution:
             timer.start()
         for future in self._awaited.copy():
             future.cancel()
+
+    def lose_lease(self) -> NoReturn:
+        """Stops the job after the broker has refused its lease, which the dispatcher notices only at a renewal."""
+        if not self.was_stopped and not self._has_returned:
+            self.log.warning("was canceled or has lost its lease, and is stopped")
+            self.stop(None)
+        raise LeaseLostError(f"the lease of the job {self.fields['id']} is lost")
 
     def resume(self) -> None:
         if slot := self._slot:

@@ -15,12 +15,10 @@ from ...client import Client
 from ...errors import HandlerTimeoutError, Postpone, Reject, Retry
 from ...message import Publish, handled
 from .._failure import describe, summarize
-from .._worker.protocol import ACK, RELEASE, STOPPED, Settlement
+from .._worker.protocol import ACK, RELEASE, STOPPED, VALUE_BYTES_MAX, Settlement
 from .commit import Committer
-from .execution import Execution, current_execution
+from .execution import Execution, Suspension, current_execution
 
-_RESULT_BYTES_MAX = 4096
-"""The broker's limit."""
 _COMMITTERS_MAX = 32
 _THREAD_CHECK_INTERVAL = 0.02
 
@@ -40,9 +38,12 @@ class Outcomes:
         """On the thread that has called `drain`, a `KeyboardInterrupt` is probably the user's, and stops the worker."""
         try:
             _enter(execution)
-            execution.check_result(result := execution.call())
+            try:
+                execution.check_result(result := execution.call())
+            finally:
+                _close_steps(execution)
             self._report_rejection(execution)
-            settlement = self._commit(execution, result) if _has_output(execution, result) else _ack(execution, result)
+            settlement = self._commit(execution, result) if _has_output(execution, result) else _end(execution, result)
         except BaseException as error:
             if is_callers_thread and isinstance(error, KeyboardInterrupt):
                 self._fail(error)
@@ -59,12 +60,16 @@ class Outcomes:
     async def run_async(self, execution: Execution) -> Settlement:
         try:
             _enter(execution)
-            execution.check_result(result := await execution.call_async())
+            try:
+                execution.check_result(result := await execution.call_async())
+            finally:
+                if execution.steps:
+                    await asyncio.wrap_future(self._commit_threads.submit(_close_steps, execution))
             self._report_rejection(execution)
             if _has_output(execution, result):
                 commit = self._commit_threads.submit(copy_context().run, self._commit, execution, result)
                 return await asyncio.wrap_future(commit)
-            return _ack(execution, result)
+            return _end(execution, result)
         except BaseException as error:
             settlement = self._failure(execution, error)
 
@@ -109,6 +114,9 @@ class Outcomes:
         """Returns `RELEASE` if the job is not at fault."""
         if execution.was_stopped:
             return STOPPED
+        # A middleware has called a step.
+        if isinstance(error, Suspension):
+            return error.settlement()
 
         # Reading an exception can run its own code, and so can fail in any way.
         try:
@@ -132,7 +140,24 @@ def _enter(execution: Execution) -> None:
 
 
 def _has_output(execution: Execution, result: object) -> bool:
-    return execution.follow_ups.task is not None or isinstance(result, Publish)
+    """A suspension discards the follow-ups, because the code that has added them runs again."""
+    return (execution.follow_ups.task is not None or isinstance(result, Publish)) and not execution.suspension
+
+
+def _close_steps(execution: Execution) -> None:
+    if (steps := execution.steps) is None:
+        return
+
+    # They refer to the execution, and so would keep the job's memory until a garbage collection.
+    execution.steps = None
+    # A stopped job may still have a call on a thread, which the dispatcher must be able to end.
+    if not execution.was_stopped:
+        execution.report_return()
+    steps.close()
+
+
+def _end(execution: Execution, result: object) -> Settlement:
+    return execution.suspension.settlement() if execution.suspension else _ack(execution, result)
 
 
 def _ack(execution: Execution, result: object) -> Settlement:
@@ -141,8 +166,8 @@ def _ack(execution: Execution, result: object) -> Settlement:
         if (value := execution.routine.encode_result(result)) is None:
             return ACK
         text = encode_json(value)
-        if (size := len(text.encode())) > _RESULT_BYTES_MAX:
-            raise ValueError(f"the result has {size} bytes of JSON, and the limit is {_RESULT_BYTES_MAX}")
+        if (size := len(text.encode())) > VALUE_BYTES_MAX:
+            raise ValueError(f"the result has {size} bytes of JSON, and the limit is {VALUE_BYTES_MAX}")
     except Exception as error:
         problem = summarize(error)
         execution.log.error("has run, but has no result: %s", problem)
@@ -171,7 +196,7 @@ def _charge(execution: Execution, error: BaseException) -> Settlement:
 def _failure_to_raise(execution: Execution, error: BaseException) -> BaseException | None:
     """Returns `None` if the attempt has not failed."""
     if not execution.was_stopped:
-        return None if isinstance(error, Postpone) or _is_requested_retry(execution, error) else error
+        return None if isinstance(error, Postpone | Suspension) or _is_requested_retry(execution, error) else error
     if isinstance(error, HandlerTimeoutError):
         return error
 

@@ -3,7 +3,8 @@
 import asyncio
 import functools
 import inspect
-from collections.abc import Callable, Iterator, Mapping, Sequence
+import itertools
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -83,8 +84,8 @@ class DeadRoutine:
     def encode_result(self, result: object) -> None:
         return None
 
-    def _handlers_for(self, execution: Execution) -> list["_DeadHandler"]:
-        """Also logs and announces a death that no worker has seen."""
+    def _handlers_for(self, execution: Execution) -> Iterable["_DeadHandler"]:
+        """They end with one that is suspended. This also logs and announces a death that no worker has seen."""
         death = execution.fields.get("dead_letter", {})
         # A message that has died in another group of the topic is no job of the task.
         if death.get("group") != GROUP:
@@ -92,7 +93,7 @@ class DeadRoutine:
 
         if death["reason"] in UNSEEN_CAUSES and execution.message.attempt == 1:
             self._log_death_once(death["job_id"], death["attempts"], death["reason"], execution.fields["id"])
-        return self.handlers
+        return itertools.takewhile(lambda _: execution.suspension is None, self.handlers)
 
 
 class _DeadHandler:

@@ -13,14 +13,13 @@ from typing import Any
 from ..._consumer import TRANSIENT
 from ...errors import MortarMQError
 from .._definition import Definition
-from .._follow_ups import FollowUps
 from .._registry import Registry
 from .._topic import prepare_for_worker
 from .._worker.clock import monotonic
 from .._worker.protocol import Command, Conclusion, Event, Report, Settlement
 from .conclusions import Conclusions
 from .event_loop import EventLoop, OwnEventLoop
-from .execution import Execution, Routine
+from .execution import Execution, Host, Routine
 from .hooks import Hooks
 from .outcome import Outcomes
 from .routines import DeadRoutine, TaskRoutine, tracing_middleware
@@ -50,6 +49,7 @@ class Runner:
     ) -> None:
         self._registry = registry
         self._client = registry.client
+        self.host = Host(self._client)
         self._tasks = {task.name: task for task in tasks}
         tracing = tracing_middleware(self._client)
         ordinary = [TaskRoutine(task, tracing + registry.middleware) for task in tasks]
@@ -95,6 +95,8 @@ class Runner:
                 self._lent.put((command[1], Conclusion(*command[2])))
             else:
                 self._conclusions.start(command[1], Conclusion(*command[2]))
+        elif command[0] == "stopping":
+            self.host.is_stopping = True
         elif command[0] == "configure":
             if command[1] not in self._configuring:
                 self._configuring.add(command[1])
@@ -149,7 +151,7 @@ class Runner:
         blocking = []
         for number, fields in jobs:
             routine = self._routines[fields["topic"]]
-            execution = Execution(number, routine, fields, FollowUps(self._client), self._report)
+            execution = Execution(number, routine, fields, self.host, self._report)
             self._executions[number] = execution
             if routine.info.is_async:
                 assert self._loop is not None

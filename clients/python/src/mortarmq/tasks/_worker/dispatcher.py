@@ -204,6 +204,9 @@ class Dispatcher(ABC):
         self.is_stopping = True
         self.grace_ends_at = now + self.grace
         self._release_unsent(self.leases.held)
+        for runner in self.runners:
+            if runner.send and runner.attempts:
+                runner.command(("stopping",))
 
     def configure(self, topic: str) -> None:
         """Has a runner create a deleted topic again."""

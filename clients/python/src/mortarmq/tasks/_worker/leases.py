@@ -5,13 +5,16 @@ from itertools import islice
 from typing import Any
 
 from ..._consumer.leases import BATCH_MAX
-from ..._retry import is_temporary
+from ..._retry import encode_json, is_temporary
 from .logs import is_fatal
 from .protocol import RELEASE, Settlement
 from .state import Attempt, StopCause
 
 Result = Mapping[str, Any]
 """The broker's response to one settlement or renewal."""
+
+_BATCH_BYTES_MAX = 768 << 10
+"""A request may have 1 MiB. The rest is for handles and topics."""
 
 
 class Leases:
@@ -57,7 +60,14 @@ class Leases:
 
     def take(self, queue: dict[Attempt, None]) -> list[Attempt]:
         """Removes the next batch from `settlements` or `retries`. Each must come back to `record_settlement`."""
-        batch = list(islice(queue, BATCH_MAX))
+        batch: list[Attempt] = []
+        size = 0
+        for attempt in islice(queue, BATCH_MAX):
+            size += _size_of(attempt.settlement)
+            if batch and size > _BATCH_BYTES_MAX:
+                break
+            batch.append(attempt)
+
         for attempt in batch:
             del queue[attempt]
         return batch
@@ -119,6 +129,15 @@ class Leases:
                 self.retries[other] = self.settlements.pop(other)
         self.failing_tasks[name] = result.get("error", "")
         return True
+
+
+def _size_of(settlement: Settlement | None) -> int:
+    """The bytes of JSON in its parts that can be large."""
+    assert settlement is not None
+    size = len(settlement.result.encode()) if settlement.result else 0
+    if settlement.reason or settlement.until:
+        size += len(encode_json([settlement.reason, settlement.until]).encode(errors="replace"))
+    return size
 
 
 def _is_stored(attempt: Attempt, result: Result, now: float) -> bool:

@@ -7,6 +7,8 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 DEAD_LETTERS = "$dlq."
 """Prefixes the name of a task to give the topic of its dead letters."""
+VALUE_BYTES_MAX = 65_536
+"""The broker's limit on the JSON of a result or a saved value."""
 
 Action = Literal["ack", "nack", "release", "postpone", "dead", "committed", "stopped"]
 """A transaction has already acked a `committed` job. The dispatcher decides how a `stopped` one is settled."""
@@ -21,6 +23,8 @@ class Settlement(NamedTuple):
     """Encoded as JSON."""
     pauses_task: bool = False
     """For a postponement, whether all jobs of the task wait for its delay."""
+    until: tuple[str, ...] = ()
+    """For a postponement, the jobs whose end wakes this one early."""
 
 
 ACK = Settlement("ack")
@@ -67,6 +71,8 @@ Command = (
     | tuple[Literal["conclude"], int, tuple[Any, ...]]
     # Creates the deleted topic of a task again.
     | tuple[Literal["configure"], str]
+    # The worker is stopping, so each job is released at its next step.
+    | tuple[Literal["stopping"]]
 )
 
 Event = (

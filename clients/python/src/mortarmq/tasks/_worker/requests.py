@@ -73,7 +73,7 @@ def send_first(client: Client, request: Request, topic: str) -> Any:
 
 def settlement_item(attempt: Attempt) -> str:
     assert attempt.settlement is not None
-    action, reason, delay_ms, result, pauses_task = attempt.settlement
+    action, reason, delay_ms, result, pauses_task, until = attempt.settlement
     item = _item(attempt, action)
     if reason:
         item += f',"{"result_error" if action == "ack" else "reason"}":{encode_json(reason)}'
@@ -83,6 +83,8 @@ def settlement_item(attempt: Attempt) -> str:
         item += f',"result":{result}'
     if pauses_task:
         item += ',"pause":true'
+    if until:
+        item += f',"until":{encode_json(until)}'
     return item + "}"
 
 

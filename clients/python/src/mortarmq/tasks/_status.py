@@ -1,0 +1,39 @@
+"""Reads the states of many jobs, and the values that a job has saved."""
+
+from collections.abc import Sequence
+from typing import Any, cast
+
+from .. import views
+from .._operations import Operation, segment
+from .._operations.jobs import ENDED
+from .._retry import Request
+from ..errors import NotFoundError
+from ._definition import GROUP
+from ._results import answers_of
+
+PROGRESS = "progress"
+WAITING_FOR = "waiting_for"
+
+
+def read_jobs(ids: Sequence[str]) -> Operation[dict[str, views.Job | None]]:
+    """Reads up to 1,000 jobs with their results. An unknown one is `None`."""
+    found: dict[str, views.Job | None] = {}
+    while unread := [job_id for job_id in ids if job_id not in found]:
+        body = yield Request("POST", "/jobs/status", body={"ids": unread, "group": GROUP}, expected_field="results")
+        for job_id, answer in answers_of(unread, body).items():
+            if isinstance(answer, Exception) and not isinstance(answer, NotFoundError):
+                raise answer
+            found[job_id] = None if isinstance(answer, NotFoundError) else answer
+    return found
+
+
+def has_ended(job: views.Job | None) -> bool:
+    """A job that the broker does not know will never run."""
+    return job is None or job["state"] in ENDED
+
+
+def read_saved(job_id: str, group: str, name: str | None = None) -> Operation[dict[str, Any]]:
+    """Returns `values`, and whether they are `complete`."""
+    route = f"/jobs/{segment('job', job_id)}/saved"
+    request = Request("GET", route, {"group": group, "name": name}, since="0.5.0", expected_field="values")
+    return cast(dict[str, Any], (yield request))

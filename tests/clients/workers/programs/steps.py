@@ -1,0 +1,206 @@
+"""The app of the tests of steps, which steps.mjs mirrors. Each job interprets the script in its arguments.
+
+The variable TASKS has the options of each task as JSON, with an `on_dead` script if it has a handler. With ASYNC, the
+tasks are `async`. Both kinds share the coroutines below, which never suspend in a blocking task.
+"""
+
+import asyncio
+import contextvars
+import inspect
+import itertools
+import json
+import os
+import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from app import TICK, record
+from mortarmq.tasks import App, current_job, step
+
+IS_ASYNC = bool(os.environ.get("ASYNC"))
+
+app = App()
+tasks = {}
+tokens = itertools.count()
+
+
+async def call(owner, name, /, *args, **kwargs):
+    """Calls a function of `owner`, or its form for asyncio."""
+    if IS_ASYNC:
+        name = "await_" if name == "wait" else f"a{name}"
+    result = getattr(owner, name)(*args, **kwargs)
+    return await result if IS_ASYNC else result
+
+
+def complete(coroutine):
+    try:
+        coroutine.send(None)
+    except StopIteration as stop:
+        return stop.value
+
+
+async def pause(seconds):
+    if IS_ASYNC:
+        await asyncio.sleep(seconds)
+    else:
+        time.sleep(seconds)
+
+
+def describe(value):
+    if not isinstance(value, Exception):
+        return value
+    job = getattr(value, "job", {})
+    return {"error": type(value).__name__, "text": str(value), "state": job.get("state"), "cause": job.get("cause")}
+
+
+def enqueuer(task, key=None, delay_ms=None):
+    return tasks[task].options(key=key, delay=delay_ms and delay_ms / 1000)
+
+
+class Interpreter:
+    def __init__(self):
+        self.job = current_job().id
+        self.handles = {}
+
+    async def perform(self, script):
+        return [await self.perform_one(op) for op in script]
+
+    async def perform_one(self, op):
+        arguments = dict(op)
+        output = getattr(self, f"do_{arguments.pop('do')}")(**arguments)
+        return await output if inspect.iscoroutine(output) else output
+
+    async def do_run(self, name, script=(), **given):
+        async def function():
+            record("step", job=self.job, name=name)
+            await self.perform(script)
+            return given.get("value", f"{os.getpid()}.{next(tokens)}")
+
+        value = await call(step, "run", name, function if IS_ASYNC else lambda: complete(function()))
+        record("saved", job=self.job, name=name, value=value)
+        return value
+
+    def do_sleep(self, name, ms):
+        return call(step, "sleep", name, ms / 1000)
+
+    async def do_start(self, name, script, **options):
+        self.handles[name] = await call(step, "start", name, enqueuer(**options), script)
+        return self.handles[name].id
+
+    async def do_map(self, name, scripts, **options):
+        self.handles[name] = await call(step, "map", name, enqueuer(**options), scripts)
+        return [job.id for job in self.handles[name]]
+
+    async def do_wait(self, name, of=None, ids=(), timeout_ms=None, return_exceptions=False):
+        jobs = self.handles[of] if of else [app.job(it) for it in ids]
+        timeout = timeout_ms and timeout_ms / 1000
+        results = await call(step, "wait", name, jobs, timeout=timeout, return_exceptions=return_exceptions)
+        return [describe(it) for it in results] if isinstance(jobs, list) else describe(results)
+
+    def do_save(self, name, value):
+        return call(step, "save", name, value)
+
+    def do_load(self, name):
+        return call(step, "load", name)
+
+    def do_progress(self, value):
+        step.progress(value)
+
+    async def do_together(self, script):
+        if IS_ASYNC:
+            return await asyncio.gather(*map(self.perform_one, script))
+
+        with ThreadPoolExecutor(len(script)) as threads:
+            calls = [threads.submit(contextvars.copy_context().run, complete, self.perform_one(op)) for op in script]
+        # As in `gather`, an error comes before a suspension, which first waits for the other steps.
+        for error in (it.exception() for it in calls):
+            if isinstance(error, Exception):
+                raise error
+        return [it.result() for it in calls]
+
+    async def do_try(self, script):
+        try:
+            return await self.perform(script)
+        except Exception as error:
+            record("caught", job=self.job)
+            return describe(error)
+
+    def do_version(self, scripts):
+        return self.perform(scripts[os.environ["VERSION"]])
+
+    async def do_hold(self, gate):
+        record("hold", job=self.job, gate=gate)
+        while not os.path.exists(gate):
+            await pause(TICK)
+            current_job().check_lease()
+
+    async def do_block(self, gate):
+        record("hold", job=self.job, gate=gate)
+        while not os.path.exists(gate):
+            await pause(TICK)
+
+    def do_work(self, ms):
+        return pause(ms / 1000)
+
+    def do_fail(self, unless=""):
+        if not os.path.exists(unless):
+            raise RuntimeError("planned failure")
+
+    def do_crash(self):
+        signal.raise_signal(signal.SIGKILL)
+
+    def do_text(self, size):
+        return "x" * size
+
+    def do_follow_up(self, task, script):
+        tasks[task].follow_up(script)
+
+    def do_result(self, id):
+        return call(app.job(id), "result")
+
+    async def do_report(self, id):
+        return (await call(app.job(id), "progress"))._asdict()
+
+    async def do_cancel(self, id):
+        return (await call(app.job(id), "cancel", children=True))["children"]
+
+    async def do_enqueue_many(self, task, scripts):
+        return [job.id for job in await call(tasks[task], "enqueue_many", scripts)]
+
+
+@app.middleware
+def observe(job):
+    failed = True
+    try:
+        yield
+        failed = False
+    finally:
+        record("middleware", job=job.id, failed=failed)
+
+
+async def interpret(script: list[Any]) -> list[Any]:
+    job = current_job()
+    record("enter", job=job.id, attempt=job.attempt)
+    outputs = await Interpreter().perform(script)
+    record("leave", job=job.id)
+    return outputs
+
+
+def interpret_blocking(script: list[Any]) -> list[Any]:
+    return complete(interpret(script))
+
+
+def handler_of(script):
+    async def handle(job):
+        record("on_dead", job=job.id, outputs=await Interpreter().perform(script))
+
+    return handle if IS_ASYNC else lambda job: complete(handle(job))
+
+
+DEFAULTS = {"lease": int(os.environ["LEASE_S"]), "backoff": 0.05, "max_backoff": 0.1, "max_attempts": 3}
+for name, options in json.loads(os.environ["TASKS"]).items():
+    on_dead = options.pop("on_dead", None)
+    tasks[name] = app.task(interpret if IS_ASYNC else interpret_blocking, name=name, **DEFAULTS | options)
+    if on_dead is not None:
+        tasks[name].on_dead(handler_of(on_dead))
