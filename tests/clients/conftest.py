@@ -54,6 +54,12 @@ class Outbox:
         assert PASSWORD not in done.stdout + done.stderr
         return done
 
+    def status(self, url, *arguments, **variables):
+        """Runs `outbox status` with another URL. No error may advise turning TLS off."""
+        done = self.cli("status", *arguments, MORTARMQ_OUTBOX_URL=url, **variables)
+        assert "disable" not in done.stderr.partition("error")[2]
+        return done
+
     def relay(self, nodes, *arguments, **variables):
         """Starts a relay to nodes or proxies. Its attribute `log` is the path of its output."""
         addresses = ",".join(it.address("admin") if isinstance(it, Node) else it.endpoint for it in nodes)
@@ -78,8 +84,9 @@ class Outbox:
             proxy.allow_posts.set()
 
     def _command(self, arguments, variables):
-        # The configuration directory hides the contexts of the person who runs the tests.
-        defaults = {"MORTARMQ_OUTBOX_URL": self.url, "XDG_CONFIG_HOME": str(self.directory)}
+        # These directories hide the contexts and the PostgreSQL files of the person who runs the tests.
+        directories = dict.fromkeys(["XDG_CONFIG_HOME", "HOME", "PGSYSCONFDIR"], str(self.directory))
+        defaults = {"MORTARMQ_OUTBOX_URL": self.url, **directories}
         return {"args": [os.environ["MORTARMQ_BINARY"], "outbox", *arguments], "env": defaults | variables}
 
 

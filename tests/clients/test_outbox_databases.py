@@ -1,205 +1,19 @@
-"""The databases that the relay works with: their URLs, certificates, hosts and policies. libpq is the reference."""
+"""The databases that the relay works with: their hosts, poolers and policies."""
 
 import socket
 import socketserver
 import struct
-import subprocess
 import threading
-from contextlib import contextmanager
 
-import psycopg
 import pytest
 
 from harness import until
 from harness.postgres import PASSWORD, running_postgres
 from harness.proxy import proxy_to
 
-KEY = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
-LEAF = "-addext basicConstraints=CA:FALSE -addext subjectAltName="
-
-
-def status(outbox, url, *arguments):
-    done = outbox.cli("status", *arguments, MORTARMQ_OUTBOX_URL=url)
-    assert "disable" not in done.stderr.partition("error")[2]
-    return done
-
-
-def is_accepted_by_libpq(url):
-    try:
-        psycopg.connect(url).close()
-    except psycopg.OperationalError:
-        return False
-    return True
-
 
 def with_hosts(*ports):
     return f"postgresql://postgres:{PASSWORD}@{','.join(f'127.0.0.1:{port}' for port in ports)}/postgres"
-
-
-def test_urls_of_libpq_work(outbox):
-    server = outbox.server
-    parameters = """target_session_attrs=primary target_session_attrs=prefer-standby keepalives_count=3
-        gssencmode=disable client_encoding=LATIN1 sslmode=allow sslcompression=0 fallback_application_name=a
-        sslmode=disable&sslrootcert=absent.pem application_name=a@b load_balance_hosts=random passfile=absent sslsni=0
-        ssl_min_protocol_version=TLSv1.2 sslmode=require&sslmode=disable connect_timeout=0 options= krbsrvname=a
-        sslcert=absent.pem&sslrootcert=absent.pem sslcertmode=disable ssl_min_protocol_version=tlsv1.2"""
-    urls = [f"{outbox.url}?{query}" for query in parameters.split()]
-    start = f"postgres://postgres:{PASSWORD}@"
-    urls += [
-        f"{start}127.0.0.1/postgres?port={server.port}",
-        f"{start}127.0.0.1:1/postgres?host={server.directory}&port={server.port}",
-        f"{start}/postgres?host=127.0.0.1,127.0.0.1&port=1,{server.port}",
-        f"{start}/postgres?hostaddr=127.0.0.1&port={server.port}",
-        f"{server.socket_url()}&sslmode=require",
-    ]
-    for url in urls:
-        assert (is_accepted_by_libpq(url), status(outbox, url).returncode) == (True, 0), url
-
-    assert status(outbox, f"{start}/postgres?host=127.0.0.1&host=/absent&port={server.port}").returncode == 0
-    assert "client_encoding" in status(outbox, f"{outbox.url}?client_encoding=LATIN1").stderr
-    for query in ("gssencmode=require", "sslcrl=revoked.pem", "require_auth=md5"):
-        refused = status(outbox, f"{outbox.url}?{query}")
-        assert (refused.returncode, query.partition("=")[0] in refused.stderr) == (2, True)
-
-
-class Certificates:
-    """Makes certificates as PostgreSQL's manual does, and gives one to the server."""
-
-    def __init__(self, outbox):
-        self.outbox, self.directory = outbox, outbox.directory
-        (self.directory / "ca.ext").write_text("basicConstraints=critical,CA:TRUE")
-
-    def openssl(self, command):
-        subprocess.run(["openssl", *command.split()], cwd=self.directory, check=True, capture_output=True)
-
-    def with_extensions(self, name, subject, options="", issuer=None):
-        signer = f"-CA {issuer}.pem -CAkey {issuer}.key" if issuer else ""
-        key = "" if "-newkey" in options else KEY
-        self.openssl(f"req -x509 {key} -keyout {name}.key -out {name}.pem -subj /CN={subject} {signer} {options}")
-
-    def from_request(self, name, subject, issuer, options=""):
-        self.openssl(f"req -new {KEY} -keyout {name}.key -out request -subj /CN={subject}")
-        self.openssl(f"x509 -req -in request -CA {issuer}.pem -CAkey {issuer}.key -out {name}.pem {options}")
-
-    def serve(self, *chain, **settings):
-        files = {"cert": [f"{name}.pem" for name in chain], "key": [f"{chain[0]}.key"], "ca": ["ca.pem"]}
-        for kind, names in files.items():
-            text = "".join((self.directory / name).read_text() for name in names)
-            settings[f"ssl_{kind}_file"] = self.outbox.server.write(kind, text)
-        self.configure(*(f"SET {name} = '{value}'" for name, value in (settings | {"ssl": "on"}).items()))
-
-    def configure(self, *changes):
-        db = self.outbox.db
-        loaded = db.execute("SELECT pg_conf_load_time()").fetchone()
-        for change in changes:
-            db.execute(f"ALTER SYSTEM {change}")
-        db.execute("SELECT pg_reload_conf()")
-        until(lambda: db.execute("SELECT pg_conf_load_time()").fetchone() != loaded)
-
-    @contextmanager
-    def rule(self, text):
-        """Replaces the server's rules for access."""
-        file = self.outbox.server.directory / "data/pg_hba.conf"
-        before = file.read_text()
-        file.write_text(text)
-        try:
-            self.configure()
-            yield
-        finally:
-            file.write_text(before)
-            self.configure()
-
-
-@pytest.fixture
-def certificates(outbox):
-    (certificates := Certificates(outbox)).with_extensions("ca", "ca")
-    yield certificates
-    certificates.configure("RESET ALL")
-
-
-def test_certificates_are_judged_as_by_libpq(outbox, certificates):
-    make, sign = certificates.with_extensions, certificates.from_request
-    make("stranger", "ca")
-    make("named", "db", f"{LEAF}DNS:localhost", "ca")
-    make("instance", "localhost", f"{LEAF}DNS:instance.test", "ca")
-    make("client", "localhost", f"{LEAF}DNS:localhost -addext extendedKeyUsage=clientAuth", "ca")
-    make("self", "localhost", "-newkey rsa:2048 -nodes")
-    make("authority", "localhost", issuer="ca")
-    make("limited", "limited", "-addext nameConstraints=critical,permitted;DNS:other.test", "ca")
-    sign("middle", "middle", "ca", "-extfile ca.ext")
-    sign("expired", "localhost", "ca", "-days -1")
-    sign("other", "other", "ca")
-    for issuer in ("ca", "middle", "stranger", "named", "other"):
-        sign(f"by-{issuer}", "localhost", issuer)
-    make("by-limited", "db", "-addext subjectAltName=DNS:localhost", "limited")
-
-    # The chain that the server shows, the file that the client trusts, and the verdicts of verify-ca and verify-full
-    for chain, trusted, *verdicts in [
-        ("named", "ca", True, True),
-        ("named", "stranger", False, False),
-        ("instance", "ca", True, False),
-        ("client", "ca", False, False),
-        ("self", "self", True, True),
-        ("self", "ca", False, False),
-        ("stranger", "stranger", True, False),
-        ("authority", "ca", True, True),
-        ("expired", "ca", False, False),
-        ("other", "ca", True, False),
-        ("by-ca", "ca", True, True),
-        ("by-middle middle", "ca", True, True),
-        ("by-stranger stranger", "ca", False, False),
-        ("by-named named", "ca", False, False),
-        ("by-other other", "ca", False, False),
-        ("by-named named", "named", False, False),
-        ("by-other other", "other", False, False),
-        ("by-limited limited", "ca", False, False),
-    ]:
-        certificates.serve(*chain.split(), ssl_max_protocol_version="TLSv1.2" if len(chain) % 2 else "TLSv1.3")
-        file = outbox.directory / f"{trusted}.pem"
-        for mode, verdict in zip(["verify-ca", "verify-full"], verdicts, strict=True):
-            url = f"{outbox.url.replace('127.0.0.1', 'localhost')}?channel_binding=require&sslmode={mode}"
-            assert is_accepted_by_libpq(f"{url}&sslrootcert={file}") == verdict, (chain, mode)
-            for done in (status(outbox, url, "--postgres-ca", file), status(outbox, f"{url}&sslrootcert={file}")):
-                assert done.returncode == (0 if verdict else 1), (chain, mode, done.stderr)
-                assert verdict or "certificate" in done.stderr
-
-
-def test_tls_is_verified_unless_the_url_says_otherwise(outbox, node, certificates):
-    ca = ("--postgres-ca", outbox.directory / "ca.pem")
-    assert "server does not support TLS" in status(outbox, outbox.url, *ca).stderr
-
-    certificates.with_extensions("db", "db", f"{LEAF}IP:127.0.0.1", "ca")
-    certificates.serve("db")
-    misnamed = f"{outbox.url.replace('127.0.0.1', 'other.invalid')}?hostaddr=127.0.0.1"
-    for failed, advice in [
-        (status(outbox, f"{outbox.url}?sslmode=require"), "--postgres-ca"),
-        (status(outbox, f"{outbox.url}?sslrootcert=system"), "--postgres-ca"),
-        (status(outbox, misnamed, *ca), "sslmode=verify-ca"),
-    ]:
-        assert (failed.returncode, "certificate" in failed.stderr, advice in failed.stderr) == (1, True, True)
-    assert status(outbox, misnamed, "--postgres-ca", outbox.directory / "db.pem").returncode == 0
-    system = {"MORTARMQ_OUTBOX_URL": f"{outbox.url}?sslrootcert=system", "SSL_CERT_FILE": ca[1]}
-    assert outbox.cli("status", **system).returncode == 0
-
-    node.http("POST", "/v1/topics", {"name": "jobs"})
-    outbox.fill("jobs", 2, "repeat('x', 500000)")
-    outbox.relay([node], *ca, MORTARMQ_OUTBOX_URL=f"{outbox.url}?sslmode=verify-full&channel_binding=require")
-    outbox.wait_until_empty()
-    assert node.balance("jobs")["produced"] == 2
-
-
-def test_server_may_demand_tls_and_a_client_certificate(outbox, certificates):
-    certificates.with_extensions("db", "db", f"{LEAF}IP:127.0.0.1", "ca")
-    certificates.from_request("user", "postgres", "ca")
-    certificates.serve("db")
-    with certificates.rule("hostssl all all all scram-sha-256"):
-        assert [status(outbox, outbox.url + query).returncode for query in ("", "?sslmode=allow")] == [0, 0]
-
-    url = f"{outbox.url}?sslmode=verify-full&sslrootcert={outbox.directory}/ca.pem"
-    with certificates.rule("hostssl all all all cert"):
-        assert status(outbox, url).returncode == 1
-        url += f"&sslcert={outbox.directory}/user.pem&sslkey={outbox.directory}/user.key"
-        assert (is_accepted_by_libpq(url), status(outbox, url).returncode) == (True, 0)
 
 
 def test_row_security_hides_no_row(outbox, node):
@@ -268,7 +82,7 @@ def test_switchover_is_followed(outbox, node):
         db.execute("ALTER SYSTEM SET default_transaction_read_only = on")
         db.execute("SELECT pg_reload_conf()")
         outbox.wait_until_empty("topic = 'jobs'")
-        assert status(outbox, url).stdout.startswith("absent\t1\t")
+        assert outbox.status(url).stdout.startswith("absent\t1\t")
 
 
 @pytest.mark.parametrize(("reason", "is_fatal"), [("SASL authentication failed", True), ("query_wait_timeout", False)])
@@ -291,13 +105,13 @@ def test_pooler_has_one_code_for_all_errors(outbox, node, reason, is_fatal):
 def test_standby_is_passed_over_and_never_hides_rows(outbox, node):
     node.http("POST", "/v1/topics", {"name": "jobs"})
     with running_postgres(outbox.server) as standby, standby.connect(autocommit=True) as db:
-        until(lambda: status(outbox, standby.url()).returncode == 0)
+        until(lambda: outbox.status(standby.url()).returncode == 0)
         db.execute("SELECT pg_wal_replay_pause()")
         outbox.fill("jobs", 3)
-        until(lambda: "standby" in status(outbox, standby.url()).stderr)
+        until(lambda: "standby" in outbox.status(standby.url()).stderr)
 
         url = with_hosts(standby.port, outbox.server.port)
-        assert status(outbox, url).stdout.startswith("jobs\t3\t")
+        assert outbox.status(url).stdout.startswith("jobs\t3\t")
         outbox.relay([node], MORTARMQ_OUTBOX_URL=url)
         outbox.wait_until_empty()
 

@@ -21,7 +21,7 @@ mod topic;
 
 pub use body::Body;
 pub use broker::{Broker, BrokerError};
-pub use database::{Database, DatabaseError, SetupError, UrlError};
+pub use database::{Database, DatabaseError, Refusal, SetupError, UrlError};
 pub use relay::{Relay, StartError};
 pub use status::{Status, TopicStatus, status};
 pub use table::{Table, TableError};

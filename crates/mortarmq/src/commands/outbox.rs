@@ -174,19 +174,28 @@ impl DatabaseArgs {
         let database = Database::new(&url, self.postgres_ca.as_deref().map(Roots::from)).map_err(|error| {
             let remedy = match error {
                 UrlError::Ca(_) => CERTIFICATE_REMEDY,
-                UrlError::ClientCertificate(_) => "name PEM files in sslcert and sslkey; the key cannot be encrypted",
+                UrlError::ClientCertificate(_) | UrlError::ClientKey { .. } => {
+                    "name the certificate in sslcert, its key in sslkey, and the key's password in sslpassword"
+                }
+                UrlError::Revocations(_) => REVOCATION_REMEDY,
+                UrlError::NoService | UrlError::ServiceFile { .. } => {
+                    "define the service in ~/.pg_service.conf, or in a file that PGSERVICEFILE names"
+                }
+                UrlError::Unsupported { remedy, .. } => remedy,
                 UrlError::UnusedCa => "name a host in MORTARMQ_OUTBOX_URL, and remove its sslmode",
-                UrlError::Scheme
-                | UrlError::Ambiguous
-                | UrlError::Invalid
-                | UrlError::Parameter(_)
-                | UrlError::NoHost => URL_REMEDY,
+                UrlError::Scheme | UrlError::Ambiguous | UrlError::Invalid | UrlError::Parameter(_) => URL_REMEDY,
             };
             Failure::arguments(chain(&error), remedy)
         })?;
 
         if let names @ [_, ..] = database.unused_parameters() {
             note(format!("these parameters of {URL_VARIABLE} have no effect: {}", names.join(", ")));
+        }
+        if let names @ [_, ..] = database.unused_variables() {
+            let names = names.join(", ");
+            note(format!(
+                "these variables have no effect, because {URL_VARIABLE} names a host; set their parameters there: {names}"
+            ));
         }
         Ok(database)
     }
@@ -199,6 +208,21 @@ fn database_failure(error: &DatabaseError) -> Failure {
             "set ssl = on in the database; the reference of the outbox lists when TLS is required"
         }
         Some(SetupError::Certificate) => CERTIFICATE_REMEDY,
+        Some(SetupError::CertificateName) => {
+            "use a host name that the certificate has; or, with a file of CAs, set sslmode=verify-ca in the URL"
+        }
+        Some(SetupError::InvalidCertificate) => {
+            "give the database a new certificate, or renew the CA that the error names"
+        }
+        Some(SetupError::RevocationList) => REVOCATION_REMEDY,
+        Some(SetupError::Handshake) => {
+            "check sslcert against the database's ssl_ca_file, and that the database allows the URL's TLS versions \
+            and has a key that is RSA of at least 2,048 bits, ECDSA on P-256 or P-384, or Ed25519"
+        }
+        Some(SetupError::Method) => {
+            "use scram-sha-256 for this user in pg_hba.conf, and allow it if the URL has require_auth"
+        }
+        Some(SetupError::Peer) => "check the socket's directory, and the user in requirepeer",
         Some(SetupError::RowSecurity) => {
             "let the user see all rows: CREATE POLICY relay ON the table TO the user USING (true), with no restrictive policy"
         }
@@ -213,6 +237,8 @@ fn database_failure(error: &DatabaseError) -> Failure {
 
 const URL_VARIABLE: &str = "MORTARMQ_OUTBOX_URL";
 const URL_REMEDY: &str = "set MORTARMQ_OUTBOX_URL to postgres://USER:PASSWORD@HOST:PORT/DATABASE";
-const CERTIFICATE_REMEDY: &str = "pass the database's CA or its own certificate as --postgres-ca FILE; \
-    if the certificate names another host, add sslmode=verify-ca to the URL";
+const CERTIFICATE_REMEDY: &str = "copy the certificate of the database's CA, or the database's own (its ssl_cert_file), \
+    to a PEM file; add sslrootcert=FILE to the URL, or pass --postgres-ca FILE, which overrides that";
+const REVOCATION_REMEDY: &str = "put a current PEM list of each CA in the chain into the file in sslcrl \
+    (by default ~/.postgresql/root.crl), or into sslcrldir and run `openssl rehash` there";
 const COLUMNS: &[&str] = &["topic", "waiting", "oldest_ms", "failed", "error_id", "error"];

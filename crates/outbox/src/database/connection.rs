@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
 use tokio::runtime::Runtime;
-use tokio_postgres::config::SslMode;
+use tokio_postgres::config::{SslMode, SslNegotiation};
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Row};
 
 use super::hosts::Address;
+use super::login::Handshake;
 use super::tls::Tls;
 use super::{Database, DatabaseError, Security};
 
@@ -61,7 +62,7 @@ impl Connection {
         let connection = match &database.security {
             Security::Required(tls) if address.is_tcp() => log_in(Some(tls)),
             Security::Allowed(tls) if address.is_tcp() => log_in(None).or_else(|error| match error.may_demand_tls() {
-                true => log_in(Some(tls)).map_err(|second| if second.is_of_server() { second } else { error }),
+                true => log_in(Some(tls)).map_err(|second| if second.is_of_login() { second } else { error }),
                 false => Err(error),
             }),
             Security::Required(_) | Security::Allowed(_) | Security::Off => log_in(None),
@@ -84,11 +85,20 @@ impl Connection {
         let runtime = runtime.map_err(DatabaseError::Runtime)?;
 
         let mut config = database.config.clone();
-        address.configure(&mut config);
-        config.ssl_mode(if tls.is_some() { SslMode::Require } else { SslMode::Disable });
-        let limit = config.get_connect_timeout().copied().unwrap_or_default().saturating_add(LOGIN_TIMEOUT);
+        if let Some(password) = database.password_from_file(address) {
+            config.password(password);
+        }
+        // In this mode, the driver sends nothing before it starts the handshake.
+        if tls.is_none() {
+            config.ssl_negotiation(SslNegotiation::Direct);
+        }
+        config.ssl_mode(SslMode::Require);
 
-        let (client, socket) = wait(&runtime, limit, config.connect(Tls::connector(tls)))?;
+        let socket = runtime.block_on(address.open(&database.socket))?;
+        let handshake =
+            Handshake { tls: tls.cloned(), host: address.host_name().to_owned(), rules: database.rules.clone() };
+        let limit = database.socket.connect_timeout + LOGIN_TIMEOUT;
+        let (client, socket) = wait(&runtime, limit, config.connect_raw(socket, handshake))?;
         // If the socket fails, so does the client's next call.
         runtime.spawn(socket);
         Ok(Self { is_standby: false, is_read_only: false, client, runtime })
@@ -127,7 +137,7 @@ fn wait<T>(
     Ok(result.map_err(|_| DatabaseError::Timeout(limit))??)
 }
 
-/// The time for TLS and authentication, after the socket is connected.
+/// The time for TLS and authentication, in addition to `connect_timeout`.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than the `statement_timeout` that each transaction sets, so that a server that works gives its own reason.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(25);

@@ -4,6 +4,7 @@ use std::error::Error as _;
 use std::io;
 use std::time::Duration;
 
+use rustls::{CertificateError, OtherError};
 use tokio_postgres::error::SqlState;
 
 /// A failure to reach the database or to run a statement.
@@ -12,6 +13,12 @@ pub enum DatabaseError {
     /// The driver or the server reported an error.
     #[error("{}", describe(.0))]
     Driver(tokio_postgres::Error),
+    /// The socket cannot be opened.
+    #[error("error connecting to server: {0}")]
+    Connect(io::Error),
+    /// The relay does not accept the server.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
     /// No address of the URL can serve. This has the error of each.
     #[error("{}", join(.0))]
     Hosts(Vec<DatabaseError>),
@@ -40,6 +47,53 @@ pub enum DatabaseError {
     },
 }
 
+/// The reason why the relay does not log in to a server. A text is the subject of a certificate, unless the variant says otherwise.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum Refusal {
+    /// The certificate has signed itself, and is not among the trusted ones.
+    #[error("the server's certificate is self-signed, and is not trusted")]
+    SelfSigned,
+    /// The chain ends at this issuer, which is not among the trusted ones.
+    #[error("the server's certificate comes from the CA {0:?}, which is not trusted")]
+    Untrusted(String),
+    /// A signature in the chain cannot be verified.
+    #[error("the certificate {0:?} is signed with a weak or unsupported algorithm, such as SHA-1 or Ed448")]
+    Algorithm(String),
+    /// A certificate in the chain is not current.
+    #[error("the certificate {0:?} has expired, or is not valid yet")]
+    Expired(String),
+    /// A certificate in the chain is used against its extensions.
+    #[error("the extensions of the certificate {0:?} do not allow its use in a server's chain")]
+    Purpose(String),
+    /// A CA has issued a name that it may not.
+    #[error("the server's certificate breaks the name constraints of the CA {0:?}")]
+    NameConstraints(String),
+    /// The certificate does not name this host.
+    #[error("the server's certificate does not name the host {0:?}")]
+    Name(String),
+    /// A revocation list has a certificate of the chain.
+    #[error("the certificate {0:?} is revoked")]
+    Revoked(String),
+    /// It is unknown whether this CA has revoked a certificate of the chain.
+    #[error("the certificate cannot be checked without a current revocation list of the CA {0:?}")]
+    NoCurrentList(String),
+    /// The revocation lists cannot be read, for this reason.
+    #[error("cannot load the revocation lists for the server's certificate: {0}")]
+    UnreadableLists(String),
+    /// The server asks for this method of authentication.
+    #[error("the server's method of authentication is {0}, which require_auth does not allow")]
+    Method(&'static str),
+    /// The server asks for a method that the driver lacks.
+    #[error("the server's method of authentication is GSSAPI, SSPI or OAuth, which the relay does not have")]
+    UnsupportedMethod,
+    /// No client certificate was sent.
+    #[error("sslcertmode is require, but the server has not asked for a client certificate, or there is none")]
+    NoClientCertificate,
+    /// The server behind a Unix socket has this user id.
+    #[error("the server runs with the user id {0}, which is not the user in requirepeer")]
+    Peer(u32),
+}
+
 /// A kind of error in the setup, which waiting does not cure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SetupError {
@@ -47,8 +101,20 @@ pub enum SetupError {
     Url,
     /// The server has no TLS.
     NoTls,
-    /// The server's certificate is not trusted, or the handshake has failed in another way.
+    /// The server's certificate does not lead to a trusted one.
     Certificate,
+    /// The server's certificate is for another host.
+    CertificateName,
+    /// The server needs a new certificate.
+    InvalidCertificate,
+    /// A revocation list is missing or out of date.
+    RevocationList,
+    /// The TLS handshake has failed for another reason than the server's certificate.
+    Handshake,
+    /// The server and the URL disagree on the method of authentication.
+    Method,
+    /// Another user than the required one runs the server.
+    Peer,
     /// The table or a column is missing, or has another type.
     Table,
     /// The user may not read or change the table.
@@ -64,7 +130,9 @@ impl DatabaseError {
         let error = match self {
             Self::Driver(error) => error,
             Self::Hosts(errors) => return errors.iter().find_map(Self::setup_error),
-            Self::Lookup(_)
+            Self::Refused(refusal) => return Some(refusal.setup_error()),
+            Self::Connect(_)
+            | Self::Lookup(_)
             | Self::ReadOnly
             | Self::NotTarget
             | Self::Timeout(_)
@@ -89,7 +157,7 @@ impl DatabaseError {
         let cause = error.source()?;
         if let Some(io_error) = cause.downcast_ref::<io::Error>() {
             let is_of_handshake = io_error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
-            return is_of_handshake.then_some(SetupError::Certificate);
+            return is_of_handshake.then_some(SetupError::Handshake);
         }
         // The driver exposes the kinds of its own errors only as text.
         Some(if error.to_string().contains("TLS") { SetupError::NoTls } else { SetupError::Url })
@@ -101,21 +169,53 @@ impl DatabaseError {
         matches!(self, Self::Driver(error) if error.code().is_some_and(|code| codes.contains(code)))
     }
 
-    /// Whether the server itself has reported the error.
-    pub(super) fn is_of_server(&self) -> bool {
-        matches!(self, Self::Driver(error) if error.code().is_some())
+    /// Whether the server has refused the relay, or the relay the server.
+    pub(super) fn is_of_login(&self) -> bool {
+        matches!(self, Self::Refused(_)) || matches!(self, Self::Driver(error) if error.code().is_some())
     }
 
     /// Whether a login may have failed because it had no TLS. A wrong password has a code of its own.
     pub(super) fn may_demand_tls(&self) -> bool {
         let codes = [SqlState::INVALID_AUTHORIZATION_SPECIFICATION, SqlState::PROTOCOL_VIOLATION];
-        matches!(self, Self::Driver(error) if error.code().is_some_and(|code| codes.contains(code)))
+        matches!(self, Self::Refused(_))
+            || matches!(self, Self::Driver(error) if error.code().is_some_and(|code| codes.contains(code)))
+    }
+}
+
+impl Refusal {
+    fn setup_error(&self) -> SetupError {
+        match self {
+            Self::SelfSigned | Self::Untrusted(_) | Self::Algorithm(_) => SetupError::Certificate,
+            Self::Name(_) => SetupError::CertificateName,
+            Self::Expired(_) | Self::Purpose(_) | Self::NameConstraints(_) | Self::Revoked(_) => {
+                SetupError::InvalidCertificate
+            }
+            Self::NoCurrentList(_) | Self::UnreadableLists(_) => SetupError::RevocationList,
+            Self::Method(_) | Self::UnsupportedMethod => SetupError::Method,
+            Self::NoClientCertificate => SetupError::Handshake,
+            Self::Peer(_) => SetupError::Peer,
+        }
+    }
+
+    /// Finds the refusal that the driver, and perhaps rustls, has wrapped.
+    fn inside(error: &tokio_postgres::Error) -> Option<Self> {
+        let cause = error.source()?;
+        if cause.to_string() == "unsupported SASL mechanism" {
+            return Some(Self::UnsupportedMethod);
+        }
+        let cause = cause.downcast_ref::<io::Error>()?.get_ref()?;
+        match cause.downcast_ref() {
+            Some(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(inner)))) => {
+                inner.downcast_ref().cloned()
+            }
+            _ => cause.downcast_ref().cloned(),
+        }
     }
 }
 
 impl From<tokio_postgres::Error> for DatabaseError {
     fn from(error: tokio_postgres::Error) -> Self {
-        Self::Driver(error)
+        Refusal::inside(&error).map_or(Self::Driver(error), Self::Refused)
     }
 }
 

@@ -3,15 +3,14 @@
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::Path;
 
-use tokio_postgres::Config;
-
+use super::socket::{Socket, SocketOptions};
 use super::url::Parameters;
 use super::{DatabaseError, UrlError};
 
 /// A server that the URL names.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Host {
-    /// A host name, an IP address, or the directory of a Unix socket.
+    /// A host name, an IP address, or the directory of a Unix socket, which starts with `@` in the abstract namespace.
     name: String,
     /// The value of `hostaddr`, which replaces the lookup of the name.
     address: Option<IpAddr>,
@@ -46,16 +45,16 @@ impl Host {
             let [name, address, port] = [names.get(index), addresses.get(index), ports.get(index).or(ports.first())]
                 .map(|text| text.map(String::as_str).filter(|text| !text.is_empty()));
             hosts.push(Self {
-                name: name.or(address).map_or_else(default_socket, |name| Ok(name.to_owned()))?,
+                name: name.or(address).unwrap_or_else(|| default_socket()).to_owned(),
                 address: address.map(str::parse).transpose().map_err(|_| UrlError::Parameter("hostaddr".to_owned()))?,
-                port: port.map_or(Ok(DEFAULT_PORT), str::parse).map_err(|_| UrlError::Invalid)?,
+                port: port.map_or(Ok(DEFAULT_PORT), |port| port.trim().parse()).map_err(|_| UrlError::Invalid)?,
             });
         }
         Ok(hosts)
     }
 
     pub(super) fn is_socket(&self) -> bool {
-        self.address.is_none() && self.name.starts_with('/')
+        self.address.is_none() && self.name.starts_with(['/', '@'])
     }
 
     pub(super) fn is_local(&self) -> bool {
@@ -83,21 +82,28 @@ impl Address<'_> {
         self.ip.is_some()
     }
 
-    /// Adds this address to settings that have none.
-    pub(super) fn configure(&self, config: &mut Config) {
-        config.host(&self.host.name).port(self.host.port);
+    pub(super) fn host_name(&self) -> &str {
+        &self.host.name
+    }
+
+    /// The host and the port, as a password file has them.
+    pub(super) fn in_password_file(&self) -> (&str, String) {
+        (if self.host.name == default_socket() { "localhost" } else { &self.host.name }, self.host.port.to_string())
+    }
+
+    pub(super) async fn open(&self, options: &SocketOptions) -> Result<Socket, DatabaseError> {
+        let Host { name, port, .. } = self.host;
         if let Some(ip) = self.ip {
-            config.hostaddr(ip);
+            return options.open_tcp((ip, *port).into()).await;
         }
+        let directory = name.strip_prefix('@').map_or_else(|| name.clone(), |rest| format!("\0{rest}"));
+        options.open_unix(Path::new(&format!("{directory}/.s.PGSQL.{port}"))).await
     }
 }
 
-/// The directory in which libpq looks for a socket. With `PGHOST`, it would reach another server than the relay.
-fn default_socket() -> Result<String, UrlError> {
-    if std::env::var_os("PGHOST").is_some() {
-        return Err(UrlError::NoHost);
-    }
-    Ok(if Path::new(DEBIAN_SOCKETS).is_dir() { DEBIAN_SOCKETS } else { "/tmp" }.to_owned())
+/// The directory in which libpq looks for a socket.
+fn default_socket() -> &'static str {
+    if Path::new(DEBIAN_SOCKETS).is_dir() { DEBIAN_SOCKETS } else { "/tmp" }
 }
 
 const DEBIAN_SOCKETS: &str = "/var/run/postgresql";

@@ -1,26 +1,35 @@
 //! The settings of the database, from a URL as libpq reads it.
 //!
-//! `url` splits the URL, and `hosts` finds its addresses. A `connection` tries each of them, with `tls` and the rules of `certificate`.
+//! `url` splits the URL, `environment` completes it, and `hosts` finds its addresses. A `connection` opens a `socket` to each in turn,
+//! starts `tls`, and watches the `login`. `certificate` checks the server's certificate, with `names`, `signature` and `revocation`.
 
 mod certificate;
 mod connection;
+mod environment;
 mod error;
 mod hosts;
+mod login;
+mod names;
+mod revocation;
+mod signature;
+mod socket;
 mod tls;
 mod url;
 
-use std::path::Path;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
 
 use mortarmq_transport::Roots;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use nix::unistd::{Uid, User};
 use tokio_postgres::Config;
 use tokio_postgres::config::{ChannelBinding, SslNegotiation};
 
-use certificate::{NameCheck, Verifier};
+use certificate::{NameCheck, Trust, Verifier};
 pub(crate) use connection::{Access, Connection};
-pub use error::{DatabaseError, SetupError};
-use hosts::Host;
+pub use error::{DatabaseError, Refusal, SetupError};
+use hosts::{Address, Host};
+use login::Rules;
+use revocation::Revocations;
+use socket::SocketOptions;
 use tls::Tls;
 use url::Parameters;
 pub use url::UrlError;
@@ -30,9 +39,14 @@ pub struct Database {
     /// The driver's settings, without any host.
     config: Config,
     hosts: Vec<Host>,
+    socket: SocketOptions,
     security: Security,
+    rules: Rules,
+    /// `None` if `config` has the password.
+    password_file: Option<PathBuf>,
     is_target: Target,
     unused_parameters: Vec<String>,
+    unused_variables: Vec<&'static str>,
 }
 
 /// Whether a connection over TCP has TLS. A Unix socket never does.
@@ -64,17 +78,46 @@ impl Database {
     /// If the URL is invalid, or a file that it names cannot be loaded.
     pub fn new(url: &str, roots: Option<Roots>) -> Result<Self, UrlError> {
         let mut parameters = Parameters::parse(url)?;
+        let unused_variables = environment::complete(&mut parameters)?;
+
         let hosts = Host::take_all(&mut parameters)?;
         let config = take_config(&mut parameters)?;
-        let security = Security::take(&mut parameters, &config, &hosts, roots)?;
-        let is_target = parameters.choice("target_session_attrs", &TARGETS)?.unwrap_or(|_, _| true);
-        Ok(Self { config, hosts, security, is_target, unused_parameters: parameters.into_unused()? })
+        let password_file = match config.get_password() {
+            Some(_) => None,
+            None => parameters.take_file_or("passfile", ".pgpass")?,
+        };
+        Ok(Self {
+            socket: SocketOptions::take(&mut parameters)?,
+            rules: Rules::take(&mut parameters)?,
+            security: Security::take(&mut parameters, &config, &hosts, roots)?,
+            is_target: parameters.choice("target_session_attrs", &TARGETS)?.unwrap_or(|_, _| true),
+            unused_parameters: parameters.into_unused()?,
+            unused_variables,
+            password_file,
+            config,
+            hosts,
+        })
     }
 
     /// The names of the URL's parameters that have no effect.
     #[must_use]
     pub fn unused_parameters(&self) -> &[String] {
         &self.unused_parameters
+    }
+
+    /// The names of the `PG*` variables that `psql` would use with this URL, and the relay does not.
+    #[must_use]
+    pub fn unused_variables(&self) -> &[&str] {
+        &self.unused_variables
+    }
+
+    /// Reads the password file, which may have changed since the last login. As in libpq, a file that cannot be read has no password.
+    fn password_from_file(&self, address: &Address<'_>) -> Option<Vec<u8>> {
+        let text = environment::read(self.password_file.as_ref()?).ok()?;
+        let user =
+            self.config.get_user().map(str::to_owned).or_else(|| Some(User::from_uid(Uid::effective()).ok()??.name))?;
+        let (host, port) = address.in_password_file();
+        environment::find_password(&text, [host, &port, self.config.get_dbname().unwrap_or(&user), &user])
     }
 }
 
@@ -86,6 +129,9 @@ impl Security {
         hosts: &[Host],
         roots: Option<Roots>,
     ) -> Result<Self, UrlError> {
+        if !parameters.has("sslmode") && parameters.take("requiressl")?.is_some_and(|value| value.starts_with('1')) {
+            parameters.fill("sslmode", b"require".to_vec());
+        }
         let mode = parameters.choice("sslmode", &MODES)?.unwrap_or(Mode::Prefer);
         if mode == Mode::Disable || hosts.iter().all(Host::is_socket) {
             return if roots.is_some() { Err(UrlError::UnusedCa) } else { Ok(Self::Off) };
@@ -103,67 +149,62 @@ impl Security {
             _ if own_roots.is_some() => NameCheck::Never,
             _ => NameCheck::UnlessPinned,
         };
+        let has_flag = roots.is_some();
         let roots = roots.or(own_roots.map(|file| Roots::from(Path::new(&file))));
+        let mut revocations = Revocations::take(parameters)?;
 
         let is_required = roots.is_some()
+            || revocations.is_some()
             || mode >= Mode::Require
             || (mode == Mode::Prefer && !hosts.iter().all(Host::is_local))
             || config.get_channel_binding() == ChannelBinding::Require
             || config.get_ssl_negotiation() == SslNegotiation::Direct;
         if !is_required {
-            return Tls::new(Verifier::accepting_all(), parameters).map(Self::Allowed);
+            return Tls::new(Verifier::new(None), parameters).map(Self::Allowed);
         }
-        let verifier = Verifier::new(&roots.unwrap_or(Roots::System), name_check).map_err(UrlError::Ca)?;
-        Tls::new(verifier, parameters).map(Self::Required)
+
+        let is_default = roots.is_none();
+        let roots = roots.or_else(|| environment::home_file(".postgresql/root.crt").map(Roots::File));
+        let is_file_of_libpq = !has_flag && matches!(roots, Some(Roots::File(_)));
+        if is_file_of_libpq {
+            revocations = revocations.or_else(Revocations::at_home);
+        }
+        let mut trust = Trust::new(roots.as_ref(), name_check, revocations).map_err(UrlError::Ca)?;
+        // The file in the home directory may be meant for another server, and a URL that names no CAs has always trusted the system's.
+        if is_default && is_file_of_libpq {
+            trust = trust.and_system();
+        }
+        Tls::new(Verifier::new(Some(trust)), parameters).map(Self::Required)
     }
 }
 
-/// Takes the parameters that the driver handles, and lets it parse their values.
+/// Takes the parameters that the driver handles.
 fn take_config(parameters: &mut Parameters) -> Result<Config, UrlError> {
-    let mut url = "postgres://?".to_owned();
     let mut config = Config::new();
-    for name in DRIVER_PARAMETERS {
-        let Some(value) = parameters.take(name)? else { continue };
-        let driver_name = match name {
-            "fallback_application_name" => "application_name",
-            "keepalives_count" => "keepalives_retries",
-            same => same,
-        };
-        url.extend([driver_name, "="].into_iter().chain(utf8_percent_encode(&value, NON_ALPHANUMERIC)).chain(["&"]));
-        config = url.parse().map_err(|_| UrlError::Parameter(name.to_owned()))?;
+    if let Some(user) = parameters.take("user")? {
+        config.user(user);
     }
-
     if let Some(password) = parameters.take_bytes("password") {
         config.password(password);
     }
-    if config.get_application_name().is_none() {
-        config.application_name("mortarmq outbox");
+    if let Some(name) = parameters.take("dbname")? {
+        config.dbname(name);
     }
-    if config.get_connect_timeout().is_none() {
-        config.connect_timeout(CONNECT_TIMEOUT);
+    if let Some(options) = parameters.take("options")? {
+        config.options(options);
     }
+
+    let name = parameters.take("application_name")?.or(parameters.take("fallback_application_name")?);
+    config.application_name(name.as_deref().unwrap_or("mortarmq outbox"));
+    config.channel_binding(parameters.choice("channel_binding", &BINDINGS)?.unwrap_or(ChannelBinding::Prefer));
+    config.ssl_negotiation(parameters.choice("sslnegotiation", &NEGOTIATIONS)?.unwrap_or(SslNegotiation::Postgres));
     Ok(config)
 }
 
-/// The time for one address, unless the URL has `connect_timeout`.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Of two names for one setting, the later one wins.
-const DRIVER_PARAMETERS: [&str; 14] = [
-    "user",
-    "dbname",
-    "options",
-    "fallback_application_name",
-    "application_name",
-    "channel_binding",
-    "sslnegotiation",
-    "connect_timeout",
-    "tcp_user_timeout",
-    "keepalives",
-    "keepalives_idle",
-    "keepalives_interval",
-    "keepalives_count",
-    "keepalives_retries",
-];
+const BINDINGS: [(&str, ChannelBinding); 3] =
+    [("disable", ChannelBinding::Disable), ("prefer", ChannelBinding::Prefer), ("require", ChannelBinding::Require)];
+const NEGOTIATIONS: [(&str, SslNegotiation); 2] =
+    [("postgres", SslNegotiation::Postgres), ("direct", SslNegotiation::Direct)];
 const MODES: [(&str, Mode); 6] = [
     ("disable", Mode::Disable),
     ("allow", Mode::Allow),

@@ -1,41 +1,47 @@
 //! TLS for the PostgreSQL driver.
 
 use std::io;
-use std::path::Path;
-use std::pin::Pin;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use mortarmq_transport::Roots;
+use pkcs8::EncryptedPrivateKeyInfoRef;
 use ring::digest;
-use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::client::{ResolvesClientCert, Resumption};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{PrivateKeyDer, ServerName};
+use rustls::sign::CertifiedKey;
 use rustls::version::{TLS12, TLS13};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_postgres::Socket;
-use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
+use rustls::{ClientConfig, SignatureScheme};
+use x509_parser::pem::Pem;
 
-use super::UrlError;
 use super::certificate::Verifier;
+use super::socket::Socket;
 use super::url::Parameters;
+use super::{UrlError, environment, signature};
 
 /// The settings of a handshake.
 #[derive(Clone)]
-pub(crate) struct Tls(Arc<ClientConfig>);
-
-/// The handshake with one host.
-pub(crate) struct Handshake {
-    /// `None` if the driver is told not to use TLS.
-    tls: Option<Tls>,
-    host: String,
+pub(super) struct Tls {
+    config: Arc<ClientConfig>,
+    certificate: Option<Arc<CertifiedKey>>,
 }
 
-/// Starts handshakes. One type serves with and without TLS, so that the driver is compiled once.
-pub(crate) struct Connector(Option<Tls>);
+/// A connection after its handshake.
+pub(super) struct Session {
+    pub(super) socket: Socket,
+    /// The value for channel binding.
+    pub(super) end_point_hash: Option<Vec<u8>>,
+    pub(super) has_sent_certificate: bool,
+}
 
-/// An established TLS connection.
-pub(crate) struct Stream(tokio_rustls::client::TlsStream<Socket>);
+/// The client certificate for one handshake.
+#[derive(Debug)]
+struct Offer {
+    certificate: Arc<CertifiedKey>,
+    is_sent: AtomicBool,
+}
 
 impl Tls {
     /// Takes the parameters that concern the handshake.
@@ -45,91 +51,84 @@ impl Tls {
         let newest = [("TLSv1.2", 0), ("TLSv1.3", 1)];
         let newest = parameters.choice("ssl_max_protocol_version", &newest[oldest..])?.unwrap_or(1);
 
-        let builder = ClientConfig::builder_with_provider(mortarmq_transport::provider())
+        let mut config = ClientConfig::builder_with_provider(mortarmq_transport::provider())
             .with_protocol_versions(&[&TLS12, &TLS13][oldest..=newest])
             .expect("the provider supports both versions")
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier));
-        let mut config = match client_certificate(parameters)? {
-            Some(key) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))),
-            None => builder.with_no_client_auth(),
-        };
+            .with_custom_certificate_verifier(Arc::new(verifier))
+            .with_no_client_auth();
 
         config.enable_sni = parameters.choice("sslsni", &[("0", false), ("1", true)])?.unwrap_or(true);
         // A server requires this with `sslnegotiation=direct`.
         config.alpn_protocols = vec![b"postgresql".to_vec()];
-        Ok(Self(Arc::new(config)))
+        // A resumed session would skip the revocation lists and the client certificate.
+        config.resumption = Resumption::disabled();
+        Ok(Self { config: Arc::new(config), certificate: client_certificate(parameters)?.map(Arc::new) })
     }
 
-    pub(super) fn connector(tls: Option<&Self>) -> Connector {
-        Connector(tls.cloned())
-    }
-}
+    pub(super) async fn connect(mut self, host: String, socket: Socket) -> io::Result<Session> {
+        let offer = self.certificate.map(|certificate| Arc::new(Offer { certificate, is_sent: false.into() }));
+        if let Some(offer) = &offer {
+            Arc::make_mut(&mut self.config).client_auth_cert_resolver = offer.clone();
+        }
 
-impl MakeTlsConnect<Socket> for Connector {
-    type Stream = Stream;
-    type TlsConnect = Handshake;
-    type Error = io::Error;
-
-    fn make_tls_connect(&mut self, host: &str) -> io::Result<Handshake> {
-        Ok(Handshake { tls: self.0.clone(), host: host.to_owned() })
-    }
-}
-
-impl TlsConnect<Socket> for Handshake {
-    type Stream = Stream;
-    type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>;
-
-    fn connect(self, socket: Socket) -> Self::Future {
-        Box::pin(async move {
-            let Tls(config) = self.tls.expect("without settings, the driver's mode is `disable`");
-            let name = ServerName::try_from(self.host).map_err(io::Error::other)?;
-            tokio_rustls::TlsConnector::from(config).connect(name, socket).await.map(Stream)
+        let name = ServerName::try_from(host).map_err(io::Error::other)?;
+        let stream = tokio_rustls::TlsConnector::from(self.config).connect(name, socket).await?;
+        Ok(Session {
+            end_point_hash: stream.get_ref().1.peer_certificates().and_then(|chain| end_point_hash(chain.first()?)),
+            has_sent_certificate: offer.is_some_and(|offer| offer.is_sent.load(Ordering::Relaxed)),
+            socket: Box::new(stream),
         })
     }
 }
 
-impl TlsStream for Stream {
-    fn channel_binding(&self) -> ChannelBinding {
-        let certificate = self.0.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        certificate
-            .and_then(|der| end_point_hash(der))
-            .map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
-    }
-}
-
-impl AsyncRead for Stream {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, into)
-    }
-}
-
-impl AsyncWrite for Stream {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
+impl ResolvesClientCert for Offer {
+    fn resolve(&self, _issuers: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.is_sent.store(self.certificate.key.choose_scheme(schemes).is_some(), Ordering::Relaxed);
+        Some(Arc::clone(&self.certificate))
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
+    fn has_certs(&self) -> bool {
+        true
     }
 }
 
 fn client_certificate(parameters: &mut Parameters) -> Result<Option<CertifiedKey>, UrlError> {
-    if parameters.choice("sslcertmode", &[("allow", true), ("disable", false)])? == Some(false) {
+    if parameters.choice("sslcertmode", &[("allow", true), ("require", true), ("disable", false)])? == Some(false) {
         return Ok(None);
     }
-    let Some(file) = parameters.take_file("sslcert")? else { return Ok(None) };
-    let key_file = parameters.take("sslkey")?.unwrap_or_else(|| file.clone());
+    let Some(file) = parameters.take_file_or("sslcert", ".postgresql/postgresql.crt")? else { return Ok(None) };
+    let key_file = parameters.take("sslkey")?.map(PathBuf::from);
+    let key_file = key_file.or_else(|| environment::home_file(".postgresql/postgresql.key")).unwrap_or(file.clone());
 
-    let chain = Roots::File(file.into()).certificates().map_err(UrlError::ClientCertificate)?;
-    let key = mortarmq_transport::read_private_key(Path::new(&key_file)).map_err(UrlError::ClientCertificate)?;
-    let key = mortarmq_transport::provider().key_provider.load_private_key(key);
-    Ok(Some(CertifiedKey::new(chain, key.map_err(|_| UrlError::Parameter("sslkey".to_owned()))?)))
+    let chain = Roots::File(file).certificates().map_err(UrlError::ClientCertificate)?;
+    let key = read_key(&key_file, parameters).and_then(|key| {
+        let key = mortarmq_transport::provider().key_provider.load_private_key(key);
+        key.map_err(|_| io::Error::other("it is not RSA of at least 2,048 bits, ECDSA on P-256 or P-384, or Ed25519"))
+    });
+    Ok(Some(CertifiedKey::new(chain, key.map_err(|source| UrlError::ClientKey { file: key_file, source })?)))
+}
+
+/// Reads a key in PEM or DER format, and takes `sslpassword` if it is encrypted. No error quotes the file.
+fn read_key(file: &Path, parameters: &mut Parameters) -> io::Result<PrivateKeyDer<'static>> {
+    let bytes = environment::read(file)?;
+    if String::from_utf8_lossy(&bytes).contains("Proc-Type: 4,ENCRYPTED") {
+        return Err(io::Error::other("its encryption is obsolete; convert it: openssl pkcs8 -topk8 -in OLD -out NEW"));
+    }
+
+    let section = Pem::iter_from_buffer(&bytes).map_while(Result::ok).find(|pem| pem.label == "ENCRYPTED PRIVATE KEY");
+    let der = section.as_ref().map_or(&bytes, |section| &section.contents);
+    if let Ok(encrypted) = EncryptedPrivateKeyInfoRef::try_from(der.as_slice()) {
+        let password = parameters.take_bytes("sslpassword");
+        let key = password.and_then(|password| encrypted.decrypt(password).ok());
+        let key = key.ok_or_else(|| io::Error::other("it is encrypted, and sslpassword is missing or wrong"))?;
+        return Ok(PrivateKeyDer::Pkcs8(key.as_bytes().to_vec().into()));
+    }
+
+    let key = PrivateKeyDer::from_pem_slice(mortarmq_text::file::without_bom(&bytes)?).or_else(|_| bytes.try_into());
+    key.map_err(|_| {
+        io::Error::other("it has no key in a supported format; convert it: openssl pkcs8 -topk8 -in OLD -out NEW")
+    })
 }
 
 /// Hashes a certificate with the function of its signature. `None` unless that is RSA or ECDSA with SHA-2.
@@ -138,15 +137,7 @@ fn client_certificate(parameters: &mut Parameters) -> Result<Option<CertifiedKey
 /// RFC 5929, section 4.1.
 fn end_point_hash(certificate: &[u8]) -> Option<Vec<u8>> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let identifier: Vec<u64> = parsed.signature_algorithm.algorithm.iter()?.collect();
-
-    let function = match identifier.as_slice() {
-        [1, 2, 840, 113_549, 1, 1, 11] | [1, 2, 840, 10_045, 4, 3, 2] => &digest::SHA256,
-        [1, 2, 840, 113_549, 1, 1, 12] | [1, 2, 840, 10_045, 4, 3, 3] => &digest::SHA384,
-        [1, 2, 840, 113_549, 1, 1, 13] | [1, 2, 840, 10_045, 4, 3, 4] => &digest::SHA512,
-        _ => return None,
-    };
-    Some(digest::digest(function, certificate).as_ref().to_vec())
+    Some(digest::digest(signature::hash_function(&parsed.signature_algorithm)?, certificate).as_ref().to_vec())
 }
 
 #[cfg(test)]

@@ -1,10 +1,13 @@
 //! Splits a URL into its parameters, as libpq does.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use mortarmq_transport::FileFault;
 use percent_encoding::percent_decode_str;
+
+use super::environment;
 
 /// The settings of a URL under libpq's names, including its user, hosts and database. It has no `Debug`, because it holds the password.
 pub(super) struct Parameters {
@@ -28,18 +31,45 @@ pub enum UrlError {
     /// The parameter with this name, which cannot be a part of the password, cannot be used.
     #[error("the URL's parameter {0:?} is unknown, or has a value that is not supported")]
     Parameter(String),
-    /// The URL leaves the server to a variable that the relay does not read.
-    #[error("the URL has no host, and PGHOST is not used; for a Unix socket, add ?host=DIRECTORY")]
-    NoHost,
+    /// The parameter demands something that the relay cannot do.
+    #[error("the value of the parameter {name} is not supported")]
+    Unsupported {
+        /// The parameter.
+        name: &'static str,
+        /// What to use instead.
+        remedy: &'static str,
+    },
+    /// No service file has the service.
+    #[error("no service file defines the service that the URL or PGSERVICE names")]
+    NoService,
+    /// A service file cannot be read or parsed.
+    #[error("cannot use the service file {}", .file.display())]
+    ServiceFile {
+        /// The file.
+        file: PathBuf,
+        /// The reason.
+        source: io::Error,
+    },
+    /// The revocation lists cannot be loaded.
+    #[error("cannot load the revocation lists of sslcrl or sslcrldir")]
+    Revocations(#[source] io::Error),
     /// CAs are given for a connection without TLS.
     #[error("the URL has sslmode=disable or only Unix sockets, so --postgres-ca would have no effect")]
     UnusedCa,
     /// The CAs cannot be loaded.
     #[error("cannot load the CAs for the database's certificate")]
     Ca(#[source] FileFault),
-    /// The files of `sslcert` and `sslkey` cannot be loaded.
-    #[error("cannot load the client certificate or its key")]
+    /// The file of `sslcert` cannot be loaded.
+    #[error("cannot load the client certificate")]
     ClientCertificate(#[source] FileFault),
+    /// The file of `sslkey` cannot be loaded.
+    #[error("cannot load the client certificate's key from {}", .file.display())]
+    ClientKey {
+        /// The file.
+        file: PathBuf,
+        /// The reason.
+        source: io::Error,
+    },
 }
 
 impl Parameters {
@@ -81,6 +111,22 @@ impl Parameters {
         Ok(parameters)
     }
 
+    /// Whether a parameter has a value. An empty value is none.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.values.get(name).is_some_and(|value| !value.is_empty())
+    }
+
+    pub(super) fn has_value(&self, name: &str, value: &str) -> bool {
+        self.values.get(name).is_some_and(|actual| actual.eq_ignore_ascii_case(value.as_bytes()))
+    }
+
+    /// Sets a parameter unless it has a value.
+    pub(super) fn fill(&mut self, name: &str, value: Vec<u8>) {
+        if !self.has(name) {
+            self.values.insert(name.to_owned(), value);
+        }
+    }
+
     pub(super) fn take_bytes(&mut self, name: &str) -> Option<Vec<u8>> {
         self.values.remove(name).filter(|value| !value.is_empty())
     }
@@ -95,6 +141,16 @@ impl Parameters {
         let exists =
             |value: &Vec<u8>| value == b"system" || str::from_utf8(value).is_ok_and(|file| Path::new(file).exists());
         if self.values.get(name).is_some_and(exists) { self.take(name) } else { Ok(None) }
+    }
+
+    /// As [`Self::take_file`], but without the parameter, returns a file in the home directory if that exists.
+    pub(super) fn take_file_or(&mut self, name: &str, at_home: &str) -> Result<Option<PathBuf>, UrlError> {
+        if self.has(name) { Ok(self.take_file(name)?.map(PathBuf::from)) } else { Ok(environment::home_file(at_home)) }
+    }
+
+    /// As [`Self::take`] for an integer, which may have white space around it.
+    pub(super) fn number(&mut self, name: &str) -> Result<Option<i64>, UrlError> {
+        self.take(name)?.map(|text| text.trim().parse()).transpose().map_err(|_| UrlError::Parameter(name.to_owned()))
     }
 
     /// Removes a parameter that has one of these values, and returns what that stands for.
@@ -113,6 +169,9 @@ impl Parameters {
                 continue;
             }
             if !known.is_some_and(|(_, values)| values.is_empty() || values.iter().any(|it| it.as_bytes() == value)) {
+                if let Some(&(name, remedy)) = UNSUPPORTED.iter().find(|(known, _)| *known == name) {
+                    return Err(UrlError::Unsupported { name, remedy });
+                }
                 return Err(if self.may_be_misread { UrlError::Invalid } else { UrlError::Parameter(name) });
             }
             unused.push(name);
@@ -144,15 +203,32 @@ const HARMLESS: &[(&str, &[&str])] = &[
     ("load_balance_hosts", &["disable", "random"]),
     ("max_protocol_version", &[]),
     ("min_protocol_version", &["3.0"]),
+    ("oauth_client_id", &[]),
+    ("oauth_client_secret", &[]),
+    ("oauth_issuer", &[]),
+    ("oauth_scope", &[]),
     ("passfile", &[]),
     ("replication", &["0", "false", "no", "off"]),
-    ("requiressl", &["0"]),
+    ("requiressl", &["0", "1"]),
     ("ssl_max_protocol_version", &[]),
     ("ssl_min_protocol_version", &[]),
     ("sslcert", &[]),
     ("sslcertmode", &["allow", "disable"]),
     ("sslcompression", &[]),
+    ("sslcrl", &[]),
+    ("sslcrldir", &[]),
     ("sslkey", &[]),
+    ("sslkeylogfile", &[]),
+    ("sslpassword", &[]),
     ("sslrootcert", &[]),
     ("sslsni", &[]),
+];
+/// Parameters of libpq whose other values the relay cannot honor, with the remedy.
+const UNSUPPORTED: [(&str, &str); 6] = [
+    ("gssencmode", "the relay has no GSSAPI; replace gssencmode with sslmode=verify-full, which encrypts with TLS"),
+    ("min_protocol_version", "the relay speaks protocol 3.0, which every server has; remove min_protocol_version"),
+    ("replication", "the relay needs an ordinary session; remove replication"),
+    ("scram_client_key", "replace scram_client_key and scram_server_key with the password"),
+    ("scram_server_key", "replace scram_client_key and scram_server_key with the password"),
+    ("sslcertmode", "a client certificate needs TLS; name a host instead of a socket, with sslmode=verify-full"),
 ];
