@@ -50,6 +50,8 @@ export function isTimestamp(delayMs: number): boolean {
   return delayMs >= 1e12;
 }
 
+/** The broker's limit on a postponement. */
+export const DELAY_MAX_MS = 100 * 365 * 86_400_000;
 export const TIMESTAMP_WARNING = "a delayMs of over 30 years looks like a timestamp; it counts from now";
 
 export function warn(text: string): void {

@@ -1,6 +1,6 @@
 /** The errors that the client throws, and those with which a handler settles its message. */
 
-import { checkFlag, isTimestamp, TIMESTAMP_WARNING, warn } from "./checks.js";
+import { checkFlag, DELAY_MAX_MS, isTimestamp, TIMESTAMP_WARNING, warn } from "./checks.js";
 import { shareClasses } from "./copies.js";
 import type { Job, JobState } from "./views.js";
 
@@ -153,7 +153,7 @@ export class Postpone extends Error {
     if (typeof delayMs !== "number") throw new TypeError("delayMs must be a number, as in `new Postpone({ delayMs })`");
     checkFlag("pauseTask", pauseTask);
     super(`postponed for ${delayMs} ms`);
-    this.delayMs = checkedDelay(delayMs, pauseTask ? PAUSE_MAX_MS : POSTPONE_DELAY_MAX_MS);
+    this.delayMs = checkedDelay(delayMs, pauseTask ? PAUSE_MAX_MS : DELAY_MAX_MS);
     this.pauseTask = pauseTask;
     if (isTimestamp(delayMs)) warn(TIMESTAMP_WARNING);
   }
@@ -169,7 +169,6 @@ function checkedDelay(delayMs: number, limitMs: number): number {
 
 const RETRY_DELAY_MAX_MS = 12 * 3600_000;
 const PAUSE_MAX_MS = 24 * 3600_000;
-const POSTPONE_DELAY_MAX_MS = 100 * 365 * 86_400_000;
 
 shareClasses({
   MortarMQError,

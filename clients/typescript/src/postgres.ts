@@ -17,6 +17,7 @@ import { encodeRow, insert, type Connection, type OutboxOptions } from "./outbox
 import { currentAttempt } from "./runner/attempt.js";
 import { findTransactionControl } from "./sql.js";
 import { GROUP } from "./tasks/options.js";
+import { enclosure } from "./tasks/steps/enclosure.js";
 import type { RunningJob } from "./tasks/task.js";
 
 export type { Connection, OutboxOptions };
@@ -91,7 +92,9 @@ export function idempotent<Input = Delivery, Result = unknown, Job extends Runni
     let result;
     try {
       const followUps = countFollowUps();
-      if (isNew) result = await confineToTransaction(db, (confined) => apply(input, confined, ...job));
+      const run = (): Promise<unknown> => confineToTransaction(db, (confined) => apply(input, confined, ...job));
+      // A step that suspended the job in there would leave the transaction open for ever.
+      if (isNew) result = await (call.job.length > 0 ? enclosure.run("idempotent", run) : run());
       checkNotPostponed(input as Delivery);
       checkResult(result, { hasFollowUps: countFollowUps() > followUps });
       warnIfSuspicious(result);

@@ -200,7 +200,7 @@ export function transaction(
     path: path(source, "transaction"),
     query: { group },
     body,
-    sizeMax: TRANSACTION_BYTES_MAX,
+    sizeMax: BATCH_BYTES_MAX,
     span: { topic: target },
   };
 }
@@ -340,7 +340,7 @@ function parseJson(text: string): Body | undefined {
 /** The broker remembers an idempotency key for at least 60 s (P3). A later retry could store the message again. */
 const REPEAT_WINDOW_MS = 50_000;
 /** The broker may hang up on a larger request. That is an unknown outcome, which a worker would repeat forever. */
-const TRANSACTION_BYTES_MAX = 16 * 2 ** 20;
+export const BATCH_BYTES_MAX = 16 * 2 ** 20;
 const FIRST_PAUSE_MS = 20;
 const TLS_REMEDY =
   "Start Node.js with the broker's CA certificate in NODE_EXTRA_CA_CERTS, and use a host name that it covers.";

@@ -93,6 +93,8 @@ export interface Job {
   /** Why the worker could not store its result. Present whenever `result` is. */
   result_error?: string | null;
   waiting?: Wait;
+  /** Present only after a cancel with `children`. `left` counts the unfinished ones that were not canceled. */
+  children?: { canceled: number; left: number };
   /** Present only in a list, if the caller may consume. */
   message?: JobMessage;
 }

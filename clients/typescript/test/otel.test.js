@@ -2,11 +2,13 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
 
-import { propagation, SpanKind, trace } from "@opentelemetry/api";
+import { propagation, SpanKind, SpanStatusCode, trace } from "@opentelemetry/api";
 import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from "@opentelemetry/sdk-trace-node";
 import { Publish } from "mortarmq";
 import { OpenTelemetry } from "mortarmq/otel";
+import { App } from "mortarmq/tasks";
 
+import { newName } from "./support-tasks.js";
 import { batchOf, broker, drain, newTopic } from "./support.js";
 
 const TRACEPARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
@@ -87,4 +89,26 @@ test("a trace follows a route", async () => {
   await client.route("events", 1);
 
   assert.deepEqual(spans("send events").map(id), [(await client.peek(topic))[0].traceparent.split("-")[2]]);
+});
+
+test("a suspension ends its span without an error, and children join the trace", async () => {
+  const app = new App(client);
+  const child = app.task(newName(), () => 1);
+  const parent = app.task(newName(), async (_input, { step }) => {
+    await step.sleep("nap", 60_000);
+    await step.map("children", child, [1, 2]);
+  });
+  await parent.enqueue();
+  await app.drain({ skipDelays: true, raiseErrors: true });
+
+  const runs = spans(`process ${parent.name}`);
+  assert.deepEqual(
+    runs.map(({ status }) => status.code),
+    [SpanStatusCode.UNSET, SpanStatusCode.UNSET],
+  );
+  const { traceId } = runs[0].spanContext();
+  assert.deepEqual(
+    spans(`process ${child.name}`).map((span) => span.spanContext().traceId),
+    [traceId, traceId],
+  );
 });

@@ -211,3 +211,17 @@ test("an idempotent task needs its job, and has no follow-up", async (t) => {
   await assert.rejects(app.drain({ raiseErrors: true }), /must not call followUp/);
   assert.deepEqual(await effects(), []);
 });
+
+test("an idempotent function can be inside a step, but a step cannot be inside it", async (t) => {
+  const { handler, effects } = await database(t);
+  const { app } = newApp();
+  const [insertOnce, sleepInside] = [handler(insert), handler((input, db, { step }) => step.sleep("nap", 1000))];
+  const task = app.task(newName(), async (input, job) => {
+    await job.step.run("insert", async () => void (await insertOnce(input, job)));
+    await sleepInside({ id: 2 }, job);
+  });
+
+  await task.enqueue({ id: 1, group: "a" });
+  await assert.rejects(app.drain({ raiseErrors: true }), /"nap" is inside an idempotent function/);
+  assert.deepEqual(await effects(), ["a"]);
+});

@@ -8,7 +8,7 @@ import { PACKAGE, startNode, writeFiles } from "./support-tasks.js";
 const PROGRAM = `
   import { Client, Publish, Worker, type Delivery } from "mortarmq";
   import { idempotent } from "mortarmq/postgres";
-  import { App, type Context, type Next, type RunningJob, type Task } from "mortarmq/tasks";
+  import { App, type Context, type JobError, type JobHandle, type Next, type RunningJob, type Task } from "mortarmq/tasks";
   import pino from "pino";
   import { z } from "zod";
 
@@ -92,6 +92,34 @@ const PROGRAM = `
   const provided: typeof billing = plain;
   plain.client = new App(client, { name: "shop", logger: console }).client;
   await plain.run({ logger: { info(_text: string) {}, warn(_text: string) {}, error(_text: string, _error: unknown) {} } });
+
+  typeOf(await resize.enqueueMany([{ width: 1 }], { priority: 1 })).is<JobHandle<string>[]>();
+  // @ts-expect-error
+  await resize.enqueueMany([{ width: "1" }]);
+  const album = app.task("album", async (_input: number, { step }) => {
+    typeOf(await step.run("list", async () => [1])).is<number[]>();
+    typeOf(await step.run("mail", () => {})).is<null>();
+    typeOf(await step.load<number>("cursor")).is<number | undefined>();
+    const jobs = await step.map("resize", resize, [{ width: 1 }], { key: "a" });
+    const [words, paid] = [await step.start("split", split, { tags: "a" }), await step.start("charge", charge, 1)];
+    typeOf(await step.wait("one", await step.start("sweep", sweep))).is<null>();
+    typeOf(await step.wait("all", jobs, { timeoutMs: 1 })).is<string[]>();
+    typeOf(await step.wait("mixed", [words, paid])).is<[number, string]>();
+    typeOf(await step.wait("settled", jobs, { returnExceptions: true })).is<(string | JobError)[]>();
+    typeOf(await step.wait("maybe", words, { returnExceptions: Date.now() > 0 })).is<number | JobError>();
+    // @ts-expect-error
+    await step.start("input", resize, { width: "1" });
+    // @ts-expect-error
+    await step.start("none", resize);
+    // @ts-expect-error
+    await step.map("inputs", resize, [1]);
+    // @ts-expect-error
+    await step.start("key", sweep, undefined, { idempotencyKey: "k" });
+    // @ts-expect-error
+    await step.wait("unawaited", step.start("sweep", sweep));
+  });
+  album.onDead((_job, { step }) => step.sleep("later", 1));
+  typeOf((await (await album.enqueue(1)).progress<string>()).value).is<string | undefined>();
 
   declare const pool: import("pg").Pool;
   const handler = idempotent(pool, { key: (message) => message.text() }, (message, db) => db.query(message.topic));

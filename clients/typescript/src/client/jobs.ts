@@ -2,7 +2,7 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { checkNames, checkNoOptions, isObject, isTimestamp, TIMESTAMP_WARNING, warn } from "../checks.js";
+import { checkFlag, checkNames, checkNoOptions, isObject, isTimestamp, TIMESTAMP_WARNING, warn } from "../checks.js";
 import { JobConflictError, OutcomeUnknownError, UnavailableError, type MortarMQError } from "../errors.js";
 import { wholeMs } from "../message.js";
 import type { Nodes } from "../nodes.js";
@@ -27,6 +27,8 @@ export interface JobOptions {
 export interface CancelOptions extends JobOptions {
   /** Also cancels a job that is running. The worker of a task aborts its `signal` at the next renewal of its lease. */
   running?: boolean;
+  /** Also cancels the unfinished jobs that its steps have started, and theirs. */
+  children?: boolean;
 }
 
 export interface WaitOptions extends JobOptions {
@@ -91,8 +93,9 @@ export function hasEnded({ state }: Job): boolean {
 }
 
 export async function cancelJob(nodes: Nodes, args: unknown[]): Promise<Job> {
-  const { request, options } = parse(args, ["group", "running"]);
-  const query = { ...request.query, running: runningOf(options)?.toString() };
+  const { request, options } = parse(args, CANCEL_OPTIONS);
+  const { running, children } = flagsOf(options);
+  const query = { ...request.query, running: running?.toString(), children: children?.toString() };
   try {
     return await send(nodes, { ...request, method: "POST", path: `${request.path}/cancel`, query });
   } catch (error) {
@@ -131,8 +134,8 @@ export async function changeJobs(
   jobs: readonly JobId[],
   options: CancelOptions,
 ): Promise<JobChange[]> {
-  checkNames(options, action === "cancel" ? ["group", "running"] : ["group"]);
-  const running = runningOf(options);
+  checkNames(options, action === "cancel" ? CANCEL_OPTIONS : ["group"]);
+  const flags = flagsOf(options);
   if (!Array.isArray(jobs)) throw new TypeError("ids must be an array of job ids");
   if (jobs.length > CHANGES_MAX) throw new RangeError(`a call takes up to ${CHANGES_MAX} ids, not ${jobs.length}`);
   if (jobs.length === 0) return [];
@@ -144,7 +147,7 @@ export async function changeJobs(
       ids: jobs.map(idOf),
       group: options.group ?? undefined,
       delay_ms: action === "reschedule" ? 0 : undefined,
-      running,
+      ...flags,
     },
     isRepeatable: action !== "retry",
     since: "0.4.0",
@@ -170,10 +173,11 @@ export function idOf(job: unknown): string {
   throw new TypeError("expected a job's id, or its topic and position; a 0.3.0 broker sends no ids");
 }
 
-/** Omits the default, because a broker of 0.4.0 does not know the parameter. */
-function runningOf({ running = false }: CancelOptions): true | undefined {
-  if (typeof running !== "boolean") throw new TypeError("running must be true or false");
-  return running || undefined;
+/** Omits the defaults, because a broker of 0.4.0 does not know these parameters. */
+function flagsOf({ running = false, children = false }: CancelOptions): { running?: true; children?: true } {
+  checkFlag("running", running);
+  checkFlag("children", children);
+  return { running: running || undefined, children: children || undefined };
 }
 
 function changeRequest(args: unknown[], action: string): Request {
@@ -216,6 +220,7 @@ function routeOfPosition(topic: string, position: Position): Pick<Request, "path
 
 /** An object with any of these is meant as a position, and not as options. */
 const POSITION_FIELDS = ["partition", "sequence", "offset", "id"];
+const CANCEL_OPTIONS: (keyof CancelOptions)[] = ["group", "running", "children"];
 const END_STATES: JobState[] = ["acked", "dead", "canceled", "dropped", "settled"];
 const CHANGES_MAX = 1000;
 /** The broker's default limit. A longer wait would also take longer to notice a node that hangs. */

@@ -20,7 +20,7 @@ export async function produce(
   topic: string,
   messages: readonly Outgoing[],
   identity: string,
-  options: Pick<Request, "headers" | "combiner">,
+  options: Pick<Request, "headers" | "combiner" | "signal" | "sizeMax">,
 ): Promise<Published[]> {
   const body = { messages: encodeBatch(messages) };
   const request: Request = { method: "POST", path: path(topic, "produce", "batch"), body, span: { topic }, ...options };

@@ -23,7 +23,8 @@ import type { Log } from "./log.js";
 import type { Pool } from "./pool.js";
 import { RELEASE, type Interruption } from "./protocol.js";
 import { Renewer } from "./renewer.js";
-import { isOutageOfRoute, isTemporary, WorkRoute, type Outcome, type Receive, type WorkResponse } from "./route.js";
+import { fitIntoRequest, isOutageOfRoute, isTemporary, WorkRoute } from "./route.js";
+import type { Outcome, Receive, WorkResponse } from "./route.js";
 import { HEARTBEAT_MS } from "./slots.js";
 
 export interface DispatcherOptions {
@@ -107,6 +108,7 @@ export class Dispatcher {
     this.#isStopping = true;
     this.#declarer.stop();
     for (const job of this.#jobs.queued) this.#jobs.finish(job, RELEASE);
+    for (const slots of new Set([...this.#jobs.held].map((job) => job.slots))) slots?.send({ type: "stopping" });
     this.changed();
   }
 
@@ -283,7 +285,7 @@ export class Dispatcher {
   }
 
   async #settleBatch(lane: Lane): Promise<void> {
-    const batch = this.#nextBatch(lane, this.#batchMax);
+    const batch = fitIntoRequest(this.#nextBatch(lane, this.#batchMax));
     if (batch.length === 0) return;
     const wanted = lane === AVAILABLE && this.#canSettleAndReceive() ? this.#wanted() : 0;
     const receive = wanted > 0 ? this.#intake.receive(wanted, 0) : undefined;

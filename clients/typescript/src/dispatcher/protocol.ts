@@ -42,6 +42,8 @@ export interface Settlement {
   delay_ms?: number;
   /** With `postpone`: the whole task pauses for `delay_ms`. */
   pause?: true;
+  /** With `postpone`: the job runs early once the jobs with these ids have ended. */
+  until?: string[];
 }
 
 /** Why a job is told to stop. */
@@ -58,6 +60,8 @@ export type Order =
   | { type: "settled"; serial: number }
   /** Has the runner log an attempt that has finished with a fatal settlement. */
   | { type: "conclude"; serial: number; isDead: boolean }
+  /** The worker has begun to stop, so each job is released at its next step. */
+  | { type: "stopping" }
   /** The topic of the task was deleted. */
   | { type: "prepare"; task: string };
 

@@ -119,6 +119,20 @@ export class WorkRoute {
   }
 }
 
+/** The first jobs whose settlements fit into one request. A result, or the ids of a wait, can have 64 KiB. */
+export function fitIntoRequest(jobs: Job[]): Job[] {
+  let bytes = 0;
+  for (const [index, { settlement }] of jobs.entries()) {
+    const isSmall = settlement?.result === undefined && !settlement?.until && !settlement?.reason;
+    bytes += isSmall ? 0 : Buffer.byteLength(JSON.stringify(settlement));
+    if (bytes > SETTLEMENTS_BYTES_MAX) return jobs.slice(0, index);
+  }
+  return jobs;
+}
+
+/** With the receipt handles and the topics of a receive, a body stays within the 1 MiB that proxies usually allow. */
+const SETTLEMENTS_BYTES_MAX = 512 * 2 ** 10;
+
 /** Sends a request to a route of task workers, and fails with a remedy if the broker is too old to have it. */
 export async function firstRequest<T>(nodes: Nodes, signal: AbortSignal, request: () => Promise<T>): Promise<T> {
   for (let misses = 0; ; misses++) {

@@ -2,11 +2,14 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
-import { timeoutProblem, type Interruption, type JobFields } from "../dispatcher/protocol.js";
-import type { Report, TaskInfo } from "../dispatcher/protocol.js";
+import type { Log } from "../dispatcher/log.js";
+import { subjectOf, timeoutProblem, type Interruption, type JobFields } from "../dispatcher/protocol.js";
+import type { Report, Settlement, TaskInfo } from "../dispatcher/protocol.js";
 import { HandlerTimeoutError, LeaseLostError } from "../errors.js";
 import { Delivery } from "../message.js";
 import { shared } from "../copies.js";
+import type { Step } from "../tasks/step.js";
+import type { Steps } from "../tasks/steps/attempt.js";
 import type { RunningJob } from "../tasks/task.js";
 import type { FollowUps } from "./follow-ups.js";
 import type { Middleware } from "./middleware.js";
@@ -16,6 +19,14 @@ export interface Work extends TaskInfo {
   middleware: readonly Middleware[];
   /** Calls the application's function. */
   call(attempt: Attempt): unknown;
+}
+
+/** What an attempt needs of its runner. */
+export interface Services {
+  log: Log;
+  /** A report of `started` or `concluded` must have left the process when this returns. */
+  report: (report: Report) => void;
+  newSteps: (attempt: Attempt) => Steps;
 }
 
 export class Attempt {
@@ -31,7 +42,14 @@ export class Attempt {
   stopReason: LeaseLostError | undefined;
   /** Created by its first follow-up. */
   followUps: FollowUps | undefined;
-  readonly #report: (report: Report) => void;
+  /** Set if a step has ended its function early. */
+  suspension: Settlement | undefined;
+  isWorkerStopping = false;
+  readonly #services: Services;
+  /** Created on demand, so that a job without steps pays nothing for them. */
+  #steps: Steps | undefined;
+  /** Ends the wait for its function, while that runs. */
+  #leaveFunction: ((result?: unknown) => void) | undefined;
   /** Created on demand, because it costs more than all the rest of a short job. */
   #controller: AbortController | undefined;
   #hasReturned = false;
@@ -45,7 +63,7 @@ export class Attempt {
     { serial, fields, startBy }: { serial: number; fields: JobFields; startBy?: number },
     task: Work,
     urls: readonly string[],
-    report: (report: Report) => void,
+    services: Services,
   ) {
     this.serial = serial;
     this.fields = fields;
@@ -54,7 +72,7 @@ export class Attempt {
     this.job = new JobContext(this);
     this.startBy = startBy;
     this.urls = urls;
-    this.#report = report;
+    this.#services = services;
   }
 
   get signal(): AbortSignal {
@@ -65,6 +83,44 @@ export class Attempt {
 
   get hasReturned(): boolean {
     return this.#hasReturned;
+  }
+
+  get steps(): Steps {
+    return (this.#steps ??= this.#services.newSteps(this));
+  }
+
+  get isInFunction(): boolean {
+    return this.#leaveFunction !== undefined;
+  }
+
+  /** Calls the task's function, and returns when it has ended or is suspended, and no step runs any more. */
+  async callFunction(): Promise<unknown> {
+    let result, suspension;
+    try {
+      result = await new Promise((resolve, reject) => {
+        this.#leaveFunction = resolve;
+        Promise.resolve(this.task.call(this)).then(resolve, reject);
+      });
+    } finally {
+      this.#leaveFunction = undefined;
+      if (this.#steps) suspension = await this.#steps.finish();
+    }
+    this.suspension = suspension;
+    return suspension ? undefined : result;
+  }
+
+  /** The promise of a suspended function never settles, so `callFunction` goes on without it. */
+  leaveFunction(): void {
+    this.#leaveFunction?.();
+  }
+
+  /** Logs once for each task that a job waits for a result in its process. */
+  warnOfBlocking(): void {
+    if (blockingTasks.has(this.task.name)) return;
+    blockingTasks.add(this.task.name);
+
+    const problem = "calls result(), and starts over if its worker stops meanwhile; use step.wait instead";
+    this.#services.log.warn(`${subjectOf(this.fields)} ${problem}`, this.fields);
   }
 
   throwIfStopped(): void {
@@ -124,7 +180,7 @@ export class Attempt {
   }
 
   #reportState(type: "waiting" | "ready"): void {
-    if (!this.#hasReturned) this.#report({ type, serial: this.serial });
+    if (!this.#hasReturned) this.#services.report({ type, serial: this.serial });
   }
 }
 
@@ -156,10 +212,16 @@ class JobContext implements RunningJob {
   get signal(): AbortSignal {
     return this.#attempt.signal;
   }
+
+  get step(): Step {
+    return this.#attempt.steps;
+  }
 }
 
 /** The attempt that has started the calling code. It may have ended since. */
 export const currentAttempt = shared("currentAttempt", () => new AsyncLocalStorage<Attempt>());
+
+const blockingTasks = new Set<string>();
 
 /** A job that reads a result that is already there must not lose its slot to a long one. */
 const SLOT_KEPT_MS = 50;

@@ -5,7 +5,7 @@ import { inspect } from "node:util";
 import { isError } from "../checks.js";
 import { truncate } from "../consumer/handler.js";
 
-/** The most that the broker keeps of a result or an error, in bytes. */
+/** The most that the broker keeps of an error, in bytes. */
 export const STORED_MAX = 4096;
 
 /**

@@ -6,23 +6,19 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { findMistake, isOutage } from "../consumer/handler.js";
 import { BUSY_MAX_MS, OUTAGE_PAUSE_MS } from "../consumer/runner.js";
-import type { Log } from "../dispatcher/log.js";
 import { isFatal, monotonicMs, RELEASE, timeoutReason } from "../dispatcher/protocol.js";
-import type { Interruption, JobFields, Order, Report, Settlement } from "../dispatcher/protocol.js";
+import type { Interruption, JobFields, Order, Settlement } from "../dispatcher/protocol.js";
 import { HandlerTimeoutError } from "../errors.js";
 import { inherited, Publish } from "../message.js";
 import type { Nodes } from "../nodes.js";
-import { Attempt, currentAttempt, type Work } from "./attempt.js";
+import { Attempt, currentAttempt, type Services, type Work } from "./attempt.js";
 import { checkOneOutput, commit, outputOf } from "./commit.js";
 import { summarize } from "./failure.js";
 import { surround, type Middleware } from "./middleware.js";
 import { ACK, isPlannedRetry, settleError, settleResult } from "./settlement.js";
 
-export interface RunnerOptions {
+export interface RunnerOptions extends Services {
   tasks: readonly Work[];
-  log: Log;
-  /** A report of `started` or `concluded` must have left the process when this returns. */
-  report: (report: Report) => void;
   /** Creates the topic of a task again. */
   prepare: (task: string) => void;
   /** Gets the error of each attempt that fails without asking for its retry, before the attempt is settled. */
@@ -73,7 +69,7 @@ export class Runner {
     switch (order.type) {
       case "start": {
         const task = this.#tasks.get(order.fields.topic) as Work;
-        const attempt = new Attempt(order, task, this.#nodes.urls, this.#options.report);
+        const attempt = new Attempt(order, task, this.#nodes.urls, this.#options);
         this.#attempts.set(order.serial, attempt);
         this.#unstarted.push(attempt);
         if (!this.#isStarting) this.#scheduleStart();
@@ -96,6 +92,9 @@ export class Runner {
         this.#options.report({ type: "concluded", serial: order.serial });
         this.#deaths.get(order.serial)?.(order.isDead);
         this.#deaths.delete(order.serial);
+        break;
+      case "stopping":
+        for (const attempt of this.#attempts.values()) attempt.isWorkerStopping = true;
         break;
       case "prepare":
         this.#options.prepare(order.task);
@@ -178,7 +177,8 @@ export class Runner {
       attempt.markReturned();
     }
     attempt.throwIfStopped();
-    return this.#settleResult(attempt, result);
+    // The follow-ups of a suspended job are dropped, because its function runs again.
+    return attempt.suspension ?? this.#settleResult(attempt, result);
   }
 
   async #settleResult(attempt: Attempt, result: unknown): Promise<Settlement> {
@@ -244,7 +244,7 @@ async function callFunction(attempt: Attempt): Promise<unknown> {
 
   let result;
   try {
-    result = await attempt.task.call(attempt);
+    result = await attempt.callFunction();
   } catch (error) {
     throw attempt.stopReason ?? error;
   }

@@ -8,7 +8,7 @@ import type { RunningJob } from "../tasks/task.js";
  * Surrounds every attempt, and must await or return one call of `next`.
  *
  * An exception fails the attempt. If it catches that of `next`, the attempt succeeds without a result. Otherwise the
- * job's result is that of its function, whatever the middleware returns.
+ * job's result is that of its function, whatever the middleware returns. If a step suspends the job, `next` resolves.
  */
 export type Middleware<Provided = object, Returned = unknown> = (job: RunningJob & Provided, next: Next) => Returned;
 
@@ -126,4 +126,4 @@ class Layer<T> {
   }
 }
 
-const RESERVED = ["task", "id", "attempt", "isLastAttempt", "input", "signal"] satisfies (keyof RunningJob)[];
+const RESERVED = ["task", "id", "attempt", "isLastAttempt", "input", "signal", "step"] satisfies (keyof RunningJob)[];

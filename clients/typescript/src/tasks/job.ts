@@ -1,15 +1,16 @@
 /** The handle of one job. */
 
 import { checkNames, checkNoOptions, isObject } from "../checks.js";
-import type { Client } from "../client/index.js";
-import { hasEnded, type CancelOptions } from "../client/jobs.js";
+import { nodesOf, type Client } from "../client/index.js";
+import { hasEnded, routeOfId, type CancelOptions } from "../client/jobs.js";
 import { redirected } from "../client/redirect.js";
-import { ForbiddenError } from "../errors.js";
-import { isTransient, isUntrusted } from "../request.js";
+import { ForbiddenError, InvalidRequestError, NotFoundError } from "../errors.js";
+import { isTransient, isUntrusted, send } from "../request.js";
 import { currentAttempt } from "../runner/attempt.js";
 import { shareClasses } from "../copies.js";
 import type { Job, JobState } from "../views.js";
 import { GROUP } from "./options.js";
+import { PROGRESS, WAITING_FOR } from "./steps/saved.js";
 import { waitForLast } from "./successors.js";
 
 export interface ResultOptions {
@@ -17,6 +18,14 @@ export interface ResultOptions {
   timeoutMs?: number;
   /** Aborting it ends the wait, but not the job. */
   signal?: AbortSignal;
+}
+
+export interface Progress<Value = unknown> {
+  /** The last value of `step.progress`, or `undefined`. */
+  value: Value | undefined;
+  /** How many jobs of its `step.wait` have ended. Both counts return to 0 when a later step is saved. */
+  ended: number;
+  total: number;
 }
 
 /** `result` has no value to return. */
@@ -65,14 +74,14 @@ export class JobHandle<Result = unknown> {
   }
 
   /** A handle can be older than the broker of a test. */
-  get #client(): Client {
+  protected get client(): Client {
     return redirected(this.#origin);
   }
 
   /** Its state, attempts and last error, and its result once it has one. */
   async status(): Promise<Job> {
     checkNoOptions(arguments[0]);
-    return this.#client.job(this.id, { group: GROUP });
+    return this.client.job(this.id, { group: GROUP });
   }
 
   /**
@@ -80,7 +89,7 @@ export class JobHandle<Result = unknown> {
    * A superseded job has the outcome of the job that runs in its place.
    *
    * The wait outlasts outages, and all waits of a client share four connections. Inside a job, it gives up that job's
-   * slot meanwhile, and rejects when that job is told to stop.
+   * slot meanwhile, and rejects when that job is told to stop. Prefer `step.wait` there.
    *
    * @throws {JobFailedError} It is dead, canceled or dropped.
    * @throws {ResultUnavailableError} Its result was not stored, or is no longer retained.
@@ -93,29 +102,45 @@ export class JobHandle<Result = unknown> {
     const caller = currentAttempt.getStore();
     const isInJob = caller !== undefined && !caller.hasReturned;
     const signals = [...(signal ? [signal] : []), ...(isInJob ? [caller.signal] : [])];
-    const ended = waitForLast(this.#client, this.id, timeoutMs, signals);
+    if (isInJob) caller.warnOfBlocking();
+    const ended = waitForLast(this.client, this.id, timeoutMs, signals);
     try {
-      return resultOf(await (isInJob ? caller.withoutSlot(ended) : ended)) as Result;
+      const job = await (isInJob ? caller.withoutSlot(ended) : ended);
+      const failure = errorOf(job);
+      if (failure) throw failure;
+      return job.result as Result;
     } catch (error) {
       if (!isTransient(error) || isUntrusted(error) || signal?.aborted) throw error;
       const problem = `has no known result yet, because the broker is unavailable: ${error.problem}`;
-      throw new ResultTimeoutError(unknownJob(this.id), problem, { cause: error });
+      throw new ResultTimeoutError({ ...blankJob(this.id), reason: "unknown" }, problem, { cause: error });
     }
+  }
+
+  /** What the job has reported, and how far its wait for other jobs has come. The type of the value is not checked. */
+  async progress<Value = unknown>(): Promise<Progress<Value>> {
+    checkNoOptions(arguments[0]);
+    const { client } = this;
+    const [value, ids = []] = await Promise.all(
+      [PROGRESS, WAITING_FOR].map((name) => readSaved(client, this.id, name)),
+    );
+
+    const jobs = await Promise.all((ids as string[]).map((id) => readOrUnknown(client, id, 0, [])));
+    return { value: value as Value | undefined, ended: jobs.filter(isOver).length, total: jobs.length };
   }
 
   /**
    * Drops the job if it is waiting. It also succeeds if the job is already canceled.
    *
    * With `running`, it also cancels a running job, at once and for good. Its `signal` aborts when its worker next renews
-   * the lease.
+   * the lease. With `children`, it also cancels the unfinished jobs that its steps have started.
    *
    * @throws {JobConflictError} The job has ended, or it is running and `running` is not set.
    */
-  async cancel(options?: Pick<CancelOptions, "running">): Promise<Job> {
+  async cancel(options?: Pick<CancelOptions, "running" | "children">): Promise<Job> {
     // As a callback, it can get any value, such as an index. Only `true` would be meant as `running`.
     const given = (isObject(options) || (options as unknown) === true ? options : {}) as CancelOptions;
-    checkNames(given, ["running"]);
-    return this.#client.cancel(this.id, { group: GROUP, running: given.running });
+    checkNames(given, ["running", "children"]);
+    return this.client.cancel(this.id, { group: GROUP, running: given.running, children: given.children });
   }
 
   /**
@@ -125,7 +150,7 @@ export class JobHandle<Result = unknown> {
    */
   async runNow(): Promise<Job> {
     checkNoOptions(arguments[0]);
-    return this.#client.runNow(this.id, { group: GROUP });
+    return this.client.runNow(this.id, { group: GROUP });
   }
 
   /**
@@ -135,38 +160,62 @@ export class JobHandle<Result = unknown> {
    */
   async retry(): Promise<Job> {
     checkNoOptions(arguments[0]);
-    return this.#client.retry(this.id, { group: GROUP });
+    return this.client.retry(this.id, { group: GROUP });
   }
 }
 
-/** Stands in for a status that could not be read. */
-function unknownJob(id: string): Job {
+async function readSaved(client: Client, id: string, name: string): Promise<unknown> {
+  const request = { path: `${routeOfId(id).path}/saved`, query: { name, group: GROUP }, since: "0.5.0" };
+  const { values } = await send<{ values: Record<string, unknown> }>(nodesOf(client), { method: "GET", ...request });
+  return values[name];
+}
+
+/** Stands in for a status that was not read. */
+export function blankJob(id: string): Job {
   const position = { id, topic: "", group: GROUP, partition: 0, sequence: 0 };
   const history = { due_at_ms: null, due_in_ms: null, attempts: 0, last_error: null, cause: null };
-  return { ...position, ...history, state: "pending", reason: "unknown" };
+  return { ...position, ...history, state: "pending", reason: null };
 }
 
-function resultOf(job: Job): unknown {
-  const { state, reason, cause, last_error, result_error } = job;
-  if (!hasEnded(job)) {
-    const remedy = reason === "no_consumer" ? ": no worker runs this task, so start one" : "";
-    throw new ResultTimeoutError(job, `is still ${state}${reason ? ` (${reason})` : ""}${remedy}`);
+/** As `waitForLast`, but a job that the broker does not know has the state `UNKNOWN`, as after a restore. */
+export async function readOrUnknown(client: Client, id: string, waitMs: number, signals: AbortSignal[]): Promise<Job> {
+  try {
+    return await waitForLast(client, id, waitMs, signals);
+  } catch (error) {
+    if (!((error instanceof NotFoundError || error instanceof InvalidRequestError) && error.code)) throw error;
+    return { ...blankJob(id), state: UNKNOWN, cause: UNKNOWN };
   }
-  if (job.superseded_by) throw new ResultTimeoutError(job, "has more successors than could be read");
+}
+
+/** Whether a job has ended or is unknown, and no other runs in its place. */
+export function isOver(job: Job): boolean {
+  return (hasEnded(job) || job.state === UNKNOWN) && !job.superseded_by;
+}
+
+/** Why a job has no result, if it has none. */
+export function errorOf(job: Job): ResultError | undefined {
+  const { state, reason, cause, last_error, result_error } = job;
+  if (job.superseded_by) return new ResultTimeoutError(job, "has more successors than could be read");
+  if (!isOver(job)) {
+    const remedy = reason === "no_consumer" ? ": no worker runs this task, so start one" : "";
+    return new ResultTimeoutError(job, `is still ${state}${reason ? ` (${reason})` : ""}${remedy}`);
+  }
   if (state === "settled")
-    throw new ResultUnavailableError(job, "has ended, and may have failed: retention removed its outcome");
+    return new ResultUnavailableError(job, "has ended, and may have failed: retention removed its outcome");
   if (state !== "acked") {
     const why = cause && cause !== state ? ` (${cause})` : "";
-    throw new JobFailedError(job, `is ${state}${why}${last_error ? `: ${last_error}` : ""}`);
+    return new JobFailedError(job, `is ${state}${why}${last_error ? `: ${last_error}` : ""}`);
   }
 
   if (!("result" in job)) {
     const remedy = "Use credentials with the grant `produce` or `consume`.";
     throw new ForbiddenError(`these credentials may not read the results of ${job.topic}`, { remedy });
   }
-  if (result_error)
-    throw new ResultUnavailableError(job, `has succeeded, but its result was not stored: ${result_error}`);
-  return job.result;
+  if (!result_error) return undefined;
+  return new ResultUnavailableError(job, `has succeeded, but its result was not stored: ${result_error}`);
 }
+
+/** No broker reports this state. Only the errors of a `wait` have it. */
+const UNKNOWN = "unknown" as JobState;
 
 shareClasses({ JobHandle, JobFailedError, ResultUnavailableError, ResultTimeoutError });

@@ -1,12 +1,15 @@
 /** Stores the jobs of one task: at once, through the outbox, or with the ack of another job. */
 
+import { randomUUID } from "node:crypto";
 import { types } from "node:util";
 
 import { checkNames, isIntegerIn, warn } from "../checks.js";
 import { nodesOf, type Client } from "../client/index.js";
-import { encodeBatch, type Published, type PublishOptions } from "../message.js";
+import { produce } from "../client/publish.js";
+import { shared } from "../copies.js";
+import { checkIdempotencyKey, encodeBatch, type PublishOptions } from "../message.js";
 import { encodeRow, insertPrepared } from "../outbox.js";
-import { upgradeRemedy } from "../request.js";
+import { BATCH_BYTES_MAX, upgradeRemedy } from "../request.js";
 import { currentAttempt } from "../runner/attempt.js";
 import { delayUntil, FollowUps } from "../runner/follow-ups.js";
 import type { Topic } from "../views.js";
@@ -15,8 +18,31 @@ import { JobHandle } from "./job.js";
 import { checkForProducer } from "./keep-latest.js";
 import { deriveKey } from "./key.js";
 import { headersOf, isUnique } from "./options.js";
+import { enclosure } from "./steps/enclosure.js";
 import type { Definition, EnqueueOptions, FollowUpOptions, OutboxEnqueueOptions } from "./task.js";
 import { asMessage, isTopicMissing, openTopic, presetWarning, priorityConflict } from "./topic.js";
+
+/** A task, as the steps of another see it. */
+export interface Child {
+  readonly name: string;
+  readonly client: Client;
+  readonly producer: Producer;
+  /** Whether one of its jobs blocks or supersedes another with the same key. */
+  readonly hasExclusiveKeys: boolean;
+  /** Calls its function directly. */
+  call(input: unknown, provided: unknown): Promise<unknown>;
+}
+
+export const children = shared("children", () => new WeakMap<object, Child>());
+
+export function childOf(task: unknown): Child {
+  const child = children.get(task as object);
+  if (!child) throw new TypeError("expected the name of a step, and then a task from `app.task`");
+  return child;
+}
+
+/** A job that is ready for its request. */
+type Encoded = EnqueueOptions & PublishOptions & { value: unknown };
 
 export class Producer {
   readonly #task: Definition;
@@ -36,11 +62,53 @@ export class Producer {
     this.#check(options);
     const { payload } = await encodeInput(name, schema, input);
 
-    const { id } = await this.#publish(client, asMessage(payload), this.#jobOptions(options, payload), {
-      mayRecreate: true,
-    });
-    if (id === undefined) throw new Error(`the job is stored, but has no id. ${upgradeRemedy("0.4.0")}`);
-    return new JobHandle(client, id);
+    const jobOptions = this.#jobOptions(options, payload);
+    const published = await this.#publish(client, jobOptions, () =>
+      client.publish(name, asMessage(payload), publishOptions(jobOptions)),
+    );
+    return new JobHandle(client, idOfStored(published));
+  }
+
+  async enqueueMany(client: Client, inputs: readonly unknown[], given: EnqueueOptions): Promise<JobHandle[]> {
+    checkNames(given, ENQUEUE_OPTIONS);
+    const { idempotencyKey = randomUUID(), ...options } = given;
+    checkIdempotencyKey(idempotencyKey);
+
+    const ids = await this.publishMany(client, await this.encodeMany(inputs, options), { idempotencyKey });
+    return ids.map((id) => new JobHandle(client, id));
+  }
+
+  /** Validates a batch without a request. */
+  async encodeMany(inputs: readonly unknown[], options: EnqueueOptions): Promise<Encoded[]> {
+    const { name, schema } = this.#task;
+    if (!Array.isArray(inputs)) throw new TypeError("inputs must be an array");
+    if (inputs.length > BATCH_MAX) throw new RangeError(`a batch has up to ${BATCH_MAX} jobs, not ${inputs.length}`);
+    this.#check(options);
+
+    const encoded = await Promise.all(Array.from(inputs, (input) => encodeInput(name, schema, input)));
+    return encoded.map(({ payload }) => ({ ...this.#jobOptions(options, payload), value: asMessage(payload) }));
+  }
+
+  /** Stores all jobs or none, and returns their ids. */
+  async publishMany(
+    client: Client,
+    jobs: Encoded[],
+    { idempotencyKey, signal }: { idempotencyKey: string; signal?: AbortSignal },
+  ): Promise<string[]> {
+    if (!jobs[0]) return [];
+    const options = { headers: { "idempotency-key": encodeURI(idempotencyKey) }, signal, sizeMax: BATCH_BYTES_MAX };
+
+    // The jobs differ at most in their derived keys, so the first shows what the topic must support.
+    const published = await this.#publish(client, jobs[0], () =>
+      produce(nodesOf(client), this.#task.name, jobs.map(publishOptions), idempotencyKey, options),
+    );
+    return published.map(idOfStored);
+  }
+
+  /** A job's commits and waits go to its own cluster, where no worker of another app may ever look. */
+  checkNodes(client: Client, urls: readonly string[]): void {
+    if (nodesOf(client).urls.some((url) => urls.includes(url))) return;
+    throw new TypeError(`the app of ${this.#task.name} has other nodes than this job's, so use \`enqueue\``);
   }
 
   async insert(client: Client, input: unknown, given: OutboxEnqueueOptions): Promise<string> {
@@ -61,7 +129,7 @@ export class Producer {
 
   async followUp(client: Client, input: unknown, options: FollowUpOptions): Promise<void> {
     const { name, schema } = this.#task;
-    checkNames(options, FOLLOW_UP_OPTIONS, "the options of a follow-up");
+    checkNames(options, CHILD_OPTIONS, "the options of a follow-up");
     this.#check(options);
 
     const attempt = currentAttempt.getStore();
@@ -71,10 +139,10 @@ export class Producer {
         : "outside a job; use `enqueue` there";
       throw new Error(`followUp of ${name} was called ${problem}`);
     }
-    // The commit goes to this job's cluster, where no worker of the other app may ever look.
-    if (!nodesOf(client).urls.some((url) => attempt.urls.includes(url))) {
-      throw new TypeError(`the app of ${name} has other nodes than this job's, so use \`enqueue\``);
+    if (typeof enclosure.getStore() === "object") {
+      throw new Error(`followUp of ${name} is inside a step, which a later run would skip; use step.start`);
     }
+    this.checkNodes(client, attempt.urls);
 
     attempt.followUps ??= new FollowUps();
     await attempt.followUps.add({ name, reopen: () => this.#open(client) }, async () => {
@@ -124,22 +192,18 @@ export class Producer {
     }
   }
 
-  async #publish(
-    client: Client,
-    value: unknown,
-    options: EnqueueOptions,
-    { mayRecreate }: { mayRecreate: boolean },
-  ): Promise<Published> {
+  /** Calls `send` when the topic is ready, and once more if it has to be created again. */
+  async #publish<T>(client: Client, options: EnqueueOptions, send: () => Promise<T>, mayRecreate = true): Promise<T> {
     const opening = this.#topics.get(client) ?? this.#open(client);
     await this.#prepareTopic(client, opening, options);
 
     try {
-      return await client.publish(this.#task.name, value, publishOptions(options));
+      return await send();
     } catch (error) {
       if (!mayRecreate || !isTopicMissing(error)) throw error;
     }
     if (this.#topics.get(client) === opening) this.#topics.delete(client);
-    return this.#publish(client, value, options, { mayRecreate: false });
+    return this.#publish(client, options, send, false);
   }
 
   /** Sends requests only for the first job that needs them. */
@@ -179,12 +243,20 @@ export class Producer {
   }
 }
 
-function publishOptions(options: EnqueueOptions): PublishOptions {
+function idOfStored({ id }: { id?: string }): string {
+  if (id === undefined) throw new Error(`the job is stored, but has no id. ${upgradeRemedy("0.4.0")}`);
+  return id;
+}
+
+function publishOptions<Options extends EnqueueOptions>(options: Options): Omit<Options, "runAt"> {
   if (!("runAt" in options)) return options;
   const { runAt, ...others } = options;
   return runAt ? { ...others, delayMs: delayUntil(runAt) } : others;
 }
 
+/** The broker's limit on the messages of a batch, and on the jobs of a wait. */
+export const BATCH_MAX = 1000;
 const ENQUEUE_OPTIONS = ["runAt", "delayMs", "key", "priority", "ttlMs", "idempotencyKey"] as const;
 const OUTBOX_OPTIONS = ["connection", "table", "runAt", "delayMs", "key", "priority"] as const;
-const FOLLOW_UP_OPTIONS = ["runAt", "delayMs", "key", "priority", "ttlMs"] as const;
+/** Also those of a follow-up. */
+export const CHILD_OPTIONS = ["runAt", "delayMs", "key", "priority", "ttlMs"] as const;

@@ -9,9 +9,12 @@ import { provide, withoutProvided } from "../runner/middleware.js";
 import { encodeInput, type StandardSchema } from "./input.js";
 import type { JobHandle } from "./job.js";
 import { listTaskJobs, listWaitingInputs, type ListedJob } from "./listing.js";
-import type { TaskOptions } from "./options.js";
-import { Producer } from "./producer.js";
+import { isUnique, type TaskOptions } from "./options.js";
+import { children, Producer, type Child } from "./producer.js";
 import type { Registry } from "./registry.js";
+import type { Step } from "./step.js";
+import { Steps } from "./steps/attempt.js";
+import { DirectCall } from "./steps/inline.js";
 import type { DeadHandler } from "./worker/dead.js";
 
 /** The attempt in which a function runs. */
@@ -32,6 +35,8 @@ export interface RunningJob extends Context {
   readonly isLastAttempt: boolean;
   /** A copy of the input as it was sent, before any schema. It is the job's text if that is not JSON. */
   readonly input: unknown;
+  /** Lets the task's function resume, sleep, report progress, and wait for other jobs. */
+  readonly step: Step;
 }
 
 export interface EnqueueOptions extends Omit<PublishOptions, "headers"> {
@@ -75,6 +80,8 @@ export interface Task<Input, Result, Decoded = unknown, Provided = object> {
    * @throws {OutcomeUnknownError} The job may be stored. Enqueue it again with the error's `idempotencyKey`.
    */
   enqueue(input: Input, options?: EnqueueOptions): Promise<JobHandle<Stored<Result>>>;
+  /** Stores a job for each of up to 1,000 inputs, all or none. The `idempotencyKey` is that of the whole batch. */
+  enqueueMany(inputs: readonly Input[], options?: EnqueueOptions): Promise<JobHandle<Stored<Result>>[]>;
   /**
    * Inside a job: stores a job of this task in the commit of that job's ack, and drops it if the attempt fails.
    * One job can have up to 1,000 follow-ups, all of one task.
@@ -93,7 +100,7 @@ export interface Task<Input, Result, Decoded = unknown, Provided = object> {
 
 /** A function that returns nothing, or a `Publish`, has the result `null`. */
 // eslint-disable-next-line @typescript-eslint/no-invalid-void-type -- It is the type of such a function's result.
-type Stored<Result> = Result extends void | Publish ? null : Result;
+export type Stored<Result> = Result extends void | Publish ? null : Result;
 
 export interface Definition {
   name: string;
@@ -108,20 +115,22 @@ export function createTask(
   app: { readonly client: Client },
   registry: Registry,
 ): Task<unknown, unknown> {
-  const { name, schema, handler } = definition;
+  const { name, options } = definition;
   const producer = new Producer(definition);
+  const child: Child = {
+    name,
+    producer,
+    hasExclusiveKeys: options.ordered === true || isUnique(options),
+    get client() {
+      return app.client;
+    },
+    call: (input, provided) => callDirectly(definition, registry, new DirectCall(app.client, provided), input),
+  };
 
   async function call(input: unknown): Promise<unknown> {
     const provided: unknown = arguments[1];
     if (registry.middleware.length === 0) checkNoOptions(provided);
-    const { payload, output } = await encodeInput(name, schema, input);
-
-    const { signal } = new AbortController();
-    const job = { task: name, id: "", attempt: 1, isLastAttempt: false, input: payload, signal };
-    // `Array.map` passes an index.
-    if (isObject(provided)) provide(job, provided);
-    const isLacking = registry.middleware.length > 0 && !isObject(provided);
-    return handler(output, isLacking ? withoutProvided(job) : job);
+    return child.call(input, provided);
   }
 
   async function enqueue(input: unknown, options: EnqueueOptions | OutboxEnqueueOptions = {}): Promise<unknown> {
@@ -129,6 +138,11 @@ export function createTask(
     // Even an undefined connection counts, so that it fails instead of enqueuing outside the transaction.
     if ("connection" in Object(options)) return producer.insert(app.client, input, options as OutboxEnqueueOptions);
     return producer.enqueue(app.client, input, options);
+  }
+
+  async function enqueueMany(inputs: readonly unknown[], options: EnqueueOptions = {}): Promise<JobHandle[]> {
+    checkNoOptions(arguments[2]);
+    return producer.enqueueMany(app.client, inputs, options);
   }
 
   async function followUp(input: unknown, options: FollowUpOptions = {}): Promise<void> {
@@ -151,5 +165,26 @@ export function createTask(
   }
 
   Object.defineProperty(call, "name", { value: name });
-  return Object.assign(call, { enqueue, followUp, onDead, listJobs, enqueued }) as Task<unknown, unknown>;
+  children.set(call, child);
+  return Object.assign(call, { enqueue, enqueueMany, followUp, onDead, listJobs, enqueued }) as Task<unknown, unknown>;
+}
+
+async function callDirectly(task: Definition, registry: Registry, host: DirectCall, input: unknown): Promise<unknown> {
+  const { name, schema, handler } = task;
+  const { provided } = host;
+  const { payload, output } = await encodeInput(name, schema, input);
+
+  const { signal } = new AbortController();
+  const step = new Steps(host);
+  const job = { task: name, id: "", attempt: 1, isLastAttempt: false, input: payload, signal, step };
+  // `Array.map` passes an index.
+  if (isObject(provided)) provide(job, provided);
+  const isLacking = registry.middleware.length > 0 && !isObject(provided);
+
+  try {
+    return await handler(output, isLacking ? withoutProvided(job) : job);
+  } finally {
+    host.isInFunction = false;
+    await step.finish();
+  }
 }

@@ -11,7 +11,7 @@ import { JobHandle } from "../job.js";
 import { decodeInput } from "../listing.js";
 import { GROUP } from "../options.js";
 import type { Registry } from "../registry.js";
-import type { Context, Definition } from "../task.js";
+import type { Context, Definition, RunningJob } from "../task.js";
 
 /** A job that has died. It may have been retried since. */
 export interface DeadJob<Input = unknown, Result = unknown> extends JobHandle<Result> {
@@ -27,8 +27,11 @@ export interface DeadJob<Input = unknown, Result = unknown> extends JobHandle<Re
   readonly error: string;
 }
 
-/** The context has the dead job's id, and the attempt and the signal of the handler. */
-export type DeadHandler<Input = unknown, Result = unknown> = (job: DeadJob<Input, Result>, context: Context) => unknown;
+/** The context has the dead job's id, and the attempt, the signal and the steps of the handlers of this death. */
+export type DeadHandler<Input = unknown, Result = unknown> = (
+  job: DeadJob<Input, Result>,
+  context: Context & Pick<RunningJob, "step">,
+) => unknown;
 
 export function deadLetterInfo({ name, options }: Definition): TaskInfo {
   return { name: deadLetterTopicOf(name), group: "on_dead", timeoutMs: options.timeoutMs };
@@ -62,7 +65,7 @@ export function deadLetterWork(client: Client, registry: Registry, task: Definit
 
 /** One handler that fails must not keep the others from running. `Reject` counts only if none needs a retry. */
 async function callAll(handlers: DeadHandler[], job: DeadJob, attempt: Attempt): Promise<void> {
-  const context = { id: job.id, attempt: attempt.fields.attempt, signal: attempt.signal };
+  const context = { id: job.id, attempt: attempt.fields.attempt, signal: attempt.signal, step: attempt.steps };
   const errors = [];
   for (const handler of handlers) {
     context.signal.throwIfAborted();

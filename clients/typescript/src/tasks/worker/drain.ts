@@ -5,8 +5,11 @@ import { isDeepStrictEqual } from "node:util";
 
 import { checkFlag } from "../../checks.js";
 import type { Client } from "../../client/index.js";
+import { idOf } from "../../client/jobs.js";
 import { isDeadLetterTopic, type TaskInfo } from "../../dispatcher/protocol.js";
+import { JobConflictError } from "../../errors.js";
 import type { Group, Job } from "../../views.js";
+import { isOver, readOrUnknown } from "../job.js";
 import type { Registry } from "../registry.js";
 import { unlessMissing } from "../topic.js";
 import { taskNames, TaskWorker, type RunOptions } from "./index.js";
@@ -14,7 +17,7 @@ import { taskNames, TaskWorker, type RunOptions } from "./index.js";
 export interface DrainOptions extends Pick<RunOptions, "tasks" | "logger"> {
   /** 1 by default. */
   concurrency?: number;
-  /** Also runs delayed jobs and retries at once, and ends pauses that have a duration, so that every job ends. */
+  /** Also runs delayed jobs and retries at once, and ends sleeps and pauses with a duration, so that every job ends. */
   skipDelays?: boolean;
   /**
    * Stops at the first failed attempt, settles it as usual, and throws its error.
@@ -23,17 +26,19 @@ export interface DrainOptions extends Pick<RunOptions, "tasks" | "logger"> {
   raiseErrors?: boolean;
 }
 
+type Waits = Registry["waits"];
+
 /** Returns the number of attempts. */
 export async function drain(client: Client, registry: Registry, options: DrainOptions): Promise<number> {
   const { skipDelays = false, raiseErrors = false, concurrency = 1, tasks, logger } = options;
   checkFlag("raiseErrors", raiseErrors);
-  const worker = new TaskWorker(client, registry, { concurrency, tasks, logger }, { raiseErrors });
+  const worker = new TaskWorker(client, registry, { concurrency, tasks, logger }, { raiseErrors, skipDelays });
 
   const ended = new AbortController();
   let watching: Promise<void> | undefined;
   try {
     await worker.run(() => {
-      watching = watch(client, worker, skipDelays, ended.signal).finally(worker.stop);
+      watching = watch(client, worker, registry.waits, skipDelays, ended.signal).finally(worker.stop);
       // Its failure is thrown when the worker has stopped.
       watching.catch(() => undefined);
     });
@@ -45,18 +50,24 @@ export async function drain(client: Client, registry: Registry, options: DrainOp
   return worker.attempts;
 }
 
-async function watch(client: Client, worker: TaskWorker, skipDelays: boolean, signal: AbortSignal): Promise<void> {
+async function watch(
+  client: Client,
+  worker: TaskWorker,
+  waits: Waits,
+  skipDelays: boolean,
+  signal: AbortSignal,
+): Promise<void> {
   // The retries of `onDead` have no limit, so skipping their backoff might never end.
   const topics = taskNames(worker.served);
   // A job that waits for a delayed one ends only after that delay is skipped.
   const waitingOf = (topic: string): number => (skipDelays ? worker.waitingOf(topic) : 0);
 
   for (let round = 0; ;) {
-    const hasWaiting = await untilNothingIsDue(client, worker.served, waitingOf, signal);
+    const hasWaiting = await untilNothingIsDue(client, worker.served, waits, waitingOf, signal);
     if (!skipDelays || signal.aborted) return;
 
     const [jobs, pauses] = await Promise.all([
-      Promise.all(topics.map((topic) => skipDelaysOf(client, topic))),
+      Promise.all(topics.map((topic) => skipDelaysOf(client, topic, waits))),
       Promise.all(topics.map((topic) => skipPause(client, topic))),
     ]);
     const job = jobs.find(Boolean);
@@ -76,6 +87,7 @@ async function watch(client: Client, worker: TaskWorker, skipDelays: boolean, si
 async function untilNothingIsDue(
   client: Client,
   tasks: readonly TaskInfo[],
+  waits: Waits,
   waitingOf: (topic: string) => number,
   signal: AbortSignal,
 ): Promise<boolean> {
@@ -83,13 +95,33 @@ async function untilNothingIsDue(
   while (!signal.aborted) {
     const readings = (await Promise.all(tasks.map((task) => readGroup(client, task)))).flat();
     const counters = readings.map(({ group }) => [group.produced, group.depth, group.scheduled]);
-    const isQuiet = readings.every(({ topic, group }) => hasNothingDue(group, waitingOf(topic)));
+    const isIdle = readings.every(({ topic, group }) => hasNothingDue(group, waitingOf(topic)));
+    const isQuiet = isIdle && !(await wakeParents(client, waits));
 
     if (isQuiet && isDeepStrictEqual(counters, previous)) return readings.some(({ group }) => group.in_flight > 0);
     previous = isQuiet ? counters : undefined;
     await sleep(INTERVAL_MS);
   }
   return false;
+}
+
+/** Runs the jobs whose waits are over, and returns whether there were any. The broker's own wake may come too late. */
+async function wakeParents(client: Client, waits: Waits): Promise<boolean> {
+  const woken = await Promise.all(
+    [...waits].map(async ([id, wait]) => {
+      const jobs = await Promise.all(wait.until.map((child) => readOrUnknown(client, child, 0, [])));
+      if (!jobs.every(isOver)) return false;
+
+      // The broker may have woken the job meanwhile, and it may be in its next wait.
+      if (waits.get(id) !== wait) return true;
+      waits.delete(id);
+      await unlessMissing(client.runNow(id, { group: wait.group })).catch((error: unknown) => {
+        if (!(error instanceof JobConflictError)) throw error;
+      });
+      return true;
+    }),
+  );
+  return woken.includes(true);
 }
 
 /** The group of the `onDead` handlers can be missing, as when the worker lacks a grant. */
@@ -113,11 +145,11 @@ function hasNothingDue(
   );
 }
 
-/** Returns the first job that was delayed. */
-async function skipDelaysOf(client: Client, topic: string): Promise<Job | undefined> {
+/** Returns the first job that was delayed. A job that waits for others would only wait again. */
+async function skipDelaysOf(client: Client, topic: string, waits: Waits): Promise<Job | undefined> {
   const jobs = [];
   for (const state of ["delayed", "retrying"] as const) {
-    for await (const job of client.listJobs(topic, state)) jobs.push(job);
+    for await (const job of client.listJobs(topic, state)) if (!waits.has(idOf(job))) jobs.push(job);
   }
 
   for (let start = 0; start < jobs.length; start += BULK_MAX) {

@@ -16,6 +16,8 @@ import { Standby } from "../../standby/index.js";
 import { validate } from "../input.js";
 import { GROUP } from "../options.js";
 import type { Registry } from "../registry.js";
+import { Steps } from "../steps/attempt.js";
+import { LeasedJob } from "../steps/leased.js";
 import type { Definition } from "../task.js";
 import { deadLetterInfo, deadLetterWork } from "./dead.js";
 import { declarationOf } from "./declaration.js";
@@ -39,6 +41,7 @@ export interface RunOptions {
 /** Makes a worker that of a drain, which leaves schedules alone, logs only problems, and stops quickly. */
 interface Drain {
   raiseErrors: boolean;
+  skipDelays: boolean;
 }
 
 export class TaskWorker {
@@ -205,12 +208,20 @@ export class TaskWorker {
       this.#topics.recreate(registry.tasks.get(task) as Definition).catch(this.#fail);
     };
     const onFailure = this.#drain?.raiseErrors ? this.#fail : undefined;
-    const repeats = this.#drain && new Repeats();
+    const repeats = new Repeats();
     const onFinished: RunnerOptions["onFinished"] = (job, settlement) => {
-      const error = repeats?.count(job, settlement);
+      if (!this.#drain) return;
+      if (settlement.until) registry.waits.set(job.id, { group: job.group, until: settlement.until });
+      else registry.waits.delete(job.id);
+
+      const error = repeats.count(job, settlement);
       if (error) this.#fail(error);
     };
-    return new Runner(nodesOf(this.#client), { tasks, log: this.#log, report, prepare, onFailure, onFinished });
+
+    const log = this.#log;
+    const skipsDelays = this.#drain?.skipDelays ?? false;
+    const newSteps = (attempt: Attempt): Steps => new Steps(new LeasedJob(this.#client, attempt, { log, skipsDelays }));
+    return new Runner(nodesOf(this.#client), { tasks, log, report, newSteps, prepare, onFailure, onFinished });
   }
 
   readonly #fail = (error: unknown): void => {

@@ -1,0 +1,72 @@
+/** The calls with which a job resumes, sleeps, and waits for other jobs. */
+
+import type { JobFailedError, JobHandle, ResultTimeoutError, ResultUnavailableError } from "./job.js";
+import type { EnqueueOptions, Stored, Task } from "./task.js";
+
+/**
+ * A retried or resumed job runs its function from the top, and skips each step whose name has a saved value.
+ *
+ * `sleep` and `wait` suspend the job, and so does a worker that is stopping. The step's promise then never settles, so
+ * no `catch` or `finally` around it runs.
+ */
+export interface Step {
+  /**
+   * Calls a function, and saves its value as JSON of up to 64 KiB. An exception saves nothing.
+   *
+   * The function runs again if its worker fails before the save. Inside it, only `save`, `load` and `progress` work.
+   */
+  run<Result>(name: string, action: () => Result): Promise<Stored<Awaited<Result>>>;
+  /** Continues `delayMs` after the job first came here. Meanwhile, it holds no slot. */
+  sleep(name: string, delayMs: number): Promise<void>;
+  /** Enqueues one child job. */
+  start<Input, Result, Decoded, Provided>(
+    name: string,
+    task: Task<Input, Result, Decoded, Provided>,
+    ...rest: StartArguments<NoInfer<Input>>
+  ): Promise<JobHandle<Stored<Result>>>;
+  /** Enqueues a child job for each of up to 1,000 inputs, all or none. */
+  map<Input, Result, Decoded, Provided>(
+    name: string,
+    task: Task<Input, Result, Decoded, Provided>,
+    inputs: readonly NoInfer<Input>[],
+    options?: ChildOptions,
+  ): Promise<JobHandle<Stored<Result>>[]>;
+  /**
+   * Continues when a job, or each of up to 1,000, has ended, and returns the results. Meanwhile, it holds no slot.
+   *
+   * @throws The first `JobError` in the order of the jobs, unless `returnExceptions` is set.
+   */
+  wait<const Jobs extends JobHandle | readonly JobHandle[], ReturnsExceptions extends boolean = false>(
+    name: string,
+    jobs: Jobs,
+    options?: StepWaitOptions<ReturnsExceptions>,
+  ): Promise<ResultsOf<Jobs, true extends ReturnsExceptions ? JobError : never>>;
+  /** Saves a value under a name that may be saved again, such as the cursor of a long loop. */
+  save(name: string, value: unknown): Promise<void>;
+  /** The last value of `save` under this name, or `undefined`. Its type is not checked. */
+  load<Value = unknown>(name: string): Promise<Value | undefined>;
+  /** Reports a value for `JobHandle.progress`. It is saved in the background, at most once a second. */
+  progress(value: unknown): void;
+}
+
+/** The idempotency key of a child comes from its parent's id and the step's name. */
+export type ChildOptions = Omit<EnqueueOptions, "idempotencyKey">;
+
+export interface StepWaitOptions<ReturnsExceptions extends boolean = boolean> {
+  /** The time after which each unfinished job counts as a `ResultTimeoutError`. It continues all the same. */
+  timeoutMs?: number;
+  /** Returns the error of each job without a result in its place. */
+  returnExceptions?: ReturnsExceptions;
+}
+
+/** Why a job has no result. */
+export type JobError = JobFailedError | ResultUnavailableError | ResultTimeoutError;
+
+type StartArguments<Input> = undefined extends Input
+  ? [input?: Input, options?: ChildOptions]
+  : [input: Input, options?: ChildOptions];
+
+type ResultsOf<Jobs, Failure> =
+  Jobs extends JobHandle<infer Result>
+    ? Result | Failure
+    : { -readonly [Index in keyof Jobs]: ResultsOf<Jobs[Index], Failure> };

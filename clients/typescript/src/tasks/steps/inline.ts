@@ -1,0 +1,103 @@
+/** The steps of a task that is called directly. They need no broker: children run at once, and nothing sleeps. */
+
+import { isError } from "../../checks.js";
+import type { Client } from "../../client/index.js";
+import { Reject } from "../../errors.js";
+import { Publish } from "../../message.js";
+import { summarize } from "../../runner/failure.js";
+import { storable } from "../../runner/settlement.js";
+import type { Job } from "../../views.js";
+import { blankJob, errorOf, JobHandle, readOrUnknown } from "../job.js";
+import type { Child } from "../producer.js";
+import type { ChildOptions } from "../step.js";
+import type { Host } from "./attempt.js";
+
+export class DirectCall implements Host {
+  isInFunction = true;
+  readonly isWorkerStopping = false;
+  readonly skipsDelays = true;
+  /** The values of middleware, which the children get too. */
+  readonly provided: unknown;
+  readonly #client: Client;
+  readonly #children = new Map<string, InlineJob>();
+
+  constructor(client: Client, provided: unknown) {
+    this.#client = client;
+    this.provided = provided;
+  }
+
+  read(): Promise<Record<string, unknown>> {
+    return Promise.resolve({});
+  }
+
+  write(): Promise<void> {
+    return Promise.resolve();
+  }
+
+  throwIfStopped(): void {
+    // Nothing stops a direct call.
+  }
+
+  close(): void {
+    // It has no requests to end.
+  }
+
+  async enqueue(_name: string, child: Child, inputs: readonly unknown[], options: ChildOptions): Promise<string[]> {
+    // An invalid input fails the parent, as it does in a job.
+    await child.producer.encodeMany(inputs, options);
+
+    const ids = [];
+    for (const input of inputs) {
+      const end = await child.call(input, this.provided).then(successOf, deathOf);
+      const id = `inline-${this.#children.size + 1}`;
+      this.#children.set(id, new InlineJob(this.#client, { ...blankJob(id), topic: child.name, attempts: 1, ...end }));
+      ids.push(id);
+    }
+    return ids;
+  }
+
+  handleOf(id: string): JobHandle {
+    return this.#children.get(id) as InlineJob;
+  }
+
+  statusesOf(jobs: readonly JobHandle[], waitMs: number): Promise<Job[]> {
+    return Promise.all(
+      jobs.map((job) => (job instanceof InlineJob ? job.status() : readOrUnknown(this.#client, job.id, waitMs, []))),
+    );
+  }
+}
+
+/** A child that has run inside a direct call. No broker knows it. */
+class InlineJob extends JobHandle {
+  readonly #status: Job;
+
+  constructor(client: Client, status: Job) {
+    super(client, status.id as string);
+    this.#status = status;
+  }
+
+  override status(): Promise<Job> {
+    return Promise.resolve(this.#status);
+  }
+
+  override result(): Promise<unknown> {
+    const error = errorOf(this.#status);
+    return error ? Promise.reject(error) : Promise.resolve(this.#status.result);
+  }
+
+  protected override get client(): Client {
+    throw new TypeError("a child of a direct call has already ended, and has only `status` and `result`");
+  }
+}
+
+function successOf(result: unknown): Partial<Job> {
+  try {
+    return { state: "acked", result: result === undefined || result instanceof Publish ? null : storable(result) };
+  } catch (error) {
+    return { state: "acked", result: null, result_error: isError(error) ? error.message : String(error) };
+  }
+}
+
+function deathOf(error: unknown): Partial<Job> {
+  return { state: "dead", cause: error instanceof Reject ? "rejected" : "nacked", last_error: summarize(error) };
+}

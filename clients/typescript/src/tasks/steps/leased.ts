@@ -1,0 +1,136 @@
+/** The requests of the steps of a leased job. They outlast an outage, until the job must stop. */
+
+import { CANCELLATION_MS } from "../../consumer/index.js";
+import { nodesOf, type Client } from "../../client/index.js";
+import { routeOfId } from "../../client/jobs.js";
+import type { Log } from "../../dispatcher/log.js";
+import { subjectOf } from "../../dispatcher/protocol.js";
+import { InvalidRequestError, Reject, StaleLeaseError } from "../../errors.js";
+import { backOff } from "../../outage.js";
+import { isTransient, path, send, type Request } from "../../request.js";
+import type { Attempt } from "../../runner/attempt.js";
+import type { Job } from "../../views.js";
+import { JobHandle, readOrUnknown } from "../job.js";
+import type { Child } from "../producer.js";
+import type { ChildOptions } from "../step.js";
+import type { Host } from "./attempt.js";
+import { sha256 } from "./saved.js";
+
+export class LeasedJob implements Host {
+  readonly skipsDelays: boolean;
+  readonly #client: Client;
+  readonly #attempt: Attempt;
+  readonly #log: Log;
+  /** Aborts a little after the job's signal, so that a save on its way can still arrive. */
+  readonly #requests = new AbortController();
+  #saves = 0;
+
+  constructor(client: Client, attempt: Attempt, { log, skipsDelays }: { log: Log; skipsDelays: boolean }) {
+    this.skipsDelays = skipsDelays;
+    this.#client = client;
+    this.#attempt = attempt;
+    this.#log = log;
+
+    const abort = (): void => {
+      this.#requests.abort(attempt.stopReason);
+    };
+    attempt.signal.addEventListener("abort", () => setTimeout(abort, CANCELLATION_MS / 2).unref());
+  }
+
+  get isInFunction(): boolean {
+    return this.#attempt.isInFunction;
+  }
+
+  get isWorkerStopping(): boolean {
+    return this.#attempt.isWorkerStopping;
+  }
+
+  readonly leaveFunction = (): void => {
+    this.#attempt.leaveFunction();
+  };
+
+  throwIfStopped(): void {
+    this.#attempt.throwIfStopped();
+  }
+
+  close(): void {
+    this.#requests.abort();
+  }
+
+  async read(): Promise<Record<string, unknown>> {
+    const { id, group, cause } = this.#attempt.fields;
+    if (cause === "first") return {};
+
+    const request: Request = { method: "GET", path: `${routeOfId(id).path}/saved`, query: { group } };
+    const saved = await this.#send<{ values: Record<string, unknown>; complete: boolean }>("read its steps", request);
+    if (saved.complete) return saved.values;
+    throw new Reject("retention has removed a part of the job's history, so it cannot resume; enqueue it again");
+  }
+
+  async write(values: Record<string, unknown>): Promise<void> {
+    const { topic, group, receipt_handle } = this.#attempt.fields;
+    // The number keeps a request that the network has delayed from replacing a later value.
+    const body = { values, number: ++this.#saves };
+    const query = { group, receipt_handle, settle: "save" };
+    try {
+      await this.#send("save a step", { method: "POST", path: path(topic, "ack"), query, body });
+    } catch (error) {
+      if (error instanceof StaleLeaseError) this.#attempt.interrupt("lost");
+      throw this.#attempt.stopReason ?? error;
+    }
+  }
+
+  async enqueue(name: string, child: Child, inputs: readonly unknown[], options: ChildOptions): Promise<string[]> {
+    const { fields, message, urls } = this.#attempt;
+    const { producer, client } = child;
+    producer.checkNodes(client, urls);
+    const jobs = await producer.encodeMany(inputs, options);
+
+    const isKeyTaken = child.name === fields.topic && child.hasExclusiveKeys && Boolean(message.key);
+    if (isKeyTaken && jobs.some(({ key }) => key === message.key)) {
+      throw new Reject(`a child of the step "${name}" has the same key and task as its parent, and would displace it`);
+    }
+
+    const identity = { idempotencyKey: sha256(`${fields.id}\n${name}`), signal: this.#requests.signal };
+    try {
+      return await this.#persist("enqueue its children", () => producer.publishMany(client, jobs, identity));
+    } catch (error) {
+      const isTooLarge = error instanceof InvalidRequestError && (error.status ?? 413) === 413;
+      throw isTooLarge ? new Reject(`the inputs of the step "${name}" exceed a limit: ${error.problem}`) : error;
+    }
+  }
+
+  handleOf(id: string): JobHandle {
+    return new JobHandle(this.#client, id);
+  }
+
+  /** It reads as the worker, because the broker wakes the job by what the worker may see. */
+  statusesOf(jobs: readonly JobHandle[]): Promise<Job[]> {
+    // Large results come in several responses, so a retry asks only for the missing ones.
+    const known: Job[] = [];
+    const read = async ({ id }: JobHandle, index: number): Promise<Job> =>
+      (known[index] ??= await readOrUnknown(this.#client, id, 0, [this.#requests.signal]));
+    return this.#persist("read the jobs that it waits for", () => Promise.all(jobs.map(read)));
+  }
+
+  #send<T>(action: string, request: Request): Promise<T> {
+    const options = { hasConnected: true, signal: this.#requests.signal };
+    return this.#persist(action, () => send<T>(nodesOf(this.#client), { ...request, ...options }));
+  }
+
+  async #persist<T>(action: string, request: () => Promise<T>): Promise<T> {
+    const { fields } = this.#attempt;
+    const warn = (text: string): void => {
+      this.#log.warn(`${subjectOf(fields)} ${text}`, fields);
+    };
+
+    for (;;) {
+      try {
+        return await request();
+      } catch (error) {
+        if (!isTransient(error)) throw error;
+        await backOff(nodesOf(this.#client), { action, error, warn, signal: this.#requests.signal });
+      }
+    }
+  }
+}

@@ -1,0 +1,64 @@
+/** How the jobs of a `wait` have ended, in the form that is saved. */
+
+import { Reject } from "../../errors.js";
+import type { Job, JobState } from "../../views.js";
+import { blankJob, errorOf } from "../job.js";
+import { VALUE_MAX } from "../json.js";
+import { derivedName, WAITING_FOR, type SavedValues } from "./saved.js";
+
+export type Outcome = { value: unknown } | { error: Failure };
+
+interface Failure {
+  state: JobState;
+  cause: string | null;
+  /** The first line of its last error, or why its result was not stored. */
+  message: string | null;
+  topic: string;
+}
+
+export function outcomeOf(job: Job): Outcome {
+  if (!errorOf(job)) return { value: job.result };
+
+  const { state, cause, topic, last_error, result_error } = job;
+  const message = state === "acked" ? result_error : last_error?.split("\n", 1)[0];
+  return { error: { state, cause, message: message ?? null, topic } };
+}
+
+/** The result or the error of a job. An error has only what is saved, so that it is the same in every run. */
+export function restore(id: string, outcome: Outcome): unknown {
+  if ("value" in outcome) return outcome.value;
+
+  const { message, ...fields } = outcome.error;
+  const details = fields.state === "acked" ? { result: null, result_error: message } : { last_error: message };
+  return errorOf({ ...blankJob(id), ...fields, ...details });
+}
+
+export function findOutcomes(saved: SavedValues, name: string, count: number): Outcome[] | undefined {
+  const head = saved.find(name, "wait");
+  if (!head) return undefined;
+
+  const parts = Array.from({ length: head.parts ?? 0 }, (_, index) => saved.get(derivedName(name, index)) as string);
+  const outcomes = (head.outcomes ??
+    JSON.parse(Buffer.concat(parts.map((part) => Buffer.from(part, "base64"))).toString())) as Outcome[];
+  if (outcomes.length === count) return outcomes;
+  throw new Reject(`the step "${name}" has waited for ${outcomes.length} jobs before, and now gets ${count}`);
+}
+
+/** @param json That of the outcomes. */
+export function setOutcomes(saved: SavedValues, name: string, json: Buffer): void {
+  if (json.length <= OUTCOMES_MAX) {
+    saved.set(name, { $step: "wait", outcomes: JSON.parse(json.toString()) as unknown });
+  } else {
+    // The parts can take several requests, so the value that names them comes last.
+    const parts = Math.ceil(json.length / PART_BYTES);
+    for (let index = 0; index < parts; index++) {
+      saved.set(derivedName(name, index), json.toString("base64", index * PART_BYTES, (index + 1) * PART_BYTES));
+    }
+    saved.set(name, { $step: "wait", parts });
+  }
+  if (saved.get(WAITING_FOR) !== undefined) saved.set(WAITING_FOR, []);
+}
+
+const OUTCOMES_MAX = VALUE_MAX - '{"$step":"wait","outcomes":}'.length;
+/** In Base64 and quotes, this many bytes fit into a value. */
+const PART_BYTES = 48_000;

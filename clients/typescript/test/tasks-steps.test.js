@@ -1,0 +1,278 @@
+// Steps in direct calls, in a drain and in a worker inside the program. tests/clients/workers covers the command.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setImmediate as nextTurn } from "node:timers/promises";
+import { setFlagsFromString } from "node:v8";
+import { runInNewContext } from "node:vm";
+
+import { App, JobFailedError, Reject } from "mortarmq/tasks";
+
+import { fail, gate, newApp, newLogger, newName, proxied, work } from "./support-tasks.js";
+import { client, downUrl, failure, until } from "./support.js";
+
+const HOUR_MS = 3_600_000;
+const STRICT = { raiseErrors: true };
+
+/** Calls a function of `step` as a task, without a broker. */
+async function callDirectly(t, handler) {
+  const app = new App(await downUrl(t));
+  return app.task("direct", (_input, { step }) => handler(step, app))();
+}
+
+async function savedBy({ id }, url) {
+  return (await (await fetch(`${url}/v1/jobs/${id}/saved`)).json()).values;
+}
+
+test("a direct call runs steps and children at once, and does not sleep", async (t) => {
+  const app = new App(await downUrl(t)).use((_job, next) => next({ factor: 0 }));
+  const scale = app.task("scale", (n, { factor }) => (n > 0 ? n * factor : fail()));
+  const parent = app.task("parent", async (_input, { step }) => {
+    const inputs = await step.run("list", () => [1, 2]);
+    await step.sleep("nap", HOUR_MS);
+    await step.save("cursor", 7);
+    step.progress(1);
+
+    const broken = await step.start("broken", scale, 0);
+    await assert.rejects(broken.result(), JobFailedError);
+    await assert.rejects(broken.cancel(), /child of a direct call/);
+    await assert.rejects(step.wait("failed", broken), /of scale is dead \(nacked\): Error: boom/);
+    return [await step.wait("scaled", await step.map("scale", scale, inputs)), await step.load("cursor")];
+  });
+
+  assert.deepEqual(await parent({}, { factor: 10 }), [[10, 20], 7]);
+});
+
+test("a mistake in a step fails at once", async (t) => {
+  const one = () => 1;
+  const mistakes = [
+    [(step) => step.run(one), /name of a step/],
+    [(step) => step.run("a", one, 1), /function without arguments/],
+    [(step) => step.run("a\n", one), /control characters/],
+    [(step) => step.run("a", () => new Date()), Reject],
+    [(step) => step.run("a", one).then(() => step.save("a", 1)), /twice/],
+    [(step) => step.sleep("a", "1h"), /delayMs must be a number/],
+    [(step) => step.load("a", 0), /default/],
+    [(step) => step.start("a", one), /a task from `app.task`/],
+    [(step) => step.wait("a", Promise.resolve()), /is an `await` missing/],
+    [(step) => step.wait("a", [], { timeout: 1 }), /unknown name "timeout"/],
+    [(step, app) => step.start("a", app.task("child", one), 1, { idempotencyKey: "k" }), /unknown name/],
+    [(step, app) => step.start("a", app.task("child", one), 1, { connection: {} }), /unknown name/],
+    [(step, app) => step.map("a", app.task("child", one), [new Map()]), /cannot represent the Map/],
+  ];
+  for (const [handler, expected] of mistakes) await assert.rejects(callDirectly(t, handler), expected);
+
+  const late = await callDirectly(t, (step) => ({ step }));
+  await assert.rejects(late.step.run("a", one), /only while the task's function runs/);
+});
+
+test("a drain wakes a parent even if the broker does not, also in a later call", async (t) => {
+  // The ids never reach the broker, as if its node had forgotten them.
+  const original = JSON.stringify;
+  t.mock.method(JSON, "stringify", (value, ...rest) =>
+    original(
+      value?.settle ? { ...value, settle: value.settle.map((it) => ({ ...it, until: undefined })) } : value,
+      ...rest,
+    ),
+  );
+  const { app } = newApp();
+  const child = app.task(newName(), (n) => 2 * n);
+  const parent = app.task(newName(), async (_input, { step }) => {
+    const first = await step.wait("first", await step.map("many", child, [1, 2]));
+    return [first, await step.wait("second", await step.start("one", child, 3, { delayMs: HOUR_MS }))];
+  });
+  const job = await parent.enqueue();
+
+  assert.equal(await app.drain(STRICT), 4);
+  assert.deepEqual(await job.progress(), { value: undefined, ended: 0, total: 1 });
+  for await (const delayed of child.listJobs("delayed")) await delayed.runNow();
+  assert.equal(await app.drain(STRICT), 2);
+  assert.deepEqual(await job.result({ timeoutMs: 0 }), [[2, 4], 6]);
+});
+
+test("skipDelays ends each sleep for good, and leaves a wait for an unserved task alone", async () => {
+  const { app } = newApp();
+  const child = app.task(newName(), () => "done");
+  const parent = app.task(newName(), async (_input, { step }) => {
+    await step.sleep("first", HOUR_MS);
+    await step.sleep("second", HOUR_MS);
+    return step.wait("wait", await step.start("start", child));
+  });
+  const job = await parent.enqueue();
+
+  assert.deepEqual([await app.drain(STRICT), (await job.status()).state], [1, "scheduled"]);
+  assert.equal(await app.drain({ ...STRICT, skipDelays: true, tasks: [parent.name] }), 2);
+  await app.drain(STRICT);
+  assert.equal(await job.result({ timeoutMs: 0 }), "done");
+});
+
+test("a suspension runs no catch or finally of the task, unwinds its middleware, and frees its memory", async () => {
+  setFlagsFromString("--expose-gc");
+  const collect = runInNewContext("gc");
+  const seen = [];
+  const { app, records } = newApp();
+  app.use((_job, next) =>
+    next().then(
+      () => seen.push("resolved"),
+      () => seen.push("rejected"),
+    ),
+  );
+
+  let reference;
+  const task = app.task(newName(), async (_input, { step }) => {
+    const local = {};
+    reference = new WeakRef(local);
+    try {
+      await step.sleep("nap", HOUR_MS);
+    } finally {
+      seen.push(local);
+    }
+  });
+  const job = await task.enqueue();
+  await app.drain(STRICT);
+
+  const { state, attempts } = await job.status();
+  assert.deepEqual([seen, records, state, attempts], [["resolved"], [], "scheduled", 0]);
+  await until(async () => (await nextTurn(), collect(), reference.deref() === undefined), 5000);
+});
+
+test("middleware cannot run a step, which would keep it from unwinding", async () => {
+  const { app } = newApp();
+  app.use((job, next) => job.step.sleep("nap", HOUR_MS).then(next));
+  await app.task(newName(), () => {}).enqueue();
+  await assert.rejects(app.drain(STRICT), /not in middleware/);
+});
+
+test("an attempt ends only after its running steps, which are saved", async () => {
+  const { app } = newApp();
+  const [failed, runs] = [gate(), []];
+  const task = app.task(newName(), { maxAttempts: 2 }, (_input, { step, attempt }) =>
+    Promise.all([
+      step.run("slow", async () => (await failed, await client.listTopics(), runs.push(attempt))),
+      step.run("fast", () => (attempt === 1 ? (failed.open(), fail()) : "fast")),
+    ]),
+  );
+  const job = await task.enqueue();
+
+  await app.drain({ skipDelays: true });
+  assert.deepEqual([await job.result(), runs], [[1, "fast"], [1]]);
+});
+
+test("a step that fails beside a sleep fails the attempt, and a sleep without await still counts", async () => {
+  const { app } = newApp();
+  const forgetful = app.task(newName(), (_input, { step }) => void step.sleep("nap", HOUR_MS));
+  const job = await forgetful.enqueue();
+  await app.drain(STRICT);
+  assert.equal((await job.status()).state, "scheduled");
+
+  const failing = (_input, { step }) =>
+    Promise.all([step.sleep("nap", HOUR_MS), step.run("fail", () => nextTurn().then(fail))]);
+  await app.task(newName(), failing).enqueue();
+  await assert.rejects(app.drain(STRICT), /boom/);
+});
+
+test("a stopping worker releases a job at its next step", async (t) => {
+  const { app } = newApp();
+  const [started, stopped, runs] = [gate(), gate(), []];
+  const task = app.task(newName(), async (_input, { step, attempt }) => {
+    await step.run("first", () => (runs.push("first"), started.open(), stopped));
+    await step.run("second", () => runs.push("second"));
+    return attempt;
+  });
+  const job = await task.enqueue();
+
+  const worker = await work(t, app, { graceMs: HOUR_MS });
+  await started;
+  const done = worker.stop();
+  stopped.open();
+  await done;
+  assert.deepEqual(runs, ["first"]);
+
+  await app.drain(STRICT);
+  assert.deepEqual([await job.result(), runs], [1, ["first", "second"]]);
+});
+
+test("a first run reads nothing, and a save is repeated under its number", async (t) => {
+  const requests = [];
+  const own = await proxied(t, (url, _text, response, body) => {
+    if (!/saved|settle=save/.test(url)) return;
+    if (requests.push(JSON.parse(body || "null")) === 1) response.destroy();
+  });
+  const app = new App(own, { logger: newLogger() });
+  const task = app.task(newName(), async (_input, { step }) => {
+    await step.run("a", () => ({ $step: "sleep" }));
+    await Promise.all([step.run("b", () => 2), step.run("c", () => {})]);
+  });
+  await task.enqueue();
+  await app.drain(STRICT);
+
+  const first = { values: { a: { $step: "value", value: { $step: "sleep" } } }, number: 1 };
+  assert.deepEqual(requests, [first, first, { values: { b: 2, c: null }, number: 2 }]);
+});
+
+test("a save that the broker keeps refusing ends with the job's timeout", async (t) => {
+  const refuse = (response) => {
+    if (!response.req.url.includes("settle=save")) return false;
+    const [status, body] = failure(507, "STORAGE_HIGH_WATERMARK", "refused");
+    return response.writeHead(status).end(body);
+  };
+  const logger = newLogger();
+  const app = new App(await proxied(t, () => {}, { refuse }), { logger });
+  await app.task(newName(), { timeoutMs: 300 }, (_input, { step }) => step.run("a", () => 1)).enqueue();
+
+  await assert.rejects(app.drain(STRICT), { name: "HandlerTimeoutError" });
+});
+
+test("children whose enqueue outlasts the timeout are still saved", async (t) => {
+  let timedOut;
+  const own = await proxied(t, (url) => url.includes(`${child.name}/produce`) && timedOut);
+  const app = new App(own, { logger: newLogger() });
+  const child = app.task(newName(), () => {});
+  const parent = app.task(newName(), { timeoutMs: 500, maxAttempts: 1 }, (_input, { step, signal }) => {
+    timedOut = new Promise((resolve) => signal.addEventListener("abort", resolve));
+    return step.start("child", child);
+  });
+  const job = await parent.enqueue();
+
+  await app.drain();
+  assert.equal((await job.status()).state, "dead");
+  assert.equal((await savedBy(job, own.url)).child.ids.length, 1);
+});
+
+test("large results are settled in small requests, and saved in parts", async (t) => {
+  const sizes = [];
+  const own = await proxied(t, (_url, _text, _response, body) => sizes.push(body.length));
+  const app = new App(own, { logger: newLogger() });
+  const indexes = Array.from({ length: 40 }, (_, index) => index);
+  const textOf = (index) => String(index).padEnd(65_534, "x");
+  const child = app.task(newName(), textOf);
+  const parent = app.task(newName(), async (_input, { step }) => {
+    const texts = await step.wait("texts", await step.map("children", child, indexes));
+    const isRight = texts.every((text, index) => text === textOf(index));
+    texts.length = 0;
+    await step.sleep("nap", HOUR_MS);
+    return isRight;
+  });
+  const job = await parent.enqueue();
+
+  await app.drain({ ...STRICT, tasks: [parent.name] });
+  await app.drain({ ...STRICT, concurrency: 40 });
+  await client.deleteTopic(child.name);
+  await app.drain({ ...STRICT, skipDelays: true });
+  assert.equal(await job.result(), true);
+  assert(Math.max(...sizes) <= 2 ** 20, `a request has ${Math.max(...sizes)} bytes`);
+});
+
+test("enqueueMany stores all jobs or none, and once per key", async () => {
+  const { app } = newApp();
+  const task = app.task(newName(), (input) => input);
+  await assert.rejects(task.enqueueMany([1, NaN]), /cannot represent/);
+  await assert.rejects(task.enqueueMany(Array(1001).fill(1)), RangeError);
+  assert.deepEqual([await task.enqueueMany([]), await task.enqueued()], [[], []]);
+
+  const enqueue = () => task.enqueueMany(["a", { b: 1 }, null], { idempotencyKey: "é" });
+  const [jobs, repeated] = [await enqueue(), await enqueue()];
+  assert.deepEqual(repeated, jobs);
+  assert.equal(await app.drain(STRICT), 3);
+  assert.deepEqual(await Promise.all(jobs.map((job) => job.result())), ["a", { b: 1 }, null]);
+});

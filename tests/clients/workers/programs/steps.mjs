@@ -1,0 +1,187 @@
+// An app whose jobs interpret a script of steps, and record what they do. steps.py mirrors it.
+
+import { existsSync } from "node:fs";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { App } from "mortarmq/tasks";
+
+import { record, TICK_MS } from "./app.mjs";
+
+export const app = new App().use(async (job, next) => {
+  let failed = true;
+  try {
+    await next();
+    failed = false;
+  } finally {
+    record("middleware", { job: job.id, failed });
+  }
+});
+
+const tasks = new Map();
+let tokens = 0;
+
+/** Each method is an operation of a script, and returns its output. */
+class Interpreter {
+  handles = new Map();
+
+  constructor({ id, step, signal }) {
+    Object.assign(this, { job: id, step, signal });
+  }
+
+  async perform(script = []) {
+    const outputs = [];
+    for (const operation of script) outputs.push(await this.performOne(operation));
+    return outputs;
+  }
+
+  async performOne(operation) {
+    return (await this[operation.do](operation)) ?? null;
+  }
+
+  async run({ name, script, ...given }) {
+    const { job } = this;
+    const value = await this.step.run(name, async () => {
+      record("step", { job, name });
+      await this.perform(script);
+      return "value" in given ? given.value : `${process.pid}.${tokens++}`;
+    });
+    record("saved", { job, name, value });
+    return value;
+  }
+
+  sleep({ name, ms }) {
+    return this.step.sleep(name, ms);
+  }
+
+  async start({ name, task, script, key, delay_ms }) {
+    const child = await this.step.start(name, tasks.get(task), { script }, { key, delayMs: delay_ms });
+    this.handles.set(name, child);
+    return child.id;
+  }
+
+  async map({ name, task, scripts, key, delay_ms }) {
+    const children = await this.step.map(name, tasks.get(task), inputsOf(scripts), { key, delayMs: delay_ms });
+    this.handles.set(name, children);
+    return children.map(({ id }) => id);
+  }
+
+  async wait({ name, of, ids, timeout_ms, return_exceptions }) {
+    const jobs = ids ? ids.map((id) => app.job(id)) : this.handles.get(of);
+    const results = await this.step.wait(name, jobs, { timeoutMs: timeout_ms, returnExceptions: return_exceptions });
+    return Array.isArray(jobs) ? results.map(describe) : describe(results);
+  }
+
+  save({ name, value }) {
+    return this.step.save(name, value);
+  }
+
+  load({ name }) {
+    return this.step.load(name);
+  }
+
+  progress({ value }) {
+    this.step.progress(value);
+  }
+
+  together({ script }) {
+    return Promise.all(script.map((operation) => this.performOne(operation)));
+  }
+
+  async try({ script }) {
+    try {
+      return await this.perform(script);
+    } catch (error) {
+      record("caught", { job: this.job });
+      return describe(error);
+    }
+  }
+
+  version({ scripts }) {
+    return this.perform(scripts[process.env.VERSION]);
+  }
+
+  async hold({ gate }, options = { signal: this.signal }) {
+    record("hold", { job: this.job, gate });
+    while (!existsSync(gate)) await sleep(TICK_MS, undefined, options);
+  }
+
+  block(operation) {
+    return this.hold(operation, {});
+  }
+
+  work({ ms }) {
+    return sleep(ms);
+  }
+
+  fail({ unless }) {
+    if (!unless || !existsSync(unless)) throw new Error("planned failure");
+  }
+
+  crash() {
+    process.kill(process.pid, "SIGKILL");
+  }
+
+  text({ size }) {
+    return "x".repeat(size);
+  }
+
+  follow_up({ task, script }) {
+    return tasks.get(task).followUp({ script });
+  }
+
+  result({ id }) {
+    return app.job(id).result();
+  }
+
+  async report({ id }) {
+    const { value = null, ended, total } = await app.job(id).progress();
+    return { value, ended, total };
+  }
+
+  async cancel({ id }) {
+    return (await app.job(id).cancel({ children: true })).children;
+  }
+
+  async enqueue_many({ task, scripts }) {
+    return (await tasks.get(task).enqueueMany(inputsOf(scripts))).map(({ id }) => id);
+  }
+}
+
+function inputsOf(scripts) {
+  return scripts.map((script) => ({ script }));
+}
+
+/** Turns an error into JSON, and leaves a result as it is. */
+function describe(outcome) {
+  if (!(outcome instanceof Error)) return outcome;
+  const { name, message, job } = outcome;
+  const error = name === "ResultTimeoutError" ? "TimeoutError" : name;
+  return { error, text: message, state: job?.state ?? null, cause: job?.cause ?? null };
+}
+
+/** Converts an option from the name and the unit of the Python client. */
+function convertOption([name, value]) {
+  if (name === "cron_arguments") return ["cronInput", value];
+  const camelCase = name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
+  const isDuration = /(timeout|backoff|lease|debounce|interval)$/.test(name);
+  return isDuration ? [`${camelCase}Ms`, Math.round(value * 1000)] : [camelCase, value];
+}
+
+for (const [name, { on_dead, ...given }] of Object.entries(JSON.parse(process.env.TASKS))) {
+  const defaults = { lease: process.env.LEASE_S, backoff: 0.05, max_backoff: 0.1, max_attempts: 3 };
+  const options = Object.fromEntries(Object.entries({ ...defaults, ...given }).map(convertOption));
+
+  const task = app.task(name, options, async ({ script }, job) => {
+    record("enter", { job: job.id, attempt: job.attempt });
+    const outputs = await new Interpreter(job).perform(script);
+    record("leave", { job: job.id });
+    return outputs;
+  });
+  tasks.set(name, task);
+
+  if (on_dead) {
+    task.onDead(async ({ id }, context) => {
+      record("on_dead", { job: id, outputs: await new Interpreter(context).perform(on_dead) });
+    });
+  }
+}
