@@ -11,6 +11,7 @@ PROGRAM = """
 from typing import assert_type
 from uuid import UUID, uuid4
 
+from django.tasks import Task as DjangoTask
 from mortarmq.tasks import App, Job, Progress, step
 
 app = App()
@@ -60,6 +61,10 @@ def steps() -> None:
     step.map("c", resize, [uuid4()], width="200")  # type: ignore[arg-type]
     step.wait("b", "an id")  # type: ignore[arg-type]
     count.enqueue_many([1])  # type: ignore[list-item]
+
+def django_steps(task: DjangoTask[[int], str]) -> None:
+    assert_type(step.wait("b", step.map("c", task, [1])), list[str])
+    step.start("c", task, "1")  # type: ignore[arg-type]
 
 async def async_steps() -> None:
     assert_type(await step.arun("a", afetch, "url"), bytes)

@@ -155,3 +155,22 @@ def test_worker_takes_no_more_jobs_while_its_receivers_are_busy(tasks, queues, r
         worker.stop()
         thread.join()
     assert len(set(entered)) == len(entered) == 20
+
+
+@pytest.mark.parametrize("on_commit", [False, True])
+def test_steps_start_django_tasks_and_a_suspension_is_no_end(tasks, configure, finished, on_commit):
+    queues = configure(on_commit=on_commit)
+    parent = tasks.divide_all.enqueue([2, 4])
+    later = tasks.echo_later.enqueue("later")
+    queues.drain(raise_errors=True)
+    parent.refresh()
+    assert (status(parent), outcome(parent)["errors"], finished()) == ("READY", [], ["SUCCESSFUL"] * 2)
+
+    queues.drain(skip_delays=True, raise_errors=True)
+    parent.refresh()
+    later.refresh()
+    ids, quotients = parent.return_value
+    assert (quotients, later.return_value, finished()) == ([1, 2], "later", ["SUCCESSFUL"] * 5)
+    assert tasks.calls == ["first", "divide", "divide", "later"]
+    child = tasks.divide.get_result(ids[1])
+    assert (child.return_value, child.args, child.kwargs, child.task.priority) == (2, [4], {"b": 2}, 5)

@@ -7,7 +7,7 @@ from contextlib import suppress
 from django.apps import apps
 from django.dispatch import receiver
 
-from mortarmq.tasks import Postpone, Reject, Retry, current_job
+from mortarmq.tasks import Postpone, Reject, Retry, current_job, step
 from mortarmq.tasks._worker.requests import work_request
 
 from .fixtures import outcome
@@ -140,6 +140,20 @@ BEHAVIORS = {
 def behave(behavior):
     calls.append(behavior)
     return BEHAVIORS[behavior]()
+
+
+@task
+def divide_all(numbers):
+    step.run("first", calls.append, "first")
+    jobs = step.map("divide", divide.using(priority=5), numbers, b=2)
+    step.sleep("nap", 3600)
+    return [[job.id for job in jobs], step.wait("divided", jobs)]
+
+
+@task
+async def echo_later(value):
+    await step.asleep("nap", 3600)
+    return await step.await_("echoed", await step.astart("echo", echo, value))
 
 
 def undeclared():

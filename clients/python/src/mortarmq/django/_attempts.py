@@ -90,6 +90,9 @@ def _finish(
     settlement: Settlement,
     error: BaseException | None = None,
 ) -> None:
+    if execution.suspension and settlement.action in ("postpone", "release"):
+        return
+
     _apply(settlement, execution, result)
     summary = str(settlement.reason).partition("\n")[0]
     context.run(announce, sender, result, RuntimeError(summary) if error is None else error)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import functools
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime
 from typing import Any, ParamSpec, TypeVar
@@ -228,7 +229,7 @@ class Backend(BaseTaskBackend):
         return result
 
     def _message_of(self, task: base.Task[..., Any], args: list[Any], kwargs: dict[str, Any]) -> Message:
-        call = {"task": task.module_path, "args": _results.to_json(args), "kwargs": _results.to_json(kwargs)}
+        call = _call_of(task, args, kwargs)
         headers = {_results.ENQUEUED_AT: str(int(time.time() * 1000))}
         if task.run_after:
             headers[_results.RUN_AFTER] = task.run_after.isoformat()
@@ -238,8 +239,13 @@ class Backend(BaseTaskBackend):
 
     def _publish(self, task: base.Task[..., Any], message: Message) -> Job[object]:
         queue = self._queues[task.queue_name]
-        options = {"headers": message.headers, "priority": message.priority, "delay": _delay_of(task)}
-        return Enqueuer[..., object](queue._registry, queue._definition, options).enqueue(**message.json())
+        enqueuer = Enqueuer[..., object](queue._registry, queue._definition, _options_of(task, message))
+        return enqueuer.enqueue(**message.json())
+
+    def _enqueuer(self, task: base.Task[..., Any]) -> Enqueuer[..., object]:
+        """For `step.start` and `step.map`."""
+        self.validate_task(task)
+        return _ChildEnqueuer(self._queues[task.queue_name], task, _options_of(task, self._message_of(task, [], {})))
 
     def _send(self, result: base.TaskResult[..., Any], message: Message, outbox: Outbox | None) -> None:
         # A receiver that fails must not make Django skip the other callbacks of the commit.
@@ -278,11 +284,29 @@ class Backend(BaseTaskBackend):
         return _results.new_result(task, self.alias, message)
 
 
+class _ChildEnqueuer(Enqueuer[..., object]):
+    """Enqueues at once, whatever `on_commit` and `outbox` say, because the parent must save the ids of its children."""
+
+    def __init__(self, queue: _Queue, task: base.Task[..., Any], options: Mapping[str, Any]) -> None:
+        super().__init__(queue._registry, queue._definition, options)
+        self._task = task
+
+    def _payload(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, object]:
+        return _call_of(self._task, list(args), dict(kwargs))
+
+
+def _call_of(task: base.Task[..., Any], args: list[Any], kwargs: dict[str, Any]) -> dict[str, object]:
+    return {"task": task.module_path, "args": _results.to_json(args), "kwargs": _results.to_json(kwargs)}
+
+
+def _options_of(task: base.Task[..., Any], message: Message) -> dict[str, Any]:
+    return {"headers": message.headers, "priority": message.priority, "delay": _delay_of(task)}
+
+
 def _delay_of(task: base.Task[..., Any]) -> float | None:
     """Without `USE_TZ`, a naive time is local."""
     return max(task.run_after.timestamp() - time.time(), 0) if task.run_after else None
 
 
 def _to_row(task: base.Task[..., Any], message: Message) -> Row:
-    options: dict[str, Any] = {"headers": message.headers, "priority": message.priority, "delay": _delay_of(task)}
-    return encode_row(message.topic, message.value, **options)
+    return encode_row(message.topic, message.value, **_options_of(task, message))

@@ -18,7 +18,7 @@ import asyncio
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Any, Concatenate, Literal, ParamSpec, TypeVar, cast, overload
+from typing import Any, Concatenate, Literal, ParamSpec, Protocol, TypeAlias, TypeVar, cast, overload
 
 from .._consumer.handler import find_mistake, is_in_idempotent_call
 from .._durations import Duration, milliseconds
@@ -26,7 +26,7 @@ from ..errors import Postpone, Reject
 from ._codec import JSON, Converter, result_converter
 from ._runner.execution import Suspension, current_execution
 from ._steps.attempt import AttemptSteps
-from ._steps.base import Payload, Steps, check_name, inside_run
+from ._steps.base import Steps, check_name, inside_run
 from ._steps.inline import direct_call, is_on_event_loop
 from ._steps.saved import MISSING
 from .job import Job
@@ -53,9 +53,26 @@ __all__ = [
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
+Result = TypeVar("Result", covariant=True)
 
 _POLL_INTERVAL = 0.005
+_OUTSIDE_TASK = (
+    "steps work only inside a running task; test a Django task with `drain`, "
+    "and start a thread's function with `contextvars.copy_context().run`"
+)
 _creation_lock = threading.Lock()
+
+
+class _DjangoTask(Protocol[P, Result]):
+    @property
+    def func(self) -> Callable[..., Result]: ...
+
+    def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> object: ...
+
+    def get_backend(self) -> object: ...
+
+
+_Child: TypeAlias = Enqueuer[P, R] | _DjangoTask[P, R]
 
 
 def run(name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -95,31 +112,34 @@ async def asleep(name: str, duration: Duration) -> None:
         await steps.offload(steps.sleep, name, _delay_ms("duration", duration))
 
 
-def start(name: str, task: Enqueuer[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
-    """Enqueues a child, and saves its id. For the options of a job, pass `task.options(...)`."""
+def start(name: str, task: _Child[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
+    """Enqueues a child, and saves its id. For the options of a job, pass `task.options(...)`, or Django's `using`."""
     with _Step(name) as steps:
-        return steps.start(name, task, [_checked(task)._definition.codec.encode_arguments(args, kwargs)])[0]
+        child = _enqueuer_of(task, steps)
+        return steps.start(name, child, [child._payload(args, kwargs)])[0]
 
 
-async def astart(name: str, task: Enqueuer[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
+async def astart(name: str, task: _Child[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
     async with _Step(name) as steps:
-        payload = _checked(task)._definition.codec.encode_arguments(args, kwargs)
-        return (await steps.offload(steps.start, name, task, [payload]))[0]
+        child = _enqueuer_of(task, steps)
+        return (await steps.offload(steps.start, name, child, [child._payload(args, kwargs)]))[0]
 
 
 def map(
-    name: str, task: Enqueuer[Concatenate[T, P], R], inputs: Iterable[T], /, *args: P.args, **kwargs: P.kwargs
+    name: str, task: _Child[Concatenate[T, P], R], inputs: Iterable[T], /, *args: P.args, **kwargs: P.kwargs
 ) -> list[Job[R]]:
     """As `start`, for up to 1,000 children. Each has one input as its first argument, and they share the others."""
     with _Step(name) as steps:
-        return steps.start(name, task, _payloads(task, inputs, args, kwargs))
+        child = _enqueuer_of(task, steps)
+        return steps.start(name, child, _within_limit(child._payloads(inputs, args, kwargs)))
 
 
 async def amap(
-    name: str, task: Enqueuer[Concatenate[T, P], R], inputs: Iterable[T], /, *args: P.args, **kwargs: P.kwargs
+    name: str, task: _Child[Concatenate[T, P], R], inputs: Iterable[T], /, *args: P.args, **kwargs: P.kwargs
 ) -> list[Job[R]]:
     async with _Step(name) as steps:
-        return await steps.offload(steps.start, name, task, _payloads(task, inputs, args, kwargs))
+        child = _enqueuer_of(task, steps)
+        return await steps.offload(steps.start, name, child, _within_limit(child._payloads(inputs, args, kwargs)))
 
 
 @overload
@@ -261,7 +281,7 @@ def _current_steps(*, blocks: bool = False) -> Steps:
         return inline
 
     if execution is None or not execution.is_running():
-        raise RuntimeError("steps work only inside a task; start a thread with `contextvars.copy_context().run`")
+        raise RuntimeError(_OUTSIDE_TASK)
     if blocks and execution.routine.info.is_async and is_on_event_loop():
         raise RuntimeError("this step would block the event loop; use its asyncio form, such as `await step.arun(...)`")
     with _creation_lock:
@@ -304,16 +324,17 @@ def _delay_ms(name: str, duration: Duration) -> int:
     return milliseconds(name, Postpone(duration).delay)
 
 
-def _checked(task: Enqueuer[P, R]) -> Enqueuer[P, R]:
+def _enqueuer_of(task: object, steps: Steps) -> Enqueuer[..., Any]:
+    if hasattr(task, "get_backend"):
+        if not hasattr(backend := task.get_backend(), "_enqueuer") or not isinstance(steps, AttemptSteps):
+            raise TypeError("a Django task can be a child only with MortarMQ's backend, and under a worker or `drain`")
+        task = backend._enqueuer(task)
+
     if not isinstance(task, Enqueuer):
         raise TypeError(f"a child needs a task, or `task.options(...)` without a connection, not {type(task).__name__}")
     if "idempotency_key" in task._options:
         raise TypeError(f"{task.name}: a step gives its children their idempotency_key")
     return task
-
-
-def _payloads(task: Enqueuer[..., Any], inputs: Iterable[object], args: Any, kwargs: Any) -> list[Payload]:
-    return _within_limit(_checked(task)._payloads(inputs, args, kwargs))
 
 
 def _listed(jobs: Job[Any] | Iterable[Job[Any]]) -> list[Job[Any]]:

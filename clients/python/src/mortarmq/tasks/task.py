@@ -195,7 +195,10 @@ class Enqueuer(Generic[P, R]):
     ) -> list[dict[str, object]]:
         if isinstance(inputs, str | bytes | Mapping):
             raise TypeError(f"{self.name}: inputs must be a list with an item per job, not {type(inputs).__name__}")
-        return [self._definition.codec.encode_arguments((first, *args), kwargs) for first in inputs]
+        return [self._payload((first, *args), kwargs) for first in inputs]
+
+    def _payload(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, object]:
+        return self._definition.codec.encode_arguments(args, kwargs)
 
     def _enqueue_many(
         self, payloads: Sequence[Mapping[str, object]], step_key: str | None = None
