@@ -23,7 +23,7 @@ MAX_LEASES = {"limited": 1}
 MEMORY_LIMIT = "180MiB"
 """Above the size of a fresh process, and below that of one that has leaked."""
 
-ENDED = ("acked", "dead", "canceled")
+ENDED = ("acked", "dead", "canceled", "dropped")
 _OWN_PREFIXES = ("MORTARMQ_", "SENTRY_", "npm_")
 _CLIENTS = Path(os.environ.get("WORKER_CLIENTS") or Path(__file__).parents[3] / "clients").absolute()
 

@@ -1,0 +1,394 @@
+"""The parts of steps that only Python has, direct calls, and `drain`. tests/clients/workers has the shared cases."""
+
+import asyncio
+import dataclasses
+import functools
+import sqlite3
+import threading
+import time
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from uuid import UUID, uuid4
+
+import pytest
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+from harness import until
+from mortarmq import Client, Publish, sqlite
+from mortarmq.otel import OpenTelemetry
+from mortarmq.tasks import App, JobFailedError, Progress, Reject, ResultUnavailableError, current_job, step
+from mortarmq.tasks._status import read_saved
+
+DAY = timedelta(days=1)
+
+
+@dataclasses.dataclass(frozen=True)
+class FrozenError(Exception):
+    code: int
+
+
+@pytest.fixture
+def double(app):
+    @app.task(max_attempts=1)
+    def double(number: int, extra: int = 0) -> int:
+        if number < 0:
+            raise ValueError("negative")
+        return 2 * number + extra
+
+    return double
+
+
+def test_values_and_results_keep_their_annotated_types(app):
+    seen = []
+
+    def now(offset: int) -> datetime:
+        return datetime.now(UTC)
+
+    @app.task
+    def create() -> UUID:
+        return uuid4()
+
+    @app.task
+    def parent() -> None:
+        values = [
+            step.run("now", now, 0),
+            step.run("partial", functools.partial(now, 0)),
+            step.run("pair", lambda: (1,)),
+        ]
+        seen.append([*values, step.wait("created", app.job(step.start("create", create).id))])
+        step.sleep("nap", DAY)
+
+    parent.enqueue()
+    app.drain(skip_delays=True, raise_errors=True)
+    assert seen[0] == seen[1]
+    assert [type(it) for it in seen[0]] == [datetime, datetime, list, UUID]
+
+
+def test_drain_wakes_parents_and_ends_sleeps_only_on_request(app, double):
+    @app.task
+    def parent() -> int:
+        first = sum(step.wait("many", step.map("map", double, [1, 2, 3], extra=1)))
+        step.sleep("nap", DAY)
+        step.progress("awake")
+        step.save("cursor", 1)
+        if step.load("fails", default=True):
+            step.save("fails", False)
+            raise ValueError
+        return step.wait("one", step.start("start", double.options(delay=DAY), first))
+
+    job = parent.enqueue()
+    assert app.drain() == 5
+    assert (job.status()["state"], job.progress()) == ("scheduled", Progress(None, 0, 0))
+    app.drain(skip_delays=True)
+    assert (job.result(0), job.progress()) == (30, Progress("awake", 1, 1))
+
+
+def test_drain_wakes_a_parent_that_the_broker_has_forgotten(app, double, mortarmq_broker):
+    @app.task
+    def parent() -> int:
+        return step.wait("one", step.start("start", double.options(delay=DAY), 1))
+
+    job = parent.enqueue()
+    app.drain()
+    mortarmq_broker.restart()
+    next(double.list_jobs("delayed")).run_now()
+    assert app.drain() == 2
+    assert job.result(0) == 2
+
+
+def test_a_direct_call_runs_children_inline_and_does_not_sleep(app, double):
+    @app.task
+    async def halve(number: int) -> int:
+        return await step.arun("same name", asyncio.sleep, 0, number // 2)
+
+    @app.task
+    def parent(numbers: list[int]) -> list[int]:
+        step.sleep("nap", DAY)
+        step.progress(1)
+        step.save("cursor", step.load("cursor", 0) + 1)
+        doubled = step.wait("doubled", step.map("double", double, numbers))
+        return [*doubled, step.wait("halved", step.start("same name", halve, 8)), step.load("cursor")]
+
+    @app.task
+    async def outer() -> list[object]:
+        jobs = [*await step.amap("halve", halve, [2, 4]), await step.astart("fail", double, -1)]
+        return [*await step.await_("all", jobs, return_exceptions=True), parent([5])]
+
+    assert parent([1, 2]) == parent([1, 2]) == [2, 4, 4, 1]
+    with pytest.raises(JobFailedError, match="of double is dead .*negative") as raised:
+        parent([1, -1])
+    assert isinstance(raised.value.__cause__, ValueError)
+
+    one, two, error, nested = asyncio.run(outer())
+    assert (one, two, error.job["state"], nested) == (1, 2, "dead", [10, 4, 1])
+    assert app.client.list_topics() == []
+
+
+def test_a_direct_call_inside_a_job_has_its_own_steps(app):
+    @app.task
+    def inner(number: int) -> int:
+        step.sleep("nap", DAY)
+        return step.run("name", lambda: number)
+
+    @app.task
+    def outer() -> list[int]:
+        return [inner(1), step.run("name", inner, 2), inner(3)]
+
+    @app.task
+    def drains() -> int:
+        return app.drain(raise_errors=True)
+
+    job, sleeper = outer.enqueue(), inner.enqueue(1)
+    assert drains() == 2
+    assert (job.result(0), sleeper.status()["state"]) == ([1, 2, 3], "scheduled")
+
+
+def test_a_direct_call_that_never_starts_does_not_warn(app):
+    @app.task
+    async def idle() -> None: ...
+
+    idle().close()
+    with pytest.raises(TypeError, match="argument"):
+        idle(1)
+
+
+@pytest.mark.parametrize(
+    ("body", "kind", "text"),
+    [
+        (lambda double: step.run("a", object), Reject, "cannot be saved"),
+        (lambda double: step.save("a", float("nan")), Reject, "cannot be saved"),
+        (lambda double: step.save("a", "\ud800"), Reject, "no JSON form"),
+        (lambda double: step.progress(object()), Reject, "no JSON form"),
+        (lambda double: step.run("a", asyncio.sleep, 0), TypeError, "instead of doing its work"),
+        (lambda double: step.run(1, int), TypeError, "must be a str"),
+        (lambda double: step.run("", int), ValueError, "empty"),
+        (lambda double: step.load("a\n"), ValueError, "control character"),
+        (lambda double: step.sleep("a", -1), ValueError, "must be from 0"),
+        (lambda double: step.wait("a", ["an id"]), TypeError, r"app\.job"),
+        (lambda double: step.map("a", double, "text"), TypeError, "must be a list"),
+        (lambda double: step.start("a", double, "text"), TypeError, "number is invalid"),
+        (lambda double: step.start("a", double.options(connection=object()), 1), TypeError, "without a connection"),
+        (lambda double: step.start("a", double.options(idempotency_key="k"), 1), TypeError, "idempotency_key"),
+        (lambda double: [step.save(str(it), 0) for it in range(10_001)], Reject, "10000 names"),
+        (lambda double: [step.save(str(it), "x" * 65_000) for it in range(259)], Reject, "16 MiB"),
+    ],
+)
+def test_a_direct_call_has_the_checks_of_a_job(body, kind, text):
+    app = App()
+
+    @app.task
+    def double(number: int) -> None: ...
+
+    with pytest.raises(kind, match=text):
+        app.task(lambda: body(double), name="parent")()
+
+
+def test_steps_need_their_task_and_must_not_block_its_event_loop(app, tmp_path):
+    errors = []
+
+    def attempt(function, *arguments):
+        with pytest.raises(RuntimeError) as raised:
+            function(*arguments)
+        errors.append(str(raised.value))
+
+    @app.task
+    async def blocks() -> None:
+        attempt(step.sleep, "nap", 1)
+        thread = threading.Thread(target=attempt, args=(step.sleep, "nap", 1))
+        thread.start()
+        thread.join()
+
+    @app.task
+    @sqlite.idempotent(tmp_path / "db", key=lambda order: order)
+    def charge(order: str, db: sqlite3.Connection) -> None:
+        step.progress(1)
+        attempt(step.sleep, "nap", 1)
+
+    for enqueue in (blocks.enqueue, lambda: charge.enqueue("a")):
+        enqueue()
+        app.drain(raise_errors=True)
+    attempt(step.progress, 1)
+    for error, part in zip(errors, ["asyncio form", "only inside", "idempotent", "only inside"], strict=True):
+        assert part in error
+
+
+def test_a_swallowed_suspension_still_suspends(app):
+    calls = []
+
+    @app.task
+    def bare() -> str:
+        with suppress(BaseException):
+            step.sleep("nap", DAY)
+        with suppress(BaseException):
+            step.run("later", calls.append, "bare")
+        return "done"
+
+    @app.task
+    async def gathers() -> None:
+        await asyncio.gather(step.asleep("nap", DAY), return_exceptions=True)
+
+    jobs = [bare.enqueue(), gathers.enqueue()]
+    app.drain(raise_errors=True)
+    assert ([job.status()["state"] for job in jobs], calls) == (["scheduled"] * 2, [])
+    app.drain(skip_delays=True, raise_errors=True)
+    assert ([job.result(0) for job in jobs], calls) == (["done", None], ["bare"])
+
+
+def test_a_task_group_suspends_after_its_running_steps(app):
+    calls = []
+
+    async def slow():
+        await asyncio.sleep(0.1)
+        calls.append("slow")
+
+    @app.task
+    async def parent() -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(step.asleep("nap", DAY))
+            for index in range(40):
+                group.create_task(step.arun(f"slow {index}", slow))
+
+    job = parent.enqueue()
+    assert app.drain(raise_errors=True) == 1
+    assert app.drain(skip_delays=True, raise_errors=True) == 1
+    assert (job.result(0), len(calls)) == (None, 40)
+
+
+def test_a_failed_step_beside_a_sleep_fails_the_attempt(app):
+    async def fail():
+        await asyncio.sleep(0.1)
+        raise FrozenError(1)
+
+    @app.task(max_attempts=1)
+    async def parent() -> None:
+        await asyncio.gather(step.asleep("nap", DAY), step.arun("fail", fail))
+
+    job = parent.enqueue()
+    app.drain()
+    assert job.status()["last_error"].startswith(f"{__name__}.FrozenError")
+
+
+def test_a_start_that_is_canceled_during_its_enqueue_still_saves_its_child(relay, topic):
+    app = App(Client(relay.url))
+    child = app.task(lambda: None, name=f"{topic}-child")
+    is_enqueuing, is_canceled = threading.Event(), threading.Event()
+
+    @app.task(name=f"{topic}-parent")
+    async def parent() -> None:
+        starting = asyncio.create_task(step.astart("child", child))
+        await asyncio.to_thread(is_enqueuing.wait)
+        starting.cancel()
+        is_canceled.set()
+        raise Reject("a sibling has failed")
+
+    def hold_enqueue(route, forward):
+        if route == "batch":
+            is_enqueuing.set()
+            is_canceled.wait()
+            time.sleep(0.1)
+        return forward()
+
+    relay.intercept = lambda route, forward: forward()
+    job = parent.enqueue()
+    relay.intercept = hold_enqueue
+    app.drain()
+    assert len(app.client._run(read_saved(job.id, "default"))["values"]["child"]["ids"]) == 1
+    app.close()
+
+
+def test_middleware_commits_at_a_suspension_and_spans_show_no_error(mortarmq_broker):
+    exporter, provider = InMemorySpanExporter(), TracerProvider(shutdown_on_exit=False)
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    app = App(Client(mortarmq_broker.url, tracing=OpenTelemetry(provider)))
+    events = []
+
+    @app.middleware
+    def transaction(job):
+        yield
+        events.append("commit")
+
+    @app.task
+    def parent() -> Publish:
+        step.sleep("nap", DAY)
+        return Publish("output", [step.run("value", lambda: "text")])
+
+    app.client.create_topic("output")
+    parent.enqueue()
+    app.drain(skip_delays=True, raise_errors=True)
+    assert (events, [it.text for it in app.client.peek("output")]) == (["commit"] * 2, ["text"])
+    assert [it.status.is_ok for it in exporter.get_finished_spans() if it.name == "process parent"] == [True] * 2
+    app.close()
+
+
+def test_a_child_without_a_stored_result_is_no_failed_job(app):
+    @app.task
+    def huge() -> str:
+        return "x" * 65_536
+
+    @app.task
+    def parent() -> None:
+        step.wait("ended", step.start("child", huge))
+
+    parent.enqueue()
+    with pytest.raises(ResultUnavailableError, match="has succeeded, but .* the limit is 65536"):
+        app.drain(raise_errors=True)
+
+
+def test_a_step_that_is_told_to_stop_is_not_saved(app, serve):
+    def interruptible() -> str:
+        if current_job().attempt > 1:
+            return "whole"
+        until(lambda: current_job().lease_lost, interval_s=0.005)
+        return "half"
+
+    @app.task(timeout=1, backoff=0.01)
+    def parent() -> str:
+        return step.run("work", interruptible)
+
+    serve()
+    assert parent.enqueue().result(30) == "whole"
+
+
+def test_enqueue_many_is_one_batch_with_the_options_of_a_job(app, double):
+    once = double.options(idempotency_key="batch", run_at=datetime.now(UTC) + DAY)
+    jobs = once.enqueue_many(range(3), extra=1)
+    assert once.enqueue_many(range(3), extra=1) == jobs
+    assert double.enqueue_many([]) == []
+    with pytest.raises(TypeError, match="number is invalid"):
+        double.enqueue_many([1, "2"])
+    with pytest.raises(ValueError, match="limit of 1000"):
+        double.enqueue_many(range(1001))
+
+    assert (app.drain(), app.drain(skip_delays=True)) == (0, 3)
+    assert [job.result(0) for job in jobs] == [1, 3, 5]
+
+
+def test_enqueue_many_derives_the_key_of_each_unique_job(app):
+    @app.task(unique=True)
+    async def sync(user: int) -> int:
+        return user
+
+    async def main():
+        jobs = await sync.aenqueue_many([1, 2, 1])
+        assert await app.adrain() == 2
+        assert [await job.aresult(0) for job in jobs] == [1, 2, 1]
+        await app.aclose()
+
+    asyncio.run(main())
+
+
+def test_many_large_results_can_be_read_at_once(app):
+    """They exceed one response."""
+
+    @app.task
+    def large(number: int) -> str:
+        return f"{number:65000}"
+
+    async def read(jobs):
+        return await asyncio.gather(*(job.aresult(0) for job in jobs))
+
+    jobs = large.enqueue_many(range(150))
+    app.drain()
+    assert [int(it) for it in asyncio.run(read(jobs))] == list(range(150))
