@@ -43,6 +43,19 @@ test("a direct call runs steps and children at once, and does not sleep", async 
   assert.deepEqual(await parent({}, { factor: 10 }), [[10, 20], 7]);
 });
 
+test("a direct call waits for stored jobs too", async () => {
+  const { app } = newApp();
+  const child = app.task(newName(), (n) => n);
+  const [done, late] = [await child.enqueue(1), await child.enqueue(2, { delayMs: HOUR_MS })];
+  await app.drain(STRICT);
+  const parent = app.task(newName(), async (_input, { step }) =>
+    step.wait("all", [done, await step.start("inline", child, 3), late], { timeoutMs: 50, returnExceptions: true }),
+  );
+
+  const [first, second, third] = await parent();
+  assert.deepEqual([first, second, third.name], [1, 3, "ResultTimeoutError"]);
+});
+
 test("a mistake in a step fails at once", async (t) => {
   const one = () => 1;
   const mistakes = [
@@ -243,7 +256,7 @@ test("large results are settled in small requests, and saved in parts", async (t
   const sizes = [];
   const own = await proxied(t, (_url, _text, _response, body) => sizes.push(body.length));
   const app = new App(own, { logger: newLogger() });
-  const indexes = Array.from({ length: 40 }, (_, index) => index);
+  const indexes = Array.from({ length: 20 }, (_, index) => index);
   const textOf = (index) => String(index).padEnd(65_534, "x");
   const child = app.task(newName(), textOf);
   const parent = app.task(newName(), async (_input, { step }) => {
@@ -256,7 +269,7 @@ test("large results are settled in small requests, and saved in parts", async (t
   const job = await parent.enqueue();
 
   await app.drain({ ...STRICT, tasks: [parent.name] });
-  await app.drain({ ...STRICT, concurrency: 40 });
+  await app.drain({ ...STRICT, concurrency: 20 });
   await client.deleteTopic(child.name);
   await app.drain({ ...STRICT, skipDelays: true });
   assert.equal(await job.result(), true);

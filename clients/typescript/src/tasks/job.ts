@@ -2,14 +2,15 @@
 
 import { checkNames, checkNoOptions, isObject } from "../checks.js";
 import { nodesOf, type Client } from "../client/index.js";
-import { hasEnded, routeOfId, type CancelOptions } from "../client/jobs.js";
+import { routeOfId, type CancelOptions } from "../client/jobs.js";
 import { redirected } from "../client/redirect.js";
-import { ForbiddenError, InvalidRequestError, NotFoundError } from "../errors.js";
+import { ForbiddenError } from "../errors.js";
 import { isTransient, isUntrusted, send } from "../request.js";
 import { currentAttempt } from "../runner/attempt.js";
 import { shareClasses } from "../copies.js";
 import type { Job, JobState } from "../views.js";
 import { GROUP } from "./options.js";
+import { blankJob, isOver, readStatuses } from "./statuses.js";
 import { PROGRESS, WAITING_FOR } from "./steps/saved.js";
 import { waitForLast } from "./successors.js";
 
@@ -124,7 +125,7 @@ export class JobHandle<Result = unknown> {
       [PROGRESS, WAITING_FOR].map((name) => readSaved(client, this.id, name)),
     );
 
-    const jobs = await Promise.all((ids as string[]).map((id) => readOrUnknown(client, id, 0, [])));
+    const jobs = await readStatuses(client, ids as string[]);
     return { value: value as Value | undefined, ended: jobs.filter(isOver).length, total: jobs.length };
   }
 
@@ -170,28 +171,6 @@ async function readSaved(client: Client, id: string, name: string): Promise<unkn
   return values[name];
 }
 
-/** Stands in for a status that was not read. */
-export function blankJob(id: string): Job {
-  const position = { id, topic: "", group: GROUP, partition: 0, sequence: 0 };
-  const history = { due_at_ms: null, due_in_ms: null, attempts: 0, last_error: null, cause: null };
-  return { ...position, ...history, state: "pending", reason: null };
-}
-
-/** As `waitForLast`, but a job that the broker does not know has the state `UNKNOWN`, as after a restore. */
-export async function readOrUnknown(client: Client, id: string, waitMs: number, signals: AbortSignal[]): Promise<Job> {
-  try {
-    return await waitForLast(client, id, waitMs, signals);
-  } catch (error) {
-    if (!((error instanceof NotFoundError || error instanceof InvalidRequestError) && error.code)) throw error;
-    return { ...blankJob(id), state: UNKNOWN, cause: UNKNOWN };
-  }
-}
-
-/** Whether a job has ended or is unknown, and no other runs in its place. */
-export function isOver(job: Job): boolean {
-  return (hasEnded(job) || job.state === UNKNOWN) && !job.superseded_by;
-}
-
 /** Why a job has no result, if it has none. */
 export function errorOf(job: Job): ResultError | undefined {
   const { state, reason, cause, last_error, result_error } = job;
@@ -214,8 +193,5 @@ export function errorOf(job: Job): ResultError | undefined {
   if (!result_error) return undefined;
   return new ResultUnavailableError(job, `has succeeded, but its result was not stored: ${result_error}`);
 }
-
-/** No broker reports this state. Only the errors of a `wait` have it. */
-const UNKNOWN = "unknown" as JobState;
 
 shareClasses({ JobHandle, JobFailedError, ResultUnavailableError, ResultTimeoutError });

@@ -11,12 +11,14 @@ import {
   TIMESTAMP_WARNING,
   warn,
 } from "../../checks.js";
+import { idOf } from "../../client/jobs.js";
 import { RELEASE, type Settlement } from "../../dispatcher/protocol.js";
 import { Reject } from "../../errors.js";
 import type { Job } from "../../views.js";
-import { isOver, JobHandle } from "../job.js";
+import { JobHandle } from "../job.js";
 import { copyAsJson } from "../json.js";
 import { BATCH_MAX, CHILD_OPTIONS, childOf, type Child } from "../producer.js";
+import { isOver } from "../statuses.js";
 import type { ChildOptions, Step, StepWaitOptions } from "../step.js";
 import { enclosure } from "./enclosure.js";
 import { findOutcomes, outcomeOf, restore, setOutcomes, type Outcome } from "./outcomes.js";
@@ -37,8 +39,8 @@ export interface Host extends Storage {
   /** Returns the ids of the children. A repeat for the same name returns the same ones. */
   enqueue(name: string, child: Child, inputs: readonly unknown[], options: ChildOptions): Promise<string[]>;
   handleOf(id: string): JobHandle;
-  /** The statuses of jobs, or of their successors. A host that cannot suspend waits up to `waitMs` for their ends. */
-  statusesOf(jobs: readonly JobHandle[], waitMs: number): Promise<Job[]>;
+  /** The statuses of jobs, or of their successors. A host that cannot suspend waits up to `timeoutMs` for their ends. */
+  statusesOf(jobs: readonly JobHandle[], timeoutMs: number): Promise<Job[]>;
 }
 
 export class Steps implements Step {
@@ -196,7 +198,7 @@ export class Steps implements Step {
 
     const statuses = await this.#host.statusesOf(jobs, timeoutMs);
     const waitedMs = Date.now() - since;
-    const until = idsOf(statuses.filter((job) => !isOver(job)));
+    const until = statuses.filter((job) => !isOver(job)).map(idOf);
     if (until.length === 0 || waitedMs >= timeoutMs || !this.#host.leaveFunction) {
       const outcomes = statuses.map(outcomeOf);
       // The function may change the results that it gets, so their JSON is taken now.
@@ -205,7 +207,7 @@ export class Steps implements Step {
       return JSON.parse(json) as Outcome[];
     }
 
-    const ids = idsOf(statuses);
+    const ids = statuses.map(idOf);
     if (savedSince === undefined) this.#saved.set(sinceName, since);
     if (String(this.#saved.get(WAITING_FOR)) !== String(ids)) this.#saved.set(WAITING_FOR, ids);
 
@@ -309,10 +311,6 @@ function checkCount(name: string, items: readonly unknown[]): void {
   throw new Reject(
     `the step "${name}" has ${items.length} jobs, and the limit is ${BATCH_MAX}; let children split them`,
   );
-}
-
-function idsOf(jobs: Job[]): string[] {
-  return jobs.map((job) => job.superseded_by?.id ?? (job.id as string));
 }
 
 /** Nothing refers to this promise, so the suspended function is collected with it. */

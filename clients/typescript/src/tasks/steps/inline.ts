@@ -7,8 +7,9 @@ import { Publish } from "../../message.js";
 import { summarize } from "../../runner/failure.js";
 import { storable } from "../../runner/settlement.js";
 import type { Job } from "../../views.js";
-import { blankJob, errorOf, JobHandle, readOrUnknown } from "../job.js";
+import { errorOf, JobHandle } from "../job.js";
 import type { Child } from "../producer.js";
+import { blankJob, readStatuses } from "../statuses.js";
 import type { ChildOptions } from "../step.js";
 import type { Host } from "./attempt.js";
 
@@ -60,29 +61,31 @@ export class DirectCall implements Host {
     return this.#children.get(id) as InlineJob;
   }
 
-  statusesOf(jobs: readonly JobHandle[], waitMs: number): Promise<Job[]> {
-    return Promise.all(
-      jobs.map((job) => (job instanceof InlineJob ? job.status() : readOrUnknown(this.#client, job.id, waitMs, []))),
-    );
+  async statusesOf(jobs: readonly JobHandle[], timeoutMs: number): Promise<Job[]> {
+    await Promise.allSettled(jobs.map((job) => job.result({ timeoutMs })));
+
+    const ids = jobs.filter((job) => !(job instanceof InlineJob)).map(({ id }) => id);
+    const stored = await readStatuses(this.#client, ids);
+    return jobs.map((job) => (job instanceof InlineJob ? job.end : (stored.shift() as Job)));
   }
 }
 
 /** A child that has run inside a direct call. No broker knows it. */
 class InlineJob extends JobHandle {
-  readonly #status: Job;
+  readonly end: Job;
 
-  constructor(client: Client, status: Job) {
-    super(client, status.id as string);
-    this.#status = status;
+  constructor(client: Client, end: Job) {
+    super(client, end.id as string);
+    this.end = end;
   }
 
   override status(): Promise<Job> {
-    return Promise.resolve(this.#status);
+    return Promise.resolve(this.end);
   }
 
   override result(): Promise<unknown> {
-    const error = errorOf(this.#status);
-    return error ? Promise.reject(error) : Promise.resolve(this.#status.result);
+    const error = errorOf(this.end);
+    return error ? Promise.reject(error) : Promise.resolve(this.end.result);
   }
 
   protected override get client(): Client {

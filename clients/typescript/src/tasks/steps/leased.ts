@@ -5,13 +5,14 @@ import { nodesOf, type Client } from "../../client/index.js";
 import { routeOfId } from "../../client/jobs.js";
 import type { Log } from "../../dispatcher/log.js";
 import { subjectOf } from "../../dispatcher/protocol.js";
-import { InvalidRequestError, Reject, StaleLeaseError } from "../../errors.js";
+import { InvalidRequestError, RefusedError, Reject, StaleLeaseError, UnreachableError } from "../../errors.js";
 import { backOff } from "../../outage.js";
 import { isTransient, path, send, type Request } from "../../request.js";
 import type { Attempt } from "../../runner/attempt.js";
 import type { Job } from "../../views.js";
-import { JobHandle, readOrUnknown } from "../job.js";
+import { JobHandle } from "../job.js";
 import type { Child } from "../producer.js";
+import { readStatuses } from "../statuses.js";
 import type { ChildOptions } from "../step.js";
 import type { Host } from "./attempt.js";
 import { sha256 } from "./saved.js";
@@ -106,11 +107,10 @@ export class LeasedJob implements Host {
 
   /** It reads as the worker, because the broker wakes the job by what the worker may see. */
   statusesOf(jobs: readonly JobHandle[]): Promise<Job[]> {
-    // Large results come in several responses, so a retry asks only for the missing ones.
-    const known: Job[] = [];
-    const read = async ({ id }: JobHandle, index: number): Promise<Job> =>
-      (known[index] ??= await readOrUnknown(this.#client, id, 0, [this.#requests.signal]));
-    return this.#persist("read the jobs that it waits for", () => Promise.all(jobs.map(read)));
+    const ids = jobs.map(({ id }) => id);
+    return this.#persist("read the jobs that it waits for", () =>
+      readStatuses(this.#client, ids, this.#requests.signal),
+    );
   }
 
   #send<T>(action: string, request: Request): Promise<T> {
@@ -128,9 +128,14 @@ export class LeasedJob implements Host {
       try {
         return await request();
       } catch (error) {
-        if (!isTransient(error)) throw error;
+        if (!isTransient(error) && !isFromProxy(error)) throw error;
         await backOff(nodesOf(this.#client), { action, error, warn, signal: this.#requests.signal });
       }
     }
   }
+}
+
+/** An enqueue takes a response that is not a broker's for a wrong URL, but this URL has just delivered the job. */
+function isFromProxy(error: unknown): error is RefusedError {
+  return error instanceof RefusedError && error.remedy === UnreachableError.remedy;
 }

@@ -2,8 +2,9 @@
 
 import { Reject } from "../../errors.js";
 import type { Job, JobState } from "../../views.js";
-import { blankJob, errorOf } from "../job.js";
+import { errorOf } from "../job.js";
 import { VALUE_MAX } from "../json.js";
+import { blankJob } from "../statuses.js";
 import { derivedName, WAITING_FOR, type SavedValues } from "./saved.js";
 
 export type Outcome = { value: unknown } | { error: Failure };

@@ -9,8 +9,8 @@ import { idOf } from "../../client/jobs.js";
 import { isDeadLetterTopic, type TaskInfo } from "../../dispatcher/protocol.js";
 import { JobConflictError } from "../../errors.js";
 import type { Group, Job } from "../../views.js";
-import { isOver, readOrUnknown } from "../job.js";
 import type { Registry } from "../registry.js";
+import { isOver, readStatuses } from "../statuses.js";
 import { unlessMissing } from "../topic.js";
 import { taskNames, TaskWorker, type RunOptions } from "./index.js";
 
@@ -109,7 +109,7 @@ async function untilNothingIsDue(
 async function wakeParents(client: Client, waits: Waits): Promise<boolean> {
   const woken = await Promise.all(
     [...waits].map(async ([id, wait]) => {
-      const jobs = await Promise.all(wait.until.map((child) => readOrUnknown(client, child, 0, [])));
+      const jobs = await readStatuses(client, wait.until);
       if (!jobs.every(isOver)) return false;
 
       // The broker may have woken the job meanwhile, and it may be in its next wait.
