@@ -45,7 +45,7 @@ def install_python(run, directory, *requirements):
     run(sys.executable, "-m", "venv", "--without-pip", "venv")
     python = directory / "venv/bin/python"
     run("pip", "--python", python, "install", "--no-compile", *requirements)
-    names = ["shop.py", "test_billing.py", "hello.py", "parcels.py", "test_signup.py", "pay.py"]
+    names = ["shop.py", "test_billing.py", "album.py", "hello.py", "parcels.py", "test_signup.py", "pay.py"]
     save_examples("python", directory, names, run.url)
     return python
 
