@@ -1,12 +1,29 @@
 import assert from "node:assert/strict";
-import { once } from "node:events";
+import { subscribe } from "node:diagnostics_channel";
+import { once, setMaxListeners } from "node:events";
 import { createServer } from "node:http";
 import { buffer } from "node:stream/consumers";
-import { after } from "node:test";
+import { after, afterEach, beforeEach } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Worker } from "mortarmq";
 import { Broker } from "mortarmq/testing";
+
+// The first releases of Node.js 20 run a file's `after` only when nothing keeps the process alive, as a broker does.
+if (/^v20\.[0-7]\./.test(process.version)) {
+  const children = [];
+  subscribe("child_process", (message) => children.push(message.process));
+  const callOnBrokers = (method) => () => {
+    // The first child is the file's broker, and a restart has the same arguments.
+    const brokers = children.filter((child) => `${child.spawnargs}` === `${children[0].spawnargs}`);
+    for (const handle of brokers.flatMap((child) => [child, ...child.stdio])) handle[method]();
+  };
+  // They also leak a listener at each run of a hook, and tests that watch the console would see the warning.
+  setMaxListeners(100);
+  beforeEach(callOnBrokers("ref"));
+  afterEach(callOnBrokers("unref"));
+  after(callOnBrokers("ref"));
+}
 
 // Many tests reach it through a proxy.
 export const broker = await Broker.start({ redirectApps: false });
@@ -61,7 +78,10 @@ export async function serve(t, respond) {
     respond(request, body, response);
   });
   await once(server.listen(0, "127.0.0.1"), "listening");
-  const close = () => server.close().closeAllConnections();
+  const close = () => {
+    server.close();
+    server.closeAllConnections();
+  };
   t.after(close);
   return { url: `http://127.0.0.1:${server.address().port}`, requests, close };
 }

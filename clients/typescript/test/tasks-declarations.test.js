@@ -61,7 +61,7 @@ test("two apps without a name that declare one task get a warning", async (t) =>
   const name = newName();
   await deploy(t, name, { cron: "0 3 * * *" });
 
-  const source = `import { App } from "${import.meta.resolve("mortarmq/tasks")}";
+  const source = `import { App } from "${new URL("../dist/tasks/index.js", import.meta.url)}";
     export const app = new App();
     app.task("${name}", () => {});`;
   const directory = writeFiles(t, { "tasks.mjs": source, "package.json": '{ "name": "shop" }' });
