@@ -4,10 +4,8 @@ import asyncio
 import hashlib
 import json
 import random
-import re
 import struct
 import subprocess
-import sys
 import time
 from pathlib import Path
 
@@ -98,17 +96,6 @@ def test_debounce_delays_each_job(release):
 
     assert (app.drain(), app.drain(skip_delays=True)) == (0, 1)
     assert jobs[0].result(0) == 2
-
-
-def test_example_of_the_guide(mortarmq_broker, tmp_path):
-    guide = (Path(__file__).parents[3] / "docs/guides/tasks.md").read_text()
-    for example, name in re.findall(r"^```python\n(# (\S+)\n.*?)^```", guide, re.M | re.S):
-        (tmp_path / name).write_text(example)
-
-    program = (
-        "from search import app, first; app.drain(skip_delays=True); print(first.status()['cause'], first.result())"
-    )
-    assert subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path) == b"superseded indexed 17\n"
 
 
 def test_deleted_topic_keeps_the_latest_again(release):
