@@ -322,6 +322,25 @@ def test_middleware_commits_at_a_suspension_and_spans_show_no_error(mortarmq_bro
     app.close()
 
 
+def test_middleware_can_sleep_and_sees_other_exception_groups_unchanged(app):
+    class Several(ExceptionGroup):
+        pass
+
+    @app.middleware
+    def delay(job):
+        step.sleep("nap", DAY)
+        yield
+
+    @app.task
+    def parent() -> None:
+        raise Several("both", [ValueError(), KeyError()])
+
+    job = parent.enqueue()
+    assert (app.drain(raise_errors=True), job.status()["last_error"]) == (1, None)
+    with pytest.raises(Several):
+        app.drain(skip_delays=True, raise_errors=True)
+
+
 def test_a_child_without_a_stored_result_is_no_failed_job(app):
     @app.task
     def huge() -> str:

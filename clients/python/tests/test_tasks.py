@@ -230,7 +230,7 @@ def test_context_and_control_exceptions(app):
 @pytest.mark.parametrize(
     ("result", "text"),
     [
-        ("é" * 2048, "has 4098 bytes"),
+        ("é" * 32_768, "has 65538 bytes"),
         ({1}, "not a JSON type"),
         (float("inf"), "cannot represent"),
         ("\ud800", "Unicode"),

@@ -235,7 +235,7 @@ class _Step:
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         self._steps.end(pauses=self._pauses)
-        while isinstance(error, Suspension) and self._steps.running:
+        while kind is Suspension and self._steps.running:
             time.sleep(_POLL_INTERVAL)
 
     async def __aenter__(self) -> Steps:
@@ -246,7 +246,7 @@ class _Step:
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         self._steps.end(pauses=self._pauses)
-        while isinstance(error, Suspension) and self._steps.running:
+        while kind is Suspension and self._steps.running:
             await asyncio.sleep(_POLL_INTERVAL)
 
     def _begin(self, steps: Steps) -> Suspension | None:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, suppress
 from contextvars import copy_context
-from typing import Any
+from typing import Any, cast
 
 from ..._fork import ExitInChild
 from .._worker.logs import identify
@@ -63,19 +63,28 @@ class Chain:
         """To middleware, a suspension is a normal end. A rollback would undo the writes of steps that are saved."""
         try:
             return self._invoke(execution, provided)
-        except* Suspension:
-            pass
-        return None
+        except BaseException as error:
+            if _is_suspension(error):
+                return None
+            raise
 
     async def _await_function(self, execution: Execution, provided: Mapping[str, object]) -> object:
         try:
             return await self._invoke(execution, provided)
-        except* Suspension:
-            pass
-        return None
+        except BaseException as error:
+            if _is_suspension(error):
+                return None
+            raise
 
     def _by_parameter(self, values: Mapping[Any, object]) -> dict[str, object]:
         return {name: values[middleware.function] for name, middleware in self._provided.items()}
+
+
+def _is_suspension(error: BaseException) -> bool:
+    """A `TaskGroup` wraps it. `except*` would turn any other group into a copy that has lost its class."""
+    if issubclass(type(error), BaseExceptionGroup):
+        return all(map(_is_suspension, cast(BaseExceptionGroup[BaseException], error).exceptions))
+    return type(error) is Suspension
 
 
 def _prepare_call(execution: Execution) -> None:

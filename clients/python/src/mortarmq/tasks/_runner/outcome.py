@@ -114,12 +114,12 @@ class Outcomes:
         """Returns `RELEASE` if the job is not at fault."""
         if execution.was_stopped:
             return STOPPED
-        # A middleware has called a step.
-        if isinstance(error, Suspension):
-            return error.settlement()
 
         # Reading an exception can run its own code, and so can fail in any way.
         try:
+            # Only a step of a middleware raises it this far.
+            if isinstance(error, Suspension):
+                return error.settlement()
             if is_outage(error):
                 execution.log.warning("cannot use the database, and will keep trying: %s", error)
                 return RELEASE
