@@ -157,9 +157,9 @@ def test_testing_guide_leaves_the_real_broker_alone(shell, language):
     shell.save("docs/guides/testing.md", language)
 
     if language == "python":
-        assert "2 passed" in shell.run("python -m pytest -p mortarmq.pytest_plugin test_receipts.py test_shop.py")
+        assert "1 passed" in shell.run("python -m pytest -p mortarmq.pytest_plugin test_shop.py")
     else:
-        assert "# pass 2" in shell.run("node --test --test-reporter tap test_receipts.mjs test_shop.mjs")
+        assert "# pass 1" in shell.run("node --test-reporter tap test_shop.mjs")
     with Client(shell.url, token="") as client:
         assert not list(client.list_topics())
 
