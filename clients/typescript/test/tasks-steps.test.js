@@ -258,7 +258,11 @@ test("large results are settled in small requests, and saved in parts", async (t
   const app = new App(own, { logger: newLogger() });
   const indexes = Array.from({ length: 20 }, (_, index) => index);
   const textOf = (index) => String(index).padEnd(65_534, "x");
-  const child = app.task(newName(), textOf);
+  const [started, allStarted] = [new Set(), gate()];
+  const child = app.task(newName(), (index) => {
+    if (started.add(index).size === indexes.length) allStarted.open();
+    return allStarted.then(() => textOf(index));
+  });
   const parent = app.task(newName(), async (_input, { step }) => {
     const texts = await step.wait("texts", await step.map("children", child, indexes));
     const isRight = texts.every((text, index) => text === textOf(index));

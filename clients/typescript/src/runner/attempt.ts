@@ -93,20 +93,18 @@ export class Attempt {
     return this.#leaveFunction !== undefined;
   }
 
-  /** Calls the task's function, and returns when it has ended or is suspended, and no step runs any more. */
-  async callFunction(): Promise<unknown> {
-    let result, suspension;
-    try {
-      result = await new Promise((resolve, reject) => {
-        this.#leaveFunction = resolve;
-        Promise.resolve(this.task.call(this)).then(resolve, reject);
-      });
-    } finally {
-      this.#leaveFunction = undefined;
-      if (this.#steps) suspension = await this.#steps.finish();
-    }
-    this.suspension = suspension;
-    return suspension ? undefined : result;
+  /** Settles when the task's function has ended or is suspended. `endFunction` follows it. */
+  callFunction(): Promise<unknown> {
+    return new Promise((resolve, reject) => {
+      this.#leaveFunction = resolve;
+      Promise.resolve(this.task.call(this)).then(resolve, reject);
+    });
+  }
+
+  /** Waits for its running steps, and resolves to its suspension. Without steps, it saves the cost of a promise. */
+  endFunction(): Promise<Settlement | undefined> | undefined {
+    this.#leaveFunction = undefined;
+    return this.#steps?.finish();
   }
 
   /** The promise of a suspended function never settles, so `callFunction` goes on without it. */

@@ -246,8 +246,11 @@ async function callFunction(attempt: Attempt): Promise<unknown> {
   try {
     result = await attempt.callFunction();
   } catch (error) {
+    await attempt.endFunction();
     throw attempt.stopReason ?? error;
   }
+  const ending = attempt.endFunction();
+  if (ending) attempt.suspension = await ending;
 
   // A function that was told to stop may have returned without doing its work.
   attempt.throwIfStopped();
