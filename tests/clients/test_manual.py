@@ -30,6 +30,21 @@ EVALUATORS = {"python": ["python", "-c"], "javascript": ["node", "--input-type=m
 
 RECIPES = "docs/guides/recipes.md"
 PRODUCTION = "docs/guides/production.md"
+FAULTY_APP = """
+import asyncio
+from mortarmq.tasks import App
+app = App(name="shop")
+
+@app.task
+def welcome(): raise KeyError("template")
+
+@app.task
+async def export(): await asyncio.Event().wait()
+
+@app.task
+def resize(): pass
+"""
+
 DJANGO_GUIDE = "docs/clients/django.md"
 DJANGO_ADDITIONS = {
     "mysite/settings.py": 'INSTALLED_APPS += ["shop", "django_tasks"]\nALLOWED_HOSTS = ["testserver"]\n',
@@ -323,6 +338,31 @@ def test_changed_task_runs_an_old_job(shell, language):
     shell.save(PRODUCTION, language)
 
     assert shell.evaluate(language, programs[language]) == "hello, anna\n"
+
+
+def test_commands_of_the_diagnosis(shell, tmp_path):
+    page = "docs/guides/diagnosing.md"
+    (tmp_path / "shop.py").write_text(FAULTY_APP)
+    shell.evaluate("python", "import shop; shop.welcome.enqueue(); shop.export.enqueue(); shop.resize.enqueue()")
+
+    def rows_of(transcript):
+        """Runs a transcript's command, whose rows must have the columns that the page shows."""
+        command, columns, *_ = transcript.splitlines()
+        rows = [json.loads(line) for line in shell.run(f"{command.removeprefix('$ ')} --json").splitlines()]
+        assert all(set(columns.split()) <= set(row) for row in rows)
+        return {row["task"]: row for row in rows}
+
+    tasks, running_jobs = blocks(page, "log")
+    list_failed, show_job = blocks(page, "sh")[0].splitlines()
+    with shell.worker("python -m mortarmq worker shop:app --task welcome --task export --grace 0"):
+        assert until(lambda: rows_of(tasks)["shop.welcome"]["error"]) == "KeyError: 'template'"
+        assert rows_of(tasks)["shop.resize"]["status"] == "no worker"
+
+        failed_id = until(lambda: shell.run(list_failed)).split()[0]
+        assert "KeyError" in shell.run(show_job.replace("ID", failed_id))
+
+        hung = until(lambda: rows_of(running_jobs).get("shop.export"))
+        assert "canceled" in shell.run(f"mortarmq jobs cancel --running {hung['id']}")
 
 
 @pytest.fixture
