@@ -8,6 +8,7 @@ import pytest
 from support import ROOT, blocks, brokers, save_examples, until
 
 GUIDE = "docs/guides/tasks.md"
+TESTING_GUIDE = "docs/guides/testing.md"
 TARGET_SECONDS = 60
 
 
@@ -37,6 +38,7 @@ def test_python(project, installer):
     run_first_job(project, installer, worker.removesuffix(" &"), enqueue)
 
     save_examples(GUIDE, "python", project.directory)
+    save_examples(TESTING_GUIDE, "python", project.directory)
     project.run("uv pip install pytest")
     assert "1 passed" in project.run("python -m pytest test_shop.py")
     assert project.run(".venv/bin/mortarmq --version").startswith("mortarmq ")
@@ -46,6 +48,7 @@ def test_python(project, installer):
 def test_javascript(project, installer):
     """The README's task is in Python, so this runs the same task from the guide."""
     save_examples(GUIDE, "javascript", project.directory)
+    save_examples(TESTING_GUIDE, "javascript", project.directory)
     run_first_job(project, installer, "node_modules/.bin/mortarmq-worker shop.mjs --dev", "node order.mjs")
 
     assert "# pass 1" in project.run("node --test-reporter tap test_shop.mjs")
