@@ -38,6 +38,7 @@ pub(crate) struct Admin {
     /// Seeks by time that wait for a disk read: the query and the group, by read ticket.
     seeking: BTreeMap<u64, (u64, GroupId)>,
     pub(crate) waiters: jobs::JobWaiters,
+    pub(crate) recent_ends: jobs::RecentEnds,
     pub(crate) ages: Ages,
     pub(crate) oldest_leases: OldestLeases,
 }

@@ -147,8 +147,15 @@ impl Node {
                     self.forwarder.wake(&self.engine.base, (copy.to.topic, copy.to.partition));
                 }
                 Effect::Feed(ref feed) => self.wake_topic(feed.child),
-                Effect::Ledger(ref event) => self.admin.waiters.note_event(event),
-                Effect::Link(_) | Effect::SegmentBytes(_) | Effect::Arriving(..) | Effect::Import(_) => {}
+                Effect::Ledger(ref event) if self.is_leader() => {
+                    self.admin.waiters.note_event(event);
+                    self.admin.recent_ends.note_event(event);
+                }
+                Effect::Ledger(_)
+                | Effect::Link(_)
+                | Effect::SegmentBytes(_)
+                | Effect::Arriving(..)
+                | Effect::Import(_) => {}
                 Effect::Exported(ref image) => self.family_exported(image),
                 Effect::Adopted(ref topics) => self.family_adopted(now, topics),
                 Effect::Jumped(at, to) => positions.jumps.push_back((at, to)),

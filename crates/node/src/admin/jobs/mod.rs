@@ -1,11 +1,12 @@
 //! The status of one job, the wait for its end, and its cancel and reschedule.
 //!
 //! A response describes the job at one log position: that of the read index, or of the change. The ledger is read only for what the
-//! state does not know, so a job that has never run costs no disk read.
+//! state does not know, so a job that has never run costs no disk read. Nor does one that has just succeeded.
 
 mod dead;
 mod history;
 mod list;
+mod recent;
 mod saved;
 mod view;
 mod waiters;
@@ -21,6 +22,7 @@ use mortarmq_wire::ErrorCode;
 
 pub(crate) use self::dead::DeadJobs;
 pub(crate) use self::list::{PendingList, maybe_canceled};
+pub(crate) use self::recent::RecentEnds;
 pub(super) use self::saved::saved_response;
 pub(crate) use self::view::due_at_ms;
 pub(crate) use self::waiters::JobWaiters;
@@ -170,7 +172,13 @@ impl Admin {
 
         let first_retained = state.topics[&job.topic].partitions[job.partition.index()].kept.history_from;
         let is_trimmed = job.seq < first_retained && timing != Timing::Woken;
-        let needs_read = has_history(status) || view::needs_key(state, &job, status);
+        let ended = job.group(state).filter(|_| status.state == DeliveryState::Settled && !is_trimmed);
+        if let Some(result) = ended.and_then(|group| self.recent_ends.result(group, job.partition, job.seq)) {
+            (response.view.state, response.view.attempts) = (JobState::Acked, 1);
+            response.result = Some(result.to_owned());
+        }
+
+        let needs_read = response.result.is_none() && (has_history(status) || view::needs_key(state, &job, status));
         self.finish_job(engine, PendingJob { requester, job, response, is_trimmed }, needs_read);
         Ok(())
     }
