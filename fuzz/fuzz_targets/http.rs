@@ -100,7 +100,7 @@ fn send(request: Request<Body>) -> (StatusCode, Bytes) {
     static ROUTER: LazyLock<Router> = LazyLock::new(|| {
         let queue = Arc::new(Queue::new(Arc::new(Node::new()), Access::default(), Limits::default()));
         let options = Options { max_wait_ms: 0, cross_site_guard: CrossSiteGuard::Browser };
-        mortarmq_http::router(Api::new(queue, Node::new(), options), Listener::Http)
+        mortarmq_http::router(Api::new(queue, Node::new(), options), Listener::Http).0
     });
     RUNTIME.block_on(async {
         let Ok(response) = ROUTER.clone().call(request).await;

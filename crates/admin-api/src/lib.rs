@@ -59,7 +59,7 @@ pub use groups::{
 pub use job_state::JobState;
 pub use jobs::{CanceledChildren, JobChanged, JobChanges, JobPage, JobView, ListedJob, Successor};
 pub use links::{AttachRequest, ChildView, ChildrenView, DROPPED_HEADER, LinkBalance, link_name};
-pub use message_id::MessageId;
+pub use message_id::{MessageId, UuidText};
 pub use messages::{
     DeadJob, DeadLetter, DeadLetterAction, DeadLetterCounts, DeadLetterInfo, DeadLetterPage, DeadLetterProgress,
     DeadLetterRequest, DeadLetterRun, Header, Message, MessagePage, Origin,

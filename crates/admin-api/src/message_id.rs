@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use serde::{Serialize, Serializer};
+
 /// A message's location in the form `cccccccc-iiii-8iii-8ppp-ssssssssssss`: cluster, topic incarnation, partition and sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MessageId {
@@ -43,6 +45,14 @@ impl MessageId {
         (id.sequence > 0 && !text.contains('+')).then_some(id)
     }
 
+    /// The id as text.
+    #[must_use]
+    pub fn text(self) -> UuidText {
+        let high = u64::from(self.cluster) << 32 | (self.incarnation >> 12) << 16 | 0x8000 | self.incarnation & 0xfff;
+        let low = u64::from(0x8000 | self.partition) << 48 | self.sequence;
+        UuidText::new(u128::from(high) << 64 | u128::from(low))
+    }
+
     /// Whether the message belongs to the topic with this incarnation.
     #[must_use]
     pub const fn is_in_topic(self, incarnation: u64) -> bool {
@@ -58,9 +68,38 @@ impl MessageId {
 
 impl fmt::Display for MessageId {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { cluster, incarnation, partition, sequence } = self;
-        let (high, low) = (incarnation >> 12, incarnation & 0xfff);
-        write!(formatter, "{cluster:08x}-{high:04x}-8{low:03x}-8{partition:03x}-{sequence:012x}")
+        formatter.write_str(self.text().as_str())
+    }
+}
+
+impl Serialize for MessageId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.text().as_str())
+    }
+}
+
+/// The text of a UUID, on the stack. Every response to a publish has one, and `format!` would cost more than storing the message.
+#[derive(Clone, Copy, Debug)]
+pub struct UuidText([u8; 36]);
+
+impl UuidText {
+    /// The text of these 128 bits, in lower case.
+    #[must_use]
+    pub fn new(bits: u128) -> Self {
+        const PLACES: [usize; 16] = [0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34];
+        const DIGITS: &[u8; 16] = b"0123456789abcdef";
+
+        let mut text = [b'-'; 36];
+        for (byte, place) in bits.to_be_bytes().into_iter().zip(PLACES) {
+            (text[place], text[place + 1]) = (DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 0xf)]);
+        }
+        Self(text)
+    }
+
+    /// The text.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        str::from_utf8(&self.0).expect("digits and hyphens are ASCII")
     }
 }
 

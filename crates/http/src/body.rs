@@ -16,6 +16,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use mortarmq_calls::{ErrorCode, Failure};
 use mortarmq_service::connection::Share;
 use serde::de::{self, Deserialize, DeserializeOwned, Deserializer, MapAccess, SeqAccess, Visitor};
@@ -77,21 +78,28 @@ impl Budgets {
 impl Budget {
     pub(crate) async fn take(&self, amount: usize) -> Result<OwnedSemaphorePermit, Refusal> {
         let amount = u32::try_from(amount).expect("at most BATCH_BYTES");
-        let taken = timeout(BUDGET_WAIT, Arc::clone(&self.0).acquire_many_owned(amount)).await;
+        let taken = Box::pin(timeout(BUDGET_WAIT, Arc::clone(&self.0).acquire_many_owned(amount))).await;
         taken.ok().and_then(Result::ok).ok_or_else(no_memory)
     }
 }
 
 impl Pace {
     async fn next_chunk(&mut self, body: &mut Body) -> Result<Option<Bytes>, Refusal> {
+        let malformed = |_| Refusal::parameter("the request body is truncated, or its chunks are malformed");
+        // Most bodies arrive with their head, and need no timer.
+        if let Some(chunk) = next_chunk(body).now_or_never() {
+            let chunk = chunk.map_err(malformed)?;
+            self.record(Duration::ZERO, chunk.as_ref().map_or(0, Bytes::len));
+            return Ok(chunk);
+        }
+
         let started = Instant::now();
-        let Ok(chunk) = timeout(self.0, next_chunk(body)).await else {
+        let Ok(chunk) = Box::pin(timeout(self.0, next_chunk(body))).await else {
             // Clients give up on a 4xx, and the network may be at fault.
             let text = "the request body stalled or arrived too slowly; nothing was changed: retry";
             return Err(Refusal::new(ErrorCode::ReadOnlyDegraded, text));
         };
-        let chunk =
-            chunk.map_err(|_| Refusal::parameter("the request body is truncated, or its chunks are malformed"))?;
+        let chunk = chunk.map_err(malformed)?;
 
         self.record(started.elapsed(), chunk.as_ref().map_or(0, Bytes::len));
         Ok(chunk)
@@ -213,7 +221,7 @@ async fn receive(
 
     let declared = body.size_hint().exact().map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
     if declared.is_some_and(|bytes| bytes > limit.accepted) {
-        drain(headers, body, limit).await;
+        Box::pin(drain(headers, body, limit)).await;
         return Err(too_large(limit.code, limit.accepted));
     }
 
@@ -237,7 +245,7 @@ async fn receive(
             && (before..received).contains(&SMALL_BYTES)
         {
             let size = if large.is_some() { size.min(MESSAGE_BYTES) } else { size };
-            match timeout(BUDGET_WAIT, share.reserve(size)).await {
+            match Box::pin(timeout(BUDGET_WAIT, share.reserve(size))).await {
                 Ok(()) => bytes.reserve_exact(size.saturating_sub(bytes.len())),
                 Err(_) => kept = Err(Some(no_memory())),
             }

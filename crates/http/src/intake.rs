@@ -2,46 +2,43 @@
 //!
 //! The body is read only for a caller that has passed the first three. The service authorizes the request itself.
 
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::{FromRequestParts, MatchedPath, Request, State};
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
-use axum::http::{Method, StatusCode, Uri};
+use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use mortarmq_admin_api::MessageId;
 use mortarmq_calls::Failure;
-use mortarmq_service::connection::Share;
 use mortarmq_service::{Caller, Credentials, Queue};
 use mortarmq_shard::MessageLocation;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
-use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api::Api;
-use crate::body::{self, BodyLimit};
+use crate::body::{self, BodyLimit, RawBody};
+use crate::peer::Peer;
 use crate::refusal::Refusal;
 use crate::response::text;
-use crate::routes::queue::worker::identify_connection;
 use crate::unknown_input::KnownInputs;
 
-/// The request extension with which the driver names the client's address.
-#[derive(Clone, Copy, Debug)]
-pub struct ClientAddress(pub IpAddr);
-
-/// The request extension through which the driver learns that a request has been authenticated, before its body is read.
-#[derive(Clone, Debug, Default)]
-pub struct Authenticated(pub Arc<AtomicBool>);
+/// What the checks of one listener need.
+pub(crate) struct Intake {
+    pub(crate) api: Arc<Api>,
+    pub(crate) inputs: KnownInputs,
+}
 
 /// An authenticated request's view of the API.
+#[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) api: Arc<Api>,
     pub(crate) caller: Caller,
+    /// The client's port.
+    pub(crate) port: u16,
 }
 
 impl Context {
@@ -50,12 +47,12 @@ impl Context {
     }
 
     /// The job ids of a topic's messages.
-    pub(crate) fn job_ids(&self, topic: TopicIncarnation) -> impl Fn(Partition, Seq) -> String {
+    pub(crate) fn job_ids(&self, topic: TopicIncarnation) -> impl Fn(Partition, Seq) -> MessageId {
         let catalog = self.queue().catalog();
         move |partition, seq| {
             let stored_by = catalog.issuer_of(MessageLocation { topic, partition, seq });
             let cluster_id = stored_by.unwrap_or_else(|| self.api.process.cluster_id());
-            MessageId::new(cluster_id, topic.get(), partition.get(), seq.get()).to_string()
+            MessageId::new(cluster_id, topic.get(), partition.get(), seq.get())
         }
     }
 }
@@ -63,92 +60,116 @@ impl Context {
 impl FromRequestParts<Arc<Api>> for Context {
     type Rejection = Refusal;
 
-    async fn from_request_parts(parts: &mut Parts, api: &Arc<Api>) -> Result<Self, Refusal> {
-        let caller = parts.extensions.remove().ok_or_else(|| Refusal::internal("the request is not authenticated"))?;
-        Ok(Self { api: Arc::clone(api), caller })
+    async fn from_request_parts(parts: &mut Parts, _api: &Arc<Api>) -> Result<Self, Refusal> {
+        parts.extensions.remove().ok_or_else(|| Refusal::internal("the request is not authenticated"))
     }
 }
 
-/// Middleware that checks a request, runs its route and counts the response.
-pub(crate) async fn check(
-    State((api, inputs)): State<(Arc<Api>, Arc<KnownInputs>)>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let (mut parts, mut body) = request.into_parts();
-    let matched = parts.extensions.get::<MatchedPath>().cloned();
-    let (method, route) = (method_label(&parts.method), matched.as_ref().map_or("", MatchedPath::as_str));
-    let limit = BodyLimit::of(route);
-    let mut response = match admit(&api, &mut parts, &mut body, route).await {
-        Ok(()) => match read_body(&api, &mut parts, &mut body, limit).await {
-            // The body counts toward its budget until the response is ready.
-            Ok(_permit) => match inputs.check(route, &parts) {
-                Ok(()) => next.run(Request::from_parts(parts, Body::empty())).await,
+/// The router's middleware. It leaves the results of the checks for the route's extractors.
+pub(crate) async fn check(State(intake): State<Arc<Intake>>, request: Request, next: Next) -> Response {
+    let matched = request.extensions().get::<MatchedPath>().cloned();
+    let (route, peer) = (matched.as_ref().map_or("", MatchedPath::as_str), Arc::clone(Peer::of(request.extensions())));
+
+    let run_route = |mut parts: Parts, node: Option<Context>, body| {
+        parts.extensions.insert(body);
+        if let Some(node) = node {
+            parts.extensions.insert(node);
+        }
+        next.run(Request::from_parts(parts, Body::empty()))
+    };
+    intake.run(request, &peer, route, run_route).await
+}
+
+impl Intake {
+    /// Checks a request, runs its route and counts the response. `route` is its path in the route table.
+    pub(crate) async fn run<F: Future<Output = Response>>(
+        &self,
+        request: Request,
+        peer: &Peer,
+        route: &str,
+        run_route: impl FnOnce(Parts, Option<Context>, RawBody) -> F,
+    ) -> Response {
+        let (parts, mut body) = request.into_parts();
+        let (method, limit) = (method_label(&parts.method), BodyLimit::of(route));
+
+        let mut response = match self.admit(&parts, &mut body, peer, route).await {
+            Ok(mut caller) => match self.read_body(&parts, &mut body, peer, route, &mut caller).await {
+                // The body counts toward its budgets until the response is ready.
+                Ok((raw, _shares)) => {
+                    let node = caller.map(|caller| Context { api: Arc::clone(&self.api), caller, port: peer.port });
+                    run_route(parts, node, raw).await
+                }
                 Err(refusal) => refusal.into_response(),
             },
-            Err(refusal) => refusal.into_response(),
-        },
-        Err(response) => {
-            body::drain(&parts.headers, &mut body, limit).await;
-            *response
+            Err(response) => {
+                Box::pin(body::drain(&parts.headers, &mut body, limit)).await;
+                *response
+            }
+        };
+        body::finish_response(&mut response, &body);
+        self.api.process.count_request(method, route, response.status().as_u16());
+        response
+    }
+
+    /// Makes the checks that need no body, and returns the caller unless the route is a health probe.
+    async fn admit(
+        &self,
+        parts: &Parts,
+        body: &mut Body,
+        peer: &Peer,
+        route: &str,
+    ) -> Result<Option<Caller>, Box<Response>> {
+        if header_bytes(parts) > HEADER_BYTES_MAX {
+            let message = format!("headers are limited to {HEADER_BYTES_MAX} bytes\n");
+            return Err(Box::new(text(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, PLAIN_TEXT, message)));
         }
-    };
-    body::finish_response(&mut response, &body);
-    api.process.count_request(method, route, response.status().as_u16());
-    response
-}
 
-/// Reads the body into the request's extensions, and returns its shares of the budgets.
-async fn read_body(
-    api: &Api,
-    parts: &mut Parts,
-    body: &mut Body,
-    limit: BodyLimit,
-) -> Result<(Share, Option<OwnedSemaphorePermit>), Refusal> {
-    let name = parts.extensions.get::<Caller>().and_then(|caller| caller.rights.name());
-    let mut share = api.queue.share("http", name, address_of(parts));
-
-    let has_body = !body.is_end_stream();
-    let (bytes, permit) = body::read(&parts.headers, body, limit, &mut share, &api.budgets).await?;
-    parts.extensions.insert(bytes);
-    // The credential may have been revoked while the body arrived.
-    if has_body && let Some(caller) = parts.extensions.get_mut::<Caller>() {
-        *caller = api.queue.refresh(caller).await?;
-    }
-    Ok((share, permit))
-}
-
-fn address_of(parts: &Parts) -> IpAddr {
-    parts.extensions.get().map_or(Ipv4Addr::UNSPECIFIED.into(), |ClientAddress(address)| *address)
-}
-
-async fn admit(api: &Api, parts: &mut Parts, body: &mut Body, route: &str) -> Result<(), Box<Response>> {
-    if header_bytes(parts) > HEADER_BYTES_MAX {
-        let message = format!("headers are limited to {HEADER_BYTES_MAX} bytes\n");
-        return Err(Box::new(text(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, PLAIN_TEXT, message)));
-    }
-    // Health probes have no credentials. An unknown path needs them, so that anonymous clients cannot probe for routes.
-    if !matches!(route, "/healthz" | "/readyz") {
-        let caller = login(&api.queue, parts).await.map_err(|failure| Refusal::from(failure).into_response())?;
-        parts.extensions.insert(caller);
-        if let Some(Authenticated(flag)) = parts.extensions.get() {
-            flag.store(true, Ordering::Relaxed);
+        // Health probes have no credentials. An unknown path needs them, so that anonymous clients cannot probe for routes.
+        let mut caller = None;
+        if !matches!(route, "/healthz" | "/readyz") {
+            let refused = |failure| Refusal::from(failure).into_response();
+            caller = Some(login(&self.api.queue, &parts.headers, peer).await.map_err(refused)?);
+            peer.note_authenticated();
         }
+
+        let rejects = |has_body| self.api.options.cross_site_guard.rejects(&parts.method, &parts.headers, has_body);
+        // A chunked body may turn out to be empty.
+        if rejects(!body.is_end_stream()) && (rejects(false) || !Box::pin(body::is_empty(body)).await) {
+            return Err(Box::new(Refusal::cross_site().into_response()));
+        }
+        Ok(caller)
     }
-    let rejects = |has_body| api.options.cross_site_guard.rejects(&parts.method, &parts.headers, has_body);
-    // A chunked body may turn out to be empty.
-    if rejects(!body.is_end_stream()) && (rejects(false) || !body::is_empty(body).await) {
-        return Err(Box::new(Refusal::cross_site().into_response()));
+
+    /// Reads the body, and makes the remaining checks. Returns it with its shares of the budgets.
+    async fn read_body(
+        &self,
+        parts: &Parts,
+        body: &mut Body,
+        peer: &Peer,
+        route: &str,
+        caller: &mut Option<Caller>,
+    ) -> Result<(RawBody, impl Sized + use<>), Refusal> {
+        let (Self { api, inputs }, limit) = (self, BodyLimit::of(route));
+        let mut share = api.queue.share("http", caller.as_ref().and_then(|it| it.rights.name()), peer.address);
+
+        let has_body = !body.is_end_stream();
+        let (raw, permit) = body::read(&parts.headers, body, limit, &mut share, &api.budgets).await?;
+        // The credential may have been revoked while the body arrived.
+        if has_body && let Some(caller) = caller {
+            *caller = api.queue.refresh(caller).await?;
+        }
+
+        inputs.check(route, parts, &raw)?;
+        Ok((raw, (share, permit)))
     }
-    Ok(())
 }
 
 /// Authenticates the `Authorization` header: a `Bearer` token, or `Basic` with the name and secret of a user or token.
 ///
 /// # Errors
 /// As [`Queue::login`].
-pub async fn login(queue: &Queue, parts: &Parts) -> Result<Caller, Failure> {
-    let shown = parts.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
+pub async fn login(queue: &Queue, headers: &HeaderMap, peer: &Peer) -> Result<Caller, Failure> {
+    let shown = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
     let (scheme, text) = shown.map_or(("", ""), |(scheme, text)| (scheme, text.trim()));
     let basic =
         scheme.eq_ignore_ascii_case("basic").then(|| String::from_utf8(STANDARD.decode(text).ok()?).ok()).flatten();
@@ -158,8 +179,8 @@ pub async fn login(queue: &Queue, parts: &Parts) -> Result<Caller, Failure> {
         None => Credentials::Missing,
     };
 
-    let caller = queue.login(credentials, address_of(parts)).await?;
-    identify_connection(&caller, parts);
+    let caller = queue.login(credentials, peer.address).await?;
+    peer.identify(&caller, headers);
     Ok(caller)
 }
 

@@ -56,13 +56,13 @@ impl<S: Send + Sync> FromRequestParts<S> for Parameters {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Infallible> {
-        Ok(Self::new(&parts.uri))
+        Ok(Self::new(parts.uri.clone()))
     }
 }
 
 impl Parameters {
-    pub(crate) fn new(uri: &Uri) -> Self {
-        Self { uri: uri.clone() }
+    pub(crate) const fn new(uri: Uri) -> Self {
+        Self { uri }
     }
 
     fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
@@ -165,6 +165,10 @@ impl Parameters {
 
 /// Decodes `application/x-www-form-urlencoded` text into bytes; `None` for a broken escape.
 fn decode(text: &str) -> Option<Vec<u8>> {
+    if !text.contains(['%', '+']) {
+        return Some(text.into());
+    }
+
     // The library passes a broken escape through as text, which would hide the caller's mistake.
     let is_escape = |rest: &str| rest.as_bytes().get(..2).is_some_and(|hex| hex.iter().all(u8::is_ascii_hexdigit));
     text.split('%').skip(1).all(is_escape).then(|| percent_decode_str(&text.replace('+', " ")).collect())

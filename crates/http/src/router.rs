@@ -9,27 +9,30 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use crate::api::{Api, Listener};
+use crate::intake::Intake;
 use crate::response::json_line;
 use crate::routes::{self as to, exchanges, jobs, queue, users};
+use crate::shortcut::Shortcut;
 use crate::unknown_input::KnownInputs;
 use crate::{intake, openapi};
 
-/// Builds the HTTP API of one listener.
+/// Builds the HTTP API of one listener: a router with every route, and a shorter way to the busiest ones.
 ///
 /// Reserved routes that are not implemented return 501. An unknown path returns 404, and a method that the path does not support
 /// returns 405.
-pub fn router(api: Arc<Api>, listener: Listener) -> Router {
+pub fn router(api: Arc<Api>, listener: Listener) -> (Router, Shortcut) {
     static DOCUMENT: LazyLock<Vec<u8>> = LazyLock::new(|| openapi::finish(table(Listener::Http).into_openapi()));
     let document = || async { json_line(axum::http::StatusCode::OK, DOCUMENT.clone()) };
     let (routes, annotations) = table(listener).split_for_parts();
-    let inputs = Arc::new(KnownInputs::new(annotations));
+    let intake = Arc::new(Intake { api: Arc::clone(&api), inputs: KnownInputs::new(annotations) });
 
-    to::absent::add(routes)
+    let router = to::absent::add(routes)
         .route("/v1/openapi.json", get(document))
         .fallback(intake::unknown_path)
         .method_not_allowed_fallback(intake::wrong_method)
-        .layer(middleware::from_fn_with_state((Arc::clone(&api), inputs), intake::check))
-        .with_state(api)
+        .layer(middleware::from_fn_with_state(Arc::clone(&intake), intake::check))
+        .with_state(api);
+    (router, Shortcut(intake))
 }
 
 fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {

@@ -52,17 +52,16 @@ impl KnownInputs {
     }
 
     /// Checks a request whose body has been read.
-    pub(crate) fn check(&self, route: &str, parts: &Parts) -> Result<(), Refusal> {
+    pub(crate) fn check(&self, route: &str, parts: &Parts, body: &RawBody) -> Result<(), Refusal> {
         let inputs = self.routes.get(route).and_then(|all| all.iter().find(|inputs| inputs.method == parts.method));
         let Some(inputs) = inputs else { return Ok(()) };
 
         self.check_headers(inputs, &parts.headers)?;
-        inputs.check_query(&Parameters::new(&parts.uri))?;
+        if parts.uri.query().is_some() {
+            inputs.check_query(&Parameters::new(parts.uri.clone()))?;
+        }
 
-        if inputs.is_strict
-            && !inputs.has_body
-            && let Some(body) = parts.extensions.get::<RawBody>()
-        {
+        if inputs.is_strict && !inputs.has_body {
             for name in names_in(body.bytes()?) {
                 if inputs.is_option(&name) {
                     return Err(inputs.refuse(&format!("{name:?} in the body")));

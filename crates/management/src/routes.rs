@@ -54,7 +54,7 @@ async fn answer(State(api): State<Arc<Api>>, request: Request) -> Response {
 }
 
 async fn route(api: Arc<Api>, parts: &Parts) -> Result<Response, Error> {
-    let caller = mortarmq_http::login(&api.queue, parts).await?;
+    let caller = mortarmq_http::login(&api.queue, &parts.headers, mortarmq_http::Peer::of(&parts.extensions)).await?;
 
     let path = parts.uri.path().strip_prefix("/api/").unwrap_or_default().trim_end_matches('/');
     let segments: Vec<_> = path.split('/').map(|segment| percent_decode_str(segment).decode_utf8_lossy()).collect();

@@ -395,20 +395,28 @@ pub(crate) fn encode_bodies(caller: &Caller, publish: &Publish) -> Result<Vec<By
     if !(1..=ITEMS_MAX).contains(&publish.messages.len()) {
         return Err(invalid(format!("a publish has 1 to {ITEMS_MAX} messages")));
     }
-    let encode = |message: &Message| {
+
+    let size = |message: &Message| {
+        let headers = message.headers.iter().map(|(name, value)| name.len() + value.len() + HEADER_FRAME_BYTES);
+        message.key.len() + headers.sum::<usize>() + message.value.len() + BODY_FRAME_BYTES
+    };
+    let mut buffer = BytesMut::with_capacity(publish.messages.iter().map(size).sum());
+
+    let mut encode = |message: &Message| {
         check_times(message.times)?;
 
         let stored = message.stripped(&caller.rights);
         let headers: Vec<_> = stored.header_slices().collect();
 
-        let mut body = BytesMut::new();
         let headers = (!message.headers.is_empty()).then_some(&*headers);
-        write_body(&mut body, &message.key, headers, &stored.value).map_err(|error| invalid(error.to_string()))?;
-        Ok(body.freeze())
+        write_body(&mut buffer, &message.key, headers, &stored.value).map_err(|error| invalid(error.to_string()))?;
+        Ok(buffer.split().freeze())
     };
-    let numbered =
-        |(index, message)| encode(message).map_err(|failure| in_message(publish.is_batch.then_some(index), failure));
-    publish.messages.iter().enumerate().map(numbered).collect()
+    let mut bodies = Vec::with_capacity(publish.messages.len());
+    for (index, message) in publish.messages.iter().enumerate() {
+        bodies.push(encode(message).map_err(|failure| in_message(publish.is_batch.then_some(index), failure))?);
+    }
+    Ok(bodies)
 }
 
 /// Encodes a publish as one command.
@@ -474,5 +482,8 @@ pub fn random_id() -> Result<u64, Failure> {
     Ok((getrandom::u64().map_err(failed)? >> 1).max(1))
 }
 
+/// The length fields of a record's body, and of each of its headers.
+const BODY_FRAME_BYTES: usize = 8;
+const HEADER_FRAME_BYTES: usize = 3;
 /// A further receive with the same id cannot be repeated. Each earlier one costs it a commit.
 const ATTEMPT_ID_USES_MAX: u8 = 4;

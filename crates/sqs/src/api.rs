@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::http::request::Parts;
-use mortarmq_admin_api::MessageId;
+use mortarmq_admin_api::{MessageId, UuidText};
 use mortarmq_service::Queue;
 use mortarmq_shard::MessageLocation;
 
@@ -60,19 +60,18 @@ impl Api {
     }
 
     /// A new request id, shaped as a UUID.
-    pub(crate) fn request_id(&self) -> String {
+    pub(crate) fn request_id(&self) -> UuidText {
         let (prefix, count) = (self.request_prefix, self.requests.fetch_add(1, Ordering::Relaxed));
-        let (first, second, third) = (prefix >> 32, (prefix >> 16) & 0xffff, prefix & 0xfff);
-        format!("{first:08x}-{second:04x}-8{third:03x}-8000-{:012x}", count & 0xffff_ffff_ffff)
+        UuidText::new(u128::from(prefix & !0xf000 | 0x8000) << 64 | u128::from(1 << 63 | count & 0xffff_ffff_ffff))
     }
 
     pub(crate) fn arn(&self, queue: &str) -> String {
         format!("arn:aws:sqs:{}:{ACCOUNT}:{queue}", self.options.region)
     }
 
-    pub(crate) fn message_id(&self, message: MessageLocation) -> String {
+    pub(crate) fn message_id(&self, message: MessageLocation) -> UuidText {
         let MessageLocation { topic, partition, seq } = message;
         let cluster_id = self.queue.catalog().issuer_of(message).unwrap_or_else(|| self.process.cluster_id());
-        MessageId::new(cluster_id, topic.get(), partition.get(), seq.get()).to_string()
+        MessageId::new(cluster_id, topic.get(), partition.get(), seq.get()).text()
     }
 }

@@ -1,19 +1,15 @@
 //! The steps of every request: access, body, signature, parameters, the action, and the response.
 
-use std::net::Ipv4Addr;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
-use axum::Router;
 use axum::body::Body;
-use axum::extract::State;
 use axum::http::header::{AUTHORIZATION, CONTENT_TYPE};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, Method};
 use axum::response::Response;
 use bytes::Bytes;
-use mortarmq_http::{Authenticated, ClientAddress, drain_body, finish_response, is_from_page, is_prefetch, read_body};
+use mortarmq_admin_api::UuidText;
+use mortarmq_http::{Peer, drain_body, finish_response, is_from_page, is_prefetch, read_body};
 use mortarmq_service::access::{Rights, WRONG_TOKEN_DELAY};
 use mortarmq_service::{Caller, Permit};
 
@@ -27,11 +23,6 @@ use crate::output::{Output, Protocol};
 use crate::request::Request;
 use crate::signature::Signature;
 use crate::text::quoted;
-
-/// Builds the SQS API of a listener. It serves every path.
-pub fn router(api: Api) -> Router {
-    Router::new().fallback(answer).with_state(Arc::new(api))
-}
 
 /// The content type and body of a 503 for a connection that is rejected after only the start of its request, if any.
 #[must_use]
@@ -55,38 +46,40 @@ const fn content_type(protocol: Protocol) -> &'static str {
 struct Exchange<'a> {
     api: &'a Api,
     parts: &'a Parts,
+    peer: &'a Peer,
     protocol: Protocol,
-    request_id: String,
+    request_id: UuidText,
     /// Known once the parameters are parsed.
     action: Option<Action>,
 }
 
-async fn answer(State(api): State<Arc<Api>>, request: axum::extract::Request) -> Response {
+/// Serves a request of the SQS API, whatever its path.
+pub async fn respond(api: &Api, request: axum::extract::Request, peer: &Peer) -> Response {
     let (parts, mut body) = request.into_parts();
     let protocol = if parts.headers.contains_key(TARGET) { Protocol::Json } else { Protocol::Query };
-    let mut exchange = Exchange { api: &api, parts: &parts, protocol, request_id: api.request_id(), action: None };
+    let mut exchange = Exchange { api, parts: &parts, peer, protocol, request_id: api.request_id(), action: None };
     let result = exchange.run(&mut body).await;
     let code = result.as_ref().map_or_else(|error| error.code.name(), |_| "OK");
     api.process.count_request(exchange.action.map_or("", Action::name), code);
     let mut response = result.map_or_else(|error| exchange.error_response(&error), Response::new);
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type(protocol)));
-    headers.insert(REQUEST_ID, exchange.request_id.try_into().expect("a UUID is a valid header"));
+    headers.insert(REQUEST_ID, exchange.request_id.as_str().try_into().expect("a UUID is a valid header"));
     finish_response(&mut response, &body);
     response
 }
 
 impl Exchange<'_> {
     async fn run(&mut self, body: &mut Body) -> Result<Body, Error> {
-        let Self { api, parts, protocol, .. } = *self;
-        let signature = match admit(api, parts) {
+        let Self { api, parts, peer, protocol, .. } = *self;
+        let signature = match admit(api, parts, peer) {
             Ok(signature) => signature,
             Err(error) => {
-                drain_body(&parts.headers, body, BODY_BYTES_MAX).await;
+                Box::pin(drain_body(&parts.headers, body, BODY_BYTES_MAX)).await;
                 return Err(delayed(error).await);
             }
         };
-        let address = parts.extensions.get().map_or(Ipv4Addr::UNSPECIFIED.into(), |ClientAddress(address)| *address);
+        let address = peer.address;
         // The body counts toward the budget until the response is ready.
         let mut share = api.queue.share("sqs", signature.as_ref().map(|signature| &*signature.key_id), address);
         let body = read_body(&parts.headers, body, BODY_BYTES_MAX, &mut share).await?;
@@ -100,12 +93,20 @@ impl Exchange<'_> {
                 (query::parse(parts.uri.query().unwrap_or("").as_bytes(), &body)?, names::in_url(parts.uri.path()))
             }
         };
-        let request = Request { api, caller: Caller { rights, address }, input, parts, body: &body, queue_in_path };
-        mortarmq_http::identify_connection(&request.caller, parts);
+        let request = Request {
+            api,
+            caller: Caller { rights, address },
+            input,
+            parts,
+            port: peer.port,
+            body: &body,
+            queue_in_path,
+        };
+        peer.identify(&request.caller, &parts.headers);
         let action = *self.action.insert(action_of(&request, protocol)?);
         let mut output = Output::begin(protocol, action.name());
         let permit = actions::run(action, &request, &mut output).await?;
-        let bytes = output.finish(action.name(), action.has_output(), &self.request_id);
+        let bytes = output.finish(action.name(), action.has_output(), self.request_id.as_str());
         Ok(match permit {
             Some(permit) if bytes.len() > SMALL_BYTES => Bytes::from_owner(Counted { bytes, _permit: permit }).into(),
             Some(_) | None => bytes.into(),
@@ -114,7 +115,7 @@ impl Exchange<'_> {
 
     fn error_response(&self, error: &Error) -> Response {
         let fault = if error.code.is_sender_fault() { "Sender" } else { "Receiver" };
-        let mut response = Response::new(Output::error(self.protocol, error, fault, &self.request_id).into());
+        let mut response = Response::new(Output::error(self.protocol, error, fault, self.request_id.as_str()).into());
         *response.status_mut() = error.code.status();
         if self.protocol == Protocol::Json {
             let value = format!("{};{fault}", error.code.name()).try_into().expect("a code is a valid header");
@@ -137,7 +138,7 @@ impl AsRef<[u8]> for Counted {
 }
 
 /// Makes the checks that need no body. Returns the signature, if the node requires one.
-fn admit(api: &Api, parts: &Parts) -> Result<Option<Signature>, Error> {
+fn admit(api: &Api, parts: &Parts, peer: &Peer) -> Result<Option<Signature>, Error> {
     // Even with a signature: a browser may fetch a presigned URL that nobody opens.
     if is_prefetch(&parts.headers) {
         return Err(Error::new(Code::AccessDenied, "a browser's prefetch cannot run an action"));
@@ -161,9 +162,7 @@ fn admit(api: &Api, parts: &Parts) -> Result<Option<Signature>, Error> {
                     POST that is signed with any key, or add the host to http_allowed_hosts";
         return Err(Error::new(Code::AccessDenied, text));
     }
-    if let Some(Authenticated(flag)) = parts.extensions.get() {
-        flag.store(true, Ordering::Relaxed);
-    }
+    peer.note_authenticated();
     Ok(None)
 }
 

@@ -23,5 +23,5 @@ mod signature;
 mod text;
 
 pub use api::{Api, Options, Process};
-pub use intake::{router, unavailable};
+pub use intake::{respond, unavailable};
 pub use key::{KeySecret, is_key_id};

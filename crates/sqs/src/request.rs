@@ -15,6 +15,8 @@ pub(crate) struct Request<'a> {
     pub(crate) caller: Caller,
     pub(crate) input: Fields<'a>,
     pub(crate) parts: &'a Parts,
+    /// The client's port.
+    pub(crate) port: u16,
     pub(crate) body: &'a Bytes,
     /// The queue that the path names in the Query protocol; empty for none.
     pub(crate) queue_in_path: &'a str,

@@ -57,6 +57,11 @@ impl HostCheck {
     }
 
     fn allows(&self, authority: &[u8]) -> bool {
+        let port = authority.strip_prefix(b"127.0.0.1:").or_else(|| authority.strip_prefix(b"localhost:"));
+        if port.is_some_and(|port| port.iter().all(u8::is_ascii_digit)) {
+            return true;
+        }
+
         let Ok(authority) = Authority::try_from(authority) else { return false };
         let host = authority.host().trim_end_matches('.');
         let is_loopback =

@@ -105,6 +105,8 @@ pub(crate) struct AdminStream {
     timeouts: IdleTimeouts,
     phase: Phase,
     exemption: TimeoutExemption,
+    deadline: Instant,
+    /// Fires at the deadline or before. Moving it twice for each request would cost more than setting it again when it is early.
     timer: Pin<Box<Sleep>>,
     read_limit: ReadLimit,
     pub(super) registration: Registration,
@@ -121,6 +123,7 @@ impl AdminStream {
             timeouts,
             phase,
             exemption,
+            deadline: timer.deadline(),
             timer,
             read_limit: ReadLimit::default(),
             registration,
@@ -145,17 +148,27 @@ impl AdminStream {
 
     fn enter(&mut self, phase: Phase, timeout: Duration) {
         self.phase = phase;
-        self.timer.as_mut().reset(Instant::now() + timeout);
+        self.deadline = Instant::now() + timeout;
+        if self.deadline < self.timer.deadline() {
+            self.timer.as_mut().reset(self.deadline);
+        }
     }
 
     /// Pending until the inactivity timeout expires.
     fn poll_timeout<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
-        ready!(self.timer.as_mut().poll(context));
-        if self.phase == Phase::Request && self.exemption.0.load(Ordering::Relaxed) {
-            self.enter(Phase::Request, self.timeouts.request);
+        loop {
             ready!(self.timer.as_mut().poll(context));
+            if self.phase == Phase::Request
+                && self.exemption.0.load(Ordering::Relaxed)
+                && self.timer.deadline() == self.deadline
+            {
+                self.enter(Phase::Request, self.timeouts.request);
+            }
+            if self.timer.deadline() == self.deadline {
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
+            self.timer.as_mut().reset(self.deadline);
         }
-        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 
     /// Responds in plain HTTP that the listener requires TLS.

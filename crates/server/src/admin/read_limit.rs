@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
-use mortarmq_http::Authenticated;
 use tokio::sync::{AcquireError, Semaphore, SemaphorePermit};
 
 /// Decides how much a connection may read next.
@@ -25,7 +24,8 @@ pub(super) struct Progress {
     /// The bytes read while the head was incomplete.
     head_bytes: AtomicU64,
     is_head_complete: AtomicBool,
-    authenticated: Authenticated,
+    /// Set by the handler.
+    pub(super) is_authenticated: Arc<AtomicBool>,
 }
 
 #[derive(Default)]
@@ -41,7 +41,7 @@ enum Slot {
 impl ReadLimit {
     /// Returns the most bytes that the next read may take. Pending while a large head waits for a slot.
     pub(super) fn poll_allowance(&mut self, context: &mut Context<'_>) -> Poll<u64> {
-        if self.progress.authenticated.0.load(Ordering::Relaxed) {
+        if self.progress.is_authenticated.load(Ordering::Relaxed) {
             return Poll::Ready(BODY_READ_BYTES);
         }
         if self.is_in_body() {
@@ -76,15 +76,14 @@ impl ReadLimit {
 }
 
 impl Progress {
-    /// Marks the head as complete. Returns the flag that the router sets once the request is authenticated.
-    pub(super) fn begin_request(&self) -> Authenticated {
+    /// Marks the head as complete.
+    pub(super) fn begin_request(&self) {
         self.is_head_complete.store(true, Ordering::Relaxed);
-        self.authenticated.clone()
     }
 
     /// Marks the response as ready. Returns whether the head was large, in which case the connection must close.
     pub(super) fn end_request(&self) -> bool {
-        self.authenticated.0.store(false, Ordering::Relaxed);
+        self.is_authenticated.store(false, Ordering::Relaxed);
         self.is_head_complete.store(false, Ordering::Relaxed);
         self.head_bytes.swap(0, Ordering::Relaxed) > SMALL_HEAD_BYTES
     }

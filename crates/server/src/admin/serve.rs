@@ -2,18 +2,21 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::Router;
+use axum::body::Body;
 use axum::http::header::CONNECTION;
 use axum::http::{HeaderValue, Method, Request};
+use axum::response::Response;
 use axum::serve::Listener as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use mortarmq_http::{ClientAddress, ClientPort};
+use mortarmq_http::{Peer, ShortRoute, Shortcut};
 use tokio::sync::watch;
 
 use crate::admin::hosts::HostCheck;
@@ -23,11 +26,37 @@ use crate::runtime::threads::AbortOnPanic;
 /// The handler of one listener's connections.
 #[derive(Clone)]
 pub(crate) struct HttpServer {
-    pub(crate) router: Router,
+    pub(crate) routes: Routes,
     pub(crate) hosts: HostCheck,
     /// Whether a request is exempt from the request timeout.
     pub(crate) is_long_running: fn(&Request<Incoming>) -> bool,
     pub(crate) stopping: watch::Receiver<bool>,
+}
+
+/// The API of one listener.
+#[derive(Clone)]
+pub(crate) enum Routes {
+    /// A router, and the shortcut past it if it has one.
+    Router(Router, Option<Shortcut>),
+    Sqs(Arc<mortarmq_sqs::Api>),
+}
+
+impl Routes {
+    async fn respond(&self, mut request: Request<Body>, peer: &Arc<Peer>) -> Response {
+        match self {
+            Self::Router(_, Some(shortcut))
+                if let Some(route) = ShortRoute::of(request.method(), request.uri().path()) =>
+            {
+                shortcut.respond(route, request, peer).await
+            }
+            Self::Router(router, _) => {
+                request.extensions_mut().insert(Arc::clone(peer));
+                let Ok(response) = Box::pin(TowerToHyperService::new(router.clone()).call(request)).await;
+                response
+            }
+            Self::Sqs(api) => Box::pin(mortarmq_sqs::respond(api, request, peer)).await,
+        }
+    }
 }
 
 impl HttpServer {
@@ -44,27 +73,29 @@ impl HttpServer {
     }
 
     /// Serves one connection. If the client closes it, the request in progress is dropped, which ends a consume's wait.
-    async fn serve(self, mut stream: AdminStream, peer: SocketAddr) {
-        let (router, exemption, progress) =
-            (TowerToHyperService::new(self.router.clone()), stream.exemption(), stream.progress());
-        let Self { hosts, stopping, is_long_running, .. } = &self;
-        let (router, exemption, progress) = (&router, &exemption, &progress);
-        let registration = &stream.registration.clone();
+    async fn serve(self, mut stream: AdminStream, remote: SocketAddr) {
+        let Self { routes, hosts, stopping, is_long_running } = &self;
+        let (exemption, progress) = (&stream.exemption(), &stream.progress());
+        let close_requested = stream.registration.close_requested();
+        let peer = &Arc::new(Peer {
+            address: remote.ip().to_canonical(),
+            port: remote.port(),
+            registration: Some(stream.registration.clone()),
+            is_authenticated: Arc::clone(&progress.is_authenticated),
+        });
+
         let has_unread_body = &AtomicBool::new(false);
-        let respond = |mut request: Request<Incoming>| {
+        let respond = |request: Request<Incoming>| {
             // hyper may read the body before it first polls the future.
-            request.extensions_mut().insert(progress.begin_request());
+            progress.begin_request();
             async move {
-                request.extensions_mut().insert(ClientAddress(peer.ip().to_canonical()));
-                request.extensions_mut().insert(ClientPort(peer.port()));
-                request.extensions_mut().insert(registration.clone());
                 exemption.set(is_long_running(&request));
                 let host = hosts.check(&request);
                 // The body of a rejected request stays unread, so its connection cannot be reused.
                 let is_rejected = host.is_err();
                 let mut response = match host {
                     Err(failure) => mortarmq_http::refused(failure),
-                    Ok(()) => router.call(request).await?,
+                    Ok(()) => routes.respond(request.map(Body::new), peer).await,
                 };
                 exemption.set(false);
                 has_unread_body.store(is_rejected || response.headers().contains_key(CONNECTION), Ordering::Relaxed);
@@ -85,7 +116,7 @@ impl HttpServer {
                     tracing::debug!(%error, "HTTP connection failed");
                 }
             }
-            () = registration.close_requested() => return,
+            () = close_requested => return,
         }
 
         if has_unread_body.load(Ordering::Relaxed) && !*stopping.borrow() {

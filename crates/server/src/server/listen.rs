@@ -11,7 +11,7 @@ use super::{Addresses, Process, StartError};
 use crate::admin::handle::{self, AdminHandle};
 use crate::admin::hosts::HostCheck;
 use crate::admin::listener::AdminListener;
-use crate::admin::serve::{self, HttpServer};
+use crate::admin::serve::{self, HttpServer, Routes};
 use crate::admin::sqs::SqsHandle;
 use crate::cluster::certificates::Certificates;
 use crate::config::Config;
@@ -104,18 +104,19 @@ impl Listeners<'_> {
             stopping: shared.stop.subscribe(),
         };
         let api = Api::new(Arc::clone(&shared.queue), handle, config.http);
-        let server = |listener| HttpServer {
-            router: mortarmq_http::router(Arc::clone(&api), listener),
-            hosts: self.hosts(),
-            is_long_running: serve::is_long_running,
-            stopping: shared.stop.subscribe(),
+        let server = |listener, files| {
+            let (router, shortcut) = mortarmq_http::router(Arc::clone(&api), listener);
+            HttpServer {
+                routes: Routes::Router(router.merge(files), Some(shortcut)),
+                hosts: self.hosts(),
+                is_long_running: serve::is_long_running,
+                stopping: shared.stop.subscribe(),
+            }
         };
-        let mut admin = server(Listener::Admin);
         // The console's files hold no data and include the sign-in page, so they bypass the API's authentication.
-        admin.router = admin.router.merge(mortarmq_console::router());
-        self.serve(admin, admin_listener, ListenerKind::Admin);
+        self.serve(server(Listener::Admin, mortarmq_console::router()), admin_listener, ListenerKind::Admin);
         if let Some(listener) = http_listener {
-            self.serve(server(Listener::Http), listener, ListenerKind::Http);
+            self.serve(server(Listener::Http, axum::Router::new()), listener, ListenerKind::Http);
         }
     }
 
@@ -124,7 +125,11 @@ impl Listeners<'_> {
         let has_tls = config.tls.is_some();
         let handle = SqsHandle { shared: Arc::clone(shared), cluster_id, has_tls, hosts: self.hosts() };
         let server = HttpServer {
-            router: mortarmq_sqs::router(mortarmq_sqs::Api::new(Arc::clone(&shared.queue), handle, config.sqs.clone())),
+            routes: Routes::Sqs(Arc::new(mortarmq_sqs::Api::new(
+                Arc::clone(&shared.queue),
+                handle,
+                config.sqs.clone(),
+            ))),
             // The API checks the host itself, because the rule depends on the method and the signature.
             hosts: self.hosts().or_any(true),
             // Only the body tells whether a request is a long poll.
@@ -146,7 +151,7 @@ impl Listeners<'_> {
         let shared = &self.process.shared;
         let node = mortarmq_management::Node { id: self.config.node_id.get(), amqp };
         let server = HttpServer {
-            router: mortarmq_management::router(Arc::clone(&shared.queue), node),
+            routes: Routes::Router(mortarmq_management::router(Arc::clone(&shared.queue), node), None),
             hosts: self.hosts(),
             is_long_running: |_| false,
             stopping: shared.stop.subscribe(),

@@ -39,7 +39,7 @@ pub(super) async fn run(request: &Request<'_>, output: &mut Output) -> Result<Op
     request.caller.require(Action::Consume, name)?;
     let profile = &request.service().recent_listing(name).await?.profile;
     let wait_s = wait_s.or_else(|| Name::ReceiveMessageWaitTimeSeconds.stored_number(profile));
-    let worker = identify_worker("sqs", &request.caller, &request.parts.headers, request.parts.extensions.get());
+    let worker = identify_worker("sqs", &request.caller, &request.parts.headers, request.port);
     let terms = Receive {
         group: QUEUE_GROUP,
         max_messages,
@@ -85,13 +85,13 @@ impl View<'_> {
         let Delivery { topic, partition, seq, .. } = *delivery;
         let origin = message.forwarded.as_ref().map_or(MessageLocation { topic, partition, seq }, |it| it.origin);
         let id = self.api.message_id(origin);
-        output.text("MessageId", &id);
+        output.text("MessageId", id.as_str());
         output.text("ReceiptHandle", &Handle { topic, receipt: group.receipt(delivery) }.encode());
         output.text("MD5OfBody", &hex(&Md5::digest(&*message.body)));
         output.text("Body", &message.body);
         if !self.system_names.is_empty() {
             let is_wanted = |name| self.system_names.iter().any(|given| [name, "All", "ALL"].contains(given));
-            let all = self.system_attributes(delivery, &message, id);
+            let all = self.system_attributes(delivery, &message, id.as_str().to_owned());
             let wanted = all.iter().filter_map(|(name, value)| Some((*name, value.as_deref()?)));
             output.map(ATTRIBUTES, wanted.filter(|(name, _)| is_wanted(name)), Output::string);
         }

@@ -189,7 +189,7 @@ impl<'a> Target<'a> {
     }
 
     fn write_result(&self, output: &mut Output, message: &Outgoing<'_>, location: MessageLocation) {
-        output.text("MessageId", &self.request.api.message_id(location));
+        output.text("MessageId", self.request.api.message_id(location).as_str());
         output.text("MD5OfMessageBody", &message.body_md5);
         output.optional("MD5OfMessageAttributes", message.attributes_md5.as_deref());
         output.optional("MD5OfMessageSystemAttributes", message.system_attributes_md5.as_deref());

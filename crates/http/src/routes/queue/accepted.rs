@@ -1,7 +1,8 @@
 //! The responses to a publish, which report where its messages are stored.
 
-use axum::http::{HeaderValue, StatusCode};
+use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::IntoResponse as _;
+use mortarmq_admin_api::MessageId;
 use mortarmq_calls::refusal::unexpected_response;
 use mortarmq_service::Stored;
 use mortarmq_types::Position;
@@ -31,7 +32,8 @@ struct Location {
     partition: u16,
     offset: u64,
     /// The job id.
-    id: String,
+    #[schema(value_type = String)]
+    id: MessageId,
     /// Set if an earlier request had stored it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     deduplicated: bool,
@@ -66,14 +68,17 @@ impl Accepted {
     /// The response for a single message.
     pub(crate) fn into_headers(mut self) -> RouteResult {
         let message = self.messages.pop().ok_or_else(unexpected_response)?;
-        let mut response = with_position(StatusCode::ACCEPTED.into_response(), self.position);
+        let mut response = StatusCode::ACCEPTED.into_response();
+        response.headers_mut().reserve(HEADERS_MAX);
+        let mut response = with_position(response, self.position);
 
         let headers = response.headers_mut();
-        headers.insert("mortar-id", message.id.try_into().expect("digits, letters and hyphens are a valid header"));
-        headers.insert("mortar-partition", message.partition.into());
-        headers.insert("mortar-sequence", (message.offset + 1).into());
-        headers.insert("mortar-offset", message.offset.into());
-        headers.insert("mortar-deduplicated", boolean(message.deduplicated));
+        headers
+            .insert(ID, message.id.text().as_str().try_into().expect("digits, letters and hyphens are a valid header"));
+        headers.insert(PARTITION, message.partition.into());
+        headers.insert(SEQUENCE, (message.offset + 1).into());
+        headers.insert(OFFSET, message.offset.into());
+        headers.insert(DEDUPLICATED, boolean(message.deduplicated));
         if message.canceled {
             headers.insert("mortar-canceled", boolean(true));
         }
@@ -84,3 +89,12 @@ impl Accepted {
 pub(super) const fn boolean(value: bool) -> HeaderValue {
     HeaderValue::from_static(if value { "true" } else { "false" })
 }
+
+// A name that is given as text is parsed and copied for each response.
+const ID: HeaderName = HeaderName::from_static("mortar-id");
+const PARTITION: HeaderName = HeaderName::from_static("mortar-partition");
+const SEQUENCE: HeaderName = HeaderName::from_static("mortar-sequence");
+const OFFSET: HeaderName = HeaderName::from_static("mortar-offset");
+const DEDUPLICATED: HeaderName = HeaderName::from_static("mortar-deduplicated");
+/// The headers of a single response, including those that later steps add.
+const HEADERS_MAX: usize = 10;

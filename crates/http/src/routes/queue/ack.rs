@@ -1,7 +1,6 @@
 //! `POST /v1/topics/{topic}/ack`: acks, nacks, extends, releases, postpones or dead-letters one lease or a batch of them, or saves
 //! values under one. A batch can lease the next messages in the same commit.
 
-use axum::Extension;
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use mortarmq_admin_api::ErrorBody;
@@ -15,7 +14,7 @@ use utoipa::ToSchema;
 
 use super::ack_body::{AckBody, Until};
 use super::leased::{self, MESSAGES_MAX, PAYLOAD_BYTES_MAX, to_line};
-use super::worker::{ClientPort, identify_worker};
+use super::worker::identify_worker;
 use super::{group_of, handle, lease_of, with_position};
 use crate::body::RawBody;
 use crate::intake::Context;
@@ -86,7 +85,6 @@ struct AckResult {
 )]
 pub(crate) async fn answer(
     node: Context,
-    port: Option<Extension<ClientPort>>,
     Segments(topic): Segments<String>,
     parameters: Parameters,
     body: RawBody,
@@ -120,7 +118,7 @@ pub(crate) async fn answer(
             lease_ms,
             partition: None,
             visibility: None,
-            worker: &identify_worker("http", &node.caller, &headers, port.as_deref()),
+            worker: &identify_worker("http", &node.caller, &headers, node.port),
         };
         let (position, settlements, received) =
             Box::pin(node.queue().settle_and_receive(&node.caller, &topic, &items, terms)).await?;

@@ -1,6 +1,5 @@
 //! `GET /v1/topics/{topic}/consume`: leases messages, or replays one by its offset.
 
-use axum::Extension;
 use axum::http::header::ALLOW;
 use axum::http::{Method, StatusCode};
 use axum::response::IntoResponse as _;
@@ -11,7 +10,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::leased::{self, MESSAGES_MAX, PAYLOAD_BYTES_MAX, to_line};
-use super::worker::{ClientPort, identify_worker};
+use super::worker::identify_worker;
 use super::{group_of, lease_of, partition_of};
 use crate::cross_site::{is_cross_site, is_prefetch, names_its_client};
 use crate::intake::{Context, wrong_method};
@@ -52,7 +51,6 @@ enum Consumed<'a> {
 pub(crate) async fn answer(
     node: Context,
     method: Method,
-    port: Option<Extension<ClientPort>>,
     Segments(topic): Segments<String>,
     parameters: Parameters,
     Headers(headers): Headers,
@@ -84,7 +82,7 @@ pub(crate) async fn answer(
     }
 
     let group = group_of(&parameters)?;
-    let worker = identify_worker("http", &node.caller, &headers, port.as_deref());
+    let worker = identify_worker("http", &node.caller, &headers, node.port);
     let terms = Receive {
         group: &group,
         max_messages: max.map_or(1, |max| u32::try_from(max).expect("at most 100")),

@@ -34,7 +34,7 @@ pub(super) fn respond(
     let render = |deliveries: &[Delivery]| {
         let bytes = deliveries.iter().map(|delivery| delivery.record.body().len() + 576).sum();
         let messages = deliveries.iter().enumerate().map(|(index, delivery)| {
-            let id = job_id(delivery.partition, delivery.seq);
+            let id = job_id(delivery.partition, delivery.seq).text().as_str().to_owned();
             let mut lease = Lease { isolated: is_isolated.then_some(true), ..lease_of(&group, delivery, now) };
             if let Some(JobDetails { retry_delay_ms, dead_job }) = details.get(index) {
                 lease.retry_delay_ms = *retry_delay_ms;

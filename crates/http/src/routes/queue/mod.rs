@@ -15,6 +15,7 @@ pub(crate) mod transaction;
 pub(crate) mod work;
 pub(crate) mod worker;
 
+use axum::http::HeaderName;
 use axum::response::Response;
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::settings::{LEASE_MAX_MS, SettingError};
@@ -48,7 +49,9 @@ fn lease_of(parameters: &Parameters) -> Result<Option<u32>, Refusal> {
 
 /// Adds the log position that a response confirms.
 pub(super) fn with_position(mut response: Response, position: Position) -> Response {
-    response.headers_mut().insert("mortar-commit-index", position.commit_index.get().into());
-    response.headers_mut().insert("mortar-epoch", position.epoch.get().into());
+    response
+        .headers_mut()
+        .insert(const { HeaderName::from_static("mortar-commit-index") }, position.commit_index.get().into());
+    response.headers_mut().insert(const { HeaderName::from_static("mortar-epoch") }, position.epoch.get().into());
     response
 }

@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use axum::Extension;
 use axum::http::StatusCode;
 use mortarmq_admin_api::ErrorBody;
 use mortarmq_calls::{Failure, Settlement};
@@ -21,7 +20,7 @@ use super::ack::outcome_of;
 use super::ack_body::{Until, ack_with, ack_without_result};
 use super::handle;
 use super::leased::{self, MESSAGES_MAX, PAYLOAD_BYTES_MAX, to_line};
-use super::worker::{ClientPort, identify_worker};
+use super::worker::identify_worker;
 use crate::body::{self, Bounded, RawBody};
 use crate::cross_site::names_its_client;
 use crate::intake::Context;
@@ -147,12 +146,7 @@ pub(in crate::routes) struct TopicError<'a> {
     request_body = WorkRequest,
     responses((status = 200, description = "The results, and any jobs.", body = WorkResponse)),
 )]
-pub(crate) async fn work(
-    node: Context,
-    port: Option<Extension<ClientPort>>,
-    body: RawBody,
-    Headers(headers): Headers,
-) -> RouteResult {
+pub(crate) async fn work(node: Context, body: RawBody, Headers(headers): Headers) -> RouteResult {
     if !names_its_client(&headers) {
         return Err(Refusal::parameter("a worker needs a non-empty X-Narad-Client header"));
     }
@@ -164,7 +158,7 @@ pub(crate) async fn work(
     let encoding =
         Encoding::parse("payload_encoding", receive.as_ref().and_then(|terms| terms.payload_encoding.as_deref()))?;
     let wait = Wait::capped(&node, receive.as_ref().map_or(0, |terms| terms.wait_ms));
-    let worker = identify_worker("http", &node.caller, &headers, port.as_deref());
+    let worker = identify_worker("http", &node.caller, &headers, node.port);
     let offer = receive.as_ref().zip(topics.as_deref()).map(|(terms, topics)| Offer {
         topics,
         max_messages: terms.max,

@@ -2,19 +2,13 @@
 
 use axum::http::HeaderMap;
 use axum::http::header::USER_AGENT;
-use axum::http::request::Parts;
 use mortarmq_admin_api::WorkerName;
 use mortarmq_calls::Worker;
 use mortarmq_service::Caller;
-use mortarmq_service::connection::Registration;
-
-/// The request extension with which the driver names the client's port.
-#[derive(Clone, Copy, Debug)]
-pub struct ClientPort(pub u16);
 
 /// Describes the sender of a receive. An `X-Narad-Client` of the form `PRODUCT INSTANCE` names one worker, on any connection.
 #[must_use]
-pub fn identify_worker(protocol: &str, caller: &Caller, headers: &HeaderMap, port: Option<&ClientPort>) -> Worker {
+pub fn identify_worker(protocol: &str, caller: &Caller, headers: &HeaderMap, port: u16) -> Worker {
     let declared = headers.get("x-narad-client").filter(|value| !value.is_empty());
     let is_unique = declared.is_some_and(|value| value.as_bytes().contains(&b' '));
     let header = declared.or_else(|| headers.get(USER_AGENT));
@@ -28,14 +22,7 @@ pub fn identify_worker(protocol: &str, caller: &Caller, headers: &HeaderMap, por
         user: caller.rights.name().unwrap_or_default().to_owned(),
         client: client[..client.floor_char_boundary(CLIENT_BYTES_MAX)].to_owned(),
     };
-    Worker { name, port: if is_unique { 0 } else { port.map_or(0, |port| port.0) } }
-}
-
-/// Names a request's connection after its sender, unless an earlier request has.
-pub fn identify_connection(caller: &Caller, parts: &Parts) {
-    if let Some(connection) = parts.extensions.get::<Registration>() {
-        connection.identify(caller.rights.name(), || identify_worker("", caller, &parts.headers, None).name.client);
-    }
+    Worker { name, port: if is_unique { 0 } else { port } }
 }
 
 /// Enough for a product, a host name and a process id.
