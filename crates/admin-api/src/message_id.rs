@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Serialize, Serializer};
 
 /// A message's location in the form `cccccccc-iiii-8iii-8ppp-ssssssssssss`: cluster, topic incarnation, partition and sequence.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MessageId {
     /// The first 32 bits of the cluster's id.
     cluster: u32,

@@ -94,6 +94,9 @@ pub struct SavedValues {
     pub values: Vec<(String, String)>,
     /// Whether none can be missing.
     pub is_complete: bool,
+    /// The commit index of the replay that they follow, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay: Option<u64>,
 }
 
 /// The part of a job's status that needs no disk read.

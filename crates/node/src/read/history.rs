@@ -45,6 +45,9 @@ pub(crate) struct LastValues<'a> {
     by_name: BTreeMap<String, Last>,
     events: usize,
     bytes: usize,
+    replay: Option<u64>,
+    /// Whether the oldest death so far was that of a job without a delivery, as by its TTL.
+    is_undelivered: bool,
     /// Why no older event matters, once that is so.
     end: Option<Result<(), Failure>>,
 }
@@ -60,7 +63,16 @@ struct Last {
 impl<'a> LastValues<'a> {
     /// With `only`, the search ends at the newest value of that name.
     pub(crate) const fn new(group: GroupId, only: Option<&'a str>) -> Self {
-        Self { group, only, by_name: BTreeMap::new(), events: 0, bytes: 0, end: None }
+        Self {
+            group,
+            only,
+            by_name: BTreeMap::new(),
+            events: 0,
+            bytes: 0,
+            replay: None,
+            is_undelivered: false,
+            end: None,
+        }
     }
 
     pub(crate) fn add(&mut self, payload: Bytes) -> ControlFlow<()> {
@@ -74,9 +86,20 @@ impl<'a> LastValues<'a> {
         }
 
         let event = LedgerEvent::decode(payload).map_err(unreadable)?;
+        if event.group != self.group {
+            return Ok(ControlFlow::Continue(()));
+        }
+
         match event.kind {
-            _ if event.group != self.group => Ok(ControlFlow::Continue(())),
-            LedgerKind::Leased(Cause::First) | LedgerKind::Replayed => Ok(ControlFlow::Break(())),
+            LedgerKind::Leased(Cause::First) => Ok(ControlFlow::Break(())),
+            LedgerKind::Replayed => {
+                self.replay = Some(event.commit_index.get());
+                Ok(ControlFlow::Break(()))
+            }
+            LedgerKind::Dead(_) => {
+                self.is_undelivered = [event.first_delivery, event.previous] == [DeliveryId::ZERO; 2];
+                Ok(ControlFlow::Continue(()))
+            }
             LedgerKind::Saved => {
                 let saved = SavedValue::decode(&event.detail).ok_or_else(|| unreadable(LedgerError::TooShort))?;
                 match self.only {
@@ -109,13 +132,17 @@ impl<'a> LastValues<'a> {
         Ok(())
     }
 
-    /// The values in the order of their saves. They are complete if the search has ended before the ledger did.
+    /// The values in the order of their saves. They are complete if the search has found the start of the job's history.
     pub(crate) fn finish(self) -> Result<SavedValues, Failure> {
-        let is_complete = self.end.transpose()?.is_some();
+        let is_complete = self.end.transpose()?.is_some() || self.is_undelivered;
 
         let mut values = Vec::from_iter(self.by_name);
         values.sort_unstable_by_key(|(_, last)| std::cmp::Reverse(last.age));
-        Ok(SavedValues { values: values.into_iter().map(|(name, last)| (name, last.json)).collect(), is_complete })
+        Ok(SavedValues {
+            values: values.into_iter().map(|(name, last)| (name, last.json)).collect(),
+            replay: self.replay,
+            is_complete,
+        })
     }
 }
 

@@ -24,6 +24,13 @@ struct ChildrenStep {
     ids: Vec<String>,
 }
 
+/// A job that the values of another name as its child.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Child {
+    id: MessageId,
+    parent: MessageId,
+}
+
 impl Queue {
     /// The last value of each name that a job has saved, or of one name. A worker skips steps by it, so it is never stale.
     ///
@@ -61,8 +68,9 @@ impl Queue {
         self.require_task_workers()?;
         let (position, mut response) = self.change_job(caller, job.clone(), action).await?;
 
-        if response.view.state == JobState::Canceled {
-            let children = self.children_of(job).await.map_err(|failure| {
+        let id = response.view.id.as_deref().and_then(MessageId::parse);
+        if let Some(id) = id.filter(|_| response.view.state == JobState::Canceled) {
+            let children = self.children_of(id, job).await.map_err(|failure| {
                 let message = format!("the job is canceled, but its children are not: {}", failure.message);
                 Failure { outcome: Outcome::Unknown, message, ..failure }
             })?;
@@ -75,17 +83,17 @@ impl Queue {
     async fn cancel_trees(
         &self,
         caller: &Caller,
-        mut open: VecDeque<MessageId>,
+        mut open: VecDeque<Child>,
         action: JobAction,
         deadline: Instant,
     ) -> CanceledChildren {
         let mut counts = CanceledChildren::default();
-        // Values are the workers' own, so they can name a job twice, or in a cycle.
+        // Values are the workers' own, so they can name a job twice.
         let mut seen = BTreeSet::new();
 
         while !open.is_empty() && Instant::now() < deadline && open.len() + seen.len() <= DESCENDANTS_MAX {
-            let ids = open.drain(..open.len().min(JOBS_AT_ONCE)).filter(|id| seen.insert(id.to_string()));
-            let cancels: Vec<_> = ids.map(|id| self.cancel_child(caller, id, action)).collect();
+            let some = open.drain(..open.len().min(JOBS_AT_ONCE)).filter(|child| seen.insert(*child));
+            let cancels: Vec<_> = some.map(|child| self.cancel_child(caller, child, action)).collect();
             for result in join_all(cancels).await {
                 match result {
                     Ok((is_canceled, children)) => {
@@ -104,31 +112,50 @@ impl Queue {
     async fn cancel_child(
         &self,
         caller: &Caller,
-        id: MessageId,
+        Child { id, parent }: Child,
         action: JobAction,
-    ) -> Result<(bool, Vec<MessageId>), Failure> {
+    ) -> Result<(bool, Vec<Child>), Failure> {
         let job = self.find_job(id, None).await?;
-        let (_, response) = self.change_job(caller, job.clone(), action).await?;
+        if !self.names_parent(&job, parent).await? {
+            return Ok((false, Vec::new()));
+        }
 
+        let (_, response) = self.change_job(caller, job.clone(), action).await?;
         match response.view.state {
             // A job that has succeeded meant its children to outlive it.
             JobState::Acked => Ok((false, Vec::new())),
-            _ if response.view.has_ended() => Ok((!response.is_conflict, self.children_of(job).await?)),
+            _ if response.view.has_ended() => Ok((!response.is_conflict, self.children_of(id, job).await?)),
             _ => Err(Failure::new(ErrorCode::JobConflict, "the job is running")),
         }
     }
 
-    async fn children_of(&self, job: JobAddress) -> Result<Vec<MessageId>, Failure> {
+    /// Whether a job's own record confirms its parent. Otherwise a worker could have an operator cancel any job, by saving its id.
+    async fn names_parent(&self, job: &JobAddress, parent: MessageId) -> Result<bool, Failure> {
+        let peek = queries::Peek { topic: job.topic.clone(), partition: job.partition, from: job.seq, max: 1 };
+        let found = confirmed(self.run_query(peek).await)?.messages;
+
+        if let Some(message) = found.iter().find(|message| message.sequence == job.seq.get()) {
+            return Ok(message.headers.iter().any(|(name, id)| name == PARENT_HEADER && id == parent.text().as_str()));
+        }
+        if confirmed(self.run_query(queries::Job { job: job.clone() }).await)?.view.has_ended() {
+            return Ok(false);
+        }
+        Err(Failure::new(ErrorCode::OffsetGone, "the job's record cannot be read"))
+    }
+
+    async fn children_of(&self, parent: MessageId, job: JobAddress) -> Result<Vec<Child>, Failure> {
         let saved = confirmed(self.run_query(queries::Saved { job, name: None }).await)?;
 
         let steps =
             saved.values.iter().filter(|(name, json)| json.starts_with('{') && !PUBLIC_NAMES.contains(&&**name));
         let steps = steps.filter_map(|(_, json)| serde_json::from_str::<ChildrenStep>(json).ok());
         let ids = steps.filter(|step| step.kind == "children").flat_map(|step| step.ids);
-        Ok(ids.filter_map(|id| MessageId::parse(&id)).collect())
+        Ok(ids.filter_map(|id| Some(Child { id: MessageId::parse(&id)?, parent })).collect())
     }
 }
 
+/// The header in which a child names its parent.
+const PARENT_HEADER: &str = "mortarmq-parent";
 /// The values that are meant for whoever enqueued the job.
 const PUBLIC_NAMES: [&str; 2] = ["progress", "waiting_for"];
 /// Bounds the memory of one cancel.

@@ -35,6 +35,9 @@ struct SavedView<'a> {
     values: Vec<(&'a str, &'a RawValue)>,
     /// Whether none can be missing. It is false before the job's first delivery, and once retention has removed part of its history.
     complete: bool,
+    /// A number that differs for each replay of the job. Absent if it was never replayed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replay: Option<u64>,
 }
 
 /// The action that the body of a save asks for.
@@ -78,12 +81,12 @@ pub(crate) async fn saved_values(node: Context, path: JobPath, parameters: Param
 
 async fn respond(node: &Context, job: JobAddress, parameters: &Parameters) -> RouteResult {
     let (mark, saved) = marked(node.queue().saved_values(&node.caller, job, parameters.text("name")?).await?)?;
-    let SavedValues { values, is_complete } = &saved;
+    let SavedValues { values, is_complete, replay } = &saved;
 
     let values = values.iter().map(|(name, json)| Ok((name.as_str(), serde_json::from_str(json)?)));
     let values =
         values.collect::<serde_json::Result<_>>().map_err(|_| Refusal::internal("a saved value is not JSON"))?;
-    json(&committed(mark.position, SavedView { values, complete: *is_complete }))
+    json(&committed(mark.position, SavedView { values, complete: *is_complete, replay: *replay }))
 }
 
 fn as_object<S: Serializer>(values: &[(&str, &RawValue)], serializer: S) -> Result<S::Ok, S::Error> {

@@ -91,6 +91,20 @@ fn replay_and_other_groups_start_without_values() {
     seek();
     assert_eq!(mail.take("wait=5s")["cause"], "replayed");
     assert_eq!(saved(&mail, &job), json!({}));
+    assert!(mail.get("/jobs/0/0/saved?group=default").json()["replay"].is_u64());
+    assert_eq!(mail.get("/jobs/0/0/saved?group=audit").json().get("replay"), None);
+}
+
+#[test]
+fn job_that_died_before_its_first_run_lacks_no_value() {
+    let (_node, mail) = queue(json!({"dead_letter_exchange": "absent"}));
+    mail.consume("").expect(204);
+    let job = enqueue(&mail.with("mortar-ttl-ms", "1"));
+    wait_for(LONG, || (status(&mail, 0)["state"] == "dead").then_some(()));
+
+    mail.api.post(&format!("{job}/retry"), json!({})).expect(200);
+    mail.take("wait=5s");
+    assert_eq!(saved(&mail, &job), json!({}));
 }
 
 #[test]
@@ -222,11 +236,15 @@ fn responses_are_bounded() {
 #[test]
 fn cancel_takes_the_children_on_request() {
     let (node, mail) = queue(json!({}));
-    let [parent, middle, running, done, leaf, unrelated] = [(); 6].map(|()| enqueue(&mail));
+    let child_of =
+        |parent: &str| enqueue(&mail.with("mortar-header-mortarmq-parent", ids([parent])[0].as_str().unwrap()));
+    let parent = enqueue(&mail);
+    let [middle, running, done] = [&*parent; 3].map(child_of);
+    let [leaf, unrelated] = [&*middle, &*done].map(child_of);
     let leases = mail.take_batch("max=4");
     let children = |ids| json!({"$step": "children", "ids": ids});
 
-    let values = json!({"parts": children(ids([&middle, &running, &done])), "progress": children(ids([&unrelated]))});
+    let values = json!({"parts": children(ids([&middle, &running, &done, &unrelated]))});
     save(&mail, &leases[0], values).expect(204);
     save(&mail, &leases[1], json!({"cycle": children(ids([&leaf, &parent, &middle]))})).expect(204);
     save(&mail, &leases[3], json!({"outlives": children(ids([&unrelated]))})).expect(204);
