@@ -41,6 +41,8 @@ GUARDED: dict[str, list[tuple[str, Any]]] = {
     **{f"POST /v1/jobs/{verb}": [(query, {"ids": ["{id}"]})] for verb, query in JOB_CHANGES.items()},
     f"POST {T}/jobs/{{partition}}/{{offset}}/cancel": [("", {})],
     f"POST {T}/jobs/{{partition}}/{{offset}}/reschedule": [("", {"delay_ms": 60_000})],
+    "GET /v1/tasks/{task}": [("", None)],
+    "GET /v1/jobs": [("task={topic}", None)],
     "POST /v1/jobs/status": [("", {"ids": ["{id}"]})],
     "POST /v1/work": [
         ("", {"receive": {"topics": ["{topic}"], "max": 1}}),
@@ -74,7 +76,7 @@ DESCRIPTIONS = [
     *(T + path for path in ("", "/schema", "/sqs", "/children", "/groups", "/groups/{group}", "/dlq/progress")),
     *(T + path for path in ("/schedules", "/schedules/{name}", "/groups/{group}/demand", "/bindings")),
     *(f"/v1/{path}" for path in ("topics", "schedules", "summary", "balance", "exchanges/{name}/bindings")),
-    "/v1/findings",
+    *(f"/v1/{path}" for path in ("findings", "tasks", "workers")),
     "/stats",
     "/metrics",
 ]
@@ -116,7 +118,7 @@ def call(secured: Node, name: str) -> Callable[..., Response]:
     """Sends a request as a user, with the placeholders filled in."""
 
     def call(user: str, route: str, query: str = "", body: Any = None, topic: str = name) -> Response:
-        values = {"topic": topic, "name": name, "other": f"{name}-other", "group": "default"}
+        values = {"topic": topic, "task": topic, "name": name, "other": f"{name}-other", "group": "default"}
         text = json.dumps([f"{route}?{query}", body])
         if "{id}" in text:
             trace = call("admin", f"GET {T}/trace", "partition=0&sequence=1", topic=topic)

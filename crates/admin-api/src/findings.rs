@@ -51,9 +51,25 @@ pub struct Finding {
     /// Its holder, if that uses HTTP, SQS or AMQP. Only admins and the topic's owner see it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker: Option<WorkerName>,
+    /// Whether it is about the jobs of a task; omitted if it is not, or without the parameter `tasks`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_task: bool,
+    /// The job with the old lease, the stuck parent, or the job of a failing task that last had `error`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job_id: Option<String>,
+    /// The commonest error of a failing task. It needs the `consume` grant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// The task of the child for which a stuck parent waits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub child_topic: Option<String>,
+    /// The id of the child for which a stuck parent waits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub child_id: Option<String>,
 }
 
-/// The kinds of findings, most serious first.
+/// The kinds of findings, most serious first. `failing_task`, `stuck_parent` and `orphan_schedule` need the parameter `tasks`, because
+/// the command line of release 0.4.0 rejects a kind that it does not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, strum::Display, ToSchema)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
@@ -64,16 +80,23 @@ pub enum FindingKind {
     Blocked,
     /// A queue refuses messages, and its consumers do not make room.
     Full,
+    /// Most of the recent jobs of a task fail.
+    FailingTask,
     /// A worker holds a job for much longer than the group's jobs take.
     OldLease,
     /// Messages are ready, and nobody consumes them.
     NoConsumer,
+    /// A job waits for a child that will not end without an operator.
+    StuckParent,
     /// The schedule of a task adds jobs, and no worker declares the task.
     OrphanSchedule,
     /// Dead letters stay.
     DeadLetters,
     /// A group is paused.
     Paused,
+    /// A kind of a later release. No broker sends this name.
+    #[serde(other)]
+    Unknown,
 }
 
 impl Finding {
@@ -93,6 +116,11 @@ impl Finding {
             sequence: None,
             member: None,
             worker: None,
+            is_task: false,
+            job_id: None,
+            error: None,
+            child_topic: None,
+            child_id: None,
         }
     }
 }

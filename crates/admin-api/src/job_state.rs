@@ -57,6 +57,26 @@ impl JobState {
             Self::Unknown(name) => name,
         }
     }
+
+    /// The state's name for people. Only [`JobView::name_of_state`](crate::JobView::name_of_state) can tell a retry from a delay.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Scheduled => "delayed",
+            Self::Leased => "running",
+            Self::Acked => "done",
+            Self::Settled => "ended",
+            Self::Pending
+            | Self::Unreadable
+            | Self::Dead
+            | Self::Canceled
+            | Self::Dropped
+            | Self::Gone
+            | Self::NotOwed
+            | Self::Copied
+            | Self::Unknown(_) => self.as_str(),
+        }
+    }
 }
 
 impl Default for JobState {

@@ -25,6 +25,19 @@ pub struct JobView {
     /// shows which of the last four.
     #[schema(value_type = String)]
     pub state: JobState,
+    /// The state as the console and the manual name it: `pending`, `delayed`, `retrying`, `running`, `unreadable`, `done`, `dead`,
+    /// `canceled`, `dropped` or `ended`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state_name: Option<String>,
+    /// When the running or last attempt started, in milliseconds since 1970. A waiting job has it only after a failure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_at_ms: Option<u64>,
+    /// For how long a running job has been in this attempt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub running_ms: Option<u64>,
+    /// When the job ended, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended_at_ms: Option<u64>,
     /// When a scheduled job is due, in milliseconds since 1970.
     pub due_at_ms: Option<u64>,
     /// Milliseconds until then.
@@ -80,6 +93,16 @@ pub struct Successor {
 }
 
 impl JobView {
+    /// The state's name for people. Release 0.4.0 does not say whether a scheduled job is a retry, so its attempts decide.
+    #[must_use]
+    pub fn name_of_state(&self) -> &str {
+        match (&self.state, &self.state_name) {
+            (JobState::Scheduled, Some(name)) => name,
+            (JobState::Scheduled, None) if self.attempts > 0 => "retrying",
+            (state, _) => state.name(),
+        }
+    }
+
     /// Whether the job is acked, dead, canceled or dropped.
     #[must_use]
     pub fn has_ended(&self) -> bool {

@@ -29,12 +29,14 @@ mod shards;
 mod sqs;
 mod stats;
 mod summary;
+mod tasks;
 mod topics;
 mod trace;
 mod unique_keys;
 mod upgrade;
 mod users;
 mod waiting;
+mod workers;
 
 pub use backups::{BackupView, ShardBackupView};
 pub use balance::{BalanceView, PathBalance, TopicWithoutGroup};
@@ -78,9 +80,14 @@ pub use stats::{
     ForwardingStats, GroupPartitionStats, GroupStats, PartitionStats, RetentionHold, StatsView, TopicStats,
 };
 pub use summary::{StalledGroup, SummaryView, TopicActivity, TopicOrder, TopicRow, TopicTotals, is_zero};
+pub use tasks::{
+    CommonError, Durations, HistoryPoint, JobCounts, TaskActivity, TaskHistory, TaskMetrics, TaskOrder, TaskSchedule,
+    TaskView, TasksView,
+};
 pub use topics::{DefaultsView, TopicPage, TopicPartitionView, TopicSummary, TopicView};
 pub use trace::{MessageLocation, TraceEvent, TraceStanding, TraceView};
 pub use unique_keys::UniqueKeys;
 pub use upgrade::{TOO_OLD_RELEASE, release};
 pub use users::{Action, Grant, GrantsRequest, Identity, PasswordRequest, UserRequest, UserView};
 pub use waiting::WaitView;
+pub use workers::{RunningJob, TaskWorker, WorkersView};

@@ -29,6 +29,8 @@ pub struct Message {
     pub key_encoding: Option<String>,
     /// The value.
     pub value_base64: String,
+    /// When it was stored, in milliseconds since 1970.
+    pub timestamp_ms: Option<u64>,
     /// The headers, in publish order.
     #[serde(default)]
     pub headers: Vec<Header>,

@@ -70,6 +70,9 @@ pub struct TopicStats {
     /// Present if it has a dead-letter exchange. For metrics only.
     #[serde(skip)]
     pub forwarding: Option<ForwardingStats>,
+    /// Present if it is a task. For metrics only.
+    #[serde(skip)]
+    pub task: Option<Box<crate::TaskMetrics>>,
 }
 
 /// The forwarding of a topic's dead letters to an exchange.

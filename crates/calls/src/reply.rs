@@ -149,6 +149,10 @@ responses! {
         Heartbeat(crate::HeartbeatReply),
         Declared(crate::Declared),
         Saved(crate::SavedValues),
+        Tasks(api::TasksView),
+        Workers(Vec<crate::WorkerPart>),
+        TaskFindings(crate::TaskFindings),
+        WaitingParents(Vec<crate::WaitingParent>),
     }
     other {
         /// The operation has no result to describe.

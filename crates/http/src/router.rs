@@ -117,6 +117,10 @@ fn jobs_table() -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(jobs::bulk::reschedule_jobs))
         .routes(routes!(jobs::bulk::retry_jobs))
         .routes(routes!(jobs::list::list_jobs))
+        .routes(routes!(jobs::list::list_task_jobs))
+        .routes(routes!(to::tasks::list_tasks))
+        .routes(routes!(to::tasks::describe_task))
+        .routes(routes!(to::tasks::list_workers))
 }
 
 fn cluster_table(listener: Listener) -> OpenApiRouter<Arc<Api>> {

@@ -11,6 +11,7 @@ mod requests;
 mod series;
 mod shards;
 mod snapshot;
+mod tasks;
 
 #[cfg(test)]
 mod tests;

@@ -1,10 +1,10 @@
 //! Queries and admin operations: the grant that each needs, and the limits on how many run at once.
 
-use mortarmq_admin_api::{Finding, LinkBalance, TraceEvent};
+use mortarmq_admin_api::{LinkBalance, TaskView, TraceEvent};
 use mortarmq_calls::refusal::unexpected_response;
 use mortarmq_calls::{
     AdminOperation, Audience, Call, CallReply, CallResponse, CatalogChange, Failure, FromResponse, Operation, Query,
-    QueryReply, QueryResponse, ScheduleSelection, TopicSelection, TypedQuery,
+    QueryReply, QueryResponse, ScheduleSelection, TaskFindings, TaskSelection, TopicSelection, TypedQuery,
 };
 use mortarmq_shard::ledger::DeathDetail;
 use mortarmq_types::Position;
@@ -14,6 +14,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use crate::access::Action;
 use crate::access::audit::Audit;
 use crate::access::login::{Caller, forbidden};
+use crate::findings::{hide_in_findings, may_read_errors};
 use crate::jobs::hide_texts;
 use crate::queue::Queue;
 use crate::schedules::hide_messages;
@@ -56,16 +57,7 @@ impl Queue {
     }
 
     async fn checked_query(&self, caller: &Caller, mut query: Query, is_partial: bool) -> QueryReply {
-        // Sums and page tokens cannot be filtered afterwards.
-        if let Query::Summary(TopicSelection { visible: selected, .. })
-        | Query::Findings { visible: selected }
-        | Query::Schedules(ScheduleSelection { topic: None, visible: selected, .. }) = &mut query
-            && !caller.rights.is_admin()
-        {
-            let catalog = self.catalog();
-            let visible = catalog.topics().filter(|(name, _)| caller.rights.may_see(name));
-            *selected = Some(visible.map(|(_, listing)| listing.id).collect());
-        }
+        self.limit_to_visible(caller, &mut query);
         let allowed = match (query.audience(), query.topic()) {
             (Audience::AnyGrant, None) => Ok(()),
             (Audience::AnyGrant, Some(topic)) => caller.require_visible(topic),
@@ -112,9 +104,13 @@ impl Queue {
                     group.workers.clear();
                 }
             }
-            Ok(QueryResponse::Findings(view)) => {
-                for Finding { topic, worker, .. } in &mut view.findings {
-                    worker.take_if(|_| !topic.as_ref().is_some_and(|topic| caller.manages(&self.catalog(), topic)));
+            Ok(QueryResponse::Findings(view) | QueryResponse::TaskFindings(TaskFindings { view, .. })) => {
+                hide_in_findings(caller, &self.catalog(), view);
+            }
+            Ok(QueryResponse::Tasks(view)) => {
+                let catalog = self.catalog();
+                for TaskView { name, error, .. } in &mut view.tasks {
+                    error.take_if(|_| !may_read_errors(caller, &catalog, name));
                 }
             }
             Ok(QueryResponse::Trace(view)) if !may_consume => view.events.iter_mut().for_each(remove_error_text),
@@ -122,6 +118,25 @@ impl Queue {
             Ok(_) | Err(_) => {}
         }
         reply
+    }
+
+    /// Names the topics that a query about all of them may cover, because sums and page tokens cannot be filtered afterwards.
+    fn limit_to_visible(&self, caller: &Caller, query: &mut Query) {
+        let shows_workers = matches!(query, Query::Workers { .. });
+        if let Query::Summary(TopicSelection { visible: selected, .. })
+        | Query::Findings { visible: selected }
+        | Query::TaskFindings { visible: selected }
+        | Query::WaitingParents { visible: selected, .. }
+        | Query::Tasks(TaskSelection { name: None, visible: selected, .. })
+        | Query::Workers { visible: selected, .. }
+        | Query::Schedules(ScheduleSelection { topic: None, visible: selected, .. }) = query
+            && !caller.rights.is_admin()
+        {
+            let catalog = self.catalog();
+            let may_see = |name| caller.rights.may_see(name) && (!shows_workers || caller.manages(&catalog, name));
+            *selected =
+                Some(catalog.topics().filter(|(name, _)| may_see(name)).map(|(_, listing)| listing.id).collect());
+        }
     }
 
     /// Runs an operation, and returns its log position and response once it is applied. It needs the `admin` grant, unless it
@@ -175,6 +190,9 @@ impl Queue {
             Query::Topics
                 | Query::Summary(_)
                 | Query::Findings { .. }
+                | Query::TaskFindings { .. }
+                | Query::Tasks(TaskSelection { name: None, .. })
+                | Query::Workers { .. }
                 | Query::Stats { topic: None }
                 | Query::Balance { topic: None }
         );

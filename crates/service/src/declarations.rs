@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
-use mortarmq_admin_api::{Notice, NoticeLevel};
+use mortarmq_admin_api::{Notice, NoticeLevel, WorkerName};
 use mortarmq_calls::{
     AdminOperation, DeclareTask, Declared, DeclarerRights, Failure, HeartbeatReply, NewDeclaration, ServedTask,
     Settings, WorkerHeartbeat,
@@ -35,6 +35,10 @@ pub struct AppDeclaration<'a> {
     pub app: Option<&'a str>,
     /// Identifies one run of the worker.
     pub worker: &'a str,
+    /// The name under which the worker receives jobs.
+    pub name: &'a WorkerName,
+    /// The number of jobs that the worker can run at once.
+    pub slots: Option<u32>,
     pub phase: Phase,
     /// The tasks that the worker serves.
     pub tasks: &'a [TaskDeclaration],
@@ -210,6 +214,8 @@ impl Round<'_> {
     async fn send_heartbeat(&self, shard: ShardId, mut heartbeat: WorkerHeartbeat) -> Result<HeartbeatReply, Failure> {
         self.app.worker.clone_into(&mut heartbeat.worker);
         self.app.app.unwrap_or_default().clone_into(&mut heartbeat.app);
+        heartbeat.name = Some(self.app.name.clone());
+        heartbeat.slots = self.app.slots;
         heartbeat.is_stopping = self.app.phase == Phase::Stop;
 
         let call = self.queue.run_for_worker(AdminOperation::Heartbeat(shard, heartbeat), None);

@@ -1,18 +1,40 @@
-//! The findings of the whole cluster: those that each shard has about its topics, and the shards that lack replicas.
+//! The findings of the whole cluster: those that each shard has about its topics, the parents whose children are stalled in any shard,
+//! and the shards that lack replicas.
 
-use mortarmq_admin_api::{ClusterView, Finding, FindingKind, FindingsView, ShardView};
-use mortarmq_calls::{QueryReply, queries};
+use std::collections::BTreeSet;
 
+use futures_util::future::join_all;
+use mortarmq_admin_api::{ClusterView, Finding, FindingKind, FindingsView, MessageId, ShardView};
+use mortarmq_calls::{JobAddress, QueryReply, Stall, TaskFindings, WaitingParent, queries};
+use mortarmq_shard::queue::QUEUE_GROUP;
+use mortarmq_shard::{Catalog, Rule};
+use mortarmq_types::{Partition, Seq};
+
+use crate::access::Action;
 use crate::access::login::Caller;
 use crate::queue::Queue;
 
+/// The findings to list.
+#[derive(Clone, Copy, Debug)]
+pub struct FindingsScope {
+    /// Whether to leave out the shards that have no leader, as in [`Queue::survey`].
+    pub is_partial: bool,
+    /// Whether the caller knows the kinds of findings about tasks.
+    pub includes_tasks: bool,
+}
+
 impl Queue {
-    /// Lists what needs an operator. `is_partial` leaves out the shards that have no leader, as in [`Self::survey`].
-    pub async fn findings(&self, caller: &Caller, is_partial: bool) -> QueryReply<FindingsView> {
-        let (mut reply, shards) = tokio::join!(
-            self.survey(caller, queries::Findings { visible: None }, is_partial),
-            self.query(caller, queries::Shards {})
-        );
+    /// Lists what needs an operator.
+    pub async fn findings(&self, caller: &Caller, scope: FindingsScope) -> QueryReply<FindingsView> {
+        let FindingsScope { is_partial, includes_tasks } = scope;
+        let of_topics = async {
+            if includes_tasks && self.has(Rule::TaskWorkers) {
+                self.task_findings(caller, is_partial).await
+            } else {
+                self.survey(caller, queries::Findings { visible: None }, is_partial).await
+            }
+        };
+        let (mut reply, shards) = tokio::join!(of_topics, self.query(caller, queries::Shards {}));
         let Ok(view) = &mut reply.result else { return reply };
 
         match shards.result {
@@ -27,6 +49,72 @@ impl Queue {
         }
         reply
     }
+
+    async fn task_findings(&self, caller: &Caller, is_partial: bool) -> QueryReply<FindingsView> {
+        let QueryReply { position, mut is_stale, result } =
+            self.survey(caller, queries::TaskFindings { visible: None }, is_partial).await;
+        let TaskFindings { mut view, stalls } = match result {
+            Ok(found) if !found.stalls.is_empty() => found,
+            result => return QueryReply { position, is_stale, result: result.map(|found| found.view) },
+        };
+
+        let query = queries::WaitingParents { visible: None, stalls: stalls.clone() };
+        let reply = self.survey(caller, query, is_partial).await;
+        is_stale |= reply.is_stale;
+        let parents = match reply.result {
+            Ok(parents) => parents,
+            Err(failure) => return QueryReply { position, is_stale, result: Err(failure) },
+        };
+
+        let checks = parents.iter().filter_map(|parent| Some(self.stuck_parent(parent, stalls.get(parent.stall)?)));
+        let mut stuck: Vec<_> = join_all(checks).await.into_iter().flatten().collect();
+        let mut seen = BTreeSet::new();
+        stuck.retain(|finding| seen.insert((finding.topic.clone(), finding.child_topic.clone())));
+
+        view.add(FindingsView::of(stuck));
+        QueryReply { position, is_stale, result: Ok(view) }
+    }
+
+    /// The finding about a parent, unless all of its stalled children have ended.
+    async fn stuck_parent(&self, parent: &WaitingParent, stall: &Stall) -> Option<Finding> {
+        let children: Vec<_> = parent.children.iter().filter_map(|id| MessageId::parse(id)).collect();
+        let position = |id: &MessageId| (Partition::new(id.partition), Seq::new(id.sequence));
+        let (partition, seq) = position(children.first()?);
+
+        let group = Some(QUEUE_GROUP.to_owned());
+        let of = JobAddress { topic: stall.task.clone(), group, partition, seq, incarnation: Some(stall.topic) };
+        let query = queries::EndedJobs { of, jobs: children.iter().map(position).collect(), waits: false };
+        let ended = BTreeSet::from_iter(self.run_query(query).await.result.ok()?.found);
+        let child = children.iter().find(|child| !ended.contains(&position(child)))?;
+
+        let WaitingParent { id, waited_s, .. } = parent;
+        let Stall { task, cause, .. } = stall;
+        let detail = format!("the job {} has waited {waited_s} s for a child in {task} that {cause}", id.as_ref()?);
+        let remedy = format!("fix the cause, or cancel the child; to see it: mortarmq jobs status {child}");
+        Some(Finding {
+            topic: Some(parent.task.clone()),
+            is_task: true,
+            messages: parent.parents,
+            age_s: *waited_s,
+            job_id: id.clone(),
+            child_topic: Some(task.clone()),
+            child_id: Some(child.to_string()),
+            ..Finding::new(FindingKind::StuckParent, detail, remedy)
+        })
+    }
+}
+
+/// Removes the workers and the errors that the caller may not see.
+pub(crate) fn hide_in_findings(caller: &Caller, catalog: &Catalog, view: &mut FindingsView) {
+    for Finding { topic, worker, error, .. } in &mut view.findings {
+        worker.take_if(|_| !topic.as_ref().is_some_and(|topic| caller.manages(catalog, topic)));
+        error.take_if(|_| !topic.as_ref().is_some_and(|topic| may_read_errors(caller, catalog, topic)));
+    }
+}
+
+/// Whether the caller may read the errors of a topic's jobs, which often quote their messages.
+pub(crate) fn may_read_errors(caller: &Caller, catalog: &Catalog, topic: &str) -> bool {
+    caller.rights.may(Action::Consume, topic) && caller.check_lock(catalog, topic).is_ok()
 }
 
 fn missing_replicas(shard: &ShardView, nodes: Option<&ClusterView>) -> Finding {

@@ -27,6 +27,7 @@ mod replies;
 mod schedules;
 mod schemas;
 mod shards;
+mod tasks;
 mod topics;
 mod transactions;
 mod users;
@@ -41,7 +42,8 @@ pub use declarations::{AppDeclaration, AppDeclared, Phase, TaskDeclaration};
 pub use exchanges::{
     CreatedExchange, DefinedExchange, Page, RouteEntry, VisibleExchanges, check_binding, check_exchange,
 };
-pub use jobs::{JOBS_AT_ONCE, JobList, JobSelection, ListedJob, Postponed};
+pub use findings::FindingsScope;
+pub use jobs::{JOBS_AT_ONCE, JobCursor, JobList, JobSelection, ListedJob, Postponed, TaskJobSelection, TaskJobs};
 pub use limits::{Limits, Permit};
 pub use links::Parent;
 pub use messages::{Message, Messages, Publish, Receive, Stored, Visibility, random_id};
@@ -50,6 +52,7 @@ pub use pipeline::Pipeline;
 pub use profiles::QueueEdit;
 pub use queue::Queue;
 pub use replies::resolve_reply_address;
+pub use tasks::{Window, WorkerSelection};
 pub use topics::{NewTopic, TopicChange};
 pub use transactions::{Acks, Transacted};
 pub use warnings::{attempts_warning, backoff_warning, fairness_warning, timing_warning};

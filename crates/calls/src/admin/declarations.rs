@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mortarmq_admin_api::Notice;
+use mortarmq_admin_api::{Notice, WorkerName};
 use mortarmq_shard::command::Editor;
 use mortarmq_shard::recurring::Definition;
 use mortarmq_types::TopicIncarnation;
@@ -26,6 +26,12 @@ pub struct WorkerHeartbeat {
     pub other_tasks: Vec<TopicIncarnation>,
     /// Whether this is its last heartbeat.
     pub is_stopping: bool,
+    /// The name under which it receives jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<WorkerName>,
+    /// The number of jobs that it can run at once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slots: Option<u32>,
 }
 
 /// A task that a worker serves.

@@ -11,4 +11,5 @@ pub(crate) mod plans;
 pub mod queries;
 pub(crate) mod schedules;
 pub(crate) mod table;
+pub(crate) mod tasks;
 pub(crate) mod views;

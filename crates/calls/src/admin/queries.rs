@@ -45,6 +45,26 @@ table! {
         apply_version: 4, target: Target::AllShards, audience: Audience::AnyGrant
     }
 
+    /// As [`Query::Findings`], with the kinds and the words for tasks.
+    TaskFindings { visible: Option<BTreeSet<TopicIncarnation>> } -> crate::TaskFindings {
+        apply_version: 5, target: Target::AllShards, audience: Audience::AnyGrant
+    }
+
+    /// Some of the jobs that have waited for long for a child among the `stalls`.
+    WaitingParents { visible: Option<BTreeSet<TopicIncarnation>>, stalls: Vec<crate::Stall> } -> Vec<crate::WaitingParent> {
+        apply_version: 5, target: Target::AllShards, audience: Audience::AnyGrant
+    }
+
+    /// Totals over the selected tasks, and the first of them in each shard.
+    Tasks(selection: crate::TaskSelection) -> api::TasksView {
+        apply_version: 5, target: Target::topic_or_all(selection.name.as_deref()), audience: Audience::AnyGrant
+    }
+
+    /// The live workers of the visible tasks, once for each shard in which they have one. Each says whether it serves `task`.
+    Workers { visible: Option<BTreeSet<TopicIncarnation>>, task: Option<String> } -> Vec<crate::WorkerPart> {
+        apply_version: 5, target: Target::AllShards, audience: Audience::AnyGrant
+    }
+
     /// A page of schedules.
     Schedules(selection: ScheduleSelection) -> ScheduleList {
         apply_version: 3, target: Target::topic_or_all(selection.topic.as_deref()), audience: Audience::AnyGrant

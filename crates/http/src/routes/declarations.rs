@@ -11,6 +11,7 @@ use super::queue::work::TopicError;
 use super::schedules::SetSchedule;
 use crate::body::{self, Bounded, RawBody};
 use crate::cross_site::names_its_client;
+use crate::identify_worker;
 use crate::intake::Context;
 use crate::parameters::Headers;
 use crate::refusal::Refusal;
@@ -25,6 +26,8 @@ struct DeclarationRequest<'a> {
     /// A random id of this run of the worker, of up to 64 bytes.
     worker: String,
     phase: WorkerPhase,
+    /// The number of jobs that the worker can run at once, for `GET /v1/workers`.
+    slots: Option<u32>,
     /// The tasks that the worker serves.
     #[serde(borrow)]
     #[schema(value_type = Vec<DeclaredTask>, min_items = 1, max_items = 10000)]
@@ -91,11 +94,14 @@ pub(crate) async fn declare(node: Context, body: RawBody, Headers(headers): Head
         return Err(Refusal::parameter("a worker needs a non-empty X-Narad-Client header"));
     }
     let body = body.bytes()?;
-    let DeclarationRequest { app, worker, phase, tasks, other_tasks, skip_schedules } = body::parse(body)?;
+    let DeclarationRequest { app, worker, phase, slots, tasks, other_tasks, skip_schedules } = body::parse(body)?;
 
+    let sender = identify_worker("http", &node.caller, &headers, None);
     let declaration = AppDeclaration {
         app: app.as_deref(),
         worker: &worker,
+        name: &sender.name,
+        slots,
         phase: match phase {
             WorkerPhase::Start => Phase::Start,
             WorkerPhase::Run => Phase::Run,

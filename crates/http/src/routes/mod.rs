@@ -46,6 +46,7 @@ pub(crate) mod shards;
 pub(crate) mod sqs;
 pub(crate) mod stats;
 pub(crate) mod summary;
+pub(crate) mod tasks;
 pub(crate) mod topic;
 mod topic_fields;
 pub(crate) mod topics;

@@ -2,8 +2,9 @@
 
 use mortarmq_admin_api::{Committed, SummaryView, TopicOrder};
 use mortarmq_calls::{TopicSelection, queries};
-use mortarmq_shard::names::NAME_MAX_BYTES;
+use mortarmq_service::Window;
 
+use super::tasks::{search_of, window_of};
 use crate::intake::Context;
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
@@ -21,23 +22,11 @@ use crate::response::{Partial, RouteResult, committed, survey};
     responses((status = 200, description = "The totals and one page, from one snapshot.", body = Committed<SummaryView>)),
 )]
 pub(crate) async fn answer(node: Context, parameters: Parameters) -> RouteResult {
-    let search = parameters.text("search")?.unwrap_or_default();
-    if search.len() > NAME_MAX_BYTES {
-        return Err(Refusal::parameter(format!("search is longer than a name can be ({NAME_MAX_BYTES} bytes)")));
-    }
+    let search = search_of(&parameters)?;
     let order = parameters.text("sort")?.map(|word| word.parse()).transpose();
     let order = order.map_err(|_| Refusal::parameter("sort must be name, depth, dead_letters or bytes"))?;
-    let count = |number| usize::try_from(number).expect("the range fits in 32 bits");
-    let selection = TopicSelection {
-        visible: None,
-        search,
-        order: order.unwrap_or_default(),
-        offset: parameters.number("offset", 0..=u64::from(u32::MAX))?.map_or(0, count),
-        limit: parameters.number("limit", 0..=LIMIT_MAX)?.map_or(LIMIT_DEFAULT, count),
-    };
+    let Window { offset, limit, .. } = window_of(&parameters)?;
+    let selection = TopicSelection { visible: None, search, order: order.unwrap_or_default(), offset, limit };
     let (mark, view) = survey(&node, &parameters, queries::Summary { selection }).await?;
     mark.json(&committed(mark.position, view))
 }
-
-const LIMIT_DEFAULT: usize = 100;
-const LIMIT_MAX: u64 = 1000;

@@ -26,8 +26,8 @@ use crate::output::{Cell, RowArgs, Rows, note};
 /// free space, fsync latency, rejected connections, certificates in use and corruption. In a cluster it also checks peer reachability,
 /// `peers` lists, clock skew, shared disks, zones and versions; query the leader to include replication.
 ///
-/// It lists the findings that the console shows: backlogs without a consumer, jobs that seem to hang, full queues, dead letters
-/// that stay, groups that are paused or blocked, and missing replicas. It also names each group that keeps a harmful default of
+/// It lists the findings that the console shows: failing tasks, backlogs without a consumer, jobs that seem to hang, stuck parents,
+/// full queues, dead letters that stay, groups that are paused or blocked, and missing replicas. It also names each group that keeps a harmful default of
 /// an old release, and each group or delayed message that holds data past its retention.
 ///
 /// With --config or --data-dir, checks this machine instead and needs no running broker: access control, TLS files,

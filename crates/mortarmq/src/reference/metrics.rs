@@ -113,6 +113,7 @@ fn stats() -> StatsView {
         schedules: vec![Default::default()],
         shard: None,
         forwarding: Some(ForwardingStats { ttl_ms: 1, unforwarded: 0 }),
+        task: Some(Box::default()),
     };
     let (parent, child) = ("t".to_owned(), "c".to_owned());
     let link = LinkBalance { parent, child, attached: true, enqueued: 1, copied: 1, dropped: 0, lag: 0, due: 0 };

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use mortarmq_admin_api::{Finding, FindingKind, FindingsView, GroupStats, group_command, topic_argument};
+use mortarmq_admin_api::{Finding, FindingKind, GroupStats, group_command, topic_argument};
 use mortarmq_calls::member_text;
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
-use mortarmq_shard::declaration::TASK_SCHEDULE;
 use mortarmq_shard::names::source_name;
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{Group, Role, Setting, State, Topic};
@@ -14,18 +13,20 @@ use mortarmq_types::{GroupId, MonotonicTime, TopicIncarnation};
 use crate::admin::Admin;
 use crate::admin::group_view::live_stats;
 use crate::api::views::topics::unread_messages;
+use crate::api::views::trace::message_id;
+use crate::base::Base;
 use crate::consume::Consumers;
 use crate::engine::Engine;
 use crate::waiting::{Diagnosis, WaitReason, lease_scan_limit};
 
-/// `leads_since` is when this node became the leader.
-pub(crate) fn view(
+/// The findings of the kinds that release 0.4.0 knows. `leads_since` is when this node became the leader.
+pub(crate) fn about_topics(
     engine: &Engine,
     consumers: &Consumers,
     admin: &Admin,
     leads_since: MonotonicTime,
     visible: Option<&BTreeSet<TopicIncarnation>>,
-) -> FindingsView {
+) -> Vec<Finding> {
     let state = engine.base.state();
     let diagnosis = Diagnosis::new(engine, consumers, lease_scan_limit(state.topics.values().map(|topic| &**topic)));
 
@@ -37,7 +38,6 @@ pub(crate) fn view(
         }
 
         findings.extend(unread(state, admin, *id, topic));
-        findings.extend(orphan_schedule(engine, consumers, *id, topic));
         for &id in topic.groups.values() {
             let group = &state.groups[&id];
             if group.is_paused || state.counters(group).depth > 0 {
@@ -48,11 +48,15 @@ pub(crate) fn view(
         }
     }
 
-    // A new leader learns of an HTTP or SQS worker only with its next poll.
-    if engine.base.clock.last_turn().since_ms(leads_since) < LASTING_S * 1000 {
-        findings.retain(|finding| !matches!(finding.kind, FindingKind::NoConsumer | FindingKind::OrphanSchedule));
+    if !knows_workers(&engine.base, leads_since) {
+        findings.retain(|finding| finding.kind != FindingKind::NoConsumer);
     }
-    FindingsView::of(findings)
+    findings
+}
+
+/// Whether this node has led for long enough to have heard from every worker. It learns of one only with its next request.
+pub(super) fn knows_workers(base: &Base, leads_since: MonotonicTime) -> bool {
+    base.clock.last_turn().since_ms(leads_since) >= LASTING_S * 1000
 }
 
 /// The backlog of a topic that has no group.
@@ -64,21 +68,6 @@ fn unread(state: &State, admin: &Admin, id: TopicIncarnation, topic: &Topic) -> 
     let remedy = format!("start a consumer, or look at them: mortarmq peek {}", topic_argument(&topic.name));
     let finding = Finding::new(FindingKind::NoConsumer, detail, remedy);
     Some(Finding { topic: Some(topic.name.clone()), messages, age_s, ..finding })
-}
-
-/// A declared schedule whose workers are all gone. The broker cannot tell whether they are stopped, or their code has lost the task.
-fn orphan_schedule(engine: &Engine, consumers: &Consumers, id: TopicIncarnation, topic: &Topic) -> Option<Finding> {
-    topic.declarations.schedule()?;
-    let schedule = engine.base.state().recurring.get(&topic.name, TASK_SCHEDULE)?;
-    if schedule.is_paused || consumers.heartbeats()?.has_had_worker(id, engine.base.clock.last_turn()) {
-        return None;
-    }
-
-    let detail = format!("its schedule {TASK_SCHEDULE} adds jobs, but no worker runs the task");
-    let command = format!("mortarmq schedules delete {} {TASK_SCHEDULE}", topic_argument(&topic.name));
-    let remedy = format!("start a worker, or delete the schedule if the task has left the code: {command}");
-    let finding = Finding::new(FindingKind::OrphanSchedule, detail, remedy);
-    Some(Finding { topic: Some(topic.name.clone()), age_s: LASTING_S, ..finding })
 }
 
 /// A group that has unsettled messages, or is paused.
@@ -184,6 +173,7 @@ impl Subject<'_> {
             age_s,
             partition: Some(lease.partition.get()),
             sequence: Some(lease.seq.get()),
+            job_id: message_id(engine.base.state(), self.group.topic, lease.partition, lease.seq),
             member,
             worker,
             ..self.finding(FindingKind::OldLease, detail, remedy)
@@ -211,12 +201,12 @@ fn is_delay_queue(topic: &Topic) -> bool {
     topic.settings.dead_letter_exchange().is_some() && (topic.has_ttl || topic.settings.get(Setting::TtlMs) > 0)
 }
 
-fn count(number: u64, noun: &str) -> String {
+pub(super) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Outlasts the restart of a worker.
-const LASTING_S: u64 = 30;
+pub(super) const LASTING_S: u64 = 30;
 /// A dead letter that is older has been passed by the forwarder.
 const FORWARDED_WITHIN_S: u64 = 2;
 /// A healthy group can run at `max_in_flight`, `max_leases` or `rate_limit`, and a node reports its own faults.

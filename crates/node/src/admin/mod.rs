@@ -15,15 +15,18 @@ pub(crate) mod operations;
 pub(crate) mod overviews;
 pub(crate) mod queries;
 pub(crate) mod summary;
+pub(crate) mod tasks;
 pub(crate) mod traces;
 
 use std::collections::BTreeMap;
 
+use mortarmq_shard::{LedgerEffect, State};
 use mortarmq_types::GroupId;
 
 use crate::admin::ages::Ages;
 use crate::admin::oldest_leases::OldestLeases;
 use crate::admin::queries::PendingRead;
+use crate::admin::tasks::TaskRecords;
 
 /// Admin state that outlives a leadership.
 #[derive(Debug, Default)]
@@ -41,4 +44,14 @@ pub(crate) struct Admin {
     pub(crate) recent_ends: jobs::RecentEnds,
     pub(crate) ages: Ages,
     pub(crate) oldest_leases: OldestLeases,
+    pub(crate) tasks: TaskRecords,
+}
+
+impl Admin {
+    /// Notes a ledger event of the batch that was just applied.
+    #[inline]
+    pub(crate) fn note_event(&mut self, state: &State, effect: &LedgerEffect) {
+        self.waiters.note_event(effect);
+        self.tasks.note_event(state, effect);
+    }
 }

@@ -103,6 +103,7 @@ impl Admin {
         let row = |(id, topic): (TopicIncarnation, &Topic)| {
             let mut row = stats::topic_stats(state, id, topic, leader, engine.base.time());
             row.schedules = publisher.schedule_stats(&engine.base, &topic.name);
+            row.task = super::tasks::view::metrics(&engine.base, consumers, &self.tasks, id);
             for (group_id, group) in topic.groups.values().zip(&mut row.groups) {
                 self.ages.fill_ages(state, &state.groups[group_id], lease_scan_limit, group);
                 group.waiting_by = diagnosis.counts(*group_id);

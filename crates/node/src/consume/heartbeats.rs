@@ -15,6 +15,8 @@ use mortarmq_shard::State;
 use mortarmq_types::{MonotonicTime, TopicIncarnation};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::roster::Roster;
+
 /// The recent heartbeats of task workers.
 #[derive(Debug, Default)]
 pub(crate) struct Heartbeats {
@@ -23,6 +25,7 @@ pub(crate) struct Heartbeats {
     clock_ms: u64,
     last_at: MonotonicTime,
     pruned_at_ms: u64,
+    roster: Roster,
 }
 
 /// What a worker says about a topic.
@@ -50,7 +53,9 @@ impl Heartbeats {
         self.last_at = now;
         if self.clock_ms >= self.pruned_at_ms + HEARTBEAT_INTERVAL_MS {
             self.prune(state);
+            self.roster.prune(now);
         }
+        self.roster.record(state, heartbeat, now);
 
         let sender = Sender::Worker(xxh3_64(heartbeat.worker.as_bytes()));
         for task in heartbeat.tasks.iter().filter(|task| state.topics.contains_key(&task.topic)) {
@@ -91,6 +96,15 @@ impl Heartbeats {
     /// Whether a task worker serves a topic now. It sends no receive while all its slots are busy.
     pub(crate) fn has_worker(&self, topic: TopicIncarnation, now: MonotonicTime) -> bool {
         self.current(topic, now).any(|entry| matches!(entry, (Claim::Serves(_), Sender::Worker(_))))
+    }
+
+    /// The number of task workers that serve a topic now.
+    pub(crate) fn worker_count(&self, topic: TopicIncarnation, now: MonotonicTime) -> u64 {
+        self.current(topic, now).filter(|entry| matches!(entry, (Claim::Serves(_), Sender::Worker(_)))).count() as u64
+    }
+
+    pub(crate) const fn roster(&self) -> &Roster {
+        &self.roster
     }
 
     /// Whether a task worker serves a topic, or has done so a moment ago.
@@ -142,7 +156,7 @@ impl Heartbeats {
 }
 
 /// Outlasts two lost heartbeats.
-const LIFETIME_MS: u64 = 3 * HEARTBEAT_INTERVAL_MS;
+pub(super) const LIFETIME_MS: u64 = 3 * HEARTBEAT_INTERVAL_MS;
 /// The most that one silence advances the listening clock. A worker that was about to report when the silence began is still alive
 /// after it.
 const STEP_MAX_MS: u64 = HEARTBEAT_INTERVAL_MS + 2000;

@@ -11,6 +11,7 @@ pub(crate) mod notices;
 pub(crate) mod pulls;
 pub(crate) mod requests;
 pub(crate) mod resume;
+pub(crate) mod roster;
 pub(crate) mod scheduler;
 pub(crate) mod sends;
 pub(crate) mod sessions;

@@ -3,7 +3,8 @@
 //! Nothing here is replicated, or affects a delivery. A new leader learns of each worker with its next receive.
 //!
 //! # Invariants
-//! 1. At most [`NAMES_MAX`] names and [`HOLDERS_MAX`] holders are kept. Further workers are seen only while they wait.
+//! 1. At most [`NAMES_MAX`] names are kept, as many again for receives that got leases, and [`HOLDERS_MAX`] holders. Further workers
+//!    are seen only while they wait.
 //! 2. Recording a receive takes amortized logarithmic time.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,7 +81,9 @@ impl Workers {
         granted: &[DeliverEffect],
         now: MonotonicTime,
     ) {
-        if self.names.len() == NAMES_MAX && !self.names.contains_key(&key) {
+        // The idle workers of many tasks must leave room for the names of those that run a job.
+        let names_max = if granted.is_empty() { NAMES_MAX } else { 2 * NAMES_MAX };
+        if self.names.len() >= names_max && !self.names.contains_key(&key) {
             return;
         }
 
@@ -188,6 +191,13 @@ impl Consumers {
         let mut workers = self.dispatch.as_ref()?.workers.names.range((id, 0)..=(id, u64::MAX));
         let (_, activity) = workers.find(|(_, activity)| activity.holders.contains_key(&(holder, partition)))?;
         Some(activity.name.clone())
+    }
+
+    /// The holders that HTTP and SQS workers have got from this leader. Their leases may have ended.
+    pub(crate) fn lease_holders(&self) -> impl Iterator<Item = (&WorkerName, GroupId, Partition, MemberId)> {
+        self.dispatch.iter().flat_map(|dispatch| &dispatch.workers.names).flat_map(|((id, _), activity)| {
+            activity.holders.keys().map(|(holder, partition)| (&activity.name, *id, *partition, *holder))
+        })
     }
 
     /// The workers of a group that hold the most leases.

@@ -90,6 +90,13 @@ fn add(all: &mut QueryResponse, more: QueryResponse) {
         (QueryResponse::Balance(all), QueryResponse::Balance(more)) => add_balance(all, more),
         (QueryResponse::Summary(all), QueryResponse::Summary(more)) => summary::add(all, more),
         (QueryResponse::Findings(all), QueryResponse::Findings(more)) => all.add(more),
+        (QueryResponse::TaskFindings(all), QueryResponse::TaskFindings(more)) => {
+            all.view.add(more.view);
+            all.stalls.extend(more.stalls);
+        }
+        (QueryResponse::WaitingParents(all), QueryResponse::WaitingParents(more)) => all.extend(more),
+        (QueryResponse::Tasks(all), QueryResponse::Tasks(more)) => all.add(more),
+        (QueryResponse::Workers(all), QueryResponse::Workers(more)) => all.extend(more),
         (QueryResponse::Schedules(all), QueryResponse::Schedules(more)) => {
             all.schedules.extend(more.schedules);
             all.next = all.next.take().into_iter().chain(more.next).min();

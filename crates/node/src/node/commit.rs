@@ -136,7 +136,8 @@ impl Node {
                     crate::moves::target::start_background_work(&mut self.engine, work);
                     continue;
                 }
-                Effect::Append(AppendEffect { topic, .. }) => {
+                Effect::Append(ref append @ AppendEffect { topic, .. }) => {
+                    self.admin.tasks.note_append(self.engine.base.state(), append);
                     if last_topic.replace(topic) != Some(topic) {
                         self.consumers.wake_consumers(&self.engine.base, topic);
                         self.tasks.wake_topic(&self.engine.base, topic);
@@ -147,15 +148,8 @@ impl Node {
                     self.forwarder.wake(&self.engine.base, (copy.to.topic, copy.to.partition));
                 }
                 Effect::Feed(ref feed) => self.wake_topic(feed.child),
-                Effect::Ledger(ref event) if self.is_leader() => {
-                    self.admin.waiters.note_event(event);
-                    self.admin.recent_ends.note_event(event);
-                }
-                Effect::Ledger(_)
-                | Effect::Link(_)
-                | Effect::SegmentBytes(_)
-                | Effect::Arriving(..)
-                | Effect::Import(_) => {}
+                Effect::Ledger(ref event) => self.admin.note_event(&self.engine.base, event),
+                Effect::Link(_) | Effect::SegmentBytes(_) | Effect::Arriving(..) | Effect::Import(_) => {}
                 Effect::Exported(ref image) => self.family_exported(image),
                 Effect::Adopted(ref topics) => self.family_adopted(now, topics),
                 Effect::Jumped(at, to) => positions.jumps.push_back((at, to)),

@@ -7,6 +7,7 @@ use mortarmq_storage::{DamagedRange, RepairOutcome};
 use mortarmq_types::{ClusterTime, Mutant, NodeId};
 
 use crate::admin::ages::Ages;
+use crate::admin::tasks::TaskRecords;
 use crate::api::catch_up::CatchUpDone;
 use crate::api::config::{Now, Peer, peer_of};
 use crate::api::output::SegmentWork;
@@ -246,6 +247,7 @@ impl Node {
         self.engine.base.segments.forget_unwritten();
         self.consumers.forget_groups();
         self.admin.ages = Ages::default();
+        self.admin.tasks = TaskRecords::default();
         self.cluster.repairs.forget();
         self.tasks.checkpoints = Checkpoints::at(meta.log_index, meta.term).with_bytes(bytes);
         self.tasks.retention = RetentionScan::default();

@@ -1,13 +1,13 @@
 //! Dispatch of queries. They are linearizable: all that are waiting share one Raft read index.
 
-use mortarmq_admin_api::ShardsView;
+use mortarmq_admin_api::{FindingsView, ShardsView};
 use mortarmq_calls::refusal::{failure, unknown_topic};
 use mortarmq_calls::{Failure, MoveResponse, Query, QueryResponse};
 use mortarmq_types::{Mutant, NodeId};
 
 use crate::admin::jobs::{RecentEnds, Timing, job_summaries, maybe_canceled};
 use crate::admin::queries::{PendingRead, Requester, ResponseKind};
-use crate::admin::{findings, group_load, group_view, summary};
+use crate::admin::{findings, group_load, group_view, summary, tasks};
 use crate::api::config::Now;
 use crate::api::output::ReadResult;
 use crate::api::reply::Response;
@@ -148,8 +148,23 @@ impl Node {
             Query::Stats { .. } => admin.stats(engine, consumers, publisher, topic, requester.freshness).into(),
             Query::Balance { topic } => balance::view(state, topic.as_deref(), base.time()).into(),
             Query::Summary(selection) => summary::view(engine, consumers, &admin.ages, selection).into(),
-            Query::Findings { visible } => {
-                findings::view(engine, consumers, admin, cluster.ready_since, visible.as_ref()).into()
+            Query::Findings { visible } => FindingsView::of(findings::about_topics(
+                engine,
+                consumers,
+                admin,
+                cluster.ready_since,
+                visible.as_ref(),
+            ))
+            .into(),
+            Query::TaskFindings { visible } => {
+                tasks::findings::view(engine, consumers, admin, cluster.ready_since, visible.as_ref()).into()
+            }
+            Query::WaitingParents { visible, stalls } => {
+                admin.tasks.waiting_parents(base, visible.as_ref(), stalls).into()
+            }
+            Query::Tasks(selection) => tasks::view::list(base, consumers, admin, selection).into(),
+            Query::Workers { visible, task } => {
+                admin.tasks.workers(base, consumers, visible.as_ref(), task.as_deref()).into()
             }
             Query::Topics => topics::list(state).into(),
             Query::Exchanges { names } => exchanges::describe(state, names).into(),

@@ -65,6 +65,7 @@ impl Node {
         self.tasks.apply_versions.report(&mut self.engine.base, now);
         self.admin.ages.sample(self.engine.base.state(), now.monotonic);
         self.admin.oldest_leases.sample(self.engine.base.state(), now.monotonic);
+        self.admin.tasks.sample(&self.engine.base, now.monotonic);
         self.consumers.prune_workers(&self.engine.base, now);
         let gone = self.engine.base.shard.give_back();
         self.forget_deleted(gone);

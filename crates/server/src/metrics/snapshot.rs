@@ -37,6 +37,7 @@ pub(super) fn series(mut shards: Vec<StatsView>, per_partition: bool) -> Vec<Ser
     all.extend(link_series(&links));
     all.extend(exchange_series(&exchanges));
     all.extend(schedule_series(&topics));
+    all.extend(super::tasks::series(&topics));
     if per_partition {
         all.extend(partition_series(&topics));
     }

@@ -68,6 +68,7 @@ fn stats() -> StatsView {
         ],
         shard: None,
         forwarding: None,
+        task: None,
     };
     let quiet = TopicStats { topic: "quiet".to_owned(), produced: 0, groups: vec![], ..orders.clone() };
     let (parent, child) = ("orders".to_owned(), "quiet".to_owned());

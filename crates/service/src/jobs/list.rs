@@ -171,4 +171,4 @@ impl Queue {
 /// The queries that one page may take. Each examines a few thousand messages.
 const SEARCHES_MAX: usize = 64;
 /// A page ends with the message that reaches this size, as a peek does.
-const PAGE_BYTES: usize = 4 << 20;
+pub(super) const PAGE_BYTES: usize = 4 << 20;

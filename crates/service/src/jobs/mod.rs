@@ -1,10 +1,12 @@
 //! The operations on jobs: `ids` finds one, `wait` waits for its end, `change` cancels, reschedules or retries it, `list` pages
-//! through many, and `message` reads their payloads. For steps, `saved` reads a job's values and `wake` ends its wait for other jobs.
+//! through many, `of_tasks` through those of all tasks, and `message` reads their payloads. For steps, `saved` reads a job's values and
+//! `wake` ends its wait for other jobs.
 
 mod change;
 mod ids;
 mod list;
 mod message;
+mod of_tasks;
 mod saved;
 mod wait;
 mod wake;
@@ -18,6 +20,7 @@ use mortarmq_shard::Catalog;
 use mortarmq_types::{Partition, Seq};
 
 pub use self::list::{JobList, JobSelection, ListedJob};
+pub use self::of_tasks::{JobCursor, TaskJobSelection, TaskJobs};
 pub use self::wake::Postponed;
 pub(crate) use self::wake::WATCHED_JOBS_MAX;
 use crate::access::Action;

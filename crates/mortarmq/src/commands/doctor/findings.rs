@@ -8,12 +8,13 @@ use crate::admin::{Admin, Route};
 /// One row for each finding that the broker lists, and one for each kind of which it has more.
 pub(super) fn examine(admin: &Admin) -> Vec<Row> {
     let unknown = |cause: &str| vec![Row::unknown("delivery", cause, "mortarmq groups list")];
-    let view: FindingsView =
-        match admin.get_if_supported(Route { path: &["v1", "findings"], query: &[("partial", "true")] }) {
-            Ok(Some(view)) => view,
-            Ok(None) => return unknown("the broker is too old to report findings; use the CLI of its release"),
-            Err(failure) => return unknown(failure.cause()),
-        };
+    let view: FindingsView = match admin
+        .get_if_supported(Route { path: &["v1", "findings"], query: &[("partial", "true"), ("tasks", "true")] })
+    {
+        Ok(Some(view)) => view,
+        Ok(None) => return unknown("the broker is too old to report findings; use the CLI of its release"),
+        Err(failure) => return unknown(failure.cause()),
+    };
 
     let mut rows: Vec<_> = view.findings.iter().map(row).collect();
     for (kind, count) in view.counts {
@@ -27,12 +28,13 @@ pub(super) fn examine(admin: &Admin) -> Vec<Row> {
 
 fn row(finding: &Finding) -> Row {
     let subject = match (&finding.topic, &finding.group) {
-        (Some(topic), Some(group)) => format!("{topic}/{group}: "),
-        (Some(topic), None) => format!("{topic}: "),
+        (Some(topic), Some(group)) if !finding.is_task => format!("{topic}/{group}: "),
+        (Some(topic), _) => format!("{topic}: "),
         (None, _) => String::new(),
     };
     let worker = finding.worker.as_ref().map(describe).unwrap_or_default();
-    row_of_kind(finding.kind, format!("{subject}{}{worker}", finding.detail), &finding.remedy)
+    let error = finding.error.as_ref().map(|error| format!("; the commonest error is {error}")).unwrap_or_default();
+    row_of_kind(finding.kind, format!("{subject}{}{worker}{error}", finding.detail), &finding.remedy)
 }
 
 fn describe(WorkerName { protocol, address, user, client }: &WorkerName) -> String {
@@ -44,7 +46,8 @@ fn row_of_kind(kind: FindingKind, detail: String, command: &str) -> Row {
     match kind {
         FindingKind::MissingReplicas => Row::finding("shards", detail, command),
         FindingKind::Blocked | FindingKind::Paused => Row::finding("delivery", detail, command),
-        FindingKind::OldLease => Row::warning("delivery", detail, command),
+        FindingKind::FailingTask | FindingKind::StuckParent => Row::warning("tasks", detail, command),
+        FindingKind::OldLease | FindingKind::Unknown => Row::warning("delivery", detail, command),
         FindingKind::Full | FindingKind::NoConsumer | FindingKind::OrphanSchedule | FindingKind::DeadLetters => {
             Row::warning("queues", detail, command)
         }

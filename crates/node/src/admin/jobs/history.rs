@@ -24,7 +24,10 @@ pub(super) fn add(
     let events = events(ledger, Seq::new(view.sequence), through)?;
     for event in events.into_iter().filter(|event| Some(event.group) == group) {
         match event.kind {
-            LedgerKind::Leased(_) => attempts = event.attempt.get(),
+            LedgerKind::Leased(_) => {
+                attempts = event.attempt.get();
+                view.started_at_ms = Some(event.wall.get());
+            }
             LedgerKind::LeaseEnded(cause) if cause.counts() => {
                 view.last_error = Some(if event.detail.is_empty() { cause.word().to_owned() } else { event.detail });
             }
@@ -42,6 +45,7 @@ pub(super) fn add(
                 attempts = 0;
                 end = None;
                 view.last_error = None;
+                view.started_at_ms = None;
             }
             LedgerKind::Extended | LedgerKind::Rescheduled | LedgerKind::Postponed | LedgerKind::Saved => {}
         }
@@ -51,6 +55,7 @@ pub(super) fn add(
         && let Some(end) = end
     {
         view.attempts = attempts;
+        view.ended_at_ms = Some(end.wall.get());
         set_end(view, &end);
         response.result = (end.kind == LedgerKind::Acked).then_some(end.detail);
     }

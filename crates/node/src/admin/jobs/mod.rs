@@ -56,7 +56,14 @@ impl PendingJob {
         }
     }
 
-    fn respond(self, engine: &mut Engine) {
+    fn respond(mut self, engine: &mut Engine) {
+        // The history may have changed the state, and has given the start.
+        let view = &mut self.response.view;
+        view.state_name = Some(view.name_of_state().to_owned());
+        if view.state == JobState::Leased {
+            view.running_ms = view.started_at_ms.map(|started| engine.base.wall.get().saturating_sub(started));
+        }
+
         let Requester { query_id, position, freshness } = self.requester;
         engine.base.reply_with(query_id, position, freshness, Ok(QueryResponse::Job(Box::new(self.response))));
     }
@@ -178,7 +185,8 @@ impl Admin {
             response.result = Some(result.to_owned());
         }
 
-        let needs_read = response.result.is_none() && (has_history(status) || view::needs_key(state, &job, status));
+        let needs_read = response.result.is_none()
+            && (has_history(status) || view::is_held(status) || view::needs_key(state, &job, status));
         self.finish_job(engine, PendingJob { requester, job, response, is_trimmed }, needs_read);
         Ok(())
     }

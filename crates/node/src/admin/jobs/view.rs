@@ -27,6 +27,7 @@ pub(super) fn describe(engine: &Engine, consumers: &Consumers, job: &Job, status
         offset: job.offset(),
         sequence: job.seq.get(),
         state: api_state(status.state),
+        state_name: Some(state_name(status.state)),
         due_at_ms: due_at_ms(state, job.topic, status),
         due_in_ms: due.map(|due| due.since_ms(now)),
         attempts: status.attempts,
@@ -189,6 +190,10 @@ pub(super) const fn api_state(state: DeliveryState) -> JobState {
         DeliveryState::Unreadable => JobState::Unreadable,
         DeliveryState::Settled => JobState::Settled,
     }
+}
+
+fn state_name(state: DeliveryState) -> String {
+    if state == DeliveryState::Retrying { "retrying".to_owned() } else { api_state(state).name().to_owned() }
 }
 
 /// Joins the first few names.

@@ -39,6 +39,7 @@ pub(crate) fn topic_stats(
         partitions,
         unread: super::topics::unread_messages(topic),
         groups: topic.groups.values().map(|id| group_stats(state, &state.groups[id], now)).collect(),
+        task: None,
         forwarding: topic.settings.dead_letter_exchange().map(|_| ForwardingStats {
             ttl_ms: topic.settings.get(Setting::TtlMs),
             unforwarded: state.dead_letters_of(id).map_or(0, |dead_letters| unforwarded(state, dead_letters)),

@@ -114,8 +114,13 @@ impl Fleet {
             source: task.source.clone(),
         });
         let (worker, tasks_of_shard) = (id.to_string(), served.collect());
-        let heartbeat =
-            WorkerHeartbeat { worker, app: app.clone(), tasks: tasks_of_shard, other_tasks: Vec::new(), is_stopping };
+        let heartbeat = WorkerHeartbeat {
+            worker,
+            app: app.clone(),
+            tasks: tasks_of_shard,
+            is_stopping,
+            ..WorkerHeartbeat::default()
+        };
 
         let reply = self.rig.admin(AdminOperation::Heartbeat(ShardId::ZERO, heartbeat)).unwrap().result;
         let Ok(QueryResponse::Heartbeat(reply)) = reply else { panic!("{reply:?}") };
@@ -213,9 +218,9 @@ impl Fleet {
     }
 
     fn findings(&mut self) -> Vec<(String, String)> {
-        let reply = self.rig.query(Query::Findings { visible: None }).unwrap().result;
-        let Ok(QueryResponse::Findings(view)) = reply else { panic!("{reply:?}") };
-        view.findings.into_iter().map(|finding| (finding.kind.to_string(), finding.topic.unwrap())).collect()
+        let reply = self.rig.query(Query::TaskFindings { visible: None }).unwrap().result;
+        let Ok(QueryResponse::TaskFindings(found)) = reply else { panic!("{reply:?}") };
+        found.view.findings.into_iter().map(|finding| (finding.kind.to_string(), finding.topic.unwrap())).collect()
     }
 }
 

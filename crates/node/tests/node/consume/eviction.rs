@@ -2,6 +2,7 @@
 
 mod findings;
 mod neighbors;
+mod tasks;
 
 use std::ops::Range;
 
@@ -35,7 +36,9 @@ impl Queue {
         let mut rig = Rig::start(&MemoryDisk::new(), options).unwrap();
         rig.connect(CONNECTION);
 
-        settings["preset"] = "amqp".into();
+        if settings["preset"].is_null() {
+            settings["preset"] = "amqp".into();
+        }
         settings["session_ms"] = 600_000.into();
         let topic = rig.declare_with("orders", 0, &settings.to_string()).unwrap();
         Self { rig, topic }

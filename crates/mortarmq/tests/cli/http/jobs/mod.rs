@@ -9,6 +9,7 @@ mod results;
 mod running;
 mod statuses;
 mod steps;
+mod tasks;
 pub(crate) mod work;
 
 use std::time::{Instant, SystemTime};
@@ -312,6 +313,6 @@ fn command_takes_every_position() {
     assert_eq!(sorted_payloads(&mail.drain("")), [2]);
 
     let late = node.run(&["jobs", "cancel", "mail", "0", "3"]);
-    assert!(late.code != Some(0) && late.stderr.contains("already acked"), "{}", late.stderr);
+    assert!(late.code != Some(0) && late.stderr.contains("already done"), "{}", late.stderr);
     assert!(node.run(&["jobs", "status", "mail", "0", "0"]).stderr.contains("--offset"));
 }

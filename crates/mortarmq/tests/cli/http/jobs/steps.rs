@@ -250,7 +250,7 @@ fn cancel_takes_the_children_on_request() {
     save(&mail, &leases[3], json!({"outlives": children(ids([&unrelated]))})).expect(204);
     mail.settle(&leases[3], "").expect(204);
 
-    mail.api.post(&format!("{parent}/cancel?children=true"), json!({})).expect_refused(409, "leased");
+    mail.api.post(&format!("{parent}/cancel?children=true"), json!({})).expect_refused(409, "already running");
     for lease in &leases[..2] {
         wait(&mail, lease, ids([&running]));
     }

@@ -1,0 +1,201 @@
+//! The lists of tasks, workers and all jobs, across grants and shards. The node's own tests cover the rules that take time.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::declarations::nightly;
+use crate::http::LONG;
+use crate::http::client::{Api, Topic, assert_fields, column, handle};
+use crate::support::{Cluster, wait_for};
+
+fn task(api: &Api, name: &str) -> Topic {
+    let hour_ms = 3_600_000;
+    let settings = json!({
+        "preset": "jobs", "partitions": 1, "lease_ms": hour_ms, "retry_backoff_base_ms": hour_ms, "retry_backoff_max_ms": hour_ms,
+    });
+    api.with("x-narad-client", "test web-1:77").create(name, settings)
+}
+
+fn heartbeat(task: &Topic, phase: &str, tasks: Value) {
+    let body = json!({"app": "shop", "worker": "a", "phase": phase, "slots": 4, "tasks": tasks});
+    assert_eq!(task.api.post("/v1/declarations", body).expect(200).json()["errors"], json!([]));
+}
+
+/// Gives `mail` one job in each state but `dropped`, and returns the id of the running one.
+fn fill_states(mail: &Topic) -> String {
+    mail.fill(6);
+    let taken = mail.take_batch("max=4");
+    mail.settle(&taken[0], "").expect(204);
+    mail.settle(&taken[1], "settle=nack&reason=Secret%0Aat+line+1").expect(204);
+    mail.settle(&taken[2], "settle=dead&reason=Secret").expect(204);
+    mail.post("/jobs/0/4/cancel", "").expect(200);
+    super::schedule(mail);
+    taken[3]["id"].as_str().unwrap().to_owned()
+}
+
+/// The task and the state of each job, from all pages.
+fn all_jobs(api: &Api, query: &str) -> Vec<String> {
+    let mut jobs = Vec::new();
+    let mut token = String::new();
+    loop {
+        let page = api.get(&format!("/v1/jobs?{query}&page_token={token}")).expect(200).json();
+        let name = |job: &Value| format!("{} {}", job["topic"].as_str().unwrap(), job["state_name"].as_str().unwrap());
+        jobs.extend(page["jobs"].as_array().unwrap().iter().map(name));
+
+        page["next_page_token"].as_str().unwrap().clone_into(&mut token);
+        if token.is_empty() {
+            return jobs;
+        }
+    }
+}
+
+#[test]
+fn task_shows_its_jobs_error_and_schedule() {
+    let (_node, api) = Cluster::single();
+    let mail = task(&api, "mail");
+    api.create("events", json!({})).fill(1);
+    heartbeat(&mail, "start", json!([{"topic": "mail", "schedule": nightly()}]));
+    fill_states(&mail);
+
+    let shown = api.get("/v1/tasks/mail").expect(200).json();
+    let jobs = json!({
+        "pending": 1, "delayed": 1, "retrying": 1, "running": 1, "done": 1, "dead": 1, "canceled": 1, "dropped": 0,
+    });
+    assert_fields(&shown, json!({"name": "mail", "app": "shop", "workers": 1, "failing": false, "jobs": jobs}));
+    assert_fields(&shown["last_hour"], json!({"done": 1, "failed": 2, "dead": 1, "failure_share": 0.667}));
+    assert_fields(&shown["error"], json!({"text": "Secret", "count": 2, "of": 2}));
+    assert_eq!(shown["schedule"]["cron"], "0 3 * * *");
+    let points = shown["history"]["points"].as_array().unwrap();
+    assert_eq!(points.iter().map(|point| point["failed"].as_u64().unwrap()).sum::<u64>(), 2);
+
+    assert_fields(&api.get("/v1/tasks?limit=0&search=SHOP").json(), json!({"total": 1, "jobs": jobs, "tasks": []}));
+    api.get("/v1/tasks/events").expect_refused(404, "is not a task");
+    api.get("/v1/tasks?sort=size").expect_refused(400, "sort must be");
+
+    let metrics = api.get("/metrics").text;
+    for line in [
+        "run_seconds_bucket{topic=\"mail\",le=\"+Inf\"} 3",
+        "wait_seconds_count{topic=\"mail\"} 4",
+        "retrying{topic=\"mail\"} 1",
+    ] {
+        assert!(metrics.contains(&format!("\nmortarmq_task_{line}\n")), "{line}");
+    }
+    assert!(!metrics.contains("mortarmq_task_failing{topic=\"events\"}"));
+}
+
+#[test]
+fn worker_is_listed_with_its_jobs_until_it_stops() {
+    let (_node, api) = Cluster::single();
+    let mail = task(&api, "mail");
+    heartbeat(&mail, "start", json!([{"topic": "mail"}]));
+    let running = fill_states(&mail);
+    api.with("x-narad-client", "other web-2:1").topic("mail").take("");
+
+    let worker = api.get("/v1/workers").expect(200).json()["workers"][0].take();
+    let expected = json!({"host": "web-1", "pid": 77, "app": "shop", "tasks": ["mail"], "running": 1, "free_slots": 3});
+    assert_fields(&worker, expected);
+    assert_eq!(column(&worker["jobs"], "id"), json!([running]));
+
+    let job = api.get(&format!("/v1/jobs/{running}")).json();
+    assert_fields(&job, json!({"state": "leased", "state_name": "running"}));
+    assert!(job["running_ms"].is_u64() && worker["jobs"][0]["running_ms"].is_u64(), "{job} {worker}");
+    assert!(mail.get("/jobs/0/0").json()["ended_at_ms"].as_u64() >= job["started_at_ms"].as_u64());
+
+    assert_eq!(api.get("/v1/workers?task=other").json()["total"], 0);
+    heartbeat(&mail, "stop", json!([{"topic": "mail"}]));
+    assert_eq!(api.get("/v1/workers").json()["total"], 0);
+}
+
+#[test]
+fn jobs_of_all_tasks_are_listed_by_state() {
+    let (_node, api) = Cluster::single();
+    fill_states(&task(&api, "mail"));
+    task(&api, "Sms").fill(2);
+    api.create("events", json!({})).fill(1);
+
+    let expected =
+        ["mail running", "mail retrying", "mail dead", "mail pending", "Sms pending", "Sms pending", "mail delayed"];
+    for limit in [1, 2, 100] {
+        assert_eq!(all_jobs(&api, &format!("limit={limit}")), expected, "with pages of {limit}");
+    }
+    assert_eq!(all_jobs(&api, "task=Sms&state=pending"), ["Sms pending"; 2]);
+    assert_eq!(api.get("/v1/jobs?state=running").json()["jobs"][0]["message"]["payload"], 3);
+
+    api.get("/v1/jobs?state=done").expect_refused(400, "state must be");
+    api.get("/v1/jobs?page_token=x").expect_refused(400, "page_token");
+}
+
+#[test]
+fn grants_hide_tasks_errors_arguments_and_workers() {
+    let cluster = Cluster::secured(1, &[]);
+    let admin = &cluster.apis[0];
+    let mail = task(admin, "mail");
+    task(admin, "hidden").fill(1);
+    heartbeat(&mail, "start", json!([{"topic": "mail"}, {"topic": "hidden"}]));
+    fill_states(&mail);
+
+    for (action, sees_texts) in [("produce", false), ("consume", true)] {
+        let user = admin.create_user(action, json!([{"action": action, "patterns": ["mail"]}]));
+        for path in ["/v1/tasks?history=true", "/v1/tasks/mail", "/v1/jobs"] {
+            let text = user.get(path).expect(200).text;
+            assert!(text.contains("mail") && !text.contains("hidden") && !text.contains("web-1"), "{text}");
+            assert_eq!(text.contains("Secret"), sees_texts, "{action} {path}: {text}");
+        }
+        assert_eq!(user.get("/v1/jobs").text.contains("payload"), sees_texts);
+        assert_eq!(user.get("/v1/tasks").json()["jobs"]["pending"], 1);
+        assert_eq!(user.get("/v1/workers").json()["total"], 0);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn lists_and_findings_span_shards() {
+    let cluster = Cluster::secured(1, &[]);
+    let admin = &cluster.apis[0];
+    admin.post("/v1/cluster/shards", json!({})).expect(202);
+    wait_for(LONG, || (admin.get("/v1/cluster/shards").json()["shards"][1]["open"] == true).then_some(()));
+    let [import, mail] = ["import", "mail"].map(|name| task(admin, name));
+    let shards = column(&admin.get("/stats").json()["topics"], "shard");
+    assert_ne!(shards[0], shards[1], "each task is in a shard of its own");
+
+    heartbeat(&mail, "start", json!([{"topic": "import"}, {"topic": "mail"}]));
+    import.fill(2);
+    mail.fill(11);
+    let children = mail.take_batch("max=11");
+    mail.settle(&children[10], "").expect(204);
+    for child in &children[..10] {
+        mail.settle(child, "settle=nack&reason=Secret").expect(204);
+    }
+    let parents = import.take_batch("max=2");
+    save(&import, &parents[0], json!({"waiting_for": [children[10]["id"]]}));
+    save(&import, &parents[1], json!({"waiting_for": [children[9]["id"], children[10]["id"]]}));
+
+    let page = admin.get("/v1/tasks?sort=retrying&offset=1&history=true").json();
+    assert_eq!((&page["total"], column(&page["tasks"], "name")), (&json!(2), json!(["import"])));
+    let workers = admin.get("/v1/workers?task=mail").json();
+    assert_fields(&workers, json!({"total": 1, "slots": 4, "running": 2}));
+    assert_fields(&workers["workers"][0], json!({"tasks": ["import", "mail"], "free_slots": 2}));
+    assert_eq!(all_jobs(admin, "limit=5").len(), 12);
+
+    let of_kind = |api: &Api, kind: &str| {
+        let found = api.get("/v1/findings?tasks=true").expect(200).json()["findings"].take();
+        found.as_array().unwrap().iter().find(|finding| finding["kind"] == kind).cloned()
+    };
+    let stuck = wait_for(Duration::from_secs(60), || of_kind(admin, "stuck_parent"));
+    assert_fields(&stuck, json!({"topic": "import", "job_id": parents[1]["id"], "child_id": children[9]["id"]}));
+    assert_eq!(of_kind(admin, "failing_task").unwrap()["error"], "Secret");
+
+    let hung = wait_for(LONG, || of_kind(admin, "old_lease"));
+    assert_fields(&hung, json!({"is_task": true, "job_id": parents[0]["id"]}));
+
+    let web = admin.create_user("web", json!([{"action": "produce", "patterns": ["mail"]}]));
+    assert_eq!((of_kind(&web, "failing_task").unwrap().get("error"), of_kind(&web, "stuck_parent")), (None, None));
+    let released = admin.get("/v1/findings").text;
+    assert!(!released.contains("failing_task") && !released.contains("stuck_parent"), "{released}");
+}
+
+fn save(task: &Topic, job: &Value, values: Value) {
+    task.post(&format!("/ack?receipt_handle={}&settle=save", handle(job)), json!({"values": values}).to_string())
+        .expect(204);
+}
