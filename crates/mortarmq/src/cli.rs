@@ -4,7 +4,7 @@ use crate::commands::{
     backup, balance, bench, bench_baseline, broker, check, completion, config, connections, context, defaults, demo,
     dlq, doctor, exchanges, explain, groups, hash_password, hash_token, history, init, jobs, leader, local_cluster,
     man, members, outbox, peek, publish, restore, schedules, schemas, serve, shards, sim, soak, sqs_key, subscribe,
-    top, topics, topology, trace, users, verify, version,
+    tasks, top, topics, topology, trace, users, verify, version, workers,
 };
 use crate::errors::Failure;
 
@@ -47,6 +47,8 @@ enum Command {
     Pub(publish::Args),
     Sub(subscribe::Args),
     Peek(peek::Args),
+    Tasks(tasks::Args),
+    Workers(workers::Args),
     #[command(subcommand)]
     Jobs(jobs::Command),
     #[command(subcommand)]
@@ -137,6 +139,8 @@ impl Cli {
             Command::Sub(args) => subscribe::run(&args),
             Command::Peek(args) => peek::run(&args),
             Command::Dlq(command) => dlq::run(&command),
+            Command::Tasks(args) => tasks::run(&args),
+            Command::Workers(args) => workers::run(&args),
             Command::Jobs(command) => jobs::run(&command),
             Command::Outbox(command) => outbox::run(command),
             Command::Trace(args) => trace::run(&args),

@@ -7,7 +7,8 @@ use clap::builder::StyledStr;
 
 /// The headings of `mortarmq --help` and docs/reference/cli.md, each with its commands in display order.
 pub(crate) const GROUPS: &[(&str, &[&str])] = &[
-    ("Messages", &["pub", "sub", "peek", "jobs", "dlq", "outbox"]),
+    ("Tasks", &["tasks", "workers", "jobs"]),
+    ("Messages", &["pub", "sub", "peek", "dlq", "outbox"]),
     ("Topics and groups", &["topics", "groups", "exchanges", "schemas", "schedules", "defaults", "topology"]),
     ("Running a node", &["serve", "local-cluster", "init", "config", "hash-token", "hash-password", "sqs-key"]),
     ("Cluster", &["broker", "leader", "members", "shards", "users", "backup", "restore"]),

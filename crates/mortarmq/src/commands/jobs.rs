@@ -1,5 +1,6 @@
 //! `jobs`: status, result, list, cancel, reschedule, run and retry.
 
+mod details;
 mod list;
 mod target;
 
@@ -12,6 +13,7 @@ use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
+use self::details::Details;
 use self::target::{Args, Change, Target};
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, json_for_terminal, note, note_wait, one_line, utc, warn};
@@ -19,21 +21,27 @@ use crate::values::period;
 
 /// Inspect, list, cancel, reschedule or retry jobs
 ///
-/// A job is one message in one consumer group. Name it by its id, or by its topic, partition and sequence. Columns: group,
-/// state (pending, scheduled, leased, unreadable, acked, dead, canceled, dropped or settled), due, attempts, reason (why it
-/// waits, or why it was dropped or dead-lettered), last_error, and on a terminal or in JSON, id. Advice follows on stderr.
+/// A job is pending, delayed, retrying or running, and ends done, dead, canceled or dropped. Name it by its id, or by its topic,
+/// partition and sequence. Columns: group, state, due, attempts, reason (why it waits, or why it was dropped or is dead), last_error,
+/// and on a terminal or in JSON, id. Advice follows on stderr.
+///
+/// In a pipe and in JSON, the column state has scheduled for delayed and retrying, leased for running, and acked for done. It is
+/// settled if the job has ended and its history is gone, and unreadable if its record is corrupt.
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "Examples:\n  \
-    mortarmq jobs list orders --state dead\n  \
+    mortarmq jobs list --state dead\n  \
     mortarmq jobs status 5f0c9a1e-0000-8003-8000-000000000029\n  \
     mortarmq jobs cancel orders 0 --offset 40")]
 pub(crate) enum Command {
-    /// Show a job's state, and why it has not run
+    /// Show a job's state, arguments and progress, and why it has not run
+    ///
+    /// A terminal shows the job's task, arguments, times and progress after the table. JSON has them as task, state_name, arguments,
+    /// enqueued, started, running_ms, ended and progress. Arguments need the consume grant.
     #[command(after_help = "Examples:\n  mortarmq jobs status orders 0 41 --group billing")]
     Status(Args),
     /// Wait for a job to end, and print its result as JSON
     ///
-    /// Fails with the job's last error unless it is acked.
+    /// Fails with the job's last error unless it is done.
     #[command(after_help = "Examples:\n  mortarmq jobs result 5f0c9a1e-0000-8003-8000-000000000029 --timeout 30s")]
     Result {
         /// Fail if the job has not ended after this long
@@ -45,7 +53,7 @@ pub(crate) enum Command {
     List(list::Args),
     /// Drop a waiting job, so that its group never delivers it
     ///
-    /// Fails if the job is settled, unless it is already canceled, or leased, unless --running is given. Takes up to 1,000 ids.
+    /// Fails if the job has ended, unless it is already canceled, or is running, unless --running is given. Takes up to 1,000 ids.
     #[command(after_help = "Examples:\n  mortarmq jobs cancel orders 0 41")]
     Cancel {
         /// Also cancel a job that is running; its worker stops it after its next renewal
@@ -108,7 +116,7 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
 
 fn change(args: &Args, change: Change) -> Result<(), Failure> {
     let Some(results) = target::change_many(args, &change)? else {
-        return print_one(&Target::new(args)?.change(&change)?, args.rows);
+        return print_one(&Target::new(args)?.change(&change)?, None, args.rows);
     };
 
     let mut rows = table(args.rows);
@@ -137,7 +145,12 @@ fn change(args: &Args, change: Change) -> Result<(), Failure> {
 
 fn print_status(target: &Target<'_>, args: RowArgs) -> Result<(), Failure> {
     let body: Box<RawValue> = target.status(Duration::ZERO)?;
-    print_one(&parse(&body)?, args)?;
+    let response: Committed<JobView> = parse(&body)?;
+
+    // A script that reads the released columns should not wait for two more requests.
+    let has_room = args.json || table(args).is_table();
+    let details = has_room.then(|| Details::fetch(target, &response.view));
+    print_one(&response, details.as_ref(), args)?;
 
     if let Some(error) = parse::<Outcome>(&body)?.result_error {
         warn(format_args!("the result was not stored: {error}"));
@@ -156,7 +169,7 @@ fn print_result(target: &Target<'_>, timeout: Option<Duration>) -> Result<(), Fa
             break (job, parse::<Outcome>(&body)?);
         }
         if left.is_zero() {
-            let what = format!("the job is still {}", job.state);
+            let what = format!("the job is still {}", job.name_of_state());
             return Err(Failure::local(what, "see why: mortarmq jobs status, with the same arguments"));
         }
     };
@@ -179,18 +192,25 @@ fn print_result(target: &Target<'_>, timeout: Option<Duration>) -> Result<(), Fa
     Err(Failure::refused(cause, "see more: mortarmq jobs status, with the same arguments"))
 }
 
-fn print_one(response: &Committed<JobView>, args: RowArgs) -> Result<(), Failure> {
+fn print_one(response: &Committed<JobView>, details: Option<&Details>, args: RowArgs) -> Result<(), Failure> {
     let job = &response.view;
-    let mut rows = table(args);
+    let more_columns = details.filter(|_| args.json);
+    let mut rows = if more_columns.is_some() { Rows::listed(&COLUMNS, args) } else { table(args) };
     let stack_trace = job.last_error.as_ref().filter(|error| rows.is_table() && error.contains('\n'));
-    rows.push(row(job, &rows))?;
+    let mut cells = row(job, &rows);
+    cells.extend(more_columns.into_iter().flat_map(|details| details.cells(job)));
+    rows.push(cells)?;
     rows.finish()?;
 
+    if let (Some(details), false) = (details, args.json) {
+        details.print(job)?;
+    }
     stack_trace.into_iter().for_each(note);
-    if let Some(wait) = &job.waiting {
+    // The details already say for how long a running job has run, and on which worker.
+    if let Some(wait) = job.waiting.as_ref().filter(|_| details.is_none() || job.running_ms.is_none()) {
         note_wait(wait);
     } else if job.state == JobState::Pending {
-        note("  the job is ready, and waits for its turn");
+        note("  the job is due, and waits for its turn");
     }
     if let Some(successor) = &job.superseded_by {
         let id = successor.id.as_ref().map_or_else(String::new, |id| format!(", job {}", one_line(id)));
@@ -224,19 +244,23 @@ fn retry_command(job: &JobView) -> Option<String> {
 }
 
 fn table(args: RowArgs) -> Rows {
-    Rows::listed(&["group", "state", "due", "attempts", "reason", "last_error", "id"], args).with_tsv_columns(6)
+    Rows::listed(&COLUMNS[..7], args).with_tsv_columns(6)
 }
 
 /// A table has only the first line of an error.
 fn row(job: &JobView, rows: &Rows) -> Vec<Cell> {
     let error =
         job.last_error.as_deref().and_then(|error| if rows.is_table() { error.lines().next() } else { Some(error) });
+    // The reason of a running job only repeats its state, under the released name.
+    let repeats_state = rows.is_table() && job.state == JobState::Leased;
+    let reason = if repeats_state { None } else { job.reason.as_deref().or(job.cause.as_deref()) };
+
     vec![
         Cell::Text(job.group.clone()),
-        Cell::Text(job.state.to_string()),
+        Cell::Text(if rows.is_table() { job.name_of_state() } else { job.state.as_str() }.to_owned()),
         Cell::text(job.due_at_ms.map(utc).as_deref()),
         Cell::Number(job.attempts.into()),
-        Cell::text(job.reason.as_deref().or(job.cause.as_deref())),
+        Cell::text(reason),
         Cell::text(error),
         Cell::text(job.id.as_deref()),
     ]
@@ -251,5 +275,23 @@ fn including_null<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<O
     Box::deserialize(deserializer).map(Some)
 }
 
+/// Only the JSON of a status has those after `id`.
+const COLUMNS: [&str; 15] = [
+    "group",
+    "state",
+    "due",
+    "attempts",
+    "reason",
+    "last_error",
+    "id",
+    "task",
+    "state_name",
+    "arguments",
+    "enqueued",
+    "started",
+    "running_ms",
+    "ended",
+    "progress",
+];
 /// The wait of one request, well within the timeout of a response.
 const POLL: Duration = Duration::from_secs(5);

@@ -17,7 +17,7 @@ pub(crate) use cell::{Cell, json_for_terminal, json_line};
 pub(crate) use file::check_not_input;
 pub(crate) use messages::{MessageArgs, MessageRow, Messages};
 pub(crate) use mortarmq_text::one_line;
-pub(crate) use numbers::{YEAR_10000_MS, grouped, utc};
+pub(crate) use numbers::{YEAR_10000_MS, grouped, span, utc};
 pub(crate) use progress::Progress;
 pub(crate) use rows::{RowArgs, Rows};
 pub(crate) use waiting::note_wait;

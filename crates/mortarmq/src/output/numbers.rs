@@ -24,6 +24,12 @@ pub(crate) fn utc(time_ms: u64) -> String {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time_ms)).to_string()
 }
 
+/// Formats a duration in milliseconds with its two largest units: `8m 12s`.
+pub(crate) fn span(ms: u64) -> String {
+    let rounded = if ms < 1000 { Duration::from_millis(ms) } else { Duration::from_secs(ms / 1000) };
+    humantime::format_duration(rounded).to_string().split(' ').take(2).collect::<Vec<_>>().join(" ")
+}
+
 /// The first moment of the year 10000, in milliseconds since 1970.
 pub(crate) const YEAR_10000_MS: u64 = 253_402_300_800_000;
 

@@ -1,4 +1,4 @@
-//! `jobs list TOPIC`.
+//! `jobs list [TOPIC]`.
 
 use std::io::IsTerminal as _;
 
@@ -6,32 +6,37 @@ use mortarmq_admin_api::{JobPage, ListedJob};
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::commands::peek;
+use crate::commands::tasks::get_about_tasks;
+use crate::commands::workers::duration;
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, note, one_line, utc};
 
-/// List a group's running, retrying, delayed, dead and pending jobs
+/// List the running, retrying, delayed, dead and pending jobs of all tasks, or of one topic
 ///
-/// Columns: id, state, due, attempts, last_error (its first line). A terminal, --show-value and --state pending add key
+/// Columns without a topic: id, task, state, enqueued, running_for (in milliseconds, except on a terminal), due, attempts,
+/// last_error (its first line), arguments. Enqueued, last_error and arguments need the consume grant.
+///
+/// Columns with a topic: id, state, due, attempts, last_error (its first line). A terminal, --show-value and --state pending add key
 /// and value, and so does --json for pending jobs. They need the consume grant. The value of a task's job holds its arguments.
 ///
 /// Without --state or --count, it lists at most 100 pending jobs. A note on stderr says if any are left out.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  mortarmq jobs list orders\n  mortarmq jobs list orders --state pending --count 20"
+    after_help = "Examples:\n  mortarmq jobs list --state retrying,dead\n  mortarmq jobs list orders\n  mortarmq jobs list orders --state pending --count 20"
 )]
 pub(crate) struct Args {
-    /// Topic name
-    topic: String,
+    /// The name of a task or topic; without it, all tasks
+    topic: Option<String>,
     /// Only the jobs in these states, separated by commas
     #[arg(long, value_name = "STATE", value_delimiter = ',', value_parser = STATES)]
     state: Vec<String>,
     /// Consumer group; without it, the topic's only group or `default`
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", requires = "topic")]
     group: Option<String>,
     /// Stop after this many jobs
     #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// Add the columns `key` and `value` for every job, and show whole values on a terminal
+    /// With a topic, add the columns `key` and `value` for every job. Also show whole values on a terminal
     #[arg(long)]
     show_value: bool,
     #[command(flatten)]
@@ -54,8 +59,14 @@ struct Listing<'a> {
 pub(super) fn run(args: &Args) -> Result<(), Failure> {
     let names_pending = args.state.iter().any(|state| state == PENDING);
     let shows_messages = names_pending || args.show_value || std::io::stdout().is_terminal();
-    let rows = Rows::streamed(&["id", "state", "due", "attempts", "last_error", "key", "value"], args.rows)
-        .with_tsv_columns(if shows_messages { 7 } else { 5 });
+    let rows = if args.topic.is_some() {
+        Rows::streamed(TOPIC_COLUMNS, args.rows).with_tsv_columns(if shows_messages { 7 } else { 5 })
+    } else if std::io::stdout().is_terminal() {
+        // The names of tasks differ in length, so a streamed table would not be aligned.
+        Rows::listed(TASK_COLUMNS, args.rows)
+    } else {
+        Rows::streamed(TASK_COLUMNS, args.rows)
+    };
     let left = args.count.unwrap_or(u64::MAX);
     let mut listing = Listing { args, admin: Admin::new(&args.admin)?, rows, shows_messages, left };
 
@@ -105,13 +116,18 @@ impl Listing<'_> {
     }
 
     fn page(&self, state: &str, token: &str) -> Result<JobPage, Failure> {
-        let Args { topic, group, .. } = self.args;
+        let limit = self.left.clamp(1, PAGE_JOBS).to_string();
+        let Args { topic: Some(topic), group, .. } = self.args else {
+            let query = &[("state", state), ("limit", &limit), ("page_token", token)];
+            return get_about_tasks(&self.admin, Route { path: &["v1", "jobs"], query });
+        };
+
         let includes_messages = self.shows_messages || (self.args.rows.json && state == PENDING);
         let query = &[
             ("state", state),
             ("group", group.as_deref().unwrap_or_default()),
             ("include_messages", &includes_messages.to_string()),
-            ("limit", &self.left.clamp(1, PAGE_JOBS).to_string()),
+            ("limit", &limit),
             ("page_token", token),
         ];
         self.admin.get_of_topic(topic, Route { path: &["v1", "topics", topic, "jobs"], query })
@@ -119,26 +135,38 @@ impl Listing<'_> {
 
     fn row(&self, ListedJob { view, message }: &ListedJob, state: &str) -> Result<Vec<Cell>, Failure> {
         let [key, mut value] = message.as_ref().map_or(Ok([Cell::Absent, Cell::Absent]), peek::cells)?;
-        if let Cell::Bytes(bytes) = &mut value
-            && bytes.len() > PREVIEW_BYTES
-            && self.rows.is_table()
-            && !self.args.show_value
-        {
-            *bytes = [&bytes[..PREVIEW_BYTES], b"..."].concat().into();
+        if self.rows.is_table() && !self.args.show_value {
+            value = preview(value);
         }
 
-        Ok(vec![
-            Cell::text(view.id.as_deref()),
-            Cell::Text(state.to_owned()),
-            Cell::text(view.due_at_ms.map(utc).as_deref()),
-            Cell::Number(view.attempts.into()),
-            Cell::text(view.last_error.as_deref().and_then(|error| error.lines().next())),
-            key,
-            value,
-        ])
+        let id = Cell::text(view.id.as_deref());
+        let state = Cell::Text(state.to_owned());
+        let due = Cell::text(view.due_at_ms.map(utc).as_deref());
+        let attempts = Cell::Number(view.attempts.into());
+        let error = Cell::text(view.last_error.as_deref().and_then(|error| error.lines().next()));
+        if self.args.topic.is_some() {
+            return Ok(vec![id, state, due, attempts, error, key, value]);
+        }
+
+        let task = Cell::Text(view.topic.clone());
+        let enqueued = Cell::text(message.as_ref().and_then(|message| message.timestamp_ms).map(utc).as_deref());
+        Ok(vec![id, task, state, enqueued, duration(view.running_ms, &self.rows), due, attempts, error, value])
     }
 }
 
+/// Cuts a value to the part that a terminal shows.
+pub(super) fn preview(value: Cell) -> Cell {
+    match value {
+        Cell::Bytes(bytes) if bytes.len() > PREVIEW_BYTES => {
+            Cell::Bytes([&bytes[..PREVIEW_BYTES], b"..."].concat().into())
+        }
+        other => other,
+    }
+}
+
+const TOPIC_COLUMNS: &[&str] = &["id", "state", "due", "attempts", "last_error", "key", "value"];
+const TASK_COLUMNS: &[&str] =
+    &["id", "task", "state", "enqueued", "running_for", "due", "attempts", "last_error", "arguments"];
 const PENDING: &str = "pending";
 const STATES: [&str; 5] = ["running", "retrying", "delayed", "dead", PENDING];
 const PAGE_JOBS: u64 = 100;

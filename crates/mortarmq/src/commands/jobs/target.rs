@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use mortarmq_admin_api::{Committed, JobChanged, JobChanges, JobState, JobView, MessageId, MessageLocation};
+use mortarmq_admin_api::{
+    Committed, JobChanged, JobChanges, JobState, JobView, Message, MessageId, MessageLocation, MessagePage,
+};
 use mortarmq_server::Rule;
 use mortarmq_wire::ErrorCode;
 use serde::de::DeserializeOwned;
@@ -80,6 +82,21 @@ impl<'a> Target<'a> {
             None => self.admin.get(route),
         }
         .map_err(with_group_remedy)
+    }
+
+    /// The job's saved value with this name, unless the broker or the caller's grants do not have it.
+    pub(super) fn saved<T: DeserializeOwned>(&self, job: &JobView, name: &str) -> Option<T> {
+        let path = &["v1", "jobs", job.id.as_ref()?, "saved"];
+        self.admin.get(Route { path, query: &[("group", &job.group), ("name", name)] }).ok()
+    }
+
+    /// The job's message, unless it is trimmed, or the caller may not read it.
+    pub(super) fn message(&self, job: &JobView) -> Option<Message> {
+        let partition = job.partition.to_string();
+        let query = &[("partition", partition.as_str()), ("from", &job.sequence.to_string()), ("max", "1")];
+        let mut page: MessagePage =
+            self.admin.get(Route { path: &["v1", "topics", &job.topic, "peek"], query }).ok()?;
+        page.messages.pop().filter(|message| message.sequence == job.sequence && message.id == job.id)
     }
 
     pub(super) fn change(&self, change: &Change) -> Result<Committed<JobView>, Failure> {

@@ -15,7 +15,7 @@ fn commands_take_the_id_that_pub_prints() {
 
     let taken = mail.take_batch("max=3");
     assert_eq!(taken[0]["id"], ids[0]);
-    assert!(node.run(&["jobs", "result", ids[0], "--timeout", "100ms"]).stderr.contains("still leased"));
+    assert!(node.run(&["jobs", "result", ids[0], "--timeout", "100ms"]).stderr.contains("still running"));
     ack_with(&mail, &taken[0], r#"{"result": [1]}"#).expect(204);
     assert_eq!(node.rows(&["jobs", "result", ids[0]]), "[1]\n");
 

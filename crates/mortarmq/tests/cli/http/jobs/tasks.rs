@@ -149,6 +149,36 @@ fn grants_hide_tasks_errors_arguments_and_workers() {
 }
 
 #[test]
+fn commands_show_tasks_workers_and_arguments() {
+    let (cluster, api) = Cluster::single();
+    let node = &cluster.nodes[0];
+    let mail = task(&api, "mail");
+    heartbeat(&mail, "start", json!([{"topic": "mail", "schedule": nightly()}]));
+    let running = fill_states(&mail);
+
+    let tasks = node.rows(&["tasks"]);
+    assert!(tasks.starts_with("mail\tok\t1\t1\t1\t1\t1\t1\t1\t67\t"), "{tasks}");
+    assert!(tasks.ends_with("\t0 3 * * * UTC\tSecret\tshop\t1\t0\n"), "{tasks}");
+    let workers = node.rows(&["workers"]);
+    assert!(workers.starts_with("web-1\t77\tshop\t4\t3\t1\t") && workers.ends_with(&format!("\t{running}\tmail\n")));
+    assert!(node.rows(&["workers", "--jobs"]).starts_with(&format!("web-1\t77\t{running}\tmail\t1\t")));
+
+    let jobs = node.rows(&["jobs", "list"]);
+    assert!(jobs.starts_with(&format!("{running}\tmail\trunning\t20")) && jobs.lines().count() == 5, "{jobs}");
+    assert!(jobs.lines().next().unwrap().ends_with("\t-\t1\t-\t3"), "{jobs}");
+
+    let taken = mail.take("");
+    let id = taken["id"].as_str().unwrap();
+    save(&mail, &taken, json!({"progress": {"rows": 7}}));
+    assert!(node.rows(&["jobs", "status", id]).starts_with("default\tleased\t"), "the released value");
+    let status: Value = serde_json::from_str(&node.rows(&["jobs", "status", id, "--json"])).unwrap();
+    let expected = json!({"state": "leased", "state_name": "running", "arguments": "5", "progress": r#"{"rows":7}"#});
+    assert_fields(&status, expected);
+    let table = node.run_on_terminal(&["jobs", "status", id]).stdout;
+    assert!(table.contains("running for") && table.contains(r#"{"rows":7}"#) && !table.contains("leased"), "{table}");
+}
+
+#[test]
 #[ignore = "slow"]
 fn lists_and_findings_span_shards() {
     let cluster = Cluster::secured(1, &[]);
