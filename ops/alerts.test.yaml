@@ -544,3 +544,17 @@ tests:
         exp_alerts:
           - exp_labels: {exchange: events, severity: ticket}
             exp_annotations: {summary: "a topic refuses messages from the exchange events; look for a full queue"}
+  - name: a failing task raises an alert through a change of leader, and a short outage raises none
+    interval: 30s
+    input_series:
+      - {series: 'mortarmq_task_failing{instance="a", topic="mail"}', values: '0 0 1 1 1 stale'}
+      - {series: 'mortarmq_task_failing{instance="b", topic="mail"}', values: '_x5 1x6 0x10'}
+      - {series: 'mortarmq_task_failing{instance="b", topic="sms"}', values: '0x4 1 1 0x15'}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: MortarMQTaskFailing}
+      - eval_time: 5m
+        alertname: MortarMQTaskFailing
+        exp_alerts:
+          - exp_labels: {topic: mail, severity: ticket, runbook: RB-10}
+            exp_annotations: {summary: "most recent jobs of the task mail fail; run mortarmq tasks mail"}
+      - {eval_time: 9m, alertname: MortarMQTaskFailing}

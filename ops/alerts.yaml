@@ -206,6 +206,13 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.topic }}/{{ $labels.group }}: the oldest ready message has waited for {{ $value | humanizeDuration }}"
+      # The broker tells a failing task from the retries of a few jobs. The alert outlasts a change of leader.
+      - alert: MortarMQTaskFailing
+        expr: max without(instance, pod, node) (max_over_time(mortarmq_task_failing[1m])) == 1
+        for: 3m
+        labels: {severity: ticket, runbook: RB-10}
+        annotations:
+          summary: "most recent jobs of the task {{ $labels.topic }} fail; run mortarmq tasks {{ $labels.topic }}"
       - alert: MortarMQGroupStaysPaused
         expr: max without(instance, pod, node) (mortarmq_group_paused) == 1
         for: 6h

@@ -17,7 +17,8 @@ const RUNBOOKS: &[(&str, &str)] = runbooks![
     "RB-6-link-lags",
     "RB-7-change-stalls",
     "RB-8-majority-lost",
-    "RB-9-shard-stops"
+    "RB-9-shard-stops",
+    "RB-10-task-fails"
 ];
 
 /// Renders the runbook with this file name, given without its extension.
