@@ -121,6 +121,7 @@ def test_busy_worker_keeps_declaring_and_stops_once(app, script, serve):
     assert script.phases() == ["start", *["run"] * (len(script.bodies) - 2), "stop"]
     assert all(body | {"phase": "start"} == script.bodies[0] for body in script.bodies)
     assert script.bodies[0]["tasks"][0]["settings"] == {"lease_ms": 5000}
+    assert script.bodies[0]["slots"] == 1
 
 
 def test_drain_declares_no_schedule(app, script):

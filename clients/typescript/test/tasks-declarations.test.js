@@ -97,14 +97,14 @@ test("a worker declares at its start, regularly, and at its stop", async (t) => 
   app.task("a", { maxAttempts: 3, maxPriority: 1 }, fail).onDead(fail);
   app.task("b", fail);
 
-  const { stop } = await work(t, app, { tasks: ["a"] });
+  const { stop } = await work(t, app, { tasks: ["a"], concurrency: 3 });
   await until(() => bodies.length > 2);
   await stop();
   assert.match(phases(), /^start (run )+stop$/);
 
   const task = { topic: `${app.name}.a`, source: "mortarmq", settings: { max_attempts: 3 }, on_dead: true };
   const expected = { app: app.name, worker: bodies[0].worker, tasks: [task], other_tasks: [`${app.name}.b`] };
-  for (const body of bodies) assert.deepEqual(body, { ...expected, phase: body.phase });
+  for (const body of bodies) assert.deepEqual(body, { ...expected, slots: 3, phase: body.phase });
 });
 
 test("a drain leaves schedules alone", async (t) => {

@@ -56,10 +56,10 @@ class Process extends Slots {
 }
 
 export class ProcessPool implements Pool {
+  readonly size: number;
   readonly #jobs: Jobs;
   readonly #options: PoolOptions;
   /** The number of slots. */
-  readonly #total: number;
   readonly #processes = new Set<Process>();
   /** No process is started before this time. */
   #pausedUntil = -Infinity;
@@ -72,7 +72,7 @@ export class ProcessPool implements Pool {
   constructor(jobs: Jobs, options: PoolOptions) {
     this.#jobs = jobs;
     this.#options = options;
-    this.#total = options.processes * options.concurrency;
+    this.size = options.processes * options.concurrency;
   }
 
   /** The processes that take jobs. */
@@ -121,12 +121,12 @@ export class ProcessPool implements Pool {
   free(now: number): number {
     let free = 0;
     for (const process of this.#processes) free += this.#freeOf(process, now);
-    return Math.min(free, this.#total - this.#jobs.taken);
+    return Math.min(free, this.size - this.#jobs.taken);
   }
 
   place(job: Job, now: number): void {
     if (this.#jobs.isSuspect(job)) {
-      if (this.#jobs.queued.size > this.#total) this.#jobs.finish(job, POSTPONE);
+      if (this.#jobs.queued.size > this.size) this.#jobs.finish(job, POSTPONE);
       return;
     }
 
@@ -134,7 +134,7 @@ export class ProcessPool implements Pool {
     for (const process of this.#processes) {
       if (this.#freeOf(process, now) > 0 && process.taken < (best?.taken ?? Infinity)) best = process;
     }
-    if (!best || this.#jobs.taken >= this.#total) {
+    if (!best || this.#jobs.taken >= this.size) {
       this.#jobs.finish(job, RELEASE);
       return;
     }
@@ -148,7 +148,7 @@ export class ProcessPool implements Pool {
 
   advance(now: number): void {
     for (const job of this.#jobs.ready) {
-      if (this.#jobs.taken >= this.#total) break;
+      if (this.#jobs.taken >= this.size) break;
       if (job.slots && job.slots.taken < this.#options.concurrency) job.slots.resume(job);
     }
 
@@ -211,7 +211,7 @@ export class ProcessPool implements Pool {
     for (const job of this.#jobs.queued) {
       // A suspect that blocks its process may never end, and the others must not wait for it.
       const isolated = this.#count((process) => process.suspect?.hasSlot === true && !isHung(process, now));
-      if (isolated >= processes || this.#jobs.taken >= this.#total || !this.#hasRoom()) break;
+      if (isolated >= processes || this.#jobs.taken >= this.size || !this.#hasRoom()) break;
       this.add(spawn(), job);
     }
 

@@ -22,6 +22,8 @@ export interface Declaration {
   /** The tasks that are in the code, but that this worker does not serve. */
   other_tasks: string[];
   skip_schedules?: true;
+  /** The number of jobs that the worker can run at once. */
+  slots?: number;
 }
 
 export interface TaskDeclaration {

@@ -83,7 +83,8 @@ export class Dispatcher {
     const { declaration, log, standby } = options;
     const { signal } = this.#running;
     this.#route = new WorkRoute(nodes, jobs, standby);
-    this.#declarer = new Declarer(nodes, declaration, { log, recreate: this.#recreate, standby });
+    const declared = { ...declaration, slots: pool.size };
+    this.#declarer = new Declarer(nodes, declared, { log, recreate: this.#recreate, standby });
     this.#intake = new Intake(jobs, pool, { log, recreate: this.#recreate, undeclared: this.#declarer.undeclared });
     this.#renewer = new Renewer(jobs, this.#route, {
       timeoutMs: nodes.timeoutMs,

@@ -7,6 +7,8 @@ import { describeInterruption, Slots } from "./slots.js";
 
 /** The runners of a dispatcher. Times are by `performance.now`. */
 export interface Pool {
+  /** The number of jobs that can run at once. */
+  readonly size: number;
   /** The number of waiting jobs at which a task gets no more. */
   readonly waitingMax: number;
   /** The number of new jobs that could start now. */
@@ -34,6 +36,7 @@ export interface LocalOptions {
 
 /** One runner on the dispatcher's own event loop, which can be neither killed nor replaced. There is no I/O here. */
 export class LocalPool implements Pool {
+  readonly size: number;
   readonly waitingMax = WAITING_MAX;
   readonly #jobs: Jobs;
   readonly #options: LocalOptions;
@@ -45,6 +48,7 @@ export class LocalPool implements Pool {
   constructor(jobs: Jobs, options: LocalOptions) {
     this.#jobs = jobs;
     this.#options = options;
+    this.size = options.concurrency;
     this.#slots = new Slots(jobs, options.send, options.log);
   }
 

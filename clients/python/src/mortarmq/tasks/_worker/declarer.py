@@ -36,7 +36,7 @@ class Declarer:
 
     def __init__(self, client: Client, declaration: Declaration, dispatcher: Dispatcher, monitor: Monitor) -> None:
         self._client = client
-        self._body: Declaration = declaration | {"worker": secrets.token_hex(16)}
+        self._body: Declaration = declaration | {"worker": secrets.token_hex(16), "slots": dispatcher.slots}
         self._with_on_dead = {task["topic"] for task in declaration["tasks"] if task.get("on_dead")}
         self._dispatcher = dispatcher
         self._monitor = monitor

@@ -88,6 +88,10 @@ class Dispatcher(ABC):
         """Those that wait to run alone."""
 
     @property
+    def slots(self) -> int:
+        return self._slots
+
+    @property
     def busy_slots(self) -> int:
         return self._slots - self._free_slots
 
