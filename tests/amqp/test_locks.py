@@ -36,6 +36,8 @@ GUARDED: dict[str, list[tuple[str, Any]]] = {
     f"GET {T}/jobs": [("state=running", None), ("state=dead", None)],
     f"GET {T}/jobs/{{partition}}/{{offset}}": [("", None), ("wait=10ms", None)],
     f"POST {T}/jobs/{{partition}}/{{offset}}/retry": [("", {})],
+    f"GET {T}/jobs/{{partition}}/{{offset}}/saved": [("", None)],
+    "GET /v1/jobs/{id}/saved": [("", None), ("name=progress", None)],
     "GET /v1/jobs/{id}": [("", None), ("wait=10ms", None)],
     **{f"POST /v1/jobs/{{id}}/{verb}": [(query, {})] for verb, query in JOB_CHANGES.items()},
     **{f"POST /v1/jobs/{verb}": [(query, {"ids": ["{id}"]})] for verb, query in JOB_CHANGES.items()},
