@@ -20,13 +20,14 @@ pub(crate) mod traces;
 
 use std::collections::BTreeMap;
 
-use mortarmq_shard::{LedgerEffect, State};
+use mortarmq_shard::LedgerEffect;
 use mortarmq_types::GroupId;
 
 use crate::admin::ages::Ages;
 use crate::admin::oldest_leases::OldestLeases;
 use crate::admin::queries::PendingRead;
 use crate::admin::tasks::TaskRecords;
+use crate::base::Base;
 
 /// Admin state that outlives a leadership.
 #[derive(Debug, Default)]
@@ -50,8 +51,11 @@ pub(crate) struct Admin {
 impl Admin {
     /// Notes a ledger event of the batch that was just applied.
     #[inline]
-    pub(crate) fn note_event(&mut self, state: &State, effect: &LedgerEffect) {
+    pub(crate) fn note_event(&mut self, base: &Base, effect: &LedgerEffect) {
         self.waiters.note_event(effect);
-        self.tasks.note_event(state, effect);
+        self.tasks.note_event(base.state(), effect);
+        if base.is_leader() {
+            self.recent_ends.note_event(effect);
+        }
     }
 }
