@@ -42,7 +42,7 @@ def test_five_incidents_are_named_and_lead_to_their_remedies(page, cluster):
     expect(page.get_by_role("heading", level=1)).to_contain_text("RB-1")
 
     follow("Old lease", "Open the job")
-    expect(fact(page, "State")).to_have_text("leased")
+    expect(fact(page, "State")).to_have_text("running")
     expect(fact(page, "Worker")).to_contain_text(MARKUP)
     fact(page, "Worker").get_by_role("link").click()
     expect(page.get_by_label("Search connections")).to_have_value(MARKUP)

@@ -66,7 +66,7 @@ def test_without_a_clipboard_the_id_is_selected_even_after_a_refresh(page, node)
     page.goto(f"{node.console}#/jobs/{job}")
     expect(fact(page, "State")).to_have_text("pending")
     run_next(node)
-    expect(fact(page, "State")).to_have_text("acked")
+    expect(fact(page, "State")).to_have_text("done")
 
     fact(page, "Job id").get_by_role("button").click()
     assert page.evaluate("getSelection().toString()").strip() == job
@@ -165,4 +165,4 @@ def test_a_topic_with_only_named_groups(page, node):
     refuses(page, job, "has the groups audit, billing")
     page.get_by_role("dialog").get_by_label("Group").fill("billing")
     page.keyboard.press("Enter")
-    expect(page.get_by_role("heading", name="Status in group billing")).to_be_visible()
+    expect(fact(page, "Group")).to_have_text("billing")

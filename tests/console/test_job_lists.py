@@ -16,12 +16,12 @@ def open_jobs(page, node, state):
     page.goto(f"{node.console}#/topics/orders/jobs?state={state}")
 
 
-def tabs(page, name="Jobs by state"):
-    return page.get_by_role("navigation", name=name).get_by_role("link")
+def tabs(page):
+    return page.get_by_role("navigation", name="Jobs by state").get_by_role("link")
 
 
 def listed(page):
-    return page.locator("tbody td.tight a")
+    return page.locator("tbody td.job a")
 
 
 def test_each_state_has_a_counted_tab(page, node):
@@ -34,13 +34,15 @@ def test_each_state_has_a_counted_tab(page, node):
     node.http("POST", f"/v1/jobs/{ids[4]}/cancel")
 
     page.goto(f"{node.console}#/topics/orders/groups/default")
-    expect(tabs(page)).to_have_text(["Pending 2", "Running 1", "Delayed 3", "Retrying 1", "Dead 1", "Done 2"])
+    counts = ["Pending 2", "Delayed 3", "Retrying 1", "Running 1", "Done 1", "Dead 1", "Canceled 1", "Dropped 0"]
+    expect(tabs(page)).to_have_text(counts)
     for state, jobs, text in [
         ("Pending", ["0:6", "0:7"], "job 7"),
         ("Running", ["0:4"], f"HTTP {MARKUP} 127.0.0.1"),
         ("Delayed", ["0:8", "0:9", "0:10"], "job"),
         ("Retrying", ["0:3"], "timed out"),
-        ("Done", ["0:5", "0:1"], "9007199254740993"),
+        ("Done", ["0:1"], "9007199254740993"),
+        ("Canceled", ["0:5"], ids[4]),
         ("Dead", ["0:2"], "job 2"),
     ]:
         tabs(page).filter(has_text=state).click()
@@ -74,13 +76,11 @@ def test_outcomes_are_told_apart(page, node):
     node.http("POST", "/v1/topics/orders/purge", {})
 
     open_jobs(page, node, "done")
-    expect(tabs(page, "Outcome")).to_have_text(["All 32", "Acked 30", "Canceled 1", "Dropped 1"])
-    expect(page.locator("tbody .badge")).to_have_text(["dropped"] + ["acked"] * 24)
-    page.get_by_role("link", name="Next").click()
-    expect(page.locator("tbody .badge")).to_have_text(["acked"] * 6 + ["canceled"])
+    expect(tabs(page)).to_contain_text(["Done 30", "Canceled 1", "Dropped 1"])
+    expect(listed(page)).to_have_text([f"0:{sequence}" for sequence in range(31, 1, -1)])
 
     for outcome, job in [("Canceled", "0:1"), ("Dropped", "0:32")]:
-        tabs(page, "Outcome").filter(has_text=outcome).click()
+        tabs(page).filter(has_text=outcome).click()
         expect(listed(page)).to_have_text([job])
 
 
@@ -92,8 +92,10 @@ def test_finished_jobs_are_found_below_a_long_backlog(page, node):
 
     open_jobs(page, node, "done")
     expect(listed(page)).to_have_text(["0:1"])
+    tabs(page).filter(has_text="Canceled").click()
+    expect(page.get_by_text("No canceled jobs")).to_be_visible()
     page.get_by_role("link", name="Search from the newest message").click()
-    expect(listed(page)).to_have_text(["0:3000", "0:1"])
+    expect(listed(page)).to_have_text(["0:3000"])
 
 
 def test_bulk_actions(page, node):
@@ -147,7 +149,7 @@ def test_actions_apply_to_the_chosen_group(page, node):
         reject(node, "orders", 1, "declined", group=group)
 
     open_jobs(page, node, "dead")
-    expect(tabs(page).nth(4)).to_have_text("Dead 1")
+    expect(tabs(page).nth(5)).to_have_text("Dead 1")
     page.get_by_label("Group", exact=True).select_option("audit")
     expect(page).to_have_url(re.compile("group=audit"))
     expect(listed(page)).to_have_attribute("href", re.compile("group=audit"))
@@ -155,5 +157,5 @@ def test_actions_apply_to_the_chosen_group(page, node):
     press(page, "Retry…", "Retry 1 job", "Close")
     expect(page.get_by_text("No dead jobs")).to_be_visible()
     # The broker counts unsettled dead letters only for the whole topic.
-    expect(tabs(page).nth(4)).to_have_text("Dead ≤ 1")
+    expect(tabs(page).nth(5)).to_have_text("Dead ≤ 1")
     assert node.balance("orders") == {"produced": 2, "dlq": 1, "depth": 1}

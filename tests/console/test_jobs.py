@@ -199,7 +199,7 @@ def test_cancel_in_one_group(page, node):
 
     open_job(page, node)
     page.get_by_role("link", name="Status and actions").click()
-    expect(page.get_by_role("heading", name="Status in group audit")).to_be_visible()
+    expect(fact(page, "Group")).to_have_text("audit")
     press(page, "Cancel…")
     expect(page.get_by_role("dialog")).to_contain_text("does not affect orders/default")
     press(page, "Cancel the job")

@@ -37,7 +37,7 @@ def test_p7_a_message_is_published_fails_is_redriven_and_is_acked(page, node):
     settle(node, "orders", consume(node, "orders"), settle="nack", reason="no such customer")
     failure = ["Stored", "Delivered", "Lease expired", "Delivered again because its lease expired"]
     expect(steps).to_have_text([*failure, "Became a dead letter: nacked"])
-    expect(standing).to_have_text("dead letter")
+    expect(standing).to_have_text("dead")
 
     page.get_by_role("link", name="Dead letters").click()
     page.get_by_role("link", name="orders").click()
@@ -50,7 +50,7 @@ def test_p7_a_message_is_published_fails_is_redriven_and_is_acked(page, node):
     page.get_by_role("button", name="Close").click()
 
     settle(node, "orders", consume(node, "orders"))
-    expect(standing).to_have_text("acked")
+    expect(standing).to_have_text("done")
     expect(steps.nth(-2)).to_have_text("Delivered again because it was redriven")
     page.get_by_role("link", name="Overview").click()
     expect(page.get_by_role("heading", name="All counters balance")).to_be_visible()
@@ -114,7 +114,7 @@ def test_filter_by_state_and_group(page, node):
     settle(node, "orders", consume(node, "orders", 2)[:1])
 
     page.goto(f"{node.console}#/topics/orders/messages")
-    expect(page.locator("tbody .badge")).to_have_text(["scheduled", "pending", "leased", "settled"])
+    expect(page.locator("tbody .badge")).to_have_text(["delayed or retrying", "pending", "running", "ended"])
     expect(page.get_by_role("columnheader", name="Due")).to_be_visible()
     page.get_by_label("State").select_option("Pending")
     expect(page.locator("tbody a")).to_have_text(["0:3"])

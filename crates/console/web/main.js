@@ -1,6 +1,6 @@
 // Signs in, then shows the page that the URL names.
 
-import { applyTheme, header, staleBanner } from "./components/header.js";
+import { applyTheme, header, showTitle, staleBanner } from "./components/header.js";
 import { empty, heading } from "./components/widgets.js";
 import { h } from "./lib/dom.js";
 import { JOB_ID } from "./lib/urls.js";
@@ -98,7 +98,7 @@ function show() {
   leave = new AbortController();
   for (const dialog of document.querySelectorAll("dialog")) dialog.close();
   main.replaceChildren(h("div", { class: "stack" }, page(leave.signal)));
-  document.title = `${main.querySelector("h1")?.textContent ?? ""} · MortarMQ`;
+  showTitle();
 }
 
 applyTheme();

@@ -55,6 +55,11 @@ export function header(main) {
   return h("header", { class: "top" }, skip, brand(), sections, tools);
 }
 
+/** Names the tab after the page's heading. @returns {void} */
+export function showTitle() {
+  document.title = `${document.querySelector("h1")?.textContent ?? ""} · MortarMQ`;
+}
+
 /** @type {() => HTMLElement} */
 export function staleBanner() {
   const banner = h("div", { class: "banner", role: "status" });

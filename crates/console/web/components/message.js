@@ -67,8 +67,8 @@ function headerValue({ name, value, value_encoding }) {
   return textOrHex(value, value_encoding);
 }
 
-/** @type {(message: MessagePreview) => Child} */
-export function messageCards(message) {
+/** `title` is that of the payload. @type {(message: MessagePreview, title?: string) => Child} */
+export function messageCards(message, title = "Payload") {
   const { key, key_encoding } = message;
   const amqp = amqpProperties(message);
   const headers = shownHeaders(message, amqp);
@@ -89,7 +89,7 @@ export function messageCards(message) {
     (header) => header.name,
   );
   return [
-    payloadCard(message),
+    payloadCard(message, title),
     card("Details", [details, headers.length > 0 && headerTable]),
     amqp && amqp.properties.size > 0 && propertyCard(amqp),
   ];
@@ -104,8 +104,8 @@ function propertyCard({ properties }) {
   return card("AMQP properties", list);
 }
 
-/** @type {(message: MessagePreview) => HTMLElement} */
-function payloadCard({ payload, payload_bytes }) {
+/** @type {(message: MessagePreview, title: string) => HTMLElement} */
+function payloadCard({ payload, payload_bytes }, title) {
   const bytes = fromBase64(payload);
   const isCut = bytes.length < payload_bytes;
   const { text, isValid } = decode(bytes, { isCut });
@@ -132,5 +132,5 @@ function payloadCard({ payload, payload_bytes }) {
   };
   show(formats.JSON ? "JSON" : isValid ? "Text" : "Hex");
   const note = `These are the first ${count(bytes.length)} of ${count(payload_bytes)} bytes.`;
-  return card("Payload", [content, overflow, isCut && muted(note)], [choices, copyButton(() => shown)]);
+  return card(title, [content, overflow, isCut && muted(note)], [choices, copyButton(() => shown)]);
 }

@@ -1,5 +1,6 @@
 // The history of one message: every delivery with its cause, and how each ended (P7).
 
+import { stateBadge } from "../jobs/states.js";
 import { topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { capitalized, count, dateTime, plural, preciseClock, words } from "../lib/format.js";
@@ -7,7 +8,7 @@ import { live } from "../lib/live.js";
 import { nameText, parseName, pathText } from "../lib/names.js";
 import { messageUrl, topicUrl } from "../lib/urls.js";
 import { messageLink, waitReasons } from "./waiting.js";
-import { badge, card, copyableId, foldedText, muted } from "./widgets.js";
+import { card, copyableId, foldedText, muted, userText } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { TraceEvent, TraceView } from "#api" */
@@ -23,27 +24,29 @@ export const CAUSES = {
   replayed: "its group was rewound",
 };
 
-/** @type {Record<string, [string, Tone]>} */
-const STANDINGS = {
-  pending: ["pending", "info"],
-  leased: ["leased", "info"],
-  scheduled: ["scheduled", "warn"],
-  unreadable: ["unreadable", "bad"],
-  acked: ["acked", "good"],
-  copied: ["copied", "good"],
-  dead: ["dead letter", "bad"],
-  not_owed: ["before its start", "plain"],
+/** The titles of a task's events, by stage or, for the end of an attempt, by cause. @type {Record<string, string>} */
+const TASK_EVENTS = {
+  stored: "Enqueued",
+  leased: "Started",
+  nacked: "Failed",
+  lease_expired: "Its worker stopped responding",
+  consumer_lost: "Its worker was lost",
+  released: "Released by its worker",
+  postponed: "Delayed",
+  acked: "Done",
+  dead: "Dead",
+  canceled: "Canceled",
+  redriven: "Retried",
 };
 
-/** @type {(state: string) => HTMLElement} */
-export const stateBadge = (state) => badge(...(STANDINGS[state] ?? [state, "plain"]));
+/** @typedef {{ topic: string, partition: number, sequence: number, group?: string, isTask?: boolean }} Subject The page already has the status in `group`. */
 
-/** @typedef {{ topic: string, partition: number, sequence: number, group?: string }} Subject The page already has the status in `group`. */
-
+/** Events of these stages can come every second, so a series of them is one item. */
+const REPEATING = ["extended", "saved"];
 /** A message that is retried without limit has an unbounded history. */
 const EVENTS_MAX = 200;
 /** The detail of a death is `sequence N of TOPIC: ERROR`. */
-const DEAD_LETTER_TOPIC = /(?<=^sequence \d+ of )\S+(?=: |$)/;
+const DEAD_LETTER = /^(sequence \d+ of )(\S+)(: |$)/;
 
 /**
  * A trace scans the history of the whole partition, so it is refreshed less often when that is long.
@@ -63,24 +66,25 @@ export function timeline(signal, subject) {
 
 /** @type {(subject: Subject, trace: TraceView) => Child} */
 function view(subject, { events, standing = [], message_id }) {
-  const { topic, partition, sequence, group: shown } = subject;
+  const { topic, partition, sequence, group: shown, isTask } = subject;
   const paths = new Set([...standing, ...events].map(({ path }) => path).filter((path) => path !== "-"));
   const stored = events.filter(({ path }) => path === "-");
-  const id = () => message_id != null && copyableId(message_id);
+  const id = () => !isTask && message_id != null && copyableId(message_id);
+  if (isTask && paths.size <= 1) return card("Timeline", list(subject, events));
   if (paths.size === 0) return card("Timeline", [id(), list(subject, stored), muted("No group reads this topic yet.")]);
   return [...paths].map((path, index) => {
     const { standing: state, waiting, due_at_ms } = standing.find((row) => row.path === path) ?? {};
     const group = path.split("/")[1];
     const title = group ? `Group ${group}` : `Link ${pathText(path)}`;
     const history = [index === 0 && id(), list(subject, [...stored, ...events.filter((event) => event.path === path)])];
-    if (!state || (group && group === shown)) return card(title, history, state && stateBadge(state));
+    if (!state || (group && group === shown)) return card(title, history, state && stateBadge({ state, waiting }));
 
     const due = due_at_ms != null && h("p", {}, `Due at ${dateTime(due_at_ms)}`);
     const link = group && h("a", { href: messageUrl(topic, partition, sequence, group) }, "Status and actions");
     return card(
       title,
       [history, due, group && waiting && waitReasons(topic, group, [waiting])],
-      [link, stateBadge(state)],
+      [link, stateBadge({ state, waiting })],
     );
   });
 }
@@ -90,9 +94,11 @@ function list(subject, events) {
   /** @type {{ event: TraceEvent, times: number }[]} */
   const runs = [];
   for (const event of events) {
-    const last = runs.at(-1);
-    if (event.stage === "extended" && last?.event.stage === "extended") last.times++;
-    else runs.push({ event, times: 1 });
+    // A task worker renews the lease by itself, so that says nothing about the job.
+    if (subject.isTask && event.stage === "extended") continue;
+
+    const repeats = REPEATING.includes(event.stage) && runs.at(-1)?.event.stage === event.stage;
+    runs.push({ event, times: 1 + ((repeats && runs.pop()?.times) || 0) });
   }
   const hidden = runs.length - EVENTS_MAX;
   const items = runs.slice(-EVENTS_MAX).map(({ event, times }) => item(subject, event, times));
@@ -101,9 +107,10 @@ function list(subject, events) {
 
 /** @type {(subject: Subject, event: TraceEvent, times: number) => HTMLElement} */
 function item(subject, event, times) {
-  const { time_ms, stage, attempt, delivery_id, detail, counterpart: other } = event;
-  const [title, tone] = describe(event);
-  const delivery = stage === "leased" && `Attempt ${count(attempt ?? 1)}, delivery ${count(delivery_id ?? 0)}`;
+  const { time_ms, stage, cause, detail, counterpart: other } = event;
+  const [general, tone] = describe(event);
+  const title =
+    (subject.isTask && TASK_EVENTS[["lease_ended", "dropped"].includes(stage) ? (cause ?? "") : stage]) || general;
   const copy =
     other &&
     h(
@@ -112,18 +119,33 @@ function item(subject, event, times) {
       detail?.replace(other.topic, () => nameText(other.topic)),
     );
   const isError = !copy && (stage === "lease_ended" || stage === "dead");
-  const note = copy ?? successor(subject, event) ?? [delivery, detail].filter(Boolean).join(", ");
+  const note = copy ?? successor(subject, event) ?? remark(subject, event);
+  const error = stage === "dead" ? deathError(subject, detail ?? "") : detail;
   return h(
     "li",
     { class: tone },
     h("strong", {}, title, times > 1 && ` ${count(times)} times`),
     time_ms > 0 && h("time", { title: dateTime(time_ms) }, when(time_ms)),
-    isError
-      ? detail &&
-          foldedText(stage === "dead" ? detail.replace(DEAD_LETTER_TOPIC, (name) => parseName(name).name) : detail)
-      : note && h("p", {}, note),
+    isError ? error && foldedText(error) : note && h("p", {}, note),
   );
 }
+
+/** @type {(subject: Subject, event: TraceEvent) => Child} */
+function remark({ isTask }, { stage, attempt, delivery_id, detail }) {
+  if (stage === "saved") return detail && userText(detail);
+  if (stage !== "leased") return !(isTask && stage in TASK_EVENTS) && detail;
+
+  const delivery = isTask ? [] : [`delivery ${count(delivery_id ?? 0)}`, detail];
+  return [`Attempt ${count(attempt ?? 1)}`, ...delivery].filter(Boolean).join(", ");
+}
+
+/** @type {(subject: Subject, detail: string) => string} */
+const deathError = ({ isTask }, detail) =>
+  detail.replace(
+    DEAD_LETTER,
+    (_, /** @type {string} */ place, /** @type {string} */ name, /** @type {string} */ colon) =>
+      isTask ? "" : place + parseName(name).name + colon,
+  );
 
 /** A link to the message that superseded this one, which is in the same partition. @type {(subject: Subject, event: TraceEvent) => Child} */
 function successor({ topic, partition }, { path, cause, detail }) {

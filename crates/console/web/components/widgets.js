@@ -1,7 +1,8 @@
 // Small pieces that many pages use.
 
+import { indentJson } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
-import { count, firstLine, readable } from "../lib/format.js";
+import { count, dateTime, duration, firstLine, readable } from "../lib/format.js";
 import { withQuery } from "../lib/urls.js";
 
 /** @import { Attributes, Child, Children } from "../lib/dom.js" */
@@ -139,6 +140,22 @@ export function foldedText(text) {
   const line = firstLine(text);
   if (line === text.trim()) return h("p", {}, userText(line));
   return h("details", {}, h("summary", {}, userText(line)), userBlock(text));
+}
+
+/** JSON text on one line, which opens to its indented form if it is long or has a summary. @type {(json: string, summary?: string) => HTMLElement} */
+export function foldedJson(json, summary) {
+  if (!summary && json.length <= JSON_LINE_MAX) return h("p", {}, userText(json));
+  const line = summary ?? userText(`${[...json.slice(0, 2 * JSON_LINE_MAX)].slice(0, JSON_LINE_MAX).join("")}…`);
+  return h("details", {}, h("summary", {}, line), userBlock(indentJson(json, JSON_LINES_MAX) ?? json));
+}
+const JSON_LINE_MAX = 100;
+const JSON_LINES_MAX = 1000;
+
+/** Such as `3 min ago` or `in 2 h`, with the date as a tooltip. @type {(ms: number) => HTMLElement} */
+export function relativeTime(ms) {
+  const seconds = Math.round((ms - Date.now()) / 1000);
+  const span = duration(1000 * Math.abs(seconds));
+  return h("time", { title: dateTime(ms) }, seconds === 0 ? "now" : seconds > 0 ? `in ${span}` : `${span} ago`);
 }
 
 /** A job's id, with a button that copies it. @type {(id: string) => HTMLElement} */

@@ -1,11 +1,11 @@
 // The buttons that run, retry, reschedule, cancel or copy one job.
 
-import { actionButton, changeDialog, durationField } from "../components/form.js";
+import { actionButton, changeDialog, dangerDialog, durationField } from "../components/form.js";
 import { checkTopic } from "../components/settle.js";
 import { button } from "../components/widgets.js";
 import { ApiError, jobIdPath, request, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { position, readable } from "../lib/format.js";
+import { count, position, readable } from "../lib/format.js";
 import { pathText } from "../lib/names.js";
 import { may, needs, whyUnmanaged } from "../lib/session.js";
 import { publisher } from "./publish.js";
@@ -14,7 +14,7 @@ import { publisher } from "./publish.js";
 /** @import { Committed_JobView } from "#api" */
 /** @import { MessagePreview, Outgoing } from "../lib/api.js" */
 
-/** @typedef {Pick<Committed_JobView, "topic" | "group" | "partition" | "sequence" | "others"> & { id: string }} Target `id` is the topic's. */
+/** @typedef {Pick<Committed_JobView, "topic" | "group" | "partition" | "sequence" | "others"> & { id: string, isTask: boolean }} Target `id` is the topic's. */
 
 const COPY_EFFECT =
   "The copy has the same payload, key and headers, but a new position, and no delay or TTL of its own. Every group and child of the topic receives it.";
@@ -24,7 +24,7 @@ export const jobPath = ({ topic, partition, sequence }, ...rest) =>
   topicPath(topic, "jobs", String(partition), String(sequence - 1), ...rest);
 
 /** @type {(job: Target) => string} */
-const name = ({ partition, sequence }) => `message ${position(partition, sequence)}`;
+const name = ({ isTask, partition, sequence }) => (isTask ? "this job" : `message ${position(partition, sequence)}`);
 
 /** @type {(job: { topic: string }) => ReturnType<typeof needs>} */
 export const changeGrant = ({ topic }) => (whyUnmanaged(topic) ? needs("consume", topic) : {});
@@ -54,13 +54,37 @@ export function rescheduleButton(job) {
   return button("Reschedule…", open, changeGrant(job));
 }
 
-/** @type {(job: Target, label?: string) => HTMLElement} */
-export function cancelButton(job, label = "Cancel…") {
+/** @type {(job: Target, options?: { label?: string, isRunning?: boolean, hasChildren?: boolean }) => HTMLElement} */
+export function cancelButton(job, { label = "Cancel…", isRunning = false, hasChildren = false } = {}) {
   const open = () => {
-    const effect = h("p", {}, `Group ${job.group} will not run this job. This cannot be undone.`);
-    changeDialog(`Cancel ${name(job)}`, [effect, otherGroups(job)], "Cancel the job", () => cancel(job));
+    const effect = isRunning
+      ? "Its worker is told to stop it, and it will not be retried. What it has done so far stays."
+      : `${job.isTask ? "This job will not run" : `Group ${job.group} will not run this job`}.`;
+    const children = h("input", { type: "checkbox", checked: hasChildren });
+    const fields = [
+      h("p", {}, `${effect} This cannot be undone.`),
+      hasChildren &&
+        h("label", { class: "choice" }, children, "Also cancel its children and theirs, even running ones"),
+      otherGroups(job),
+    ];
+    dangerDialog(`Cancel ${name(job)}`, fields, "Cancel the job", () =>
+      children.checked ? cancelFamily(job) : cancel(job, { running: isRunning }),
+    );
   };
   return button(label, open, { class: "danger", ...changeGrant(job) });
+}
+
+/** For a job that was canceled without its children. @type {(job: Target) => HTMLElement} */
+export function cancelChildrenButton(job) {
+  const open = () => {
+    const effect = h(
+      "p",
+      {},
+      "Its unfinished children and theirs are canceled, even running ones. This cannot be undone.",
+    );
+    dangerDialog("Cancel its children", effect, "Cancel the children", () => cancelFamily(job));
+  };
+  return button("Cancel its children…", open, { class: "danger", ...changeGrant(job) });
 }
 
 /** @type {(job: Target) => HTMLElement} */
@@ -117,10 +141,19 @@ async function change(job, action, options) {
   return request("POST", jobPath(job, action), { body: { group: job.group, ...options } });
 }
 
-/** @type {(job: Target) => Promise<undefined>} */
-async function cancel(job) {
+/** Fails if any child is left unfinished. @type {(job: Target) => Promise<undefined>} */
+async function cancelFamily(job) {
+  const { children } = await change(job, "cancel", { running: true, children: true });
+  if (!children?.left) return undefined;
+  throw new Error(
+    `The job is canceled, but ${count(children.left)} of its descendants are not. Your grants may not cover them; if they do, try again.`,
+  );
+}
+
+/** @type {(job: Target, options?: { running: boolean }) => Promise<undefined>} */
+async function cancel(job, options) {
   try {
-    await change(job, "cancel");
+    await change(job, "cancel", options?.running ? options : {});
   } catch (error) {
     if (!(error instanceof ApiError && error.state === "canceled")) throw error;
   }

@@ -1,18 +1,20 @@
-// The buttons and dialogs that cancel, run or retry the selected jobs.
+// The buttons and dialogs that cancel, run or retry many jobs.
 
 import { changeDialog, dangerDialog } from "../components/form.js";
 import { button, userText } from "../components/widgets.js";
 import { request } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { plural, position } from "../lib/format.js";
+import { plural } from "../lib/format.js";
+import { needs } from "../lib/session.js";
 import { changeGrant } from "./actions.js";
+import { rowName } from "./listing.js";
+import { stateName } from "./states.js";
 
 /** @import { JobChanges } from "#api" */
 /** @import { JobRow } from "./listing.js" */
-/** @import { JobState } from "./tabs.js" */
 
-/** @typedef {{ topic: string, group: string, rows: JobRow[], onDone: () => void }} Selection */
-/** @typedef {{ route: string, verb: string, past: string, effect: string, options?: object }} BulkAction */
+/** @typedef {{ topic?: string, group?: string, rows: JobRow[], onDone?: () => void }} Selection Without `topic`, the jobs are of any tasks. */
+/** @typedef {{ route: string, verb: string, past: string, effect: string, states: string[], options?: object }} BulkAction */
 
 /** @type {BulkAction} */
 const CANCEL = {
@@ -20,40 +22,54 @@ const CANCEL = {
   verb: "Cancel",
   past: "canceled",
   effect: "They will not run. This cannot be undone.",
+  states: ["pending", "delayed", "retrying", "running"],
 };
 /** @type {BulkAction} */
-const RUN = {
+export const RUN = {
   route: "reschedule",
   verb: "Run",
   past: "made pending",
-  effect: "They become pending at once, and run when a consumer is free.",
+  effect: "They become pending at once, and run when a worker is free.",
+  states: ["delayed", "retrying"],
   options: { delay_ms: 0 },
 };
 /** @type {BulkAction} */
-const RETRY = { route: "retry", verb: "Retry", past: "retried", effect: "Each runs again, from attempt 1." };
+export const RETRY = {
+  route: "retry",
+  verb: "Retry",
+  past: "retried",
+  effect: "Each runs again, from attempt 1.",
+  states: ["dead"],
+};
 
-/** @type {Partial<Record<JobState, BulkAction[]>>} */
-export const BULK_ACTIONS = { pending: [CANCEL], delayed: [RUN, CANCEL], retrying: [RUN, CANCEL], dead: [RETRY] };
+/** The actions for jobs of one state or, without it, of several. @type {(state?: string) => BulkAction[]} */
+export const bulkActions = (state) => [RUN, RETRY, CANCEL].filter(({ states }) => !state || states.includes(state));
 
-/** @type {(action: BulkAction, selection: Selection) => HTMLElement} */
-export const bulkButton = (action, selection) =>
-  button(action === RUN ? "Run now…" : `${action.verb}…`, bulkDialog.bind(null, action, selection), {
+/** Acts on those of the rows whose state allows it. @type {(action: BulkAction, selection: Selection) => HTMLElement} */
+export function bulkButton(action, selection) {
+  const { topic } = selection;
+  const rows = selection.rows.filter(({ status }) => status && action.states.includes(stateName(status)));
+  const open = bulkDialog.bind(null, action, { ...selection, rows });
+  return button(action === RUN ? "Run now…" : `${action.verb}…`, open, {
     class: action === CANCEL && "danger",
-    disabled: selection.rows.length === 0,
-    ...changeGrant(selection),
+    disabled: rows.length === 0,
+    ...(topic ? changeGrant({ topic }) : needs("consume")),
   });
+}
 
 /** @type {(action: BulkAction, selection: Selection) => void} */
 function bulkDialog(action, { group, rows, onDone }) {
   const { route, verb, past, effect, options } = action;
   const title = `${verb} ${plural(rows.length, "job")}`;
   const refusals = h("div", { class: "contents", role: "status" });
+  // A job that has started since it was selected is stopped only if the user has also chosen a running one.
+  const stopsRunning = rows.some(({ status }) => status?.state === "leased");
 
   const submit = async () => {
-    const body = { ids: rows.map(({ id }) => id), group, ...options };
+    const body = { ids: rows.map(({ id }) => id), group, ...options, ...(stopsRunning && { running: true }) };
     /** @type {JobChanges} */
     const { results } = await request("POST", `v1/jobs/${route}`, { body });
-    onDone();
+    onDone?.();
 
     // A cancel that is repeated after a lost response finds its own result.
     const failed = results.filter(
@@ -63,17 +79,20 @@ function bulkDialog(action, { group, rows, onDone }) {
     if (notes.length > 0) refusals.replaceChildren(noteList(notes, rows));
     return `${plural(rows.length - failed.length, "job")} ${past}${failed.length > 0 ? `, of ${rows.length}` : ""}.`;
   };
-  const fields = [h("p", {}, `${effect} Only group ${group} is affected.`), refusals];
-  (action === CANCEL ? dangerDialog : changeDialog)(title, fields, title, submit);
+  const scope = [
+    stopsRunning && " The workers of running jobs are told to stop them.",
+    group !== undefined && !rows.some(({ isTask }) => isTask) && ` Only group ${group} is affected.`,
+  ];
+  (action === CANCEL ? dangerDialog : changeDialog)(title, [h("p", {}, effect, scope), refusals], title, submit);
 }
 
 /** The errors and warnings, each with the jobs that have it. @type {(results: JobChanges["results"], rows: JobRow[]) => HTMLElement} */
 function noteList(results, rows) {
-  const positions = new Map(rows.map(({ id, partition, sequence }) => [id, position(partition, sequence)]));
+  const names = new Map(rows.map((row) => [row.id, rowName(row)]));
   const notes = Map.groupBy(results, (result) => result.error ?? result.warnings?.join(" "));
 
   const items = [...notes].map(([text = "", jobs]) =>
-    h("li", { class: "notice warn" }, h("b", {}, jobs.map(({ id }) => positions.get(id)).join(", ")), userText(text)),
+    h("li", { class: "notice warn" }, h("b", {}, jobs.map(({ id }) => names.get(id)).join(", ")), userText(text)),
   );
   return h("ul", { class: "problems" }, items);
 }

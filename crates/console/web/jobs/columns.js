@@ -1,71 +1,69 @@
 // The columns of a list of jobs, which depend on their state.
 
 import { preview, textOrHex, typeOf } from "../components/message.js";
-import { stateBadge } from "../components/timeline.js";
-import { foldedText, muted, userText } from "../components/widgets.js";
+import { nameLabel } from "../components/names.js";
+import { foldedText, muted, relativeTime, userText } from "../components/widgets.js";
 import { leaseHolder } from "../components/workers.js";
 import { h } from "../lib/dom.js";
-import { count, dateTime, position, words } from "../lib/format.js";
-import { messageUrl } from "../lib/urls.js";
+import { count, position, words } from "../lib/format.js";
+import { jobUrl, messageUrl } from "../lib/urls.js";
+import { stateBadge } from "./states.js";
 
 /** @import { Column } from "../components/widgets.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { JobRow } from "./listing.js" */
-/** @import { JobState } from "./tabs.js" */
+/** @import { JobState } from "./states.js" */
 
 /** @type {Column<JobRow>} */
-const STORED = {
-  title: "Stored",
+const STATE = { title: "State", class: "tight", cell: ({ status }) => status && stateBadge(status) };
+/** @type {Column<JobRow>} */
+const ENQUEUED = {
+  title: "Enqueued",
   class: "tight optional",
-  cell: ({ message }) => message && dateTime(message.timestamp * 1000),
+  cell: ({ message }) => message && relativeTime(message.timestamp * 1000),
 };
 /** @type {Column<JobRow>} */
 const DUE = {
   title: "Due",
   class: "tight",
-  cell: ({ status }) => status?.due_at_ms != null && dateTime(status.due_at_ms),
+  cell: ({ status }) => status?.due_at_ms != null && relativeTime(status.due_at_ms),
 };
 /** @type {Column<JobRow>} */
 const ATTEMPTS = { title: "Attempts", class: "number optional", cell: ({ status }) => count(status?.attempts ?? 0) };
 /** @type {Column<JobRow>} */
-const ERROR = {
-  title: "Last error",
-  class: "text",
-  cell: ({ status }) => (status?.last_error ? foldedText(status.last_error) : muted(words(status?.cause ?? "–"))),
-};
+const ERROR = { title: "Last error", class: "text", cell: (row) => error(row) ?? muted("–") };
 /** @type {Column<JobRow>} */
-const WORKER = {
-  title: "Worker",
-  class: "text",
-  cell: ({ status }) => leaseHolder(status?.worker, status?.waiting?.member) ?? muted("unknown"),
-};
-/** @type {Column<JobRow>} */
-const OUTCOME = { title: "Outcome", class: "tight", cell: ({ status }) => status && stateBadge(status.state) };
+const WORKER = { title: "Worker", class: "text", cell: (row) => worker(row) || muted("unknown") };
 /** @type {Column<JobRow>} */
 const RESULT = { title: "Result", class: "text", cell: result };
+/** @type {Column<JobRow>} */
+const CAUSE = { title: "Cause", class: "tight", cell: ({ status }) => words(status?.cause ?? "–") };
+/** @type {Column<JobRow>} */
+const DETAIL = {
+  title: "Worker or last error",
+  class: "text optional",
+  cell: (row) => (row.status?.state === "leased" ? worker(row) : row.status?.state !== "acked" && error(row)),
+};
 
 /** @type {Record<JobState, Column<JobRow>[]>} */
 const BY_STATE = {
-  pending: [STORED],
-  running: [ATTEMPTS, WORKER],
-  delayed: [DUE],
+  pending: [ENQUEUED],
+  delayed: [ENQUEUED, DUE],
   retrying: [ATTEMPTS, { ...DUE, class: "tight optional" }, ERROR],
+  running: [ATTEMPTS, WORKER],
+  done: [ENQUEUED, RESULT],
   dead: [ATTEMPTS, ERROR],
-  done: [STORED, OUTCOME, RESULT],
+  canceled: [ENQUEUED],
+  dropped: [ENQUEUED, CAUSE],
 };
 
-/** @type {(list: { topic: string, group: string, state: JobState }, rows: JobRow[]) => Column<JobRow>[]} */
-export function jobColumns({ topic, group, state }, rows) {
+/** Without a state, the list has jobs of several. @type {(state: JobState | undefined, rows: JobRow[]) => Column<JobRow>[]} */
+export function jobColumns(state, rows) {
   const messages = rows.flatMap(({ message }) => message ?? []);
-  const own = BY_STATE[state];
+  const own = state ? BY_STATE[state] : [STATE, DETAIL];
   /** @type {(Column<JobRow> | false)[]} */
   const shared = [
-    {
-      title: "Job",
-      class: "tight",
-      cell: ({ partition, sequence }) =>
-        h("a", { href: messageUrl(topic, partition, sequence, group) }, position(partition, sequence)),
-    },
+    { title: "Job", class: "job", cell: jobLink },
     messages.some(({ key }) => key) && {
       title: "Key",
       class: "key optional",
@@ -77,18 +75,36 @@ export function jobColumns({ topic, group, state }, rows) {
       cell: ({ message }) => message && userText(typeOf(message) ?? ""),
     },
     messages.length > 0 && {
-      title: "Payload",
-      class: own.some((column) => column.class === "text") ? "grow shared optional" : "grow",
+      title: rows.some(({ isTask }) => isTask) ? "Arguments" : "Payload",
+      class: own.some((column) => column.class?.startsWith("text")) ? "grow shared optional" : "grow",
       cell: ({ message }) => message && preview(message),
     },
   ];
   return [...shared.filter((column) => column !== false), ...own];
 }
 
+/** A task's job is known by its task and its id, and another message by its position. @type {(row: JobRow) => Child} */
+function jobLink({ id, isTask, topic, partition, sequence, status }) {
+  const group = status?.group === "default" ? undefined : status?.group;
+  const link = isTask
+    ? h("a", { href: jobUrl(id, group) }, nameLabel(topic))
+    : h("a", { href: messageUrl(topic, partition, sequence, group) }, position(partition, sequence));
+  return [link, status?.id != null && h("code", {}, h("bdi", {}, id))];
+}
+
+/** @type {(row: JobRow) => Child} */
+const worker = ({ status }) => leaseHolder(status?.worker, status?.waiting?.member);
+
+/** @type {(row: JobRow) => Child} */
+function error({ status }) {
+  if (status?.last_error) return foldedText(status.last_error);
+  return status?.cause && status.cause !== status.state ? muted(words(status.cause)) : undefined;
+}
+
 /** @type {(row: JobRow) => Child} */
 function result({ status }) {
-  const { state, cause, result, result_error } = status ?? {};
+  const { state, result, result_error } = status ?? {};
+  if (state === "settled") return muted("It has ended, and retention has removed how.");
   if (result_error != null) return [muted("Not stored:"), foldedText(result_error)];
-  if (result !== undefined && result !== "null") return foldedText(result);
-  return muted(cause && cause !== state ? words(cause) : "–");
+  return result !== undefined && result !== "null" ? foldedText(result) : muted("–");
 }

@@ -19,9 +19,12 @@ export const groupButtons = (topic, { group, paused }) => [
   paused ? resumeButton(topic, group) : button("Pause…", pauseDialog.bind(null, topic, group), needsOwner(topic)),
 ];
 
-/** @type {(topic: string, group: string) => HTMLElement} */
-export const resumeButton = (topic, group) =>
-  actionButton("Resume the group", () => post(topic, group, "resume"), { class: "primary", ...needsOwner(topic) });
+/** @type {(topic: string, group: string, isTask?: boolean) => HTMLElement} */
+export const resumeButton = (topic, group, isTask) =>
+  actionButton(`Resume the ${isTask ? "task" : "group"}`, () => post(topic, group, "resume"), {
+    class: "primary",
+    ...needsOwner(topic),
+  });
 
 /** @type {(topic: string, group: string, keys?: string[]) => HTMLElement} */
 export const limitsButton = (topic, group, keys = LIMITS) =>

@@ -2,19 +2,23 @@
 // peeking, newest first.
 
 import { ApiError, topicPath } from "../lib/api.js";
+import { position } from "../lib/format.js";
 import { Cursor, PARALLEL, PREVIEW_BYTES, scanMessages } from "../lib/message-scan.js";
 import { PAGE_SIZE } from "../lib/paging.js";
+import { FINAL, stateName } from "./states.js";
 
 /** @import { MessagePreview } from "../lib/api.js" */
 /** @import { Reader } from "../lib/live.js" */
 /** @import { GroupView, JobPage, TopicView } from "#api" */
 /** @import { Job } from "./status.js" */
-/** @import { JobState } from "./tabs.js" */
+/** @import { JobState } from "./states.js" */
 
 /**
  * A user without the consume grant gets no `message`.
- * @typedef {{ id: string, partition: number, sequence: number, message?: MessagePreview, status?: Job }} JobRow
+ * @typedef {{ id: string, isTask: boolean, topic: string, partition: number, sequence: number, message?: MessagePreview, status?: Job }} JobRow
  */
+
+/** @typedef {{ topic: string, group: string, state: JobState, isTask: boolean }} List */
 
 /**
  * @typedef {object} Listed
@@ -34,20 +38,20 @@ export class JobListing {
   #known = new Map();
 
   /**
-   * @param {{ topic: string, group: string, state: JobState }} list
-   * @param {{ token?: string, outcome?: string }} page
+   * @param {List} list
+   * @param {string} [token]
    */
-  constructor({ topic, group, state }, { token, outcome }) {
+  constructor({ topic, group, state, isTask }, token) {
     this.topic = topic;
     this.group = group;
     this.state = state;
     this.token = token;
-    this.outcome = outcome;
+    this.isTask = isTask;
   }
 
   /** @type {(reader: Reader) => Promise<Listed>} */
   async read(reader) {
-    return this.state === "done" ? this.#done(reader) : this.#listed(reader);
+    return FINAL.has(this.state) ? this.#finished(reader) : this.#listed(reader);
   }
 
   /** @type {(reader: Reader) => Promise<Listed>} */
@@ -60,14 +64,14 @@ export class JobListing {
       const query = { state, group, limit: PAGE_SIZE - rows.length, page_token: next };
       /** @type {Omit<JobPage, "jobs"> & { jobs: (Job & { message?: MessagePreview })[] }} */
       const page = await reader.get(topicPath(topic, "jobs"), { ...query, ...PREVIEWS });
-      for (const { message, ...status } of page.jobs) rows.push({ ...rowOf(status), status, message });
+      for (const { message, ...status } of page.jobs) rows.push({ ...rowOf(status, this.isTask), message });
       next = page.next_page_token;
     }
     return { rows, next: next ?? "" };
   }
 
   /** @type {(reader: Reader) => Promise<Listed>} */
-  async #done(reader) {
+  async #finished(reader) {
     const { partitions, floors, group } = await this.#positions(reader);
     let skipsBacklog = false;
     const cursors = partitions.map((partition, index) => {
@@ -83,12 +87,12 @@ export class JobListing {
     /** @type {JobRow[]} */
     const examined = [];
     /** @type {(row: JobRow) => boolean} */
-    const isListed = ({ status }) => (this.outcome ? status?.state === this.outcome : FINISHED.has(status?.state));
+    const isListed = ({ status }) => status !== undefined && listedAs(status) === this.state;
     const source = { topic: this.topic, group: this.group, reader };
     let next = "";
     for (let step = 0; step < STEPS_MAX; step++) {
       const { messages, rest } = await scanMessages(source, cursors, ({ state }) => state === "settled");
-      const rows = messages.map((message) => ({ ...rowOf(message), message }));
+      const rows = messages.map((message) => ({ ...placeOf({ ...message, topic: this.topic }, this.isTask), message }));
       await inParallel(rows, (row) => this.#addOutcome(reader, row));
 
       examined.push(...rows);
@@ -97,8 +101,9 @@ export class JobListing {
       if (!next || rows.length < PAGE_SIZE || examined.filter(isListed).length >= PAGE_SIZE) break;
     }
 
-    // A dead job can still be retried.
-    this.#known = new Map(examined.flatMap((row) => (FINISHED.has(row.status?.state) ? [[row.id, row]] : [])));
+    this.#known = new Map(
+      examined.flatMap((row) => (row.status && FINAL.has(stateName(row.status)) ? [[row.id, row]] : [])),
+    );
     return { rows: examined.filter(isListed), next, skipsBacklog };
   }
 
@@ -130,11 +135,23 @@ export class JobListing {
   }
 }
 
-/** `settled` stands for a job whose history retention has removed. @type {Set<string | undefined>} */
-const FINISHED = new Set(["acked", "canceled", "dropped", "settled"]);
+/** A job whose outcome retention has removed is most likely done. @type {(job: Job) => string} */
+const listedAs = (job) => (job.state === "settled" ? "done" : stateName(job));
 
-/** Until an upgrade is finished, jobs have no id. @type {(job: { id?: string | null, partition: number, sequence: number }) => JobRow} */
-const rowOf = ({ id, partition, sequence }) => ({ id: id ?? `${partition}:${sequence}`, partition, sequence });
+/** @type {(status: Job, isTask: boolean) => JobRow} */
+export const rowOf = (status, isTask) => ({ ...placeOf(status, isTask), status });
+
+/** Until an upgrade is finished, jobs have no id. @type {(job: Pick<Job, "id" | "topic" | "partition" | "sequence">, isTask: boolean) => JobRow} */
+const placeOf = ({ id, topic, partition, sequence }, isTask) => ({
+  id: id ?? position(partition, sequence),
+  isTask: isTask && id != null,
+  topic,
+  partition,
+  sequence,
+});
+
+/** @type {(row: JobRow) => string} */
+export const rowName = ({ id, isTask, partition, sequence }) => (isTask ? id : position(partition, sequence));
 
 /** @type {<Item>(items: Item[], run: (item: Item) => Promise<void>) => Promise<void>} */
 async function inParallel(items, run) {

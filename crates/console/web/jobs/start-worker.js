@@ -6,11 +6,40 @@ import { h } from "../lib/dom.js";
 import { nameText } from "../lib/names.js";
 import { apiUrl } from "../lib/urls.js";
 
-/** @type {(topic: string, group: string) => HTMLElement} */
-export const startWorkerButton = (topic, group) => button("Start a worker…", workerDialog.bind(null, topic, group));
+/** @typedef {{ topic: string, group: string, isTask?: boolean }} Work */
 
-/** @type {(topic: string, group: string) => void} */
-function workerDialog(topic, group) {
+/** @type {(work: Work) => HTMLElement} */
+export const startWorkerButton = (work) =>
+  button(
+    "Start a worker…",
+    (work.isTask && work.group === "default" ? taskWorkerDialog : workerDialog).bind(null, work),
+  );
+
+/** @type {(work: Work) => void} */
+function taskWorkerDialog({ topic }) {
+  const commands = `export MORTARMQ_URL=${apiUrl()}
+python -m mortarmq worker MODULE:app    # Python
+node_modules/.bin/mortarmq-worker FILE  # Node.js`;
+
+  openDialog(
+    "Start a worker",
+    h(
+      "p",
+      {},
+      `Jobs run in your own processes. Start one with the code that declares ${topic ? nameText(topic) : "your tasks"}:`,
+    ),
+    code(commands),
+    h(
+      "p",
+      {},
+      "If a worker is running, check its log, that it imports the task, and that its app has the same name as the producer's.",
+    ),
+    h("div", { class: "row actions" }, closeButton("Close")),
+  );
+}
+
+/** @type {(work: Work) => void} */
+function workerDialog({ topic, group }) {
   const program = `from mortarmq import Client, Worker
 from your_app import handle
 

@@ -1,19 +1,19 @@
-// A job's status in one group: why it has not run, the buttons that make it run, and its result or error.
+// A job's status in one group: what it does or waits for, the buttons that fit, its result or error, and its steps.
 
 import { LINES_MAX } from "../components/message.js";
 import { RECREATED, settleButton } from "../components/settle.js";
-import { stateBadge } from "../components/timeline.js";
 import { messageLink, waitReasons } from "../components/waiting.js";
 import { card, copyableId, copyButton, facts, muted, userBlock } from "../components/widgets.js";
 import { leaseHolder } from "../components/workers.js";
 import { ApiError, loadTopic } from "../lib/api.js";
 import { indentJson } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
-import { count, dateTime, position, words } from "../lib/format.js";
+import { capitalized, count, dateTime, duration, plural, position, words } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { isDeadLetterTopic, topicUrl } from "../lib/urls.js";
 import {
   cancelButton,
+  cancelChildrenButton,
   jobPath,
   promoteButton,
   republishButton,
@@ -21,31 +21,48 @@ import {
   retryButton,
   runButton,
 } from "./actions.js";
+import { childrenCard, childrenLoader, hasUnfinished } from "./children.js";
 import { limitsButton, resumeButton } from "./limits.js";
 import { startWorkerButton } from "./start-worker.js";
+import { stateBadge, stateName } from "./states.js";
+import { loadSaved, progressView, sleepEnd, stepsCard } from "./steps.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
 /** @import { JobStatus, TopicView, WaitView } from "#api" */
 /** @import { Target } from "./actions.js" */
+/** @import { Children } from "./children.js" */
+/** @import { Saved } from "./steps.js" */
 
 /** @typedef {Omit<JobStatus, "result"> & { result?: string }} Job `result` is JSON text. */
-/** @typedef {Omit<Job, "id"> & Pick<TopicView, "id" | "max_priority"> & { jobId: Job["id"] }} Status `id` is the topic's. */
+/** @typedef {{ jobId: Job["id"], isTask: boolean, saved: Saved, family: Children }} Extras */
+/** @typedef {Omit<Job, "id"> & Pick<TopicView, "id" | "max_priority"> & Extras} Status `id` is the topic's. */
 
 /** For a job without a reason to wait. @type {Record<string, string>} */
 const MEANINGS = {
   pending: "This job is due, and waits for its turn. More workers shorten the wait.",
-  acked: "A worker has finished this job.",
+  done: "A worker has finished this job.",
   dead: "This job failed, and does not run again by itself. Fix the cause, then retry it.",
   canceled: "This job was canceled, and will not run. To run it anyway, publish it again.",
   dropped: "This job was dropped, and will not run. To run it anyway, publish it again.",
-  settled: "This job is settled. Retention has removed the history that says how.",
+  ended: "This job has ended. Retention has removed the history that says how.",
+};
+/** The ordinary reasons to wait, in the words of tasks. The broker's text speaks of messages and leases. @type {Record<string, string>} */
+const TASK_REASONS = {
+  leased:
+    "If it hangs, cancel it, or restart its worker to run it again. A timeout on the task stops such jobs by itself.",
+  delayed: "It holds no worker until it is due.",
+  backoff: "Its last attempt failed. It runs again by itself.",
+  no_consumer: "No worker runs this task.",
+  not_polling: "Every worker of this task is busy. More workers shorten the wait.",
+  paused: "Its task is paused.",
 };
 const SUPERSEDED =
   "A later job with the same key has replaced this one. Publishing it again would replace that job, if it still waits.";
 
 /** @type {(signal: AbortSignal, target: Target) => HTMLElement} */
 export function jobStatus(signal, target) {
+  const loadChildren = childrenLoader();
   /** @type {(reader: Reader) => Promise<Status>} */
   const load = async (reader) => {
     /** @type {[Job, TopicView]} */
@@ -54,44 +71,89 @@ export function jobStatus(signal, target) {
       loadTopic(target.topic, reader),
     ]);
     const [job, { id, max_priority }] = responses;
-
     if (id !== target.id) throw new ApiError(RECREATED, 409);
-    return { ...job, id, jobId: job.id, max_priority };
+
+    const saved = await loadSaved(reader, { ...target, jobId: job.id });
+    const family = await loadChildren(reader, saved);
+    return { ...job, id, jobId: job.id, max_priority, isTask: target.isTask, saved, family };
   };
   return live(signal, load, view, { isCostly: true });
 }
 
 /** @type {(job: Status) => Child} */
 function view(job) {
-  const { topic, group, jobId, partition, sequence, state, waiting, due_at_ms, cause, last_error, superseded_by } = job;
+  const { state, waiting, last_error, saved, family } = job;
+  // A button must not change its meaning while it has the focus.
+  const key = String([
+    state,
+    waiting?.reason,
+    waiting?.sequence,
+    waiting?.member,
+    isSuspended(job),
+    hasUnfinished(family),
+  ]);
+  const buttons = h("div", { class: "row", "data-key": key }, waiting && remedy(job, waiting), actions(job));
+
+  const title = h("span", { class: "headline" }, headline(job));
+  /** A card that appears must not take the place of another, whose values the user may have opened. @type {(key: string, card: Child) => Child} */
+  const slot = (key, card) => h("div", { class: "contents", "data-key": key }, card);
+  return [
+    card(title, [figures(job), progressView(saved), explanation(job), buttons]),
+    slot("result", state === "acked" && resultCard(job)),
+    slot("error", last_error != null && textCard("Last error", last_error)),
+    slot("children", childrenCard(family)),
+    slot("steps", stepsCard(saved)),
+  ];
+}
+
+/** Whether the job sleeps or waits for others. Running it now would change nothing. @type {(job: Status) => boolean} */
+const isSuspended = (job) =>
+  stateName(job) === "delayed" && (job.family.outstanding > 0 || sleepEnd(job.saved) !== undefined);
+
+/** @type {(job: Status) => string} */
+function headline(job) {
+  const { due_in_ms, saved, family } = job;
+  const name = stateName(job);
+  const wake = sleepEnd(saved);
+
+  if (name === "delayed" && family.outstanding > 0)
+    return `Waiting for ${count(family.outstanding)} of ${plural(family.awaited, "job")}`;
+  if (name === "delayed" && wake !== undefined) return `Sleeping for another ${duration(wake - Date.now())}`;
+  if (name === "delayed" && due_in_ms != null) return `Delayed for another ${duration(due_in_ms)}`;
+  if (name === "retrying" && due_in_ms != null) return `Retrying in ${duration(due_in_ms)}`;
+  return capitalized(name);
+}
+
+/** @type {(job: Status) => HTMLElement} */
+function figures(job) {
+  const { topic, group, jobId, isTask, state, waiting, due_at_ms, cause, superseded_by } = job;
   const holder = state === "leased" && leaseHolder(job.worker, waiting?.member);
-  const figures = facts(
-    ["State", stateBadge(state)],
-    cause != null && cause !== state && ["Cause", words(cause)],
+  const list = facts(
+    ["State", stateBadge(job)],
+    !(isTask && group === "default") && ["Group", h("a", { href: topicUrl(topic, "groups", group) }, group)],
+    cause != null && cause !== state && !(isTask && cause === "nacked") && ["Cause", words(cause)],
     superseded_by != null && [
       "Superseded by",
       messageLink(topic, superseded_by.partition, superseded_by.sequence, group),
     ],
-    due_at_ms != null && ["Due", dateTime(due_at_ms)],
+    due_at_ms != null && !isSuspended(job) && ["Due", dateTime(due_at_ms)],
     ["Attempts", count(job.attempts)],
     Boolean(holder) && ["Worker", holder],
     jobId != null && ["Job id", copyableId(jobId)],
   );
-  figures.classList.add("wide");
+  list.classList.add("wide");
+  return list;
+}
 
-  const isOwnWait = waiting?.partition === partition && waiting.sequence === sequence;
-  const why = waiting
-    ? waitReasons(topic, group, [isOwnWait ? { ...waiting, sequence: undefined } : waiting])
-    : h("p", {}, cause === "superseded" ? SUPERSEDED : MEANINGS[state]);
+/** @type {(job: Status) => Child} */
+function explanation(job) {
+  const { topic, group, isTask, partition, sequence, waiting, cause } = job;
+  if (!waiting) return h("p", {}, cause === "superseded" ? SUPERSEDED : MEANINGS[stateName(job)]);
+  if (isSuspended(job)) return h("p", {}, "It holds no worker, and continues by itself.");
+  if (isTask && waiting.reason in TASK_REASONS) return h("p", {}, TASK_REASONS[waiting.reason]);
 
-  // A button must not change its meaning while it has the focus.
-  const key = String([state, waiting?.reason, waiting?.sequence, waiting?.member]);
-  const buttons = h("div", { class: "row", "data-key": key }, waiting && remedy(job, waiting), actions(job));
-  return [
-    card(["Status in group ", h("a", { href: topicUrl(topic, "groups", group) }, group)], [figures, why, buttons]),
-    state === "acked" && resultCard(job),
-    last_error != null && textCard("Last error", last_error),
-  ];
+  const isOwnWait = waiting.partition === partition && waiting.sequence === sequence;
+  return waitReasons(topic, group, [isOwnWait ? { ...waiting, sequence: undefined } : waiting]);
 }
 
 /** @type {(job: Status) => HTMLElement} */
@@ -116,13 +178,15 @@ const textCard = (title, text) =>
 /** @type {(job: Status) => Child} */
 function actions(job) {
   const { topic, id, jobId, state, dead_letter } = job;
-  if (state === "leased") return undefined;
-  if (state === "unreadable") return cancelButton(job);
+  const hasChildren = job.saved.children.length > 0 && hasUnfinished(job.family);
+  const cancel = cancelButton(job, { isRunning: state === "leased", hasChildren });
+
+  if (state === "leased" || state === "unreadable" || isSuspended(job)) return cancel;
   if (state === "pending" || state === "scheduled")
-    return [state === "scheduled" && runButton(job), rescheduleButton(job), cancelButton(job)];
+    return [state === "scheduled" && runButton(job), rescheduleButton(job), cancel];
   if (isDeadLetterTopic(topic)) return undefined;
 
-  if (state !== "dead") return republishButton(job);
+  if (state !== "dead") return [republishButton(job), state === "canceled" && hasChildren && cancelChildrenButton(job)];
 
   return [
     jobId != null && retryButton(job, jobId),
@@ -138,7 +202,7 @@ function remedy(job, wait) {
   const { topic, group } = job;
   switch (wait.reason) {
     case "paused":
-      return resumeButton(topic, group);
+      return resumeButton(topic, group, job.isTask);
     case "rate_limit":
     case "max_leases":
       return limitsButton(topic, group);
@@ -155,7 +219,7 @@ function remedy(job, wait) {
       return !isDeadLetterTopic(topic) && promoteButton(job, job.max_priority ?? 0);
     case "no_consumer":
     case "not_polling":
-      return startWorkerButton(topic, group);
+      return startWorkerButton(job);
     default:
       return undefined;
   }
@@ -165,7 +229,10 @@ function remedy(job, wait) {
 function blockerButtons({ topic, id, group }, { partition, sequence, member, due_in_ms }) {
   if (sequence == null || member != null) return undefined;
 
-  const blocker = { topic, id, group, partition, sequence };
+  const blocker = { topic, id, group, partition, sequence, isTask: false };
   const name = position(partition, sequence);
-  return [due_in_ms != null && runButton(blocker, `Run ${name} now`), cancelButton(blocker, `Cancel ${name}…`)];
+  return [
+    due_in_ms != null && runButton(blocker, `Run ${name} now`),
+    cancelButton(blocker, { label: `Cancel ${name}…` }),
+  ];
 }

@@ -1,6 +1,6 @@
 // Requests to the node that served the page. Paths are relative, so the console also works below a proxy's prefix.
 
-import { memberSource } from "./bytes.js";
+import { memberSources } from "./bytes.js";
 import { authorization, owners, signOut } from "./session.js";
 
 /** @import { Reader } from "./live.js" */
@@ -40,6 +40,7 @@ export class ApiError extends Error {
  * @property {AbortSignal} [signal]
  * @property {string} [login] An `Authorization` value to try, in place of the stored one.
  * @property {string} [idempotencyKey]
+ * @property {boolean} [isRead] Whether it changes nothing. By default, only a `GET` does.
  * @property {string} [verbatim] A member of the response to return as its JSON text.
  */
 
@@ -54,7 +55,7 @@ export class ApiError extends Error {
 export async function request(method, path, options = {}) {
   const { json, text } = await send(method, path, options);
   const { verbatim } = options;
-  return /** @type {T} */ (verbatim ? { ...json, [verbatim]: memberSource(text, verbatim) } : json);
+  return /** @type {T} */ (verbatim ? { ...json, [verbatim]: memberSources(text).get(verbatim) } : json);
 }
 
 /**
@@ -64,7 +65,11 @@ export async function request(method, path, options = {}) {
  * @param {RequestOptions} options
  * @returns {Promise<{ json: object, text: string, headers: Headers }>}
  */
-export async function send(method, path, { query = {}, body, signal, login, idempotencyKey }) {
+export async function send(
+  method,
+  path,
+  { query = {}, body, signal, login, idempotencyKey, isRead = method === "GET" },
+) {
   const headers = new Headers(body && { "Content-Type": "application/json" });
   if (idempotencyKey) headers.set("Idempotency-Key", idempotencyKey);
   const credentials = login ?? authorization();
@@ -76,7 +81,7 @@ export async function send(method, path, { query = {}, body, signal, login, idem
     response = await fetch(path + queryString(query), /** @type {RequestInit} */ (options));
     text = await response.text();
   } catch {
-    throw new ApiError(`Cannot reach the node.${method === "GET" ? "" : UNKNOWN_OUTCOME}`, 0);
+    throw new ApiError(`Cannot reach the node.${isRead ? "" : UNKNOWN_OUTCOME}`, 0);
   }
   const json = [202, 204].includes(response.status) && !text ? {} : parse(text);
   if (response.ok && json) return { json, text, headers: response.headers };
@@ -85,7 +90,7 @@ export async function send(method, path, { query = {}, body, signal, login, idem
   const details = /** @type {Partial<ErrorBody>} */ (json ?? {});
   const { error, outcome } = details;
   // A proxy may have passed the request on before it failed.
-  const isUnknown = method !== "GET" && (outcome ? outcome === "unknown" : response.status >= 500);
+  const isUnknown = !isRead && (outcome ? outcome === "unknown" : response.status >= 500);
   const message = error ?? `The response to ${path} is not from the API (status ${response.status}).`;
   throw new ApiError(message + (isUnknown ? UNKNOWN_OUTCOME : ""), response.status, details);
 }
@@ -135,6 +140,12 @@ export async function loadTopic(topic, reader) {
  * @type {(topic: string, reader: Pick<Reader, "get">) => Promise<string>}
  */
 export const topicId = async (topic, reader) => (await loadTopic(topic, reader)).id;
+
+/** A topic's id, and whether it is a task. @type {(topic: string, reader: Reader) => Promise<{ id: string, isTask: boolean }>} */
+export async function describeTopic(topic, reader) {
+  const { id, preset } = await loadTopic(topic, reader);
+  return { id, isTask: preset === "jobs" };
+}
 
 /**
  * A topic's groups, and the one that a page describes: the requested one, or else `default`, or else the first.

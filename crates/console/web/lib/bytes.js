@@ -50,21 +50,25 @@ export function indentJson(text, linesMax) {
 }
 
 /**
- * The source text of one member's value in a valid JSON object. Parsing it would round large numbers.
- * @type {(json: string, name: string) => string | undefined}
+ * The source text of each member's value in a valid JSON object. Parsing would round large numbers, and move the names
+ * that are numbers to the front.
+ * @type {(json: string) => Map<string, string>}
  */
-export function memberSource(json, name) {
+export function memberSources(json) {
+  /** @type {Map<string, string>} */
+  const members = new Map();
   let depth = 0;
   let previous = "";
-  let start;
+  let member;
   for (const { 0: token, index } of json.matchAll(/"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]/g)) {
-    if (depth === 1 && start !== undefined && (token === "," || token === "}")) return json.slice(start, index).trim();
-    if (depth === 1 && token === ":" && previous === JSON.stringify(name)) start = index + 1;
+    if (depth === 1 && member && (token === "," || token === "}"))
+      members.set(member.name, json.slice(member.start, index).trim());
+    if (depth === 1 && token === ":") member = { name: String(JSON.parse(previous)), start: index + 1 };
     if (token === "{" || token === "[") depth++;
     if (token === "}" || token === "]") depth--;
     previous = token;
   }
-  return undefined;
+  return members;
 }
 
 /** @type {(bytes: Uint8Array) => string} */

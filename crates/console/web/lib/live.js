@@ -4,6 +4,7 @@ import { ApiError, request } from "./api.js";
 import { h, update } from "./dom.js";
 import { readable } from "./format.js";
 
+/** @import { RequestOptions } from "./api.js" */
 /** @import { Child } from "./dom.js" */
 
 export const POLL_MS = 2000;
@@ -53,7 +54,29 @@ export class Reader {
    * @param {string} [verbatim] A member of the response to return as its JSON text.
    * @returns {Promise<T>}
    */
-  async get(path, query, verbatim) {
+  get(path, query, verbatim) {
+    return this.#read("GET", path, { query, verbatim });
+  }
+
+  /**
+   * A read whose parameters need a body.
+   * @template T
+   * @param {string} path
+   * @param {object} body
+   * @returns {Promise<T>}
+   */
+  query(path, body) {
+    return this.#read("POST", path, { body, isRead: true });
+  }
+
+  /**
+   * @template T
+   * @param {string} method
+   * @param {string} path
+   * @param {RequestOptions} options
+   * @returns {Promise<T>}
+   */
+  async #read(method, path, options) {
     // `AbortSignal.any` would keep one dependent signal per request alive for as long as the page is open.
     const abort = new AbortController();
     const end = () => {
@@ -64,7 +87,7 @@ export class Reader {
     try {
       this.signal.throwIfAborted();
       /** @type {T & { stale?: boolean }} */
-      const body = await request("GET", path, { query, verbatim, signal: abort.signal });
+      const body = await request(method, path, { ...options, signal: abort.signal });
       this.isStale ||= body.stale === true;
       return body;
     } catch (error) {

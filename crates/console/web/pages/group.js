@@ -9,7 +9,7 @@ import { badge, card, code, copyButton, empty, figure, muted, pager, table } fro
 import { memberLabel, workerLabel } from "../components/workers.js";
 import { groupButtons } from "../jobs/limits.js";
 import { startWorkerButton } from "../jobs/start-worker.js";
-import { countJobs, jobTabs } from "../jobs/tabs.js";
+import { countJobs, jobsUrl, jobTabs } from "../jobs/tabs.js";
 import { loadTopic, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, duration, plural, position, size } from "../lib/format.js";
@@ -41,7 +41,7 @@ export function groupPage({ signal, topic, group, query }) {
       return { about, group, jobs, holds: await loadHolds(reader, topic) };
     },
     ({ about, group, jobs, holds }) => [
-      jobs && jobTabs(topic, jobs),
+      jobs && jobTabs(jobs, (state) => jobsUrl(topic, group.group, state)),
       holdNotices(
         topic,
         holds.filter((hold) => hold.group === group.group),
@@ -109,7 +109,7 @@ function consumers(topic, group) {
       `${plural(total - members.length, "HTTP or SQS worker")}. Only the topic's owner and admins see their addresses.`,
     );
   const lists = [members.length > 0 && list, workers.length > 0 && workerTable(workers), unlisted];
-  if (total === 0) return card("Consumers", none, !assignment && startWorkerButton(topic, group.group));
+  if (total === 0) return card("Consumers", none, !assignment && startWorkerButton({ topic, group: group.group }));
   return card("Consumers", lists, cutNote(Math.max(members.length, workers.length)));
 }
 

@@ -3,54 +3,49 @@
 import { select } from "../components/form.js";
 import { topicFrame } from "../components/topic-frame.js";
 import { empty, field, muted, table, tokenPager } from "../components/widgets.js";
-import { BULK_ACTIONS, bulkButton } from "../jobs/bulk.js";
+import { bulkActions, bulkButton } from "../jobs/bulk.js";
 import { jobColumns } from "../jobs/columns.js";
-import { JobListing } from "../jobs/listing.js";
-import { countJobs, jobsUrl, jobTabs, outcomeTabs, STATES } from "../jobs/tabs.js";
-import { chooseGroup, loadTopic, topicPath } from "../lib/api.js";
+import { JobListing, rowName } from "../jobs/listing.js";
+import { FINAL, STATES } from "../jobs/states.js";
+import { countJobs, jobsUrl, jobTabs } from "../jobs/tabs.js";
+import { chooseGroup, describeTopic, topicPath } from "../lib/api.js";
 import { h, update } from "../lib/dom.js";
-import { count, position } from "../lib/format.js";
+import { capitalized, count } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { may } from "../lib/session.js";
 import { topicUrl, withQuery } from "../lib/urls.js";
 
 /** @import { Column } from "../components/widgets.js" */
-/** @import { JobRow, Listed } from "../jobs/listing.js" */
-/** @import { JobState } from "../jobs/tabs.js" */
+/** @import { JobRow, List, Listed } from "../jobs/listing.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
 /** @import { Route } from "../lib/urls.js" */
 
-/** @typedef {{ topic: string, group: string, state: JobState }} List */
+/** @typedef {{ groups: string[], group?: string, isTask: boolean }} Choices */
 
 /** A token that starts above every sequence. */
 const NEWEST = "9".repeat(15);
 
 /** @type {(route: Route) => Child} */
 export function jobsPage({ signal, topic, query }) {
-  const requested = query.get("state") ?? "";
-  const state = /** @type {JobState} */ (Object.hasOwn(STATES, requested) ? requested : "pending");
+  const state = STATES.find((state) => state === query.get("state")) ?? "pending";
 
-  /** @type {(reader: Reader) => ReturnType<typeof chooseGroup>} */
-  const load = async (reader) => {
-    await loadTopic(topic, reader);
-    return chooseGroup(topic, reader, query.get("group"));
-  };
-  /** @type {(choices: { groups: string[], group?: string }) => Child} */
-  const view = ({ groups, group }) => {
+  /** @type {(reader: Reader) => Promise<Choices>} */
+  const load = async (reader) => ({
+    ...(await describeTopic(topic, reader)),
+    ...(await chooseGroup(topic, reader, query.get("group"))),
+  });
+  /** @type {(choices: Choices) => Child} */
+  const view = ({ groups, group, isTask }) => {
     if (!group) {
       return [
         h("p", { class: "notice info" }, "No group reads this topic yet. These jobs wait for its first consumer."),
-        h("div", { class: "card" }, jobs(signal, { topic, group: "default", state: "pending" }, query)),
+        h("div", { class: "card" }, jobs(signal, { topic, group: "default", state: "pending", isTask }, query)),
       ];
     }
 
-    const list = { topic, group, state };
-    return [
-      groupChoice(list, groups),
-      counts(signal, list, query),
-      h("div", { class: "card" }, jobs(signal, list, query)),
-    ];
+    const list = { topic, group, state, isTask };
+    return [groupChoice(list, groups), counts(signal, list), h("div", { class: "card" }, jobs(signal, list, query))];
   };
   return topicFrame(topic, "Jobs", live(signal, load, view, { once: true }));
 }
@@ -62,26 +57,22 @@ function groupChoice({ topic, group, state }, groups) {
   return groups.length > 1 && h("div", { class: "row" }, field("Group", choice));
 }
 
-/** @type {(signal: AbortSignal, list: List, query: URLSearchParams) => HTMLElement} */
-const counts = (signal, { topic, group, state }, query) =>
+/** @type {(signal: AbortSignal, list: List) => HTMLElement} */
+const counts = (signal, { topic, group, state }) =>
   live(
     signal,
     async (reader) => countJobs(reader, topic, await reader.get(topicPath(topic, "groups", group))),
-    (found) => [
-      jobTabs(topic, found, state),
-      state === "done" && outcomeTabs(topic, found.group, query.get("outcome")),
-    ],
+    (found) => jobTabs(found, jobsUrl.bind(null, topic, group), state),
   );
 
 /** @type {(signal: AbortSignal, list: List, query: URLSearchParams) => HTMLElement} */
 function jobs(signal, list, query) {
   const { topic, group, state } = list;
-  if (state === "done" && !may("consume", topic))
-    return empty("Not available", "Listing done jobs needs the consume grant.");
+  if (FINAL.has(state) && !may("consume", topic))
+    return empty("Not available", `Listing ${state} jobs needs the consume grant.`);
 
   const token = query.get("page_token") ?? undefined;
-  const outcome = query.get("outcome") ?? undefined;
-  const listing = new JobListing(list, { token, outcome });
+  const listing = new JobListing(list, token);
   /** @type {Set<string>} */
   const selected = new Set();
   /** @type {Listed} */
@@ -102,19 +93,19 @@ function jobs(signal, list, query) {
   /** @type {() => Child} */
   const view = () => {
     const { rows, next, skipsBacklog } = shown;
-    const columns = jobColumns(list, rows);
-    if (state in BULK_ACTIONS) columns.unshift(checkboxes(rows, selected, choose));
+    const columns = jobColumns(state, rows);
+    if (bulkActions(state).length > 0) columns.unshift(checkboxes(rows, selected, choose));
 
     const chosen = rows.filter(({ id }) => selected.has(id));
     return [
       rows.length > 0
         ? [
             toolbar(list, chosen, choose.bind(null, chosen, false)),
-            table(`${STATES[state]} jobs`, columns, rows, ({ id }) => id),
+            table(`${capitalized(state)} jobs`, columns, rows, ({ id }) => id),
           ]
-        : nothing(outcome ?? state, token, next),
-      tokenPager(token, next, { group, state, outcome }),
-      skipsBacklog && backlogNote(withQuery({ group, state, outcome, page_token: NEWEST })),
+        : nothing(state, token, next),
+      tokenPager(token, next, { group, state }),
+      skipsBacklog && backlogNote(withQuery({ group, state, page_token: NEWEST })),
     ];
   };
   const element = live(signal, load, view, { isCostly: true });
@@ -136,16 +127,18 @@ function checkboxes(rows, selected, choose) {
   return {
     title: checkbox("Select all on this page", rows),
     class: "check",
-    cell: (row) => checkbox(`Select ${position(row.partition, row.sequence)}`, [row]),
+    cell: (row) => checkbox(`Select ${rowName(row)}`, [row]),
   };
 }
 
 /** @type {(list: List, rows: JobRow[], onDone: () => void) => Child} */
 function toolbar({ topic, group, state }, rows, onDone) {
-  const buttons = BULK_ACTIONS[state]?.map((action) => bulkButton(action, { topic, group, rows, onDone }));
+  const buttons = bulkActions(state).map((action) => bulkButton(action, { topic, group, rows, onDone }));
   const hint = rows.length > 0 ? `${count(rows.length)} selected. The list is paused.` : "No job is selected.";
   const causes = state === "dead" && h("a", { href: topicUrl(topic, "dead-letters") }, "Redrive or purge by cause");
-  return buttons && h("div", { class: "card-head" }, h("div", { class: "row" }, buttons, muted(hint)), causes);
+  return (
+    buttons.length > 0 && h("div", { class: "card-head" }, h("div", { class: "row" }, buttons, muted(hint)), causes)
+  );
 }
 
 /** Claims no more than what was read. @type {(adjective: string, token: string | undefined, next: string) => HTMLElement} */

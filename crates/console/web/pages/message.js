@@ -1,12 +1,14 @@
-// One message with its status and timeline, addressed by its position or by its id.
+// One job or message with its status and timeline, addressed by its position or by its id.
 
+import { showTitle } from "../components/header.js";
 import { messageCards, SHOWN_BYTES } from "../components/message.js";
+import { nameLabel } from "../components/names.js";
 import { timeline } from "../components/timeline.js";
 import { detailHeading } from "../components/topic-frame.js";
 import { card, empty, heading } from "../components/widgets.js";
 import { explainLookup } from "../jobs/find.js";
 import { jobStatus } from "../jobs/status.js";
-import { chooseGroup, jobIdPath, topicId, topicPath } from "../lib/api.js";
+import { chooseGroup, describeTopic, jobIdPath, topicPath } from "../lib/api.js";
 import { h, update } from "../lib/dom.js";
 import { position } from "../lib/format.js";
 import { live } from "../lib/live.js";
@@ -23,13 +25,11 @@ import { live } from "../lib/live.js";
 /** @type {(route: Route) => Child} */
 export function messagePage(route) {
   const { signal, topic, partition, sequence, query } = route;
-  const content = live(
-    signal,
-    async (reader) => ({ id: await topicId(topic, reader), ...(await chooseGroup(topic, reader, query.get("group"))) }),
-    ({ id, group = "default" }) => jobCards(signal, { topic, id, group, partition, sequence }),
-    { once: true },
-  );
-  return [messageHeading(route), content];
+  return jobFrame(signal, messageHeading(route), async (reader) => {
+    const about = await describeTopic(topic, reader);
+    const { group = "default" } = await chooseGroup(topic, reader, query.get("group"));
+    return { ...about, topic, group, partition, sequence };
+  });
 }
 
 /** @type {(route: Route) => Child} */
@@ -42,19 +42,22 @@ export function jobPage({ signal, jobId, query }) {
       throw explainLookup(error);
     }
   };
-  /** @type {(reader: Reader) => Promise<Target>} */
-  const load = async (reader) => {
-    const id = await topicId((await find(reader)).topic, reader);
-    // The job still exists, so that id is not of a later topic with the same name.
+  return jobFrame(signal, heading("Job"), async (reader) => {
+    const about = await describeTopic((await find(reader)).topic, reader);
+    // The job still exists, so that is not a later topic with the same name.
     const { topic, group, partition, sequence } = await find(reader);
-    return { topic, id, group, partition, sequence };
-  };
+    return { ...about, topic, group, partition, sequence };
+  });
+}
 
-  const top = h("div", {}, heading("Job"));
+/** The heading is provisional until the job is found. @type {(signal: AbortSignal, provisional: Child, load: (reader: Reader) => Promise<Target>) => Child} */
+function jobFrame(signal, provisional, load) {
+  const top = h("div", {}, provisional);
   /** @type {(job: Target) => Child} */
   const view = (job) => {
-    update(top, messageHeading(job));
-    return jobCards(signal, job);
+    update(top, job.isTask ? detailHeading(nameLabel(job.topic), job.topic, "Jobs") : messageHeading(job));
+    showTitle();
+    return [jobStatus(signal, job), h("div", { class: "columns" }, contents(signal, job), timeline(signal, job))];
   };
   return [top, live(signal, load, view, { once: true })];
 }
@@ -63,23 +66,17 @@ export function jobPage({ signal, jobId, query }) {
 const messageHeading = ({ topic, partition, sequence }) =>
   detailHeading(`Message ${position(partition, sequence)}`, topic, "Messages");
 
-/** @type {(signal: AbortSignal, job: Target) => Child} */
-const jobCards = (signal, job) => [
-  jobStatus(signal, job),
-  h("div", { class: "columns" }, contents(signal, job), timeline(signal, job)),
-];
-
-/** @type {(signal: AbortSignal, message: Place) => HTMLElement} */
-function contents(signal, { topic, partition, sequence }) {
+/** @type {(signal: AbortSignal, job: Target) => HTMLElement} */
+function contents(signal, { topic, partition, sequence, isTask }) {
+  const title = isTask ? "Arguments" : "Payload";
   /** @type {(reader: Reader) => Promise<{ messages: MessagePreview[] }>} */
   const load = (reader) =>
     reader.get(topicPath(topic, "peek"), { partition, from: sequence, max: 1, max_payload_bytes: SHOWN_BYTES });
-  const gone = () =>
-    card("Payload", empty("Not available", "This message does not exist, or retention has removed it."));
+  const gone = () => card(title, empty("Not available", "This message does not exist, or retention has removed it."));
   return live(
     signal,
     load,
-    ({ messages: [message] }) => (message?.sequence === sequence ? messageCards(message) : gone()),
+    ({ messages: [message] }) => (message?.sequence === sequence ? messageCards(message, title) : gone()),
     { once: true },
   );
 }

@@ -2,9 +2,9 @@
 
 import { select } from "../components/form.js";
 import { headerLines, preview, textOrHex, typeOf } from "../components/message.js";
-import { stateBadge } from "../components/timeline.js";
 import { topicFrame } from "../components/topic-frame.js";
 import { button, card, copyableId, empty, field, muted, pageLink, table, userText } from "../components/widgets.js";
+import { stateBadge } from "../jobs/states.js";
 import { ApiError, chooseGroup, topicPath } from "../lib/api.js";
 import { fromBase64, hex } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
@@ -70,7 +70,7 @@ function filters({ about, groups, group }, query, show) {
   const controls = {
     key: h("input", { type: "search", spellcheck: "false", value: query.get("key") ?? "" }),
     header: h("input", { type: "search", spellcheck: "false", value: query.get("header") ?? "" }),
-    state: select({ "": "Any", ...UNSETTLED, settled: "Settled" }, query.get("state") ?? ""),
+    state: select({ "": "Any", ...UNSETTLED, settled: "Ended" }, query.get("state") ?? ""),
     group: h("select", {}, options(groups, group)),
     partition: h("select", {}, h("option", { value: "" }, "All"), options(indexes, query.get("partition"))),
     to: h("input", { type: "number", min: 1, max: 1e14 }),
@@ -197,7 +197,7 @@ function columns(topic, group, { messages }) {
       cell: ({ partition, sequence }) =>
         h("a", { href: messageUrl(topic, partition, sequence, group) }, position(partition, sequence)),
     },
-    has("state") && { title: "State", class: "tight", cell: ({ state }) => state && stateBadge(state) },
+    has("state") && { title: "State", class: "tight", cell: ({ state }) => state && stateBadge({ state }) },
     has("priority") && { title: "Priority", class: "number optional", cell: ({ priority }) => String(priority ?? 0) },
     { title: "Stored", class: "tight optional", cell: ({ timestamp }) => dateTime(timestamp * 1000) },
     has("due_at_ms") && {
