@@ -2,8 +2,12 @@
 
 import os
 import shutil
-from collections.abc import Iterator
+import subprocess
+import sys
+import uuid
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -11,7 +15,8 @@ import pika
 from pika.adapters.blocking_connection import BlockingChannel
 from playwright.sync_api import Browser, sync_playwright
 
-from harness.nodes import Node
+from harness import until
+from harness.nodes import Node, token
 
 # A page that parsed this as HTML would have an image.
 MARKUP = '<img src=x alt="x"><b>&amp;'
@@ -36,6 +41,34 @@ def amqp_channel(node: Node, vhost: str = "/") -> Iterator[BlockingChannel]:
         yield channel
 
 
+@contextmanager
+def shop_worker(node: Node, *, has_bug: bool = False) -> Iterator[None]:
+    """Runs a Python worker with the tasks of `shop.py`."""
+    here = Path(__file__).parent
+    variables = os.environ | {"PYTHONPATH": str(here.parents[1] / "clients/python/src"), "MORTARMQ_URL": node.url}
+    variables |= {"MORTARMQ_TOKEN": token("admin")} if "tokens" in node.config else {}
+    variables |= {"SHOP_BUG": "1"} if has_bug else {}
+    command = [sys.executable, "-m", "mortarmq", "worker", "shop:app", "--grace", "1"]
+
+    def is_listed(pid: int) -> bool:
+        return any(worker["pid"] == pid for worker in node.http("GET", "/v1/workers").json()["workers"])
+
+    with (node.directory / "worker.log").open("ab") as log:
+        worker = subprocess.Popen(command, cwd=here, env=variables, stderr=log)
+    with worker:
+        try:
+            until(lambda: is_listed(worker.pid), timeout_s=60)
+            yield
+        finally:
+            worker.terminate()
+
+
+def declare(node: Node, host: str, tasks: list[str], **fields: Any) -> None:
+    """Sends the first heartbeat of a task worker, which stays listed for 30 s."""
+    body = {"worker": uuid.uuid4().hex, "phase": "start", "tasks": [{"topic": task} for task in tasks]} | fields
+    assert not node.http("POST", "/v1/declarations", body, {"X-Narad-Client": f"tests {host}:1"}).json()["errors"]
+
+
 def create(node: Node, name: str, **settings: Any) -> None:
     node.http("POST", "/v1/topics", {"name": name, "partitions": 1} | settings)
 
@@ -47,6 +80,11 @@ def publish(node: Node, topic: str, messages: list[dict[str, Any]]) -> list[str]
         response = node.http("POST", f"/v1/topics/{topic}/produce/batch", {"messages": messages[start : start + 1000]})
         ids += [message["id"] for message in response.json()["messages"]]
     return ids
+
+
+def enqueue(node: Node, task: str, argument: str, values: Iterable[Any]) -> list[str]:
+    """Adds jobs to a task of `shop.py`."""
+    return publish(node, f"shop.{task}", [{"payload": {argument: value}} for value in values])
 
 
 def consume(node: Node, topic: str, count: int = 1, **query: Any) -> list[str]:

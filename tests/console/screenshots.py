@@ -1,6 +1,7 @@
 """Saves a screenshot of every page of the console: empty, under load, narrow, dark and degraded.
 
-The docs use `timeline.png`. With `timeline` after the directory, only that one is saved.
+The docs use `timeline.png` and `tasks.png`. With `timeline` or `tasks` after the directory, only that one is saved.
+`tasks.png` is saved only on request, because its charts need half an hour of real jobs.
 """
 
 import itertools
@@ -17,11 +18,15 @@ from pathlib import Path
 import pika
 from playwright.sync_api import Browser, Page
 
-from browser import chromium, consume, create, finish, publish, reject, settle
+from browser import chromium, consume, create, enqueue, finish, publish, reject, settle, shop_worker
 from harness.nodes import Cluster, Node, running, token, token_entry
 
 PAGES = {
-    "overview": "",
+    "tasks": "tasks",
+    "task": "tasks/invoices",
+    "jobs": "jobs",
+    "workers": "workers",
+    "overview": "overview",
     "shards": "shards",
     "topics": "topics",
     "topic": "topics/orders",
@@ -209,8 +214,8 @@ def capture(page: Page, node: Node, folder: Path) -> None:
     end_jobs(node)
     route_some(node)
     cause_incidents(node, worker="exporter on web-1")
-    with traffic(node), amqp_worker(node):
-        page.goto(f"{node.console}#/")
+    with traffic(node), amqp_worker(node), shop_worker(node):
+        page.goto(f"{node.console}#/overview")
         page.reload()
         page.wait_for_timeout(57_000)
         tour("busy")
@@ -226,7 +231,7 @@ def capture(page: Page, node: Node, folder: Path) -> None:
 
 def degrade(page: Page, cluster: Cluster, node: Node, folder: Path) -> None:
     page.set_viewport_size({"width": 1280, "height": 720})
-    page.goto(f"{node.console}#/")
+    page.goto(f"{node.console}#/overview")
     others = [other for other in cluster.nodes if other is not node]
     for name, victim in zip(["node-down", "no-quorum", "unreachable"], [*others, node], strict=True):
         if victim is node:
@@ -253,10 +258,42 @@ def timeline(browser: Browser, node: Node, folder: Path) -> None:
         page.locator(".card:has(.timeline)").screenshot(path=folder / "timeline.png")
 
 
-def main(folder: Path, *, only_timeline: bool) -> None:
+def shop_traffic(node: Node, seconds: float) -> None:
+    end = time.monotonic() + seconds
+    while time.monotonic() < end:
+        demand = 1 + 0.35 * math.sin(time.time() / 170)
+        for task, argument, rate in [
+            ("send_email", "customer", 4),
+            ("charge_card", "order", 2),
+            ("resize_photo", "photo", 2),
+        ]:
+            # An album of photos arrives now and then.
+            burst = 120 if task == "resize_photo" and random.random() < 0.004 else 0
+            enqueue(
+                node, task, argument, itertools.islice(NUMBERS, round(rate * demand + random.uniform(-1, 1)) + burst)
+            )
+        if random.random() < 0.02:
+            enqueue(node, "export_orders", "seconds", [random.uniform(5, 15)])
+        time.sleep(1)
+
+
+def tasks(browser: Browser, node: Node, folder: Path) -> None:
+    """Saves the Tasks page of a shop, two minutes after a bad deploy."""
+    with running(node):
+        with shop_worker(node), shop_worker(node):
+            shop_traffic(node, 26 * 60)
+        with shop_worker(node, has_bug=True), shop_worker(node, has_bug=True):
+            shop_traffic(node, 2 * 60)
+            page = browser.new_context(viewport={"width": 1280, "height": 720}, timezone_id="UTC").new_page()
+            page.goto(node.console)
+            page.get_by_text("Failing task").wait_for()
+            page.screenshot(path=folder / "tasks.png", full_page=True)
+
+
+def main(folder: Path, only: str | None = None) -> None:
     with tempfile.TemporaryDirectory() as directory, chromium() as browser:
-        timeline(browser, Node(Path(directory) / "single"), folder)
-        if only_timeline:
+        {None: timeline, "timeline": timeline, "tasks": tasks}[only](browser, Node(Path(directory) / "single"), folder)
+        if only:
             return
 
         cluster = Cluster(Path(directory), amqp=True, listen_sqs="off", tokens=[token_entry("admin", admin=[])])
@@ -268,4 +305,4 @@ def main(folder: Path, *, only_timeline: bool) -> None:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]), only_timeline=sys.argv[2:] == ["timeline"])
+    main(Path(sys.argv[1]), *sys.argv[2:])

@@ -11,6 +11,7 @@ from screenshots import PAGES, end_jobs, hold_jobs, route_some
 
 AXE = Path(__file__).parents[2] / "crates/console/node_modules/axe-core/axe.min.js"
 LONG_NAME = "n" * 200
+LONG_TASK = "t" * 190
 
 
 def findings(page):
@@ -39,15 +40,18 @@ def test_every_page_and_dialog_passes_axe_and_fits_the_screen(page, tmp_path, th
         hold_jobs(node)
         end_jobs(node)
         route_some(node)
+        create(node, LONG_TASK, preset="jobs")
+        publish(node, LONG_TASK, [{"payload": "p" * 999}])
         page.goto(f"{node.console}console/runbooks/RB-6-link-lags")
         found = findings(page)
         page.goto(node.console)
         page.get_by_label("Token", exact=True).fill(token("admin"))
         found += findings(page)
         page.keyboard.press("Enter")
-        expect(page.get_by_role("heading", name="Overview")).to_be_visible()
+        expect(page.get_by_role("heading", name="Tasks", exact=True)).to_be_visible()
         dialogs = {
             "topics": ["Create a topic"],
+            PAGES["task"]: ["Pause", "Retry 1 dead job", "Start a worker"],
             PAGES["dead-letters"]: ["Publish a", "Redrive all", "Purge all"],
             PAGES["topic"]: ["Find a job", "Pause", "Change limits", "Purge", "Delete"],
             PAGES["exchanges"]: ["Create an exchange"],
@@ -61,6 +65,7 @@ def test_every_page_and_dialog_passes_axe_and_fits_the_screen(page, tmp_path, th
             *PAGES.values(),
             f"topics/{LONG_NAME}",
             f"topics/{LONG_NAME}/messages/0/1",
+            f"tasks/{LONG_TASK}",
             "topics/missing",
             "jobs/x",
         ]:

@@ -162,6 +162,7 @@ def test_a_hidden_tab_and_a_page_that_was_left_make_no_requests(page, node):
     assert page.evaluate("calls") == []
     page.evaluate("delete document.hidden; document.dispatchEvent(new Event('visibilitychange'))")
     assert {url.split("&")[0] for url in page.evaluate("calls")} == {
+        "v1/tasks?limit=0",
         "v1/broker",
         "v1/cluster/members",
         "v1/summary?sort=dead_letters",

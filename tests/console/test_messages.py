@@ -241,7 +241,7 @@ def test_the_policy_stops_markup_and_other_origins_even_for_the_consoles_own_cod
 
 
 @pytest.mark.parametrize(
-    "path", ["topics/..", "topics/a%2F..", "topics/a';id;'/snippets", "topics/%", "topics/a/groups/."]
+    "path", ["tasks/..", "topics/..", "topics/a%2F..", "topics/a';id;'/snippets", "topics/%", "topics/a/groups/."]
 )
 def test_a_link_with_an_invalid_name_makes_no_request(page, node, path):
     requests = []
@@ -254,4 +254,5 @@ def test_a_link_with_an_invalid_name_makes_no_request(page, node, path):
         "v1/broker",
         "v1/cluster/members",
         "v1/cluster/shards",
+        "v1/tasks?limit=0&partial=true",
     }

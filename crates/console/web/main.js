@@ -1,16 +1,18 @@
 // Signs in, then shows the page that the URL names.
 
-import { applyTheme, header, showTitle, staleBanner } from "./components/header.js";
+import { applyTheme, header, markSection, showTitle, staleBanner } from "./components/header.js";
 import { empty, heading } from "./components/widgets.js";
+import { lookForTasks } from "./lib/api.js";
 import { h } from "./lib/dom.js";
-import { JOB_ID } from "./lib/urls.js";
+import { known } from "./lib/session.js";
+import { JOB_ID, NAME } from "./lib/urls.js";
 import { bindingsPage } from "./pages/bindings.js";
 import { connectionPage, connectionsPage } from "./pages/connections.js";
 import { deadLetterPage } from "./pages/dead-letter.js";
 import { deadLettersPage } from "./pages/dead-letters.js";
 import { exchangePage, exchangesPage } from "./pages/exchanges.js";
 import { groupPage } from "./pages/group.js";
-import { jobsPage } from "./pages/jobs.js";
+import { groupJobsPage, jobsPage } from "./pages/jobs.js";
 import { jobPage, messagePage } from "./pages/message.js";
 import { messagesPage } from "./pages/messages.js";
 import { overviewPage } from "./pages/overview.js";
@@ -19,21 +21,26 @@ import { settingsPage } from "./pages/settings.js";
 import { shardsPage } from "./pages/shards.js";
 import { signIn } from "./pages/sign-in.js";
 import { snippetsPage } from "./pages/snippets.js";
+import { taskPage } from "./pages/task.js";
+import { tasksPage } from "./pages/tasks.js";
 import { topicPage } from "./pages/topic.js";
 import { deadLetterTopicsPage, topicsPage } from "./pages/topics.js";
 import { usersPage } from "./pages/users.js";
+import { workersPage } from "./pages/workers.js";
 
 /** @import { Child } from "./lib/dom.js" */
 /** @import { Route } from "./lib/urls.js" */
 
-// Only valid names match, so a link cannot steer a request to another path or put a command into a snippet.
-const NAME = String.raw`(?!\.\.?(?:/|$))[\w.@:~-]{1,200}`;
 const TOPIC = String.raw`/topics/(?<topic>(?:\$dlq\.)?${NAME})`;
 const MESSAGE = String.raw`(?<partition>\d{1,4})/(?<sequence>\d{1,15})`;
 
 /** @type {[string, (route: Route) => Child][]} */
 const PAGES = [
-  ["/?", overviewPage],
+  ["(?:/|/overview)?", overviewPage],
+  ["/tasks", tasksPage],
+  [`/tasks/(?<topic>${NAME})`, taskPage],
+  ["/jobs", jobsPage],
+  ["/workers", workersPage],
   ["/topics", topicsPage],
   ["/dead-letters", deadLetterTopicsPage],
   ["/schedules", schedulesPage],
@@ -46,7 +53,7 @@ const PAGES = [
   [`/jobs/(?<jobId>${JOB_ID})`, jobPage],
   [TOPIC, topicPage],
   [`${TOPIC}/groups/(?<group>${NAME})`, groupPage],
-  [`${TOPIC}/jobs`, jobsPage],
+  [`${TOPIC}/jobs`, groupJobsPage],
   [`${TOPIC}/messages`, messagesPage],
   [`${TOPIC}/messages/${MESSAGE}`, messagePage],
   // Applications link here with the offset of the API's route. The console itself uses only sequences.
@@ -89,11 +96,17 @@ function page(signal) {
       ...numbers,
     });
   }
-  return [heading("Page not found"), empty("No page has this address.", h("a", { href: "#/" }, "Go to the overview"))];
+  return [
+    heading("Page not found"),
+    empty("No page has this address.", h("a", { href: "#/overview" }, "Go to the overview")),
+  ];
 }
 
 /** @returns {void} */
 function show() {
+  if (known.hasTasks && ["", "#/"].includes(location.hash)) history.replaceState(null, "", "#/tasks");
+  markSection();
+
   leave.abort();
   leave = new AbortController();
   for (const dialog of document.querySelectorAll("dialog")) dialog.close();
@@ -103,6 +116,7 @@ function show() {
 
 applyTheme();
 await signIn();
+await lookForTasks();
 document.body.replaceChildren(header(main), staleBanner(), main);
 show();
 addEventListener("hashchange", ({ oldURL, newURL }) => {

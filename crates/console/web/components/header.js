@@ -1,28 +1,42 @@
 // What every page has at its top: navigation, the search for a job, the node, the theme, the user, and the warnings.
 
 import { findDialog } from "../jobs/find.js";
+import { lookForTasks } from "../lib/api.js";
 import { h, update } from "../lib/dom.js";
 import { clock } from "../lib/format.js";
 import { events, live, staleness } from "../lib/live.js";
-import { identity, signOut } from "../lib/session.js";
+import { identity, known, signOut } from "../lib/session.js";
 import { problemSign } from "./problems.js";
 import { loadNodes } from "./shards.js";
 import { button, userText } from "./widgets.js";
 
+/** @import { Reader } from "../lib/live.js" */
+
 const THEME_KEY = "mortarmq.theme";
-/** @type {[string, string][]} */
-const SECTIONS = [
-  ["Overview", "#/"],
-  ["Topics", "#/topics"],
-  ["Exchanges", "#/exchanges"],
-  ["Dead letters", "#/dead-letters"],
-  ["Schedules", "#/schedules"],
-];
-/** @type {[string, string][]} */
-const ADMIN_SECTIONS = [
-  ["Connections", "#/connections"],
-  ["Users", "#/users"],
-];
+const TASK_SECTIONS = ["Tasks", "Jobs", "Workers"];
+const SECTIONS = ["Overview", "Topics", "Exchanges", "Dead letters", "Schedules"];
+const ADMIN_SECTIONS = ["Connections", "Users"];
+/** With the sections of tasks, the header has space only for these others. The rest are in a menu. */
+const BESIDE_TASKS = ["Overview", "Topics", "Schedules"];
+
+const sections = h("nav", { "aria-label": "Main" });
+
+/** @type {(section: string) => string} */
+const sectionUrl = (section) => `#/${section.toLowerCase().replace(" ", "-")}`;
+
+/** Shows the sections, and marks that of the current page. @returns {void} */
+export function markSection() {
+  const offered = [...(known.hasTasks ? TASK_SECTIONS : []), ...SECTIONS, ...(identity.admin ? ADMIN_SECTIONS : [])];
+  const current = offered.find((section) => location.hash.startsWith(sectionUrl(section))) ?? "Overview";
+  /** @type {(section: string) => HTMLElement} */
+  const link = (section) =>
+    h("a", { href: sectionUrl(section), "data-key": section, "aria-current": section === current && "true" }, section);
+
+  const folded = offered.filter((section) => known.hasTasks && ![...TASK_SECTIONS, ...BESIDE_TASKS].includes(section));
+  const more = h("summary", { class: folded.includes(current) && "current" }, "More");
+  const menu = folded.length > 0 && h("details", { class: "menu" }, more, h("div", {}, folded.map(link)));
+  update(sections, offered.filter((section) => !folded.includes(section)).map(link), menu);
+}
 
 /** @type {() => HTMLElement} */
 export const brand = () =>
@@ -30,20 +44,19 @@ export const brand = () =>
 
 /** @type {(main: HTMLElement) => HTMLElement} */
 export function header(main) {
-  const sections = h("nav", { "aria-label": "Main" });
-  const offered = identity.admin ? [...SECTIONS, ...ADMIN_SECTIONS] : SECTIONS;
-  const markCurrent = () => {
-    const current = offered.findLast(([, href]) => (location.hash || "#/").startsWith(href));
-    const links = offered.map((section) =>
-      h("a", { href: section[1], "aria-current": section === current && "true" }, section[0]),
-    );
-    update(sections, links);
+  addEventListener("click", ({ target }) => {
+    if (!(target instanceof Element && target.closest(".menu summary")))
+      sections.querySelector("details")?.removeAttribute("open");
+  });
+  /** @type {(reader: Reader) => ReturnType<typeof loadNodes>} */
+  const load = (reader) => {
+    if (!known.hasTasks) void lookForTasks().then(markSection);
+    return loadNodes(reader);
   };
-  markCurrent();
-  addEventListener("hashchange", markCurrent);
+
   const skip = button("Skip to content", main.focus.bind(main, {}), { class: "skip" });
   const user = identity.name != null && [userText(identity.name), button("Sign out", signOut)];
-  const node = live(new AbortController().signal, loadNodes, ({ broker, cluster, shards }) =>
+  const node = live(new AbortController().signal, load, ({ broker, cluster, shards }) =>
     h(
       "div",
       { class: "row" },

@@ -79,6 +79,7 @@ export function messageCards(message, title = "Payload") {
     ["Size", size(message.payload_bytes)],
     ["Stored", dateTime(message.timestamp * 1000)],
   );
+  details.classList.add("wide");
   const headerTable = table(
     "Headers",
     [

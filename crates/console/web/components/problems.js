@@ -36,7 +36,7 @@ export function problemSign(nodes) {
   const found = [...nodeProblems(nodes), ...missingReplicas(nodes)];
   const worst = found.find(({ tone }) => tone === "bad") ?? found[0];
   const title = found.map(({ text }) => text).join("\n");
-  return worst && h("a", { class: `badge ${worst.tone}`, href: "#/", title }, `Degraded: ${worst.runbook[1]}`);
+  return worst && h("a", { class: `badge ${worst.tone}`, href: "#/overview", title }, `Degraded: ${worst.runbook[1]}`);
 }
 
 /** @type {(nodes: Nodes) => Problem[]} */

@@ -11,7 +11,8 @@ import { badge, empty, figure, muted, table } from "./widgets.js";
 
 /** @typedef {ListedNode & { id: number }} Member The OpenAPI document gives the id no type. */
 /** @typedef {{ members: Member[], asking?: NodeList["asking"] }} Members */
-/** @typedef {Committed_SummaryView & { stale?: boolean, missing: number[] }} Summary */
+/** @typedef {{ stale?: boolean, missing: number[] }} Coverage */
+/** @typedef {Committed_SummaryView & Coverage} Summary */
 
 /** Most clusters never get a second shard, so they are asked only this often. */
 const SINGLE_POLL_MS = 30_000;
@@ -77,14 +78,21 @@ async function localMembers() {
   }
 }
 
+/** @type {(reader: Reader, query: Record<string, string | number | undefined>) => Promise<Summary>} */
+export const loadSummary = (reader, query) => loadPartial(reader, "v1/summary", query);
+
 /**
- * Reads a summary, and adds the ids of the shards that it leaves out. Older releases ignore `partial`.
- * @type {(reader: Reader, query: Record<string, string | number | undefined>) => Promise<Summary>}
+ * Reads a summary of all shards, and adds the ids of those that it leaves out. Older releases ignore `partial`.
+ * @template Body
+ * @param {Reader} reader
+ * @param {string} path
+ * @param {Record<string, string | number | undefined>} query
+ * @returns {Promise<Body & Coverage>}
  */
-export async function loadSummary(reader, query) {
+export async function loadPartial(reader, path, query) {
   const wasStale = reader.isStale;
-  /** @type {Omit<Summary, "missing">} */
-  const summary = await reader.get("v1/summary", { ...query, partial: "true" });
+  /** @type {Body & { stale?: boolean }} */
+  const summary = await reader.get(path, { ...query, partial: "true" });
   if (!summary.stale) return { ...summary, missing: [] };
 
   // A partial summary is marked as stale, although its figures are current, and does not say what it lacks.
@@ -95,7 +103,7 @@ export async function loadSummary(reader, query) {
   return { ...summary, missing, stale: missing.length === 0 };
 }
 
-/** @type {(summary: Summary) => Child} */
+/** @type {(summary: Coverage) => Child} */
 export function missingNotice({ missing }) {
   const which =
     missing.length === 1 ? `shard ${missing.join()}, which has` : `shards ${missing.join(", ")}, which have`;

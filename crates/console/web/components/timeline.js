@@ -93,9 +93,11 @@ function view(subject, { events, standing = [], message_id }) {
 function list(subject, events) {
   /** @type {{ event: TraceEvent, times: number }[]} */
   const runs = [];
-  for (const event of events) {
-    // A task worker renews the lease by itself, so that says nothing about the job.
-    if (subject.isTask && event.stage === "extended") continue;
+  for (const [index, event] of events.entries()) {
+    // A task worker renews the lease by itself, and releases it with every postponement. Neither says anything about the job.
+    const isPostponement =
+      event.cause === "released" && event.stage === "lease_ended" && events[index + 1]?.stage === "postponed";
+    if (subject.isTask && (event.stage === "extended" || isPostponement)) continue;
 
     const repeats = REPEATING.includes(event.stage) && runs.at(-1)?.event.stage === event.stage;
     runs.push({ event, times: 1 + ((repeats && runs.pop()?.times) || 0) });
@@ -119,7 +121,7 @@ function item(subject, event, times) {
       detail?.replace(other.topic, () => nameText(other.topic)),
     );
   const isError = !copy && (stage === "lease_ended" || stage === "dead");
-  const note = copy ?? successor(subject, event) ?? remark(subject, event);
+  const note = copy ?? successor(subject, event) ?? remark(subject, event, times);
   const error = stage === "dead" ? deathError(subject, detail ?? "") : detail;
   return h(
     "li",
@@ -130,9 +132,9 @@ function item(subject, event, times) {
   );
 }
 
-/** @type {(subject: Subject, event: TraceEvent) => Child} */
-function remark({ isTask }, { stage, attempt, delivery_id, detail }) {
-  if (stage === "saved") return detail && userText(detail);
+/** @type {(subject: Subject, event: TraceEvent, times: number) => Child} */
+function remark({ isTask }, { stage, attempt, delivery_id, detail }, times) {
+  if (stage === "saved") return detail && [times > 1 && "The last: ", userText(detail)];
   if (stage !== "leased") return !(isTask && stage in TASK_EVENTS) && detail;
 
   const delivery = isTask ? [] : [`delivery ${count(delivery_id ?? 0)}`, detail];

@@ -33,7 +33,7 @@ export function topicFrame(topic, tab, ...content) {
   return [top, h("nav", { class: "tabs", "aria-label": "Topic" }, tabs), content];
 }
 
-/** The heading of a page below one of a topic's tabs. @type {(title: Child, topic: string, tab: string, actions?: Child) => Child} */
+/** The heading of a page below one of a topic's tabs. @type {(title: string, topic: string, tab: string, actions?: Child) => Child} */
 export function detailHeading(title, topic, tab, actions) {
   const path = TABS.find(([label]) => label === tab)?.[1] ?? [];
   /** @type {[Child, string][]} */

@@ -19,9 +19,16 @@ export const protocolBadge = (protocol) => badge(protocol.toUpperCase());
 
 /**
  * The holder of a lease, as far as it is known. A consumer on the wire protocol has only a member id.
- * @type {(worker: WorkerName | null | undefined, member: string | null | undefined) => Child}
+ * @type {(worker: WorkerName | null | undefined, member: string | null | undefined, isTask?: boolean) => Child}
  */
-export const leaseHolder = (worker, member) => (worker ? workerLabel(worker, member) : member && memberLabel(member));
+export function leaseHolder(worker, member, isTask) {
+  if (!worker) return member && memberLabel(member);
+
+  // A task worker calls itself `PRODUCT HOST:PID`.
+  const [, instance, host] = (isTask && worker.protocol === "http" && /^\S+ ((.+):\d+)$/.exec(worker.client)) || [];
+  if (!instance) return workerLabel(worker, member);
+  return h("a", { href: `#/workers${queryString({ search: host })}` }, userText(instance));
+}
 
 /** @type {(member: string) => Child} */
 export const memberLabel = (member) => connectionsLink(member, h("code", {}, member));

@@ -89,13 +89,17 @@ export function cancelChildrenButton(job) {
 
 /** @type {(job: Target) => HTMLElement} */
 export function republishButton(job) {
+  const verb = job.isTask ? "Enqueue" : "Publish";
+  const effect = job.isTask
+    ? "The copy is a new job with the same arguments, key and priority. It has no delay, no expiry and no saved steps."
+    : COPY_EFFECT;
   const open = () => {
     const publish = publisher(job.topic, job.group);
-    changeDialog(`Publish a copy of ${name(job)}`, h("p", {}, COPY_EFFECT), "Publish the copy", async () =>
+    changeDialog(`${verb} a copy of ${name(job)}`, h("p", {}, effect), `${verb} the copy`, async () =>
       publish(await readCopy(job)),
     );
   };
-  return button("Publish again…", open, copyGrant(job));
+  return button(`${verb} again…`, open, copyGrant(job));
 }
 
 /** A stored message cannot change its priority, so a copy replaces it. @type {(job: Target, priority: number) => HTMLElement} */

@@ -4,17 +4,23 @@ import { changeDialog, dangerDialog } from "../components/form.js";
 import { button, userText } from "../components/widgets.js";
 import { request } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { plural } from "../lib/format.js";
+import { count, plural, readable } from "../lib/format.js";
 import { needs } from "../lib/session.js";
 import { changeGrant } from "./actions.js";
 import { rowName } from "./listing.js";
 import { stateName } from "./states.js";
 
-/** @import { JobChanges } from "#api" */
+/** @import { JobChanges, JobPage } from "#api" */
+/** @import { Child } from "../lib/dom.js" */
 /** @import { JobRow } from "./listing.js" */
 
 /** @typedef {{ topic?: string, group?: string, rows: JobRow[], onDone?: () => void }} Selection Without `topic`, the jobs are of any tasks. */
 /** @typedef {{ route: string, verb: string, past: string, effect: string, states: string[], options?: object }} BulkAction */
+
+/** @typedef {{ task?: string, state: string, total: number }} AllJobs */
+
+/** The jobs of one request, when all of a state are changed. */
+const BATCH = 500;
 
 /** @type {BulkAction} */
 const CANCEL = {
@@ -84,6 +90,54 @@ function bulkDialog(action, { group, rows, onDone }) {
     group !== undefined && !rows.some(({ isTask }) => isTask) && ` Only group ${group} is affected.`,
   ];
   (action === CANCEL ? dangerDialog : changeDialog)(title, [h("p", {}, effect, scope), refusals], title, submit);
+}
+
+/** Acts on all jobs of a state, of one task or of all. @type {(action: BulkAction, jobs: AllJobs) => Child} */
+export function allButton(action, jobs) {
+  const { task, state, total } = jobs;
+  const label = `${action.verb} ${plural(total, `${state} job`)}${action === RUN ? " now" : ""}`;
+  const open = () => {
+    const progress = h("p", { class: "muted", role: "status" });
+    const effect = h(
+      "p",
+      {},
+      `${action.effect} Fix the cause first, or they fail again. Closing this dialog stops it.`,
+    );
+    changeDialog(label, [effect, progress], label, () => changeAll(action, jobs, progress));
+  };
+  return (
+    total > 0 &&
+    button(`${label}…`, open, { "data-key": state, ...(task ? changeGrant({ topic: task }) : needs("consume")) })
+  );
+}
+
+/** Stops when `progress` leaves the page. @type {(action: BulkAction, jobs: AllJobs, progress: HTMLElement) => Promise<string>} */
+async function changeAll({ route, past, options }, { task, state, total }, progress) {
+  // A job that fails again returns to the list, so each is taken once, and no more than the user has confirmed.
+  /** @type {Set<string>} */
+  const seen = new Set();
+  /** @type {string[]} */
+  const errors = [];
+  /** @type {string | undefined} */
+  let token;
+  while (token !== "" && seen.size < total && progress.isConnected) {
+    const query = { task, state, limit: BATCH, include_messages: "false", page_token: token };
+    /** @type {JobPage} */
+    const { jobs, next_page_token } = await request("GET", "v1/jobs", { query });
+    const ids = jobs.flatMap(({ id }) => (id && !seen.has(id) ? id : [])).slice(0, total - seen.size);
+    token = next_page_token;
+    if (ids.length === 0) continue;
+
+    /** @type {JobChanges} */
+    const { results } = await request("POST", `v1/jobs/${route}`, { body: { ids, group: "default", ...options } });
+    for (const id of ids) seen.add(id);
+    errors.push(...results.flatMap(({ status, error }) => (status === 200 ? [] : (error ?? ""))));
+    progress.textContent = `${count(seen.size)} of ${count(total)}`;
+  }
+
+  progress.textContent =
+    errors.length > 0 ? `${plural(errors.length, "job")} left out. The first reason: ${readable(errors[0] ?? "")}` : "";
+  return `${plural(seen.size - errors.length, "job")} ${past}.`;
 }
 
 /** The errors and warnings, each with the jobs that have it. @type {(results: JobChanges["results"], rows: JobRow[]) => HTMLElement} */

@@ -5,7 +5,7 @@ import { card, muted, table } from "../components/widgets.js";
 import { h } from "../lib/dom.js";
 import { count, plural } from "../lib/format.js";
 import { nameText } from "../lib/names.js";
-import { topicUrl } from "../lib/urls.js";
+import { taskUrl } from "../lib/urls.js";
 import { bulkButton, RETRY, RUN } from "./bulk.js";
 import { jobColumns } from "./columns.js";
 import { rowOf } from "./listing.js";
@@ -133,7 +133,7 @@ function obstacles(jobs) {
       item(
         "warn",
         `${subject(all, "waits", "wait")} because ${nameText(task)} is ${all[0]?.reason === "paused" ? "paused" : "at a limit"}.`,
-        h("a", { class: "button", href: topicUrl(task) }, "Open the task"),
+        h("a", { class: "button", href: taskUrl(task) }, "Open the task"),
       ),
     ),
   ];

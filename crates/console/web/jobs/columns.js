@@ -5,7 +5,7 @@ import { nameLabel } from "../components/names.js";
 import { foldedText, muted, relativeTime, userText } from "../components/widgets.js";
 import { leaseHolder } from "../components/workers.js";
 import { h } from "../lib/dom.js";
-import { count, position, words } from "../lib/format.js";
+import { count, duration, position, words } from "../lib/format.js";
 import { jobUrl, messageUrl } from "../lib/urls.js";
 import { stateBadge } from "./states.js";
 
@@ -29,6 +29,20 @@ const DUE = {
   cell: ({ status }) => status?.due_at_ms != null && relativeTime(status.due_at_ms),
 };
 /** @type {Column<JobRow>} */
+const RUNNING = {
+  title: "Running for",
+  class: "tight",
+  cell: ({ status }) => status?.running_ms != null && duration(status.running_ms),
+};
+/** @type {Column<JobRow>} */
+const ENDED = {
+  title: "Ended",
+  class: "tight",
+  cell: ({ status }) => status?.ended_at_ms != null && relativeTime(status.ended_at_ms),
+};
+/** @type {Column<JobRow>} */
+const TIME = { title: "Time", class: "tight optional", cell: time };
+/** @type {Column<JobRow>} */
 const ATTEMPTS = { title: "Attempts", class: "number optional", cell: ({ status }) => count(status?.attempts ?? 0) };
 /** @type {Column<JobRow>} */
 const ERROR = { title: "Last error", class: "text", cell: (row) => error(row) ?? muted("–") };
@@ -50,17 +64,17 @@ const BY_STATE = {
   pending: [ENQUEUED],
   delayed: [ENQUEUED, DUE],
   retrying: [ATTEMPTS, { ...DUE, class: "tight optional" }, ERROR],
-  running: [ATTEMPTS, WORKER],
-  done: [ENQUEUED, RESULT],
-  dead: [ATTEMPTS, ERROR],
-  canceled: [ENQUEUED],
-  dropped: [ENQUEUED, CAUSE],
+  running: [ATTEMPTS, RUNNING, WORKER],
+  done: [{ ...ENDED, class: "tight optional" }, RESULT],
+  dead: [ATTEMPTS, { ...ENDED, class: "tight optional" }, ERROR],
+  canceled: [ENQUEUED, ENDED],
+  dropped: [ENQUEUED, ENDED, CAUSE],
 };
 
 /** Without a state, the list has jobs of several. @type {(state: JobState | undefined, rows: JobRow[]) => Column<JobRow>[]} */
 export function jobColumns(state, rows) {
   const messages = rows.flatMap(({ message }) => message ?? []);
-  const own = state ? BY_STATE[state] : [STATE, DETAIL];
+  const own = state ? BY_STATE[state] : [STATE, TIME, DETAIL];
   /** @type {(Column<JobRow> | false)[]} */
   const shared = [
     { title: "Job", class: "job", cell: jobLink },
@@ -93,7 +107,16 @@ function jobLink({ id, isTask, topic, partition, sequence, status }) {
 }
 
 /** @type {(row: JobRow) => Child} */
-const worker = ({ status }) => leaseHolder(status?.worker, status?.waiting?.member);
+const worker = ({ status, isTask }) => leaseHolder(status?.worker, status?.waiting?.member, isTask);
+
+/** The time that matters most in the job's state. @type {(row: JobRow) => Child} */
+function time({ status, message }) {
+  const { running_ms, due_at_ms, ended_at_ms } = status ?? {};
+  if (running_ms != null) return `for ${duration(running_ms)}`;
+  if (due_at_ms != null) return [muted("due "), relativeTime(due_at_ms)];
+  if (ended_at_ms != null) return [muted("ended "), relativeTime(ended_at_ms)];
+  return message && [muted("enqueued "), relativeTime(message.timestamp * 1000)];
+}
 
 /** @type {(row: JobRow) => Child} */
 function error({ status }) {

@@ -13,10 +13,12 @@ import { needsOwner } from "../lib/session.js";
 
 const LIMITS = ["rate_limit", "rate_interval_ms", "max_leases", "max_leases_per_key", "key_interval_ms"];
 
-/** @type {(topic: string, group: GroupView) => Child} */
-export const groupButtons = (topic, { group, paused }) => [
+/** @type {(topic: string, group: Pick<GroupView, "group" | "paused">, isTask?: boolean) => Child} */
+export const groupButtons = (topic, { group, paused }, isTask) => [
   limitsButton(topic, group),
-  paused ? resumeButton(topic, group) : button("Pause…", pauseDialog.bind(null, topic, group), needsOwner(topic)),
+  paused
+    ? resumeButton(topic, group, isTask)
+    : button("Pause…", pauseDialog.bind(null, topic, group, isTask), needsOwner(topic)),
 ];
 
 /** @type {(topic: string, group: string, isTask?: boolean) => HTMLElement} */
@@ -35,11 +37,13 @@ async function post(topic, group, action) {
   await request("POST", topicPath(topic, "groups", group, action), { body: {} });
 }
 
-/** @type {(topic: string, group: string) => void} */
-function pauseDialog(topic, group) {
-  const effect =
-    "Its consumers get no more messages until you resume it. Running jobs finish, and publishing continues.";
-  changeDialog(`Pause group ${group}`, h("p", {}, effect), "Pause", () => post(topic, group, "pause"));
+/** @type {(topic: string, group: string, isTask?: boolean) => void} */
+function pauseDialog(topic, group, isTask) {
+  const effect = isTask
+    ? "No job starts until you resume it, so none uses up its attempts. Running jobs finish, and new ones wait."
+    : "Its consumers get no more messages until you resume it. Running jobs finish, and publishing continues.";
+  const title = isTask ? "Pause this task" : `Pause group ${group}`;
+  changeDialog(title, h("p", {}, effect), "Pause", () => post(topic, group, "pause"));
 }
 
 /** @type {(topic: string, group: string, keys: string[]) => void} */

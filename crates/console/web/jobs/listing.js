@@ -1,4 +1,4 @@
-// Reads one page of a group's jobs in one state. The API lists all but the finished jobs, which are found by
+// Reads one page of jobs. The API lists all but the finished jobs, which are found by
 // peeking, newest first.
 
 import { ApiError, topicPath } from "../lib/api.js";
@@ -18,7 +18,11 @@ import { FINAL, stateName } from "./states.js";
  * @typedef {{ id: string, isTask: boolean, topic: string, partition: number, sequence: number, message?: MessagePreview, status?: Job }} JobRow
  */
 
-/** @typedef {{ topic: string, group: string, state: JobState, isTask: boolean }} List */
+/**
+ * With `group`, a list has that group's jobs in one state. Without it, it has the jobs of the task `topic` or of all
+ * tasks, in one state or in all that are not final.
+ * @typedef {{ topic?: string, group?: string, state?: JobState, isTask: boolean }} List
+ */
 
 /**
  * @typedef {object} Listed
@@ -26,6 +30,8 @@ import { FINAL, stateName } from "./states.js";
  * @property {string} next The token of the next page, or empty.
  * @property {boolean} [skipsBacklog] Whether the search began below the newest messages.
  */
+
+/** @typedef {{ topic: string, group: string, reader: Reader }} Source */
 
 /** The most requests for a list whose pages come back short, and the most steps of a search by outcome. */
 const STEPS_MAX = 4;
@@ -51,28 +57,30 @@ export class JobListing {
 
   /** @type {(reader: Reader) => Promise<Listed>} */
   async read(reader) {
-    return FINAL.has(this.state) ? this.#finished(reader) : this.#listed(reader);
+    const { topic, group = "default", state } = this;
+    return topic && FINAL.has(state) ? this.#finished({ topic, group, reader }) : this.#listed(reader);
   }
 
   /** @type {(reader: Reader) => Promise<Listed>} */
   async #listed(reader) {
     const { topic, group, state } = this;
+    const [path, filter] = topic && group ? [topicPath(topic, "jobs"), { group }] : ["v1/jobs", { task: topic }];
     /** @type {JobRow[]} */
     const rows = [];
     let next = this.token;
     for (let step = 0; step < STEPS_MAX && next !== "" && rows.length < PAGE_SIZE; step++) {
-      const query = { state, group, limit: PAGE_SIZE - rows.length, page_token: next };
+      const query = { ...filter, state, limit: PAGE_SIZE - rows.length, page_token: next };
       /** @type {Omit<JobPage, "jobs"> & { jobs: (Job & { message?: MessagePreview })[] }} */
-      const page = await reader.get(topicPath(topic, "jobs"), { ...query, ...PREVIEWS });
+      const page = await reader.get(path, { ...query, ...PREVIEWS });
       for (const { message, ...status } of page.jobs) rows.push({ ...rowOf(status, this.isTask), message });
       next = page.next_page_token;
     }
     return { rows, next: next ?? "" };
   }
 
-  /** @type {(reader: Reader) => Promise<Listed>} */
-  async #finished(reader) {
-    const { partitions, floors, group } = await this.#positions(reader);
+  /** @type {(source: Source) => Promise<Listed>} */
+  async #finished(source) {
+    const { partitions, floors, group } = await this.#positions(source);
     let skipsBacklog = false;
     const cursors = partitions.map((partition, index) => {
       const { floor = 1, depth = 0 } = floors.get(partition.index) ?? {};
@@ -88,12 +96,14 @@ export class JobListing {
     const examined = [];
     /** @type {(row: JobRow) => boolean} */
     const isListed = ({ status }) => status !== undefined && listedAs(status) === this.state;
-    const source = { topic: this.topic, group: this.group, reader };
     let next = "";
     for (let step = 0; step < STEPS_MAX; step++) {
       const { messages, rest } = await scanMessages(source, cursors, ({ state }) => state === "settled");
-      const rows = messages.map((message) => ({ ...placeOf({ ...message, topic: this.topic }, this.isTask), message }));
-      await inParallel(rows, (row) => this.#addOutcome(reader, row));
+      const rows = messages.map((message) => ({
+        ...placeOf({ ...message, topic: source.topic }, this.isTask),
+        message,
+      }));
+      await inParallel(rows, (row) => this.#addOutcome(source, row));
 
       examined.push(...rows);
       next = rest ? rest.join("-") : "";
@@ -107,24 +117,24 @@ export class JobListing {
     return { rows: examined.filter(isListed), next, skipsBacklog };
   }
 
-  /** A peek says only that a job is settled. @type {(reader: Reader, row: JobRow) => Promise<void>} */
-  async #addOutcome(reader, row) {
-    const path = topicPath(this.topic, "jobs", String(row.partition), String(row.sequence - 1));
+  /** A peek says only that a job is settled. @type {(source: Source, row: JobRow) => Promise<void>} */
+  async #addOutcome({ topic, group, reader }, row) {
+    const path = topicPath(topic, "jobs", String(row.partition), String(row.sequence - 1));
     try {
-      row.status = this.#known.get(row.id)?.status ?? (await reader.get(path, { group: this.group }, "result"));
+      row.status = this.#known.get(row.id)?.status ?? (await reader.get(path, { group }, "result"));
     } catch (error) {
       // Retention may have removed the job since the peek.
       if (!(error instanceof ApiError && error.code === "UNKNOWN_JOB")) throw error;
     }
   }
 
-  /** @type {(reader: Reader) => Promise<{ partitions: TopicView["partition_stats"], floors: Map<number, GroupView["partitions"][0]>, group: GroupView }>} */
-  async #positions(reader) {
+  /** @type {(source: Source) => Promise<{ partitions: TopicView["partition_stats"], floors: Map<number, GroupView["partitions"][0]>, group: GroupView }>} */
+  async #positions({ topic, group: name, reader }) {
     // The group is read last, so a message that arrives in between cannot look settled.
     /** @type {TopicView} */
-    const { partition_stats: partitions } = await reader.get(topicPath(this.topic));
+    const { partition_stats: partitions } = await reader.get(topicPath(topic));
     /** @type {GroupView} */
-    const group = await reader.get(topicPath(this.topic, "groups", this.group));
+    const group = await reader.get(topicPath(topic, "groups", name));
     return { partitions, floors: new Map(group.partitions.map((row) => [row.partition, row])), group };
   }
 

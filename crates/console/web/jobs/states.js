@@ -5,7 +5,7 @@ import { badge } from "../components/widgets.js";
 /** @import { Tone } from "../components/widgets.js" */
 
 /** @typedef {"pending" | "delayed" | "retrying" | "running" | "done" | "dead" | "canceled" | "dropped"} JobState */
-/** @typedef {{ state: string, waiting?: { reason: string } | null }} Standing */
+/** @typedef {{ state: string, state_name?: string | null, waiting?: { reason: string } | null }} Standing */
 
 /** @type {JobState[]} */
 export const STATES = ["pending", "delayed", "retrying", "running", "done", "dead", "canceled", "dropped"];
@@ -29,7 +29,9 @@ const TONES = {
 };
 
 /** @type {(job: Standing) => string} */
-export function stateName({ state, waiting }) {
+export function stateName({ state, state_name, waiting }) {
+  // A trace and a peek have no `state_name`, and neither has the leader of an older release.
+  if (state_name) return state_name;
   if (state === "scheduled") return SCHEDULED[waiting?.reason ?? ""] ?? "delayed or retrying";
   return NAMES[state] ?? state;
 }

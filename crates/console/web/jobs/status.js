@@ -43,22 +43,22 @@ const MEANINGS = {
   pending: "This job is due, and waits for its turn. More workers shorten the wait.",
   done: "A worker has finished this job.",
   dead: "This job failed, and does not run again by itself. Fix the cause, then retry it.",
-  canceled: "This job was canceled, and will not run. To run it anyway, publish it again.",
-  dropped: "This job was dropped, and will not run. To run it anyway, publish it again.",
+  canceled: "This job was canceled, and will not run. To run it anyway, send a copy.",
+  dropped: "This job was dropped, and will not run. To run it anyway, send a copy.",
   ended: "This job has ended. Retention has removed the history that says how.",
 };
 /** The ordinary reasons to wait, in the words of tasks. The broker's text speaks of messages and leases. @type {Record<string, string>} */
 const TASK_REASONS = {
   leased:
     "If it hangs, cancel it, or restart its worker to run it again. A timeout on the task stops such jobs by itself.",
-  delayed: "It holds no worker until it is due.",
+  delayed: "It runs once it is due.",
   backoff: "Its last attempt failed. It runs again by itself.",
   no_consumer: "No worker runs this task.",
   not_polling: "Every worker of this task is busy. More workers shorten the wait.",
   paused: "Its task is paused.",
 };
 const SUPERSEDED =
-  "A later job with the same key has replaced this one. Publishing it again would replace that job, if it still waits.";
+  "A later job with the same key has replaced this one. A copy of it would replace that job, if it still waits.";
 
 /** @type {(signal: AbortSignal, target: Target) => HTMLElement} */
 export function jobStatus(signal, target) {
@@ -112,7 +112,7 @@ const isSuspended = (job) =>
 
 /** @type {(job: Status) => string} */
 function headline(job) {
-  const { due_in_ms, saved, family } = job;
+  const { due_in_ms, running_ms, started_at_ms, ended_at_ms, attempts, saved, family } = job;
   const name = stateName(job);
   const wake = sleepEnd(saved);
 
@@ -121,13 +121,18 @@ function headline(job) {
   if (name === "delayed" && wake !== undefined) return `Sleeping for another ${duration(wake - Date.now())}`;
   if (name === "delayed" && due_in_ms != null) return `Delayed for another ${duration(due_in_ms)}`;
   if (name === "retrying" && due_in_ms != null) return `Retrying in ${duration(due_in_ms)}`;
+  if (name === "running" && running_ms != null) return `Running for ${duration(running_ms)}`;
+  if (name === "dead" && attempts > 0) return `Dead after ${plural(attempts, "attempt")}`;
+  // A job with steps runs many times, and the start is that of its last run.
+  if (name === "done" && started_at_ms != null && ended_at_ms != null && saved.steps.length === 0)
+    return `Done in ${duration(Math.max(ended_at_ms - started_at_ms, 0))}`;
   return capitalized(name);
 }
 
 /** @type {(job: Status) => HTMLElement} */
 function figures(job) {
   const { topic, group, jobId, isTask, state, waiting, due_at_ms, cause, superseded_by } = job;
-  const holder = state === "leased" && leaseHolder(job.worker, waiting?.member);
+  const holder = state === "leased" && leaseHolder(job.worker, waiting?.member, isTask);
   const list = facts(
     ["State", stateBadge(job)],
     !(isTask && group === "default") && ["Group", h("a", { href: topicUrl(topic, "groups", group) }, group)],
@@ -137,7 +142,9 @@ function figures(job) {
       messageLink(topic, superseded_by.partition, superseded_by.sequence, group),
     ],
     due_at_ms != null && !isSuspended(job) && ["Due", dateTime(due_at_ms)],
-    ["Attempts", count(job.attempts)],
+    job.started_at_ms != null && state === "leased" && ["Started", dateTime(job.started_at_ms)],
+    job.ended_at_ms != null && ["Ended", dateTime(job.ended_at_ms)],
+    !(isTask && job.attempts === 0) && ["Attempts", count(job.attempts)],
     Boolean(holder) && ["Worker", holder],
     jobId != null && ["Job id", copyableId(jobId)],
   );
@@ -149,7 +156,7 @@ function figures(job) {
 function explanation(job) {
   const { topic, group, isTask, partition, sequence, waiting, cause } = job;
   if (!waiting) return h("p", {}, cause === "superseded" ? SUPERSEDED : MEANINGS[stateName(job)]);
-  if (isSuspended(job)) return h("p", {}, "It holds no worker, and continues by itself.");
+  if (isSuspended(job)) return h("p", {}, "It takes no worker's slot in the meantime, and continues by itself.");
   if (isTask && waiting.reason in TASK_REASONS) return h("p", {}, TASK_REASONS[waiting.reason]);
 
   const isOwnWait = waiting.partition === partition && waiting.sequence === sequence;

@@ -1,7 +1,7 @@
 // Requests to the node that served the page. Paths are relative, so the console also works below a proxy's prefix.
 
 import { memberSources } from "./bytes.js";
-import { authorization, owners, signOut } from "./session.js";
+import { authorization, known, owners, signOut } from "./session.js";
 
 /** @import { Reader } from "./live.js" */
 /** @import { BatchMessage, DeadLetterInfo, ErrorBody, Message, TopicView } from "#api" */
@@ -104,6 +104,9 @@ export const topicPath = (topic, ...rest) => ["v1", "topics", topic, ...rest].ma
 /** @type {(id: string, ...rest: string[]) => string} */
 export const jobIdPath = (...names) => ["v1", "jobs", ...names].map(encodeURIComponent).join("/");
 
+/** @type {(task: string) => string} */
+export const taskPath = (task) => `v1/tasks/${encodeURIComponent(task)}`;
+
 /** @type {(exchange: string, ...rest: string[]) => string} */
 export const exchangePath = (...names) => ["v1", "exchanges", ...names].map(encodeURIComponent).join("/");
 
@@ -141,10 +144,28 @@ export async function loadTopic(topic, reader) {
  */
 export const topicId = async (topic, reader) => (await loadTopic(topic, reader)).id;
 
+/** Finds out whether the user has any task. A node that is slow or cannot tell has none for now. @returns {Promise<void>} */
+export async function lookForTasks() {
+  const options = { query: { limit: 0, partial: "true" }, signal: AbortSignal.timeout(LOOKUP_MS) };
+  /** @type {{ total: number }} */
+  const { total } = await request("GET", "v1/tasks", options).catch(() => ({ total: 0 }));
+  known.hasTasks ||= total > 0;
+}
+const LOOKUP_MS = 2000;
+
 /** A topic's id, and whether it is a task. @type {(topic: string, reader: Reader) => Promise<{ id: string, isTask: boolean }>} */
 export async function describeTopic(topic, reader) {
   const { id, preset } = await loadTopic(topic, reader);
-  return { id, isTask: preset === "jobs" };
+  if (preset === "jobs" || !known.hasTasks) return { id, isTask: preset === "jobs" };
+
+  // A worker can also declare a topic that has another preset.
+  try {
+    await reader.get(taskPath(topic));
+    return { id, isTask: true };
+  } catch (error) {
+    if (!(error instanceof ApiError) || error.isTemporary) throw error;
+    return { id, isTask: false };
+  }
 }
 
 /**

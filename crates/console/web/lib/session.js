@@ -46,6 +46,9 @@ export function may(action, topic) {
 export const needs = (action, topic) =>
   may(action, topic) ? {} : { disabled: true, title: `Needs the ${action} grant` };
 
+/** Once the user has a task, the console leads with tasks. */
+export const known = { hasTasks: false };
+
 /** The owners of the topics that were looked up. @type {Map<string, string | null | undefined>} */
 export const owners = new Map();
 

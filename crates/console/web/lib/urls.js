@@ -23,6 +23,18 @@ export const topicUrl = (topic, ...rest) => `#/topics/${[topic, ...rest].map(enc
 export const messageUrl = (topic, partition, sequence, group) =>
   topicUrl(topic, "messages", partition, sequence) + queryString({ group: group === "default" ? undefined : group });
 
+/** Only valid names match, so a link cannot steer a request to another path or put a command into a snippet. */
+export const NAME = String.raw`(?!\.\.?(?:/|$))[\w.@:~-]{1,200}`;
+
+/** @type {(text: string) => boolean} */
+export const isName = (text) => new RegExp(`^${NAME}$`).test(text);
+
+/** @type {(task: string) => string} */
+export const taskUrl = (task) => `#/tasks/${encodeURIComponent(task)}`;
+
+/** The jobs of a task, or of all. @type {(task?: string, state?: string) => string} */
+export const taskJobsUrl = (task, state) => `#/jobs${queryString({ task, state })}`;
+
 /** The characters of a job's id. Only the node knows its format. */
 export const JOB_ID = String.raw`[\w~-]{1,200}`;
 

@@ -1,34 +1,135 @@
-// A group's jobs by state, with the actions on those that are selected.
+// Jobs by state: those of all tasks or of one, and those of a topic's group.
 
 import { select } from "../components/form.js";
+import { nameLabel } from "../components/names.js";
+import { loadPartial } from "../components/shards.js";
 import { topicFrame } from "../components/topic-frame.js";
-import { empty, field, muted, table, tokenPager } from "../components/widgets.js";
-import { bulkActions, bulkButton } from "../jobs/bulk.js";
-import { jobColumns } from "../jobs/columns.js";
-import { JobListing, rowName } from "../jobs/listing.js";
+import { empty, field, heading } from "../components/widgets.js";
+import { allButton, RETRY, RUN } from "../jobs/bulk.js";
+import { jobList } from "../jobs/list.js";
 import { FINAL, STATES } from "../jobs/states.js";
 import { countJobs, jobsUrl, jobTabs } from "../jobs/tabs.js";
-import { chooseGroup, describeTopic, topicPath } from "../lib/api.js";
+import { chooseGroup, describeTopic, loadTopic, request, taskPath, topicPath } from "../lib/api.js";
 import { h, update } from "../lib/dom.js";
-import { capitalized, count } from "../lib/format.js";
+import { count } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { may } from "../lib/session.js";
-import { topicUrl, withQuery } from "../lib/urls.js";
+import { isName, taskJobsUrl, taskUrl } from "../lib/urls.js";
 
-/** @import { Column } from "../components/widgets.js" */
-/** @import { JobRow, List, Listed } from "../jobs/listing.js" */
+/** @import { JobState } from "../jobs/states.js" */
+/** @import { Counts } from "../jobs/tabs.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
 /** @import { Route } from "../lib/urls.js" */
+/** @import { TasksView } from "#api" */
 
 /** @typedef {{ groups: string[], group?: string, isTask: boolean }} Choices */
 
-/** A token that starts above every sequence. */
-const NEWEST = "9".repeat(15);
+const SUGGESTIONS_MAX = 50;
+
+/** @type {(query: URLSearchParams) => JobState | undefined} */
+const stateIn = (query) => STATES.find((state) => state === query.get("state"));
 
 /** @type {(route: Route) => Child} */
-export function jobsPage({ signal, topic, query }) {
-  const state = STATES.find((state) => state === query.get("state")) ?? "pending";
+export function jobsPage({ signal, query }) {
+  const state = stateIn(query);
+  const requested = query.get("task") ?? "";
+  const task = requested || undefined;
+  const top = heading("Jobs", { actions: taskChoice(requested, state), topic: isName(requested) ? task : undefined });
+  if (task && !isName(task)) return [top, h("p", { class: "notice bad", role: "alert" }, "No task has this name.")];
+
+  /** @type {(reader: Reader) => Promise<{ jobs: Counts }>} */
+  const loadCounts = (reader) => (task ? reader.get(taskPath(task)) : loadPartial(reader, "v1/tasks", { limit: 0 }));
+  /** @type {(found: { jobs: Counts }) => Child} */
+  const countsView = ({ jobs }) => [
+    jobTabs(jobs, (state) => taskJobsUrl(task, state), state),
+    h(
+      "div",
+      { class: "card-head scope" },
+      h(
+        "div",
+        { class: "row links" },
+        state
+          ? h("a", { href: taskJobsUrl(task) }, "Show all unfinished and dead jobs")
+          : h("span", { class: "muted" }, "All unfinished and dead jobs"),
+        task && h("a", { href: taskUrl(task) }, "Open the task"),
+      ),
+      state === "retrying" && allButton(RUN, { task, state, total: jobs.retrying }),
+      state === "dead" && allButton(RETRY, { task, state, total: jobs.dead }),
+    ),
+  ];
+
+  // The buttons depend on the task's owner. A name that is no task gets one error, not one for each part.
+  /** @type {(reader: Reader) => Promise<unknown>} */
+  const check = async (reader) => task && Promise.all([reader.get(taskPath(task)), loadTopic(task, reader)]);
+  const view = () => [
+    live(signal, loadCounts, countsView),
+    h(
+      "div",
+      { class: "card" },
+      state && FINAL.has(state) && !task
+        ? taskLinks(signal, state)
+        : jobList(signal, { topic: task, state, isTask: true }, query),
+    ),
+  ];
+  return [top, live(signal, check, view, { once: true })];
+}
+
+/** Jobs that have ended are found by reading one task's history. @type {(signal: AbortSignal, state: JobState) => HTMLElement} */
+function taskLinks(signal, state) {
+  /** @type {(list: TasksView) => Child} */
+  const view = ({ tasks, jobs }) => {
+    if (jobs[state] === 0) return empty(`No ${state} jobs`);
+
+    const links = tasks
+      .filter((task) => task.jobs[state] > 0)
+      .map(({ name, jobs }) =>
+        h("li", {}, h("a", { href: taskJobsUrl(name, state) }, nameLabel(name)), ` ${count(jobs[state])}`),
+      );
+    return empty(
+      "Choose a task",
+      `The ${state} jobs are listed for one task at a time.`,
+      h("ul", { class: "chips" }, links),
+    );
+  };
+  return live(signal, (reader) => loadPartial(reader, "v1/tasks", { limit: SUGGESTIONS_MAX }), view);
+}
+
+/** There can be thousands of tasks, so the box suggests those that match what is typed. @type {(task: string, state?: JobState) => HTMLElement} */
+function taskChoice(task, state) {
+  const suggestions = h("datalist", { id: "task-names" });
+  const label = { placeholder: "All tasks", "aria-label": "Task", autocomplete: "off", spellcheck: "false" };
+  const input = h("input", { id: "task", type: "search", list: suggestions.id, value: task, maxlength: 200, ...label });
+
+  const suggest = async () => {
+    const search = input.value.trim();
+    // Suggestions are optional, and the list reports a node that does not respond.
+    /** @type {TasksView | undefined} */
+    const found = await request("GET", "v1/tasks", { query: { search, limit: SUGGESTIONS_MAX } }).catch(
+      () => undefined,
+    );
+    if (found && search === input.value.trim())
+      update(
+        suggestions,
+        found.tasks.map(({ name }) => h("option", { value: name })),
+      );
+  };
+  /** @type {(event: Event) => void} */
+  const apply = (event) => {
+    event.preventDefault();
+    location.hash = taskJobsUrl(input.value.trim() || undefined, state);
+  };
+  input.onfocus = suggest;
+  input.oninput = (event) => {
+    // Picking a suggestion or clearing the box is a complete choice. Typing is not.
+    if (event instanceof InputEvent && event.inputType !== "insertReplacementText") void suggest();
+    else apply(event);
+  };
+  return h("form", { class: "row", role: "search", onsubmit: apply }, input, suggestions, h("button", {}, "Filter"));
+}
+
+/** @type {(route: Route) => Child} */
+export function groupJobsPage({ signal, topic, query }) {
+  const state = stateIn(query) ?? "pending";
 
   /** @type {(reader: Reader) => Promise<Choices>} */
   const load = async (reader) => ({
@@ -40,118 +141,22 @@ export function jobsPage({ signal, topic, query }) {
     if (!group) {
       return [
         h("p", { class: "notice info" }, "No group reads this topic yet. These jobs wait for its first consumer."),
-        h("div", { class: "card" }, jobs(signal, { topic, group: "default", state: "pending", isTask }, query)),
+        h("div", { class: "card" }, jobList(signal, { topic, group: "default", state: "pending", isTask }, query)),
       ];
     }
 
-    const list = { topic, group, state, isTask };
-    return [groupChoice(list, groups), counts(signal, list), h("div", { class: "card" }, jobs(signal, list, query))];
+    const choice = select(Object.fromEntries(groups.map((name) => [name, name])), group);
+    choice.onchange = () => (location.hash = jobsUrl(topic, choice.value, state));
+    const counts = live(
+      signal,
+      async (reader) => countJobs(reader, topic, await reader.get(topicPath(topic, "groups", group))),
+      (found) => jobTabs(found, jobsUrl.bind(null, topic, group), state),
+    );
+    return [
+      groups.length > 1 && h("div", { class: "row" }, field("Group", choice)),
+      counts,
+      h("div", { class: "card" }, jobList(signal, { topic, group, state, isTask }, query)),
+    ];
   };
   return topicFrame(topic, "Jobs", live(signal, load, view, { once: true }));
 }
-
-/** @type {(list: List, groups: string[]) => Child} */
-function groupChoice({ topic, group, state }, groups) {
-  const choice = select(Object.fromEntries(groups.map((name) => [name, name])), group);
-  choice.onchange = () => (location.hash = jobsUrl(topic, choice.value, state));
-  return groups.length > 1 && h("div", { class: "row" }, field("Group", choice));
-}
-
-/** @type {(signal: AbortSignal, list: List) => HTMLElement} */
-const counts = (signal, { topic, group, state }) =>
-  live(
-    signal,
-    async (reader) => countJobs(reader, topic, await reader.get(topicPath(topic, "groups", group))),
-    (found) => jobTabs(found, jobsUrl.bind(null, topic, group), state),
-  );
-
-/** @type {(signal: AbortSignal, list: List, query: URLSearchParams) => HTMLElement} */
-function jobs(signal, list, query) {
-  const { topic, group, state } = list;
-  if (FINAL.has(state) && !may("consume", topic))
-    return empty("Not available", `Listing ${state} jobs needs the consume grant.`);
-
-  const token = query.get("page_token") ?? undefined;
-  const listing = new JobListing(list, token);
-  /** @type {Set<string>} */
-  const selected = new Set();
-  /** @type {Listed} */
-  let shown = { rows: [], next: "" };
-
-  /** Rows must not move while the user is selecting them, even for a refresh that began before. @type {(reader: Reader) => Promise<void>} */
-  const load = async (reader) => {
-    const found = selected.size === 0 && (await listing.read(reader));
-    if (found && selected.size === 0) shown = found;
-  };
-
-  /** @type {(rows: JobRow[], isSelected: boolean) => void} */
-  const choose = (rows, isSelected) => {
-    for (const { id } of rows) selected[isSelected ? "add" : "delete"](id);
-    update(element, view());
-  };
-
-  /** @type {() => Child} */
-  const view = () => {
-    const { rows, next, skipsBacklog } = shown;
-    const columns = jobColumns(state, rows);
-    if (bulkActions(state).length > 0) columns.unshift(checkboxes(rows, selected, choose));
-
-    const chosen = rows.filter(({ id }) => selected.has(id));
-    return [
-      rows.length > 0
-        ? [
-            toolbar(list, chosen, choose.bind(null, chosen, false)),
-            table(`${capitalized(state)} jobs`, columns, rows, ({ id }) => id),
-          ]
-        : nothing(state, token, next),
-      tokenPager(token, next, { group, state }),
-      skipsBacklog && backlogNote(withQuery({ group, state, page_token: NEWEST })),
-    ];
-  };
-  const element = live(signal, load, view, { isCostly: true });
-  return element;
-}
-
-/** @type {(rows: JobRow[], selected: Set<string>, choose: (rows: JobRow[], isSelected: boolean) => void) => Column<JobRow>} */
-function checkboxes(rows, selected, choose) {
-  /** @type {(label: string, covered: JobRow[]) => HTMLElement} */
-  const checkbox = (label, covered) => {
-    const checked = covered.every(({ id }) => selected.has(id));
-    return h("input", {
-      type: "checkbox",
-      "aria-label": label,
-      checked,
-      onchange: choose.bind(null, covered, !checked),
-    });
-  };
-  return {
-    title: checkbox("Select all on this page", rows),
-    class: "check",
-    cell: (row) => checkbox(`Select ${rowName(row)}`, [row]),
-  };
-}
-
-/** @type {(list: List, rows: JobRow[], onDone: () => void) => Child} */
-function toolbar({ topic, group, state }, rows, onDone) {
-  const buttons = bulkActions(state).map((action) => bulkButton(action, { topic, group, rows, onDone }));
-  const hint = rows.length > 0 ? `${count(rows.length)} selected. The list is paused.` : "No job is selected.";
-  const causes = state === "dead" && h("a", { href: topicUrl(topic, "dead-letters") }, "Redrive or purge by cause");
-  return (
-    buttons.length > 0 && h("div", { class: "card-head" }, h("div", { class: "row" }, buttons, muted(hint)), causes)
-  );
-}
-
-/** Claims no more than what was read. @type {(adjective: string, token: string | undefined, next: string) => HTMLElement} */
-function nothing(adjective, token, next) {
-  if (next) return empty("No match so far", "Press Next to search further.");
-  return empty(`No ${token ? "further " : ""}${adjective} jobs`);
-}
-
-/** @type {(href: string) => HTMLElement} */
-const backlogNote = (href) =>
-  h(
-    "p",
-    { class: "notice info" },
-    "This list skips the newer part of the backlog, where jobs may have been canceled or dropped.",
-    h("a", { href }, "Search from the newest message"),
-  );

@@ -12,6 +12,7 @@ import { chooseGroup, describeTopic, jobIdPath, topicPath } from "../lib/api.js"
 import { h, update } from "../lib/dom.js";
 import { position } from "../lib/format.js";
 import { live } from "../lib/live.js";
+import { taskJobsUrl, taskUrl } from "../lib/urls.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
@@ -55,12 +56,23 @@ function jobFrame(signal, provisional, load) {
   const top = h("div", {}, provisional);
   /** @type {(job: Target) => Child} */
   const view = (job) => {
-    update(top, job.isTask ? detailHeading(nameLabel(job.topic), job.topic, "Jobs") : messageHeading(job));
+    update(top, job.isTask ? taskJobHeading(job) : messageHeading(job));
     showTitle();
     return [jobStatus(signal, job), h("div", { class: "columns" }, contents(signal, job), timeline(signal, job))];
   };
   return [top, live(signal, load, view, { once: true })];
 }
+
+/** @type {(job: Place) => Child} */
+const taskJobHeading = ({ topic }) =>
+  heading(nameLabel(topic), {
+    trail: [
+      ["Tasks", "#/tasks"],
+      [nameLabel(topic), taskUrl(topic)],
+      ["Jobs", taskJobsUrl(topic)],
+    ],
+    topic,
+  });
 
 /** @type {(message: Place) => Child} */
 const messageHeading = ({ topic, partition, sequence }) =>

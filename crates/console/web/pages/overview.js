@@ -65,7 +65,7 @@ function view({ summary, findings, nodes }) {
   const troubles = [
     problems({ nodes, summary, linksLag: linksLag(), hasFindings: "findings" in findings }),
     missingNotice(summary),
-    findingList(findings, hasShards),
+    findingList(findings, { hasShards }),
   ];
   const isHealthy = !troubles.some(Boolean) && !summary.stale && summary.unbalanced.length === 0;
   return [

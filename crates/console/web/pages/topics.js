@@ -56,7 +56,7 @@ function topicList({ summary, search, sort = "name", page }) {
     { title: "Backlog", class: "number", sort: by("depth"), cell: (row) => figure(backlogOf(row)) },
     { title: "Pending", class: "number optional", cell: (row) => reported(row.ready) },
     { title: "Running", class: "number optional", cell: (row) => reported(row.in_flight) },
-    { title: "Delayed", class: "number optional", cell: (row) => reported(row.scheduled) },
+    { title: "Delayed or retrying", class: "number optional", cell: (row) => reported(row.scheduled) },
     {
       title: "Oldest",
       class: "number optional",

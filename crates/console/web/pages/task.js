@@ -1,0 +1,141 @@
+// One task: what is wrong with it, its jobs by state, its commonest error, its history and its workers.
+
+import { findingList, findingsLoader } from "../components/findings.js";
+import { nameLabel } from "../components/names.js";
+import { loadPartial } from "../components/shards.js";
+import { card, empty, facts, figure, heading, muted, relativeTime, userBlock } from "../components/widgets.js";
+import { allButton, RETRY, RUN } from "../jobs/bulk.js";
+import { groupButtons } from "../jobs/limits.js";
+import { startWorkerButton } from "../jobs/start-worker.js";
+import { jobTabs } from "../jobs/tabs.js";
+import { loadTopic, queryString, taskPath } from "../lib/api.js";
+import { h, update } from "../lib/dom.js";
+import { count, duration, plural } from "../lib/format.js";
+import { live } from "../lib/live.js";
+import { may } from "../lib/session.js";
+import { jobUrl, taskJobsUrl, taskUrl, topicUrl } from "../lib/urls.js";
+import { failureShare, historyCharts, repeats, taskBadges, timeFigure } from "../tasks/figures.js";
+import { workerTable } from "../tasks/workers.js";
+
+/** @import { Findings } from "../components/findings.js" */
+/** @import { Child } from "../lib/dom.js" */
+/** @import { Reader } from "../lib/live.js" */
+/** @import { Route } from "../lib/urls.js" */
+/** @import { Committed_TaskDetails, TaskView, WorkersView } from "#api" */
+
+/** @typedef {[Committed_TaskDetails, WorkersView, Findings, unknown]} Loaded */
+
+const WORKERS_MAX = 5;
+
+/** @type {(route: Route) => Child} */
+export function taskPage({ signal, topic }) {
+  const loadFindings = findingsLoader();
+  /** @type {(reader: Reader) => Promise<Loaded>} */
+  const load = (reader) =>
+    Promise.all([
+      reader.get(taskPath(topic)),
+      loadPartial(reader, "v1/workers", { task: topic, limit: WORKERS_MAX }),
+      loadFindings(reader),
+      loadTopic(topic, reader),
+    ]);
+
+  const actions = h("div", { class: "row" });
+  /** @type {(loaded: Loaded) => Child} */
+  const view = ([task, workers, findings]) => {
+    const settings = h("a", { class: "button", href: topicUrl(topic) }, "Open its topic");
+    update(actions, groupButtons(topic, { group: "default", paused: task.paused }, true), settings);
+
+    const own = findingList(findings, {
+      about: (finding) => [finding.topic, finding.child_topic].includes(topic),
+      here: taskUrl(topic),
+    });
+    return [
+      about(task),
+      h("div", { class: "contents" }, own),
+      jobTabs(task.jobs, (state) => taskJobsUrl(topic, state)),
+      h("div", { class: "columns" }, lastHour(task), failures(task)),
+      historyCharts(task.history, ["run", "wait"], task.jobs.pending),
+      workerCard(task, workers),
+    ];
+  };
+  return [heading(nameLabel(topic), { trail: [["Tasks", "#/tasks"]], actions, topic }), live(signal, load, view)];
+}
+
+/** @type {(task: TaskView) => Child} */
+function about(task) {
+  const { name, app, schedule, oldest_pending_ms } = task;
+  const parts = [
+    app != null && ["App ", h("bdi", {}, app)],
+    schedule && [
+      h("a", { href: topicUrl(name, "schedules") }, "Schedule"),
+      " ",
+      repeats(schedule),
+      !schedule.paused && [", next ", relativeTime(schedule.next_at_ms)],
+    ],
+    oldest_pending_ms > 0 && `The oldest pending job has waited for ${duration(oldest_pending_ms)}`,
+  ];
+  return h(
+    "p",
+    { class: "row about" },
+    taskBadges(task),
+    parts.map((part) => part && muted(part)),
+  );
+}
+
+/** @type {(task: TaskView) => HTMLElement} */
+function lastHour(task) {
+  const { last_hour: hour } = task;
+  /** @type {(mean?: number | null, max?: number | null) => Child} */
+  const times = (mean, max) => [
+    timeFigure(mean),
+    max != null && h("div", {}, h("small", {}, "at most ", timeFigure(max))),
+  ];
+
+  const figures = facts(
+    ["Done", figure(hour.done)],
+    ["Failed attempts", figure(hour.failed)],
+    ["Failures", failureShare(task)],
+    ["Mean run time", times(hour.run_mean_ms, hour.run_max_ms)],
+    ["Mean waiting time", times(hour.wait_mean_ms, hour.wait_max_ms)],
+  );
+  figures.classList.add("thirds");
+  return card("The last hour", figures);
+}
+
+/** @type {(task: TaskView) => HTMLElement} */
+function failures({ name, error, jobs }) {
+  const none = may("consume", name)
+    ? empty("No recent failure")
+    : empty("Not available", "Reading errors needs the consume grant.");
+  const text = error && [
+    userBlock(error.text),
+    h(
+      "p",
+      {},
+      muted(
+        `${count(error.count)} of the last ${plural(error.of, "failure")}, most recently `,
+        relativeTime(error.last_at_ms),
+        ". ",
+      ),
+      error.job_id && h("a", { href: jobUrl(error.job_id) }, "See its stack trace"),
+    ),
+  ];
+  const remedies = [
+    allButton(RUN, { task: name, state: "retrying", total: jobs.retrying }),
+    allButton(RETRY, { task: name, state: "dead", total: jobs.dead }),
+  ];
+  return card("Commonest error", [text ?? none, remedies.some(Boolean) && h("div", { class: "row" }, remedies)]);
+}
+
+/** @type {(task: TaskView, list: WorkersView) => HTMLElement} */
+function workerCard({ name, workers }, list) {
+  if (workers === 0) {
+    const start = startWorkerButton({ topic: name, group: "default", isTask: true });
+    return card("Workers", empty("No worker runs this task"), start);
+  }
+  if (list.total === 0)
+    return card(plural(workers, "worker"), muted("Only the task's owner and admins see its workers."));
+
+  const all = h("a", { href: `#/workers${queryString({ task: name })}` }, "All its workers");
+  return card(plural(list.total, "worker"), workerTable(list.workers), list.total > list.workers.length && all);
+}
