@@ -103,9 +103,15 @@ def test_progress_follows_the_job_until_it_sleeps(page, node):
     expect(page.get_by_role("button", name="Run now")).to_have_count(0)
 
 
-def test_a_running_job_is_canceled(page, node):
-    job, _ = start(node)
+def test_a_running_job_is_canceled_even_if_its_steps_are_unreadable(page, node):
+    job, send = start(node)
+    send("save", {"values": {"waiting_for": ["../topics", 7], "started": {"$step": "children", "ids": [MARKUP]}}})
     page.goto(f"{node.console}#/jobs/{job}")
+    expect(page.get_by_text("The state of 2 jobs is not shown")).to_be_visible()
+
+    page.route("**/saved?*", lambda route: route.fulfill(status=503, json={"error": "the ledger is corrupt"}))
+    page.reload()
+    expect(page.get_by_text("cannot be read now: the ledger is corrupt")).to_be_visible()
     expect(headline(page)).to_contain_text("Running")
     press(page, "Cancel…", "Cancel the job")
     expect(fact(page, "State")).to_have_text("canceled")
@@ -122,7 +128,8 @@ def test_a_parent_names_what_holds_it_up_and_offers_the_remedies(page, node):
     page.goto(f"{node.console}#/jobs/{job}")
     expect(headline(page)).to_have_text("Waiting for 28 of 30 jobs")
     expect(page.locator(".equation")).to_have_text("1 done 27 pending 1 retrying 1 dead")
-    expect(rows(page, "Children").first).to_contain_text(f"{children[1]}deadcorrupt {MARKUP}")
+    cells = rows(page, "Children").first.get_by_role("cell")
+    expect(cells).to_contain_text([children[1], "dead", "ended", f"corrupt {MARKUP}"])
     obstacles = page.get_by_role("list", name="What holds up the children").get_by_role("listitem")
     expect(obstacles).to_contain_text(
         ["1 child is dead", "1 child is retrying", "27 children wait because resize is paused"]

@@ -183,6 +183,7 @@ def test_four_incidents_are_named_within_a_minute_and_lead_to_their_remedies(pag
 
         press(page, "Start a worker…")
         expect(page.get_by_role("dialog")).to_contain_text("python -m mortarmq worker")
+        press(page, "Close")
 
         follow("Hung job", "Open the job")
         expect(headline(page)).to_have_text(re.compile(r"^Running for \d"))

@@ -137,7 +137,7 @@ function item(finding, { hasShards = false, here }) {
     "div",
     {},
     h("p", {}, badge(title, tone), " ", h("b", {}, subject), " ", muted(extent.filter(Boolean).join(", "))),
-    h("p", {}, capitalized(readable(detail)), error && [": ", userText(error)]),
+    h("p", {}, capitalized(readable(detail)), error && [". Commonest error: ", userText(error)]),
     holder && h("p", {}, "Worker: ", holder),
     h("p", { class: "muted advice" }, advice(readable(remedy))),
   );

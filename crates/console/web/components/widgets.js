@@ -155,7 +155,7 @@ const JSON_LINES_MAX = 1000;
 export function relativeTime(ms) {
   const seconds = Math.round((ms - Date.now()) / 1000);
   const span = duration(1000 * Math.abs(seconds));
-  return h("time", { title: dateTime(ms) }, seconds === 0 ? "now" : seconds > 0 ? `in ${span}` : `${span} ago`);
+  return h("time", { title: dateTime(ms) }, seconds === 0 ? "just now" : seconds > 0 ? `in ${span}` : `${span} ago`);
 }
 
 /** A job's id, with a button that copies it. @type {(id: string) => HTMLElement} */

@@ -5,7 +5,7 @@ import { card, foldedJson, muted, table, userText } from "../components/widgets.
 import { ApiError, jobIdPath } from "../lib/api.js";
 import { memberSources } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
-import { count, dateTime, plural } from "../lib/format.js";
+import { count, dateTime, plural, readable } from "../lib/format.js";
 import { may } from "../lib/session.js";
 
 /** @import { Child } from "../lib/dom.js" */
@@ -19,7 +19,7 @@ import { may } from "../lib/session.js";
  * @property {string} [progress] JSON text.
  * @property {string[]} awaited The ids of the jobs that it waits for now.
  * @property {string[]} children The ids of the jobs that it has started.
- * @property {boolean} isComplete False if retention has removed part of the history.
+ * @property {string} [warning] Why steps may be missing.
  */
 
 /** The names that a producer may read too. They are not steps. */
@@ -31,7 +31,7 @@ const STEPS_MAX = 100;
 export async function loadSaved(reader, { topic, group, jobId }) {
   /** @type {Map<string, string>} */
   const values = new Map();
-  let isComplete = true;
+  let warning;
   const names = may("consume", topic) ? [undefined] : may("produce", topic) ? PUBLIC_NAMES : [];
 
   for (const name of names) {
@@ -40,10 +40,13 @@ export async function loadSaved(reader, { topic, group, jobId }) {
       /** @type {{ values: string, complete: boolean }} */
       const saved = await reader.get(jobIdPath(jobId, "saved"), { group, name }, "values");
       for (const [name, json] of memberSources(saved.values)) values.set(name, json);
-      isComplete &&= saved.complete;
+      // The history is also incomplete before the first attempt, when nothing can be missing.
+      if (!saved.complete && values.size > 0) warning = "Retention has removed some of this job's steps.";
     } catch (error) {
-      // No job has values until an upgrade is finished, or after its retention.
-      if (!(error instanceof ApiError) || error.isTemporary) throw error;
+      // The status and its buttons must not depend on the history. Until an upgrade is finished, no job has values.
+      if (!(error instanceof ApiError)) throw error;
+      if (error.isTemporary)
+        warning = `Its steps, progress and children cannot be read now: ${readable(error.message)}`;
     }
   }
 
@@ -55,7 +58,7 @@ export async function loadSaved(reader, { topic, group, jobId }) {
     progress: values.get("progress"),
     awaited: idsIn(JSON.parse(values.get("waiting_for") ?? "[]")),
     children: steps.flatMap(({ kind, fields }) => (kind === "children" ? idsIn(fields.ids) : [])),
-    isComplete,
+    warning,
   };
 }
 
@@ -112,8 +115,9 @@ const shareBar = (share, label) =>
   );
 
 /** @type {(saved: Saved) => Child} */
-export function stepsCard({ steps, isComplete }) {
-  if (steps.length === 0) return undefined;
+export function stepsCard({ steps, warning }) {
+  const notice = warning && h("p", { class: "notice warn" }, warning);
+  if (steps.length === 0) return notice;
 
   const list = table(
     "Steps",
@@ -124,10 +128,9 @@ export function stepsCard({ steps, isComplete }) {
     steps.slice(-STEPS_MAX),
     ({ name }) => name,
   );
-  const lost = !isComplete && h("p", { class: "notice warn" }, "Retention has removed some of this job's steps.");
   const extent =
     steps.length > STEPS_MAX ? `The last ${STEPS_MAX} of ${count(steps.length)}` : plural(steps.length, "step");
-  return card("Steps", [lost, list], muted(extent));
+  return card("Steps", [notice, list], muted(extent));
 }
 
 /** @type {(step: Step) => Child} */

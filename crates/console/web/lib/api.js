@@ -147,9 +147,13 @@ export const topicId = async (topic, reader) => (await loadTopic(topic, reader))
 /** Finds out whether the user has any task. A node that is slow or cannot tell has none for now. @returns {Promise<void>} */
 export async function lookForTasks() {
   const options = { query: { limit: 0, partial: "true" }, signal: AbortSignal.timeout(LOOKUP_MS) };
-  /** @type {{ total: number }} */
-  const { total } = await request("GET", "v1/tasks", options).catch(() => ({ total: 0 }));
-  known.hasTasks ||= total > 0;
+  try {
+    /** @type {{ total: number }} */
+    const { total } = await request("GET", "v1/tasks", options);
+    known.hasTasks ||= total > 0;
+  } catch (error) {
+    if (!(error instanceof ApiError)) throw error;
+  }
 }
 const LOOKUP_MS = 2000;
 

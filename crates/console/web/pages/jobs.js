@@ -102,16 +102,14 @@ function taskChoice(task, state) {
 
   const suggest = async () => {
     const search = input.value.trim();
+    /** @type {Promise<TasksView>} */
+    const response = request("GET", "v1/tasks", { query: { search, limit: SUGGESTIONS_MAX } });
     // Suggestions are optional, and the list reports a node that does not respond.
-    /** @type {TasksView | undefined} */
-    const found = await request("GET", "v1/tasks", { query: { search, limit: SUGGESTIONS_MAX } }).catch(
-      () => undefined,
-    );
-    if (found && search === input.value.trim())
-      update(
-        suggestions,
-        found.tasks.map(({ name }) => h("option", { value: name })),
-      );
+    const found = await response.catch(() => undefined);
+    if (!found || search !== input.value.trim()) return;
+
+    const options = found.tasks.map(({ name }) => h("option", { value: name }));
+    update(suggestions, options);
   };
   /** @type {(event: Event) => void} */
   const apply = (event) => {

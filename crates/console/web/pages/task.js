@@ -31,13 +31,16 @@ const WORKERS_MAX = 5;
 export function taskPage({ signal, topic }) {
   const loadFindings = findingsLoader();
   /** @type {(reader: Reader) => Promise<Loaded>} */
-  const load = (reader) =>
-    Promise.all([
+  const load = async (reader) => {
+    /** @type {Loaded} */
+    const responses = await Promise.all([
       reader.get(taskPath(topic)),
       loadPartial(reader, "v1/workers", { task: topic, limit: WORKERS_MAX }),
       loadFindings(reader),
       loadTopic(topic, reader),
     ]);
+    return responses;
+  };
 
   const actions = h("div", { class: "row" });
   /** @type {(loaded: Loaded) => Child} */
