@@ -216,7 +216,7 @@ def test_outdated_dialog_cancels_nothing(page, node):
 
     consume(node, "orders", lease_ms=600_000)
     press(page, "Cancel the job")
-    expect(page.locator("dialog .notice.bad")).to_contain_text("leased")
+    expect(page.locator("dialog .notice.bad")).to_contain_text("already running")
 
     node.http("DELETE", TOPIC)
     create(node, "orders")
