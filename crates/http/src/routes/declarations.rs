@@ -96,7 +96,7 @@ pub(crate) async fn declare(node: Context, body: RawBody, Headers(headers): Head
     let body = body.bytes()?;
     let DeclarationRequest { app, worker, phase, slots, tasks, other_tasks, skip_schedules } = body::parse(body)?;
 
-    let sender = identify_worker("http", &node.caller, &headers, None);
+    let sender = identify_worker("http", &node.caller, &headers, 0);
     let declaration = AppDeclaration {
         app: app.as_deref(),
         worker: &worker,
