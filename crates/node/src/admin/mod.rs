@@ -42,7 +42,7 @@ pub(crate) struct Admin {
     /// Seeks by time that wait for a disk read: the query and the group, by read ticket.
     seeking: BTreeMap<u64, (u64, GroupId)>,
     pub(crate) waiters: jobs::JobWaiters,
-    pub(crate) recent_ends: jobs::RecentEnds,
+    pub(crate) recent_events: jobs::RecentEvents,
     pub(crate) ages: Ages,
     pub(crate) oldest_leases: OldestLeases,
     pub(crate) tasks: TaskRecords,
@@ -55,7 +55,7 @@ impl Admin {
         self.waiters.note_event(effect);
         self.tasks.note_event(base.state(), effect);
         if base.is_leader() {
-            self.recent_ends.note_event(effect);
+            self.recent_events.add(effect);
         }
     }
 }

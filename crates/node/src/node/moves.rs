@@ -90,7 +90,7 @@ impl Node {
         for topic in image.topics.keys() {
             self.tasks.wake_topic(&self.engine.base, *topic);
             self.admin.waiters.wake_topic(*topic);
-            self.admin.recent_ends.forget_topic(*topic);
+            self.admin.recent_events.forget_topic(*topic);
         }
     }
 

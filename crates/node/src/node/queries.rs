@@ -5,7 +5,7 @@ use mortarmq_calls::refusal::{failure, unknown_topic};
 use mortarmq_calls::{Failure, MoveResponse, Query, QueryResponse};
 use mortarmq_types::{Mutant, NodeId};
 
-use crate::admin::jobs::{RecentEnds, Timing, job_summaries, maybe_canceled};
+use crate::admin::jobs::{RecentEvents, Timing, job_summaries, maybe_canceled};
 use crate::admin::queries::{PendingRead, Requester, ResponseKind};
 use crate::admin::{findings, group_load, group_view, summary, tasks};
 use crate::api::config::Now;
@@ -92,7 +92,7 @@ impl Node {
 
     /// Responds to the queries of a leadership that has ended.
     pub(super) fn fail_queries(&mut self, failure: &Failure) {
-        self.admin.recent_ends = RecentEnds::default();
+        self.admin.recent_events = RecentEvents::default();
         for query_id in self.admin.waiters.take_all() {
             self.engine.base.reply(query_id, Err(failure.clone()));
         }

@@ -1,7 +1,7 @@
 //! The status of one job, the wait for its end, and its cancel and reschedule.
 //!
 //! A response describes the job at one log position: that of the read index, or of the change. The ledger is read only for what the
-//! state does not know, so a job that has never run costs no disk read. Nor does one that has just succeeded.
+//! state does not know, so a job that has never run costs no disk read. Nor does a short one that has just ended.
 
 mod dead;
 mod history;
@@ -22,7 +22,7 @@ use mortarmq_wire::ErrorCode;
 
 pub(crate) use self::dead::DeadJobs;
 pub(crate) use self::list::{PendingList, maybe_canceled};
-pub(crate) use self::recent::RecentEnds;
+pub(crate) use self::recent::RecentEvents;
 pub(super) use self::saved::saved_response;
 pub(crate) use self::view::due_at_ms;
 pub(crate) use self::waiters::JobWaiters;
@@ -179,15 +179,17 @@ impl Admin {
 
         let first_retained = state.topics[&job.topic].partitions[job.partition.index()].kept.history_from;
         let is_trimmed = job.seq < first_retained && timing != Timing::Woken;
-        let ended = job.group(state).filter(|_| status.state == DeliveryState::Settled && !is_trimmed);
-        if let Some(result) = ended.and_then(|group| self.recent_ends.result(group, job.partition, job.seq)) {
-            (response.view.state, response.view.attempts) = (JobState::Acked, 1);
-            response.result = Some(result.to_owned());
-        }
+        let needs_read = has_history(status) || view::is_held(status) || view::needs_key(state, &job, status);
+        let ended_in = job.group(state).filter(|_| status.state == DeliveryState::Settled);
+        let recent = ended_in.and_then(|group| self.recent_events.history(group, job.partition, job.seq));
 
-        let needs_read = response.result.is_none()
-            && (has_history(status) || view::is_held(status) || view::needs_key(state, &job, status));
-        self.finish_job(engine, PendingJob { requester, job, response, is_trimmed }, needs_read);
+        let pending = PendingJob { requester, job, response, is_trimmed };
+        match recent {
+            Some(ledger) => {
+                self.handle_job_read(engine, consumers, pending, ReadResult::Trace { record: Ok(None), ledger })
+            }
+            None => self.finish_job(engine, pending, needs_read),
+        }
         Ok(())
     }
 

@@ -1,65 +1,59 @@
-//! The jobs that have ended last, so that a caller who waits for a result gets it without a read from disk.
+//! The leader's latest ledger events, so that a caller who waits for a short job gets its result without a read from disk.
 //!
 //! # Invariants
-//! 1. If a message has an event here, then so has its latest end, replay or redrive. A leader therefore starts without any, and forgets a
+//! 1. After an event, all later ones of its message follow, except renewals and saves. A leader therefore starts without any, and forgets a
 //!    topic that leaves its shard.
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use mortarmq_shard::effect::LedgerEffect;
-use mortarmq_shard::ledger::{LedgerKind, TEXT_BYTES_MAX};
-use mortarmq_types::{Attempt, GroupId, Partition, Seq, TopicIncarnation};
+use mortarmq_shard::ledger::LedgerKind;
+use mortarmq_types::{Cause, GroupId, Partition, Seq, TopicIncarnation};
 
-/// The latest ends of a leader's jobs, oldest first.
+/// The events, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct RecentEnds(VecDeque<End>);
-
-#[derive(Debug)]
-struct End {
-    topic: TopicIncarnation,
-    group: GroupId,
-    partition: Partition,
-    first_seq: Seq,
-    count: u32,
-    /// The result of an ack in the first attempt, unless it is large. Any other status needs the whole history.
-    result: Option<String>,
+pub(crate) struct RecentEvents {
+    events: VecDeque<LedgerEffect>,
+    detail_bytes: usize,
 }
 
-impl RecentEnds {
-    pub(crate) fn note_event(&mut self, LedgerEffect { topic, partition, event }: &LedgerEffect) {
-        if !event.kind.is_end() && !matches!(event.kind, LedgerKind::Replayed | LedgerKind::Redriven) {
+impl RecentEvents {
+    pub(crate) fn add(&mut self, effect: &LedgerEffect) {
+        if matches!(effect.event.kind, LedgerKind::Extended | LedgerKind::Saved) {
             return;
         }
-        if self.0.len() == ENDS_MAX {
-            self.0.pop_front();
-        }
 
-        let is_plain =
-            event.kind == LedgerKind::Acked && event.attempt == Attempt::FIRST && event.detail.len() <= TEXT_BYTES_MAX;
-        self.0.push_back(End {
-            topic: *topic,
-            group: event.group,
-            partition: *partition,
-            first_seq: event.first_seq,
-            count: event.count,
-            result: is_plain.then(|| event.detail.clone()),
-        });
+        self.detail_bytes += effect.event.detail.len();
+        while (self.events.len() == EVENTS_MAX || self.detail_bytes > DETAIL_BYTES_MAX)
+            && let Some(oldest) = self.events.pop_front()
+        {
+            self.detail_bytes -= oldest.event.detail.len();
+        }
+        self.events.push_back(effect.clone());
     }
 
-    /// The encoded result of a job that has just succeeded in its first attempt.
-    pub(super) fn result(&self, group: GroupId, partition: Partition, seq: Seq) -> Option<&str> {
-        let covers = |end: &&End| {
-            (end.group, end.partition) == (group, partition)
-                && seq >= end.first_seq
-                && seq.above(end.first_seq) < end.count.into()
-        };
-        self.0.iter().rev().find(covers)?.result.as_deref()
+    /// The history of a job as a read would return it, if it is all here.
+    pub(super) fn history(&self, group: GroupId, partition: Partition, seq: Seq) -> Option<Vec<Bytes>> {
+        let of_group = self.events.iter().rev().filter(|it| (it.event.group, it.partition) == (group, partition));
+
+        let mut history = Vec::new();
+        for event in of_group.filter_map(|it| it.event.of_message(seq)) {
+            history.push(event.encode());
+            if event.kind == LedgerKind::Leased(Cause::First) {
+                history.reverse();
+                return Some(history);
+            }
+        }
+        None
     }
 
     pub(crate) fn forget_topic(&mut self, topic: TopicIncarnation) {
-        self.0.retain(|end| end.topic != topic);
+        self.events.retain(|effect| effect.topic != topic);
+        self.detail_bytes = self.events.iter().map(|effect| effect.event.detail.len()).sum();
     }
 }
 
-/// Covers the time between an ack and the query of its waiter, in at most 4 MiB.
-const ENDS_MAX: usize = 1024;
+/// A search that finds nothing visits them all, which must stay cheaper than a read.
+const EVENTS_MAX: usize = 2048;
+const DETAIL_BYTES_MAX: usize = 4 << 20;

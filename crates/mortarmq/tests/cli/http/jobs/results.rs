@@ -22,6 +22,7 @@ fn p6_result_is_final_with_its_ack() {
     ack_with(&mail, &first, r#"{"result": "stale"}"#).expect(410);
     ack_with(&mail, &second, r#"{"result": {"total": 12345678901234567890123}}"#).expect(204);
     ack_with(&mail, &second, r#"{"result": "repeat"}"#).expect(410);
+    let from_memory = mail.api.get(&job).expect(200).json();
 
     node.nodes[0].kill();
     node.serve(&[0]);
@@ -31,6 +32,9 @@ fn p6_result_is_final_with_its_ack() {
         "{}",
         status.text
     );
+    for field in ["state", "attempts", "started_at_ms", "ended_at_ms", "result"] {
+        assert_eq!(status.json().get(field), Some(&from_memory[field]), "{field}");
+    }
     assert!(!mail.get("/trace?partition=0&sequence=1").text.contains("total"));
 }
 
