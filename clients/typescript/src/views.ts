@@ -77,8 +77,14 @@ export interface Job {
   partition: number;
   sequence: number;
   state: JobState;
+  /** The state as the console names it, such as "retrying" or "done". A 0.4.0 broker sends none. */
+  state_name?: string;
   due_at_ms: number | null;
   due_in_ms: number | null;
+  /** When its running or last attempt started. */
+  started_at_ms?: number;
+  running_ms?: number;
+  ended_at_ms?: number;
   attempts: number;
   last_error: string | null;
   /** Why it was dropped or dead-lettered. */

@@ -124,8 +124,14 @@ class Job(TypedDict):
     partition: int
     sequence: int
     state: JobState
+    state_name: NotRequired[str]
+    """The state as the console names it, such as "retrying" or "done". Absent from a broker of 0.4.0 or earlier."""
     due_at_ms: int | None
     due_in_ms: int | None
+    started_at_ms: NotRequired[int]
+    """When its running or last attempt started."""
+    running_ms: NotRequired[int]
+    ended_at_ms: NotRequired[int]
     attempts: int
     last_error: str | None
     cause: str | None
