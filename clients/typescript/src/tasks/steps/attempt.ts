@@ -140,11 +140,12 @@ export class Steps implements Step {
     }
     checkCount(name, jobs);
 
+    const ids = jobs.map(({ id }) => id);
     const outcomes = await this.#waitingStep<Outcome[]>(
       name,
-      () => findOutcomes(this.#saved, name, jobs.length) ?? this.#checkJobs(name, jobs, timeoutMs),
+      () => findOutcomes(this.#saved, name, ids) ?? this.#checkJobs(name, jobs, timeoutMs),
     );
-    const results = jobs.map(({ id }, index) => restore(id, outcomes[index] as Outcome));
+    const results = outcomes.map(restore);
     const failed = outcomes.findIndex((outcome) => "error" in outcome);
     if (failed >= 0 && !returnExceptions) throw results[failed];
     return (Array.isArray(given) ? results : results[0]) as T;
@@ -200,7 +201,7 @@ export class Steps implements Step {
     const waitedMs = Date.now() - since;
     const until = statuses.filter((job) => !isOver(job)).map(idOf);
     if (until.length === 0 || waitedMs >= timeoutMs || !this.#host.leaveFunction) {
-      const outcomes = statuses.map(outcomeOf);
+      const outcomes = jobs.map(({ id }, index) => outcomeOf(id, statuses[index] as Job));
       // The function may change the results that it gets, so their JSON is taken now.
       const json = JSON.stringify(outcomes);
       this.#unsavedWait = { name, json: Buffer.from(json) };

@@ -7,7 +7,8 @@ import { VALUE_MAX } from "../json.js";
 import { blankJob } from "../statuses.js";
 import { derivedName, WAITING_FOR, type SavedValues } from "./saved.js";
 
-export type Outcome = { value: unknown } | { error: Failure };
+/** `id` is the one that `wait` was given, even if a successor has run in that job's place. */
+export type Outcome = { id: string } & ({ value: unknown } | { error: Failure });
 
 interface Failure {
   state: JobState;
@@ -17,32 +18,38 @@ interface Failure {
   topic: string;
 }
 
-export function outcomeOf(job: Job): Outcome {
-  if (!errorOf(job)) return { value: job.result };
+export function outcomeOf(id: string, job: Job): Outcome {
+  if (!errorOf(job)) return { id, value: job.result };
 
   const { state, cause, topic, last_error, result_error } = job;
   const message = state === "acked" ? result_error : last_error?.split("\n", 1)[0];
-  return { error: { state, cause, message: message ?? null, topic } };
+  return { id, error: { state, cause, message: message ?? null, topic } };
 }
 
 /** The result or the error of a job. An error has only what is saved, so that it is the same in every run. */
-export function restore(id: string, outcome: Outcome): unknown {
+export function restore(outcome: Outcome): unknown {
   if ("value" in outcome) return outcome.value;
 
   const { message, ...fields } = outcome.error;
   const details = fields.state === "acked" ? { result: null, result_error: message } : { last_error: message };
-  return errorOf({ ...blankJob(id), ...fields, ...details });
+  return errorOf({ ...blankJob(outcome.id), ...fields, ...details });
 }
 
-export function findOutcomes(saved: SavedValues, name: string, count: number): Outcome[] | undefined {
+/** Returns the saved outcomes in the order of `ids`, which can differ between runs. */
+export function findOutcomes(saved: SavedValues, name: string, ids: readonly string[]): Outcome[] | undefined {
   const head = saved.find(name, "wait");
   if (!head) return undefined;
 
   const parts = Array.from({ length: head.parts ?? 0 }, (_, index) => saved.get(derivedName(name, index)) as string);
   const outcomes = (head.outcomes ??
     JSON.parse(Buffer.concat(parts.map((part) => Buffer.from(part, "base64"))).toString())) as Outcome[];
-  if (outcomes.length === count) return outcomes;
-  throw new Reject(`the step "${name}" has waited for ${outcomes.length} jobs before, and now gets ${count}`);
+
+  const byId = new Map(outcomes.map((outcome) => [outcome.id, outcome]));
+  return ids.map((id) => {
+    const outcome = byId.get(id);
+    if (!outcome) throw new Reject(`the wait "${name}" was saved for other jobs, and has no outcome of ${id}`);
+    return outcome;
+  });
 }
 
 /** @param json That of the outcomes. */

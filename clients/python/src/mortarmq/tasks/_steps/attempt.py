@@ -61,9 +61,14 @@ class AttemptSteps(Steps):
         if (saved := self.find(name, "wait")) is MISSING:
             outcomes = self._await_outcomes(name, [job.id for job in jobs], timeout_ms)
             self._last_wait = (name, outcomes)
-        elif len(outcomes := get_outcomes(self.values, name, saved)) != len(jobs):
-            raise Reject(f"the wait {name!r} was saved for {len(outcomes)} jobs, and now has {len(jobs)}")
-        return [result_of(outcome, job.id, job._registry) for outcome, job in zip(outcomes, jobs, strict=True)]
+        else:
+            outcomes = get_outcomes(self.values, name, saved)
+
+        # The jobs can come in another order in each run, as from a set.
+        by_id = {outcome["id"]: outcome for outcome in outcomes}
+        if other := next((job for job in jobs if job.id not in by_id), None):
+            raise Reject(f"the wait {name!r} was saved for other jobs, and has no outcome of {other.id}")
+        return [result_of(by_id[job.id], job.id, job._registry) for job in jobs]
 
     def check_lease(self) -> None:
         self._execution.message.check_lease()
@@ -99,9 +104,9 @@ class AttemptSteps(Steps):
             if job.key in keys:
                 raise Reject(f"{child.name}: a child with the same key would wait for its parent, or supersede it")
 
-    def _await_outcomes(self, name: str, ids: list[str], timeout_ms: int | None) -> list[Outcome]:
+    def _await_outcomes(self, name: str, given: list[str], timeout_ms: int | None) -> list[Outcome]:
         """Suspends the job, unless all jobs have ended or the timeout has passed."""
-        ids, jobs = self._read_last_successors(ids)
+        ids, jobs = self._read_last_successors(given)
         unfinished = [job_id for job_id, job in zip(ids, jobs, strict=True) if not has_ended(job)]
 
         now = _now_ms()
@@ -109,7 +114,7 @@ class AttemptSteps(Steps):
         is_new = (since := self.values.get(since_name)) is MISSING
         waited = 0 if is_new else now - since
         if not unfinished or (timeout_ms is not None and waited >= timeout_ms):
-            return [outcome_of(job) for job in jobs]
+            return [{"id": job_id, **outcome_of(job)} for job_id, job in zip(given, jobs, strict=True)]
 
         if is_new:
             self.values.put(since_name, now)

@@ -13,7 +13,7 @@ from ..job import JobFailedError, ResultUnavailableError, stored_result
 from .saved import Values
 
 Outcome = dict[str, Any]
-"""`{"value", "topic"}`, or `{"error": {"state", "cause", "message", "topic"}}`."""
+"""`{"value", "topic"}`, or `{"error": {"state", "cause", "message", "topic"}}`. A saved one also has an `id`."""
 
 _PART_SIZE = 60_000
 
