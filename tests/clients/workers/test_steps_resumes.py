@@ -1,8 +1,10 @@
 """What a later run of a job must find: the outcomes of its waits, the steps beside a failure, and its own children."""
 
+import hashlib
 
+from harness import until
 
-from .scripts import op, run, text
+from .scripts import op, run, start, text, wait
 
 
 def test_a_wait_matches_its_saved_outcomes_by_id(steps):
@@ -26,3 +28,22 @@ def test_a_wait_matches_its_saved_outcomes_by_id(steps):
     assert steps.result(reordered)[0] == [None, [["xx"], ["x"]]]
     error = steps.result(replaced)[0]
     assert (error["error"], c in error["text"]) == ("Reject", True)
+
+
+def test_a_replay_starts_children_of_its_own(steps):
+    steps.serve()
+    job = steps.enqueue(start("one"), wait("one"))
+    for count in (1, 2, 3):
+        until(lambda count=count: len(steps.lines("leave", job)) == count)
+        steps.result(job)
+        assert len(steps.site.messages("child")) == count
+        steps.site.node.http("POST", "/v1/topics/parent/groups/default/seek", {"to": "earliest"})
+
+
+def test_the_key_of_children_has_the_group(steps, proxy):
+    steps.serve()
+    sent = []
+    proxy.inspect = sent.append
+    job = steps.enqueue(start("one"))
+    steps.result(job)
+    assert hashlib.sha256(f"{job}\ndefault\n\none".encode()).hexdigest().encode() in b"".join(sent)

@@ -17,6 +17,12 @@ import type { ChildOptions } from "../step.js";
 import type { Host } from "./attempt.js";
 import { sha256 } from "./saved.js";
 
+interface SavedResponse {
+  values: Record<string, unknown>;
+  complete: boolean;
+  replay?: number;
+}
+
 export class LeasedJob implements Host {
   readonly skipsDelays: boolean;
   readonly #client: Client;
@@ -25,6 +31,8 @@ export class LeasedJob implements Host {
   /** Aborts a little after the job's signal, so that a save on its way can still arrive. */
   readonly #requests = new AbortController();
   #saves = 0;
+  /** Differs for each replay of the job, and is empty without one. `read` sets it. */
+  #replay = "";
 
   constructor(client: Client, attempt: Attempt, { log, skipsDelays }: { log: Log; skipsDelays: boolean }) {
     this.skipsDelays = skipsDelays;
@@ -63,7 +71,8 @@ export class LeasedJob implements Host {
     if (cause === "first") return {};
 
     const request: Request = { method: "GET", path: `${routeOfId(id).path}/saved`, query: { group } };
-    const saved = await this.#send<{ values: Record<string, unknown>; complete: boolean }>("read its steps", request);
+    const saved = await this.#send<SavedResponse>("read its steps", request);
+    this.#replay = String(saved.replay ?? "");
     if (saved.complete) return saved.values;
     throw new Reject("retention has removed a part of the job's history, so it cannot resume; enqueue it again");
   }
@@ -92,7 +101,9 @@ export class LeasedJob implements Host {
       throw new Reject(`a child of the step "${name}" has the same key and task as its parent, and would displace it`);
     }
 
-    const identity = { idempotencyKey: sha256(`${fields.id}\n${name}`), signal: this.#requests.signal };
+    // A replay and another group run the job under the same id, and need children of their own.
+    const idempotencyKey = sha256([fields.id, fields.group, this.#replay, name].join("\n"));
+    const identity = { idempotencyKey, signal: this.#requests.signal };
     try {
       return await this.#persist("enqueue its children", () => producer.publishMany(client, jobs, identity));
     } catch (error) {

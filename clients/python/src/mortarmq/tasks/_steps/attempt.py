@@ -49,7 +49,9 @@ class AttemptSteps(Steps):
 
         self._check_children(task, payloads)
         self.release_if_stopping()
-        key = hashlib.sha256(f"{self._execution.fields['id']}\n{name}".encode()).hexdigest()
+        parent, group, replay = self._execution.fields["id"], self._execution.message.group, self.values.replay
+        # A replay and another group run the job under the same id, and need children of their own.
+        key = hashlib.sha256(f"{parent}\n{group}\n{replay}\n{name}".encode()).hexdigest()
         jobs = self.values.perform(lambda: task._enqueue_many(payloads, key), task._registry.client)
 
         # The save follows even if the job must stop, because the broker remembers the key only for a while.

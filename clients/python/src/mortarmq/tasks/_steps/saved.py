@@ -68,6 +68,8 @@ class SavedValues(Values):
         super().__init__()
         self._execution = execution
         self._client = execution.host.client
+        self.replay = ""
+        """Differs for each replay of the job, and is empty without one. It is known after a `get`."""
         self._is_read = execution.message.cause == "first"
         self._request_lock = threading.Lock()
         """One request is in flight at most, so the saves of concurrent steps share the next one."""
@@ -135,6 +137,7 @@ class SavedValues(Values):
 
         self._texts = {name: encode_json(value).encode(errors="replace") for name, value in saved["values"].items()}
         self._size = sum(map(len, self._texts.values()))
+        self.replay = str(saved.get("replay", ""))
         self._is_read = True
 
     def _save(self, members: list[bytes]) -> None:
