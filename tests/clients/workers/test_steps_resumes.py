@@ -1,10 +1,12 @@
 """What a later run of a job must find: the outcomes of its waits, the steps beside a failure, and its own children."""
 
 import hashlib
+import os
+import signal
 
 from harness import until
 
-from .scripts import op, run, start, text, wait
+from .scripts import HOUR_MS, hold, op, run, start, text, wait
 
 
 def test_a_wait_matches_its_saved_outcomes_by_id(steps):
@@ -47,3 +49,30 @@ def test_the_key_of_children_has_the_group(steps, proxy):
     job = steps.enqueue(start("one"))
     steps.result(job)
     assert hashlib.sha256(f"{job}\ndefault\n\none".encode()).hexdigest().encode() in b"".join(sent)
+
+
+def test_a_job_takes_only_one_branch_of_a_wait(steps):
+    steps.serve()
+    late = steps.enqueue(task="child", delay_ms=HOUR_MS)
+    job = steps.enqueue(op("wait", name="late", ids=[late], timeout_ms=0, return_exceptions=True), run("undo", hold()))
+    pid = steps.wait_until_held(job)["pid"]
+    steps.result(steps.change(late, "reschedule?delay_ms=0")["id"])
+    os.kill(pid, signal.SIGKILL)
+    steps.open()
+
+    (outcome,), _ = steps.result(job)
+    assert outcome and outcome["error"] == "TimeoutError"
+
+
+def test_only_a_wait_with_an_error_is_saved_before_the_next_enqueue(steps, proxy):
+    steps.serve()
+    late = steps.enqueue(task="child", delay_ms=HOUR_MS)
+    done = steps.enqueue(task="child")
+    steps.result(done)
+
+    for child, expected in [(late, ["save", "produce", "save"]), (done, ["produce", "save"])]:
+        sent = []
+        proxy.inspect = sent.append
+        steps.result(steps.enqueue(op("wait", name="w", ids=[child], timeout_ms=0, return_exceptions=True), start("a")))
+        routes = {"save": b"settle=save", "produce": b"/child/produce"}
+        assert [name for data in sent for name, route in routes.items() if route in data] == expected

@@ -52,7 +52,9 @@ export class Steps implements Step {
   /** The name of the sleep or wait that is in progress. */
   #waiting: string | undefined;
   /** The last wait, until the function goes past it. A failure that ends the attempt is thus read again next time. */
-  #unsavedWait: { name: string; json: Buffer } | undefined;
+  #unsavedWait: { name: string; json: Buffer; hasError: boolean } | undefined;
+  /** The save of the last wait with an error. No step may act on an error that a later run might not get. */
+  #savingError: Promise<void> | undefined;
   #suspension: Settlement | undefined;
 
   constructor(host: Host) {
@@ -204,7 +206,7 @@ export class Steps implements Step {
       const outcomes = jobs.map(({ id }, index) => outcomeOf(id, statuses[index] as Job));
       // The function may change the results that it gets, so their JSON is taken now.
       const json = JSON.stringify(outcomes);
-      this.#unsavedWait = { name, json: Buffer.from(json) };
+      this.#unsavedWait = { name, json: Buffer.from(json), hasError: outcomes.some((it) => "error" in it) };
       return JSON.parse(json) as Outcome[];
     }
 
@@ -237,7 +239,7 @@ export class Steps implements Step {
     this.#checkCaller();
     this.#claim(name, use);
 
-    const running = this.#saved.load().then(() => {
+    const running = Promise.all([this.#saved.load(), this.#savingError]).then(() => {
       this.#host.throwIfStopped();
       return perform();
     });
@@ -261,6 +263,7 @@ export class Steps implements Step {
     if (!passed || caller === this) return;
     this.#unsavedWait = undefined;
     setOutcomes(this.#saved, passed.name, passed.json);
+    if (passed.hasError) this.#savingError = this.#saved.flush();
   }
 
   /** The function of a running step goes on until it has finished. */

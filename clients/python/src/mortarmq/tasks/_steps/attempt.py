@@ -11,7 +11,7 @@ from ...errors import Reject
 from .._runner.execution import Execution, Suspension
 from .._status import WAITING_FOR, has_ended, read_jobs
 from ..job import Job
-from .base import Payload, Steps
+from .base import Payload, Steps, inside_run
 from .outcomes import Outcome, get_outcomes, hidden_name, outcome_of, put_outcomes, result_of
 from .saved import MISSING, SavedValues
 
@@ -31,6 +31,15 @@ class AttemptSteps(Steps):
         self._client = execution.host.client
         self._last_wait: tuple[str, list[Outcome]] | None = None
         """Is saved only once the next step begins. If its failure ends the attempt, a retry reads the jobs again."""
+        self._failed_wait: str | None = None
+        """The name of the last wait with an error that the function has gone past."""
+
+    def find(self, name: str, kind: str) -> Any:
+        """Every step starts here. None may act on an error that a later run, reading the jobs again, might not get."""
+        if self._failed_wait and self.values.is_pending(self._failed_wait):
+            self.values.flush()
+            self.check_lease()
+        return super().find(name, kind)
 
     def sleep(self, name: str, duration_ms: int) -> None:
         if (saved := self.find(name, "sleep")) is MISSING:
@@ -90,9 +99,12 @@ class AttemptSteps(Steps):
 
     def _before_step(self) -> None:
         self.check_lease()
-        if self._last_wait:
-            put_outcomes(self.values, *self._last_wait)
+        if self._last_wait and inside_run.get() is not self:
+            name, outcomes = self._last_wait
+            put_outcomes(self.values, name, outcomes)
             self._last_wait = None
+            if any("error" in outcome for outcome in outcomes):
+                self._failed_wait = name
             if self.values.get(WAITING_FOR) not in (MISSING, []):
                 self.values.put(WAITING_FOR, [])
 

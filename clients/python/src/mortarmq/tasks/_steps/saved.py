@@ -83,6 +83,10 @@ class SavedValues(Values):
                 self._read()
         return super().get(name)
 
+    def is_pending(self, name: str) -> bool:
+        """Whether the broker has yet to confirm the value."""
+        return name in self._pending
+
     def flush(self) -> None:
         with self._request_lock:
             with self._lock:
@@ -160,7 +164,7 @@ class SavedValues(Values):
             self._progress_timer = None
             self._progress_due_at = time.monotonic() + _PROGRESS_INTERVAL
         try:
-            if PROGRESS in self._pending:
+            if self.is_pending(PROGRESS):
                 self.flush()
         except LeaseLostError:
             pass
