@@ -1,6 +1,7 @@
 """The parts of steps that only Python has, direct calls, and `drain`. tests/clients/workers has the shared cases."""
 
 import asyncio
+import contextvars
 import dataclasses
 import functools
 import sqlite3
@@ -268,6 +269,53 @@ def test_a_failed_step_beside_a_sleep_fails_the_attempt(app):
     job = parent.enqueue()
     app.drain()
     assert job.status()["last_error"].startswith(f"{__name__}.FrozenError")
+
+
+def test_a_timeout_cancels_the_steps_that_outlast_a_failure(app):
+    events = []
+
+    async def fail():
+        raise ValueError
+
+    async def endless():
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0.05)
+            events.append("step ended")
+
+    @app.middleware
+    def observe(job):
+        try:
+            yield
+        finally:
+            events.append("attempt ended")
+
+    @app.task(timeout=1, max_attempts=1)
+    async def parent() -> None:
+        await asyncio.gather(step.arun("endless", endless), step.arun("fail", fail))
+
+    parent.enqueue()
+    app.drain()
+    assert events == ["step ended", "attempt ended"]
+
+
+def test_a_failure_waits_for_the_steps_of_other_threads(app):
+    has_started = threading.Event()
+
+    def slow():
+        has_started.set()
+        time.sleep(0.3)
+
+    @app.task(max_attempts=1)
+    def parent() -> None:
+        threading.Thread(target=contextvars.copy_context().run, args=(step.run, "slow", slow)).start()
+        has_started.wait()
+        raise ValueError
+
+    job = parent.enqueue()
+    app.drain()
+    assert app.client._run(read_saved(job.id, "default"))["values"] == {"slow": None}
 
 
 def test_a_start_that_is_canceled_during_its_enqueue_still_saves_its_child(relay, topic):

@@ -76,3 +76,18 @@ def test_only_a_wait_with_an_error_is_saved_before_the_next_enqueue(steps, proxy
         steps.result(steps.enqueue(op("wait", name="w", ids=[child], timeout_ms=0, return_exceptions=True), start("a")))
         routes = {"save": b"settle=save", "produce": b"/child/produce"}
         assert [name for data in sent for name, route in routes.items() if route in data] == expected
+
+
+def test_a_failure_lets_running_steps_finish(steps, style):
+    steps.tasks["parent"] = {"max_attempts": 1}
+    steps.serve()
+    # The test's blocking form of `together` joins its threads, so there the function has not failed yet.
+    later = [] if style == "python" else [run("later")]
+    sibling = op("try", script=[run("good", hold(), op("work", ms=500)), *later])
+    job = steps.enqueue(op("together", script=[run("bad", hold(), op("fail")), sibling]))
+    steps.wait_until_held(job, times=2)
+    steps.open()
+
+    assert "planned failure" in steps.death(job)["last_error"]
+    assert (list(steps.saved(job)), sorted(steps.steps_run(job))) == (["good"], ["bad", "good"])
+    assert steps.lines("saved", job)[0]["time"] <= steps.lines("middleware", job)[0]["time"]

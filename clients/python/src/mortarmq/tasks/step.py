@@ -26,7 +26,7 @@ from ..errors import Postpone, Reject
 from ._codec import JSON, Converter, result_converter
 from ._runner.execution import Suspension, current_execution
 from ._steps.attempt import AttemptSteps
-from ._steps.base import Steps, check_name, inside_run
+from ._steps.base import POLL_INTERVAL, Steps, check_name, inside_run
 from ._steps.inline import direct_call, is_on_event_loop
 from ._steps.saved import MISSING
 from .job import Job
@@ -55,7 +55,6 @@ R = TypeVar("R")
 T = TypeVar("T")
 Result = TypeVar("Result", covariant=True)
 
-_POLL_INTERVAL = 0.005
 _OUTSIDE_TASK = (
     "steps work only inside a running task; test a Django task with `drain`, "
     "and start a thread's function with `contextvars.copy_context().run`"
@@ -236,18 +235,22 @@ class _Step:
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         self._steps.end(pauses=self._pauses)
         while kind is Suspension and self._steps.running:
-            time.sleep(_POLL_INTERVAL)
+            time.sleep(POLL_INTERVAL)
 
     async def __aenter__(self) -> Steps:
-        if suspension := self._begin(_current_steps()):
+        suspension = self._begin(_current_steps())
+        self._task = cast("asyncio.Task[Any]", asyncio.current_task())
+        self._steps.tasks.append(self._task)
+        if suspension:
             await self.__aexit__(Suspension, suspension, None)
             raise suspension
         return self._steps
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        self._steps.tasks.remove(self._task)
         self._steps.end(pauses=self._pauses)
         while kind is Suspension and self._steps.running:
-            await asyncio.sleep(_POLL_INTERVAL)
+            await asyncio.sleep(POLL_INTERVAL)
 
     def _begin(self, steps: Steps) -> Suspension | None:
         """Returns the exception to raise if another step has already suspended the job."""

@@ -67,6 +67,9 @@ class Chain:
             if _is_suspension(error):
                 return None
             raise
+        finally:
+            if execution.steps:
+                execution.steps.finish()
 
     async def _await_function(self, execution: Execution, provided: Mapping[str, object]) -> object:
         try:
@@ -75,6 +78,9 @@ class Chain:
             if _is_suspension(error):
                 return None
             raise
+        finally:
+            if execution.steps:
+                await execution.steps.afinish()
 
     def _by_parameter(self, values: Mapping[Any, object]) -> dict[str, object]:
         return {name: values[middleware.function] for name, middleware in self._provided.items()}

@@ -137,7 +137,12 @@ class Execution:
                 self.message.check_lease()
                 return await self.routine.call_async(self)
         finally:
-            self._record_return()
+            try:
+                # An asyncio task that outlives the function can begin a step while the middleware ends.
+                if self.steps:
+                    await self.steps.afinish()
+            finally:
+                self._record_return()
 
     def check_result(self, result: object) -> None:
         """Raises if the attempt has failed although its function has returned."""

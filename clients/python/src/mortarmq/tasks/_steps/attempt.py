@@ -97,6 +97,9 @@ class AttemptSteps(Steps):
             self._threads.shutdown(cancel_futures=True)
         self.values.close()
 
+    def _is_abandoned(self) -> bool:
+        return self._execution.was_stopped or not self._execution.is_running()
+
     def _before_step(self) -> None:
         self.check_lease()
         if self._last_wait and inside_run.get() is not self:

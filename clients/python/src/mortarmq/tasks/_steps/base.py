@@ -4,6 +4,7 @@ import asyncio
 import functools
 import re
 import threading
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 Payload = dict[str, object]
 
+POLL_INTERVAL = 0.005
 _NAME_BYTES_MAX = 200
 _CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _THREADS_MAX = 16
@@ -40,6 +42,10 @@ class Steps(ABC):
         """How many steps are between `begin` and `end`."""
         self._is_pausing = False
         """Whether a `sleep` or `wait` is among them."""
+        self.tasks: list[asyncio.Task[Any]] = []
+        """The asyncio task of each running step that has one."""
+        self._is_finishing = False
+        """Whether the function has ended, and its running steps are awaited."""
         self._names: dict[str, bool] = {}
         """Those that this run has used, each with whether it belongs to `save`."""
         self._lock = threading.RLock()
@@ -50,6 +56,8 @@ class Steps(ABC):
             raise RuntimeError(f"the step {name!r} is inside the function of another, which a resume would skip")
 
         with self._lock:
+            if self._is_finishing and inside_run.get() is not self:
+                raise RuntimeError(f"the step {name!r} begins after the task's function has ended")
             if pauses and self._is_pausing:
                 raise RuntimeError(f"{name!r}: a job cannot have two sleeps or waits at once; wait for all jobs in one")
             if name in self._names and not (is_cursor and self._names[name]):
@@ -64,6 +72,28 @@ class Steps(ABC):
         with self._lock:
             self._is_pausing &= not pauses
             self.running -= 1
+
+    def finish(self) -> None:
+        """Waits for the steps that outlast the function. They would not be saved, and could overlap their retries."""
+        self._is_finishing = True
+        try:
+            while self.running and not self._is_abandoned():
+                time.sleep(POLL_INTERVAL)
+        finally:
+            self._is_finishing = False
+
+    async def afinish(self) -> None:
+        """As `finish`. If the job must stop, it cancels the steps, because they are in other asyncio tasks."""
+        self._is_finishing = True
+        try:
+            while self.running and not self._is_abandoned():
+                await asyncio.sleep(POLL_INTERVAL)
+        finally:
+            loop = asyncio.get_running_loop()
+            canceled = {task for task in self.tasks.copy() if task.get_loop() is loop and task.cancel()}
+            while canceled.intersection(self.tasks):
+                await asyncio.sleep(POLL_INTERVAL)
+            self._is_finishing = False
 
     def find(self, name: str, kind: str) -> Any:
         """Returns the saved value of a step, or `MISSING`."""
@@ -99,6 +129,10 @@ class Steps(ABC):
     def suspension(self) -> Suspension | None:
         """A new exception for the suspension that a step has begun, if any."""
         return None
+
+    def _is_abandoned(self) -> bool:
+        """Whether the values of the running steps can no longer be saved."""
+        return False
 
     def _before_step(self) -> None:  # noqa: B027
         """Is called when a step begins, before it counts as running."""

@@ -36,9 +36,10 @@ class InlineSteps(Steps):
         """The job that makes the call. Other jobs inherit this context if the function runs `drain`."""
         self._loop = loop
 
-    def __enter__(self) -> None:
+    def __enter__(self) -> "InlineSteps":
         self._outer = direct_call.get()
         direct_call.set(self)
+        return self
 
     def __exit__(self, *exception: object) -> None:
         direct_call.set(self._outer)
@@ -99,14 +100,20 @@ class _InlineJob(Job[Any]):
 def call_directly(function: Callable[..., Any], args: Sequence[object], kwargs: Payload, *, is_async: bool) -> Any:
     """Gives the call steps of its own, even inside a job."""
     if not is_async:
-        with InlineSteps():
-            return function(*args, **kwargs)
+        with InlineSteps() as steps:
+            try:
+                return function(*args, **kwargs)
+            finally:
+                steps.finish()
 
     coroutine = function(*args, **kwargs)
 
     async def call() -> object:
-        with InlineSteps(asyncio.get_running_loop()):
-            return await coroutine
+        with InlineSteps(asyncio.get_running_loop()) as steps:
+            try:
+                return await coroutine
+            finally:
+                await steps.afinish()
 
     call.__qualname__ = getattr(function, "__qualname__", call.__qualname__)
     outer = call()
