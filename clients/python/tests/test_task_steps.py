@@ -318,6 +318,25 @@ def test_a_failure_waits_for_the_steps_of_other_threads(app):
     assert app.client._run(read_saved(job.id, "default"))["values"] == {"slow": None}
 
 
+def test_a_wait_saves_its_results_as_they_were(app, mortarmq_broker):
+    """No annotation converts the result of another app's task, which would copy it."""
+    child = app.task(lambda: [1, 2, 3], name="child").enqueue()
+    app.drain()
+
+    other = App(Client(mortarmq_broker.url))
+
+    @other.task
+    def parent() -> int:
+        last = step.wait("child", other.job(child.id)).pop()
+        step.sleep("nap", DAY)
+        return last
+
+    job = parent.enqueue()
+    other.drain(skip_delays=True, raise_errors=True)
+    assert job.result(0) == 3
+    other.close()
+
+
 def test_a_start_that_is_canceled_during_its_enqueue_still_saves_its_child(relay, topic):
     app = App(Client(relay.url))
     child = app.task(lambda: None, name=f"{topic}-child")

@@ -1,6 +1,7 @@
 """The steps of a job that a worker runs. A job that sleeps or waits is postponed, and holds nothing meanwhile."""
 
 import hashlib
+import json
 import time
 from collections.abc import Sequence
 from functools import partial
@@ -71,7 +72,8 @@ class AttemptSteps(Steps):
     def wait(self, name: str, jobs: Sequence[Job[Any]], timeout_ms: int | None) -> list[object]:
         if (saved := self.find(name, "wait")) is MISSING:
             outcomes = self._await_outcomes(name, [job.id for job in jobs], timeout_ms)
-            self._last_wait = (name, outcomes)
+            # The function may change the results that it gets.
+            self._last_wait = (name, json.loads(json.dumps(outcomes)))
         else:
             outcomes = get_outcomes(self.values, name, saved)
 
