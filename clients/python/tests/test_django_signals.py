@@ -174,3 +174,5 @@ def test_steps_start_django_tasks_and_a_suspension_is_no_end(tasks, configure, f
     assert tasks.calls == ["first", "divide", "divide", "later"]
     child = tasks.divide.get_result(ids[1])
     assert (child.return_value, child.args, child.kwargs, child.task.priority) == (2, [4], {"b": 2}, 5)
+    parents = {it.id: it.headers.get("mortarmq-parent") for it in queues.client.peek("django.default")}
+    assert [parents[it] for it in (parent.id, *ids)] == [None, parent.id, parent.id]

@@ -6,7 +6,7 @@ import signal
 
 from harness import until
 
-from .scripts import HOUR_MS, hold, op, run, start, text, wait
+from .scripts import HOUR_MS, fan_out, hold, op, run, start, text, wait
 
 
 def test_a_wait_matches_its_saved_outcomes_by_id(steps):
@@ -91,3 +91,19 @@ def test_a_failure_lets_running_steps_finish(steps, style):
     assert "planned failure" in steps.death(job)["last_error"]
     assert (list(steps.saved(job)), sorted(steps.steps_run(job))) == (["good"], ["bad", "good"])
     assert steps.lines("saved", job)[0]["time"] <= steps.lines("middleware", job)[0]["time"]
+
+
+def test_only_children_name_their_parent(steps):
+    steps.tasks |= {"unique": {"unique": True}, "other": {}}
+    steps.serve()
+    others = [op("follow_up", task="other", script=[]), op("enqueue_many", task="other", scripts=[[]])]
+    job = steps.enqueue(start("one", *others, start("own")), fan_out("all", [[], [text(1)]], "unique"), wait("one"))
+    one, _, (_, _, grandchild) = steps.result(job)
+
+    def parents(task):
+        return {it["id"]: it.get("headers", {}).get("mortarmq-parent") for it in steps.site.messages(task)}
+
+    assert parents("child") == {one: job, grandchild: one}
+    assert list(parents("other").values()) == [None, None]
+    expected = {"mortarmq-unique": "unique", "mortarmq-parent": job}
+    assert [it["headers"] for it in steps.site.messages("unique")] == [expected] * 2

@@ -201,7 +201,7 @@ class Enqueuer(Generic[P, R]):
         return self._definition.codec.encode_arguments(args, kwargs)
 
     def _enqueue_many(
-        self, payloads: Sequence[Mapping[str, object]], step_key: str | None = None
+        self, payloads: Sequence[Mapping[str, object]], step_key: str | None = None, parent: str | None = None
     ) -> Operation[list[Job[R]]]:
         task = self._definition
         if len(payloads) > BATCH_MAX:
@@ -211,6 +211,9 @@ class Enqueuer(Generic[P, R]):
 
         shared = _publish_options(self._options)
         idempotency_key = shared.pop("idempotency_key", step_key)
+        if parent:
+            # The broker cancels a child with its parent only if the child names it.
+            shared["headers"] = {**shared.get("headers", {}), "mortarmq-parent": parent}
         options = [_job_options(task, shared, payload) for payload in payloads]
         messages = [Outgoing(payload, **it) for payload, it in zip(payloads, options, strict=True)]
         published = yield from _store(
@@ -333,7 +336,8 @@ def _job_options(task: Definition, given: Mapping[str, Any], payload: Mapping[st
     key = given.get("key") or task.derived_key(payload)
     if key is None:
         return given
-    return {**given, "key": key, "delay": given.get("delay", task.debounce), "headers": task.headers(key)}
+    headers = {**given.get("headers", {}), **(task.headers(key) or {})}
+    return {**given, "key": key, "delay": given.get("delay", task.debounce), "headers": headers}
 
 
 def _store(task: Definition, options: Mapping[str, Any], publish: Callable[[], Operation[T]]) -> Operation[T]:

@@ -94,7 +94,9 @@ export class LeasedJob implements Host {
     const { fields, message, urls } = this.#attempt;
     const { producer, client } = child;
     producer.checkNodes(client, urls);
-    const jobs = await producer.encodeMany(inputs, options);
+    const encoded = await producer.encodeMany(inputs, options);
+    // The broker cancels a child with its parent only if the child names it.
+    const jobs = encoded.map((job) => ({ ...job, headers: { ...job.headers, "mortarmq-parent": fields.id } }));
 
     const isKeyTaken = child.name === fields.topic && child.hasExclusiveKeys && Boolean(message.key);
     if (isKeyTaken && jobs.some(({ key }) => key === message.key)) {

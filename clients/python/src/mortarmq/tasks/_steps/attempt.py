@@ -62,7 +62,7 @@ class AttemptSteps(Steps):
         parent, group, replay = self._execution.fields["id"], self._execution.message.group, self.values.replay
         # A replay and another group run the job under the same id, and need children of their own.
         key = hashlib.sha256(f"{parent}\n{group}\n{replay}\n{name}".encode()).hexdigest()
-        jobs = self.values.perform(lambda: task._enqueue_many(payloads, key), task._registry.client)
+        jobs = self.values.perform(lambda: task._enqueue_many(payloads, key, parent), task._registry.client)
 
         # The save follows even if the job must stop, because the broker remembers the key only for a while.
         self.values.put(name, {"$step": "children", "ids": [job.id for job in jobs]})
