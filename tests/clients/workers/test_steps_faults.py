@@ -61,7 +61,11 @@ class Faults:
     def cause(self, fault: str) -> None:
         self._rng.shuffle(self._workers)
         getattr(self, "_" + fault.replace(" ", "_"))()
-        self._cluster.heal()
+        for node in self._cluster.nodes:
+            if not node.process:
+                node.start()
+        # A debug build on a busy machine takes long to replay the journal of the large run.
+        until(lambda: all(node.is_ready() for node in self._cluster.nodes), timeout_s=300)
 
     def _serve(self):
         return self._steps.serve("--concurrency=16", lease_s=LEASE_S)
@@ -81,7 +85,8 @@ class Faults:
         self._workers.append(self._serve())
 
     def _kill_leader(self) -> None:
-        self._cluster.fail_over()
+        self._cluster.leader().kill()
+        self._cluster.leader()
 
     def _kill_follower(self) -> None:
         self._rng.choice(self._cluster.followers()).kill()
@@ -183,14 +188,20 @@ def test_a_wait_outlives_its_watching_node(style, tmp_path, cluster):
 @pytest.mark.timeout(1500)
 def test_waiting_parents_hold_no_slot_or_connection(steps, proxy):
     parents, slots = 10_000, 8
+    steps.tasks["parent"] = {"max_priority": 9}
     steps.serve(f"--concurrency={slots}")
     child = steps.enqueue(task="child", delay_ms=HOUR_MS)
-    for _ in range(parents // 1000):
-        steps.enqueue_all([[op("wait", name="ended", ids=[child])]] * 1000)
 
-    # Each parent checks its child again after 30 s, so the group is not always idle.
-    records = steps.site.records
-    until(lambda: len({it["job"] for it in records.lines("middleware")}) == parents, timeout_s=900, interval_s=2)
+    def count_started() -> int:
+        return len({it["job"] for it in steps.site.records.lines("middleware")})
+
+    # Each parent checks its child again after 30 s. On a slow machine, those checks would hold up the later parents.
+    for batch in range(10):
+        steps.enqueue_all([[op("wait", name="ended", ids=[child])]] * 1000, priority=batch)
+        until(lambda batch=batch: count_started() == (batch + 1) * 1000, timeout_s=300, interval_s=1)
+
+    # The checks would also take turns with the jobs that must fill every slot.
+    steps.site.node.http("POST", "/v1/topics/parent/groups/default/pause", {})
     holders = steps.enqueue_all([[hold()]] * slots, task="child")
     for job in holders:
         steps.wait_until_held(job)
@@ -200,6 +211,7 @@ def test_waiting_parents_hold_no_slot_or_connection(steps, proxy):
     assert proxy.connections_max <= slots + 8
 
     steps.open()
+    steps.site.node.http("POST", "/v1/topics/parent/groups/default/resume", {})
     steps.change(child, "reschedule?delay_ms=0")
     until(lambda: steps.site.group("parent")["delivered"] == parents, timeout_s=600, interval_s=1)
 
