@@ -1,66 +1,128 @@
-"""One Python load of `job_queues.py`, which describes the arguments, or of `task_layer.py`."""
+"""One Python load of `job_queues.py`, which describes the arguments."""
 
-import itertools
+import math
 import os
 import sys
 import threading
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any, NamedTuple
 
 import dramatiq
 from dramatiq.brokers.redis import RedisBroker
 
-from mortarmq import Client, Worker
-from mortarmq.tasks import App, TaskWorker
+from mortarmq import Client
+from mortarmq.tasks import App, TaskWorker, step
 
-queue, port, action = sys.argv[1:4]
-concurrency, jobs = map(int, sys.argv[4:])
-JOB = {"text": "x" * 245}
-counts = itertools.count(1)
-
-
-def count(_: object) -> None:
-    if (done := next(counts)) in (jobs // 5, jobs):
-        print(done, flush=True)
-    if done == jobs:
-        os._exit(0)
+queue_name, port, action = sys.argv[1:4]
+size, seconds = int(sys.argv[4]), float(sys.argv[5])
+INPUT = {"to": "x" * 240}
+NAMES = [f"job{number}" for number in range(100 if action == "spread" else 1)]
+WARM_UP_S = 0.3
+BACKLOG_MAX = 12_000 * seconds
+BATCH = 500
+done: list[None] = []
+"""One item for each job, because threads can append without a lock."""
 
 
-def open_mortarmq() -> tuple[Callable[[], object], Callable[[], object]]:
-    client = Client(f"http://127.0.0.1:{port}")
-    client.create_topic("jobs")
-    worker = Worker(client, "jobs", lambda message: count(message.json()), concurrency=concurrency)
-    return lambda: client.publish("jobs", JOB), worker.run
+class Queue(NamedTuple):
+    enqueue: Callable[[], Any]
+    enqueue_batch: Callable[[], object]
+    work: Callable[[int], object]
 
 
-def open_tasks() -> tuple[Callable[[], object], Callable[[], object]]:
+def handle(_: dict[str, str]) -> None:
+    done.append(None)
+
+
+def run_steps(_: dict[str, str]) -> None:
+    for number in range(size):
+        step.run(f"step {number}", int, number)
+    done.extend([None] * size)
+
+
+def pass_through(_: object) -> Iterator[None]:
+    yield
+
+
+def open_tasks() -> Queue:
     app = App(Client(f"http://127.0.0.1:{port}"))
+    if action == "middleware":
+        app.middleware(pass_through)
+    tasks = [app.task(name=name)(run_steps if action == "steps" else handle) for name in NAMES]
+    return Queue(
+        lambda: tasks[0].enqueue(INPUT),
+        lambda: [task.enqueue_many([INPUT] * (BATCH // len(tasks))) for task in tasks],
+        lambda concurrency: TaskWorker(app, concurrency=concurrency).run(),
+    )
 
-    @app.task
-    def measure(text: str) -> int:
-        count(text)
-        return len(text)
 
-    return lambda: measure.enqueue(JOB["text"]), TaskWorker(app, concurrency=concurrency).run
-
-
-def open_dramatiq() -> tuple[Callable[[], object], Callable[[], object]]:
+def open_dramatiq() -> Queue:
     broker = RedisBroker(host="127.0.0.1", port=int(port))  # type: ignore[no-untyped-call]
-    actor = dramatiq.actor(broker=broker)(count)
-    return lambda: actor.send(JOB), dramatiq.Worker(broker, worker_threads=concurrency).start
+    actors = [dramatiq.actor(broker=broker, actor_name=name)(handle) for name in NAMES]
+
+    def enqueue_batch() -> None:
+        with ThreadPoolExecutor(8) as threads:
+            list(threads.map(lambda number: actors[number % len(actors)].send(INPUT), range(BATCH)))
+
+    return Queue(
+        lambda: actors[0].send(INPUT),
+        enqueue_batch,
+        lambda concurrency: dramatiq.Worker(broker, worker_threads=concurrency).start(),
+    )
+
+
+def start(target: Callable[..., object], *arguments: object) -> None:
+    threading.Thread(target=target, args=arguments, daemon=True).start()
+
+
+def mark_window(backlog: float = math.inf) -> None:
+    """Ends early if the backlog runs out."""
+    while not done:
+        time.sleep(0.01)
+    for length, share in [(WARM_UP_S, 0.4), (seconds, 0.95)]:
+        ends_at = time.monotonic() + length
+        while len(done) < backlog * share and time.monotonic() < ends_at:
+            time.sleep(0.01)
+        print(len(done), flush=True)
+
+
+def mark_jobs() -> None:
+    """Each step of a job is slower than the last if their cost grows, so only whole jobs count."""
+    for length in [WARM_UP_S, seconds]:
+        ends_at = time.monotonic() + length
+        while time.monotonic() < ends_at:
+            queue.enqueue().result()
+        print(len(done), flush=True)
 
 
 def keep_enqueuing() -> None:
     while True:
-        count(enqueue())
+        queue.enqueue()
+        done.append(None)
 
 
-enqueue, work = {"MortarMQ": open_mortarmq, "MortarMQ tasks": open_tasks, "Dramatiq": open_dramatiq}[queue]()
+def fill() -> int:
+    """The limit on the time keeps the backlog of a slower queue short."""
+    ends_at = time.monotonic() + seconds
+    stored = 0
+    while stored < BACKLOG_MAX and time.monotonic() < ends_at:
+        queue.enqueue_batch()
+        stored += BATCH
+    return stored
+
+
+queue = {"MortarMQ": open_tasks, "Dramatiq": open_dramatiq}[queue_name]()
 if action == "enqueue":
-    for _ in range(concurrency):
-        threading.Thread(target=keep_enqueuing).start()
+    for _ in range(size):
+        start(keep_enqueuing)
+    mark_window()
+elif action == "steps":
+    start(queue.work, 1)
+    mark_jobs()
 else:
-    with ThreadPoolExecutor(8) as threads:
-        list(threads.map(lambda _: enqueue(), range(jobs)))
-    work()
-threading.Event().wait()
+    backlog = fill()
+    start(queue.work, size)
+    mark_window(backlog)
+os._exit(0)

@@ -62,7 +62,7 @@ def measure_mortarmq(load: Load) -> Result:
 
 
 def measure_redis(load: Load) -> Result:
-    with running_redis() as port:
+    with running_redis() as (port, _):
         client = ["redis-benchmark", "-h", "127.0.0.1", "-p", str(port), "--csv", "-n", str(load.redis_messages)]
         client += ["-c", str(load.connections), "-P", str(load.in_flight), "-x", "XADD", "jobs", "*", "value"]
         (row,) = csv.DictReader(output_of(client, os.urandom(load.size // 2).hex()).splitlines())

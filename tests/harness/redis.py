@@ -16,8 +16,8 @@ def _is_listening(port: int) -> bool:
 
 
 @contextmanager
-def running_redis() -> Iterator[int]:
-    """Runs one on an empty directory for the length of a block, and yields its port on loopback."""
+def running_redis() -> Iterator[tuple[int, int]]:
+    """Runs one on an empty directory for the length of a block, and yields its port on loopback and its pid."""
     port = free_port()
     command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
     command += ["--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"]
@@ -27,6 +27,6 @@ def running_redis() -> Iterator[int]:
     ):
         try:
             until(lambda: _is_listening(port))
-            yield port
+            yield port, redis.pid
         finally:
             redis.kill()
