@@ -25,7 +25,8 @@ _DEFAULT_PORTS = {"http": 80, "https": 443}
 _IDLE_MAX = 100
 _IDLE_SECONDS = 5.0
 """A proxy may close an older connection just as it is reused, which would make the outcome of a request unknown."""
-_READ_BYTES = 256 * 2**10
+_READ_BYTES = 64 * 2**10
+"""Each read allocates this much. From 128 KiB on, that takes three system calls and a page fault."""
 _POLL_SECONDS = 0.005
 
 
@@ -219,6 +220,7 @@ def _is_quiet(descriptor: int) -> bool:
 class _SocketConnection:
     def __init__(self, url: Url, tls: ssl.SSLContext, timeout: float | None) -> None:
         self.parser = _Parser()
+        self._timeout = timeout
         self._socket = socket.create_connection((url.host, url.port), timeout)
         try:
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -229,8 +231,10 @@ class _SocketConnection:
             raise
 
     def exchange(self, data: bytes, timeout: float | None) -> Response:
-        if self._socket.gettimeout() != timeout:
+        # Setting it takes a system call, and `gettimeout` returns a rounded value.
+        if self._timeout != timeout:
             self._socket.settimeout(timeout)
+            self._timeout = timeout
 
         unsent = memoryview(data)
         # A server that refuses a request may hang up before it has read all of it. Its response says why.
