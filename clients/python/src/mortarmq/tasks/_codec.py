@@ -44,13 +44,14 @@ class Codec:
             else:
                 self._parameters[parameter.name] = converter
 
+        self._positional_count = sum(it.kind is it.POSITIONAL_OR_KEYWORD for it in self._signature.parameters.values())
         returns = _stored_type(hints.get("return", Any))
         self._result = _converter(returns | None if hasattr(function, MAY_SKIP) else returns, f"{name}: the result")
 
     def encode_arguments(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, object]:
         """Leaves out the defaults, so that those of the worker's version apply."""
-        self._check_call(args, kwargs)
         named = dict(zip(self._signature.parameters, args, strict=False), **kwargs)
+        self._check_call(args, kwargs, named)
         return {name: self._convert(name, self._converter_of(name).encode, value) for name, value in named.items()}
 
     def without_defaults(self, arguments: Mapping[str, object]) -> dict[str, object]:
@@ -62,7 +63,7 @@ class Codec:
         if not isinstance(payload, dict):
             raise TypeError(f"{self._name}: the message must be a JSON object of named arguments")
 
-        self._check_call((), payload)
+        self._check_call((), payload, payload)
         return {name: self._convert(name, self._converter_of(name).decode, value) for name, value in payload.items()}
 
     def encode_result(self, result: object) -> object:
@@ -81,9 +82,10 @@ class Codec:
                     defaults[name] = canonical(self._convert(name, self._parameters[name].encode, parameter.default))
         return defaults
 
-    def _check_call(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> None:
-        # `bind` takes longer than the conversion, and the usual job has exactly the parameters.
-        if not args and kwargs.keys() == self._parameters.keys():
+    def _check_call(self, args: tuple[object, ...], kwargs: Mapping[str, object], named: Mapping[str, object]) -> None:
+        # `bind` takes longer than the conversion, and the usual call has each parameter exactly once.
+        is_unique = len(args) <= self._positional_count and len(named) == len(args) + len(kwargs)
+        if is_unique and named.keys() == self._parameters.keys():
             return
         try:
             self._signature.bind(*args, **kwargs)
