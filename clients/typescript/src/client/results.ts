@@ -228,6 +228,8 @@ export class Results {
       if (isTemporary(answer)) watch.failure = answer;
       if (answer === undefined || isTemporary(answer)) continue;
       hasAnswered = true;
+      // Its request has ended, so the last waiter need not pay for an abort.
+      watch.batch = undefined;
       for (const waiter of watch.waiters) {
         if (isError(answer)) this.#end(waiter).reject(answer);
         else this.#end(waiter).resolve(answer);
