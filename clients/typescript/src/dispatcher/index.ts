@@ -289,12 +289,16 @@ export class Dispatcher {
     const batch = fitIntoRequest(this.#nextBatch(lane, this.#batchMax));
     if (batch.length === 0) return;
     const wanted = lane === AVAILABLE && this.#canSettleAndReceive() ? this.#wanted() : 0;
-    const receive = wanted > 0 ? this.#intake.receive(wanted, 0) : undefined;
+    const receive = wanted > 0 ? this.#intake.receiveWithSettlement(wanted) : undefined;
 
     if (lane === AVAILABLE) this.#settling = batch.length;
     try {
       const request = this.#route.settle(batch, receive, this.#running.signal);
-      const { results } = await (receive ? this.#ask(receive, request) : request);
+      // The poll can now have the slots of these jobs.
+      if (!receive) this.#conditions.check();
+      const { results, jobs } = await (receive ? this.#ask(receive, request) : request);
+      if (receive && jobs.length === 0 && this.#jobs.asked === 0) this.#intake.recordIdle();
+
       const lost = batch.filter((job, index) => !this.#handleOutcome(job, results[index] as Outcome));
       this.#renewer.warnOfLoss(lost, "they ended before their acks, so they may be handled again");
       if (lane !== AVAILABLE) this.#isSettleFailureLogged = false;

@@ -23,6 +23,8 @@ export class Intake {
   /** The status of each topic that had an error in the last response, so that it is logged once. */
   #errors = new Map<string, number>();
   #hasWarnedOfWaiting = false;
+  /** The number of further settlements that leave their slots to the poll. */
+  #earlyPolls = 0;
 
   constructor(jobs: Jobs, pool: Pool, { log, recreate, undeclared }: IntakeOptions) {
     this.#jobs = jobs;
@@ -47,6 +49,21 @@ export class Intake {
       if (unfinished > 0) running.push([name, unfinished]);
     }
     return topics.length > 0 ? { topics, max, wait_ms: waitMs, running: Object.fromEntries(running) } : undefined;
+  }
+
+  /** As `receive`, for a request that settles, and so cannot wait. */
+  receiveWithSettlement(max: number): Receive | undefined {
+    if (this.#earlyPolls === 0) return this.receive(max, 0);
+    this.#earlyPolls--;
+    return undefined;
+  }
+
+  /**
+   * Records that a settlement has found no job while no poll was waiting. The next polls then begin beside the
+   * settlements instead of after them, because the broker leases a job to a waiting poll in the commit that stores it.
+   */
+  recordIdle(): void {
+    this.#earlyPolls = EARLY_POLLS;
   }
 
   /** Takes the errors of a response, and returns the first that will not pass. */
@@ -77,3 +94,6 @@ export class Intake {
     this.#log.warn(`mortarmq ${task}: ${waiting} jobs wait for results, so no further one starts meanwhile`);
   }
 }
+
+/** A poll cannot tell a backlog from a job that has just come, so a settlement looks again after this many. */
+const EARLY_POLLS = 8;

@@ -99,6 +99,10 @@ class Dispatcher(ABC):
     def unfinished(self) -> int:
         return self._running.total()
 
+    @property
+    def is_receiving(self) -> bool:
+        return bool(self._receives)
+
     def can_receive(self) -> bool:
         return self._wanted() > 0 and bool(self._topics())
 
@@ -238,7 +242,7 @@ class Dispatcher(ABC):
         return _WAITING_MAX
 
     def _wanted(self) -> int:
-        if self.is_stopping:
+        if self.is_stopping or self._free_slots <= self._requested:
             return 0
         # Announcements have no slot, so slow ones would otherwise pile up without a limit.
         capacity = sum(runner.capacity() - len(runner.announcing) for runner in self.runners)

@@ -35,6 +35,8 @@ _POLL_WAIT_MIN = 1.0
 _POLL_WAIT_MAX = 5.0
 _EMPTY_POLL_INTERVAL = 0.05
 """Keeps a worker from spinning if the broker does not let its polls wait."""
+_EARLY_POLLS = 8
+"""A poll cannot tell a backlog from a job that has just come, so a settlement looks again after this many."""
 _WARN_AFTER = 5.0
 """Failures that end sooner, as in an election, are not logged."""
 
@@ -65,11 +67,15 @@ class Lanes:
         self._has_connected = False
         self._is_failing = False
         self._poll_ends_at = -math.inf
+        self._polls = False
+        self._early_polls = 0
+        """The number of further settlements that leave their slots to the poll."""
         self._give_up_at = math.inf
         self._topic_errors: dict[str, int] = {}
         """The statuses that have been logged, by topic."""
 
     def start(self, *, polls: bool = True) -> None:
+        self._polls = polls
         for lane in [self._settle, self._renew, self._retry] + ([self._poll] if polls else []):
             threading.Thread(target=self._supervise, args=(lane,), name="mortarmq", daemon=True).start()
 
@@ -163,7 +169,8 @@ class Lanes:
                 linger = dispatcher.dispatched_at + _LINGER - monotonic()
                 self._monitor.wait(self._is_batch_complete, linger, self._gate)
                 batch = self._leases.take(queue)
-                receive = dispatcher.begin_receive() if batch else None
+                receive = dispatcher.begin_receive() if batch and not self._early_polls else None
+                self._early_polls = max(self._early_polls - 1, 0)
             self._settle_batch(batch, receive)
 
     def _is_batch_complete(self) -> bool:
@@ -211,6 +218,10 @@ class Lanes:
                 self._leases.record_settlement(attempt, result, monotonic())
             if receive:
                 self._accept(receive, response)
+                # The next polls begin beside the settlements instead of after them, because the broker leases a job
+                # to a waiting poll in the commit that stores it.
+                if self._polls and not response.get("messages") and not self._dispatcher.is_receiving:
+                    self._early_polls = _EARLY_POLLS
 
     def _send_settlements(self, batch: list[Attempt], receive: Receive | None) -> Mapping[str, Any]:
         request = work_request([settlement_item(attempt) for attempt in batch], receive)
