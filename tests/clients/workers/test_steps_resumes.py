@@ -61,7 +61,8 @@ def test_a_job_takes_only_one_branch_of_a_wait(steps):
     steps.open()
 
     (outcome,), _ = steps.result(job)
-    assert outcome and outcome["error"] == "TimeoutError"
+    assert outcome, "the job has run the steps of the timeout, and then got the result"
+    assert outcome["error"] == "TimeoutError"
 
 
 def test_only_a_wait_with_an_error_is_saved_before_the_next_enqueue(steps, proxy):
@@ -100,10 +101,10 @@ def test_only_children_name_their_parent(steps):
     job = steps.enqueue(start("one", *others, start("own")), fan_out("all", [[], [text(1)]], "unique"), wait("one"))
     one, _, (_, _, grandchild) = steps.result(job)
 
-    def parents(task):
-        return {it["id"]: it.get("headers", {}).get("mortarmq-parent") for it in steps.site.messages(task)}
+    def headers(task):
+        messages = steps.site.messages(task)
+        return {message["id"]: {it["name"]: it["value"] for it in message.get("headers", ())} for message in messages}
 
-    assert parents("child") == {one: job, grandchild: one}
-    assert list(parents("other").values()) == [None, None]
-    expected = {"mortarmq-unique": "unique", "mortarmq-parent": job}
-    assert [it["headers"] for it in steps.site.messages("unique")] == [expected] * 2
+    assert headers("child") == {one: {"mortarmq-parent": job}, grandchild: {"mortarmq-parent": one}}
+    assert list(headers("other").values()) == [{}, {}]
+    assert list(headers("unique").values()) == [{"mortarmq-unique": "unique", "mortarmq-parent": job}] * 2

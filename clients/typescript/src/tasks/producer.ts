@@ -7,7 +7,7 @@ import { checkNames, isIntegerIn, warn } from "../checks.js";
 import { nodesOf, type Client } from "../client/index.js";
 import { produce } from "../client/publish.js";
 import { shared } from "../copies.js";
-import { checkIdempotencyKey, encodeBatch, type PublishOptions } from "../message.js";
+import { checkIdempotencyKey, encodeBatch } from "../message.js";
 import { encodeRow, insertPrepared } from "../outbox.js";
 import { BATCH_BYTES_MAX, upgradeRemedy } from "../request.js";
 import { currentAttempt } from "../runner/attempt.js";
@@ -42,7 +42,8 @@ export function childOf(task: unknown): Child {
 }
 
 /** A job that is ready for its request. */
-type Encoded = EnqueueOptions & PublishOptions & { value: unknown };
+type Encoded = JobOptions & { value: unknown };
+type JobOptions = EnqueueOptions & { headers?: Record<string, string> };
 
 export class Producer {
   readonly #task: Definition;
@@ -156,7 +157,7 @@ export class Producer {
   }
 
   /** Adds the key, the delay and the headers that the task implies. */
-  #jobOptions(given: EnqueueOptions, payload: unknown): EnqueueOptions & PublishOptions {
+  #jobOptions(given: EnqueueOptions, payload: unknown): JobOptions {
     const { name, options } = this.#task;
     const key = given.key ?? (isUnique(options) ? deriveKey(name, payload) : undefined);
     if (!key) return given;
