@@ -318,6 +318,8 @@ pub enum ReadJob {
         seq: Seq,
         group: mortarmq_types::GroupId,
         name: Option<String>,
+        /// Whether `retention_bytes` can remove the history of a retained message.
+        has_size_limit: bool,
     },
     /// The next entries of a moving family.
     Piece {

@@ -59,10 +59,10 @@ fn try_read(reader: &SegmentReader, job: &ReadJob) -> Result<ReadResult, ReadErr
             })?;
             Ok(ReadResult::Trace { record: record.map_err(|error| error_chain(&error)), ledger: outline.finish() })
         }
-        ReadJob::Saved { topic, partition, seq, group, ref name } => {
+        ReadJob::Saved { topic, partition, seq, group, ref name, has_size_limit } => {
             let mut values = LastValues::new(group, name.as_deref());
             reader.visit_ledger(topic, partition, seq, |payload| values.add(payload))?;
-            Ok(ReadResult::Saved(values.finish()))
+            Ok(ReadResult::Saved(values.finish(has_size_limit)))
         }
     }
 }

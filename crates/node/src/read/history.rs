@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mortarmq_calls::{Failure, SavedValues};
 use mortarmq_shard::ledger::{LedgerError, LedgerEvent, LedgerKind, SavedValue};
 use mortarmq_shard::link_event::LinkEvent;
-use mortarmq_types::{Cause, DeliveryId, GroupId};
+use mortarmq_types::{Attempt, Cause, DeliveryId, GroupId};
 use mortarmq_wire::ErrorCode;
 
 /// The events that a trace or a status needs. Of a save, only the name and the size remain.
@@ -46,8 +46,8 @@ pub(crate) struct LastValues<'a> {
     events: usize,
     bytes: usize,
     replay: Option<u64>,
-    /// Whether the oldest death so far was that of a job without a delivery, as by its TTL.
-    is_undelivered: bool,
+    /// Whether the oldest event so far is a death without an attempt, as by a TTL.
+    starts_with_death: bool,
     /// Why no older event matters, once that is so.
     end: Option<Result<(), Failure>>,
 }
@@ -70,7 +70,7 @@ impl<'a> LastValues<'a> {
             events: 0,
             bytes: 0,
             replay: None,
-            is_undelivered: false,
+            starts_with_death: false,
             end: None,
         }
     }
@@ -90,15 +90,12 @@ impl<'a> LastValues<'a> {
             return Ok(ControlFlow::Continue(()));
         }
 
+        self.starts_with_death = matches!(event.kind, LedgerKind::Dead(_)) && event.attempt == Attempt::ZERO;
         match event.kind {
             LedgerKind::Leased(Cause::First) => Ok(ControlFlow::Break(())),
             LedgerKind::Replayed => {
                 self.replay = Some(event.commit_index.get());
                 Ok(ControlFlow::Break(()))
-            }
-            LedgerKind::Dead(_) => {
-                self.is_undelivered = [event.first_delivery, event.previous] == [DeliveryId::ZERO; 2];
-                Ok(ControlFlow::Continue(()))
             }
             LedgerKind::Saved => {
                 let saved = SavedValue::decode(&event.detail).ok_or_else(|| unreadable(LedgerError::TooShort))?;
@@ -133,8 +130,10 @@ impl<'a> LastValues<'a> {
     }
 
     /// The values in the order of their saves. They are complete if the search has found the start of the job's history.
-    pub(crate) fn finish(self) -> Result<SavedValues, Failure> {
-        let is_complete = self.end.transpose()?.is_some() || self.is_undelivered;
+    ///
+    /// A job can die before its first delivery. But under a size limit, a history that starts so may also have lost its older events.
+    pub(crate) fn finish(self, has_size_limit: bool) -> Result<SavedValues, Failure> {
+        let is_complete = self.end.transpose()?.is_some() || (self.starts_with_death && !has_size_limit);
 
         let mut values = Vec::from_iter(self.by_name);
         values.sort_unstable_by_key(|(_, last)| std::cmp::Reverse(last.age));

@@ -25,8 +25,11 @@ impl Admin {
 
         let group = job.group(state).unwrap_or(GroupId::ZERO);
         let Job { topic, topic_name, partition, seq, .. } = job;
-        let ticket =
-            engine.read(engine.base.segments.last_ticket(), ReadJob::Saved { topic, partition, seq, group, name });
+        let has_size_limit = state.retention(&state.topics[&topic]).bytes > 0;
+        let ticket = engine.read(
+            engine.base.segments.last_ticket(),
+            ReadJob::Saved { topic, partition, seq, group, name, has_size_limit },
+        );
         let kind = ResponseKind::Saved(seq);
         self.reading.insert(ticket, PendingRead { requester, topic, name: topic_name, partition, kind });
         Ok(())
