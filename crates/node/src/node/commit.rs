@@ -156,6 +156,7 @@ impl Node {
                 Effect::TopicDeleted(topic) => {
                     self.tasks.wake_topic(&self.engine.base, topic);
                     self.admin.waiters.wake_topic(topic);
+                    self.admin.recent_events.forget_topic(topic);
                     self.engine.reads.forget_topic(topic);
                     self.tasks.checkpoints.note_topic_deleted(&self.engine.base);
                 }
