@@ -1,12 +1,13 @@
 //! Dispatch of queries. They are linearizable: all that are waiting share one Raft read index.
 
-use mortarmq_admin_api::{FindingsView, ShardsView};
+use mortarmq_admin_api::ShardsView;
 use mortarmq_calls::refusal::{failure, unknown_topic};
 use mortarmq_calls::{Failure, MoveResponse, Query, QueryResponse};
 use mortarmq_types::{Mutant, NodeId};
 
 use crate::admin::jobs::{RecentEvents, Timing, job_summaries, maybe_canceled};
 use crate::admin::queries::{PendingRead, Requester, ResponseKind};
+use crate::admin::tasks::findings::view as task_findings;
 use crate::admin::{findings, group_load, group_view, summary, tasks};
 use crate::api::config::Now;
 use crate::api::output::ReadResult;
@@ -130,11 +131,8 @@ impl Node {
 
     /// Builds the response from the state, or starts a read and returns `None` to respond later.
     fn look_up(&mut self, requester: Requester, query: &Query) -> Result<Option<QueryResponse>, Failure> {
-        let Self {
-            engine, consumers, admin, publisher, redrives, cluster, overviews, outgoing_moves, forwarder, ..
-        } = self;
-        let base = &engine.base;
-        let state = base.state();
+        let Self { engine, consumers, admin, publisher, redrives, cluster, outgoing_moves, .. } = self;
+        let (base, state, records, since) = (&engine.base, engine.base.state(), &admin.tasks, cluster.ready_since);
 
         let topic =
             query.topic().map(|name| state.topic_by_name(name).ok_or_else(|| unknown_topic(name))).transpose()?;
@@ -148,23 +146,12 @@ impl Node {
             Query::Stats { .. } => admin.stats(engine, consumers, publisher, topic, requester.freshness).into(),
             Query::Balance { topic } => balance::view(state, topic.as_deref(), base.time()).into(),
             Query::Summary(selection) => summary::view(engine, consumers, &admin.ages, selection).into(),
-            Query::Findings { visible } => FindingsView::of(findings::about_topics(
-                engine,
-                consumers,
-                admin,
-                cluster.ready_since,
-                visible.as_ref(),
-            ))
-            .into(),
-            Query::TaskFindings { visible } => {
-                tasks::findings::view(engine, consumers, admin, cluster.ready_since, visible.as_ref()).into()
-            }
-            Query::WaitingParents { visible, stalls } => {
-                admin.tasks.waiting_parents(base, visible.as_ref(), stalls).into()
-            }
+            Query::Findings { visible } => findings::view(engine, consumers, admin, since, visible.as_ref()).into(),
+            Query::TaskFindings { visible } => task_findings(engine, consumers, admin, since, visible.as_ref()).into(),
+            Query::WaitingParents { visible, stalls } => records.waiting_parents(base, visible.as_ref(), stalls).into(),
             Query::Tasks(selection) => tasks::view::list(base, consumers, admin, selection).into(),
             Query::Workers { visible, task } => {
-                admin.tasks.workers(base, consumers, visible.as_ref(), task.as_deref()).into()
+                records.workers(base, consumers, visible.as_ref(), task.as_deref()).into()
             }
             Query::Topics => topics::list(state).into(),
             Query::Exchanges { names } => exchanges::describe(state, names).into(),
@@ -186,13 +173,13 @@ impl Node {
             Query::Loads => plans::loads(state).into(),
             Query::Family(_) => topics::family(state, named().0).into(),
             Query::FamilySize(key) => MoveResponse::Size(family_size(state, key)).into(),
-            Query::LooseTies => MoveResponse::LooseTies(forwarder.loose_ties(state)).into(),
+            Query::LooseTies => MoveResponse::LooseTies(self.forwarder.loose_ties(state)).into(),
             Query::Metadata { names } => {
                 metadata::view(state, base.config.node_id, base.reported_epoch(), names).into()
             }
             Query::Overview { since, waits } => {
                 let waits = *waits && requester.freshness == Freshness::Confirmed;
-                return Ok(overviews.serve(base, requester.query_id, *since, waits));
+                return Ok(self.overviews.serve(base, requester.query_id, *since, waits));
             }
             Query::Peek { partition, from, max, .. } => {
                 return admin.peek(engine, reading(*partition, ResponseKind::Messages), *from, *max);
@@ -200,25 +187,26 @@ impl Node {
             Query::DeadLetters { partition, from, max, .. } => {
                 return admin.peek(engine, reading(*partition, ResponseKind::DeadLetters), *from, *max);
             }
-            Query::Job(job) | Query::JobEnd(job) => {
-                let timing = if matches!(query, Query::JobEnd(_)) { Timing::AtEnd } else { Timing::Now };
-                return admin.query_job(engine, consumers, requester, job, timing).map(|()| None);
-            }
+            Query::Job(job) => return later(admin.query_job(engine, consumers, requester, job, Timing::Now)),
+            Query::JobEnd(job) => return later(admin.query_job(engine, consumers, requester, job, Timing::AtEnd)),
             Query::EndedJobs { of, jobs, waits } => {
-                return admin.query_ended_jobs(&mut engine.base, requester, of, jobs.clone(), *waits).map(|()| None);
+                return later(admin.query_ended_jobs(&mut engine.base, requester, of, jobs.clone(), *waits));
             }
-            Query::Saved { job, name } => {
-                return admin.begin_saved(engine, requester, job, name.clone()).map(|()| None);
-            }
+            Query::Saved { job, name } => return later(admin.begin_saved(engine, requester, job, name.clone())),
             Query::JobList { first, filter, limit } => {
                 return admin.list_jobs(engine, requester, first, *filter, *limit);
             }
             Query::MaybeCanceled { of, jobs } => maybe_canceled(base, of, jobs)?,
             Query::Jobs { first, count } => job_summaries(base, first, *count)?,
             Query::Trace { partition, seq, .. } => {
-                return admin.begin_trace(engine, reading(*partition, ResponseKind::Trace(*seq)), *seq).map(|()| None);
+                return later(admin.begin_trace(engine, reading(*partition, ResponseKind::Trace(*seq)), *seq));
             }
         };
         Ok(Some(response))
     }
+}
+
+/// The result of a look-up whose response follows later.
+fn later(begun: Result<(), Failure>) -> Result<Option<QueryResponse>, Failure> {
+    begun.map(|()| None)
 }
