@@ -45,7 +45,19 @@ pub(crate) fn earliest_failure(pair: &Pair<'_>, delivery: &Delivery) -> u64 {
     let expiry = earliest_expiry(pair, delivery).filter(|_| !is_shown_ended(pair, delivery));
     let nacks =
         pair.settles_of(delivery).filter(|nack| matches!(nack.effect(), SettleKind::Nack(_)) && nack.may_hold());
-    nacks.map(|nack| nack.span.call).fold(expiry.unwrap_or(0), u64::min)
+    nacks.map(|nack| nack.span.call).chain(earliest_canceled_end(pair, delivery)).fold(expiry.unwrap_or(0), u64::min)
+}
+
+/// The earliest time at which a rejected ack or nack can have ended the lease of a message that was canceled while it ran.
+fn earliest_canceled_end(pair: &Pair<'_>, delivery: &Delivery) -> Option<u64> {
+    let rejected = pair.settles_of(delivery).filter(|settle| is_end(settle) && settle.outcome != Outcome::Ok);
+    let ends = rejected.flat_map(|settle| {
+        pair.context
+            .marked(Mark::Cancel, pair.path, pair.msg)
+            .filter(|cancel| delivery.span.may_precede(&cancel.span) && cancel.span.may_precede(&settle.span))
+            .map(|cancel| cancel.span.call.max(settle.span.call))
+    });
+    ends.min()
 }
 
 /// The earliest time at which a lease can have been released because an earlier message of its key, from the same
