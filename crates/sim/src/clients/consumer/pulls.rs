@@ -1,6 +1,7 @@
 //! A member's pulls. Each must keep its limits, report how many messages it sent, and end in time.
 
 use mortarmq_node::{Delivery, ErrorCode, Failure, Request};
+use mortarmq_wire::RecordBody;
 
 use super::SUBSCRIPTION;
 use crate::clients::is_transient;
@@ -14,7 +15,7 @@ pub(super) struct Pull {
     max_bytes: u32,
     sent_us: u64,
     wait_ms: u16,
-    /// The deliveries that have arrived since, and the bytes of their keys and values.
+    /// The deliveries that have arrived since, and the bytes of their keys, headers and values.
     messages: u64,
     bytes: usize,
     /// [`World::unsent_count`] when it was sent.
@@ -52,7 +53,9 @@ impl World {
         let consumer = &mut self.consumers[number];
         if let Some(pull) = &mut consumer.pull {
             pull.messages += 1;
-            pull.bytes += delivery.record.body().len() - LENGTH_BYTES;
+            let (body, _) = RecordBody::parse_stored(delivery.record.body(), delivery.record.has_headers)
+                .expect("a delivered record is verified");
+            pull.bytes += body.payload_len();
         }
 
         if consumer.is_joined && consumer.member.is_some_and(|member| member.topic != delivery.topic) {
@@ -115,7 +118,5 @@ impl World {
     }
 }
 
-/// The lengths of the key and the value in a record's body.
-const LENGTH_BYTES: usize = 6;
 /// A leader may search for a second after the wait, and then has to read and send what it has found.
 const GRACE_US: u64 = 1_500_000;
