@@ -31,7 +31,7 @@ pub(crate) struct ClusterClock {
     /// Messages received before this time may have been queued while this node was stalled, so they do not prove contact.
     ignore_contact_until: MonotonicTime,
     /// Timestamped log entries that are not known to be committed. No client has had a confirmation since the first of
-    /// them arrived.
+    /// them arrived. The replica holds the same entries in memory, so its limits bound these too.
     uncommitted: VecDeque<Uncommitted>,
     /// Whether this node has become leader and has not issued a timestamp yet.
     is_new: bool,
@@ -115,12 +115,9 @@ impl ClusterClock {
     /// Records an entry that arrived at `received_at` and is not known to be committed. Later timestamps continue from its own.
     pub(crate) fn note_uncommitted(&mut self, log_index: u64, timestamp: ClusterTime, received_at: MonotonicTime) {
         self.replaced(log_index);
-        // Downtime needs only the oldest entry. Skip a timestamp that cannot be rolled back: lagging time expires nothing.
-        if self.uncommitted.len() < UNCOMMITTED_MAX {
-            let before = (self.anchor_cluster, self.anchor_monotonic, self.last_timestamp);
-            self.uncommitted.push_back(Uncommitted { log_index, received_at, before });
-            (self.anchor_cluster, self.anchor_monotonic, self.last_timestamp) = (timestamp, received_at, timestamp);
-        }
+        let before = (self.anchor_cluster, self.anchor_monotonic, self.last_timestamp);
+        self.uncommitted.push_back(Uncommitted { log_index, received_at, before });
+        (self.anchor_cluster, self.anchor_monotonic, self.last_timestamp) = (timestamp, received_at, timestamp);
     }
 
     /// Records that all entries up to this index are committed.
@@ -227,8 +224,6 @@ impl Ticks {
     }
 }
 
-/// Far more entries than a leader has in flight.
-const UNCOMMITTED_MAX: usize = 4096;
 /// After a stall, the messages that queued up during it are processed within this time.
 const IGNORE_CONTACT_MS: u64 = 500;
 /// A leader steps down after at most twenty ticks without hearing from a majority.
@@ -265,6 +260,16 @@ mod tests {
         clock.note_contact(Epoch::new(2), MonotonicTime::new(8000));
         clock.begin_leadership();
         assert_eq!(clock.timestamp(at(9000)).gap_ms, 1000);
+    }
+
+    #[test]
+    fn new_leader_continues_after_all_uncommitted_timestamps() {
+        let mut clock = fresh();
+        for log_index in 1..=10_000 {
+            clock.received(log_index, ClusterTime::new(log_index), Epoch::new(1), MonotonicTime::new(50));
+        }
+        clock.begin_leadership();
+        assert_eq!(clock.timestamp(at(60)).time.get(), 10_010);
     }
 
     #[test]
