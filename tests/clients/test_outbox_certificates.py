@@ -360,3 +360,27 @@ def test_files_in_the_home_directory_are_used(outbox, certificates):
     certificates.with_extensions("stranger", "stranger")
     (outbox.directory / "stranger.pem").rename(home / "root.crt")
     assert outbox.status(url, SSL_CERT_FILE=outbox.directory / "ca.pem").returncode == 0
+
+
+@pytest.mark.parametrize("case", ["empty roots", "other roots with a list", "missing key", "other issuer"])
+def test_files_for_another_server_stop_no_url_that_names_none(outbox, certificates, case):
+    (home := outbox.directory / ".postgresql").mkdir()
+    certificates.with_extensions("db", "db", f"{LEAF}IP:127.0.0.1", "ca")
+    certificates.with_extensions("stranger", "stranger")
+    certificates.from_request("user", "postgres", "stranger")
+    certificates.serve("db")
+
+    text = {name: (outbox.directory / name).read_text() for name in ("stranger.pem", "user.pem", "user.key")}
+    files, unusable = {
+        "empty roots": ({"root.crt": ""}, "root.crt"),
+        "other roots with a list": ({"root.crt": text["stranger.pem"], "root.crl": certificates.revoke("stranger")}, ""),
+        "missing key": ({"postgresql.crt": text["user.pem"]}, "postgresql.crt"),
+        "other issuer": ({"postgresql.crt": text["user.pem"], "postgresql.key": text["user.key"]}, ""),
+    }[case]
+    for name, content in files.items():
+        (home / name).write_text(content)
+
+    assert outbox.status(outbox.url).returncode == 0
+    done = outbox.status(f"{outbox.url}?sslmode=verify-full", SSL_CERT_FILE=outbox.directory / "ca.pem")
+    assert done.returncode == 0, done.stderr
+    assert ("has no effect" in done.stderr, unusable in done.stderr) == (bool(unusable), True), done.stderr

@@ -197,6 +197,9 @@ impl DatabaseArgs {
                 "these variables have no effect, because {URL_VARIABLE} names a host; set their parameters there: {names}"
             ));
         }
+        for error in database.unused_files() {
+            note(format!("a file in ~/.postgresql has no effect: {}", chain(error)));
+        }
         Ok(database)
     }
 }

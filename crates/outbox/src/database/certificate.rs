@@ -60,17 +60,20 @@ impl Trust {
         let mut file = source.certificates()?;
 
         let mut store = RootCertStore::empty();
-        let may_be_root = |der: &&CertificateDer<'_>| parse(der).is_ok_and(|parsed| may_be_root(&parsed));
-        store.add_parsable_certificates(file.iter().filter(may_be_root).cloned());
-        if roots.is_none() && revocations.is_none() {
-            file.clear();
+        // Only the rules of libpq read the revocation lists.
+        if revocations.is_none() {
+            let may_be_root = |der: &&CertificateDer<'_>| parse(der).is_ok_and(|parsed| may_be_root(&parsed));
+            store.add_parsable_certificates(file.iter().filter(may_be_root).cloned());
+            if roots.is_none() {
+                file.clear();
+            }
         }
 
         // Anybody can get a certificate from the system's CAs, so only its name means anything.
         Ok(Self { file, store, name_check: if is_system { NameCheck::Always } else { name_check }, revocations })
     }
 
-    /// Also trusts the system's CAs, if there are any.
+    /// Also trusts the system's CAs, if there are any. The revocation lists do not apply to them.
     pub(super) fn and_system(mut self) -> Self {
         self.store.add_parsable_certificates(Roots::System.certificates().unwrap_or_default());
         self
@@ -126,9 +129,7 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, Error> {
         let Some(trust) = &self.trust else { return Ok(ServerCertVerified::assertion()) };
         let mut is_misnamed = false;
-        // Only the rules of libpq read the revocation lists.
-        if trust.revocations.is_none()
-            && let Ok(parsed) = ParsedCertificate::try_from(der)
+        if let Ok(parsed) = ParsedCertificate::try_from(der)
             && verify_server_cert_signed_by_trust_anchor(&parsed, &trust.store, intermediates, now, self.algorithms.all)
                 .is_ok()
         {

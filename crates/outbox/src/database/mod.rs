@@ -47,6 +47,7 @@ pub struct Database {
     is_target: Target,
     unused_parameters: Vec<String>,
     unused_variables: Vec<&'static str>,
+    unused_files: Vec<UrlError>,
 }
 
 /// Whether a connection over TCP has TLS. A Unix socket never does.
@@ -86,13 +87,15 @@ impl Database {
             Some(_) => None,
             None => parameters.take_file_or("passfile", ".pgpass")?,
         };
+        let mut unused_files = Vec::new();
         Ok(Self {
             socket: SocketOptions::take(&mut parameters)?,
             rules: Rules::take(&mut parameters)?,
-            security: Security::take(&mut parameters, &config, &hosts, roots)?,
+            security: Security::take(&mut parameters, &config, &hosts, roots, &mut unused_files)?,
             is_target: parameters.choice("target_session_attrs", &TARGETS)?.unwrap_or(|_, _| true),
             unused_parameters: parameters.into_unused()?,
             unused_variables,
+            unused_files,
             password_file,
             config,
             hosts,
@@ -109,6 +112,12 @@ impl Database {
     #[must_use]
     pub fn unused_variables(&self) -> &[&str] {
         &self.unused_variables
+    }
+
+    /// Why files in `~/.postgresql` cannot be used. They may be meant for another server, so they stop no URL that does not name them.
+    #[must_use]
+    pub fn unused_files(&self) -> &[UrlError] {
+        &self.unused_files
     }
 
     /// Reads the password file, which may have changed since the last login. As in libpq, a file that cannot be read has no password.
@@ -128,6 +137,7 @@ impl Security {
         config: &Config,
         hosts: &[Host],
         roots: Option<Roots>,
+        unused_files: &mut Vec<UrlError>,
     ) -> Result<Self, UrlError> {
         if !parameters.has("sslmode") && parameters.take("requiressl")?.is_some_and(|value| value.starts_with('1')) {
             parameters.fill("sslmode", b"require".to_vec());
@@ -151,7 +161,7 @@ impl Security {
         };
         let has_flag = roots.is_some();
         let roots = roots.or(own_roots.map(|file| Roots::from(Path::new(&file))));
-        let mut revocations = Revocations::take(parameters)?;
+        let revocations = Revocations::take(parameters)?;
 
         let is_required = roots.is_some()
             || revocations.is_some()
@@ -160,21 +170,24 @@ impl Security {
             || config.get_channel_binding() == ChannelBinding::Require
             || config.get_ssl_negotiation() == SslNegotiation::Direct;
         if !is_required {
-            return Tls::new(Verifier::new(None), parameters).map(Self::Allowed);
+            return Tls::new(Verifier::new(None), parameters, unused_files).map(Self::Allowed);
         }
 
-        let is_default = roots.is_none();
-        let roots = roots.or_else(|| environment::home_file(".postgresql/root.crt").map(Roots::File));
-        let is_file_of_libpq = !has_flag && matches!(roots, Some(Roots::File(_)));
-        if is_file_of_libpq {
-            revocations = revocations.or_else(Revocations::at_home);
-        }
-        let mut trust = Trust::new(roots.as_ref(), name_check, revocations).map_err(UrlError::Ca)?;
-        // The file in the home directory may be meant for another server, and a URL that names no CAs has always trusted the system's.
-        if is_default && is_file_of_libpq {
-            trust = trust.and_system();
-        }
-        Tls::new(Verifier::new(Some(trust)), parameters).map(Self::Required)
+        let at_home = environment::home_file(".postgresql/root.crt").map(Roots::File);
+        let trust = match (roots, at_home) {
+            // A URL that names neither CAs nor lists trusts the system's CAs, whatever the home directory holds.
+            (None, Some(file)) if revocations.is_none() => {
+                Trust::new(Some(&file), name_check, Revocations::at_home()).map(Trust::and_system).or_else(|fault| {
+                    unused_files.push(UrlError::Ca(fault));
+                    Trust::new(None, name_check, None)
+                })
+            }
+            (Some(file @ Roots::File(_)), _) if !has_flag => {
+                Trust::new(Some(&file), name_check, revocations.or_else(Revocations::at_home))
+            }
+            (roots, at_home) => Trust::new(roots.or(at_home).as_ref(), name_check, revocations),
+        };
+        Tls::new(Verifier::new(Some(trust.map_err(UrlError::Ca)?)), parameters, unused_files).map(Self::Required)
     }
 }
 

@@ -25,7 +25,14 @@ use super::{UrlError, environment, signature};
 #[derive(Clone)]
 pub(super) struct Tls {
     config: Arc<ClientConfig>,
-    certificate: Option<Arc<CertifiedKey>>,
+    certificate: Option<Arc<ClientCertificate>>,
+}
+
+#[derive(Debug)]
+struct ClientCertificate {
+    key: Arc<CertifiedKey>,
+    /// Whether it comes from `~/.postgresql`. It may then be meant for another server, which would end the handshake.
+    is_default: bool,
 }
 
 /// A connection after its handshake.
@@ -39,13 +46,17 @@ pub(super) struct Session {
 /// The client certificate for one handshake.
 #[derive(Debug)]
 struct Offer {
-    certificate: Arc<CertifiedKey>,
+    certificate: Arc<ClientCertificate>,
     is_sent: AtomicBool,
 }
 
 impl Tls {
     /// Takes the parameters that concern the handshake.
-    pub(super) fn new(verifier: Verifier, parameters: &mut Parameters) -> Result<Self, UrlError> {
+    pub(super) fn new(
+        verifier: Verifier,
+        parameters: &mut Parameters,
+        unused_files: &mut Vec<UrlError>,
+    ) -> Result<Self, UrlError> {
         let oldest = [("TLSv1", 0), ("TLSv1.1", 0), ("TLSv1.2", 0), ("TLSv1.3", 1)];
         let oldest = parameters.choice("ssl_min_protocol_version", &oldest)?.unwrap_or(0);
         let newest = [("TLSv1.2", 0), ("TLSv1.3", 1)];
@@ -63,7 +74,18 @@ impl Tls {
         config.alpn_protocols = vec![b"postgresql".to_vec()];
         // A resumed session would skip the revocation lists and the client certificate.
         config.resumption = Resumption::disabled();
-        Ok(Self { config: Arc::new(config), certificate: client_certificate(parameters)?.map(Arc::new) })
+
+        let may_send = parameters.choice("sslcertmode", &[("allow", true), ("require", true), ("disable", false)])?;
+        let is_default = !parameters.has("sslcert") && !parameters.has("sslkey");
+        let key = match if may_send == Some(false) { Ok(None) } else { client_certificate(parameters) } {
+            Err(error) if is_default => {
+                unused_files.push(error);
+                None
+            }
+            key => key?,
+        };
+        let certificate = key.map(|key| Arc::new(ClientCertificate { key: Arc::new(key), is_default }));
+        Ok(Self { config: Arc::new(config), certificate })
     }
 
     pub(super) async fn connect(mut self, host: String, socket: Socket) -> io::Result<Session> {
@@ -83,9 +105,15 @@ impl Tls {
 }
 
 impl ResolvesClientCert for Offer {
-    fn resolve(&self, _issuers: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        self.is_sent.store(self.certificate.key.choose_scheme(schemes).is_some(), Ordering::Relaxed);
-        Some(Arc::clone(&self.certificate))
+    fn resolve(&self, issuers: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        let ClientCertificate { key, is_default } = &*self.certificate;
+        let mut chain = key.cert.iter().filter_map(|der| x509_parser::parse_x509_certificate(der).ok());
+        if *is_default && !issuers.is_empty() && !chain.any(|(_, parsed)| issuers.contains(&parsed.issuer().as_raw())) {
+            return None;
+        }
+
+        self.is_sent.store(key.key.choose_scheme(schemes).is_some(), Ordering::Relaxed);
+        Some(Arc::clone(key))
     }
 
     fn has_certs(&self) -> bool {
@@ -94,9 +122,6 @@ impl ResolvesClientCert for Offer {
 }
 
 fn client_certificate(parameters: &mut Parameters) -> Result<Option<CertifiedKey>, UrlError> {
-    if parameters.choice("sslcertmode", &[("allow", true), ("require", true), ("disable", false)])? == Some(false) {
-        return Ok(None);
-    }
     let Some(file) = parameters.take_file_or("sslcert", ".postgresql/postgresql.crt")? else { return Ok(None) };
     let key_file = parameters.take("sslkey")?.map(PathBuf::from);
     let key_file = key_file.or_else(|| environment::home_file(".postgresql/postgresql.key")).unwrap_or(file.clone());
