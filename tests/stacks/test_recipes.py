@@ -33,6 +33,9 @@ REQUESTS = {
     """,
 }
 
+# A malformed id, an unknown one, and two that the clients refuse to send.
+IDS_WITHOUT_A_JOB = ["nonsense", "00000000-0000-8000-8000-000000000001", "%2E%2E", ""]
+
 MAIL_MODULE = """
 import { Injectable, Module } from "@nestjs/common";
 
@@ -65,8 +68,12 @@ def node_project(shell, tmp_path):
     return shell
 
 
+def fastapi_python():
+    return python_stack("recipes-python", OLDEST_PYTHON, "fastapi==0.170.10", "httpx==0.29.0", "pytest==9.2.0")
+
+
 def test_fastapi(shell):
-    python = python_stack("recipes-python", OLDEST_PYTHON, "fastapi==0.170.10", "httpx==0.29.0", "pytest==9.2.0")
+    python = fastapi_python()
     shell.save(RECIPES, "python")
 
     assert "1 passed" in shell.run(f"{shlex.quote(str(python))} -m pytest -p mortarmq.pytest_plugin test_api.py")
@@ -77,6 +84,29 @@ def test_route_enqueues_a_job(node_project, server):
     imports = f'import {{ web }} from "./{server}.mjs"; import {{ app }} from "./jobs.mjs";'
 
     assert node_project.evaluate("javascript", imports + REQUESTS[server]) == "welcome, anna\n"
+
+
+@pytest.mark.parametrize("language", ["python", "javascript"])
+def test_route_returns_404_for_an_id_without_a_job(node_project, language):
+    node_project.save(RECIPES, "python")
+    paths = json.dumps([f"/jobs/{it}" for it in IDS_WITHOUT_A_JOB])
+
+    if language == "python":
+        program = f"""
+from fastapi.testclient import TestClient
+from api import api
+with TestClient(api, raise_server_exceptions=False) as web:
+    print(*(web.get(path).status_code for path in {paths}))
+"""
+        statuses = node_project.run(shlex.join([str(fastapi_python()), "-c", program]))
+    else:
+        program = f"""
+            import {{ web }} from "./fastify.mjs";
+            for (const path of {paths}) console.log((await web.inject(path)).statusCode);
+        """
+        statuses = node_project.evaluate(language, program)
+
+    assert statuses.split() == ["404"] * len(IDS_WITHOUT_A_JOB)
 
 
 def test_task_uses_a_provider_of_nestjs(node_project, tmp_path):
