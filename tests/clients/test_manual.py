@@ -286,6 +286,18 @@ print(job.id)
     assert f"INFO {job_id} shipped order 17" in records
 
 
+def direct_calls():
+    """The testing guide's calls of the logging recipe's task, in Python and in TypeScript."""
+    return re.findall(r"`(ship\(.*?)`", (ROOT / "docs/guides/testing.md").read_text())
+
+
+def test_direct_call_passes_the_logger(shell):
+    shell.save(RECIPES, "python")
+    program = f"import logging, sys; sys.stderr = sys.stdout; from logs import ship; {direct_calls()[0]}"
+
+    assert "shipped order 17" in shell.evaluate("python", program)
+
+
 def compose_command(language, key, port):
     """A command of the Compose file, whose form for Node.js is the comment below it, with another health port."""
     (compose,) = (block for block in blocks(PRODUCTION, "yaml") if "services:" in block)

@@ -5,7 +5,7 @@ import shlex
 
 import pytest
 
-from clients.test_manual import RECIPES, shell
+from clients.test_manual import RECIPES, direct_calls, shell
 from installs import OLDEST_PYTHON, ROOT, install_once, python_stack
 from mortarmq import Client
 
@@ -133,3 +133,16 @@ def test_pino_logs_have_the_job_id(node_project):
 
     (job_id,) = (it["enqueued"] for it in records if "enqueued" in it)
     assert [it["jobId"] for it in records if it.get("msg") == "shipped order 17"] == [job_id]
+
+
+def test_direct_call_passes_the_logger_and_compiles(node_project, tmp_path):
+    program = f'import pino from "pino"; import {{ ship }} from "./logs.mjs"; await {direct_calls()[1]};'
+    assert "shipped order 17" in node_project.evaluate("javascript", program)
+
+    # The recipe is JavaScript, so its input has no type.
+    recipe = (tmp_path / "logs.mjs").read_text()
+    (tmp_path / "logs.mts").write_text(recipe.replace("({ order },", "({ order }: { order: number },"))
+    (tmp_path / "call.mts").write_text(program)
+    compiler = shlex.quote(str(ROOT / "clients/typescript/node_modules/.bin/tsc"))
+    options = "--strict --skipLibCheck --target es2022 --module nodenext --types node --noEmit"
+    node_project.run(f"{compiler} {options} call.mts")
