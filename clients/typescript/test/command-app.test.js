@@ -1,12 +1,16 @@
 // The app's signals, transport and tracer take effect, although the command's parent never imports it.
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
 import { test } from "node:test";
 
+import { Broker } from "mortarmq/testing";
+
 import { application, running } from "./support-command.js";
-import { COMMAND } from "./support-tasks.js";
+import { COMMAND, writeFiles } from "./support-tasks.js";
 import { broker, until } from "./support.js";
 
 test("a stop during the import takes no job", async (t) => {
@@ -70,6 +74,38 @@ for (const [kind, prelude] of Object.entries({
     assert.equal(await worker.exited, 0);
   });
 }
+
+test("an outage during the start causes no relay", async (t) => {
+  const own = await Broker.start({ redirectApps: false });
+  t.after(() => own.stop());
+  // The process has reached the broker before its start hooks, and the parent first tries after them.
+  const prelude = `
+    const own = new App({ urls: "${own.url}", timeoutMs: 1500 });
+    own.onStart(() => (console.log("starting"), untilGo()));`;
+  const { start, go } = application(t, { prelude, app: "own" });
+  const worker = start();
+  await until(() => worker.output.includes("starting"));
+
+  await own.stop();
+  go();
+  await until(() => worker.output.includes("cannot connect to"));
+  assert.doesNotMatch(worker.output, /relays the requests/);
+});
+
+test("a certificate that only the app accepts causes a relay", async (t) => {
+  const cwd = writeFiles(t, {});
+  execFileSync(process.env.MORTARMQ_BINARY, ["init"], { cwd, stdio: "ignore" });
+  const files = readFileSync(join(cwd, "mortarmq.toml"), "utf8").matchAll(/^(tls_cert|tls_key) = "(.*)"/gm);
+  const config = Object.fromEntries([...files].map(([, key, file]) => [key, join(cwd, file)]));
+  const secure = await Broker.start({ config, redirectApps: false });
+  t.after(() => secure.stop());
+
+  // This changes neither `fetch` nor its dispatcher.
+  const prelude = 'process.env.NODE_TLS_REJECT_UNAUTHORIZED = "0";';
+  const worker = application(t, { prelude, app: `new App({ urls: "${secure.url}" })` }).start();
+  await until(() => worker.output.includes(" serves "));
+  assert.match(worker.output, /relays the requests/);
+});
 
 test("the app's tracer records the settlements", async (t) => {
   const prelude = `

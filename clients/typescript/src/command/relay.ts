@@ -29,10 +29,7 @@ export class RelayedNodes extends Nodes {
   async run(spawn: () => Subprocess): Promise<void> {
     for (let failures = 0; !this.#isClosed;) {
       const child = spawn();
-      this.#child = child;
-      child.onMessages = (messages) => {
-        for (const message of messages) if (message.type === "response") this.#pending.get(message.id)?.(message);
-      };
+      this.attach(child);
 
       failures = (await child.hello) ? 0 : failures + 1;
       const { text } = await child.ended;
@@ -41,6 +38,14 @@ export class RelayedNodes extends Nodes {
       if (failures === FAILURES_MAX) throw new WorkerError(START_PROBLEM);
       await sleep(RESTART_PAUSE_MS);
     }
+  }
+
+  /** Sends the requests through this child from now on, and takes over its messages. */
+  attach(child: Subprocess): void {
+    this.#child = child;
+    child.onMessages = (messages) => {
+      for (const message of messages) if (message.type === "response") this.#pending.get(message.id)?.(message);
+    };
   }
 
   async close(): Promise<void> {

@@ -77,7 +77,7 @@ export class Supervisor {
   async #serve(children: Subprocess[], hello: Hello, startMaxMs: number): Promise<void> {
     const { processes, maxJobs = Infinity, maxMemoryBytes = Infinity } = this.#args;
     const { tasks, concurrency, graceMs } = hello;
-    const nodes = await connect(hello);
+    const nodes = await connect(hello, children[0] as Subprocess);
     const forwarder = new Forwarder(hello, () => pool.responsive(performance.now()));
     const { log } = forwarder;
     const service = new ServiceLog(log, processes, hello);
@@ -156,18 +156,35 @@ export class Supervisor {
   }
 }
 
-/** Connects as the app does. If the parent cannot do that by itself, its requests go through a child. */
-async function connect({ nodes: settings, tasks, hasOwnTransport }: Hello): Promise<Nodes> {
+/** Connects as the app does. If only the app can reach the broker, the parent's requests go through a child. */
+async function connect({ nodes: settings, tasks, hasOwnTransport }: Hello, child: Subprocess): Promise<Nodes> {
   if (hasOwnTransport) return new RelayedNodes(settings);
 
-  const nodes = Object.assign(new Nodes({ urls: settings.urls, token: "" }), settings);
+  const task = tasks[0]?.name ?? "";
+  const nodes = directNodes(settings);
+  if (await reachesBroker(nodes, task)) return nodes;
+
+  // Either the app has changed something that `hasOwnTransport` misses, such as TLS settings, or the broker is down.
+  const throughChild = new RelayedNodes(settings);
+  throughChild.attach(child);
+  if (!(await reachesBroker(throughChild, task))) return nodes;
+
+  // An outage may have ended between the two requests.
+  return (await reachesBroker(directNodes(settings), task)) ? nodes : new RelayedNodes(settings);
+}
+
+function directNodes(settings: Hello["nodes"]): Nodes {
+  return Object.assign(new Nodes({ urls: settings.urls, token: "" }), settings);
+}
+
+/** Whether the current node responds to one request for a task's topic. */
+async function reachesBroker(nodes: Nodes, task: string): Promise<boolean> {
   try {
-    const query = { partition: 0 };
-    await send(nodes, { method: "GET", path: path(tasks[0]?.name ?? ""), query, isSingleAttempt: true });
-    return nodes;
+    await send(nodes, { method: "GET", path: path(task), query: { partition: 0 }, isSingleAttempt: true });
+    return true;
   } catch (error) {
     // An error with a code is the broker's.
-    return error instanceof MortarMQError && error.code ? nodes : new RelayedNodes(settings);
+    return error instanceof MortarMQError && Boolean(error.code);
   }
 }
 
