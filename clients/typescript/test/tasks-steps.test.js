@@ -36,7 +36,7 @@ test("a direct call runs steps and children at once, and does not sleep", async 
     const broken = await step.start("broken", scale, 0);
     await assert.rejects(broken.result(), JobFailedError);
     await assert.rejects(broken.cancel(), /child of a direct call/);
-    await assert.rejects(step.wait("failed", broken), /of scale is dead \(nacked\): Error: boom/);
+    await assert.rejects(step.wait("failed", broken), /of scale is dead: Error: boom/);
     return [await step.wait("scaled", await step.map("scale", scale, inputs)), await step.load("cursor")];
   });
 

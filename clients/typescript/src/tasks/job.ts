@@ -182,7 +182,7 @@ export function errorOf(job: Job): ResultError | undefined {
   if (state === "settled")
     return new ResultUnavailableError(job, "has ended, and may have failed: retention removed its outcome");
   if (state !== "acked") {
-    const why = cause && cause !== state ? ` (${cause})` : "";
+    const why = cause && cause !== state && cause !== "nacked" ? ` (${cause})` : "";
     return new JobFailedError(job, `is ${state}${why}${last_error ? `: ${last_error}` : ""}`);
   }
 

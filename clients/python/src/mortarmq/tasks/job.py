@@ -160,7 +160,7 @@ def stored_result(job: views.Job) -> object:
     if state == "settled":
         raise ResultUnavailableError(f"{subject} has ended, and may have failed: retention removed its outcome", job)
     if state != "acked":
-        cause = f" ({job['cause']})" if job["cause"] not in (None, state) else ""
+        cause = f" ({job['cause']})" if job["cause"] not in (None, state, "nacked") else ""
         last_error = f": {job['last_error']}" if job["last_error"] else ""
         raise JobFailedError(f"{subject} is {state}{cause}{last_error}", job)
 
