@@ -27,7 +27,7 @@ impl Diagnosis<'_> {
         let mut views = Vec::new();
         for waits in self.by_reason(id).into_values() {
             let first = waits.iter().min_by_key(due).expect("a reason is listed with its first partition");
-            views.push(WaitView { partitions: waits.len() as u64, ..self.view(id, first) });
+            views.push(WaitView { partitions: waits.len() as u64, ..self.view(id, first, None) });
         }
         views
     }
@@ -36,7 +36,7 @@ impl Diagnosis<'_> {
     pub(crate) fn message_view(&self, id: GroupId, partition: Partition, seq: Seq, key: KeyHash) -> Option<WaitView> {
         let demand = Demand::new(self, id);
         let wait = PartitionDiagnosis::new(self, &demand, id, partition).message_wait(seq, key)?;
-        Some(self.view(id, &wait))
+        Some(self.view(id, &wait, Some((partition, seq))))
     }
 
     fn by_reason(&self, id: GroupId) -> BTreeMap<WaitReason, Vec<Wait>> {
@@ -47,7 +47,8 @@ impl Diagnosis<'_> {
         reasons
     }
 
-    fn view(&self, id: GroupId, wait: &Wait) -> WaitView {
+    /// `asked` is the message that the view is about, if it is not about a whole group.
+    fn view(&self, id: GroupId, wait: &Wait, asked: Option<(Partition, Seq)>) -> WaitView {
         let state = self.engine.base.state();
         let group = &state.groups[&id];
         let awaited = Awaited::new(state, group, wait);
@@ -55,6 +56,7 @@ impl Diagnosis<'_> {
         let member = awaited.member.map(member_text);
 
         let subject = match (wait.seq, &member) {
+            (Some(seq), _) if asked == Some((wait.partition, seq)) => "; it".to_owned(),
             (Some(seq), _) => format!("; message {seq} of partition {}", wait.partition),
             (None, Some(member)) => format!("; waiting for consumer {member}"),
             (None, None) => String::new(),

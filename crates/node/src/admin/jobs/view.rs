@@ -4,7 +4,7 @@ use mortarmq_admin_api::{JobState, JobView, TraceStanding, WaitView, WorkerName}
 use mortarmq_calls::JobResponse;
 use mortarmq_delivery::{DropReason, FairRules, JobState as DeliveryState, JobStatus, MessageIndex as _, Order};
 use mortarmq_shard::State;
-use mortarmq_types::{KeyHash, TopicIncarnation};
+use mortarmq_types::{KeyHash, Seq, TopicIncarnation};
 
 use crate::api::views::trace;
 use crate::consume::Consumers;
@@ -85,11 +85,12 @@ pub(super) fn explain(
 
     let Some(wait) = &mut view.waiting else { return };
     if current.due.is_some() {
-        wait.remedy = Some(format!("wait, or run it now: {}", command("run", job, view.sequence)));
+        wait.remedy = Some(format!("wait, or run it now: {}", command("run", state, job, job.seq)));
     } else if wait.reason == <&str>::from(WaitReason::KeyOrder)
         && let Some(blocker) = wait.sequence
     {
-        wait.remedy = Some(format!("let that job finish, or run or cancel it: {}", command("status", job, blocker)));
+        let command = command("status", state, job, Seq::new(blocker));
+        wait.remedy = Some(format!("let that job finish, or run or cancel it: {command}"));
     }
 }
 
@@ -121,11 +122,15 @@ fn wait_without_group(view: &JobView) -> WaitView {
 }
 
 /// A `mortarmq jobs` command for a message in the job's group and partition.
-fn command(verb: &str, job: &Job, sequence: u64) -> String {
+fn command(verb: &str, state: &State, job: &Job, seq: Seq) -> String {
+    if let Some(id) = trace::message_id(state, job.topic, job.partition, seq) {
+        return format!("mortarmq jobs {verb} {id} --group={}", job.group);
+    }
+
     let topic = job.topic_name.replace('$', "\\$");
     let end_of_flags = if topic.starts_with('-') { "-- " } else { "" };
 
-    format!("mortarmq jobs {verb} --group={} {end_of_flags}{topic} {} {sequence}", job.group, job.partition)
+    format!("mortarmq jobs {verb} --group={} {end_of_flags}{topic} {} {seq}", job.group, job.partition)
 }
 
 /// Whether the job's record must be read to find out if it waits for its key.

@@ -100,7 +100,8 @@ fn status_follows_a_job() {
     let retry = status(&mail, 0);
     assert_fields(&retry, json!({"state": "scheduled", "reason": "backoff", "attempts": 1, "last_error": "busy"}));
     assert_due_in(&retry, HOUR_MS);
-    assert_eq!(retry["waiting"]["remedy"], "wait, or run it now: mortarmq jobs run --group=default mail 0 1");
+    let remedy = format!("wait, or run it now: mortarmq jobs run {} --group=default", retry["id"].as_str().unwrap());
+    assert_eq!(retry["waiting"]["remedy"], remedy);
 
     mail.post("/jobs/0/0/reschedule?delay_ms=0", "").expect(200);
     mail.settle(&mail.take(""), "").expect(204);
