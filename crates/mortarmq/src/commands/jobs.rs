@@ -1,5 +1,6 @@
 //! `jobs`: status, result, list, cancel, reschedule, run and retry.
 
+mod awaited;
 mod details;
 mod list;
 mod target;
@@ -13,6 +14,7 @@ use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
+use self::awaited::Awaited;
 use self::details::Details;
 use self::target::{Args, Change, Target};
 use crate::errors::Failure;
@@ -116,7 +118,7 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
 
 fn change(args: &Args, change: Change) -> Result<(), Failure> {
     let Some(results) = target::change_many(args, &change)? else {
-        return print_one(&Target::new(args)?.change(&change)?, None, args.rows);
+        return print_one(&Target::new(args)?.change(&change)?, None, None, args.rows);
     };
 
     let mut rows = table(args.rows);
@@ -150,7 +152,7 @@ fn print_status(target: &Target<'_>, args: RowArgs) -> Result<(), Failure> {
     // A script that reads the released columns should not wait for two more requests.
     let has_room = args.json || table(args).is_table();
     let details = has_room.then(|| Details::fetch(target, &response.view));
-    print_one(&response, details.as_ref(), args)?;
+    print_one(&response, details.as_ref(), Awaited::fetch(target, &response.view), args)?;
 
     if let Some(error) = parse::<Outcome>(&body)?.result_error {
         warn(format_args!("the result was not stored: {error}"));
@@ -192,7 +194,12 @@ fn print_result(target: &Target<'_>, timeout: Option<Duration>) -> Result<(), Fa
     Err(Failure::refused(cause, "see more: mortarmq jobs status, with the same arguments"))
 }
 
-fn print_one(response: &Committed<JobView>, details: Option<&Details>, args: RowArgs) -> Result<(), Failure> {
+fn print_one(
+    response: &Committed<JobView>,
+    details: Option<&Details>,
+    awaited: Option<Awaited>,
+    args: RowArgs,
+) -> Result<(), Failure> {
     let job = &response.view;
     let more_columns = details.filter(|_| args.json);
     let mut rows = if more_columns.is_some() { Rows::listed(&COLUMNS, args) } else { table(args) };
@@ -207,7 +214,10 @@ fn print_one(response: &Committed<JobView>, details: Option<&Details>, args: Row
     }
     stack_trace.into_iter().for_each(note);
     // The details already say for how long a running job has run, and on which worker.
-    if let Some(wait) = job.waiting.as_ref().filter(|_| details.is_none() || job.running_ms.is_none()) {
+    let wait = job.waiting.as_ref().filter(|_| details.is_none() || job.running_ms.is_none());
+    if let Some(awaited) = awaited {
+        awaited.note();
+    } else if let Some(wait) = wait {
         note_wait(wait);
     } else if job.state == JobState::Pending {
         note("  the job is due, and waits for its turn");

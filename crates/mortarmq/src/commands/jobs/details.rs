@@ -3,7 +3,6 @@
 use std::io::Write as _;
 
 use mortarmq_admin_api::{JobView, Message};
-use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::target::Target;
@@ -17,20 +16,9 @@ pub(super) struct Details {
     progress: Option<Box<RawValue>>,
 }
 
-#[derive(Deserialize)]
-struct Saved {
-    values: Values,
-}
-
-#[derive(Deserialize)]
-struct Values {
-    progress: Option<Box<RawValue>>,
-}
-
 impl Details {
     pub(super) fn fetch(target: &Target<'_>, job: &JobView) -> Self {
-        let saved = target.saved::<Saved>(job, "progress");
-        Self { message: target.message(job), progress: saved.and_then(|saved| saved.values.progress) }
+        Self { message: target.message(job), progress: target.saved(job, "progress") }
     }
 
     /// The cells from `task` on.

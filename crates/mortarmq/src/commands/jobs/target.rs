@@ -1,5 +1,6 @@
 //! The jobs that a command names, by their ids or by a position, and the requests about them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mortarmq_admin_api::{
@@ -7,8 +8,9 @@ use mortarmq_admin_api::{
 };
 use mortarmq_server::Rule;
 use mortarmq_wire::ErrorCode;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::admin::{Admin, AdminArgs, Method, Route};
 use crate::commands::trace;
@@ -86,8 +88,23 @@ impl<'a> Target<'a> {
 
     /// The job's saved value with this name, unless the broker or the caller's grants do not have it.
     pub(super) fn saved<T: DeserializeOwned>(&self, job: &JobView, name: &str) -> Option<T> {
+        #[derive(Deserialize)]
+        struct Saved<T> {
+            values: BTreeMap<String, T>,
+        }
+
         let path = &["v1", "jobs", job.id.as_ref()?, "saved"];
-        self.admin.get(Route { path, query: &[("group", &job.group), ("name", name)] }).ok()
+        let query = &[("group", job.group.as_str()), ("name", name)];
+        self.admin.get::<Saved<T>>(Route { path, query }).ok()?.values.remove(name)
+    }
+
+    /// Those of these other jobs that have not ended. It leaves out the ones whose status cannot be read.
+    pub(super) fn unfinished(&self, ids: &[String]) -> Vec<JobView> {
+        let route = Route { path: &["v1", "jobs", "status"], query: &[] };
+        let read = |ids| self.admin.send::<JobChanges>(route, Method::Post(&json!({"ids": ids}).to_string())).ok();
+
+        let results = ids.chunks(IDS_MAX).filter_map(read).flat_map(|page| page.results);
+        results.filter_map(|result| result.job).filter(|job| !job.has_ended()).collect()
     }
 
     /// The job's message, unless it is trimmed, or the caller may not read it.
@@ -176,3 +193,6 @@ fn with_group_remedy(failure: Failure) -> Failure {
     }
     failure
 }
+
+/// The most ids in one request.
+const IDS_MAX: usize = 1000;
