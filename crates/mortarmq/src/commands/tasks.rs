@@ -9,7 +9,7 @@ use crate::output::{Cell, RowArgs, Rows, note, span};
 
 /// List tasks with their jobs, failures and times
 ///
-/// Columns: task, status (failing, paused, no worker or ok), workers, the jobs that are pending, delayed, retrying, running, done
+/// Columns: task, status (failing, paused, both, no worker or ok), workers, the jobs that are pending, delayed, retrying, running, done
 /// and dead, then for the last hour failed_percent (of the attempts), run_ms and wait_ms (means), then schedule and error
 /// (the commonest recent one, which needs the consume grant). A pipe and JSON add app, canceled and dropped.
 #[derive(Debug, clap::Args)]
@@ -99,7 +99,7 @@ fn cells(task: &TaskView) -> [Cell; COLUMNS.len()] {
 
 const fn status(task: &TaskView) -> &'static str {
     if task.failing {
-        "failing"
+        if task.paused { "failing, paused" } else { "failing" }
     } else if task.paused {
         "paused"
     } else if task.workers == 0 && task.jobs.running == 0 {

@@ -83,8 +83,10 @@ fn failing(base: &Base, record: &Record, id: TopicIncarnation, topic: &Topic) ->
     let age_s = record.failing_ms(base, jobs)? / 1000;
     let error = record.failures.commonest(base.state(), id);
 
-    let detail = format!("most of its recent jobs fail: {} retrying, {} dead", jobs.retrying, jobs.dead);
-    let command = format!("mortarmq jobs list --state retrying,dead {}", topic_argument(&topic.name));
+    // A retry that is due is pending, as all of them soon are in a paused task.
+    let (state, waiting) = if jobs.retrying > 0 { ("retrying", jobs.retrying) } else { ("pending", jobs.pending) };
+    let detail = format!("most of its recent jobs fail: {waiting} {state}, {} dead", jobs.dead);
+    let command = format!("mortarmq jobs list --state {state},dead {}", topic_argument(&topic.name));
     let remedy = format!("fix the error or roll back the deploy; to see the jobs: {command}");
     Some(Finding {
         topic: Some(topic.name.clone()),

@@ -170,14 +170,15 @@ impl Record {
                 self.note_runs(state, event);
             }
             LedgerKind::LeaseEnded(cause) if cause.counts() => {
-                let text = if event.detail.is_empty() { cause.word() } else { &event.detail };
+                let text = if event.detail.is_empty() { in_words(cause.word()) } else { &event.detail };
                 self.note_failure(state, partition, event, text);
             }
             LedgerKind::Dead(death) => {
                 self.history.minute_at(state.wall).dead += count;
                 if matches!(death, Death::Exhausted(_) | Death::Rejected) {
                     let error = DeathDetail::decode(&event.detail).map_or("", |detail| detail.error);
-                    self.note_failure(state, partition, event, if error.is_empty() { death.word() } else { error });
+                    let text = if error.is_empty() { in_words(death.word()) } else { error };
+                    self.note_failure(state, partition, event, text);
                 }
             }
             // The event does not have the new due time as a number.
@@ -243,6 +244,15 @@ impl Record {
     /// For how long the task has been failing, if that is a finding.
     fn failing_ms(&self, base: &Base, jobs: JobCounts) -> Option<u64> {
         self.failures.failing_ms(base.time(), jobs, || self.history.sum(base.wall, failures::QUIET_MS).dead)
+    }
+}
+
+/// The error of an attempt that failed without a text of its own.
+fn in_words(cause: &str) -> &str {
+    match cause {
+        "lease_expired" | "consumer_lost" => "the worker died, or lost contact with the broker",
+        "nacked" => "failed without an error text",
+        other => other,
     }
 }
 

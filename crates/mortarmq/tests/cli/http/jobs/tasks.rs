@@ -179,6 +179,48 @@ fn commands_show_tasks_workers_and_arguments() {
 }
 
 #[test]
+fn status_of_a_parent_names_its_unfinished_children() {
+    let (cluster, api) = Cluster::single();
+    let [import, mail] = ["import", "mail"].map(|name| task(&api, name));
+    import.fill(1);
+    mail.fill(2);
+    let children = mail.take_batch("max=2");
+    mail.settle(&children[0], "").expect(204);
+    mail.settle(&children[1], "settle=nack&delay_ms=1h").expect(204);
+
+    let parent = import.take("");
+    save(&import, &parent, json!({"waiting_for": [children[0]["id"], children[1]["id"]]}));
+    import.settle(&parent, "settle=postpone&delay_ms=1h").expect(204);
+
+    let advice = cluster.nodes[0].run(&["jobs", "status", parent["id"].as_str().unwrap()]).stderr;
+    let child = format!("{} of mail is retrying: a retry is not due yet; it is", children[1]["id"].as_str().unwrap());
+    assert!(advice.contains("waiting for 1 of 2 jobs") && advice.contains(&child), "{advice}");
+    assert!(!advice.contains("jobs run") && !advice.contains("partition"), "{advice}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn paused_task_whose_workers_die_is_shown_as_both() {
+    let (cluster, api) = Cluster::single();
+    let mail = task(&api, "mail");
+    mail.fill(10);
+    let taken = mail.take_batch("max=10&lease_ms=1000");
+    cluster.nodes[0].rows(&["groups", "pause", "mail/default"]);
+
+    let failing = || {
+        let found = api.get("/v1/findings?tasks=true").expect(200).json()["findings"].take();
+        found.as_array().unwrap().iter().find(|finding| finding["kind"] == "failing_task").cloned()
+    };
+    let finding = wait_for(Duration::from_secs(60), failing);
+    assert_eq!(finding["detail"], "most of its recent jobs fail: 10 retrying, 0 dead");
+    assert_eq!(finding["error"], "the worker died, or lost contact with the broker");
+    assert!(cluster.nodes[0].rows(&["tasks"]).starts_with("mail\tfailing, paused\t"));
+
+    api.post("/v1/jobs/reschedule", json!({"ids": column(&json!(taken), "id"), "delay_ms": 0})).expect(200);
+    wait_for(LONG, || failing().filter(|finding| finding["remedy"].as_str().unwrap().contains("--state pending,dead")));
+}
+
+#[test]
 #[ignore = "slow"]
 fn lists_and_findings_span_shards() {
     let cluster = Cluster::secured(1, &[]);
