@@ -297,7 +297,7 @@ def test_running_relay_reads_a_new_revocation_list(outbox, node, certificates):
     until(lambda: "relaying" in relay.log.read_text() or relay.poll())
     assert relay.poll() is None
 
-    file.write_text(certificates.revoke("ca", "db"))
+    file.write_text(certificates.revoke("ca", "db"), "utf-8-sig")
     outbox.end_sessions()
     until(lambda: "is revoked" in relay.log.read_text())
 
@@ -371,9 +371,10 @@ def test_files_for_another_server_stop_no_url_that_names_none(outbox, certificat
     certificates.serve("db")
 
     text = {name: (outbox.directory / name).read_text() for name in ("stranger.pem", "user.pem", "user.key")}
+    revoked = certificates.revoke("stranger")
     files, unusable = {
         "empty roots": ({"root.crt": ""}, "root.crt"),
-        "other roots with a list": ({"root.crt": text["stranger.pem"], "root.crl": certificates.revoke("stranger")}, ""),
+        "other roots with a list": ({"root.crt": text["stranger.pem"], "root.crl": revoked}, ""),
         "missing key": ({"postgresql.crt": text["user.pem"]}, "postgresql.crt"),
         "other issuer": ({"postgresql.crt": text["user.pem"], "postgresql.key": text["user.key"]}, ""),
     }[case]

@@ -52,6 +52,17 @@ pub fn without_bom(start: &[u8]) -> io::Result<&[u8]> {
     Err(invalid(format!("the text is {encoding}; save it as UTF-8")))
 }
 
+/// Puts each boundary of a PEM text on a line of its own. A parser skips a section that is indented, or that was appended to a file with a
+/// byte order mark or without a line break, and does not say so. The text around the sections need not be UTF-8.
+///
+/// # Errors
+/// As for [`without_bom`].
+pub fn tidy_pem(bytes: &[u8]) -> io::Result<Vec<u8>> {
+    let text = String::from_utf8_lossy(without_bom(bytes)?).replace('\u{feff}', "\n");
+    let text = text.replace("----------BEGIN", "-----\n-----BEGIN");
+    Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect::<String>().into_bytes())
+}
+
 /// How [`Lines`] treats its input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {

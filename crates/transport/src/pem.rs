@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::path::Path;
 
-use mortarmq_text::file::{read_bytes, without_bom};
+use mortarmq_text::file::{read_bytes, tidy_pem};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem};
 
@@ -12,9 +12,9 @@ use crate::fault::FileFault;
 /// Far more than a bundle of all public CAs.
 const FILE_BYTES_MAX: usize = 16 << 20;
 
-/// Reads a PEM file. The text around its sections need not be UTF-8.
+/// Reads a PEM file.
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, FileFault> {
-    let read = || Ok(without_bom(&read_bytes(File::open(path)?, FILE_BYTES_MAX)?)?.to_vec());
+    let read = || tidy_pem(&read_bytes(File::open(path)?, FILE_BYTES_MAX)?);
     read().map_err(|source| FileFault::Read { path: path.to_path_buf(), source })
 }
 
@@ -51,6 +51,22 @@ fn no_pem(origin: &str, what: &'static str, error: &pem::Error) -> FileFault {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn no_certificate_of_a_joined_file_is_skipped() {
+        let one = "-----BEGIN CERTIFICATE-----\nYQ==\n-----END CERTIFICATE-----";
+        for (text, count) in [
+            (format!("\u{feff}{one}\r\n\u{feff}{one}\r\n"), 2),
+            (format!("\u{feff}{one}\u{feff}{one}"), 2),
+            (format!("{one}{one}"), 2),
+            (format!("{one}\n  {}", one.replace('\n', "\n  ")), 2),
+            (format!("{one}\n# {}", one.replace('\n', "\n# ")), 1),
+        ] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, &text).unwrap();
+            assert_eq!(crate::Roots::File(file.path().into()).certificates().unwrap().len(), count, "{text}");
+        }
+    }
+
     #[test]
     fn the_error_for_a_key_without_line_breaks_does_not_quote_it() {
         for end in [" -----END PRIVATE KEY-----", ""] {

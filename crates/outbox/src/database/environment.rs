@@ -5,6 +5,8 @@ use std::io;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
+use mortarmq_text::file::{read_bytes, without_bom};
+
 use super::UrlError;
 use super::url::Parameters;
 
@@ -35,8 +37,9 @@ pub(super) fn home_file(name: &str) -> Option<PathBuf> {
     std::env::home_dir().map(|home| home.join(name)).filter(|file| file.exists())
 }
 
+/// Reads a file without its byte order mark. As in libpq, a password need not be UTF-8.
 pub(super) fn read(file: &Path) -> io::Result<Vec<u8>> {
-    mortarmq_text::file::read_bytes(File::open(file)?, FILE_BYTES_MAX)
+    Ok(without_bom(&read_bytes(File::open(file)?, FILE_BYTES_MAX)?)?.to_vec())
 }
 
 /// Returns the password of the first line of a password file that matches a host, a port, a database and a user.

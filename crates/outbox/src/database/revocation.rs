@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use mortarmq_text::file::tidy_pem;
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject as _;
 use x509_parser::prelude::{ASN1Time, CertificateRevocationList, ParsedExtension, X509Certificate};
@@ -69,7 +70,7 @@ impl Revocations {
 
         let mut lists = Vec::new();
         for file in files {
-            for list in CertificateRevocationListDer::pem_slice_iter(&environment::read(&file)?) {
+            for list in CertificateRevocationListDer::pem_slice_iter(&tidy_pem(&environment::read(&file)?)?) {
                 lists.push(list.map_err(|_| io::Error::other("a file is not in PEM format"))?);
             }
         }

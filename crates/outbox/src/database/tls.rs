@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use mortarmq_text::file::tidy_pem;
 use mortarmq_transport::Roots;
 use pkcs8::EncryptedPrivateKeyInfoRef;
 use ring::digest;
@@ -141,7 +142,8 @@ fn read_key(file: &Path, parameters: &mut Parameters) -> io::Result<PrivateKeyDe
         return Err(io::Error::other("its encryption is obsolete; convert it: openssl pkcs8 -topk8 -in OLD -out NEW"));
     }
 
-    let section = Pem::iter_from_buffer(&bytes).map_while(Result::ok).find(|pem| pem.label == "ENCRYPTED PRIVATE KEY");
+    let text = tidy_pem(&bytes)?;
+    let section = Pem::iter_from_buffer(&text).map_while(Result::ok).find(|pem| pem.label == "ENCRYPTED PRIVATE KEY");
     let der = section.as_ref().map_or(&bytes, |section| &section.contents);
     if let Ok(encrypted) = EncryptedPrivateKeyInfoRef::try_from(der.as_slice()) {
         let password = parameters.take_bytes("sslpassword");
@@ -150,7 +152,7 @@ fn read_key(file: &Path, parameters: &mut Parameters) -> io::Result<PrivateKeyDe
         return Ok(PrivateKeyDer::Pkcs8(key.as_bytes().to_vec().into()));
     }
 
-    let key = PrivateKeyDer::from_pem_slice(mortarmq_text::file::without_bom(&bytes)?).or_else(|_| bytes.try_into());
+    let key = PrivateKeyDer::from_pem_slice(&text).or_else(|_| bytes.try_into());
     key.map_err(|_| {
         io::Error::other("it has no key in a supported format; convert it: openssl pkcs8 -topk8 -in OLD -out NEW")
     })
