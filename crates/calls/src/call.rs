@@ -205,7 +205,10 @@ impl Call {
             Self::Publish(run) if run.is_routes() => 3,
             Self::Receive(receive) if !receive.among.is_empty() => 5,
             Self::Transaction { result: Some(_), .. } => 5,
-            Self::Settle { items, .. } => items.iter().map(|(_, kind)| version_of(kind)).max().unwrap_or(1),
+            // Every leader decodes the kinds of version 2.
+            Self::Settle { items, .. } => {
+                items.iter().map(|(_, kind)| kind.apply_version()).filter(|it| *it > 2).max().unwrap_or(1)
+            }
             Self::Publish(_) | Self::Receive(_) | Self::Transaction { .. } | Self::Sync | Self::SyncTopic(_) => 1,
         }
     }
@@ -223,15 +226,6 @@ impl Call {
             Self::Query(_) | Self::Admin(_) | Self::Sync | Self::SyncTopic(_) => 0,
         };
         variable + size_of::<Self>()
-    }
-}
-
-const fn version_of(kind: &SettleKind) -> u32 {
-    match kind {
-        _ if kind.is_of_version_5() => 5,
-        SettleKind::AckWith { .. } => 4,
-        SettleKind::Postpone { .. } => 3,
-        _ => 1,
     }
 }
 

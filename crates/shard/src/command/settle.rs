@@ -118,18 +118,23 @@ impl SettleKind {
         self.saved().iter().map(String::len).sum()
     }
 
-    /// Whether it needs apply version 5.
+    /// The first apply version that has it.
     #[must_use]
-    pub const fn is_of_version_5(&self) -> bool {
+    pub const fn apply_version(&self) -> u32 {
         match self {
-            Self::AckWith { result } => result.len() > JobResult::SHORT_BYTES_MAX,
-            Self::Save { .. } => true,
-            _ => false,
+            Self::Save { .. } => 5,
+            Self::AckWith { result } if result.len() > JobResult::SHORT_BYTES_MAX => 5,
+            Self::AckWith { .. } => 4,
+            Self::Postpone { .. } => 3,
+            Self::ExtendFor { .. } | Self::AckMessage | Self::AckHidden | Self::Hide { .. } => 2,
+            Self::Ack
+            | Self::Nack { .. }
+            | Self::DeadLetter { .. }
+            | Self::Release
+            | Self::Extend
+            | Self::Hold { .. }
+            | Self::Resume => 1,
         }
-    }
-
-    pub(super) const fn is_of_version_2(&self) -> bool {
-        matches!(self, Self::ExtendFor { .. } | Self::AckMessage | Self::AckHidden | Self::Hide { .. })
     }
 }
 
@@ -174,7 +179,7 @@ impl Field for Settle {
                     out.put_u8(11);
                     out.put_u64(*delay_ms);
                 }
-                SettleKind::AckWith { result } if !item.kind.is_of_version_5() => {
+                SettleKind::AckWith { result } if item.kind.apply_version() < 5 => {
                     out.put_u8(12);
                     put_text(out, result);
                 }

@@ -19,6 +19,8 @@ impl Command {
     fn version_of_fields(&self) -> u32 {
         if let Self::ChangeJob(change) = self {
             change.action.apply_version()
+        } else if let Self::Settle(settle) = self {
+            settle.items.iter().map(|item| item.kind.apply_version()).max().unwrap_or(1)
         } else if self.has_fields_of_version_5() {
             5
         } else if self.has_fields_of_version_4() {
@@ -37,7 +39,6 @@ impl Command {
             Self::Publish(publish) => publish.record.is_of_version_2(),
             Self::PublishBatch(batch) => batch.records.iter().any(PublishRecord::is_of_version_2),
             Self::Deliver(Deliver { grant, .. }) => matches!(grant, Grant::Take(_)),
-            Self::Settle(settle) => settle.items.iter().any(|item| item.kind.is_of_version_2()),
             Self::JoinGroup(join) => join.settings.is_exclusive(),
             _ => false,
         }
@@ -45,7 +46,6 @@ impl Command {
 
     fn has_fields_of_version_5(&self) -> bool {
         match self {
-            Self::Settle(settle) => settle.items.iter().any(|item| item.kind.is_of_version_5()),
             Self::Transaction(both) => both.acks.items.iter().any(|item| item.kind != SettleKind::Ack),
             Self::Exchange(command) => match &**command {
                 ExchangeCommand::Bind { binding, .. }
@@ -70,7 +70,6 @@ impl Command {
                 use RecurringAction::{Pause, Reset, Resume, Retime};
                 matches!(command.action, Retime { .. } | Reset { .. } | Pause(_) | Resume { .. })
             }
-            Self::Settle(settle) => settle.items.iter().any(|item| matches!(item.kind, SettleKind::AckWith { .. })),
             Self::CreateTopic(CreateTopic { settings, .. })
             | Self::ChangeTopic(ChangeTopic { settings, .. })
             | Self::CreateGroup(CreateGroup { settings, .. })
@@ -89,7 +88,6 @@ impl Command {
         match self {
             Self::Publish(publish) => publish.record.alternate_key.is_some(),
             Self::PublishBatch(batch) => batch.records.iter().any(|record| record.alternate_key.is_some()),
-            Self::Settle(settle) => settle.items.iter().any(|item| matches!(item.kind, SettleKind::Postpone { .. })),
             Self::CreateTopic(CreateTopic { settings, .. })
             | Self::ChangeTopic(ChangeTopic { settings, .. })
             | Self::CreateGroup(CreateGroup { settings, .. })
