@@ -6,7 +6,7 @@ use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, MemberId, Mutant, Seq,
 use crate::{
     admin::drop_reason::DropReason,
     backoff::backoff_ms,
-    entry::{Lease, State},
+    entry::{Entry, Lease, State},
     group_partition::GroupPartition,
     rules::{Grant, GroupRules, Now},
     tenure::Granted,
@@ -228,8 +228,8 @@ impl GroupPartition {
     }
 
     /// As [`Self::forget_lease`], and returns the record of the delivery's end.
-    pub(crate) fn close_lease(&mut self, seq: Seq, lease: &Lease, end: End) -> Ended {
-        let ended = self.ended_by(seq, lease, end);
+    pub(crate) fn close_lease(&mut self, seq: Seq, entry: &Entry, lease: &Lease, end: End) -> Ended {
+        let ended = self.ended_by(seq, entry, lease, end);
         self.forget_lease_of_key(ended.key_hash, seq, lease);
         ended
     }
@@ -269,7 +269,7 @@ impl GroupPartition {
             None if failure == Failure::Held => End::Held,
             None => End::Ended(failure.cause()),
         };
-        ended.push(self.close_lease(seq, &lease, end));
+        ended.push(self.close_lease(seq, &entry, &lease, end));
         let counter = match end {
             End::Dead(_) if Mutant::DeadNotSettled.is_on() => None,
             End::Dead(_) => Some(&mut self.dlq),
@@ -346,8 +346,7 @@ impl GroupPartition {
     }
 
     /// Builds the `Ended` record for a message's live delivery.
-    fn ended_by(&self, seq: Seq, lease: &Lease, end: End) -> Ended {
-        let entry = self.entry(seq);
+    fn ended_by(&self, seq: Seq, entry: &Entry, lease: &Lease, end: End) -> Ended {
         let Granted { member, grant, .. } = self.granted(lease);
         Ended {
             seq,

@@ -348,7 +348,7 @@ impl GroupPartition {
         }
         let lease = self.lease_index.earliest().map(|(deadline, _)| TopicTime::new(deadline.get()).after_ms(gaps_ms));
         let retry = self.entries.retries().earliest().map(|(due, _)| due);
-        [lease, retry, self.next_interval_end(gaps_ms)].into_iter().flatten().min()
+        earlier(earlier(lease, retry), self.next_interval_end(gaps_ms))
     }
 
     /// A message's entry; `None` if it is settled, was never offered, is delayed, is packed, or does not exist.
@@ -453,6 +453,14 @@ impl GroupPartition {
     /// Mutable version of [`Self::entry`], for an [active](Entries::active) entry.
     pub(crate) fn entry_mut(&mut self, seq: Seq) -> &mut Entry {
         self.entries.active_mut(seq).unwrap_or_else(|| panic!("an index names message {seq}, which has no entry"))
+    }
+}
+
+/// The earlier of two times, where `None` means never. Every settle needs it, and it takes fewer instructions than an iterator.
+fn earlier(one: Option<TopicTime>, other: Option<TopicTime>) -> Option<TopicTime> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        _ => one.or(other),
     }
 }
 

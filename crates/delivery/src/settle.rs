@@ -94,21 +94,20 @@ impl GroupPartition {
         now: Now,
         ended: &mut Vec<Ended>,
     ) -> Result<Settled, SettleError> {
-        if how == Settle::Resume {
+        if matches!(how, Settle::Resume) {
             return self.resume_held(seq, delivery_id);
         }
         if matches!(how, Settle::AckMessage | Settle::AckHidden | Settle::Hide { .. }) {
             return self.settle_visibility(seq, delivery_id, how, rules, now, ended);
         }
 
-        let lease = self.entries.lease(seq);
+        let leased = self.entries.active().get(&seq).and_then(|entry| Some((*entry, entry.lease()?)));
         // A message that a purge has yet to remove already counts as dropped.
         let is_it = |lease: &Lease| {
             mutant!(LateAckHonoured, return lease.delivery_id >= delivery_id);
             lease.delivery_id == delivery_id
         };
-        let is_live = |lease: &Lease| is_it(lease) && !self.is_purged(seq);
-        let Some(lease) = lease.filter(is_live) else {
+        let Some((entry, lease)) = leased.filter(|(_, lease)| is_it(lease) && !self.is_purged(seq)) else {
             let answer = self.answer_settled(seq, delivery_id, how, now);
             if Mutant::DeliveredTwice.is_on() && how == Settle::Ack && answer == Ok(Settled::Again) {
                 self.delivered += 1;
@@ -124,8 +123,8 @@ impl GroupPartition {
         }
         match how {
             Settle::Ack | Settle::Commit => {
-                self.ack(seq, lease, ended);
-                let kind = if how == Settle::Commit { Kind::Commit } else { Kind::Ack };
+                self.ack(seq, &entry, lease, ended);
+                let kind = if matches!(how, Settle::Commit) { Kind::Commit } else { Kind::Ack };
                 self.runs.remember(seq, delivery_id, kind, now.cluster);
             }
             Settle::Nack { delay_ms } => {
@@ -231,9 +230,9 @@ impl GroupPartition {
         Ok(Settled::Done)
     }
 
-    pub(crate) fn ack(&mut self, seq: Seq, lease: Lease, ended: &mut Vec<Ended>) {
-        ended.push(self.close_lease(seq, &lease, End::Acked));
-        let entry = self.remove(seq);
+    pub(crate) fn ack(&mut self, seq: Seq, entry: &Entry, lease: Lease, ended: &mut Vec<Ended>) {
+        ended.push(self.close_lease(seq, entry, &lease, End::Acked));
+        self.remove(seq);
         self.delivered += 1;
         self.leave_key(entry.key_hash, seq);
     }

@@ -106,7 +106,7 @@ impl GroupPartition {
                 self.fail(seq, Failure::GivenBack, rules, now, ended);
                 return Ok(Settled::Again);
             }
-            (Settle::AckMessage, State::Leased(lease)) => self.ack(seq, lease, ended),
+            (Settle::AckMessage, State::Leased(lease)) => self.ack(seq, &self.entry(seq), lease, ended),
             (Settle::AckMessage, _) if Mutant::LateDeleteIgnored.is_on() => {}
             (Settle::AckMessage, _) => self.ack_unleased(seq, ended),
             _ if !is_last => return Err(SettleError::Stale),
@@ -114,7 +114,7 @@ impl GroupPartition {
                 self.fail(seq, Failure::GivenBack, rules, now, ended);
                 return Err(SettleError::Canceled);
             }
-            (Settle::AckHidden, State::Leased(lease)) => self.ack(seq, lease, ended),
+            (Settle::AckHidden, State::Leased(lease)) => self.ack(seq, &self.entry(seq), lease, ended),
             (Settle::AckHidden, _) if is_hidden => self.ack_unleased(seq, ended),
             (Settle::Hide { for_ms: 0 }, State::Leased(_)) => {
                 self.fail(seq, Failure::Nacked { delay_ms: 0 }, &rules.without_backoff(), now, ended);

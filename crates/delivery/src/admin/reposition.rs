@@ -455,12 +455,13 @@ impl GroupPartition {
     }
 
     pub(crate) fn drop_offered(&mut self, seq: Seq, reason: DropReason, steps: &mut Steps<'_>) {
-        let lease = self.entry(seq).lease();
+        let entry = self.entry(seq);
+        let lease = entry.lease();
         let reason = if lease.is_some_and(|lease| lease.is_canceled()) { DropReason::Canceled } else { reason };
         match lease {
             None => self.unindex(seq),
             Some(lease) => {
-                steps.ended.push(self.close_lease(seq, &lease, End::Ended(Cause::Released)));
+                steps.ended.push(self.close_lease(seq, &entry, &lease, End::Ended(Cause::Released)));
             }
         }
         let Entry { key_hash, .. } = self.remove(seq);

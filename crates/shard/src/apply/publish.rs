@@ -199,7 +199,7 @@ impl<'a> Admission<'a> {
         requested: Partition,
         producer_id: ProducerId,
     ) -> Result<Self, Refusal> {
-        let found = state.topics.get(&incarnation).ok_or(Refusal::UnknownTopic)?;
+        let Some(found) = state.topics.get(&incarnation) else { return Err(Refusal::UnknownTopic) };
         let mark_steps = state.mark_steps(found);
         let now = state.now(found);
         let topic = topic_of(&mut state.topics, incarnation).expect("looked up above");

@@ -19,8 +19,8 @@ pub(super) fn apply_with_ack(state: &mut State, settle: Settle, ack: Action, eff
     if !state.groups.contains_key(&settle.group) {
         return Outcome::Refused(Refusal::UnknownGroup);
     }
-    let mut codes = Vec::with_capacity(settle.items.iter().map(|item| item.count as usize).sum());
-    let mut ended = Vec::new();
+    let count = settle.items.iter().map(|item| item.count as usize).sum();
+    let (mut codes, mut ended) = (Vec::with_capacity(count), Vec::with_capacity(count.min(ITEMS_MAX)));
     for item in &settle.items {
         apply_item(state, settle.group, item, ack, &mut codes, &mut ended, effects);
     }
@@ -61,11 +61,10 @@ fn apply_item(
     };
     let how = action(&item.kind, ack, is_dead_letter, delay);
     ended.clear();
-    ended.reserve(ITEMS_MAX.min(item.count as usize));
-    let mut extended = Vec::new();
-    let mut saved = Vec::new();
+    let mut still_live = Vec::new();
     let mut postponed = Vec::new();
-    let limited_before = partition.limited_entries(&rules);
+    // An ack either ends a delivery or changes nothing.
+    let limited_before = (!matches!(how, Action::Ack)).then(|| partition.limited_entries(&rules));
     for place in 0..u64::from(item.count) {
         let seq = Seq::new(item.first_seq.get().wrapping_add(place));
         let delivery = DeliveryId::new(item.first_delivery.get().wrapping_add(place));
@@ -74,9 +73,10 @@ fn apply_item(
         let mut saves = result == Ok(Settled::Done);
         mutant!("save-ignores-lease", saves = true);
         if saves && matches!(item.kind, SettleKind::Save { .. }) {
-            saved.extend(item.kind.saved().iter().map(|value| under_lease(LedgerKind::Saved, (seq, delivery), value)));
+            still_live
+                .extend(item.kind.saved().iter().map(|value| under_lease(LedgerKind::Saved, (seq, delivery), value)));
         } else if matches!(how, Action::Extend | Action::Hide { for_ms: 1.. }) && is_applied {
-            extended.push((seq, delivery));
+            still_live.push(under_lease(LedgerKind::Extended, (seq, delivery), ""));
         }
         if is_postponed && result == Ok(Settled::Done) && partition.lease_of(seq).is_some() {
             postponed.push(seq);
@@ -84,14 +84,12 @@ fn apply_item(
         codes.push(code_of(result));
     }
     // Room to pass over another message can come free although no delivery has ended.
-    let has_made_room = ended.is_empty() && partition.limited_entries(&rules) < limited_before;
+    let has_made_room =
+        ended.is_empty() && limited_before.is_some_and(|before| partition.limited_entries(&rules) < before);
     state.retime(id, item.partition);
     ends::book(state, id, item.partition, ended, item.kind.text(), effects);
-    if !extended.is_empty() {
-        record_extended(state, id, item.partition, extended, effects);
-    }
-    if !saved.is_empty() {
-        record(state, id, item.partition, saved.into_iter(), effects);
+    if !still_live.is_empty() {
+        record(state, id, item.partition, still_live.into_iter(), effects);
     }
     if let SettleKind::Postpone { delay_ms } = item.kind {
         let detail = change_job::due_in(delay_ms);

@@ -11,7 +11,6 @@ impl State {
     /// Updates a group's timer in one partition and unpins the dead letters that it no longer needs. Must be called after
     /// every change to the group's state in that partition.
     pub(crate) fn retime(&mut self, group: GroupId, partition: Partition) {
-        self.unpin_freed(group, partition);
         let (place, number) = ((group, partition), partition.index());
         let Some(group) = self.groups.get_mut(&group) else { return };
         let Some(partition) = group.partitions.get(number) else { return };
@@ -21,9 +20,12 @@ impl State {
         self.timers.set(topic, place, next_timer(partition, clock, self.gaps_ms, self.missed_ms));
         self.entries.run_ages.set(topic, place, clock.timer(partition.oldest_run()));
 
-        let entries = partition.kept_entries();
+        let (entries, has_freed) = (partition.kept_entries(), partition.has_freed());
         let before = group.partitions.count(number, entries);
         self.entries.count_groups(topic, before, entries);
+        if has_freed {
+            self.unpin_freed(place.0, place.1);
+        }
     }
 
     /// Removes a group's entries from the counts, before the group is deleted.

@@ -29,12 +29,9 @@ impl PartitionState {
 
 impl State {
     /// Unpins the dead letters of the redriven messages that a group has settled in a partition since the last call.
+    /// Call it only if there are any, because it copies a partition that the image of a move shares.
     pub(super) fn unpin_freed(&mut self, id: GroupId, number: Partition) {
         let Some(group) = self.groups.get_mut(&id) else { return };
-        // Mutable access would copy a partition that the image of a move shares.
-        if !group.partitions[number.index()].has_freed() {
-            return;
-        }
         let (freed, topic) = (group.partitions.make(number.index()).take_freed(), group.topic);
         mutant!(PinKept, return);
         self.unpin(topic, number, &freed);
