@@ -75,7 +75,7 @@ for (const [kind, prelude] of Object.entries({
   });
 }
 
-test("an outage during the start causes no relay", async (t) => {
+test("an outage during the start is not blamed on the app's transport", async (t) => {
   const own = await Broker.start({ redirectApps: false });
   t.after(() => own.stop());
   // The process has reached the broker before its start hooks, and the parent first tries after them.
@@ -88,8 +88,8 @@ test("an outage during the start causes no relay", async (t) => {
 
   await own.stop();
   go();
-  await until(() => worker.output.includes("cannot connect to"));
-  assert.doesNotMatch(worker.output, /relays the requests/);
+  await until(() => worker.output.includes("relays the requests"));
+  assert.match(worker.output, /relays the requests, because the first one failed: the broker was down/);
 });
 
 test("a certificate that only the app accepts causes a relay", async (t) => {

@@ -29,7 +29,10 @@ export class RelayedNodes extends Nodes {
   async run(spawn: () => Subprocess): Promise<void> {
     for (let failures = 0; !this.#isClosed;) {
       const child = spawn();
-      this.attach(child);
+      this.#child = child;
+      child.onMessages = (messages) => {
+        for (const message of messages) if (message.type === "response") this.#pending.get(message.id)?.(message);
+      };
 
       failures = (await child.hello) ? 0 : failures + 1;
       const { text } = await child.ended;
@@ -38,14 +41,6 @@ export class RelayedNodes extends Nodes {
       if (failures === FAILURES_MAX) throw new WorkerError(START_PROBLEM);
       await sleep(RESTART_PAUSE_MS);
     }
-  }
-
-  /** Sends the requests through this child from now on, and takes over its messages. */
-  attach(child: Subprocess): void {
-    this.#child = child;
-    child.onMessages = (messages) => {
-      for (const message of messages) if (message.type === "response") this.#pending.get(message.id)?.(message);
-    };
   }
 
   async close(): Promise<void> {

@@ -77,7 +77,7 @@ export class Supervisor {
   async #serve(children: Subprocess[], hello: Hello, startMaxMs: number): Promise<void> {
     const { processes, maxJobs = Infinity, maxMemoryBytes = Infinity } = this.#args;
     const { tasks, concurrency, graceMs } = hello;
-    const nodes = await connect(hello, children[0] as Subprocess);
+    const nodes = await connect(hello);
     const forwarder = new Forwarder(hello, () => pool.responsive(performance.now()));
     const { log } = forwarder;
     const service = new ServiceLog(log, processes, hello);
@@ -112,7 +112,10 @@ export class Supervisor {
     this.#isReady = () => dispatcher.isServing && pool.serving.length > 0;
 
     if (nodes instanceof RelayedNodes) {
-      log.info("mortarmq-worker: another process relays the requests, so that they use the app's own transport");
+      const reason = hello.hasOwnTransport
+        ? "so that they use the app's own transport"
+        : "because the first one failed: the broker was down, or only the app has the settings to reach it";
+      log.info(`mortarmq-worker: another process relays the requests, ${reason}`);
       nodes
         .run(() => this.#spawn(hello, "relay"))
         .catch((error: unknown) => {
@@ -156,35 +159,18 @@ export class Supervisor {
   }
 }
 
-/** Connects as the app does. If only the app can reach the broker, the parent's requests go through a child. */
-async function connect({ nodes: settings, tasks, hasOwnTransport }: Hello, child: Subprocess): Promise<Nodes> {
+/** Connects as the app does. If the parent cannot do that by itself, its requests go through a child. */
+async function connect({ nodes: settings, tasks, hasOwnTransport }: Hello): Promise<Nodes> {
   if (hasOwnTransport) return new RelayedNodes(settings);
 
-  const task = tasks[0]?.name ?? "";
-  const nodes = directNodes(settings);
-  if (await reachesBroker(nodes, task)) return nodes;
-
-  // Either the app has changed something that `hasOwnTransport` misses, such as TLS settings, or the broker is down.
-  const throughChild = new RelayedNodes(settings);
-  throughChild.attach(child);
-  if (!(await reachesBroker(throughChild, task))) return nodes;
-
-  // An outage may have ended between the two requests.
-  return (await reachesBroker(directNodes(settings), task)) ? nodes : new RelayedNodes(settings);
-}
-
-function directNodes(settings: Hello["nodes"]): Nodes {
-  return Object.assign(new Nodes({ urls: settings.urls, token: "" }), settings);
-}
-
-/** Whether the current node responds to one request for a task's topic. */
-async function reachesBroker(nodes: Nodes, task: string): Promise<boolean> {
+  const nodes = Object.assign(new Nodes({ urls: settings.urls, token: "" }), settings);
   try {
-    await send(nodes, { method: "GET", path: path(task), query: { partition: 0 }, isSingleAttempt: true });
-    return true;
+    const query = { partition: 0 };
+    await send(nodes, { method: "GET", path: path(tasks[0]?.name ?? ""), query, isSingleAttempt: true });
+    return nodes;
   } catch (error) {
     // An error with a code is the broker's.
-    return error instanceof MortarMQError && Boolean(error.code);
+    return error instanceof MortarMQError && error.code ? nodes : new RelayedNodes(settings);
   }
 }
 
