@@ -50,7 +50,10 @@ pub(crate) fn earliest_failure(pair: &Pair<'_>, delivery: &Delivery) -> u64 {
 
 /// The earliest time at which a rejected ack or nack can have ended the lease of a message that was canceled while it ran.
 fn earliest_canceled_end(pair: &Pair<'_>, delivery: &Delivery) -> Option<u64> {
-    let rejected = pair.settles_of(delivery).filter(|settle| is_end(settle) && settle.outcome != Outcome::Ok);
+    // A refused transaction changes nothing.
+    let rejected = pair
+        .settles_of(delivery)
+        .filter(|settle| is_end(settle) && settle.outcome != Outcome::Ok && settle.txn.is_none());
     let ends = rejected.flat_map(|settle| {
         pair.context
             .marked(Mark::Cancel, pair.path, pair.msg)
