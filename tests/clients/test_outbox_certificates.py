@@ -355,6 +355,7 @@ def test_files_in_the_home_directory_are_used(outbox, certificates):
         assert_verdict(outbox, url)
     (home / "root.crl").write_text(certificates.revoke("ca", "db"))
     assert_verdict(outbox, url, "is revoked")
+    assert "is revoked" in outbox.status(url, SSL_CERT_FILE=outbox.directory / "ca.pem").stderr
 
     (home / "root.crl").unlink()
     certificates.with_extensions("stranger", "stranger")

@@ -73,7 +73,7 @@ impl Trust {
         Ok(Self { file, store, name_check: if is_system { NameCheck::Always } else { name_check }, revocations })
     }
 
-    /// Also trusts the system's CAs, if there are any. The revocation lists do not apply to them.
+    /// Also trusts the system's CAs, if there are any. They need no revocation lists.
     pub(super) fn and_system(mut self) -> Self {
         self.store.add_parsable_certificates(Roots::System.certificates().unwrap_or_default());
         self
@@ -128,8 +128,14 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(trust) = &self.trust else { return Ok(ServerCertVerified::assertion()) };
+        let host = name.to_str();
+        let time = i64::try_from(now.as_secs()).ok().and_then(|now| ASN1Time::from_timestamp(now).ok());
+        let time = time.ok_or(Error::FailedToGetCurrentTime)?;
+        let by_libpq = parse(der).map(|parsed| trust.verify_as_libpq(&parsed, intermediates, &host, time));
+
         let mut is_misnamed = false;
-        if let Ok(parsed) = ParsedCertificate::try_from(der)
+        if !matches!(by_libpq, Ok(Ok(()) | Err(Refusal::Revoked(_))))
+            && let Ok(parsed) = ParsedCertificate::try_from(der)
             && verify_server_cert_signed_by_trust_anchor(&parsed, &trust.store, intermediates, now, self.algorithms.all)
                 .is_ok()
         {
@@ -139,17 +145,11 @@ impl ServerCertVerifier for Verifier {
             is_misnamed = true;
         }
 
-        let host = name.to_str();
-        let now = i64::try_from(now.as_secs()).ok().and_then(|now| ASN1Time::from_timestamp(now).ok());
-        match trust.verify_as_libpq(&parse(der)?, intermediates, &host, now.ok_or(Error::FailedToGetCurrentTime)?) {
-            Ok(()) => Ok(ServerCertVerified::assertion()),
-            Err(refusal) => {
-                // The rules of libpq do not know the system's CAs unless the user has asked for them.
-                let is_of_system = is_misnamed && matches!(refusal, Refusal::Untrusted(_));
-                let refusal = if is_of_system { Refusal::Name(host.into_owned()) } else { refusal };
-                Err(CertificateError::Other(OtherError(Arc::new(refusal))).into())
-            }
-        }
+        let Err(refusal) = by_libpq? else { return Ok(ServerCertVerified::assertion()) };
+        // The rules of libpq do not know the system's CAs unless the user has asked for them.
+        let is_of_system = is_misnamed && matches!(refusal, Refusal::Untrusted(_));
+        let refusal = if is_of_system { Refusal::Name(host.into_owned()) } else { refusal };
+        Err(CertificateError::Other(OtherError(Arc::new(refusal))).into())
     }
 
     /// The function of rustls for this cannot parse a certificate of version 1.
