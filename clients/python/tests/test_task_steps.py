@@ -118,7 +118,7 @@ def test_a_direct_call_runs_children_inline_and_does_not_sleep(app, double):
         return [*await step.await_("all", jobs, return_exceptions=True), parent([5])]
 
     assert parent([1, 2]) == parent([1, 2]) == [2, 4, 4, 1]
-    with pytest.raises(JobFailedError, match="of double is dead .*negative") as raised:
+    with pytest.raises(JobFailedError, match="of double is dead: ValueError: negative") as raised:
         parent([1, -1])
     assert isinstance(raised.value.__cause__, ValueError)
 
