@@ -7,7 +7,7 @@
 //!
 //! # Invariants
 //! 1. A partition has at most `RUNS_MAX` runs. Their starts ascend.
-//! 2. No run has a higher uniqueness than [`Topic::uniqueness`].
+//! 2. No run has a higher uniqueness than `Topic::uniqueness`.
 
 use std::collections::VecDeque;
 

@@ -35,7 +35,7 @@ impl Queue {
     /// The last value of each name that a job has saved, or of one name. A worker skips steps by it, so it is never stale.
     ///
     /// # Errors
-    /// Unless the caller may consume. A producer may read the names in [`PUBLIC_NAMES`].
+    /// Unless the caller may consume. A producer may read `progress` and `waiting_for`.
     pub async fn saved_values(
         &self,
         caller: &Caller,

@@ -21,7 +21,7 @@ pub enum Preset {
 }
 
 impl Preset {
-    /// The value of an unset setting. If the preset [is simple](Self::is_simple), `resolve` replaces the order, attempts and backoff.
+    /// The value of an unset setting. If the preset is simple, `resolve` replaces the order, attempts and backoff.
     #[must_use]
     pub const fn value_of(self, setting: Setting) -> u64 {
         match (self, setting, setting.range()) {
