@@ -30,7 +30,8 @@ def start_parent(node, count):
     """Leaves a job waiting for children, and returns its id and theirs."""
     job, send = start(node)
     create(node, "resize", preset="jobs", lease_ms=HOUR_MS)
-    children = publish(node, "resize", [{"payload": {"photo": number}} for number in range(count)])
+    headers = {"mortarmq-parent": job}
+    children = publish(node, "resize", [{"payload": {"photo": number}, "headers": headers} for number in range(count)])
     send("save", {"values": {"resize": {"$step": "children", "ids": children}, "waiting_for": children}})
     send("postpone", {"until": children}, delay_ms=HOUR_MS)
     return job, children
