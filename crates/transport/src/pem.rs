@@ -14,20 +14,21 @@ const FILE_BYTES_MAX: usize = 16 << 20;
 
 /// Reads a PEM file.
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, FileFault> {
-    let read = || tidy_pem(&read_bytes(File::open(path)?, FILE_BYTES_MAX)?);
+    let read = || read_bytes(File::open(path)?, FILE_BYTES_MAX);
     read().map_err(|source| FileFault::Read { path: path.to_path_buf(), source })
 }
 
 /// Parses all certificates in a PEM text, in order. Fails if there are none.
 pub(crate) fn certificates(text: &[u8], origin: &str) -> Result<Vec<CertificateDer<'static>>, FileFault> {
-    let no_pem = |error: pem::Error| no_pem(origin, "certificate", &error);
-    let certificates: Vec<_> = CertificateDer::pem_slice_iter(text).collect::<Result<_, _>>().map_err(no_pem)?;
-    if certificates.is_empty() { Err(no_pem(pem::Error::NoItemsFound)) } else { Ok(certificates) }
+    parse(text, origin, "certificate", |text| {
+        let certificates: Vec<_> = CertificateDer::pem_slice_iter(text).collect::<Result<_, _>>()?;
+        if certificates.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(certificates) }
+    })
 }
 
 /// The first private key in a PEM text.
 pub(crate) fn private_key(text: &[u8], origin: &str) -> Result<PrivateKeyDer<'static>, FileFault> {
-    PrivateKeyDer::from_pem_slice(text).map_err(|error| no_pem(origin, "private key", &error))
+    parse(text, origin, "private key", PrivateKeyDer::from_pem_slice)
 }
 
 /// Reads the first private key in a PEM file.
@@ -38,21 +39,33 @@ pub fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, FileFault
     private_key(&read(path)?, &path.display().to_string())
 }
 
-fn no_pem(origin: &str, what: &'static str, error: &pem::Error) -> FileFault {
-    let reason = match error {
-        pem::Error::NoItemsFound => "no matching PEM section".to_owned(),
-        // These two errors quote a line of the file, which is the whole key if its line breaks were lost.
-        pem::Error::MissingSectionEnd { .. } => "a BEGIN line has no matching END line".to_owned(),
-        pem::Error::IllegalSectionStart { .. } => "a BEGIN line is malformed".to_owned(),
-        other => other.to_string(),
-    };
-    FileFault::NoPem { origin: origin.to_owned(), what, reason }
+/// Runs a parser on the tidied text, so that it skips no section.
+fn parse<T>(
+    text: &[u8],
+    origin: &str,
+    what: &'static str,
+    parser: impl FnOnce(&[u8]) -> Result<T, pem::Error>,
+) -> Result<T, FileFault> {
+    let no_pem = |reason| FileFault::NoPem { origin: origin.to_owned(), what, reason };
+    let text = tidy_pem(text).map_err(|error| no_pem(error.to_string()))?;
+
+    parser(&text).map_err(|error| {
+        no_pem(match error {
+            pem::Error::NoItemsFound => "no matching PEM section".to_owned(),
+            // These two errors quote a line of the file, which is the whole key if its line breaks were lost.
+            pem::Error::MissingSectionEnd { .. } => "a BEGIN line has no matching END line".to_owned(),
+            pem::Error::IllegalSectionStart { .. } => "a BEGIN line is malformed".to_owned(),
+            other => other.to_string(),
+        })
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use crate::Roots;
+
     #[test]
-    fn no_certificate_of_a_joined_file_is_skipped() {
+    fn no_certificate_of_a_joined_text_is_skipped() {
         let one = "-----BEGIN CERTIFICATE-----\nYQ==\n-----END CERTIFICATE-----";
         for (text, count) in [
             (format!("\u{feff}{one}\r\n\u{feff}{one}\r\n"), 2),
@@ -63,7 +76,9 @@ mod tests {
         ] {
             let file = tempfile::NamedTempFile::new().unwrap();
             std::fs::write(&file, &text).unwrap();
-            assert_eq!(crate::Roots::File(file.path().into()).certificates().unwrap().len(), count, "{text}");
+            for roots in [Roots::File(file.path().into()), Roots::Pem(text.into())] {
+                assert_eq!(roots.certificates().unwrap().len(), count, "{roots:?}");
+            }
         }
     }
 
