@@ -257,14 +257,23 @@ def test_a_task_group_suspends_after_its_running_steps(app):
     assert (job.result(0), len(calls)) == (None, 40)
 
 
-def test_a_failed_step_beside_a_sleep_fails_the_attempt(app):
+@pytest.mark.parametrize("kind", ["sleep", "wait"])
+def test_a_failed_step_beside_a_pause_fails_the_attempt(app, kind):
+    async def stall_the_event_loop():
+        time.sleep(0.3)  # noqa: ASYNC251
+
     async def fail():
         await asyncio.sleep(0.1)
         raise FrozenError(1)
 
+    @app.task
+    def child() -> None: ...
+
     @app.task(max_attempts=1)
     async def parent() -> None:
-        await asyncio.gather(step.asleep("nap", DAY), step.arun("fail", fail))
+        later = await step.astart("child", child.options(delay=DAY))
+        pause = step.asleep("nap", DAY) if kind == "sleep" else step.await_("end", later)
+        await asyncio.gather(pause, stall_the_event_loop(), step.arun("fail", fail))
 
     job = parent.enqueue()
     app.drain()

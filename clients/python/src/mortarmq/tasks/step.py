@@ -108,7 +108,7 @@ def sleep(name: str, duration: Duration) -> None:
 
 async def asleep(name: str, duration: Duration) -> None:
     async with _Step(name, pauses=True) as steps:
-        await steps.offload(steps.sleep, name, _delay_ms("duration", duration))
+        await steps.offload_pause(steps.sleep, name, _delay_ms("duration", duration))
 
 
 def start(name: str, task: _Child[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
@@ -188,7 +188,7 @@ async def await_(
 async def await_(name: str, jobs: Any, *, timeout: Duration | None = None, return_exceptions: bool = False) -> Any:
     async with _Step(name, pauses=True) as steps:
         timeout_ms = None if timeout is None else _delay_ms("timeout", timeout)
-        results = await steps.offload(steps.wait, name, _listed(jobs), timeout_ms)
+        results = await steps.offload_pause(steps.wait, name, _listed(jobs), timeout_ms)
     return _conclude(jobs, results, return_exceptions)
 
 

@@ -115,6 +115,11 @@ class Steps(ABC):
         """Calls a method on a thread. No cancellation can stop it halfway, as between an enqueue and its save."""
         return await asyncio.wrap_future(self._threads.submit(copy_context().run, method, *arguments))
 
+    async def offload_pause(self, method: Callable[..., T], *arguments: object) -> T:
+        """Lets the steps that were gathered with this one begin first. The thread could suspend the job before them."""
+        await asyncio.sleep(0)
+        return await self.offload(method, *arguments)
+
     @functools.cached_property
     def _threads(self) -> ThreadPoolExecutor:
         # The jobs may fill the event loop's own executor.
