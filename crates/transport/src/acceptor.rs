@@ -91,7 +91,7 @@ pub(crate) struct Pair {
 impl Pair {
     pub(crate) fn read(certificate: &Path, key: &Path) -> Result<Self, FileFault> {
         let chain = pem::certificates(&pem::read(certificate)?, &certificate.display().to_string())?;
-        Ok(Self { chain, key: pem::private_key(&pem::read(key)?, &key.display().to_string())? })
+        Ok(Self { chain, key: pem::read_private_key(key)? })
     }
 }
 

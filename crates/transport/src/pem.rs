@@ -26,17 +26,12 @@ pub(crate) fn certificates(text: &[u8], origin: &str) -> Result<Vec<CertificateD
     })
 }
 
-/// The first private key in a PEM text.
-pub(crate) fn private_key(text: &[u8], origin: &str) -> Result<PrivateKeyDer<'static>, FileFault> {
-    parse(text, origin, "private key", PrivateKeyDer::from_pem_slice)
-}
-
 /// Reads the first private key in a PEM file.
 ///
 /// # Errors
 /// If the file cannot be read, or has no key that is not encrypted.
 pub fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, FileFault> {
-    private_key(&read(path)?, &path.display().to_string())
+    parse(&read(path)?, &path.display().to_string(), "private key", PrivateKeyDer::from_pem_slice)
 }
 
 /// Runs a parser on the tidied text, so that it skips no section.
@@ -86,7 +81,9 @@ mod tests {
     fn the_error_for_a_key_without_line_breaks_does_not_quote_it() {
         for end in [" -----END PRIVATE KEY-----", ""] {
             let text = format!("-----BEGIN PRIVATE KEY----- c2VjcmV0{end}\n");
-            let error = super::private_key(text.as_bytes(), "key.pem").expect_err("it is malformed").to_string();
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, text).unwrap();
+            let error = super::read_private_key(file.path()).expect_err("it is malformed").to_string();
             assert!(error.contains("a BEGIN line") && !error.contains('['), "{error}");
         }
     }
