@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The highest apply version that this build supports. A cluster starts at version 1, whatever its builds.
-pub const APPLY_VERSION_MAX: u32 = 5;
+pub const APPLY_VERSION_MAX: u32 = 6;
 
 /// In a [`DefaultsPatch`], marks a setting's current value as explicit. Needs apply version 3.
 pub const PIN: u64 = UNSET - 1;

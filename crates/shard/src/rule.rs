@@ -360,7 +360,7 @@ mod tests {
 
     #[test]
     fn released_versions_gain_and_lose_no_rule() {
-        let counts = [2, 3, 4].map(|version| Rule::ALL.iter().filter(|rule| rule.version() == version).count());
-        assert_eq!(counts, [16, 25, 59], "old logs must replay as they did: a new rule needs an unreleased version");
+        let counts = [2, 3, 4, 5].map(|version| Rule::ALL.iter().filter(|rule| rule.version() == version).count());
+        assert_eq!(counts, [16, 25, 59, 12], "old logs must replay as they did: a new rule needs an unreleased version");
     }
 }

@@ -13,7 +13,7 @@
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
 //! | magic | 4 | `MMQI` | another file mistaken for a snapshot |
-//! | version | 1 | 1 to 5, as the apply version; others are rejected | a layout that this build would misread (P11) |
+//! | version | 1 | 1 to 6, as the apply version; others are rejected | a layout that this build would misread (P11) |
 //! | sections | n | the shard; each topic with partitions and producers; each group with partitions; then those that the version has added | |
 //!
 //! A section:
@@ -79,7 +79,7 @@ use std::sync::Arc;
 pub use section::SnapshotError;
 
 /// The newest version of the layout. A state at an older apply version is written in that version, which older builds can install.
-pub const SNAPSHOT_VERSION: u8 = 5;
+pub const SNAPSHOT_VERSION: u8 = 6;
 
 /// The first bytes of a snapshot.
 pub const SNAPSHOT_MAGIC: [u8; 4] = *b"MMQI";
