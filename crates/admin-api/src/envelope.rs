@@ -30,6 +30,9 @@ pub struct Staleness {
     pub stale: bool,
 }
 
+/// The header that has the subcode of an error whose body is plain text.
+pub const SUBCODE_HEADER: &str = "mortar-subcode";
+
 /// The body of every error response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(default)]
@@ -38,6 +41,9 @@ pub struct ErrorBody {
     pub error: String,
     /// The name of the error code.
     pub code: String,
+    /// The name of the exact cause, for some errors whose code has several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub subcode: Option<String>,
     /// `refused` or `unknown` (P2).
     pub outcome: String,
     /// Set if the error may be based on stale state.

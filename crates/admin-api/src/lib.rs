@@ -48,7 +48,7 @@ pub use cluster::{
     PendingChange, PendingReadmission, ReadmitRequest, TransferRequest,
 };
 pub use connections::{ChannelView, ConnectionPage, ConnectionView, ConsumerView};
-pub use envelope::{Committed, ErrorBody, Staleness};
+pub use envelope::{Committed, ErrorBody, SUBCODE_HEADER, Staleness};
 pub use exchanges::{
     Binding, BindingPage, ExchangeBalance, ExchangeCounters, ExchangePage, ExchangeRequest, ExchangeType, ExchangeView,
     HeaderMatch, IncomingBinding, IncomingBindingPage, MatchMode, Routed,

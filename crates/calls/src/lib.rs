@@ -19,6 +19,7 @@ mod request;
 mod response;
 mod resume;
 mod stream;
+mod subcode;
 
 pub use admin::backups::{BackupId, BackupOperation, PinnedBackup, ShardBackup};
 pub use admin::catalog::{CatalogChange, Settings};
@@ -44,7 +45,7 @@ pub use connection::{FromConnection, HostQuery, HostResponse, StreamEnd, ToConne
 pub use delivery::Delivery;
 pub use fold::{SingleSettle, fold};
 pub use item::{DecodeError, Item, ToFollower, ToLeader};
-pub use mortarmq_wire::{ErrorCode, Outcome};
+pub use mortarmq_wire::{ErrorCode, Outcome, Subcode};
 pub use needs::{Needs, Scope, entries_of};
 pub use reply::{Failure, FromResponse, QueryReply, QueryResponse};
 pub use request::members::{MemberAction, MemberRequest, NewQueue, QueueOperation, QueueStatus, member_text};

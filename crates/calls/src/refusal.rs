@@ -4,7 +4,7 @@ use mortarmq_shard::placement::PlacementError;
 use mortarmq_shard::recurring::RecurringError;
 use mortarmq_shard::{ExchangeError, LinkError, Refusal, SettleCode, Topic};
 use mortarmq_types::{NodeId, Partition, ShardId};
-use mortarmq_wire::{ErrorCode, Outcome};
+use mortarmq_wire::{ErrorCode, Outcome, Subcode};
 
 use crate::Failure;
 
@@ -86,7 +86,15 @@ pub fn failure(refusal: &Refusal) -> Failure {
 
     let retry_after_ms =
         if matches!(code, ErrorCode::Backpressure | ErrorCode::QueueFull) { DELAYED_RETRY_AFTER_MS } else { 0 };
-    Failure { retry_after_ms, ..Failure::new(code, format!("{refusal}{}", advice(cause))) }
+    Failure { retry_after_ms, subcode: subcode(cause), ..Failure::new(code, format!("{refusal}{}", advice(cause))) }
+}
+
+const fn subcode(refusal: &Refusal) -> Option<Subcode> {
+    match refusal {
+        Refusal::DelayedFull { .. } | Refusal::DelayQuota { .. } => Some(Subcode::DelayLimit),
+        Refusal::QueueFull { is_oversized: true, .. } => Some(Subcode::ExceedsMaxReadyBytes),
+        _ => None,
+    }
 }
 
 const fn is_unplaced(error: &PlacementError) -> bool {

@@ -2,11 +2,11 @@
 
 use mortarmq_admin_api as api;
 use mortarmq_types::Position;
-use mortarmq_wire::{ErrorCode, Outcome};
+use mortarmq_wire::{ErrorCode, Outcome, Subcode};
 use serde::{Deserialize, Serialize};
 
 use crate::refusal::unexpected_response;
-use crate::{OrObjections, numbered};
+use crate::{OrObjections, numbered, subcode};
 
 /// A request that was rejected, or whose outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -21,12 +21,21 @@ pub struct Failure {
     pub message: String,
     /// The suggested delay before a retry; 0 for no hint.
     pub retry_after_ms: u32,
+    /// The exact cause, if a client treats it differently from the others of its code.
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "subcode")]
+    pub subcode: Option<Subcode>,
 }
 
 impl Failure {
     /// Creates a failure with the code's default outcome.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { code, outcome: code.outcome(), message: message.into(), retry_after_ms: 0 }
+        Self { code, outcome: code.outcome(), message: message.into(), retry_after_ms: 0, subcode: None }
+    }
+
+    /// Adds the exact cause.
+    #[must_use]
+    pub fn with_subcode(self, subcode: Subcode) -> Self {
+        Self { subcode: Some(subcode), ..self }
     }
 
     /// Whether it comes from a change of leader or a missing majority.

@@ -13,6 +13,7 @@ pub struct Reply {
     /// The log position that the reply reflects.
     pub position: Position,
     /// The result of the request.
+    #[serde(serialize_with = "crate::subcode::omit")]
     pub result: Result<Response, Failure>,
 }
 

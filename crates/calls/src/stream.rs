@@ -42,7 +42,12 @@ pub enum StreamOutput {
     Notice { subscription: u16, notice: Notice },
     /// The response to a pull, after its messages. With `UNKNOWN_TOPIC`, it needs no pull, and tells a member that
     /// joined with a [`crate::MemberRequest`] that its queue is deleted.
-    PullEnded { subscription: u16, position: Position, result: Result<u16, Failure> },
+    PullEnded {
+        subscription: u16,
+        position: Position,
+        #[serde(serialize_with = "crate::subcode::omit")]
+        result: Result<u16, Failure>,
+    },
     /// Messages of one partition. They have an encoding of their own.
     #[serde(skip)]
     Deliveries { subscription: u16, ownership_epoch: u64, messages: Vec<Delivery> },

@@ -111,13 +111,14 @@ impl Refusal {
 
     /// The status and the body of the response.
     pub(crate) fn into_parts(self) -> (StatusCode, ErrorBody) {
-        let Failure { code, outcome, message, .. } = self.failure;
+        let Failure { code, subcode, outcome, message, .. } = self.failure;
         let (stale, acked) = (self.is_stale.then_some(true), self.is_acked.then_some(true));
         (
             self.status,
             ErrorBody {
                 error: cut(&message).into(),
                 code: code.name().into(),
+                subcode: subcode.map(|subcode| subcode.name().into()),
                 outcome: outcome.word().into(),
                 stale,
                 acked,

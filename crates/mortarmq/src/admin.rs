@@ -9,9 +9,9 @@ mod remedy;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use mortarmq_admin_api::{CLUSTER_ID_HEADER, ErrorBody, Staleness, StatsView, TopicPage, TopicSummary};
+use mortarmq_admin_api::{CLUSTER_ID_HEADER, ErrorBody, SUBCODE_HEADER, Staleness, StatsView, TopicPage, TopicSummary};
 use mortarmq_transport::TlsFault;
-use mortarmq_wire::{ErrorCode, Outcome};
+use mortarmq_wire::{ErrorCode, Outcome, Subcode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use ureq::http::Response;
@@ -138,6 +138,11 @@ impl Admin {
     /// Unreachable if no response arrives.
     pub(crate) fn text(&self, route: Route<'_>) -> Result<(u16, String), Failure> {
         self.exchange(route, Method::Get).map(|response| (response.status().as_u16(), response.into_body()))
+    }
+
+    /// Whether the node refuses a GET because it requires TLS.
+    pub(crate) fn requires_tls(&self, route: Route<'_>) -> bool {
+        matches!(self.ask(route, Method::Get), Ok(Err(refusal)) if refusal.subcode() == Some(Subcode::TlsRequired))
     }
 
     /// Sends a GET; `None` if the response is stale or an error, or the node is down.
@@ -432,15 +437,15 @@ impl Admin {
     fn failure(&self, refusal: Refusal) -> Failure {
         let outcome = refusal.outcome();
         if let Some(code) = refusal.code() {
-            let failure = Failure::answered(code, outcome, &refusal.body.error);
+            let failure = Failure::answered(code, outcome, &refusal.body.error).with_subcode(refusal.subcode());
             let lacks_token = code == ErrorCode::NotAuthenticated && self.token.is_none();
             return if lacks_token { failure.with_remedy(PASS_A_TOKEN.to_owned()) } else { failure };
         }
         let text = if refusal.body.error.is_empty() { "no reason given" } else { &refusal.body.error };
         let what = format!("{} returned HTTP {}: {text}", self.base(), refusal.status);
-        let remedy = match text.contains("requires TLS") {
-            true => "pass the broker's CA with --tls-ca FILE",
-            false => "check that --admin points to the admin API of a broker of this version",
+        let remedy = match refusal.subcode() {
+            Some(Subcode::TlsRequired) => "pass the broker's CA with --tls-ca FILE",
+            _ => "check that --admin points to the admin API of a broker of this version",
         };
         match outcome {
             Outcome::Refused => Failure::refused(what, remedy),
@@ -451,7 +456,15 @@ impl Admin {
 
 fn refusal_in(response: &Response<String>) -> Option<Refusal> {
     let status = response.status();
-    (!status.is_success()).then(|| Refusal::read(status.as_u16(), response.body()))
+    if status.is_success() {
+        return None;
+    }
+
+    let mut refusal = Refusal::read(status.as_u16(), response.body());
+    if let Some(subcode) = response.headers().get(SUBCODE_HEADER) {
+        refusal.body.subcode = subcode.to_str().ok().map(str::to_owned);
+    }
+    Some(refusal)
 }
 
 /// An error response.
@@ -474,6 +487,10 @@ impl Refusal {
 
     fn code(&self) -> Option<ErrorCode> {
         ErrorCode::from_name(&self.body.code)
+    }
+
+    fn subcode(&self) -> Option<Subcode> {
+        self.body.subcode.as_deref().and_then(Subcode::from_name)
     }
 
     fn outcome(&self) -> Outcome {

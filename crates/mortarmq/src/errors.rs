@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use mortarmq_wire::names::{NameKind, check_name};
-use mortarmq_wire::{ErrorCode, Outcome};
+use mortarmq_wire::{ErrorCode, Outcome, Subcode};
 
 use crate::output::{one_line, styled_note};
 
@@ -26,6 +26,7 @@ pub(crate) struct Report {
     exit: Exit,
     /// The broker's error code, if it sent one.
     code: Option<ErrorCode>,
+    subcode: Option<Subcode>,
     what: String,
     remedy: String,
 }
@@ -143,6 +144,18 @@ impl Failure {
         if let Self::Told(told) = self { told.code } else { None }
     }
 
+    /// The broker's subcode, if it sent one.
+    pub(crate) fn subcode(&self) -> Option<Subcode> {
+        if let Self::Told(told) = self { told.subcode } else { None }
+    }
+
+    pub(crate) fn with_subcode(mut self, subcode: Option<Subcode>) -> Self {
+        if let Self::Told(told) = &mut self {
+            told.subcode = subcode;
+        }
+        self
+    }
+
     /// Whether the request may have taken effect.
     pub(crate) fn is_unknown(&self) -> bool {
         matches!(self, Self::Told(told) if told.exit == Exit::Unknown)
@@ -175,7 +188,7 @@ impl Failure {
     }
 
     fn told(exit: Exit, what: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self::Told(Box::new(Report { exit, code: None, what: what.into(), remedy: remedy.into() }))
+        Self::Told(Box::new(Report { exit, code: None, subcode: None, what: what.into(), remedy: remedy.into() }))
     }
 }
 

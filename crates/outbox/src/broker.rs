@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use mortarmq_wire::ErrorCode;
+use mortarmq_wire::{ErrorCode, Subcode};
 
 use crate::body::Body;
 
@@ -27,6 +27,8 @@ pub trait Broker {
 pub struct BrokerError {
     /// `None` if there is no response, or it is not from a broker.
     pub code: Option<ErrorCode>,
+    /// The exact cause, if the broker gave one.
+    pub subcode: Option<Subcode>,
     /// The error message.
     pub text: String,
 }
@@ -54,21 +56,15 @@ impl BrokerError {
         matches!(self.fault(), Fault::Node | Fault::Unknown)
     }
 
-    /// Whether a full queue has refused a message that would be too large for it even if it were empty.
-    pub(crate) fn can_never_fit(&self, size_bytes: usize) -> bool {
-        let limit = self.text.split_once("(max_ready_bytes = ").and_then(|(_, rest)| rest.split_once(')'));
-        self.code == Some(ErrorCode::QueueFull)
-            && limit.is_some_and(|(limit, _)| limit.parse().is_ok_and(|limit: usize| size_bytes > limit))
-    }
-
     pub(crate) fn fault(&self) -> Fault {
+        // Both limits leave space for other rows.
+        if matches!(self.subcode, Some(Subcode::DelayLimit | Subcode::ExceedsMaxReadyBytes)) {
+            return Fault::Row;
+        }
+
         match self.code {
             None | Some(ErrorCode::Internal) => Fault::Unknown,
             Some(ErrorCode::MalformedPayload | ErrorCode::TooLarge | ErrorCode::SchemaRefused) => Fault::Row,
-            // The limits on delayed messages leave space for the others, and have no code of their own.
-            Some(ErrorCode::QuotaExceeded | ErrorCode::Backpressure) if self.text.contains("delayed message") => {
-                Fault::Row
-            }
             Some(ErrorCode::QueueFull | ErrorCode::QuotaExceeded) => Fault::Capacity,
             Some(ErrorCode::Backpressure | ErrorCode::UpgradeRequired) => Fault::Busy,
             Some(ErrorCode::NotAuthenticated | ErrorCode::AuthFailed | ErrorCode::DivergentCommitted) => Fault::Node,
@@ -82,13 +78,13 @@ impl BrokerError {
 pub(crate) fn send(broker: &dyn Broker, topic: &str, messages: &[&str], deadline: Instant) -> Result<(), BrokerError> {
     // A relay that was frozen may have lost the lock, and another may have published these rows long ago.
     if Instant::now() >= deadline {
-        return Err(BrokerError { code: None, text: "the round has run out of time".to_owned() });
+        return Err(BrokerError { code: None, subcode: None, text: "the round has run out of time".to_owned() });
     }
 
     let confirmed = broker.publish(topic, Body::new(messages), deadline)?;
     if confirmed != messages.len() {
         let text = format!("{confirmed} of {} messages were confirmed", messages.len());
-        return Err(BrokerError { code: None, text });
+        return Err(BrokerError { code: None, subcode: None, text });
     }
     Ok(())
 }

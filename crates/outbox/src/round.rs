@@ -161,7 +161,11 @@ impl<'a> Round<'a> {
 
         let mut messages = Vec::new();
         for row in attempt.read.iter().filter(|row| !self.topic.confirmed.contains(&row.message_id)) {
-            let invalid = |text: &String| BrokerError { code: Some(ErrorCode::MalformedPayload), text: text.clone() };
+            let invalid = |text: &String| BrokerError {
+                code: Some(ErrorCode::MalformedPayload),
+                subcode: None,
+                text: text.clone(),
+            };
             messages.push(row.message.as_deref().map_err(invalid).map_err(Failure::Broker)?);
         }
         let ids: Vec<i64> = attempt.read.iter().map(|row| row.id).collect();
@@ -209,9 +213,6 @@ impl<'a> Round<'a> {
         let mut fault = error.fault();
         if fault == Fault::Unknown && broker::check_topic(self.broker, &self.topic.name).is_err() {
             fault = Fault::Topic;
-        }
-        if attempt.read.iter().any(|row| error.can_never_fit(row.size_bytes)) {
-            fault = Fault::Row;
         }
 
         let text = error.text.strip_prefix("message 0: ").unwrap_or(&error.text);

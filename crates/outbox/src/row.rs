@@ -26,8 +26,6 @@ pub(crate) struct Columns<'a> {
 pub(crate) struct Row {
     pub(crate) id: i64,
     pub(crate) message_id: String,
-    /// About the size of its key, headers and value, and no less.
-    pub(crate) size_bytes: usize,
     /// The message as JSON, or the reason why the row is invalid.
     pub(crate) message: Result<String, String>,
 }
@@ -49,9 +47,7 @@ struct Options<'a> {
 impl Row {
     pub(crate) fn new(columns: Columns<'_>) -> Self {
         let message_id = columns.message_id.unwrap_or_default().to_owned();
-        let texts = [columns.key, columns.headers].map(|text| text.map_or(0, str::len));
-        let size_bytes = columns.value.map_or(0, <[u8]>::len) + texts.iter().sum::<usize>() + MESSAGE_ID_BYTES;
-        Self { id: columns.id, message_id, size_bytes, message: encode(columns) }
+        Self { id: columns.id, message_id, message: encode(columns) }
     }
 }
 
@@ -85,9 +81,6 @@ fn encode(columns: Columns<'_>) -> Result<String, String> {
     message.extend([r#"","#, fields]);
     Ok(message)
 }
-
-/// The header `message-id`, with its name and lengths.
-const MESSAGE_ID_BYTES: usize = 56;
 
 #[cfg(test)]
 mod tests {

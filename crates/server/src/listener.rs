@@ -20,7 +20,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use self::reject::Rejecter;
-pub(crate) use self::response::text_response;
+pub(crate) use self::response::tls_required_response;
 use crate::metrics::ListenerMeters;
 
 /// A listening socket with a connection limit.

@@ -8,7 +8,7 @@ use mortarmq_calls::{CatalogChange, Failure, QueryResponse, Settings, operations
 use mortarmq_schema::{Change, compare};
 use mortarmq_shard::{Listing, NextSchema, Profile, Refusal};
 use mortarmq_types::Position;
-use mortarmq_wire::ErrorCode;
+use mortarmq_wire::{ErrorCode, Subcode};
 use serde_json::json;
 
 use crate::access::Action;
@@ -214,7 +214,7 @@ impl Queue {
 fn next_schema(listing: &Listing, document: String, is_forced: bool) -> Result<Option<NextSchema>, Failure> {
     let change = match listing.schemas.last().map(|current| compare(current, &document)).transpose() {
         Err(_) if is_forced => None,
-        result => result.map_err(refused)?,
+        result => result.map_err(|error| refused(error).with_subcode(Subcode::SchemaIncompatible))?,
     };
     Ok((!matches!(change, Some(Change::Same))).then(|| NextSchema { base_version: listing.schema_version(), document }))
 }

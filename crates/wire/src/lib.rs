@@ -10,8 +10,8 @@
 //!
 //! Read [`frame`] first (the limits), then [`body`] (key, headers and value, with one encoding everywhere), then one op such as
 //! [`ops::publish`]. [`errors`] is the error code registry, from which `explain` output and the documentation are generated.
-//! The other modules are `op` (opcodes), `names` (name validation), `list` (repeated fields), `faults` (codec errors), and the
-//! private `decode` and `encode` (field readers and frame writers).
+//! The other modules are `op` (opcodes), `names` (name validation), `list` (repeated fields), `faults` (codec errors),
+//! `subcode` (the exact causes that HTTP reports), and the private `decode` and `encode` (field readers and frame writers).
 
 #![warn(missing_docs)]
 
@@ -26,6 +26,7 @@ pub mod list;
 pub mod names;
 pub mod op;
 pub mod ops;
+pub mod subcode;
 
 pub use body::{Headers, RecordBody, write_body, write_body_with};
 pub use errors::{ErrorCode, Outcome, Standing};
@@ -34,3 +35,4 @@ pub use frame::{Split, split_frame};
 pub use list::List;
 pub use op::Op;
 pub use ops::{Request, ServerFrame};
+pub use subcode::Subcode;

@@ -60,7 +60,8 @@ export function findDialog() {
 
 /** Whether the id is valid, but the job's topic has no group that the node can choose for it. @type {(error: unknown) => boolean} */
 const isAboutGroup = (error) =>
-  error instanceof ApiError && [400, 404].includes(error.status) && /\bgroup (required|")/.test(error.message);
+  error instanceof ApiError &&
+  (error.code === "UNKNOWN_GROUP" || error.subcode === "GROUP_REQUIRED" || error.subcode === "GROUP_STARTS_LATER");
 
 /** Words the failure of a lookup by id for a user who pasted that id. @type {(error: unknown) => unknown} */
 export function explainLookup(error) {

@@ -18,11 +18,12 @@ export class ApiError extends Error {
    * @param {number} status 0 if there was no response.
    * @param {Partial<ErrorBody>} [body]
    */
-  constructor(message, status, { code, stale, state } = {}) {
+  constructor(message, status, { code, subcode, stale, state } = {}) {
     super(message);
     this.status = status;
     this.isStale = stale ?? false;
     this.code = code;
+    this.subcode = subcode;
     this.state = state;
   }
 

@@ -49,7 +49,7 @@ impl Admin {
 
         result.map_err(|failure| {
             let code = failure.code().or(is_too_large.then_some(ErrorCode::TooLarge));
-            let error = BrokerError { code, text: failure.cause().to_owned() };
+            let error = BrokerError { code, subcode: failure.subcode(), text: failure.cause().to_owned() };
             if error.may_be_of_node() {
                 self.choose_another();
             }

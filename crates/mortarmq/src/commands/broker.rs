@@ -77,8 +77,7 @@ fn local() -> Admin {
         address.set_ip(Ipv4Addr::LOCALHOST.into());
     }
     let plain = Admin::of_health(format!("http://{address}"));
-    let needs_tls = plain.text(READY).is_ok_and(|(_, text)| text.contains("requires TLS"));
-    if needs_tls { Admin::of_health(format!("https://{address}")) } else { plain }
+    if plain.requires_tls(READY) { Admin::of_health(format!("https://{address}")) } else { plain }
 }
 
 fn ready(admin: &Admin, args: &QueryArgs) -> Result<(), Failure> {

@@ -6,6 +6,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use mortarmq_admin_api::TopicView;
+use mortarmq_wire::Subcode;
 use serde_json::value::RawValue;
 
 use crate::admin::{Admin, AdminArgs, Route};
@@ -132,7 +133,7 @@ fn set(args: &SetArgs) -> Result<(), Failure> {
 }
 
 fn suggest_force(failure: Failure) -> Failure {
-    if !failure.cause().contains(" backward compatible: ") {
+    if failure.subcode() != Some(Subcode::SchemaIncompatible) {
         return failure;
     }
     failure.with_remedy("make it accept what the current version does, or as an admin pass --force".to_owned())

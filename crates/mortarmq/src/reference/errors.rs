@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use mortarmq_wire::ErrorCode;
+use mortarmq_wire::{ErrorCode, Subcode};
 
 const HEAD: &str = "# Error codes
 
@@ -33,6 +33,16 @@ const NOTES: &str = "
   missing grant for `FORBIDDEN`, the conflicting settings for the two `_MISMATCH` codes, and the leader, if known, for
   `READ_ONLY_DEGRADED`.
 - RB-1, RB-2 and RB-4 are [runbooks](../operating/runbooks/README.md).
+";
+
+const SUBCODES: &str = "
+## Subcodes
+
+Over HTTP, some errors add a `subcode` that gives the exact cause. Ignore one that you do not know. The response for
+`TLS_REQUIRED` is plain text, and has it in the header `Mortar-Subcode`.
+
+| subcode | meaning |
+|---|---|
 ";
 
 const RESERVED: &str = "
@@ -66,7 +76,12 @@ fn every_code_is_on_the_page_and_nothing_else() {
                 writeln!(page, "| 0x{number:04X} | `{name}` | {outcome} | {retry} | {closes} | {meaning} | {remedy} |");
         }
     }
-    super::holds("docs/reference/errors.md", &(page + NOTES + &reserved));
+
+    let mut subcodes = SUBCODES.to_owned();
+    for subcode in Subcode::ALL {
+        let _ = writeln!(subcodes, "| `{}` | {} |", subcode.name(), super::cell(subcode.meaning()));
+    }
+    super::holds("docs/reference/errors.md", &(page + NOTES + &subcodes + &reserved));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use mortarmq_shard::command::{Editor, Overdue, RecurringAction, RecurringCommand
 use mortarmq_shard::recurring::{Definition, Recurring, RecurringError, TOPIC_BYTES_MAX};
 use mortarmq_shard::{Command, Outcome, Refusal, Rule, Topic};
 use mortarmq_types::{TopicIncarnation, WallTime};
-use mortarmq_wire::ErrorCode;
+use mortarmq_wire::{ErrorCode, Subcode};
 
 use super::publisher::obstacle;
 use super::{calendar, message};
@@ -176,7 +176,7 @@ pub(crate) fn first_occurrence(
     definition: &Arc<Definition>,
 ) -> Result<WallTime, Failure> {
     let state = base.state();
-    let invalid = |text: String| Failure::new(ErrorCode::MalformedPayload, text);
+    let invalid = |text: String| Failure::new(ErrorCode::MalformedPayload, text).with_subcode(Subcode::InvalidSchedule);
     definition.check_target(topic).map_err(|refusal| failure(&refusal))?;
 
     let trial = Recurring {

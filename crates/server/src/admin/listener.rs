@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::admin::read_limit::{Progress, ReadLimit};
-use crate::listener::{Accepted, ConnectionPermit, Listener, text_response};
+use crate::listener::{Accepted, ConnectionPermit, Listener, tls_required_response};
 
 /// Accepts HTTP connections.
 pub(crate) struct AdminListener {
@@ -175,9 +175,8 @@ impl AdminStream {
     fn send_tls_notice(&mut self) {
         self.is_tls_notice_sent = true;
         self.stream.drop_tls();
-        let text = "this address requires TLS; use https:// with the broker's CA";
         // Best effort: the response fits in the socket buffer unless the peer has stopped reading.
-        let _ = self.stream.try_write(text_response("400 Bad Request", text).as_bytes());
+        let _ = self.stream.try_write(tls_required_response().as_bytes());
     }
 
     /// Discards input until the peer closes. Closing with unread bytes would make the kernel drop the response.

@@ -196,6 +196,8 @@ pub enum Refusal {
         key: &'static str,
         /// Its value.
         limit: u64,
+        /// Whether the command's messages alone exceed `max_ready_bytes`.
+        is_oversized: bool,
     },
     /// Topics that an exchange routes a message to do not take it.
     #[error("{cause}; refused by {topics:?}")]

@@ -75,7 +75,8 @@ impl Topic {
     /// Whether its limits allow a message of this size in an empty queue.
     #[must_use]
     pub fn can_hold(&self, size_bytes: u32) -> bool {
-        self.check_limits(None, Volume::one(size_bytes)).is_ok()
+        let added = Volume::one(size_bytes);
+        self.check_limits(None, added, added).is_ok()
     }
 
     /// Whether it removes the messages that exceed such a limit.
@@ -180,9 +181,9 @@ impl Topic {
         let check = |group: Option<&Group>| {
             let needed = self.ready(group, queues.now).plus(added);
             if self.limits_bytes() && needed.messages > SIZES_MAX {
-                return Err(self.full(group, "messages under a byte limit", SIZES_MAX));
+                return Err(self.full(group, "messages under a byte limit", SIZES_MAX, added));
             }
-            if self.evicts_overflow() { Ok(()) } else { self.check_limits(group, queues.room.correct(needed)) }
+            if self.evicts_overflow() { Ok(()) } else { self.check_limits(group, queues.room.correct(needed), added) }
         };
         self.limited_groups(queues).try_for_each(check)
     }
@@ -195,19 +196,21 @@ impl Topic {
         groups.map(Some).chain(self.awaits_queue(queues.apply_version).then_some(None))
     }
 
-    fn check_limits(&self, group: Option<&Group>, needed: Volume) -> Result<(), Refusal> {
+    /// `needed` includes `added`.
+    fn check_limits(&self, group: Option<&Group>, needed: Volume, added: Volume) -> Result<(), Refusal> {
         for (setting, needed) in [(Setting::MaxReady, needed.messages), (Setting::MaxReadyBytes, needed.bytes)] {
             let limit = self.settings.get(setting);
             if needed > limit {
-                return Err(self.full(group, setting.key(), limit));
+                return Err(self.full(group, setting.key(), limit, added));
             }
         }
         Ok(())
     }
 
-    fn full(&self, group: Option<&Group>, key: &'static str, limit: u64) -> Refusal {
+    fn full(&self, group: Option<&Group>, key: &'static str, limit: u64, added: Volume) -> Refusal {
         let group_name = group.map(|group| group.name.clone()).filter(|group_name| group_name != QUEUE_GROUP);
-        Refusal::QueueFull { topic: self.name.clone(), group: group_name, key, limit }
+        let is_oversized = key == Setting::MaxReadyBytes.key() && added.bytes > limit;
+        Refusal::QueueFull { topic: self.name.clone(), group: group_name, key, limit, is_oversized }
     }
 
     /// The ready messages of a group at the delay time `now`. Their bytes are complete only under a byte limit.
@@ -351,7 +354,8 @@ impl State {
         if !self.is_trimmed_to_limit(group) && !self.is_length_limited(group) {
             return Ok(());
         }
-        self.topics[&group.topic].check_limits(Some(group), self.ready(group).plus(Volume::one(size_bytes)))
+        let added = Volume::one(size_bytes);
+        self.topics[&group.topic].check_limits(Some(group), self.ready(group).plus(added), added)
     }
 
     /// As [`Self::check_free_room`], for all working groups of a topic.
@@ -362,7 +366,8 @@ impl State {
         let Some(topic) = self.topics.get(&id).filter(|topic| topic.limits_ready()) else { return Ok(()) };
 
         let queues = self.queues(id);
-        let check = |group| topic.check_limits(group, topic.ready(group, queues.now).plus(Volume::one(size_bytes)));
+        let added = Volume::one(size_bytes);
+        let check = |group| topic.check_limits(group, topic.ready(group, queues.now).plus(added), added);
         topic.limited_groups(queues).try_for_each(check)
     }
 

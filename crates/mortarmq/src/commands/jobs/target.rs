@@ -7,7 +7,7 @@ use mortarmq_admin_api::{
     Committed, JobChanged, JobChanges, JobState, JobView, Message, MessageId, MessageLocation, MessagePage,
 };
 use mortarmq_server::Rule;
-use mortarmq_wire::ErrorCode;
+use mortarmq_wire::{ErrorCode, Subcode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -188,7 +188,7 @@ fn has_job_ids(admin: &Admin) -> bool {
 }
 
 fn with_group_remedy(failure: Failure) -> Failure {
-    if failure.cause().contains("group required") {
+    if failure.subcode() == Some(Subcode::GroupRequired) {
         return failure.with_remedy("run the command with --group NAME for each group".to_owned());
     }
     failure

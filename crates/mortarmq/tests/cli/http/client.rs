@@ -255,6 +255,14 @@ impl Response {
         response
     }
 
+    /// Asserts that the error has this code and subcode.
+    #[track_caller]
+    pub(crate) fn expect_subcode(self, code: &str, subcode: Option<&str>) -> Self {
+        let body = self.json();
+        assert_eq!((body["code"].as_str(), body["subcode"].as_str()), (Some(code), subcode), "{self}");
+        self
+    }
+
     /// Asserts that the body is exactly this line of JSON, in which `*` stands for any one value. Returns the parsed body.
     #[track_caller]
     pub(crate) fn expect_line(self, status: u16, pattern: &str) -> Value {

@@ -20,6 +20,7 @@ mod priorities;
 mod produce;
 mod queue_limits;
 mod schemas;
+mod subcodes;
 mod summary;
 mod topics;
 mod transactions;

@@ -18,7 +18,7 @@ use mortarmq_delivery::{DropReason, JobState as DeliveryState, JobStatus};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, State};
 use mortarmq_types::{ClusterTime, GroupId, KeyHash, Partition, Seq};
-use mortarmq_wire::ErrorCode;
+use mortarmq_wire::{ErrorCode, Subcode};
 
 pub(crate) use self::dead::DeadJobs;
 pub(crate) use self::list::{PendingList, maybe_canceled};
@@ -120,12 +120,12 @@ impl Job {
                 return failure(&refusal);
             }
 
-            let cause = match check_message(&state.topics[&self.topic], self.partition, self.seq) {
-                Ok(()) => format!("group {:?} starts after it", self.group),
-                Err(missing) => missing.message,
+            let (cause, subcode) = match check_message(&state.topics[&self.topic], self.partition, self.seq) {
+                Ok(()) => (format!("group {:?} starts after it", self.group), Some(Subcode::GroupStartsLater)),
+                Err(missing) => (missing.message, None),
             };
             let text = format!("no job at offset {} (sequence {}): {cause}", self.offset(), self.seq);
-            Failure::new(ErrorCode::UnknownJob, text)
+            Failure { subcode, ..Failure::new(ErrorCode::UnknownJob, text) }
         })
     }
 
@@ -344,5 +344,5 @@ fn has_history(status: JobStatus) -> bool {
 }
 
 fn group_required(cause: &str) -> Failure {
-    Failure::new(ErrorCode::MalformedPayload, format!("group required: {cause}"))
+    Failure::new(ErrorCode::MalformedPayload, format!("group required: {cause}")).with_subcode(Subcode::GroupRequired)
 }
