@@ -51,6 +51,11 @@ enum DialError {
         reason: String,
         remedy: &'static str,
     },
+    /// The port belongs to a server of another protocol.
+    OtherProtocol {
+        reason: String,
+        protocol: &'static str,
+    },
     Failed(String),
 }
 
@@ -60,6 +65,9 @@ impl DialError {
         match self {
             Self::Refused(error) => Self::Refused(error),
             Self::Tls { reason, remedy } => Self::Tls { reason: format!("{server}: {reason}"), remedy },
+            Self::OtherProtocol { reason, protocol } => {
+                Self::OtherProtocol { reason: format!("{server}: {reason}"), protocol }
+            }
             Self::Failed(reason) => Self::Failed(format!("{server}: {reason}")),
         }
     }
@@ -81,9 +89,8 @@ impl Dialer {
                 Ok(connected) => return Ok(connected),
                 Err(DialError::Refused(error)) => return Err(Box::new(error).into()),
                 Err(DialError::Tls { reason, remedy }) => ClientError::Tls { reason, remedy },
-                Err(DialError::Failed(reason)) => {
-                    ClientError::Unreachable { servers: self.options.servers.join(", "), reason }
-                }
+                Err(DialError::OtherProtocol { reason, protocol }) => self.unreachable(reason, Some(protocol)),
+                Err(DialError::Failed(reason)) => self.unreachable(reason, None),
             };
             let give_up_after = self.options.reconnect.give_up_after.unwrap_or_default();
             if started.elapsed() >= give_up_after {
@@ -91,6 +98,10 @@ impl Dialer {
             }
             sleep(self.backoff.next_wait()).await;
         }
+    }
+
+    fn unreachable(&self, reason: String, other_protocol: Option<&'static str>) -> ClientError {
+        ClientError::Unreachable { servers: self.options.servers.join(", "), reason, other_protocol }
     }
 
     /// Replaces a lost connection. If it was stable and there are several servers, the first attempt skips the backoff,
@@ -106,7 +117,9 @@ impl Dialer {
                 Ok(connected) => return Ok(connected),
                 Err(DialError::Refused(error)) => return Err(Box::new(error).into()),
                 // Retry TLS errors like an outage: the broker's certificate may be in the middle of a rotation.
-                Err(DialError::Tls { reason, .. } | DialError::Failed(reason)) => reason,
+                Err(
+                    DialError::Tls { reason, .. } | DialError::OtherProtocol { reason, .. } | DialError::Failed(reason),
+                ) => reason,
             };
             let waited = lost_at.elapsed();
             if self.options.reconnect.give_up_after.is_some_and(|limit| waited >= limit) {
@@ -137,7 +150,7 @@ impl Dialer {
             self.next_server = self.next_server.wrapping_add(1);
             match error {
                 DialError::Refused(_) => refused = Some(error),
-                DialError::Tls { .. } | DialError::Failed(_) => failed = Some(error),
+                DialError::Tls { .. } | DialError::OtherProtocol { .. } | DialError::Failed(_) => failed = Some(error),
             }
         }
         Err(failed.or(refused).unwrap_or_else(|| DialError::Failed("no server address is configured".to_owned())))
@@ -248,6 +261,10 @@ fn introduced(read: &[u8]) -> Result<Option<usize>, DialError> {
             reason: "the broker requires TLS on this port".to_owned(),
             remedy: WITH_TLS_REMEDY,
         });
+    }
+    // These servers start a response with the protocol's name.
+    if let Some(protocol) = ["HTTP", "AMQP"].into_iter().find(|name| read.starts_with(name.as_bytes())) {
+        return Err(DialError::OtherProtocol { reason: format!("the response is in {protocol}"), protocol });
     }
     let Split::Frame { op, payload, consumed } = split_frame(read).map_err(|error| failed(&error))? else {
         return Ok(None);

@@ -25,6 +25,8 @@ pub enum ClientError {
         servers: String,
         /// Why the last attempt failed.
         reason: String,
+        /// `HTTP` or `AMQP`, if the last attempt reached a server of that protocol.
+        other_protocol: Option<&'static str>,
     },
     /// TLS setup failed: the CAs cannot be loaded, the broker's certificate is not trusted, or only one side uses TLS.
     #[error("{reason} (nothing was sent); {remedy}")]

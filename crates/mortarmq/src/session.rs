@@ -239,17 +239,14 @@ pub(crate) fn failure(error: &ClientError) -> Failure {
     }
     match error {
         ClientError::Invalid(_) => Failure::arguments(error.to_string(), "correct the arguments and retry"),
-        ClientError::Unreachable { servers, reason } => {
+        ClientError::Unreachable { servers, reason, other_protocol } => {
             // The reason starts with the last server tried. With a single server, avoid naming it twice.
             let reason = reason.strip_prefix(servers).and_then(|rest| rest.strip_prefix(": ")).unwrap_or(reason);
-            // These servers start a response with the protocol's name, which the client reads as a frame length.
-            let speaks = |name: &[u8; 4]| reason.contains(&u32::from_be_bytes(*name).to_string());
-            let remedy = if speaks(b"HTTP") {
-                "this port speaks HTTP; --server needs the client listener, by default on port 7188"
-            } else if speaks(b"AMQP") {
-                "this port speaks AMQP; --server needs the client listener, by default on port 7188"
-            } else {
-                "start one: mortarmq serve --dev      (or pass its address: --server HOST:PORT)"
+            let remedy = match other_protocol {
+                Some(name) => {
+                    format!("this port speaks {name}; --server needs the client listener, by default on port 7188")
+                }
+                None => "start one: mortarmq serve --dev      (or pass its address: --server HOST:PORT)".to_owned(),
             };
             Failure::unreachable(format!("cannot reach a broker at {servers}: {reason}"), remedy)
         }

@@ -20,7 +20,7 @@ macro_rules! frozen {
 #[test]
 fn client_enums_are_frozen() {
     frozen! {
-        mortarmq_client::ClientError => Server(_), Invalid(_), Unreachable { servers, reason }, Tls { reason, remedy },
+        mortarmq_client::ClientError => Server(_), Invalid(_), Unreachable { servers, reason, other_protocol }, Tls { reason, remedy },
             GaveUp { waited, reason, outcome }, Closed { outcome }, TopicGone { topic, outcome },
             IdentityEnded { producer_id }, BadAnswer { op, reason };
         mortarmq_client::SettleError => LeaseLost, UnknownDelivery, Failed(_);
