@@ -3,6 +3,7 @@
 import os
 import shlex
 import subprocess
+import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
@@ -40,8 +41,9 @@ def python_with(name: str, version: str, *arguments: str) -> Path:
 
 
 def python_stack(name: str, version: str, *packages: str) -> Path:
-    """The interpreter of a virtual environment with these packages and the client's dependency."""
-    return python_with(name, version, "--constraint", "tests/stacks/constraints.txt", "httptools", *packages)
+    """The interpreter of a virtual environment with these packages and the client's dependencies."""
+    dependencies = tomllib.loads((ROOT / "clients/python/pyproject.toml").read_text())["project"]["dependencies"]
+    return python_with(name, version, "--constraint", "tests/stacks/constraints.txt", *dependencies, *packages)
 
 
 def node_packages(directory: Path) -> Path:

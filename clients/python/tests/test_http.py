@@ -103,24 +103,60 @@ def test_an_async_client_outlives_its_event_loop(broker, topic):
 def test_a_silent_or_closed_address_of_a_name_is_skipped(serve):
     url, _ = serve(PLAIN)
 
-    async def resolve(*_, **__):
-        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, 0)) for host in ("silent", "closed", "127.0.0.1")]
+    async def resolve(_, port, **__):
+        hosts = ("silent", "closed", "127.0.0.1")
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, port)) for host in hosts]
 
     async def publish():
-        async def connect(protocol, host, *args, **options):
-            if host == "silent":
+        async def connect(sock, address):
+            sockets[address[0]] = sock
+            if address[0] == "silent":
                 await asyncio.Event().wait()
-            if host == "closed":
+            if address[0] == "closed":
                 raise ConnectionRefusedError
-            return await create_connection(protocol, host, *args, **options)
+            # uvloop's `sock_connect` would call the replaced `getaddrinfo`.
+            sock.setblocking(True)
+            sock.connect(address)
 
         loop = asyncio.get_running_loop()
-        create_connection = loop.create_connection
-        loop.getaddrinfo, loop.create_connection = resolve, connect
+        loop.getaddrinfo, loop.sock_connect = resolve, connect
         async with AsyncClient(url.replace("127.0.0.1", "localhost")) as client:
             return await client.publish("t", 1)
 
+    sockets = {}
     assert asyncio.run(publish()).sequence == 7
+    assert [sockets[host].fileno() for host in ("silent", "closed")] == [-1, -1]
+
+
+def test_an_ip_address_needs_no_thread(serve):
+    url, _ = serve(PLAIN)
+
+    async def publish():
+        await asyncio.get_running_loop().shutdown_default_executor()
+        async with AsyncClient(url) as client:
+            return await client.publish("t", 1)
+
+    assert asyncio.run(publish()).sequence == 7
+
+
+def test_a_connect_that_is_canceled_gives_up_its_socket(serve):
+    url, _ = serve(PLAIN)
+
+    async def request():
+        async def connect(protocol, *, sock, **options):
+            sockets.append(sock)
+            asyncio.current_task().cancel()
+            return await create_connection(protocol, sock=sock, **options)
+
+        loop = asyncio.get_running_loop()
+        create_connection, loop.create_connection = loop.create_connection, connect
+        async with AsyncClient(url.replace("127.0.0.1", "localhost")) as client:
+            await client.get_topic("t")
+
+    sockets = []
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(request())
+    assert [sock.fileno() for sock in sockets] == [-1]
 
 
 @pytest.mark.parametrize("blocker", ["timer", "reader"])

@@ -17,9 +17,8 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar, cast
 from urllib.parse import quote, urlsplit
 
+import aiohappyeyeballs
 import httptools
-
-from ._addresses import connect_to_any
 
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 _IDLE_MAX = 100
@@ -28,6 +27,8 @@ _IDLE_SECONDS = 5.0
 _READ_BYTES = 64 * 2**10
 """Each read allocates this much. From 128 KiB on, that takes three system calls and a page fault."""
 _POLL_SECONDS = 0.005
+_NEXT_ADDRESS_SECONDS = 0.25
+"""How long one address of a host may be silent before the next is tried too (RFC 8305)."""
 
 
 class Url(NamedTuple):
@@ -395,20 +396,31 @@ class AsyncTransport:
 
     async def _connect(self, url: Url, timeout: float | None) -> _LoopConnection:
         tls = _for_http_1(self._tls) if url.scheme == "https" else None
-
-        async def connect(address: str) -> _LoopConnection:
-            _, connection = await asyncio.get_running_loop().create_connection(
-                _LoopConnection, address, url.port, ssl=tls, server_hostname=url.host if tls else None
-            )
-            return connection
-
         async with asyncio.timeout(timeout):
-            connection = await connect_to_any(url.host, connect)
+            _, connection = await _create_connection(url, ssl=tls, server_hostname=url.host if tls else None)
 
         # The loop has run since the connect. If it has seen a close, uvloop's write would raise and asyncio's hang.
         if connection.fileno() < 0:
             raise ConnectionResetError("the server closed the connection at once")
         return connection
+
+
+async def _create_connection(url: Url, **options: Any) -> tuple[asyncio.Transport, _LoopConnection]:
+    """Connects to the first address of the host that answers. asyncio's own loop could do that, but uvloop cannot."""
+    loop = asyncio.get_running_loop()
+    # A lookup would wait for a thread of the application's executor, and an IP address needs none.
+    if ":" in url.host or url.host.replace(".", "").isdecimal():
+        return await loop.create_connection(_LoopConnection, url.host, url.port, **options)
+
+    addresses = await loop.getaddrinfo(url.host, url.port, type=socket.SOCK_STREAM)
+    winner = await aiohappyeyeballs.start_connection(addresses, happy_eyeballs_delay=_NEXT_ADDRESS_SECONDS)
+    try:
+        return await loop.create_connection(_LoopConnection, sock=winner, **options)
+    except BaseException:
+        # uvloop has closed the descriptor. In uvloop 0.22 the socket would close it again, after it has been reused.
+        if not isinstance(loop, asyncio.BaseEventLoop):
+            winner.detach()
+        raise
 
 
 def _for_http_1(tls: ssl.SSLContext) -> ssl.SSLContext:
