@@ -151,3 +151,24 @@ test("a test's broker that cannot start says why", async () => {
   await assert.rejects(Broker.start({ config: { no_such_key: 1 } }), /unknown key/);
   await assert.rejects(async () => (await Broker.start({ lease_ms: 1 })).stop(), /unknown name "lease_ms"/);
 });
+
+test("requests use a fetch that is replaced before or after the import, and the global dispatcher", async (t) => {
+  const broker = await Broker.start({ redirectApps: false });
+  t.after(() => broker.stop());
+  const program = `
+    const original = globalThis.fetch;
+    const spy = (name) => function fetch(input, init = undefined) { console.log(name); return original(input, init); };
+    globalThis.fetch = spy("before");
+    const client = new (await import("mortarmq")).Client();
+    await client.listTopics();
+
+    globalThis.fetch = spy("after");
+    await client.listTopics();
+
+    globalThis.fetch = original;
+    const symbol = [2, 1].map((it) => Symbol.for("undici.globalDispatcher." + it)).find((it) => globalThis[it]);
+    const agent = globalThis[symbol];
+    globalThis[symbol] = { dispatch: (...args) => (console.log("dispatcher"), agent.dispatch(...args)) };
+    await client.listTopics();`;
+  assert.equal(runProgram(program, { MORTARMQ_URL: broker.url }), "before\nafter\ndispatcher\n");
+});
