@@ -1,7 +1,6 @@
 """The calls on topics, groups, dead letters, traces and the balance."""
 
 import inspect
-import json
 import os
 import socket
 from datetime import UTC, datetime
@@ -126,17 +125,6 @@ def test_presets_and_unsetting(client, topic):
         client.create_topic(f"{topic}-simple", preset="simpel")
     assert client.create_topic(f"{topic}-simple", preset="simple", max_attempts=None)["preset"] == "simple"
     assert attempts(f"{topic}-simple") == (0, "preset")
-
-
-def test_broker_without_presets(connect, stub):
-    refusal = {"error": 'unknown field "preset"', "code": "INVALID_ARGUMENT", "outcome": "refused"}
-    stub.responses = [(400, {}, json.dumps(refusal)), (201, {}, '{"name":"t"}')]
-
-    assert connect(stub.url).create_topic("t", max_attempts=2) == {"name": "t"}
-
-    first, second = (json.loads(body) for _, body in stub.requests)
-    assert first == {"name": "t", "preset": "standard", "max_attempts": 2}
-    assert (second["order"], second["max_attempts"], "preset" in second) == ("key", 2, False)
 
 
 def test_only_named_groups(client, topic):

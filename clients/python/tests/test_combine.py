@@ -152,7 +152,7 @@ def test_a_busy_worker_needs_one_request_and_one_sync_per_job(broker, client, co
 
 
 def test_a_worker_polls_if_its_acks_receive_nothing(client, connect, relay, topic, drain):
-    """A 0.3.0 broker ignores the parameters."""
+    """The broker omits `messages` if only the receive has failed."""
     client.publish_batch(topic, range(5))
     causes = []
 

@@ -5,12 +5,10 @@ import json
 import math
 import pickle
 import time
-from collections import namedtuple
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-import mortarmq.message
 from mortarmq import InvalidRequestError, JobConflictError, NotFoundError, Outgoing, Published, Reject, UnavailableError
 
 STALE_PENDING = (200, {}, '{"stale":true,"state":"pending"}')
@@ -30,19 +28,7 @@ def test_published_stays_a_tuple_of_three(client, topic):
 
     for clone in (copy.copy(published), pickle.loads(pickle.dumps(published))):
         assert (clone, clone.id, clone.topic) == (published, published.id, topic)
-    assert published._replace(sequence=2).id is None
-
-
-def test_pickles_pass_between_releases(client, topic, monkeypatch):
-    new = pickle.dumps(client.publish(topic, 1))
-    with monkeypatch.context() as patch:
-        released = namedtuple("Published", "partition sequence deduplicated", module="mortarmq.message")
-        patch.setattr(mortarmq.message, "Published", released)
-        old = pickle.dumps(pickle.loads(new))
-
-    loaded = pickle.loads(old)
-    assert (loaded, loaded.id) == (Published(0, 1, False), None)
-    assert client.job(topic, loaded)["state"] == "pending"
+    assert published._replace(sequence=2).id == ""
 
 
 def test_one_id_everywhere(client, topic, drain):
@@ -172,15 +158,3 @@ def test_schedule_controls(client, topic):
     first, second = (client.run_schedule(topic, "yearly", idempotency_key="é") for _ in range(2))
     assert (first, second) == ((0, 1, False), (0, 1, True))
     assert [(it.id, it.text) for it in client.peek(topic)] == [(first.id, "report")]
-
-
-def test_broker_without_ids(connect, stub):
-    stub.responses = [(202, {}, '{"messages":[{"partition":0,"offset":0}]}'), (200, {}, "{}"), (404, {}, "not found")]
-    client = connect(stub.url)
-    published = client.publish("t", 1)
-    assert published.id is None
-
-    client.job(published)
-    assert stub.requests[-1][0] == "/v1/topics/t/jobs/0/0"
-    with pytest.raises(NotFoundError, match="needs MortarMQ 0.4.0"):
-        client.job("id")

@@ -70,9 +70,9 @@ def test_bad_position_is_named(client, topic):
         client.job(topic, (0, 1))
 
 
-def test_old_broker_is_named(connect, stub):
+def test_missing_route_names_its_causes(connect, stub):
     stub.responses = [(404, {}, "404 page not found")]
-    with pytest.raises(NotFoundError, match="needs MortarMQ 0.3.0"):
+    with pytest.raises(NotFoundError, match="Check that the URL .* not older than this client"):
         connect(stub.url).cancel("t", (0, 1))
 
 

@@ -1,14 +1,12 @@
 """Postponing costs no attempt, and never becomes an ack."""
 
-import json
 import time
 from contextlib import suppress
 
-import httpx
 import pytest
 
 from harness import until
-from mortarmq import Delivery, Postpone, RefusedError, Retry, _retry, sqlite
+from mortarmq import Delivery, Postpone, Retry, sqlite
 
 
 def test_postpone_costs_no_attempt(client, topic, drain):
@@ -57,26 +55,6 @@ def test_caught_postpone_records_no_key(tmp_path):
     for _ in range(2):
         with pytest.raises(Postpone):
             handle(Delivery(b"1"))
-
-
-@pytest.mark.parametrize(("status", "code"), [(400, "MALFORMED_PAYLOAD"), (503, "UPGRADE_REQUIRED")])
-def test_old_broker_stops_the_worker(client, topic, drain, stub, monkeypatch, status, code):
-    stub.responses = [(status, {}, json.dumps({"error": "invalid settle", "code": code, "outcome": "refused"}))]
-    next_request = _retry.Attempts.next
-
-    def divert(attempts):
-        request = next_request(attempts)
-        return httpx.Request("POST", stub.url) if b"postpone" in request.url.query else request
-
-    monkeypatch.setattr(_retry.Attempts, "next", divert)
-    client.publish(topic, 1)
-    with pytest.raises(RefusedError, match="cannot postpone.*0.3.0"):
-        drain(topic, lambda message: message.postpone(1))
-
-    seen = []
-    drain(topic, seen.append)
-    assert [(it.attempt, it.cause) for it in seen] == [(1, "released")]
-    assert len(stub.requests) == 1
 
 
 def test_timestamp_as_a_delay_is_reported(client, topic, start, caplog):

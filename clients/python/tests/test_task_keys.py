@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from harness import until
-from mortarmq import Client, ConflictError, Outgoing
+from mortarmq import Client, Outgoing, RefusedError
 from mortarmq._operations import get_topic
 from mortarmq.tasks import App, JobFailedError, TaskWorker
 
@@ -170,7 +170,7 @@ def test_schedule_has_a_key_only_while_unique(release, mortarmq_client):
     assert scheduled_key() is None
 
 
-def test_schedule_of_an_older_client_becomes_unique(release):
+def test_schedule_without_the_header_becomes_unique(release):
     app, index = release(unique=True, cron="@yearly")
     app.client.set_schedule("index", "task", {}, cron="@yearly", key=key_of(app, index.enqueue()))
     deploy(app)
@@ -183,7 +183,6 @@ def test_schedule_of_an_older_client_becomes_unique(release):
 def test_removed_option_drops_no_job(release, caplog, keep_latest):
     release(unique=True)[1].options(key="tenant").enqueue()
     app, index = release()
-    # As a worker of 0.4.0 leaves it.
     app.client.update_group("index", keep_latest=keep_latest)
     for _ in range(2):
         index.options(key="tenant").enqueue()
@@ -204,22 +203,17 @@ def test_added_option_spares_earlier_jobs(release, fair):
     assert not app.client.get_group("index")["settings"]["keep_latest"]
 
 
-def test_older_broker_needs_keep_latest(release, mortarmq_client, monkeypatch, caplog):
+def test_unfinished_upgrade_stores_no_job(release, monkeypatch):
     def get_old_topic(name):
         return (yield from get_topic(name)) | {"supports_unique": False}
 
+    deploy(release()[0])
     monkeypatch.setattr("mortarmq._operations.get_topic", get_old_topic)
-    release(unique=True)[1].enqueue()
-    assert release(unique=True)[0].drain() == 1
-    with pytest.raises(ConflictError, match="keep_latest=false"):
-        release()[1].options(key="tenant").enqueue()
-
-    mortarmq_client.update_group("index", keep_latest=False)
-    app, index = release(unique=True)
-    index.enqueue()
-    assert "no job is superseded yet" in caplog.text
-    with pytest.raises(ConflictError, match=r"needs MortarMQ 0\.5\.0"):
-        deploy(app)
+    app, index = release()
+    for call in (index.options(key="tenant").enqueue, lambda: deploy(app)):
+        with pytest.raises(RefusedError, match="older than this client. Finish upgrading"):
+            call()
+    assert index.enqueued() == []
 
 
 def test_result_waits_for_successors_within_one_timeout(release, serve):

@@ -12,11 +12,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from harness import until
-from mortarmq import Client, InvalidRequestError, UnreachableError, _http
+from mortarmq import Client, InvalidRequestError, NotFoundError, UnreachableError, _http
 from mortarmq.tasks import App, JobFailedError
 
 ACKED = {"id": "a", "topic": "t", "state": "acked", "result": 42}
-NO_ROUTE = (404, {}, "404 page not found")
 
 
 def statuses(*results):
@@ -106,10 +105,10 @@ def test_wait_outlasts_a_proxy_and_a_shard_that_is_down(stub, stubbed):
     assert stubbed.job("a").result(30) == 42
 
 
-def test_older_broker_is_asked_for_each_job(stub, stubbed):
-    stub.responses = [NO_ROUTE, (200, {}, json.dumps(ACKED | {"state": "leased"})), (200, {}, json.dumps(ACKED))]
-    assert stubbed.job("a").result(30) == 42
-    assert stub.requests[-1][0].startswith("/v1/jobs/a?group=default&wait=")
+def test_missing_route_fails_the_wait(stub, stubbed):
+    stub.responses = [(404, {}, "404 page not found")]
+    with pytest.raises(NotFoundError, match="not older than this client"):
+        stubbed.job("a").result(30)
 
 
 def test_forked_process_has_its_own_lanes(mortarmq_broker):

@@ -13,7 +13,7 @@ import httpx
 import pytest
 
 from harness import until
-from mortarmq import Client, JobConflictError, RefusedError, UnreachableError
+from mortarmq import Client, JobConflictError, UnreachableError
 from mortarmq.tasks import App, JobFailedError, TaskWorker, current_job
 
 
@@ -393,20 +393,8 @@ def test_threads_do_not_grow_with_the_tasks(app, serve):
     assert threading.active_count() <= before + 7
 
 
-NOT_FOUND = httpx.Response(404, text="404 page not found")
-
-
-def test_worker_names_the_release_that_it_needs(relay):
-    relay.intercept = lambda route, forward: NOT_FOUND if route in ("declarations", "work") else forward()
-    app = App(Client(relay.url))
-    app.task(lambda: None, name="needs-an-upgrade")
-    for run in (TaskWorker(app).run, app.drain):
-        with pytest.raises(RefusedError, match=r"need MortarMQ 0\.5\.0"):
-            run()
-
-
-def test_proxy_at_the_first_poll_is_no_old_broker(relay):
-    pages = [NOT_FOUND] * 3
+def test_proxy_at_the_first_poll_is_an_outage(relay):
+    pages = [httpx.Response(404, text="404 page not found")] * 3
 
     def intercept(route, forward):
         return pages.pop() if pages and (route == "work" or len(pages) < 3) else forward()

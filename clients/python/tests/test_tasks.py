@@ -1,6 +1,7 @@
 """Enqueuing, results, errors and `drain`."""
 
 import asyncio
+import json
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -258,7 +259,8 @@ def test_results_at_the_limits(app, serve):
 
 
 def test_forgotten_outcome_is_not_a_result(stub):
-    stub.responses = [(200, {}, '{"id":"a","topic":"t","state":"settled"}')]
+    job = {"id": "a", "topic": "t", "state": "settled", "state_name": "ended"}
+    stub.responses = [(200, {}, json.dumps({"results": [{"status": 200, "job": job}]}))]
     with closing(App(Client(stub.url))) as app, pytest.raises(ResultUnavailableError, match="retention"):
         app.job("a").result()
 

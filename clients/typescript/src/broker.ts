@@ -8,8 +8,6 @@ import { basename, delimiter, resolve } from "node:path";
 import { OWN_FILE } from "./own-file.js";
 import { Timeout } from "./timeout.js";
 
-export const STOP_ON_EOF = "--stop-on-eof";
-
 /** Returns the absolute path of `given`, or else of `MORTARMQ_BINARY`, the installed package or the `PATH`. */
 export function findBinary(given?: string): string {
   let name = given || process.env.MORTARMQ_BINARY;
@@ -55,16 +53,12 @@ function isExecutable(file: string): boolean {
 }
 
 export class StartError extends Error {
-  /** Whether the binary is from before 0.5.0. */
-  readonly isTooOld: boolean;
-
   constructor(output: string) {
     super(`the broker did not start:\n${output}`);
-    this.isTooOld = output.includes(`unexpected argument '${STOP_ON_EOF}'`);
   }
 }
 
-/** One run of `mortarmq serve`. With `STOP_ON_EOF` among its flags, it stops when this process ends. */
+/** One run of `mortarmq serve`. It stops when this process ends. */
 export class BrokerProcess {
   /** Resolves to the URL of the HTTP API once the broker is ready, or rejects with a `StartError`. */
   readonly ready: Promise<string>;
@@ -76,7 +70,7 @@ export class BrokerProcess {
   constructor(binary: string, flags: string[], { hasOwnGroup = false } = {}) {
     // The variables of the developer's own node would override the configuration.
     const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !/^(MORTARMQ|NARAD)_/.test(name)));
-    this.#child = spawn(binary, ["serve", ...flags], { env, detached: hasOwnGroup });
+    this.#child = spawn(binary, ["serve", "--stop-on-eof", ...flags], { env, detached: hasOwnGroup });
     this.#child.stdin.on("error", () => undefined);
     this.#ended = new Promise((resolve) => this.#child.once("exit", resolve).once("error", resolve));
     this.ready = this.#urlOnceReady();

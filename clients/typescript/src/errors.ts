@@ -50,7 +50,7 @@ export class RefusedError extends MortarMQError {
 
 /** No node responded. */
 export class UnreachableError extends RefusedError {
-  static override remedy =
+  protected static override remedy =
     "Check that the broker is running, and that the URL has the scheme, host and port of its HTTP listener, " +
     "such as http://127.0.0.1:7191.";
 }
@@ -108,7 +108,7 @@ export class StaleLeaseError extends RefusedError {
   protected static override remedy = "Drop the output: a message that is not acked is delivered again.";
   /** Whether every handle had already acked its message, as after an earlier call that succeeded. */
   acked = false;
-  /** With `acked`: false if a plain ack came first, so the output is not stored. `undefined` from an older broker. */
+  /** With `acked`: false if a plain ack came first, so the output is not stored. */
   committed?: boolean;
 }
 

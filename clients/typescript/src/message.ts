@@ -43,9 +43,9 @@ export class Publish {
 
 /** The location of a stored message. `id` and `topic` are not enumerable, so a copy or its JSON lacks them. */
 export interface Published {
-  /** Names the job in any call. A 0.3.0 broker sends none. */
-  readonly id?: string;
-  readonly topic?: string;
+  /** Names the job in any call. */
+  readonly id: string;
+  readonly topic: string;
   partition: number;
   sequence: number;
   /** Whether an earlier request had stored it, possibly an earlier attempt of the same call. */
@@ -54,7 +54,7 @@ export interface Published {
 
 /** A message in a response with Base64 payloads. */
 export interface MessageFields {
-  id?: string;
+  id: string;
   topic: string;
   partition: number;
   sequence: number;
@@ -74,13 +74,13 @@ export interface DeliveryFields extends MessageFields {
   attempt: number;
   cause: string;
   receipt_handle: string;
-  delivery_id?: number | string;
+  delivery_id: number | string;
 }
 
 /** A stored message. A key or header that is not UTF-8 is decoded as Latin-1. */
 export class Message {
-  /** Names the job in any call. A 0.3.0 broker sends none. */
-  readonly id: string | undefined;
+  /** Names the job in any call. */
+  readonly id: string;
   readonly topic: string;
   readonly partition: number;
   readonly sequence: number;
@@ -155,7 +155,7 @@ export class Delivery extends Message {
     this.attempt = fields.attempt;
     this.cause = fields.cause;
     this.receiptHandle = fields.receipt_handle;
-    this.#deliveryId = fields.delivery_id ?? 0;
+    this.#deliveryId = fields.delivery_id;
     this.#lease = lease;
   }
 

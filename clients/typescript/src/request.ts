@@ -47,8 +47,6 @@ export interface Request {
   sizeMax?: number;
   /** An error code that is usually retried, but not for this request. */
   finalCode?: string;
-  /** The first release that has the route, if 0.2.0 lacks it. */
-  since?: string;
   /** For a route that responds in headers: builds the result of a success, or nothing if they are missing. */
   readHeaders?: (header: HttpResponse["header"]) => object | undefined;
   /** Set if its body has only `messages`, with one message, which may share a request with others. */
@@ -108,10 +106,6 @@ async function sendWithRetries<T>(nodes: Nodes, request: Request): Promise<T> {
       const { problem, code, status } = error;
       error = new UnavailableError(`${url} has no leader, and may be out of date: ${problem}`, { code, status });
     }
-    if (request.since && error.status === 404 && !error.code) {
-      const remedy = `${upgradeRemedy(request.since)} If the broker has that, check the URL.`;
-      error = new NotFoundError(error.problem, { status: 404, remedy });
-    }
     if (unknown && error instanceof StaleLeaseError && error.acked) {
       // A plain ack proves that no attempt has committed, so the outcome is known.
       if (error.committed === false) throw error;
@@ -162,12 +156,13 @@ export function isTransient(error: unknown): error is MortarMQError {
 }
 
 /** Whether a node's certificate was rejected, which no retry changes. */
-export function isUntrusted({ remedy }: MortarMQError): boolean {
-  return remedy === TLS_REMEDY;
+export function isUntrusted(error: MortarMQError): boolean {
+  return error instanceof UnreachableError && isError(error.cause) && isCertificateError(error.cause);
 }
 
-export function upgradeRemedy(release: string): string {
-  return `This needs MortarMQ ${release} or later on every node.`;
+/** Whether something else has responded in the place of a broker. A proxy's limit on sizes does not count. */
+export function isFromProxy({ code, status }: MortarMQError): boolean {
+  return !code && status !== undefined && !TOO_LARGE.includes(status);
 }
 
 /** The path of a topic, or of something in it. */
@@ -226,7 +221,8 @@ async function attempt(
   const { status, text } = response;
   if (status >= 300 && status < 400) {
     const Refusal = hasConnected ? UnreachableError : InvalidRequestError;
-    return { error: new Refusal(`${url} responded with a redirect`, { remedy: UnreachableError.remedy }) };
+    const error = new Refusal(`${url} responded with a redirect`, { status, remedy: MISDIRECTED_REMEDY });
+    return { error, isFromProxy: hasConnected };
   }
   const body = parseJson(target.includes("_encoding=base64") ? quoteLongIds(text) : text);
   for (const warning of body?.warnings ?? []) warn(warning);
@@ -235,7 +231,7 @@ async function attempt(
   if (status === 204 || (status < 300 && body)) return { body };
   const retryAfterMs = status === 429 ? 1000 * Number(response.header("retry-after")) || 0 : 0;
   const error = errorOfResponse(url, status, body, text);
-  if (!hasConnected || error.code || error.remedy === PROXY_LIMIT_REMEDY || body?.acked) {
+  if (!hasConnected || !isFromProxy(error) || body?.acked) {
     return { error, isStale: body?.stale, retryAfterMs };
   }
   const outage = error.outcome === "unknown" ? error : new UnreachableError(error.problem, { status });
@@ -251,9 +247,8 @@ export interface SystemError extends Error {
 }
 
 function errorWithoutResponse(url: string, cause: SystemError): MortarMQError {
-  const inner = cause.cause ?? cause;
-  const { message, code = "", syscall } = inner.errors?.[0] ?? inner;
-  if (/CERT|UNABLE_TO_VERIFY/.test(code)) {
+  const { message, code = "", syscall } = originOf(cause);
+  if (isCertificateError(cause)) {
     return new UnreachableError(`cannot connect to ${url}: ${message}`, { cause, remedy: TLS_REMEDY });
   }
   const isUnsent =
@@ -264,6 +259,15 @@ function errorWithoutResponse(url: string, cause: SystemError): MortarMQError {
   return isUnsent
     ? new UnreachableError(`cannot connect to ${url}: ${message.trim()}`, { cause })
     : new OutcomeUnknownError(`no response from ${url}: ${message}`, { cause });
+}
+
+function originOf(error: SystemError): SystemError {
+  const inner = error.cause ?? error;
+  return inner.errors?.[0] ?? inner;
+}
+
+function isCertificateError(error: Error): boolean {
+  return /CERT|UNABLE_TO_VERIFY/.test(originOf(error as SystemError).code ?? "");
 }
 
 export interface Body {
@@ -296,10 +300,10 @@ export function errorOfResponse(url: string, status: number, body: Body | undefi
   const problem = `${url} responded with status ${status}, but not as a broker does: ${JSON.stringify(text.slice(0, 200))}`;
   // A proxy can fail after it has passed the request on.
   if (status < 300 || status >= 500) return new OutcomeUnknownError(problem, { status });
-  if ([413, 414, 431].includes(status)) return new Refusal(problem, { status, remedy: PROXY_LIMIT_REMEDY });
+  if (TOO_LARGE.includes(status)) return new Refusal(problem, { status, remedy: PROXY_LIMIT_REMEDY });
 
   const isMisdirected = Refusal === NotFoundError || Refusal === InvalidRequestError || Refusal === StaleLeaseError;
-  return new Refusal(problem, { status, remedy: isMisdirected ? UnreachableError.remedy : undefined });
+  return new Refusal(problem, { status, remedy: isMisdirected ? MISDIRECTED_REMEDY : undefined });
 }
 
 /** A refusal describes only its own attempt, so it does not undo an earlier unknown outcome (P2). */
@@ -343,6 +347,10 @@ export const BATCH_BYTES_MAX = 16 * 2 ** 20;
 const FIRST_PAUSE_MS = 20;
 const TLS_REMEDY =
   "Start Node.js with the broker's CA certificate in NODE_EXTRA_CA_CERTS, and use a host name that it covers.";
+const TOO_LARGE = [413, 414, 431];
+const MISDIRECTED_REMEDY =
+  "Check that the URL is that of a broker's HTTP listener, such as http://127.0.0.1:7191, " +
+  "and that the broker is not older than this client.";
 const PROXY_LIMIT_REMEDY =
   "The request is too large, probably for a proxy: raise its limit, such as nginx's `client_max_body_size`. " +
   "Bytes and text grow by a third in Base64.";

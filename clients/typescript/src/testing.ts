@@ -8,7 +8,7 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 
-import { BrokerProcess, findBinary, StartError, STOP_ON_EOF } from "./broker.js";
+import { BrokerProcess, findBinary } from "./broker.js";
 import { checkFlag, checkNames } from "./checks.js";
 import { Client } from "./client/index.js";
 import { listTestBroker, realProcess, unlistTestBroker } from "./client/redirect.js";
@@ -87,12 +87,8 @@ export class Broker {
     const file = join(this.#directory, "node.json");
     writeFileSync(file, JSON.stringify(this.#config));
 
-    try {
-      await this.#serve(["--config", file, STOP_ON_EOF]);
-    } catch (error) {
-      if (!(error instanceof StartError && error.isTooOld)) throw error;
-      await this.#serve(["--config", file]);
-    }
+    this.#process = new BrokerProcess(this.#binary, ["--config", file]);
+    this.url = await this.#process.ready;
     this.#config.listen_http = new URL(this.url).host;
   }
 
@@ -108,11 +104,6 @@ export class Broker {
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.stop();
-  }
-
-  async #serve(flags: string[]): Promise<void> {
-    this.#process = new BrokerProcess(this.#binary, flags);
-    this.url = await this.#process.ready;
   }
 
   static readonly #removeAll = (): void => {

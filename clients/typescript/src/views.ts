@@ -2,7 +2,7 @@
 
 export type Preset = "standard" | "simple" | "jobs" | "amqp";
 
-/** Where a setting's value comes from. A broker from before `apply_version` 3 reports no sources or preset. */
+/** Where a setting's value comes from. */
 export type Source = "group" | "topic" | "cluster" | "preset" | "stored";
 
 export interface TopicSummary {
@@ -16,10 +16,10 @@ export interface TopicSummary {
 
 export interface Topic extends TopicSummary {
   settings: Record<string, string | number | boolean>;
-  sources?: Record<string, Source>;
+  sources: Record<string, Source>;
   /** The most that a failing message waits in all backoffs. Absent if attempts are unlimited. */
   total_backoff_ms?: number;
-  preset?: Preset;
+  preset: Preset;
   /** The messages that wait for the topic's first group, if there are any. */
   unread?: number;
   /** Set once every node knows the headers of unique jobs. */
@@ -55,7 +55,7 @@ export interface Group extends Counters {
   dropped_by: Record<string, number>;
   retries_by: Record<string, number>;
   settings: Record<string, string | number | boolean>;
-  sources?: Record<string, Source>;
+  sources: Record<string, Source>;
   /** The most that a failing message waits in all backoffs. Absent if attempts are unlimited. */
   total_backoff_ms?: number;
   waiting?: Wait[];
@@ -70,8 +70,7 @@ export type JobState =
 
 /** One message in one group. */
 export interface Job {
-  /** A 0.3.0 broker sends none. */
-  id?: string;
+  id: string;
   topic: string;
   group: string;
   partition: number;
@@ -117,7 +116,7 @@ export interface JobMessage {
   priority?: number;
   timestamp_ms: number;
   /** Ascends with the commits of its shard. */
-  commit_index?: number;
+  commit_index: number;
 }
 
 export interface Schedule {
@@ -129,9 +128,9 @@ export interface Schedule {
   next_at_ms: number;
   last_at_ms: number | null;
   /** The id of the job that it published last. */
-  last_id?: string | null;
+  last_id: string | null;
   /** While it is paused, `next_at_ms` has no meaning. */
-  paused?: boolean;
+  paused: boolean;
   published: number;
   missed: number;
   /** Why it cannot publish now. */

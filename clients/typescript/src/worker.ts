@@ -154,7 +154,7 @@ const WORKER_OPTIONS = [
   "logger",
 ] as const;
 const PAUSE_PROBLEM = "only a task can use pauseTask; call `client.pause(topic, { durationMs })` before you postpone";
-/** In bytes. A 0.3.0 broker keeps no more, and a proxy may refuse a longer URL. */
+/** In bytes. A proxy may refuse a longer URL. */
 const REASON_MAX = 1024;
 
 shareClasses({ Worker });

@@ -134,17 +134,6 @@ test("presets and unsetting", async () => {
   await assert.rejects(newTopic({ preset: "simpel" }), /preset/);
 });
 
-test("a broker without presets", async (t) => {
-  const refusal = failure(400, "INVALID_ARGUMENT", "refused", { error: 'unknown field "preset"' });
-  const { url, requests } = await stub(t, refusal, [201, '{"name":"t"}']);
-
-  await new Client(url).createTopic("t", { max_attempts: 2, order: undefined });
-
-  const [first, second] = requests.map((body) => JSON.parse(body));
-  assert.deepEqual(first, { name: "t", preset: "standard", max_attempts: 2 });
-  assert.deepEqual([second.order, second.max_attempts, second.preset], ["key", 2, undefined]);
-});
-
 test("only named groups", async () => {
   const topic = await newTopic({ default_group: false, lease_ms: "2m" });
   await client.publishBatch(topic, batchOf(3));

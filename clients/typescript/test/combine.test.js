@@ -101,7 +101,7 @@ test("a busy worker needs one request per job", async (t) => {
   assert.deepEqual(routes.slice(0, 21), ["consume", ...Array(20).fill("ack")]);
 });
 
-test("a worker polls if the broker ignores `receive`, as 0.3.0 does", async (t) => {
+test("a worker polls if its ack receives nothing", async (t) => {
   const [topic, asked] = [await newTopic(), []];
   const { own } = await relay(t, (url, forward) => {
     if (url.includes("/ack")) asked.push(url.includes("receive"));

@@ -169,11 +169,11 @@ for (const [file, header] of Object.entries({
   });
 }
 
-test("an App refuses the Client of an older copy", () => {
+test("an App refuses a Client that it does not know", () => {
   class Client {
     publish() {}
   }
-  assert.throws(() => new ownTasks.App(new Client()), /needs a Client of mortarmq 0.5.0/);
+  assert.throws(() => new ownTasks.App(new Client()), /needs a Client of this release/);
 });
 
 test("values of another realm, as in Jest, keep their meaning", async (t) => {

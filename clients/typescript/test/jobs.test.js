@@ -42,9 +42,9 @@ test("a bad position is named", async () => {
   await assert.rejects(client.job(topic, FIRST, { group: "missing" }), { code: "UNKNOWN_GROUP" });
 });
 
-test("an old broker is named", async (t) => {
+test("a missing route names its causes", async (t) => {
   const { url } = await stub(t, [404, "404 page not found"]);
-  await assert.rejects(new Client(url).cancel("t", FIRST), /needs MortarMQ 0.3.0/);
+  await assert.rejects(new Client(url).cancel("t", FIRST), /Check that the URL .* not older than this client/);
 });
 
 test("priorities", async (t) => {

@@ -4,7 +4,7 @@ import { test } from "node:test";
 import { Postpone } from "mortarmq";
 
 import { warnings } from "./support-tasks.js";
-import { client, counters, drain, failure, newTopic } from "./support.js";
+import { client, counters, drain, newTopic } from "./support.js";
 
 test("postponing costs no attempt", async (t) => {
   const topic = await newTopic({ max_attempts: 1 });
@@ -39,22 +39,3 @@ test("a returned Postpone is no ack", async (t) => {
   await assert.rejects(drain(t, topic, handle), /instead of throwing/);
   assert.deepEqual(await counters(topic), { depth: 1 });
 });
-
-for (const [code, status] of Object.entries({ MALFORMED_PAYLOAD: 400, UPGRADE_REQUIRED: 503 })) {
-  test(`an old broker's ${status} stops the worker`, async (t) => {
-    const [, body] = failure(status, code, "refused");
-    const send = fetch;
-    t.mock.method(globalThis, "fetch", (url, init) =>
-      url.includes("postpone") ? new Response(body, { status }) : send(url, init),
-    );
-
-    const topic = await newTopic();
-    await client.publish(topic, 1);
-    const handle = (message) => message.postpone(1);
-    await assert.rejects(drain(t, topic, handle), /cannot postpone.*0.3.0/);
-
-    const seen = [];
-    await drain(t, topic, ({ attempt, cause }) => seen.push([attempt, cause]));
-    assert.deepEqual(seen, [[1, "released"]]);
-  });
-}

@@ -54,21 +54,32 @@ test("a worker with many tasks waits for its longer polls", async (t) => {
   assert.equal((await job.status()).state, "pending");
 });
 
-const ACKED = [200, JSON.stringify({ state: "acked", result: "done" })];
+const DONE = { state: "acked", state_name: "done", result: "done" };
 const STALE = {
   404: failure(404, "UNKNOWN_JOB", "refused", { stale: true }),
-  200: [200, JSON.stringify({ state: "pending", stale: true })],
+  200: [200, JSON.stringify({ state: "pending", state_name: "pending", stale: true })],
 };
+
+function statuses(result) {
+  return [200, JSON.stringify({ results: [{ id: "id", ...result }] })];
+}
+
+const NO_LEADER = statuses({ status: 503, error: "no leader", code: "UNAVAILABLE" });
 
 for (const [status, stale] of Object.entries(STALE)) {
   test(`a wait leaves a node after a stale ${status}`, async (t) => {
-    const urls = [(await stub(t, stale)).url, (await stub(t, ACKED)).url];
-    assert.equal(await new App({ urls, token: "" }).job("id").result({ timeoutMs: 1000 }), "done");
+    const urls = [(await stub(t, stale)).url, (await stub(t, [200, JSON.stringify(DONE)])).url];
+    assert.deepEqual(await new App({ urls, token: "" }).client.job("id", { waitMs: 1000 }), DONE);
   });
 }
 
-test("a stale 404 never means that a job is missing", async (t) => {
-  let reply = STALE[404];
+test("a result leaves a node without a leader", async (t) => {
+  const urls = [(await stub(t, NO_LEADER)).url, (await stub(t, statuses({ status: 200, job: DONE }))).url];
+  assert.equal(await new App({ urls, token: "" }).job("id").result({ timeoutMs: 1000 }), "done");
+});
+
+test("a node without a leader never means that a job is missing", async (t) => {
+  let reply = NO_LEADER;
   const { url } = await serve(t, (_request, _body, response) => response.writeHead(reply[0]).end(reply[1]));
   const job = new App({ urls: url, token: "", timeoutMs: 300 }).job("id");
   await assert.rejects(job.result({ timeoutMs: 50 }), (error) => {
@@ -76,9 +87,9 @@ test("a stale 404 never means that a job is missing", async (t) => {
     return true;
   });
 
-  setTimeout(() => (reply = ACKED), 600);
+  setTimeout(() => (reply = statuses({ status: 200, job: DONE })), 600);
   assert.equal(await job.result(), "done");
-  reply = failure(404, "UNKNOWN_JOB", "refused");
+  reply = statuses({ status: 404, error: "no such job", code: "UNKNOWN_JOB" });
   await assert.rejects(job.result(), { name: "NotFoundError" });
 });
 

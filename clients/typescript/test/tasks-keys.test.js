@@ -107,7 +107,7 @@ test("a schedule has a key only while unique", async (t) => {
   assert(!(await scheduledKey()));
 });
 
-test("the schedule of an older client becomes unique", async (t) => {
+test("a schedule without the header becomes unique", async (t) => {
   const options = { unique: true, cron: "@yearly", cronInput: {} };
   const { app, name, task } = release(options);
   await client.setSchedule(name, "task", {}, { cron: "@yearly", key: await keyOf(await task.enqueue({})) });
@@ -124,7 +124,6 @@ test("a removed option drops no job", async (t) => {
     const old = release({ unique: true });
     const jobs = [await old.task.enqueue(0, { key: "tenant" })];
     const { app, name, task } = release({}, old.name);
-    // As a worker of 0.4.0 leaves it.
     await client.updateGroup(name, "default", { keep_latest });
     for (const value of [1, 2]) jobs.push(await task.enqueue(value, { key: "tenant" }));
 
@@ -151,19 +150,15 @@ test("an added option spares earlier jobs", async (t) => {
   }
 });
 
-test("an older broker needs keep_latest", async (t) => {
+test("an unfinished upgrade stores no job", async (t) => {
+  const { app, name, task } = release({});
+  await deploy(t, {}, name);
   const getTopic = client.getTopic.bind(client);
   t.mock.method(client, "getTopic", async (name) => ({ ...(await getTopic(name)), supports_unique: false }));
-  const { app, name, task } = release({ unique: true });
-  await task.enqueue();
-  assert.equal(await app.drain(), 1);
-  await assert.rejects(release({}, name).task.enqueue(1, { key: "tenant" }), /keep_latest=false/);
 
-  await client.updateGroup(name, "default", { keep_latest: false });
-  const texts = warnings(t);
-  await release({ unique: true }, name).task.enqueue();
-  assert.match(texts.join(), /no job is superseded yet/);
-  await assert.rejects(deploy(t, { unique: true }, name), /needs MortarMQ 0\.5\.0/);
+  await assert.rejects(task.enqueue(1, { key: "tenant" }), /older than this client. Finish upgrading/);
+  await assert.rejects(app.run(), /older than this client. Finish upgrading/);
+  assert.deepEqual(await task.enqueued(), []);
 });
 
 test("result waits for successors within one timeout", async () => {

@@ -86,17 +86,6 @@ test("an outage lasts until the caller's deadline", async (t) => {
   assert(performance.now() - startedAt >= 1500);
 });
 
-test("an older broker gets one request per id", async (t) => {
-  const old = (url, _text, response) => url === "/v1/jobs/status" && response.writeHead(405).end("not allowed");
-  const app = new App(client);
-  const task = app.task(newName(), (n) => n);
-  const jobs = await Promise.all(batchOf(10).map(({ value }) => task.enqueue(value)));
-  await app.drain();
-
-  const waiter = new App(await proxied(t, old));
-  assert.deepEqual(await Promise.all(jobs.map(({ id }) => waiter.job(id).result())), [...jobs.keys()]);
-});
-
 test("a job gives up its slot while it waits, and needs one to continue", async (t) => {
   const app = new App(client);
   const counts = { running: 0, most: 0 };

@@ -132,10 +132,3 @@ for (const status of [404, 401, 302, 200]) {
     await Promise.all([workers[0].stop(), workers[1].worker.stop()]);
   });
 }
-
-test("a broker without the route fails the start", async (t) => {
-  const old = (url, _text, response) => url === "/v1/work" && response.writeHead(404).end("404 page not found\n");
-  const app = new App(await proxied(t, old));
-  app.task(newName(), () => {});
-  await assert.rejects(app.run({ logger: newLogger() }), /need MortarMQ 0\.5\.0 on every node/);
-});

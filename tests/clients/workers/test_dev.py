@@ -19,11 +19,7 @@ from .sites import Site, is_alive
 BINARY = os.environ["MORTARMQ_BINARY"]
 SUFFIXES = {"python": ".py", "typescript": ".mjs"}
 OTHER_URL = "http://127.0.0.1:7192"
-RELEASED_BINARY = f"""
-case "$*" in *--stop-on-eof*) echo "error: unexpected argument '--stop-on-eof' found" >&2; exit 2 ;; esac
-exec {BINARY} "$@"
-"""
-"""Rejects the flag in the words of 0.4.0."""
+FAILING_BINARY = 'echo "$0 has failed" >&2; exit 2'
 
 
 @pytest.fixture
@@ -202,7 +198,7 @@ def install_package(site, root, binary):
 
 def test_binary_comes_from_the_variable_then_the_package_then_the_path(site, tmp_path):
     path, package, variable = (
-        write_script(tmp_path / name / "mortarmq", RELEASED_BINARY) for name in ("path", "package", "variable")
+        write_script(tmp_path / name / "mortarmq", FAILING_BINARY) for name in ("path", "package", "variable")
     )
     (tools := tmp_path / "tools").mkdir()
     for name in ("node", "nsenter"):
@@ -212,9 +208,9 @@ def test_binary_comes_from_the_variable_then_the_package_then_the_path(site, tmp
     assert_fails(site.launch("--dev"), 1, "docs/install.md describes, or set MORTARMQ_BINARY")
     assert not (site.directory / ".mortarmq").exists()
 
-    # The refusal of an old binary names the one that was found.
+    # The output of a binary that fails names the one that was found.
     site.variables["PATH"] += f":{path.parent}"
-    assert_fails(site.launch("--dev"), 1, f"needs MortarMQ 0.5.0 or newer, and {path} is older")
+    assert_fails(site.launch("--dev"), 1, f"{path} has failed")
     install_package(site, site.directory, package)
     assert_fails(site.launch("--dev"), 1, str(package))
     assert_fails(site.launch("--dev", MORTARMQ_BINARY=str(variable)), 1, str(variable))
@@ -233,7 +229,3 @@ def test_test_broker_ends_with_its_process_although_a_child_remains(site):
     tester.process.kill()
     until(lambda: not brokers_of(tester), timeout_s=10)
     assert tester.pids()
-
-
-def test_test_broker_runs_a_released_binary(site):
-    start_tester(site, MORTARMQ_BINARY=str(write_script(site.directory / "released", RELEASED_BINARY)))

@@ -10,7 +10,6 @@ import time
 from collections.abc import Sequence
 from typing import IO
 
-STOP_ON_EOF = "--stop-on-eof"
 _START_TIMEOUT = 60
 _OUTPUT_MAX = 64 * 1024
 _inputs: set[IO[bytes]] = set()
@@ -40,12 +39,10 @@ def _packaged_binary() -> str | None:
 class StartError(RuntimeError):
     def __init__(self, output: str) -> None:
         super().__init__(f"the broker did not start:\n{output}")
-        self.is_too_old = f"unexpected argument '{STOP_ON_EOF}'" in output
-        """Whether the binary is from before 0.5.0."""
 
 
 class BrokerProcess:
-    """One run of `mortarmq serve`. With `STOP_ON_EOF` among its flags, it stops when this process ends.
+    """One run of `mortarmq serve`. It stops when this process ends.
 
     Creating one waits until the broker is ready, or raises `StartError`.
     """
@@ -56,7 +53,7 @@ class BrokerProcess:
         self._log = tempfile.TemporaryFile()  # noqa: SIM115
         try:
             self._process = subprocess.Popen(
-                [binary, "serve", *flags],
+                [binary, "serve", "--stop-on-eof", *flags],
                 env=variables,
                 stdin=subprocess.PIPE,
                 stdout=self._log,

@@ -60,8 +60,6 @@ class Request:
     """A body of more bytes is refused without being sent."""
     span: Sending | Settling | None = None
     """Describes the request for tracing."""
-    since: str | None = None
-    """The release that added the route, unless every broker has it."""
     delay: float = 0
     """How long to sleep before the first attempt."""
     is_answered_in_headers: bool = False
@@ -200,8 +198,6 @@ class Attempts:
             return _copy(error, errors.OutcomeUnknownError)
 
         self._nodes.outage.record_response(self._url)
-        if self._request.since and error.status == 404 and error.code is None:
-            error.remedy = f"{upgrade_remedy(self._request.since)} If the broker has that, check the URL."
         return error
 
     def _note_unknown(self, error: errors.OutcomeUnknownError) -> errors.MortarMQError:
@@ -220,10 +216,6 @@ class Attempts:
         return self._unknown
 
 
-def upgrade_remedy(release: str) -> str:
-    return f"This needs MortarMQ {release} or later on every node."
-
-
 def error_of_item(item: Mapping[str, Any]) -> errors.MortarMQError:
     """The error of one item of a batch response."""
     body = {"error": item.get("error", ""), "code": item.get("code"), "outcome": "refused"}
@@ -231,7 +223,7 @@ def error_of_item(item: Mapping[str, Any]) -> errors.MortarMQError:
 
 
 def is_certificate_error(error: errors.MortarMQError) -> bool:
-    return error.remedy == _TLS_REMEDY
+    return isinstance(error, errors.UnreachableError) and isinstance(error.__cause__, ssl.SSLCertVerificationError)
 
 
 def is_temporary(status: int) -> bool:
@@ -286,7 +278,7 @@ def _error_of_response(url: str, response: Response, body: dict[str, Any]) -> er
         # A proxy can fail after it has passed the request on.
         error = kind(text) if 300 <= status < 500 else errors.OutcomeUnknownError(text)
         if isinstance(error, errors.NotFoundError | errors.InvalidRequestError | errors.StaleLeaseError):
-            error.remedy = _PROXY_LIMIT_REMEDY if status in _TOO_LARGE else errors.UnreachableError.remedy
+            error.remedy = _PROXY_LIMIT_REMEDY if status in _TOO_LARGE else _MISDIRECTED_REMEDY
     error.status = status
     return error
 
@@ -304,6 +296,10 @@ def _finite(seconds: float) -> float | None:
 _encode_query = functools.lru_cache(256)(urlencode)
 encode_json = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode
 _TLS_REMEDY = "Pass the broker's CA certificate as `tls_ca` or in MORTARMQ_TLS_CA, and use a host name that it covers."
+_MISDIRECTED_REMEDY = (
+    "Check that the URL is that of a broker's HTTP listener, such as http://127.0.0.1:7191, "
+    "and that the broker is not older than this client."
+)
 _PROXY_LIMIT_REMEDY = (
     "The request is too large, probably for a proxy: raise its limit, such as nginx's `client_max_body_size`. "
     "Bytes and text grow by a third in Base64."

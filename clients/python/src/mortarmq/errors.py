@@ -104,7 +104,7 @@ class StaleLeaseError(RefusedError):
     acked = False
     """Whether every handle had already acked its message, as after an earlier call that succeeded."""
     committed: bool | None = None
-    """With `acked`: false if a plain ack came first, so the output is not stored. `None` from an older broker."""
+    """With `acked`: false if a plain ack came first, so the output is not stored."""
 
 
 class LeaseLostError(Exception):

@@ -3,11 +3,10 @@
 import json
 import logging
 from binascii import a2b_base64, b2a_base64
-from collections import UserList
 from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import KW_ONLY, dataclass, field
-from typing import Any, NamedTuple, NoReturn, Self, TypeVar
+from typing import Any, NamedTuple, NoReturn, TypeVar
 
 from ._durations import Duration, milliseconds, warning_for_delay
 from .errors import HandlerTimeoutError, LeaseLostError, Postpone
@@ -50,22 +49,9 @@ class _PublishedFields(NamedTuple):
 class Published(_PublishedFields):
     """The location of a stored message. It unpacks and compares as `(partition, sequence, deduplicated)`."""
 
-    id: str | None = None
-    """The job's id. `None` from a broker of 0.3.0 or earlier."""
-    topic: str | None = None
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        # A 0.3.0 client cannot unpickle a `Published` with attributes, but it ignores those of the argument of `_make`.
-        fields = UserList(self)
-        vars(fields).update(vars(self))
-        return self._make, (fields,)
-
-    @classmethod
-    def _make(cls, iterable: Iterable[Any]) -> Self:  # type: ignore[override]
-        published = cls(*iterable)
-        published.id = getattr(iterable, "id", None)
-        published.topic = getattr(iterable, "topic", None)
-        return published
+    id: str = ""
+    """The job's id."""
+    topic: str = ""
 
 
 class Routed(NamedTuple):
@@ -95,7 +81,7 @@ class Message:
     producer_seq: int = 0
     priority: int = 0
     id: str | None = field(default=None, compare=False)
-    """The job's id. `None` from a broker of 0.3.0 or earlier."""
+    """The job's id. `None` if no broker has stored it, as in the direct call of a task."""
 
     @property
     def text(self) -> str:
@@ -216,13 +202,13 @@ def decode(kind: type[M], fields: dict[str, Any], *more: Any) -> M:
         producer_id=fields.get("producer_id", 0),
         producer_seq=fields.get("producer_seq", 0),
         priority=fields.get("priority", 0),
-        id=fields.get("id"),
+        id=fields["id"],
     )
 
 
 def decode_delivery(fields: dict[str, Any], group: str) -> Delivery:
     delivery = decode(Delivery, fields, group, fields["attempt"], fields["cause"], False, fields["receipt_handle"])
-    delivery.delivery_id = fields.get("delivery_id", 0)
+    delivery.delivery_id = fields["delivery_id"]
     return delivery
 
 

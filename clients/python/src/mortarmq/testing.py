@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Self
 
 from . import _test_brokers
-from ._broker import STOP_ON_EOF, BrokerProcess, StartError, find_binary
+from ._broker import BrokerProcess, find_binary
 from ._fork import process_id
 
 
@@ -71,12 +71,7 @@ class Broker:
         data = self._directory / str(self._config["data_dir"])
         config.write_text(json.dumps(self._config | {"data_dir": str(data)}))
 
-        try:
-            self._process = BrokerProcess(self._binary, ["--config", str(config), STOP_ON_EOF])
-        except StartError as error:
-            if not error.is_too_old:
-                raise
-            self._process = BrokerProcess(self._binary, ["--config", str(config)])
+        self._process = BrokerProcess(self._binary, ["--config", str(config)])
         self.url = self._process.url
         self._config["listen_http"] = self.url.partition("://")[2]
 

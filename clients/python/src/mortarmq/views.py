@@ -4,7 +4,7 @@ from typing import Any, Literal, NotRequired, TypedDict
 
 Preset = Literal["standard", "simple", "jobs", "amqp"]
 Source = Literal["group", "topic", "cluster", "preset", "stored"]
-"""Where a setting's value comes from. A broker from before `apply_version` 3 reports no sources or preset."""
+"""Where a setting's value comes from."""
 
 
 class TopicSummary(TypedDict):
@@ -26,10 +26,10 @@ class PartitionStats(TypedDict):
 
 class Topic(TopicSummary):
     settings: dict[str, Any]
-    sources: NotRequired[dict[str, Source]]
+    sources: dict[str, Source]
     total_backoff_ms: NotRequired[int]
     """The most that a failing message waits in all backoffs. Absent if attempts are unlimited."""
-    preset: NotRequired[Preset]
+    preset: Preset
     unread: NotRequired[int]
     """The messages that wait for the topic's first group, if there are any."""
     supports_unique: NotRequired[bool]
@@ -67,7 +67,7 @@ class Group(Counters):
     dropped_by: dict[str, int]
     retries_by: dict[str, int]
     settings: dict[str, Any]
-    sources: NotRequired[dict[str, Source]]
+    sources: dict[str, Source]
     total_backoff_ms: NotRequired[int]
     """The most that a failing message waits in all backoffs. Absent if attempts are unlimited."""
     waiting: NotRequired[list[Wait]]
@@ -117,8 +117,7 @@ class CanceledChildren(TypedDict):
 class Job(TypedDict):
     """One message in one group."""
 
-    id: NotRequired[str]
-    """Absent from a broker of 0.3.0 or earlier."""
+    id: str
     topic: str
     group: str
     partition: int
@@ -175,9 +174,9 @@ class Schedule(TypedDict):
     interval_ms: int | None
     next_at_ms: int
     last_at_ms: int | None
-    last_id: NotRequired[str | None]
+    last_id: str | None
     """The id of the last job that it has published."""
-    paused: NotRequired[bool]
+    paused: bool
     published: int
     missed: int
     blocked: str | None

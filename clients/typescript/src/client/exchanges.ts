@@ -34,7 +34,7 @@ export interface Routed {
 }
 
 export function exchangeRequest(method: Request["method"], ...names: string[]): Request {
-  return { method, path: `/exchanges${segments(names, "an exchange")}`, since: "0.3.0" };
+  return { method, path: `/exchanges${segments(names, "an exchange")}` };
 }
 
 export function createRequest(name: string, type: ExchangeType, options: ExchangeOptions): Request {

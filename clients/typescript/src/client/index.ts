@@ -30,7 +30,7 @@ type SeekTarget = "earliest" | "latest" | Date;
 /** Gives the worker access to a client's nodes. */
 export function nodesOf(client: Client): Nodes {
   const nodes = nodesByClient.get(client);
-  if (!nodes) throw new TypeError("expected a Client of mortarmq 0.5.0 or later");
+  if (!nodes) throw new TypeError("expected a Client of this release of mortarmq");
   return nodes;
 }
 
@@ -309,7 +309,7 @@ export class Client {
   /** Ends a pause. */
   async resume(topic: string, group = "default"): Promise<Group> {
     checkNoOptions(arguments[2]);
-    return this.#send({ method: "POST", path: path(topic, "groups", group, "resume"), since: "0.3.0" });
+    return this.#send({ method: "POST", path: path(topic, "groups", group, "resume") });
   }
 
   /** Creates or replaces a schedule, which publishes `value` once per occurrence. A repeat changes nothing. */
@@ -320,25 +320,25 @@ export class Client {
 
   /** A schedule with its next occurrence and counters. */
   async getSchedule(topic: string, name: string): Promise<Schedule> {
-    return this.#send({ method: "GET", path: path(topic, "schedules", name), since: "0.3.0" });
+    return this.#send({ method: "GET", path: path(topic, "schedules", name) });
   }
 
   /** The schedules of a topic, or of all topics on which the credentials have a grant. */
   async schedules(topic?: string): Promise<Schedule[]> {
     const route = topic === undefined ? "/schedules" : path(topic, "schedules");
-    return allPages(this.#nodes, { method: "GET", path: route, since: "0.3.0" }, "schedules");
+    return allPages(this.#nodes, { method: "GET", path: route }, "schedules");
   }
 
   /** Stops a schedule from publishing. `setSchedule` leaves it paused. */
   async pauseSchedule(topic: string, name: string): Promise<Schedule> {
     checkNoOptions(arguments[2]);
-    return this.#send({ method: "POST", path: path(topic, "schedules", name, "pause"), since: "0.4.0" });
+    return this.#send({ method: "POST", path: path(topic, "schedules", name, "pause") });
   }
 
   /** Ends the pause of a schedule. */
   async resumeSchedule(topic: string, name: string): Promise<Schedule> {
     checkNoOptions(arguments[2]);
-    return this.#send({ method: "POST", path: path(topic, "schedules", name, "resume"), since: "0.4.0" });
+    return this.#send({ method: "POST", path: path(topic, "schedules", name, "resume") });
   }
 
   /** Publishes the message of a schedule now. Otherwise like `publish`. */
@@ -349,7 +349,7 @@ export class Client {
   /** Deletes a schedule. The messages that it has published stay. */
   async deleteSchedule(topic: string, name: string): Promise<void> {
     checkNoOptions(arguments[2]);
-    await this.#send({ method: "DELETE", path: path(topic, "schedules", name), isRepeatable: false, since: "0.3.0" });
+    await this.#send({ method: "DELETE", path: path(topic, "schedules", name), isRepeatable: false });
   }
 
   /**

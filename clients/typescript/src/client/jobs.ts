@@ -11,7 +11,7 @@ import type { Job, JobState } from "../views.js";
 import { paged } from "./pages.js";
 
 /** A job's id, or something that has it: the result of `publish` or `enqueue`, a message, or a listed job. */
-export type JobId = string | { readonly id?: string };
+export type JobId = string | { readonly id: string };
 
 /** Names a job within its topic. The result of `publish` is one, and so is a message. */
 export interface Position {
@@ -72,7 +72,7 @@ export async function readJob(nodes: Nodes, args: unknown[]): Promise<Job> {
       if (!isStaleMiss || performance.now() >= deadline) throw error;
     }
 
-    // A broker that does not wait, such as 0.3.0, must not get a flood of requests.
+    // A broker that does not wait must not get a flood of requests.
     await sleep(Math.max(sentAt + Math.min(leftMs, WAIT_MIN_MS) - performance.now(), 0), undefined, { signal });
   }
 }
@@ -113,7 +113,7 @@ export function rescheduleRequest(args: unknown[], delayMs: number): Request {
 
 /** A repeated retry could redrive a job that has died again since the first. */
 export function retryRequest(args: unknown[]): Request {
-  return { ...changeRequest(args, "retry"), isRepeatable: false, since: "0.4.0" };
+  return { ...changeRequest(args, "retry"), isRepeatable: false };
 }
 
 export function listJobs(
@@ -125,7 +125,7 @@ export function listJobs(
   checkNames(options, ["group", "includeMessages"]);
   if (typeof state !== "string") throw new TypeError("state must be pending, delayed, retrying, running or dead");
   const query = { state, group: options.group ?? undefined, include_messages: options.includeMessages?.toString() };
-  return paged(nodes, { method: "GET", path: path(topic, "jobs"), query, since: "0.4.0" }, "jobs");
+  return paged(nodes, { method: "GET", path: path(topic, "jobs"), query }, "jobs");
 }
 
 export async function changeJobs(
@@ -150,7 +150,6 @@ export async function changeJobs(
       ...flags,
     },
     isRepeatable: action !== "retry",
-    since: "0.4.0",
   });
 
   return results.map((result) => {
@@ -170,14 +169,13 @@ export function checkTopicOf(position: Position, topic: string): void {
 export function idOf(job: unknown): string {
   const id = isObject(job) ? job.id : job;
   if (typeof id === "string") return id;
-  throw new TypeError("expected a job's id, or its topic and position; a 0.3.0 broker sends no ids");
+  throw new TypeError("expected a job's id, or its topic and position");
 }
 
-/** Omits the defaults, because a broker of 0.4.0 does not know these parameters. */
-function flagsOf({ running = false, children = false }: CancelOptions): { running?: true; children?: true } {
+function flagsOf({ running, children }: CancelOptions): CancelOptions {
   checkFlag("running", running);
   checkFlag("children", children);
-  return { running: running || undefined, children: children || undefined };
+  return { running, children };
 }
 
 function changeRequest(args: unknown[], action: string): Request {
@@ -191,19 +189,19 @@ type AnyOptions = WaitOptions & CancelOptions;
 function parse(args: unknown[], names: (keyof AnyOptions)[]): { request: Request; options: AnyOptions } {
   const [first, second] = args;
   const isById = second === undefined || (isObject(second) && !POSITION_FIELDS.some((name) => name in second));
-  const route = isById ? routeOfId(idOf(first)) : routeOfPosition(first as string, second as Position);
+  const route = isById ? pathOfId(idOf(first)) : pathOfPosition(first as string, second as Position);
 
   const [options = {}, surplus] = args.slice(isById ? 1 : 2) as [AnyOptions?, unknown?];
   checkNames(options, names);
   if (isById) checkNoOptions(surplus);
-  return { request: { method: "GET", ...route, query: { group: options.group ?? undefined } }, options };
+  return { request: { method: "GET", path: route, query: { group: options.group ?? undefined } }, options };
 }
 
-export function routeOfId(id: string): Pick<Request, "path" | "since"> {
-  return { path: `/jobs${segments([id], "a job")}`, since: "0.4.0" };
+export function pathOfId(id: string): string {
+  return `/jobs${segments([id], "a job")}`;
 }
 
-function routeOfPosition(topic: string, position: Position): Pick<Request, "path" | "since"> {
+function pathOfPosition(topic: string, position: Position): string {
   const { partition, sequence } = { ...position };
   if (!Number.isSafeInteger(partition) || !Number.isSafeInteger(sequence)) {
     throw new TypeError(
@@ -215,7 +213,7 @@ function routeOfPosition(topic: string, position: Position): Pick<Request, "path
     throw new RangeError(`${partition}:${sequence} is no position: partitions start at 0, and sequences at 1`);
   }
   checkTopicOf(position, topic);
-  return { path: path(topic, "jobs", String(partition), String(sequence - 1)), since: "0.3.0" };
+  return path(topic, "jobs", String(partition), String(sequence - 1));
 }
 
 /** An object with any of these is meant as a position, and not as options. */

@@ -3,7 +3,7 @@
 import { checkNames, checkNoOptions, isObject, isTimestamp, warn } from "../checks.js";
 import { wholeMs } from "../message.js";
 import type { Nodes } from "../nodes.js";
-import { path, send, upgradeRemedy } from "../request.js";
+import { path, send } from "../request.js";
 import type { Group } from "../views.js";
 
 export interface PauseOptions {
@@ -21,11 +21,9 @@ export async function pause(nodes: Nodes, topic: string, args: unknown[]): Promi
   const body = bodyOf(options as PauseOptions);
 
   const route = path(topic, "groups", group, "pause");
-  const paused = await send<Group>(nodes, { method: "POST", path: route, body, since: "0.3.0" });
-  // An older broker ignores the duration.
+  const paused = await send<Group>(nodes, { method: "POST", path: route, body });
   if (body && paused.paused && typeof paused.resumes_in_ms !== "number") {
-    const problem = `${topic}/${group} is paused until \`resume\`: it already was, or the broker ignores durationMs`;
-    warn(`${problem}. ${upgradeRemedy("0.5.0")}`);
+    warn(`${topic}/${group} is paused until \`resume\`, because a duration never shortens a pause`);
   }
   return paused;
 }

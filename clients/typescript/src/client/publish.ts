@@ -12,7 +12,7 @@ export interface BatchOptions {
 }
 
 export interface StoredFields {
-  messages: { id?: string; partition: number; offset: number; deduplicated?: boolean; canceled?: boolean }[];
+  messages: { id: string; partition: number; offset: number; deduplicated?: boolean; canceled?: boolean }[];
 }
 
 export async function produce(
@@ -46,7 +46,7 @@ export function locations(topic: string, { messages }: StoredFields): Published[
   const canceled = messages.find((message) => message.canceled);
   if (canceled) {
     warn(
-      `a publish to ${topic} repeats the idempotency key of the canceled job ${String(canceled.id)}, ` +
+      `a publish to ${topic} repeats the idempotency key of the canceled job ${canceled.id}, ` +
         "so nothing is stored or will run; give the replacement another key",
     );
   }
@@ -54,7 +54,6 @@ export function locations(topic: string, { messages }: StoredFields): Published[
   return messages.map(({ id, partition, offset, deduplicated = false }) => {
     const published = { partition, sequence: offset + 1, deduplicated };
     // Programs compare and serialize the three fields above, so the others are not enumerable.
-    Object.defineProperty(published, "id", { value: id });
-    return Object.defineProperty(published, "topic", { value: topic });
+    return Object.defineProperties(published, { id: { value: id }, topic: { value: topic } }) as Published;
   });
 }

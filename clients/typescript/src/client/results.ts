@@ -8,12 +8,12 @@
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
 import { isError } from "../checks.js";
-import { MortarMQError, UnavailableError, UnreachableError } from "../errors.js";
+import { UnavailableError, UnreachableError, type MortarMQError } from "../errors.js";
 import type { Nodes } from "../nodes.js";
 import { errorOfResponse, isTransient, isUntrusted, send, type Body, type Request } from "../request.js";
 import { Timeout } from "../timeout.js";
 import type { Job } from "../views.js";
-import { hasEnded, routeOfId, WAIT_MAX_MS } from "./jobs.js";
+import { pathOfId, WAIT_MAX_MS } from "./jobs.js";
 
 /** A call of `wait`. */
 interface Waiter {
@@ -65,8 +65,6 @@ export class Results {
   #isScheduled = false;
   /** The number of requests in a row that have failed. */
   #failures = 0;
-  /** Until when each id has its own request, because the broker is older than 0.5.0. */
-  #singlyUntil = -Infinity;
 
   constructor(nodes: Nodes, group: string) {
     this.#nodes = nodes;
@@ -81,7 +79,7 @@ export class Results {
   wait(id: string, waitMs: number, signals: AbortSignal[]): Promise<Job> {
     return new Promise((resolve, reject) => {
       if (!(waitMs >= 0)) throw new RangeError(`the time to wait must be at least 0, not ${waitMs}`);
-      routeOfId(id);
+      pathOfId(id);
       for (const signal of signals) signal.throwIfAborted();
 
       const watch = this.#watchOf(waitMs > 0 ? this.#ends : this.#reads, id);
@@ -180,16 +178,13 @@ export class Results {
   }
 
   async #runLane(queue: Queue): Promise<void> {
-    const isSingle = performance.now() < this.#singlyUntil;
-    const batch = takeBatch(queue, isSingle ? 1 : IDS_MAX);
+    const batch = takeBatch(queue);
     const isLong = queue === this.#ends && this.#longLanes < LANES - 1;
-    // With one id per request, all that take turns share the short wait.
-    const shortMs = isSingle ? Math.max(Math.ceil(SHORT_WAIT_MS / (queue.unsent.size + 1)), 5) : SHORT_WAIT_MS;
-    const waitMs = queue === this.#reads ? undefined : isLong ? WAIT_MAX_MS : shortMs;
+    const waitMs = queue === this.#reads ? undefined : isLong ? WAIT_MAX_MS : SHORT_WAIT_MS;
 
     this.#lanes++;
     if (isLong) this.#longLanes++;
-    await this.#serve(batch, waitMs, isSingle);
+    await this.#serve(batch, waitMs);
     // The connection is free only in the next turn. Before that, another lane's turn would open a new one.
     await nextTurn();
     this.#lanes--;
@@ -203,7 +198,7 @@ export class Results {
   }
 
   /** Sends one request, ends the waits that it answers, and pauses if it answers none. */
-  async #serve(batch: Batch, waitMs: number | undefined, isSingle: boolean): Promise<void> {
+  async #serve(batch: Batch, waitMs: number | undefined): Promise<void> {
     const { watches, controller } = batch;
     const { signal } = controller;
     const sentAt = performance.now();
@@ -211,9 +206,7 @@ export class Results {
     let answers: Answer[];
     try {
       const ids = watches.map(({ id }) => id);
-      answers = isSingle
-        ? [await this.#askOne(ids[0] as string, waitMs, signal)]
-        : await this.#ask(ids, waitMs, signal);
+      answers = await this.#ask(ids, waitMs, signal);
     } catch (error) {
       if (signal.aborted) return;
       answers = watches.map(() => error as MortarMQError);
@@ -246,18 +239,11 @@ export class Results {
   async #ask(ids: string[], waitMs: number | undefined, signal: AbortSignal): Promise<Answer[]> {
     const url = this.#nodes.current;
     const body = { ids, group: this.#group, wait_ms: waitMs };
+    const request: Request = { method: "POST", path: "/jobs/status", body, waitMs, signal, ...ONE_ATTEMPT };
 
-    let results: (Body & { status: number })[] | undefined;
-    try {
-      const request: Request = { method: "POST", path: "/jobs/status", body, waitMs, signal, ...ONE_ATTEMPT };
-      results = (await send<{ results?: typeof results } | undefined>(this.#nodes, request))?.results;
-    } catch (error) {
-      if (!(error instanceof MortarMQError) || !lacksRoute(error)) throw error;
-    }
-    if (!Array.isArray(results)) {
-      this.#singlyUntil = performance.now() + SINGLY_MS;
-      return [];
-    }
+    const { results } =
+      (await send<{ results?: (Body & { status: number })[] } | undefined>(this.#nodes, request)) ?? {};
+    if (!Array.isArray(results)) throw new UnavailableError(`${url} responded, but not as a broker does`);
 
     const answers = results.map((result) => {
       if (result.status < 300) return result.job;
@@ -267,33 +253,21 @@ export class Results {
     if (answers.every(isTemporary)) this.#nodes.failOver(url);
     return answers;
   }
-
-  async #askOne(id: string, waitMs: number | undefined, signal: AbortSignal): Promise<Answer> {
-    const query = { group: this.#group, wait: waitMs === undefined ? undefined : `${waitMs}ms` };
-    const request: Request = { method: "GET", path: routeOfId(id).path, query, waitMs, signal, ...ONE_ATTEMPT };
-    const job = await send<Job | undefined>(this.#nodes, request);
-    if (!job?.state) return new UnavailableError(`${this.#nodes.current} responded, but not as a broker does`);
-    return waitMs === undefined || hasEnded(job) ? job : undefined;
-  }
 }
 
-function takeBatch({ unsent }: Queue, max: number): Batch {
+function takeBatch({ unsent }: Queue): Batch {
   const batch: Batch = { watches: [], wanted: 0, controller: new AbortController() };
   for (const watch of unsent) {
     unsent.delete(watch);
     watch.batch = batch;
     batch.wanted = batch.watches.push(watch);
-    if (batch.wanted === max) break;
+    if (batch.wanted === IDS_MAX) break;
   }
   return batch;
 }
 
 function isTemporary(answer: Answer): answer is MortarMQError {
   return isTransient(answer) && !isUntrusted(answer);
-}
-
-function lacksRoute({ status, code }: MortarMQError): boolean {
-  return status === 404 || status === 405 || code === "UPGRADE_REQUIRED";
 }
 
 /** A repeat of the same request would leave out the ids that have come since. */
@@ -306,5 +280,3 @@ const SHORT_WAIT_MS = 50;
 const READ_RETRY_MS = 1000;
 const FIRST_PAUSE_MS = 10;
 const PAUSE_MAX_MS = 500;
-/** It is short, because the route also seems to be missing while a proxy has no backend. */
-const SINGLY_MS = 1000;

@@ -33,7 +33,7 @@ export function scheduleRequest(topic: string, name: string, value: unknown, opt
   const interval = intervalMs === undefined ? undefined : wholeMs("intervalMs", intervalMs);
 
   const body = { cron, time_zone: timeZone, interval_ms: interval, message };
-  return { method: "PUT", path: path(topic, "schedules", name), body, since: "0.3.0", finalCode: "QUOTA_EXCEEDED" };
+  return { method: "PUT", path: path(topic, "schedules", name), body, finalCode: "QUOTA_EXCEEDED" };
 }
 
 export async function runSchedule(
@@ -50,7 +50,6 @@ export async function runSchedule(
     method: "POST",
     path: path(topic, "schedules", name, "run"),
     headers: { "idempotency-key": encodeURI(identity) },
-    since: "0.4.0",
     readHeaders: storedFields,
   };
   return locations(topic, await storeOnce(nodes, request, identity))[0] as Published;

@@ -25,8 +25,7 @@ export function checkExisting(topic: Topic, wanted: Settings): void {
 
     const difference = name === "schema" ? "another schema" : `${name}=${inspect(actual[name])}, not ${inspect(value)}`;
     const problem = `the topic ${topic.name} exists with ${difference}`;
-    // A broker from before `apply_version` 3 reports no preset.
-    if (["preset", "max_priority"].includes(name) && actual[name] !== null) {
+    if (["preset", "max_priority"].includes(name)) {
       const remedy = `It is fixed at creation: omit \`${name}\`, or use another topic.`;
       throw new ConflictError(problem, { code: "TOPIC_EXISTS_MISMATCH", remedy });
     }
@@ -47,7 +46,6 @@ function differs(wanted: unknown, actual: unknown): boolean {
 /** A topic does not list these unless it has them. */
 const UNLISTED = {
   max_priority: 0,
-  preset: null,
   schema: null,
   max_ready: null,
   max_ready_bytes: null,

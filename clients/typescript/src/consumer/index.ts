@@ -7,14 +7,14 @@
 import { setMaxListeners } from "node:events";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
-import { RefusedError, UnreachableError, type MortarMQError } from "../errors.js";
+import { UnreachableError, type MortarMQError } from "../errors.js";
 import { Conditions } from "./conditions.js";
 import { GroupSettings } from "./group.js";
 import { ACK, BATCH_MAX, COMMITTED, Lease, LEASE_MIN_MS, Leases, RELEASE, type Settlement } from "./leases.js";
 import { encodeBatch, type Publish } from "../message.js";
 import { workerHeaders, type Nodes } from "../nodes.js";
 import { backOff } from "../outage.js";
-import { isTransient, path, send, transaction, upgradeRemedy, type Request } from "../request.js";
+import { isTransient, path, send, transaction, type Request } from "../request.js";
 import { Standby } from "../standby/index.js";
 import type { Received, ResponseBody } from "../standby/protocol.js";
 import { Timeout } from "../timeout.js";
@@ -294,23 +294,12 @@ export class Consumer {
     settlement: Settlement | undefined,
     receives: boolean,
   ): Promise<{ body: ResponseBody; received?: Lease[] }> {
-    try {
-      const request = this.#ackRequest(batch, settlement);
-      if (!receives) return { body: await send(this.#nodes, request) };
+    const request = this.#ackRequest(batch, settlement);
+    if (!receives) return { body: await send(this.#nodes, request) };
 
-      const terms = { receive: this.#batchSize(), receive_lease_ms: this.#options.leaseMs, receive_encoding: "base64" };
-      const response = await this.#standby.receive({ ...request, query: { ...request.query, ...terms } });
-      return { body: response.body, received: this.#toLeases(response) };
-    } catch (error) {
-      if (settlement?.settle !== "postpone" || !(error instanceof RefusedError)) throw error;
-      const { problem, code, status } = error;
-      if (status !== 400 && code !== "UPGRADE_REQUIRED") throw error;
-
-      // A nack would cost the attempt, and a released message would return to this worker at once.
-      const details = { code, status, remedy: upgradeRemedy("0.3.0") };
-      this.stop({ error: new RefusedError(`cannot postpone a message: ${problem}`, details) });
-    }
-    return this.#sendSettlement(batch, RELEASE, false);
+    const terms = { receive: this.#batchSize(), receive_lease_ms: this.#options.leaseMs, receive_encoding: "base64" };
+    const response = await this.#standby.receive({ ...request, query: { ...request.query, ...terms } });
+    return { body: response.body, received: this.#toLeases(response) };
   }
 
   async #renew(): Promise<void> {
@@ -385,7 +374,6 @@ export class Consumer {
       query: { group: this.#options.group, ...action },
       body: { receipt_handles: messages.map((message) => message.receiptHandle) },
       span: action?.settle ? { action: String(action.settle), messages } : undefined,
-      finalCode: action?.settle === "postpone" ? "UPGRADE_REQUIRED" : undefined,
       headers: this.#headers,
       hasConnected: true,
       signal: this.#running.signal,
@@ -426,7 +414,7 @@ const TICK_MS = 50;
 const LINGER_MS = 2;
 /** How long handlers get to end after the grace period or their timeout. */
 export const CANCELLATION_MS = 1000;
-/** How long a worker only polls after a settlement has failed to receive: in an outage, or on a 0.3.0 broker. */
+/** How long a worker only polls after a settlement has failed to receive, as in an outage. */
 const POLL_ONLY_MS = 10_000;
 /** Without a timeout, a handler is reported after this many lease lengths. */
 export const SLOW_LEASES = 10;

@@ -13,7 +13,7 @@ import { errorOfResponse, send, type Request } from "../request.js";
 import type { Standby } from "../standby/index.js";
 import { Timeout } from "../timeout.js";
 import type { Log } from "./log.js";
-import { firstRequest, isOutageOfRoute, isTemporary, UPGRADE_REQUIRED, type Outcome } from "./route.js";
+import { isOutageOfRoute, isTemporary, type Outcome } from "./route.js";
 
 /** What the code of a worker declares, under the broker's names. */
 export interface Declaration {
@@ -146,9 +146,7 @@ export class Declarer {
 
   #send(): Promise<Response> {
     const { signal } = this.#running;
-    const request = { ...this.#request(this.#phase), signal };
-    if (this.#phase === "run") return send(this.#nodes, { ...request, hasConnected: true });
-    return firstRequest(this.#nodes, signal, () => send(this.#nodes, { ...request, finalCode: UPGRADE_REQUIRED }));
+    return send(this.#nodes, { ...this.#request(this.#phase), signal, hasConnected: true });
   }
 
   async #sendStop(): Promise<void> {
@@ -201,10 +199,9 @@ export class Declarer {
   #errorOf(refusal: Refusal): MortarMQError {
     const error = errorOfResponse(this.#nodes.current, refusal.status, { outcome: "refused", ...refusal }, "");
     const { code, status } = error;
-    const isOfSchedule = /schedule|cron|zone/i.test(error.problem);
 
-    const problem = `cannot set the ${isOfSchedule ? "schedule" : "options"} of the task ${refusal.topic}: ${error.problem}`;
-    const remedy = `Correct the task's ${isOfSchedule ? "cron, timeZone or cronInput" : "options"}.`;
+    const problem = `cannot declare the task ${refusal.topic}: ${error.problem}`;
+    const remedy = `Correct the options of the task ${refusal.topic}.`;
     return new InvalidRequestError(problem, { code, status, remedy });
   }
 }

@@ -1,8 +1,8 @@
 /** The route `POST /v1/work`, which settles, renews and receives the jobs of many tasks. */
 
-import { InvalidRequestError, OutcomeUnknownError, RefusedError, type MortarMQError } from "../errors.js";
+import { InvalidRequestError, OutcomeUnknownError, type MortarMQError } from "../errors.js";
 import { workerHeaders, type Nodes } from "../nodes.js";
-import { errorOfResponse, isTransient, send, type Body, type Request } from "../request.js";
+import { errorOfResponse, isTransient, type Body, type Request } from "../request.js";
 import type { Standby } from "../standby/index.js";
 import { Pages } from "../standby/pages.js";
 import { poll, type Received } from "../standby/protocol.js";
@@ -68,14 +68,8 @@ export class WorkRoute {
     return (await this.#send({ settle }, { signal, timeoutMs, isSingleAttempt: true })).results;
   }
 
-  /** The first call fails if the broker is too old for this route. */
-  async receive(receive: Receive, signal: AbortSignal): Promise<WorkResponse> {
-    const options = { signal, waitMs: receive.wait_ms };
-    if (this.hasConnected) return this.#send({ receive }, options);
-
-    return firstRequest(this.#nodes, signal, () =>
-      this.#send({ receive }, { ...options, finalCode: UPGRADE_REQUIRED }),
-    );
+  receive(receive: Receive, signal: AbortSignal): Promise<WorkResponse> {
+    return this.#send({ receive }, { signal, waitMs: receive.wait_ms });
   }
 
   errorOf(outcome: Outcome): MortarMQError {
@@ -89,7 +83,7 @@ export class WorkRoute {
       path: "/work",
       body: { group: GROUP, settle, receive: receive && { ...receive, payload_encoding: "base64" } },
       headers: this.#headers,
-      hasConnected: this.hasConnected,
+      hasConnected: true,
       ...options,
     };
 
@@ -133,24 +127,6 @@ export function fitIntoRequest(jobs: Job[]): Job[] {
 /** With the receipt handles and the topics of a receive, a body stays within the 1 MiB that proxies usually allow. */
 const SETTLEMENTS_BYTES_MAX = 512 * 2 ** 10;
 
-/** Sends a request to a route of task workers, and fails with a remedy if the broker is too old to have it. */
-export async function firstRequest<T>(nodes: Nodes, signal: AbortSignal, request: () => Promise<T>): Promise<T> {
-  for (let misses = 0; ; misses++) {
-    try {
-      return await request();
-    } catch (error) {
-      if (!(error instanceof RefusedError)) throw error;
-      const { code, status } = error;
-      if (code === UPGRADE_REQUIRED || (!code && status === 404 && misses > 0)) throw upgradeError(error);
-      if (code || misses > 0 || isTransient(error)) throw error;
-    }
-    // An old broker sends the same 404 as a proxy without a backend, so this waits until a broker responds.
-    await send(nodes, { method: "GET", path: "/topics", hasConnected: true, signal });
-  }
-}
-
-export const UPGRADE_REQUIRED = "UPGRADE_REQUIRED";
-
 /** Whether a request can succeed later. Without a code, the error is that of a proxy, such as its limit on sizes. */
 export function isOutageOfRoute(error: unknown): error is MortarMQError {
   return isTransient(error) || (error instanceof InvalidRequestError && !error.code);
@@ -159,9 +135,4 @@ export function isOutageOfRoute(error: unknown): error is MortarMQError {
 /** Whether the same item or topic can succeed later. */
 export function isTemporary({ status }: Outcome): boolean {
   return status === 429 || status >= 500;
-}
-
-function upgradeError({ code, status }: MortarMQError): RefusedError {
-  const remedy = "Upgrade the nodes before the workers.";
-  return new RefusedError("task workers need MortarMQ 0.5.0 on every node", { code, status, remedy });
 }

@@ -40,7 +40,7 @@ export class App<Provided = object> {
     checkNames(options, APP_OPTIONS);
     if (isObject(client) && !(client instanceof Client)) {
       // It has no enumerable properties, so it would pass for empty options, and select the default broker.
-      if ("publish" in client) throw new TypeError("App needs a Client of mortarmq 0.5.0 or later");
+      if ("publish" in client) throw new TypeError("App needs a Client of this release of mortarmq");
       checkNames(client as ClientOptions & AppOptions, [...APP_OPTIONS, ...CLIENT_OPTIONS]);
       const twice = APP_OPTIONS.find((name) => name in options && name in (client as object));
       if (twice) throw new TypeError(`${twice} is in both arguments of App`);
@@ -159,8 +159,7 @@ export class App<Provided = object> {
    * Without that command, nothing can stop a job that ignores its `signal` or blocks the event loop, and a crash costs
    * every running job an attempt. It fails when jobs that do not stop have held every slot for `graceMs`.
    *
-   * @throws {RefusedError} The broker is unreachable at the start or older than 0.5.0, or it rejects the credentials or
-   *   a setting.
+   * @throws {RefusedError} The broker is unreachable at the start or too old, or it rejects the credentials or a setting.
    */
   async run(options: RunOptions = {}): Promise<void> {
     checkNames(options, ["concurrency", "tasks", "graceMs", "signal", "logger"]);

@@ -2,7 +2,7 @@
 
 import { checkNames, checkNoOptions, isObject } from "../checks.js";
 import { nodesOf, type Client } from "../client/index.js";
-import { routeOfId, type CancelOptions } from "../client/jobs.js";
+import { pathOfId, type CancelOptions } from "../client/jobs.js";
 import { redirected } from "../client/redirect.js";
 import { ForbiddenError } from "../errors.js";
 import { isTransient, isUntrusted, send } from "../request.js";
@@ -36,7 +36,7 @@ abstract class ResultError extends Error {
   readonly state: JobState;
 
   constructor(job: Job, problem: string, options?: ErrorOptions) {
-    super(`the job ${String(job.id)}${job.topic && ` of ${job.topic}`} ${problem}`, options);
+    super(`the job ${job.id}${job.topic && ` of ${job.topic}`} ${problem}`, options);
     this.job = job;
     this.state = job.state;
   }
@@ -166,7 +166,7 @@ export class JobHandle<Result = unknown> {
 }
 
 async function readSaved(client: Client, id: string, name: string): Promise<unknown> {
-  const request = { path: `${routeOfId(id).path}/saved`, query: { name, group: GROUP }, since: "0.5.0" };
+  const request = { path: `${pathOfId(id)}/saved`, query: { name, group: GROUP } };
   const { values } = await send<{ values: Record<string, unknown> }>(nodesOf(client), { method: "GET", ...request });
   return values[name];
 }

@@ -2,7 +2,7 @@
 
 import { isError } from "../checks.js";
 import type { Client } from "../client/index.js";
-import { idOf, type JobFilter } from "../client/jobs.js";
+import type { JobFilter } from "../client/jobs.js";
 import type { Job, JobMessage } from "../views.js";
 import { validate } from "./input.js";
 import { JobHandle } from "./job.js";
@@ -27,7 +27,7 @@ export async function* listTaskJobs(
 ): AsyncGenerator<ListedJob, void> {
   try {
     for await (const view of client.listJobs(task.name, state, { group: GROUP, includeMessages: true })) {
-      yield Object.assign(new JobHandle(client, idOf(view)), { view }, await inputOf(task, view));
+      yield Object.assign(new JobHandle(client, view.id), { view }, await inputOf(task, view));
     }
   } catch (error) {
     // A task has no topic until its first job or worker.
@@ -54,7 +54,7 @@ function byAge({ view: a }: ListedJob, { view: b }: ListedJob): number {
   if (!a.message || !b.message) return 0;
   return (
     a.message.timestamp_ms - b.message.timestamp_ms ||
-    (a.message.commit_index ?? 0) - (b.message.commit_index ?? 0) ||
+    a.message.commit_index - b.message.commit_index ||
     Buffer.compare(bytesOf(a.message), bytesOf(b.message))
   );
 }

@@ -9,13 +9,12 @@ import { produce } from "../client/publish.js";
 import { shared } from "../copies.js";
 import { checkIdempotencyKey, encodeBatch } from "../message.js";
 import { encodeRow, insertPrepared } from "../outbox.js";
-import { BATCH_BYTES_MAX, upgradeRemedy } from "../request.js";
+import { BATCH_BYTES_MAX } from "../request.js";
 import { currentAttempt } from "../runner/attempt.js";
 import { delayUntil, FollowUps } from "../runner/follow-ups.js";
 import type { Topic } from "../views.js";
 import { encodeInput } from "./input.js";
 import { JobHandle } from "./job.js";
-import { checkForProducer } from "./keep-latest.js";
 import { deriveKey } from "./key.js";
 import { headersOf, isUnique } from "./options.js";
 import { enclosure } from "./steps/enclosure.js";
@@ -49,8 +48,6 @@ export class Producer {
   readonly #task: Definition;
   /** Concurrent first enqueues share one lookup or creation. */
   readonly #topics = new WeakMap<Client, Promise<Topic>>();
-  /** The checks of `keep_latest`, by the lookup of the topic, so that a new topic is checked again. */
-  readonly #groupChecks = new WeakMap<Promise<Topic>, Promise<void>>();
   #hasWarnedOfKey = false;
 
   constructor(task: Definition) {
@@ -67,7 +64,7 @@ export class Producer {
     const published = await this.#publish(client, jobOptions, () =>
       client.publish(name, asMessage(payload), publishOptions(jobOptions)),
     );
-    return new JobHandle(client, idOfStored(published));
+    return new JobHandle(client, published.id);
   }
 
   async enqueueMany(client: Client, inputs: readonly unknown[], given: EnqueueOptions): Promise<JobHandle[]> {
@@ -103,7 +100,7 @@ export class Producer {
     const published = await this.#publish(client, jobs[0], () =>
       produce(nodesOf(client), this.#task.name, jobs.map(publishOptions), idempotencyKey, options),
     );
-    return published.map(idOfStored);
+    return published.map(({ id }) => id);
   }
 
   /** A job's commits and waits go to its own cluster, where no worker of another app may ever look. */
@@ -123,7 +120,7 @@ export class Producer {
       const jobOptions = this.#jobOptions(options, payload);
 
       // The relay creates no topic, so the row would be stuck without one.
-      await this.#prepareTopic(client, this.#topics.get(client) ?? this.#open(client), jobOptions);
+      this.#checkPriority(client, await this.#topicOf(client), jobOptions);
       return encodeRow(name, asMessage(payload), { ...publishOptions(jobOptions), table });
     });
   }
@@ -149,7 +146,7 @@ export class Producer {
     await attempt.followUps.add({ name, reopen: () => this.#open(client) }, async () => {
       const { payload } = await encodeInput(name, schema, input);
       const jobOptions = this.#jobOptions(options, payload);
-      await this.#prepareTopic(client, this.#topics.get(client) ?? this.#open(client), jobOptions);
+      this.#checkPriority(client, await this.#topicOf(client), jobOptions);
 
       const [message] = encodeBatch([{ ...publishOptions(jobOptions), value: asMessage(payload) }]);
       return { message: message as object, runAt: options.runAt };
@@ -195,8 +192,8 @@ export class Producer {
 
   /** Calls `send` when the topic is ready, and once more if it has to be created again. */
   async #publish<T>(client: Client, options: EnqueueOptions, send: () => Promise<T>, mayRecreate = true): Promise<T> {
-    const opening = this.#topics.get(client) ?? this.#open(client);
-    await this.#prepareTopic(client, opening, options);
+    const opening = this.#topicOf(client);
+    this.#checkPriority(client, await opening, options);
 
     try {
       return await send();
@@ -207,26 +204,16 @@ export class Producer {
     return this.#publish(client, options, send, false);
   }
 
-  /** Sends requests only for the first job that needs them. */
-  async #prepareTopic(client: Client, opening: Promise<Topic>, options: EnqueueOptions): Promise<void> {
-    this.#checkPriority(client, await opening, options);
-    if (!options.key) return;
-
-    const checking = this.#groupChecks.get(opening) ?? checkForProducer(client, this.#task);
-    this.#groupChecks.set(opening, checking);
-    try {
-      await checking;
-    } catch (error) {
-      this.#groupChecks.delete(opening);
-      throw error;
-    }
-  }
-
   #checkPriority(client: Client, topic: Topic, options: EnqueueOptions): void {
     if ((options.priority ?? 0) > (topic.max_priority ?? 0)) {
       this.#topics.delete(client);
       throw priorityConflict(topic, this.#task.options.maxPriority ?? 0);
     }
+  }
+
+  /** Sends requests only for the first job. */
+  #topicOf(client: Client): Promise<Topic> {
+    return this.#topics.get(client) ?? this.#open(client);
   }
 
   #open(client: Client): Promise<Topic> {
@@ -242,11 +229,6 @@ export class Producer {
     );
     return opening;
   }
-}
-
-function idOfStored({ id }: { id?: string }): string {
-  if (id === undefined) throw new Error(`the job is stored, but has no id. ${upgradeRemedy("0.4.0")}`);
-  return id;
 }
 
 function publishOptions<Options extends EnqueueOptions>(options: Options): Omit<Options, "runAt"> {

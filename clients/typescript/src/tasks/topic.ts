@@ -3,17 +3,24 @@
 import type { Client } from "../client/index.js";
 import { isNameTaken } from "../client/topics.js";
 import type { Log } from "../dispatcher/log.js";
-import { ConflictError, ForbiddenError, InvalidRequestError, NotFoundError } from "../errors.js";
-import { upgradeRemedy } from "../request.js";
+import { ConflictError, ForbiddenError, InvalidRequestError, NotFoundError, RefusedError } from "../errors.js";
 import type { Topic } from "../views.js";
 import { settingsOf } from "./options.js";
 import type { Definition } from "./task.js";
 
 /** Returns the task's topic, and creates it if needed. It reads first, so that an existing one needs no `create` grant. */
 export async function openTopic(client: Client, task: Definition, log?: Log): Promise<Topic> {
-  const existing = await unlessMissing(client.getTopic(task.name));
-  if (existing) return existing;
+  const topic = (await unlessMissing(client.getTopic(task.name))) ?? (await create(client, task, log));
 
+  // Under older rules, a group with `keep_latest` would supersede jobs that have not asked for it.
+  if (!topic.supports_unique) {
+    const details = { code: "UPGRADE_REQUIRED", remedy: "Finish upgrading every node." };
+    throw new RefusedError(`${task.name}: the cluster is older than this client`, details);
+  }
+  return topic;
+}
+
+async function create(client: Client, task: Definition, log: Log | undefined): Promise<Topic> {
   try {
     const topic = await client.createTopic(task.name, { preset: "jobs", ...settingsOf(task.options) });
     log?.info(`mortarmq ${task.name}: created its topic`);
@@ -26,7 +33,7 @@ export async function openTopic(client: Client, task: Definition, log?: Log): Pr
 
 export function presetWarning({ preset }: Topic): string | undefined {
   if (preset === "jobs") return undefined;
-  return `its topic does not have the preset jobs, so its order and retries default to those of ${preset ?? "standard"}`;
+  return `its topic does not have the preset jobs, so its order and retries default to those of ${preset}`;
 }
 
 export function priorityConflict({ name, max_priority = 0 }: Topic, wanted: number): ConflictError {
@@ -60,8 +67,7 @@ function explainCreation(error: unknown, { name, options }: Definition): unknown
   const problem = `cannot create the topic of the task ${name}: ${error.problem}`;
 
   if (error instanceof InvalidRequestError) {
-    const remedy = error.problem.includes("preset") ? upgradeRemedy("0.4.0") : "Correct the task's name or options.";
-    return new InvalidRequestError(problem, { code, status, remedy });
+    return new InvalidRequestError(problem, { code, status, remedy: "Correct the task's name or options." });
   }
   const flags = Object.entries(settingsOf(options)).map((setting) => ` --set ${setting.join("=")}`);
   const command = `mortarmq topics create ${name} --preset jobs${flags.join("")}`;

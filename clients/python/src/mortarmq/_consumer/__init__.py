@@ -16,10 +16,9 @@ from urllib.parse import quote
 
 from .._durations import milliseconds
 from .._operations import path, transaction
-from .._retry import Request, Settling, upgrade_remedy
+from .._retry import Request, Settling
 from ..errors import (
     ForbiddenError,
-    InvalidRequestError,
     MortarMQError,
     NotFoundError,
     OutcomeUnknownError,
@@ -48,7 +47,7 @@ _LIMITS = ("rate_limit", "max_leases", "max_leases_per_key", "key_interval_ms", 
 """Messages that wait in a worker would start in a burst, keep leases from idle workers, or overtake urgent ones."""
 _LIMITS_INTERVAL = 5.0
 _POLL_ONLY_INTERVAL = 10.0
-"""How long a worker only polls after a settlement has failed to receive: in an outage, or on a 0.3.0 broker."""
+"""How long a worker only polls after a settlement has failed to receive, as in an outage."""
 _SLOW_LEASES = 10
 """Without a timeout, a handler is reported after this many lease lengths."""
 
@@ -327,7 +326,7 @@ class Consumer:
         if receives:
             lease_ms = lease and milliseconds("lease", lease)
             terms = {"receive": self._batch_size(), "receive_lease_ms": lease_ms, "receive_encoding": "base64"}
-        body = await self._send_settlement(batch, settlement, terms)
+        body = await self._ack(batch, settlement._asdict() | terms)
 
         if settlement.settle == "ack":
             self._lose(_ended(batch, body), "they ended before their acks, so they may be handled again")
@@ -343,19 +342,6 @@ class Consumer:
         except MortarMQError as error:
             self.stop(error)
         self.leases.remove_batch(batch)
-
-    async def _send_settlement(self, batch: list[Lease], settlement: Settlement, terms: dict[str, Any]) -> Any:
-        try:
-            return await self._ack(batch, settlement._asdict() | terms)
-        except (InvalidRequestError, UnavailableError) as error:
-            if settlement.settle != "postpone" or not (error.status == 400 or error.code == "UPGRADE_REQUIRED"):
-                raise
-
-            # A nack would cost the attempt, and a released message would return to this worker at once.
-            error.args = (f"cannot postpone a message: {error.args[0]}",)
-            error.remedy = upgrade_remedy("0.3.0")
-            self.stop(error)
-        return await self._ack(batch, RELEASE._asdict())
 
     async def _renew(self) -> None:
         while not self._is_done:
@@ -443,8 +429,6 @@ class Consumer:
         request.expected_field = "results"
         if "settle" in action:
             request.span = Settling(action["settle"], [lease.message for lease in batch])
-        if action.get("settle") == "postpone":
-            request.final_code = "UPGRADE_REQUIRED"
         return await self._threads.send(request)
 
     async def _back_off(self, runtime: Threads | Tasks, action: str, error: MortarMQError) -> None:

@@ -12,18 +12,13 @@ from urllib.parse import quote
 from .. import views
 from .._durations import Duration
 from .._retry import Request, Sending
-from ..errors import ConflictError, InvalidRequestError, OutcomeUnknownError, RefusedError
+from ..errors import ConflictError, OutcomeUnknownError, RefusedError
 from ..message import DeadLetter, Message, Outgoing, Published, check_str, decode, encode_batch, log
 from .settings import check_existing, encode_settings
 
 T = TypeVar("T")
 Operation = Generator[Request, Any, T]
 
-# The presets, for a broker from before `apply_version` 3.
-_PRESET_SETTINGS: dict[str, dict[str, object]] = {
-    "standard": {"order": "key", "max_attempts": 5, "retry_backoff_base_ms": 1000, "retry_backoff_max_ms": 30_000},
-    "simple": {},
-}
 _PAGE_MAX = 1000
 # The broker may hang up on a larger request. That is an unknown outcome, which a worker would repeat forever.
 _TRANSACTION_BYTES_MAX = 16 * 2**20
@@ -131,11 +126,11 @@ def create_topic(
         default_group: Whether to create the group `default` now. If nobody reads it, its backlog only grows.
     """
     body = {key: value for key, value in encode_settings(settings).items() if value is not None} | {"name": name}
-    if default_group is not True:
-        body["default_group"] = default_group
+    body["default_group"] = default_group
+    request = Request("POST", "/topics", body=body | {"preset": "standard" if preset is None else preset})
 
     try:
-        return cast(views.Topic, (yield from _create_topic(body, "standard" if preset is None else preset)))
+        return cast(views.Topic, (yield request))
     except (ConflictError, OutcomeUnknownError) as error:
         if not (exist_ok and _says_that_topic_exists(error)):
             raise
@@ -312,7 +307,7 @@ def store_once(request: Request, identity: str) -> Operation[Any]:
 def to_published(topic: str, fields: dict[str, Any]) -> Published:
     """Reads an element of the response to a batch produce."""
     published = Published(fields["partition"], fields["offset"] + 1, bool(fields.get("deduplicated")))
-    published.id = fields.get("id")
+    published.id = fields["id"]
     published.topic = topic
 
     if fields.get("canceled"):
@@ -342,17 +337,6 @@ def _produce(
 
 def _published(topic: str, body: dict[str, Any]) -> list[Published]:
     return [to_published(topic, fields) for fields in body["messages"]]
-
-
-def _create_topic(body: dict[str, object], preset: str) -> Operation[Any]:
-    try:
-        return (yield Request("POST", "/topics", body=body | {"preset": preset}))
-    except InvalidRequestError as error:
-        if '"preset"' not in error.args[0] or preset not in _PRESET_SETTINGS:
-            raise
-
-    # Under such a broker's own default, one slow message would stop its partition.
-    return (yield Request("POST", "/topics", body={"max_acked_ahead": 0} | _PRESET_SETTINGS[preset] | body))
 
 
 def _says_that_topic_exists(error: ConflictError | OutcomeUnknownError) -> bool:

@@ -41,7 +41,7 @@ def route(
     )
 
     body = {"routing_key": routing_key, "mandatory": mandatory, "message": encode(message)}
-    request = Request("POST", _path(exchange, "route"), body=body, span=Sending(exchange), since="0.3.0")
+    request = Request("POST", _path(exchange, "route"), body=body, span=Sending(exchange))
     routed = yield from store_once(request, identity)
     return Routed(routed["copies"], routed["deduplicated"])
 
@@ -68,23 +68,23 @@ def create_exchange(
     """
     options = {"alternate": alternate, "internal": internal, "auto_delete": auto_delete, "delay_header": delay_header}
     body = {"name": name, "type": type, **options}
-    request = Request("POST", "/exchanges", body=body, since="0.3.0", final_code="QUOTA_EXCEEDED")
+    request = Request("POST", "/exchanges", body=body, final_code="QUOTA_EXCEEDED")
     return cast(views.Exchange, (yield request))
 
 
 def get_exchange(name: str) -> Operation[views.Exchange]:
     """An exchange with its options and counters."""
-    return cast(views.Exchange, (yield Request("GET", _path(name), since="0.3.0")))
+    return cast(views.Exchange, (yield Request("GET", _path(name))))
 
 
 def list_exchanges() -> Operation[list[views.Exchange]]:
     """All exchanges on which the credentials have a grant."""
-    return all_pages(Request("GET", "/exchanges", since="0.3.0"), "exchanges")
+    return all_pages(Request("GET", "/exchanges"), "exchanges")
 
 
 def delete_exchange(name: str) -> Operation[None]:
     """Deletes an exchange, and the bindings that lead from or to it. The messages that it has routed stay."""
-    yield Request("DELETE", _path(name), is_repeatable=False, since="0.3.0")
+    yield Request("DELETE", _path(name), is_repeatable=False)
 
 
 def bind(
@@ -102,7 +102,7 @@ def bind(
         match: The condition for a `headers` exchange.
     """
     body = {"topic": topic, "exchange": exchange, "key": key, "match": match}
-    yield Request("POST", _path(source, "bind"), body=body, since="0.3.0", final_code="QUOTA_EXCEEDED")
+    yield Request("POST", _path(source, "bind"), body=body, final_code="QUOTA_EXCEEDED")
 
 
 def unbind(
@@ -115,12 +115,12 @@ def unbind(
 ) -> Operation[None]:
     """Removes the binding that `bind` created with the same arguments, if it exists."""
     body = {"topic": topic, "exchange": exchange, "key": key, "match": match}
-    yield Request("POST", _path(source, "unbind"), body=body, since="0.3.0")
+    yield Request("POST", _path(source, "unbind"), body=body)
 
 
 def list_bindings(source: str) -> Operation[list[views.Binding]]:
     """The bindings that lead from an exchange."""
-    return all_pages(Request("GET", _path(source, "bindings"), since="0.3.0"), "bindings")
+    return all_pages(Request("GET", _path(source, "bindings")), "bindings")
 
 
 def _path(*names: str) -> str:

@@ -62,8 +62,8 @@ def cancel(
 
     Args:
         running: Also cancel a job that is running. It is canceled at once and for good, and a task's worker stops it
-            at the next renewal of its lease. This needs MortarMQ 0.5.0.
-        children: Also cancel the unfinished jobs that its steps have started, and theirs. This needs MortarMQ 0.5.0.
+            at the next renewal of its lease.
+        children: Also cancel the unfinished jobs that its steps have started, and theirs.
 
     Raises:
         JobConflictError: The job has ended, or it is running and `running` is false.
@@ -117,7 +117,7 @@ def retry(topic: str | Published, position: Position = _OMITTED, *, group: str |
         OutcomeUnknownError: It may be retried. Check its state first, because it may also have died again.
     """
     request = _request("POST", topic, position, "/retry", {"group": group})
-    return cast(views.Job, (yield replace(request, is_repeatable=False, since="0.4.0")))
+    return cast(views.Job, (yield replace(request, is_repeatable=False)))
 
 
 def cancel_batch(
@@ -146,12 +146,12 @@ def pause(topic: str, group: str = "default", *, duration: Duration | None = Non
     """Stops deliveries to a group. Publishing continues, and workers finish the messages that they hold.
 
     Args:
-        duration: Seconds after which the group resumes by itself. It never shortens a pause, and needs MortarMQ 0.5.0.
+        duration: Seconds after which the group resumes by itself. It never shortens a pause.
     """
     if isinstance(group, int | float | timedelta):
         raise TypeError(f"group must be a str, not {type(group).__name__}; for a time, pass `duration={group!r}`")
 
-    request = Request("POST", path(topic, "groups", group, "pause"), since="0.3.0")
+    request = Request("POST", path(topic, "groups", group, "pause"))
     if duration is None:
         return cast(views.Group, (yield request))
 
@@ -161,13 +161,13 @@ def pause(topic: str, group: str = "default", *, duration: Duration | None = Non
 
     paused: views.Group = yield replace(request, body={"duration_ms": duration_ms})
     if paused.get("paused") and "resumes_in_ms" not in paused:
-        log.warning("%s/%s: is paused until `resume`: it already was, or the broker is older than 0.5.0", topic, group)
+        log.warning("%s/%s: is paused until `resume`, because a duration never shortens a pause", topic, group)
     return paused
 
 
 def resume(topic: str, group: str = "default") -> Operation[views.Group]:
     """Ends a pause."""
-    return cast(views.Group, (yield Request("POST", path(topic, "groups", group, "resume"), since="0.3.0")))
+    return cast(views.Group, (yield Request("POST", path(topic, "groups", group, "resume"))))
 
 
 def page_of_jobs(
@@ -176,7 +176,7 @@ def page_of_jobs(
     query = {"state": state, "group": group, "limit": _PAGE_SIZE, "page_token": token}
     if include_messages is not None:
         query["include_messages"] = "true" if include_messages else "false"
-    return Request("GET", path(topic, "jobs"), query, since="0.4.0")
+    return Request("GET", path(topic, "jobs"), query)
 
 
 def _wait_for_end(request: Request, timeout: float) -> Operation[Any]:
@@ -225,25 +225,23 @@ def _change_batch(action: str, ids: Iterable[str], fields: Mapping[str, object])
         return []
 
     body = {"ids": listed} | {name: value for name, value in fields.items() if value is not None}
-    request = Request("POST", f"/jobs/{action}", body=body, is_repeatable=action != "retry", since="0.4.0")
+    request = Request("POST", f"/jobs/{action}", body=body, is_repeatable=action != "retry")
     return cast(list[views.JobChange], (yield request)["results"])
 
 
 def _request(method: str, first: object, position: object, action: str, query: dict[str, Any]) -> Request:
     """A request for one job. `first` is its topic if there is a position."""
     if position is not _OMITTED:
-        return Request(method, _path_of_position(cast(str, first), position) + action, query, since="0.3.0")
-    if isinstance(first, Published) and first.id is None and first.topic is not None:
-        return _request(method, first.topic, first, action, query)
+        return Request(method, _path_of_position(cast(str, first), position) + action, query)
 
     job_id = first.id if isinstance(first, Published) else first
     if not isinstance(job_id, str):
         raise TypeError("pass the id of a job, the result of `publish`, or a topic and a position")
-    return Request(method, f"/jobs/{segment('job', job_id)}{action}", query, since="0.4.0")
+    return Request(method, f"/jobs/{segment('job', job_id)}{action}", query)
 
 
 def _path_of_position(topic: str, position: object) -> str:
-    if isinstance(position, Message | Published) and position.topic not in (topic, None):
+    if isinstance(position, Message | Published) and position.topic not in (topic, ""):
         raise ValueError(f"the message is in the topic {position.topic!r}, not in {topic!r}")
     if isinstance(position, Message | DeadLetter):
         position = (position.partition, position.sequence)

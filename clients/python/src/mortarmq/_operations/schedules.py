@@ -36,7 +36,7 @@ def set_schedule(
     """
     message = Outgoing(value, key=key, headers=headers, ttl=ttl, priority=priority)
     body = encode_schedule(message, cron=cron, time_zone=time_zone, interval=interval)
-    request = Request("PUT", path(topic, "schedules", name), body=body, since="0.3.0", final_code="QUOTA_EXCEEDED")
+    request = Request("PUT", path(topic, "schedules", name), body=body, final_code="QUOTA_EXCEEDED")
     return cast(views.Schedule, (yield request))
 
 
@@ -54,35 +54,35 @@ def encode_schedule(
 
 def get_schedule(topic: str, name: str) -> Operation[views.Schedule]:
     """A schedule with its next occurrence and counters."""
-    return cast(views.Schedule, (yield Request("GET", path(topic, "schedules", name), since="0.3.0")))
+    return cast(views.Schedule, (yield Request("GET", path(topic, "schedules", name))))
 
 
 def schedules(topic: str | None = None) -> Operation[list[views.Schedule]]:
     """The schedules of a topic, or of all topics on which the credentials have a grant."""
     route = "/schedules" if topic is None else path(topic, "schedules")
-    return all_pages(Request("GET", route, since="0.3.0"), "schedules")
+    return all_pages(Request("GET", route), "schedules")
 
 
 def delete_schedule(topic: str, name: str) -> Operation[None]:
     """Deletes a schedule. The messages that it has published stay."""
-    yield Request("DELETE", path(topic, "schedules", name), is_repeatable=False, since="0.3.0")
+    yield Request("DELETE", path(topic, "schedules", name), is_repeatable=False)
 
 
 def pause_schedule(topic: str, name: str) -> Operation[views.Schedule]:
     """Stops a schedule from publishing. It stays paused if `set_schedule` replaces it."""
-    return cast(views.Schedule, (yield Request("POST", path(topic, "schedules", name, "pause"), since="0.4.0")))
+    return cast(views.Schedule, (yield Request("POST", path(topic, "schedules", name, "pause"))))
 
 
 def resume_schedule(topic: str, name: str) -> Operation[views.Schedule]:
     """Ends the pause of a schedule."""
-    return cast(views.Schedule, (yield Request("POST", path(topic, "schedules", name, "resume"), since="0.4.0")))
+    return cast(views.Schedule, (yield Request("POST", path(topic, "schedules", name, "resume"))))
 
 
 def run_schedule(topic: str, name: str, *, idempotency_key: str | None = None) -> Operation[Published]:
     """Publishes the message of a schedule now, in addition to its occurrences. Otherwise like `publish`."""
     identity = secrets.token_hex(16) if idempotency_key is None else idempotency_key
     route = path(topic, "schedules", name, "run")
-    request = Request("POST", route, headers=idempotency_header(identity), since="0.4.0", is_answered_in_headers=True)
+    request = Request("POST", route, headers=idempotency_header(identity), is_answered_in_headers=True)
     headers = yield from store_once(request, identity)
 
     position = {name: int(headers[name]) for name in ("partition", "offset")}

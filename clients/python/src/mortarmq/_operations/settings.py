@@ -11,7 +11,6 @@ from ..message import log
 
 # A topic does not list these unless it has them.
 _OPTIONAL = (
-    "preset",
     "schema",
     "max_ready",
     "max_ready_bytes",
@@ -52,8 +51,7 @@ def check_existing(topic: Mapping[str, Any], wanted: Mapping[str, object]) -> No
 
         difference = "another schema" if name == "schema" else f"{name}={actual[name]!r}, not {value!r}"
         problem = f"the topic {topic['name']} exists with {difference}"
-        # A broker from before `apply_version` 3 reports no preset.
-        if name in ("preset", "max_priority") and actual[name] is not None:
+        if name in ("preset", "max_priority"):
             error = ConflictError(problem)
             error.code = "TOPIC_EXISTS_MISMATCH"
             error.remedy = f"It is fixed at creation: omit `{name}`, or use another topic."

@@ -75,7 +75,6 @@ class Definition:
         """The settings of its topic that the options name."""
         self.topic_max_priority: int | None = None
         """`None` until this process has seen the topic. Only saves requests, since a topic can be deleted."""
-        self.has_checked_keep_latest = False
         self.has_warned_of_key = False
         self.dead_handlers: list[Callable[..., object]] = []
         self.announce_end: Callable[[str, int], None] | None = None
@@ -103,7 +102,6 @@ class Definition:
     def forget_topic(self) -> None:
         """Makes the next enqueue read the topic again."""
         self.topic_max_priority = None
-        self.has_checked_keep_latest = False
 
     def check_annotations(self) -> None:
         """Raises now if an annotation cannot be converted, which would fail every job."""

@@ -72,8 +72,7 @@ class FollowUps:
     def prepare_topic(self) -> Operation[None]:
         assert self.task is not None
         priority = max(job.message.get("priority", 0) for job in self._jobs)
-        has_key = any(job.message.get("key") for job in self._jobs)
-        return prepare_for_jobs(self.task, priority=priority, has_key=has_key)
+        return prepare_for_jobs(self.task, priority)
 
 
 def _delay_ms(run_at: datetime) -> int:

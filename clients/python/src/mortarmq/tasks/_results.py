@@ -16,7 +16,7 @@ from concurrent.futures import Future, InvalidStateError
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import Any
+from typing import Any, cast
 
 from .. import views
 from .._consumer import TRANSIENT
@@ -24,7 +24,6 @@ from .._durations import milliseconds
 from .._fork import PerProcess
 from .._nodes import Nodes
 from .._operations import segment
-from .._operations.jobs import ENDED
 from .._retry import Request, error_of_item, is_certificate_error, is_temporary
 from ..client import Client
 from ..errors import InvalidRequestError, MortarMQError, UnavailableError
@@ -39,8 +38,6 @@ _LONG_WAIT = 5.0
 _SHORT_WAIT = 0.05
 _PAUSE_MAX = 0.25
 _IDLE_TIMEOUT = 2.0
-_FALLBACK_TIME = 5.0
-"""How long a broker without the route is asked for one job at a time, before the route is tried again."""
 
 _Outcome = views.Job | Exception
 _Answers = dict[str, _Outcome]
@@ -80,7 +77,6 @@ class Results:
         self._idle_lanes = 0
         self._lanes_by_wait = {_LONG_WAIT: 0, _SHORT_WAIT: 0}
         self._closes = 0
-        self._fallback_until = -math.inf
         self._outage_began_at: float | None = None
 
     @contextmanager
@@ -168,7 +164,7 @@ class Results:
         return wait
 
     def _take(self, queries: _Queries) -> list[str]:
-        ids = list(islice(queries.queue, 1 if time.monotonic() < self._fallback_until else _IDS_MAX))
+        ids = list(islice(queries.queue, _IDS_MAX))
         for job_id in ids:
             del queries.queue[job_id]
         queries.in_flight.update(ids)
@@ -211,40 +207,18 @@ class Results:
         return len(settled)
 
     def _fetch(self, client: Client, ids: list[str], wait: float | None) -> _Answers:
-        answers: _Answers | None
         try:
-            if time.monotonic() < self._fallback_until and len(ids) == 1:
-                answers = _fetch_one(client, ids[0], wait)
-            else:
-                answers = self._fetch_many(client, ids, wait)
+            answers = answers_of(ids, client._send(_status_request(ids, wait)))
         except Exception as error:
             if _is_outage(error):
                 self._record_outage(error)
             return dict.fromkeys(ids, error)
 
-        if answers is not None:
-            self._outage_began_at = None
-        return answers or {}
-
-    def _fetch_many(self, client: Client, ids: list[str], wait: float | None) -> _Answers | None:
-        """Returns `None` if the broker lacks the route."""
-        terms = {} if wait is None else {"wait_ms": milliseconds("wait", wait)}
-        request = Request("POST", "/jobs/status", body={"ids": ids, "group": GROUP} | terms, expected_field="results")
-        try:
-            body = _send(client, request, wait)
-        except MortarMQError as error:
-            # A broker of 0.4.0 answers as a proxy without a backend does. The next request tells them apart.
-            lacks_route = error.status in (200, 404, 405) and not error._is_stale
-            if not lacks_route and error.code != "UPGRADE_REQUIRED":
-                raise
-            self._fallback_until = time.monotonic() + _FALLBACK_TIME
-            return None
-
-        return answers_of(ids, body)
+        self._outage_began_at = None
+        return answers
 
     def _record_outage(self, error: Exception) -> None:
         """Warns once of an outage that any other request would have reported, since a wait may have no timeout."""
-        self._fallback_until = -math.inf
         now = time.monotonic()
         if self._outage_began_at is None:
             self._outage_began_at = now
@@ -270,7 +244,7 @@ def answers_of(ids: list[str], body: Mapping[str, Any]) -> _Answers:
     """Reads a response of `POST /v1/jobs/status`. It also leaves out the jobs whose results did not fit into it."""
     items = dict(zip(ids, body["results"], strict=True))
     unanswered = (202, 429) if any(item["status"] == 200 for item in items.values()) else (202,)
-    return {job_id: _outcome_of(it, "stale" in body) for job_id, it in items.items() if it["status"] not in unanswered}
+    return {job_id: _outcome_of(it) for job_id, it in items.items() if it["status"] not in unanswered}
 
 
 def _pause(asked: int, settled: int, wait: float, elapsed: float) -> float:
@@ -287,34 +261,22 @@ def _check_id(job_id: str) -> None:
         raise InvalidRequestError(f"{job_id[:_ID_LENGTH_MAX]!r} is not the id of a job")
 
 
-def _fetch_one(client: Client, job_id: str, wait: float | None) -> _Answers:
-    """For a broker of 0.4.0."""
-    query = {"group": GROUP, "wait": wait and f"{milliseconds('wait', wait)}ms"}
-    request = Request("GET", f"/jobs/{segment('job', job_id)}", query, since="0.4.0", expected_field="state")
-    job = _send(client, request, wait)
-    if wait and job["state"] not in ENDED:
-        return {}
-    return {job_id: _outcome_of({"status": 200, "job": job}, is_stale=False)}
-
-
-def _send(client: Client, request: Request, wait: float | None) -> Any:
-    """Makes one attempt, after whose failure the client moves on to the next node."""
+def _status_request(ids: list[str], wait: float | None) -> Request:
+    """It gets one attempt, after whose failure the client moves on to the next node."""
+    terms = {} if wait is None else {"wait_ms": milliseconds("wait", wait)}
+    request = Request("POST", "/jobs/status", body={"ids": ids, "group": GROUP} | terms, expected_field="results")
     request.wait = wait or 0
     request.is_abandoned = lambda: True
     request.outlasts_proxy = True
-    return client._send(request)
+    return request
 
 
-def _outcome_of(item: Mapping[str, Any], is_stale: bool) -> _Outcome:
-    """A node without a leader may not have heard of a job, or of its end."""
-    job: views.Job | None = item.get("job") if item["status"] == 200 else None
-    if job and job["state"] in ENDED:
-        return job
-    if is_stale or "stale" in item or (job and "stale" in job):
-        return UnavailableError("the node that answered has no leader")
+def _outcome_of(item: Mapping[str, Any]) -> _Outcome:
+    if item["status"] == 200:
+        return cast(views.Job, item["job"])
     if is_temporary(item["status"]):
         return UnavailableError(item.get("error", ""))
-    return job or error_of_item(item)
+    return error_of_item(item)
 
 
 def _is_outage(error: Exception) -> bool:

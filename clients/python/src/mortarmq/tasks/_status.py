@@ -35,5 +35,5 @@ def has_ended(job: views.Job | None) -> bool:
 def read_saved(job_id: str, group: str, name: str | None = None) -> Operation[dict[str, Any]]:
     """Returns `values`, whether they are `complete`, and after a replay its number as `replay`."""
     route = f"/jobs/{segment('job', job_id)}/saved"
-    request = Request("GET", route, {"group": group, "name": name}, since="0.5.0", expected_field="values")
+    request = Request("GET", route, {"group": group, "name": name}, expected_field="values")
     return cast(dict[str, Any], (yield request))

@@ -1,14 +1,14 @@
 """Creates the topic of a task, and checks that an existing one suits it."""
 
+from contextlib import suppress
+
 from .. import _operations as operations
 from .. import views
 from .._operations import Operation
 from .._operations.settings import check_existing
-from .._retry import upgrade_remedy
-from ..errors import ForbiddenError, InvalidRequestError, NotFoundError
+from ..errors import ForbiddenError, InvalidRequestError, NotFoundError, RefusedError
 from ..message import log
-from ._definition import Definition
-from ._keep_latest import check_for_producer, check_for_worker
+from ._definition import GROUP, Definition
 
 _PRESET: views.Preset = "jobs"
 
@@ -20,9 +20,10 @@ def ensure_topic(task: Definition, priority: int = 0) -> Operation[views.Topic]:
     except NotFoundError:
         topic = yield from _create(task)
 
+    _check_upgraded(topic)
     if priority > (highest := topic.get("max_priority", 0)):
         _check_priorities(task, topic)
-    if (preset := topic.get("preset")) != _PRESET and task.topic_max_priority is None:
+    if (preset := topic["preset"]) != _PRESET and task.topic_max_priority is None:
         log.warning(
             "%s: the topic has the preset %s, not %s, so its order, retries and retention may differ; "
             "if it belongs to something else, give the task another name",
@@ -32,25 +33,42 @@ def ensure_topic(task: Definition, priority: int = 0) -> Operation[views.Topic]:
         )
 
     task.topic_max_priority = highest
-    task.has_checked_keep_latest = False
     return topic
 
 
-def prepare_for_jobs(task: Definition, *, priority: int, has_key: bool) -> Operation[None]:
+def prepare_for_jobs(task: Definition, priority: int) -> Operation[None]:
     """Comes before jobs are stored. It sends requests only for the first job that needs them."""
     if task.topic_max_priority is None or priority > task.topic_max_priority:
         yield from ensure_topic(task, priority)
-
-    if has_key and not task.has_checked_keep_latest:
-        yield from check_for_producer(task)
-        task.has_checked_keep_latest = True
 
 
 def prepare_for_worker(task: Definition) -> Operation[None]:
     """Comes before a worker's declaration, which applies all settings that can be changed."""
     topic = yield from ensure_topic(task)
     _check_priorities(task, topic)
-    yield from check_for_worker(task, topic)
+    if not task.is_unique:
+        yield from _warn_of_keep_latest(task)
+
+
+def _check_upgraded(topic: views.Topic) -> None:
+    """Under older rules, a group with `keep_latest` would supersede jobs that have not asked for it."""
+    if not topic.get("supports_unique"):
+        error = RefusedError(f"{topic['name']}: the cluster is older than this client")
+        error.code, error.remedy = "UPGRADE_REQUIRED", "Finish upgrading every node."
+        raise error
+
+
+def _warn_of_keep_latest(task: Definition) -> Operation[None]:
+    """Changes nothing, because an operator may rely on the setting."""
+    with suppress(NotFoundError):
+        group = yield from operations.get_group(task.name, GROUP)
+        if group["settings"]["keep_latest"]:
+            log.warning(
+                "%s: its group has keep_latest, so jobs of one key run one at a time, and those of other producers "
+                "supersede each other; to end that, run `%s`",
+                task.name,
+                f"mortarmq groups set {task.name}/{GROUP} keep_latest=false",
+            )
 
 
 def _check_priorities(task: Definition, topic: views.Topic) -> None:
@@ -66,8 +84,7 @@ def _create(task: Definition) -> Operation[views.Topic]:
         error.remedy = f"The task has no topic yet: use credentials with the `create` grant, or run `{command}`."
         raise
     except InvalidRequestError as error:
-        is_old_broker = "preset" in error.args[0]
-        error.remedy = upgrade_remedy("0.4.0") if is_old_broker else f"Correct the options of the task {task.name}."
+        error.remedy = f"Correct the options of the task {task.name}."
         raise
 
     log.info("%s: created its topic", task.name)

@@ -13,7 +13,7 @@ from .._database import outbox
 from .._durations import Duration, seconds
 from .._operations import Operation
 from ..errors import NotFoundError
-from ..message import Outgoing, Published, log
+from ..message import Outgoing, log
 from ._checks import check_dead_handler
 from ._definition import GROUP, Definition
 from ._registry import Registry
@@ -188,7 +188,7 @@ class Enqueuer(Generic[P, R]):
         published = yield from _store(
             task, options, lambda: operations.publish(task.name, payload, **_publish_options(options))
         )
-        return self._job_of(published)
+        return Job(published.id, self._registry)
 
     def _payloads(
         self, inputs: Iterable[object], args: tuple[object, ...], kwargs: Mapping[str, object]
@@ -219,12 +219,7 @@ class Enqueuer(Generic[P, R]):
         published = yield from _store(
             task, options[0], lambda: operations.publish_batch(task.name, messages, idempotency_key=idempotency_key)
         )
-        return [self._job_of(it) for it in published]
-
-    def _job_of(self, published: Published) -> Job[R]:
-        if published.id is None:
-            raise RuntimeError(f"{self.name}: the job is stored, but has no id; tasks need MortarMQ 0.4.0 or later")
-        return Job(published.id, self._registry)
+        return [Job(it.id, self._registry) for it in published]
 
 
 class OutboxEnqueuer(Generic[P]):
@@ -270,7 +265,7 @@ class OutboxEnqueuer(Generic[P]):
         row = outbox.encode_row(task.name, payload, **_publish_options(options))
 
         # The relay creates no topic, so the row would be stuck without one.
-        yield from _prepare_topic(task, options)
+        yield from prepare_for_jobs(task, options.get("priority", 0))
         return row
 
 
@@ -342,17 +337,12 @@ def _job_options(task: Definition, given: Mapping[str, Any], payload: Mapping[st
 
 def _store(task: Definition, options: Mapping[str, Any], publish: Callable[[], Operation[T]]) -> Operation[T]:
     """Also creates the topic again if it has been deleted since this process saw it."""
-    yield from _prepare_topic(task, options)
+    yield from prepare_for_jobs(task, options.get("priority", 0))
     try:
         return (yield from publish())
     except NotFoundError:
         yield from ensure_topic(task, options.get("priority", 0))
-        yield from _prepare_topic(task, options)
         return (yield from publish())
-
-
-def _prepare_topic(task: Definition, options: Mapping[str, Any]) -> Operation[None]:
-    return prepare_for_jobs(task, priority=options.get("priority", 0), has_key=bool(options.get("key")))
 
 
 def _publish_options(given: Mapping[str, Any]) -> dict[str, Any]:

@@ -56,8 +56,7 @@ class TaskWorker:
         """Runs jobs until `stop`, or on the main thread until SIGINT or SIGTERM. It outlasts outages.
 
         Raises:
-            RefusedError: At the start, the broker is unreachable, is older than 0.5.0, or rejects the credentials or an
-                option.
+            RefusedError: At the start, the broker is unreachable, is too old, or rejects the credentials or an option.
             Exception: That of a start hook.
             RuntimeError: Jobs that do not stop have held every slot for the grace period.
         """

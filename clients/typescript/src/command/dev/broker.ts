@@ -4,7 +4,7 @@ import { mkdirSync, writeFileSync } from "node:fs";
 import { connect } from "node:net";
 import { join, resolve } from "node:path";
 
-import { BrokerProcess, findBinary, StartError, STOP_ON_EOF } from "../../broker.js";
+import { BrokerProcess, findBinary, StartError } from "../../broker.js";
 import { DEFAULT_URL } from "../../nodes.js";
 import { WorkerError } from "../arguments.js";
 
@@ -54,10 +54,9 @@ export class LocalBroker {
 
   async #tryStart(): Promise<boolean> {
     const data = resolve(DIRECTORY, "data");
-    const flags = [STOP_ON_EOF, `--data-dir=${data}`, "--disk-reserve-bytes=0", `--listen-http=${ADDRESS.host}`];
-    let binary = "";
+    const flags = [`--data-dir=${data}`, "--disk-reserve-bytes=0", `--listen-http=${ADDRESS.host}`];
     try {
-      binary = findBinary();
+      const binary = findBinary();
       mkdirSync(DIRECTORY, { recursive: true });
       writeFileSync(join(DIRECTORY, ".gitignore"), "*\n");
       // A terminal's Ctrl-C must not reach the broker, which the running jobs still need.
@@ -66,7 +65,6 @@ export class LocalBroker {
       this.#process = started;
     } catch (error) {
       if (!(error instanceof StartError)) throw new WorkerError((error as Error).message);
-      if (error.isTooOld) throw new WorkerError(`--dev needs MortarMQ 0.5.0 or newer, and ${binary} is older`);
       this.#failingSince ??= performance.now();
       if (performance.now() <= this.#failingSince + CONFLICT_TIMEOUT_MS) return false;
       throw new WorkerError(error.message.trimEnd().replace(FLAG_ADVICE, REMEDY));

@@ -75,7 +75,7 @@ class InlineJob extends JobHandle {
   readonly end: Job;
 
   constructor(client: Client, end: Job) {
-    super(client, end.id as string);
+    super(client, end.id);
     this.end = end;
   }
 

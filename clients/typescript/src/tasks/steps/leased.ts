@@ -2,12 +2,12 @@
 
 import { CANCELLATION_MS } from "../../consumer/index.js";
 import { nodesOf, type Client } from "../../client/index.js";
-import { routeOfId } from "../../client/jobs.js";
+import { pathOfId } from "../../client/jobs.js";
 import type { Log } from "../../dispatcher/log.js";
 import { subjectOf } from "../../dispatcher/protocol.js";
-import { InvalidRequestError, RefusedError, Reject, StaleLeaseError, UnreachableError } from "../../errors.js";
+import { InvalidRequestError, MortarMQError, Reject, StaleLeaseError } from "../../errors.js";
 import { backOff } from "../../outage.js";
-import { isTransient, path, send, type Request } from "../../request.js";
+import { isFromProxy, isTransient, path, send, type Request } from "../../request.js";
 import type { Attempt } from "../../runner/attempt.js";
 import type { Job } from "../../views.js";
 import { JobHandle } from "../job.js";
@@ -70,7 +70,7 @@ export class LeasedJob implements Host {
     const { id, group, cause } = this.#attempt.fields;
     if (cause === "first") return {};
 
-    const request: Request = { method: "GET", path: `${routeOfId(id).path}/saved`, query: { group } };
+    const request: Request = { method: "GET", path: `${pathOfId(id)}/saved`, query: { group } };
     const saved = await this.#send<SavedResponse>("read its steps", request);
     this.#replay = String(saved.replay ?? "");
     if (saved.complete) return saved.values;
@@ -141,7 +141,7 @@ export class LeasedJob implements Host {
       try {
         return await request();
       } catch (error) {
-        if (!isTransient(error) && !isFromProxy(error)) throw error;
+        if (!isOutage(error)) throw error;
         await backOff(nodesOf(this.#client), { action, error, warn, signal: this.#requests.signal });
       }
     }
@@ -149,6 +149,6 @@ export class LeasedJob implements Host {
 }
 
 /** An enqueue takes a response that is not a broker's for a wrong URL, but this URL has just delivered the job. */
-function isFromProxy(error: unknown): error is RefusedError {
-  return error instanceof RefusedError && error.remedy === UnreachableError.remedy;
+function isOutage(error: unknown): error is MortarMQError {
+  return isTransient(error) || (error instanceof MortarMQError && isFromProxy(error));
 }

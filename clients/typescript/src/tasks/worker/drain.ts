@@ -73,7 +73,7 @@ async function watch(
     const job = jobs.find(Boolean);
     if (!job && !pauses.includes(true) && !hasWaiting) return;
     if (job && ++round > ROUNDS_MAX) {
-      const subject = `mortarmq ${job.topic}: the job ${String(job.id)}`;
+      const subject = `mortarmq ${job.topic}: the job ${job.id}`;
       throw new Error(`${subject} is still delayed after ${ROUNDS_MAX} rounds; does it repeat forever?`);
     }
   }

@@ -6,9 +6,9 @@ import type { Client } from "../../client/index.js";
 import type { Log } from "../../dispatcher/log.js";
 import { MortarMQError } from "../../errors.js";
 import { isTransient } from "../../request.js";
-import { checkForWorker } from "../keep-latest.js";
+import { GROUP, isUnique } from "../options.js";
 import type { Definition } from "../task.js";
-import { isTopicMissing, openTopic, presetWarning, priorityConflict } from "../topic.js";
+import { isTopicMissing, openTopic, presetWarning, priorityConflict, unlessMissing } from "../topic.js";
 
 export class Topics {
   readonly #client: Client;
@@ -57,10 +57,20 @@ export class Topics {
     const warning = presetWarning(topic);
     if (warning) this.#log.warn(`mortarmq ${task.name}: ${warning}`);
 
-    await checkForWorker(this.#client, task, topic, this.#log);
+    if (!isUnique(task.options)) await this.#warnOfKeepLatest(task);
     const { maxPriority } = task.options;
     if (maxPriority !== undefined && maxPriority !== (topic.max_priority ?? 0))
       throw priorityConflict(topic, maxPriority);
+  }
+
+  /** Changes nothing, because an operator may rely on the setting. */
+  async #warnOfKeepLatest({ name }: Definition): Promise<void> {
+    const group = await unlessMissing(this.#client.getGroup(name, GROUP));
+    if (!group?.settings.keep_latest) return;
+
+    const effect = "jobs of one key run one at a time, and those of other producers supersede each other";
+    const remedy = `to end that, run \`mortarmq groups set ${name}/${GROUP} keep_latest=false\``;
+    this.#log.warn(`mortarmq ${name}: its group has keep_latest, so ${effect}; ${remedy}`);
   }
 }
 

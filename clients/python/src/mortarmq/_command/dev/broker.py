@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from ..._broker import STOP_ON_EOF, BrokerProcess, StartError, find_binary
+from ..._broker import BrokerProcess, StartError, find_binary
 from ..._nodes import DEFAULT_URL
 
 _HOST, _PORT = DEFAULT_URL.removeprefix("http://").split(":")
@@ -66,7 +66,7 @@ class LocalBroker:
 
     def _try_start(self) -> bool:
         data = _DIRECTORY.absolute() / "data"
-        flags = [STOP_ON_EOF, f"--data-dir={data}", "--disk-reserve-bytes=0", f"--listen-http={_HOST}:{_PORT}"]
+        flags = [f"--data-dir={data}", "--disk-reserve-bytes=0", f"--listen-http={_HOST}:{_PORT}"]
         try:
             binary = find_binary()
             _DIRECTORY.mkdir(exist_ok=True)
@@ -76,8 +76,6 @@ class LocalBroker:
         except OSError as error:
             raise BrokerError(error) from error
         except StartError as error:
-            if error.is_too_old:
-                raise BrokerError(f"--dev needs MortarMQ 0.5.0 or newer, and {binary} is older") from error
             self._failing_since = self._failing_since or time.monotonic()
             if time.monotonic() > self._failing_since + _CONFLICT_TIMEOUT:
                 raise BrokerError(_FLAG_ADVICE.sub(_REMEDY, str(error).rstrip())) from error

@@ -18,7 +18,6 @@ from .clock import monotonic
 from .dispatcher import Dispatcher
 from .logs import warn_of_tasks
 from .monitor import Monitor
-from .requests import send_first
 
 _Phase = Literal["start", "run", "stop"]
 _Item = Mapping[str, Any]
@@ -55,7 +54,7 @@ class Declarer:
         """Makes the first declaration, and then repeats it on a thread until the worker stops.
 
         Raises:
-            RefusedError: The broker is too old, or it refuses the credentials or an option.
+            RefusedError: The broker refuses the credentials or an option.
         """
         self._is_idle.clear()
         with self._monitor:
@@ -117,10 +116,7 @@ class Declarer:
         request = self._request(self._phase)
         request.is_abandoned = lambda: self._has_connected or self._dispatcher.is_stopping
         try:
-            if self._has_connected:
-                response: Mapping[str, Any] = self._client._send(request)
-            else:
-                response = send_first(self._client, request, self._body["tasks"][0]["topic"])
+            response: Mapping[str, Any] = self._client._send(request)
         except MortarMQError as error:
             if self._phase == "start" and not isinstance(error, TRANSIENT):
                 raise

@@ -22,7 +22,7 @@ from .dispatcher import Dispatcher, Receive
 from .leases import Result
 from .logs import warn_of_tasks
 from .monitor import Gate, Monitor
-from .requests import Settled, describe_settled, renewal_item, send_first, settlement_item, work_request
+from .requests import Settled, describe_settled, renewal_item, settlement_item, work_request
 from .state import STOP_TIMEOUT, Attempt, list_ids
 
 _LINGER = 0.002
@@ -269,10 +269,7 @@ class Lanes:
     def _send(self, request: Request) -> Mapping[str, Any]:
         request.headers = self._headers
         try:
-            if self._has_connected:
-                response = self._client._send(request)
-            else:
-                response = send_first(self._client, request, next(iter(self._dispatcher.tasks)))
+            response = self._client._send(request)
         except MortarMQError as error:
             self._is_failing = error.code is None
             raise

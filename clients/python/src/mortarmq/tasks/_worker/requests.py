@@ -2,14 +2,11 @@
 
 import time
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Any, NamedTuple
 
 from ..._durations import milliseconds
-from ..._operations import path
 from ..._retry import Request, Settling, encode_json
 from ...client import Client
-from ...errors import MortarMQError, NotFoundError, UnavailableError
 from ...message import Delivery, decode_delivery
 from .._definition import GROUP
 from .dispatcher import Receive
@@ -43,32 +40,6 @@ def work_request(items: Sequence[str], receive: Receive | None) -> Request:
     request.outlasts_proxy = True
     request.expected_field = "results"
     return request
-
-
-def send_first(client: Client, request: Request, topic: str) -> Any:
-    """Sends a worker's first request of a route, and raises a permanent error if the broker is too old for it.
-
-    A broker of 0.4.0 answers with the same 404 as a proxy without a backend. Only the broker also finds the topic.
-    """
-    request.final_code = "UPGRADE_REQUIRED"
-    request.outlasts_proxy = False
-    has_found_topic = False
-    while True:
-        try:
-            return client._send(request)
-        except MortarMQError as error:
-            if error.code == "UPGRADE_REQUIRED" or (error.status in (404, 405) and (error.code or has_found_topic)):
-                refusal = NotFoundError("the broker is too old to serve a task worker")
-                refusal.remedy = "Task workers need MortarMQ 0.5.0 or later on every node."
-                raise refusal from error
-            if error.code or error.status is None:
-                raise
-            if error.status not in (404, 405):
-                raise UnavailableError(*error.args) from error
-
-        with suppress(NotFoundError):
-            client._send(Request("GET", path(topic), is_abandoned=request.is_abandoned, outlasts_proxy=True))
-        has_found_topic = True
 
 
 def settlement_item(attempt: Attempt) -> str:
