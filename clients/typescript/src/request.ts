@@ -86,6 +86,7 @@ async function sendWithRetries<T>(nodes: Nodes, request: Request): Promise<T> {
     const [url, sentAt] = [nodes.current, performance.now()];
     // A node that hangs gets a third of the time, so that two others can be tried.
     const limitMs = timeoutMs / 3 + (request.waitMs ?? 0);
+    // A dispatcher may write this node's host into the headers.
     const headers = Object.assign({}, nodes.headers, request.headers);
     return { url, sentAt, result: await attempt(nodes, url, target, { method, headers, body }, limitMs, request) };
   };

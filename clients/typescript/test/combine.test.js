@@ -93,6 +93,25 @@ test("a request that hangs holds up no other publish", async (t) => {
   assert.deepEqual([second.sequence, (await first).sequence, routes.length], [1, 2, 2]);
 });
 
+test("requests use the dispatcher of fetch, without the cost of fetch", async (t) => {
+  const topic = await newTopic();
+  const { mock } = t.mock.method(globalThis[Symbol.for("undici.globalDispatcher.1")], "dispatch");
+  await client.publish(topic, 1);
+  assert.deepEqual(Object.keys(mock.calls[0].arguments[0].headers), ["x-narad-client", "user-agent", "content-type"]);
+});
+
+test("a header that a dispatcher adds stays with its attempt", async (t) => {
+  const [topic, dispatcher, added] = [await newTopic(), globalThis[Symbol.for("undici.globalDispatcher.1")], []];
+  const { own } = await relay(t, (_url, forward, count) => (count === 1 ? badGateway() : forward()));
+  const dispatch = dispatcher.dispatch.bind(dispatcher);
+  t.mock.method(dispatcher, "dispatch", (request, handler) => {
+    if (request.origin !== broker.url) added.push((request.headers.via ??= `${added.length}`));
+    return dispatch(request, handler);
+  });
+  await own.publish(topic, 1);
+  assert.deepEqual(added, ["0", "1"]);
+});
+
 test("a busy worker needs one request per job", async (t) => {
   const [topic, { own, routes }, seen] = [await newTopic(), await relay(t), []];
   await client.publishBatch(topic, batchOf(20));

@@ -54,8 +54,7 @@ for (const [kind, prelude] of Object.entries({
     const original = fetch;
     globalThis.fetch = (url, init) => (log(url), original(url, init));`,
   dispatcher: `
-    new Headers();
-    const symbol = [2, 1].map((it) => Symbol.for("undici.globalDispatcher." + it)).find((it) => globalThis[it]);
+    const symbol = (new Headers(), Symbol.for("undici.globalDispatcher.1"));
     const original = globalThis[symbol];
     globalThis[symbol] = { dispatch: (request, handler) => (log(request.path), original.dispatch(request, handler)) };`,
 })) {

@@ -152,23 +152,34 @@ test("a test's broker that cannot start says why", async () => {
   await assert.rejects(async () => (await Broker.start({ lease_ms: 1 })).stop(), /unknown name "lease_ms"/);
 });
 
-test("requests use a fetch that is replaced before or after the import, and the global dispatcher", async (t) => {
+for (const [kind, replacement] of Object.entries({
+  "an arrow": "(input, init) => call(input, init)",
+  "a function": "function fetch(input, init) { return call(input, init); }",
+  "an async function": "async function fetch(input, init = {}) { return call(input, init); }",
+  "a marked function":
+    "Object.assign(function fetch(input, init = {}) { return call(input, init); }, { patched: true })",
+  "a proxy": "new Proxy(original, { apply: (_target, _this, args) => call(...args) })",
+})) {
+  test(`requests use ${kind} that has replaced fetch before the import`, async (t) => {
+    const broker = await Broker.start({ redirectApps: false });
+    t.after(() => broker.stop());
+    const program = `
+      const original = globalThis.fetch;
+      const call = (input, init) => (console.log("called"), original(input, init));
+      globalThis.fetch = ${replacement};
+      await new (await import("mortarmq")).Client().listTopics();`;
+    assert.equal(runProgram(program, { MORTARMQ_URL: broker.url }), "called\n");
+  });
+}
+
+test("requests use any fetch that is replaced after the import", async (t) => {
   const broker = await Broker.start({ redirectApps: false });
   t.after(() => broker.stop());
   const program = `
-    const original = globalThis.fetch;
-    const spy = (name) => function fetch(input, init = undefined) { console.log(name); return original(input, init); };
-    globalThis.fetch = spy("before");
     const client = new (await import("mortarmq")).Client();
     await client.listTopics();
-
-    globalThis.fetch = spy("after");
-    await client.listTopics();
-
-    globalThis.fetch = original;
-    const symbol = [2, 1].map((it) => Symbol.for("undici.globalDispatcher." + it)).find((it) => globalThis[it]);
-    const agent = globalThis[symbol];
-    globalThis[symbol] = { dispatch: (...args) => (console.log("dispatcher"), agent.dispatch(...args)) };
+    const original = globalThis.fetch;
+    globalThis.fetch = function fetch(input, init = undefined) { console.log("called"); return original(input, init); };
     await client.listTopics();`;
-  assert.equal(runProgram(program, { MORTARMQ_URL: broker.url }), "before\nafter\ndispatcher\n");
+  assert.equal(runProgram(program, { MORTARMQ_URL: broker.url }), "called\n");
 });

@@ -76,7 +76,7 @@ class ParentLink implements Parent {
     this.#input.ref();
     this.#reportExit(runner);
 
-    const hasOwnTransport = transportInUse().some((part, index) => part !== this.#transport[index]);
+    const hasOwnTransport = transportInUse() !== this.#transport;
     // The first heartbeat can have the memory of the fresh process, which the parent checks at the hello.
     this.#sendHeartbeat();
     this.#sender.sendNow({ type: "hello", ...settings, hasOwnTransport });
