@@ -114,7 +114,7 @@ def test_filter_by_state_and_group(page, node):
     settle(node, "orders", consume(node, "orders", 2)[:1])
 
     page.goto(f"{node.console}#/topics/orders/messages")
-    expect(page.locator("tbody .badge")).to_have_text(["delayed or retrying", "pending", "running", "ended"])
+    expect(page.locator("tbody .badge")).to_have_text(["delayed", "pending", "running", "ended"])
     expect(page.get_by_role("columnheader", name="Due")).to_be_visible()
     page.get_by_label("State").select_option("Pending")
     expect(page.locator("tbody a")).to_have_text(["0:3"])
@@ -122,19 +122,6 @@ def test_filter_by_state_and_group(page, node):
     page.get_by_label("In group").select_option("audit")
     page.reload()
     expect(page.locator("tbody a")).to_have_text(["0:3", "0:2", "0:1"])
-
-
-def test_browsing_during_an_upgrade(page, node):
-    create(node, "orders")
-    publish(node, "orders", [{"payload": 17}])
-    refusal = {"error": "finish the upgrade", "code": "UPGRADE_REQUIRED"}
-    page.route(re.compile("/v1/.*group="), lambda route: route.fulfill(status=503, json=refusal))
-
-    page.goto(f"{node.console}#/topics/orders/messages")
-    page.get_by_role("link", name="0:1").click()
-    expect(page.get_by_role("alert")).to_have_text("finish the upgrade")
-    expect(page.locator("pre")).to_have_text("17")
-    page.unroute_all(behavior="wait")
 
 
 def test_key_search_goes_in_steps(page, node):

@@ -58,10 +58,13 @@ pub struct ErrorBody {
     /// Every reason why a membership change was rejected.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reasons: Vec<Objection>,
-    /// The state of a job that cannot be changed.
+    /// The `state` of a job that cannot be changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state: Option<String>,
+    /// The `state_name` of that job.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
-    pub state: Option<JobState>,
+    pub state_name: Option<JobState>,
     /// The full status of that job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub job: Option<Box<JobView>>,

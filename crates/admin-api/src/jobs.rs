@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::job_state::StateFields;
 use crate::{ErrorBody, JobState, Message, MessageLocation, TraceStanding, WaitView, WorkerName};
 
 /// The status of a job.
@@ -21,14 +22,10 @@ pub struct JobView {
     pub offset: u64,
     /// The sequence.
     pub sequence: u64,
-    /// `pending`, `scheduled`, `leased`, `unreadable`, `acked`, `dead`, `canceled` or `dropped`; `settled` if the history no longer
-    /// shows which of the last four.
-    #[schema(value_type = String)]
+    /// The state.
+    #[serde(flatten, serialize_with = "JobState::to_state_fields", deserialize_with = "JobState::from_fields")]
+    #[schema(value_type = StateFields)]
     pub state: JobState,
-    /// The state as the console and the manual name it: `pending`, `delayed`, `retrying`, `running`, `unreadable`, `done`, `dead`,
-    /// `canceled`, `dropped` or `ended`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub state_name: Option<String>,
     /// When the running or last attempt started, in milliseconds since 1970. A waiting job has it only after a failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at_ms: Option<u64>,
@@ -93,23 +90,10 @@ pub struct Successor {
 }
 
 impl JobView {
-    /// The state's name for people. Release 0.4.0 does not say whether a scheduled job is a retry, so its attempts decide.
-    #[must_use]
-    pub fn name_of_state(&self) -> &str {
-        match (&self.state, &self.state_name) {
-            (JobState::Scheduled, Some(name)) => name,
-            (JobState::Scheduled, None) if self.attempts > 0 => "retrying",
-            (state, _) => state.name(),
-        }
-    }
-
-    /// Whether the job is acked, dead, canceled or dropped.
+    /// Whether the job is done, dead, canceled or dropped.
     #[must_use]
     pub fn has_ended(&self) -> bool {
-        matches!(
-            self.state,
-            JobState::Acked | JobState::Dead | JobState::Canceled | JobState::Dropped | JobState::Settled
-        )
+        matches!(self.state, JobState::Done | JobState::Dead | JobState::Canceled | JobState::Dropped | JobState::Ended)
     }
 }
 

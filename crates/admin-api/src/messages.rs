@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::job_state::JobState;
+use crate::job_state::{JobState, StandingFields};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -80,8 +80,9 @@ pub struct DeadLetterInfo {
     pub job_id: Option<String>,
     /// The consumer's error text; empty if there was none.
     pub error: String,
-    /// Its state in the dead-letter topic: as in a trace, but `settled` for every settled one.
-    #[schema(value_type = String)]
+    /// Its state in the dead-letter topic: as in a trace, but `ended` for every settled one.
+    #[serde(flatten, serialize_with = "JobState::to_standing_fields", deserialize_with = "JobState::from_fields")]
+    #[schema(value_type = StandingFields)]
     pub standing: JobState,
     /// Why it has not gone to its topic's dead-letter exchange; omitted if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::job_state::StandingFields;
 use crate::{JobState, WaitView};
 
 /// The history of a message, in log order.
@@ -65,11 +66,9 @@ pub struct MessageLocation {
 pub struct TraceStanding {
     /// `topic/group`, or `parent->child`.
     pub path: String,
-    /// `pending`, `leased`, `scheduled` (delayed or backing off), `unreadable` (corrupt record), `acked`, `dead`, `dropped`,
-    /// `not_owed` (before the group's start) or `gone` (past retention, and the ledger no longer shows how it was settled).
-    /// `settled` if `retention_bytes` has removed that history.
-    /// In a link: `pending`, `scheduled` (waiting for the delay), `copied` or `not_owed`.
-    #[schema(value_type = String)]
+    /// The state.
+    #[serde(flatten, serialize_with = "JobState::to_standing_fields", deserialize_with = "JobState::from_fields")]
+    #[schema(value_type = StandingFields)]
     pub standing: JobState,
     /// Why a group is not delivering the message. Absent if it is settled, or only has to wait for its turn.
     #[serde(default, skip_serializing_if = "Option::is_none")]

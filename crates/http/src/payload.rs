@@ -126,6 +126,9 @@ pub(crate) struct Message<'a> {
     /// Its state in the `group` of a peek: `pending`, `scheduled`, `leased`, `unreadable`, `settled` or `not_owed`.
     #[serde(skip_serializing_if = "Option::is_none")]
     state: Option<&'a str>,
+    /// The name of that state: `pending`, `delayed`, `retrying`, `running`, `unreadable`, `ended` or `not_owed`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state_name: Option<&'a str>,
     /// When it is due in that group, if it is scheduled.
     #[serde(skip_serializing_if = "Option::is_none")]
     due_at_ms: Option<u64>,
@@ -217,7 +220,12 @@ impl<'a> Message<'a> {
     /// Adds the message's state in a group.
     pub(crate) fn with_job(self, job: Option<&'a JobSummary>) -> Self {
         let Some(job) = job else { return self };
-        Self { state: Some(job.state.as_str()), due_at_ms: job.due_at_ms, ..self }
+        Self {
+            state: Some(job.state.delivery_term()),
+            state_name: Some(job.state.as_ref()),
+            due_at_ms: job.due_at_ms,
+            ..self
+        }
     }
 
     /// A leased message.
@@ -270,6 +278,7 @@ impl<'a> Message<'a> {
             headers: contents.headers.into_iter().map(Header::new).collect(),
             timestamp_ms: None,
             state: None,
+            state_name: None,
             due_at_ms: None,
         }
     }

@@ -124,7 +124,8 @@ impl Refusal {
                 acked,
                 committed: self.is_committed,
                 reasons: self.reasons,
-                state: self.job.as_ref().map(|job| job.state.clone()),
+                state: self.job.as_ref().map(|job| job.state.delivery_term().to_owned()),
+                state_name: self.job.as_ref().map(|job| job.state.clone()),
                 job: self.job,
             },
         )

@@ -102,7 +102,8 @@ pub struct SavedValues {
 /// The part of a job's status that needs no disk read.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct JobSummary {
-    /// As [`JobView::state`], but `settled` for every settled job, and `not_owed` if the group has no such job.
+    /// As [`JobView::state`], but `ended` for every settled job, and `not_owed` if the group has no such job.
+    #[serde(flatten, serialize_with = "JobState::to_state_fields", deserialize_with = "JobState::from_fields")]
     pub state: JobState,
     /// See [`JobView::due_at_ms`].
     pub due_at_ms: Option<u64>,

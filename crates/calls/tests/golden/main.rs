@@ -1,7 +1,7 @@
 //! Goal: nodes of different releases understand each other's calls. Method: golden bytes of every variant, with every optional field
 //! present, must decode and then encode to the same bytes.
 //!
-//! Each line of the two files is one item, percent-encoded so that its names stay readable. Never change a released line. A new
+//! Each line of the files is one item, percent-encoded so that its names stay readable. Never change a released line. A new
 //! variant or field gets a new line; give a new field `#[serde(default, skip_serializing_if = ...)]`, so that the old lines hold.
 
 use std::collections::BTreeSet;
@@ -12,6 +12,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_e
 
 const TO_LEADER: &str = include_str!("to_leader.txt");
 const TO_FOLLOWER: &str = include_str!("to_follower.txt");
+/// The replies of 0.5.0 that lack a `state_name`. `TO_FOLLOWER` has each with that field, which 0.5.0 skips.
+const WITHOUT_STATE_NAME: &str = include_str!("without_state_name.txt");
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_');
 
 #[test]
@@ -22,6 +24,14 @@ fn calls_keep_their_encoding() {
 #[test]
 fn replies_keep_their_encoding() {
     assert_round_trips::<ToFollower>(TO_FOLLOWER);
+}
+
+#[test]
+fn replies_of_previous_release_gain_state_name() {
+    for line in WITHOUT_STATE_NAME.lines() {
+        let encoded = encode_again::<ToFollower>(line);
+        assert!(TO_FOLLOWER.lines().any(|current| current == encoded), "{encoded}");
+    }
 }
 
 #[test]
@@ -40,13 +50,17 @@ fn every_variant_has_golden_bytes() {
 
 fn assert_round_trips<T: Item>(golden: &str) {
     for line in golden.lines() {
-        let bytes: Vec<u8> = percent_decode_str(line).collect();
-        let item = T::decode(&bytes).unwrap_or_else(|error| panic!("{error}: {line}"));
-
-        let mut encoded = BytesMut::new();
-        item.encode(&mut encoded);
-        assert_eq!(percent_encode(&encoded, ESCAPED).to_string(), line);
+        assert_eq!(encode_again::<T>(line), line);
     }
+}
+
+fn encode_again<T: Item>(line: &str) -> String {
+    let bytes: Vec<u8> = percent_decode_str(line).collect();
+    let item = T::decode(&bytes).unwrap_or_else(|error| panic!("{error}: {line}"));
+
+    let mut encoded = BytesMut::new();
+    item.encode(&mut encoded);
+    percent_encode(&encoded, ESCAPED).to_string()
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -73,18 +73,19 @@ function view(subject, { events, standing = [], message_id }) {
   if (isTask && paths.size <= 1) return card("Timeline", list(subject, events));
   if (paths.size === 0) return card("Timeline", [id(), list(subject, stored), muted("No group reads this topic yet.")]);
   return [...paths].map((path, index) => {
-    const { standing: state, waiting, due_at_ms } = standing.find((row) => row.path === path) ?? {};
+    const row = standing.find((row) => row.path === path);
     const group = path.split("/")[1];
     const title = group ? `Group ${group}` : `Link ${pathText(path)}`;
     const history = [index === 0 && id(), list(subject, [...stored, ...events.filter((event) => event.path === path)])];
-    if (!state || (group && group === shown)) return card(title, history, state && stateBadge({ state, waiting }));
+    if (!row || (group && group === shown)) return card(title, history, row && stateBadge(row));
 
+    const { waiting, due_at_ms } = row;
     const due = due_at_ms != null && h("p", {}, `Due at ${dateTime(due_at_ms)}`);
     const link = group && h("a", { href: messageUrl(topic, partition, sequence, group) }, "Status and actions");
     return card(
       title,
       [history, due, group && waiting && waitReasons(topic, group, [waiting])],
-      [link, stateBadge({ state, waiting })],
+      [link, stateBadge(row)],
     );
   });
 }

@@ -120,8 +120,8 @@ export function promoteButton(job, priority) {
       const copy = await readCopy(job);
       // If someone else has canceled the job, it must not come back.
       /** @type {Committed_JobView} */
-      const { state } = await request("GET", jobPath(job), { query: { group: job.group } });
-      if (state === "canceled" && !hasTried) throw new Error("This job has been canceled in the meantime.");
+      const { state_name } = await request("GET", jobPath(job), { query: { group: job.group } });
+      if (state_name === "canceled" && !hasTried) throw new Error("This job has been canceled in the meantime.");
 
       hasTried = true;
       await cancel(job);
@@ -159,7 +159,7 @@ async function cancel(job, options) {
   try {
     await change(job, "cancel", options?.running ? options : {});
   } catch (error) {
-    if (!(error instanceof ApiError && error.state === "canceled")) throw error;
+    if (!(error instanceof ApiError && error.stateName === "canceled")) throw error;
   }
 }
 

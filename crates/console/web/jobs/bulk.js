@@ -8,7 +8,6 @@ import { count, plural, readable } from "../lib/format.js";
 import { needs } from "../lib/session.js";
 import { changeGrant } from "./actions.js";
 import { rowName } from "./listing.js";
-import { stateName } from "./states.js";
 
 /** @import { JobChanges, JobPage } from "#api" */
 /** @import { Child } from "../lib/dom.js" */
@@ -54,7 +53,7 @@ export const bulkActions = (state) => [RUN, RETRY, CANCEL].filter(({ states }) =
 /** Acts on those of the rows whose state allows it. @type {(action: BulkAction, selection: Selection) => HTMLElement} */
 export function bulkButton(action, selection) {
   const { topic } = selection;
-  const rows = selection.rows.filter(({ status }) => status && action.states.includes(stateName(status)));
+  const rows = selection.rows.filter(({ status }) => status && action.states.includes(status.state_name));
   const open = bulkDialog.bind(null, action, { ...selection, rows });
   return button(action === RUN ? "Run now…" : `${action.verb}…`, open, {
     class: action === CANCEL && "danger",
@@ -69,7 +68,7 @@ function bulkDialog(action, { group, rows, onDone }) {
   const title = `${verb} ${plural(rows.length, "job")}`;
   const refusals = h("div", { class: "contents", role: "status" });
   // A job that has started since it was selected is stopped only if the user has also chosen a running one.
-  const stopsRunning = rows.some(({ status }) => status?.state === "leased");
+  const stopsRunning = rows.some(({ status }) => status?.state_name === "running");
 
   const submit = async () => {
     const body = { ids: rows.map(({ id }) => id), group, ...options, ...(stopsRunning && { running: true }) };
@@ -79,7 +78,7 @@ function bulkDialog(action, { group, rows, onDone }) {
 
     // A cancel that is repeated after a lost response finds its own result.
     const failed = results.filter(
-      ({ status, job }) => status !== 200 && !(action === CANCEL && job?.state === "canceled"),
+      ({ status, job }) => status !== 200 && !(action === CANCEL && job?.state_name === "canceled"),
     );
     const notes = [...failed, ...results.filter(({ warnings }) => warnings?.length)];
     if (notes.length > 0) refusals.replaceChildren(noteList(notes, rows));

@@ -10,7 +10,7 @@ import { bulkButton, RETRY, RUN } from "./bulk.js";
 import { jobColumns } from "./columns.js";
 import { rowOf } from "./listing.js";
 import { startWorkerButton } from "./start-worker.js";
-import { FINAL, hasEnded, stateName } from "./states.js";
+import { FINAL, hasEnded } from "./states.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
@@ -66,7 +66,7 @@ export function childrenLoader() {
 }
 
 /** @type {(id: string, job?: Job) => [string, Job][]} */
-const finalStatus = (id, job) => (job && FINAL.has(stateName(job)) ? [[id, job]] : []);
+const finalStatus = (id, job) => (job && FINAL.has(job.state_name) ? [[id, job]] : []);
 
 /** Whether a cancel of the children could stop any. @type {(children: Children) => boolean} */
 export const hasUnfinished = ({ jobs, total }) => total > READ_MAX || !jobs.every(hasEnded);
@@ -77,9 +77,9 @@ export function childrenCard({ jobs, total, unread }) {
 
   const order = Object.keys(COLORS);
   /** @type {(job: Job) => number} */
-  const rank = (job) => (order.includes(stateName(job)) ? order.indexOf(stateName(job)) : order.length);
+  const rank = (job) => (order.includes(job.state_name) ? order.indexOf(job.state_name) : order.length);
   const sorted = jobs.toSorted((one, other) => rank(one) - rank(other));
-  const parts = [...Map.groupBy(sorted, stateName)].reverse().map(([state, { length }]) => ({
+  const parts = [...Map.groupBy(sorted, (job) => job.state_name)].reverse().map(([state, { length }]) => ({
     name: Object.entries(COLORS).find(([name]) => name === state)?.[1] ?? "dropped",
     value: length,
     state,
@@ -115,8 +115,8 @@ function obstacles(jobs) {
   /** @type {(matches: (job: Job) => boolean | undefined) => [string, Job[]][]} */
   const byTask = (matches) => [...Map.groupBy(jobs.filter(matches), ({ topic }) => topic)];
 
-  const dead = jobs.filter((job) => stateName(job) === "dead");
-  const retrying = jobs.filter((job) => stateName(job) === "retrying");
+  const dead = jobs.filter((job) => job.state_name === "dead");
+  const retrying = jobs.filter((job) => job.state_name === "retrying");
   const items = [
     dead.length > 0 &&
       item("bad", `${subject(dead, "is", "are")} dead. Fix the cause, then retry.`, bulkButton(RETRY, selection(dead))),

@@ -56,7 +56,7 @@ const CAUSE = { title: "Cause", class: "tight", cell: ({ status }) => words(stat
 const DETAIL = {
   title: "Worker or last error",
   class: "text optional",
-  cell: (row) => (row.status?.state === "leased" ? worker(row) : row.status?.state !== "acked" && error(row)),
+  cell: (row) => (row.status?.state_name === "running" ? worker(row) : row.status?.state_name !== "done" && error(row)),
 };
 
 /** @type {Record<JobState, Column<JobRow>[]>} */
@@ -121,13 +121,13 @@ function time({ status, message }) {
 /** @type {(row: JobRow) => Child} */
 function error({ status }) {
   if (status?.last_error) return foldedText(status.last_error);
-  return status?.cause && status.cause !== status.state ? muted(words(status.cause)) : undefined;
+  return status?.cause && status.cause !== status.state_name ? muted(words(status.cause)) : undefined;
 }
 
 /** @type {(row: JobRow) => Child} */
 function result({ status }) {
-  const { state, result, result_error } = status ?? {};
-  if (state === "settled") return muted("It has ended, and retention has removed how.");
+  const { state_name, result, result_error } = status ?? {};
+  if (state_name === "ended") return muted("It has ended, and retention has removed how.");
   if (result_error != null) return [muted("Not stored:"), foldedText(result_error)];
   return result !== undefined && result !== "null" ? foldedText(result) : muted("–");
 }

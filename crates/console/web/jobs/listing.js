@@ -5,7 +5,7 @@ import { ApiError, topicPath } from "../lib/api.js";
 import { position } from "../lib/format.js";
 import { Cursor, PARALLEL, PREVIEW_BYTES, scanMessages } from "../lib/message-scan.js";
 import { PAGE_SIZE } from "../lib/paging.js";
-import { FINAL, stateName } from "./states.js";
+import { FINAL } from "./states.js";
 
 /** @import { MessagePreview } from "../lib/api.js" */
 /** @import { Reader } from "../lib/live.js" */
@@ -98,7 +98,7 @@ export class JobListing {
     const isListed = ({ status }) => status !== undefined && listedAs(status) === this.state;
     let next = "";
     for (let step = 0; step < STEPS_MAX; step++) {
-      const { messages, rest } = await scanMessages(source, cursors, ({ state }) => state === "settled");
+      const { messages, rest } = await scanMessages(source, cursors, ({ state_name }) => state_name === "ended");
       const rows = messages.map((message) => ({
         ...placeOf({ ...message, topic: source.topic }, this.isTask),
         message,
@@ -112,7 +112,7 @@ export class JobListing {
     }
 
     this.#known = new Map(
-      examined.flatMap((row) => (row.status && FINAL.has(stateName(row.status)) ? [[row.id, row]] : [])),
+      examined.flatMap((row) => (row.status && FINAL.has(row.status.state_name) ? [[row.id, row]] : [])),
     );
     return { rows: examined.filter(isListed), next, skipsBacklog };
   }
@@ -146,7 +146,7 @@ export class JobListing {
 }
 
 /** A job whose outcome retention has removed is most likely done. @type {(job: Job) => string} */
-const listedAs = (job) => (job.state === "settled" ? "done" : stateName(job));
+const listedAs = (job) => (job.state_name === "ended" ? "done" : job.state_name);
 
 /** @type {(status: Job, isTask: boolean) => JobRow} */
 export const rowOf = (status, isTask) => ({ ...placeOf(status, isTask), status });

@@ -24,7 +24,7 @@ import {
 import { childrenCard, childrenLoader, hasUnfinished } from "./children.js";
 import { limitsButton, resumeButton } from "./limits.js";
 import { startWorkerButton } from "./start-worker.js";
-import { stateBadge, stateName } from "./states.js";
+import { stateBadge } from "./states.js";
 import { loadSaved, progressView, sleepEnd, stepsCard } from "./steps.js";
 
 /** @import { Child } from "../lib/dom.js" */
@@ -82,7 +82,7 @@ export function jobStatus(signal, target) {
 
 /** @type {(job: Status) => Child} */
 function view(job) {
-  const { state, waiting, last_error, saved, family } = job;
+  const { state_name: state, waiting, last_error, saved, family } = job;
   // A button must not change its meaning while it has the focus.
   const key = String([
     state,
@@ -99,7 +99,7 @@ function view(job) {
   const slot = (key, card) => h("div", { class: "contents", "data-key": key }, card);
   return [
     card(title, [figures(job), progressView(saved), explanation(job), buttons]),
-    slot("result", state === "acked" && resultCard(job)),
+    slot("result", state === "done" && resultCard(job)),
     slot("error", last_error != null && textCard("Last error", last_error)),
     slot("children", childrenCard(family)),
     slot("steps", stepsCard(saved)),
@@ -108,12 +108,12 @@ function view(job) {
 
 /** Whether the job sleeps or waits for others. Running it now would change nothing. @type {(job: Status) => boolean} */
 const isSuspended = (job) =>
-  stateName(job) === "delayed" && (job.family.outstanding > 0 || sleepEnd(job.saved) !== undefined);
+  job.state_name === "delayed" && (job.family.outstanding > 0 || sleepEnd(job.saved) !== undefined);
 
 /** @type {(job: Status) => string} */
 function headline(job) {
   const { due_in_ms, running_ms, started_at_ms, ended_at_ms, attempts, saved, family } = job;
-  const name = stateName(job);
+  const name = job.state_name;
   const wake = sleepEnd(saved);
 
   if (name === "delayed" && family.outstanding > 0)
@@ -131,8 +131,8 @@ function headline(job) {
 
 /** @type {(job: Status) => HTMLElement} */
 function figures(job) {
-  const { topic, group, jobId, isTask, state, waiting, due_at_ms, cause, superseded_by } = job;
-  const holder = state === "leased" && leaseHolder(job.worker, waiting?.member, isTask);
+  const { topic, group, jobId, isTask, state_name: state, waiting, due_at_ms, cause, superseded_by } = job;
+  const holder = state === "running" && leaseHolder(job.worker, waiting?.member, isTask);
   const list = facts(
     ["State", stateBadge(job)],
     !(isTask && group === "default") && ["Group", h("a", { href: topicUrl(topic, "groups", group) }, group)],
@@ -142,7 +142,7 @@ function figures(job) {
       messageLink(topic, superseded_by.partition, superseded_by.sequence, group),
     ],
     due_at_ms != null && !isSuspended(job) && ["Due", dateTime(due_at_ms)],
-    job.started_at_ms != null && state === "leased" && ["Started", dateTime(job.started_at_ms)],
+    job.started_at_ms != null && state === "running" && ["Started", dateTime(job.started_at_ms)],
     job.ended_at_ms != null && ["Ended", dateTime(job.ended_at_ms)],
     !(isTask && job.attempts === 0) && ["Attempts", count(job.attempts)],
     Boolean(holder) && ["Worker", holder],
@@ -155,7 +155,7 @@ function figures(job) {
 /** @type {(job: Status) => Child} */
 function explanation(job) {
   const { topic, group, isTask, partition, sequence, waiting, cause } = job;
-  if (!waiting) return h("p", {}, cause === "superseded" ? SUPERSEDED : MEANINGS[stateName(job)]);
+  if (!waiting) return h("p", {}, cause === "superseded" ? SUPERSEDED : MEANINGS[job.state_name]);
   if (isSuspended(job)) return h("p", {}, "It takes no worker's slot in the meantime, and continues by itself.");
   if (isTask && waiting.reason in TASK_REASONS) return h("p", {}, TASK_REASONS[waiting.reason]);
 
@@ -184,13 +184,13 @@ const textCard = (title, text) =>
 
 /** @type {(job: Status) => Child} */
 function actions(job) {
-  const { topic, id, jobId, state, dead_letter } = job;
+  const { topic, id, jobId, state_name: state, dead_letter } = job;
   const hasChildren = job.saved.children.length > 0 && hasUnfinished(job.family);
-  const cancel = cancelButton(job, { isRunning: state === "leased", hasChildren });
+  const cancel = cancelButton(job, { isRunning: state === "running", hasChildren });
 
-  if (state === "leased" || state === "unreadable" || isSuspended(job)) return cancel;
-  if (state === "pending" || state === "scheduled")
-    return [state === "scheduled" && runButton(job), rescheduleButton(job), cancel];
+  if (state === "running" || state === "unreadable" || isSuspended(job)) return cancel;
+  if (state === "pending") return [rescheduleButton(job), cancel];
+  if (state === "delayed" || state === "retrying") return [runButton(job), rescheduleButton(job), cancel];
   if (isDeadLetterTopic(topic)) return undefined;
 
   if (state !== "dead") return [republishButton(job), state === "canceled" && hasChildren && cancelChildrenButton(job)];

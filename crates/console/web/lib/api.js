@@ -18,13 +18,17 @@ export class ApiError extends Error {
    * @param {number} status 0 if there was no response.
    * @param {Partial<ErrorBody>} [body]
    */
-  constructor(message, status, { code, subcode, stale, state } = {}) {
+  constructor(message, status, { code, subcode, stale, state_name } = {}) {
     super(message);
     this.status = status;
     this.isStale = stale ?? false;
     this.code = code;
+<<<<<<< HEAD
     this.subcode = subcode;
     this.state = state;
+=======
+    this.stateName = state_name;
+>>>>>>> b889ea54 (api: give state_name in traces, peeks and conflicts)
   }
 
   /** @returns {boolean} Whether the same request may succeed soon. */

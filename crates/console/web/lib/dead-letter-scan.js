@@ -111,7 +111,7 @@ export class DeadLetterScan {
       const query = { partition: next.partition, from: next.floor, max, max_payload_bytes: 0 };
       /** @type {{ dead_letters: DeadLetterPreview[] }} */
       const { dead_letters: page } = await reader.get(topicPath(this.topic, "dlq"), query);
-      const unsettled = page.filter(({ standing }) => standing !== "settled");
+      const unsettled = page.filter(({ state_name }) => state_name !== "ended");
       this.letters.push(...unsettled);
       budget -= Math.max(page.length, REQUEST_COST);
       next.depth -= unsettled.length;

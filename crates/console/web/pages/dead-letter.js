@@ -82,5 +82,5 @@ export function deadLetterPage({ signal, topic, partition, sequence }) {
 /** @type {(letter?: DeadLetterPreview) => string | false} */
 function whyInactive(letter) {
   if (!letter) return "Retention has removed this dead letter.";
-  return letter.standing === "settled" && "This dead letter is settled: it was redriven, purged or acked.";
+  return letter.state_name === "ended" && "This dead letter is settled: it was redriven, purged or acked.";
 }

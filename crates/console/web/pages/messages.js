@@ -26,8 +26,9 @@ import { messageUrl, numberIn, withQuery } from "../lib/urls.js";
 
 const UNSETTLED = {
   pending: "Pending",
-  scheduled: "Delayed or retrying",
-  leased: "Running",
+  delayed: "Delayed",
+  retrying: "Retrying",
+  running: "Running",
   unreadable: "Unreadable",
 };
 
@@ -70,7 +71,7 @@ function filters({ about, groups, group }, query, show) {
   const controls = {
     key: h("input", { type: "search", spellcheck: "false", value: query.get("key") ?? "" }),
     header: h("input", { type: "search", spellcheck: "false", value: query.get("header") ?? "" }),
-    state: select({ "": "Any", ...UNSETTLED, settled: "Ended" }, query.get("state") ?? ""),
+    state: select({ "": "Any", ...UNSETTLED, ended: "Ended" }, query.get("state") ?? ""),
     group: h("select", {}, options(groups, group)),
     partition: h("select", {}, h("option", { value: "" }, "All"), options(indexes, query.get("partition"))),
     to: h("input", { type: "number", min: 1, max: 1e14 }),
@@ -113,15 +114,7 @@ function list(signal, topic, group, query) {
 
   /** @type {(reader: Reader) => Promise<Step>} */
   const load = async (reader) => {
-    if (last && !last.isCheap) return last;
-
-    try {
-      last = await search(reader, topic, group, query);
-    } catch (error) {
-      // Until an upgrade is finished, messages can be read only without their states.
-      if (!(error instanceof ApiError && error.code === "UPGRADE_REQUIRED") || query.has("state")) throw error;
-      last = await search(reader, topic, undefined, query);
-    }
+    if (!last || last.isCheap) last = await search(reader, topic, group, query);
     return last;
   };
 
@@ -174,7 +167,7 @@ async function search(reader, topic, group, query) {
     cursors,
     (message) =>
       (!key || keyOf(message) === key) &&
-      (!state || message.state === state) &&
+      (!state || message.state_name === state) &&
       (!header || headerLines(message).some((line) => contains(line, header))),
   );
 }
@@ -197,7 +190,11 @@ function columns(topic, group, { messages }) {
       cell: ({ partition, sequence }) =>
         h("a", { href: messageUrl(topic, partition, sequence, group) }, position(partition, sequence)),
     },
-    has("state") && { title: "State", class: "tight", cell: ({ state }) => state && stateBadge({ state }) },
+    has("state_name") && {
+      title: "State",
+      class: "tight",
+      cell: ({ state_name }) => state_name && stateBadge({ state_name }),
+    },
     has("priority") && { title: "Priority", class: "number optional", cell: ({ priority }) => String(priority ?? 0) },
     { title: "Stored", class: "tight optional", cell: ({ timestamp }) => dateTime(timestamp * 1000) },
     has("due_at_ms") && {

@@ -1,6 +1,6 @@
 //! `GET /v1/topics/{topic}/trace?partition=&sequence=`: the history of one message (P7).
 
-use mortarmq_admin_api::{Committed, TraceView};
+use mortarmq_admin_api::{Committed, JobState, TraceView};
 use mortarmq_calls::queries;
 use mortarmq_types::{Partition, Seq};
 
@@ -24,6 +24,17 @@ pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, par
         partition: Partition::new(u16::try_from(partition).expect("the range fits in 16 bits")),
         seq: Seq::new(sequence),
     };
-    let (mark, view) = ask(&node, question).await?;
+    let (mark, mut view) = ask(&node, question).await?;
+    mark_canceled(&mut view);
     mark.json(&committed(mark.position, view))
+}
+
+/// The leader reports a canceled job as dropped. The cause of its last event tells the two apart.
+fn mark_canceled(view: &mut TraceView) {
+    for row in view.standing.iter_mut().filter(|row| row.standing == JobState::Dropped) {
+        let end = view.events.iter().rfind(|event| event.path == row.path && event.stage == "dropped");
+        if end.and_then(|end| end.cause.as_deref()) == Some("canceled") {
+            row.standing = JobState::Canceled;
+        }
+    }
 }

@@ -171,7 +171,7 @@ fn print_result(target: &Target<'_>, timeout: Option<Duration>) -> Result<(), Fa
             break (job, parse::<Outcome>(&body)?);
         }
         if left.is_zero() {
-            let what = format!("the job is still {}", job.name_of_state());
+            let what = format!("the job is still {}", job.state);
             return Err(Failure::local(what, "see why: mortarmq jobs status, with the same arguments"));
         }
     };
@@ -184,9 +184,9 @@ fn print_result(target: &Target<'_>, timeout: Option<Duration>) -> Result<(), Fa
             let line = json_for_terminal(json.get().to_owned());
             return writeln!(std::io::stdout(), "{line}").map_err(Failure::from_stdout);
         }
-        (JobState::Acked, _) => "reading a result needs the produce or consume grant on the topic".to_owned(),
-        (JobState::Settled, _) => "the job has ended, and may have failed: retention removed its outcome".to_owned(),
-        (state, _) => match job.last_error.or(job.cause).filter(|why| why != state.as_str()) {
+        (JobState::Done, _) => "reading a result needs the produce or consume grant on the topic".to_owned(),
+        (JobState::Ended, _) => "the job has ended, and may have failed: retention removed its outcome".to_owned(),
+        (state, _) => match job.last_error.or(job.cause).filter(|why| why != state.as_ref()) {
             Some(why) => format!("the job is {state}: {}", why.lines().next().unwrap_or_default()),
             None => format!("the job is {state}"),
         },
@@ -261,13 +261,13 @@ fn table(args: RowArgs) -> Rows {
 fn row(job: &JobView, rows: &Rows) -> Vec<Cell> {
     let error =
         job.last_error.as_deref().and_then(|error| if rows.is_table() { error.lines().next() } else { Some(error) });
-    // The reason of a running job only repeats its state, under the released name.
-    let repeats_state = rows.is_table() && job.state == JobState::Leased;
+    // The reason of a running job only repeats its state.
+    let repeats_state = rows.is_table() && job.state == JobState::Running;
     let reason = if repeats_state { None } else { job.reason.as_deref().or(job.cause.as_deref()) };
 
     vec![
         Cell::Text(job.group.clone()),
-        Cell::Text(if rows.is_table() { job.name_of_state() } else { job.state.as_str() }.to_owned()),
+        Cell::Text(if rows.is_table() { job.state.as_ref() } else { job.state.delivery_term() }.to_owned()),
         Cell::text(job.due_at_ms.map(utc).as_deref()),
         Cell::Number(job.attempts.into()),
         Cell::text(reason),

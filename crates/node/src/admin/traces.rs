@@ -1,6 +1,6 @@
 //! Traces: the history of one message, read from its record and the ledger.
 
-use mortarmq_admin_api::{JobState, MessageLocation, TraceEvent, TraceView, link_name};
+use mortarmq_admin_api::{MessageLocation, TraceEvent, TraceView, link_name};
 use mortarmq_calls::{Failure, QueryResponse, member_text};
 use mortarmq_shard::State;
 use mortarmq_shard::ledger::{JobResult, LedgerEvent, LedgerKind};
@@ -107,7 +107,7 @@ fn add_due_times(base: &Base, view: &mut TraceView, at: mortarmq_shard::MessageL
     let groups = topic.groups.keys().map(|group| due_in(group));
     let links = state.links_from(topic).map(|link| Some(stored?.time_ms + link.delay_ms));
     for (row, due_at_ms) in view.standing.iter_mut().zip(groups.chain(links)) {
-        if row.standing == JobState::Scheduled {
+        if row.standing.is_scheduled() {
             row.due_at_ms = due_at_ms;
         }
     }

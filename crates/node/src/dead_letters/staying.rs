@@ -15,7 +15,7 @@ pub(crate) fn explain(state: &State, topic: TopicIncarnation, page: &mut [DeadLe
     let mut steps = MATCH_STEPS_MAX;
     for DeadLetterView { info, message } in page {
         let forwarder = state.forwarding.get(&(topic, Partition::new(message.partition)));
-        if info.standing != JobState::Settled && forwarder.is_none_or(|next| message.sequence < next.get()) {
+        if info.standing != JobState::Ended && forwarder.is_none_or(|next| message.sequence < next.get()) {
             let code = state.drop_code(topic, Partition::new(message.partition), Seq::new(message.sequence));
             info.not_forwarded = why_staying(state, source, message, code.ok(), &mut steps);
         }

@@ -185,8 +185,8 @@ fn p7_a_trace_leads_to_the_copy_and_back_and_shows_what_a_detach_dropped() {
     // Keyless messages go round-robin, starting with partition 1.
     assert_eq!(step(&mut linked.rig, "orders", 4), ("orders->audit", "copied", Some(("audit", 0, 2))));
     assert_eq!(step(&mut linked.rig, "audit", 2), ("orders->audit", "copied", Some(("orders", 0, 4))));
-    let status = [4, 5].map(|seq| trace_of(&mut linked.rig, "orders", seq).standing[0].standing.as_str());
-    assert_eq!(status, ["copied", "scheduled"]);
+    let status = [4, 5].map(|seq| trace_of(&mut linked.rig, "orders", seq).standing[0].standing.as_ref());
+    assert_eq!(status, ["copied", "delayed"]);
 
     let detach = CatalogChange::Detach { parent: linked.parent, child: linked.child };
     linked.rig.admin(AdminOperation::Catalog(detach)).unwrap().result.unwrap();

@@ -320,7 +320,7 @@ fn p7_trace_shows_full_history() {
             ("acked", None, ""),
         ]
     );
-    assert_eq!(view.standing[0].standing.as_str(), "acked");
+    assert_eq!(view.standing[0].standing.as_ref(), "done");
     let refused = rig.query(trace(2)).expect("no crash").result.expect_err("there is no message 2");
     assert_eq!((refused.code, refused.outcome), (ErrorCode::UnknownPartition, Outcome::Refused));
 }

@@ -110,8 +110,9 @@ impl Queue {
     ) -> Result<Option<ListedJob>, Failure> {
         let found = match selection.filter {
             JobFilter::Pending => self.describe_in(caller, job, JobState::Pending).await?,
-            JobFilter::Delayed | JobFilter::Retrying => self.describe_in(caller, job, JobState::Scheduled).await?,
-            JobFilter::Running => self.describe_in(caller, job, JobState::Leased).await?,
+            JobFilter::Delayed => self.describe_in(caller, job, JobState::Delayed).await?,
+            JobFilter::Retrying => self.describe_in(caller, job, JobState::Retrying).await?,
+            JobFilter::Running => self.describe_in(caller, job, JobState::Running).await?,
             JobFilter::Dead => self.describe_dead(caller, job.clone()).await?.map(|view| (view, Some(job.seq))),
         };
         let Some((view, dead_letter)) = found else { return Ok(None) };
@@ -159,8 +160,8 @@ impl Queue {
         };
 
         let location = MessageLocation { topic: page.topic, partition: partition.get(), sequence: seq.get() };
-        if view.state == JobState::Settled {
-            // The job died in a deleted group of the same name, or the leader runs 0.4.0 and has lost its history.
+        if view.state == JobState::Ended {
+            // The job died in a deleted group of the same name.
             let cause = Some(info.reason);
             return Ok(Some(JobView { attempts: info.attempts, cause, dead_letter: Some(location), ..view }));
         }

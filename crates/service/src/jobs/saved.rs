@@ -123,7 +123,7 @@ impl Queue {
         let (_, response) = self.change_job(caller, job.clone(), action).await?;
         match response.view.state {
             // A job that has succeeded meant its children to outlive it.
-            JobState::Acked => Ok((false, Vec::new())),
+            JobState::Done => Ok((false, Vec::new())),
             _ if response.view.has_ended() => Ok((!response.is_conflict, self.children_of(id, job).await?)),
             _ => Err(Failure::new(ErrorCode::JobConflict, "the job is running")),
         }

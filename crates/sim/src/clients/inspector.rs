@@ -185,7 +185,7 @@ impl World {
         let topic = self.topics.incarnation(at.topic).expect("checked by the caller").topic;
         for row in &view.standing {
             let mut of_group = deliveries().map(|(_, seen)| seen).filter(|seen| seen.path.as_ref() == Some(&row.path));
-            let is_right = if row.standing == JobState::Acked {
+            let is_right = if row.standing == JobState::Done {
                 of_group.any(|seen| seen.is_ack_sent)
             } else {
                 self.operator.may_move(topic, 0)

@@ -165,8 +165,8 @@ impl World {
         }
 
         let is_too_late = match response.view.state {
-            JobState::Leased => change.action != JobAction::CancelRunning,
-            JobState::Acked | JobState::Dead | JobState::Dropped | JobState::Settled => true,
+            JobState::Running => change.action != JobAction::CancelRunning,
+            JobState::Done | JobState::Dead | JobState::Dropped | JobState::Ended => true,
             _ => false,
         };
         if !is_too_late {

@@ -31,7 +31,7 @@ pub(crate) async fn status(node: Context, path: JobPath, parameters: Parameters)
 
 /// Cancel a job by position
 ///
-/// The status 409 means that the job is settled, or leased without `running`. Its `state` is `canceled` if an earlier request has canceled it.
+/// The status 409 means that the job has ended, or is running without `running`. Its `state_name` is `canceled` if an earlier request has canceled it.
 #[utoipa::path(post, path = "/v1/topics/{topic}/jobs/{partition}/{offset}/cancel", operation_id = "cancel_job", tag = "jobs",
     params(CancelRequest), request_body = Option<CancelRequest>,
     responses((status = 200, description = "The group will not deliver the job.", body = Committed<JobView>)),

@@ -144,21 +144,20 @@ async fn apply(node: &Context, job: JobAddress, change: Change) -> Result<Commit
 
 fn conflict_text(job: &JobView, change: Change) -> String {
     let JobView { state, group, .. } = job;
-    let name = job.name_of_state();
     match (change, state) {
-        (Change::Cancel { .. }, JobState::Leased) => {
+        (Change::Cancel { .. }, JobState::Running) => {
             format!("the job is already running in group {group:?}; to stop it, cancel it with the option `running`")
         }
         (Change::Cancel { .. } | Change::Reschedule { .. }, _) => {
-            format!("the job is already {name} in group {group:?}; only a waiting job can be changed")
+            format!("the job is already {state} in group {group:?}; only a waiting job can be changed")
         }
         (Change::Retry, JobState::Dead) => {
             "the job is dead, but its dead letter was purged, forwarded or consumed, or is unreadable".to_owned()
         }
-        (Change::Retry, JobState::Settled) => {
+        (Change::Retry, JobState::Ended) => {
             "retention has removed the job's history; if its dead letter remains, use: mortarmq dlq redrive".to_owned()
         }
-        (Change::Retry, _) => format!("the job is {name} in group {group:?}; only a dead job can be retried"),
+        (Change::Retry, _) => format!("the job is {state} in group {group:?}; only a dead job can be retried"),
     }
 }
 

@@ -47,7 +47,7 @@ impl DeadLetterArgs {
                 let found: DeadLetterPage = admin.get_of_topic(&self.topic, route)?;
                 let Some(last) = found.dead_letters.last() else { break };
                 next = last.message.sequence.saturating_add(1);
-                for letter in found.dead_letters.iter().filter(|letter| letter.info.standing != JobState::Settled) {
+                for letter in found.dead_letters.iter().filter(|letter| letter.info.standing != JobState::Ended) {
                     take(letter)?;
                     if let Some(reason) = &letter.info.not_forwarded {
                         *staying.entry(reason.clone()).or_default() += 1;

@@ -1,6 +1,6 @@
 //! The jobs that a parent waits for, which the broker sees only as a delay.
 
-use mortarmq_admin_api::JobView;
+use mortarmq_admin_api::{JobState, JobView};
 
 use super::target::Target;
 use crate::output::{note, one_line};
@@ -15,7 +15,7 @@ pub(super) struct Awaited {
 impl Awaited {
     /// `None` unless the job waits for others.
     pub(super) fn fetch(target: &Target<'_>, job: &JobView) -> Option<Self> {
-        if job.name_of_state() != "delayed" {
+        if job.state != JobState::Delayed {
             return None;
         }
 
@@ -31,7 +31,7 @@ impl Awaited {
             let why = job.waiting.as_ref().filter(|_| job.running_ms.is_none());
             let why = why.map_or_else(String::new, |wait| format!(": {}", wait.detail));
             let id = job.id.as_deref().unwrap_or_default();
-            note(one_line(&format!("    {id} of {} is {}{why}", job.topic, job.name_of_state())));
+            note(one_line(&format!("    {id} of {} is {}{why}", job.topic, job.state)));
         }
     }
 }

@@ -27,7 +27,7 @@ impl Details {
         let arguments = self.message.as_ref().and_then(|message| peek::cells(message).ok());
         [
             Cell::Text(job.topic.clone()),
-            Cell::Text(job.name_of_state().to_owned()),
+            Cell::Text(job.state.to_string()),
             arguments.map_or(Cell::Absent, |[_, value]| value),
             time(self.message.as_ref().and_then(|message| message.timestamp_ms)),
             time(job.started_at_ms),

@@ -89,7 +89,7 @@ fn p7_trace_follows_a_message_into_the_children_and_back_to_the_parent() {
     assert_eq!(rows, ["- stored", "orders->audit copied", "audit stored", "audit/default dropped"]);
     assert_eq!(
         notes.replace(|letter: char| letter.is_ascii_digit(), "0"),
-        "orders->audit: copied\norders->later: scheduled\n  due at 0000-00-00T00:00:00.000Z\naudit/default: dropped\n"
+        "orders->audit: copied\norders->later: delayed\n  due at 0000-00-00T00:00:00.000Z\naudit/default: dropped\n"
     );
     let (rows, _) = trace(&broker, &["audit", "0", "2"]);
     assert_eq!(rows, ["orders stored", "orders->audit copied", "- stored", "audit/default dropped"]);

@@ -199,7 +199,7 @@ fn p4_delayed_messages_come_in_time_over_a_kill_and_expired_ones_are_counted() {
     assert!(rows.ends_with("\tnow\n"), "{rows}");
     let standing = broker.run(&["trace", "orders", "0", "1"]).stderr;
     let is_early = published.elapsed() < Duration::from_millis(3000);
-    assert!(!is_early || standing.contains("orders/g: scheduled\n  delayed: "), "{standing}");
+    assert!(!is_early || standing.contains("orders/g: delayed\n  delayed: "), "{standing}");
     let rows = broker.rows(&["sub", "orders", "--group", "g", "--count", "1"]);
     assert!(rows.ends_with("\tlater\n"), "{rows}");
     assert!(published.elapsed() >= Duration::from_millis(3900), "it came after {:?}", published.elapsed());
@@ -290,7 +290,7 @@ fn p7_trace_tells_why_a_message_came_again_and_where_it_stands() {
     assert_eq!(events[2][7], "nacked");
     assert_eq!(events[2][8], "no space", "the end of the command's stderr, without its newline");
     assert_eq!((events[3][5], events[3][7]), ("2", "nacked"));
-    assert!(done.stderr.ends_with("orders/g: acked\n"), "{}", done.stderr);
+    assert!(done.stderr.ends_with("orders/g: done\n"), "{}", done.stderr);
 }
 
 #[test]

@@ -157,7 +157,7 @@ impl PendingJob {
         let ReadResult::Trace { record: Ok(Some(stored)), ledger } = result else { return None };
         if self.was_redriven(stored.seq, ledger)? {
             let view = &mut self.response.view;
-            view.state = JobState::Settled;
+            view.state = JobState::Ended;
             view.cause = None;
             view.dead_letter = None;
             return Some(());

@@ -51,7 +51,7 @@ pub(super) fn add(
         }
     }
 
-    if matches!(view.state, JobState::Settled | JobState::Canceled)
+    if matches!(view.state, JobState::Ended | JobState::Canceled)
         && let Some(end) = end
     {
         view.attempts = attempts;
@@ -86,7 +86,7 @@ fn set_end(view: &mut JobView, end: &LedgerEvent) {
         return set_dropped(view, reason);
     }
     let LedgerKind::Dead(death) = end.kind else {
-        view.state = JobState::Acked;
+        view.state = JobState::Done;
         return;
     };
 

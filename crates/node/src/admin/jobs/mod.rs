@@ -57,10 +57,9 @@ impl PendingJob {
     }
 
     fn respond(mut self, engine: &mut Engine) {
-        // The history may have changed the state, and has given the start.
+        // The history has given the start.
         let view = &mut self.response.view;
-        view.state_name = Some(view.name_of_state().to_owned());
-        if view.state == JobState::Leased {
+        if view.state == JobState::Running {
             view.running_ms = view.started_at_ms.map(|started| engine.base.wall.get().saturating_sub(started));
         }
 
@@ -288,12 +287,12 @@ impl Admin {
             is_complete = history::add(response, &ledger, job.group(state), requester.position.commit_index).is_ok();
             // Ledger files are not trimmed in order, so an old death may not be the latest.
             lacks_end =
-                response.view.state == JobState::Settled || (*is_trimmed && response.view.state == JobState::Dead);
+                response.view.state == JobState::Ended || (*is_trimmed && response.view.state == JobState::Dead);
             if let Some(successor) = &mut response.view.superseded_by {
                 successor.id = message_id(state, job.topic, job.partition, Seq::new(successor.sequence));
             }
             if *is_trimmed && response.result.take_if(|result| !result.is_empty()).is_some() {
-                response.view.state = JobState::Settled;
+                response.view.state = JobState::Ended;
             }
 
             let stored = record.ok().flatten().and_then(|stored| key_and_size(&stored.record));

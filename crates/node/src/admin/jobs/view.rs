@@ -27,7 +27,6 @@ pub(super) fn describe(engine: &Engine, consumers: &Consumers, job: &Job, status
         offset: job.offset(),
         sequence: job.seq.get(),
         state: api_state(status.state),
-        state_name: Some(state_name(status.state)),
         due_at_ms: due_at_ms(state, job.topic, status),
         due_in_ms: due.map(|due| due.since_ms(now)),
         attempts: status.attempts,
@@ -151,7 +150,7 @@ fn others(engine: &Engine, job: &Job) -> Vec<TraceStanding> {
     let own = format!("{}/{}", job.topic_name, job.group);
 
     let mut rows = trace::statuses(engine.base.state(), (job.topic, job.partition, job.seq), engine.base.time());
-    rows.retain(|row| row.path != own && !matches!(row.standing, JobState::Settled | JobState::NotOwed));
+    rows.retain(|row| row.path != own && !matches!(row.standing, JobState::Ended | JobState::NotOwed));
     rows.truncate(LISTED_MAX);
     rows
 }
@@ -189,16 +188,13 @@ pub(crate) fn due_at_ms(state: &State, topic: TopicIncarnation, status: JobStatu
 pub(super) const fn api_state(state: DeliveryState) -> JobState {
     match state {
         DeliveryState::Ready => JobState::Pending,
-        DeliveryState::Delayed | DeliveryState::Retrying => JobState::Scheduled,
-        DeliveryState::Leased => JobState::Leased,
+        DeliveryState::Delayed => JobState::Delayed,
+        DeliveryState::Retrying => JobState::Retrying,
+        DeliveryState::Leased => JobState::Running,
         DeliveryState::Canceled => JobState::Canceled,
         DeliveryState::Unreadable => JobState::Unreadable,
-        DeliveryState::Settled => JobState::Settled,
+        DeliveryState::Settled => JobState::Ended,
     }
-}
-
-fn state_name(state: DeliveryState) -> String {
-    if state == DeliveryState::Retrying { "retrying".to_owned() } else { api_state(state).name().to_owned() }
 }
 
 /// Joins the first few names.

@@ -13,21 +13,23 @@ pub(crate) fn message_id(state: &State, topic: TopicIncarnation, partition: Part
 
 /// The state only knows that a message is settled; this looks up how in its history.
 pub(crate) fn resolve_settled(row: &mut TraceStanding, events: &[TraceEvent], is_kept: bool) {
-    if row.standing != JobState::Settled {
+    if row.standing != JobState::Ended {
         mutant!(
             PendingTracedAsAcked,
-            if row.standing == JobState::Leased {
-                row.standing = JobState::Acked;
+            if row.standing == JobState::Running {
+                row.standing = JobState::Done;
             }
         );
         return;
     }
     let settles = |event: &&TraceEvent| event.path == row.path && matches!(&*event.stage, "acked" | "dead" | "dropped");
     row.standing = match events.iter().rev().find(settles) {
-        Some(last) => JobState::from(last.stage.clone()),
+        Some(last) if last.stage == "acked" => JobState::Done,
+        Some(last) if last.stage == "dead" => JobState::Dead,
+        Some(_) => JobState::Dropped,
         None if !is_kept => JobState::Gone,
         // `retention_bytes` has cut the history.
-        None => JobState::Settled,
+        None => JobState::Ended,
     };
 }
 
@@ -47,7 +49,7 @@ pub(crate) fn statuses(
         own if seq < own.start => JobState::NotOwed,
         own if seq < own.position => JobState::Copied,
         _ if seq < link.due_below(topic, number, state.now_at(topic, now).delay) => JobState::Pending,
-        _ => JobState::Scheduled,
+        _ => JobState::Delayed,
     };
     let name = |link: &Link| link_name(&topic.name, &state.topics[&link.child].name);
     let links = state.links_from(topic).map(|link| (name(link), in_link(link)));
@@ -61,14 +63,15 @@ pub(crate) fn statuses(
 pub(crate) fn group_status(group: &GroupPartition, seq: Seq, due: Option<TopicTime>) -> JobState {
     match group.lease_of(seq).map(|entry| entry.state) {
         Some(Standing::Waiting { .. }) => JobState::Pending,
-        Some(Standing::Scheduled { .. } | Standing::Deferred { .. }) => JobState::Scheduled,
-        Some(Standing::Leased(_)) => JobState::Leased,
+        Some(Standing::Scheduled { .. }) => JobState::Retrying,
+        Some(Standing::Deferred { .. }) => JobState::Delayed,
+        Some(Standing::Leased(_)) => JobState::Running,
         Some(Standing::Held) => JobState::Unreadable,
         None if due.is_some_and(|due| group.is_delayed(due, seq)) || group.deferred_until(seq).is_some() => {
-            JobState::Scheduled
+            JobState::Delayed
         }
         None if group.owes(seq, due) => JobState::Pending,
         None if seq < group.start() => JobState::NotOwed,
-        None => JobState::Settled,
+        None => JobState::Ended,
     }
 }

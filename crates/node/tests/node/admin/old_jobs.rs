@@ -131,7 +131,7 @@ fn p4_jobs_wait_for_their_first_worker() {
 #[test]
 fn result_lasts_from_the_end() {
     for settings in [json!({"preset": "jobs"}), json!({}), json!({"retention_ms": 7 * DAY_MS})] {
-        for (version, state) in [(4, JobState::Settled), (5, JobState::Acked)] {
+        for (version, state) in [(4, JobState::Ended), (5, JobState::Done)] {
             let mut jobs = Jobs::new(version, &settings);
             jobs.enqueue(20);
             jobs.pass_days(6);
@@ -142,7 +142,7 @@ fn result_lasts_from_the_end() {
             assert_eq!((job.result.is_some(), job.view.state), (version == 5, state), "{settings}");
 
             jobs.pass_days(1);
-            assert_eq!(jobs.status(20).view.state, JobState::Settled);
+            assert_eq!(jobs.status(20).view.state, JobState::Ended);
             assert!(!jobs.is_on_disk(20), "the ledger files are gone");
         }
     }
@@ -171,7 +171,7 @@ fn values_outlast_a_long_sleep_and_are_never_lost_in_silence() {
 
 #[test]
 fn job_that_retention_drops_says_so() {
-    for (version, state) in [(4, JobState::Settled), (5, JobState::Dropped)] {
+    for (version, state) in [(4, JobState::Ended), (5, JobState::Dropped)] {
         let mut jobs = Jobs::new(version, &json!({"retention_ms": 2 * DAY_MS}));
         jobs.enqueue(20);
         jobs.work("default", &succeed());
@@ -197,7 +197,7 @@ fn dead_job_outlasts_its_history() {
         jobs.apply_version_max = 5;
         jobs.pass_days(30);
         assert!(!jobs.is_on_disk(2), "a dead job keeps no other on disk");
-        assert_eq!(jobs.status(4).view.state, JobState::Settled);
+        assert_eq!(jobs.status(4).view.state, JobState::Ended);
         let view = jobs.status(2).view;
         assert_eq!(
             (view.state, view.attempts, view.last_error.unwrap()),
@@ -212,7 +212,7 @@ fn dead_job_outlasts_its_history() {
         jobs.enqueue(20);
         jobs.work("default", &succeed());
         jobs.pass_days(30);
-        assert_eq!([1, 2].map(|seq| jobs.status(seq).view.state), [JobState::Dead, JobState::Settled]);
+        assert_eq!([1, 2].map(|seq| jobs.status(seq).view.state), [JobState::Dead, JobState::Ended]);
     }
 }
 

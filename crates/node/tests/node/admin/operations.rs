@@ -70,7 +70,7 @@ fn trace(rig: &mut Rig, seq: u64) -> (Vec<(&'static str, &'static str)>, &'stati
     let view = trace_of(rig, "orders", seq);
     let stages =
         view.events.iter().map(|event| (event.stage.as_str(), event.cause.as_deref().unwrap_or_default())).collect();
-    (stages, view.standing[0].standing.as_str())
+    (stages, view.standing[0].standing.as_ref())
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn p4_p9_purge_empties_active_group() {
     }
     assert_eq!(ack(&mut rig, &held[0]).expect("no crash"), SettleCode::Done, "a repeated one is answered as before");
     let leased = ("leased", "first");
-    assert_eq!(trace(&mut rig, 1), (vec![("stored", ""), leased, ("acked", "")], "acked"));
+    assert_eq!(trace(&mut rig, 1), (vec![("stored", ""), leased, ("acked", "")], "done"));
     let purged = vec![("stored", ""), leased, ("lease_ended", "released"), ("dropped", "purge")];
     assert_eq!(trace(&mut rig, 2), (purged, "dropped"));
     assert_eq!(trace(&mut rig, 30), (vec![("stored", ""), ("dropped", "purge")], "dropped"));
@@ -211,7 +211,7 @@ fn p6_p7_p8_p9_backward_seek_replays_across_restarts() {
     let round = trace(&mut rig, 12);
     let expected =
         [("stored", ""), ("leased", "first"), ("acked", ""), ("replayed", ""), ("leased", "replayed"), ("acked", "")];
-    assert_eq!(round, (expected.to_vec(), "acked"));
+    assert_eq!(round, (expected.to_vec(), "done"));
 }
 
 #[test]

@@ -262,12 +262,12 @@ fn p4_expired_message_is_counted_and_traced() {
     let status = |rig: &mut Rig, seq| {
         let view = trace_of(rig, "orders", seq);
         let stages: Vec<_> = view.events.iter().map(|event| (event.stage.as_str(), event.cause.as_deref())).collect();
-        (stages, view.standing[0].standing.as_str())
+        (stages, view.standing[0].standing.as_ref())
     };
     assert_eq!(status(&mut rig, 1), (vec![("stored", None), ("dropped", Some("ttl"))], "dropped"));
     let (stages, last) = status(&mut rig, 2);
-    assert_eq!((stages.last(), last), (Some(&("acked", None)), "acked"), "a leased message finishes its lease");
-    assert_eq!(status(&mut rig, 3), (vec![("stored", None)], "scheduled"));
+    assert_eq!((stages.last(), last), (Some(&("acked", None)), "done"), "a leased message finishes its lease");
+    assert_eq!(status(&mut rig, 3), (vec![("stored", None)], "delayed"));
     let Ok(QueryResponse::Stats(stats)) = rig.query(Query::Stats { topic: None }).expect("no crash").result else {
         panic!("stats")
     };

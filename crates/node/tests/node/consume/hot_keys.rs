@@ -39,7 +39,7 @@ fn consume(rig: &mut Rig, connection: ConnectionId) -> Vec<u64> {
 }
 
 fn status(rig: &mut Rig, seq: u64) -> &'static str {
-    trace_of(rig, "orders", seq).standing[0].standing.as_str()
+    trace_of(rig, "orders", seq).standing[0].standing.as_ref()
 }
 
 fn depth(rig: &mut Rig) -> (u64, u64) {
@@ -69,7 +69,7 @@ fn hot_key(count: u64, options: RigOptions, checkpoint: bool) {
     let packed = |rig: &Rig| rig.node.shard().state().groups.values().next().expect("a group").partitions[0].packed();
     assert_eq!(packed(&rig), count - 1023, "1,023 of them are entries behind the first, the rest is packed");
     // The last 50 hot messages precede the last 50 others.
-    for (seq, expected) in [(1, "leased"), (2, "pending"), (2 * count - 50, "pending"), (2 * count, "acked")] {
+    for (seq, expected) in [(1, "running"), (2, "pending"), (2 * count - 50, "pending"), (2 * count, "done")] {
         assert_eq!(status(&mut rig, seq), expected, "message {seq}");
     }
     if checkpoint {

@@ -157,11 +157,11 @@ fn p7_trace_continues_in_dead_letter() {
         reported[1..],
         [("leased", Some("first"), ""), ("dead", Some("rejected"), "sequence 1 of $dlq.orders: broken")]
     );
-    assert_eq!((view.standing[0].path.as_str(), view.standing[0].standing.as_str()), ("orders/billing", "dead"));
+    assert_eq!((view.standing[0].path.as_str(), view.standing[0].standing.as_ref()), ("orders/billing", "dead"));
     let view = trace(&mut rig, "$dlq.orders");
     assert_eq!((view.events.len(), view.events[0].stage.as_str()), (1, "stored"));
     assert_eq!(
-        (view.standing[0].path.as_str(), view.standing[0].standing.as_str()),
+        (view.standing[0].path.as_str(), view.standing[0].standing.as_ref()),
         ("$dlq.orders/default", "pending")
     );
 }

@@ -521,7 +521,7 @@ fn p7_both_traces_show_redrive() {
             .map(|event| (event.stage.as_str(), event.cause.as_deref(), event.detail.clone()))
             .skip(1)
             .collect();
-        (rows, view.standing[0].standing.as_str())
+        (rows, view.standing[0].standing.as_ref())
     };
     let follows = format!("follows delivery {}", dead[0].delivery_id);
     let (rows, status) = trace(&mut rig, "orders");
@@ -531,13 +531,13 @@ fn p7_both_traces_show_redrive() {
         ("redriven", None, format!("{follows}, from sequence 1 of $dlq.orders")),
         ("leased", Some("redriven"), follows.clone()),
     ];
-    assert_eq!((&rows[..], status), (&expected[..], "leased"));
+    assert_eq!((&rows[..], status), (&expected[..], "running"));
     let (rows, status) = trace(&mut rig, "$dlq.orders");
     assert_eq!(rows, [("dropped", Some("redriven"), "to orders/billing 0:1".to_owned())]);
     assert_eq!(status, "dropped");
     let came = rig.take_deliveries().remove(0);
     send_settle(&mut rig, &came, SettleKind::Ack).expect("no crash");
-    assert_eq!(trace(&mut rig, "orders").1, "acked");
+    assert_eq!(trace(&mut rig, "orders").1, "done");
 }
 
 #[test]

@@ -207,7 +207,7 @@ fn p5_leased_message_is_retained() {
 #[ignore = "slow"]
 fn p7_trimmed_message_keeps_partial_trace() {
     // The history goes with its file, unless that is too small to be worth replacing.
-    for (options, status) in [(SMALL, "gone"), (LARGE, "acked")] {
+    for (options, status) in [(SMALL, "gone"), (LARGE, "done")] {
         let (mut rig, topic) = rig_with(options, r#"{"retention_ms":3600000}"#);
         join(&mut rig, topic, "billing", 1, 100);
         store(&mut rig, topic, 1..101);
@@ -217,8 +217,8 @@ fn p7_trimmed_message_keeps_partial_trace() {
         let history = trace_of(&mut rig, "orders", 1);
         let detail = &history.events[0].detail;
         let is_removed = detail.ends_with("record removed by retention: this partition starts at sequence 101");
-        assert_eq!((is_removed, history.standing[0].standing.as_str()), (status == "gone", status));
-        assert_eq!(history.events.iter().any(|event| event.stage == "acked"), status == "acked");
+        assert_eq!((is_removed, history.standing[0].standing.as_ref()), (status == "gone", status));
+        assert_eq!(history.events.iter().any(|event| event.stage == "acked"), status == "done");
     }
 }
 
@@ -349,8 +349,8 @@ fn retention_bytes_bounds_the_history_of_a_nack_loop_and_keeps_its_message() {
     assert!(bytes < 600_000, "{bytes} bytes remain of 1.8 MB of history");
     let trace = trace_of(&mut rig, "orders", 1);
     assert_eq!(
-        (trace.events.last().and_then(|event| event.attempt), trace.standing[0].standing.as_str()),
-        (Some(1501), "leased")
+        (trace.events.last().and_then(|event| event.attempt), trace.standing[0].standing.as_ref()),
+        (Some(1501), "running")
     );
 }
 

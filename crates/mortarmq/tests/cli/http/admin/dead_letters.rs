@@ -34,7 +34,7 @@ fn assert_list(orders: &Topic) {
     let expected = concat!(
         r#"{"dead_letters":[{"reason":"nacked","attempts":1,"#,
         r#""origin":{"path":"orders/default","partition":1,"sequence":3},"job_id":*,"#,
-        r#""error":"no such \"customer\"","standing":"pending","#,
+        r#""error":"no such \"customer\"","standing":"pending","state_name":"pending","#,
         r#""message":{"topic":"$dlq.orders","id":*,"partition":1,"#,
         r#""offset":1,"sequence":2,"key":"k","payload":"hello","value_base64":"aGVsbG8=","timestamp":*,"#,
         r#""commit_index":*,"epoch":1,"producer_id":0,"producer_seq":0,"headers":*,"timestamp_ms":*}},*]}"#,

@@ -193,7 +193,7 @@ fn assert_trace(traced: &Topic) {
         r#"{"commit_index":*,"epoch":1,"events":[{"time_ms":*,"commit_index":*,"path":"-","stage":"stored","#,
         r#""delivery_id":null,"attempt":null,"member":null,"cause":null,"#,
         r#""detail":"producer 0000000000000009 number 1"},*,*],"#,
-        r#""standing":[{"path":"traced/default","standing":"acked"}],"message_id":*}"#,
+        r#""standing":[{"path":"traced/default","standing":"acked","state_name":"done"}],"message_id":*}"#,
     );
     let trace = traced.get("/trace?partition=1&sequence=2").expect_line(200, expected);
     assert_eq!(column(&trace["events"], "stage"), json!(["stored", "leased", "acked"]), "P7");

@@ -78,6 +78,7 @@ fn cancel_drops_one_job() {
     node.serve(&[0]);
     assert_eq!(sorted_payloads(&mail.drain("")), [1, 3]);
     assert_fields(&trace(&mail)["events"][1], json!({"stage": "dropped", "cause": "canceled"}));
+    assert_fields(&trace(&mail)["standing"][0], json!({"standing": "dropped", "state_name": "canceled"}));
     assert!(mail.api.get("/metrics").text.contains(r#"{topic="mail",group="default",reason="canceled"} 2"#));
 
     for action in ["cancel", "reschedule?delay_ms=0"] {
@@ -94,7 +95,8 @@ fn status_follows_a_job() {
 
     let both = mail.take_batch("max=2");
     assert_fields(&status(&mail, 0), json!({"state": "leased", "attempts": 1}));
-    assert_eq!(mail.post("/jobs/0/0/cancel", "").expect(409).json()["state"], "leased");
+    let conflict = mail.post("/jobs/0/0/cancel", "").expect(409).json();
+    assert_fields(&conflict, json!({"state": "leased", "state_name": "running"}));
 
     mail.settle(&both[0], "settle=nack&delay_ms=1h&reason=busy").expect(204);
     let retry = status(&mail, 0);
@@ -294,6 +296,7 @@ fn peek_shows_states() {
 
     let page = mail.get("/peek?group=default&from=2").expect(200).json();
     assert_eq!(column(&page["messages"], "state"), json!(["settled", "leased", "pending", "scheduled"]));
+    assert_eq!(column(&page["messages"], "state_name"), json!(["ended", "running", "pending", "delayed"]));
     assert_due_in(&page["messages"][3], HOUR_MS);
     mail.get("/peek?group=nobody").expect(404);
 }
