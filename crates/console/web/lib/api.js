@@ -23,12 +23,8 @@ export class ApiError extends Error {
     this.status = status;
     this.isStale = stale ?? false;
     this.code = code;
-<<<<<<< HEAD
     this.subcode = subcode;
-    this.state = state;
-=======
     this.stateName = state_name;
->>>>>>> b889ea54 (api: give state_name in traces, peeks and conflicts)
   }
 
   /** @returns {boolean} Whether the same request may succeed soon. */
