@@ -16,6 +16,7 @@
 mod v0_2_0;
 mod v0_3_0;
 mod v0_4_0;
+mod v0_5_0;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
