@@ -110,6 +110,13 @@ class Node:
         assert self.process
         self.process.send_signal(number)
 
+    def stop(self) -> None:
+        """Stops the node gracefully, which must succeed."""
+        assert self.process
+        self.process.terminate()
+        assert self.process.wait(60) == 0
+        self.process = None
+
     def kill(self) -> None:
         if self.process:
             self.process.kill()

@@ -1,5 +1,6 @@
 """A directory with the app of one language, and the workers that run it."""
 
+import json
 import os
 import re
 import shutil
@@ -97,11 +98,18 @@ class Worker:
 class Site:
     """Its programs connect to `url`. The test's own requests go straight to the node.
 
-    `prefix` comes before the command of each worker.
+    `prefix` comes before the command of each worker. `release` is a checkout of a release, whose clients and apps then
+    replace the current ones.
     """
 
     def __init__(
-        self, language: str, directory: Path, node: Node | Network, url: str, prefix: Sequence[str] = ()
+        self,
+        language: str,
+        directory: Path,
+        node: Node | Network,
+        url: str,
+        prefix: Sequence[str] = (),
+        release: Path | None = None,
     ) -> None:
         self.language = language
         self.directory = directory
@@ -111,12 +119,16 @@ class Site:
         self._callers: list[subprocess.Popen[str]] = []
 
         shutil.copytree(Path(__file__).with_name("programs"), directory)
+        if release:
+            shutil.copytree(release / "tests/clients/workers/programs", directory, dirs_exist_ok=True)
+
+        clients = release / "clients" if release else _CLIENTS
         (directory / "node_modules").mkdir()
-        (directory / "node_modules/mortarmq").symlink_to(_CLIENTS / "typescript")
+        (directory / "node_modules/mortarmq").symlink_to(clients / "typescript")
         self.records = Records(directory / "records")
 
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(_OWN_PREFIXES)}
-        self.variables = inherited | {"MORTARMQ_URL": url, "PYTHONPATH": str(_CLIENTS / "python/src")}
+        self.variables = inherited | {"MORTARMQ_URL": url, "PYTHONPATH": str(clients / "python/src")}
 
     def launch(
         self, *flags: object, program: str = "app", grace_s: int = 25, lease_s: int = 30, **variables: str
@@ -151,6 +163,11 @@ class Site:
         self._callers.append(caller)
         assert caller.stdout.readline() == "waiting\n"
         return caller
+
+    def start_producer(self, script: list[dict]) -> Worker:
+        """Starts a program that enqueues parents with this script and awaits their results, until the gate opens."""
+        command = [sys.executable, "producer.py"] if self.language == "python" else ["node", "producer.mjs"]
+        return self.run(command, {"SCRIPT": json.dumps(script), "LEASE_S": "30"})
 
     def create_topic(self, task: str) -> None:
         self.node.http("POST", "/v1/topics", {"name": task, "preset": "jobs"})
