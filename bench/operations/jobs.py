@@ -45,7 +45,7 @@ class DelayedJobs:
             route = f"/v1/topics/jobs/jobs/0/{self.offsets.pop()}/cancel"
             self.connection.request("POST", route, b"{}", {"Content-Type": "application/json"})
             job = json.load(self.connection.getresponse())
-            assert job["state"] == "canceled", job
+            assert job["state_name"] == "canceled", job
 
         spent_ns = {"latency": time.monotonic_ns() - began, "CPU time": cpu_ns(self.node) - cpu_before}
         return {name: total / ROUND_CANCELS / 1000 for name, total in spent_ns.items()}

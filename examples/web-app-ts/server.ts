@@ -37,13 +37,13 @@ async function route(request: IncomingMessage): Promise<Reply> {
   const id = /^\/jobs\/([\w-]+)$/.exec(request.url ?? "")?.[1];
   if (id === undefined) return [404, { error: "no such page" }];
   const job = app.job(id);
-  const { topic, state, attempts, last_error, result = null } = await job.status();
+  const { topic, state_name: state, attempts, last_error, result = null } = await job.status();
   if (topic !== countWords.name) return [404, { error: "no such job" }];
 
   // The lines after the first are the stack trace.
   const error = last_error?.split("\n")[0] ?? null;
   if (request.method === "GET") return [200, { state, attempts, error, words: result }];
-  if (request.method === "DELETE") return [200, { state: (await job.cancel()).state }];
+  if (request.method === "DELETE") return [200, { state: (await job.cancel()).state_name }];
   return [405, { error: "expected GET or DELETE" }];
 }
 
@@ -51,7 +51,8 @@ function replyTo(error: unknown): Reply {
   if (error instanceof z.ZodError) return [400, { error: z.prettifyError(error) }];
   if (error instanceof SyntaxError || error instanceof InvalidRequestError) return [400, { error: error.message }];
   if (error instanceof NotFoundError) return [404, { error: "no such job" }];
-  if (error instanceof JobConflictError) return [409, { error: "the job is running or has ended", state: error.state }];
+  if (error instanceof JobConflictError)
+    return [409, { error: "the job is running or has ended", state: error.job.state_name }];
 
   console.error(error);
   return [503, { error: "try again, with the same Idempotency-Key" }];

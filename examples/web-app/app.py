@@ -34,13 +34,13 @@ def status(job_id: str) -> ResponseReturnValue:
     job = find(job_id)
     # The first line names the error, and the others are its stack trace.
     error = job["last_error"] and job["last_error"].partition("\n")[0]
-    return {"state": job["state"], "attempts": job["attempts"], "error": error, "words": job.get("result")}
+    return {"state": job["state_name"], "attempts": job["attempts"], "error": error, "words": job.get("result")}
 
 
 @app.delete("/jobs/<job_id>")
 def cancel(job_id: str) -> ResponseReturnValue:
     find(job_id)
-    return {"state": queue.job(job_id).cancel()["state"]}
+    return {"state": queue.job(job_id).cancel()["state_name"]}
 
 
 @app.get("/totals")
@@ -62,7 +62,7 @@ def find(job_id: str) -> Job:
 @app.errorhandler(ValueError)
 def report_error(error: Exception) -> ResponseReturnValue:
     if isinstance(error, JobConflictError):
-        return {"error": "the job is running or has ended", "state": error.state}, 409
+        return {"error": "the job is running or has ended", "state": error.job["state_name"]}, 409
     if isinstance(error, NotFoundError):
         return {"error": "no such job"}, 404
     if isinstance(error, InvalidRequestError | ValueError):

@@ -415,7 +415,7 @@ def test_periodic_django_task_has_the_default_priority(shell, django_site):
 
     with shell.worker(django_site), Client(shell.url, token="") as client:
         (schedule,) = until(client.schedules)
-        assert client.job(client.run_schedule(schedule["topic"], "task"), wait=60)["state"] == "acked"
+        assert client.job(client.run_schedule(schedule["topic"], "task"), wait=60)["state_name"] == "done"
         job_id = client.peek("django.default", partition=100)[0].id
 
     program = f"from shop.tasks import total; print(total.get_result({job_id!r}).task.priority)"

@@ -48,12 +48,12 @@ def test_own_tests_pass():
 def test_submit_status_cancel(web):
     done = submit(web, {"Idempotency-Key": "a"}, text="to be or not to be")
     assert submit(web, {"Idempotency-Key": "a"}, text="to be or not to be") == done
-    until(lambda: web.get(done).json["state"] == "acked")
-    assert web.get(done).json == {"state": "acked", "attempts": 1, "error": None, "words": 6}
+    until(lambda: web.get(done).json["state"] == "done")
+    assert web.get(done).json == {"state": "done", "attempts": 1, "error": None, "words": 6}
     assert web.delete(done).status_code == 409
 
     later = submit(web, text="later", delay=3600)
-    assert web.get(later).json["state"] == "scheduled"
+    assert web.get(later).json["state"] == "delayed"
     assert web.delete(later).json == {"state": "canceled"}
 
     failed = submit(web, text=" ")
@@ -80,4 +80,4 @@ def test_jobs_of_other_topics_are_hidden(web):
         client.create_topic("payroll")
         job = client.publish("payroll", {})
         assert [send(f"/jobs/{job.id}").status_code for send in (web.get, web.delete)] == [404, 404]
-        assert client.job(job)["state"] == "pending"
+        assert client.job(job)["state_name"] == "pending"

@@ -137,6 +137,6 @@ def test_next_builds_and_caches_no_status(create, start, node, stack, packaging)
     assert "the job is pending" in call("/")
 
     assert call("/drain", b"") == "3"
-    assert states() == ["acked", "acked", "dead"]
-    assert "the job is acked" in call("/")
+    assert states() == ["done", "done", "dead"]
+    assert "the job is done" in call("/")
     assert "MortarMQWarning" not in server.log.read_text()

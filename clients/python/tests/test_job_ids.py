@@ -11,7 +11,7 @@ import pytest
 
 from mortarmq import InvalidRequestError, JobConflictError, NotFoundError, Outgoing, Published, Reject, UnavailableError
 
-STALE_PENDING = (200, {}, '{"stale":true,"state":"pending"}')
+STALE_PENDING = (200, {}, '{"stale":true,"state_name":"pending"}')
 STALE_UNKNOWN = (404, {}, '{"stale":true,"error":"no such job","code":"UNKNOWN_JOB","outcome":"refused"}')
 
 
@@ -45,8 +45,8 @@ def test_changes_by_id(client, topic):
     job_id = client.publish(topic, 1, delay=60).id
     assert client.reschedule(job_id, 3600)["due_in_ms"] > 60_000
     assert client.reschedule(job_id, delay=7200)["due_in_ms"] > 3_600_000
-    assert client.run_now(job_id)["state"] == "pending"
-    assert client.cancel(job_id)["state"] == client.cancel(job_id)["state"] == "canceled"
+    assert client.run_now(job_id)["state_name"] == "pending"
+    assert client.cancel(job_id)["state_name"] == client.cancel(job_id)["state_name"] == "canceled"
 
 
 def test_no_other_job_is_selected(client, topic):
@@ -82,18 +82,18 @@ def test_retry_selects_exactly_its_job(client, topic, drain):
 def test_waiting_for_the_end(client, topic, drain):
     published = client.publish(topic, 1)
     started = time.monotonic()
-    assert client.job(published, wait=0.2)["state"] == "pending"
+    assert client.job(published, wait=0.2)["state_name"] == "pending"
     assert time.monotonic() - started >= 0.2
 
     with ThreadPoolExecutor() as threads:
         waiter = threads.submit(client.job, published, wait=math.inf)
         drain(topic, lambda message: None)
-        assert waiter.result()["state"] == "acked"
+        assert waiter.result()["state_name"] == "done"
 
 
 def test_waiting_does_not_spin(connect, stub):
-    stub.responses = [(200, {}, '{"state":"pending"}')]
-    assert connect(stub.url).job("id", wait=0.5)["state"] == "pending"
+    stub.responses = [(200, {}, '{"state_name":"pending"}')]
+    assert connect(stub.url).job("id", wait=0.5)["state_name"] == "pending"
     assert len(stub.requests) <= 4
 
 
@@ -102,7 +102,7 @@ def test_waiting_does_not_spin(connect, stub):
 def test_waiting_leaves_a_stale_node(client, connect, broker, stub, topic, response, wait):
     client.cancel(published := client.publish(topic, 1))
     stub.responses = [response]
-    assert connect([stub.url, broker.url]).job(published, wait=wait)["state"] == "canceled"
+    assert connect([stub.url, broker.url]).job(published, wait=wait)["state_name"] == "canceled"
 
 
 def test_waiting_outlasts_stale_nodes(connect, stub):

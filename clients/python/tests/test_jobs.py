@@ -23,11 +23,11 @@ from mortarmq import (
 
 def test_cancel_and_run_now(client, topic, drain):
     first, second = client.publish_batch(topic, [Outgoing(text, delay=3600) for text in "ab"])
-    assert client.job(topic, first)["state"] == "scheduled"
+    assert client.job(topic, first)["state_name"] == "delayed"
     assert 3_600_000 < client.reschedule(topic, second, timedelta(hours=2))["due_in_ms"] <= 7_200_000
 
-    assert client.cancel(topic, first)["state"] == "canceled"
-    assert client.cancel(topic, json.loads(json.dumps(first)))["state"] == "canceled"
+    assert client.cancel(topic, first)["state_name"] == "canceled"
+    assert client.cancel(topic, json.loads(json.dumps(first)))["state_name"] == "canceled"
     client.run_now(topic, (second.partition, second.sequence))
 
     seen = []
@@ -46,18 +46,18 @@ def test_status_of_a_retry(client, topic, start):
         raise Retry("busy", delay=timedelta(hours=1))
 
     start(topic, handle, group="other")
-    until(lambda: client.job(topic, published, group="other")["state"] == "scheduled")
+    until(lambda: client.job(topic, published, group="other")["state_name"] == "retrying")
 
     job = client.job(topic, published, group="other")
     assert (job["attempts"], job["last_error"]) == (1, "busy")
-    assert client.job(topic, published, group="default")["state"] == "pending"
+    assert client.job(topic, published, group="default")["state_name"] == "pending"
 
 
 def test_cancel_survives_a_lost_response(client, connect, broker, topic):
     published = client.publish(topic, 1)
     with proxy_to(int(broker.url.rpartition(":")[2])) as proxy:
         proxy.drop_response.set()
-        assert connect(proxy.endpoint).cancel(topic, published)["state"] == "canceled"
+        assert connect(proxy.endpoint).cancel(topic, published)["state_name"] == "canceled"
 
 
 def test_bad_position_is_named(client, topic):

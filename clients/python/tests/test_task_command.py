@@ -208,7 +208,7 @@ def read_until(process, text):
 def test_logs_and_sigterm(app, launch, tmp_path):
     worker = launch("shop:app", "--concurrency", "1")
     failed = enqueue(app, "fail")
-    until(lambda: failed.status()["state"] == "dead")
+    until(lambda: failed.status()["state_name"] == "dead")
     running = enqueue(app, "wait", file="done")
     until(lambda: running_pids(tmp_path))
     waiting = enqueue(app, "wait", file="done")
@@ -219,7 +219,7 @@ def test_logs_and_sigterm(app, launch, tmp_path):
     assert worker.wait() == 0
 
     assert {running.result(0)} == running_pids(tmp_path) - {worker.pid}
-    assert (waiting.status()["state"], waiting.status()["attempts"]) == ("pending", 0)
+    assert (waiting.status()["state_name"], waiting.status()["attempts"]) == ("pending", 0)
     for text in (
         "wait: created its topic",
         "concurrency 1, for wait, fail",
@@ -237,7 +237,7 @@ def test_thread_of_a_job_does_not_outlast_the_grace_period(app, launch, tmp_path
 
     worker.terminate()
     assert worker.wait(10) == 0
-    assert (job.status()["state"], job.status()["attempts"]) == ("pending", 0)
+    assert (job.status()["state_name"], job.status()["attempts"]) == ("pending", 0)
 
 
 def test_only_named_tasks(app, launch):

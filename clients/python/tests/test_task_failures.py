@@ -128,7 +128,7 @@ def test_on_dead_gets_the_job_which_stays_dead(app):
 
     @app.on_dead
     async def alert(job):
-        seen.append(("app", job.task, job.reason, (await job.astatus())["state"]))
+        seen.append(("app", job.task, job.reason, (await job.astatus())["state_name"]))
         await app.aclose()
 
     @charge.on_dead
@@ -241,7 +241,7 @@ def test_failing_on_dead_is_retried_and_holds_up_no_other(app, serve, caplog):
     assert (attempts, others) == ([1, 2, 3], [job] * 3)
     assert f"charge: on_dead for the job {job.id} failed in attempt 2" in caplog.text
     assert [(it.task, it.job_id) for it in records(caplog, "ERROR")] == [("charge", job.id)] * 2
-    assert job.status()["state"] == "dead"
+    assert job.status()["state_name"] == "dead"
 
 
 @pytest.mark.parametrize(

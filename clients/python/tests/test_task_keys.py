@@ -224,7 +224,7 @@ def test_result_waits_for_successors_within_one_timeout(release, serve):
     serve(app)
 
     started_at = time.monotonic()
-    with pytest.raises(TimeoutError, match="still scheduled"):
+    with pytest.raises(TimeoutError, match="still delayed"):
         first.result(2)
     assert 2 <= time.monotonic() - started_at < 3.4
 

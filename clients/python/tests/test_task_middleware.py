@@ -300,7 +300,7 @@ def test_failing_start_hook_fails_the_start(app):
     for run in (app.drain, TaskWorker(app).run):
         with pytest.raises(ConnectionError, match="no database"):
             run()
-    assert (job.status()["state"], stops) == ("pending", [])
+    assert (job.status()["state_name"], stops) == ("pending", [])
 
 
 def test_late_registration_warns(app, caplog):

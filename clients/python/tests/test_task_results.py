@@ -15,7 +15,7 @@ from harness import until
 from mortarmq import Client, InvalidRequestError, NotFoundError, UnreachableError, _http
 from mortarmq.tasks import App, JobFailedError
 
-ACKED = {"id": "a", "topic": "t", "state": "acked", "result": 42}
+DONE = {"id": "a", "topic": "t", "state_name": "done", "result": 42}
 
 
 def statuses(*results):
@@ -100,7 +100,7 @@ def test_wait_outlasts_a_proxy_and_a_shard_that_is_down(stub, stubbed):
         statuses({"id": "a", "status": 202}),
         *[(status, {}, "a page of the proxy") for status in (404, 404, 401, 200, 200)],
         statuses({"id": "a", "status": 503, "error": "no leader", "code": "UNAVAILABLE"}),
-        statuses({"id": "a", "status": 200, "job": ACKED}),
+        statuses({"id": "a", "status": 200, "job": DONE}),
     ]
     assert stubbed.job("a").result(30) == 42
 

@@ -11,6 +11,7 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from uuid import UUID, uuid4
 
+import httpx
 import pytest
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
@@ -81,7 +82,7 @@ def test_drain_wakes_parents_and_ends_sleeps_only_on_request(app, double):
 
     job = parent.enqueue()
     assert app.drain() == 5
-    assert (job.status()["state"], job.progress()) == ("scheduled", Progress(None, 0, 0))
+    assert (job.status()["state_name"], job.progress()) == ("delayed", Progress(None, 0, 0))
     app.drain(skip_delays=True)
     assert (job.result(0), job.progress()) == (30, Progress("awake", 1, 1))
 
@@ -123,7 +124,7 @@ def test_a_direct_call_runs_children_inline_and_does_not_sleep(app, double):
     assert isinstance(raised.value.__cause__, ValueError)
 
     one, two, error, nested = asyncio.run(outer())
-    assert (one, two, error.job["state"], nested) == (1, 2, "dead", [10, 4, 1])
+    assert (one, two, error.job["state_name"], nested) == (1, 2, "dead", [10, 4, 1])
     assert app.client.list_topics() == []
 
 
@@ -143,7 +144,7 @@ def test_a_direct_call_inside_a_job_has_its_own_steps(app):
 
     job, sleeper = outer.enqueue(), inner.enqueue(1)
     assert drains() == 2
-    assert (job.result(0), sleeper.status()["state"]) == ([1, 2, 3], "scheduled")
+    assert (job.result(0), sleeper.status()["state_name"]) == ([1, 2, 3], "delayed")
 
 
 def test_a_direct_call_that_never_starts_does_not_warn(app):
@@ -232,7 +233,7 @@ def test_a_swallowed_suspension_still_suspends(app):
 
     jobs = [bare.enqueue(), gathers.enqueue()]
     app.drain(raise_errors=True)
-    assert ([job.status()["state"] for job in jobs], calls) == (["scheduled"] * 2, [])
+    assert ([job.status()["state_name"] for job in jobs], calls) == (["delayed"] * 2, [])
     app.drain(skip_delays=True, raise_errors=True)
     assert ([job.result(0) for job in jobs], calls) == (["done", None], ["bare"])
 
@@ -487,3 +488,46 @@ def test_many_large_results_can_be_read_at_once(app):
     jobs = large.enqueue_many(range(150))
     app.drain()
     assert [int(it) for it in asyncio.run(read(jobs))] == list(range(150))
+
+
+@pytest.mark.parametrize(
+    ("state", "kind", "text"),
+    [
+        ("scheduled", TimeoutError, "is still delayed"),
+        ("leased", TimeoutError, "is still running"),
+        ("acked", ResultUnavailableError, "was not stored: why"),
+        ("settled", ResultUnavailableError, "retention removed"),
+        ("dead", JobFailedError, "is dead: why"),
+    ],
+)
+def test_wait_that_was_saved_without_state_name_loads(app, mortarmq_broker, state, kind, text):
+    errors = []
+    parent = app.task(lambda: errors.extend(step.wait("old", [app.job("a")], return_exceptions=True)), name="parent")
+    parent.enqueue()
+
+    error = {"state": state, "cause": None, "message": "why", "topic": "child"}
+    values = {"old": {"$step": "wait", "outcomes": [{"id": "a", "error": error}]}}
+    with httpx.Client(base_url=f"{mortarmq_broker.url}/v1/topics/parent", trust_env=False) as http:
+        lease = {"receipt_handle": http.get("/consume").json()["receipt_handle"]}
+        http.post("/ack", params=lease | {"settle": "save"}, json={"values": values}).raise_for_status()
+        http.post("/ack", params=lease | {"settle": "release"}).raise_for_status()
+
+    app.drain(raise_errors=True, skip_delays=True)
+    (raised,) = errors
+    assert isinstance(raised, kind)
+    assert text in str(raised)
+    assert kind is TimeoutError or raised.job["state"] == state
+
+
+def test_saved_wait_has_both_names_of_a_state(app, double):
+    child = double.options(delay=DAY).enqueue(1)
+
+    @app.task
+    def parent() -> None:
+        step.wait("late", [child], timeout=0, return_exceptions=True)
+        step.save("next", 1)
+
+    job = parent.enqueue()
+    app.drain(raise_errors=True)
+    (outcome,) = app.client._run(read_saved(job.id, "default"))["values"]["late"]["outcomes"]
+    assert (outcome["error"]["state"], outcome["error"]["state_name"]) == ("scheduled", "delayed")

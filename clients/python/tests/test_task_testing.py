@@ -35,7 +35,7 @@ def test_no_app_reaches_another_broker():
             assert (remind.enqueued(), app.drain(skip_delays=True)) == ([{"user": "a test user"}], 1)
             assert (app.client._nodes.urls, app.client._nodes.timeout) == ([broker.url], 6)
 
-        assert precious.status()["state"] == "scheduled"
+        assert precious.status()["state_name"] == "delayed"
         assert "MORTARMQ_TEST_BROKERS" not in os.environ
 
 
@@ -94,7 +94,7 @@ def test_raise_errors_leaves_later_jobs_alone(app):
     _, later = (invert.options(key="k").enqueue(number) for number in (0, 1))
     with pytest.raises(ZeroDivisionError):
         app.drain(raise_errors=True)
-    assert (later.status()["state"], later.status()["attempts"]) == ("pending", 0)
+    assert (later.status()["state_name"], later.status()["attempts"]) == ("pending", 0)
 
 
 def test_raise_errors_covers_the_last_retry_and_on_dead(app):
@@ -157,7 +157,7 @@ def test_canceled_adrain_releases_its_job_and_runs_the_stop_hooks(app):
 
     job = hang.enqueue()
     asyncio.run(main())
-    assert (job.status()["state"], job.status()["attempts"], stops) == ("pending", 0, [1])
+    assert (job.status()["state_name"], job.status()["attempts"], stops) == ("pending", 0, [1])
 
 
 def test_enqueued_lists_the_waiting_jobs_in_order(app):

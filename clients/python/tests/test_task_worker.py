@@ -113,14 +113,14 @@ def test_busy_worker_keeps_no_job_from_an_idle_one(app, serve, gate):
     serve(concurrency=1)
     assert quick.enqueue().result(30) == 1
     held = slow.enqueue()
-    until(lambda: held.status()["state"] == "leased")
+    until(lambda: held.status()["state_name"] == "running")
 
     # The busy worker's poll is the oldest, so it gets this job.
     job = quick.enqueue()
     serve(tasks=["quick"])
     assert job.result(20) == 1
     assert leases_of(app, job) <= 2
-    assert held.status()["state"] == "leased"
+    assert held.status()["state_name"] == "running"
 
 
 def test_busy_worker_does_not_use_up_a_rate_limit(app, serve):
@@ -204,7 +204,7 @@ def test_blocked_loop_keeps_no_job_that_it_cannot_start(app, serve, gate):
 
     assert blocking.enqueue().result(5) == "ran"
     time.sleep(1.5)
-    until(lambda: all(job.status()["state"] == "pending" for job in jobs))
+    until(lambda: all(job.status()["state_name"] == "pending" for job in jobs))
     leases = [leases_of(app, job) for job in jobs]
     time.sleep(0.5)
     assert [leases_of(app, job) for job in jobs] == leases
@@ -234,7 +234,7 @@ def test_stuck_job_keeps_its_lease_until_it_stops(app, serve, gate, caplog, is_a
     ).enqueue()
     serve()
     until(lambda: "has not stopped" in caplog.text)
-    with pytest.raises(TimeoutError, match="still leased"):
+    with pytest.raises(TimeoutError, match="still running"):
         job.result(2)
 
     gate.set()
@@ -250,7 +250,7 @@ def test_async_job_has_not_stopped_while_its_thread_runs(app, serve, gate, caplo
     job = offload.enqueue()
     serve()
     until(lambda: "has not stopped" in caplog.text)
-    assert job.status()["state"] == "leased"
+    assert job.status()["state_name"] == "running"
 
     gate.set()
     with pytest.raises(JobFailedError, match="exceeded its timeout"):
@@ -276,7 +276,7 @@ def test_job_that_outlasts_the_grace_period_is_released(app, serve):
     started.wait()
     run.stop()
     run.result()
-    assert (job.status()["state"], job.status()["attempts"]) == ("pending", 0)
+    assert (job.status()["state_name"], job.status()["attempts"]) == ("pending", 0)
 
 
 def test_worker_outlasts_an_outage_but_not_a_wrong_address(app, serve, mortarmq_broker):
@@ -376,7 +376,7 @@ def test_cancel_interrupts_running_async_and_blocking_jobs(app, serve):
     with pytest.raises(JobConflictError, match="running=True"):
         first.cancel()
 
-    assert first.cancel(running=True)["state"] == "canceled"
+    assert first.cancel(running=True)["state_name"] == "canceled"
     assert app.client.cancel_batch([second.id], running=True)[0]["status"] == 200
     until(lambda: stopped == [True, True])
     until(lambda: not any(app.client.get_group(task.name)["in_flight"] for task in (spinning, awaiting)))
@@ -388,7 +388,7 @@ def test_threads_do_not_grow_with_the_tasks(app, serve):
     jobs = [task.enqueue() for task in tasks]
     before = threading.active_count()
     serve(concurrency=1)
-    until(lambda: all(job.status()["state"] == "acked" for job in jobs))
+    until(lambda: all(job.status()["state_name"] == "done" for job in jobs))
     # The thread of `run`, four lanes, one for the declarations, and one for the jobs.
     assert threading.active_count() <= before + 7
 

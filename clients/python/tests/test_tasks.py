@@ -63,7 +63,7 @@ def test_task_lists_jobs_with_arguments(app):
 
 def test_result_in_another_app(app, add):
     job = add.enqueue(1, b=2)
-    assert job.status()["state"] == "pending"
+    assert job.status()["state_name"] == "pending"
     with pytest.raises(TimeoutError, match="still pending"):
         job.result(timeout=0)
 
@@ -98,7 +98,7 @@ def test_asyncio(app, serve):
 
         failing, canceled = [await invert.options(delay=3600).aenqueue(0) for _ in range(2)]
         await canceled.acancel()
-        assert (await canceled.astatus())["state"] == "canceled"
+        assert (await canceled.astatus())["state_name"] == "canceled"
         await failing.arun_now()
         with pytest.raises(JobFailedError, match="ZeroDivisionError"):
             await failing.aresult()
@@ -154,7 +154,7 @@ def test_result_of_a_job_that_never_ran(app, add):
     canceled = add.enqueue(1)
     canceled.cancel()
     expired = add.options(ttl=0.001).enqueue(2)
-    until(lambda: expired.status()["state"] == "dropped")
+    until(lambda: expired.status()["state_name"] == "dropped")
 
     assert app.drain() == 0
     for job, text in [(canceled, "is canceled$"), (expired, r"is dropped \(ttl\)")]:
@@ -241,7 +241,7 @@ def test_context_and_control_exceptions(app):
 def test_unstorable_result_does_not_run_again(app, result, text):
     job = app.task(lambda: result, name="odd").enqueue()
     assert app.drain(skip_delays=True) == 1
-    assert job.status()["state"] == "acked"
+    assert job.status()["state_name"] == "done"
     with pytest.raises(ResultUnavailableError, match=text):
         job.result()
 
@@ -259,7 +259,7 @@ def test_results_at_the_limits(app, serve):
 
 
 def test_forgotten_outcome_is_not_a_result(stub):
-    job = {"id": "a", "topic": "t", "state": "settled", "state_name": "ended"}
+    job = {"id": "a", "topic": "t", "state_name": "ended"}
     stub.responses = [(200, {}, json.dumps({"results": [{"status": 200, "job": job}]}))]
     with closing(App(Client(stub.url))) as app, pytest.raises(ResultUnavailableError, match="retention"):
         app.job("a").result()

@@ -68,6 +68,9 @@ export interface Group extends Counters {
 export type JobState =
   "pending" | "scheduled" | "leased" | "unreadable" | "acked" | "dead" | "canceled" | "dropped" | "settled";
 
+export type JobStateName =
+  "pending" | "delayed" | "retrying" | "running" | "unreadable" | "done" | "dead" | "canceled" | "dropped" | "ended";
+
 /** One message in one group. */
 export interface Job {
   id: string;
@@ -75,9 +78,10 @@ export interface Job {
   group: string;
   partition: number;
   sequence: number;
+  /** Prefer `state_name`, which also tells a retry from a delay. */
   state: JobState;
-  /** The state as the console names it, such as "retrying" or "done". A 0.4.0 broker sends none. */
-  state_name?: string;
+  /** The state as the console and the manual name it. */
+  state_name: JobStateName;
   due_at_ms: number | null;
   due_in_ms: number | null;
   /** When its running or last attempt started. */
@@ -93,7 +97,7 @@ export interface Job {
   dead_letter?: { topic: string; partition: number; sequence: number };
   /** Why it waits. */
   reason: string | null;
-  /** The value of its ack, or `null`. Present only if it is `acked` and the caller may produce or consume. */
+  /** The value of its ack, or `null`. Present only if it is `done` and the caller may produce or consume. */
   result?: unknown;
   /** Why the worker could not store its result. Present whenever `result` is. */
   result_error?: string | null;

@@ -38,7 +38,7 @@ test("a blocked job keeps its lease, and a cancel kills it", async (t) => {
   const { task, start } = application(t, { options: { leaseMs: 3000 } });
   const job = await running(start(), task, "block");
 
-  assert.equal((await job.cancel({ running: true })).state, "canceled");
+  assert.equal((await job.cancel({ running: true })).state_name, "canceled");
   await until(async () => (await client.getGroup(task.name)).in_flight === 0);
   assert(!isAlive(job.pid));
   await (await task.enqueue("pid")).result();
@@ -60,7 +60,7 @@ test("the end of the grace period releases a blocked job", async (t) => {
 
   worker.child.kill("SIGTERM");
   assert.equal(await worker.exited, 0);
-  assert.deepEqual([(await job.status()).state, (await job.status()).attempts], ["pending", 0]);
+  assert.deepEqual([(await job.status()).state_name, (await job.status()).attempts], ["pending", 0]);
 });
 
 test("--max-jobs and --max-memory replace a process", async (t) => {

@@ -124,7 +124,7 @@ for (const [kind, other] of Object.entries(COPIES)) {
     const { log, stop } = await work(t, app);
     await until(() => log.some((line) => line.includes("the database is down")));
     await stop();
-    assert.notEqual((await job.status()).state, "dead");
+    assert.notEqual((await job.status()).state_name, "dead");
   });
 
   test(`the test broker of the ${kind} copy redirects every App`, async (t) => {
@@ -189,5 +189,5 @@ test("values of another realm, as in Jest, keep their meaning", async (t) => {
   assert.deepEqual(seen, ["hi"]);
 
   const task = newApp().app.task(newName(), () => {});
-  assert.equal((await (await task.enqueue(1, { runAt })).status()).state, "scheduled");
+  assert.equal((await (await task.enqueue(1, { runAt })).status()).state_name, "delayed");
 });

@@ -28,12 +28,12 @@ test("the web application", async (t) => {
 
   const done = await submit({ text: "to be or not to be" }, { "idempotency-key": "a" });
   assert.equal(await submit({ text: "to be or not to be" }, { "idempotency-key": "a" }), done);
-  await reaches(done, "acked");
-  assert.deepEqual(await call("GET", done), { status: 200, state: "acked", attempts: 1, error: null, words: 6 });
+  await reaches(done, "done");
+  assert.deepEqual(await call("GET", done), { status: 200, state: "done", attempts: 1, error: null, words: 6 });
   assert.equal((await call("DELETE", done)).status, 409);
 
   const later = await submit({ text: "later", delayMs: 3_600_000 });
-  assert.equal((await call("GET", later)).state, "scheduled");
+  assert.equal((await call("GET", later)).state, "delayed");
   assert.deepEqual(await call("DELETE", later), { status: 200, state: "canceled" });
 
   const failed = await submit({ text: " " });

@@ -54,8 +54,8 @@ test("changes by id", async (t) => {
   await client.runNow(id);
   await drain(t, topic, reject);
   assert.equal((await client.retry(id)).id, id);
-  assert.equal((await client.cancel(id)).state, "canceled");
-  assert.equal((await client.cancel(id, { group: "default" })).state, "canceled");
+  assert.equal((await client.cancel(id)).state_name, "canceled");
+  assert.equal((await client.cancel(id, { group: "default" })).state_name, "canceled");
 });
 
 test("a bad id selects nothing", async () => {
@@ -75,20 +75,22 @@ test("a bad id selects nothing", async () => {
 test("waiting for a job's end", async (t) => {
   const topic = await newTopic();
   const { id } = await client.publish(topic, 1);
-  assert.equal((await client.job(id, { waitMs: 20 })).state, "pending");
+  assert.equal((await client.job(id, { waitMs: 20 })).state_name, "pending");
   await assert.rejects(client.job(id, { waitMs: Infinity, signal: AbortSignal.timeout(20) }), { name: "TimeoutError" });
 
   const waiting = client.job(id, { waitMs: Infinity });
   await drain(t, topic, () => {});
-  assert.equal((await waiting).state, "acked");
+  assert.equal((await waiting).state_name, "done");
 });
 
 test("a refused wait falls back to reading", async (t) => {
   const { url } = await serve(t, (request, _body, response) => {
-    const [status, body] = request.url.includes("wait") ? failure(429, "BUSY", "refused") : [200, '{"state":"dead"}'];
+    const [status, body] = request.url.includes("wait")
+      ? failure(429, "BUSY", "refused")
+      : [200, '{"state_name":"dead"}'];
     response.writeHead(status).end(body);
   });
-  assert.equal((await new Client(url).job("id", { waitMs: Infinity })).state, "dead");
+  assert.equal((await new Client(url).job("id", { waitMs: Infinity })).state_name, "dead");
 });
 
 test("a retry is sent once", async (t) => {

@@ -12,11 +12,11 @@ test("cancel and run now", async (t) => {
   const topic = await newTopic();
   const first = await client.publish(topic, "a", { delayMs: 3_600_000 });
   const second = await client.publish(topic, "b", { delayMs: 3_600_000 });
-  assert.equal((await client.job(topic, first)).state, "scheduled");
+  assert.equal((await client.job(topic, first)).state_name, "delayed");
   assert((await client.reschedule(topic, second, 7_200_000)).due_in_ms > 3_600_000);
 
-  assert.equal((await client.cancel(topic, first)).state, "canceled");
-  assert.equal((await client.cancel(topic, first, { group: "default" })).state, "canceled");
+  assert.equal((await client.cancel(topic, first)).state_name, "canceled");
+  assert.equal((await client.cancel(topic, first, { group: "default" })).state_name, "canceled");
   await client.runNow(topic, second);
 
   const seen = [];
@@ -26,7 +26,7 @@ test("cancel and run now", async (t) => {
 });
 
 test("a cancel survives a lost response", async (t) => {
-  const job = { state: "canceled" };
+  const job = { state_name: "canceled" };
   const { url } = await stub(t, [502, ""], failure(409, "JOB_CONFLICT", "refused", { job }));
   assert.deepEqual(await new Client(url).cancel("t", FIRST), job);
 });

@@ -27,7 +27,7 @@ test("onDead gets the job, which stays dead and can be retried", async () => {
   const { error, ...details } = dead;
   assert.deepEqual(details, { id, task: task.name, input: new Date(7), attempts: 2, reason: "nacked" });
   assert.match(error, /^Error: boom/);
-  assert.equal((await dead.status()).state, "dead");
+  assert.equal((await dead.status()).state_name, "dead");
 
   isFixed = true;
   await dead.retry();
@@ -86,7 +86,7 @@ test("Reject in onDead gives up", async () => {
   assert.equal(records.at(-1).level, "error");
   assert.match(records.at(-1).message, /onDead for the job \S+ gives up after 1 attempt: Reject: no address/);
   assert.equal((await client.getGroup(`$dlq.${task.name}`, "on_dead")).depth, 0);
-  assert.equal((await job.status()).state, "dead");
+  assert.equal((await job.status()).state_name, "dead");
 });
 
 test("onDead ignores the failures of another group", async () => {

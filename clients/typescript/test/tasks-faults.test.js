@@ -26,7 +26,7 @@ test("a stopping worker releases a job that is on its way", async (t) => {
   const job = await task.enqueue();
   await leased;
   await stop();
-  await until(async () => (await job.status()).state === "pending", 4000);
+  await until(async () => (await job.status()).state_name === "pending", 4000);
   assert.equal((await job.status()).attempts, 0);
 });
 
@@ -51,13 +51,13 @@ test("a worker with many tasks waits for its longer polls", async (t) => {
   await leased;
   await stop();
   assert.deepEqual([...waits].sort(), [0, 2500]);
-  assert.equal((await job.status()).state, "pending");
+  assert.equal((await job.status()).state_name, "pending");
 });
 
-const DONE = { state: "acked", state_name: "done", result: "done" };
+const DONE = { state_name: "done", result: "done" };
 const STALE = {
   404: failure(404, "UNKNOWN_JOB", "refused", { stale: true }),
-  200: [200, JSON.stringify({ state: "pending", state_name: "pending", stale: true })],
+  200: [200, JSON.stringify({ state_name: "pending", stale: true })],
 };
 
 function statuses(result) {
@@ -121,14 +121,14 @@ test("a suspected job runs alone", async (t) => {
   await until(() => events.length === 1);
 
   const job = await crashing.enqueue();
-  await until(async () => (await job.status()).state === "leased");
+  await until(async () => (await job.status()).state_name === "running");
   const after = await other.enqueue("after");
   await sleep(300);
   assert.deepEqual(events, ["before"]);
 
   first.open();
   await until(() => events.length === 2);
-  assert.deepEqual([(await before.status()).state, (await after.status()).state], ["acked", "pending"]);
+  assert.deepEqual([(await before.status()).state_name, (await after.status()).state_name], ["done", "pending"]);
   suspect.open();
   await after.result();
   assert.deepEqual(events, ["before", "suspect", "after"]);

@@ -57,7 +57,7 @@ test("a job that arrives before the pause is confirmed is released", async (t) =
   throttled.open();
   await until(async () => (await client.getGroup(task.name)).paused);
   delivered.open();
-  await until(async () => (await second.status()).state !== "leased");
+  await until(async () => (await second.status()).state_name !== "running");
   assert.deepEqual(seen, ["first"]);
 });
 

@@ -37,7 +37,7 @@ test("responses that arrive together open no fifth connection", async (t) => {
   const sockets = new Set();
   const held = [];
   const { url } = await serve(t, (_request, body, response) => {
-    const job = { topic: "any", state: "acked", result: 1 };
+    const job = { topic: "any", state_name: "done", result: 1 };
     const results = JSON.parse(body).ids.map((id, at) => (at < 500 ? { id, status: 200, job } : { id, status: 202 }));
     sockets.add(response.socket);
     held.push(() => response.end(JSON.stringify({ results })));

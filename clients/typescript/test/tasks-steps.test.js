@@ -9,7 +9,7 @@ import { runInNewContext } from "node:vm";
 import { App, JobFailedError, Reject } from "mortarmq/tasks";
 
 import { fail, gate, newApp, newLogger, newName, proxied, work } from "./support-tasks.js";
-import { client, downUrl, failure, until } from "./support.js";
+import { broker, client, downUrl, failure, until } from "./support.js";
 
 const HOUR_MS = 3_600_000;
 const STRICT = { raiseErrors: true };
@@ -113,7 +113,7 @@ test("skipDelays ends each sleep for good, and leaves a wait for an unserved tas
   });
   const job = await parent.enqueue();
 
-  assert.deepEqual([await app.drain(STRICT), (await job.status()).state], [1, "scheduled"]);
+  assert.deepEqual([await app.drain(STRICT), (await job.status()).state_name], [1, "delayed"]);
   assert.equal(await app.drain({ ...STRICT, skipDelays: true, tasks: [parent.name] }), 2);
   await app.drain(STRICT);
   assert.equal(await job.result({ timeoutMs: 0 }), "done");
@@ -176,7 +176,7 @@ test("a step that fails beside a sleep fails the attempt, and a sleep without aw
   const forgetful = app.task(newName(), (_input, { step }) => void step.sleep("nap", HOUR_MS));
   const job = await forgetful.enqueue();
   await app.drain(STRICT);
-  assert.equal((await job.status()).state, "scheduled");
+  assert.equal((await job.status()).state_name, "delayed");
 
   const failing = (_input, { step }) =>
     Promise.all([step.sleep("nap", HOUR_MS), step.run("fail", () => nextTurn().then(fail))]);
@@ -248,7 +248,7 @@ test("children whose enqueue outlasts the timeout are still saved", async (t) =>
   const job = await parent.enqueue();
 
   await app.drain();
-  assert.equal((await job.status()).state, "dead");
+  assert.equal((await job.status()).state_name, "dead");
   assert.equal((await savedBy(job, own.url)).child.ids.length, 1);
 });
 
@@ -292,4 +292,48 @@ test("enqueueMany stores all jobs or none, and once per key", async () => {
   assert.deepEqual(repeated, jobs);
   assert.equal(await app.drain(STRICT), 3);
   assert.deepEqual(await Promise.all(jobs.map((job) => job.result())), ["a", { b: 1 }, null]);
+});
+
+for (const [state, name, text] of [
+  ["scheduled", "ResultTimeoutError", /is still delayed/],
+  ["leased", "ResultTimeoutError", /is still running/],
+  ["acked", "ResultUnavailableError", /was not stored: why/],
+  ["settled", "ResultUnavailableError", /retention removed/],
+  ["dead", "JobFailedError", /is dead: why/],
+]) {
+  test(`a wait that was saved as ${state} without state_name loads`, async () => {
+    const app = new App(client);
+    let raised;
+    const parent = app.task(newName(), async (_input, { step }) => {
+      [raised] = await step.wait("old", [app.job("a")], { returnExceptions: true });
+    });
+    await parent.enqueue();
+
+    const error = { state, cause: null, message: "why", topic: "child" };
+    const body = JSON.stringify({ values: { old: { $step: "wait", outcomes: [{ id: "a", error }] } } });
+    const topic = `${broker.url}/v1/topics/${parent.name}`;
+    const { receipt_handle } = await (await fetch(`${topic}/consume`)).json();
+    const ack = `${topic}/ack?${new URLSearchParams({ receipt_handle })}`;
+    const headers = { "content-type": "application/json" };
+    assert((await fetch(`${ack}&settle=save`, { method: "POST", headers, body })).ok);
+    assert((await fetch(`${ack}&settle=release`, { method: "POST", headers })).ok);
+
+    await app.drain({ ...STRICT, skipDelays: true });
+    assert.deepEqual([raised.name, raised.state], [name, state]);
+    assert.match(raised.message, text);
+  });
+}
+
+test("a saved wait has both names of a state", async () => {
+  const app = new App(client);
+  const child = await app.task(newName(), () => {}).enqueue(1, { delayMs: HOUR_MS });
+  const parent = app.task(newName(), async (_input, { step }) => {
+    await step.wait("late", [child], { timeoutMs: 0, returnExceptions: true });
+    await step.save("next", 1);
+  });
+
+  const job = await parent.enqueue();
+  await app.drain(STRICT);
+  const [{ error }] = (await savedBy(job, broker.url)).late.outcomes;
+  assert.deepEqual([error.state, error.state_name], ["scheduled", "delayed"]);
 });

@@ -19,7 +19,7 @@ test("a job that ignores its timeout keeps its lease until it ends", async (t) =
   const job = await task.enqueue();
 
   await until(() => log.some((line) => line.includes(`${job.id} has not stopped after its timeout`)));
-  assert.equal((await job.status()).state, "leased");
+  assert.equal((await job.status()).state_name, "running");
   finish.open();
   await assert.rejects(job.result(), { state: "dead", message: /HandlerTimeoutError/ });
   assert.equal(runs, 1);
@@ -49,7 +49,7 @@ for (const [name, cancel] of Object.entries({
     await started;
 
     await assert.rejects(job.cancel(), { name: "JobConflictError" });
-    assert.equal((await cancel(job)).state, "canceled");
+    assert.equal((await cancel(job)).state_name, "canceled");
     assert.match((await aborted).message, /was canceled/);
     await assert.rejects(job.result(), { name: "JobFailedError", state: "canceled" });
   });
@@ -79,7 +79,7 @@ test("any thrown value fails only its attempt", async () => {
   const jobs = await Promise.all(values.map((_, index) => task.enqueue(index)));
 
   assert.equal(await app.drain({ logger: newLogger() }), values.length);
-  for (const job of jobs) assert.equal((await job.status()).state, "dead");
+  for (const job of jobs) assert.equal((await job.status()).state_name, "dead");
 });
 
 test("a job that arrives during a block is left to another worker", async (t) => {

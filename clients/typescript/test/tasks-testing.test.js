@@ -29,7 +29,7 @@ test("a test runs no job of the app's own broker", async (t) => {
   assert.deepEqual(seen, ["a test user"]);
 
   await broker.stop();
-  assert.equal((await app.job(real.id).status()).state, "scheduled");
+  assert.equal((await app.job(real.id).status()).state_name, "delayed");
   assert.equal(process.env.MORTARMQ_TEST_BROKERS, undefined);
 });
 
@@ -123,7 +123,7 @@ test("a job's handle from before the test broker does not reach its own broker",
     await assert.rejects(real[method](...(method === "result" ? [{ timeoutMs: 0 }] : [])), NotFoundError, method);
   }
   await broker.stop();
-  assert.equal((await real.status()).state, "scheduled");
+  assert.equal((await real.status()).state_name, "delayed");
 });
 
 test("a test that restores the environment stays on the test broker", async (t) => {

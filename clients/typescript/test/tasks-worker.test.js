@@ -118,7 +118,7 @@ test("a stop finishes the running jobs", async (t) => {
   finish.open("finished");
   await stopped;
   assert.equal(await running.result(), "finished");
-  assert.deepEqual([(await late.status()).state, (await late.status()).attempts], ["pending", 0]);
+  assert.deepEqual([(await late.status()).state_name, (await late.status()).attempts], ["pending", 0]);
   assert.match(log.at(-1), /has stopped/);
 });
 

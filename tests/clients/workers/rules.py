@@ -43,14 +43,14 @@ def check(history: History) -> list[Violation]:
 
 def _wrong_ends(history: History, job_id: str, fate: Fate) -> Iterator[str]:
     """Every job reaches the right end."""
-    state = fate.status["state"]
+    state = fate.status["state_name"]
     runs = [run for run in history.runs if run.job == job_id]
 
     if state not in ENDED:
         yield f"the job is still {state}"
     elif fate.is_canceled != (state == "canceled"):
         yield f"the job is {state}, and {'a' if fate.is_canceled else 'no'} cancel was confirmed"
-    elif state == "acked" and not (runs and runs[-1].name == fate.status["result"] and "return" in runs[-1].events):
+    elif state == "done" and not (runs and runs[-1].name == fate.status["result"] and "return" in runs[-1].events):
         yield f"the result {fate.status['result']!r} is not what the job's last run returned"
     elif state == "dead" and len(_failed(fate)) != MAX_ATTEMPTS[fate.job.task]:
         yield f"the job is dead after {len(_failed(fate))} failed attempts"

@@ -70,13 +70,13 @@ class Scripts:
 
     def result(self, job: str) -> list:
         status = self.site.wait_for_end(job)
-        assert status["state"] == "acked", status
+        assert status["state_name"] == "done", status
         assert not status.get("result_error")
         return status["result"]
 
     def death(self, job: str) -> dict:
         status = self.site.wait_for_end(job)
-        assert status["state"] == "dead", status
+        assert status["state_name"] == "dead", status
         return status
 
     def saved(self, job: str) -> dict:
@@ -94,7 +94,7 @@ class Scripts:
 
     def wait_until_suspended(self, job: str, runs: int = 1) -> dict:
         until(lambda: len(self.lines("middleware", job)) >= runs)
-        return until(lambda: (status := self.site.status(job))["state"] == "scheduled" and status)
+        return until(lambda: (status := self.site.status(job))["state_name"] == "delayed" and status)
 
     def wait_until_held(self, job: str, times: int = 1) -> dict:
         return until(lambda: self.lines("hold", job)[times - 1 :])[0]

@@ -129,7 +129,7 @@ class Search:
     def _cancel(self, job_id: str, after: float) -> None:
         runs = self._site.records.runs(job_id)
         if not runs or time.monotonic() < runs[0].started + after or not self._site.node.process:
-            if self._history.fates[job_id].status.get("state") not in ENDED:
+            if self._history.fates[job_id].status.get("state_name") not in ENDED:
                 self._after(_STEP_S, partial(self._cancel, job_id, after))
             return
 
@@ -140,9 +140,9 @@ class Search:
 
     def _have_jobs_ended(self) -> bool:
         for job_id, fate in self._history.fates.items():
-            if fate.status.get("state") not in ENDED:
+            if fate.status.get("state_name") not in ENDED:
                 fate.status = self._site.status(job_id)
-                if fate.status["state"] not in ENDED:
+                if fate.status["state_name"] not in ENDED:
                     return False
         return not self._agenda
 

@@ -24,7 +24,7 @@ MAX_LEASES = {"limited": 1}
 MEMORY_LIMIT = "180MiB"
 """Above the size of a fresh process, and below that of one that has leaked."""
 
-ENDED = ("acked", "dead", "canceled", "dropped")
+ENDED = ("done", "dead", "canceled", "dropped")
 _OWN_PREFIXES = ("MORTARMQ_", "SENTRY_", "npm_")
 _CLIENTS = Path(os.environ.get("WORKER_CLIENTS") or Path(__file__).parents[3] / "clients").absolute()
 
@@ -193,7 +193,7 @@ class Site:
         return [message for page in pages for message in page.json()["messages"]]
 
     def wait_for_end(self, job: str) -> dict:
-        return until(lambda: (status := self.status(job))["state"] in ENDED and status, timeout_s=60)
+        return until(lambda: (status := self.status(job))["state_name"] in ENDED and status, timeout_s=60)
 
     def wait_for_start(self, job: str) -> Run:
         return until(lambda: self.records.runs(job), timeout_s=60, interval_s=0.02)[0]

@@ -93,7 +93,7 @@ def test_idle_worker_needs_no_more_for_500_tasks_than_for_one(site):
         until(lambda: len(set(map(count_threads_and_sockets, workers))) == 1, interval_s=0.2)
     finally:
         print("threads and sockets:", *map(count_threads_and_sockets, workers))
-    assert site.wait_for_end(site.enqueue("idle499", "work"))["state"] == "acked"
+    assert site.wait_for_end(site.enqueue("idle499", "work"))["state_name"] == "done"
 
 
 @pytest.mark.long
@@ -121,11 +121,11 @@ def test_shard_that_is_down_stops_only_its_tasks(language, tmp_path):
         # One job outlasts two leases, whose renewals must not wait for the other shard.
         jobs = [site.enqueue("plain", "work", ms=13_000), *site.enqueue_many(20, "plain", "work"), kept]
         site.open_gate()
-        assert [site.wait_for_end(job)["state"] for job in jobs] == ["acked"] * len(jobs)
+        assert [site.wait_for_end(job)["state_name"] for job in jobs] == ["done"] * len(jobs)
         assert [len(site.leases(job)) for job in jobs] == [1] * len(jobs)
 
         second.start()
         until(lambda: status_of(first.ports["http"], f"/v1/jobs/{cut_off}") == 200)
-        assert site.wait_for_end(cut_off)["state"] == "acked"
-        assert site.wait_for_end(site.enqueue("plain_async", "work"))["state"] == "acked"
+        assert site.wait_for_end(cut_off)["state_name"] == "done"
+        assert site.wait_for_end(site.enqueue("plain_async", "work"))["state_name"] == "done"
         assert worker.stop() == 0

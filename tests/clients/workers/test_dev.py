@@ -60,7 +60,7 @@ def source(site, name):
 
 
 def assert_serves(site):
-    assert site.wait_for_end(site.enqueue("plain", "work"))["state"] == "acked"
+    assert site.wait_for_end(site.enqueue("plain", "work"))["state_name"] == "done"
 
 
 def assert_fails(worker, status, text):
@@ -87,7 +87,7 @@ def test_broker_lasts_from_the_start_until_the_last_job_after_ctrl_c(site, netwo
     job = site.wait_for_start(site.enqueue("plain", "hold")).job
     os.killpg(worker.process.pid, signal.SIGINT)
     until(lambda: "stopping" in worker.log())
-    assert site.status(job)["state"] == "leased"
+    assert site.status(job)["state_name"] == "running"
     assert brokers_of(worker) == [broker]
 
     site.open_gate()
@@ -124,7 +124,7 @@ def test_change_restarts_gracefully_and_a_syntax_error_waits(site):
         os.utime(site.directory / "draft", (1000, 1000 + number / 10))
         (site.directory / "draft").replace(app)
         until(lambda name=name: re.search(f"(started|serves) .*{name}", worker.log()))
-    assert site.wait_for_end(site.enqueue(name, "work"))["state"] == "acked"
+    assert site.wait_for_end(site.enqueue(name, "work"))["state_name"] == "done"
     assert brokers_of(worker) == [broker]
 
 
@@ -137,7 +137,7 @@ def test_sigkill_leaves_no_broker_and_keeps_the_jobs(site):
     worker.process.kill()
     until(lambda: not worker.pids(), timeout_s=10)
     site.start("--dev")
-    assert site.wait_for_end(job)["state"] == "acked"
+    assert site.wait_for_end(job)["state_name"] == "done"
 
 
 def test_two_workers_share_a_broker_and_the_other_one_starts_it_again(site):
@@ -154,7 +154,7 @@ def test_two_workers_share_a_broker_and_the_other_one_starts_it_again(site):
     assert owner.stop() == 0
     until(lambda: "only if it ran in this directory" in other.log())
     assert f"started a broker with its data in {site.directory}" in other.log()
-    assert site.status(delayed)["state"] == "scheduled"
+    assert site.status(delayed)["state_name"] == "delayed"
     assert_serves(site)
 
 

@@ -35,7 +35,7 @@ def cause_deaths(site):
     jobs = []
     for task, arguments, *_ in DEATHS:
         jobs.append(site.enqueue(task, **arguments))
-        assert site.wait_for_end(jobs[-1])["state"] == "dead"
+        assert site.wait_for_end(jobs[-1])["state_name"] == "dead"
         wait_for_handlers(site, task)
     return jobs
 
@@ -50,7 +50,7 @@ def test_middleware_surrounds_every_attempt_and_provides_a_value(site):
     assert [it["event"] for it in calls] == ["enter", "rollback", "enter", "commit"]
 
     for task, job in failing.items():
-        assert site.wait_for_end(job)["state"] == "dead"
+        assert site.wait_for_end(job)["state_name"] == "dead"
         entries, exits = lines_of(site, job, "enter"), lines_of(site, job, "rollback")
         seen = [(it["task"], it["arguments"], it["attempt"], it["is_last"]) for it in entries]
         assert seen == [(task, ORDINARY_ERROR, attempt, attempt == 3) for attempt in (1, 2, 3)]
@@ -71,7 +71,7 @@ def test_on_dead_sees_every_kind_of_death(site):
         seen = [(it["task"], it["arguments"], it["attempts"], it["reason"]) for it in calls]
         assert seen == [(task, arguments, attempts, reason)]
         assert error in calls[0]["error"]
-        assert site.status(job)["state"] == "dead"
+        assert site.status(job)["state_name"] == "dead"
 
     # A retried job that dies again is a new death.
     with Client(site.node.url, token="") as client:
@@ -88,7 +88,7 @@ def test_on_dead_outlasts_killed_workers(site):
 
     # The first kill is the job's death, which no worker sees. The second one interrupts its handler.
     first.destroy()
-    assert site.wait_for_end(job)["state"] == "dead"
+    assert site.wait_for_end(job)["state_name"] == "dead"
     second = site.start(**options)
     until(lambda: lines_of(site, job, "on_dead"))
     second.destroy()
@@ -99,11 +99,11 @@ def test_on_dead_outlasts_killed_workers(site):
     calls = lines_of(site, job, "on_dead")
     assert {(it["worker"], it["reason"]) for it in calls} == {(it.number, "lease_expired") for it in (second, third)}
     assert {it["error"] for it in calls} == {"its lease expired, as when its worker is killed"}
-    assert site.status(job)["state"] == "dead"
+    assert site.status(job)["state_name"] == "dead"
 
     with Client(site.node.url, token="") as client:
         client.retry(job)
-    assert site.wait_for_end(job)["state"] == "acked"
+    assert site.wait_for_end(job)["state_name"] == "done"
 
 
 def test_sentry_gets_one_event_for_each_dead_job(site, proxy):
@@ -119,7 +119,7 @@ def test_sentry_gets_one_event_for_each_dead_job(site, proxy):
 
     # Sentry drops an event that equals the previous one.
     twins = site.enqueue_many(2, "plain", "reject")
-    assert [site.wait_for_end(job)["state"] for job in twins] == ["dead"] * 2
+    assert [site.wait_for_end(job)["state_name"] for job in twins] == ["dead"] * 2
     wait_for_handlers(site, "plain")
     deaths += [("plain", "no retry can help", job) for job in twins]
     assert worker.stop() == 0
@@ -151,7 +151,7 @@ def test_follow_up_is_stored_exactly_once_with_the_ack(site, kills):
         until(lambda enough=enough: len(site.records.lines("follow_up")) >= enough, interval_s=0.002)
         worker.destroy()
 
-        assert {site.status(job)["state"] for job in parents_with_child(site)} <= {"acked"}
+        assert {site.status(job)["state_name"] for job in parents_with_child(site)} <= {"done"}
         # The held job would take a slot of each later worker.
         site.node.http("POST", f"/v1/jobs/{held}/cancel", {"running": True})
 

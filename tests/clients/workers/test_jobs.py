@@ -16,7 +16,7 @@ def assert_succeeds_at_first_attempt(site, jobs):
     site.open_gate()
     for job in jobs:
         status = site.wait_for_end(job)
-        assert (status["state"], status["attempts"]) == ("acked", 1), site.leases(job)
+        assert (status["state_name"], status["attempts"]) == ("done", 1), site.leases(job)
 
 
 def start_neighbors(site):
@@ -33,7 +33,7 @@ def test_timeout_stops_the_job_and_keeps_max_leases(site):
 
     for job in jobs:
         status = site.wait_for_end(job)
-        assert (status["state"], status["attempts"]) == ("dead", 2)
+        assert (status["state_name"], status["attempts"]) == ("dead", 2)
         assert "timeout" in status["last_error"]
 
     runs = site.records.runs()
@@ -50,12 +50,12 @@ def test_cancel_stops_a_running_job(site):
     with Client(site.node.url, token="") as client:
         with pytest.raises(JobConflictError):
             client.cancel(jobs[0])
-        assert [client.cancel(job, running=True)["state"] for job in jobs] == ["canceled"] * 2
+        assert [client.cancel(job, running=True)["state_name"] for job in jobs] == ["canceled"] * 2
 
     until(lambda: all("end" in run.events for run in site.records.runs() if run.job in jobs))
     assert site.wait_for_start(site.enqueue("plain", "hold")).pid == runs[0].pid, "a job that stops costs no process"
     assert_succeeds_at_first_attempt(site, [neighbor])
-    assert [(site.status(job)["state"], len(site.records.runs(job))) for job in jobs] == [("canceled", 1)] * 2
+    assert [(site.status(job)["state_name"], len(site.records.runs(job))) for job in jobs] == [("canceled", 1)] * 2
 
 
 @pytest.mark.long
@@ -68,7 +68,7 @@ def test_cancel_kills_the_process_of_a_blocked_job(site):
 
     assert_succeeds_at_first_attempt(site, [site.enqueue("plain", "work")])
     assert not is_alive(run.pid)
-    assert site.status(run.job)["state"] == "canceled"
+    assert site.status(run.job)["state_name"] == "canceled"
 
 
 @pytest.mark.parametrize(
@@ -90,7 +90,7 @@ def test_only_the_job_at_fault_is_charged(site, task, does, error):
     assert_succeeds_at_first_attempt(site, neighbors)
 
     status = site.wait_for_end(culprit)
-    assert (status["state"], status["attempts"]) == ("dead", MAX_ATTEMPTS[task])
+    assert (status["state_name"], status["attempts"]) == ("dead", MAX_ATTEMPTS[task])
     assert error in status["last_error"]
     assert any(culprit in line and not any(job in line for job in neighbors) for line in worker.log().splitlines())
 
@@ -102,7 +102,7 @@ def test_suspect_runs_alone_while_other_jobs_continue(site):
     until(lambda: len(site.records.runs()) > len(suspects))
 
     others = site.enqueue_many(5, "plain", "work")
-    assert [site.wait_for_end(job)["state"] for job in others] == ["acked"] * 5
+    assert [site.wait_for_end(job)["state_name"] for job in others] == ["done"] * 5
     assert_succeeds_at_first_attempt(site, suspects)
 
     for job in suspects:
@@ -124,7 +124,7 @@ def test_max_jobs_replaces_a_process_without_interrupting_it(site):
     site.start("--max-jobs=3", grace_s=0)
     slow = site.wait_for_start(site.enqueue("plain", "hold"))
     jobs = site.enqueue_many(7, "plain", "work")
-    assert [site.wait_for_end(job)["state"] for job in jobs] == ["acked"] * 7
+    assert [site.wait_for_end(job)["state_name"] for job in jobs] == ["done"] * 7
 
     assert_succeeds_at_first_attempt(site, [slow.job, *jobs])
     pids = [run.pid for run in site.records.runs()]
@@ -150,7 +150,7 @@ def test_job_that_stays_above_max_memory_is_dead(site):
     site.start(f"--max-memory={MEMORY_LIMIT}", grace_s=1)
     status = site.wait_for_end(site.enqueue("plain", "leak", ms=600_000))
 
-    assert (status["state"], status["attempts"]) == ("dead", 3)
+    assert (status["state_name"], status["attempts"]) == ("dead", 3)
     assert "memory" in status["last_error"]
 
 

@@ -27,7 +27,7 @@ def test_death_is_stored_before_it_is_logged(site, worker):
     job = site.enqueue("once", **FAILURE)
 
     until(lambda: logged(site, "is dead"))
-    assert site.status(job)["state"] == "dead"
+    assert site.status(job)["state_name"] == "dead"
     site.open_gate()
     until(lambda: site.group("plain")["depth"] == 0)
     assert worker.stop() == 0
@@ -55,7 +55,7 @@ def test_death_is_logged_after_its_process_has_ended(site, proxy, worker):
     assert worker.stop() == 0
     (death,) = logged(site, "is dead")
     assert (death["job"], death["is_error"], death["message"].endswith("its own cause")) == (job, True, True)
-    assert (site.status(job)["state"], len(site.records.runs(job))) == ("dead", 1)
+    assert (site.status(job)["state_name"], len(site.records.runs(job))) == ("dead", 1)
 
 
 def test_canceled_job_is_not_logged_as_dead(site, worker):
@@ -64,7 +64,7 @@ def test_canceled_job_is_not_logged_as_dead(site, worker):
 
     (line,) = until(lambda: logged(site, "its own cause"))
     assert (line["job"], line["is_error"], "is dead" in line["message"]) == (job, False, False)
-    assert site.wait_for_end(job)["state"] == "canceled"
+    assert site.wait_for_end(job)["state_name"] == "canceled"
 
 
 def test_crash_of_the_only_process_reaches_the_logger(site, worker):

@@ -34,7 +34,7 @@ def test_an_idle_worker_polls_before_its_ack_is_confirmed(site, proxy):
         until(lambda: acks and is_polling(site))
     finally:
         may_ack.set()
-    assert site.wait_for_end(job)["state"] == "acked"
+    assert site.wait_for_end(job)["state_name"] == "done"
     assert b'"receive"' not in acks[0], "the poll has begun only because the ack timed out"
 
 

@@ -32,7 +32,7 @@ def test_many_results_share_a_few_connections(site, batches):
         site.launch("--concurrency=32")
 
         # Each publish has a new connection and is not retried, so one refusal fails the test.
-        until(lambda: site.enqueue("other", "work") and site.status(jobs[-1])["state"] == "acked", timeout_s=600)
+        until(lambda: site.enqueue("other", "work") and site.status(jobs[-1])["state_name"] == "done", timeout_s=600)
         assert_results_arrive(site, caller, jobs)
         assert proxy.connections_max <= CONNECTIONS_MAX
 

@@ -19,8 +19,8 @@ def add_job(history, *leases, task="plain", does="work", pid=1):
         name = f"run{len(history.runs)}"
         history.runs.append(Run(name, job_id, lease.attempt, 0, pid, lease.start, lease.end, {"return": lease.end}))
 
-    state = "acked" if leases[-1].outcome == "acked" else "dead"
-    history.fates[job_id] = Fate(Job(0, task, does), {"state": state, "result": name}, list(leases))
+    state = "done" if leases[-1].outcome == "acked" else "dead"
+    history.fates[job_id] = Fate(Job(0, task, does), {"state_name": state, "result": name}, list(leases))
     return history.fates[job_id]
 
 
@@ -28,7 +28,9 @@ def broken_rules(history):
     return {violation.rule for violation in check(history)}
 
 
-@pytest.mark.parametrize("change", [{}, {"state": "leased"}, {"state": "dead"}, {"state": "canceled"}, {"result": "x"}])
+@pytest.mark.parametrize(
+    "change", [{}, {"state_name": "running"}, {"state_name": "dead"}, {"state_name": "canceled"}, {"result": "x"}]
+)
 def test_right_end(change):
     history = history_of()
     add_job(history, Lease(1, 0, 1, "acked")).status |= change

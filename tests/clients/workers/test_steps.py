@@ -175,7 +175,7 @@ def test_a_wait_ends_at_its_timeout(steps):
     ((error, result),) = steps.result(job)
     assert (error["error"], result) == ("TimeoutError", ["x"])
     assert 0.7 <= time.monotonic() - started_at < WAKE_TIMEOUT_S
-    assert steps.site.status(late)["state"] == "scheduled"
+    assert steps.site.status(late)["state_name"] == "delayed"
 
 
 def test_large_results_reach_the_parent_in_every_run(steps):
@@ -195,7 +195,7 @@ def test_large_results_reach_the_parent_in_every_run(steps):
     assert {len(steps.result(child)[1]) for child in ids} == {65_527}
 
     too_large = steps.site.wait_for_end(steps.enqueue(text(65_533), task="sink"))
-    assert (too_large["state"], "65536" in too_large["result_error"]) == ("acked", True)
+    assert (too_large["state_name"], "65536" in too_large["result_error"]) == ("done", True)
 
 
 def test_a_deploy_can_add_and_reorder_steps(steps):
@@ -255,7 +255,7 @@ def test_a_sleep_lets_running_steps_finish(steps):
     steps.wait_until_held(job, times=2)
     steps.open("sleep")
     time.sleep(0.5)
-    assert steps.site.status(job)["state"] == "leased"
+    assert steps.site.status(job)["state_name"] == "running"
 
     steps.open()
     steps.wait_until_suspended(job)

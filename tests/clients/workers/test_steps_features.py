@@ -26,7 +26,7 @@ def test_a_suspended_job_holds_no_lease_and_is_no_demand(steps):
     steps.wait_until_held(blocker)
     earlier = steps.enqueue(key="tenant", priority=1)
     steps.change(steps.saved(waiter)["one"]["ids"][0], "cancel")
-    until(lambda: steps.site.status(waiter)["state"] == "pending")
+    until(lambda: steps.site.status(waiter)["state_name"] == "pending")
     steps.open()
     steps.result(earlier)
     assert steps.lines("enter", waiter)[1]["time"] < steps.lines("enter", earlier)[0]["time"]
@@ -137,10 +137,14 @@ def test_a_cancel_reaches_the_children_only_on_request(steps):
     steps.wait_until_suspended(waiting)
     (grandchild,) = steps.saved(waiting)["one"]["ids"]
 
-    assert steps.change(job, "cancel")["state"] == "canceled"
-    assert [steps.site.status(it)["state"] for it in (waiting, grandchild)] == ["scheduled"] * 2
+    assert steps.change(job, "cancel")["state_name"] == "canceled"
+    assert [steps.site.status(it)["state_name"] for it in (waiting, grandchild)] == ["delayed"] * 2
     assert steps.result(steps.enqueue(op("cancel", id=job))) == [{"canceled": 2, "left": 0}]
-    assert [steps.site.status(it)["state"] for it in (done, waiting, grandchild)] == ["acked", "canceled", "canceled"]
+    assert [steps.site.status(it)["state_name"] for it in (done, waiting, grandchild)] == [
+        "done",
+        "canceled",
+        "canceled",
+    ]
 
 
 def test_a_canceled_job_starts_no_further_step(steps):
@@ -178,7 +182,7 @@ def test_a_redrive_resumes_and_a_forwarded_copy_starts_again(steps):
     steps.open()
     node.rows("dlq", "redrive", "parent")
     node.http("POST", "/v1/topics/child/groups/default/resume", {})
-    until(lambda: steps.site.status(job)["state"] == "acked")
+    until(lambda: steps.site.status(job)["state_name"] == "done")
     steps.result(copy["id"])
     assert steps.steps_run(job) == steps.steps_run(copy["id"]) == ["first"]
 

@@ -79,7 +79,7 @@ def throttled_jobs(site, limit_s):
     assert {int(it) for it in api.refused} <= {worker.number for worker in workers}
     assert all(api.refused.count(it) <= CONCURRENCY for it in api.refused), api.refused
     assert sorted(api.accepted) == sorted(jobs)
-    assert {(status["state"], status["attempts"]) for status in map(site.status, jobs)} == {("acked", 1)}
+    assert {(status["state_name"], status["attempts"]) for status in map(site.status, jobs)} == {("done", 1)}
 
 
 def test_throttled_task_backs_off_as_a_whole(site):

@@ -78,6 +78,9 @@ class Group(Counters):
 
 
 JobState = Literal["pending", "scheduled", "leased", "unreadable", "acked", "dead", "canceled", "dropped", "settled"]
+JobStateName = Literal[
+    "pending", "delayed", "retrying", "running", "unreadable", "done", "dead", "canceled", "dropped", "ended"
+]
 
 
 class Successor(TypedDict):
@@ -123,8 +126,9 @@ class Job(TypedDict):
     partition: int
     sequence: int
     state: JobState
-    state_name: NotRequired[str]
-    """The state as the console names it, such as "retrying" or "done". Absent from a broker of 0.4.0 or earlier."""
+    """Prefer `state_name`, which also tells a retry from a delay."""
+    state_name: JobStateName
+    """The state as the console and the manual name it."""
     due_at_ms: int | None
     due_in_ms: int | None
     started_at_ms: NotRequired[int]

@@ -7,7 +7,7 @@ import { JobConflictError, OutcomeUnknownError, UnavailableError, type MortarMQE
 import { wholeMs } from "../message.js";
 import type { Nodes } from "../nodes.js";
 import { errorOfResponse, isTransient, path, segments, send, type Body, type Request } from "../request.js";
-import type { Job, JobState } from "../views.js";
+import type { Job, JobStateName } from "../views.js";
 import { paged } from "./pages.js";
 
 /** A job's id, or something that has it: the result of `publish` or `enqueue`, a message, or a listed job. */
@@ -88,8 +88,8 @@ async function waitOnce(nodes: Nodes, request: Request, waitMs: number): Promise
   }
 }
 
-export function hasEnded({ state }: Job): boolean {
-  return END_STATES.includes(state);
+export function hasEnded({ state_name }: Job): boolean {
+  return END_STATES.includes(state_name);
 }
 
 export async function cancelJob(nodes: Nodes, args: unknown[]): Promise<Job> {
@@ -100,7 +100,7 @@ export async function cancelJob(nodes: Nodes, args: unknown[]): Promise<Job> {
     return await send(nodes, { ...request, method: "POST", path: `${request.path}/cancel`, query });
   } catch (error) {
     const last = error instanceof OutcomeUnknownError ? error.cause : error;
-    if (last instanceof JobConflictError && last.state === "canceled") return last.job;
+    if (last instanceof JobConflictError && last.job.state_name === "canceled") return last.job;
     throw error;
   }
 }
@@ -154,7 +154,7 @@ export async function changeJobs(
 
   return results.map((result) => {
     const { id, status, job } = result;
-    if (status === 200 || (action === "cancel" && job?.state === "canceled")) return { id, job };
+    if (status === 200 || (action === "cancel" && job?.state_name === "canceled")) return { id, job };
     return { id, job, error: errorOfResponse(nodes.current, status, result, JSON.stringify(result)) };
   });
 }
@@ -219,7 +219,7 @@ function pathOfPosition(topic: string, position: Position): string {
 /** An object with any of these is meant as a position, and not as options. */
 const POSITION_FIELDS = ["partition", "sequence", "offset", "id"];
 const CANCEL_OPTIONS: (keyof CancelOptions)[] = ["group", "running", "children"];
-const END_STATES: JobState[] = ["acked", "dead", "canceled", "dropped", "settled"];
+const END_STATES: JobStateName[] = ["done", "dead", "canceled", "dropped", "ended"];
 const CHANGES_MAX = 1000;
 /** The broker's default limit. A longer wait would also take longer to notice a node that hangs. */
 export const WAIT_MAX_MS = 10_000;

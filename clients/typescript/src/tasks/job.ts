@@ -49,7 +49,7 @@ export class JobFailedError extends ResultError {
 
 /**
  * A job has ended without a readable result.
- * With the `state` acked, it has succeeded. With settled, it ended too long ago to say how, and may not have run.
+ * If it is `done`, it has succeeded. If it is `ended`, that was too long ago to say how, and it may not have run.
  */
 export class ResultUnavailableError extends ResultError {
   override name = "ResultUnavailableError";
@@ -173,15 +173,15 @@ async function readSaved(client: Client, id: string, name: string): Promise<unkn
 
 /** Why a job has no result, if it has none. */
 export function errorOf(job: Job): ResultError | undefined {
-  const { state, reason, cause, last_error, result_error } = job;
+  const { state_name: state, reason, cause, last_error, result_error } = job;
   if (job.superseded_by) return new ResultTimeoutError(job, "has more successors than could be read");
   if (!isOver(job)) {
     const remedy = reason === "no_consumer" ? ": no worker runs this task, so start one" : "";
     return new ResultTimeoutError(job, `is still ${state}${reason ? ` (${reason})` : ""}${remedy}`);
   }
-  if (state === "settled")
+  if (state === "ended")
     return new ResultUnavailableError(job, "has ended, and may have failed: retention removed its outcome");
-  if (state !== "acked") {
+  if (state !== "done") {
     const why = cause && cause !== state && cause !== "nacked" ? ` (${cause})` : "";
     return new JobFailedError(job, `is ${state}${why}${last_error ? `: ${last_error}` : ""}`);
   }

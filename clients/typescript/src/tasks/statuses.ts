@@ -3,7 +3,7 @@
 import { nodesOf, type Client } from "../client/index.js";
 import { hasEnded } from "../client/jobs.js";
 import { errorOfResponse, send, type Body } from "../request.js";
-import type { Job, JobState } from "../views.js";
+import type { Job, JobState, JobStateName } from "../views.js";
 import { GROUP } from "./options.js";
 
 /** A superseded job has the status of the one that runs in its place. */
@@ -20,14 +20,14 @@ export async function readStatuses(client: Client, ids: readonly string[], signa
 
 /** Whether a job has ended, or is unknown to the broker, as after a restore. */
 export function isOver(job: Job): boolean {
-  return hasEnded(job) || job.state === UNKNOWN;
+  return hasEnded(job) || job.state_name === UNKNOWN.state_name;
 }
 
 /** Stands in for a status that was not read. */
 export function blankJob(id: string): Job {
   const position = { id, topic: "", group: GROUP, partition: 0, sequence: 0 };
   const history = { due_at_ms: null, due_in_ms: null, attempts: 0, last_error: null, cause: null };
-  return { ...position, ...history, state: "pending", reason: null };
+  return { ...position, ...history, state: "pending", state_name: "pending", reason: null };
 }
 
 /** Returns at least one status. The broker leaves out the others once its response is large. */
@@ -49,7 +49,7 @@ async function readSome(client: Client, ids: string[], signal: AbortSignal | und
     const { status, job } = result;
     const id = ids[index] as string;
     if (job) jobs.set(id, job);
-    else if (status === 400 || status === 404) jobs.set(id, { ...blankJob(id), state: UNKNOWN, cause: UNKNOWN });
+    else if (status === 400 || status === 404) jobs.set(id, { ...blankJob(id), ...UNKNOWN });
     else failure ??= errorOfResponse(url, status, { outcome: "refused", ...result }, JSON.stringify(result));
   }
   if (jobs.size > 0) return jobs;
@@ -65,4 +65,4 @@ function lastSuccessor(id: string, found: Map<string, Job>): string {
 }
 
 /** No broker reports this state. Only the errors of a wait have it. */
-const UNKNOWN = "unknown" as JobState;
+const UNKNOWN = { state: "unknown" as JobState, state_name: "unknown" as JobStateName, cause: "unknown" };

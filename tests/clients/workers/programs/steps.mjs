@@ -156,7 +156,7 @@ function describe(outcome) {
   if (!(outcome instanceof Error)) return outcome;
   const { name, message, job } = outcome;
   const error = name === "ResultTimeoutError" ? "TimeoutError" : name;
-  return { error, text: message, state: job?.state ?? null, cause: job?.cause ?? null };
+  return { error, text: message, state: job?.state_name ?? null, cause: job?.cause ?? null };
 }
 
 /** Converts an option from the name and the unit of the Python client. */

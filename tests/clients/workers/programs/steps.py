@@ -51,7 +51,12 @@ def describe(value):
     if not isinstance(value, Exception):
         return value
     job = getattr(value, "job", {})
-    return {"error": type(value).__name__, "text": str(value), "state": job.get("state"), "cause": job.get("cause")}
+    return {
+        "error": type(value).__name__,
+        "text": str(value),
+        "state": job.get("state_name"),
+        "cause": job.get("cause"),
+    }
 
 
 def enqueuer(task, key=None, delay_ms=None):

@@ -15,7 +15,7 @@ from ..errors import JobConflictError, NotFoundError, OutcomeUnknownError, Unava
 from ..message import DeadLetter, Message, Published, log
 from . import Operation, path, segment
 
-ENDED = ("acked", "dead", "canceled", "dropped", "settled")
+ENDED: tuple[views.JobStateName, ...] = ("done", "dead", "canceled", "dropped", "ended")
 _PAGE_SIZE = 1000
 _WAIT_MAX = 30.0
 """The longest wait of one request. A proxy may end a longer one."""
@@ -74,7 +74,7 @@ def cancel(
         return cast(views.Job, (yield request))
     except (JobConflictError, OutcomeUnknownError) as error:
         last = error.__cause__ if isinstance(error, OutcomeUnknownError) else error
-        if isinstance(last, JobConflictError) and last.state == "canceled":
+        if isinstance(last, JobConflictError) and last.job["state_name"] == "canceled":
             return last.job
         raise
 
@@ -126,10 +126,7 @@ def cancel_batch(
     """Cancels up to 1,000 jobs, as `cancel` does. Each succeeds or fails alone, so check each outcome's `status`."""
     fields = {"group": group, "running": True if running else None, "children": True if children else None}
     changes = yield from _change_batch("cancel", ids, fields)
-    return [
-        {"id": it["id"], "status": 200, "job": it["job"]} if "job" in it and it["job"]["state"] == "canceled" else it
-        for it in changes
-    ]
+    return [{"id": it["id"], "status": 200, "job": it["job"]} if _is_canceled(it) else it for it in changes]
 
 
 def run_now_batch(ids: Iterable[str], *, group: str | None = None) -> Operation[list[views.JobChange]]:
@@ -179,6 +176,10 @@ def page_of_jobs(
     return Request("GET", path(topic, "jobs"), query)
 
 
+def _is_canceled(change: views.JobChange) -> bool:
+    return "job" in change and change["job"]["state_name"] == "canceled"
+
+
 def _wait_for_end(request: Request, timeout: float) -> Operation[Any]:
     deadline = time.monotonic() + timeout
     without_wait = replace(request, is_abandoned=lambda: time.monotonic() >= deadline)
@@ -191,7 +192,7 @@ def _wait_for_end(request: Request, timeout: float) -> Operation[Any]:
         with suppress(UnavailableError, UnreachableError):
             # A repeat of this request would begin its wait again, and so outlast the deadline.
             found = yield from _read(replace(request, query=query, wait=wait, delay=delay, is_abandoned=lambda: True))
-        if not found or ("stale" in found and found["state"] not in ENDED):
+        if not found or ("stale" in found and found["state_name"] not in ENDED):
             # The client has moved on to the next node.
             try:
                 found = (yield from _read(without_wait)) or found
@@ -200,7 +201,7 @@ def _wait_for_end(request: Request, timeout: float) -> Operation[Any]:
                     raise
 
         now = time.monotonic()
-        if found and (found["state"] in ENDED or now >= deadline):
+        if found and (found["state_name"] in ENDED or now >= deadline):
             return found
         if now >= deadline:
             raise UnavailableError("the state of the job is unknown, because the node that answered has no leader")

@@ -107,7 +107,7 @@ def _apply(settlement: Settlement, execution: Execution, result: base.TaskResult
         is_dead = settlement.action == "dead" or execution.fields.get("last_attempt")
         _results.update(result, status=FAILED if is_dead else READY, finished_at=now if is_dead else None)
     else:
-        acked = {"id": job.id, "topic": job.topic, "state": "acked", "result_error": settlement.reason}
+        acked = {"id": job.id, "topic": job.topic, "state_name": "done", "result_error": settlement.reason}
         _results.set_end(result, cast(views.Job, acked | {"result": json.loads(settlement.result or "null")}))
         _results.update(result, finished_at=now)
 

@@ -98,7 +98,7 @@ def set_end(result: base.TaskResult[..., Any], job: views.Job) -> bool:
         return False
     except (JobFailedError, ResultUnavailableError) as error:
         update(result, status=FAILED)
-        set_error(result, (job["state"] == "dead" and job["last_error"]) or summarize(error))
+        set_error(result, (job["state_name"] == "dead" and job["last_error"]) or summarize(error))
     return True
 
 
@@ -129,7 +129,9 @@ def add_status(result: base.TaskResult[..., Any], message: Message, job: views.J
         update(result, started_at=starts[0], last_attempted_at=starts[-1])
 
     # Django counts the attempts by these ids, and the broker does not record the worker.
-    update(result, status=RUNNING if job["state"] == "leased" else READY, worker_ids=["unknown"] * job["attempts"])
+    update(
+        result, status=RUNNING if job["state_name"] == "running" else READY, worker_ids=["unknown"] * job["attempts"]
+    )
     if job["last_error"]:
         set_error(result, job["last_error"])
 

@@ -22,6 +22,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 
 from .. import views
 from .._database.outbox import DEFAULT_TABLE, Row, encode_row
+from .._operations.jobs import ENDED
 from .._retry import encode_json
 from ..client import Client
 from ..errors import InvalidRequestError, NotFoundError
@@ -205,18 +206,18 @@ class Backend(BaseTaskBackend):
         """Sends `task_finished` if the job has ended with this attempt. A later attempt announces its own outcome."""
         try:
             job = self._app.job(job_id).status()
-            has_ended = job["attempts"] == attempt and job["state"] not in ("pending", "scheduled", "leased")
+            has_ended = job["attempts"] == attempt and job["state_name"] in ENDED
             result = self._stored_result(job) if has_ended else None
         except (NotFoundError, LookupError):
             # The topic is deleted, or the message names no task, and so has no result.
             return
 
         if result and result.is_finished:
-            cause = job["last_error"] if job["state"] == "dead" else None
-            _attempts.announce(type(self), result, RuntimeError(cause or f"the job is {job['state']}"))
+            cause = job["last_error"] if job["state_name"] == "dead" else None
+            _attempts.announce(type(self), result, RuntimeError(cause or f"the job is {job['state_name']}"))
 
     def _stored_result(self, job: views.Job) -> base.TaskResult[..., Any] | None:
-        if job["topic"] not in self._queue_names or job["state"] == "settled":
+        if job["topic"] not in self._queue_names or job["state_name"] == "ended":
             return None
 
         trace = self._app.client.trace(job["topic"], job["partition"], job["sequence"])

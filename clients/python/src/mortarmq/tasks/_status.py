@@ -29,7 +29,7 @@ def read_jobs(ids: Sequence[str]) -> Operation[dict[str, views.Job | None]]:
 
 def has_ended(job: views.Job | None) -> bool:
     """A job that the broker does not know will never run."""
-    return job is None or job["state"] in ENDED
+    return job is None or job["state_name"] in ENDED
 
 
 def read_saved(job_id: str, group: str, name: str | None = None) -> Operation[dict[str, Any]]:

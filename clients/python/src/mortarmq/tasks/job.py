@@ -26,13 +26,13 @@ class _ResultError(Exception):
 
 
 class JobFailedError(_ResultError):
-    """The job is dead, canceled or dropped. `job` is its status, with `state` and `last_error`."""
+    """The job is dead, canceled or dropped. `job` is its status, with `state_name` and `last_error`."""
 
 
 class ResultUnavailableError(_ResultError):
     """The job has ended without a readable result. `job` is its status.
 
-    With the state `acked`, it has succeeded. With `settled`, it ended too long ago to say how, and may not have run.
+    If it is `done`, it has succeeded. If it is `ended`, that was too long ago to say how, and it may not have run.
     """
 
 
@@ -151,15 +151,15 @@ class Job(Generic[R]):
 
 def stored_result(job: views.Job) -> object:
     """The JSON value of a job's result. Raises as `Job.result` does."""
-    state, subject = job["state"], f"the job {job['id']} of {job['topic']}"
+    state, subject = job["state_name"], f"the job {job['id']} of {job['topic']}"
     if state not in ENDED:
         reason = f" ({job['reason']})" if job["reason"] else ""
         is_unserved = job["reason"] == "no_consumer"
         remedy = ": no worker runs this task, so start one" if is_unserved else ""
         raise TimeoutError(f"{subject} is still {state}{reason}{remedy}")
-    if state == "settled":
+    if state == "ended":
         raise ResultUnavailableError(f"{subject} has ended, and may have failed: retention removed its outcome", job)
-    if state != "acked":
+    if state != "done":
         cause = f" ({job['cause']})" if job["cause"] not in (None, state, "nacked") else ""
         last_error = f": {job['last_error']}" if job["last_error"] else ""
         raise JobFailedError(f"{subject} is {state}{cause}{last_error}", job)

@@ -95,12 +95,15 @@ class InlineJob extends JobHandle {
 
 function successOf(result: unknown): Partial<Job> {
   try {
-    return { state: "acked", result: result === undefined || result instanceof Publish ? null : storable(result) };
+    return { ...DONE, result: result === undefined || result instanceof Publish ? null : storable(result) };
   } catch (error) {
-    return { state: "acked", result: null, result_error: isError(error) ? error.message : String(error) };
+    return { ...DONE, result: null, result_error: isError(error) ? error.message : String(error) };
   }
 }
 
 function deathOf(error: unknown): Partial<Job> {
-  return { state: "dead", cause: error instanceof Reject ? "rejected" : "nacked", last_error: summarize(error) };
+  return { ...DEAD, cause: error instanceof Reject ? "rejected" : "nacked", last_error: summarize(error) };
 }
+
+const DONE = { state: "acked", state_name: "done" } as const;
+const DEAD = { state: "dead", state_name: "dead" } as const;

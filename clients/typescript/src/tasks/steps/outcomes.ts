@@ -1,7 +1,7 @@
 /** How the jobs of a `wait` have ended, in the form that is saved. */
 
 import { Reject } from "../../errors.js";
-import type { Job, JobState } from "../../views.js";
+import type { Job, JobState, JobStateName } from "../../views.js";
 import { errorOf } from "../job.js";
 import { VALUE_MAX } from "../json.js";
 import { blankJob } from "../statuses.js";
@@ -11,7 +11,10 @@ import { derivedName, WAITING_FOR, type SavedValues } from "./saved.js";
 export type Outcome = { id: string } & ({ value: unknown } | { error: Failure });
 
 interface Failure {
+  /** It is only copied, for the application and for workers of 0.5.0. */
   state: JobState;
+  /** The errors that 0.5.0 has saved lack it. */
+  state_name?: JobStateName;
   cause: string | null;
   /** The first line of its last error, or why its result was not stored. */
   message: string | null;
@@ -21,9 +24,9 @@ interface Failure {
 export function outcomeOf(id: string, job: Job): Outcome {
   if (!errorOf(job)) return { id, value: job.result };
 
-  const { state, cause, topic, last_error, result_error } = job;
-  const message = state === "acked" ? result_error : last_error?.split("\n", 1)[0];
-  return { id, error: { state, cause, message: message ?? null, topic } };
+  const { state, state_name, cause, topic, last_error, result_error } = job;
+  const message = state_name === "done" ? result_error : last_error?.split("\n", 1)[0];
+  return { id, error: { state, state_name, cause, message: message ?? null, topic } };
 }
 
 /** The result or the error of a job. An error has only what is saved, so that it is the same in every run. */
@@ -31,8 +34,9 @@ export function restore(outcome: Outcome): unknown {
   if ("value" in outcome) return outcome.value;
 
   const { message, ...fields } = outcome.error;
-  const details = fields.state === "acked" ? { result: null, result_error: message } : { last_error: message };
-  return errorOf({ ...blankJob(outcome.id), ...fields, ...details });
+  const state_name = fields.state_name ?? STATE_NAMES[fields.state] ?? (fields.state as JobStateName);
+  const details = state_name === "done" ? { result: null, result_error: message } : { last_error: message };
+  return errorOf({ ...blankJob(outcome.id), ...fields, state_name, ...details });
 }
 
 /** Returns the saved outcomes in the order of `ids`, which can differ between runs. */
@@ -67,6 +71,13 @@ export function setOutcomes(saved: SavedValues, name: string, json: Buffer): voi
   if (saved.get(WAITING_FOR) !== undefined) saved.set(WAITING_FOR, []);
 }
 
+/** By `state`, where they differ. */
+const STATE_NAMES: Partial<Record<JobState, JobStateName>> = {
+  scheduled: "delayed",
+  leased: "running",
+  acked: "done",
+  settled: "ended",
+};
 const OUTCOMES_MAX = VALUE_MAX - '{"$step":"wait","outcomes":}'.length;
 /** In Base64 and quotes, this many bytes fit into a value. */
 const PART_BYTES = 48_000;

@@ -3,7 +3,7 @@
 import base64
 import hashlib
 import json
-from typing import Any, cast
+from typing import Any, Literal, cast
 
 from ... import views
 from ..._retry import encode_json
@@ -13,8 +13,13 @@ from ..job import JobFailedError, ResultUnavailableError, stored_result
 from .saved import Values
 
 Outcome = dict[str, Any]
-"""`{"value", "topic"}`, or `{"error": {"state", "cause", "message", "topic"}}`. A saved one also has an `id`."""
+"""`{"value", "topic"}`, or `{"error": {"state", "state_name", "cause", "message", "topic"}}`. A saved one has an `id`.
 
+`state` is only copied, for the application and for workers of 0.5.0.
+"""
+
+_STATE_NAMES = {"scheduled": "delayed", "leased": "running", "acked": "done", "settled": "ended"}
+"""By `state`, where they differ. The errors that 0.5.0 has saved have no `state_name`."""
 _PART_SIZE = 60_000
 
 
@@ -22,15 +27,17 @@ def outcome_of(job: views.Job | None) -> Outcome:
     """Takes `None` for a job that the broker does not know."""
     if job is None:
         return failure("an unknown task", "unknown", "unknown", None)
-    if job["state"] == "acked" and not job.get("result_error"):
+    if job["state_name"] == "done" and not job.get("result_error"):
         return {"value": stored_result(job), "topic": job["topic"]}
 
     message = job.get("result_error") or (job["last_error"] or "").partition("\n")[0]
-    return failure(job["topic"], job["state"], job["cause"], message or None)
+    states = {"state": job["state"], "state_name": job["state_name"]}
+    return {"error": {**states, "cause": job["cause"], "message": message or None, "topic": job["topic"]}}
 
 
-def failure(topic: str, state: str, cause: str | None, message: str | None) -> Outcome:
-    return {"error": {"state": state, "cause": cause, "message": message, "topic": topic}}
+def failure(topic: str, state: Literal["dead", "unknown"], cause: str, message: str | None) -> Outcome:
+    """For a job whose status no broker has reported."""
+    return {"error": {"state": state, "state_name": state, "cause": cause, "message": message, "topic": topic}}
 
 
 def result_of(outcome: Outcome, job_id: str, registry: Registry) -> object:
@@ -40,12 +47,14 @@ def result_of(outcome: Outcome, job_id: str, registry: Registry) -> object:
         return task.codec.decode_result(outcome["value"]) if task else outcome["value"]
 
     error = outcome["error"]
-    job = {"id": job_id, "topic": error["topic"], "state": error["state"], "cause": error["cause"], "reason": None}
-    if error["state"] == "acked":
+    state_name = error.get("state_name") or _STATE_NAMES.get(error["state"], error["state"])
+    job = {"id": job_id, "topic": error["topic"], "cause": error["cause"], "reason": None}
+    job |= {"state": error["state"], "state_name": state_name}
+    if state_name == "done":
         job |= {"last_error": None, "result": None, "result_error": error["message"]}
     else:
         job |= {"last_error": error["message"]}
-    if error["state"] == "unknown":
+    if state_name == "unknown":
         text = f"the job {job_id} is unknown: its topic was deleted, or the cluster was restored from a backup"
         return JobFailedError(text, cast(views.Job, job))
 

@@ -4,7 +4,7 @@ export async function GET(_request, { params }) {
   const job = app.job((await params).id);
   return Response.json(
     await job.status().then(
-      ({ state }) => state,
+      ({ state_name }) => state_name,
       ({ name }) => name,
     ),
   );
