@@ -154,5 +154,5 @@ test("grants", async (t) => {
 
 test("an invalid cron names its task", async (t) => {
   const name = newName();
-  await assert.rejects(deploy(t, name, { cron: "61 * * * *" }), new RegExp(`the schedule of the task ${name}: `));
+  await assert.rejects(deploy(t, name, { cron: "61 * * * *" }), new RegExp(`declare the task ${name}: invalid cron`));
 });
