@@ -194,8 +194,8 @@ export interface Trace {
   /** The job's id. */
   message_id?: string;
   events: TraceEvent[];
-  /** The state of the message in each group. */
-  standing: { path: string; standing: string; waiting?: Wait }[];
+  /** The state of the message in each group. `state_name` is as that of a job; prefer it to `standing`. */
+  standing: { path: string; standing: string; state_name: string; waiting?: Wait }[];
 }
 
 export interface Dropped {

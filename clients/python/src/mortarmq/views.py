@@ -266,6 +266,8 @@ class TraceEvent(TypedDict):
 class Standing(TypedDict):
     path: str
     standing: str
+    state_name: str
+    """As that of a job. Prefer it to `standing`."""
     waiting: NotRequired[Wait]
 
 

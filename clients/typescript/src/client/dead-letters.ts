@@ -24,7 +24,7 @@ interface DeadLetterFields extends Pick<DeadLetter, "reason" | "error" | "attemp
   job_id?: string | null;
   message: MessageFields;
   origin: { path: string; partition: number; sequence: number };
-  standing: string;
+  state_name: string;
 }
 
 interface DeadLetterPage {
@@ -36,7 +36,7 @@ export async function listDeadLetters(nodes: Nodes, topic: string, options: Peek
   let target: string | undefined;
   const found = await readMessages(nodes, topic, "dlq", options, (body: DeadLetterPage) => {
     target = body.dead_letter_queue;
-    const unsettled = body.dead_letters.filter(({ standing }) => ["pending", "leased", "scheduled"].includes(standing));
+    const unsettled = body.dead_letters.filter(({ state_name }) => UNSETTLED.includes(state_name));
     return { items: unsettled.map(deadLetter), last: body.dead_letters.at(-1)?.message };
   });
 
@@ -58,3 +58,5 @@ function deadLetter({ job_id, message, origin, reason, error, attempts }: DeadLe
   // Programs compare the fields above, so the id is not enumerable.
   return Object.defineProperty(fields, "jobId", { value: job_id ?? undefined });
 }
+
+const UNSETTLED = ["pending", "delayed", "retrying", "running"];

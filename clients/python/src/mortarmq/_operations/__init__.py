@@ -20,6 +20,7 @@ T = TypeVar("T")
 Operation = Generator[Request, Any, T]
 
 _PAGE_MAX = 1000
+_UNSETTLED: tuple[views.JobStateName, ...] = ("pending", "delayed", "retrying", "running")
 # The broker may hang up on a larger request. That is an unknown outcome, which a worker would repeat forever.
 _TRANSACTION_BYTES_MAX = 16 * 2**20
 # The characters that JavaScript's `encodeURI` keeps, so that both clients send the same header for an idempotency key.
@@ -226,7 +227,7 @@ def list_dead_letters(topic: str, *, partition: int | None = None, limit: int = 
             body = yield _page(topic, "dlq", index, first, _PAGE_MAX)
             if not (page := body["dead_letters"]):
                 break
-            found += (_dead_letter(it) for it in page if it["standing"] in ("pending", "leased", "scheduled"))
+            found += (_dead_letter(it) for it in page if it["state_name"] in _UNSETTLED)
             first = page[-1]["message"]["sequence"] + 1
 
     if target := body.get("dead_letter_queue"):
