@@ -28,7 +28,7 @@ use std::sync::LazyLock;
 use api::call_frame::Segment;
 use bytes::{Bytes, BytesMut};
 use channel::Channel;
-use handshake::{Hello, Lane, LocalNode, Secret, Welcome, verify_proof, verify_welcome};
+use handshake::{Hello, Lane, ListenerState, LocalNode, Secret, Welcome, verify_proof, verify_welcome};
 use mortarmq_calls::{Item, ToFollower, ToLeader};
 use mortarmq_replica::{Change, Membership};
 use mortarmq_server::config;
@@ -54,7 +54,8 @@ fn hello(input: &[u8]) -> bool {
     assert_eq!(hello.encode(), bytes);
     let (dialer, mut listener) = (side(0), side(1));
     listener.cluster = listener.cluster.filter(|_| flags & 2 == 0);
-    let welcome = Welcome::new(&listener, &hello, &bytes, flags & 1 == 0, [9; 32]);
+    let state = ListenerState { is_open: flags & 1 == 0, dialer_release: Ok(()) };
+    let welcome = Welcome::new(&listener, &hello, &bytes, state, [9; 32]);
     let changed = |bytes: &[u8]| {
         let mut changed = bytes.to_vec();
         changed[usize::from(at) % bytes.len()] ^= change.max(1);
@@ -120,8 +121,7 @@ fn hellos() -> Vec<Vec<u8>> {
 fn sealed(input: &[u8]) -> bool {
     let Some((&[kind, high, low, amount], text)) = input.split_first_chunk() else { return false };
     let lines: Vec<&[u8]> = text[..text.len().min(4096)].split(|byte| *byte == b'\n').take(16).collect();
-    let key = if kind < 128 { MacKey::Gcm } else { MacKey::Hmac };
-    let (mut writer, mut original, mut ends) = (MacWriter::new(key(KEY)), BytesMut::new(), Vec::new());
+    let (mut writer, mut original, mut ends) = (MacWriter::new(MacKey::Gcm(KEY)), BytesMut::new(), Vec::new());
     for line in &lines {
         writer.seal(&mut original, |out| out.extend_from_slice(line));
         ends.push(original.len());
@@ -134,7 +134,7 @@ fn sealed(input: &[u8]) -> bool {
         _ => drop(bytes.splice(at..at, original[range].iter().copied())),
     }
     let intact = &lines[..ends.iter().take_while(|end| bytes.starts_with(&original[..**end])).count()];
-    assert_eq!(RUNTIME.block_on(read_frames(key(KEY), &bytes)), intact);
+    assert_eq!(RUNTIME.block_on(read_frames(MacKey::Gcm(KEY), &bytes)), intact);
     intact.len() == lines.len()
 }
 

@@ -87,7 +87,7 @@ pub use tasks::{
 pub use topics::{DefaultsView, TopicPage, TopicPartitionView, TopicSummary, TopicView};
 pub use trace::{MessageLocation, TraceEvent, TraceStanding, TraceView};
 pub use unique_keys::UniqueKeys;
-pub use upgrade::{TOO_OLD_RELEASE, release};
+pub use upgrade::release_numbers;
 pub use users::{Action, Grant, GrantsRequest, Identity, PasswordRequest, UserRequest, UserView};
 pub use waiting::WaitView;
 pub use workers::{RunningJob, TaskWorker, WorkersView};

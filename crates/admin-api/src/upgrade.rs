@@ -1,27 +1,18 @@
 //! The progress of a rolling upgrade, derived from one node's status.
 
-use crate::{BrokerStatus, NodeHealth};
-
-/// The version that a node reports for a peer whose release is too old to share a cluster with it.
-pub const TOO_OLD_RELEASE: &str = "<0.3.0";
-
-/// The release of a node. Release 0.2.0 calls itself 0.1.0, but is the first to report its health.
-#[must_use]
-pub fn release(version: &str, health: Option<NodeHealth>) -> &str {
-    if version == "0.1.0" && health.is_some() { "0.2.0" } else { version }
-}
+use crate::BrokerStatus;
 
 impl BrokerStatus {
     /// The releases of this node and then of each connected peer, as far as they are known.
     #[must_use]
     pub fn releases(&self) -> Vec<(u16, &str)> {
-        let mut releases = vec![(self.node_id, release(&self.version, self.health))];
+        let mut releases = vec![(self.node_id, self.version.as_str())];
         for peer in &self.peers {
             if let Some(link) = &peer.link
                 && link.up
                 && let Some(version) = &link.version
             {
-                releases.push((peer.id, release(version, link.health)));
+                releases.push((peer.id, version));
             }
         }
         releases
@@ -37,7 +28,8 @@ impl BrokerStatus {
     #[must_use]
     pub fn upgrade_blockers(&self) -> Vec<String> {
         let releases = self.releases();
-        let newest = releases.iter().map(|(_, release)| *release).max_by_key(|it| numbers(it)).unwrap_or_default();
+        let newest =
+            releases.iter().map(|(_, release)| *release).max_by_key(|it| release_numbers(it)).unwrap_or_default();
 
         let mut blockers = Vec::new();
         for (node, release) in releases {
@@ -53,21 +45,18 @@ impl BrokerStatus {
                 continue;
             }
 
-            if matches!(link.version.as_deref(), Some("0.1.0" | TOO_OLD_RELEASE))
-                && let Some(error) = &link.error
-            {
-                blockers.push(format!("cannot connect to node {node}: {error}"));
-            } else {
-                blockers.push(format!(
-                    "the upgrade waits for node {node}, which is unreachable; if it is lost for good, start {newest} \
-                     with its node_id and an empty data directory, and run mortarmq members readmit {node}"
-                ));
-            }
+            let cause = link.error.as_deref().unwrap_or("no link is up");
+            blockers.push(format!(
+                "the upgrade waits for node {node} ({cause}); if it is lost for good, start {newest} with its node_id and \
+                 an empty data directory, and run mortarmq members readmit {node}"
+            ));
         }
         blockers
     }
 }
 
-fn numbers(release: &str) -> Vec<Option<u64>> {
+/// The parts of a release's name, by which releases are ordered.
+#[must_use]
+pub fn release_numbers(release: &str) -> Vec<Option<u64>> {
     release.split('.').map(|part| part.parse().ok()).collect()
 }

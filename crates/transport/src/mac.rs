@@ -5,23 +5,18 @@
 //!
 //! | [`MacKey`] | Payload | Tag |
 //! |---|---|---|
-//! | `Hmac` | as it is | the first 16 bytes of HMAC-SHA-256 over frame number (u64), length and payload |
 //! | `Gcm` | encrypted | that of AES-256-GCM, with the frame number as the nonce (u96) and the length as associated data |
 //! | `Tls` | as it is | none |
 
 use std::io;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use hmac::{Hmac, KeyInit, Mac};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use sha2::Sha256;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// The key of one direction of one connection. It cannot be cloned, because two writers would repeat a nonce.
 #[derive(PartialEq, Eq)]
 pub enum MacKey {
-    /// HMAC-SHA-256, which release 0.3.0 uses.
-    Hmac([u8; 32]),
     /// AES-256-GCM. In `ring` it is faster than its MAC alone, and many times faster than SHA-256 without processor support.
     Gcm([u8; 32]),
     /// None, because the connection's TLS session gives the same protection.
@@ -47,7 +42,6 @@ struct Direction {
 
 #[derive(Debug)]
 enum Algorithm {
-    Hmac(Box<Hmac<Sha256>>),
     Gcm(Box<LessSafeKey>),
     Tls,
 }
@@ -78,10 +72,6 @@ impl MacWriter {
 
         let Direction { algorithm, number, gcm_bytes } = &mut self.0;
         match algorithm {
-            Algorithm::Hmac(key) => {
-                let tag = hmac(key, *number, payload).finalize().into_bytes();
-                out.extend_from_slice(&tag[..TAG_BYTES]);
-            }
             Algorithm::Gcm(key) => {
                 *gcm_bytes += gcm_cost(payload.len());
                 let tag = key.seal_in_place_separate_tag(nonce(*number), Aad::from(length), payload);
@@ -110,7 +100,6 @@ impl MacReader {
     fn open(&mut self, length: usize, mut rest: BytesMut) -> Option<Bytes> {
         let Direction { algorithm, number, gcm_bytes } = &mut self.0;
         match algorithm {
-            Algorithm::Hmac(key) => hmac(key, *number, &rest[..length]).verify_truncated_left(&rest[length..]).ok()?,
             Algorithm::Gcm(key) => {
                 *gcm_bytes += gcm_cost(length);
                 key.open_in_place(nonce(*number), Aad::from(encode_length(length)), &mut rest).ok()?;
@@ -126,9 +115,6 @@ impl MacReader {
 impl Direction {
     fn new(key: MacKey) -> Self {
         let algorithm = match key {
-            MacKey::Hmac(key) => {
-                Algorithm::Hmac(Box::new(Hmac::new_from_slice(&key).expect("HMAC accepts a key of any length")))
-            }
             MacKey::Gcm(key) => {
                 let key = UnboundKey::new(&AES_256_GCM, &key).expect("the key has 32 bytes");
                 Algorithm::Gcm(Box::new(LessSafeKey::new(key)))
@@ -146,15 +132,10 @@ impl Direction {
 impl std::fmt::Debug for MacKey {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str(match self {
-            Self::Hmac(_) => "Hmac(...)",
             Self::Gcm(_) => "Gcm(...)",
             Self::Tls => "Tls",
         })
     }
-}
-
-fn hmac(key: &Hmac<Sha256>, number: u64, payload: &[u8]) -> Hmac<Sha256> {
-    key.clone().chain_update(number.to_be_bytes()).chain_update(encode_length(payload.len())).chain_update(payload)
 }
 
 const fn gcm_cost(length: usize) -> u64 {
@@ -208,7 +189,7 @@ pub async fn read_payload(
 /// The maximum payload size: an append message with one entry, which is a batch of commands.
 pub const FRAME_MAX: usize = 72 << 20;
 /// A connection must end once an AES-GCM key has processed this much. TLS 1.3 allows about 390 GB (RFC 8446, section 5.5).
-/// Other keys count nothing: HMAC has no such limit, and a TLS session renews its own keys.
+/// A TLS session counts nothing, because it renews its own keys.
 pub const KEY_BYTES_MAX: u64 = 64 << 30;
 const AES_BLOCK_BYTES: usize = 16;
 const LENGTH_BYTES: usize = 4;
@@ -220,7 +201,6 @@ mod tests {
     use bytes::BytesMut;
 
     const KEY: [u8; 32] = [3; 32];
-    const KEYED: [fn([u8; 32]) -> MacKey; 2] = [MacKey::Hmac, MacKey::Gcm];
 
     async fn opened(opener: &mut MacReader, mut bytes: &[u8]) -> std::io::Result<Vec<u8>> {
         let length = read_length(&mut bytes, FRAME_MAX).await?;
@@ -235,39 +215,31 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_sealed_is_opened_once_and_in_order() {
-        for key in KEYED {
-            let (mut sealer, mut opener) = (MacWriter::new(key(KEY)), MacReader::new(key(KEY)));
-            let frames = [&b"first"[..], b"", b"third"].map(|payload| sealed(&mut sealer, payload));
-            assert_eq!(opened(&mut opener, &frames[0]).await.expect("the first"), b"first");
-            assert!(opened(&mut opener, &frames[0]).await.is_err(), "repeated");
-            assert!(opened(&mut opener, &frames[2]).await.is_err(), "one was left out");
-            assert_eq!(opened(&mut opener, &frames[1]).await.expect("the second"), b"");
-            assert_eq!(opened(&mut opener, &frames[2]).await.expect("the third"), b"third");
-            assert!(opened(&mut MacReader::new(key([4; 32])), &frames[0]).await.is_err(), "of another link");
-        }
+        let (mut sealer, mut opener) = (MacWriter::new(MacKey::Gcm(KEY)), MacReader::new(MacKey::Gcm(KEY)));
+        let frames = [&b"first"[..], b"", b"third"].map(|payload| sealed(&mut sealer, payload));
+        assert_eq!(opened(&mut opener, &frames[0]).await.expect("the first"), b"first");
+        assert!(opened(&mut opener, &frames[0]).await.is_err(), "repeated");
+        assert!(opened(&mut opener, &frames[2]).await.is_err(), "one was left out");
+        assert_eq!(opened(&mut opener, &frames[1]).await.expect("the second"), b"");
+        assert_eq!(opened(&mut opener, &frames[2]).await.expect("the third"), b"third");
+        assert!(opened(&mut MacReader::new(MacKey::Gcm([4; 32])), &frames[0]).await.is_err(), "of another link");
     }
 
     #[tokio::test]
     async fn a_frame_of_which_one_bit_was_changed_is_not_opened() {
-        for key in KEYED {
-            let frame = sealed(&mut MacWriter::new(key(KEY)), b"an entry");
-            for bit in 0..frame.len() * 8 {
-                let mut changed = frame.clone();
-                changed[bit / 8] ^= 1 << (bit % 8);
-                assert!(opened(&mut MacReader::new(key(KEY)), &changed).await.is_err(), "bit {bit}");
-            }
+        let frame = sealed(&mut MacWriter::new(MacKey::Gcm(KEY)), b"an entry");
+        for bit in 0..frame.len() * 8 {
+            let mut changed = frame.clone();
+            changed[bit / 8] ^= 1 << (bit % 8);
+            assert!(opened(&mut MacReader::new(MacKey::Gcm(KEY)), &changed).await.is_err(), "bit {bit}");
         }
     }
 
     /// The expected bytes come from OpenSSL.
     #[tokio::test]
     async fn the_second_frame_has_the_documented_bytes() {
-        let keys = || [MacKey::Hmac(KEY), MacKey::Gcm(KEY), MacKey::Tls];
-        let expected = [
-            "000000026869414c2f98cad385c2278d23ba667c5f91",
-            "0000000290acc7f28638519451b7bb3eec553dd08b24",
-            "000000026869",
-        ];
+        let keys = || [MacKey::Gcm(KEY), MacKey::Tls];
+        let expected = ["0000000290acc7f28638519451b7bb3eec553dd08b24", "000000026869"];
 
         for ((writing, reading), expected) in keys().into_iter().zip(keys()).zip(expected) {
             let (mut sealer, mut opener) = (MacWriter::new(writing), MacReader::new(reading));

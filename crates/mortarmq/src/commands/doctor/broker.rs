@@ -1,6 +1,6 @@
 //! Checks of a running broker, through its admin API.
 
-use mortarmq_admin_api::{ErrorBody, PeerStatus, Ready, release};
+use mortarmq_admin_api::{ErrorBody, PeerStatus, Ready};
 
 use mortarmq_server::known_file_system;
 
@@ -13,7 +13,7 @@ use crate::errors::Failure;
 pub(super) fn examine(args: &AdminArgs) -> Result<Vec<Row>, Failure> {
     let admin = Admin::new(args)?;
     let broker = crate::commands::broker::fetch(&admin)?;
-    let mut rows = vec![version(release(&broker.version, broker.health)), who_may(args)?, ready(&admin)?];
+    let mut rows = vec![version(&broker.version), who_may(args)?, ready(&admin)?];
 
     // Read first, so that the rows of the peers know of every node that a finding wants readmitted.
     let findings = super::findings::examine(&admin);

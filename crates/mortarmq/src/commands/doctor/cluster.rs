@@ -1,6 +1,6 @@
 //! Checks of the other cluster nodes, as reported by the queried node.
 
-use mortarmq_admin_api::{BrokerStatus, LinkStatus, PeerStatus, release};
+use mortarmq_admin_api::{BrokerStatus, LinkStatus, PeerStatus};
 
 use super::Row;
 use crate::commands::broker::describe_peer;
@@ -100,7 +100,7 @@ fn devices(known: &[(u16, &LinkStatus)]) -> Row {
 
 fn versions(broker: &BrokerStatus, known: &[(u16, &LinkStatus)]) -> Row {
     const CHECK: &str = "versions";
-    let ours = release(&broker.version, broker.health);
+    let ours = &broker.version;
     let in_force = broker.apply_version.map(|version| format!("; apply_version is {version}")).unwrap_or_default();
     let blockers = broker.upgrade_blockers();
     if blockers.is_empty() {
@@ -225,11 +225,8 @@ mod tests {
 
     #[test]
     fn outdated_node_is_named() {
-        let health =
-            serde_json::json!({"disk_free_bytes": 1, "disk_total_bytes": 2, "disk_low": false, "corrupt_ranges": 0});
         for (changes, expected) in [
-            (serde_json::json!({"version": "0.1.0"}), "node 1 runs 0.1.0 and is not upgraded to 1.0.0"),
-            (serde_json::json!({"version": "0.1.0", "health": health}), "node 1 runs 0.2.0 and is not upgraded"),
+            (serde_json::json!({"version": "0.5.0"}), "node 1 runs 0.5.0 and is not upgraded to 1.0.0"),
             (serde_json::json!({"version": "1.10.0"}), "node 0 runs 1.0.0 and is not upgraded to 1.10.0"),
         ] {
             let found = findings(&changes, "current");

@@ -13,9 +13,8 @@
 //! | nonce 32 bytes | nonce 32 bytes |
 //! | count u8, the founders' ids u16 each, ascending | proof 32 bytes |
 //!
-//! Links need version 2, which came with release 0.3.0. Queries also accept version 1, so that an older node of another cluster is
-//! still recognized. Version 3 only changes how frames are protected. The proofs cover the offered versions, so a third party cannot
-//! force a lower one.
+//! The proofs cover the offered versions, so a third party cannot force a lower one. Version 4 differs from 3 only in its number,
+//! which shows that a node is of a supported release.
 
 use bytes::{Buf, BufMut};
 use hmac::{Hmac, KeyInit, Mac};
@@ -57,7 +56,7 @@ impl std::fmt::Debug for Secret {
 }
 
 /// The kind of traffic that a link carries.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lane {
     /// Queries about a peer's data directory, and their responses.
     Query,
@@ -78,18 +77,6 @@ impl Lane {
 
     fn from_number(number: u8) -> Option<Self> {
         Self::ALL.get(usize::from(number)).copied()
-    }
-}
-
-/// The `lane` field of log lines, whose values stay the same across releases.
-impl std::fmt::Debug for Lane {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str(match self {
-            Self::Query => "Ask",
-            Self::Control => "Words",
-            Self::Log => "Log",
-            Self::Registry => "Registry",
-        })
     }
 }
 
@@ -114,12 +101,6 @@ pub(crate) struct LocalNode {
 }
 
 impl LocalNode {
-    /// The lowest and highest version that this node accepts on a lane.
-    fn versions_on(&self, lane: Lane) -> (u16, u16) {
-        let (lowest, highest) = self.versions;
-        if lane == Lane::Query { (lowest, highest) } else { (lowest.max(LINK_VERSION_MIN), highest) }
-    }
-
     /// Checks that an incarnation of another node was neither removed nor replaced.
     pub(super) fn check_incarnation(&self, node: NodeId, incarnation: u32) -> Result<(), Refusal> {
         if self.directory.is_removed(node, incarnation) {
@@ -150,15 +131,14 @@ type Nonce = [u8; 32];
 pub(crate) struct Keys {
     pub(crate) dialer: MacKey,
     pub(crate) listener: MacKey,
+    /// Whether the version of the handshake shows that the peer's release is supported.
+    pub(crate) is_release_proven: bool,
 }
 
 impl Keys {
     /// The keys for a link with or without TLS. Both ends agree on that, because the proofs are bound to the session.
     pub(crate) const fn for_link(self, is_tls: bool) -> Self {
-        match self.dialer {
-            MacKey::Gcm(_) if is_tls => Self { dialer: MacKey::Tls, listener: MacKey::Tls },
-            _ => self,
-        }
+        if is_tls { Self { dialer: MacKey::Tls, listener: MacKey::Tls, ..self } } else { self }
     }
 }
 
@@ -171,8 +151,11 @@ pub(crate) enum Refusal {
     /// The other side does not know the secret.
     #[error("the other node has a different peer_secret")]
     Secret,
-    /// No common protocol version.
-    #[error("the nodes have no peer protocol version in common; run the same release on all of them")]
+    /// The releases of the nodes cannot share a cluster.
+    #[error(
+        "the nodes are more than one release apart; upgrade every node to 0.5.0 before you start 0.6.0 on any, or stop \
+         all nodes and upgrade them at once"
+    )]
     Version,
     /// The address belongs to a different node.
     #[error("a different node is listening at this address; check the addresses in peers")]
@@ -204,12 +187,6 @@ pub(crate) enum Refusal {
     /// The listening node has not learned of the connecting node yet.
     #[error("the other node does not know yet that this node was added")]
     Unknown,
-    /// The listening node runs release 0.1.0 or 0.2.0. The dialer infers this; it is never sent.
-    #[error(
-        "the other node runs a release before 0.3.0; upgrade every node to 0.3.0 first (from 0.1.0, by way of 0.2.0), or stop \
-         all nodes and upgrade them at once"
-    )]
-    TooOld,
 }
 
 impl Refusal {
@@ -241,7 +218,7 @@ impl Hello {
     pub(crate) fn new(own: &LocalNode, to: NodeId, lane: Lane, nonce: Nonce) -> Self {
         let cluster = if lane == Lane::Query { None } else { own.cluster };
         Self {
-            versions: own.versions_on(lane),
+            versions: own.versions,
             lane,
             from: own.node,
             to,
@@ -292,9 +269,9 @@ impl Hello {
         self.versions.1.min(own.versions.1)
     }
 
-    /// Checks whether this node accepts the hello. `is_open` is whether its shard loop is running.
-    fn validate(&self, own: &LocalNode, is_open: bool) -> Result<(), Refusal> {
-        if self.version(own) < self.versions.0.max(own.versions_on(self.lane).0) {
+    /// Checks whether this node accepts the hello.
+    fn validate(&self, own: &LocalNode, state: ListenerState) -> Result<(), Refusal> {
+        if self.version(own) < self.versions.0.max(own.versions.0) {
             return Err(Refusal::Version);
         }
         if self.to != own.node || self.from == own.node {
@@ -316,8 +293,20 @@ impl Hello {
         if self.lane != Lane::Control && own.directory.dials(self.from).is_empty() {
             return Err(Refusal::Unknown);
         }
-        if is_open { Ok(()) } else { Err(Refusal::NotOpen) }
+        if !state.is_open {
+            return Err(Refusal::NotOpen);
+        }
+        if self.version(own) >= PROVEN_VERSION_MIN { Ok(()) } else { state.dialer_release }
     }
+}
+
+/// What decides the listener's verdict, besides its identity.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ListenerState {
+    /// Whether its shard loop is running.
+    pub(crate) is_open: bool,
+    /// Its verdict on the dialer's release, which counts unless the version of the handshake decides.
+    pub(crate) dialer_release: Result<(), Refusal>,
 }
 
 /// The listener's response to a hello, which holds the dialer's challenge, and its verdict.
@@ -327,8 +316,8 @@ pub(crate) struct Welcome {
 }
 
 impl Welcome {
-    pub(crate) fn new(own: &LocalNode, hello: &Hello, hello_bytes: &[u8], is_open: bool, nonce: Nonce) -> Self {
-        let verdict = hello.validate(own, is_open);
+    pub(crate) fn new(own: &LocalNode, hello: &Hello, hello_bytes: &[u8], state: ListenerState, nonce: Nonce) -> Self {
+        let verdict = hello.validate(own, state);
         let mut bytes = Vec::with_capacity(WELCOME_BYTES);
         bytes.put_u16(hello.version(own));
         bytes.put_u8(verdict.err().map_or(0, Refusal::number));
@@ -358,12 +347,8 @@ pub(crate) fn verify_welcome(
 
     let mut fields = fields;
     let version = fields.get_u16();
-    match Refusal::from_number(fields.get_u8()) {
-        Some(Refusal::Version) if version < LINK_VERSION_MIN => return Err(Refusal::TooOld),
-        // Only release 0.1.0 rejects a query without founders.
-        Some(Refusal::OtherPeers) if hello.nodes.is_empty() => return Err(Refusal::TooOld),
-        Some(refusal) => return Err(refusal),
-        None => {}
+    if let Some(refusal) = Refusal::from_number(fields.get_u8()) {
+        return Err(refusal);
     }
 
     let node = fields.get_u16();
@@ -389,9 +374,12 @@ pub(crate) fn verify_proof(own: &LocalNode, hello_bytes: &[u8], welcome: &[u8], 
 
 fn keys(secret: &Secret, hello: &[u8], welcome: &[u8]) -> Keys {
     let version = (&mut &*welcome).get_u16();
-    let algorithm = if version >= GCM_VERSION_MIN { MacKey::Gcm } else { MacKey::Hmac };
-    let key = |label| algorithm(secret.mac(label, &[hello, welcome]).finalize().into_bytes().into());
-    Keys { dialer: key(DIALER_MAC_LABEL), listener: key(LISTENER_MAC_LABEL) }
+    let key = |label| MacKey::Gcm(secret.mac(label, &[hello, welcome]).finalize().into_bytes().into());
+    Keys {
+        dialer: key(DIALER_MAC_LABEL),
+        listener: key(LISTENER_MAC_LABEL),
+        is_release_proven: version >= PROVEN_VERSION_MIN,
+    }
 }
 
 /// Random bytes for one handshake.
@@ -408,11 +396,9 @@ const SECRET_BYTES_MIN: usize = 16;
 const SECRET_BYTES_MAX: usize = 1024;
 const MAGIC: u32 = u32::from_be_bytes(*b"MMQL");
 /// The lowest and highest version of the peer protocol that this build speaks.
-pub(crate) const VERSIONS: (u16, u16) = (1, 3);
-/// The first version with streams.
-const LINK_VERSION_MIN: u16 = 2;
-/// The first version whose frames use AES-GCM, and no MAC inside TLS.
-const GCM_VERSION_MIN: u16 = 3;
+pub(crate) const VERSIONS: (u16, u16) = (3, 4);
+/// Version 3 is spoken by the previous release, and by the unsupported one before it.
+const PROVEN_VERSION_MIN: u16 = 4;
 const HELLO_BYTES: usize = 4 + 2 + 2 + 1 + 2 + 2 + 4 + 16 + 32 + 1;
 const PROOF_BYTES: usize = 32;
 const WELCOME_BYTES: usize = 2 + 1 + 2 + 4 + 16 + 32 + PROOF_BYTES;

@@ -18,10 +18,9 @@ use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::handshake::{Hello, Keys, Lane, LocalNode, MESSAGE_MAX, Welcome, nonce, verify_proof};
+use super::handshake::{Hello, Keys, Lane, ListenerState, LocalNode, MESSAGE_MAX, Welcome, nonce, verify_proof};
 use super::messages::{read_message, write_message};
 use super::metadata::wall_ms;
-use super::outgoing::query::sender_apply_version;
 use super::report::{REPORT_BYTES_MAX, put_report, read_table};
 use super::status::PeerStatuses;
 use super::tls::{TlsGuard, channel_binding, verify_host};
@@ -157,14 +156,15 @@ pub(super) async fn accept_handshake(
     let Some(mut stream) = tls_guard.accept(socket).await? else { return Ok(None) };
     let bytes = read_message(&mut stream, MESSAGE_MAX).await?;
     let Ok(hello) = Hello::decode(&bytes) else { return Ok(None) };
-    let (own, is_open) = {
+    let (own, state) = {
         let published = inbound.published();
-        (published.own.clone(), published.inboxes.is_some())
+        let dialer_release = published.statuses.check_release(hello.from);
+        (published.own.clone(), ListenerState { is_open: published.inboxes.is_some(), dialer_release })
     };
     let dials = own.directory.dials(hello.from);
     let Some(mut stream) = verify_host(stream, &dials).await? else { return Ok(None) };
     let bytes = channel_binding(bytes, &stream)?;
-    let welcome = Welcome::new(&own, &hello, &bytes, is_open, nonce()?);
+    let welcome = Welcome::new(&own, &hello, &bytes, state, nonce()?);
     write_message(&mut stream, &welcome.bytes).await?;
     if welcome.verdict.is_err() {
         return Ok(None);
@@ -221,7 +221,7 @@ impl InboundConnection {
                 let read = read_length(&mut reader, FRAME_MAX);
                 tokio::pin!(read);
                 loop {
-                    // A dialer renews its own key long before, unless it runs release 0.4.0.
+                    // A dialer renews its own key long before.
                     if opener.key_bytes().max(sealer.key_bytes()) >= own.key_bytes_max {
                         return Ok(());
                     }
@@ -288,9 +288,8 @@ impl InboundConnection {
         let inboxes = inbound.published().inboxes.clone();
         if incarnation > 0
             && let Some(inboxes) = inboxes
+            && let Some(apply_version_max) = query.first_chunk().copied().map(u32::from_be_bytes)
         {
-            let own = inbound.published().own.clone();
-            let apply_version_max = sender_apply_version(own, from, &query).await;
             let peer = Peer { node_id: from, data_incarnation: incarnation };
             inboxes.send(ShardId::ZERO, Event::AdmissionRequest { peer, apply_version_max });
         }

@@ -1,5 +1,5 @@
-//! Node metadata sent with each link heartbeat: version, wall clock, peer list and storage device. It is used only to warn
-//! operators of latent problems and affects no decision.
+//! Node metadata sent with each link heartbeat: version, wall clock, peer list and storage device. It warns operators of
+//! latent problems, and the version decides whether a peer is too old.
 //!
 //! Payload of the MAC-protected frame: wall clock (u64, milliseconds since 1970), digest of the peer list (8 bytes), digest of
 //! the data directory's device (8 bytes), version (the rest, at most 32 bytes). An empty payload carries no metadata.
@@ -71,7 +71,7 @@ pub(crate) fn wall_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Digests the peer list in its configured order, as release 0.1.0 does.
+/// Digests the peer list in its configured order.
 fn peers_digest(peers: &[PeerAddress]) -> [u8; DIGEST_BYTES] {
     let mut hash = Sha256::new();
     for peer in peers {

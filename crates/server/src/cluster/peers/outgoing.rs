@@ -4,6 +4,7 @@ mod address;
 pub(super) mod probe;
 pub(super) mod query;
 mod queue;
+mod release;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -147,15 +148,12 @@ impl OutboundConnection {
         let mut logged = None;
         while !self.queue.is_closed() {
             let mut arrival = self.statuses.next_arrival(self.node);
-            match connect_to(&self.own, self.node, self.lane).await {
+            match self.connect().await {
                 Ok((stream, keys)) => {
                     logged = None;
                     tracing::info!(peer = %self.node, lane = ?self.lane, "connected");
                     self.queue.set_up(true);
                     self.queue.announce(self.own.directory.table());
-                    if self.lane == Lane::Control {
-                        self.statuses.reset_reports(self.node);
-                    }
                     self.statuses.connected(self.node);
                     let ended = self.run(stream, keys).await;
                     // Ignore incoming connections from the time when the link was up.
@@ -177,9 +175,6 @@ impl OutboundConnection {
                     if matches!(error, DialError::Refused(Refusal::Replaced | Refusal::Removed)) {
                         self.statuses.replaced(&text);
                     }
-                    if matches!(error, DialError::Refused(Refusal::TooOld)) {
-                        self.statuses.mark_too_old(self.node);
-                    }
                     if logged.as_ref() != Some(&text) {
                         let address = self.statuses.status(self.node).map(|connection| connection.address);
                         tracing::warn!(peer = %self.node, address, "cannot connect to peer: {text}");
@@ -191,6 +186,21 @@ impl OutboundConnection {
             // of a leadership transfer.
             let _ = timeout(pause(), arrival).await;
         }
+    }
+
+    /// Connects to the peer, but only once its release is known to be supported. It must not get a single message before that,
+    /// because a leader raises the apply version past those of unsupported releases.
+    async fn connect(&self) -> Result<(Stream, Keys), DialError> {
+        let (stream, keys) = connect_to(&self.own, self.node, self.lane).await?;
+        if keys.is_release_proven || self.statuses.check_release(self.node).is_ok() {
+            return Ok((stream, keys));
+        }
+
+        if self.lane == Lane::Control {
+            self.handle_heartbeat(&release::first_heartbeat(&self.own, stream, keys).await?);
+        }
+        self.statuses.check_release(self.node).map_err(DialError::Refused)?;
+        connect_to(&self.own, self.node, self.lane).await
     }
 
     /// Sends until the link fails or the queue is closed.

@@ -5,7 +5,7 @@ use mortarmq_node::NodeTable;
 use mortarmq_node::drive::{DataState, PeerReport};
 
 /// Encodes a report: kind u8, cluster 16 bytes and, for an established node (kind 3), the requester's known incarnation u32.
-/// Kind 2 is the older form of kind 3, without the incarnation. Kind 5 is kind 3 followed by the node table.
+/// Kind 5 is kind 3 followed by the node table.
 pub(super) fn put_report(out: &mut BytesMut, report: PeerReport, table: &NodeTable) {
     let (kind, cluster) = match report.state {
         DataState::Empty => (0, [0; 16]),
@@ -31,7 +31,6 @@ pub(super) fn read_report(bytes: &Bytes) -> Option<(PeerReport, NodeTable)> {
     let (state, requester_incarnation, table) = match (kind, rest, incarnation) {
         (0, [], _) => (DataState::Empty, 0, None),
         (1, [], _) => (DataState::PendingBootstrap(cluster), 0, None),
-        (2, [], _) => (DataState::Established(cluster), 0, None),
         (3, _, Some((incarnation, []))) => (DataState::Established(cluster), incarnation, None),
         (4, [], _) => (DataState::AwaitingAdmission(cluster), 0, None),
         (5, _, Some((incarnation, table))) => {
@@ -79,8 +78,6 @@ mod tests {
             assert_eq!(read_report(&bytes), Some((report, table)));
             assert!((0..bytes.len()).all(|cut| read_report(&bytes.slice(..cut)).is_none()), "{state:?}");
         }
-        let of_before: Bytes = [2].into_iter().chain(cluster).collect();
-        assert_eq!(read_report(&of_before).map(|(report, _)| report.requester_incarnation), Some(0));
         let unknown: Bytes = [6].into_iter().chain(cluster).collect();
         assert_eq!(read_report(&unknown), None);
     }

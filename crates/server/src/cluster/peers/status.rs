@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use mortarmq_admin_api::{LinkStatus, NodeHealth, TOO_OLD_RELEASE};
+use mortarmq_admin_api::{LinkStatus, NodeHealth, release_numbers};
 use mortarmq_node::{ForeignPeer, NodeDisk, PeerFindings};
 use mortarmq_types::NodeId;
 use tokio::sync::watch;
 
+use super::handshake::Refusal;
 use super::health_report;
 use super::metadata::NodeMetadata;
 
@@ -33,20 +34,12 @@ struct Peer {
     /// Its last health report, and when that arrived.
     health: Option<(NodeHealth, Instant)>,
     clock_ahead_ms: i64,
-    /// Whether it has turned out to run a release before 0.3.0 since a link was last up.
-    is_too_old: bool,
     /// Bytes sent to the peer since the process started.
     sent_bytes: u64,
     /// Whether the warning about a shared storage device has been logged.
     is_warned: bool,
     /// Notified each time the peer opens a link to this node.
     arrivals: watch::Sender<()>,
-}
-
-impl Peer {
-    fn release(&self) -> Option<&str> {
-        if self.is_too_old { Some(TOO_OLD_RELEASE) } else { Some(&self.metadata.as_ref()?.version) }
-    }
 }
 
 impl PeerStatuses {
@@ -87,17 +80,17 @@ impl PeerStatuses {
         self.with(node, |peer| peer.connections_up += 1);
     }
 
-    /// Forgets a peer's reports when its `Control` link comes up, because it may run another release now.
-    pub(super) fn reset_reports(&self, node: NodeId) {
-        self.with(node, |peer| {
-            peer.metadata = None;
-            peer.health = None;
-            peer.is_too_old = false;
-        });
-    }
+    /// Checks the release that a peer has last reported. A node that is not listed passes, because its link carries only a table.
+    pub(super) fn check_release(&self, node: NodeId) -> Result<(), Refusal> {
+        let peers = self.lock();
+        let Some(peer) = peers.get(&node) else { return Ok(()) };
+        let metadata = peer.metadata.as_ref().ok_or(Refusal::NotOpen)?;
 
-    pub(super) fn mark_too_old(&self, node: NodeId) {
-        self.with(node, |peer| peer.is_too_old = true);
+        if release_numbers(&metadata.version) < release_numbers(PREVIOUS_RELEASE) {
+            Err(Refusal::Version)
+        } else {
+            Ok(())
+        }
     }
 
     /// Records that the peer has opened a link to this node.
@@ -188,7 +181,7 @@ impl PeerStatuses {
             up: is_up,
             zone: self.zone(node),
             error: peer.error.clone().filter(|_| !is_up),
-            version: peer.release().map(str::to_owned),
+            version: peer.metadata.as_ref().map(|metadata| metadata.version.clone()),
             clock_ahead_ms: peer.metadata.as_ref().map(|_| peer.clock_ahead_ms),
             same_peers: peer.metadata.as_ref().map(|metadata| metadata.peers == own.peers),
             same_device: peer.metadata.as_ref().map(|metadata| own.shares_device(metadata)),
@@ -210,9 +203,12 @@ impl PeerStatuses {
     }
 }
 
+/// The first release whose highest apply version is `APPLY_VERSION_MIN`.
+const PREVIOUS_RELEASE: &str = "0.5.0";
+
 #[cfg(test)]
 mod tests {
-    use super::{Instant, NodeHealth, NodeMetadata, PeerStatuses, health_report};
+    use super::{Instant, NodeHealth, NodeMetadata, PeerStatuses, Refusal, health_report};
     use bytes::BytesMut;
     use mortarmq_types::NodeId;
 
@@ -279,18 +275,16 @@ mod tests {
     }
 
     #[test]
-    fn old_release_is_shown_until_a_link_is_up() {
+    fn release_passes_once_it_is_reported_and_supported() {
         let node = NodeId::new(1);
         let statuses = statuses_of(&[node]);
-        let version = || statuses.status(node).expect("it is known").version;
+        assert_eq!(statuses.check_release(node), Err(Refusal::NotOpen));
 
-        statuses.mark_too_old(node);
-        assert_eq!(version().as_deref(), Some("<0.3.0"));
-
-        statuses.reset_reports(node);
-        let upgraded = NodeMetadata { version: "0.3.0".to_owned(), ..node_metadata(1, 2) };
-        statuses.handle_heartbeat(node, &encode_heartbeat(&upgraded, 0), 0);
-        assert_eq!(version().as_deref(), Some("0.3.0"));
+        for (version, expected) in [("0.4.0", Err(Refusal::Version)), ("0.5.0", Ok(())), ("0.10.0", Ok(()))] {
+            let metadata = NodeMetadata { version: version.to_owned(), ..node_metadata(1, 2) };
+            statuses.handle_heartbeat(node, &encode_heartbeat(&metadata, 0), 0);
+            assert_eq!(statuses.check_release(node), expected, "{version}");
+        }
     }
 
     #[test]

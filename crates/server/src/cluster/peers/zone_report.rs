@@ -1,7 +1,7 @@
 //! A node's failure zone, which it reports to each peer that opens a link.
 //!
 //! Payload of the MAC-protected frame: kind (u8, 2), the name (empty for none), and 0xFF up to the size of the largest heartbeat.
-//! That padding is not UTF-8, so older releases do not take the frame for metadata, and ignore it.
+//! That padding is not UTF-8, so the frame is not taken for metadata.
 
 use bytes::{BufMut as _, BytesMut};
 
@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn zone_round_trips_and_older_decoders_ignore_it() {
+    fn zone_round_trips_and_differs_from_other_frames() {
         assert_eq!(*report("a1"), [&[2, b'a', b'1'][..], &[0xFF; 53]].concat());
         assert_eq!(read(&report("a\x1b[2J")), None);
 

@@ -1,6 +1,6 @@
 //! Tests of the peer handshake.
 
-use super::{Hello, Lane, LocalNode, Refusal, Secret, VERSIONS, Welcome, verify_proof, verify_welcome};
+use super::{Hello, Lane, ListenerState, LocalNode, Refusal, Secret, VERSIONS, Welcome, verify_proof, verify_welcome};
 use crate::cluster::peers::Directory;
 use crate::cluster::peers::incarnations::Incarnations;
 use crate::config::PeerAddress;
@@ -10,6 +10,7 @@ use mortarmq_transport::mac::KEY_BYTES_MAX;
 use mortarmq_types::NodeId;
 
 const CLUSTER: [u8; 16] = [7; 16];
+const OPEN: ListenerState = ListenerState { is_open: true, dialer_release: Ok(()) };
 
 fn node(node: u16) -> LocalNode {
     let nodes = [0, 1, 2].map(NodeId::new).to_vec();
@@ -34,7 +35,7 @@ fn node(node: u16) -> LocalNode {
 fn handshake(dialer: &LocalNode, to: u16, listener: &LocalNode, lane: Lane, is_open: bool) -> Result<(), Refusal> {
     let bytes = Hello::new(dialer, NodeId::new(to), lane, [1; 32]).encode();
     let hello = Hello::decode(&bytes)?;
-    let welcome = Welcome::new(listener, &hello, &bytes, is_open, [2; 32]);
+    let welcome = Welcome::new(listener, &hello, &bytes, ListenerState { is_open, ..OPEN }, [2; 32]);
     let (proof, keys) = verify_welcome(dialer, &hello, &bytes, &welcome.bytes)?;
     welcome.verdict?;
     let others = verify_proof(listener, &bytes, &welcome.bytes, &proof)?;
@@ -61,9 +62,13 @@ fn handshake_accepts_only_same_cluster() {
 
 #[test]
 fn highest_common_version_is_used() {
-    for (dialer, listener, expected) in
-        [(VERSIONS, VERSIONS, Ok(3)), ((2, 4), VERSIONS, Ok(3)), ((4, 4), VERSIONS, Err(Refusal::Version))]
-    {
+    for (dialer, listener, expected) in [
+        (VERSIONS, VERSIONS, Ok(4)),
+        ((1, 3), VERSIONS, Ok(3)),
+        ((1, 2), VERSIONS, Err(Refusal::Version)),
+        (VERSIONS, (1, 2), Err(Refusal::Version)),
+        ((5, 5), VERSIONS, Err(Refusal::Version)),
+    ] {
         let dialer = LocalNode { versions: dialer, ..node(0) };
         let listener = LocalNode { versions: listener, ..node(1) };
         let version = Hello::new(&dialer, listener.node, Lane::Log, [1; 32]).version(&listener);
@@ -73,53 +78,14 @@ fn highest_common_version_is_used() {
 }
 
 #[test]
-fn version_selects_the_mac_and_cannot_be_lowered_on_the_way() {
-    let speaking = |id, highest| LocalNode { versions: (1, highest), ..node(id) };
-    let hello_of = |highest| Hello::new(&speaking(0, highest), NodeId::new(1), Lane::Log, [1; 32]);
-    let mac = |offered, heard, listener_highest, is_tls| {
-        let (offered_hello, heard) = (hello_of(offered), hello_of(heard));
-        let welcome = Welcome::new(&speaking(1, listener_highest), &heard, &heard.encode(), true, [2; 32]);
-        let (_, keys) = verify_welcome(&speaking(0, offered), &offered_hello, &offered_hello.encode(), &welcome.bytes)?;
-        Ok(format!("{:?}", keys.for_link(is_tls).dialer))
-    };
-
-    assert_eq!(mac(3, 3, 3, false), Ok("Gcm(...)".to_owned()));
-    assert_eq!(mac(3, 3, 3, true), Ok("Tls".to_owned()));
-    for is_tls in [false, true] {
-        assert_eq!(mac(2, 2, 3, is_tls), Ok("Hmac(...)".to_owned()));
-        assert_eq!(mac(3, 3, 2, is_tls), Ok("Hmac(...)".to_owned()));
-        assert_eq!(mac(3, 2, 3, is_tls), Err(Refusal::Secret));
+fn release_decides_only_the_links_of_version_3() {
+    let state = ListenerState { dialer_release: Err(Refusal::Version), ..OPEN };
+    for (highest, lane, expected) in
+        [(3, Lane::Log, Err(Refusal::Version)), (3, Lane::Query, Ok(())), (4, Lane::Log, Ok(()))]
+    {
+        let hello = Hello::new(&LocalNode { versions: (1, highest), ..node(0) }, NodeId::new(1), lane, [1; 32]);
+        assert_eq!(hello.validate(&node(1), state), expected, "version {highest} on {lane:?}");
     }
-}
-
-#[test]
-fn old_release_only_answers_queries() {
-    let old = LocalNode { versions: (1, 1), ..node(1) };
-
-    assert_eq!(handshake(&node(0), 1, &old, Lane::Query, true), Ok(()));
-    assert_eq!(handshake(&old, 0, &node(0), Lane::Query, true), Ok(()));
-
-    for lane in [Lane::Control, Lane::Log] {
-        let hello = Hello::new(&node(0), old.node, lane, [1; 32]);
-        let bytes = hello.encode();
-        let welcome = Welcome::new(&old, &hello, &bytes, true, [2; 32]);
-        assert_eq!(verify_welcome(&node(0), &hello, &bytes, &welcome.bytes).err(), Some(Refusal::TooOld));
-
-        let old_hello = Hello { versions: (1, 1), ..Hello::new(&old, NodeId::new(0), lane, [1; 32]) };
-        assert_eq!(old_hello.validate(&node(0), true), Err(Refusal::Version));
-    }
-}
-
-#[test]
-fn first_release_is_recognized() {
-    let hello = Hello::new(&LocalNode { nodes: Vec::new(), ..node(0) }, NodeId::new(1), Lane::Query, [1; 32]);
-    let bytes = hello.encode();
-
-    // Release 0.1.0 treats missing founders as this build treats different ones.
-    let different = Hello { nodes: vec![NodeId::new(9)], ..hello.clone() };
-    let welcome = Welcome::new(&node(1), &different, &bytes, true, [2; 32]);
-
-    assert_eq!(verify_welcome(&node(0), &hello, &bytes, &welcome.bytes).err(), Some(Refusal::TooOld));
 }
 
 #[test]
@@ -167,10 +133,10 @@ fn flipped_bit_fails_handshake() {
         let mut changed = bytes.clone();
         changed[bit / 8] ^= 1 << (bit % 8);
         let Ok(heard) = Hello::decode(&changed) else { continue };
-        let welcome = Welcome::new(&listener, &heard, &changed, true, [2; 32]);
+        let welcome = Welcome::new(&listener, &heard, &changed, OPEN, [2; 32]);
         assert!(verify_welcome(&dialer, &hello, &bytes, &welcome.bytes).is_err(), "bit {bit} of the hello");
     }
-    let welcome = Welcome::new(&listener, &hello, &bytes, true, [2; 32]).bytes;
+    let welcome = Welcome::new(&listener, &hello, &bytes, OPEN, [2; 32]).bytes;
     let (proof, _) = verify_welcome(&dialer, &hello, &bytes, &welcome).expect("sound");
     for bit in 0..welcome.len() * 8 {
         let mut changed = welcome.clone();

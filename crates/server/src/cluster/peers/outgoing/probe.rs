@@ -10,9 +10,9 @@ use mortarmq_types::NodeId;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::connect;
 use super::query::request_report;
-use super::{DialError, connect};
-use crate::cluster::peers::handshake::{Lane, LocalNode, Refusal};
+use crate::cluster::peers::handshake::{Lane, LocalNode};
 use crate::cluster::peers::status::PeerStatuses;
 use crate::runtime::threads::AbortOnPanic;
 
@@ -60,17 +60,10 @@ pub(crate) async fn probe_all(own: &LocalNode, statuses: &PeerStatuses) {
 
 async fn data_state(own: LocalNode, node: NodeId) -> Option<DataState> {
     // An incarnation would request admission, and founders would be compared with the other cluster's.
-    let mut own = LocalNode { incarnation: 0, nodes: Vec::new(), ..own };
+    let own = LocalNode { incarnation: 0, nodes: Vec::new(), ..own };
 
     for dial in own.directory.probe_dials(node) {
-        let mut connected = connect(&own, &dial, Lane::Query).await;
-        if matches!(connected, Err(DialError::Refused(Refusal::TooOld))) {
-            // Release 0.1.0 always compares them.
-            own.nodes = own.directory.configured_ids();
-            connected = connect(&own, &dial, Lane::Query).await;
-        }
-
-        if let Ok((stream, keys)) = connected {
+        if let Ok((stream, keys)) = connect(&own, &dial, Lane::Query).await {
             return request_report(stream, keys).await.ok().map(|(report, _)| report.state);
         }
     }

@@ -1,6 +1,6 @@
 //! The dialer's side of the `Query` lane: asks a peer for the state of its data directory.
 //!
-//! A query holds the highest apply version that the dialer supports (u32). Releases before 0.3.0 send it empty, and ignore its contents.
+//! A query holds the highest apply version that the dialer supports (u32).
 
 use std::io;
 use std::time::Duration;
@@ -11,12 +11,10 @@ use mortarmq_node::drive::PeerReport;
 use mortarmq_shard::APPLY_VERSION_MAX;
 use mortarmq_transport::Stream;
 use mortarmq_transport::mac::{MacReader, MacWriter, read_length, read_payload};
-use mortarmq_types::NodeId;
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
-use super::{DialError, connect_to};
-use crate::cluster::peers::handshake::{Keys, Lane, LocalNode, Refusal};
+use crate::cluster::peers::handshake::Keys;
 use crate::cluster::peers::report::{REPORT_BYTES_MAX, read_report};
 
 /// Requests the peer's report over a new connection.
@@ -34,20 +32,6 @@ pub(crate) async fn request_report(mut stream: Stream, keys: Keys) -> io::Result
 
     let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a response"));
     timeout(RESPONSE_TIMEOUT, exchange).await.unwrap_or_else(late)
-}
-
-/// The highest apply version that the sender of a query supports.
-pub(crate) async fn sender_apply_version(own: LocalNode, sender: NodeId, query: &[u8]) -> u32 {
-    if let Some(version) = query.first_chunk() {
-        return u32::from_be_bytes(*version);
-    }
-
-    // Of the two releases that do not state it, only 0.1.0 rejects a hello without founders.
-    let own = LocalNode { incarnation: 0, nodes: Vec::new(), ..own };
-    match connect_to(&own, sender, Lane::Query).await {
-        Err(DialError::Refused(Refusal::TooOld)) => 1,
-        Ok(_) | Err(_) => 2,
-    }
 }
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
