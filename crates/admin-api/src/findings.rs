@@ -68,8 +68,7 @@ pub struct Finding {
     pub child_id: Option<String>,
 }
 
-/// The kinds of findings, most serious first. `failing_task`, `stuck_parent` and `orphan_schedule` need the parameter `tasks`, because
-/// the command line of release 0.4.0 rejects a kind that it does not know.
+/// The kinds of findings, most serious first. A later release may add kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, strum::Display, ToSchema)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]

@@ -104,7 +104,7 @@ impl Queue {
                     group.workers.clear();
                 }
             }
-            Ok(QueryResponse::Findings(view) | QueryResponse::TaskFindings(TaskFindings { view, .. })) => {
+            Ok(QueryResponse::TaskFindings(TaskFindings { view, .. })) => {
                 hide_in_findings(caller, &self.catalog(), view);
             }
             Ok(QueryResponse::Tasks(view)) => {

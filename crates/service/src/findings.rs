@@ -6,35 +6,19 @@ use std::collections::BTreeSet;
 use futures_util::future::join_all;
 use mortarmq_admin_api::{ClusterView, Finding, FindingKind, FindingsView, MessageId, ShardView};
 use mortarmq_calls::{JobAddress, QueryReply, Stall, TaskFindings, WaitingParent, queries};
+use mortarmq_shard::Catalog;
 use mortarmq_shard::queue::QUEUE_GROUP;
-use mortarmq_shard::{Catalog, Rule};
 use mortarmq_types::{Partition, Seq};
 
 use crate::access::Action;
 use crate::access::login::Caller;
 use crate::queue::Queue;
 
-/// The findings to list.
-#[derive(Clone, Copy, Debug)]
-pub struct FindingsScope {
-    /// Whether to leave out the shards that have no leader, as in [`Queue::survey`].
-    pub is_partial: bool,
-    /// Whether the caller knows the kinds of findings about tasks.
-    pub includes_tasks: bool,
-}
-
 impl Queue {
-    /// Lists what needs an operator.
-    pub async fn findings(&self, caller: &Caller, scope: FindingsScope) -> QueryReply<FindingsView> {
-        let FindingsScope { is_partial, includes_tasks } = scope;
-        let of_topics = async {
-            if includes_tasks && self.has(Rule::TaskWorkers) {
-                self.task_findings(caller, is_partial).await
-            } else {
-                self.survey(caller, queries::Findings { visible: None }, is_partial).await
-            }
-        };
-        let (mut reply, shards) = tokio::join!(of_topics, self.query(caller, queries::Shards {}));
+    /// Lists what needs an operator. `is_partial` leaves out the shards that have no leader, as in [`Queue::survey`].
+    pub async fn findings(&self, caller: &Caller, is_partial: bool) -> QueryReply<FindingsView> {
+        let (mut reply, shards) =
+            tokio::join!(self.topic_findings(caller, is_partial), self.query(caller, queries::Shards {}));
         let Ok(view) = &mut reply.result else { return reply };
 
         match shards.result {
@@ -50,7 +34,7 @@ impl Queue {
         reply
     }
 
-    async fn task_findings(&self, caller: &Caller, is_partial: bool) -> QueryReply<FindingsView> {
+    async fn topic_findings(&self, caller: &Caller, is_partial: bool) -> QueryReply<FindingsView> {
         let QueryReply { position, mut is_stale, result } =
             self.survey(caller, queries::TaskFindings { visible: None }, is_partial).await;
         let TaskFindings { mut view, stalls } = match result {

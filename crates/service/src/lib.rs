@@ -42,7 +42,6 @@ pub use declarations::{AppDeclaration, AppDeclared, Phase, TaskDeclaration};
 pub use exchanges::{
     CreatedExchange, DefinedExchange, Page, RouteEntry, VisibleExchanges, check_binding, check_exchange,
 };
-pub use findings::FindingsScope;
 pub use jobs::{JOBS_AT_ONCE, JobCursor, JobList, JobSelection, ListedJob, Postponed, TaskJobSelection, TaskJobs};
 pub use limits::{Limits, Permit};
 pub use links::Parent;

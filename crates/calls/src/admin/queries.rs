@@ -40,12 +40,12 @@ table! {
         apply_version: 1, target: Target::AllShards, audience: Audience::AnyGrant
     }
 
-    /// What needs an operator in the topics that the caller may see, or in all.
+    /// The view of [`Query::TaskFindings`]. Only nodes of the previous release send this.
     Findings { visible: Option<BTreeSet<TopicIncarnation>> } -> api::FindingsView {
         apply_version: 4, target: Target::AllShards, audience: Audience::AnyGrant
     }
 
-    /// As [`Query::Findings`], with the kinds and the words for tasks.
+    /// What needs an operator in the topics that the caller may see, or in all.
     TaskFindings { visible: Option<BTreeSet<TopicIncarnation>> } -> crate::TaskFindings {
         apply_version: 5, target: Target::AllShards, audience: Audience::AnyGrant
     }

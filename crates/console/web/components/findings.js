@@ -68,7 +68,7 @@ async function loadFindings({ signal, onSlow }) {
   // A partial response is marked as stale although it is current, so the summary decides that for the page.
   const reader = new Reader(signal, onSlow);
   try {
-    return await reader.get("v1/findings", { partial: "true", tasks: "true" });
+    return await reader.get("v1/findings", { partial: "true" });
   } catch (error) {
     if (!(error instanceof ApiError)) throw error;
     const isUpgrading = error.code === "UPGRADE_REQUIRED";

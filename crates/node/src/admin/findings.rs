@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mortarmq_admin_api::{Finding, FindingKind, FindingsView, GroupStats, group_command, topic_argument};
+use mortarmq_admin_api::{Finding, FindingKind, GroupStats, group_command, topic_argument};
 use mortarmq_calls::member_text;
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::names::source_name;
@@ -19,18 +19,7 @@ use crate::consume::Consumers;
 use crate::engine::Engine;
 use crate::waiting::{Diagnosis, WaitReason, lease_scan_limit};
 
-/// The response for a client that knows only the kinds of release 0.4.0.
-pub(crate) fn view(
-    engine: &Engine,
-    consumers: &Consumers,
-    admin: &Admin,
-    leads_since: MonotonicTime,
-    visible: Option<&BTreeSet<TopicIncarnation>>,
-) -> FindingsView {
-    FindingsView::of(about_topics(engine, consumers, admin, leads_since, visible))
-}
-
-/// The findings of the kinds that release 0.4.0 knows. `leads_since` is when this node became the leader.
+/// The findings that any topic can have. `leads_since` is when this node became the leader.
 pub(crate) fn about_topics(
     engine: &Engine,
     consumers: &Consumers,

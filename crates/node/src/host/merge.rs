@@ -89,7 +89,6 @@ fn add(all: &mut QueryResponse, more: QueryResponse) {
         (QueryResponse::Stats(all), QueryResponse::Stats(more)) => add_stats(all, more),
         (QueryResponse::Balance(all), QueryResponse::Balance(more)) => add_balance(all, more),
         (QueryResponse::Summary(all), QueryResponse::Summary(more)) => summary::add(all, more),
-        (QueryResponse::Findings(all), QueryResponse::Findings(more)) => all.add(more),
         (QueryResponse::TaskFindings(all), QueryResponse::TaskFindings(more)) => {
             all.view.add(more.view);
             all.stalls.extend(more.stalls);

@@ -8,7 +8,7 @@ use mortarmq_types::{Mutant, NodeId};
 use crate::admin::jobs::{RecentEvents, Timing, job_summaries, maybe_canceled};
 use crate::admin::queries::{PendingRead, Requester, ResponseKind};
 use crate::admin::tasks::findings::view as task_findings;
-use crate::admin::{findings, group_load, group_view, summary, tasks};
+use crate::admin::{group_load, group_view, summary, tasks};
 use crate::api::config::Now;
 use crate::api::output::ReadResult;
 use crate::api::reply::Response;
@@ -146,7 +146,7 @@ impl Node {
             Query::Stats { .. } => admin.stats(engine, consumers, publisher, topic, requester.freshness).into(),
             Query::Balance { topic } => balance::view(state, topic.as_deref(), base.time()).into(),
             Query::Summary(selection) => summary::view(engine, consumers, &admin.ages, selection).into(),
-            Query::Findings { visible } => findings::view(engine, consumers, admin, since, visible.as_ref()).into(),
+            Query::Findings { visible } => task_findings(engine, consumers, admin, since, visible.as_ref()).view.into(),
             Query::TaskFindings { visible } => task_findings(engine, consumers, admin, since, visible.as_ref()).into(),
             Query::WaitingParents { visible, stalls } => records.waiting_parents(base, visible.as_ref(), stalls).into(),
             Query::Tasks(selection) => tasks::view::list(base, consumers, admin, selection).into(),

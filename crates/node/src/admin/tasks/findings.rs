@@ -1,4 +1,4 @@
-//! The findings about tasks. It adds the kinds that release 0.4.0 does not know, and words the others in terms of jobs and workers.
+//! The findings about tasks. It adds their own kinds to those of any topic, and words the others in terms of jobs and workers.
 
 use std::collections::BTreeSet;
 

@@ -109,8 +109,6 @@ fn bad_deploy_is_found_despite_earlier_successes() {
     assert_eq!((found.kind, found.messages), (FindingKind::FailingTask, 11));
     assert_eq!(found.error.as_deref(), Some("KeyError: user 9"));
 
-    let QueryResponse::Findings(released) = task.ask(Query::Findings { visible: None }) else { panic!() };
-    assert_eq!(released.findings, [], "the command line of 0.4.0 rejects a kind that it does not know");
     assert_eq!(task.task_findings_after(400).len(), 1, "a long backoff is no recovery");
 
     task.run(8, &SettleKind::Ack);
