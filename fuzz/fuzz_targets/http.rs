@@ -193,10 +193,6 @@ impl Backend for Node {
         Arc::new(Catalog::clone(&self.shard.state().catalog))
     }
 
-    fn is_upgraded(&self) -> bool {
-        true
-    }
-
     fn now(&self) -> MonotonicTime {
         MonotonicTime::ZERO
     }

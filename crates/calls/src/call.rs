@@ -72,7 +72,7 @@ pub struct Receive {
     pub style: LeaseStyle,
     /// Whether a queue that this receive creates keeps the order of each key. Only apply version 2 uses it.
     pub keeps_order: bool,
-    /// The sender, for operators. Release 0.2.0 names none.
+    /// The sender, for operators.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker: Option<Box<Worker>>,
     /// If there are any, the leader chooses one of these topics, and `group.topic` only decides the shard. Each has a group of the

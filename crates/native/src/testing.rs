@@ -84,10 +84,6 @@ impl Backend for FakeNode {
         Arc::default()
     }
 
-    fn is_upgraded(&self) -> bool {
-        true
-    }
-
     fn now(&self) -> MonotonicTime {
         MonotonicTime::ZERO
     }

@@ -68,14 +68,6 @@ impl<'a> Outline<'a> {
         percent_decode(reference.as_str()?.strip_prefix('#')?)
     }
 
-    /// Whether release 0.2.0 would refuse the document, or validate differently.
-    pub(crate) fn needs_upgrade(&self) -> bool {
-        let is_undated = |schema: &&Value| draft_path(&schema["$schema"]) == Some(UNDATED);
-        !self.embedded.is_empty()
-            || self.subschemas[""][VALIDATE_FORMATS] == false
-            || self.subschemas.values().any(is_undated)
-    }
-
     pub(crate) fn reference_keywords(&self) -> &'static [&'static str] {
         match self.draft {
             Draft::Draft202012 => &["$ref", "$dynamicRef"],

@@ -50,10 +50,6 @@ impl Patterns {
         self.compiled.get(source).cloned()
     }
 
-    pub(crate) const fn has_large(&self) -> bool {
-        self.large_bytes > 0
-    }
-
     /// The library does not report the size of a pattern, so this doubles the limit until it fits.
     fn compile_large(&mut self, source: &str) -> Result<Pattern, String> {
         // While it matches, the engine may keep the positions of every capturing group for every state.
@@ -233,7 +229,7 @@ fn skip_atom(first: char, chars: &mut std::str::Chars<'_>) {
 pub(crate) const INVALID: &str = "is not a valid regular expression";
 const REMEDY: &str = "replace a count such as {1,500} with + and 'maxLength'";
 
-/// Every pattern may have this compiled size. It is the only limit of release 0.2.0.
+/// Every pattern may have this compiled size.
 pub(crate) const SMALL_BYTES: usize = 256 << 10;
 /// Enough for `\p{L}{1,255}`.
 const LARGE_BYTES_MAX: usize = 16 << 20;

@@ -26,7 +26,6 @@ pub struct Schema {
     subschemas: usize,
     name_width: Width,
     number_checks: NumberChecks,
-    needs_upgrade: bool,
 }
 
 impl Schema {
@@ -44,7 +43,6 @@ impl Schema {
             let name_limit = measure_name_patterns(&outline, &mut patterns);
 
             Ok(Self {
-                needs_upgrade: patterns.has_large() || outline.needs_upgrade(),
                 validator: Some(build(&outline, patterns, name_limit)?),
                 expansion,
                 subschemas: outline.subschemas.len(),
@@ -63,12 +61,6 @@ impl Schema {
     pub fn compile_new(document: &str) -> Result<Self, SchemaError> {
         on_large_stack(|| check_folding(&Outline::new(&parse_effective(document)?)?)).map_err(SchemaError)??;
         Self::compile(document)
-    }
-
-    /// Whether release 0.2.0 cannot compile it, or would validate differently.
-    #[must_use]
-    pub const fn needs_upgrade(&self) -> bool {
-        self.needs_upgrade
     }
 
     /// Checks that a payload is one JSON text that the schema accepts.

@@ -46,12 +46,9 @@ pub trait Backend: Send + Sync + 'static {
     /// The catalog as this node has applied it. It is at least as new as every reply so far, but may lag the leader's.
     fn catalog(&self) -> Arc<Catalog>;
 
-    /// Whether every node of the cluster supports calls and the catalog.
-    fn is_upgraded(&self) -> bool;
-
-    /// Whether a rule is in force in the cluster. By default, an upgraded cluster has every rule.
+    /// Whether a rule is in force in the cluster.
     fn has(&self, _rule: Rule) -> bool {
-        self.is_upgraded()
+        true
     }
 
     /// Whether the cluster has several shards.

@@ -102,7 +102,6 @@ impl Queue {
     /// # Errors
     /// If the request is invalid, or no task has succeeded and another node or a later attempt might.
     pub async fn declare_app(&self, caller: &Caller, app: AppDeclaration<'_>) -> Result<AppDeclared, Failure> {
-        self.require_task_workers()?;
         app.check()?;
 
         let topics = self.offered_topics(app.tasks.iter().map(|task| task.topic.as_str())).await;

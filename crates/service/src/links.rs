@@ -53,7 +53,7 @@ impl Queue {
     /// # Errors
     /// `UNKNOWN_LINK` if `child` is not a child of `parent`.
     pub async fn detach(&self, caller: &Caller, parent: &str, child: &str) -> Result<u64, Failure> {
-        let (catalog, names) = (self.catalog_for_change(caller).await?, [parent, child]);
+        let (catalog, names) = (self.current_catalog().await?, [parent, child]);
         if let Some(name) = names.iter().find(|name| catalog.topic(name).is_none() && caller.rights.may_see(name)) {
             return Err(unknown_topic(name));
         }

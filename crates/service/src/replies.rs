@@ -6,8 +6,8 @@
 use std::borrow::Cow;
 
 use mortarmq_calls::{Failure, Settings};
+use mortarmq_shard::Setting;
 use mortarmq_shard::names::{REPLY_QUEUE_PREFIX, is_reply_queue, prefix_of};
-use mortarmq_shard::{Rule, Setting};
 use mortarmq_wire::ErrorCode;
 
 use crate::access::login::Caller;
@@ -22,9 +22,8 @@ impl Queue {
     /// # Errors
     /// If the operating system provides no randomness.
     pub fn new_reply_address(&self) -> Result<String, Failure> {
-        // A node of release 0.3.0 would not find a queue under its digest, and would drop the replies.
-        let tag = if self.has(Rule::SecretReplyAddresses) { "secret-" } else { "" };
-        Ok(format!("{REPLY_QUEUE_PREFIX}{tag}{:016x}{:016x}", random_id()?, random_id()?))
+        // The previous release takes an address of only hexadecimal digits for a stored name, and would not look under its digest.
+        Ok(format!("{REPLY_QUEUE_PREFIX}secret-{:016x}{:016x}", random_id()?, random_id()?))
     }
 
     /// Adds the limits of a new reply queue to its settings, and checks that the caller may have another one. The permit, if any,
@@ -65,8 +64,7 @@ impl Queue {
 
 /// The topic that a name stands for. That is the name itself, unless it is the address of a reply queue.
 ///
-/// A stored name counts as an address too, so that it leads to no queue. An address with only hexadecimal digits comes from a
-/// cluster that is being upgraded, and is its own stored name.
+/// A stored name counts as an address too, so that it leads to no queue.
 #[must_use]
 pub fn resolve_reply_address(name: &str) -> Cow<'_, str> {
     if !is_reply_queue(name) {
@@ -74,10 +72,6 @@ pub fn resolve_reply_address(name: &str) -> Cow<'_, str> {
     }
 
     let (start, secret) = name.split_at(prefix_of(name).len() + REPLY_QUEUE_PREFIX.len());
-    if secret.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return name.into();
-    }
-
     let digest = u128::from_be_bytes(*digest_of(secret.as_bytes()).first_chunk().expect("a digest has 32 bytes"));
     format!("{start}sha256-{digest:032x}").into()
 }

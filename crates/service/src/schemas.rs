@@ -123,7 +123,7 @@ impl Queue {
         Ok(listing.schema_version())
     }
 
-    /// Checks that every node can compile a document. One that cannot would reject all the topic's messages.
+    /// Checks that a document compiles. One that does not would reject all the topic's messages.
     pub(crate) async fn check_schema(&self, topic: &str, document: String) -> Result<(), Failure> {
         // A stored schema may exceed a later limit, and programs repeat theirs at every start.
         if self
@@ -135,16 +135,7 @@ impl Queue {
             return Ok(());
         }
 
-        let compile = move || Schema::compile_new(&document).map(|schema| schema.needs_upgrade()).map_err(refused);
-        let needs_upgrade = self.schemas.run(compile).await?;
-
-        // A cluster gets its id together with apply version 3.
-        if needs_upgrade && self.current_catalog().await?.lineage.cluster_id().is_none() {
-            let text = "invalid schema: release 0.2.0 does not support large patterns, x-validate-formats, a $schema \
-                        without a draft, or a $ref into an unknown keyword; upgrade every node first";
-            return Err(Failure::new(ErrorCode::SchemaRefused, text));
-        }
-        Ok(())
+        self.schemas.run(move || Schema::compile_new(&document).map(drop).map_err(refused)).await
     }
 
     /// The cache entry for a listing's schema.

@@ -48,7 +48,7 @@ pub struct Listing {
     /// Its highest priority; 0 if it has no priorities.
     pub max_priority: u8,
     pub profile: Arc<Profile>,
-    /// Whether it is an exclusive queue, which it then is for its whole incarnation. Release 0.3.0 does not send this.
+    /// Whether it is an exclusive queue, which it then is for its whole incarnation.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_locked: bool,
     /// The restores of its shard alone, oldest first, from apply version 4 on.

@@ -14,6 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The highest apply version that this build supports. A cluster starts at version 1, whatever its builds.
 pub const APPLY_VERSION_MAX: u32 = 6;
+/// The apply version of the previous release, which every peer supports. Earlier ones are only replayed.
+pub const APPLY_VERSION_MIN: u32 = 5;
 
 /// In a [`DefaultsPatch`], marks a setting's current value as explicit. Needs apply version 3.
 pub const PIN: u64 = UNSET - 1;

@@ -61,7 +61,7 @@ pub use command::{
 };
 pub use command::{ExchangeCommand, NewRoute, Route};
 pub use dead_letter::{Envelope, Forwarded};
-pub use defaults::{APPLY_VERSION_MAX, DefaultKey, Defaults, DefaultsPatch};
+pub use defaults::{APPLY_VERSION_MAX, APPLY_VERSION_MIN, DefaultKey, Defaults, DefaultsPatch};
 pub use effect::{
     AppendEffect, CopyEffect, DeliverEffect, Effect, FeedEffect, LedgerEffect, LinkEffect, MessageLocation, PlacedCopy,
 };

@@ -55,7 +55,7 @@ pub struct Recurring {
     /// The overdue occurrences of earlier timings, which its next message must report as missed.
     #[serde(skip)]
     pub unreported: u64,
-    /// Whether it is paused, and so has no occurrences. Release 0.3.0 does not send this.
+    /// Whether it is paused, and so has no occurrences.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_paused: bool,
 }

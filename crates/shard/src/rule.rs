@@ -4,10 +4,12 @@
 //! comes into force at an apply version, and the old behavior stays for the versions before it. Code asks for a rule by its name,
 //! usually with [`State::has`]. Only the codecs of commands, calls and snapshots use the numbers.
 //!
+//! A rule that decides neither what `apply` does nor what a file holds only serves peers. Its row goes once [`APPLY_VERSION_MIN`] has it.
+//!
 //! # Invariants
 //! 1. The version of a released rule never changes. The names and the order of the rules are not part of any format.
 
-use crate::{Defaults, State};
+use crate::{APPLY_VERSION_MIN, Defaults, State};
 
 /// Defines [`Rule`]. A row is `NAME, since VERSION;`, and its comment describes the behavior before that version.
 macro_rules! rules {
@@ -39,27 +41,6 @@ macro_rules! rules {
 }
 
 rules! {
-    // Version 2: features.
-
-    /// Before, a node could not take a backup while it ran.
-    Backups, since 2;
-    /// Before, a follower passed only queries and admin operations to the leader, and no publish, receive or settle.
-    Calls, since 2;
-    /// Before, a cluster stored no owners, schemas or users, and refused every change of its catalog.
-    Catalog, since 2;
-    /// Before, a group could not assign each partition to a single consumer.
-    ExclusiveGroups, since 2;
-    /// Before, a topic could not copy its messages to a child topic.
-    Links, since 2;
-    /// Before, a node could not be added to a cluster or removed from it.
-    MembershipChanges, since 2;
-    /// Before, a SUB could not create a group without also joining it.
-    SubscribeWithoutJoining, since 2;
-    /// Before, acks and publishes could not be committed together.
-    Transactions, since 2;
-    /// Before, a receive could not lease messages under the visibility timeouts of SQS.
-    VisibilityTimeouts, since 2;
-
     // Version 2: time and storage.
 
     /// Before, the time that only the wall clock had measured during an outage did not count toward delays.
@@ -74,25 +55,13 @@ rules! {
     FilesFollowRetentionBytes, since 2;
     /// Before, a new partition cached 65,536 index entries instead of 16,384.
     SmallIndexCache, since 2;
-    /// Before, a node whose own repair held up its writes did not search its unwritten records for a peer.
-    RepairFindsUnwritten, since 2;
 
     // Version 3: features.
 
-    /// Before, a cluster had no id. Alternate deduplication keys of SQS and the newer forms of schemas wait for the id itself.
-    ClusterId, since 3;
-    /// Before, a cluster had no exchanges, routes or AMQP clients.
-    Exchanges, since 3;
-    /// Before, a job could not be canceled, rescheduled or postponed.
-    JobChanges, since 3;
-    /// Before, a topic that a native client declared had no owner, and only an admin could delete one over that protocol.
-    NativeOwners, since 3;
     /// Before, a topic had no preset, and topics and groups copied their settings once instead of inheriting them.
     Presets, since 3;
     /// Before, the settings for rate limits, priorities, length limits and dead-letter exchanges did not exist.
     QueueSettings, since 3;
-    /// Before, a topic could not have recurring schedules.
-    RecurringSchedules, since 3;
     /// Before, a cluster had one shard, of which every node had a replica.
     Shards, since 3;
     /// Before, the name of a topic could not contain `@`, `:` or `~`.
@@ -136,15 +105,11 @@ rules! {
 
     /// Before, a transaction or move task did not tie its topics into one family.
     SharedWritesTieTopics, since 3;
-    /// Before, a leader began a planned transfer without waiting for the writes of its followers.
-    TransferDrainsFollowers, since 3;
 
     // Version 4: jobs and settings.
 
     /// Before, the cluster could not find a job by its id.
     JobIds, since 4;
-    /// Before, an ack could not store a result.
-    JobResults, since 4;
     /// Before, the detail of a ledger event was cut after 1,024 bytes.
     LongLedgerDetails, since 4;
     /// Before, the settings `fair`, `max_leases_per_key`, `key_interval_ms` and `keep_latest` did not exist.
@@ -169,8 +134,6 @@ rules! {
     CaseSensitiveVhosts, since 4;
     /// Before, setting a schedule to its current definition succeeded for a caller who could not edit it.
     UnchangedScheduleChecksEditor, since 4;
-    /// Before, a schedule that got another timing forgot its overdue occurrences.
-    RetimingCountsOverdue, since 4;
 
     // Version 4: working groups and length limits.
 
@@ -186,12 +149,8 @@ rules! {
     AmqpLimitCountsBodies, since 4;
     /// Before, a group under a byte limit recorded the sizes of any number of messages.
     RecordedSizesAreBounded, since 4;
-    /// Before, a new publish could take the capacity that a redrive, link, move task or schedule was waiting for.
-    LeaderCorrectsRoom, since 4;
     /// Before, a redrive checked only the limits of the group `default`, and could evict messages there.
     RedriveNeverEvicts, since 4;
-    /// Before, a redrive did not state how many bytes of each dead letter are metadata.
-    RedriveCarriesSizes, since 4;
     /// Before, a move task could evict messages from its destination.
     MoveTaskNeverEvicts, since 4;
 
@@ -211,8 +170,6 @@ rules! {
     DeadLettersPassLimits, since 4;
     /// Before, one target that refused a dead letter kept it from all the others.
     DeadLettersSkipRefusingTargets, since 4;
-    /// Before, a dead letter did not wait for shard 0 to confirm that a missing target does not exist.
-    DeadLettersAwaitTargets, since 4;
     /// Before, a dead letter was forwarded even if its group was too full to drop it, so a redrive could repeat it.
     FullGroupKeepsDeadLetter, since 4;
     /// Before, the position of a dead-letter group remained before the dead letters that could not be forwarded.
@@ -238,8 +195,6 @@ rules! {
     FractionalDelay, since 4;
     /// Before, a binding or alternate exchange was accepted however much it made matching cost.
     BindingCostIsLimited, since 4;
-    /// Before, two bindings that differed only in their AMQP arguments were one binding.
-    BindingVariants, since 4;
     /// Before, all messages of a command shared one budget of matching steps.
     MatchStepsPerMessage, since 4;
     /// Before, a topic exchange matched a routing key word by word, as `exchange/patterns_v3.rs` does.
@@ -250,10 +205,6 @@ rules! {
     TopicTargetsCostNoSteps, since 4;
     /// Before, a headers exchange could not match a header that a record lists only by its digest.
     OmittedHeadersMatch, since 4;
-    /// Before, an AMQP consumer could have no priority but 0.
-    ConsumerPriorities, since 4;
-    /// Before, a reply queue was named by its address, and not by a digest of it.
-    SecretReplyAddresses, since 4;
 
     // Version 4: the cluster.
 
@@ -267,17 +218,6 @@ rules! {
     OverviewReportsVersion, since 4;
     /// Before, the job ids of the messages that a recovered shard had lost could name new messages.
     RecoveryRecordsRewinds, since 4;
-    /// Before, the node table forgot that a leaving node had no replica.
-    LeavingNodeRecordsNoReplica, since 4;
-    /// Before, a planned transfer of leadership did not ask nodes without a replica to hold their writes.
-    TransferDrainsHosts, since 4;
-
-    // Version 5: features.
-
-    /// Before, a receive named exactly one topic, a wait exactly one job, and a leased job could not be canceled.
-    TaskWorkers, since 5;
-    /// Before, a job could save no value, and its result had at most 4 KiB.
-    SavedValues, since 5;
 
     // Version 5: retention and working groups.
 
@@ -307,8 +247,6 @@ rules! {
 
     // Version 5: dead letters and links.
 
-    /// Before, a stream could not declare a topic without the right to create it with that dead-letter exchange.
-    DeclareWithoutCreating, since 5;
     /// Before, each message that left a group after one that stayed counted toward the limit on marks, so forwarding stopped there.
     ConsecutiveMarksCountOnce, since 5;
 }
@@ -339,6 +277,12 @@ impl State {
         self.defaults().has(rule)
     }
 
+    /// Whether the shard is new or has old data, and its leader has yet to raise it to [`APPLY_VERSION_MIN`].
+    #[must_use]
+    pub fn is_outdated(&self) -> bool {
+        self.defaults().apply_version < APPLY_VERSION_MIN
+    }
+
     /// Whether a rule is in force in this shard, but was not at an earlier apply version.
     pub(crate) fn has_gained(&self, rule: Rule, old_version: u32) -> bool {
         self.has(rule) && !rule.is_in_force(old_version)
@@ -361,6 +305,6 @@ mod tests {
     #[test]
     fn released_versions_gain_and_lose_no_rule() {
         let counts = [2, 3, 4, 5].map(|version| Rule::ALL.iter().filter(|rule| rule.version() == version).count());
-        assert_eq!(counts, [16, 25, 59, 12], "old logs must replay as they did: a new rule needs an unreleased version");
+        assert_eq!(counts, [6, 19, 49, 9], "old logs must replay as they did: a new rule needs an unreleased version");
     }
 }

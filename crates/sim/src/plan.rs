@@ -1,8 +1,6 @@
 //! The plan of a run: simulation settings, timed client actions and faults. For a given version of the code, the plan fully
 //! determines the run.
 
-use mortarmq_shard::Rule;
-
 mod action;
 mod change;
 
@@ -201,12 +199,7 @@ settings! {
     credit = 0;
 }
 
-impl Settings {
-    /// Whether the nodes support a rule.
-    pub(crate) fn has(&self, rule: Rule) -> bool {
-        rule.is_in_force(u32::try_from(self.apply_version).unwrap_or(u32::MAX))
-    }
-}
+impl Settings {}
 
 /// The complete input of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -16,6 +16,7 @@ mod schedules;
 mod transactions;
 mod visibility;
 
+use mortarmq_shard::{APPLY_VERSION_MAX, APPLY_VERSION_MIN};
 use mortarmq_util::Rng;
 
 use crate::plan::{Action, Anchor, Fault, FaultKind, LinkEnd, Part, Plan, Settings, Site, Step, Way};
@@ -45,7 +46,7 @@ pub fn draw(seed: u64) -> Plan {
     plan
 }
 
-/// Generates the part of a seed's plan that runs under apply version 1.
+/// Generates the part of a seed's plan that uses only the wire protocol's first features.
 fn draw_without_calls(seed: u64) -> Plan {
     let mut rng = Rng::stream(seed, 0);
     let mut settings = settings(seed, &mut rng);
@@ -74,7 +75,9 @@ fn draw_without_calls(seed: u64) -> Plan {
 }
 
 fn settings(seed: u64, rng: &mut Rng) -> Settings {
-    let mut settings = Settings { seed, apply_version: 1, ..Settings::default() };
+    // A cluster stays at the previous release's version during an upgrade.
+    let version = if seed.is_multiple_of(7) { APPLY_VERSION_MIN } else { APPLY_VERSION_MAX };
+    let mut settings = Settings { seed, apply_version: version.into(), ..Settings::default() };
     settings.work_ms = rng.between(6_000, 20_000);
     settings.topics = rng.between(1, 2);
     settings.partitions = rng.between(1, 4);

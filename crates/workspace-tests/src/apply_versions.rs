@@ -54,7 +54,9 @@ fn starts_with_bare_version(words: &[&str], locals: &[&str]) -> bool {
         }
         ["match", value, "{", ..] => is_version(value, locals) && value.ends_with("version"),
         [value, pattern, ..] if value.contains("matches!(") => is_version(value, locals) && is_constant(pattern),
-        ["const", name, ..] => name.contains("APPLY_VERSION") && name != "APPLY_VERSION_MAX:",
+        ["const", name, ..] => {
+            name.contains("APPLY_VERSION") && !matches!(name, "APPLY_VERSION_MIN:" | "APPLY_VERSION_MAX:")
+        }
         [call, ..] => CALLS.iter().filter_map(|name| call.split_once(name)).any(|(_, argument)| is_number(argument)),
         [] => false,
     }
@@ -66,7 +68,7 @@ fn is_version(operand: &str, locals: &[&str]) -> bool {
     !is_argument && (operand.contains("apply_version") || names.any(|name| locals.contains(&name)))
 }
 
-/// Whether an operand is a number or a named constant. `APPLY_VERSION_MAX` counts, because its meaning changes with each release.
+/// Whether an operand is a number or a named constant. The supported range counts, because it changes with each release.
 fn is_constant(operand: &str) -> bool {
     let operand = operand.trim_start_matches("Some").trim_start_matches('(');
     let name = operand.rsplit("::").next().unwrap_or(operand);

@@ -44,15 +44,15 @@ pub struct FoundQueue {
     pub counts_deliveries: bool,
     /// Whether its partitions are priorities.
     pub has_priorities: bool,
-    /// The reason why its consumers cannot have priorities, if there is one.
-    pub refuses_consumer_priorities: Option<&'static str>,
+    /// Whether only its oldest consumer gets messages.
+    pub is_single_active: bool,
 }
 
 /// An exchange that exists.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FoundExchange {
-    /// If it routes by headers, how many it can match beyond those that fit into a record.
-    pub omitted_headers_max: Option<usize>,
+    /// Whether it routes by headers.
+    pub matches_headers: bool,
 }
 
 /// An exclusive queue that does not exist yet.

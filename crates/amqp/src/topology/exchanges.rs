@@ -4,7 +4,6 @@ use amq_protocol::protocol::exchange::{Declare, Delete};
 use mortarmq_admin_api::{ExchangeRequest, ExchangeType};
 use mortarmq_service::DefinedExchange;
 use mortarmq_service::access::Action;
-use mortarmq_shard::Rule;
 
 use super::Topology;
 use super::arguments::{Arguments, invalid};
@@ -109,9 +108,7 @@ impl Topology {
             return Err(Exception::access_refused(format_args!("cannot publish to internal {exchange}")));
         }
 
-        // Nodes of 0.3.0 know no digests.
-        let most = if self.queue.has(Rule::OmittedHeadersMatch) { crate::message::DIGESTS_MAX } else { 0 };
-        Ok(FoundExchange { omitted_headers_max: (exchange.kind == ExchangeType::Headers).then_some(most) })
+        Ok(FoundExchange { matches_headers: exchange.kind == ExchangeType::Headers })
     }
 
     pub(super) async fn existing_exchange(&self, name: &str) -> Result<ExchangeRequest, Exception> {

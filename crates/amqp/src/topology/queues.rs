@@ -5,7 +5,7 @@ use amq_protocol::protocol::queue::{AMQPMethod, Declare, DeclareOk, Delete, Dele
 use amq_protocol::types::ShortString;
 use mortarmq_calls::{Failure, NewQueue, QueueStatus, Settings};
 use mortarmq_service::{NewTopic, QueueEdit, random_id};
-use mortarmq_shard::{DeleteIf, Profile, Rule, Setting};
+use mortarmq_shard::{DeleteIf, Profile, Setting};
 use mortarmq_wire::ErrorCode;
 use serde_json::Value;
 
@@ -60,13 +60,7 @@ impl Topology {
             consumer_timeout_ms: arguments.count(CONSUMER_TIMEOUT)?,
             counts_deliveries: is_on(Setting::MaxAttempts) || is_quorum(&arguments)?,
             has_priorities: is_on(Setting::MaxPriority),
-            refuses_consumer_priorities: if settings.get(Setting::SingleActive.key()).is_some_and(|value| value == true)
-            {
-                Some("the queue has a single active consumer, which is the oldest one; use 0")
-            } else {
-                (!self.queue.has(Rule::ConsumerPriorities))
-                    .then_some("the upgrade of the cluster is not finished; use 0 until then")
-            },
+            is_single_active: settings.get(Setting::SingleActive.key()).is_some_and(|value| value == true),
         })
     }
 

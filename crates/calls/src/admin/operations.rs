@@ -156,14 +156,14 @@ table! {
     /// Changes the node table. The response is sent once the table is applied; the membership follows it later. A dry run
     /// returns only objections.
     Nodes(change: NodeChange) -> OrObjections<ClusterView> {
-        apply_version: if matches!(change.edit, NodeEdit::Invite(_)) { 3 } else { 1 },
+        apply_version: if matches!(change.edit, NodeEdit::Invite(_)) { 3 } else { 2 },
         target: Target::Cluster,
         audit: if change.dry_run { None } else { logged("change nodes", json!(change.edit)) },
     }
 
     /// Starts a backup of shard 0. The response is sent once its checkpoint is written and pinned.
     BeginBackup -> PinnedBackup {
-        apply_version: 1,
+        apply_version: 2,
         target: Target::Cluster,
         audit: logged("start backup", json!({})),
     }

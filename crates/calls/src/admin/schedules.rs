@@ -62,7 +62,7 @@ pub struct ScheduleStatus {
     pub stored: Arc<Recurring>,
     /// The reason that it cannot publish now.
     pub blocked: Option<String>,
-    /// The job id of its last message. Release 0.3.0 does not send this.
+    /// The job id of its last message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_id: Option<String>,
 }

@@ -57,7 +57,7 @@ pub struct PeekView {
 pub struct PeekedMessage {
     pub partition: u16,
     pub sequence: u64,
-    /// Its job id. Release 0.3.0 does not send this.
+    /// Its job id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// When it was published, for display.

@@ -87,10 +87,6 @@ impl Backend for StubNode {
         Arc::clone(&self.catalog)
     }
 
-    fn is_upgraded(&self) -> bool {
-        self.failure.is_none()
-    }
-
     fn now(&self) -> MonotonicTime {
         MonotonicTime::ZERO
     }

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 
 use mortarmq_calls::refusal::back_pressure;
 use mortarmq_calls::{BackupId, BackupOperation, Failure, PinnedBackup, QueryResponse};
-use mortarmq_shard::Rule;
 use mortarmq_storage::backup::PIECE_BYTES;
 use mortarmq_types::{MonotonicTime, Mutant};
 use mortarmq_wire::{ErrorCode, Outcome};
@@ -57,9 +56,7 @@ impl Backups {
     /// Queues the start of a backup, whose read index is confirmed.
     pub(crate) fn begin(&mut self, base: &mut Base, query: u64) {
         let applied = base.replica.applied_log_index();
-        if let Err(failure) = base.require(Rule::Backups) {
-            base.reply(query, Err(failure));
-        } else if self.pins.len() + self.waiting.len() >= BACKUPS_MAX {
+        if self.pins.len() + self.waiting.len() >= BACKUPS_MAX {
             let text =
                 format!("{BACKUPS_MAX} backups are in progress; an abandoned one ends after a minute: retry later");
             base.reply(query, Err(back_pressure(&text)));

@@ -6,9 +6,7 @@ use mortarmq_shard::command::members::{QueueAction, QueueCommand};
 use mortarmq_shard::command::{OwnerAction, OwnerCommand};
 use mortarmq_shard::profile::PROFILE_BYTES_MAX;
 use mortarmq_shard::settings::Scope;
-use mortarmq_shard::{
-    ChangeQueue, Command, CreateQueue, MoveTaskStatus, Profile, Refusal, Rule, Setting, SettingsPatch,
-};
+use mortarmq_shard::{ChangeQueue, Command, CreateQueue, MoveTaskStatus, Profile, Refusal, Setting, SettingsPatch};
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::groups::group_creation;
@@ -19,7 +17,6 @@ use crate::schedules::admin::schedule_change;
 use crate::write::waiter::Change;
 
 pub(crate) fn catalog_change(base: &Base, change: CatalogChange) -> Result<(Command, Change), Failure> {
-    base.require(Rule::Catalog)?;
     Ok(match change {
         CatalogChange::CreateTopic {
             name,
@@ -36,7 +33,6 @@ pub(crate) fn catalog_change(base: &Base, change: CatalogChange) -> Result<(Comm
             if profile.is_some() {
                 base.state().defaults().omit_overrides(&mut settings);
             }
-            base.check_preset(&settings)?;
             let queue = options::change(&queue, Scope::Group)?;
             (
                 Command::CreateQueue(CreateQueue { name, settings, queue, omits_queue, owner, schema, link, profile }),

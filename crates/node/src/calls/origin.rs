@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_calls::refusal::{not_leader, unknown, upgrade_required};
 use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, Failure, Query, Settlement, ToLeader};
-use mortarmq_shard::Rule;
 use mortarmq_types::{CommitIndex, MemberId, MonotonicTime, Mutant, Position};
 use mortarmq_wire::{ErrorCode, Outcome};
 
@@ -113,7 +112,7 @@ impl PendingCall {
     }
 
     fn awaits_upgrade(&self, view: &View) -> bool {
-        !Rule::Calls.is_in_force(view.apply_version) && !matches!(self.call, Call::Query(_) | Call::Admin(_))
+        view.awaits_upgrade && !matches!(self.call, Call::Query(_) | Call::Admin(_))
     }
 
     const fn is_read_only(&self) -> bool {
@@ -366,9 +365,6 @@ impl Router {
                 return;
             }
             (Some(_), _) => unknown(ErrorCode::QuorumLost, INTERRUPTED),
-            (None, _) if open.awaits_upgrade(view) && view.leader != Leader::Unknown => {
-                upgrade_required(Rule::Calls.version(), view.apply_version)
-            }
             (None, _) => open.last_failure.take().unwrap_or_else(|| not_leader(None)),
         };
         // The holder may have leases. Keep asking for them for another timeout, in order to release them.

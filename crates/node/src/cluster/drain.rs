@@ -7,7 +7,6 @@
 //! The hosts of a cluster with several shards do the same over their links for calls: see `calls/router.rs`.
 
 use mortarmq_replica::{CatchUpBody, Snapshot};
-use mortarmq_shard::{Rule, State};
 use mortarmq_types::MonotonicTime;
 
 use crate::api::config::Now;
@@ -46,11 +45,6 @@ impl Drain {
             base.send_catch_up(leader, Snapshot::default(), CatchUpBody::Drained);
         }
     }
-}
-
-/// Whether every node understands `Drain`.
-pub(super) fn supports_drain(state: &State) -> bool {
-    state.has(Rule::TransferDrainsFollowers)
 }
 
 /// Asks every follower to hold its writes.

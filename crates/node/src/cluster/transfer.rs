@@ -15,7 +15,7 @@ use mortarmq_wire::ErrorCode;
 use crate::api::config::{Now, node_of};
 use crate::base::{Base, NO_MAJORITY_TICKS};
 use crate::cluster::Cluster;
-use crate::cluster::drain::{request_drain, supports_drain};
+use crate::cluster::drain::request_drain;
 use crate::cluster::peers::{PeerState, PeerView, leader_view};
 use crate::engine::Engine;
 
@@ -82,11 +82,11 @@ impl Transfers {
             return;
         }
 
-        let stage = if supports_drain(base.state()) && !self.is_transferring() {
+        let stage = if self.is_transferring() {
+            Stage::DrainingLeader
+        } else {
             request_drain(base);
             Stage::DrainingFollowers
-        } else {
-            Stage::DrainingLeader
         };
         self.outgoing = Some(OutgoingTransfer { to, stage, since: now.monotonic, drained: BTreeSet::new() });
     }
@@ -149,7 +149,7 @@ impl Transfers {
 
     /// Repeats `Drain`, and times out the waiting operators.
     pub(crate) fn tick(&mut self, base: &mut Base, now: Now) {
-        if self.outgoing.is_some() && supports_drain(base.state()) {
+        if self.outgoing.is_some() {
             request_drain(base);
         }
 

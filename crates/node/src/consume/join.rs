@@ -2,7 +2,7 @@
 
 use mortarmq_calls::refusal::failure;
 use mortarmq_calls::{Failure, Subscribe};
-use mortarmq_shard::{Command, CreateGroup, JoinGroup, Outcome, Refusal, Rule, Setting, SettingsPatch, StartPolicy};
+use mortarmq_shard::{Command, CreateGroup, JoinGroup, Outcome, Refusal, Setting, SettingsPatch, StartPolicy};
 use mortarmq_types::{GroupId, MemberId, Mutant};
 use mortarmq_wire::ErrorCode;
 
@@ -25,14 +25,6 @@ impl Consumers {
                 Ok(read) => read,
                 Err(failure) => return engine.respond(to, Err(failure)),
             };
-        if subscribe.is_exclusive
-            && let Err(failure) = engine.base.require(Rule::ExclusiveGroups)
-        {
-            return engine.respond(to, Err(failure));
-        }
-        if !joins && let Err(failure) = engine.base.require(Rule::SubscribeWithoutJoining) {
-            return engine.respond(to, Err(failure));
-        }
         if let Some(resume) = resume {
             return self.add_resume(engine, now, to, subscribe, resume);
         }

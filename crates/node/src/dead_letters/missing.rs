@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use mortarmq_calls::{Needs, entries_of};
-use mortarmq_shard::Rule;
 use mortarmq_shard::command::Route;
 use mortarmq_shard::family::Key;
 use mortarmq_types::CommitIndex;
@@ -23,7 +22,7 @@ impl Absent {
     /// The keys to report to the controller if the dead letter of this command has to wait; none otherwise.
     pub(super) fn awaited_by(&self, base: &Base, route: &Route, stored_by: CommitIndex) -> Vec<Key> {
         let state = base.state();
-        if !state.is_sharded() || !state.has(Rule::DeadLettersAwaitTargets) {
+        if !state.is_sharded() {
             return Vec::new();
         }
 

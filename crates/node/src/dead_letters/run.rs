@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts, DeadLetterRun};
 use mortarmq_calls::{DeadLetterOperation, Failure};
 use mortarmq_shard::command::{DeadLetter, DropDead, Redrive};
-use mortarmq_shard::{Command, DeadLetterCode, Rule, State};
+use mortarmq_shard::{Command, DeadLetterCode, State};
 use mortarmq_types::{MonotonicTime, Partition, Position, Seq, TopicIncarnation, mutant};
 use mortarmq_wire::ErrorCode;
 
@@ -146,10 +146,7 @@ impl Run {
         let topic = self.dead_letters;
         let command = match self.operation.action {
             DeadLetterAction::Redrive => {
-                let mut letters: Vec<_> = taken.filter_map(|found| found.dead_letter).collect();
-                if !state.has(Rule::RedriveCarriesSizes) {
-                    letters.iter_mut().for_each(|letter| letter.metadata_bytes = 0);
-                }
+                let letters = taken.filter_map(|found| found.dead_letter).collect();
                 Command::Redrive(Redrive { topic, partition, letters })
             }
             DeadLetterAction::Purge => {

@@ -3,7 +3,7 @@
 use mortarmq_calls::refusal::{back_pressure, not_leader};
 use mortarmq_calls::{Failure, Request, Source};
 use mortarmq_shard::command::{CreateTopic, Settle};
-use mortarmq_shard::{Command, PublishRun, Rule, SettingsPatch, SettleItem};
+use mortarmq_shard::{Command, PublishRun, SettingsPatch, SettleItem};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::address::ReplySlot;
@@ -28,22 +28,6 @@ impl Engine {
             return None;
         };
         Some(Failure { retry_after_ms: RETRY_AFTER_MS, ..Failure::new(ErrorCode::InSyncReplicasNotEnough, text) })
-    }
-
-    /// Replaces a request that an older node of the cluster could not decode.
-    pub(crate) fn downgrade(&self, request: Request) -> Request {
-        match request {
-            Request::DeclareOwned { name, partitions, options, .. } if !self.base.state().has(Rule::NativeOwners) => {
-                Request::Declare { name, partitions, options }
-            }
-            // Clients would retry `UPGRADE_REQUIRED` until they time out.
-            Request::DeleteOwned { .. } if !self.base.state().has(Rule::NativeOwners) => {
-                let text =
-                    "until every node is upgraded, a delete needs the admin grant or the HTTP API; nothing was changed";
-                Request::Refused(Failure::new(ErrorCode::Forbidden, text))
-            }
-            other => other,
-        }
     }
 
     /// Returns the error for a request that is refused before it is proposed. Nothing is stored, so a retry is safe (P2).
@@ -104,7 +88,6 @@ impl Engine {
         items: Vec<SettleItem>,
         run: &PublishRun,
     ) -> Result<(), Failure> {
-        self.base.require(Rule::Transactions)?;
         if let Some(failure) = self.base.refusal_for_space() {
             return Err(failure);
         }
@@ -118,7 +101,6 @@ impl Engine {
     }
 
     pub(crate) fn add_declare(&mut self, to: ReplySlot, name: String, settings: SettingsPatch) -> Result<(), Failure> {
-        self.base.check_preset(&settings)?;
         let command = Command::CreateTopic(CreateTopic { name, settings });
         self.base.check_apply_version(&command)?;
 

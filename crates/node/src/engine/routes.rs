@@ -8,7 +8,7 @@ use mortarmq_calls::{Failure, GroupSettles, Request};
 use mortarmq_shard::apply::COPY_OVERHEAD_BYTES;
 use mortarmq_shard::command::{Commit, ITEMS_MAX, Route, Settle};
 use mortarmq_shard::exchange::MATCH_STEPS_MAX;
-use mortarmq_shard::{PublishRun, Rule, State};
+use mortarmq_shard::{PublishRun, State};
 use mortarmq_types::{MonotonicTime, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
@@ -26,15 +26,10 @@ struct Matched {
 impl Engine {
     /// Adds as many routes as the open batch can take, and at least one. The others are first in line for the next batch.
     pub(crate) fn add_routes(&mut self, now: MonotonicTime, to: ReplySlot, mut run: PublishRun) -> Result<(), Failure> {
-        self.base.require(Rule::Exchanges)?;
         self.check_disk(&run)?;
 
         let mut admitted = 0;
         for route in run.routes() {
-            // Only a call sends such a route, and then no other.
-            if route.is_partial {
-                self.base.require(Rule::PartialRoutes)?;
-            }
             let mut steps = MATCH_STEPS_MAX;
             match self.match_route(&route, &mut steps) {
                 Ok(matched) => self.charge(&matched),
@@ -65,7 +60,6 @@ impl Engine {
         if !self.base.is_ready() {
             return Err(not_leader(None));
         }
-        self.base.require(Rule::Exchanges)?;
         if let Some(run) = run {
             self.check_disk(run)?;
         }

@@ -264,6 +264,7 @@ impl<P> Routers<P> {
             now: self.now,
             position: Position::default(),
             apply_version: APPLY_VERSION_MAX,
+            awaits_upgrade: false,
             has_replica: false,
             holds_writes: false,
             awaits_transferee: false,

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_calls::refusal::{back_pressure, cannot_move};
 use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, Failure, MoveResponse, Query, QueryResponse};
-use mortarmq_shard::Rule;
 use mortarmq_shard::family::Key;
 use mortarmq_shard::placement::{Decision, MoveTarget, NewMove};
 use mortarmq_types::{CommitIndex, MonotonicTime, MoveId, ShardId};
@@ -142,9 +141,7 @@ impl Ties {
             }
         }
 
-        let is_awaited =
-            mirrors.tables().apply_version.is_some_and(|version| Rule::DeadLettersAwaitTargets.is_in_force(version));
-        if !keys.is_empty() && shard != ShardId::ZERO && is_awaited {
+        if !keys.is_empty() && shard != ShardId::ZERO {
             let sync = mirrors.begin_sync();
             mirrors.require(ShardId::ZERO, sync);
             self.unconfirmed.insert(shard, Unconfirmed { keys, after, sync });

@@ -30,7 +30,6 @@ impl Node {
         let slots = request.reply_slots();
         let publishes = request.run().is_some();
         let Some(to) = self.engine.connections.take_slots(address, slots, publishes) else { return };
-        let request = self.engine.downgrade(request);
         self.admit_at(now, to, request);
     }
 

@@ -2,7 +2,7 @@
 
 use mortarmq_calls::Failure;
 use mortarmq_replica::{Conflict, Promise};
-use mortarmq_shard::{DefaultKey, Overview, Rule, Shard};
+use mortarmq_shard::{DefaultKey, Overview, Shard};
 use mortarmq_types::{ConnectionId, GroupId, MemberId, NodeId, Partition, Position, ShardId, TopicIncarnation};
 
 use crate::api::address::Address;
@@ -71,12 +71,6 @@ impl Node {
     #[must_use]
     pub fn topic_now(&self, topic: TopicIncarnation) -> mortarmq_delivery::Now {
         self.engine.base.topic_now(topic)
-    }
-
-    /// Whether [`Rule::Calls`] is in force, which all calls but queries and the older admin operations need.
-    #[must_use]
-    pub fn supports_calls(&self) -> bool {
-        self.engine.base.state().has(Rule::Calls)
     }
 
     /// Replaces the driver's findings.

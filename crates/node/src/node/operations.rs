@@ -3,9 +3,9 @@
 use mortarmq_admin_api::Repositioned;
 use mortarmq_calls::refusal::{back_pressure, failure, unknown, unknown_topic};
 use mortarmq_calls::{AdminOperation, CatalogChange, Declared, Failure, QueryResponse, ShardBackup};
+use mortarmq_shard::Outcome;
 use mortarmq_shard::command::PlacementCommand;
 use mortarmq_shard::placement::PlacementError;
-use mortarmq_shard::{Outcome, Rule};
 use mortarmq_types::Position;
 
 use crate::admin::catalog::catalog_change;
@@ -38,14 +38,6 @@ impl Node {
         self.turn(now);
         if !self.needs_read_index(&operation) {
             return self.run_operation(now, id, operation);
-        }
-
-        // Under version 1 a follower cannot pass these on, and the leader would only reject them.
-        if matches!(operation, AdminOperation::Catalog(_))
-            && self.engine.base.leader().is_some()
-            && let Err(failure) = self.engine.base.require(Rule::Catalog)
-        {
-            return self.engine.base.reply(id, Err(failure));
         }
 
         match self.engine.refusal_to_serve() {

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use mortarmq_shard::Command;
 use mortarmq_shard::command::Room;
 use mortarmq_shard::state::ready::Volume;
-use mortarmq_shard::{Command, Rule};
 use mortarmq_types::TopicIncarnation;
 
 use crate::api::config::Now;
@@ -22,7 +22,7 @@ impl Node {
         let rejects =
             |id: &TopicIncarnation| state.topics.get(id).is_some_and(|it| it.limits_ready() && !it.evicts_overflow());
         let topics: Vec<_> = self.engine.writes.batch().published().keys().copied().filter(rejects).collect();
-        if topics.is_empty() || !state.has(Rule::LeaderCorrectsRoom) || !self.engine.base.is_ready() {
+        if topics.is_empty() || !self.engine.base.is_ready() {
             return;
         }
 

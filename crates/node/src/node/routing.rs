@@ -1,7 +1,6 @@
 //! Connects calls and streams to the subsystems that serve them.
 
 use mortarmq_calls::{Call, StreamOutput};
-use mortarmq_shard::Rule;
 use mortarmq_types::ShardId;
 
 use crate::api::announcement::Announcement;
@@ -135,7 +134,7 @@ impl Node {
     pub(super) fn poll_transfer(&mut self, now: Now) -> bool {
         let followers = &mut self.calls.followers;
         let transfers = &self.cluster.transfers;
-        followers.hold_hosts(transfers.is_planned() && self.engine.base.state().has(Rule::TransferDrainsHosts));
+        followers.hold_hosts(transfers.is_planned());
 
         let are_origins_busy = if transfers.is_transferring() {
             !(followers.are_streams_closed() && self.engine.connections.are_clients_answered())
@@ -176,6 +175,7 @@ impl Node {
             now: now.monotonic,
             position: base.position(),
             apply_version: base.state().defaults().apply_version,
+            awaits_upgrade: base.awaits_upgrade(),
             leader,
             has_replica: true,
             holds_writes: self.cluster.drain.holds_writes(now) || self.cluster.transfers.is_transferring(),

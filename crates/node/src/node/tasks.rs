@@ -15,7 +15,7 @@ impl Node {
         self.correct_room(now);
         #[cfg(feature = "mutants")]
         self.outgoing_moves.planted.time_out(&mut self.engine);
-        self.tasks.apply_versions.propose(&mut self.engine, now);
+        self.tasks.apply_versions.propose(&mut self.engine, now, self.cluster.ready_since);
         self.consumers.add_lost_members(&mut self.engine, now);
         self.consumers.add_expiries(&mut self.engine);
         self.consumers.add_retries(&mut self.engine);

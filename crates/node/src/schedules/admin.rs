@@ -8,7 +8,7 @@ use mortarmq_calls::refusal::{failure, unknown};
 use mortarmq_calls::{Failure, QueryResponse, ScheduleChange, ScheduleList, ScheduleSelection, ScheduleStatus};
 use mortarmq_shard::command::{Editor, Overdue, RecurringAction, RecurringCommand};
 use mortarmq_shard::recurring::{Definition, Recurring, RecurringError, TOPIC_BYTES_MAX};
-use mortarmq_shard::{Command, Outcome, Refusal, Rule, Topic};
+use mortarmq_shard::{Command, Outcome, Refusal, Topic};
 use mortarmq_types::{TopicIncarnation, WallTime};
 use mortarmq_wire::{ErrorCode, Subcode};
 
@@ -151,10 +151,7 @@ pub(crate) fn set_action(
 /// The occurrences without a message that a schedule leaves behind by getting another timing.
 fn overdue(base: &Base, topic: &Topic, name: &str, definition: &Definition) -> Option<Overdue> {
     let stored = base.state().recurring.get(&topic.name, name)?;
-    if stored.definition.timing == definition.timing
-        || stored.turn.at > base.wall
-        || !base.state().has(Rule::RetimingCountsOverdue)
-    {
+    if stored.definition.timing == definition.timing || stored.turn.at > base.wall {
         return None;
     }
 

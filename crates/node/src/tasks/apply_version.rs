@@ -2,6 +2,7 @@
 //! node supports a later one, and a node that does not support it stops, so replicas on mixed builds never diverge.
 //!
 //! A follower reports its highest version only while that exceeds the one in effect, so there is no traffic in the steady state.
+//! Every peer supports `APPLY_VERSION_MIN`, so a silent node cannot hold a shard below that.
 //!
 //! # Invariants
 //! 1. A node emits nothing, to a client or to disk, that is based on a state whose version it does not support.
@@ -13,7 +14,7 @@ use mortarmq_shard::command::FamilyCommand;
 use std::collections::BTreeMap;
 
 use mortarmq_replica::{CatchUpBody, Snapshot};
-use mortarmq_shard::{Command, Defaults, Shard};
+use mortarmq_shard::{APPLY_VERSION_MIN, Command, Defaults, Shard};
 use mortarmq_types::{MonotonicTime, NodeId};
 
 use crate::api::config::{NodeConfig, Now, node_of};
@@ -55,13 +56,18 @@ impl ApplyVersions {
     }
 
     /// Proposes the highest version that all nodes support, if it is newer. Learners count too, because they apply the log.
-    pub(crate) fn propose(&mut self, engine: &mut Engine, now: Now) {
+    /// `ready_since` is when this leader became ready.
+    pub(crate) fn propose(&mut self, engine: &mut Engine, now: Now, ready_since: MonotonicTime) {
         if !self.wants_later_version(&engine.base, now) {
             return;
         }
+
+        // The leader first waits for the reports, so that a new cluster starts at the highest version.
+        let has_waited = engine.base.is_ready() && now.monotonic.since_ms(ready_since) >= REPORT_TTL_MS;
+        let of_silent = has_waited.then_some(APPLY_VERSION_MIN);
         let others = || engine.base.replica.members().ids().filter(|member| *member != engine.base.replica.id());
         let of_all = others().try_fold(engine.base.config.apply_version_max, |least, member| {
-            Some(least.min(self.supported_by(now, member)?))
+            Some(least.min(self.supported_by(now, member).or(of_silent)?))
         });
         if let Some(version) = of_all.filter(|version| *version > active_version(&engine.base.shard)) {
             self.not_before = now.monotonic.after_ms(RETRY_MS);

@@ -74,7 +74,7 @@ impl BatchWork {
             Effect::TopicDeleted(topic) => self.items.push(SegmentWork::DropTopic(topic)),
             Effect::Trim { topic, partition, below, history_below } => {
                 let below = TrimBounds { records: below, history: history_below };
-                // A peer on an older build cannot install an empty segment.
+                // A replay must roll only where the release that wrote the log did.
                 if state.has(Rule::TrimRollsSegment) {
                     self.items.push(SegmentWork::Roll { topic, partition, below });
                 }
@@ -191,7 +191,7 @@ impl BatchWork {
     fn enter(&mut self, topic: TopicIncarnation, state: &State) {
         if self.topic.replace(topic) != Some(topic) {
             let limit = state.topics.get(&topic).map(|topic| state.retention(topic).bytes);
-            // A peer on an older build would start its files elsewhere.
+            // A replay must start its files where the release that wrote the log did.
             self.set_limit(limit.filter(|bytes| *bytes > 0 && state.has(Rule::FilesFollowRetentionBytes)));
         }
     }

@@ -43,7 +43,7 @@ impl Replica {
                 };
                 self.conflict_at(message.index, message.log_term).or_else(|| message.entries.iter().find_map(entry))
             }
-            // A heartbeat commits only entries that its receiver has acknowledged. Older versions send no term with it.
+            // A heartbeat commits only entries that its receiver has acknowledged. Its term is 0 if the leader no longer has that entry.
             MessageType::MsgHeartbeat => {
                 let (log_index, term) = (message.commit, message.commit_term);
                 let is_other =
@@ -73,7 +73,7 @@ impl Replica {
         self.after_input();
     }
 
-    /// Whether the message acknowledges entries that this leader never had. An older version sends that if its log has diverged.
+    /// Whether the message acknowledges entries that this leader never had.
     pub(super) fn is_false_ack(&self, message: &Message) -> bool {
         let is_ack = message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject;
         is_ack && message.term == self.raw.raft.term && message.index > self.last_log_index()

@@ -149,12 +149,10 @@ fn everyday_patterns_compile() {
     ] {
         let schema = compiled(&json!({"pattern": pattern, "patternProperties": {pattern: false}}));
 
-        assert!(schema.needs_upgrade());
         assert_eq!(schema.validate(json!(text).to_string().as_bytes()), Ok(()));
         assert_refused(schema.validate(b"\" \""), "'pattern'");
         assert!(schema.validate(json!({text: 1}).to_string().as_bytes()).is_err());
     }
-    assert!(!compiled(&json!({"pattern": "^a+b$"})).needs_upgrade());
 }
 
 #[test]
@@ -220,7 +218,7 @@ fn reference_into_unknown_keyword() {
     let wide = document(json!({"type": "string"}));
 
     let schema = Schema::compile(&narrow).unwrap();
-    assert!(schema.needs_upgrade() && warnings(&narrow).is_empty());
+    assert!(warnings(&narrow).is_empty());
     assert_eq!(schema.validate(br#"["a"]"#), Ok(()));
     assert_refused(schema.validate(br#"["b"]"#), "'pattern' at '/0'");
     assert_eq!(compare(&narrow, &wide), Ok(Change::Widened));
@@ -234,7 +232,6 @@ fn reference_into_unknown_keyword() {
 #[test]
 fn undated_draft_is_the_latest() {
     let schema = compiled(&json!({"$schema": "http://json-schema.org/schema#", "prefixItems": [{"type": "null"}]}));
-    assert!(schema.needs_upgrade());
     assert_refused(schema.validate(b"[1]"), "expected null");
 }
 
@@ -246,7 +243,6 @@ fn formats_can_be_turned_off() {
     let naive = br#"{"format":"2026-01-31T12:00:00"}"#;
 
     let schema = Schema::compile(&off).unwrap();
-    assert!(schema.needs_upgrade());
     assert_eq!(schema.validate(naive), Ok(()));
     assert_refused(schema.validate(br#"{"format":1}"#), "'type'");
     assert_refused(Schema::compile(&on).unwrap().validate(naive), "date-time");

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
-use std::time::Duration;
 
 use mortarmq_admin_api::{BrokerStatus, PeerStatus, ShardsView, SqsConfig, StatsView, TopicMoveView};
 use mortarmq_http::{Process, Readiness};
@@ -78,14 +77,9 @@ impl Process for AdminHandle {
                 .filter(|_| !status.reaches_other_shard())
                 .or_else(|| health::awaited_replica(status))
         });
-        // A new cluster activates version 2 within moments. One that is being upgraded cannot, and must become ready anyway.
-        let is_upgraded = status.is_upgraded.load(Ordering::Relaxed);
-        let is_activating =
-            !is_upgraded && status.first_leader_at.get().is_none_or(|at| at.elapsed() < ACTIVATION_TIME);
+        let is_outdated = status.is_outdated.load(Ordering::Relaxed);
         let unready =
-            unready.or_else(|| is_activating.then(|| "waiting for all nodes to agree on an apply_version".to_owned()));
-        let outdated =
-            (!is_upgraded).then(|| "the HTTP work queue is unavailable until every node is upgraded".to_owned());
+            unready.or_else(|| is_outdated.then(|| "waiting for all nodes to agree on an apply_version".to_owned()));
         let broker = self.broker();
         let blockers = if broker.awaits_upgrade() { broker.upgrade_blockers() } else { Vec::new() };
         let damaged = self.shared.metrics.scrub_damaged();
@@ -97,7 +91,6 @@ impl Process for AdminHandle {
         let degraded = disk_space
             .chain(corrupt)
             .chain(foreign)
-            .chain(outdated)
             .chain(blockers)
             .chain(health::degraded(&leadership))
             .chain(health::degraded_shards(status))
@@ -251,5 +244,3 @@ impl AdminHandle {
 
 /// The most scrapes in progress.
 pub(crate) const SCRAPES_MAX: usize = 4;
-/// Several rounds of the exchange in which the nodes agree on an apply version.
-const ACTIVATION_TIME: Duration = Duration::from_secs(2);

@@ -151,10 +151,6 @@ impl Backend for LoopBackend {
         self.status.catalog()
     }
 
-    fn is_upgraded(&self) -> bool {
-        self.status.is_upgraded.load(Ordering::Relaxed)
-    }
-
     fn has(&self, rule: Rule) -> bool {
         rule.is_in_force(self.status.apply_version.load(Ordering::Relaxed))
     }

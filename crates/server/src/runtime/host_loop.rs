@@ -13,7 +13,7 @@ use mortarmq_node::{
 };
 use mortarmq_service::Responder;
 use mortarmq_service::pipeline::channel::ConnectionSender;
-use mortarmq_shard::{Overview, Rule};
+use mortarmq_shard::{APPLY_VERSION_MIN, Overview};
 use mortarmq_types::{ConnectionId, MonotonicTime, ShardId};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -124,9 +124,8 @@ impl HostLoop {
             let leader = self.host.leaders().next().and_then(|(_, leader)| leader).filter(|_| self.host.has_tables());
             let fence = self.host.fence().map(|failure| failure.message.clone());
 
-            self.status.is_upgraded.store(true, Ordering::Relaxed);
-            // A cluster that reports no version still has shards, or this node would have a replica.
-            let apply_version = self.host.tables().apply_version.unwrap_or(Rule::Shards.version());
+            self.status.is_outdated.store(false, Ordering::Relaxed);
+            let apply_version = self.host.tables().apply_version.unwrap_or_default().max(APPLY_VERSION_MIN);
             self.status.apply_version.store(apply_version, Ordering::Relaxed);
             self.status.quorum_state.store(if leader.is_some() { 0 } else { READ_ONLY }, Ordering::Relaxed);
             self.status.set_leadership(LeadershipStatus { leader, fence, ..LeadershipStatus::default() });

@@ -469,7 +469,7 @@ impl ShardLoop {
     fn publish_status(&mut self) {
         self.publish_catalog();
         self.status.apply_version.store(self.node.shard().state().defaults().apply_version, Ordering::Relaxed);
-        self.status.is_upgraded.store(self.node.supports_calls(), Ordering::Relaxed);
+        self.status.is_outdated.store(self.node.shard().state().is_outdated(), Ordering::Relaxed);
         self.status.is_draining.store(self.node.is_draining(), Ordering::Relaxed);
         let is_ready = self.node.is_ready();
         self.status.is_ready.store(is_ready, Ordering::Relaxed);

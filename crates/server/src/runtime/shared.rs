@@ -1,7 +1,7 @@
 //! State shared by all connections of a process.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Instant;
 
 use mortarmq_admin_api::NodeHealth;
@@ -46,10 +46,8 @@ pub(crate) struct Status {
     leadership: Mutex<LeadershipStatus>,
     /// The state of the storage, which the disk watch samples.
     pub(crate) health: Mutex<Option<NodeHealth>>,
-    /// When this process first knew of a leader.
-    pub(crate) first_leader_at: OnceLock<Instant>,
-    /// Whether apply version 2 is in force.
-    pub(crate) is_upgraded: AtomicBool,
+    /// Whether the apply version is still below the lowest that the node serves.
+    pub(crate) is_outdated: AtomicBool,
     /// The apply version in force.
     pub(crate) apply_version: AtomicU32,
     /// Whether the cluster has several shards. The catalog then comes from the host.
@@ -94,7 +92,7 @@ impl Status {
         let no = || AtomicBool::new(false);
         let (is_ready, is_rejoining, is_stopping) = (no(), no(), no());
         let quorum_state = AtomicU8::new(READ_ONLY);
-        let (leadership, health, first_leader_at, is_upgraded, catalog) = Default::default();
+        let (leadership, health, catalog) = Default::default();
         Self {
             started: Instant::now(),
             is_ready,
@@ -104,8 +102,7 @@ impl Status {
             quorum_state,
             leadership,
             health,
-            first_leader_at,
-            is_upgraded,
+            is_outdated: AtomicBool::new(true),
             apply_version: AtomicU32::new(1),
             is_sharded: no(),
             catalog,
@@ -175,9 +172,6 @@ impl Status {
 
     /// Publishes the leadership status.
     pub(crate) fn set_leadership(&self, leadership: LeadershipStatus) {
-        if leadership.leader.is_some() {
-            self.first_leader_at.get_or_init(Instant::now);
-        }
         *self.leadership.lock().unwrap_or_else(PoisonError::into_inner) = leadership;
     }
 }

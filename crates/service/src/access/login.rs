@@ -83,9 +83,7 @@ impl Queue {
             return Ok(Some(rights));
         }
         // The user or the password may be new.
-        if self.backend.is_upgraded() {
-            let _ = tokio::time::timeout(LOOKUP_MAX, self.current_catalog()).await;
-        }
+        let _ = tokio::time::timeout(LOOKUP_MAX, self.current_catalog()).await;
         let account = self.account(name);
         let is_correct = passwords.verify(name, account.as_ref().and_then(Rights::password_hash), password).await?;
         match account.filter(|_| is_correct) {

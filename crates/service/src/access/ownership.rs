@@ -72,7 +72,7 @@ impl Queue {
     /// # Errors
     /// `FORBIDDEN` or `UNKNOWN_TOPIC`.
     pub async fn managed_listing(&self, caller: &Caller, name: &str) -> Result<Arc<Listing>, Failure> {
-        caller.managed_listing(&*self.catalog_for_change(caller).await?, name)
+        caller.managed_listing(&*self.current_catalog().await?, name)
     }
 
     /// Gives a topic to a user or token, or to nobody if `owner` is empty.
@@ -95,15 +95,6 @@ impl Queue {
 
         let audit = Audit::new(&caller.rights, "transfer topic", name).with(&json!({"owner": owner}));
         typed(self.change_catalog(CatalogChange::SetOwner { topic, owner }, audit).await?)
-    }
-
-    /// A current catalog, to decide who may change a topic. Topics have no owners until the cluster is upgraded.
-    pub(crate) async fn catalog_for_change(&self, caller: &Caller) -> Result<Arc<Catalog>, Failure> {
-        if !caller.rights.is_admin() && !self.backend.is_upgraded() {
-            return Err(not_owner());
-        }
-
-        self.current_catalog().await
     }
 }
 

@@ -110,7 +110,7 @@ impl Queue {
         if found.missing_nodes.is_empty() {
             return Ok(found.connections.pop());
         }
-        let text = format!("node {} does not respond: it is down, cut off, or runs an earlier release", key.node);
+        let text = format!("node {} does not respond: it is down or cut off", key.node);
         Err(Failure { outcome: if_silent, ..Failure::new(ErrorCode::ReadOnlyDegraded, text) })
     }
 

@@ -3,9 +3,9 @@
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use mortarmq_admin_api::{self as api, BindingPage};
 use mortarmq_calls::Failure;
+use mortarmq_shard::Catalog;
 use mortarmq_shard::command::ExchangeCommand;
 use mortarmq_shard::exchange::{Binding, Destination, Exchange, HeaderMatch, MatchMode};
-use mortarmq_shard::{Catalog, Rule};
 use mortarmq_types::Position;
 use mortarmq_wire::ErrorCode;
 
@@ -28,7 +28,7 @@ impl Queue {
         arguments: Option<&str>,
     ) -> Result<(Position, ()), Failure> {
         let binding = parse(binding)?;
-        let variant = self.variant(arguments);
+        let variant = arguments.map(variant);
         let owner = self.authorize_binding(caller, source, &binding.destination).await?;
 
         let is_bound = |exchange: &Exchange| match variant {
@@ -70,20 +70,11 @@ impl Queue {
         let owner = self.authorize_binding(caller, source, &binding.destination).await?;
 
         let source = source.to_owned();
-        let command = match self.variant(arguments) {
+        let command = match arguments.map(variant) {
             Some(variant) => ExchangeCommand::Variant { source, binding, owner, variant, is_bound: false },
             None => ExchangeCommand::Unbind { source, binding, owner },
         };
         Ok((self.change_exchange(caller, command).await?.0, ()))
-    }
-
-    fn variant(&self, arguments: Option<&str>) -> Option<u64> {
-        if !self.has(Rule::BindingVariants) {
-            return None;
-        }
-
-        let digest = digest_of(arguments?.as_bytes());
-        digest.first_chunk().copied().map(u64::from_be_bytes)
     }
 
     /// Lists the bindings that lead from an exchange, except to the exclusive queues of others. Any grant on it allows that.
@@ -114,6 +105,11 @@ impl Queue {
         };
         Ok((position, BindingPage { bindings: bindings.into_iter().map(view).collect(), next_page_token }))
     }
+}
+
+/// The digest that tells apart bindings which differ only in their AMQP arguments.
+fn variant(arguments: &str) -> u64 {
+    u64::from_be_bytes(*digest_of(arguments.as_bytes()).first_chunk().expect("a digest has 32 bytes"))
 }
 
 /// A position among an exchange's bindings. It counts header matches, because they can be too long for a URL.

@@ -2,12 +2,12 @@
 
 use bytes::BytesMut;
 use mortarmq_admin_api as view;
-use mortarmq_calls::refusal::{failure, unexpected_response};
+use mortarmq_calls::refusal::unexpected_response;
 use mortarmq_calls::{Call, CallResponse, Failure};
 use mortarmq_shard::command::NewRoute;
 use mortarmq_shard::exchange::{EXCHANGE_HEADER, ROUTING_KEY_HEADER};
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::{PublishRunBuilder, Refusal, RouteResult, Routed, Rule};
+use mortarmq_shard::{PublishRunBuilder, RouteResult, Routed};
 use mortarmq_types::{Position, ProducerId, ProducerSeq, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, Outcome, RecordBody, write_body};
 
@@ -42,11 +42,6 @@ impl Queue {
         // In a command, the empty name would turn the key into a topic's name.
         if exchange.is_empty() {
             return Err(unknown_exchange(exchange));
-        }
-        // A leader of an earlier release could not decode the command.
-        if is_partial && !self.has(Rule::PartialRoutes) {
-            let needed = Rule::PartialRoutes.version();
-            return Err(failure(&Refusal::ApplyVersion { needed, active: needed - 1 }));
         }
         self.refuse_if_stopping()?;
         let _permit = self.produces.admit(caller, 1)?;

@@ -46,7 +46,6 @@ impl Queue {
         if !(is_public && caller.rights.may(Action::Produce, &job.topic)) {
             caller.require(Action::Consume, &job.topic)?;
         }
-        self.require_task_workers()?;
 
         let reply = self.query(caller, queries::Saved { job, name }).await;
         let position = reply.position;
@@ -65,7 +64,6 @@ impl Queue {
         action: JobAction,
         deadline: Instant,
     ) -> Result<(Position, JobResponse), Failure> {
-        self.require_task_workers()?;
         let (position, mut response) = self.change_job(caller, job.clone(), action).await?;
 
         let id = response.view.id.as_deref().and_then(MessageId::parse);

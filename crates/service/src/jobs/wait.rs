@@ -61,7 +61,6 @@ impl Queue {
         jobs: &[JobAddress],
         wait: Duration,
     ) -> Result<Vec<usize>, Failure> {
-        self.require_task_workers()?;
         let _permit = self.job_waits.admit(caller, jobs.len().div_ceil(JOBS_PER_PERMIT))?;
 
         let mut by_topic: BTreeMap<_, Vec<usize>> = BTreeMap::new();

@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 
 use mortarmq_calls::{Failure, Reply, Request, Response};
-use mortarmq_shard::Rule;
 use mortarmq_shard::names::source_name;
 use mortarmq_types::TopicIncarnation;
 use mortarmq_wire::{DecodeError, ErrorCode};
@@ -65,9 +64,6 @@ impl Pipeline {
         // The node reports options that do not parse.
         let settings = serde_json::from_str(&options).unwrap_or_default();
         if let Err(if_missing) = self.caller.require_dead_letter_route(topic, &settings) {
-            if !self.queue.has(Rule::DeclareWithoutCreating) {
-                return Err(if_missing);
-            }
             // Only a new route needs its grants. The catalog cannot decide, because an open request may delete the topic.
             let text_bytes = topic.len() + if_missing.message.len();
             self.push(

@@ -11,8 +11,8 @@ use std::time::Duration;
 use futures_util::future::{OptionFuture, join_all};
 use mortarmq_calls::refusal::unknown;
 use mortarmq_calls::{AdminOperation, Failure, Receipt, Settlement, Worker};
+use mortarmq_shard::SettleKind;
 use mortarmq_shard::dead_letter::worker_group;
-use mortarmq_shard::{Rule, SettleKind};
 use mortarmq_wire::{ErrorCode, Outcome};
 
 use self::receive::Reception;
@@ -81,7 +81,6 @@ impl Queue {
     pub async fn work<'a>(&self, caller: &Caller, work: Work<'a>) -> Result<WorkDone<'a>, Failure> {
         let Work { group, changes, offer } = work;
         assert!(changes.is_empty() || offer.is_none_or(|offer| offer.wait_ms == 0), "a confirmation must not wait");
-        self.require_task_workers()?;
         check_group(group)?;
 
         let unpaused = self.pause_groups(caller, work).await;
@@ -99,14 +98,6 @@ impl Queue {
             }
         }
         Ok(WorkDone { settlements, jobs, errors })
-    }
-
-    pub(crate) fn require_task_workers(&self) -> Result<(), Failure> {
-        if self.has(Rule::TaskWorkers) {
-            return Ok(());
-        }
-        let text = "this request needs MortarMQ 0.5.0 on every node: finish the upgrade, and retry";
-        Err(Failure::new(ErrorCode::UpgradeRequired, text))
     }
 
     /// Commits the pauses before any lease ends, so that nobody gets a job for the slot that it frees. Returns the topics whose pause

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_node::{Call, CallResponse, Delivery, JobAddress, JobResponse, Query, QueryResponse, SingleSettle};
-use mortarmq_shard::{Rule, SettleKind};
+use mortarmq_shard::SettleKind;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
 use crate::world::{Caller, Replied, World};
@@ -120,7 +120,7 @@ impl World {
         partition: Partition,
         seq: Seq,
     ) -> Option<Job> {
-        let is_supported = self.newest_state().is_some_and(|state| state.has(Rule::JobResults));
+        let is_supported = self.newest_state().is_some_and(|state| !state.is_outdated());
         let consumer = &self.consumers[consumer];
 
         let job = Job { topic: consumer.topic, incarnation, group: consumer.group?, partition, seq };

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_node::{Call, CallResponse, Delivery, GroupName, Query, QueryResponse, Receipt, Settlement, SingleSettle};
+use mortarmq_shard::SettleKind;
 use mortarmq_shard::ledger::SavedValue;
-use mortarmq_shard::{Rule, SettleKind};
 use mortarmq_types::{DeliveryId, TopicIncarnation};
 
 use super::results::Job;
@@ -106,7 +106,7 @@ impl World {
     }
 
     fn may_save(&self) -> bool {
-        self.newest_state().is_some_and(|state| state.has(Rule::SavedValues))
+        self.newest_state().is_some_and(|state| !state.is_outdated())
     }
 }
 

@@ -1,6 +1,5 @@
 //! Plan generation for AMQP clients. It uses a separate RNG stream, so other plans are unaffected.
 
-use mortarmq_shard::Rule;
 use mortarmq_util::Rng;
 
 use super::LAST_FIXED_SEED;
@@ -9,11 +8,7 @@ use crate::plan::{FaultKind, Part, Plan};
 /// Adds them to two plans in seven, if they have faults and apply version 3.
 pub(super) fn add(plan: &mut Plan) {
     let settings = &mut plan.settings;
-    if settings.seed <= LAST_FIXED_SEED
-        || !matches!(settings.seed % 7, 1 | 6)
-        || !settings.has(Rule::Exchanges)
-        || plan.faults.is_empty()
-    {
+    if settings.seed <= LAST_FIXED_SEED || !matches!(settings.seed % 7, 1 | 6) || plan.faults.is_empty() {
         return;
     }
 

@@ -1,7 +1,6 @@
 //! Plan generation for calls and configuration changes. It uses a separate RNG stream, so the rest of a plan is
 //! unaffected.
 
-use mortarmq_shard::APPLY_VERSION_MAX;
 use mortarmq_util::Rng;
 
 use crate::plan::{Action, Change, Settings, Step};
@@ -10,11 +9,8 @@ use crate::plan::{Action, Change, Settings, Step};
 pub(super) fn add(settings: &mut Settings, steps: &mut Vec<Step>) {
     let mut rng = Rng::stream(settings.seed, 49);
     if rng.one_in(3) {
-        settings.apply_version = rng.between(1, APPLY_VERSION_MAX.into());
         return;
     }
-    // A cluster stays at version 2 during an upgrade.
-    settings.apply_version = if settings.seed.is_multiple_of(7) { 2 } else { APPLY_VERSION_MAX.into() };
     settings.call_producers = *rng.pick(&[0, 2, 4, 4]);
     settings.call_consumers = *rng.pick(&[0, 1, 1, 2, 3]);
     settings.queues = *rng.pick(&[0, 1]);

@@ -1,13 +1,12 @@
 //! Plan generation for cancels, reschedules, postponements and task workers. It uses a separate RNG stream, so other plans are unaffected.
 
-use mortarmq_shard::Rule;
 use mortarmq_util::Rng;
 
 use crate::plan::Settings;
 
-/// Adds them to seven plans in sixteen, if their apply version has them.
+/// Adds them to seven plans in sixteen.
 pub(super) fn add(settings: &mut Settings) {
-    if !matches!(settings.seed % 16, 5 | 6 | 9..=13) || !settings.has(Rule::JobChanges) {
+    if !matches!(settings.seed % 16, 5 | 6 | 9..=13) {
         return;
     }
 
@@ -16,9 +15,9 @@ pub(super) fn add(settings: &mut Settings) {
     settings.postpone_percent = *rng.pick(&[2, 8]);
 }
 
-/// Adds the calls of task workers to one plan in four, if its apply version has them.
+/// Adds the calls of task workers to one plan in four.
 pub(super) fn add_workers(settings: &mut Settings) {
-    if !matches!(settings.seed % 256, 128..192) || !settings.has(Rule::TaskWorkers) {
+    if !matches!(settings.seed % 256, 128..192) {
         return;
     }
 

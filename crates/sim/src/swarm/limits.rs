@@ -1,15 +1,14 @@
 //! Plan generation for pauses and limits of groups. It uses a separate RNG stream, so other plans are unaffected.
 
-use mortarmq_shard::Rule;
 use mortarmq_util::Rng;
 
 use super::LAST_FIXED_SEED;
 use crate::plan::{Action, Change, Plan, Step};
 
-/// Adds them to every third plan, if its apply version has them.
+/// Adds them to every third plan.
 pub(super) fn add(plan: &mut Plan) {
     let Plan { settings, steps, .. } = plan;
-    if !matches!(settings.seed % 12, 5 | 6 | 9 | 11) || !settings.has(Rule::QueueSettings) {
+    if !matches!(settings.seed % 12, 5 | 6 | 9 | 11) {
         return;
     }
 
@@ -31,15 +30,15 @@ pub(super) fn add(plan: &mut Plan) {
     }
 }
 
-/// Adds changes of the rules for keys, and unique jobs, to half of the plans, if their apply version has them.
+/// Adds changes of the rules for keys, and unique jobs, to half of the plans.
 pub(super) fn add_for_keys(plan: &mut Plan) {
     let Plan { settings, steps, .. } = plan;
     let mut rng = Rng::stream(settings.seed, 178);
-    if settings.seed <= LAST_FIXED_SEED || !settings.has(Rule::KeySettings) || rng.coin() {
+    if settings.seed <= LAST_FIXED_SEED || rng.coin() {
         return;
     }
 
-    settings.unique_jobs = settings.has(Rule::MessagesStateUniqueness).into();
+    settings.unique_jobs = 1;
     for _ in 0..*rng.pick(&[4, 16]) {
         let what =
             Action::Change { change: Change::LimitKeys, topic: rng.below(settings.topics), seed: rng.below(1 << 32) };

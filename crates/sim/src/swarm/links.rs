@@ -1,6 +1,5 @@
 //! Plan generation for links. It uses a separate RNG stream, so plans without links are unaffected.
 
-use mortarmq_shard::Rule;
 use mortarmq_util::Rng;
 
 use crate::plan::{Action, Anchor, Fault, FaultKind, Plan, Step};
@@ -8,7 +7,7 @@ use crate::plan::{Action, Anchor, Fault, FaultKind, Plan, Step};
 /// Adds children to every third plan, if its apply version has links.
 pub(super) fn add(plan: &mut Plan) {
     let settings = &mut plan.settings;
-    if settings.seed % 3 != 2 || !settings.has(Rule::Links) {
+    if settings.seed % 3 != 2 {
         return;
     }
     let mut rng = Rng::stream(settings.seed, 50);

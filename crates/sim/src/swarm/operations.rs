@@ -1,6 +1,5 @@
 //! Plan generation for membership changes and backups. It uses separate RNG streams, so other plans are unaffected.
 
-use mortarmq_shard::Rule;
 use mortarmq_util::Rng;
 
 use super::{LAST_FIXED_SEED, LONG_MS, cluster};
@@ -10,7 +9,7 @@ use crate::world::NODES_MAX;
 /// Adds membership changes to every fourth plan, and backups to half of those and to some others.
 pub(super) fn add(plan: &mut Plan) {
     let settings = &mut plan.settings;
-    if !settings.has(Rule::MembershipChanges) || settings.work_ms == LONG_MS {
+    if settings.work_ms == LONG_MS {
         return;
     }
     let mut rng = Rng::stream(settings.seed, 90);

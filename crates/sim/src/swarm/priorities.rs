@@ -1,14 +1,13 @@
 //! Plan generation for priorities. It uses a separate RNG stream, so other plans are unaffected.
 
-use mortarmq_shard::Rule;
 use mortarmq_util::Rng;
 
 use crate::plan::{Action, Change, Plan, Step};
 
-/// Adds them to every fifth plan, if its apply version has them.
+/// Adds them to every fifth plan.
 pub(super) fn add(plan: &mut Plan) {
     let settings = &mut plan.settings;
-    if !settings.seed.is_multiple_of(5) || !settings.has(Rule::QueueSettings) {
+    if !settings.seed.is_multiple_of(5) {
         return;
     }
 

@@ -1,6 +1,5 @@
 //! Plan generation for unusual requests. It uses a separate RNG stream, so other plans are unaffected.
 
-use mortarmq_shard::Rule;
 use mortarmq_util::Rng;
 
 use crate::plan::{Action, Change, Plan, Step};
@@ -8,7 +7,7 @@ use crate::plan::{Action, Change, Plan, Step};
 /// Adds them to six plans in thirteen, if their apply version has calls.
 pub(super) fn add(plan: &mut Plan) {
     let Plan { settings, steps, .. } = plan;
-    if !matches!(settings.seed % 13, 5..=10) || !settings.has(Rule::Calls) {
+    if !matches!(settings.seed % 13, 5..=10) {
         return;
     }
 

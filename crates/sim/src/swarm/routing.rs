@@ -1,14 +1,12 @@
 //! Plan generation for exchanges, queue limits and dead-letter routing.
 
-use mortarmq_shard::Rule;
-
 use super::LAST_FIXED_SEED;
 use crate::plan::{FaultKind, Part, Plan};
 
-/// Adds them to two plans in seven, if their apply version has them.
+/// Adds them to two plans in seven.
 pub(super) fn add(plan: &mut Plan) {
     let settings = &mut plan.settings;
-    if settings.seed <= LAST_FIXED_SEED || !matches!(settings.seed % 7, 2 | 3) || !settings.has(Rule::Exchanges) {
+    if settings.seed <= LAST_FIXED_SEED || !matches!(settings.seed % 7, 2 | 3) {
         return;
     }
     settings.routing = 1;

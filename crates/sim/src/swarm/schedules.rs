@@ -1,12 +1,10 @@
 //! Plan generation for recurring schedules.
 
-use mortarmq_shard::Rule;
-
 use crate::plan::{Action, Change, Plan, Step};
 
-/// Adds them to four plans in eleven, if their apply version has them.
+/// Adds them to four plans in eleven.
 pub(super) fn add(plan: &mut Plan) {
-    if !matches!(plan.settings.seed % 11, 5..=8) || !plan.settings.has(Rule::RecurringSchedules) {
+    if !matches!(plan.settings.seed % 11, 5..=8) {
         return;
     }
 

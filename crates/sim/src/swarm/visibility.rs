@@ -1,15 +1,14 @@
 //! Plan generation for visibility timeouts and move tasks. It uses a separate RNG stream, so other plans are unaffected.
 
-use mortarmq_shard::Rule;
 use mortarmq_util::Rng;
 
 use super::LAST_FIXED_SEED;
 use crate::plan::{Anchor, Fault, FaultKind, Part, Plan};
 
-/// Adds both to every fourth plan, if its apply version has them.
+/// Adds both to every fourth plan.
 pub(super) fn add(plan: &mut Plan) {
     let settings = &mut plan.settings;
-    if settings.seed % 8 < 6 || !settings.has(Rule::VisibilityTimeouts) {
+    if settings.seed % 8 < 6 {
         return;
     }
     let mut rng = Rng::stream(settings.seed, 80);

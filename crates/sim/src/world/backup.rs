@@ -16,7 +16,7 @@ use mortarmq_node::{
     AdminOperation, BackupId, BackupOperation, ErrorCode, Failure, NodeConfig, Output, PinnedBackup, QueryReply,
     QueryResponse,
 };
-use mortarmq_shard::{BatchBuilder, BatchTime, Command, Rule, Shard, StateSnapshot};
+use mortarmq_shard::{BatchBuilder, BatchTime, Command, Shard, StateSnapshot};
 use mortarmq_storage::backup::{self, BackupError, Download, DownloadStep, Manifest};
 use mortarmq_storage::{Disk, JournalOptions, MemoryDisk, SegmentOptions};
 use mortarmq_types::{CommitIndex, NodeId, Partition, Seq, ShardId};
@@ -253,7 +253,7 @@ fn encoded(snapshot: &StateSnapshot) -> Bytes {
 fn follows(restored: &Shard, original: &Bytes) -> bool {
     let (mut expected, mut batch) =
         (Shard::from_snapshot(original.clone()).expect("it decodes"), BatchBuilder::default());
-    batch.add(&Command::RaiseApplyVersion { version: Rule::ClusterId.version() });
+    batch.add(&Command::RaiseApplyVersion { version: Command::SetClusterId(CLUSTER_ID).apply_version() });
     batch.add(&Command::SetClusterId(CLUSTER_ID));
     batch.add(&Command::SetClusterId(RESTORED_CLUSTER_ID));
     batch.add(&Command::Restored);

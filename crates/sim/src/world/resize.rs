@@ -44,8 +44,10 @@ impl World {
                 table.filter(|it| it.is_in_use()).map(|it| it.replica_count()).or(machine.listed_nodes);
         }
         let Some(leader) = self.leader().filter(|leader| self.last_leader() == Some(*leader)) else { return };
-        let Some(table) =
-            self.main_node().filter(|node| node.supports_calls()).map(|node| node.shard().state().nodes.clone())
+        let Some(table) = self
+            .main_node()
+            .filter(|node| !node.shard().state().is_outdated())
+            .map(|node| node.shard().state().nodes.clone())
         else {
             return;
         };

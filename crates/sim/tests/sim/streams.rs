@@ -97,26 +97,23 @@ fn loaded_everywhere(settings: Settings) -> Script {
 
 #[test]
 fn p12_planned_transfers_fail_no_publish() {
-    // Version 2 has no `Drain`, so only the count of admitted requests prevents unknown outcomes.
-    for apply_version in [2, 3] {
-        let mut sim = loaded_everywhere(Settings { apply_version, ..Script::settings(50) });
-        for _ in 0..if is_full_search() { 9 } else { 3 } {
-            sim.run_for(301);
-            let leader = sim.wait_for_leader();
-            let id = sim.admin(leader, AdminOperation::Transfer { to: node_id(followers(leader)[0]) });
-            sim.response(id, 100).result.unwrap();
-        }
-
+    let mut sim = loaded_everywhere(Script::settings(50));
+    for _ in 0..if is_full_search() { 9 } else { 3 } {
+        sim.run_for(301);
         let leader = sim.wait_for_leader();
-        sim.run_for(100);
-        sim.with_node(leader, Node::handle_begin_shutdown);
-        sim.run_for(200);
-        assert_ne!(sim.wait_for_leader(), leader);
-
-        assert!(sim.confirmed() > 2000, "{} publishes", sim.confirmed());
-        assert_eq!([sim.reached("publish refused"), sim.reached("publish unknown")], [0, 0], "version {apply_version}");
-        sim.end();
+        let id = sim.admin(leader, AdminOperation::Transfer { to: node_id(followers(leader)[0]) });
+        sim.response(id, 100).result.unwrap();
     }
+
+    let leader = sim.wait_for_leader();
+    sim.run_for(100);
+    sim.with_node(leader, Node::handle_begin_shutdown);
+    sim.run_for(200);
+    assert_ne!(sim.wait_for_leader(), leader);
+
+    assert!(sim.confirmed() > 2000, "{} publishes", sim.confirmed());
+    assert_eq!([sim.reached("publish refused"), sim.reached("publish unknown")], [0, 0]);
+    sim.end();
 }
 
 #[test]
@@ -267,31 +264,6 @@ fn rule_9_stalled_link_sheds_publishes() {
 
     is_healed.set(true);
     assert_eq!(cluster.errors(5), [None, None, SHED, SHED, None]);
-}
-
-#[test]
-fn owners_wait_for_version_3() {
-    let mut cluster = Cluster::new(Settings { apply_version: 2, ..Script::settings(55) });
-    let topic = cluster.topic;
-    let frames = cluster.sim.count(|_, output| matches!(output, Output::SendCalls { .. }));
-    for change in [
-        CatalogChange::SetOwner { topic, owner: "ada".into() },
-        CatalogChange::Schedule { topic, name: "s".into(), change: ScheduleChange::Delete(Default::default()) },
-        CatalogChange::CreateGroup { topic, group: "g".into(), options: mortarmq_node::Settings::new() },
-    ] {
-        let id = cluster.sim.call(cluster.origin, Call::Admin(AdminOperation::Catalog(change)));
-        let failure = cluster.sim.reply(id, 100).result.unwrap_err();
-        assert_eq!((failure.code, frames.get()), (ErrorCode::UpgradeRequired, 0));
-    }
-
-    cluster.send(Request::DeclareOwned {
-        name: "t".into(),
-        partitions: 1,
-        options: String::new(),
-        owner: "ada".into(),
-    });
-    cluster.send(Request::DeleteOwned { name: "t".into(), owner: "ada".into() });
-    assert_eq!(cluster.errors(2), [None, Some((ErrorCode::Forbidden, Outcome::Refused))]);
 }
 
 #[test]

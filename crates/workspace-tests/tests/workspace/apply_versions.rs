@@ -33,7 +33,7 @@ fn bare_version_is_found_outside_codecs() {
 #[test]
 fn rules_and_other_versions_pass() {
     for sample in [
-        "if Rule::Calls.is_in_force(apply_version) && count > 0 {",
+        "if Rule::Shards.is_in_force(apply_version) && count > 0 {",
         "if command.apply_version() <= version {",
         "let active = defaults.apply_version;\nif table.version > 0 && schema_version != 0 {",
         "if version == 1 {",

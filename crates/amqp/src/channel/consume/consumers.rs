@@ -72,8 +72,10 @@ impl<U: Upstream> Channel<U> {
         mut queue: FoundQueue,
     ) -> Result<(), Exception> {
         let NewConsumer { consumer, role, timeout_ms, wants_reply } = new;
-        if let Some(reason) = queue.refuses_consumer_priorities.filter(|_| consumer.priority != 0) {
-            return Err(Exception::precondition_failed(format_args!("invalid arg 'x-priority': {reason}")));
+        if queue.is_single_active && consumer.priority != 0 {
+            let text =
+                "invalid arg 'x-priority': the queue has a single active consumer, which is the oldest one; use 0";
+            return Err(Exception::precondition_failed(text));
         }
 
         let credit = if consumer.is_no_ack { CREDIT_MAX } else { self.credit(&consumer) };

@@ -15,7 +15,7 @@ pub(super) use self::publisher::Publisher;
 use super::inbox::Input;
 use super::methods::Lookup;
 use super::{Channel, FoundExchange, MethodId, TopologyRequest, Upstream};
-use crate::message::Properties;
+use crate::message::{DIGESTS_MAX, Properties};
 use crate::names::REPLY_TO;
 use crate::{Exception, frame};
 
@@ -79,8 +79,9 @@ impl<U: Upstream> Channel<U> {
             return Ok(());
         };
 
-        if let Some(most) = exchange.omitted_headers_max.filter(|most| message.omitted_headers > *most) {
-            let text = format!("a headers exchange can match 48 headers in 4 KiB and {most} more; send fewer headers");
+        if exchange.matches_headers && message.omitted_headers > DIGESTS_MAX {
+            let text =
+                format!("a headers exchange can match 48 headers in 4 KiB and {DIGESTS_MAX} more; send fewer headers");
             return Err(Exception::precondition_failed(text));
         }
 

@@ -56,7 +56,7 @@ pub(crate) async fn list_jobs(node: Context, Segments(topic): Segments<String>, 
 
     let encoding = Encoding::of(&parameters)?;
     let preview = Preview::of(&parameters)?;
-    // The lists of release 0.4.0 have no messages by default, because those would make their pages larger and hold fewer jobs.
+    // Only pending jobs have their messages by default, because messages make a page larger and let it hold fewer jobs.
     let includes_messages = includes_messages(&parameters, filter == JobFilter::Pending)?;
     let selection = JobSelection { filter, limit: size, includes_messages };
     let JobList { jobs, next } = node.queue().list_jobs(&node.caller, first, selection).await?;

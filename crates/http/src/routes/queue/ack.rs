@@ -6,9 +6,9 @@ use axum::response::IntoResponse as _;
 use mortarmq_admin_api::ErrorBody;
 use mortarmq_calls::{ErrorCode, Failure, Outcome, Settlement};
 use mortarmq_service::{Postponed, Receive};
-use mortarmq_shard::ledger::{TEXT_BYTES_MAX, VALUE_BYTES_MAX, longest_start};
+use mortarmq_shard::SettleKind;
+use mortarmq_shard::ledger::{TEXT_BYTES_MAX, longest_start};
 use mortarmq_shard::settings::{AGE_MAX_MS, LEASE_MAX_MS};
-use mortarmq_shard::{Rule, SettleKind};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -96,12 +96,12 @@ pub(crate) async fn answer(
     let next = next_of(&parameters, is_single)?;
 
     let (mut body, kind) = read(&parameters, single, body.bytes()?)?;
-    if kind != SettleKind::Ack || !node.queue().has(Rule::JobResults) {
-        body.ignore_result();
+    if kind != SettleKind::Ack {
+        // The body of a single settle may be anything, such as a message with a key of this name.
+        body.result = None;
     }
     let until = body.until.take();
-    let result_bytes_max = if node.queue().has(Rule::SavedValues) { VALUE_BYTES_MAX } else { TEXT_BYTES_MAX };
-    let (handles, kinds): (Vec<_>, Vec<_>) = body.into_items(&kind, result_bytes_max)?.into_iter().unzip();
+    let (handles, kinds): (Vec<_>, Vec<_>) = body.into_items(&kind)?.into_iter().unzip();
 
     let receipts: Vec<_> = handles.iter().map(|text| handle::parse(text)).collect();
     let malformed = || Refusal::parameter("receipt handle is malformed");
@@ -185,7 +185,7 @@ fn read<'a>(
     Ok((body, kind))
 }
 
-/// The parameters have names of their own, which release 0.3.0 ignores. It thus settles, and its response lacks `messages`.
+/// The receive that follows the settle, if the parameters ask for one.
 fn next_of(parameters: &Parameters, is_single: bool) -> Result<Option<Next>, Refusal> {
     let narrow = |number: u64| u32::try_from(number).expect("the range fits in 32 bits");
     let lease_ms = parameters.number_unless_empty("receive_lease_ms", 0..=LEASE_MAX_MS)?.map(narrow);

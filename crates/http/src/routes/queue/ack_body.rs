@@ -2,7 +2,7 @@
 
 use mortarmq_calls::ErrorCode;
 use mortarmq_shard::SettleKind;
-use mortarmq_shard::ledger::{JobResult, TEXT_BYTES_MAX, longest_start};
+use mortarmq_shard::ledger::{JobResult, TEXT_BYTES_MAX, VALUE_BYTES_MAX, longest_start};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
@@ -34,7 +34,7 @@ pub(super) struct AckBody<'a> {
     /// The result of a single ack: any JSON value of up to 64 KiB.
     #[serde(borrow)]
     #[schema(value_type = Option<Value>)]
-    result: Option<&'a RawValue>,
+    pub(super) result: Option<&'a RawValue>,
     /// The result for each handle of a batch, or `null`.
     #[serde(borrow)]
     #[schema(value_type = Option<Vec<Value>>)]
@@ -97,17 +97,8 @@ impl<'a> AckBody<'a> {
         Self { receipt_handles: Some(Bounded(handles)), ..Self::default() }
     }
 
-    /// Ignores the result of a single settle, as release 0.3.0 does.
-    pub(super) const fn ignore_result(&mut self) {
-        self.result = None;
-    }
-
     /// Each handle with its action, which is `kind` unless the body adds a result to an ack.
-    pub(super) fn into_items(
-        self,
-        kind: &SettleKind,
-        result_bytes_max: usize,
-    ) -> Result<Vec<(String, SettleKind)>, Refusal> {
+    pub(super) fn into_items(self, kind: &SettleKind) -> Result<Vec<(String, SettleKind)>, Refusal> {
         let handles = self.receipt_handles.map(|handles| handles.0).unwrap_or_default();
         if handles.is_empty() {
             return Err(Refusal::parameter(
@@ -123,20 +114,18 @@ impl<'a> AckBody<'a> {
             (Some(values), None) if values.len() != handles.len() => {
                 return Err(Refusal::parameter("results needs one value for each of the receipt_handles"));
             }
-            (Some(values), None) => {
-                values.into_iter().map(|value| ack_with(value, result_bytes_max)).collect::<Result<_, _>>()?
-            }
+            (Some(values), None) => values.into_iter().map(ack_with).collect::<Result<_, _>>()?,
             (None, Some(error)) => vec![ack_without_result(&error); handles.len()],
         };
         Ok(handles.into_iter().zip(kinds).collect())
     }
 }
 
-pub(super) fn ack_with(value: &RawValue, bytes_max: usize) -> Result<SettleKind, Refusal> {
+pub(super) fn ack_with(value: &RawValue) -> Result<SettleKind, Refusal> {
     let bytes = value.get().len();
-    if bytes > bytes_max {
+    if bytes > VALUE_BYTES_MAX {
         let text = format!(
-            "a result has {bytes} bytes, and the limit is {bytes_max}; nothing was settled: store it elsewhere and send \
+            "a result has {bytes} bytes, and the limit is {VALUE_BYTES_MAX}; nothing was settled: store it elsewhere and send \
              a reference, or ack with a result_error"
         );
         return Err(Refusal::new(ErrorCode::TooLarge, text));

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use mortarmq_calls::{ErrorCode, Receipt};
 use mortarmq_service::{Acks, Transacted};
 use mortarmq_shard::SettleKind;
-use mortarmq_shard::ledger::VALUE_BYTES_MAX;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
@@ -93,7 +92,7 @@ fn split(body: &Bytes) -> Result<(Terms, Texts<'_>), Refusal> {
 
     let ack = match (result, result_error, handles.len()) {
         (None, None, _) => SettleKind::Ack,
-        (Some(result), None, 1) => ack_with(result, VALUE_BYTES_MAX)?,
+        (Some(result), None, 1) => ack_with(result)?,
         (None, Some(error), 1) => ack_without_result(&error),
         _ => return Err(Refusal::parameter("send a result or a result_error, not both, and only with one handle")),
     };

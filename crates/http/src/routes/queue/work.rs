@@ -9,7 +9,7 @@ use mortarmq_calls::{Failure, Settlement};
 use mortarmq_service::{LeaseChange, Offer, Postponed, Work, WorkDone};
 use mortarmq_shard::SettleKind;
 use mortarmq_shard::dead_letter::worker_group;
-use mortarmq_shard::ledger::{TEXT_BYTES_MAX, VALUE_BYTES_MAX, longest_start};
+use mortarmq_shard::ledger::{TEXT_BYTES_MAX, longest_start};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::settings::{AGE_MAX_MS, LEASE_MAX_MS};
 use serde::{Deserialize, Serialize};
@@ -231,7 +231,7 @@ impl WorkItem<'_> {
 
         let kind = match (self.action, self.result, &self.result_error, &self.reason, self.delay_ms, self.lease_ms) {
             (Ack, None, None, None, None, None) => SettleKind::Ack,
-            (Ack, Some(result), None, None, None, None) => ack_with(result, VALUE_BYTES_MAX)?,
+            (Ack, Some(result), None, None, None, None) => ack_with(result)?,
             (Ack, None, Some(text), None, None, None) => ack_without_result(text),
             (Nack, None, None, _, delay_ms @ (None | Some(..=LEASE_MAX_MS)), None) => {
                 SettleKind::Nack { delay_ms: delay_ms.map_or(0, narrow), error: error() }

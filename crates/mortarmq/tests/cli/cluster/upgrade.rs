@@ -2,16 +2,15 @@
 
 use mortarmq_node::drive::persist_bootstrap;
 use mortarmq_server::RealDisk;
-use mortarmq_shard::APPLY_VERSION_MAX;
+use mortarmq_shard::{APPLY_VERSION_MAX, APPLY_VERSION_MIN};
 use mortarmq_types::NodeId;
 use serde_json::json;
 
 use super::LONG;
 use super::machines::Machines;
-use super::resize::assert_refused;
 use crate::support::{free_port, wait_for};
 
-/// A cluster at apply version 1, whose node 2 took part in the bootstrap but never reported its version.
+/// A cluster at the previous release's apply version, whose node 2 took part in the bootstrap but never reported its version.
 fn held_back() -> Machines {
     let mut machines = Machines::idle();
     let ids = [0, 1, 2].map(NodeId::new);
@@ -40,11 +39,9 @@ fn readmission_finishes_upgrade() {
     let blocker = "the upgrade waits for node 2";
     machines.wait_until_degraded(follower, blocker);
     assert!(node.run(&["members", "list"]).stderr.contains(blocker));
-    assert!(node.run(&["doctor"]).stdout.contains("apply_version is 1"));
+    assert!(node.run(&["doctor"]).stdout.contains(&format!("apply_version is {APPLY_VERSION_MIN}")));
 
-    assert_refused(&node.run(&["members", "remove", "2", "--force"]), "mortarmq members readmit");
-    assert_refused(&node.run(&["backup", &machines.path("backup")]), "mortarmq members readmit");
-    assert_eq!(http.post("/v1/topics", json!({"name": "orders"})).expect(503).json()["code"], "UPGRADE_REQUIRED");
+    http.post("/v1/topics", json!({"name": "orders"})).expect(201);
 
     machines.launch(&[2], &[0, 1, 2], false);
     wait_for(LONG, || (machines.run(&["members", "readmit", "2"]).code == Some(0)).then_some(()));

@@ -76,7 +76,7 @@ fn is_outdated(state: &State, heartbeats: &Heartbeats, task: &ServedTask) -> boo
     let topic = &state.topics[&task.topic];
     let Some(own) = topic.declarations.get(task.declaration) else { return true };
 
-    // An operator, or a worker of release 0.4.0, may have deleted them.
+    // An operator may have deleted them.
     let lacks_schedule = own.schedule.is_some() && state.recurring.get(&topic.name, TASK_SCHEDULE).is_none();
     let lacks_group = own.has_on_dead && state.on_dead_group(task.topic).is_none();
     lacks_schedule || lacks_group || topic.declarations.0.iter().any(|other| heartbeats.is_dead(task.topic, other.id))

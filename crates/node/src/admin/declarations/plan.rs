@@ -165,7 +165,7 @@ impl<'a> Plan<'a> {
         let editor = Editor { is_manager: true, ..self.request.rights.editor.clone() };
 
         let Some((definition, schema_version)) = next.schedule() else {
-            // Workers of release 0.4.0 have set schedules without a declaration.
+            // Old data has schedules of tasks without a declaration.
             let Some(schedule) = self.schedule.filter(|_| old.is_some() || self.request.is_starting) else {
                 return Ok(None);
             };

@@ -7,7 +7,7 @@ use mortarmq_calls::{Failure, NodeChange, NodeEdit, PEERS_MAX, QueryResponse, Si
 use mortarmq_replica::NodeRole;
 use mortarmq_shard::command::PlacementCommand;
 use mortarmq_shard::nodes::ADDRESS_BYTES_MAX;
-use mortarmq_shard::{Command, NodeAddresses, NodeRow, NodeStatus, NodeTable, Placement, Rule};
+use mortarmq_shard::{Command, NodeAddresses, NodeRow, NodeStatus, NodeTable, Placement};
 use mortarmq_types::NodeId;
 use mortarmq_wire::ErrorCode;
 
@@ -163,7 +163,6 @@ impl Cluster {
 
     /// Returns the result of a request, and whether it differs from the current table.
     fn draft(&self, base: &Base, change: &NodeChange) -> Result<(Draft, bool), Failure> {
-        base.require(Rule::MembershipChanges)?;
         if !base.is_ready() || self.transfers.is_transferring() || !self.membership.may_start_change(base) {
             // A call is retried after this error.
             let text = "another membership change is in progress; nothing was changed: retry shortly";
@@ -310,7 +309,7 @@ fn mark_leaving(base: &Base, draft: &mut Draft, node: NodeId) -> Result<(), Fail
     if row.status.stays() {
         let member = base.replica.members().life_of(node.get().into());
         row.incarnation = member.map_or(row.incarnation, |id| peer_of(id).data_incarnation);
-        row.had_no_replica = row.status == NodeStatus::NoReplica && base.state().has(Rule::LeavingNodeRecordsNoReplica);
+        row.had_no_replica = row.status == NodeStatus::NoReplica;
         row.status = NodeStatus::Leaving;
     }
     Ok(())

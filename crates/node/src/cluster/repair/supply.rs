@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use mortarmq_replica::{CatchUpBody, Snapshot};
-use mortarmq_shard::Rule;
 use mortarmq_storage::DamagedRange;
 
 use crate::api::catch_up::CatchUpWork;
@@ -26,8 +25,7 @@ impl Repairs {
         let Some((peer, range)) = self.reads.remove(&ticket) else { return Some(result) };
         let is_blocked = self.open.values().any(|repair| repair.copy.is_some());
         match result {
-            // Release 0.1.0 would take an unwritten record for a damaged one.
-            ReadResult::Range(None) if is_blocked && base.state().has(Rule::RepairFindsUnwritten) => {
+            ReadResult::Range(None) if is_blocked => {
                 base.outputs.push(Output::CatchUp { work: CatchUpWork::FindUnwritten { range, peer } });
             }
             ReadResult::Range(data) => supply(base, peer, range, data),

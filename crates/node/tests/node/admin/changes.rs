@@ -354,22 +354,3 @@ fn acked_ahead_limit_pauses_delivery() {
     assert_eq!(ack(&mut rig, CONNECTION, &first), Ok(SettleCode::Done));
     assert_eq!(rig.take_deliveries().iter().map(number_of).collect::<Vec<_>>(), [10, 11, 12, 13], "and at once");
 }
-
-#[test]
-fn presets_wait_for_upgrade() {
-    let options = RigOptions { apply_version_max: 2, ..RigOptions::default() };
-    let mut rig = Rig::start(&MemoryDisk::new(), options).expect("a fresh disk");
-    rig.connect(CONNECTION);
-    rig.declare("orders", 1).expect("no crash");
-    let before = rig.node.position();
-
-    let unset = r#"{"order":null}"#;
-    for operation in [set_topic(unset), AdminOperation::ChangeDefaults { values: settings(unset) }] {
-        assert_eq!(refused(&rig.admin(operation).expect("no crash")).0, ErrorCode::UpgradeRequired);
-    }
-
-    let declare = Request::Declare { name: "new".into(), partitions: 1, options: r#"{"preset":"simple"}"#.into() };
-    let replies = rig.request(CONNECTION, vec![declare]).expect("no crash");
-    assert_eq!(replies[0].result.as_ref().expect_err("too early").code, ErrorCode::InvalidTopic);
-    assert_eq!(rig.node.position(), before, "an older node could not decode these commands");
-}

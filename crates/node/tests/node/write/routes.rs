@@ -76,18 +76,6 @@ fn p9_balance_counts_a_repeat_once() {
 }
 
 #[test]
-fn old_apply_version_keeps_routes_out_of_the_log() {
-    let mut rig = Rig::start(&MemoryDisk::new(), RigOptions { apply_version_max: 2, ..RigOptions::DEFAULT }).unwrap();
-    rig.connect(CONNECTION);
-    let before = rig.node.position();
-
-    assert_eq!(send(&mut rig, Request::Publish(routes(1..2, 1))).err(), Some(ErrorCode::UpgradeRequired));
-    assert_eq!(send(&mut rig, commit(&[], None)).err(), Some(ErrorCode::UpgradeRequired));
-    assert_eq!(rig.admin(creation()).unwrap().result.unwrap_err().code, ErrorCode::UpgradeRequired);
-    assert_eq!(rig.node.position(), before);
-}
-
-#[test]
 fn rule_8_full_disk_passes_only_settles() {
     let (mut rig, held) = leased();
     rig.node.handle_disk(rig.now, DiskState { is_low: true, free_bytes: 0, missing_bytes: 0, low_bytes: 0 });

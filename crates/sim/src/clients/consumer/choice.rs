@@ -4,7 +4,6 @@
 //! passes their messages on to them.
 
 use mortarmq_node::{Candidate, Receive, Received};
-use mortarmq_shard::Rule;
 use mortarmq_types::TopicIncarnation;
 
 use crate::world::World;
@@ -12,7 +11,7 @@ use crate::world::World;
 impl World {
     /// Sometimes makes a plain receive one among several topics.
     pub(super) fn widen(&mut self, number: usize, receive: &mut Receive) {
-        let is_supported = self.newest_state().is_some_and(|state| state.has(Rule::TaskWorkers));
+        let is_supported = self.newest_state().is_some_and(|state| !state.is_outdated());
         let percent =
             if is_supported && self.settings.visibility_percent == 0 { self.settings.workers_percent } else { 0 };
         if percent == 0 || !self.consumers[number].rng.percent(percent) {

@@ -278,13 +278,3 @@ fn zero_lease_ends_at_once() {
     assert_eq!(cluster.received(id).messages.len(), 1);
     assert_eq!(cluster.receive_now(cluster.follower).messages[0].cause, Cause::LeaseExpired);
 }
-
-#[test]
-fn old_leader_gets_no_call() {
-    let (mut sim, topic, leader) = idle(Settings { apply_version: 1, ..Script::settings(71) }, 1);
-    let frames = sim.count(|_, output| matches!(output, Output::SendCalls { .. }));
-
-    let id = sim.call((leader + 1) % 3, Call::Publish(message(topic, 0, 0)));
-    let failure = sim.reply(id, 6000).result.unwrap_err();
-    assert_eq!((failure.code, failure.outcome, frames.get()), (ErrorCode::UpgradeRequired, Outcome::Refused, 0));
-}
