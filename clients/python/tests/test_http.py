@@ -10,7 +10,7 @@ import pytest
 
 from mortarmq import AsyncClient, InvalidRequestError, OutcomeUnknownError
 
-BODY = b'{"messages":[{"partition":0,"offset":6}]}'
+BODY = b'{"messages":[{"id":"a","partition":0,"offset":6}]}'
 PLAIN = b"HTTP/1.1 202 Accepted\r\nContent-Length: %d\r\n\r\n%s" % (len(BODY), BODY)
 
 

@@ -12,7 +12,7 @@ import pytest
 from harness.proxy import proxy_to
 from mortarmq import InvalidRequestError, OutcomeUnknownError, Outgoing, Published, UnavailableError, _retry
 
-STORED = (202, {}, '{"accepted":1,"messages":[{"partition":0,"offset":0}]}')
+STORED = (202, {}, '{"accepted":1,"messages":[{"id":"a","partition":0,"offset":0}]}')
 
 
 def failure(status, code, outcome, **headers):
