@@ -75,6 +75,7 @@ tests:
       - {series: 'mortarmq_leader_epoch{instance="b", shard="0"}', values: '_ _ 3 4'}
       - {series: 'mortarmq_partition_last_seq{instance="b", topic="orders", partition="0"}', values: '_ _ 60 60'}
       - {series: 'mortarmq_topic_incarnation{instance="b", topic="orders"}', values: '_ _ 1 1'}
+      - {series: 'mortarmq_topic_shard_info{instance="b", topic="orders", shard="0"}', values: '_ _ 1 1'}
     alert_rule_test:
       - {eval_time: 2m, alertname: MortarMQEpochFell}
       - {eval_time: 2m, alertname: MortarMQSequenceFell}

@@ -35,16 +35,11 @@ groups:
         labels: {severity: page, runbook: RB-2}
         annotations:
           summary: "{{ $labels.topic }}/{{ $labels.group }} differs by {{ $value }} from the messages that the topic has stored"
-      # The topics and exchanges whose shard has no quorum on a node, so that its figures may be old. Releases up to 0.3.0 do not export
-      # the shard, so all those of such a node count.
+      # The topics and exchanges whose shard has no quorum on a node, so that its figures may be old.
       - record: mortarmq:stale_topic
-        expr: >-
-          (mortarmq_topic_shard_info and on(instance, shard) mortarmq_quorum_state == 2)
-          or (mortarmq_topic_incarnation and on(instance) mortarmq_quorum_state == 2 unless on(instance) mortarmq_topic_shard_info)
+        expr: mortarmq_topic_shard_info and on(instance, shard) mortarmq_quorum_state == 2
       - record: mortarmq:stale_exchange
-        expr: >-
-          (mortarmq_exchange_shard_info and on(instance, shard) mortarmq_quorum_state == 2)
-          or (mortarmq_exchange_bindings and on(instance) mortarmq_quorum_state == 2 unless on(instance) mortarmq_exchange_shard_info)
+        expr: mortarmq_exchange_shard_info and on(instance, shard) mortarmq_quorum_state == 2
       # These rules follow a cluster across failovers, and ignore the stale state of a node without a quorum. If one Prometheus scrapes
       # several clusters, give each a label of its own. Add to "without" every target label that differs between the nodes of a cluster.
       - record: mortarmq:leader_epoch:max
