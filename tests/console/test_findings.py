@@ -124,11 +124,11 @@ def test_many_findings_are_folded_and_stay_text(page, node):
     page.unroute_all(behavior="wait")
 
 
-def test_an_upgrade_makes_findings_unavailable(page, node):
-    refusal = {"error": "upgrade required", "code": "UPGRADE_REQUIRED", "outcome": "refused"}
-    page.route("**/v1/findings*", lambda route: route.fulfill(status=503, json=refusal))
+def test_a_refusal_makes_findings_unavailable(page, node):
+    refusal = {"error": "the node is busy", "code": "BACKPRESSURE", "outcome": "refused"}
+    page.route("**/v1/findings*", lambda route: route.fulfill(status=429, json=refusal))
     page.goto(node.console)
 
-    expect(page.get_by_text("Findings are unavailable. They return when the cluster's upgrade")).to_be_visible()
+    expect(page.get_by_text("Findings are unavailable. The node is busy")).to_be_visible()
     expect(page.locator(".verdict.good")).to_have_count(0)
     expect(page.locator(".banner")).to_be_empty()

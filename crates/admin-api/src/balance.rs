@@ -16,13 +16,11 @@ pub struct BalanceView {
     /// One row per consumer group.
     pub paths: Vec<PathBalance>,
     /// One row per link.
-    #[serde(default)]
     pub links: Vec<LinkBalance>,
     /// One row per exchange; omitted if there are none, or if the request names a topic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exchanges: Vec<ExchangeBalance>,
     /// Topics that no group reads.
-    #[serde(default)]
     pub without_group: Vec<TopicWithoutGroup>,
     /// Whether the response may lag the committed state. The router writes this field; the node leaves it unset.
     #[serde(default, skip_serializing)]

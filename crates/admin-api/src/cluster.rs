@@ -41,7 +41,6 @@ pub struct ClusterView {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<PendingChange>,
     /// The number of partitions in all topics.
-    #[serde(default)]
     pub partitions: u64,
 }
 

@@ -23,8 +23,7 @@ pub struct GroupView {
     pub stats: GroupStats,
     /// Its effective settings.
     pub settings: Map<String, Value>,
-    /// The source of each setting: `group`, `topic`, `cluster`, `preset` or `stored`. Absent until every node is newer than 0.2.0.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    /// The source of each setting: `group`, `topic`, `cluster`, `preset` or `stored`.
     pub sources: BTreeMap<String, String>,
     /// The most that a failing message waits in all backoffs before it becomes a dead letter. Absent if attempts are unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -169,7 +168,6 @@ pub struct SeekRequest {
 #[schema(as = Moved)]
 pub struct Repositioned {
     /// Messages that will be delivered again.
-    #[serde(default)]
     pub replayed: u64,
     /// Messages that were skipped.
     pub dropped: u64,

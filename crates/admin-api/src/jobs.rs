@@ -9,7 +9,7 @@ use crate::{ErrorBody, JobState, Message, MessageLocation, TraceStanding, WaitVi
 /// The status of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct JobView {
-    /// The id that its publish returned. Release 0.3.0 has none.
+    /// The id that its publish returned. Data below `apply_version` 3 has no ids.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// The topic's name.

@@ -1,8 +1,8 @@
 //! Request and response bodies of the admin API, shared by the node, the router, the command line and torture.
 //!
 //! Field names and their JSON form are released (docs/reference/http-api.md): add fields, and never rename
-//! or remove one. Give a new response field `#[serde(default)]`, so that a new command line can still read an older
-//! broker.
+//! or remove one. Give a new response field `#[serde(default)]`, so that a node can still read a leader of the
+//! previous release. Remove that default a release later.
 
 #![warn(missing_docs)]
 

@@ -20,7 +20,7 @@ pub struct Message {
     pub partition: u16,
     /// The sequence.
     pub sequence: u64,
-    /// The job id. Release 0.3.0 has none.
+    /// The job id. Data below `apply_version` 3 has no ids.
     pub id: Option<String>,
     /// The key; empty for none.
     #[serde(default)]
@@ -75,7 +75,7 @@ pub struct DeadLetterInfo {
     pub attempts: u32,
     /// The original message.
     pub origin: Origin,
-    /// The id of the job that failed. Release 0.3.0 has none.
+    /// The id of the job that failed. Data below `apply_version` 3 has no ids.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job_id: Option<String>,
     /// The consumer's error text; empty if there was none.
@@ -179,7 +179,6 @@ pub struct DeadLetterCounts {
     /// Those that were redriven or dropped; 0 for a dry run.
     pub done: u64,
     /// Those that stayed, or would stay, by reason.
-    #[serde(default)]
     pub refused: BTreeMap<String, u64>,
 }
 

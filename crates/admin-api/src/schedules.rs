@@ -47,7 +47,6 @@ pub struct ScheduleView {
     /// The number of occurrences that a later one's message covered.
     pub missed: u64,
     /// Whether it is paused. `next_at_ms` then has no meaning.
-    #[serde(default)]
     pub paused: bool,
     /// The reason that it cannot publish now.
     pub blocked: Option<String>,

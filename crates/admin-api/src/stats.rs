@@ -29,7 +29,6 @@ pub struct StatsView {
     /// One row per topic.
     pub topics: Vec<TopicStats>,
     /// One row per link.
-    #[serde(default)]
     pub links: Vec<LinkBalance>,
     /// One row per exchange; omitted if there are none, or if the request names a topic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -159,22 +158,18 @@ pub struct GroupStats {
     /// Messages that are held because their record is corrupt.
     pub unreadable: u64,
     /// Age of the oldest deliverable message in seconds; 0 if none. It is sampled, and can be low by a quarter or three seconds.
-    #[serde(default)]
     pub oldest_ready_s: u64,
     /// Age of the oldest active lease in seconds; 0 if none. It is sampled likewise.
-    #[serde(default)]
     pub oldest_leased_s: u64,
     /// Redeliveries by cause; zeros are omitted.
     pub retries_by: BTreeMap<String, u64>,
     /// Partitions that have unsettled messages and deliver none, by reason; zeros are omitted.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub waiting_by: BTreeMap<String, u64>,
-    /// Its members, plus the HTTP and SQS workers that wait, hold a lease or polled in the last 30 s. Absent while 0.2.0 leads.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub consumers: Option<u64>,
-    /// The handlers that could be busy now. Absent while 0.3.0 or an earlier release leads.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub demand: Option<u64>,
+    /// Its members, plus the HTTP and SQS workers that wait, hold a lease or polled in the last 30 s.
+    pub consumers: u64,
+    /// The handlers that could be busy now.
+    pub demand: u64,
     /// `active` if it has consumers, otherwise `empty`, whatever its depth.
     pub state: String,
     /// Its partitions.

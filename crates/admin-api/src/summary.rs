@@ -45,9 +45,9 @@ pub struct TopicRow {
     /// The sums over its groups.
     #[serde(flatten)]
     pub totals: TopicTotals,
-    /// What its groups are doing. Absent while 0.3.0 or an earlier release leads.
+    /// What its groups are doing.
     #[serde(flatten)]
-    pub activity: Option<TopicActivity>,
+    pub activity: TopicActivity,
 }
 
 /// The current work of a topic's groups.

@@ -39,22 +39,17 @@ pub struct TopicSummary {
     /// When it was created, in seconds since 1970.
     pub created_at: u64,
     /// How long messages are kept; 0 for ever.
-    #[serde(default)]
     pub retention_ms: u64,
     /// The `lease_ms` of its queue, the group `default`.
-    #[serde(default)]
     pub visibility_timeout_ms: u64,
     /// The `max_in_flight` of its queue.
-    #[serde(default)]
     pub max_in_flight_per_partition: u64,
     /// The `max_acked_ahead` of its queue.
-    #[serde(default)]
     pub max_acked_ahead_per_partition: u64,
     /// The user or token that created it over HTTP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
     /// `standalone`, `parent` or `child`.
-    #[serde(default)]
     pub role: String,
     /// The names of its children, in attach order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -84,17 +79,14 @@ pub struct TopicView {
     pub summary: TopicSummary,
     /// Its effective settings, including those that its groups inherit. A setting without a value is absent.
     pub settings: Map<String, Value>,
-    /// The source of each setting: `topic`, `cluster`, `preset` or `stored`. Absent until every node is newer than 0.2.0.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    /// The source of each setting: `topic`, `cluster`, `preset` or `stored`.
     pub sources: BTreeMap<String, String>,
-    /// `standard`, `jobs`, `simple` or `amqp`. Absent whenever `sources` is.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub preset: Option<String>,
+    /// `standard`, `jobs`, `simple` or `amqp`.
+    pub preset: String,
     /// The most that a failing message waits in all backoffs before it becomes a dead letter, by `settings`. Absent if attempts are unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub total_backoff_ms: Option<u64>,
     /// The version of its schema; 0 without one.
-    #[serde(default)]
     pub schema_version: u32,
     /// Its current JSON Schema.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -107,7 +99,7 @@ pub struct TopicView {
     /// Messages that are retained for a first reader, because the topic has no group and no child. Absent if 0.
     #[serde(default, skip_serializing_if = "crate::summary::is_zero")]
     pub unread: u64,
-    /// Set once the headers `mortarmq-unique` and `mortarmq-distinct` take effect, which needs 0.5.0 on every node.
+    /// Set once the headers `mortarmq-unique` and `mortarmq-distinct` take effect.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub supports_unique: bool,
     /// Set if it is an exclusive queue, which ends with its AMQP connection.
@@ -134,22 +126,16 @@ pub struct TopicPartitionView {
     /// Bytes of the retained records.
     pub size_bytes: u64,
     /// The number of segment files, estimated from the size.
-    #[serde(default)]
     pub segments: u64,
     /// The offset of the first retained message: `first_seq` - 1.
-    #[serde(default)]
     pub oldest_offset: u64,
     /// The offset that the next message gets.
-    #[serde(default)]
     pub next_offset: u64,
     /// Equal to `next_offset`, because only committed messages have an offset.
-    #[serde(default)]
     pub high_watermark: u64,
     /// The leader's id as text; empty if none is known.
-    #[serde(default)]
     pub owner_node: String,
     /// `ok`, or `owner_unavailable` if no leader is known.
-    #[serde(default)]
     pub status: String,
     /// `unknown` if no leader is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -161,7 +147,6 @@ pub struct TopicPartitionView {
 pub struct DefaultsView {
     /// Values by key.
     pub defaults: Map<String, Value>,
-    /// The source of each setting: `cluster`, or `preset` if it is unset. Absent until every node is newer than 0.2.0.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    /// The source of each setting: `cluster`, or `preset` if it is unset.
     pub sources: BTreeMap<String, String>,
 }

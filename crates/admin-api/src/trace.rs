@@ -12,9 +12,8 @@ pub struct TraceView {
     /// One row per event.
     pub events: Vec<TraceEvent>,
     /// Its current state in each group, and in each link to a child.
-    #[serde(default)]
     pub standing: Vec<TraceStanding>,
-    /// The job id, which is also the SQS `MessageId`; absent before `apply_version` 3.
+    /// The job id, which is also the SQS `MessageId`. Data below `apply_version` 3 has no ids.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message_id: Option<String>,
     /// When the message is due, in milliseconds since 1970, if it is delayed and the topic has no group yet.
@@ -43,7 +42,6 @@ pub struct TraceEvent {
     /// Why the message was delivered, its lease ended, it became a dead letter, or it was dropped.
     pub cause: Option<String>,
     /// The producer, the preceding delivery, the error text of a nack, or the position of a dead letter or redriven message.
-    #[serde(default)]
     pub detail: String,
     /// For `copied`: the copy in the child, or the original in the parent. Absent if that topic has been deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -30,7 +30,7 @@ impl Totals {
         let redelivered: u64 = group.retries_by.values().sum();
         let delivered = group.in_flight + group.delivered + group.dlq + group.retrying + redelivered;
         let events = rates.observe(&topic.id, [topic.produced, delivered, group.delivered, redelivered]);
-        Self { ready: group.ready(), unacked: group.in_flight, consumers: group.consumers.unwrap_or(0), events }
+        Self { ready: group.ready(), unacked: group.in_flight, consumers: group.consumers, events }
     }
 
     pub(crate) fn message_stats(self) -> Value {

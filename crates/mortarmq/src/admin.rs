@@ -112,15 +112,6 @@ impl Admin {
         self.send(route, Method::Get)
     }
 
-    /// As [`Admin::get`], but returns `None` if the broker is too old for the route.
-    pub(crate) fn get_if_supported<T: DeserializeOwned>(&self, route: Route<'_>) -> Result<Option<T>, Failure> {
-        match self.ask(route, Method::Get)? {
-            Ok(response) => self.parse(response.body()).map(Some),
-            Err(refusal) if refusal.status == 404 && refusal.code().is_none() => Ok(None),
-            Err(refusal) => Err(self.failure(refusal)),
-        }
-    }
-
     /// Sends a request and parses the JSON response. A response without a body parses as `()`.
     ///
     /// # Errors

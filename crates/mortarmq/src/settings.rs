@@ -122,7 +122,7 @@ pub(crate) fn note_attempts(settings: &Map<String, Value>, condition: &str) {
 /// The columns of [`push_all`].
 pub(crate) const COLUMNS: &[&str] = &["setting", "value", "source"];
 
-/// Adds a row for each setting. A broker up to 0.2.0 reports no sources.
+/// Adds a row for each setting.
 pub(crate) fn push_all<'a>(
     rows: &mut Rows<impl Write>,
     settings: impl IntoIterator<Item = (&'a String, &'a Value)>,
@@ -163,10 +163,6 @@ pub(crate) fn print(
     given: &[Setting],
     args: RowArgs,
 ) -> Result<(), Failure> {
-    // A broker up to 0.2.0 sends none.
-    if warnings.is_empty() {
-        warn_of_conflicts(given, settings);
-    }
     for warning in warnings {
         warn(warning);
     }

@@ -1,8 +1,9 @@
 //! Goal: nodes of different releases understand each other's calls. Method: golden bytes of every variant, with every optional field
 //! present, must decode and then encode to the same bytes.
 //!
-//! Each line of the files is one item, percent-encoded so that its names stay readable. Never change a released line. A new
-//! variant or field gets a new line; give a new field `#[serde(default, skip_serializing_if = ...)]`, so that the old lines hold.
+//! Each line of the files is one item, percent-encoded so that its names stay readable. Never change a line that the
+//! previous release can send. A new variant or field gets a new line; give a new field
+//! `#[serde(default, skip_serializing_if = ...)]`, so that the old lines hold.
 
 use std::collections::BTreeSet;
 

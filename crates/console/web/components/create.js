@@ -1,6 +1,6 @@
 // The dialogs that create a topic or a group. They send only what the user has set, so that the defaults apply.
 
-import { ApiError, request, topicPath } from "../lib/api.js";
+import { request, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { needs } from "../lib/session.js";
 import { topicUrl } from "../lib/urls.js";
@@ -13,12 +13,6 @@ const PRESET_HINTS = {
   jobs: "For background jobs: no order, and retries for about a day.",
   simple: "No order, attempt limit or backoff.",
   amqp: "Like a RabbitMQ queue.",
-};
-
-/** The presets' settings, for a cluster that has not finished its upgrade to `apply_version` 3. @type {Record<string, object>} */
-const PRESET_SETTINGS = {
-  standard: { order: "key", max_attempts: 5, retry_backoff_base_ms: 1000, retry_backoff_max_ms: 30_000 },
-  jobs: { order: "none", max_attempts: 40, retry_backoff_base_ms: 2000, retry_backoff_max_ms: 3_600_000 },
 };
 
 /** @type {() => HTMLElement} */
@@ -54,28 +48,17 @@ function newTopicDialog() {
   const create = async () => {
     const body = {
       name: name.value.trim(),
+      preset: preset.value,
       ...(partitions.value && { partitions: partitions.valueAsNumber }),
       ...(priority.value && { max_priority: priority.valueAsNumber }),
       ...(attempts.value && { max_attempts: attempts.valueAsNumber }),
       ...(defaultGroup.value === "later" && { default_group: false }),
     };
-    await createTopic(body, preset.value);
+    await request("POST", "v1/topics", { body });
     location.hash = topicUrl(body.name);
     return undefined;
   };
   openDialog("Create a topic", form(fields, [closeButton("Cancel"), submitButton("Create")], create));
-}
-
-/** @type {(body: object, preset: string) => Promise<void>} */
-async function createTopic(body, preset) {
-  try {
-    await request("POST", "v1/topics", { body: { ...body, preset } });
-  } catch (error) {
-    if (!(error instanceof ApiError && error.status === 400 && error.message.includes('"preset"'))) throw error;
-    await request("POST", "v1/topics", {
-      body: { max_acked_ahead: 0, ...PRESET_SETTINGS[preset], ...body },
-    });
-  }
 }
 
 /** @type {(topic: string) => void} */

@@ -71,8 +71,7 @@ async function loadFindings({ signal, onSlow }) {
     return await reader.get("v1/findings", { partial: "true" });
   } catch (error) {
     if (!(error instanceof ApiError)) throw error;
-    const isUpgrading = error.code === "UPGRADE_REQUIRED";
-    return { unavailable: isUpgrading ? "They return when the cluster's upgrade is finished." : error.message };
+    return { unavailable: error.message };
   }
 }
 

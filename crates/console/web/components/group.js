@@ -16,11 +16,11 @@ export function groupFigures(topic, group) {
   const { depth, in_flight, scheduled, settings } = group;
   const figures = facts(
     ["Acked/s", rate(`${topic}/${group.group} acked`, group.delivered)],
-    ["Oldest pending", age(group.oldest_ready_s ?? 0, depth > in_flight + scheduled)],
+    ["Oldest pending", age(group.oldest_ready_s, depth > in_flight + scheduled)],
     ["Running", figure(in_flight)],
-    ["Oldest lease", age(group.oldest_leased_s ?? 0, in_flight > 0)],
+    ["Oldest lease", age(group.oldest_leased_s, in_flight > 0)],
     ["Delayed or retrying", figure(scheduled)],
-    ["Consumers", figure(consumerCount(group))],
+    ["Consumers", figure(group.consumers)],
     group.demand != null && ["Demand", figure(group.demand)],
     ["Attempts", attempts(group)],
     Boolean(settings.rate_limit) && [
@@ -48,13 +48,10 @@ export function attempts({ settings, total_backoff_ms }) {
   return total_backoff_ms ? `${limit}, with up to ${duration(total_backoff_ms)} of backoff` : limit;
 }
 
-/** A leader of release 0.2.0 knows only connected consumers. @type {(group: GroupView) => number} */
-export const consumerCount = ({ consumers, members }) => consumers ?? members.length;
-
 /** @type {(group: GroupView) => HTMLElement} */
 export function groupState(group) {
   if (group.paused) return badge("paused", "warn");
-  return consumerCount(group) > 0 || group.in_flight > 0 ? badge("active", "good") : badge("idle");
+  return group.consumers > 0 || group.in_flight > 0 ? badge("active", "good") : badge("idle");
 }
 
 /** @type {(seconds: number, exists: boolean) => Child} */

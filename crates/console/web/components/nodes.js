@@ -16,12 +16,12 @@ export const healthOf = (broker, id) => (id === broker.node_id ? broker.health :
 export const linkTo = (broker, id) => broker.peers?.find((peer) => peer.id === id)?.link;
 
 /**
- * A node that hangs keeps its connection, but stops reporting its health. Release 0.1.0 never reports it.
+ * A node that hangs keeps its connection, but stops reporting its health.
  * @type {(broker: BrokerStatus, id: number) => boolean}
  */
 export function isUnresponsive(broker, id) {
   const link = linkTo(broker, id);
-  return link != null && (!link.up || (!link.health && link.version !== "0.1.0"));
+  return link != null && (!link.up || !link.health);
 }
 
 /** @type {(nodes: Nodes) => HTMLElement} */

@@ -40,7 +40,7 @@ async function requestShards() {
     hasSeveral = shards.length > 1;
     return hasSeveral ? shards : [];
   } catch {
-    // The route fails until an upgrade has finished.
+    // The other requests of a page report why the node does not respond.
     return [];
   }
 }
@@ -82,7 +82,7 @@ async function localMembers() {
 export const loadSummary = (reader, query) => loadPartial(reader, "v1/summary", query);
 
 /**
- * Reads a summary of all shards, and adds the ids of those that it leaves out. Older releases ignore `partial`.
+ * Reads a summary of all shards, and adds the ids of those that it leaves out.
  * @template Body
  * @param {Reader} reader
  * @param {string} path

@@ -65,7 +65,7 @@ export function timeline(signal, subject) {
 }
 
 /** @type {(subject: Subject, trace: TraceView) => Child} */
-function view(subject, { events, standing = [], message_id }) {
+function view(subject, { events, standing, message_id }) {
   const { topic, partition, sequence, group: shown, isTask } = subject;
   const paths = new Set([...standing, ...events].map(({ path }) => path).filter((path) => path !== "-"));
   const stored = events.filter(({ path }) => path === "-");

@@ -151,7 +151,7 @@ const listedAs = (job) => (job.state_name === "ended" ? "done" : job.state_name)
 /** @type {(status: Job, isTask: boolean) => JobRow} */
 export const rowOf = (status, isTask) => ({ ...placeOf(status, isTask), status });
 
-/** Until an upgrade is finished, jobs have no id. @type {(job: Pick<Job, "id" | "topic" | "partition" | "sequence">, isTask: boolean) => JobRow} */
+/** Data below `apply_version` 3 has no ids. @type {(job: Pick<Job, "id" | "topic" | "partition" | "sequence">, isTask: boolean) => JobRow} */
 const placeOf = ({ id, topic, partition, sequence }, isTask) => ({
   id: id ?? position(partition, sequence),
   isTask: isTask && id != null,

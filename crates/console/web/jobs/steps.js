@@ -43,7 +43,7 @@ export async function loadSaved(reader, { topic, group, jobId }) {
       // The history is also incomplete before the first attempt, when nothing can be missing.
       if (!saved.complete && values.size > 0) warning = "Retention has removed some of this job's steps.";
     } catch (error) {
-      // The status and its buttons must not depend on the history. Until an upgrade is finished, no job has values.
+      // The status and its buttons must not depend on the history.
       if (!(error instanceof ApiError)) throw error;
       if (error.isTemporary)
         warning = `Its steps, progress and children cannot be read now: ${readable(error.message)}`;

@@ -1,6 +1,6 @@
 // One consumer group: its figures, consumers, backlog by partition and key, partition owners, and settings.
 
-import { consumerCount, groupFigures, groupState } from "../components/group.js";
+import { groupFigures, groupState } from "../components/group.js";
 import { topKeys } from "../components/keys.js";
 import { loadSchemas, settingsForm } from "../components/settings-form.js";
 import { detailHeading } from "../components/topic-frame.js";
@@ -101,7 +101,7 @@ function consumers(topic, group) {
     ({ member }) => member,
   );
 
-  const total = consumerCount(group);
+  const total = group.consumers;
   const unlisted =
     workers.length === 0 &&
     total > members.length &&

@@ -54,9 +54,9 @@ function topicList({ summary, search, sort = "name", page }) {
     { title: "Topic", sort: by("name"), cell: (row) => [topicLink(row.topic), pauseBadge(row)] },
     { title: "Balance", class: "optional bar-cell", cell: (row) => (row.groups ? balanceBar(row) : muted("no group")) },
     { title: "Backlog", class: "number", sort: by("depth"), cell: (row) => figure(backlogOf(row)) },
-    { title: "Pending", class: "number optional", cell: (row) => reported(row.ready) },
-    { title: "Running", class: "number optional", cell: (row) => reported(row.in_flight) },
-    { title: "Delayed or retrying", class: "number optional", cell: (row) => reported(row.scheduled) },
+    { title: "Pending", class: "number optional", cell: (row) => figure(row.ready) },
+    { title: "Running", class: "number optional", cell: (row) => figure(row.in_flight) },
+    { title: "Delayed or retrying", class: "number optional", cell: (row) => figure(row.scheduled) },
     {
       title: "Oldest",
       class: "number optional",
@@ -74,11 +74,8 @@ function topicList({ summary, search, sort = "name", page }) {
   ]);
 }
 
-/** A leader of an older release omits some figures. @type {(value: number | null | undefined) => Child} */
-const reported = (value) => (value == null ? muted("–") : figure(value));
-
 /** @type {(row: TopicRow) => Child} */
-const consumers = ({ consumers, ready }) => (consumers === 0 && ready ? badge("none", "warn") : reported(consumers));
+const consumers = ({ consumers, ready }) => (consumers === 0 && ready ? badge("none", "warn") : figure(consumers));
 
 /** @type {(row: TopicRow) => Child} */
 function pauseBadge({ groups, paused_groups: paused }) {

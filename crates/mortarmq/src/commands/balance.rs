@@ -168,7 +168,7 @@ mod tests {
     fn balance(delivered: u64) -> BalanceView {
         let counters = serde_json::json!({"topic": "orders", "group": "billing", "produced": 10, "delivered": delivered,
             "dropped": 1, "dlq": 2, "depth": 3});
-        let answer = serde_json::json!({"commit_index": 8123, "epoch": 3, "paths": [counters]});
+        let answer = serde_json::json!({"commit_index": 8123, "epoch": 3, "paths": [counters], "links": [], "without_group": []});
         serde_json::from_value(answer).expect("has all fields")
     }
 

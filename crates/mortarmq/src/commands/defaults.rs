@@ -57,6 +57,7 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
         Command::Set(args) => {
             let body = settings::to_object(&args.values)?;
             let found: DefaultsView = Admin::new(&args.admin)?.patch(ROUTE, &body)?;
+            settings::warn_of_conflicts(&args.values, &found.defaults);
             settings::print(&found.defaults, &[], &args.values, args.rows)
         }
     }

@@ -110,7 +110,7 @@ pub(crate) struct CreateArgs {
 pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     match command {
         Command::Create(args) => run_create(args),
-        Command::List { admin, rows } => print(&fetch_all(&Admin::new(admin)?)?.ok_or_else(unsupported)?, *rows),
+        Command::List { admin, rows } => print(&fetch_all(&Admin::new(admin)?)?, *rows),
         Command::Show(args) => show(args),
         Command::Delete { exchange, confirm } => delete(exchange, *confirm),
         Command::Bind(args) => bindings::run_bind(args),
@@ -126,18 +126,18 @@ pub(crate) fn create(admin: &Admin, request: &ExchangeRequest) -> Result<Exchang
 
 /// Fetches one exchange. If it does not exist, the failure suggests a similar name.
 pub(crate) fn fetch(admin: &Admin, name: &str) -> Result<ExchangeView, Failure> {
-    match admin.get_if_supported(Route { path: &["v1", "exchanges", name], query: &[] }) {
+    match admin.get(Route { path: &["v1", "exchanges", name], query: &[] }) {
         Err(failure) if failure.code() == Some(ErrorCode::UnknownExchange) => {
-            let known: Vec<_> = fetch_all(admin).into_iter().flatten().flatten().map(|view| view.name).collect();
+            let known: Vec<_> = fetch_all(admin).into_iter().flatten().map(|view| view.name).collect();
             let hint = nearest(name, &known).map(|near| format!("      (did you mean {near:?}?)")).unwrap_or_default();
             Err(failure.with_remedy(format!("create it: mortarmq exchanges create {name} --type TYPE{hint}")))
         }
-        result => result?.ok_or_else(unsupported),
+        result => result,
     }
 }
 
-/// Fetches all exchanges that the caller may see; `None` if the broker is too old to have any.
-pub(crate) fn fetch_all(admin: &Admin) -> Result<Option<Vec<ExchangeView>>, Failure> {
+/// Fetches all exchanges that the caller may see.
+pub(crate) fn fetch_all(admin: &Admin) -> Result<Vec<ExchangeView>, Failure> {
     admin.all_pages(&["v1", "exchanges"], |page: ExchangePage| (page.exchanges, page.next_page_token))
 }
 
@@ -212,10 +212,6 @@ fn row(view: &ExchangeView) -> Vec<Cell> {
     let mut row = vec![Cell::Text(view.name.clone()), Cell::Text(view.kind.to_string()), Cell::Number(view.bindings)];
     row.extend(counter_cells(&view.counters));
     row
-}
-
-fn unsupported() -> Failure {
-    Failure::refused("this broker does not support exchanges", "upgrade it")
 }
 
 const COLUMNS: &[&str] = &["name", "type", "bindings", "received", "routed", "unroutable", "rejected", "copies"];

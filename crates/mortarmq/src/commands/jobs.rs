@@ -106,9 +106,7 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
         Command::Result { timeout, args } => print_result(&Target::new(args)?, *timeout),
         Command::List(args) => list::run(args),
         Command::Cancel { running, children, args } => {
-            // A broker of 0.4.0 refuses these fields, whatever their values.
-            let options = [("running", *running), ("children", *children)].into_iter().filter(|(_, is_on)| *is_on);
-            change(args, Change { verb: "cancel", body: options.collect() })
+            change(args, Change { verb: "cancel", body: json!({"running": running, "children": children}) })
         }
         Command::Reschedule { delay, args } => change(args, reschedule(*delay)),
         Command::Run(args) => change(args, reschedule(0)),
@@ -149,7 +147,7 @@ fn print_status(target: &Target<'_>, args: RowArgs) -> Result<(), Failure> {
     let body: Box<RawValue> = target.status(Duration::ZERO)?;
     let response: Committed<JobView> = parse(&body)?;
 
-    // A script that reads the released columns should not wait for two more requests.
+    // A script that reads only the first columns should not wait for two more requests.
     let has_room = args.json || table(args).is_table();
     let details = has_room.then(|| Details::fetch(target, &response.view));
     print_one(&response, details.as_ref(), Awaited::fetch(target, &response.view), args)?;
@@ -226,8 +224,8 @@ fn print_one(
         let id = successor.id.as_ref().map_or_else(String::new, |id| format!(", job {}", one_line(id)));
         note(format_args!("  superseded by sequence {}{id}", successor.sequence));
     }
-    if let Some(command) = retry_command(job) {
-        note(format_args!("  run it again: mortarmq {}", one_line(&command)));
+    if let (Some(id), Some(_)) = (&job.id, &job.dead_letter) {
+        note(one_line(&format!("  run it again: mortarmq jobs retry {id} --group={}", job.group)));
     }
     note_children(job);
     response.warnings.iter().for_each(warn);
@@ -242,15 +240,6 @@ fn note_children(job: &JobView) {
             "children that may still run: {left}; repeat the command, with --running to stop running ones"
         ));
     }
-}
-
-/// A broker without job ids cannot retry a job either.
-fn retry_command(job: &JobView) -> Option<String> {
-    let at = job.dead_letter.as_ref()?;
-    Some(match &job.id {
-        Some(id) => format!("jobs retry {id} --group={}", job.group),
-        None => format!("dlq redrive {} --partition {} --sequence {}", job.topic, at.partition, at.sequence),
-    })
 }
 
 fn table(args: RowArgs) -> Rows {

@@ -188,8 +188,7 @@ fn run_now(args: &ScheduleArgs) -> Result<(), Failure> {
 
 fn list(admin: &Admin, topic: Option<&str>) -> Result<Vec<ScheduleView>, Failure> {
     let Some(topic) = topic else {
-        return fetch_all(admin)?
-            .ok_or_else(|| Failure::refused("this broker does not support schedules", "upgrade it"));
+        return fetch_all(admin);
     };
 
     let route = Route { path: &["v1", "topics", topic, "schedules"], query: &[] };
@@ -207,8 +206,8 @@ fn reset(admin: &Admin, topic: Option<&str>) -> Result<Vec<ScheduleView>, Failur
     Ok(restarted)
 }
 
-/// Fetches all schedules that the caller may see; `None` if the broker is too old to have any.
-pub(crate) fn fetch_all(admin: &Admin) -> Result<Option<Vec<ScheduleView>>, Failure> {
+/// Fetches all schedules that the caller may see.
+pub(crate) fn fetch_all(admin: &Admin) -> Result<Vec<ScheduleView>, Failure> {
     admin.all_pages(&["v1", "schedules"], |page: SchedulePage| (page.schedules, page.next_page_token))
 }
 

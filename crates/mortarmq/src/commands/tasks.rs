@@ -58,7 +58,7 @@ pub(super) fn all_pages<Page: DeserializeOwned, Item>(
     loop {
         let offset = items.len().to_string();
         let query = [query, &[("offset", offset.as_str()), ("limit", limit.as_str())]].concat();
-        let page = items_of(get_about_tasks(admin, Route { path: &["v1", name], query: &query })?);
+        let page = items_of(admin.get(Route { path: &["v1", name], query: &query })?);
 
         let is_last = page.len() < PAGE_ITEMS;
         items.extend(page);
@@ -66,12 +66,6 @@ pub(super) fn all_pages<Page: DeserializeOwned, Item>(
             return Ok(items);
         }
     }
-}
-
-/// Sends a GET to a route that brokers have from release 0.5.0 on.
-pub(super) fn get_about_tasks<T: DeserializeOwned>(admin: &Admin, route: Route<'_>) -> Result<T, Failure> {
-    let too_old = || Failure::refused("the broker is too old to list tasks", "upgrade it to 0.5.0 or later");
-    admin.get_if_supported(route)?.ok_or_else(too_old)
 }
 
 fn cells(task: &TaskView) -> [Cell; COLUMNS.len()] {

@@ -138,7 +138,7 @@ fn compare(before: Option<&Sample>, now: &Sample, is_table: bool) -> Vec<Vec<Cel
             let key = (&*topic.id, &*group.group);
             let mut row = vec![name(), Cell::Text(group.group.clone()), rate(key, 0), rate(key, 1)];
             row.extend([group.depth, group.in_flight, group.dlq].map(Cell::Number));
-            row.extend([state_cell(group, is_table), Cell::number(group.consumers)]);
+            row.extend([state_cell(group, is_table), Cell::Number(group.consumers)]);
             rows.push((group.depth, row));
         }
         if topic.groups.is_empty() {

@@ -51,7 +51,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let admin = Admin::new(&args.admin)?;
     let start = match args.partition.zip(args.sequence) {
         Some((partition, sequence)) => MessageLocation { topic: args.topic.clone(), partition, sequence },
-        None => locate(&admin, &args.topic, "trace")?,
+        None => locate(&admin, &args.topic)?,
     };
     let mut trace = fetch(&admin, &start.topic, start.partition, start.sequence)?;
 
@@ -81,13 +81,13 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Finds the message that has an SQS `MessageId`. `command` is named in the remedy for anything else.
-pub(super) fn locate(admin: &Admin, text: &str, command: &str) -> Result<MessageLocation, Failure> {
+/// Finds the message that has an SQS `MessageId`.
+fn locate(admin: &Admin, text: &str) -> Result<MessageLocation, Failure> {
     let Some(id) = MessageId::parse(text) else {
         let what = format!("{text:?} is not a job id or an SQS MessageId from MortarMQ");
         return Err(Failure::arguments(
             what,
-            format!("to name a topic, add the partition and the sequence: {command} TOPIC PARTITION SEQ"),
+            "to name a topic, add the partition and the sequence: trace TOPIC PARTITION SEQ",
         ));
     };
 

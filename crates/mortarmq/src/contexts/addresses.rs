@@ -222,8 +222,7 @@ impl Address {
         };
 
         let mut ids = BTreeSet::new();
-        let what =
-            format!("{} reports no cluster id (it is 0.2.0 or older, is starting, or needs --tls-ca)", self.text);
+        let what = format!("{} reports no cluster id (it is starting, or needs --tls-ca)", self.text);
         let mut failure = Failure::arguments(what, "check the address");
         for node in nodes {
             match probe(&node, tls) {

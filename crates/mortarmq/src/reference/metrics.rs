@@ -95,8 +95,8 @@ fn stats() -> StatsView {
         full: false,
         waiting_by: BTreeMap::from([("no_credit".to_owned(), 1)]),
         retries_by: BTreeMap::new(),
-        consumers: Some(0),
-        demand: Some(0),
+        consumers: 0,
+        demand: 0,
         state: "active".to_owned(),
         partitions: vec![GroupPartitionStats { partition: 0, floor: 1, depth: 1 }],
     };

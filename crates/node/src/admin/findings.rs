@@ -182,7 +182,7 @@ impl Subject<'_> {
 
     /// A client that polls with `basic.get` is a member, but not among the consumers.
     fn has_consumer(&self) -> bool {
-        self.stats.consumers > Some(0) || self.group.members.values().any(|member| member.terms.role != Role::Lock)
+        self.stats.consumers > 0 || self.group.members.values().any(|member| member.terms.role != Role::Lock)
     }
 
     fn finding(&self, kind: FindingKind, detail: String, remedy: String) -> Finding {

@@ -41,7 +41,7 @@ pub(crate) fn group(id: GroupId, ages: &Ages, diagnosis: &Diagnosis<'_>) -> Grou
         .filter(|setting| setting.scope() == Scope::Group && state.defaults().supports(**setting))
         .map(|setting| (setting.key().to_owned(), setting.show(value(*setting))))
         .collect();
-    let sources = defaults::sources(state, &settings, |setting| group.settings.source(setting));
+    let sources = defaults::sources(&settings, |setting| group.settings.source(setting));
     let members = group
         .members
         .iter()

@@ -56,7 +56,7 @@ pub(crate) fn view(engine: &Engine, consumers: &Consumers, ages: &Ages, selectio
         topic: state.topics[&id].name.clone(),
         partitions: u16::try_from(state.topics[&id].partitions.len()).expect("at most 1024 partitions"),
         totals,
-        activity: Some(activity(id, totals.unread, ages, &diagnosis)),
+        activity: activity(id, totals.unread, ages, &diagnosis),
     };
     summary.topics = rows.into_iter().skip(selection.offset).take(selection.limit).map(row).collect();
     summary
@@ -76,7 +76,7 @@ fn activity(id: TopicIncarnation, unread: u64, ages: &Ages, diagnosis: &Diagnosi
 
     let mut activity = TopicActivity { ready: unread, oldest_ready_s, ..TopicActivity::default() };
     for group in state.topics[&id].groups.values().map(|id| live_stats(*id, ages, diagnosis)) {
-        activity.consumers += group.consumers.unwrap_or(0);
+        activity.consumers += group.consumers;
         activity.ready += group.ready();
         activity.in_flight += group.in_flight;
         activity.scheduled += group.scheduled;

@@ -165,7 +165,7 @@ impl Consumers {
         let has_worker = (stats.in_flight > 0 && group.members.is_empty()) || self.has_task_worker(base, group);
         let consumers = (group.consumers.len() as u64 + workers).max(u64::from(has_worker));
 
-        stats.consumers = Some(consumers);
+        stats.consumers = consumers;
         stats.state = String::from(if consumers == 0 { "empty" } else { "active" });
     }
 

@@ -157,7 +157,7 @@ fn path_series(topics: &[TopicStats]) -> Vec<Series> {
         ("mortarmq_topic_messages_delivered", "Messages acked by the group", |group| group.delivered),
         ("mortarmq_topic_messages_dlq", "Messages moved to the dead-letter topic", |group| group.dlq),
     ];
-    let gauges: [(&'static str, &'static str, Count); 6] = [
+    let gauges: [(&'static str, &'static str, Count); 8] = [
         ("mortarmq_group_lag", "Unsettled messages, including leased and scheduled ones", |group| group.depth),
         ("mortarmq_group_in_flight", "Messages under an active lease", |group| group.in_flight),
         ("mortarmq_group_scheduled", "Retries in backoff and delayed messages that are not yet due", |group| {
@@ -166,6 +166,8 @@ fn path_series(topics: &[TopicStats]) -> Vec<Series> {
         ("mortarmq_group_oldest_ready_seconds", OLDEST_READY, |group| group.oldest_ready_s),
         ("mortarmq_group_oldest_leased_seconds", OLDEST_LEASED, |group| group.oldest_leased_s),
         ("mortarmq_group_unreadable", "Messages withheld because their record is corrupt", |group| group.unreadable),
+        ("mortarmq_group_consumers", CONSUMERS, |group| group.consumers),
+        ("mortarmq_group_demand", DEMAND, |group| group.demand),
     ];
     let counters = counters.map(|(name, help, count)| (Series::counter(name, help), count));
     let gauges = gauges.map(|(name, help, count)| (Series::gauge(name, help), count));
@@ -179,8 +181,6 @@ fn path_series(topics: &[TopicStats]) -> Vec<Series> {
             series
         })
         .collect();
-    all.push(optional_series(topics, Series::gauge("mortarmq_group_consumers", CONSUMERS), |group| group.consumers));
-    all.push(optional_series(topics, Series::gauge("mortarmq_group_demand", DEMAND), |group| group.demand));
     all.push(dropped_series(topics));
     all.push(retries_series(topics));
     all.push(waiting_series(topics));
@@ -198,15 +198,6 @@ fn unread_series(topics: &[TopicStats]) -> Series {
 }
 
 /// Leaves out the groups whose leader is too old to report the value.
-fn optional_series(topics: &[TopicStats], mut series: Series, value: fn(&GroupStats) -> Option<u64>) -> Series {
-    for (topic, group) in groups(topics) {
-        if let Some(value) = value(group) {
-            series.add(&[("topic", &topic.topic), ("group", &group.group)], value);
-        }
-    }
-    series
-}
-
 fn dropped_series(topics: &[TopicStats]) -> Series {
     let help = "Messages dropped for the group, by reason";
     let mut dropped = Series::counter("mortarmq_topic_messages_dropped", help);

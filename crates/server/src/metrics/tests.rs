@@ -35,8 +35,8 @@ fn group(name: &str, counters: [u64; 4], dropped_by: &[(&'static str, u64)]) -> 
         full: false,
         waiting_by: BTreeMap::from([("no_credit".to_owned(), 1)]),
         retries_by: BTreeMap::from([("nacked".to_owned(), 4)]),
-        consumers: Some(0),
-        demand: Some(0),
+        consumers: 0,
+        demand: 0,
         state: "active".to_owned(),
         partitions: vec![
             GroupPartitionStats { partition: 0, floor: 376, depth: depth / 2 },

@@ -7,7 +7,7 @@ use crate::output::{note, one_line};
 
 /// Names the target of the topic's redrive policy, if it has one.
 pub(super) fn note_target(admin: &Admin, topic: &str) {
-    // This is only a hint, and older brokers lack the route.
+    // This is only a hint, so an error is ignored.
     let view = admin.get::<SqsView>(Route { path: &["v1", "topics", topic, "sqs"], query: &[] }).ok();
     let target = view.and_then(|view| view.sqs?.dead_letter_queue).unwrap_or_default();
     if target.is_empty() {

@@ -17,7 +17,7 @@ pub(super) fn report_during<T>(admin: Admin, topic: String, work: impl FnOnce() 
     std::thread::spawn(move || {
         let mut last = None;
         while ended.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-            // Errors are ignored: an older broker lacks this route, and the operation reports its own failure.
+            // Errors are ignored, because the operation reports its own failure.
             let progress = admin.get(Route { path: &["v1", "topics", &topic, "dlq", "progress"], query: &[] });
             let Ok(DeadLetterProgress { running: Some(run) }) = progress else { continue };
             if last.as_ref() != Some(&run) && ended.try_recv() == Err(TryRecvError::Empty) {

@@ -7,13 +7,10 @@ use crate::admin::{Admin, Route};
 
 /// One row for each finding that the broker lists, and one for each kind of which it has more.
 pub(super) fn examine(admin: &Admin) -> Vec<Row> {
-    let unknown = |cause: &str| vec![Row::unknown("delivery", cause, "mortarmq groups list")];
-    let view: FindingsView =
-        match admin.get_if_supported(Route { path: &["v1", "findings"], query: &[("partial", "true")] }) {
-            Ok(Some(view)) => view,
-            Ok(None) => return unknown("the broker is too old to report findings; use the CLI of its release"),
-            Err(failure) => return unknown(failure.cause()),
-        };
+    let view: FindingsView = match admin.get(Route { path: &["v1", "findings"], query: &[("partial", "true")] }) {
+        Ok(view) => view,
+        Err(failure) => return vec![Row::unknown("delivery", failure.cause(), "mortarmq groups list")],
+    };
 
     let mut rows: Vec<_> = view.findings.iter().map(row).collect();
     for (kind, count) in view.counts {

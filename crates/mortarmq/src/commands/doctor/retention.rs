@@ -40,7 +40,7 @@ fn row(admin: &Admin, topic: &str, hold: &RetentionHold) -> Row {
         (_, None) => format!("mortarmq trace '{topic}' {partition} {seq}      (to drop it, see runbook RB-4)"),
     };
 
-    // Unfinished jobs are an application's work. The other presets keep the exit code that they have had since 0.3.0.
+    // Unfinished jobs are an application's work. With any other preset, a hold is a fault.
     if has_jobs_preset(admin, topic) {
         Row::warning(CHECK, detail, command)
     } else {
@@ -51,7 +51,7 @@ fn row(admin: &Admin, topic: &str, hold: &RetentionHold) -> Row {
 fn has_jobs_preset(admin: &Admin, topic: &str) -> bool {
     let source = topic.strip_prefix("$dlq.").unwrap_or(topic);
     let view = admin.get::<TopicView>(Route { path: &["v1", "topics", source], query: &[] });
-    view.is_ok_and(|view| view.preset.as_deref() == Some("jobs"))
+    view.is_ok_and(|view| view.preset == "jobs")
 }
 
 const CHECK: &str = "retention";

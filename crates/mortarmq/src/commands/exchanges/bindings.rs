@@ -5,7 +5,7 @@ use mortarmq_admin_api::{Binding, BindingPage, ExchangeType, HeaderMatch, MatchM
 use serde_json::json;
 use strum::VariantNames as _;
 
-use super::{ExchangeArgs, parse_name, print_result, unsupported};
+use super::{ExchangeArgs, parse_name, print_result};
 use crate::admin::{Admin, Route};
 use crate::errors::Failure;
 use crate::output::{Cell, Rows, warn};
@@ -61,7 +61,7 @@ pub(crate) fn bind(admin: &Admin, source: &str, binding: &Binding) -> Result<(),
 /// Fetches the bindings that lead from an exchange.
 pub(crate) fn fetch_all(admin: &Admin, source: &str) -> Result<Vec<Binding>, Failure> {
     let split = |page: BindingPage| (page.bindings, page.next_page_token);
-    admin.all_pages(&["v1", "exchanges", source, "bindings"], split)?.ok_or_else(unsupported)
+    admin.all_pages(&["v1", "exchanges", source, "bindings"], split)
 }
 
 /// The kind and the name of a binding's destination.

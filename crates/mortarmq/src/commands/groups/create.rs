@@ -1,6 +1,6 @@
 //! `groups create TOPIC/GROUP`.
 
-use mortarmq_client::{Client, ConsumerOptions, ErrorCode, StartPolicy};
+use mortarmq_client::{Client, ConsumerOptions, StartPolicy};
 
 use super::{GroupName, group_name};
 use crate::errors::Failure;
@@ -49,17 +49,9 @@ pub(crate) async fn declare(
     group: &str,
     options: ConsumerOptions,
 ) -> Result<(), Failure> {
-    let options = ConsumerOptions { credit_messages: Some(0), ..options };
-    let subscribe = async |options| client.consumer(topic, group, options).await?.close().await;
-
     // Even a brief member would take partitions from the others, and count as a consumer for retention.
-    let result = match subscribe(options.clone().set("join", false)).await {
-        // Older versions do not have the option. Any other invalid setting fails again.
-        Err(error) if matches!(error.code(), Some(ErrorCode::InvalidTopic | ErrorCode::UpgradeRequired)) => {
-            subscribe(options).await
-        }
-        result => result,
-    };
+    let options = ConsumerOptions { credit_messages: Some(0), ..options }.set("join", false);
+    let result = async { client.consumer(topic, group, options).await?.close().await }.await;
 
     match result {
         Ok(()) => Ok(()),

@@ -141,7 +141,7 @@ fn print_counters(stats: &GroupStats, mut rows: Rows<impl Write>) -> Result<(), 
     let state = state_cell(stats, rows.is_table());
     let mut push = |name: &str, value| rows.push(vec![Cell::text(Some(name)), value]);
     push("state", state)?;
-    push("consumers", Cell::number(stats.consumers))?;
+    push("consumers", Cell::Number(stats.consumers))?;
 
     for (name, count) in [
         ("produced", stats.produced),

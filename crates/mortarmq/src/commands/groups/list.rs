@@ -30,7 +30,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
                 Cell::Text(topic.topic.clone()),
                 Cell::Number(group.depth),
                 super::state_cell(&group, rows.is_table()),
-                Cell::number(group.consumers),
+                Cell::Number(group.consumers),
             ])?;
         }
     }

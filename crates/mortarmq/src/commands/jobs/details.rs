@@ -1,4 +1,4 @@
-//! The parts of `jobs status` beyond its released columns: a job's task, arguments, times and progress.
+//! The parts of `jobs status` beyond its first columns: a job's task, arguments, times and progress.
 
 use std::io::Write as _;
 

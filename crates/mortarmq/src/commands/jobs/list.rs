@@ -6,7 +6,6 @@ use mortarmq_admin_api::{JobPage, ListedJob};
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::commands::peek;
-use crate::commands::tasks::get_about_tasks;
 use crate::commands::workers::duration;
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, note, one_line, utc};
@@ -119,7 +118,7 @@ impl Listing<'_> {
         let limit = self.left.clamp(1, PAGE_JOBS).to_string();
         let Args { topic: Some(topic), group, .. } = self.args else {
             let query = &[("state", state), ("limit", &limit), ("page_token", token)];
-            return get_about_tasks(&self.admin, Route { path: &["v1", "jobs"], query });
+            return self.admin.get(Route { path: &["v1", "jobs"], query });
         };
 
         let includes_messages = self.shows_messages || (self.args.rows.json && state == PENDING);

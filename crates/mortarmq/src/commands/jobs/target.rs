@@ -6,14 +6,12 @@ use std::time::Duration;
 use mortarmq_admin_api::{
     Committed, JobChanged, JobChanges, JobState, JobView, Message, MessageId, MessageLocation, MessagePage,
 };
-use mortarmq_server::Rule;
 use mortarmq_wire::{ErrorCode, Subcode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::admin::{Admin, AdminArgs, Method, Route};
-use crate::commands::trace;
 use crate::errors::Failure;
 use crate::output::RowArgs;
 
@@ -62,12 +60,8 @@ impl<'a> Target<'a> {
         let admin = Admin::new(&args.admin)?;
         let group = args.group.as_deref().unwrap_or_default();
 
-        let MessageLocation { topic, partition, sequence } = match position {
-            Some(position) => position,
-            None if has_job_ids(&admin) => {
-                return Ok(Self { admin, path: vec!["jobs".to_owned(), args.words[0].clone()], topic: None, group });
-            }
-            None => trace::locate(&admin, &args.words[0], "jobs status")?,
+        let Some(MessageLocation { topic, partition, sequence }) = position else {
+            return Ok(Self { admin, path: vec!["jobs".to_owned(), args.words[0].clone()], topic: None, group });
         };
         let path = ["topics", &topic, "jobs", &partition.to_string(), &(sequence - 1).to_string()].map(str::to_owned);
         Ok(Self { admin, path: path.into(), topic: Some(topic), group })
@@ -86,7 +80,7 @@ impl<'a> Target<'a> {
         .map_err(with_group_remedy)
     }
 
-    /// The job's saved value with this name, unless the broker or the caller's grants do not have it.
+    /// The job's saved value with this name, unless it has none, or the caller may not read it.
     pub(super) fn saved<T: DeserializeOwned>(&self, job: &JobView, name: &str) -> Option<T> {
         #[derive(Deserialize)]
         struct Saved<T> {
@@ -178,13 +172,6 @@ pub(super) fn change_many(args: &Args, change: &Change) -> Result<Option<Vec<Job
 
     let changes: JobChanges = Admin::new(&args.admin)?.send(route, Method::Post(&body.to_string()))?;
     Ok(Some(changes.results))
-}
-
-/// Whether the cluster finds jobs by their ids. Release 0.3.0 has only the ids of SQS, which the command resolves itself.
-fn has_job_ids(admin: &Admin) -> bool {
-    let broker = admin.get::<Value>(Route { path: &["v1", "broker"], query: &[] });
-    let version = broker.ok().and_then(|broker| u32::try_from(broker["apply_version"].as_u64()?).ok());
-    version.is_some_and(|version| Rule::JobIds.is_in_force(version))
 }
 
 fn with_group_remedy(failure: Failure) -> Failure {

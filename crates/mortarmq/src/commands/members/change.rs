@@ -195,12 +195,6 @@ fn resize(args: &ChangeArgs, request: MembersRequest) -> Result<(), Failure> {
     }
     request.remove.iter().for_each(|id| note(format_args!("node {id} was removed and can be shut down")));
     if !request.no_replica && request.add.iter().any(|new| role(&nodes, new.id) == Some("no_replica")) {
-        if request.voter {
-            return Err(Failure::local(
-                "the leader runs an older release, so the nodes do not vote",
-                "finish the upgrade first",
-            ));
-        }
         note("the cluster has several shards, so the new nodes got no replica of shard 0; --voter gives them one");
     }
     note("the change is complete; make peers list these nodes in every node's configuration");

@@ -80,11 +80,12 @@ fn request_body(args: &Args, number: u64, key: Option<&[u8]>, value: &[u8]) -> R
         "ttl_ms": args.ttl,
         "idempotency_key": args.idempotency_key_of(number).map_or_else(random_key, Ok)?,
     });
-    let mut body = json!({"routing_key": args.routing_key, "mandatory": !args.allow_unroutable, "message": message});
-    // An earlier release would refuse the field.
-    if args.partial {
-        body["partial"] = true.into();
-    }
+    let body = json!({
+        "routing_key": args.routing_key,
+        "mandatory": !args.allow_unroutable,
+        "partial": args.partial,
+        "message": message,
+    });
     Ok(body.to_string())
 }
 

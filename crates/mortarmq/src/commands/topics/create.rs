@@ -117,6 +117,9 @@ fn create_child(args: &Args, parent: &str) -> Result<(), Failure> {
     body["name"] = args.name.as_str().into();
     body["parent"] = parent.into();
     body["fanout_delay_ms"] = args.delay_ms.into();
+    if body.get("preset").is_none() {
+        body["preset"] = "standard".into();
+    }
     if args.no_default_group {
         body["default_group"] = false.into();
     }
@@ -126,7 +129,8 @@ fn create_child(args: &Args, parent: &str) -> Result<(), Failure> {
         }
         body["partitions"] = args.partitions.into();
     }
-    let conflict = match post(&admin, &body) {
+    let route = Route { path: &["v1", "topics"], query: &[] };
+    let conflict = match admin.send::<TopicView>(route, Method::Post(&body.to_string())) {
         Ok(topic) => {
             print("created", Some(&topic.summary.id), args.rows)?;
             settings::note_attempts(&topic.settings, "");
@@ -147,24 +151,6 @@ fn create_child(args: &Args, parent: &str) -> Result<(), Failure> {
     });
     print(if is_same { "existed" } else { "mismatch" }, found.map(|topic| topic.summary.id).as_deref(), args.rows)?;
     if is_same { Ok(()) } else { Err(conflict) }
-}
-
-/// Creates a topic over HTTP, by default with the preset `standard` if the cluster has presets.
-fn post(admin: &Admin, body: &Value) -> Result<TopicView, Failure> {
-    let send =
-        |body: &Value| admin.send(Route { path: &["v1", "topics"], query: &[] }, Method::Post(&body.to_string()));
-    if body.get("preset").is_some() {
-        return send(body);
-    }
-
-    let mut standard = body.clone();
-    standard["preset"] = "standard".into();
-    match send(&standard) {
-        Err(failure) if failure.code() == Some(ErrorCode::InvalidTopic) && failure.cause().contains("\"preset\"") => {
-            send(body)
-        }
-        result => result,
-    }
 }
 
 fn print(result: &str, id: Option<&str>, args: RowArgs) -> Result<(), Failure> {

@@ -55,8 +55,7 @@ async fn make(change: &Change, admin: &Admin, client: &Client) -> Result<(), Fai
                 Failure::arguments(format!("invalid partitions: {error}"), "use an integer from 1 to 1024")
             })?;
             let options = TopicOptions { partitions, options_json: Value::Object(settings).to_string() };
-            client.declare_topic(topic, options).await.map_err(|error| session::failure(&error))?;
-            check_visible(admin, route)
+            client.declare_topic(topic, options).await.map(drop).map_err(|error| session::failure(&error))
         }
         Subject::Topic(settings) => admin.patch_of_topic::<TopicView>(topic, route, settings).map(drop),
         Subject::Sqs(change) => {
@@ -78,8 +77,7 @@ async fn make(change: &Change, admin: &Admin, client: &Client) -> Result<(), Fai
         }
         Subject::Group(group, settings) if is_new => {
             let options = ConsumerOptions { options_json: json!(settings).to_string(), ..ConsumerOptions::default() };
-            groups::declare(client, topic, group, options).await?;
-            check_visible(admin, Route { path: &["v1", "topics", topic, "groups", group], query: &[] })
+            groups::declare(client, topic, group, options).await
         }
         Subject::Group(group, settings) => {
             let route = Route { path: &["v1", "topics", topic, "groups", group], query: &[] };
@@ -93,16 +91,5 @@ async fn make(change: &Change, admin: &Admin, client: &Client) -> Result<(), Fai
             let route = Route { path: &["v1", "topics", parent, "children"], query: &[] };
             admin.post_of_topic::<TopicView>(parent, route, &body).map(drop)
         }
-    }
-}
-
-/// Stops at the first sign that the two addresses belong to different clusters. Brokers up to 0.2.0 cannot be compared beforehand.
-fn check_visible(admin: &Admin, route: Route<'_>) -> Result<(), Failure> {
-    match admin.text(route)? {
-        (404, _) => Err(Failure::arguments(
-            "it was created at --server, but --admin does not have it",
-            "point both at the same cluster",
-        )),
-        _ => Ok(()),
     }
 }

@@ -123,13 +123,13 @@ impl From<FileBinding> for BindingTable {
 
 /// Adds a broker's exchanges to its topics. It leaves out the bindings whose destination was not fetched.
 pub(super) fn fetch(admin: &Admin, mut found: Topology) -> Result<Topology, Failure> {
-    // Unlike the list of exchanges, the balance needs neither a finished upgrade nor a majority.
+    // Unlike the list of exchanges, the balance needs no majority.
     if balance::fetch(admin, None)?.exchanges.is_empty() {
         return Ok(found);
     }
 
     let mut lists = Vec::new();
-    for view in exchanges::fetch_all(admin)?.unwrap_or_default() {
+    for view in exchanges::fetch_all(admin)? {
         match bindings::fetch_all(admin, &view.name) {
             Err(failure) if failure.code() == Some(ErrorCode::UnknownExchange) => continue,
             list => lists.push((view.name.clone(), list?)),

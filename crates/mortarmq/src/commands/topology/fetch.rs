@@ -66,7 +66,8 @@ fn topic(admin: &Admin, name: &str) -> Result<Topic, Failure> {
     let GroupsView { groups } = admin.get(Route { path: &["v1", "topics", name, "groups"], query: &[] })?;
 
     // A topic keeps the cluster defaults that it was created with, so the file must hold those too.
-    let mut topic = Topic { preset, settings, inherited: keys_from(sources, &["preset"]), ..Topic::default() };
+    let inherited = keys_from(sources, &["preset"]);
+    let mut topic = Topic { preset: Some(preset), settings, inherited, ..Topic::default() };
     for group in groups {
         let inherited = keys_from(group.sources, &["topic", "cluster", "preset"]);
         topic.inherited_by_groups.insert(group.stats.group.clone(), inherited);
@@ -93,10 +94,7 @@ fn topic(admin: &Admin, name: &str) -> Result<Topic, Failure> {
         }
     }
 
-    match admin.get_if_supported(Route { path: &["v1", "topics", name, "sqs"], query: &[] })? {
-        Some(SqsView { sqs }) => topic.sqs = sqs,
-        None => topic.omitted.push("SQS attributes, tags or redrive policies, which this broker is too old to report"),
-    }
+    topic.sqs = admin.get::<SqsView>(Route { path: &["v1", "topics", name, "sqs"], query: &[] })?.sqs;
     if let Some(config) = &mut topic.sqs {
         sqs_config::complete(name, config);
     }

@@ -164,7 +164,7 @@ fn settings(topic: &Topic, old: Option<&Topic>) -> Option<Difference> {
         settings.remove("max_priority");
     }
 
-    // The wire protocol creates `standard` by default, and an older broker has no other preset.
+    // The wire protocol creates `standard` by default.
     let current = old.and_then(|old| old.preset.as_deref()).unwrap_or("standard");
     if let Some(preset) = topic.preset.as_deref().filter(|preset| *preset != current) {
         if old.is_some() {

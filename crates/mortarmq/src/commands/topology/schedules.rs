@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use mortarmq_server::schema::Schema;
 use mortarmq_types::Partition;
 use mortarmq_types::priority::partition_for;
-use mortarmq_wire::ErrorCode;
 use serde_json::Value;
 
 use super::model::Topology;
@@ -17,12 +16,7 @@ use crate::errors::Failure;
 
 /// Adds a broker's schedules to its topics.
 pub(super) fn fetch(admin: &Admin, mut found: Topology) -> Result<Topology, Failure> {
-    let views = match fetch_all(admin) {
-        Err(failure) if failure.code() == Some(ErrorCode::UpgradeRequired) => None,
-        result => result?,
-    };
-
-    for view in views.unwrap_or_default() {
+    for view in fetch_all(admin)? {
         let Some(topic) = found.topics.get_mut(&view.topic) else { continue };
         if let Some(spec) = Spec::from_view(&view) {
             topic.schedules.insert(view.name, spec);

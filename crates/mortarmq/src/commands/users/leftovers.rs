@@ -23,7 +23,7 @@ pub(super) fn print(admin: &Admin, user: &str) -> Result<(), Failure> {
         lines.extend(topic.parent.iter().map(|parent| format!("link from topic {parent} to topic {}", topic.name)));
     }
 
-    let exchanges = exchanges::fetch_all(admin)?.unwrap_or_default();
+    let exchanges = exchanges::fetch_all(admin)?;
     for exchange in exchanges.iter().filter(|exchange| is_own(exchange.owner.as_deref())) {
         owned.insert(("exchange", exchange.name.as_str()));
         lines.push(format!("exchange {}", exchange.name));
@@ -38,7 +38,7 @@ pub(super) fn print(admin: &Admin, user: &str) -> Result<(), Failure> {
         }
     }
 
-    for schedule in schedules::fetch_all(admin)?.unwrap_or_default() {
+    for schedule in schedules::fetch_all(admin)? {
         if is_own(schedule.owner.as_deref()) {
             lines.push(format!("schedule {} of topic {}, which keeps publishing", schedule.name, schedule.topic));
         }

@@ -13,17 +13,15 @@ pub(crate) fn view(state: &State) -> DefaultsView {
     let shown =
         DefaultKey::all().filter(is_supported).map(|key| (key.key().to_owned(), key.show(defaults.get(key)))).collect();
     let source = |setting| if defaults.explicit(setting).is_some() { Source::Cluster } else { Source::Preset };
-    DefaultsView { sources: sources(state, &shown, source), defaults: shown }
+    DefaultsView { sources: sources(&shown, source), defaults: shown }
 }
 
-/// The source of each setting in `shown`, if the cluster records sources.
-pub(crate) fn sources(state: &State, shown: &Settings, source: impl Fn(Setting) -> Source) -> BTreeMap<String, String> {
+/// The source of each setting in `shown`.
+pub(crate) fn sources(shown: &Settings, source: impl Fn(Setting) -> Source) -> BTreeMap<String, String> {
     let mut sources = BTreeMap::new();
     for &setting in Setting::ALL.iter().chain([&Setting::MaxPriority]).chain(Setting::OF_QUEUE) {
         let key = [setting.key(), DefaultKey::Setting(setting).key()].into_iter().find(|key| shown.contains_key(*key));
-        if let Some(key) = key
-            && state.defaults().has_presets()
-        {
+        if let Some(key) = key {
             sources.insert(key.to_owned(), source(setting).name().to_owned());
         }
     }

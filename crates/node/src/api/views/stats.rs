@@ -109,8 +109,8 @@ pub(crate) fn group_stats(state: &State, group: &Group, now: ClusterTime) -> Gro
             .filter(|cause| **cause != Cause::First && retries(**cause) > 0)
             .map(|cause| (cause.word().to_owned(), retries(*cause)))
             .collect(),
-        consumers: None,
-        demand: Some(state.demand(group, now).total()),
+        consumers: 0,
+        demand: state.demand(group, now).total(),
         state: String::new(),
         partitions,
     }

@@ -53,8 +53,8 @@ pub(crate) fn describe(state: &State, id: TopicIncarnation, topic: &Topic, leade
         (listing.schema_version(), listing.schemas.last().map(|text| JsonText::from(&**text)));
     TopicView {
         summary: summary(state, id, topic),
-        preset: state.defaults().has_presets().then(|| preset.as_str().unwrap_or_default().to_owned()),
-        sources: super::defaults::sources(state, &settings, |setting| state.topic_setting_source(topic, setting)),
+        preset: preset.as_str().unwrap_or_default().to_owned(),
+        sources: super::defaults::sources(&settings, |setting| state.topic_setting_source(topic, setting)),
         total_backoff_ms: total_backoff_ms(&settings),
         settings,
         schema_version,

@@ -202,7 +202,7 @@ fn views_show_only_consumers() {
     let reply = rig.query(Query::Groups { topic: "orders".to_owned() }).unwrap();
     let Ok(QueryResponse::Groups(view)) = reply.result else { panic!("{reply:?}") };
     let group = &view.groups[0];
-    assert_eq!((group.stats.consumers, group.members.len()), (Some(1), 1));
+    assert_eq!((group.stats.consumers, group.members.len()), (1, 1));
     assert!(matches!(&group.workers[..], [worker] if worker.name.protocol == "amqp" && worker.count == 1));
 }
 

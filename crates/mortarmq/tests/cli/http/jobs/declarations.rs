@@ -36,7 +36,7 @@ fn options_and_schedule_follow_the_live_workers() {
     declare(&mail.api, None, "b", "start", &new);
     assert_eq!(settings()["max_attempts"], 1);
 
-    // A worker of release 0.4.0 deletes a schedule that its code lacks.
+    // A live worker restores a schedule that was deleted by hand.
     mail.api.delete("/v1/topics/mail/schedules/task").expect(204);
     declare(&mail.api, None, "a", "run", &old);
     declare(&mail.api, None, "a", "stop", &old);
