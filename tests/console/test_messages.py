@@ -2,7 +2,6 @@
 
 import base64
 import json
-import re
 
 import pytest
 from playwright.sync_api import expect
