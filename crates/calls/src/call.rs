@@ -30,7 +30,7 @@ pub enum Call {
         acks: Vec<Receipt>,
         /// One batch publish.
         run: PublishRun,
-        /// The [encoded](mortarmq_shard::ledger::JobResult) result of the acked job. It needs apply version 5.
+        /// The [encoded](mortarmq_shard::ledger::JobResult) result of the acked job.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         result: Option<String>,
     },
@@ -76,7 +76,7 @@ pub struct Receive {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker: Option<Box<Worker>>,
     /// If there are any, the leader chooses one of these topics, and `group.topic` only decides the shard. Each has a group of the
-    /// same name, except for a [dead-letter topic](mortarmq_shard::dead_letter::worker_group). It needs apply version 5, plain leases and no partition.
+    /// same name, except for a [dead-letter topic](mortarmq_shard::dead_letter::worker_group). It needs plain leases and no partition.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub among: Vec<Candidate>,
 }
@@ -129,7 +129,7 @@ pub enum CallResponse {
     Received(Received),
     /// For [`Call::Settle`]: one result per item.
     Settled(Vec<Settlement>),
-    /// For a [`Call::Transaction`] whose leases were all acked before. Needs apply version 3.
+    /// For a [`Call::Transaction`] whose leases were all acked before.
     AlreadyAcked {
         /// Whether each was acked by a transaction.
         is_committed: bool,
@@ -181,7 +181,7 @@ pub enum Settlement {
     Duplicate,
     /// The receipt names no live lease, and this call changed nothing.
     Gone,
-    /// As `Gone`, but another group or cluster issued the receipt, or a restore undid its delivery. Needs apply version 3.
+    /// As `Gone`, but another group or cluster issued the receipt, or a restore undid its delivery.
     Foreign,
     /// The receipt names no live lease, possibly because an interrupted attempt of this call ended it (failure rule 6).
     Unknown,
@@ -194,23 +194,6 @@ impl Call {
     #[must_use]
     pub const fn needs_batch(&self) -> bool {
         matches!(self, Self::Publish(_) | Self::Receive(_) | Self::Settle { .. } | Self::Transaction { .. })
-    }
-
-    /// The apply version from which every leader can decode this call. The origin refuses it until then.
-    #[must_use]
-    pub fn apply_version(&self) -> u32 {
-        match self {
-            Self::Query(query) => query.apply_version(),
-            Self::Admin(operation) => operation.apply_version(),
-            Self::Publish(run) if run.is_routes() => 3,
-            Self::Receive(receive) if !receive.among.is_empty() => 5,
-            Self::Transaction { result: Some(_), .. } => 5,
-            // Every leader decodes the kinds of version 2.
-            Self::Settle { items, .. } => {
-                items.iter().map(|(_, kind)| kind.apply_version()).filter(|it| *it > 2).max().unwrap_or(1)
-            }
-            Self::Publish(_) | Self::Receive(_) | Self::Transaction { .. } | Self::Sync | Self::SyncTopic(_) => 1,
-        }
     }
 
     /// Its approximate memory footprint in bytes.

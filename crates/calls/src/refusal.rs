@@ -152,12 +152,6 @@ const fn schedule_code(error: &RecurringError) -> ErrorCode {
     }
 }
 
-/// The error for a request that needs a later apply version than the one in force.
-#[must_use]
-pub fn upgrade_required(needed: u32, active: u32) -> Failure {
-    failure(&Refusal::ApplyVersion { needed, active })
-}
-
 /// The failure of a request whose command was proposed and whose result is not known (failure rule 6).
 #[must_use]
 pub fn unknown(code: ErrorCode, message: &str) -> Failure {

@@ -30,7 +30,7 @@ pub enum Request {
         /// The topic's name.
         name: String,
     },
-    /// As [`Self::Declare`], but a new topic has an owner once apply version 3 is in force.
+    /// As [`Self::Declare`], but a new topic has an owner.
     DeclareOwned {
         /// The topic's name.
         name: String,
@@ -41,7 +41,7 @@ pub enum Request {
         /// The name of the client's token.
         owner: String,
     },
-    /// As [`Self::Declare`], but never creates the topic. Needs apply version 5.
+    /// As [`Self::Declare`], but never creates the topic.
     DeclareExisting {
         /// The topic's name.
         name: String,
@@ -52,7 +52,7 @@ pub enum Request {
         /// The reply if the topic does not exist.
         if_missing: Box<Failure>,
     },
-    /// Deletes a topic if it has this owner. Needs apply version 3.
+    /// Deletes a topic if it has this owner.
     DeleteOwned {
         /// The topic's name.
         name: String,
@@ -113,7 +113,7 @@ pub enum Request {
         /// One batch publish.
         run: PublishRun,
     },
-    /// Settles deliveries of any groups and routes messages, atomically. Needs apply version 3.
+    /// Settles deliveries of any groups and routes messages, atomically.
     Commit {
         /// The settles; there may be none.
         settles: Vec<GroupSettles>,

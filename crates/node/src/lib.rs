@@ -64,7 +64,7 @@ pub use calls::CallCounts;
 pub use cluster::peers::{PeerState, PeerView};
 pub use cluster::shards::REPLICAS_PER_NODE_MAX;
 pub use host::{Host, HostOutput};
-pub use mortarmq_calls::refusal::{blame_shard, failure, settle_code, upgrade_required};
+pub use mortarmq_calls::refusal::{blame_shard, failure, settle_code};
 pub use mortarmq_calls::{
     AdminOperation, BackupId, BackupOperation, Call, CallReply, CallResponse, Candidate, CatalogChange,
     DeadLetterOperation, Delivery, Failure, GroupName, JobAddress, JobChange, JobResponse, JobSummary, NewShards,

@@ -85,5 +85,4 @@ const TABLE: &str = "crates/shard/src/rule.rs";
 /// The table, the codecs whose layouts are numbered by apply version, and this crate.
 const EXEMPT: [&str; 4] = [TABLE, "crates/shard/src/command/", "crates/shard/src/snapshot", "crates/workspace-tests/"];
 /// The calls whose first argument is an apply version.
-const CALLS: [&str; 5] =
-    ["is_in_force(", "upgrade_required(", "apply_version.max(", "apply_version().max(", "apply_version.unwrap_or("];
+const CALLS: [&str; 4] = ["is_in_force(", "apply_version.max(", "apply_version().max(", "apply_version.unwrap_or("];

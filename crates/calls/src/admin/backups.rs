@@ -66,7 +66,7 @@ pub struct PinnedBackup {
 }
 
 impl AdminOperation {
-    /// A request about a backup of any shard. That for shard 0 needs no apply version 3.
+    /// A request about a backup of any shard.
     #[must_use]
     pub fn backup(shard: ShardId, id: BackupId, operation: BackupOperation) -> Self {
         if shard == ShardId::ZERO {

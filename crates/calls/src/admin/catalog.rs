@@ -97,32 +97,5 @@ pub enum CatalogChange {
     EndMoveTask(EndMoveTask),
 }
 
-impl CatalogChange {
-    /// The apply version from which every leader can decode this change.
-    pub(super) const fn apply_version(&self) -> u32 {
-        match self {
-            Self::Exchange(command) if matches!(**command, ExchangeCommand::Variant { .. }) => 4,
-            Self::Schedule {
-                change: ScheduleChange::Reset(_) | ScheduleChange::Pause(_) | ScheduleChange::Resume(_),
-                ..
-            } => 4,
-            Self::CreateTopic { omits_queue: false, .. }
-            | Self::ChangeTopic { .. }
-            | Self::DeleteTopic { .. }
-            | Self::Attach { .. }
-            | Self::Detach { .. }
-            | Self::User(_)
-            | Self::StartMoveTask(_)
-            | Self::EndMoveTask(_) => 1,
-            Self::CreateTopic { omits_queue: true, .. }
-            | Self::Queue { .. }
-            | Self::SetOwner { .. }
-            | Self::CreateGroup { .. }
-            | Self::Exchange(_)
-            | Self::Schedule { .. } => 3,
-        }
-    }
-}
-
 /// Unvalidated settings. The node checks the keys and ranges.
 pub type Settings = Map<String, Value>;

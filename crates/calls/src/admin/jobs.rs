@@ -14,15 +14,9 @@ pub struct JobAddress {
     pub partition: Partition,
     /// The message.
     pub seq: Seq,
-    /// The incarnation that the topic must have. It needs apply version 4, because earlier leaders would ignore it.
+    /// The incarnation that the topic must have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<TopicIncarnation>,
-}
-
-impl JobAddress {
-    pub(super) const fn apply_version(&self) -> u32 {
-        if self.incarnation.is_some() { 4 } else { 3 }
-    }
 }
 
 /// The jobs that a list holds.
@@ -38,15 +32,6 @@ pub enum JobFilter {
     Dead,
     /// Those that are due, and neither leased nor expired.
     Pending,
-}
-
-impl JobFilter {
-    pub(super) const fn apply_version(self) -> u32 {
-        match self {
-            Self::Delayed | Self::Retrying | Self::Running | Self::Dead => 4,
-            Self::Pending => 5,
-        }
-    }
 }
 
 /// A part of a list of jobs.

@@ -36,7 +36,7 @@ pub enum NodeEdit {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         are_voters: bool,
     },
-    /// Adds nodes without a replica of shard 0. Needs apply version 3.
+    /// Adds nodes without a replica of shard 0.
     Invite(Vec<(NodeId, NodeAddresses)>),
     /// Removes a node, but only if it is unreachable.
     Forget {

@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 use super::table::{Target, table};
 use crate::{
     BackupId, BackupOperation, CatalogChange, DeclareTask, Declared, HeartbeatReply, JobAddress, JobChange,
-    JobResponse, MoveCall, MoveResponse, NewPlan, NewShards, NodeChange, NodeEdit, PinnedBackup, QueryResponse,
-    Settings, WorkerHeartbeat,
+    JobResponse, MoveCall, MoveResponse, NewPlan, NewShards, NodeChange, PinnedBackup, QueryResponse, Settings,
+    WorkerHeartbeat,
 };
 
 table! {
@@ -28,119 +28,102 @@ table! {
 
     /// Drops the unsettled messages of one group, or of all groups of a topic.
     Purge { topic: String, group: Option<String> } -> Repositioned {
-        apply_version: 1,
         target: Target::Topic(topic),
         audit: logged("purge", json!({"group": group})),
     }
 
     /// Moves a group to another position.
     Seek { topic: String, group: String, to: SeekTarget } -> Repositioned {
-        apply_version: 1,
         target: Target::Topic(topic),
         audit: logged("seek", json!({"group": group, "to": to})),
     }
 
     /// Moves a group to the first messages published at or after a time, by the leader's wall clock.
     SeekTime { topic: String, group: String, time: WallTime } -> Repositioned {
-        apply_version: 1,
         target: Target::Topic(topic),
         audit: logged("seek", json!({"group": group, "time_ms": time})),
     }
 
     /// Deletes a group and drops its unsettled messages.
     DeleteGroup { topic: String, group: String } -> Repositioned {
-        apply_version: 1,
         target: Target::Topic(topic),
         audit: logged("delete group", json!({"group": group})),
     }
 
     /// Redrives or purges dead letters. The response is sent once all are processed, however long that takes.
     DeadLetters(selection: DeadLetterOperation) -> DeadLetterCounts {
-        apply_version: 1,
         target: Target::Topic(&selection.topic),
         audit: selection.audit(),
     }
 
     /// Cancels or reschedules one job.
     Job(change: JobChange) -> Box<JobResponse> {
-        apply_version: change.job.apply_version().max(change.action.apply_version()),
         target: Target::Topic(&change.job.topic),
         audit: change.audit(),
     }
 
     /// Redrives the dead letter of one job, without waiting for room or for another redrive.
     RetryJob { job: JobAddress, dead_letter: Seq } -> DeadLetterCounts {
-        apply_version: 4,
         target: Target::Topic(&job.topic),
         audit: logged("retry job", json!({"group": job.group, "partition": job.partition, "sequence": job.seq})),
     }
 
     /// Changes a topic's settings or adds partitions. The settings are those in the options of a DECLARE.
     ChangeTopic { topic: String, settings: Settings } -> TopicView {
-        apply_version: 1,
         target: Target::TopicSettings(topic, settings),
         audit: logged("change topic", json!({"settings": settings})),
     }
 
     /// Changes a group's settings. They are those in the options of a SUB.
     ChangeGroup { topic: String, group: String, settings: Settings } -> GroupView {
-        apply_version: 1,
         target: Target::Topic(topic),
         audit: logged("change group", json!({"group": group, "settings": settings})),
     }
 
     /// Pauses or resumes a group.
     SetPaused { topic: String, group: String, is_paused: bool } -> GroupView {
-        apply_version: 3,
         target: Target::Topic(topic),
         audit: logged(if *is_paused { "pause group" } else { "resume group" }, json!({"group": group})),
     }
 
     /// Pauses a group for some time, unless it is already paused for longer.
     PauseFor { topic: String, group: String, duration_ms: u64 } -> GroupView {
-        apply_version: 5,
         target: Target::Topic(topic),
         audit: logged("pause group", json!({"group": group, "duration_ms": duration_ms})),
     }
 
     /// Tells the leader of a shard that a task worker is alive, or stopping. It changes no replicated state.
     Heartbeat(shard: ShardId, heartbeat: WorkerHeartbeat) -> HeartbeatReply {
-        apply_version: 5,
         target: Target::Shard(*shard),
         audit: None,
     }
 
     /// Brings a topic in line with the declarations of its live workers.
     Declare(request: Box<DeclareTask>) -> Declared {
-        apply_version: 5,
         target: Target::Topic(&request.topic),
         audit: request.audit(),
     }
 
     /// Deletes a topic, with its groups and dead letters.
     DeleteTopic { name: String } -> () {
-        apply_version: 1,
         target: Target::Topic(name),
         audit: logged("delete topic", json!({})),
     }
 
     /// Changes the cluster's default settings.
     ChangeDefaults { values: Settings } -> DefaultsView {
-        apply_version: 1,
         target: Target::Cluster,
         audit: logged("change defaults", json!({"settings": values})),
     }
 
     /// Changes the catalog. The response depends on the change, and the service describes it for the audit log.
     Catalog(change: CatalogChange) -> QueryResponse {
-        apply_version: change.apply_version(),
         target: Target::Catalog(change),
         audit: None,
     }
 
     /// Transfers the leadership of shard 0. The response is sent once the transferee is the leader or the transfer has failed.
     Transfer { to: NodeId } -> LeaderView {
-        apply_version: 1,
         target: Target::Cluster,
         audit: logged("transfer leadership", json!({"to": to})),
     }
@@ -148,7 +131,6 @@ table! {
     /// Readmits a node that lost its data, under the incarnation that it requested. The response is sent once it is admitted
     /// as a learner. It is promoted when it has caught up.
     Readmit { node: NodeId } -> ClusterView {
-        apply_version: 1,
         target: Target::Cluster,
         audit: logged("readmit node", json!({"node": node})),
     }
@@ -156,35 +138,30 @@ table! {
     /// Changes the node table. The response is sent once the table is applied; the membership follows it later. A dry run
     /// returns only objections.
     Nodes(change: NodeChange) -> OrObjections<ClusterView> {
-        apply_version: if matches!(change.edit, NodeEdit::Invite(_)) { 3 } else { 2 },
         target: Target::Cluster,
         audit: if change.dry_run { None } else { logged("change nodes", json!(change.edit)) },
     }
 
     /// Starts a backup of shard 0. The response is sent once its checkpoint is written and pinned.
     BeginBackup -> PinnedBackup {
-        apply_version: 2,
         target: Target::Cluster,
         audit: logged("start backup", json!({})),
     }
 
     /// Reads from a backup of shard 0 or ends it. The response depends on the step.
     Backup(id: BackupId, step: BackupOperation) -> QueryResponse {
-        apply_version: 1,
         target: Target::Cluster,
         audit: None,
     }
 
     /// Backs up a shard other than 0. The response depends on the step. The start of a backup is logged once, for shard 0.
     ShardBackup(shard: ShardId, step: crate::ShardBackup) -> QueryResponse {
-        apply_version: 3,
         target: Target::Shard(*shard),
         audit: None,
     }
 
     /// Adds shards. The response is sent once the placement table has them.
     AddShards(shards: NewShards) -> OrObjections<ShardsView> {
-        apply_version: 3,
         target: Target::Cluster,
         audit: logged("add shards", json!(shards)),
     }
@@ -192,7 +169,6 @@ table! {
     /// Moves a replica of a shard other than 0 between nodes. The response is sent once the placement table says so.
     /// `shards` is as in [`NodeChange`].
     MoveReplica { shard: ShardId, from: NodeId, to: NodeId, shards: Vec<ShardView> = "Vec::is_empty" } -> OrObjections<()> {
-        apply_version: 3,
         target: Target::Cluster,
         audit: logged("move replica", json!({"shard": shard, "from": from, "to": to})),
     }
@@ -200,7 +176,6 @@ table! {
     /// Abandons the replicas of a leaderless shard other than 0, so that it can be restored on `node`. The response is sent once
     /// the placement table says so.
     RecoverShard { shard: ShardId, node: NodeId } -> OrObjections<()> {
-        apply_version: 3,
         // Only a host knows whether the shard has a leader.
         target: Target::Shard(ShardId::ZERO),
         audit: logged("recover shard", json!({"shard": shard, "node": node})),
@@ -208,56 +183,48 @@ table! {
 
     /// Transfers the leadership of any shard. The response is as for [`Transfer`].
     TransferShard { shard: ShardId, to: NodeId } -> LeaderView {
-        apply_version: 3,
         target: Target::Shard(*shard),
         audit: logged("transfer leadership", json!({"to": to, "shard": shard})),
     }
 
     /// Commits a command of a node's host.
     Placement(command: PlacementCommand) -> QueryResponse {
-        apply_version: 3,
         target: Target::Cluster,
         audit: None,
     }
 
     /// Starts to move a family. The response is sent once the placement table has the move.
     MoveTopic(request: NewMove) -> OrObjections<TopicMoveView> {
-        apply_version: 3,
         target: Target::Cluster,
         audit: logged("move topic", json!(request)),
     }
 
     /// Aborts the move of a family, unless it is done.
     CancelMove(id: MoveId) -> OrObjections<TopicMoveView> {
-        apply_version: 3,
         target: Target::Cluster,
         audit: logged("cancel move", json!({"move": id})),
     }
 
     /// Starts a rebalance or the removal of a shard.
     StartPlan(plan: NewPlan) -> OrObjections<PlanSteps> {
-        apply_version: 3,
         target: Target::Cluster,
         audit: if plan.dry_run { None } else { logged("start plan", json!({"goal": plan.goal})) },
     }
 
     /// Stops the running rebalance or removal.
     StopPlan -> OrObjections<PlanSteps> {
-        apply_version: 3,
         target: Target::Cluster,
         audit: logged("stop plan", json!({})),
     }
 
     /// Tells a shard that the targets of its dead letters were in no shard at a moment after one of its commands.
     AbsentTargets { keys: Vec<mortarmq_shard::family::Key>, after: mortarmq_types::CommitIndex } -> () {
-        apply_version: 4,
         target: Target::Cluster,
         audit: None,
     }
 
     /// Takes a step of a move for a node's host.
     Move(id: MoveId, step: MoveCall) -> MoveResponse {
-        apply_version: 3,
         target: Target::Cluster,
         audit: None,
     }

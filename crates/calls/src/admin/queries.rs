@@ -27,166 +27,166 @@ table! {
 
     /// Counters of all topics, or of one.
     Stats { topic: Option<String> } -> StatsView {
-        apply_version: 1, target: Target::topic_or_all(topic.as_deref()), audience: Audience::AnyGrant
+        target: Target::topic_or_all(topic.as_deref()), audience: Audience::AnyGrant
     }
 
     /// The balance of all groups, or of one topic's groups.
     Balance { topic: Option<String> } -> BalanceView {
-        apply_version: 1, target: Target::topic_or_all(topic.as_deref()), audience: Audience::AnyGrant
+        target: Target::topic_or_all(topic.as_deref()), audience: Audience::AnyGrant
     }
 
     /// Totals over the selected topics, and one page of them.
     Summary(selection: TopicSelection) -> SummaryView {
-        apply_version: 1, target: Target::AllShards, audience: Audience::AnyGrant
+        target: Target::AllShards, audience: Audience::AnyGrant
     }
 
     /// The view of [`Query::TaskFindings`]. Only nodes of the previous release send this.
     Findings { visible: Option<BTreeSet<TopicIncarnation>> } -> api::FindingsView {
-        apply_version: 4, target: Target::AllShards, audience: Audience::AnyGrant
+        target: Target::AllShards, audience: Audience::AnyGrant
     }
 
     /// What needs an operator in the topics that the caller may see, or in all.
     TaskFindings { visible: Option<BTreeSet<TopicIncarnation>> } -> crate::TaskFindings {
-        apply_version: 5, target: Target::AllShards, audience: Audience::AnyGrant
+        target: Target::AllShards, audience: Audience::AnyGrant
     }
 
     /// Some of the jobs that have waited for long for a child among the `stalls`.
     WaitingParents { visible: Option<BTreeSet<TopicIncarnation>>, stalls: Vec<crate::Stall> } -> Vec<crate::WaitingParent> {
-        apply_version: 5, target: Target::AllShards, audience: Audience::AnyGrant
+        target: Target::AllShards, audience: Audience::AnyGrant
     }
 
     /// Totals over the selected tasks, and the first of them in each shard.
     Tasks(selection: crate::TaskSelection) -> api::TasksView {
-        apply_version: 5, target: Target::topic_or_all(selection.name.as_deref()), audience: Audience::AnyGrant
+        target: Target::topic_or_all(selection.name.as_deref()), audience: Audience::AnyGrant
     }
 
     /// The live workers of the visible tasks, once for each shard in which they have one. Each says whether it serves `task`.
     Workers { visible: Option<BTreeSet<TopicIncarnation>>, task: Option<String> } -> Vec<crate::WorkerPart> {
-        apply_version: 5, target: Target::AllShards, audience: Audience::AnyGrant
+        target: Target::AllShards, audience: Audience::AnyGrant
     }
 
     /// A page of schedules.
     Schedules(selection: ScheduleSelection) -> ScheduleList {
-        apply_version: 3, target: Target::topic_or_all(selection.topic.as_deref()), audience: Audience::AnyGrant
+        target: Target::topic_or_all(selection.topic.as_deref()), audience: Audience::AnyGrant
     }
 
     /// Exchanges with their counters. Those that do not exist are left out.
     Exchanges { names: Vec<String> } -> Vec<ExchangeView> {
-        apply_version: 3, target: Target::AllShards, audience: Audience::AnyGrant
+        target: Target::AllShards, audience: Audience::AnyGrant
     }
 
     /// All topics.
     Topics -> TopicsView {
-        apply_version: 1, target: Target::AllShards, audience: Audience::AnyGrant
+        target: Target::AllShards, audience: Audience::AnyGrant
     }
 
     /// One topic with its settings and partitions.
     Topic { name: String } -> TopicView {
-        apply_version: 1, target: Target::Topic(name), audience: Audience::AnyGrant
+        target: Target::Topic(name), audience: Audience::AnyGrant
     }
 
     /// The groups of one topic.
     Groups { topic: String } -> GroupsView {
-        apply_version: 1, target: Target::Topic(topic), audience: Audience::AnyGrant
+        target: Target::Topic(topic), audience: Audience::AnyGrant
     }
 
     /// The demand of one group, which need not exist. It is never stale.
     Demand { topic: String, group: String } -> api::DemandView {
-        apply_version: 4, target: Target::Topic(topic), audience: Audience::AnyGrant
+        target: Target::Topic(topic), audience: Audience::AnyGrant
     }
     /// The deepest keys of a fair group, without their text.
     Keys { topic: String, group: String } -> api::KeysView {
-        apply_version: 4, target: Target::Topic(topic), audience: Audience::Consumers
+        target: Target::Topic(topic), audience: Audience::Consumers
     }
     /// The children of one topic.
     Children { topic: String } -> ChildrenView {
-        apply_version: 1, target: Target::Topic(topic), audience: Audience::AnyGrant
+        target: Target::Topic(topic), audience: Audience::AnyGrant
     }
 
     /// At most `max` messages from the sequence `from` on, without leasing any.
     Peek { topic: String, partition: Partition, from: Seq, max: u32 } -> PeekView {
-        apply_version: 1, target: Target::Topic(topic), audience: Audience::Consumers
+        target: Target::Topic(topic), audience: Audience::Consumers
     }
 
     /// A peek at the dead letters of the source topic `topic`. The sequence is that in the dead-letter topic.
     DeadLetters { topic: String, partition: Partition, from: Seq, max: u32 } -> DeadLettersView {
-        apply_version: 1, target: Target::Topic(topic), audience: Audience::Consumers
+        target: Target::Topic(topic), audience: Audience::Consumers
     }
 
     /// The progress of a redrive or purge of the dead letters of the source topic `topic`.
     DeadLetterProgress { topic: String } -> api::DeadLetterProgress {
-        apply_version: 1, target: Target::Topic(topic), audience: Audience::AnyGrant
+        target: Target::Topic(topic), audience: Audience::AnyGrant
     }
 
     /// The history of one message.
     Trace { topic: String, partition: Partition, seq: Seq } -> TraceView {
-        apply_version: 1, target: Target::Topic(topic), audience: Audience::AnyGrant
+        target: Target::Topic(topic), audience: Audience::AnyGrant
     }
 
     /// The status of one job.
     Job(job: JobAddress) -> Box<JobResponse> {
-        apply_version: job.apply_version(), target: Target::Topic(&job.topic), audience: Audience::AnyGrant
+        target: Target::Topic(&job.topic), audience: Audience::AnyGrant
     }
 
     /// The status of one job, once it has ended. A stale response comes at once, whatever the job's state.
     JobEnd(job: JobAddress) -> Box<JobResponse> {
-        apply_version: 4, target: Target::Topic(&job.topic), audience: Audience::AnyGrant
+        target: Target::Topic(&job.topic), audience: Audience::AnyGrant
     }
 
     /// Those of some jobs that have ended or are unknown, found without a disk read. `of` names their topic and group. With `waits`,
     /// the response comes once there is one, unless it is stale.
     EndedJobs { of: JobAddress, jobs: Vec<(Partition, Seq)>, waits: bool } -> JobPositions {
-        apply_version: 5, target: Target::Topic(&of.topic), audience: Audience::AnyGrant
+        target: Target::Topic(&of.topic), audience: Audience::AnyGrant
     }
 
     /// The values that a job has saved, or the one of a name. The service checks the grant for that name.
     Saved { job: JobAddress, name: Option<String> } -> SavedValues {
-        apply_version: 5, target: Target::Topic(&job.topic), audience: Audience::AnyGrant
+        target: Target::Topic(&job.topic), audience: Audience::AnyGrant
     }
 
     /// Up to `limit` jobs of a group, from the position of `first` on. The search stops after a bounded number of steps.
     JobList { first: JobAddress, filter: JobFilter, limit: usize } -> JobPositions {
-        apply_version: filter.apply_version(), target: Target::Topic(&first.topic), audience: Audience::AnyGrant
+        target: Target::Topic(&first.topic), audience: Audience::AnyGrant
     }
 
     /// Those of some jobs that may have been canceled, found without a disk read. `of` names their topic and group.
     MaybeCanceled { of: JobAddress, jobs: Vec<(Partition, Seq)> } -> JobPositions {
-        apply_version: 4, target: Target::Topic(&of.topic), audience: Audience::AnyGrant
+        target: Target::Topic(&of.topic), audience: Audience::AnyGrant
     }
 
     /// The states of consecutive jobs. Their number is capped as in a peek.
     Jobs { first: JobAddress, count: u32 } -> Vec<JobSummary> {
-        apply_version: 3, target: Target::Topic(&first.topic), audience: Audience::AnyGrant
+        target: Target::Topic(&first.topic), audience: Audience::AnyGrant
     }
 
     /// The cluster's default settings.
     Defaults -> DefaultsView {
-        apply_version: 1, target: Target::Cluster, audience: Audience::Admins
+        target: Target::Cluster, audience: Audience::Admins
     }
 
     /// The current leader. Any node that knows it responds; a follower reports the last leader that it heard from.
     Leader -> LeaderView {
-        apply_version: 1, target: Target::Cluster, audience: Audience::AnyGrant
+        target: Target::Cluster, audience: Audience::AnyGrant
     }
 
     /// The nodes of the cluster and their status.
     Nodes as "Members" -> ClusterView {
-        apply_version: 1, target: Target::Cluster, audience: Audience::AnyGrant
+        target: Target::Cluster, audience: Audience::AnyGrant
     }
 
     /// A topic's queue with its profile, counts and move tasks.
     Queue { topic: String } -> QueueView {
-        apply_version: 1, target: Target::Topic(topic), audience: Audience::AnyGrant
+        target: Target::Topic(topic), audience: Audience::AnyGrant
     }
 
     /// Topics as a pipeline looks them up: those with these names, or all if there are none.
     Metadata { names: Vec<String> } -> MetadataView {
-        apply_version: 3, target: Target::AllShards, audience: Audience::Admins
+        target: Target::AllShards, audience: Audience::Admins
     }
 
     /// The shards, their replicas and the moves between them.
     Shards -> ShardsView {
-        apply_version: 3, target: Target::AllShards, audience: Audience::AnyGrant
+        target: Target::AllShards, audience: Audience::AnyGrant
     }
 
     /// The changes of a shard's overview, for a node that mirrors it.
@@ -196,28 +196,28 @@ table! {
         /// Whether to respond only once there is a later version.
         waits: bool,
     } -> Box<Changes> {
-        apply_version: 3, target: Target::Cluster, audience: Audience::Admins
+        target: Target::Cluster, audience: Audience::Admins
     }
 
     /// The size of a family, for a host that is about to tie it.
     FamilySize(key: Key) -> MoveResponse {
-        apply_version: 3, target: Target::Cluster, audience: Audience::Admins
+        target: Target::Cluster, audience: Audience::Admins
     }
 
     /// The ties that may lead to another shard, for the controller.
     LooseTies -> MoveResponse {
-        apply_version: 3, target: Target::Cluster, audience: Audience::Admins
+        target: Target::Cluster, audience: Audience::Admins
     }
 
     /// The size and traffic of every family.
     Loads -> Vec<FamilyLoad> {
-        apply_version: 3, target: Target::AllShards, audience: Audience::Admins
+        target: Target::AllShards, audience: Audience::Admins
     }
 
     /// The names of the topics in the family of one topic.
     Family(topic: String) -> Vec<String> {
         // It is sent only once the leader has reported shards, and the origin may not have caught up with that version.
-        apply_version: 1, target: Target::Topic(topic), audience: Audience::AnyGrant
+        target: Target::Topic(topic), audience: Audience::AnyGrant
     }
 }
 

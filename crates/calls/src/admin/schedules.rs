@@ -1,4 +1,4 @@
-//! The queries and changes of schedules. All need apply version 3.
+//! The queries and changes of schedules.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,11 +24,11 @@ pub enum ScheduleChange {
     Delete(Editor),
     /// Records the check of this revision's message against a later schema.
     Validate(CommitIndex, Validation),
-    /// Restarts it from now, if it is ahead of the clock. It needs apply version 4.
+    /// Restarts it from now, if it is ahead of the clock.
     Reset(Editor),
-    /// Pauses it. It needs apply version 4.
+    /// Pauses it.
     Pause(Editor),
-    /// Continues it with its first occurrence from now. It needs apply version 4.
+    /// Continues it with its first occurrence from now.
     Resume(Editor),
 }
 

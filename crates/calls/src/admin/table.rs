@@ -40,16 +40,15 @@ impl<'a> Target<'a> {
 ///
 /// ```text
 /// Name [as "EncodedName"] FIELDS -> Response {
-///     apply_version: the version from which every leader can decode the call,
 ///     target: a `Target`,
 ///     COLUMN: the result of the method that the table's header declares,
 /// }
 /// ```
 ///
-/// `FIELDS` is `{ name: Type, .. }` to encode them by name, `(name: Type, ..)` to encode them by position, or nothing. The three
+/// `FIELDS` is `{ name: Type, .. }` to encode them by name, `(name: Type, ..)` to encode them by position, or nothing. The two
 /// expressions see the fields by reference.
 ///
-/// A field that older releases lack is followed by `= "PREDICATE"`. It is not encoded while that holds.
+/// A field that peers may lack is followed by `= "PREDICATE"`. It is not encoded while that holds.
 macro_rules! table {
     (
         $(#[$enum_doc:meta])* pub enum $enum:ident;
@@ -60,7 +59,7 @@ macro_rules! table {
             $name:ident $(as $encoded:literal)?
             $({ $($(#[$field_doc:meta])* $field:ident: $field_type:ty $(= $is_omitted:literal)?),+ $(,)? })?
             $(( $($(#[$item_doc:meta])* $item:ident: $item_type:ty),+ $(,)? ))?
-            -> $response:ty { apply_version: $version:expr, target: $target:expr, $_column:ident: $value:expr $(,)? }
+            -> $response:ty { target: $target:expr, $_column:ident: $value:expr $(,)? }
         )+
     ) => {
         $(#[$enum_doc])*
@@ -77,12 +76,6 @@ macro_rules! table {
 
         #[allow(unused_variables, reason = "a column need not use every field")]
         impl $enum {
-            /// The apply version from which every leader can decode this call.
-            #[must_use]
-            pub fn apply_version(&self) -> u32 {
-                match self { $(Self::$name $({ $($field),+ })? $(( $($item),+ ))? => $version,)+ }
-            }
-
             $(#[$column_doc])*
             #[must_use]
             pub fn $column(&self) -> $column_type {

@@ -1,4 +1,4 @@
-//! The queries about tasks and their workers. All need apply version 5.
+//! The queries about tasks and their workers.
 
 use std::collections::BTreeSet;
 

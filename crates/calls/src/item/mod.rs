@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Call, CallReply, StreamInput, StreamOutput};
 
-/// An item that a follower sends. All but the first two need version 2 of the peer handshake.
+/// An item that a follower sends.
 #[derive(Debug, Deserialize, Serialize)]
 pub enum ToLeader {
     /// A call to serve.
@@ -69,7 +69,7 @@ pub enum ToFollower {
     },
     /// The leader has closed a stream that needs another shard. Its unanswered requests had no effect.
     Cut(ConnectionId),
-    /// Has a host hold its new writes for the next leader, or send them after a failed transfer. Needs apply version 4.
+    /// Has a host hold its new writes for the next leader, or send them after a failed transfer.
     Hold(bool),
     /// The id of a call, and its reply. It is encoded as a bare pair.
     #[serde(skip)]

@@ -1,4 +1,4 @@
-//! The requests of members with roles, and the operations on queues that may be locked. All need apply version 3.
+//! The requests of members with roles, and the operations on queues that may be locked.
 
 use mortarmq_admin_api::{WorkerName, is_zero};
 use mortarmq_shard::{DeleteIf, Departure, MemberTerms, Profile};
@@ -33,7 +33,7 @@ pub enum MemberAction {
         credit_messages: u16,
         /// Its identity, for operators.
         client: WorkerName,
-        /// It gets pushes only while no consumer with a higher one has credit. Any but 0 needs apply version 4.
+        /// It gets pushes only while no consumer with a higher one has credit.
         #[serde(default, skip_serializing_if = "is_zero")]
         priority: i32,
     },

@@ -1,22 +1,23 @@
-//! Refuses commands that an older node of the cluster could not decode.
+//! Keeps requests from running under an apply version that lacks what they need.
 
 use mortarmq_calls::Failure;
-use mortarmq_calls::refusal::upgrade_required;
-use mortarmq_shard::Command;
+use mortarmq_calls::refusal::failure;
+use mortarmq_shard::{Command, Refusal};
 
 use crate::base::Base;
 
 impl Base {
-    /// Whether the apply version is too old to serve calls, and is about to be raised.
-    pub(crate) fn awaits_upgrade(&self) -> bool {
+    /// Whether this leader is ready, and is not about to raise an outdated apply version.
+    pub(crate) fn serves_calls(&self) -> bool {
         let state = self.state();
-        state.is_outdated() && state.defaults().apply_version < self.config.apply_version_max
+        let is_about_to_rise = state.is_outdated() && state.defaults().apply_version < self.config.apply_version_max;
+        self.is_ready() && !is_about_to_rise
     }
 
     /// Rejects a command whose apply version is not in force yet.
     pub(crate) fn check_apply_version(&self, command: &Command) -> Result<(), Failure> {
         let needed = command.apply_version();
         let active = self.state().defaults().apply_version;
-        if needed > active { Err(upgrade_required(needed, active)) } else { Ok(()) }
+        if needed > active { Err(failure(&Refusal::ApplyVersion { needed, active })) } else { Ok(()) }
     }
 }

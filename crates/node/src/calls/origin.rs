@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mortarmq_calls::refusal::{not_leader, unknown, upgrade_required};
+use mortarmq_calls::refusal::{not_leader, unknown};
 use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, Failure, Query, Settlement, ToLeader};
 use mortarmq_types::{CommitIndex, MemberId, MonotonicTime, Mutant, Position};
 use mortarmq_wire::{ErrorCode, Outcome};
@@ -111,10 +111,6 @@ impl PendingCall {
         }
     }
 
-    fn awaits_upgrade(&self, view: &View) -> bool {
-        view.awaits_upgrade && !matches!(self.call, Call::Query(_) | Call::Admin(_))
-    }
-
     const fn is_read_only(&self) -> bool {
         matches!(self.call, Call::Query(_) | Call::Sync | Call::SyncTopic(_))
     }
@@ -124,10 +120,8 @@ impl Router {
     /// Accepts a call of the driver.
     pub(crate) fn handle_call(&mut self, view: &View, id: u64, unfinished: UnfinishedCall) {
         let call = &unfinished.call;
-        let needed = call.apply_version();
         let pending = self.origin.bytes.max(self.backlog()) + call.held_bytes();
         let failure = match call {
-            _ if view.apply_version < needed => upgrade_required(needed, view.apply_version),
             // Other calls are small, and refusing a settle would only keep memory in use for longer.
             Call::Publish(_) | Call::Transaction { .. } if pending as u64 > self.max_pending_bytes => overloaded(),
             _ => return self.open_call(view, id, unfinished, true),
@@ -197,7 +191,6 @@ impl Router {
             {
                 Some(false)
             }
-            _ if open.awaits_upgrade(view) => None,
             (_, Leader::Unknown) => None,
             (_, Leader::Local { is_ready }) => is_ready.then_some(false),
             (_, Leader::Remote { .. }) => (!self.holds_writes(view) || open.is_read_only()).then_some(true),

@@ -38,9 +38,6 @@ pub(crate) struct Router {
 pub(crate) struct View {
     pub(crate) now: MonotonicTime,
     pub(crate) position: Position,
-    pub(crate) apply_version: u32,
-    /// Whether the apply version is too old to serve calls, and is about to be raised.
-    pub(crate) awaits_upgrade: bool,
     pub(crate) leader: Leader,
     /// Whether this node has a replica, which can answer a query without a leader.
     pub(crate) has_replica: bool,

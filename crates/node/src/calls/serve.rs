@@ -131,7 +131,7 @@ impl ServedCalls {
             }
             // A new leader's state may lack topics and groups that exist. A call that a leader held during its transfer would
             // lose its reply with the link, and so end with an unknown outcome.
-            _ if !engine.base.is_ready() || is_transferring => Some(not_leader(None)),
+            _ if !engine.base.serves_calls() || is_transferring => Some(not_leader(None)),
             _ => engine.refusal_to_serve().or_else(|| malformed(&call, caller.channel.is_some())),
         };
         let needs = needs_of(engine.base.state(), &call);

@@ -402,8 +402,6 @@ mod tests {
         let view = View {
             now: MonotonicTime::ZERO,
             position: Position::default(),
-            apply_version: 3,
-            awaits_upgrade: false,
             leader: Leader::Remote { raft_id: 9, epoch: Epoch::new(1) },
             has_replica: true,
             holds_writes: false,

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mortarmq_calls::refusal::blame_shard;
 use mortarmq_calls::{Call, CallReply, Failure, StreamInput};
-use mortarmq_shard::APPLY_VERSION_MAX;
 use mortarmq_shard::placement::SHARDS_MAX;
 use mortarmq_types::{ConnectionId, MonotonicTime, NodeId, Position, ShardId};
 
@@ -263,8 +262,6 @@ impl<P> Routers<P> {
             leader,
             now: self.now,
             position: Position::default(),
-            apply_version: APPLY_VERSION_MAX,
-            awaits_upgrade: false,
             has_replica: false,
             holds_writes: false,
             awaits_transferee: false,

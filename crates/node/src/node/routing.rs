@@ -164,7 +164,7 @@ impl Node {
     fn view(&self, now: Now) -> View {
         let base = &self.engine.base;
         let leader = match base.replica.leader() {
-            _ if base.is_leader() => Leader::Local { is_ready: base.is_ready() },
+            _ if base.is_leader() => Leader::Local { is_ready: base.serves_calls() },
             Some(raft_id) if base.leader() == Some(node_of(raft_id)) && raft_id != base.replica.id() => {
                 Leader::Remote { raft_id, epoch: base.replica.epoch() }
             }
@@ -174,8 +174,6 @@ impl Node {
         View {
             now: now.monotonic,
             position: base.position(),
-            apply_version: base.state().defaults().apply_version,
-            awaits_upgrade: base.awaits_upgrade(),
             leader,
             has_replica: true,
             holds_writes: self.cluster.drain.holds_writes(now) || self.cluster.transfers.is_transferring(),

@@ -91,7 +91,7 @@ impl<'a> Target<'a> {
         let (idempotency_key, alternate_key) = match deduplication_id {
             Some(id) => {
                 let (key, alternate) = self.deduplication_keys(message, id);
-                (Some(key), alternate)
+                (Some(key), Some(alternate))
             }
             None if is_fifo(self.name) => {
                 let text = "a message needs a MessageDeduplicationId, unless its queue has ContentBasedDeduplication";
@@ -118,17 +118,13 @@ impl<'a> Target<'a> {
     }
 
     /// The key of a deduplication id in the queue's scope, and its key in the other scope, which the queue may have had.
-    fn deduplication_keys(&self, message: &Outgoing<'_>, id: &str) -> (IdempotencyKey, Option<IdempotencyKey>) {
+    fn deduplication_keys(&self, message: &Outgoing<'_>, id: &str) -> (IdempotencyKey, IdempotencyKey) {
         let in_queue = IdempotencyKey::of(id.as_bytes());
         let scope = Name::DeduplicationScope.stored(&self.listing.profile);
 
         // An id has no spaces, so these keys are unambiguous.
         let in_group = IdempotencyKey::of(format!("{} {id}", message.group_id.unwrap_or("")).as_bytes());
-        let (key, alternate) = if scope == Some("messageGroup") { (in_group, in_queue) } else { (in_queue, in_group) };
-
-        // Every node can decode an alternate key once the cluster has its id.
-        let has_cluster_id = self.request.service().catalog().lineage.cluster_id().is_some();
-        (key, has_cluster_id.then_some(alternate))
+        if scope == Some("messageGroup") { (in_group, in_queue) } else { (in_queue, in_group) }
     }
 
     /// Stores messages atomically, and returns their locations.

@@ -22,7 +22,6 @@ fn bare_version_is_found_outside_codecs() {
         "match defaults.apply_version {",
         "matches!(apply_version, 2 | 3)",
         "pub const APPLY_VERSION: u32 = 3;",
-        "Err(upgrade_required(2, active))",
     ] {
         let lines: Vec<usize> = check_file(FILE, sample).iter().map(|finding| finding.line).collect();
         assert_eq!(lines, [sample.lines().count()], "{sample}");

@@ -57,17 +57,6 @@ fn p3_interrupted_commit_takes_effect_once() {
     assert!(were_repeats.contains(&true) && were_repeats.contains(&false), "{were_repeats:?}");
 }
 
-#[test]
-fn old_leader_gets_no_call_about_exchanges() {
-    let (mut sim, _, leader) = idle(Settings { apply_version: 2, ..Script::settings(2) }, 1);
-    let frames = sim.count(|_, output| matches!(output, Output::SendCalls { .. }));
-
-    for call in [creation(), Call::Publish(route(1)), Call::Query(Query::Exchanges { names: Vec::new() })] {
-        let id = sim.call(followers(leader)[0], call);
-        assert_eq!((sim.reply(id, 100).result.unwrap_err().code, frames.get()), (ErrorCode::UpgradeRequired, 0));
-    }
-}
-
 pub(super) fn creation() -> Call {
     change(ExchangeCommand::Create(ExchangeDefinition { name: "events".into(), ..ExchangeDefinition::default() }))
 }
