@@ -12,8 +12,7 @@ from pathlib import Path
 import pytest
 
 from harness import until
-from mortarmq import Client, Outgoing, RefusedError
-from mortarmq._operations import get_topic
+from mortarmq import Client, Outgoing
 from mortarmq.tasks import App, JobFailedError, TaskWorker
 
 
@@ -201,19 +200,6 @@ def test_added_option_spares_earlier_jobs(release, fair):
     assert app.drain(skip_delays=True) == 4
     assert [job.result(0) for job in jobs] == [0, 5, 2, 5, 4, 5]
     assert not app.client.get_group("index")["settings"]["keep_latest"]
-
-
-def test_unfinished_upgrade_stores_no_job(release, monkeypatch):
-    def get_old_topic(name):
-        return (yield from get_topic(name)) | {"supports_unique": False}
-
-    deploy(release()[0])
-    monkeypatch.setattr("mortarmq._operations.get_topic", get_old_topic)
-    app, index = release()
-    for call in (index.options(key="tenant").enqueue, lambda: deploy(app)):
-        with pytest.raises(RefusedError, match="older than this client. Finish upgrading"):
-            call()
-    assert index.enqueued() == []
 
 
 def test_result_waits_for_successors_within_one_timeout(release, serve):

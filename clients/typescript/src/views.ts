@@ -22,8 +22,6 @@ export interface Topic extends TopicSummary {
   preset: Preset;
   /** The messages that wait for the topic's first group, if there are any. */
   unread?: number;
-  /** Set once every node knows the headers of unique jobs. */
-  supports_unique?: boolean;
   schema_version: number;
   partition_stats: { index: number; first_seq: number; last_seq: number; depth: number; size_bytes: number }[];
 }

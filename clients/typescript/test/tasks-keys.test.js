@@ -150,17 +150,6 @@ test("an added option spares earlier jobs", async (t) => {
   }
 });
 
-test("an unfinished upgrade stores no job", async (t) => {
-  const { app, name, task } = release({});
-  await deploy(t, {}, name);
-  const getTopic = client.getTopic.bind(client);
-  t.mock.method(client, "getTopic", async (name) => ({ ...(await getTopic(name)), supports_unique: false }));
-
-  await assert.rejects(task.enqueue(1, { key: "tenant" }), /older than this client. Finish upgrading/);
-  await assert.rejects(app.run(), /older than this client. Finish upgrading/);
-  assert.deepEqual(await task.enqueued(), []);
-});
-
 test("result waits for successors within one timeout", async () => {
   const { task } = release({ debounceMs: 3_600_000 });
   const first = await task.enqueue();

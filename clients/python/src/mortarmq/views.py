@@ -32,8 +32,6 @@ class Topic(TopicSummary):
     preset: Preset
     unread: NotRequired[int]
     """The messages that wait for the topic's first group, if there are any."""
-    supports_unique: NotRequired[bool]
-    """Set once every node knows the headers of unique jobs."""
     schema_version: int
     partition_stats: list[PartitionStats]
 

@@ -3,21 +3,14 @@
 import type { Client } from "../client/index.js";
 import { isNameTaken } from "../client/topics.js";
 import type { Log } from "../dispatcher/log.js";
-import { ConflictError, ForbiddenError, InvalidRequestError, NotFoundError, RefusedError } from "../errors.js";
+import { ConflictError, ForbiddenError, InvalidRequestError, NotFoundError } from "../errors.js";
 import type { Topic } from "../views.js";
 import { settingsOf } from "./options.js";
 import type { Definition } from "./task.js";
 
 /** Returns the task's topic, and creates it if needed. It reads first, so that an existing one needs no `create` grant. */
 export async function openTopic(client: Client, task: Definition, log?: Log): Promise<Topic> {
-  const topic = (await unlessMissing(client.getTopic(task.name))) ?? (await create(client, task, log));
-
-  // Under older rules, a group with `keep_latest` would supersede jobs that have not asked for it.
-  if (!topic.supports_unique) {
-    const details = { code: "UPGRADE_REQUIRED", remedy: "Finish upgrading every node." };
-    throw new RefusedError(`${task.name}: the cluster is older than this client`, details);
-  }
-  return topic;
+  return (await unlessMissing(client.getTopic(task.name))) ?? create(client, task, log);
 }
 
 async function create(client: Client, task: Definition, log: Log | undefined): Promise<Topic> {

@@ -6,7 +6,7 @@ from .. import _operations as operations
 from .. import views
 from .._operations import Operation
 from .._operations.settings import check_existing
-from ..errors import ForbiddenError, InvalidRequestError, NotFoundError, RefusedError
+from ..errors import ForbiddenError, InvalidRequestError, NotFoundError
 from ..message import log
 from ._definition import GROUP, Definition
 
@@ -20,7 +20,6 @@ def ensure_topic(task: Definition, priority: int = 0) -> Operation[views.Topic]:
     except NotFoundError:
         topic = yield from _create(task)
 
-    _check_upgraded(topic)
     if priority > (highest := topic.get("max_priority", 0)):
         _check_priorities(task, topic)
     if (preset := topic["preset"]) != _PRESET and task.topic_max_priority is None:
@@ -48,14 +47,6 @@ def prepare_for_worker(task: Definition) -> Operation[None]:
     _check_priorities(task, topic)
     if not task.is_unique:
         yield from _warn_of_keep_latest(task)
-
-
-def _check_upgraded(topic: views.Topic) -> None:
-    """Under older rules, a group with `keep_latest` would supersede jobs that have not asked for it."""
-    if not topic.get("supports_unique"):
-        error = RefusedError(f"{topic['name']}: the cluster is older than this client")
-        error.code, error.remedy = "UPGRADE_REQUIRED", "Finish upgrading every node."
-        raise error
 
 
 def _warn_of_keep_latest(task: Definition) -> Operation[None]:
