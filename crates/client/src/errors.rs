@@ -11,6 +11,7 @@ use mortarmq_wire::{DecodeError, EncodeError, ErrorCode, Op, Outcome};
 /// Use [`outcome`](Self::outcome) to find out whether the request may have taken effect, and
 /// [`retry_helps`](Self::retry_helps) to find out whether it can succeed later.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ClientError {
     /// The broker returned an error that is not retryable, or the client gave up retrying.
     #[error(transparent)]
@@ -20,6 +21,7 @@ pub enum ClientError {
     Invalid(#[from] EncodeError),
     /// The initial connection failed.
     #[error("cannot connect to {servers}: {reason}; check the address and that the broker is running")]
+    #[non_exhaustive]
     Unreachable {
         /// The addresses that were tried.
         servers: String,
@@ -281,6 +283,7 @@ impl From<ClientError> for PublishError {
 /// [`LeaseLost`](Self::LeaseLost) and [`UnknownDelivery`](Self::UnknownDelivery) mean that the consumer no longer holds
 /// the message. Abandon the work, or expect another consumer to repeat it: an unsettled message is redelivered.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum SettleError {
     /// The lease was lost: the message has been redelivered, or the session has ended. The settle had no effect.
     #[error("the lease was lost and the message was redelivered (nothing was changed); abandon the work")]

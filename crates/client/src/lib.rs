@@ -97,6 +97,8 @@
 //! can deduplicate it. Retries continue until [`ReconnectOptions::give_up_after`] expires; by default there is no
 //! limit. An error that reaches your code therefore usually needs action, and its message suggests what to do.
 //!
+//! A later release may add error codes and variants, so a `match` on them needs a `_` arm.
+//!
 //! # Shutdown
 //!
 //! [`Client::close`], [`Producer::close`] and [`Consumer::close`] wait until every outstanding request has a response.
@@ -105,7 +107,7 @@
 //!
 //! # Feature flags
 //!
-//! - `history`: enables `Recording`, which records the client's operations for `mortarmq check`.
+//! - `history`: enables `Recording`, which records the client's operations for `mortarmq check`, and `history_format`.
 //!
 //! # Internals
 //!
@@ -144,12 +146,16 @@ pub use event::{Event, Ownership, Revocation};
 #[cfg(feature = "history")]
 pub use history::Recording;
 pub use message::Message;
+/// The types with which a [`Recording`] is written. They serve tests, and may change in any release.
+#[cfg(feature = "history")]
+pub use mortarmq_history as history_format;
 pub use mortarmq_transport::Roots;
 pub use mortarmq_types::{
-    Attempt, Cause, CommitIndex, DeliveryId, Epoch, Partition, Position, ProducerId, ProducerSeq, Seq, WallTime,
+    Attempt, Cause, CommitIndex, DeliveryId, Epoch, NodeId, Partition, Position, ProducerId, ProducerSeq, Seq,
+    TopicIncarnation, WallTime,
 };
 pub use mortarmq_wire::ops::{IdPrefix, StartPolicy, TopicState};
-pub use mortarmq_wire::{ErrorCode, Outcome};
+pub use mortarmq_wire::{DecodeError, EncodeError, ErrorCode, Op, Outcome};
 pub use options::{
     ClientOptions, ConsumerOptions, ProducerOptions, PullOptions, ReconnectOptions, TlsOptions, TopicOptions,
 };

@@ -15,6 +15,7 @@ use crate::errors::ClientError;
 ///
 /// A `Result<(), E>` converts into a verdict: `Ok` acks, and `Err` nacks with the error's text and the group's backoff.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Verdict {
     /// Acknowledge the message; see [`Delivery::ack`].
     Ack,

@@ -30,6 +30,8 @@
 //! A malformed line is returned as an ordinary item, so it never ends the read; only a file that cannot be opened or read does.
 //! The lines of one file are returned in file order. Several files are merged by the call time of their next line, which keeps
 //! the output roughly in time order if each file is, and guarantees nothing otherwise.
+//!
+//! This crate is internal, and may change in any release. Programs use `mortarmq-client`, which re-exports what they need.
 
 #![warn(missing_docs)]
 

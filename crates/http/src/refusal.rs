@@ -201,9 +201,10 @@ pub fn status(code: ErrorCode, outcome: Outcome) -> StatusCode {
     }
 }
 
-fn status_of_code(code: ErrorCode) -> StatusCode {
-    use ErrorCode as Code;
+type Code = ErrorCode;
 
+#[deny(clippy::wildcard_enum_match_arm, reason = "a new code needs a status")]
+fn status_of_code(code: ErrorCode) -> StatusCode {
     match code {
         Code::BadLength
         | Code::MalformedPayload
@@ -272,6 +273,7 @@ fn status_of_code(code: ErrorCode) -> StatusCode {
         | Code::UpgradeRequired
         | Code::InSyncReplicasNotEnough
         | Code::DivergentCommitted => StatusCode::SERVICE_UNAVAILABLE,
+        _ => unreachable!("{code} has no HTTP status"),
     }
 }
 

@@ -239,7 +239,7 @@ pub(crate) fn failure(error: &ClientError) -> Failure {
     }
     match error {
         ClientError::Invalid(_) => Failure::arguments(error.to_string(), "correct the arguments and retry"),
-        ClientError::Unreachable { servers, reason, other_protocol } => {
+        ClientError::Unreachable { servers, reason, other_protocol, .. } => {
             // The reason starts with the last server tried. With a single server, avoid naming it twice.
             let reason = reason.strip_prefix(servers).and_then(|rest| rest.strip_prefix(": ")).unwrap_or(reason);
             let remedy = match other_protocol {

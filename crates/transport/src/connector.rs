@@ -15,6 +15,7 @@ use crate::stream::Stream;
 
 /// The CAs that a client trusts.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Roots {
     /// The CAs in a PEM file.
     File(PathBuf),

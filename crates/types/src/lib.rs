@@ -2,7 +2,9 @@
 //!
 //! This is the lowest crate: it depends on no other. A plain `u64` could be a sequence, a delivery id or a
 //! time; these types let the compiler catch a mix-up. Read [`position`] first (ordering), then [`identity`] (ids), [`time`] and
-//! [`cause`] (why a delivery ended or a message was dropped). `mutants` lists the bugs for mutation testing.
+//! [`cause`] (why a message is delivered). `mutants` lists the bugs for mutation testing.
+//!
+//! This crate is internal, and may change in any release. Programs use `mortarmq-client`, which re-exports what they need.
 
 #![warn(missing_docs)]
 
@@ -16,9 +18,9 @@ pub mod position;
 pub mod priority;
 pub mod time;
 
-pub use cause::{Cause, DropReason};
+pub use cause::Cause;
 pub use identity::{
-    ConnectionId, GroupId, KeyHash, MemberId, MoveId, NodeId, Partition, PathId, ProducerId, ShardId, TopicIncarnation,
+    ConnectionId, GroupId, KeyHash, MemberId, MoveId, NodeId, Partition, ProducerId, ShardId, TopicIncarnation,
 };
 #[doc(hidden)]
 pub use mutants::Mutant;

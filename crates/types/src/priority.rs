@@ -6,7 +6,6 @@ use crate::Partition;
 
 /// Why a message cannot have its priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum PriorityError {
     /// The topic has no priorities.
     Unsupported {

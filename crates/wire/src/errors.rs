@@ -79,6 +79,7 @@ macro_rules! registry {
         /// This registry is the source of docs/reference/errors.md.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u16)]
+        #[non_exhaustive]
         pub enum ErrorCode {
             $(#[doc = concat!("`", stringify!($name), "`: ", $meaning, ".")] $variant = $number,)+
         }

@@ -28,6 +28,7 @@ impl FrameError {
 
 /// An error from decoding a payload. The server sends its text to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum DecodeError {
     /// The payload ends inside a mandatory field.
     #[error("{field} is truncated: expected {needed} bytes, found {found}; fix the sender")]
@@ -164,6 +165,7 @@ impl DecodeError {
 
 /// An error from encoding a frame. The output buffer is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum EncodeError {
     /// A field or the whole frame exceeds a protocol limit.
     #[error("{field} is {found}, the limit is {limit}; reduce it")]

@@ -12,6 +12,8 @@
 //! [`ops::publish`]. [`errors`] is the error code registry, from which `explain` output and the documentation are generated.
 //! The other modules are `op` (opcodes), `names` (name validation), `list` (repeated fields), `faults` (codec errors),
 //! `subcode` (the exact causes that HTTP reports), and the private `decode` and `encode` (field readers and frame writers).
+//!
+//! This crate is internal, and may change in any release. Programs use `mortarmq-client`, which re-exports what they need.
 
 #![warn(missing_docs)]
 

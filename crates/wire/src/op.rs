@@ -9,6 +9,7 @@ macro_rules! ops {
         /// docs/reference/wire-protocol.md. Opcodes are never reused.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u8)]
+        #[non_exhaustive]
         pub enum Op {
             $($(#[$doc])* $variant = $number,)+
         }

@@ -7,7 +7,6 @@ mod fake;
 #[cfg(feature = "history")]
 mod history;
 mod producer;
-mod released_enums;
 mod requests;
 mod worker;
 

@@ -1,4 +1,4 @@
-//! The reasons for which a group drops a message. They extend [`mortarmq_types::DropReason`], which is released and cannot grow.
+//! The reasons for which a group drops a message.
 
 use std::fmt;
 
@@ -84,10 +84,12 @@ mod tests {
     use super::DropReason;
 
     #[test]
-    fn released_reasons_are_unchanged() {
-        for released in mortarmq_types::DropReason::ALL {
-            let reason = DropReason::from_number(released.number()).unwrap();
-            assert_eq!((reason.number(), reason.word()), (released.number(), released.word()));
-        }
+    fn stored_numbers_keep_their_names() {
+        let words: Vec<&str> = (0..=u8::MAX).map_while(DropReason::from_number).map(DropReason::word).collect();
+        assert_eq!(
+            words.join(" "),
+            "retention ttl purge seek group_deleted topic_deleted redriven canceled overflow superseded"
+        );
+        assert!(DropReason::ALL.iter().all(|reason| DropReason::from_number(reason.number()) == Some(*reason)));
     }
 }

@@ -196,11 +196,6 @@ impl GroupPartition {
 /// redriven message follows the delivery that dead-lettered it, and may have been replayed and acked since.
 fn came_back(entry: &Entry, acked: DeliveryId) -> bool {
     let is_later = entry.lease().is_none_or(|lease| lease.delivery_id > acked);
-    let past_is_later = match entry.cause {
-        Cause::Replayed | Cause::Redriven => true,
-        Cause::First | Cause::LeaseExpired | Cause::Nacked | Cause::ConsumerLost | Cause::Released => {
-            entry.previous > acked
-        }
-    };
+    let past_is_later = matches!(entry.cause, Cause::Replayed | Cause::Redriven) || entry.previous > acked;
     is_later && past_is_later
 }

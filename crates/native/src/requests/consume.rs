@@ -15,6 +15,7 @@ use super::topic_of;
 use crate::session::{Session, Subscription};
 
 /// SUB.
+#[deny(clippy::wildcard_enum_match_arm, reason = "a new start policy needs an arm")]
 pub(crate) fn subscribe(session: &mut Session, subscribe: &Subscribe<'_>) -> Result<(), Failure> {
     let topic = topic_of(session, subscribe.topic_id)?;
     let start = match subscribe.start {
@@ -22,6 +23,7 @@ pub(crate) fn subscribe(session: &mut Session, subscribe: &Subscribe<'_>) -> Res
         WireStart::Latest => StartPolicy::Latest,
         // The sequence numbers are in the options, which the node parses.
         WireStart::FromSequence => StartPolicy::At(Vec::new()),
+        _ => unreachable!("every start policy has an arm"),
     };
     let join = Join { group: subscribe.group, is_exclusive: !subscribe.is_shared, start, options: subscribe.options };
     let credit = pipeline::Credit { messages: subscribe.credit_count, bytes: subscribe.credit_bytes };

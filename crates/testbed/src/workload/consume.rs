@@ -112,8 +112,8 @@ impl Received {
 pub fn is_settled(response: Result<(), SettleError>) -> Result<bool, ClientError> {
     match response {
         Ok(()) => Ok(true),
-        Err(SettleError::LeaseLost | SettleError::UnknownDelivery) => Ok(false),
         Err(SettleError::Failed(error)) => Err(error),
+        Err(_) => Ok(false),
     }
 }
 

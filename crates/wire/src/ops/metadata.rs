@@ -96,6 +96,7 @@ pub struct IdPrefix {
 /// The lifecycle state of a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
+#[non_exhaustive]
 pub enum TopicState {
     /// The topic is in use.
     Active = 0,

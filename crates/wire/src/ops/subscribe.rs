@@ -34,6 +34,7 @@ pub struct Subscribe<'a> {
 /// Where a new consumer group starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
+#[non_exhaustive]
 pub enum StartPolicy {
     /// Start at the oldest retained message.
     Earliest = 0,

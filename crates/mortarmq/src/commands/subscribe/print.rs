@@ -73,11 +73,11 @@ fn is_done(answer: SettleResponse) -> Result<bool, Failure> {
             note("ack arrived too late: the message was already redelivered");
             Ok(false)
         }
-        Err(SettleError::UnknownDelivery) => {
+        Err(SettleError::Failed(error)) => Err(session::failure(&error)),
+        Err(_) => {
             note("ack arrived too late: the delivery had already ended");
             Ok(false)
         }
-        Err(SettleError::Failed(error)) => Err(session::failure(&error)),
     }
 }
 

@@ -38,6 +38,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         let state = match topic.state {
             TopicState::Active => "active",
             TopicState::Deleting => "deleting",
+            _ => "unknown",
         };
         (topic.name, topic.partitions, state.to_owned(), topic.created_epoch.get())
     });

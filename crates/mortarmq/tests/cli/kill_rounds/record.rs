@@ -142,7 +142,7 @@ impl Inner {
             Cause::ConsumerLost => self.last_kill.is_some_and(|kill| kill + HELD_IN_CLIENT >= last.at),
             Cause::LeaseExpired => last.at.elapsed() + SLACK >= Duration::from_millis(last.lease_ms.into()),
             Cause::Released => self.released.contains(&last.id) || is_disturbed,
-            Cause::First | Cause::Nacked | Cause::Redriven | Cause::Replayed => return,
+            _ => return,
         };
         assert!(is_true, "P7: {job:?} comes again as {cause}, which is not true");
     }

@@ -94,7 +94,7 @@ impl Record {
             Cause::Released => assert!(self.released || !self.nacked.is_empty(), "P7: nobody gave {position:?} back"),
             Cause::ConsumerLost => assert!(self.restarted, "P7: nobody was lost"),
             Cause::LeaseExpired => assert!(self.restarted, "P7: no lease ran out"),
-            Cause::First | Cause::Redriven | Cause::Replayed => panic!("P7: {:?} cannot be", delivery.cause),
+            _ => panic!("P7: {:?} cannot be", delivery.cause),
         }
         let counted = u32::from(delivery.cause.counts());
         assert_eq!(delivery.attempt.get(), last.attempt + counted, "{position:?} after {:?}", delivery.cause);

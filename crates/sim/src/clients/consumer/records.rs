@@ -165,13 +165,5 @@ impl World {
 }
 
 pub(super) fn cause(cause: mortarmq_types::Cause) -> Cause {
-    match cause {
-        mortarmq_types::Cause::First => Cause::First,
-        mortarmq_types::Cause::LeaseExpired => Cause::LeaseExpired,
-        mortarmq_types::Cause::Nacked => Cause::Nacked,
-        mortarmq_types::Cause::Released => Cause::Released,
-        mortarmq_types::Cause::ConsumerLost => Cause::ConsumerLost,
-        mortarmq_types::Cause::Redriven => Cause::Redriven,
-        mortarmq_types::Cause::Replayed => Cause::Replayed,
-    }
+    Cause::from_word(cause.word()).expect("the history format has every cause")
 }
