@@ -260,9 +260,7 @@ impl GroupPartition {
         mutant!(RetryDropped, is_trimmed |= seq == self.kept_from);
 
         let end = match death {
-            _ if lease.is_canceled() && !mortarmq_types::mutants::is_on("canceled-lease-retried") => {
-                End::Canceled(failure.cause())
-            }
+            _ if lease.is_canceled() && !Mutant::CanceledLeaseRetried.is_on() => End::Canceled(failure.cause()),
             Some(death) => End::Dead(death),
             None if is_trimmed && self.source_of(seq).is_none() => End::Trimmed(failure.cause()),
             None if let Some(by) = self.successor(seq) => End::Superseded(failure.cause(), by),

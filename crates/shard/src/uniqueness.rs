@@ -78,7 +78,7 @@ impl Topic {
         }
 
         let mut uniqueness = uniqueness;
-        mutant!("uniqueness-of-topic", uniqueness = self.uniqueness);
+        mutant!(UniquenessOfTopic, uniqueness = self.uniqueness);
         let stored = self.partition_mut(partition.index()).expect("it has just stored the message");
         stored.uniqueness.push(stored.last_seq, uniqueness);
     }

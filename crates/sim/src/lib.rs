@@ -16,7 +16,6 @@
 
 mod clients;
 mod history;
-mod mutants;
 pub mod plan;
 pub mod schedule;
 mod shrink;
@@ -27,7 +26,6 @@ mod trace;
 mod verdict;
 mod world;
 
-pub use mutants::mutant_names;
 pub use plan::Plan;
 pub use shrink::{Shrunk, shrink};
 pub use swarm::draw;

@@ -12,7 +12,6 @@ mod numbers;
 
 pub mod cause;
 pub mod identity;
-#[doc(hidden)]
 pub mod mutants;
 pub mod position;
 pub mod priority;
@@ -22,7 +21,6 @@ pub use cause::Cause;
 pub use identity::{
     ConnectionId, GroupId, KeyHash, MemberId, MoveId, NodeId, Partition, ProducerId, ShardId, TopicIncarnation,
 };
-#[doc(hidden)]
 pub use mutants::Mutant;
 pub use position::{Attempt, CommitIndex, DeliveryId, Epoch, Position, ProducerSeq, Seq};
 pub use time::{ClusterTime, LeaseTime, MonotonicTime, TopicTime, WallTime};

@@ -2,24 +2,15 @@
 //!
 //! Mutants are compiled in only with the `mutants` feature, and at most one is selected, at run time. Without the feature,
 //! [`Mutant::is_on`] is `false` at compile time and the binary contains no mutant code.
-//!
-//! The enum [`Mutant`] is released, and so never changes. A new mutant has only a name, which its hook passes to [`mutant!`](crate::mutant)
-//! or [`is_on`], and which the crate `mortarmq-sim` lists. Adding one then compiles only the crates above its hook.
 
 #[cfg(feature = "mutants")]
 use std::cell::Cell;
 
 /// Runs a statement only if the named mutant is selected, which keeps the bug apart from the rule that it breaks.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! mutant {
     ($name:ident, $statement:expr) => {
         if $crate::Mutant::$name.is_on() {
-            $statement;
-        }
-    };
-    ($name:literal, $statement:expr) => {
-        if $crate::mutants::is_on($name) {
             $statement;
         }
     };
@@ -375,6 +366,36 @@ mutants! {
     FirstEntryHidesTimestamps = "first-entry-hides-timestamps";
     /// A read that outlasts its backup reports the deleted file as lost.
     EndedBackupLooksDamaged = "ended-backup-looks-damaged";
+    /// A retry is leased although its key is at `max_leases_per_key`.
+    KeyLimitSparesRetries = "key-limit-spares-retries";
+    /// A snapshot loses the turns of a fair group's keys.
+    TurnsForgotten = "turns-forgotten";
+    /// A key is not woken when its interval ends.
+    KeyNotWoken = "key-not-woken";
+    /// An earlier message supersedes the latest of its key (P4).
+    LatestSuperseded = "latest-superseded";
+    /// A message is superseded while it is leased (P5).
+    LeasedSuperseded = "leased-superseded";
+    /// A superseded message whose lease ends is retried beside its successor.
+    SupersededLeaseRetried = "superseded-lease-retried";
+    /// A message that is not unique supersedes, and is superseded, wherever any message does (P4).
+    DistinctJobSuperseded = "distinct-job-superseded";
+    /// After a topic's first unique message, all count as unique (P4).
+    UniquenessOfTopic = "uniqueness-of-topic";
+    /// A unique message is leased while another of its key runs.
+    UniqueJobsOverlap = "unique-jobs-overlap";
+    /// Beside unique messages, every key gets only one lease.
+    UniqueLimitsAllKeys = "unique-limits-all-keys";
+    /// A group's demand leaves out the messages that were offered before, such as due retries.
+    DemandOmitsRetries = "demand-omits-retries";
+    /// A repeated receive whose record is corrupt ends the lease that its first response has passed on (P5).
+    RepeatEndsLease = "repeat-ends-lease";
+    /// A job that was canceled while it ran is retried when its lease ends (P6).
+    CanceledLeaseRetried = "canceled-lease-retried";
+    /// The retry of a receive among several topics does not collect the leases of its first attempt (P5).
+    ChoiceForgetsLeases = "choice-forgets-leases";
+    /// A save is stored although its lease has ended (P5).
+    SaveIgnoresLease = "save-ignores-lease";
 }
 
 impl Mutant {
@@ -391,32 +412,19 @@ impl Mutant {
     #[inline]
     #[must_use]
     pub fn is_on(self) -> bool {
-        Self::ARE_BUILT && is_on(self.name())
+        #[cfg(feature = "mutants")]
+        return CHOSEN.get() == Some(self);
+        #[cfg(not(feature = "mutants"))]
+        false
     }
-}
-
-/// Whether the mutant with this name is selected.
-#[inline]
-#[must_use]
-#[cfg_attr(not(feature = "mutants"), expect(unused_variables, reason = "mutants are not compiled in"))]
-pub fn is_on(name: &str) -> bool {
-    #[cfg(feature = "mutants")]
-    return CHOSEN.get() == Some(name);
-    #[cfg(not(feature = "mutants"))]
-    false
 }
 
 /// Selects a mutant, or none, for the calling thread, so that simulations can run side by side. Returns whether mutants
 /// are compiled in.
-pub fn choose(mutant: Option<Mutant>) -> bool {
-    choose_named(mutant.map(Mutant::name))
-}
-
-/// As [`choose`], by name.
 #[cfg_attr(not(feature = "mutants"), expect(unused_variables, reason = "mutants are not compiled in"))]
-pub fn choose_named(name: Option<&'static str>) -> bool {
+pub fn choose(mutant: Option<Mutant>) -> bool {
     #[cfg(feature = "mutants")]
-    CHOSEN.set(name);
+    CHOSEN.set(mutant);
     Mutant::ARE_BUILT
 }
 
@@ -439,21 +447,21 @@ pub fn leaked_config() -> u64 {
 
 #[cfg(feature = "mutants")]
 thread_local! {
-    static CHOSEN: Cell<Option<&'static str>> = const { Cell::new(None) };
+    static CHOSEN: Cell<Option<Mutant>> = const { Cell::new(None) };
     static LEAKED: Cell<u64> = const { Cell::new(0) };
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Mutant, choose_named};
+    use super::{Mutant, choose};
 
     #[test]
     fn only_the_chosen_hook_runs() {
         let mut ran = Vec::new();
 
-        choose_named(Some("second"));
-        mutant!("first", ran.push(1));
-        mutant!("second", ran.push(2));
+        choose(Some(Mutant::TornTailKept));
+        mutant!(AckBeforeFsync, ran.push(1));
+        mutant!(TornTailKept, ran.push(2));
 
         assert_eq!(ran, if Mutant::ARE_BUILT { vec![2] } else { vec![] });
     }

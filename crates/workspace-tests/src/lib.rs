@@ -8,7 +8,6 @@
 //! - [`boundaries`]: a crate depends only on crates below it, and the core on no library for I/O, time or randomness.
 //! - [`layers`]: a module of `node` imports only the modules below it.
 //! - [`limits`]: files stay within the length limit; `lib.rs` holds no logic.
-//! - [`mutants`]: the simulator's list of planted bugs matches their hooks.
 //! - [`skipped_tests`]: no manifest turns off a test that its crate has.
 //! - [`deployment`]: deployment files use existing settings and the current ports and versions.
 //! - [`docs`]: links resolve, and no file mentions a path specific to the author's machine.
@@ -24,7 +23,6 @@ pub mod deployment;
 pub mod docs;
 pub mod layers;
 pub mod limits;
-pub mod mutants;
 pub mod skipped_tests;
 
 pub use finding::{Finding, report};

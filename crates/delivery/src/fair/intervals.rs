@@ -73,7 +73,7 @@ impl GroupPartition {
             *budget -= 1;
             let fair = self.fair_mut();
             let (_, key) = fair.interval_order.pop_first().expect("it has an end");
-            mutant!("key-not-woken", continue);
+            mutant!(KeyNotWoken, continue);
             fair.set_interval(key, None);
         }
     }

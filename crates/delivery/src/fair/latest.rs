@@ -8,7 +8,7 @@
 //! 2. A message in `outdated` is leased, and its successor is later.
 //! 3. A message in `unique_leases` is leased.
 
-use mortarmq_types::{DeliveryId, KeyHash, Seq, mutant};
+use mortarmq_types::{DeliveryId, KeyHash, Mutant, Seq, mutant};
 
 use super::Stored;
 use crate::admin::drop_reason::DropReason;
@@ -70,14 +70,14 @@ impl GroupPartition {
         latest.by_seq.insert(seq, key);
         if let Some(earlier) = latest.by_key.insert(key, seq) {
             latest.by_seq.remove(&earlier);
-            mutant!("latest-superseded", return self.supersede(seq, earlier, index, outcome));
+            mutant!(LatestSuperseded, return self.supersede(seq, earlier, index, outcome));
             self.supersede(earlier, seq, index, outcome);
         }
     }
 
     /// Whether a message is unique, so that its lease must keep its key from getting another.
     pub(crate) fn is_unique(&self, key: KeyHash, seq: Seq, index: &dyn MessageIndex) -> bool {
-        mutant!("unique-jobs-overlap", return false);
+        mutant!(UniqueJobsOverlap, return false);
         let Some(fair) = &self.fair else { return false };
         let Stored { rules, latest, .. } = &fair.stored;
         if !rules.follows_uniqueness || !key.is_some() {
@@ -90,7 +90,7 @@ impl GroupPartition {
 
     /// The message that superseded a leased one.
     pub(crate) fn successor(&self, seq: Seq) -> Option<Seq> {
-        mutant!("superseded-lease-retried", return None);
+        mutant!(SupersededLeaseRetried, return None);
         self.latest()?.outdated.get(&seq).copied()
     }
 
@@ -142,7 +142,7 @@ impl GroupPartition {
     }
 
     fn may_supersede(&self, seq: Seq, index: &dyn MessageIndex) -> bool {
-        mutant!("distinct-job-superseded", return true);
+        mutant!(DistinctJobSuperseded, return true);
         let rules = self.fair().stored.rules;
         let uniqueness = if rules.follows_uniqueness { index.uniqueness(seq) } else { Uniqueness::Unstated };
 
@@ -155,7 +155,7 @@ impl GroupPartition {
 
     fn supersede(&mut self, seq: Seq, by: Seq, index: &dyn MessageIndex, outcome: &mut LeaseOutcome) {
         if let Some(lease) = self.entries.lease(seq) {
-            if !mortarmq_types::mutants::is_on("leased-superseded") {
+            if !Mutant::LeasedSuperseded.is_on() {
                 self.fair_mut().stored.latest.outdated.insert(seq, by);
                 return;
             }

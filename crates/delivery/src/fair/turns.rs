@@ -59,7 +59,7 @@ impl Fair {
     pub(super) fn eligible(&self) -> impl Iterator<Item = (Rank, KeyHash)> {
         self.ranking.iter().copied().take_while(|(rank, key)| {
             let is_retry = || matches!(self.ready.first(*key), Some(Place::Retry(_)));
-            mutant!("key-limit-spares-retries", return self.free_leases(*rank) > 0 || is_retry());
+            mutant!(KeyLimitSparesRetries, return self.free_leases(*rank) > 0 || is_retry());
             self.free_leases(*rank) > 0
         })
     }
@@ -67,7 +67,7 @@ impl Fair {
     /// The limit on the leases of a key with this rank; 0 for none.
     fn max_leases(&self, rank: Rank) -> u32 {
         mutant!(
-            "unique-limits-all-keys",
+            UniqueLimitsAllKeys,
             return self.stored.rules.max_leases.max(self.stored.rules.follows_uniqueness.into())
         );
         if rank.unique_leases > 0 { 1 } else { self.stored.rules.max_leases }

@@ -68,7 +68,7 @@ pub(super) fn take(fields: &mut Bytes, version: u8, unchanged: Latest) -> Result
 
     let keys = take_rows(fields, "keys", |[hash, delivery, seq]| {
         let mut since = (DeliveryId::new(delivery), Seq::new(seq));
-        mutant!("turns-forgotten", since = Default::default());
+        mutant!(TurnsForgotten, since = Default::default());
         (KeyHash::new(hash), Key { rank: Rank { since, ..Rank::default() }, ..Key::default() })
     })?;
     let intervals = take_rows(fields, "intervals", |[hash, cluster, lease]| {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use mortarmq_sim::{Keep, Outcome, Plan, Tally, draw, mutant_names, play, schedule, shrink};
+use mortarmq_sim::{Keep, Outcome, Plan, Tally, draw, play, schedule, shrink};
 
 use mortarmq_types::{Mutant, mutants};
 
@@ -271,14 +271,14 @@ fn plant(name: &str) -> Result<(), Failure> {
         let remedy = "rebuild with: cargo build --features mutants";
         return Err(Failure::arguments("this build does not include mutants", remedy));
     }
-    let Some(mutant) = mutant_names().find(|known| *known == name) else {
-        let names: Vec<&str> = mutant_names().collect();
+    let Some(mutant) = Mutant::named(name) else {
+        let names: Vec<&str> = Mutant::ALL.iter().map(|mutant| mutant.name()).collect();
         return Err(Failure::arguments(
             format!("unknown mutant {name}"),
             format!("choose one of: {}", names.join(", ")),
         ));
     };
-    mutants::choose_named(Some(mutant));
+    mutants::choose(Some(mutant));
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use mortarmq_calls::{Delivery, Failure, Unsent};
 use mortarmq_shard::State;
 use mortarmq_storage::DamagedRange;
-use mortarmq_types::{GroupId, Partition, Seq, TopicIncarnation};
+use mortarmq_types::{GroupId, Mutant, Partition, Seq, TopicIncarnation};
 
 use crate::api::address::{Address, Destination};
 use crate::read::Held;
@@ -125,7 +125,7 @@ impl Unread {
     /// The slot of this delivery if its record cannot be read. The message is added to `held`, unless that would end a lease on
     /// which the client is working (P5).
     pub(crate) fn unreadable(&self, partition: Partition, reason: String, held: &mut Vec<HeldBack>) -> Slot {
-        if self.is_repeat && !mortarmq_types::mutants::is_on("repeat-ends-lease") {
+        if self.is_repeat && !Mutant::RepeatEndsLease.is_on() {
             return Slot::UnreadableRepeat;
         }
 

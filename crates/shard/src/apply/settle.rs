@@ -71,7 +71,7 @@ fn apply_item(
         let result = partition.settle(seq, delivery, how, &rules, now, ended);
         let is_applied = matches!(result, Ok(Settled::Done) | Err(SettleError::Canceled));
         let mut saves = result == Ok(Settled::Done);
-        mutant!("save-ignores-lease", saves = true);
+        mutant!(SaveIgnoresLease, saves = true);
         if saves && matches!(item.kind, SettleKind::Save { .. }) {
             still_live
                 .extend(item.kind.saved().iter().map(|value| under_lease(LedgerKind::Saved, (seq, delivery), value)));

@@ -63,7 +63,7 @@ fn runnable(own: &GroupPartition, stored: &PartitionState, rules: &GroupRules, n
     }
 
     let mut offered = own.leasable() + own.resting_keys();
-    mutant!("demand-omits-retries", offered = 0);
+    mutant!(DemandOmitsRetries, offered = 0);
     let free = if rules.max_in_flight == 0 { u64::MAX } else { u64::from(rules.max_in_flight) - own.in_flight() };
 
     // A timer that is due has not made its message ready yet.

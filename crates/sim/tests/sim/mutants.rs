@@ -86,31 +86,31 @@ fn twenty_ordinary_seeds_detect_each_bug_in_the_delivery_rules() {
 #[test]
 fn later_seeds_detect_bugs_in_the_limits() {
     // The first twenty seeds have no rules for keys, and rarely reach a group's limit on leases.
-    for (name, known, expected) in LIMIT_BUGS {
-        mutants::choose_named(Some(name));
+    for (mutant, known, expected) in LIMIT_BUGS {
+        mutants::choose(Some(mutant));
         let seeds = std::iter::once(known).chain(1000..1040);
 
         let mut failures = seeds.filter_map(|seed| play(&draw(seed), Keep::default()).failure);
-        assert!(failures.any(|text| text.contains(expected)), "no seed detects {name}");
+        assert!(failures.any(|text| text.contains(expected)), "no seed detects {}", mutant.name());
     }
 }
 
 #[test]
 fn seeds_with_task_workers_detect_the_retry_of_a_canceled_job() {
-    mutants::choose_named(Some("canceled-lease-retried"));
+    mutants::choose(Some(Mutant::CanceledLeaseRetried));
     let mut failures = (130..150).filter_map(|seed| play(&draw(seed), Keep::default()).failure);
     assert!(failures.any(|text| text.contains("canceled-delivered")));
 }
 
 #[test]
 fn seeds_with_task_workers_detect_a_save_without_a_lease() {
-    mutants::choose_named(Some("save-ignores-lease"));
+    mutants::choose(Some(Mutant::SaveIgnoresLease));
     let mut failures = (130..150).filter_map(|seed| play(&draw(seed), Keep::default()).failure);
     assert!(failures.any(|text| text.contains("no live lease has saved")));
 }
 
-const LIMIT_BUGS: [(&str, u64, &str); 3] = [
-    ("lease-limit-exceeded", 33, "but max_leases is"),
-    ("key-limit-spares-retries", 1010, "but max_leases_per_key is"),
-    ("demand-omits-retries", 1000, "but the demand is 0"),
+const LIMIT_BUGS: [(Mutant, u64, &str); 3] = [
+    (Mutant::LeaseLimitExceeded, 33, "but max_leases is"),
+    (Mutant::KeyLimitSparesRetries, 1010, "but max_leases_per_key is"),
+    (Mutant::DemandOmitsRetries, 1000, "but the demand is 0"),
 ];

@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use mortarmq_sim::plan::Anchor;
-use mortarmq_sim::{Keep, mutant_names, play, schedule};
-use mortarmq_types::mutants;
+use mortarmq_sim::{Keep, play, schedule};
+use mortarmq_types::{Mutant, mutants};
 
 #[test]
 fn what_was_found_once_holds_and_would_be_found_again() {
@@ -24,10 +24,9 @@ fn what_was_found_once_holds_and_would_be_found_again() {
         assert_eq!(missed, None, "{}: a fault found no moment to strike", file.display());
         let name =
             text.lines().next().and_then(|line| line.strip_prefix("# planted: ")).expect("it names a planted bug");
-        let mutant = mutant_names()
-            .find(|known| *known == name)
-            .unwrap_or_else(|| panic!("{}: there is no planted bug {name}", file.display()));
-        if mutants::choose_named(Some(mutant)) {
+        let mutant =
+            Mutant::named(name).unwrap_or_else(|| panic!("{}: there is no planted bug {name}", file.display()));
+        if mutants::choose(Some(mutant)) {
             assert!(play(&plan, Keep::default()).failure.is_some(), "{} does not notice {name}", file.display());
             mutants::choose(None);
         }

@@ -6,5 +6,4 @@ mod deployment;
 mod docs;
 mod layers;
 mod limits;
-mod mutants;
 mod skipped_tests;

@@ -10,7 +10,9 @@ use mortarmq_delivery::{
     End, Ended, Entry, FairRules, Grant, GroupPartition, GroupRules, LeaseLimits, LeaseOutcome, LeaseRequest,
     LeaseStop, Leased, MessageIndex, MessageMeta, Now, Order, Settle, State, Uniqueness, Visibility,
 };
-use mortarmq_types::{Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime, WallTime, mutants};
+use mortarmq_types::{
+    Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Mutant, Position, Seq, TopicTime, WallTime, mutants,
+};
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy};
 use proptest::prop_oneof;
@@ -470,17 +472,17 @@ fn keys_take_turns_within_their_limits() {
 #[ignore = "needs the planted bugs"]
 fn planted_bugs_in_the_rules_for_keys_are_caught() {
     for (bug, expected) in [
-        ("key-limit-spares-retries", "has too many leases"),
-        ("turns-forgotten", "the restored state"),
-        ("key-not-woken", "fair invariants"),
-        ("latest-superseded", "is no later message of its key"),
-        ("leased-superseded", "was Some(Leased"),
-        ("superseded-lease-retried", "latest messages"),
-        ("distinct-job-superseded", "without a rule"),
-        ("unique-jobs-overlap", "beside a unique message"),
-        ("unique-limits-all-keys", "without a unique message"),
+        (Mutant::KeyLimitSparesRetries, "has too many leases"),
+        (Mutant::TurnsForgotten, "the restored state"),
+        (Mutant::KeyNotWoken, "fair invariants"),
+        (Mutant::LatestSuperseded, "is no later message of its key"),
+        (Mutant::LeasedSuperseded, "was Some(Leased"),
+        (Mutant::SupersededLeaseRetried, "latest messages"),
+        (Mutant::DistinctJobSuperseded, "without a rule"),
+        (Mutant::UniqueJobsOverlap, "beside a unique message"),
+        (Mutant::UniqueLimitsAllKeys, "without a unique message"),
     ] {
-        if !mutants::choose_named(Some(bug)) {
+        if !mutants::choose(Some(bug)) {
             return;
         }
 
@@ -488,9 +490,9 @@ fn planted_bugs_in_the_rules_for_keys_are_caught() {
         let is_caught = (7188..7198).any(|seed| {
             let config =
                 Config { cases: 2000, max_shrink_iters: 0, rng_seed: RngSeed::Fixed(seed), ..Config::default() };
-            run_histories(config).expect_err(bug).contains(expected)
+            run_histories(config).expect_err(bug.name()).contains(expected)
         });
-        mutants::choose_named(None);
-        assert!(is_caught, "no failure with {bug} says {expected:?}");
+        mutants::choose(None);
+        assert!(is_caught, "no failure with {bug:?} says {expected:?}");
     }
 }

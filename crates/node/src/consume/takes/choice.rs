@@ -16,7 +16,7 @@ use mortarmq_calls::{Candidate, Delivery, Failure, JobDetails, Needs, Receive, R
 use mortarmq_delivery::Order;
 use mortarmq_shard::dead_letter::worker_group;
 use mortarmq_shard::{Command, Outcome, Refusal, State};
-use mortarmq_types::{GroupId, Partition, TopicIncarnation, mutants};
+use mortarmq_types::{GroupId, Mutant, Partition, TopicIncarnation};
 
 use super::waits::{QueueKey, Wait};
 use super::{creation, must_log_poll, take};
@@ -139,7 +139,7 @@ impl Consumers {
             self.abandon_take(engine, earlier);
         }
 
-        let collects = is_retry && !mutants::is_on("choice-forgets-leases");
+        let collects = is_retry && !Mutant::ChoiceForgetsLeases.is_on();
         let mut choice = Choice::default();
         for candidate in std::mem::take(&mut receive.among) {
             let must_log = |group| collects || must_log_poll(&engine.base, now, group, receive.wait_ms);

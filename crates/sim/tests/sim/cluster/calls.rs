@@ -7,7 +7,7 @@ use mortarmq_node::{
 use mortarmq_shard::{LeaseStyle, SettleKind};
 use mortarmq_sim::plan::{Settings, Shape};
 use mortarmq_sim::script::Script;
-use mortarmq_types::{Cause, MemberId, TopicIncarnation, mutants};
+use mortarmq_types::{Cause, MemberId, Mutant, TopicIncarnation, mutants};
 
 use crate::support::{commit_index, idle, message};
 
@@ -171,7 +171,7 @@ fn p5_retried_choice_gets_first_lease() {
 #[test]
 #[should_panic(expected = "is leased to a receive, but is missing from its reply")]
 fn p5_choice_that_forgets_its_leases_is_caught() {
-    mutants::choose_named(Some("choice-forgets-leases"));
+    mutants::choose(Some(Mutant::ChoiceForgetsLeases));
     p5_retried_choice_gets_first_lease();
 }
 

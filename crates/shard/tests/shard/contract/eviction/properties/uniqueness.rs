@@ -14,7 +14,7 @@ use mortarmq_shard::{
     Applied, BatchBuilder, ChangeGroup, Command, Defaults, Effect, Grant, PublishRunBuilder, RecordSizes, Setting,
     SettingsPatch, SettleItem, SettleKind, Take, Times, Trim,
 };
-use mortarmq_types::{ClusterTime, MemberId, Partition, ProducerId, ProducerSeq, Seq, mutants};
+use mortarmq_types::{ClusterTime, MemberId, Mutant, Partition, ProducerId, ProducerSeq, Seq, mutants};
 use mortarmq_util::Rng;
 
 use crate::contract::eviction::{History, QUEUE, TOPIC, create_group};
@@ -68,17 +68,17 @@ fn version_4_supersedes_other_jobs() {
 #[ignore = "needs the planted bugs"]
 fn planted_bugs_in_uniqueness_are_caught() {
     for (bug, property) in [
-        ("distinct-job-superseded", Property::OwnRule),
-        ("uniqueness-of-topic", Property::OwnRule),
-        ("unique-jobs-overlap", Property::OneRuns),
-        ("unique-limits-all-keys", Property::Concurrency),
+        (Mutant::DistinctJobSuperseded, Property::OwnRule),
+        (Mutant::UniquenessOfTopic, Property::OwnRule),
+        (Mutant::UniqueJobsOverlap, Property::OneRuns),
+        (Mutant::UniqueLimitsAllKeys, Property::Concurrency),
     ] {
-        if !mutants::choose_named(Some(bug)) {
+        if !mutants::choose(Some(bug)) {
             return;
         }
         let is_caught = (0..20).any(|seed| Task::play(seed, 5).contains(&property));
-        mutants::choose_named(None);
-        assert!(is_caught, "{bug}");
+        mutants::choose(None);
+        assert!(is_caught, "{bug:?}");
     }
 }
 
