@@ -77,6 +77,15 @@ fn request(op: u8, payload: &[u8]) {
         Request::Pull(pull) => pull.encode(&mut again),
         Request::Settle(settle) => settle.encode(&mut again),
         Request::Nack(nack) => nack.encode(&mut again),
+        Request::Transaction(transaction) => transaction.encode(&mut again),
+        Request::ControlAck(ack) => {
+            ack.encode(&mut again);
+            Ok(())
+        }
+        Request::Identify(identify) => {
+            identify.encode(&mut again);
+            Ok(())
+        }
         Request::Ping(ping) => {
             ping.encode(&mut again);
             Ok(())
@@ -106,6 +115,7 @@ fn answer(op: u8, payload: &[u8]) {
         Err(_) => return,
         Ok(ServerFrame::Ok(answer)) => return result(&answer),
         Ok(ServerFrame::Message(message)) => message.encode(&mut again),
+        Ok(ServerFrame::Notice(notice)) => notice.encode(&mut again),
         // An error code unknown to this version is passed through unchanged.
         Ok(ServerFrame::Error(error)) => ErrorAnswer::encode(&error, &mut again),
     }

@@ -278,7 +278,9 @@ fn introduced(read: &[u8]) -> Result<Option<usize>, DialError> {
             let error = ServerError::from_answer(&answer);
             Err(if error.retry_helps() { failed(&error) } else { DialError::Refused(error) })
         }
-        ServerFrame::Ok(_) | ServerFrame::Message(_) => Err(failed(&"unexpected response to CONNECT")),
+        ServerFrame::Ok(_) | ServerFrame::Message(_) | ServerFrame::Notice(_) => {
+            Err(failed(&"unexpected response to CONNECT"))
+        }
     }
 }
 

@@ -5,7 +5,6 @@ use std::time::Instant;
 
 use bytes::{Buf, BytesMut};
 use mortarmq_calls::Failure;
-use mortarmq_wire::ops::{ControlAck, Identify, Transaction};
 use mortarmq_wire::{DecodeError, ErrorCode, Op, Request, Split, split_frame};
 
 use crate::requests::{self, consume, publish, settle};
@@ -92,12 +91,6 @@ fn handle_frame(session: &mut Session, op: u8, payload: &[u8], out: &mut BytesMu
     if session.stage == Stage::BeforeConnect && Op::from_number(op).is_some_and(|op| !op.allowed_before_connect()) {
         return Poll::Ready(Err(not_authenticated()));
     }
-    if op == Op::Transaction.number() {
-        return publish::transaction(session, &Transaction::decode(payload).map_err(failure_of)?);
-    }
-    if op == Op::ControlAck.number() {
-        return consume::control_ack(session, &ControlAck::decode(payload).map_err(failure_of)?).into();
-    }
 
     match Request::decode(op, payload).map_err(failure_of)? {
         Request::Publish(publish) => ready!(publish::one(session, &publish))?,
@@ -113,10 +106,14 @@ fn handle_frame(session: &mut Session, op: u8, payload: &[u8], out: &mut BytesMu
             session.pipeline.declare(declare.topic, declare.partition_count, declare.options)?;
         }
         Request::Metadata(metadata) => requests::metadata(session, &metadata)?,
-        Request::Ping(_) => {
-            session.wants_cluster_id |= payload == Identify::PAYLOAD;
+        Request::Ping(_) => session.pipeline.ping(),
+        Request::Identify(_) => {
+            session.wants_cluster_id = true;
             session.pipeline.ping();
         }
+        // These add themselves to the outstanding requests.
+        Request::Transaction(transaction) => return publish::transaction(session, &transaction),
+        Request::ControlAck(ack) => return consume::control_ack(session, &ack).into(),
         // These may take no slot in the order of responses.
         Request::Connect(connect) => return requests::connect(session, &connect).into(),
         Request::Pull(pull) => {

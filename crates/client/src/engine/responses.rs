@@ -3,7 +3,7 @@
 use bytes::{Buf, BytesMut};
 use mortarmq_types::TopicIncarnation;
 use mortarmq_wire::ops::{ErrorAnswer, Message, MetadataOk, Notice, OkAnswer, PullOk};
-use mortarmq_wire::{DecodeError, ErrorCode, Op, ServerFrame, Split, split_frame};
+use mortarmq_wire::{ErrorCode, Op, ServerFrame, Split, split_frame};
 use tokio::time::Instant;
 
 use super::Engine;
@@ -47,7 +47,10 @@ impl Engine {
                 self.on_message(&message, now);
                 Ok(())
             }
-            Err(DecodeError::UnsupportedOp { op: Op::Notice }) => self.on_notice(payload),
+            Ok(ServerFrame::Notice(notice)) => {
+                self.on_notice(notice);
+                Ok(())
+            }
             Err(error) => Err(format!("cannot decode a frame from the broker: {error}")),
         }
     }
@@ -60,12 +63,10 @@ impl Engine {
         }
     }
 
-    fn on_notice(&mut self, payload: &[u8]) -> Result<(), String> {
-        let notice = Notice::decode(payload).map_err(|error| format!("cannot decode a NOTICE: {error}"))?;
+    fn on_notice(&mut self, notice: Notice) {
         if let Some(known) = self.subscriptions.values_mut().find(|known| known.is_known_as(notice.subscription_id)) {
             known.noticed(notice, &mut self.effects);
         }
-        Ok(())
     }
 
     fn on_ok(&mut self, answer: &OkAnswer<'_>, now: Instant) -> Result<(), String> {

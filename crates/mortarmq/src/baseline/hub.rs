@@ -85,7 +85,7 @@ impl Hub {
             Request::Connect(_) => {
                 fit(ConnectOk { node_id: NODE, wire_version: WIRE_VERSION, server_version: b"floor" }.encode(out))
             }
-            Request::Ping(_) => {
+            Request::Ping(_) | Request::Identify(_) => {
                 PingOk.encode(out);
                 Ok(())
             }
@@ -94,9 +94,14 @@ impl Hub {
             Request::Subscribe(subscribe) => self.subscribe(connection, subscribe, out),
             Request::Credit(credit) => self.credit(connection, credit, out),
             Request::Heartbeat(heartbeat) => self.heartbeat(connection, heartbeat, out),
-            Request::Pull(_) | Request::Ack(_) | Request::Nack(_) => {
-                Err(Refused(ErrorCode::UnknownOp, "the baseline server does not support PULL, ACK or NACK"))
-            }
+            Request::Pull(_)
+            | Request::Ack(_)
+            | Request::Nack(_)
+            | Request::Transaction(_)
+            | Request::ControlAck(_) => Err(Refused(
+                ErrorCode::UnknownOp,
+                "the baseline server does not support PULL, ACK, NACK, TXN or CONTROL_ACK",
+            )),
             Request::ClientError => Ok(()),
         };
         if let Err(Refused(code, text)) = done {

@@ -21,20 +21,20 @@ pub(super) fn admin(address: &str, tls: &TlsArgs) -> Result<Option<u128>, Failur
     Admin::cluster_id(&AdminArgs { tls: tls.clone(), ..AdminArgs::at(address) }, TIMEOUT)
 }
 
-/// The cluster id at a client address; `None` if it reports none.
+/// The cluster id at a client address.
 pub(super) fn server(address: &str, tls: &TlsArgs) -> Result<Option<u128>, Failure> {
-    session::block_on(identify_server(address, tls))
+    session::block_on(identify_server(address, tls)).map(Some)
 }
 
 /// As [`server`], within a runtime.
-pub(crate) async fn identify_server(address: &str, tls: &TlsArgs) -> Result<Option<u128>, Failure> {
+pub(crate) async fn identify_server(address: &str, tls: &TlsArgs) -> Result<u128, Failure> {
     let result = tokio::time::timeout(TIMEOUT, identify(address, tls.options()?)).await;
     result.unwrap_or_else(|_| Err("timed out".into())).map_err(|error| {
         Failure::unreachable(format!("cannot reach a broker at {address}: {error}"), "check the address")
     })
 }
 
-async fn identify(address: &str, tls: Option<TlsOptions>) -> Result<Option<u128>, Box<dyn Error>> {
+async fn identify(address: &str, tls: Option<TlsOptions>) -> Result<u128, Box<dyn Error>> {
     let socket = TcpStream::connect(address).await?;
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let mut stream = match tls {
@@ -52,7 +52,7 @@ async fn identify(address: &str, tls: Option<TlsOptions>) -> Result<Option<u128>
         let split = split_frame(&buffer).map_err(|_| "the port requires TLS, or speaks another protocol")?;
         let Split::Frame { op, payload, .. } = split else { continue };
         let ServerFrame::Ok(response) = ServerFrame::decode(op, payload)? else { break };
-        return Ok(IdentifyOk::decode(response.result).map(|result| u128::from_be_bytes(result.cluster_id)));
+        return Ok(u128::from_be_bytes(IdentifyOk::decode(response.result)?.cluster_id));
     }
     Err("it rejected the connection".into())
 }

@@ -58,7 +58,7 @@ fn read_until(client: &mut Client, is_end: impl Fn(&ServerFrame<'_>) -> bool) ->
         match ServerFrame::decode(op, &payload).expect("a good frame") {
             ServerFrame::Message(Message { seq, cause, .. }) => messages.push((seq.get(), cause)),
             other if is_end(&other) => return messages,
-            ServerFrame::Ok(_) | ServerFrame::Error(_) => panic!("another frame"),
+            ServerFrame::Ok(_) | ServerFrame::Error(_) | ServerFrame::Notice(_) => panic!("another frame"),
         }
     }
 }

@@ -136,7 +136,7 @@ fn waiting_pull_does_not_block_responses() {
                 "MSG"
             }
             ServerFrame::Ok(response) => response.request_op.name(),
-            ServerFrame::Error(error) => panic!("{error:?}"),
+            other @ (ServerFrame::Error(_) | ServerFrame::Notice(_)) => panic!("{other:?}"),
         };
         seen.insert(name, position);
     }

@@ -43,14 +43,15 @@ pub use transaction::{Transaction, TransactionOk};
 use crate::faults::DecodeError;
 use crate::op::Op;
 
-/// A frame sent by a client, except [`Transaction`] and [`ControlAck`]. Those have only their own decoders, because new variants
-/// would break programs that match on this enum.
+/// A frame sent by a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request<'a> {
     /// CONNECT.
     Connect(Connect<'a>),
     /// PING.
     Ping(Ping),
+    /// A PING that asks for the cluster's id.
+    Identify(Identify),
     /// DECLARE.
     Declare(Declare<'a>),
     /// METADATA.
@@ -73,6 +74,10 @@ pub enum Request<'a> {
     Ack(Ack),
     /// NACK.
     Nack(Nack<'a>),
+    /// TXN.
+    Transaction(Transaction<'a>),
+    /// CONTROL_ACK.
+    ControlAck(ControlAck),
     /// An ERR from a client. The server ignores its payload and sends no response.
     ClientError,
 }
@@ -81,7 +86,7 @@ impl<'a> Request<'a> {
     /// Decodes a frame received by a server.
     ///
     /// # Errors
-    /// Returns a [`DecodeError`] whose [`code`](DecodeError::code) is the response. Ops without a variant map to
+    /// Returns a [`DecodeError`] whose [`code`](DecodeError::code) is the response. Ops that only servers send map to
     /// `UNKNOWN_OP`.
     #[inline]
     pub fn decode(op: u8, payload: &'a [u8]) -> Result<Self, DecodeError> {
@@ -95,13 +100,16 @@ impl<'a> Request<'a> {
             Op::Credit => Self::Credit(Credit::decode(payload)?),
             Op::Pull => Self::Pull(Pull::decode(payload)?),
             Op::Heartbeat => Self::Heartbeat(Heartbeat::decode(payload)?),
+            Op::Transaction => Self::Transaction(Transaction::decode(payload)?),
+            Op::ControlAck => Self::ControlAck(ControlAck::decode(payload)?),
+            Op::Ping if payload == Identify::PAYLOAD => Self::Identify(Identify),
             Op::Ping => Self::Ping(Ping),
             Op::Connect => Self::Connect(Connect::decode(payload)?),
             Op::Declare => Self::Declare(Declare::decode(payload)?),
             Op::Metadata => Self::Metadata(Metadata::decode(payload)?),
             Op::Subscribe => Self::Subscribe(Subscribe::decode(payload)?),
             Op::Err => Self::ClientError,
-            Op::Ok | Op::Message | Op::Notice | Op::ControlAck | Op::Transaction => {
+            Op::Ok | Op::Message | Op::Notice => {
                 return Err(DecodeError::UnsupportedOp { op });
             }
         })
@@ -112,7 +120,7 @@ impl<'a> Request<'a> {
     pub const fn op(&self) -> Op {
         match self {
             Self::Connect(_) => Op::Connect,
-            Self::Ping(_) => Op::Ping,
+            Self::Ping(_) | Self::Identify(_) => Op::Ping,
             Self::Declare(_) => Op::Declare,
             Self::Metadata(_) => Op::Metadata,
             Self::Publish(_) => Op::Publish,
@@ -124,12 +132,14 @@ impl<'a> Request<'a> {
             Self::Heartbeat(_) => Op::Heartbeat,
             Self::Ack(_) => Op::Ack,
             Self::Nack(_) => Op::Nack,
+            Self::Transaction(_) => Op::Transaction,
+            Self::ControlAck(_) => Op::ControlAck,
             Self::ClientError => Op::Err,
         }
     }
 }
 
-/// A frame sent by a server, except [`Notice`], which has only its own decoder.
+/// A frame sent by a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerFrame<'a> {
     /// OK. Decode the result with the type that matches the request, such as [`PublishOk`].
@@ -138,6 +148,8 @@ pub enum ServerFrame<'a> {
     Error(ErrorAnswer<'a>),
     /// MSG.
     Message(Message<'a>),
+    /// NOTICE.
+    Notice(Notice),
 }
 
 impl<'a> ServerFrame<'a> {
@@ -151,6 +163,7 @@ impl<'a> ServerFrame<'a> {
             Op::Message => Message::decode(payload).map(Self::Message),
             Op::Ok => OkAnswer::decode(payload).map(Self::Ok),
             Op::Err => ErrorAnswer::decode(payload).map(Self::Error),
+            Op::Notice => Notice::decode(payload).map(Self::Notice),
             op => Err(DecodeError::UnsupportedOp { op }),
         }
     }

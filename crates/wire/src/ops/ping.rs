@@ -3,6 +3,7 @@
 use bytes::BytesMut;
 
 use crate::encode::SizedFrame;
+use crate::faults::DecodeError;
 use crate::op::Op;
 
 /// The request. It has no payload; any bytes that a newer peer adds are ignored.
@@ -33,7 +34,7 @@ pub struct Identify;
 
 impl Identify {
     /// The payload that distinguishes it from a keepalive.
-    pub const PAYLOAD: &[u8] = b"cluster_id";
+    pub(super) const PAYLOAD: &[u8] = b"cluster_id";
 
     /// Appends the complete frame to `out`.
     pub fn encode(&self, out: &mut BytesMut) {
@@ -49,10 +50,13 @@ pub struct IdentifyOk {
 }
 
 impl IdentifyOk {
-    /// Decodes the result. Returns `None` for the empty result of a broker up to 0.2.0.
-    #[must_use]
-    pub fn decode(result: &[u8]) -> Option<Self> {
-        result.first_chunk().map(|id| Self { cluster_id: *id })
+    /// Decodes the result.
+    ///
+    /// # Errors
+    /// Fails if the result is shorter than an id.
+    pub fn decode(result: &[u8]) -> Result<Self, DecodeError> {
+        let truncated = DecodeError::Truncated { field: "cluster_id", needed: 16, found: result.len() };
+        Ok(Self { cluster_id: *result.first_chunk().ok_or(truncated)? })
     }
 
     /// Appends the complete OK frame to `out`.
@@ -74,7 +78,7 @@ mod tests {
         let result = IdentifyOk { cluster_id: *b"abcdefghijklmnop" };
         result.encode(&mut out);
         assert_eq!(&out[..], b"\0\0\0\x16\x09\x07\0\0\0\x10abcdefghijklmnop");
-        assert_eq!(IdentifyOk::decode(&out[10..]), Some(result));
-        assert_eq!(IdentifyOk::decode(b""), None);
+        assert_eq!(IdentifyOk::decode(&out[10..]), Ok(result));
+        assert!(IdentifyOk::decode(b"").is_err());
     }
 }

@@ -4,9 +4,9 @@
 use bytes::BytesMut;
 use mortarmq_types::Position;
 use mortarmq_wire::ops::{
-    AckOk, ConnectOk, ControlAck, ControlAckOk, CreditOk, DeclareOk, DeliveryRef, ErrorAnswer, HeartbeatOk, Message,
-    MetadataOk, NackOk, Notice, OkAnswer, PingOk, PublishBatch, PublishBatchOk, PublishOk, PublishOptions, PullOk,
-    Settle, SettleItem, SettleOk, SubscribeOk, Transaction, TransactionOk,
+    AckOk, ConnectOk, ControlAckOk, CreditOk, DeclareOk, DeliveryRef, ErrorAnswer, HeartbeatOk, Message, MetadataOk,
+    NackOk, OkAnswer, PingOk, PublishBatch, PublishBatchOk, PublishOk, PublishOptions, PullOk, Settle, SettleItem,
+    SettleOk, SubscribeOk, TransactionOk,
 };
 use mortarmq_wire::{DecodeError, ErrorCode, Op, RecordBody, Request, ServerFrame, split_frame};
 use serde_json::{Map, Value, json};
@@ -22,10 +22,7 @@ fn decode(vector: &Value, frame: &[u8]) -> Result<(Value, BytesMut), ErrorCode> 
     split_frame(frame).map_err(|error| error.code())?;
     let (op, payload) = one_frame(frame);
     let mut again = BytesMut::new();
-    let fields = if let Some(fields) = own_codec(vector, payload, &mut again).map_err(|error| error.code())? {
-        assert_eq!(Op::from_number(op).map(Op::name), vector["op"].as_str());
-        fields
-    } else if vector["from"] == "client" {
+    let fields = if vector["from"] == "client" {
         let request = Request::decode(op, payload).map_err(|error| error.code())?;
         assert_eq!(request.op().name(), vector["op"]);
         encode_request(&request, &mut again);
@@ -44,40 +41,19 @@ fn decode(vector: &Value, frame: &[u8]) -> Result<(Value, BytesMut), ErrorCode> 
                 message.encode(&mut again);
                 message_fields(&message)
             }
+            ServerFrame::Notice(notice) => {
+                assert_eq!(vector["op"], Op::Notice.name());
+                notice.encode(&mut again);
+                json!({
+                    "notice_id": notice.notice_id, "kind": notice.kind as u8, "group_id": notice.subscription_id,
+                    "membership_epoch": notice.membership_epoch, "assignment_epoch": notice.assignment_epoch,
+                    "ownership_epoch": notice.ownership_epoch, "topic_id": notice.topic_id, "partition": notice.partition,
+                    "member_id": notice.member_id,
+                })
+            }
         }
     };
     Ok((fields, again))
-}
-
-/// Decodes the frames that are not variants of `Request` or `ServerFrame`.
-fn own_codec(vector: &Value, payload: &[u8], again: &mut BytesMut) -> Result<Option<Value>, DecodeError> {
-    Ok(Some(match (vector["from"].as_str(), vector["op"].as_str()) {
-        (Some("client"), Some("TXN")) => {
-            let transaction = Transaction::decode(payload)?;
-            transaction.encode(again).expect("fits");
-            joined(settle_fields(&transaction.acks), batch_fields(&transaction.batch))
-        }
-        (Some("client"), Some("CONTROL_ACK")) => {
-            let ack = ControlAck::decode(payload)?;
-            ack.encode(again);
-            json!({
-                "notice_id": ack.notice_id, "notice_kind": ack.kind as u8, "group_id": ack.subscription_id,
-                "membership_epoch": ack.membership_epoch, "assignment_epoch": ack.assignment_epoch,
-                "ownership_epoch": ack.ownership_epoch, "result": ack.result as u8,
-            })
-        }
-        (Some("server"), Some("NOTICE")) => {
-            let notice = Notice::decode(payload)?;
-            notice.encode(again);
-            json!({
-                "notice_id": notice.notice_id, "kind": notice.kind as u8, "group_id": notice.subscription_id,
-                "membership_epoch": notice.membership_epoch, "assignment_epoch": notice.assignment_epoch,
-                "ownership_epoch": notice.ownership_epoch, "topic_id": notice.topic_id, "partition": notice.partition,
-                "member_id": notice.member_id,
-            })
-        }
-        _ => return Ok(None),
-    }))
 }
 
 #[test]
@@ -170,7 +146,13 @@ fn registry_has_exactly_the_codes_of_the_specification() {
 
 fn request_fields(request: &Request<'_>) -> Value {
     match request {
-        Request::Ping(_) | Request::ClientError => json!({}),
+        Request::Transaction(transaction) => joined(settle_fields(&transaction.acks), batch_fields(&transaction.batch)),
+        Request::ControlAck(ack) => json!({
+            "notice_id": ack.notice_id, "notice_kind": ack.kind as u8, "group_id": ack.subscription_id,
+            "membership_epoch": ack.membership_epoch, "assignment_epoch": ack.assignment_epoch,
+            "ownership_epoch": ack.ownership_epoch, "result": ack.result as u8,
+        }),
+        Request::Ping(_) | Request::Identify(_) | Request::ClientError => json!({}),
         Request::Connect(connect) => json!({
             "protocol_version": 1, "token": bytes(connect.token), "client_name": bytes(connect.client_name),
         }),

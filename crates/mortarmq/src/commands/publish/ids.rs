@@ -27,7 +27,7 @@ impl JobIds {
         let mut probes = JoinSet::new();
         for address in args.server.clone() {
             let tls = args.tls.clone();
-            probes.spawn(async move { probe::identify_server(&address, &tls).await.ok().flatten() });
+            probes.spawn(async move { probe::identify_server(&address, &tls).await.ok() });
         }
         while let Some(probe) = probes.join_next().await {
             if let Ok(Some(cluster_id)) = probe {

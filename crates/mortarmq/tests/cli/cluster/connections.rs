@@ -117,6 +117,7 @@ impl Wire {
             ServerFrame::Ok(answer) => Frame::Ok(answer.request_op),
             ServerFrame::Error(error) => Frame::Error(error.known_code().expect("a known code"), error.outcome),
             ServerFrame::Message(message) => Frame::Message { value_bytes: message.body.value().len() },
+            ServerFrame::Notice(notice) => panic!("unexpected {notice:?}"),
         }
     }
 }

@@ -135,6 +135,7 @@ impl Client {
                 ServerFrame::Ok(OkAnswer { request_op, result }) => return Ok((request_op, result.to_vec())),
                 ServerFrame::Message(message) => self.early.push_back(received(&message)),
                 ServerFrame::Error(error) => return Err(refused(&error)),
+                ServerFrame::Notice(notice) => panic!("unexpected {notice:?}"),
             }
         }
     }
@@ -159,6 +160,7 @@ impl Client {
             ServerFrame::Message(message) => received(&message),
             ServerFrame::Ok(response) => panic!("MSG expected, got OK to {}", response.request_op),
             ServerFrame::Error(error) => panic!("MSG expected, got {:?}", refused(&error)),
+            ServerFrame::Notice(notice) => panic!("unexpected {notice:?}"),
         }
     }
 

@@ -31,6 +31,9 @@ pub(crate) fn encode_request(request: &Request<'_>, out: &mut BytesMut) {
         Request::Heartbeat(heartbeat) => heartbeat.encode(out),
         Request::Ack(ack) => ack.encode(out),
         Request::Nack(nack) => nack.encode(out).expect("fits"),
+        Request::Identify(identify) => identify.encode(out),
+        Request::Transaction(transaction) => transaction.encode(out).expect("fits"),
+        Request::ControlAck(ack) => ack.encode(out),
         Request::ClientError => ErrorAnswer::new(mortarmq_wire::ErrorCode::Internal, 0, b"").encode(out),
     }
 }
