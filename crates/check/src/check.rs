@@ -127,7 +127,7 @@ fn read(
                 if matches!(record, Record::Run(_)) && sorter.has_released() {
                     return Ok(Err(Again::Late));
                 }
-                if let Some(item) = take(record, line.mark(), line.at, &mut judge.names, &mut judge.context) {
+                if let Some(item) = take(record, line.at, &mut judge.names, &mut judge.context) {
                     sorter.push(item);
                 }
             }
@@ -160,7 +160,7 @@ fn read_again(
     let mut scratch = Context::default();
     while let Some(line) = reader.next_line()? {
         let Ok(record) = &line.content else { continue };
-        let item = take(record, line.mark(), line.at, names, &mut scratch);
+        let item = take(record, line.at, names, &mut scratch);
         if let Some(Item { msg: Some(msg), content: Content::Operation(operation), .. }) = item {
             each(msg, &operation);
         }

@@ -10,7 +10,7 @@
 
 use hashbrown::HashSet;
 
-use crate::model::operation::{Delivery, Mark, NackTo, Outcome, Publish, Settle, SettleKind};
+use crate::model::operation::{Delivery, NackTo, Outcome, Publish, Settle, SettleKind, Visibility};
 use crate::model::pair::{Pair, names};
 use crate::model::span::{Span, Timed};
 
@@ -176,7 +176,7 @@ fn holds(pair: &Pair<'_>, settle: &Settle, state: &State) -> bool {
 
 /// Whether a settle outlasts its lease, and that lease was nacked. `stale-ack` reports one that follows a later delivery.
 fn may_follow_nack(settle: &Settle, state: &State) -> bool {
-    matches!(settle.mark, Some(Mark::AckHidden | Mark::Hide))
+    matches!(settle.visibility, Some(Visibility::AckHidden | Visibility::Hide))
         && state.settled.iter().any(|(id, _)| *id == settle.delivery_id)
 }
 

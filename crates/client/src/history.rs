@@ -170,6 +170,7 @@ fn deliver<'a>(event: &'a Event, note: &'a DeliveryNote) -> Deliver<'a> {
         epoch: epoch(event.position),
         origin: note.origin.as_deref().map(Cow::Borrowed),
         txn: None,
+        priority: None,
     }
 }
 
@@ -185,6 +186,7 @@ fn settle<'a>(event: &'a Event, msg: &'a str, delivery_id: u64, result: Result<(
         commit: commit(event.position),
         epoch: epoch(event.position),
         txn: event.txn.as_deref().map(Cow::Borrowed),
+        visibility: None,
     }
 }
 
@@ -199,6 +201,7 @@ fn operate(event: &Event, kind: OperateKind, result: Result<(), Outcome>) -> Ope
         outcome: outcome(result),
         commit: commit(event.position),
         epoch: epoch(event.position),
+        action: None,
     }
 }
 

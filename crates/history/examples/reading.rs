@@ -88,6 +88,7 @@ fn write(path: &std::path::Path) -> Result<(), mortarmq_history::RecordError> {
             epoch: Some(3),
             origin: None,
             txn: None,
+            priority: None,
         }));
         recorder.record(&Record::Ack(Settle {
             client: text("c1"),
@@ -100,6 +101,7 @@ fn write(path: &std::path::Path) -> Result<(), mortarmq_history::RecordError> {
             commit: Some(number),
             epoch: Some(3),
             txn: None,
+            visibility: None,
         }));
     }
     recorder.finish()

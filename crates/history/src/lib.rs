@@ -4,7 +4,6 @@
 //! validates no guarantees; the `check` crate does that. The format is specified in `docs/reference/history-format.md`.
 //!
 //! - [`Record`] is one line and borrows its strings from it. [`record`] has the record types and [`words`] the enumerated values.
-//! - [`Mark`] holds the fields that a record lacks: for visibility timeouts, cancels, pauses and priorities.
 //! - `source` decompresses a file and splits it into lines; `parse` turns a line into a record, and also reads Narad's format.
 //! - [`Reader`] reads one or more files (plain, zstd or gzip) in constant memory:
 //!
@@ -35,7 +34,6 @@
 
 #![warn(missing_docs)]
 
-mod mark;
 mod parse;
 mod reader;
 mod recorder;
@@ -44,7 +42,6 @@ mod source;
 pub mod record;
 pub mod words;
 
-pub use mark::{Mark, write_marked_line};
 pub use parse::{Dialect, Unreadable, VERSION, parse_line};
 pub use reader::{Counts, Limits, LineAt, ReadError, ReadLine, Reader};
 pub use record::{
@@ -52,4 +49,4 @@ pub use record::{
 };
 pub use recorder::{Options, RecordError, Recorder, write_line};
 pub use source::{Packing, Source};
-pub use words::{Cause, FAULT_KINDS, NackTo, OperateKind, Order, Outcome};
+pub use words::{Cause, FAULT_KINDS, NackTo, OperateAction, OperateKind, Order, Outcome, Visibility};

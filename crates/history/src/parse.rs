@@ -7,10 +7,13 @@ mod unreadable;
 
 use std::borrow::Cow;
 
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+
 use crate::record::{
     Balance, Counters, Deliver, End, Extend, Fault, Nack, Operate, PathInfo, Publish, Pull, Record, Run, Scrape, Settle,
 };
-use crate::words::{Cause, NackTo, OperateKind, Order, Outcome};
+use crate::words::{Cause, NackTo, OperateAction, OperateKind, Order, Outcome, Visibility};
 use raw::{Raw, RawPath, RawPaths};
 use text::Text;
 pub use unreadable::Unreadable;
@@ -133,6 +136,7 @@ fn deliver<'a>(raw: &mut Raw<'a>) -> Result<Record<'a>, Unreadable> {
         epoch: raw.epoch,
         origin: text(raw.origin.take()),
         txn: text(raw.txn.take()),
+        priority: if_valid(raw.priority),
     }))
 }
 
@@ -143,6 +147,11 @@ fn settle<'a>(raw: &mut Raw<'a>, op: &'static str) -> Result<Settle<'a>, Unreada
 
 fn settle_with<'a>(raw: &mut Raw<'a>, op: &'static str, outcome: Outcome) -> Result<Settle<'a>, Unreadable> {
     let missing = |field| Unreadable::Missing { op, field };
+    let visibility = if_valid(raw.visibility).filter(|visibility| match visibility {
+        Visibility::AckMessage | Visibility::AckHidden => op == "ack",
+        Visibility::Hide | Visibility::Repeat => op == "extend",
+    });
+
     Ok(Settle {
         client: text(raw.client.take()),
         path: text(raw.path.take()).ok_or(missing("path"))?,
@@ -154,6 +163,7 @@ fn settle_with<'a>(raw: &mut Raw<'a>, op: &'static str, outcome: Outcome) -> Res
         commit: raw.commit,
         epoch: raw.epoch,
         txn: text(raw.txn.take()),
+        visibility,
     })
 }
 
@@ -174,6 +184,9 @@ fn operate<'a>(raw: &mut Raw<'a>) -> Result<Record<'a>, Unreadable> {
     if let OperateKind::Attach { delay_ms } = &mut kind {
         *delay_ms = raw.delay_ms.unwrap_or(0);
     }
+    let fits = |action: &OperateAction| action.kind() == kind && (raw.msg.is_some() || !action.needs_message());
+    let action = if_valid(raw.action).filter(fits);
+
     Ok(Record::Operate(Operate {
         client: text(raw.client.take()),
         kind,
@@ -184,6 +197,7 @@ fn operate<'a>(raw: &mut Raw<'a>) -> Result<Record<'a>, Unreadable> {
         outcome,
         commit: raw.commit,
         epoch: raw.epoch,
+        action,
     }))
 }
 
@@ -273,6 +287,10 @@ fn outcome(raw: &Raw<'_>, op: &'static str) -> Result<Outcome, Unreadable> {
 
 fn word<T>(field: &'static str, text: &Text<'_>, from_word: fn(&str) -> Option<T>) -> Result<T, Unreadable> {
     from_word(&text.0).ok_or_else(|| Unreadable::UnknownWord { field, word: Unreadable::shown(&text.0) })
+}
+
+fn if_valid<T: DeserializeOwned>(value: Option<&RawValue>) -> Option<T> {
+    serde_json::from_str(value?.get()).ok()
 }
 
 fn text(text: Option<Text<'_>>) -> Option<Cow<'_, str>> {

@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use memchr::memmem;
 use thiserror::Error;
 
-use crate::mark::Mark;
 use crate::parse::{Dialect, Unreadable, parse_line};
 use crate::record::Record;
 use crate::source::{Lines, Next, Source};
@@ -57,14 +56,6 @@ pub struct ReadLine<'a> {
     pub content: Result<Record<'a>, Unreadable>,
     /// The raw line without its newline; empty if it could not be read.
     pub text: &'a [u8],
-}
-
-impl ReadLine<'_> {
-    /// Returns the record's mark, if it has one.
-    #[must_use]
-    pub fn mark(&self) -> Option<Mark> {
-        Mark::of(self.content.as_ref().ok()?, self.text)
-    }
 }
 
 /// Counts of the lines read so far.

@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
-use crate::words::{Cause, NackTo, OperateKind, Order, Outcome};
+use crate::words::{Cause, NackTo, OperateAction, OperateKind, Order, Outcome, Visibility};
 
 /// One line of a history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -187,6 +187,9 @@ pub struct Deliver<'a> {
     /// The id of the enclosing transaction.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub txn: Option<Cow<'a, str>>,
+    /// The priority, which claims that no higher one was ready.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub priority: Option<u8>,
 }
 
 /// A pull that is not known to have returned a message.
@@ -235,6 +238,9 @@ pub struct Settle<'a> {
     /// The id of the enclosing transaction.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub txn: Option<Cow<'a, str>>,
+    /// The meaning of an ack or an extend under a visibility timeout.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub visibility: Option<Visibility>,
 }
 
 /// A nack.
@@ -285,6 +291,9 @@ pub struct Operate<'a> {
     /// The leader's epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
+    /// If set, it replaces the meaning of `kind`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub action: Option<OperateAction>,
 }
 
 /// The counters of a consumer group, as reported by one node.

@@ -22,7 +22,6 @@ use std::time::{Duration, Instant};
 
 use thiserror::Error;
 
-use crate::mark::{Mark, write_marked_line};
 use crate::record::Record;
 use crate::source::Packing;
 use file::PackedFile;
@@ -116,14 +115,9 @@ impl Recorder {
     /// # Durability
     /// The record is written to the file within [`Options::flush_every`] and synced by [`Recorder::flush`].
     pub fn record(&self, record: &Record<'_>) {
-        self.record_marked(record, None);
-    }
-
-    /// As [`Recorder::record`], with a mark.
-    pub fn record_marked(&self, record: &Record<'_>, mark: Option<Mark>) {
         LINE.with_borrow_mut(|line| {
             line.clear();
-            write_marked_line(line, record, mark);
+            write_line(line, record);
             self.shared.append(line);
         });
     }

@@ -1,6 +1,6 @@
 //! The enumerations of the format: fields that take one of a fixed set of values.
 
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Serialize, Serializer};
 
 /// Declares an enum whose variants are the string values of a field. A variant may carry a number from another field.
 macro_rules! words {
@@ -124,6 +124,53 @@ words! {
         Key = "key";
         /// No ordering is checked. Every value other than `key` is parsed as this.
         None = "none";
+    }
+}
+
+/// The meaning of an ack or an extend under a visibility timeout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Visibility {
+    /// An ack of the message. It succeeds whatever happened since its delivery, and ends any later lease.
+    AckMessage,
+    /// An ack that may succeed after its lease has ended, but not after a later delivery.
+    AckHidden,
+    /// An extend that may shorten its lease, or hide the message after the lease has ended. With 0 ms it nacks a live lease.
+    Hide,
+    /// An extend by a repeated receive. It needs a live lease, and may shorten it.
+    Repeat,
+}
+
+/// What an `operate` record did instead of its [kind](OperateKind).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OperateAction {
+    /// A purge of one message that is not leased. Once it is confirmed, the message is not delivered to the group again.
+    Cancel,
+    /// A revoke that ends no lease, but changes the due time of one message.
+    Reschedule,
+    /// A revoke that ends no lease, but pauses the group.
+    Pause,
+    /// A revoke that ends no lease, but resumes the group.
+    Resume,
+    /// A revoke that ends no lease, but sets the group's limit on the leases of one key; 0 = none.
+    LimitKeys(u32),
+    /// A purge that changes nothing. The broker has reported that a later message of the same key superseded this one.
+    Superseded,
+}
+
+impl OperateAction {
+    /// The kind of the records that can have this action.
+    #[must_use]
+    pub const fn kind(self) -> OperateKind {
+        match self {
+            Self::Cancel | Self::Superseded => OperateKind::Purge,
+            Self::Reschedule | Self::Pause | Self::Resume | Self::LimitKeys(_) => OperateKind::Revoke,
+        }
+    }
+
+    pub(crate) const fn needs_message(self) -> bool {
+        matches!(self, Self::Cancel | Self::Superseded | Self::Reschedule)
     }
 }
 

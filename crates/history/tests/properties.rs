@@ -6,8 +6,9 @@ use std::io::Cursor;
 use std::path::Path;
 
 use mortarmq_history::{
-    Balance, Cause, Counters, Deliver, Dialect, End, Extend, Fault, Limits, Nack, NackTo, Operate, OperateKind, Order,
-    Outcome, PathInfo, Publish, Pull, Reader, Record, Run, Scrape, Settle, Source, VERSION, parse_line, write_line,
+    Balance, Cause, Counters, Deliver, Dialect, End, Extend, Fault, Limits, Nack, NackTo, Operate, OperateAction,
+    OperateKind, Order, Outcome, PathInfo, Publish, Pull, Reader, Record, Run, Scrape, Settle, Source, VERSION,
+    parse_line, write_line,
 };
 use proptest::collection::vec;
 use proptest::option;
@@ -50,6 +51,7 @@ fn settle() -> impl Strategy<Value = Settle<'static>> {
             commit,
             epoch,
             txn,
+            visibility: None,
         },
     )
 }
@@ -85,8 +87,8 @@ fn publish() -> impl Strategy<Value = Record<'static>> {
 fn deliver() -> impl Strategy<Value = Record<'static>> {
     let texts = (option::of(text()), text(), text(), vec(option::of(text()), 4));
     let cause = option::of(select(Cause::ALL));
-    (texts, any::<[Option<u64>; 6]>(), call(), any::<[Option<u32>; 2]>(), cause).prop_map(
-        |((client, path, msg, mut texts), numbers, (call, ret, _), [partition, attempt], cause)| {
+    (texts, any::<[Option<u64>; 6]>(), call(), any::<[Option<u32>; 2]>(), cause, any::<Option<u8>>()).prop_map(
+        |((client, path, msg, mut texts), numbers, (call, ret, _), [partition, attempt], cause, priority)| {
             let [seq, delivery_id, prev, lease_ms, commit, epoch] = numbers;
             Record::Deliver(Deliver {
                 client,
@@ -107,6 +109,7 @@ fn deliver() -> impl Strategy<Value = Record<'static>> {
                 epoch,
                 origin: texts.pop().flatten(),
                 txn: texts.pop().flatten(),
+                priority,
             })
         },
     )
@@ -136,7 +139,10 @@ fn run() -> impl Strategy<Value = Record<'static>> {
 fn others() -> impl Strategy<Value = Record<'static>> {
     let operate = (option::of(text()), operate_kind(), text(), option::of(text()), call(), any::<[Option<u64>; 2]>())
         .prop_map(|(client, kind, path, msg, (call, ret, outcome), [commit, epoch])| {
-            Record::Operate(Operate { client, kind, path, msg, call, ret, outcome, commit, epoch })
+            let action = [OperateAction::Cancel, OperateAction::LimitKeys(3)]
+                .into_iter()
+                .find(|action| action.kind() == kind && msg.is_some());
+            Record::Operate(Operate { client, kind, path, msg, call, ret, outcome, commit, epoch, action })
         });
     let node = option::of(prop_oneof![any::<u64>().prop_map(|node| Cow::Owned(node.to_string())), text()]).boxed();
     let scrape = (text(), node.clone(), call(), any::<[Option<u64>; 2]>(), counters(), any::<bool>()).prop_map(

@@ -5,8 +5,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_history::{
-    Balance, End, Fault, Mark, Operate, OperateKind, Order, Outcome, PathInfo, Record, Run, VERSION, write_line,
-    write_marked_line,
+    Balance, End, Fault, Operate, OperateKind, Order, Outcome, PathInfo, Record, Run, VERSION, write_line,
 };
 use mortarmq_types::{Position, TopicIncarnation};
 
@@ -61,6 +60,7 @@ impl LinkChange {
             outcome: self.outcome,
             commit: self.answer.map(|(_, position)| position.commit_index.get()),
             epoch: self.answer.map(|(_, position)| position.epoch.get()),
+            action: None,
         })
     }
 }
@@ -75,11 +75,6 @@ impl Histories {
     /// Appends a record to an incarnation's history.
     pub(crate) fn record(&mut self, topic: TopicIncarnation, record: &Record<'_>) {
         write_line(self.lines.entry(topic).or_default(), record);
-    }
-
-    /// As [`Self::record`], with a mark.
-    pub(crate) fn record_marked(&mut self, topic: TopicIncarnation, record: &Record<'_>, mark: Option<Mark>) {
-        write_marked_line(self.lines.entry(topic).or_default(), record, mark);
     }
 
     /// Records a fault.

@@ -7,7 +7,7 @@ use roaring::RoaringTreemap;
 use crate::model::link::Link;
 use crate::model::location::Location;
 use crate::model::names::join;
-use crate::model::operation::{Cause, Delivery, Mark, MsgId, Name, Operate, OperateKind, Outcome};
+use crate::model::operation::{Cause, Delivery, MsgId, Name, Operate, OperateAction, OperateKind, Outcome};
 use crate::model::span::{Span, Timed};
 use crate::options::{Contract, Options};
 
@@ -132,7 +132,7 @@ pub(crate) struct Context {
     operates: Vec<Operate>,
     operates_of_msg: HashMap<MsgId, Vec<usize>>,
     operates_of_all: Vec<usize>,
-    has_unmarked_operates: bool,
+    has_plain_operates: bool,
     pub faults: Vec<Fault>,
     pub scrapes: Vec<Scrape>,
     pub end: Option<End>,
@@ -241,23 +241,23 @@ impl Context {
             Some(msg) => self.operates_of_msg.entry(msg).or_default().push(index),
             None => self.operates_of_all.push(index),
         }
-        self.has_unmarked_operates |= operate.mark.is_none();
+        self.has_plain_operates |= operate.action.is_none();
         self.operates.push(operate);
     }
 
     /// Whether the run has operate records without a mark, other than those of links.
     pub(crate) fn has_operates(&self) -> bool {
-        self.has_unmarked_operates
+        self.has_plain_operates
     }
 
-    /// The unmarked admin operations of a kind that were not rejected and may affect this message in this group.
+    /// The admin operations of a kind, without an action, that were not rejected and may affect this message in this group.
     pub(crate) fn operates(&self, kind: OperateKind, path: Name, msg: MsgId) -> impl Iterator<Item = &Operate> {
-        self.affecting(path, msg).filter(move |operate| operate.kind == kind && operate.mark.is_none())
+        self.affecting(path, msg).filter(move |operate| operate.kind == kind && operate.action.is_none())
     }
 
-    /// As [`Self::operates`], for the operations with a mark.
-    pub(crate) fn marked(&self, mark: Mark, path: Name, msg: MsgId) -> impl Iterator<Item = &Operate> {
-        self.affecting(path, msg).filter(move |operate| operate.mark == Some(mark))
+    /// As [`Self::operates`], for the operations with an action.
+    pub(crate) fn actions(&self, action: OperateAction, path: Name, msg: MsgId) -> impl Iterator<Item = &Operate> {
+        self.affecting(path, msg).filter(move |operate| operate.action == Some(action))
     }
 
     /// All admin operations, whatever their outcome.

@@ -4,7 +4,7 @@
 
 use crate::model::context::nanoseconds;
 use crate::model::operation::{
-    Cause, Delivery, Mark, Operate, OperateKind, Outcome, Settle, SettleKind, is_brought_back,
+    Cause, Delivery, Operate, OperateAction, OperateKind, Outcome, Settle, SettleKind, is_brought_back,
 };
 use crate::model::pair::{Pair, is_end};
 use crate::model::span::{NEVER, Span};
@@ -56,7 +56,7 @@ fn earliest_canceled_end(pair: &Pair<'_>, delivery: &Delivery) -> Option<u64> {
         .filter(|settle| is_end(settle) && settle.outcome != Outcome::Ok && settle.txn.is_none());
     let ends = rejected.flat_map(|settle| {
         pair.context
-            .marked(Mark::Cancel, pair.path, pair.msg)
+            .actions(OperateAction::Cancel, pair.path, pair.msg)
             .filter(|cancel| delivery.span.may_precede(&cancel.span) && cancel.span.may_precede(&settle.span))
             .map(|cancel| cancel.span.call.max(settle.span.call))
     });
@@ -123,8 +123,8 @@ pub(crate) fn earliest_end(pair: &Pair<'_>, delivery: &Delivery) -> Option<u64> 
 fn earliest_unhide(pair: &Pair<'_>, delivery: &Delivery) -> Option<u64> {
     pair.settles_of(delivery).find(|settle| settle.may_shorten())?;
 
-    let marks = [Mark::Cancel, Mark::Reschedule].into_iter();
-    let changes = marks.flat_map(|mark| pair.context.marked(mark, pair.path, pair.msg));
+    let actions = [OperateAction::Cancel, OperateAction::Reschedule].into_iter();
+    let changes = actions.flat_map(|action| pair.context.actions(action, pair.path, pair.msg));
     let first =
         changes.filter(|change| delivery.span.may_precede(&change.span)).map(|change| change.span.call).min()?;
     Some(first.max(earliest_failure(pair, delivery)))

@@ -1,6 +1,6 @@
 //! Compact form of recorded operations: names are interned numbers, message ids and keys are 64-bit hashes.
 
-pub(crate) use mortarmq_history::{Cause, Mark, NackTo, OperateKind, Outcome};
+pub(crate) use mortarmq_history::{Cause, NackTo, OperateAction, OperateKind, Outcome, Visibility};
 
 use crate::model::location::Location;
 use crate::model::span::{Span, Timed};
@@ -75,7 +75,7 @@ pub(crate) struct Settle {
     pub outcome: Outcome,
     pub kind: SettleKind,
     /// Its meaning under a visibility timeout.
-    pub mark: Option<Mark>,
+    pub visibility: Option<Visibility>,
     pub path: Name,
     pub delivery_id: Option<u64>,
     pub txn: Option<u64>,
@@ -100,18 +100,18 @@ impl Settle {
 
     /// Whether it acks the message and not one delivery. Such an ack also succeeds if the message is already gone.
     pub(crate) fn is_message_ack(&self) -> bool {
-        self.mark == Some(Mark::AckMessage)
+        self.visibility == Some(Visibility::AckMessage)
     }
 
     /// Whether it is an extend that may shorten its lease.
     pub(crate) fn may_shorten(&self) -> bool {
-        matches!(self.mark, Some(Mark::Hide | Mark::Repeat)) && self.may_hold()
+        matches!(self.visibility, Some(Visibility::Hide | Visibility::Repeat)) && self.may_hold()
     }
 
     /// Its effect on a live lease: a hide for 0 ms is a nack.
     pub(crate) fn effect(&self) -> SettleKind {
-        match (self.mark, self.kind) {
-            (Some(Mark::Hide), SettleKind::Extend(Some(0))) => SettleKind::Nack(NackTo::Retry),
+        match (self.visibility, self.kind) {
+            (Some(Visibility::Hide), SettleKind::Extend(Some(0))) => SettleKind::Nack(NackTo::Retry),
             (_, kind) => kind,
         }
     }
@@ -134,7 +134,7 @@ pub(crate) struct Operate {
     pub outcome: Outcome,
     pub kind: OperateKind,
     /// If set, it replaces the meaning of `kind`.
-    pub mark: Option<Mark>,
+    pub action: Option<OperateAction>,
     pub path: Option<Name>,
     pub msg: Option<MsgId>,
     pub client: Option<Name>,

@@ -3,7 +3,7 @@
 //! The last operation that set the deadline decides it. So the bound is the earliest deadline of those that may have been last.
 
 use crate::model::context::nanoseconds;
-use crate::model::operation::{Delivery, Mark, Outcome, Settle, SettleKind};
+use crate::model::operation::{Delivery, Outcome, Settle, SettleKind, Visibility};
 use crate::model::pair::Pair;
 use crate::model::span::Span;
 
@@ -36,7 +36,8 @@ pub(crate) fn earliest_deadline(pair: &Pair<'_>, delivery: &Delivery, which: Dea
     };
     let is_replaced = |span: &Span, end: u64| {
         extends().any(|(later, _)| {
-            let is_in_time = which == Deadline::Visible || later.mark != Some(Mark::Hide) || later.span.ret < end;
+            let is_in_time =
+                which == Deadline::Visible || later.visibility != Some(Visibility::Hide) || later.span.ret < end;
             // A settle follows the delivery that it names, even if their calls overlap.
             let is_later = std::ptr::eq(span, &raw const delivery.span) || span.certainly_before(&later.span);
             later.outcome == Outcome::Ok && pair.certainly_names(later, delivery) && is_later && is_in_time

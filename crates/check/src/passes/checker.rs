@@ -243,7 +243,7 @@ pub(crate) fn failed_deliveries(case: &Case<'_>) -> Vec<(u64, Delivery, u64)> {
     for pair in &case.pairs {
         for delivery in &pair.deliveries {
             // A marked ack may also succeed after its lease has failed.
-            let is_in_time = |ack: &Settle| ack.mark.is_none() || ack.span.ret < earliest_failure(pair, delivery);
+            let is_in_time = |ack: &Settle| ack.visibility.is_none() || ack.span.ret < earliest_failure(pair, delivery);
             if !pair.settles.iter().any(|ack| ack.is_ok_ack() && pair.certainly_names(ack, delivery) && is_in_time(ack))
             {
                 failed.push((key, (*delivery).clone(), earliest_failure(pair, delivery)));

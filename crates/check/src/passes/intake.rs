@@ -1,7 +1,7 @@
 //! Converts history records into the compact operations and run context that the rules use.
 
 use mortarmq_history as history;
-use mortarmq_history::{LineAt, Mark, Order, Record};
+use mortarmq_history::{LineAt, Order, Record};
 
 use crate::model::context::{Context, End, Fault, Scrape};
 use crate::model::location::Location;
@@ -49,13 +49,7 @@ impl Item {
 }
 
 /// Stores a record's run-wide information in the context, and returns the part that is checked in order.
-pub(crate) fn take(
-    record: &Record<'_>,
-    mark: Option<Mark>,
-    at: LineAt,
-    names: &mut Names,
-    context: &mut Context,
-) -> Option<Item> {
+pub(crate) fn take(record: &Record<'_>, at: LineAt, names: &mut Names, context: &mut Context) -> Option<Item> {
     let at = Location::new(at.file as usize, at.line);
     match record {
         Record::Run(run) => {
@@ -63,15 +57,11 @@ pub(crate) fn take(
             None
         }
         Record::Publish(publish) => Some(operation(&publish.msg, publish.epoch, take_publish(publish, at, names))),
-        Record::Deliver(deliver) => {
-            Some(operation(&deliver.msg, deliver.epoch, take_deliver(deliver, mark, at, names)))
-        }
+        Record::Deliver(deliver) => Some(operation(&deliver.msg, deliver.epoch, take_deliver(deliver, at, names))),
         Record::Pull(_) => None,
-        Record::Ack(settle) => Some(take_settle(settle, SettleKind::Ack, mark, at, names)),
-        Record::Nack(nack) => Some(take_settle(&nack.settle, SettleKind::Nack(nack.to), mark, at, names)),
-        Record::Extend(extend) => {
-            Some(take_settle(&extend.settle, SettleKind::Extend(extend.lease_ms), mark, at, names))
-        }
+        Record::Ack(settle) => Some(take_settle(settle, SettleKind::Ack, at, names)),
+        Record::Nack(nack) => Some(take_settle(&nack.settle, SettleKind::Nack(nack.to), at, names)),
+        Record::Extend(extend) => Some(take_settle(&extend.settle, SettleKind::Extend(extend.lease_ms), at, names)),
         Record::Operate(operate) => {
             let span = span(operate.call, operate.ret, operate.commit);
             let path = names.number(&operate.path);
@@ -79,7 +69,7 @@ pub(crate) fn take(
                 span,
                 outcome: operate.outcome,
                 kind: operate.kind,
-                mark,
+                action: operate.action,
                 path: Some(path),
                 msg: operate.msg.as_deref().map(hash_of),
                 client: operate.client.as_deref().map(|client| names.number(client)),
@@ -157,7 +147,7 @@ fn take_publish(publish: &history::Publish<'_>, at: Location, names: &mut Names)
     })
 }
 
-fn take_deliver(deliver: &history::Deliver<'_>, mark: Option<Mark>, at: Location, names: &mut Names) -> Operation {
+fn take_deliver(deliver: &history::Deliver<'_>, at: Location, names: &mut Names) -> Operation {
     Operation::Delivery(Delivery {
         span: span(deliver.call, deliver.ret, deliver.commit),
         path: names.number(&deliver.path),
@@ -170,24 +160,18 @@ fn take_deliver(deliver: &history::Deliver<'_>, mark: Option<Mark>, at: Location
         prev: deliver.prev,
         lease_ms: deliver.lease_ms,
         hash: deliver.hash.as_deref().map(hash_of),
-        priority: if let Some(Mark::Priority(priority)) = mark { Some(priority) } else { None },
+        priority: deliver.priority,
         origin: deliver.origin.as_deref().map(|origin| names.number(origin)),
         at,
     })
 }
 
-fn take_settle(
-    settle: &history::Settle<'_>,
-    kind: SettleKind,
-    mark: Option<Mark>,
-    at: Location,
-    names: &mut Names,
-) -> Item {
+fn take_settle(settle: &history::Settle<'_>, kind: SettleKind, at: Location, names: &mut Names) -> Item {
     let taken = Settle {
         span: span(settle.call, settle.ret, settle.commit),
         outcome: settle.outcome,
         kind,
-        mark,
+        visibility: settle.visibility,
         path: names.number(&settle.path),
         delivery_id: settle.delivery_id,
         txn: settle.txn.as_deref().map(hash_of),

@@ -7,14 +7,14 @@
 
 use super::Rule;
 use crate::finding::{Found, Sink};
-use crate::model::operation::{Mark, Operate, Outcome};
+use crate::model::operation::{Operate, OperateAction, Outcome};
 use crate::model::pair::{Case, Pair};
 use crate::model::span::Span;
 
 /// Checks one message.
 pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {
     for cancel in case.context.operates_of(case.msg) {
-        if cancel.mark != Some(Mark::Cancel) || cancel.outcome != Outcome::Ok {
+        if cancel.action != Some(OperateAction::Cancel) || cancel.outcome != Outcome::Ok {
             continue;
         }
 

@@ -7,7 +7,7 @@
 
 use super::Rule;
 use crate::finding::{Found, Sink};
-use crate::model::operation::{Delivery, Mark, Operate, Outcome};
+use crate::model::operation::{Delivery, Operate, OperateAction, Outcome};
 use crate::model::pair::{Case, Pair};
 
 /// Checks one message.
@@ -20,13 +20,14 @@ pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {
 }
 
 fn judge_delivery(pair: &Pair<'_>, delivery: &Delivery, sink: &mut Sink) {
-    let marked = |mark| pair.context.marked(mark, pair.path, pair.msg);
+    let actions = |action| pair.context.actions(action, pair.path, pair.msg);
     let is_earlier = |pause: &&Operate| pause.outcome == Outcome::Ok && pause.span.certainly_before(&delivery.span);
-    let latest = marked(Mark::Pause).filter(is_earlier).max_by_key(|pause| (pause.span.commit, pause.span.call));
+    let latest =
+        actions(OperateAction::Pause).filter(is_earlier).max_by_key(|pause| (pause.span.commit, pause.span.call));
     let Some(pause) = latest else { return };
     sink.judged(Rule::DeliveredWhilePaused);
 
-    if !marked(Mark::Resume).any(|resume| resume.may_be_between(&pause.span, &delivery.span)) {
+    if !actions(OperateAction::Resume).any(|resume| resume.may_be_between(&pause.span, &delivery.span)) {
         let text = "The message was leased while its group was paused.".to_owned();
         let found = Found::new(Rule::DeliveredWhilePaused, text).of(pair.msg).on(pair.path);
         sink.found(found.by([pause.at, delivery.at]));

@@ -12,7 +12,7 @@ use crate::finding::{Found, Sink};
 use crate::model::context::Context;
 use crate::model::lease::earliest_end;
 use crate::model::location::Location;
-use crate::model::operation::{Delivery, Mark, MsgId, Name, Operate, Outcome};
+use crate::model::operation::{Delivery, MsgId, Name, Operate, OperateAction, Outcome};
 use crate::model::pair::{Case, Pair};
 use crate::model::span::Span;
 
@@ -90,14 +90,16 @@ impl Lease {
 }
 
 fn limits(context: &Context, path: Name, msg: MsgId) -> impl Iterator<Item = (u32, &Operate)> {
-    context.affecting(path, msg).filter_map(|operate| match operate.mark {
-        Some(Mark::LimitKeys(limit)) => Some((limit, operate)),
+    context.affecting(path, msg).filter_map(|operate| match operate.action {
+        Some(OperateAction::LimitKeys(limit)) => Some((limit, operate)),
         _ => None,
     })
 }
 
 fn live_until(pair: &Pair<'_>, delivery: &Delivery) -> Option<u64> {
     // A marked ack may succeed after its lease has ended.
-    pair.settles.iter().find(|ack| ack.is_ok_ack() && ack.mark.is_none() && pair.certainly_names(ack, delivery))?;
+    pair.settles
+        .iter()
+        .find(|ack| ack.is_ok_ack() && ack.visibility.is_none() && pair.certainly_names(ack, delivery))?;
     earliest_end(pair, delivery)
 }

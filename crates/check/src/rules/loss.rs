@@ -8,7 +8,7 @@
 
 use super::Rule;
 use crate::finding::Found;
-use crate::model::operation::{Mark, Name, OperateKind};
+use crate::model::operation::{Name, OperateAction, OperateKind};
 use crate::model::pair::Case;
 
 /// Returns the finding to report if the group's counters do not account for this undelivered message.
@@ -35,5 +35,6 @@ pub(crate) fn is_purged(case: &Case<'_>, path: Name) -> bool {
 
 /// Whether the message may have been canceled, in a run that has no final `dropped` counter. Otherwise that must count it.
 pub(crate) fn is_canceled(case: &Case<'_>, path: Name) -> bool {
-    case.context.end_counters(path).is_none() && case.context.marked(Mark::Cancel, path, case.msg).next().is_some()
+    case.context.end_counters(path).is_none()
+        && case.context.actions(OperateAction::Cancel, path, case.msg).next().is_some()
 }

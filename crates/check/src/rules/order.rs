@@ -15,7 +15,7 @@ use super::Rule;
 use crate::finding::{Found, Sink};
 use crate::model::context::nanoseconds;
 use crate::model::location::Location;
-use crate::model::operation::{Cause, Delivery, Mark, MsgId, Name, OperateKind, Outcome, Position, Settle};
+use crate::model::operation::{Cause, Delivery, MsgId, Name, OperateAction, OperateKind, Outcome, Position, Settle};
 use crate::model::pair::{Case, Pair, is_end};
 use crate::model::span::{NEVER, Span};
 
@@ -197,7 +197,7 @@ fn had_joined(
         return Some(true);
     }
     // The record of a reschedule has no due time.
-    let mut reschedules = pair.context.marked(Mark::Reschedule, pair.path, pair.msg);
+    let mut reschedules = pair.context.actions(OperateAction::Reschedule, pair.path, pair.msg);
     if reschedules.any(|reschedule| reschedule.span.may_precede(&delivery.span)) {
         return None;
     }
@@ -238,7 +238,7 @@ fn may_have_waited(
     !is_first
         || later.delay_ms() > 0
         || has_unseen
-        || context.marked(Mark::Reschedule, path, msg).next().is_some()
+        || context.actions(OperateAction::Reschedule, path, msg).next().is_some()
         || is_moved(OperateKind::Purge)
         || is_moved(OperateKind::Replay)
         || ahead.iter().rev().any(may_block)

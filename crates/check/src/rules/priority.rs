@@ -12,7 +12,7 @@ use super::Rule;
 use crate::finding::{Found, Sink};
 use crate::model::context::Context;
 use crate::model::location::Location;
-use crate::model::operation::{Cause, Delivery, Mark, MsgId, Name, OperateKind, Outcome};
+use crate::model::operation::{Cause, Delivery, MsgId, Name, OperateAction, OperateKind, Outcome};
 use crate::model::pair::{Case, Pair};
 
 /// The deliveries with a priority, by group.
@@ -90,7 +90,7 @@ impl Lease {
     /// The commit index from which its message was certainly ready, and the record that shows it.
     fn ready_since(&self, context: &Context, path: Name) -> Option<(u64, Location)> {
         let publish = self.publish?;
-        if context.marked(Mark::Reschedule, path, self.msg).next().is_some() {
+        if context.actions(OperateAction::Reschedule, path, self.msg).next().is_some() {
             return None;
         }
 

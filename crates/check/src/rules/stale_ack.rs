@@ -11,7 +11,7 @@
 use super::Rule;
 use crate::finding::{Found, Sink};
 use crate::model::lease::certainly_overlap;
-use crate::model::operation::{Delivery, Mark, Outcome, Settle};
+use crate::model::operation::{Delivery, Outcome, Settle, Visibility};
 use crate::model::pair::{Case, Pair};
 
 /// Checks one message.
@@ -32,7 +32,7 @@ pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {
 /// Whether a settle was confirmed, and must name the latest delivery.
 fn is_fenced(settle: &Settle) -> bool {
     (settle.is_ok_ack() && !settle.is_message_ack())
-        || (settle.mark == Some(Mark::Hide) && settle.outcome == Outcome::Ok)
+        || (settle.visibility == Some(Visibility::Hide) && settle.outcome == Outcome::Ok)
 }
 
 fn judge_ack(pair: &Pair<'_>, held: &Delivery, ack: &Settle, sink: &mut Sink) {

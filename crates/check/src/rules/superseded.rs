@@ -11,7 +11,7 @@ use super::Rule;
 use crate::finding::{Found, Sink};
 use crate::model::context::Context;
 use crate::model::message::Message;
-use crate::model::operation::{Mark, MsgId, Operate, Operation, Outcome, Publish};
+use crate::model::operation::{MsgId, Operate, OperateAction, Operation, Outcome, Publish};
 use crate::model::pair::Case;
 
 /// The superseded messages for which no later publish has been seen, by key.
@@ -30,7 +30,7 @@ impl<'a> Superseded<'a> {
     pub(crate) fn among(open: &'a HashMap<MsgId, Message>, context: &'a Context) -> Self {
         let mut suspects = Self::default();
         for report in context.all_operates() {
-            let is_report = report.mark == Some(Mark::Superseded) && report.outcome == Outcome::Ok;
+            let is_report = report.action == Some(OperateAction::Superseded) && report.outcome == Outcome::Ok;
             let Some(message) = report.msg.filter(|_| is_report).and_then(|msg| open.get(&msg)) else { continue };
 
             // Of several stored copies, one may supersede another.

@@ -78,7 +78,7 @@ fn operations(random: &mut Rng) -> Vec<Operation> {
             _ => Outcome::Ok,
         };
         let delivery_id = (random.below(5) > 0).then(|| 1 + random.below(deliveries));
-        let settle = Settle { span, outcome, kind, mark: None, path: PATH, delivery_id, txn: None, at: place() };
+        let settle = Settle { span, outcome, kind, visibility: None, path: PATH, delivery_id, txn: None, at: place() };
         operations.push(Operation::Settle(settle));
     }
     operations
@@ -90,7 +90,7 @@ fn redrive(random: &mut Rng) -> Option<Operate> {
         span: span(random, false),
         outcome: Outcome::Unknown,
         kind: OperateKind::Redrive,
-        mark: None,
+        action: None,
         path: Some(PATH),
         msg: None,
         client: None,

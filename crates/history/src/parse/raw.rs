@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde_json::value::RawValue;
 
 use super::text::Text;
 
@@ -68,6 +69,13 @@ pub(super) struct Raw<'a> {
     pub(super) run: Option<Text<'a>>,
     #[serde(borrow)]
     pub(super) paths: Option<RawPaths<'a>>,
+    // A value of these that is unknown, or has another type, is ignored.
+    #[serde(borrow)]
+    pub(super) visibility: Option<&'a RawValue>,
+    #[serde(borrow)]
+    pub(super) action: Option<&'a RawValue>,
+    #[serde(borrow)]
+    pub(super) priority: Option<&'a RawValue>,
     // Narad's own.
     #[serde(borrow)]
     pub(super) run_id: Option<Text<'a>>,

@@ -2,7 +2,7 @@
 
 use super::{Dialect, Unreadable, parse_line};
 use crate::record::Record;
-use crate::words::{Cause, NackTo, OperateKind, Order, Outcome};
+use crate::words::{Cause, NackTo, OperateAction, OperateKind, Order, Outcome};
 
 fn parse(line: &str) -> Result<Record<'_>, Unreadable> {
     parse_line(line.as_bytes(), &mut Dialect::default())
@@ -125,4 +125,51 @@ fn of_narads_records_the_status_decides() {
     let fault = br#"{"op":"fault","kind":"kill","target":"narad-1","call":40,"ret":50}"#;
     let Record::Fault(fault) = parse_line(fault, &mut dialect).unwrap() else { panic!() };
     assert_eq!(fault.node.as_deref(), Some("narad-1"));
+}
+
+fn line_with(op: &str, more: &str) -> String {
+    format!(r#"{{"op":"{op}","path":"p","msg":"visibility","call":1,"ret":2,"outcome":"ok"{more}}}"#)
+}
+
+#[test]
+fn visibility_is_written_as_it_is_read() {
+    for (op, name) in [("ack", "ack_message"), ("ack", "ack_hidden"), ("extend", "hide"), ("extend", "repeat")] {
+        let given = line_with(op, &format!(r#","visibility":"{name}""#));
+        let mut written = Vec::new();
+        crate::write_line(&mut written, &parse(&given).unwrap());
+        assert_eq!(String::from_utf8_lossy(&written), given + "\n");
+    }
+}
+
+#[test]
+fn any_other_visibility_is_ignored() {
+    let plain = line_with("ack", "");
+    for value in ["30", "null", r#""public""#, r#""hide""#, "[1]"] {
+        assert_eq!(parse(&line_with("ack", &format!(r#","visibility":{value}"#))), parse(&plain), "{value}");
+    }
+}
+
+#[test]
+fn an_action_must_fit_its_kind() {
+    for (more, action) in [
+        (r#","kind":"purge","action":"cancel""#, Some(OperateAction::Cancel)),
+        (r#","kind":"revoke","action":"reschedule""#, Some(OperateAction::Reschedule)),
+        (r#","kind":"revoke","action":"pause""#, Some(OperateAction::Pause)),
+        (r#","kind":"revoke","action":{"limit_keys":3}"#, Some(OperateAction::LimitKeys(3))),
+        (r#","kind":"purge","action":"superseded""#, Some(OperateAction::Superseded)),
+        (r#","kind":"replay","action":"cancel""#, None),
+    ] {
+        let given = line_with("operate", more);
+        let Record::Operate(operate) = parse(&given).unwrap() else { panic!() };
+        assert_eq!(operate.action, action, "{given}");
+    }
+}
+
+#[test]
+fn only_a_small_number_is_a_priority() {
+    for (more, priority) in [(r#","priority":3,"visibility":30"#, Some(3)), (r#","priority":"high""#, None)] {
+        let given = line_with("deliver", more);
+        let Record::Deliver(deliver) = parse(&given).unwrap() else { panic!() };
+        assert_eq!(deliver.priority, priority, "{given}");
+    }
 }

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_admin_api::JobState;
-use mortarmq_history::{Mark, Operate, OperateKind, Outcome, Record};
+use mortarmq_history::{Operate, OperateAction, Outcome, Record};
 use mortarmq_node::{AdminOperation, Call, CallResponse, Delivery, JobAddress, JobChange, JobResponse, QueryResponse};
 use mortarmq_shard::Published;
 use mortarmq_shard::command::{ChangeJob, JobAction};
@@ -140,8 +140,13 @@ impl World {
 
         // The first attempt of a retried call may have taken effect before the reply's position.
         let position = replied.reply.position;
-        let mark = if is_cancel(change.action) { Mark::Cancel } else { Mark::Reschedule };
-        self.record_job(change, mark, outcome, (outcome == Outcome::Ok && !replied.may_be_retried).then_some(position));
+        let action = if is_cancel(change.action) { OperateAction::Cancel } else { OperateAction::Reschedule };
+        self.record_job(
+            change,
+            action,
+            outcome,
+            (outcome == Outcome::Ok && !replied.may_be_retried).then_some(position),
+        );
         if is_cancel(change.action) {
             return;
         }
@@ -180,18 +185,17 @@ impl World {
                 self.fail(format!("P4: a distinct job was superseded: {change:?}"));
             }
             self.tally.reach("job superseded");
-            self.record_job(change, Mark::Superseded, Outcome::Ok, None);
+            self.record_job(change, OperateAction::Superseded, Outcome::Ok, None);
         }
         Outcome::Refused
     }
 
-    fn record_job(&mut self, change: Change, mark: Mark, outcome: Outcome, position: Option<Position>) {
+    fn record_job(&mut self, change: Change, action: OperateAction, outcome: Outcome, position: Option<Position>) {
         let Some(path) = path_name(&self.topics, change.job.incarnation, Some(change.job.group)) else { return };
-        let kind = if mark == Mark::Reschedule { OperateKind::Revoke } else { OperateKind::Purge };
 
         let record = Record::Operate(Operate {
             client: Some(Cow::Borrowed("jobs")),
-            kind,
+            kind: action.kind(),
             path: Cow::Owned(path),
             msg: Some(Cow::Owned(change.message.to_string())),
             call: change.call_ns,
@@ -199,8 +203,9 @@ impl World {
             outcome,
             commit: position.map(|position| position.commit_index.get()),
             epoch: position.map(|position| position.epoch.get()),
+            action: Some(action),
         });
-        self.histories.record_marked(change.job.incarnation, &record, Some(mark));
+        self.histories.record(change.job.incarnation, &record);
     }
 
     /// The command of the last confirmed reschedule, and the number of planned changes in its group and partition.

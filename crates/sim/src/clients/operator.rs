@@ -349,6 +349,7 @@ impl World {
                 outcome,
                 commit: answer.map(|position| position.commit_index.get()),
                 epoch: answer.map(|position| position.epoch.get()),
+                action: None,
             });
             self.histories.record(asked.incarnation, &record);
         }

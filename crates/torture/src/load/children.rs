@@ -29,6 +29,7 @@ pub(super) fn attach(child: &Child, site: &Site, cluster: &mut Cluster) -> Outco
         outcome: mortarmq_history::Outcome::Ok,
         commit: None,
         epoch: None,
+        action: None,
     }));
     Ok(())
 }

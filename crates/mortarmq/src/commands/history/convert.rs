@@ -30,7 +30,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let out = OutFile::create(&args.output, std::slice::from_ref(&args.input), args.confirm)?;
     each_line(&mut reader, Progress::of("lines", None), |line| {
         if let Ok(record) = &line.content {
-            out.recorder.record_marked(record, line.mark());
+            out.recorder.record(record);
         }
         Ok(())
     })?;

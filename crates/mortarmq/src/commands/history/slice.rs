@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::PathBuf;
 
-use mortarmq_history::{Extend, Nack, Record, write_marked_line};
+use mortarmq_history::{Extend, Nack, Record, write_line};
 
 use super::out_file::OutFile;
 use super::{each_line, open};
@@ -60,10 +60,10 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         let Some(record) = chosen.keep(record) else { return Ok(()) };
         kept += 1;
         match &out {
-            Some(out) => out.recorder.record_marked(&record, line.mark()),
+            Some(out) => out.recorder.record(&record),
             None => {
                 text.clear();
-                write_marked_line(&mut text, &record, line.mark());
+                write_line(&mut text, &record);
                 let json = crate::output::json_for_terminal(String::from_utf8_lossy(&text).into_owned());
                 stdout.write_all(json.as_bytes()).map_err(Failure::from_stdout)?;
             }

@@ -100,6 +100,7 @@ impl Soak {
                 outcome,
                 commit: answer.as_ref().ok().map(|answer| answer.commit_index),
                 epoch: answer.as_ref().ok().map(|answer| answer.epoch),
+                action: None,
             }));
         }
     }

@@ -86,6 +86,7 @@ impl Records {
             epoch: None,
             origin: None,
             txn: None,
+            priority: None,
         }));
         Ok(message)
     }
@@ -110,6 +111,7 @@ impl Records {
             outcome: Outcome::Unknown,
             commit: None,
             epoch: None,
+            action: None,
         }));
     }
 
@@ -136,6 +138,7 @@ impl Records {
             commit: None,
             epoch: None,
             txn: None,
+            visibility: None,
         }
     }
 

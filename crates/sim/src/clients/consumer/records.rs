@@ -2,7 +2,9 @@
 
 use std::borrow::Cow;
 
-use mortarmq_history::{Cause, Deliver, Extend, Mark, Nack, NackTo, Operate, OperateKind, Outcome, Record, Settle};
+use mortarmq_history::{
+    Cause, Deliver, Extend, Nack, NackTo, Operate, OperateKind, Outcome, Record, Settle, Visibility,
+};
 use mortarmq_node::Delivery;
 use mortarmq_types::{DeliveryId, TopicIncarnation};
 
@@ -54,12 +56,13 @@ impl World {
                 Cow::Owned(format!("{name}/{group}"))
             }),
             txn: None,
+            priority: self.strict_priority(number, delivery),
         });
-        self.histories.record_marked(incarnation, &record, self.strict_priority(number, delivery));
+        self.histories.record(incarnation, &record);
     }
 
     /// The priority of a delivery that may not have passed any higher one.
-    fn strict_priority(&self, number: usize, delivery: &Delivery) -> Option<Mark> {
+    fn strict_priority(&self, number: usize, delivery: &Delivery) -> Option<u8> {
         let consumer = &self.consumers[number];
         let plan = self.topics.get(consumer.topic);
         let is_pinned = consumer.calls.as_ref().is_some_and(|calls| calls.is_pinned);
@@ -68,7 +71,7 @@ impl World {
         let is_unlimited = group.is_unlimited && !(plan.has_unique && group.is_queue());
 
         let is_strict = plan.has_priorities && is_unlimited && !is_pinned;
-        is_strict.then(|| Mark::Priority(u8::try_from(delivery.partition.get()).expect("at most 255")))
+        is_strict.then(|| u8::try_from(delivery.partition.get()).expect("at most 255"))
     }
 
     /// The fields that all settles have, and the history that they belong to.
@@ -92,6 +95,12 @@ impl World {
             commit: position.map(|position| position.commit_index.get()),
             epoch: position.map(|position| position.epoch.get()),
             txn: said.txn.clone().map(Cow::Owned),
+            visibility: match said.what {
+                What::AckMessage => Some(Visibility::AckMessage),
+                What::AckHidden => Some(Visibility::AckHidden),
+                What::Hide { .. } => Some(Visibility::Hide),
+                _ => None,
+            },
         };
         (incarnation, settle)
     }
@@ -99,8 +108,9 @@ impl World {
     /// Records that a repeated receive restarted a lease. The position of its reply may be later than that of the restart.
     pub(super) fn record_repeat(&mut self, number: usize, said: &PendingSettle, lease_ms: u64) {
         let (incarnation, settle) = self.settle_of(number, said, None, Outcome::Ok, Some(self.now_ns()));
+        let settle = Settle { visibility: Some(Visibility::Repeat), ..settle };
         let record = Record::Extend(Extend { settle, lease_ms: Some(lease_ms.saturating_sub(1)) });
-        self.histories.record_marked(incarnation, &record, Some(Mark::Repeat));
+        self.histories.record(incarnation, &record);
     }
 
     pub(super) fn record_settle(
@@ -112,12 +122,6 @@ impl World {
         ret: Option<u64>,
     ) {
         let (incarnation, settle) = self.settle_of(number, said, position, outcome, ret);
-        let mark = match said.what {
-            What::AckMessage => Some(Mark::AckMessage),
-            What::AckHidden => Some(Mark::AckHidden),
-            What::Hide { .. } => Some(Mark::Hide),
-            _ => None,
-        };
         let record = match said.what {
             What::Ack | What::AckLate | What::AckTwice | What::AckMessage | What::AckHidden => Record::Ack(settle),
             What::Hide { for_ms } => {
@@ -130,7 +134,7 @@ impl World {
             // The node's clock counts milliseconds.
             What::ExtendFor { lease_ms } => Record::Extend(Extend { settle, lease_ms: Some(u64::from(lease_ms) - 1) }),
         };
-        self.histories.record_marked(incarnation, &record, mark);
+        self.histories.record(incarnation, &record);
     }
 
     /// Records that a member left, crashed or went silent. If unconfirmed, the session may have ended as early as its timeout.
@@ -159,6 +163,7 @@ impl World {
             outcome: if position.is_some() { Outcome::Ok } else { Outcome::Unknown },
             commit: position.map(|position| position.commit_index.get()),
             epoch: position.map(|position| position.epoch.get()),
+            action: None,
         });
         self.histories.record(incarnation, &record);
     }

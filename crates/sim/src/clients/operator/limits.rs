@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use mortarmq_history::{Mark, Operate, OperateKind, Outcome, Record};
+use mortarmq_history::{Operate, OperateAction, Outcome, Record};
 use mortarmq_node::{AdminOperation, Call, Settings};
 use mortarmq_shard::Setting;
 use mortarmq_types::TopicIncarnation;
@@ -17,14 +17,14 @@ use crate::world::{Caller, Replied, World};
 pub(crate) struct GroupCall {
     topic: TopicIncarnation,
     group: usize,
-    mark: Mark,
+    action: OperateAction,
     call_ns: u64,
 }
 
 impl World {
     pub(super) fn set_paused(&mut self, topic: TopicIncarnation, group: String, is_paused: bool) {
-        let mark = if is_paused { Mark::Pause } else { Mark::Resume };
-        self.change_group(topic, group, mark, |topic, group| AdminOperation::SetPaused { topic, group, is_paused });
+        let action = if is_paused { OperateAction::Pause } else { OperateAction::Resume };
+        self.change_group(topic, group, action, |topic, group| AdminOperation::SetPaused { topic, group, is_paused });
     }
 
     pub(super) fn limit_keys(&mut self, topic: TopicIncarnation, group: String, rng: &mut Rng) {
@@ -37,26 +37,26 @@ impl World {
         ]);
 
         let operation = |topic, group| AdminOperation::ChangeGroup { topic, group, settings };
-        self.change_group(topic, group, Mark::LimitKeys(max_leases), operation);
+        self.change_group(topic, group, OperateAction::LimitKeys(max_leases), operation);
     }
 
     fn change_group(
         &mut self,
         topic: TopicIncarnation,
         name: String,
-        mark: Mark,
+        action: OperateAction,
         operation: impl FnOnce(String, String) -> AdminOperation,
     ) {
         let plan = self.topics.get(self.topics.incarnation(topic).expect("a topic of the plan").topic);
         let group = plan.groups.iter().position(|group| group.name == name).expect("a group of the plan");
 
         let call = Call::Admin(operation(plan.name.clone(), name));
-        self.call(Caller::Group(GroupCall { topic, group, mark, call_ns: self.now_ns() }), call);
+        self.call(Caller::Group(GroupCall { topic, group, action, call_ns: self.now_ns() }), call);
     }
 
     pub(crate) fn group_changed(&mut self, call: GroupCall, replied: &Replied) {
         let reply = &replied.reply;
-        let limits_keys = matches!(call.mark, Mark::LimitKeys(_));
+        let limits_keys = matches!(call.action, OperateAction::LimitKeys(_));
         if limits_keys {
             self.changed("keys limited", reply);
         }
@@ -72,7 +72,7 @@ impl World {
         let position = (reply.result.is_ok() && !(limits_keys && replied.may_be_retried)).then_some(reply.position);
         let record = Record::Operate(Operate {
             client: Some(Cow::Borrowed("operator")),
-            kind: OperateKind::Revoke,
+            kind: call.action.kind(),
             path: Cow::Owned(path),
             msg: None,
             call: call.call_ns,
@@ -80,8 +80,9 @@ impl World {
             outcome,
             commit: position.map(|position| position.commit_index.get()),
             epoch: position.map(|position| position.epoch.get()),
+            action: Some(call.action),
         });
-        self.histories.record_marked(call.topic, &record, Some(call.mark));
+        self.histories.record(call.topic, &record);
     }
 
     /// Resumes every group and removes its limits, so that it drains in time.

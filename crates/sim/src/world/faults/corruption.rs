@@ -208,6 +208,7 @@ impl World {
                 outcome: Outcome::Unknown,
                 commit: None,
                 epoch: None,
+                action: None,
             });
             self.histories.record(incarnation, &record);
         }

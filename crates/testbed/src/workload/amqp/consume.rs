@@ -109,6 +109,7 @@ impl Consumer<'_> {
             commit: None,
             epoch: None,
             txn: None,
+            visibility: None,
         };
         self.credits_ns.push_back(settle.call);
 
@@ -156,6 +157,7 @@ impl Consumer<'_> {
             epoch: None,
             origin: None,
             txn: None,
+            priority: None,
         }));
         self.amqp.tally.record_arrival(&path, &id);
         self.held.push((tag, id));
@@ -178,6 +180,7 @@ impl Consumer<'_> {
             outcome: Outcome::Unknown,
             commit: None,
             epoch: None,
+            action: None,
         }));
     }
 }

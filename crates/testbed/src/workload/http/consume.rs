@@ -152,6 +152,7 @@ fn record(client: &HttpClient, style: Style, response: &Response, message: &Mess
         epoch: Some(message.epoch),
         origin: None,
         txn: None,
+        priority: None,
     }));
     client.http.tally.record_delivery(&path, &msg, cause.word(), message.timestamp * 1_000);
     let (handle, live_until) = (message.receipt_handle.clone(), response.call + lease_ms * 1_000_000);

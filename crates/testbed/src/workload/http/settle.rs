@@ -154,6 +154,7 @@ fn record(
         commit,
         epoch,
         txn: None,
+        visibility: None,
     };
     client.http.history.record(&match action {
         Action::Ack => Record::Ack(settle),
