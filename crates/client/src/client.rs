@@ -172,7 +172,7 @@ impl Client {
         Ok(u8::try_from(found.partition_count.saturating_sub(1)).unwrap_or(u8::MAX))
     }
 
-    /// Returns a topic with the prefixes that restores have given its job ids, ascending. Brokers before 0.5.0 report none.
+    /// Returns a topic with the prefixes that restores have given its job ids, ascending.
     ///
     /// # Errors
     /// Fails if the topic does not exist, or as [`Self::metadata`].
