@@ -52,7 +52,7 @@ def test_each_call_learns_the_place_of_its_own_message(client, topic, together):
 
 def test_p3_calls_with_one_idempotency_key_store_one_message(client, topic, together):
     results, _ = together(["a"] * 4, idempotency_key="k")
-    assert sorted(results) == [(0, 2, False), *[(0, 2, True)] * 3]
+    assert sorted(it[:3] for it in results) == [(0, 2, False), *[(0, 2, True)] * 3]
     assert texts(client, topic) == ["first", "a"]
 
 

@@ -1,9 +1,7 @@
 """Job ids, waiting for a job, lists, batches of changes, and the controls of a schedule."""
 
-import copy
 import json
 import math
-import pickle
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -19,16 +17,11 @@ def reject(message):
     raise Reject("no")
 
 
-def test_published_stays_a_tuple_of_three(client, topic):
+def test_published_is_a_plain_named_tuple(client, topic):
     published = client.publish(topic, 1)
-    partition, sequence, deduplicated = published
-    assert published == Published(partition, sequence, deduplicated) == (0, 1, False)
-    assert json.dumps(published) == "[0, 1, false]"
-    assert repr(published) == "Published(partition=0, sequence=1, deduplicated=False)"
-
-    for clone in (copy.copy(published), pickle.loads(pickle.dumps(published))):
-        assert (clone, clone.id, clone.topic) == (published, published.id, topic)
-    assert published._replace(sequence=2).id == ""
+    assert published == Published(0, 1, False, client.peek(topic)[0].id, topic)
+    assert published.id in repr(published)
+    assert client.job(topic, json.loads(json.dumps(published)))["id"] == published.id
 
 
 def test_one_id_everywhere(client, topic, drain):
@@ -62,7 +55,7 @@ def test_no_other_job_is_selected(client, topic):
 
     client.delete_topic(topic)
     client.create_topic(topic, partitions=1)
-    assert client.publish(topic, 2) == published
+    assert client.publish(topic, 2)[:3] == published[:3]
     with pytest.raises(NotFoundError):
         client.cancel(published.id)
 
@@ -156,5 +149,5 @@ def test_schedule_controls(client, topic):
     assert not client.resume_schedule(topic, "yearly")["paused"]
 
     first, second = (client.run_schedule(topic, "yearly", idempotency_key="é") for _ in range(2))
-    assert (first, second) == ((0, 1, False), (0, 1, True))
+    assert (first[:3], second[:3]) == ((0, 1, False), (0, 1, True))
     assert [(it.id, it.text) for it in client.peek(topic)] == [(first.id, "report")]

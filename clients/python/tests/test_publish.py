@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from harness.proxy import proxy_to
-from mortarmq import InvalidRequestError, OutcomeUnknownError, Outgoing, Published, UnavailableError, _retry
+from mortarmq import InvalidRequestError, OutcomeUnknownError, Outgoing, UnavailableError, _retry
 
 STORED = (202, {}, '{"accepted":1,"messages":[{"id":"a","partition":0,"offset":0}]}')
 
@@ -38,7 +38,7 @@ def test_every_value_key_and_header_reaches_the_handler_unchanged(client, topic,
 
 def test_a_batch_is_stored_whole_or_not_at_all(client, topic):
     published = client.publish_batch(topic, iter([1, Outgoing("two", key="k")]))
-    assert published == [Published(0, 1, False), Published(0, 2, False)]
+    assert [it[:3] for it in published] == [(0, 1, False), (0, 2, False)]
     assert client.publish_batch(topic, []) == []
     with pytest.raises(InvalidRequestError, match="message 1: .*empty"):
         client.publish_batch(topic, [3, b""])
@@ -74,18 +74,21 @@ def test_delay_and_ttl_are_in_seconds(client, topic, drain):
 
 def test_equal_messages_are_stored_twice_unless_they_share_an_idempotency_key(client, topic):
     assert [client.publish(topic, 1).sequence for _ in range(2)] == [1, 2]
-    assert [client.publish(topic, 1, idempotency_key="é 1") for _ in range(2)] == [(0, 3, False), (0, 3, True)]
+    assert [client.publish(topic, 1, idempotency_key="é 1")[:3] for _ in range(2)] == [(0, 3, False), (0, 3, True)]
     batches = [client.publish_batch(topic, [1, 1], idempotency_key="é\n") for _ in range(2)]
-    assert batches == [[(0, 4, False), (0, 5, False)], [(0, 4, True), (0, 5, True)]]
+    assert [[it[:3] for it in batch] for batch in batches] == [
+        [(0, 4, False), (0, 5, False)],
+        [(0, 4, True), (0, 5, True)],
+    ]
 
 
 def test_p3_a_publish_whose_response_is_lost_is_stored_once(connect, broker, topic):
     with proxy_to(urlsplit(broker.url).port) as proxy:
         client = connect(proxy.endpoint)
         proxy.drop_response.set()
-        assert client.publish(topic, 1) == (0, 1, True)
+        assert client.publish(topic, 1)[:3] == (0, 1, True)
         proxy.drop_response.set()
-        assert client.publish_batch(topic, [2, 3]) == [(0, 2, True), (0, 3, True)]
+        assert [it[:3] for it in client.publish_batch(topic, [2, 3])] == [(0, 2, True), (0, 3, True)]
         assert len(client.peek(topic)) == 3
 
 

@@ -155,7 +155,8 @@ def test_the_plain_call_commits_all_or_nothing_and_only_once(client, connect, br
     first, second, third, fourth = lease(broker, topic)
     with pytest.raises(NotFoundError):
         client.ack_and_publish(topic, [first, second], "missing", ["x"])
-    assert client.ack_and_publish(topic, [first, second], target, ["a", "b"]) == [(0, 1, False), (0, 2, False)]
+    published = client.ack_and_publish(topic, [first, second], target, ["a", "b"])
+    assert [it[:3] for it in published] == [(0, 1, False), (0, 2, False)]
     for handles, acked in [([first, second], True), ([second, third], False)]:
         with pytest.raises(StaleLeaseError) as caught:
             client.ack_and_publish(topic, handles, target, ["x"])

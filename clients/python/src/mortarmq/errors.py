@@ -137,8 +137,6 @@ class Postpone(Exception):
         pause_task: For a task: no worker starts any of its jobs for `delay`, which may then be up to 24 hours.
     """
 
-    pause_task = False
-
     def __init__(self, delay: Duration, *, pause_task: bool = False) -> None:
         if not isinstance(pause_task, bool):
             raise TypeError("pause_task must be True or False; the pause lasts for `delay`")

@@ -2,6 +2,7 @@
 
 import json
 import logging
+import re
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
@@ -12,6 +13,8 @@ from ._durations import Duration, milliseconds, warning_for_delay
 from .errors import HandlerTimeoutError, LeaseLostError, Postpone
 
 M = TypeVar("M", bound="Message")
+
+TOPIC_NAME = re.compile(r"[A-Za-z0-9._@:~-]{1,200}")
 
 log = logging.getLogger("mortarmq")
 
@@ -39,19 +42,16 @@ class Publish:
     """As for `Client.publish_batch`. If there are none, the handled message is only acked."""
 
 
-class _PublishedFields(NamedTuple):
+class Published(NamedTuple):
+    """The location of a stored message."""
+
     partition: int
     sequence: int
     deduplicated: bool
     """Whether an earlier request had stored it, possibly an earlier attempt of the same call."""
-
-
-class Published(_PublishedFields):
-    """The location of a stored message. It unpacks and compares as `(partition, sequence, deduplicated)`."""
-
-    id: str = ""
+    id: str
     """The job's id."""
-    topic: str = ""
+    topic: str
 
 
 class Routed(NamedTuple):

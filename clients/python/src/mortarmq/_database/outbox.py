@@ -10,7 +10,7 @@ from typing import Any
 
 from .._durations import Duration
 from .._retry import encode_json
-from ..message import Outgoing, check_str, encode_batch, handled
+from ..message import TOPIC_NAME, Outgoing, check_str, encode_batch, handled
 
 DEFAULT_TABLE = "mortarmq_outbox"
 
@@ -48,7 +48,7 @@ def encode_row(
     table: str = DEFAULT_TABLE,
 ) -> Row:
     check_str("topic", topic)
-    if not _TOPIC_NAME.fullmatch(topic):
+    if not TOPIC_NAME.fullmatch(topic):
         raise ValueError(f"{topic!r} is not the name of a topic")
     if key is not None and len(_encode_text("key", key)) > _KEY_BYTES_MAX:
         raise ValueError(f"key must have at most {_KEY_BYTES_MAX} bytes")
@@ -185,7 +185,6 @@ _VALUES = (
     "CAST(CAST({message_id} AS text) AS uuid), {topic}, {key}, {value}, CAST(CAST({headers} AS text) AS jsonb), "
     "{priority}, clock_timestamp() + CAST({delay_ms} AS bigint) * interval '1 millisecond'"
 )
-_TOPIC_NAME = re.compile(r"[A-Za-z0-9._@:~-]{1,200}")
 _IDENTIFIER = re.compile('[^"\x00-\x1f\x7f-\x9f]+')
 _UNSTORABLE = re.compile("[\x00\ud800-\udfff]")
 _IDLE = 0

@@ -307,17 +307,13 @@ def store_once(request: Request, identity: str) -> Operation[Any]:
 
 def to_published(topic: str, fields: dict[str, Any]) -> Published:
     """Reads an element of the response to a batch produce."""
-    published = Published(fields["partition"], fields["offset"] + 1, bool(fields.get("deduplicated")))
-    published.id = fields["id"]
-    published.topic = topic
-
     if fields.get("canceled"):
         log.warning(
             "%s: nothing will run, because the idempotency key is that of the canceled job %s; use another key",
             topic,
-            published.id,
+            fields["id"],
         )
-    return published
+    return Published(fields["partition"], fields["offset"] + 1, bool(fields.get("deduplicated")), fields["id"], topic)
 
 
 def transaction(source: str, group: str, handles: list[str], target: str, messages: list[dict[str, object]]) -> Request:
@@ -361,7 +357,7 @@ def _dead_letter(fields: dict[str, Any]) -> DeadLetter:
 
 
 def _settle_dead_letters(topic: str, action: str, selection: Selection) -> Operation[views.DeadLetterCounts]:
-    if selection.get("action", action) != action:
+    if "action" in selection:
         raise TypeError("action is not an option: call `redrive` or `purge_dead_letters`")
 
     body = {**encode_settings(selection), "action": action}

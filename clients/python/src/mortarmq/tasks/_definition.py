@@ -3,13 +3,13 @@
 import functools
 import inspect
 import math
-import re
 from collections.abc import Callable, Mapping
 from typing import Any, TypedDict
 from zoneinfo import ZoneInfo
 
 from .._consumer.handler import DECLARE_TASK
 from .._durations import Duration, milliseconds, seconds
+from ..message import TOPIC_NAME
 from ._codec import Codec
 from ._key import derive_key
 from .middleware import provided_parameters
@@ -58,7 +58,6 @@ _IMPLICATIONS = (
     ("debounce", "fair"),
     ("debounce", "unique"),
 )
-_TOPIC_NAME = re.compile(r"[A-Za-z0-9._@:~-]{1,200}")
 
 
 class Definition:
@@ -83,7 +82,7 @@ class Definition:
         It gets the job id and the number of an attempt that may have ended its job without a call of `on_stored`.
         """
 
-        if not _TOPIC_NAME.fullmatch(self.name):
+        if not TOPIC_NAME.fullmatch(self.name):
             raise ValueError(f"{self.name!r} cannot name a topic: pass a `name` of ASCII letters, digits and `._-`")
         if self.timeout is not None and not self.timeout > 0:
             raise ValueError(f"{self.name}: timeout must be above 0")
