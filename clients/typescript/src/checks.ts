@@ -15,16 +15,11 @@ export function checkNames<T extends object>(
   }
 }
 
-/** For a call that drops messages: throws if an argument after the last parameter has options, such as `dryRun`. */
+/** Throws if an argument after the last parameter has options, such as `dryRun`. */
 export function checkNoOptions(surplus: unknown): void {
-  const problem = describeSurplus(surplus);
-  if (problem) throw new TypeError(problem);
-}
-
-/** As `checkNoOptions`, for a call that can go ahead without them. */
-export function warnOfOptions(surplus: unknown): void {
-  const problem = describeSurplus(surplus);
-  if (problem) warn(problem);
+  // Only an object counts, because `Array.map` passes an index there.
+  const [name] = isObject(surplus) ? Object.keys(surplus) : [];
+  if (name) throw new TypeError(`${JSON.stringify(name)} is in an argument that this call does not take`);
 }
 
 /** Whether a value is an object literal or an instance of an ordinary class. */
@@ -50,18 +45,12 @@ export function isTimestamp(delayMs: number): boolean {
   return delayMs >= 1e12;
 }
 
-/** The broker's limit on a postponement. */
+/** The broker's limit on a delay or a postponement. */
 export const DELAY_MAX_MS = 100 * 365 * 86_400_000;
 export const TIMESTAMP_WARNING = "a delayMs of over 30 years looks like a timestamp; it counts from now";
 
 export function warn(text: string): void {
   process.emitWarning(text, "MortarMQWarning");
-}
-
-/** Only an object counts, because `Array.map` passes an index there. */
-function describeSurplus(surplus: unknown): string | undefined {
-  const [name] = kindOf(surplus) === "Object" ? Object.keys(surplus as object) : [];
-  return name && `${JSON.stringify(name)} is in an argument that this call does not take`;
 }
 
 /** Throws if JSON would lose a part of the value: it turns a `Map` into `{}`, and `NaN` into `null`, or "not set". */

@@ -3,7 +3,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { types } from "node:util";
 
-import { checkJson, checkNames, isTimestamp, TIMESTAMP_WARNING, warn, warnOfOptions } from "./checks.js";
+import { checkJson, checkNames, checkNoOptions, isTimestamp, TIMESTAMP_WARNING, warn } from "./checks.js";
 import { Postpone } from "./errors.js";
 import { shared, shareClasses } from "./copies.js";
 
@@ -35,13 +35,13 @@ export class Publish {
   readonly messages: readonly Outgoing[];
 
   constructor(topic: string, messages: readonly Outgoing[]) {
-    warnOfOptions(arguments[2]);
+    checkNoOptions(arguments[2]);
     this.topic = topic;
     this.messages = messages;
   }
 }
 
-/** The location of a stored message. `id` and `topic` are not enumerable, so a copy or its JSON lacks them. */
+/** The location of a stored message. */
 export interface Published {
   /** Names the job in any call. */
   readonly id: string;
@@ -185,7 +185,7 @@ export function checkNotPostponed(message: Delivery): void {
 
 /** A message that failed. */
 export interface DeadLetter {
-  /** The id of the job that failed, for `retry`, if the broker knows it. It is not enumerable. */
+  /** The id of the job that failed, for `retry`, if the broker knows it. */
   readonly jobId?: string;
   /** Its copy in the dead-letter topic. A redrive selects it by this partition and sequence. */
   message: Message;

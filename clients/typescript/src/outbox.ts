@@ -2,7 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 
-import { checkJson, checkNames, isIntegerIn, isObject } from "./checks.js";
+import { checkJson, checkNames, DELAY_MAX_MS, isIntegerIn, isObject } from "./checks.js";
 import { encodeBatch, inherited, type PublishOptions } from "./message.js";
 import { shared } from "./copies.js";
 
@@ -143,4 +143,3 @@ SELECT $1::uuid, $2, $3, $4::bytea, $5::jsonb, $6::smallint, clock_timestamp() +
 const TRANSACTION_ID = "pg_current_xact_id()::text";
 const KEY_BYTES_MAX = 255;
 const VALUE_BYTES_MAX = 2 ** 20;
-const DELAY_MAX_MS = 100 * 365 * 86_400_000;

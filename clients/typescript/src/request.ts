@@ -262,7 +262,8 @@ function errorWithoutResponse(url: string, cause: SystemError): MortarMQError {
     : new OutcomeUnknownError(`no response from ${url}: ${message}`, { cause });
 }
 
-function originOf(error: SystemError): SystemError {
+/** The error of the system, which `fetch` wraps. */
+export function originOf(error: SystemError): SystemError {
   const inner = error.cause ?? error;
   return inner.errors?.[0] ?? inner;
 }

@@ -67,6 +67,7 @@ test("dead letters of all partitions are listed, traced, redriven and purged", a
   assert.equal((await client.peek(topic, { start: 60, limit: 500 })).length, 91 + 1);
   const { message, ...first } = letters[0];
   assert.deepEqual(first, {
+    jobId: (await client.peek(topic, { limit: 1 }))[0].id,
     group: "default",
     partition: 0,
     sequence: 1,

@@ -31,7 +31,7 @@ test("one id names a job everywhere", async (t) => {
   assert.deepEqual(seen, Array(7).fill(published.id));
 });
 
-test("a result of publish keeps its shape", async () => {
+test("a result of publish survives JSON", async () => {
   const topic = await newTopic();
   const published = await client.publish(topic, 1);
   const copy = JSON.parse(JSON.stringify(published));
@@ -136,7 +136,10 @@ test("pausing and running a schedule", async () => {
 
   const first = await client.runSchedule(topic, "leap", { idempotencyKey: "k" });
   const repeat = await client.runSchedule(topic, "leap", { idempotencyKey: "k" });
-  assert.deepEqual([first, repeat.id], [{ partition: 0, sequence: 1, deduplicated: false }, first.id]);
+  assert.deepEqual(
+    [first, repeat.id],
+    [{ id: first.id, topic, partition: 0, sequence: 1, deduplicated: false }, first.id],
+  );
   assert(repeat.deduplicated);
   assert.equal((await client.peek(topic))[0].id, first.id);
   assert(!(await client.resumeSchedule(topic, "leap")).paused);

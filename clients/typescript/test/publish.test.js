@@ -8,6 +8,7 @@ import { Client, InvalidRequestError, OutcomeUnknownError, Publish } from "morta
 import { batchOf, broker, client, downUrl, drain, failure, newTopic, serve, stub } from "./support.js";
 
 const at = (sequence, deduplicated) => ({ partition: 0, sequence, deduplicated });
+const place = ({ partition, sequence, deduplicated }) => ({ partition, sequence, deduplicated });
 
 test("every value, key and header reaches the handler unchanged", async (t) => {
   const topic = await newTopic();
@@ -54,7 +55,7 @@ test("every value, key and header reaches the handler unchanged", async (t) => {
 
 test("a batch is stored whole or not at all", async () => {
   const topic = await newTopic();
-  assert.deepEqual(await client.publishBatch(topic, batchOf(2)), [at(1, false), at(2, false)]);
+  assert.deepEqual((await client.publishBatch(topic, batchOf(2))).map(place), [at(1, false), at(2, false)]);
   assert.deepEqual(await client.publishBatch(topic, []), []);
   await assert.rejects(client.publishBatch(topic, [{ value: 3 }, { value: "" }]), /message 1: .*empty/);
   await assert.rejects(client.publishBatch(topic, batchOf(1001)), InvalidRequestError);
@@ -125,10 +126,16 @@ test("a message can have a delay and a TTL", async (t) => {
 
 test("equal messages are stored twice unless they share an idempotency key", async () => {
   const [topic, options] = [await newTopic(), { idempotencyKey: "€\n" }];
-  assert.deepEqual([await client.publish(topic, 1), await client.publish(topic, 1)], [at(1, false), at(2, false)]);
+  assert.deepEqual([await client.publish(topic, 1), await client.publish(topic, 1)].map(place), [
+    at(1, false),
+    at(2, false),
+  ]);
   for (const isRepeat of [false, true]) {
-    assert.deepEqual(await client.publish(topic, 1, options), at(3, isRepeat));
-    assert.deepEqual(await client.publishBatch(topic, batchOf(2), options), [at(4, isRepeat), at(5, isRepeat)]);
+    assert.deepEqual(place(await client.publish(topic, 1, options)), at(3, isRepeat));
+    assert.deepEqual((await client.publishBatch(topic, batchOf(2), options)).map(place), [
+      at(4, isRepeat),
+      at(5, isRepeat),
+    ]);
   }
 });
 
@@ -138,8 +145,10 @@ test("P3: a publish whose response is lost is stored once", async (t) => {
     await fetch(broker.url + url, { method, headers, body });
     response.destroy();
   });
-  assert.deepEqual(await new Client([losing.url, broker.url]).publish(topic, 1), at(1, true));
-  assert.deepEqual(await new Client([losing.url, broker.url]).publishBatch(topic, batchOf(1)), [at(2, true)]);
+  assert.deepEqual(place(await new Client([losing.url, broker.url]).publish(topic, 1)), at(1, true));
+  assert.deepEqual((await new Client([losing.url, broker.url]).publishBatch(topic, batchOf(1))).map(place), [
+    at(2, true),
+  ]);
   assert.equal((await client.peek(topic)).length, 2);
 });
 
@@ -147,7 +156,7 @@ test("a publish passes nodes that are down, hang or refuse, and stays with the n
   const topic = await newTopic();
   const [hanging, refusing] = [await serve(t, () => {}), await stub(t, failure(503, "READ_ONLY_DEGRADED", "refused"))];
   const own = new Client({ urls: [await downUrl(t), hanging.url, refusing.url, broker.url], timeoutMs: 3000 });
-  assert.deepEqual([await own.publish(topic, 1), await own.publish(topic, 1)], [at(1, false), at(2, false)]);
+  assert.deepEqual([await own.publish(topic, 1), await own.publish(topic, 1)].map(place), [at(1, false), at(2, false)]);
   assert.deepEqual([hanging.requests.length, refusing.requests.length], [1, 1]);
 });
 
@@ -204,18 +213,12 @@ test("a likely mistake is stored with a warning", async (t) => {
   assert.deepEqual(warnings, ["dropped", "dropped", "only stored"]);
 });
 
-test("a publish warns of surplus options", async (t) => {
+test("a call rejects surplus options", async () => {
   const topic = await newTopic();
-  const { mock } = t.mock.method(process, "emitWarning", () => {});
-
-  assert.deepEqual(await client.publish(topic, 1, { key: "k" }, { delayMs: 1 }), at(1, false));
-  assert.equal(new Publish(topic, batchOf(1), { delayMs: 1 }).topic, topic);
-  assert.equal(mock.callCount(), 2);
-});
-
-test("a destructive call rejects surplus options", async () => {
-  const topic = await newTopic();
+  assert.throws(() => new Publish(topic, batchOf(1), { delayMs: 1 }), /this call does not take/);
   for (const call of [
+    () => client.publish(topic, 1, { key: "k" }, { delayMs: 1 }),
+    () => client.redrive(topic, {}, { dryRun: true }),
     () => client.seek(topic, "default", "latest", { partition: 1 }),
     () => client.purge(topic, "default", { dryRun: true }),
     () => client.purgeDeadLetters(topic, {}, { dryRun: true }),
@@ -230,7 +233,7 @@ test("a long Retry-After fails over", async (t) => {
   const topic = await newTopic();
   const { url, requests } = await stub(t, [...failure(429, "BACKPRESSURE", "refused"), { "retry-after": 60 }]);
 
-  assert.deepEqual(await new Client([url, broker.url]).publish(topic, 1), at(1, false));
+  assert.deepEqual(place(await new Client([url, broker.url]).publish(topic, 1)), at(1, false));
   await assert.rejects(new Client(url).publish(topic, 1), { name: "UnavailableError" });
   assert.equal(requests.length, 2);
 });

@@ -150,10 +150,18 @@ test("the plain call commits all or nothing, and only once", async (t) => {
   const { messages } = await (await fetch(`${broker.url}/v1/topics/${topic}/consume?max=100`, { headers })).json();
   const [first, second, third, fourth] = messages.map((message) => message.receipt_handle);
   await assert.rejects(client.ackAndPublish(topic, [first, second], "missing", batchOf(1)), NotFoundError);
+  const published = await client.ackAndPublish(topic, [first, second], target, batchOf(2));
   assert.deepEqual(
-    await client.ackAndPublish(topic, [first, second], target, batchOf(2)),
-    [1, 2].map((sequence) => ({ partition: 0, sequence, deduplicated: false })),
+    published,
+    (await client.peek(target)).map(({ id }, index) => ({
+      id,
+      topic: target,
+      partition: 0,
+      sequence: index + 1,
+      deduplicated: false,
+    })),
   );
+  assert.equal(published.length, 2);
   const stale = { name: "StaleLeaseError", code: "STALE_OWNER" };
   await assert.rejects(client.ackAndPublish(topic, [first, second], target, batchOf(1)), { ...stale, acked: true });
   await assert.rejects(client.ackAndPublish(topic, [second, third], target, batchOf(1)), { ...stale, acked: false });

@@ -54,9 +54,8 @@ export function settleRequest(topic: string, action: "redrive" | "purge", select
 function deadLetter({ job_id, message, origin, reason, error, attempts }: DeadLetterFields): DeadLetter {
   const { partition, sequence } = origin;
   const group = origin.path.slice(origin.path.indexOf("/") + 1);
-  const fields = { message: new Message(message), group, partition, sequence, reason, error, attempts };
-  // Programs compare the fields above, so the id is not enumerable.
-  return Object.defineProperty(fields, "jobId", { value: job_id ?? undefined });
+  const jobId = job_id ?? undefined;
+  return { jobId, message: new Message(message), group, partition, sequence, reason, error, attempts };
 }
 
 const UNSETTLED = ["pending", "delayed", "retrying", "running"];

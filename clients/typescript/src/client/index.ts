@@ -3,7 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { types } from "node:util";
 
-import { checkNames, checkNoOptions, isObject, warnOfOptions } from "../checks.js";
+import { checkNames, checkNoOptions, isObject } from "../checks.js";
 import { checkIdempotencyKey, encodeBatch, PUBLISH_OPTIONS } from "../message.js";
 import type { DeadLetter, Message, Outgoing, Published, PublishOptions } from "../message.js";
 import { Nodes, type ClientOptions } from "../nodes.js";
@@ -55,7 +55,7 @@ export class Client {
    * @throws {OutcomeUnknownError} It may be stored. Publish it again with the error's `idempotencyKey`.
    */
   async publish(topic: string, value: unknown, options: PublishOptions = {}): Promise<Published> {
-    warnOfOptions(arguments[3]);
+    checkNoOptions(arguments[3]);
     checkNames(options, PUBLISH_OPTIONS);
     const idempotencyKey = options.idempotencyKey ?? randomUUID();
     const message = { ...options, value, idempotencyKey };
@@ -107,7 +107,7 @@ export class Client {
    * - `default_group: false`, which omits the group `default`. If nobody reads that, its backlog only grows.
    */
   async createTopic(name: string, settings: Settings = {}): Promise<Topic> {
-    warnOfOptions(arguments[2]);
+    checkNoOptions(arguments[2]);
     return createTopic(this.#nodes, name, settings);
   }
 
@@ -117,7 +117,7 @@ export class Client {
    * @throws {ConflictError} It differs in a given `preset` or `max_priority`.
    */
   async ensureTopic(name: string, settings: Settings = {}): Promise<Topic> {
-    warnOfOptions(arguments[2]);
+    checkNoOptions(arguments[2]);
     return ensureTopic(this.#nodes, name, settings);
   }
 
@@ -137,7 +137,7 @@ export class Client {
    * `schema` adds a schema version. With `schema_force: true`, an admin can add one that is not backward compatible.
    */
   async updateTopic(name: string, settings: Settings): Promise<Topic> {
-    warnOfOptions(arguments[2]);
+    checkNoOptions(arguments[2]);
     return this.#send({ method: "PATCH", path: path(name), body: settings });
   }
 
@@ -156,7 +156,7 @@ export class Client {
   createGroup(topic: string, settings: Settings): Promise<Group>;
   async createGroup(topic: string, group: string | Settings, settings: Settings = {}): Promise<Group> {
     if (isObject(group)) return this.createGroup(topic, "default", lastArgument(group, settings));
-    warnOfOptions(arguments[3]);
+    checkNoOptions(arguments[3]);
     return this.#send({ method: "PUT", path: path(topic, "groups", group), body: withoutUnset(settings) });
   }
 
@@ -175,7 +175,7 @@ export class Client {
   updateGroup(topic: string, settings: Settings): Promise<Group>;
   async updateGroup(topic: string, group: string | Settings, settings?: Settings): Promise<Group> {
     if (isObject(group)) return this.updateGroup(topic, "default", lastArgument(group, settings));
-    warnOfOptions(arguments[3]);
+    checkNoOptions(arguments[3]);
     return this.#send({ method: "PATCH", path: path(topic, "groups", group), body: settings });
   }
 
@@ -208,7 +208,7 @@ export class Client {
 
   /** Returns dead letters to the groups in which they failed. Resolves when all are processed. */
   async redrive(topic: string, selection: Selection = {}): Promise<DeadLetterCounts> {
-    warnOfOptions(arguments[2]);
+    checkNoOptions(arguments[2]);
     return this.#send(settleRequest(topic, "redrive", selection));
   }
 
@@ -411,10 +411,10 @@ export class Client {
   }
 }
 
-/** Returns the settings of a call that names no group, and warns of any that follow them. */
+/** Returns the settings of a call that names no group, and refuses any that follow them. */
 function lastArgument(settings: Settings, surplus: unknown): Settings {
   if (typeof surplus === "string") throw new TypeError("the group must come before the settings");
-  warnOfOptions(surplus);
+  checkNoOptions(surplus);
   return settings;
 }
 

@@ -52,8 +52,6 @@ export function locations(topic: string, { messages }: StoredFields): Published[
   }
 
   return messages.map(({ id, partition, offset, deduplicated = false }) => {
-    const published = { partition, sequence: offset + 1, deduplicated };
-    // Programs compare and serialize the three fields above, so the others are not enumerable.
-    return Object.defineProperties(published, { id: { value: id }, topic: { value: topic } }) as Published;
+    return { id, topic, partition, sequence: offset + 1, deduplicated };
   });
 }

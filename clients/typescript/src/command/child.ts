@@ -11,7 +11,7 @@ import type { Log, LogRecord } from "../dispatcher/log.js";
 import type { Report } from "../dispatcher/protocol.js";
 import { HEARTBEAT_MS } from "../dispatcher/slots.js";
 import { exchange, transportInUse } from "../http.js";
-import type { SystemError } from "../request.js";
+import { originOf, type SystemError } from "../request.js";
 import { summarize } from "../runner/failure.js";
 import type { Runner } from "../runner/index.js";
 import { stoppedLine } from "../tasks/worker/index.js";
@@ -107,8 +107,7 @@ class ParentLink implements Parent {
       const { status, text, header } = await exchange(url, request, limitMs, undefined);
       this.#sender.send({ type: "response", id, response: { status, text, retryAfter: header("retry-after") } });
     } catch (error) {
-      const inner = (error as SystemError).cause ?? (error as SystemError);
-      const { message, code, syscall } = inner.errors?.[0] ?? inner;
+      const { message, code, syscall } = originOf(error as SystemError);
       this.#sender.send({ type: "response", id, error: { message, code, syscall } });
     }
   }
