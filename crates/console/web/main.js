@@ -66,6 +66,9 @@ const PAGES = [
   [`${TOPIC}/snippets`, snippetsPage],
 ];
 
+/** A pattern captures only the names that its page uses. */
+const NO_NAMES = { topic: "", group: "", exchange: "", jobId: "", connection: "" };
+
 const main = h("main", { class: "stack", tabindex: -1 });
 let leave = new AbortController();
 
@@ -75,26 +78,9 @@ function page(signal) {
   for (const [pattern, build] of PAGES) {
     const match = new RegExp(`^${pattern}$`).exec(path.replace(/%(24|3A|40|7E)/gi, decodeURIComponent));
     if (!match) continue;
-    const {
-      topic = "",
-      group = "",
-      exchange = "",
-      jobId = "",
-      connection = "",
-      partition,
-      sequence,
-    } = match.groups ?? {};
+    const { partition, sequence, ...names } = match.groups ?? {};
     const numbers = { partition: Number(partition), sequence: Number(sequence) };
-    return build({
-      signal,
-      query: new URLSearchParams(query.join("?")),
-      topic,
-      group,
-      exchange,
-      jobId,
-      connection,
-      ...numbers,
-    });
+    return build({ signal, query: new URLSearchParams(query.join("?")), ...NO_NAMES, ...names, ...numbers });
   }
   return [
     heading("Page not found"),

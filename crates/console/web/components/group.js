@@ -6,7 +6,7 @@ import { rate } from "../lib/rates.js";
 import { balanceBar, equation } from "./balance.js";
 import { CAUSES } from "./timeline.js";
 import { waitReasons } from "./waiting.js";
-import { badge, facts, figure, muted } from "./widgets.js";
+import { badge, facts, figure, muted, wideFacts } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { GroupView, TopicView } from "#api" */
@@ -32,11 +32,10 @@ export function groupFigures(topic, group) {
     Boolean(settings.max_leases_per_key) && ["Lease limit per key", count(Number(settings.max_leases_per_key))],
     Boolean(settings.key_interval_ms) && ["Interval per key", duration(Number(settings.key_interval_ms))],
   );
-  const reasons = facts(
+  const reasons = wideFacts(
     ["Redeliveries by cause", breakdown(group.retries_by, CAUSES)],
     group.dropped > 0 && ["Dropped by reason", breakdown(group.dropped_by, {})],
   );
-  reasons.classList.add("wide");
   return [balanceBar(group), equation(group), figures, reasons, waitReasons(topic, group.group, group.waiting ?? [])];
 }
 

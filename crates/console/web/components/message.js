@@ -6,7 +6,7 @@ import { h, update } from "../lib/dom.js";
 import { count, dateTime, readable, size } from "../lib/format.js";
 import { nameText } from "../lib/names.js";
 import { nameLabel } from "./names.js";
-import { badge, button, card, code, copyButton, facts, muted, table, userText } from "./widgets.js";
+import { badge, button, card, code, copyButton, muted, table, userText, wideFacts } from "./widgets.js";
 
 /** @import { AmqpProperties } from "../lib/amqp-properties.js" */
 /** @import { Child } from "../lib/dom.js" */
@@ -73,13 +73,12 @@ export function messageCards(message, title = "Payload") {
   const amqp = amqpProperties(message);
   const headers = shownHeaders(message, amqp);
 
-  const details = facts(
+  const details = wideFacts(
     ["Key", key == null ? muted("none") : textOrHex(key, key_encoding)],
     message.priority != null && ["Priority", String(message.priority)],
     ["Size", size(message.payload_bytes)],
     ["Stored", dateTime(message.timestamp * 1000)],
   );
-  details.classList.add("wide");
   const headerTable = table(
     "Headers",
     [
@@ -100,9 +99,7 @@ export function messageCards(message, title = "Payload") {
 function propertyCard({ properties }) {
   /** @type {[string, Child][]} */
   const entries = [...properties].map(([name, value]) => [name, userText(value)]);
-  const list = facts(...entries);
-  list.classList.add("wide");
-  return card("AMQP properties", list);
+  return card("AMQP properties", wideFacts(...entries));
 }
 
 /** @type {(message: MessagePreview, title: string) => HTMLElement} */

@@ -5,7 +5,7 @@ import { h } from "../lib/dom.js";
 import { duration, plural, readable, size } from "../lib/format.js";
 import { live, refresh } from "../lib/live.js";
 import { closeButton, form, openDialog, submitButton } from "./form.js";
-import { badge, button, field, muted } from "./widgets.js";
+import { badge, button, field, muted, warningLines } from "./widgets.js";
 
 /** @import { Reader } from "../lib/live.js" */
 /** @import { TopicView } from "#api" */
@@ -100,7 +100,7 @@ export function settingsForm({ signal, path, level, initial, schema, forbidden, 
     refresh();
 
     if (changes.length === 0) return "Nothing was changed.";
-    return [`Saved ${Object.keys(body).join(", ")}.`, warnings.map((text) => h("b", {}, `Warning: ${readable(text)}`))];
+    return [`Saved ${Object.keys(body).join(", ")}.`, warningLines(warnings)];
   };
   const fields = h("div", { class: "settings" }, ...rows.map(({ element }) => element));
   return form([fields, poll], forbidden ? muted(forbidden) : [actions, submitButton("Save changes")], save);

@@ -1,6 +1,6 @@
 // The dialog that redrives or purges dead letters: a dry run, a confirmation, progress, and the result.
 
-import { request, topicId, topicPath } from "../lib/api.js";
+import { deadLetterGroupPath, request, topicId, topicPath } from "../lib/api.js";
 import { readAgain } from "../lib/dead-letter-scan.js";
 import { h, update } from "../lib/dom.js";
 import { count, firstLine, plural, words } from "../lib/format.js";
@@ -187,7 +187,7 @@ function filtersFor(places) {
 }
 
 /** @type {(topic: string) => Promise<GroupView>} */
-const deadLetterGroup = (topic) => request("GET", topicPath(`$dlq.${topic}`, "groups", "default"));
+const deadLetterGroup = (topic) => request("GET", deadLetterGroupPath(topic));
 
 /** A request names the topic only by name, and a new topic reuses the sequences. @type {(selection: Selection) => Promise<void>} */
 export async function checkTopic({ topic, id }) {

@@ -2,12 +2,12 @@
 
 import { request, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { plural, readable } from "../lib/format.js";
+import { plural } from "../lib/format.js";
 import { nameText } from "../lib/names.js";
 import { needsOwner } from "../lib/session.js";
 import { dangerDialog, select } from "./form.js";
 import { checkTopic } from "./settle.js";
-import { button, field } from "./widgets.js";
+import { button, field, warningLines } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Committed_Dropped, GroupView, TopicView } from "#api" */
@@ -41,7 +41,7 @@ function purgeDialog({ name: topic, id }, groups) {
     const body = { group: group.value || undefined };
     /** @type {Committed_Dropped} */
     const { dropped, warnings = [] } = await request("POST", topicPath(topic, "purge"), { body });
-    return [`${plural(dropped, "message")} dropped.`, warnings.map((text) => h("b", {}, `Warning: ${readable(text)}`))];
+    return [`${plural(dropped, "message")} dropped.`, warningLines(warnings)];
   });
 }
 

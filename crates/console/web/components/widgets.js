@@ -64,6 +64,22 @@ export const facts = (...entries) =>
     entries.map((entry) => entry && h("div", {}, h("dt", {}, entry[0]), h("dd", {}, entry[1]))),
   );
 
+/** Like `facts`, but each entry is as wide as its value. @type {typeof facts} */
+export function wideFacts(...entries) {
+  const list = facts(...entries);
+  list.classList.add("wide");
+  return list;
+}
+
+/** The warnings of a response to a change. @type {(warnings: string[]) => Child} */
+export const warningLines = (warnings) => warnings.map((text) => h("b", {}, `Warning: ${readable(text)}`));
+
+/** A card with a button that copies `text`. @type {(title: string, text: string, body: Child) => HTMLElement} */
+export function copyableCard(title, text, body) {
+  const copy = copyButton(() => text);
+  return card(title, body, copy);
+}
+
 /** @type {(label: string, control: HTMLElement, hint?: Child) => HTMLElement} */
 export function field(label, control, hint) {
   control.id ||= `field-${++fields}`;

@@ -2,10 +2,10 @@
 
 import { actionButton, changeDialog, dangerDialog, durationField } from "../components/form.js";
 import { checkTopic } from "../components/settle.js";
-import { button } from "../components/widgets.js";
+import { button, warningLines } from "../components/widgets.js";
 import { ApiError, jobIdPath, request, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { count, position, readable } from "../lib/format.js";
+import { count, position } from "../lib/format.js";
 import { pathText } from "../lib/names.js";
 import { may, needs, whyUnmanaged } from "../lib/session.js";
 import { publisher } from "./publish.js";
@@ -48,7 +48,7 @@ export function rescheduleButton(job) {
     const delay = durationField("Run in", 600_000);
     changeDialog(`Reschedule ${name(job)}`, [delay.element, otherGroups(job)], "Reschedule", async () => {
       const { warnings = [] } = await change(job, "reschedule", { delay_ms: delay.ms() });
-      return warnings.length > 0 && ["Rescheduled.", warnings.map((text) => h("b", {}, `Warning: ${readable(text)}`))];
+      return warnings.length > 0 && ["Rescheduled.", warningLines(warnings)];
     });
   };
   return button("Reschedule…", open, changeGrant(job));

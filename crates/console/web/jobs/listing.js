@@ -3,7 +3,7 @@
 
 import { ApiError, topicPath } from "../lib/api.js";
 import { position } from "../lib/format.js";
-import { Cursor, PARALLEL, PREVIEW_BYTES, scanMessages } from "../lib/message-scan.js";
+import { Cursor, inParallel, PREVIEW_BYTES, scanMessages } from "../lib/message-scan.js";
 import { PAGE_SIZE } from "../lib/paging.js";
 import { FINAL } from "./states.js";
 
@@ -162,10 +162,3 @@ const placeOf = ({ id, topic, partition, sequence }, isTask) => ({
 
 /** @type {(row: JobRow) => string} */
 export const rowName = ({ id, isTask, partition, sequence }) => (isTask ? id : position(partition, sequence));
-
-/** @type {<Item>(items: Item[], run: (item: Item) => Promise<void>) => Promise<void>} */
-async function inParallel(items, run) {
-  for (let start = 0; start < items.length; start += PARALLEL) {
-    await Promise.all(items.slice(start, start + PARALLEL).map(run));
-  }
-}

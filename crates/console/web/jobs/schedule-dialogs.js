@@ -1,10 +1,9 @@
 // The buttons and dialogs that create, change, pause, run and delete a schedule.
 
 import { actionButton, changeDialog, durationField, NAME_HINT, nameIn, nameInput, select } from "../components/form.js";
-import { button, field } from "../components/widgets.js";
-import { ApiError, request, send, topicPath } from "../lib/api.js";
+import { button, field, warningLines } from "../components/widgets.js";
+import { request, send, topicPath, unlessMissing } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { readable } from "../lib/format.js";
 import { nameText } from "../lib/names.js";
 import { needs } from "../lib/session.js";
 import { messageFields, newIdempotencyKey, storedNotice } from "./publish.js";
@@ -57,20 +56,11 @@ function createDialog(topic) {
 
   changeDialog("Create a schedule", [field("Name", name, NAME_HINT), fields], "Create", async () => {
     const path = topicPath(topic, "schedules", nameIn(name));
-    if (await exists(path)) throw new Error("A schedule of this name exists. Change it, or choose another name.");
+    /** @type {ScheduleView | undefined} */
+    const existing = await unlessMissing(request("GET", path));
+    if (existing) throw new Error("A schedule of this name exists. Change it, or choose another name.");
     return save(path);
   });
-}
-
-/** @type {(path: string) => Promise<boolean>} */
-async function exists(path) {
-  try {
-    await request("GET", path);
-    return true;
-  } catch (error) {
-    if (error instanceof ApiError && error.status === 404) return false;
-    throw error;
-  }
 }
 
 /** @type {(topic: string, name: string) => Promise<void>} */
@@ -123,7 +113,7 @@ function editor(topic, current) {
         : { interval_ms: interval.ms() };
     /** @type {ScheduleView} */
     const { warnings = [] } = await request("PUT", path, { body: { ...times, message: message.read() } });
-    return warnings.length > 0 && ["Saved.", warnings.map((text) => h("b", {}, `Warning: ${readable(text)}`))];
+    return warnings.length > 0 && ["Saved.", warningLines(warnings)];
   };
   return { fields: [field("Repeat", kind), timing, message.fields], save };
 }

@@ -3,7 +3,7 @@
 import { LINES_MAX } from "../components/message.js";
 import { RECREATED, settleButton } from "../components/settle.js";
 import { messageLink, waitReasons } from "../components/waiting.js";
-import { card, copyableId, copyButton, facts, muted, userBlock } from "../components/widgets.js";
+import { card, copyableCard, copyableId, muted, userBlock, wideFacts } from "../components/widgets.js";
 import { leaseHolder } from "../components/workers.js";
 import { ApiError, loadTopic } from "../lib/api.js";
 import { indentJson } from "../lib/bytes.js";
@@ -133,7 +133,7 @@ function headline(job) {
 function figures(job) {
   const { topic, group, jobId, isTask, state_name: state, waiting, due_at_ms, cause, superseded_by } = job;
   const holder = state === "running" && leaseHolder(job.worker, waiting?.member, isTask);
-  const list = facts(
+  return wideFacts(
     ["State", stateBadge(job)],
     !(isTask && group === "default") && ["Group", h("a", { href: topicUrl(topic, "groups", group) }, group)],
     cause != null && cause !== state && !(isTask && cause === "nacked") && ["Cause", words(cause)],
@@ -148,8 +148,6 @@ function figures(job) {
     Boolean(holder) && ["Worker", holder],
     jobId != null && ["Job id", copyableId(jobId)],
   );
-  list.classList.add("wide");
-  return list;
 }
 
 /** @type {(job: Status) => Child} */
@@ -175,12 +173,7 @@ function resultCard({ result, result_error }) {
 }
 
 /** @type {(title: string, text: string) => HTMLElement} */
-const textCard = (title, text) =>
-  card(
-    title,
-    userBlock(text),
-    copyButton(() => text),
-  );
+const textCard = (title, text) => copyableCard(title, text, userBlock(text));
 
 /** @type {(job: Status) => Child} */
 function actions(job) {

@@ -1,6 +1,6 @@
 // The tabs that count jobs by state.
 
-import { ApiError, queryString, topicPath } from "../lib/api.js";
+import { deadLetterGroupPath, queryString, unlessMissing } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { capitalized, count } from "../lib/format.js";
 import { topicUrl } from "../lib/urls.js";
@@ -36,14 +36,9 @@ async function countDead(reader, topic, group) {
   if (group.dlq === 0) return { dead: 0 };
 
   // `dlq` counts every dead letter that the group ever had. The unsettled ones are counted only for the whole topic.
-  /** @type {GroupView} */
-  let deadLetters;
-  try {
-    deadLetters = await reader.get(topicPath(`$dlq.${topic}`, "groups", "default"));
-  } catch (error) {
-    if (error instanceof ApiError && error.status === 404) return { dead: 0 };
-    throw error;
-  }
+  /** @type {GroupView | undefined} */
+  const deadLetters = await unlessMissing(reader.get(deadLetterGroupPath(topic)));
+  if (!deadLetters) return { dead: 0 };
 
   const { produced, depth } = deadLetters;
   const most = Math.min(depth, group.dlq);

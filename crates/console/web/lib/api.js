@@ -96,11 +96,24 @@ export async function send(
   throw new ApiError(message + (isUnknown ? UNKNOWN_OUTCOME : ""), response.status, details);
 }
 
+/** The response, or `undefined` for a 404. @type {<T>(response: Promise<T>) => Promise<T | undefined>} */
+export async function unlessMissing(response) {
+  try {
+    return await response;
+  } catch (error) {
+    if (error instanceof ApiError && error.status === 404) return undefined;
+    throw error;
+  }
+}
+
 /**
  * The API path of a topic, or of something below it.
  * @type {(topic: string, ...rest: string[]) => string}
  */
 export const topicPath = (topic, ...rest) => ["v1", "topics", topic, ...rest].map(encodeURIComponent).join("/");
+
+/** The group that tracks a topic's unsettled dead letters. @type {(topic: string) => string} */
+export const deadLetterGroupPath = (topic) => topicPath(`$dlq.${topic}`, "groups", "default");
 
 /** @type {(id: string, ...rest: string[]) => string} */
 export const jobIdPath = (...names) => ["v1", "jobs", ...names].map(encodeURIComponent).join("/");

@@ -1,6 +1,6 @@
 // Reads a topic's unsettled dead letters without their payloads, a bounded number at a time, and groups them by cause.
 
-import { ApiError, topicId, topicPath } from "./api.js";
+import { deadLetterGroupPath, topicId, topicPath, unlessMissing } from "./api.js";
 import { firstLine } from "./format.js";
 import { refresh } from "./live.js";
 
@@ -32,16 +32,10 @@ export function readAgain() {
 export async function scanDeadLetters(reader, topic) {
   const id = await topicId(topic, reader);
   const key = String([topic, id, rereads]);
-  /** @type {GroupView} */
-  let group;
-  try {
-    group = await reader.get(topicPath(`$dlq.${topic}`, "groups", "default"));
-  } catch (error) {
-    // The dead-letter topic is created with the first dead letter.
-    if (error instanceof ApiError && error.status === 404) return undefined;
-    throw error;
-  }
-  if (group.depth === 0) return undefined;
+  // The dead-letter topic is created with the first dead letter.
+  /** @type {GroupView | undefined} */
+  const group = await unlessMissing(reader.get(deadLetterGroupPath(topic)));
+  if (!group || group.depth === 0) return undefined;
   if (last?.key !== key || (!last.scan.isCurrent(group) && group.depth <= FOLLOWED_MAX)) {
     last = { key, scan: new DeadLetterScan(topic, id, group) };
   }

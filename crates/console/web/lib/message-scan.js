@@ -17,7 +17,7 @@ const STEP = { messages: 20_000, bytes: 256 << 20 };
 /** A step within these limits may be repeated with every refresh. */
 const CHEAP = { messages: 1000, bytes: 4 << 20, requests: 32 };
 /** Leaves the browser connections for the rest of the page. */
-export const PARALLEL = 4;
+const PARALLEL = 4;
 
 /** The sequences `from` to `to` of one partition, which have not been examined yet. */
 export class Cursor {
@@ -81,9 +81,7 @@ export class Cursor {
 export async function scanMessages(source, cursors, matches) {
   const open = cursors.filter(({ from, to }) => from <= to);
   const firstChunk = Math.min(PAGE_SIZE, Math.ceil((4 * PAGE_SIZE) / open.length) + 1);
-  for (let start = 0; start < open.length; start += PARALLEL) {
-    await Promise.all(open.slice(start, start + PARALLEL).map((cursor) => cursor.fill(source, firstChunk)));
-  }
+  await inParallel(open, (cursor) => cursor.fill(source, firstChunk));
 
   const messages = [];
   let examined = 0;
@@ -105,4 +103,11 @@ export async function scanMessages(source, cursors, matches) {
   const requests = open.reduce((sum, cursor) => sum + cursor.requests, 0);
   const isCheap = examined <= CHEAP.messages && bytes <= CHEAP.bytes && requests <= CHEAP.requests;
   return { messages, examined, isCheap, rest: open.some(({ from, to }) => from <= to) && cursors.map(({ to }) => to) };
+}
+
+/** @type {<Item>(items: Item[], run: (item: Item) => Promise<void>) => Promise<void>} */
+export async function inParallel(items, run) {
+  for (let start = 0; start < items.length; start += PARALLEL) {
+    await Promise.all(items.slice(start, start + PARALLEL).map(run));
+  }
 }

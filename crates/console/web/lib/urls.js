@@ -56,6 +56,9 @@ export function numberIn(query, name) {
   return /^\d{1,15}$/.test(text) ? Number(text) : undefined;
 }
 
+/** Pages count from 1. @type {(query: URLSearchParams) => number} */
+export const pageIn = (query) => Math.max(1, numberIn(query, "page") ?? 1);
+
 /** @type {(topic: string) => boolean} */
 export const isDeadLetterTopic = (topic) => topic.startsWith("$dlq.");
 

@@ -7,16 +7,16 @@ import {
   button,
   card,
   empty,
-  facts,
   figure,
   heading,
   muted,
   table,
   tokenPager,
   userText,
+  wideFacts,
 } from "../components/widgets.js";
 import { protocolBadge } from "../components/workers.js";
-import { ApiError, request } from "../lib/api.js";
+import { request, unlessMissing } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, dateTime, duration, plural } from "../lib/format.js";
 import { live } from "../lib/live.js";
@@ -108,14 +108,7 @@ function connectionList({ page, search, token }) {
 /** @type {(route: Route) => Child} */
 export function connectionPage({ signal, connection: id }) {
   /** @type {(reader: Reader) => Promise<ConnectionView | undefined>} */
-  const load = async (reader) => {
-    try {
-      return await reader.get(connectionPath(id));
-    } catch (error) {
-      if (error instanceof ApiError && error.status === 404) return undefined;
-      throw error;
-    }
-  };
+  const load = (reader) => unlessMissing(reader.get(connectionPath(id)));
   const ended = () =>
     h("div", { class: "card" }, empty("This connection has ended", "A client that reconnects gets a new one."));
 
@@ -126,7 +119,7 @@ export function connectionPage({ signal, connection: id }) {
 /** @type {(connection: ConnectionView) => Child} */
 function details(connection) {
   const { protocol, address, user, client, vhost, node, connected_at_ms, channels = [], consumers = [] } = connection;
-  const about = facts(
+  const about = wideFacts(
     ["Protocol", protocolBadge(protocol)],
     ["Client", optionalText(client)],
     ["User", optionalText(user)],
@@ -134,7 +127,6 @@ function details(connection) {
     ["Node", String(node)],
     ["Connected", dateTime(connected_at_ms)],
   );
-  about.classList.add("wide");
 
   const columns = protocol === "amqp" ? [...CONSUMER_COLUMNS, ...AMQP_COLUMNS] : CONSUMER_COLUMNS;
   return [
@@ -162,11 +154,7 @@ function closeDialog({ id, protocol, address, client }) {
   const text = [client && h("p", {}, userText(client)), h("p", {}, `${effect} Most clients reconnect by themselves.`)];
 
   dangerDialog(`Close the connection from ${address}`, text, "Close the connection", async () => {
-    try {
-      await request("DELETE", connectionPath(id));
-    } catch (error) {
-      if (!(error instanceof ApiError && error.status === 404)) throw error;
-    }
+    await unlessMissing(request("DELETE", connectionPath(id)));
     return undefined;
   });
 }

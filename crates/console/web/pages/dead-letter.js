@@ -4,7 +4,7 @@ import { messageCards, SHOWN_BYTES } from "../components/message.js";
 import { RECREATED, settleButtons } from "../components/settle.js";
 import { timeline } from "../components/timeline.js";
 import { detailHeading } from "../components/topic-frame.js";
-import { card, copyableId, empty, facts, userBlock } from "../components/widgets.js";
+import { card, copyableId, empty, userBlock, wideFacts } from "../components/widgets.js";
 import { topicId, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, position, words } from "../lib/format.js";
@@ -44,7 +44,7 @@ export function deadLetterPage({ signal, topic, partition, sequence }) {
     const { reason, attempts, error, origin, message, job_id } = letter;
     const href = messageUrl(topic, origin.partition, origin.sequence, origin.path.split("/")[1]);
     const original = position(origin.partition, origin.sequence);
-    const failure = facts(
+    const failure = wideFacts(
       ["Reason", words(reason)],
       ["Attempts", count(attempts)],
       ["Group", origin.path.split("/")[1]],
@@ -52,7 +52,6 @@ export function deadLetterPage({ signal, topic, partition, sequence }) {
       [`In ${nameText(`$dlq.${topic}`)}`, position(partition, sequence)],
       job_id != null && ["Job id", copyableId(job_id)],
     );
-    failure.classList.add("wide");
     const errorText = [
       userBlock(error),
       new TextEncoder().encode(error).length >= CUT_ERROR_BYTES &&

@@ -11,7 +11,8 @@ import { causeKey, readAgain, scanDeadLetters } from "../lib/dead-letter-scan.js
 import { h } from "../lib/dom.js";
 import { count, dateTime, firstLine, plural, position, words } from "../lib/format.js";
 import { live, refresh } from "../lib/live.js";
-import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
+import { PAGE_SIZE } from "../lib/paging.js";
+import { pageIn, topicUrl, withQuery } from "../lib/urls.js";
 import { noDeadLetters } from "./topics.js";
 
 /** @import { Cause, DeadLetterScan } from "../lib/dead-letter-scan.js" */
@@ -22,15 +23,11 @@ import { noDeadLetters } from "./topics.js";
 
 /** @typedef {{ group: GroupView, scan: DeadLetterScan, running: DeadLetterProgress["running"], holds: RetentionHold[] }} Status */
 
-const PAGE_SIZE = 25;
-
 /** @type {(route: Route) => Child} */
 export function deadLettersPage({ signal, topic, query }) {
-  const [reason, error, page] = [
-    query.get("reason"),
-    query.get("error") ?? "",
-    Math.max(1, numberIn(query, "page") ?? 1),
-  ];
+  const reason = query.get("reason");
+  const error = query.get("error") ?? "";
+  const page = pageIn(query);
   /** @type {Cause[]} */
   let causes = [];
   /** @type {(loaded: { status?: Status, target?: string }) => Child} */

@@ -5,7 +5,7 @@ import { topKeys } from "../components/keys.js";
 import { loadSchemas, settingsForm } from "../components/settings-form.js";
 import { detailHeading } from "../components/topic-frame.js";
 import { holdNotices, loadHolds } from "../components/waiting.js";
-import { badge, card, code, copyButton, empty, figure, muted, pager, table } from "../components/widgets.js";
+import { badge, card, code, copyableCard, empty, figure, muted, pager, table } from "../components/widgets.js";
 import { memberLabel, workerLabel } from "../components/workers.js";
 import { groupButtons } from "../jobs/limits.js";
 import { startWorkerButton } from "../jobs/start-worker.js";
@@ -15,7 +15,7 @@ import { h } from "../lib/dom.js";
 import { count, duration, plural, position, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { whyUnmanaged } from "../lib/session.js";
-import { isDeadLetterTopic, messageUrl, numberIn, withQuery } from "../lib/urls.js";
+import { isDeadLetterTopic, messageUrl, pageIn, withQuery } from "../lib/urls.js";
 
 /** @import { Column } from "../components/widgets.js" */
 /** @import { Child } from "../lib/dom.js" */
@@ -29,7 +29,7 @@ const OWNERS_PER_PAGE = 32;
 
 /** @type {(route: Route) => Child} */
 export function groupPage({ signal, topic, group, query }) {
-  const page = Math.max(1, numberIn(query, "page") ?? 1);
+  const page = pageIn(query);
   const path = topicPath(topic, "groups", group);
   /** @type {(reader: Reader) => Promise<{ about: TopicView, group: GroupView }>} */
   const load = async (reader) => ({ about: await loadTopic(topic, reader), group: await reader.get(path) });
@@ -192,11 +192,7 @@ function joinCommand(topic, group) {
     "This command acks the messages that it prints, so the group's other consumers never get them. ",
     "Each partition belongs to one consumer at a time. HTTP and SQS consumers cannot read this group.",
   );
-  return card(
-    "Join this group",
-    [code(text), note],
-    copyButton(() => text),
-  );
+  return copyableCard("Join this group", text, [code(text), note]);
 }
 
 /** @type {(topic: TopicView, group: GroupView) => HTMLElement} */

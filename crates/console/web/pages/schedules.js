@@ -20,7 +20,7 @@ import { topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { dateTime, duration, readable } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { messageUrl, numberIn, withQuery } from "../lib/urls.js";
+import { messageUrl, pageIn, withQuery } from "../lib/urls.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { ScheduleView } from "#api" */
@@ -32,7 +32,7 @@ const PAGE_SIZE = 20;
 
 /** @type {(route: Route) => Child} */
 export function topicSchedulesPage({ signal, topic, query }) {
-  const page = Math.max(1, numberIn(query, "page") ?? 1);
+  const page = pageIn(query);
   /** @type {(all: Page) => Child} */
   const view = ({ schedules }) => [
     schedules.length === 0 && none("A schedule publishes a stored message by a cron expression, or at an interval."),

@@ -1,7 +1,7 @@
 // Commands and programs that use a topic, ready to copy. They never contain the user's credentials.
 
 import { topicFrame } from "../components/topic-frame.js";
-import { card, code, copyButton, muted } from "../components/widgets.js";
+import { code, copyableCard, muted } from "../components/widgets.js";
 import { h } from "../lib/dom.js";
 import { identity } from "../lib/session.js";
 import { apiUrl } from "../lib/urls.js";
@@ -45,12 +45,6 @@ await worker.run({ untilEmpty: true });`,
     "These use the address of this console. Point applications at the HTTP listener instead, port 7191 by default.",
     hasLogin && " They read a token from MORTARMQ_TOKEN.",
   ];
-  const cards = Object.entries(snippets).map(([title, text]) =>
-    card(
-      title,
-      code(text),
-      copyButton(() => text),
-    ),
-  );
+  const cards = Object.entries(snippets).map(([title, text]) => copyableCard(title, text, code(text)));
   return topicFrame(topic, "Snippets", effects, cards, muted(note));
 }

@@ -11,7 +11,7 @@ import { h } from "../lib/dom.js";
 import { capitalized, count, plural, readable } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { PAGE_SIZE } from "../lib/paging.js";
-import { numberIn, taskJobsUrl, taskUrl, withQuery } from "../lib/urls.js";
+import { pageIn, taskJobsUrl, taskUrl, withQuery } from "../lib/urls.js";
 import { failureShare, historyCharts, lacksWorker, repeats, taskBadges, timeFigure } from "../tasks/figures.js";
 
 /** @import { Findings } from "../components/findings.js" */
@@ -32,7 +32,7 @@ export function tasksPage({ signal, query }) {
   const load = async (reader) => {
     const search = searchIn(query);
     const sort = query.get("sort") ?? undefined;
-    const page = Math.max(1, numberIn(query, "page") ?? 1);
+    const page = pageIn(query);
     const range = { offset: (page - 1) * PAGE_SIZE, limit: PAGE_SIZE };
 
     /** @type {[Listed["list"], Findings]} */

@@ -14,7 +14,7 @@ import { count, duration, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { rate } from "../lib/rates.js";
 import { identity, owners } from "../lib/session.js";
-import { isDeadLetterTopic, numberIn, topicUrl, withQuery } from "../lib/urls.js";
+import { isDeadLetterTopic, pageIn, topicUrl, withQuery } from "../lib/urls.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { ChildView, GroupView, TopicPartitionView, TopicView } from "#api" */
@@ -24,7 +24,7 @@ const GROUPS_PER_PAGE = 10;
 
 /** @type {(route: Route) => Child} */
 export function topicPage({ signal, topic, query }) {
-  const page = Math.max(1, numberIn(query, "page") ?? 1);
+  const page = pageIn(query);
   const content = live(
     signal,
     async (reader) => {

@@ -11,7 +11,7 @@ import { count, duration, plural, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { PAGE_SIZE } from "../lib/paging.js";
 import { rate } from "../lib/rates.js";
-import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
+import { pageIn, topicUrl, withQuery } from "../lib/urls.js";
 
 /** @import { Column } from "../components/widgets.js" */
 /** @import { Child } from "../lib/dom.js" */
@@ -26,7 +26,7 @@ export function topicsPage({ signal, query }) {
     async (reader) => {
       const search = searchIn(query);
       const sort = query.get("sort") ?? undefined;
-      const page = Math.max(1, numberIn(query, "page") ?? 1);
+      const page = pageIn(query);
       const summary = await loadSummary(reader, { search, sort, offset: (page - 1) * PAGE_SIZE, limit: PAGE_SIZE });
       return { summary, search, sort, page };
     },

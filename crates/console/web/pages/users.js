@@ -9,7 +9,7 @@ import { live } from "../lib/live.js";
 import { contains, nameContains } from "../lib/names.js";
 import { PAGE_SIZE } from "../lib/paging.js";
 import { identity } from "../lib/session.js";
-import { numberIn, withQuery } from "../lib/urls.js";
+import { pageIn, withQuery } from "../lib/urls.js";
 import { newUserButton, userButtons } from "../users/dialogs.js";
 
 /** @import { Column } from "../components/widgets.js" */
@@ -47,7 +47,7 @@ export function usersPage({ signal, query }) {
 /** @type {(query: URLSearchParams, all: UserView[]) => Child} */
 function view(query, all) {
   const search = searchIn(query);
-  const page = Math.max(1, numberIn(query, "page") ?? 1);
+  const page = pageIn(query);
   const users = search ? all.filter((user) => userContains(user, search)) : all;
   if (users.length === 0) {
     const none = empty("No users", "A user signs in with a password. Tokens are set in the configuration.");

@@ -11,7 +11,7 @@ import { count, plural } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { PAGE_SIZE } from "../lib/paging.js";
 import { identity } from "../lib/session.js";
-import { numberIn, taskUrl, withQuery } from "../lib/urls.js";
+import { pageIn, taskUrl, withQuery } from "../lib/urls.js";
 import { workerTable } from "../tasks/workers.js";
 
 /** @import { Findings } from "../components/findings.js" */
@@ -29,7 +29,7 @@ export function workersPage({ signal, query }) {
   /** @type {(reader: Reader) => Promise<Listed>} */
   const load = async (reader) => {
     const filter = { search: searchIn(query), task: query.get("task") || undefined };
-    const page = Math.max(1, numberIn(query, "page") ?? 1);
+    const page = pageIn(query);
 
     /** @type {[Listed["list"], Findings]} */
     const responses = await Promise.all([
