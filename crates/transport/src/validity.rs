@@ -1,8 +1,7 @@
 //! The dates of X.509 certificates, which rustls checks but does not expose.
 
 use rustls::pki_types::{CertificateDer, UnixTime};
-use yasna::tags::TAG_UTCTIME;
-use yasna::{ASN1Result, BERReader, BERReaderSeq, Tag};
+use x509_parser::time::ASN1Time;
 
 /// The period in which all certificates of a file are valid, in Unix seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +19,7 @@ impl Validity {
     /// Skips a certificate that cannot be parsed, as a store of CAs does.
     pub(crate) fn from_certificates(certificates: &[CertificateDer<'_>]) -> Self {
         let mut all = Self { not_before_s: 0, not_after_s: Self::NEVER_S };
-        for one in certificates.iter().filter_map(|certificate| parse(certificate).ok()) {
+        for one in certificates.iter().filter_map(|certificate| parse(certificate)) {
             all.not_before_s = all.not_before_s.max(one.not_before_s);
             all.not_after_s = all.not_after_s.min(one.not_after_s);
         }
@@ -51,40 +50,11 @@ impl Validity {
     }
 }
 
-fn parse(certificate: &[u8]) -> ASN1Result<Validity> {
-    yasna::parse_ber(certificate, |reader| {
-        reader.read_sequence(|fields| {
-            let validity = fields.next().read_sequence(read_signed_fields)?;
-            skip_rest(fields).map(|()| validity)
-        })
-    })
-}
-
-/// Reads a `TBSCertificate`. The dates follow an optional version, the serial number, the algorithm and the issuer.
-fn read_signed_fields(fields: &mut BERReaderSeq<'_, '_>) -> ASN1Result<Validity> {
-    fields.read_optional(|version| version.read_tagged(Tag::context(0), |number| number.read_u8()))?;
-    for _ in 0..3 {
-        fields.next().read_der()?;
-    }
-
-    let validity = fields.next().read_sequence(|dates| {
-        Ok(Validity { not_before_s: read_time(dates.next())?, not_after_s: read_time(dates.next())? })
-    })?;
-    skip_rest(fields).map(|()| validity)
-}
-
-fn read_time(reader: BERReader<'_, '_>) -> ASN1Result<u64> {
-    let seconds = if reader.lookahead_tag()? == TAG_UTCTIME {
-        reader.read_utctime()?.datetime().unix_timestamp()
-    } else {
-        reader.read_generalized_time()?.datetime().unix_timestamp()
-    };
-    Ok(u64::try_from(seconds).unwrap_or(0))
-}
-
-fn skip_rest(fields: &mut BERReaderSeq<'_, '_>) -> ASN1Result<()> {
-    while fields.read_optional(|field| field.read_der())?.is_some() {}
-    Ok(())
+fn parse(certificate: &[u8]) -> Option<Validity> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    let seconds = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0);
+    let dates = parsed.validity();
+    Some(Validity { not_before_s: seconds(dates.not_before), not_after_s: seconds(dates.not_after) })
 }
 
 const DAY_S: u64 = 24 * 3600;
