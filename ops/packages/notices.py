@@ -33,6 +33,8 @@ def output(*command: str) -> str:
 def linked_crates() -> list[Crate]:
     # `cargo metadata` unifies the features of the whole workspace. Only `cargo tree` knows those of the binary.
     tree = output("cargo", "tree", "--locked", "--package=mortarmq", "--edges=normal", "--prefix=none")
+    # OpenSSL itself is linked too, but its source and license come with a build dependency.
+    tree += output("cargo", "tree", "--locked", "--package=openssl-src", "--depth=0")
     linked = {tuple(line.split()[:2]) for line in tree.splitlines()}
 
     host = output("rustc", "--print=host-tuple").strip()
@@ -45,6 +47,11 @@ def title(crate: Crate) -> str:
 
 
 def crate_notices(crate: Crate, rust_documents: Path) -> list[str]:
+    # The other licenses in this crate are those of build scripts, which the binary does not contain.
+    if crate["name"] == "openssl-src":
+        text = Path(crate["manifest_path"]).with_name("openssl").joinpath("LICENSE.txt").read_text("utf-8")
+        return [f"OpenSSL: Copyright The OpenSSL Project Authors, Eric A. Young and Tim J. Hudson\n{text}"]
+
     # Subdirectories have the licenses of bundled code, such as the C sources of zstd.
     files = sorted(Path(crate["manifest_path"]).parent.rglob("*"))
     found = [file.read_text("utf-8", "replace") for file in files if NOTICE_NAME.match(file.name) and file.is_file()]

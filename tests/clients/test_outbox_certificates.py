@@ -1,7 +1,11 @@
 """The certificates, keys and methods of authentication that the relay accepts. libpq is the reference."""
 
+import socket
+import ssl
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from textwrap import indent
 
 import pytest
 
@@ -226,13 +230,84 @@ def test_policies_of_a_ca_are_no_obstacle(outbox, certificates):
     assert_verdict(outbox, certificates.url("sslmode=verify-ca"))
 
 
-def test_unsupported_signature_is_named(outbox, certificates):
-    certificates.with_extensions("ca", "ca", "-newkey ed448 -nodes")
+def test_ca_may_use_ed448(outbox, certificates):
+    for name in ("ca", "stranger"):
+        certificates.with_extensions(name, "ca", "-newkey ed448 -nodes")
     certificates.from_request("db", "db", "ca")
     certificates.serve("db")
-    url = "sslmode=verify-ca&channel_binding=prefer"
-    assert "unsupported algorithm" in outbox.status(certificates.url(url)).stderr
-    assert outbox.status(certificates.url(url, "db")).returncode == 0
+    url = "sslmode=verify-ca&channel_binding=disable"
+    assert_verdict(outbox, certificates.url(url))
+    assert_verdict(outbox, certificates.url(url, "stranger"), "is not trusted")
+
+
+def test_weak_ca_is_refused_unless_the_certificate_is_pinned(outbox, certificates):
+    certificates.with_extensions("weak", "weak", "-newkey rsa:1024 -nodes")
+    certificates.from_request("db", "db", "weak")
+    certificates.serve("db")
+    assert "too weak" in outbox.status(certificates.url("sslmode=verify-ca", "weak")).stderr
+    assert outbox.status(certificates.url("sslmode=verify-ca", "db")).returncode == 0
+
+
+def test_signature_with_sha1_is_refused(outbox, certificates):
+    """A current PostgreSQL does not load such a certificate, so a plain TLS server shows it."""
+    certificates.from_request("db", "db", "ca", "-sha1")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.set_ciphers("DEFAULT:@SECLEVEL=0")
+    context.load_cert_chain(outbox.directory / "db.pem", outbox.directory / "db.key")
+
+    with context.wrap_socket(socket.create_server(("127.0.0.1", 0)), True) as server, ThreadPoolExecutor() as pool:
+        server.settimeout(60)
+        pool.submit(server.accept)
+        url = certificates.url(f"sslnegotiation=direct&sslmode=verify-ca&port={server.getsockname()[1]}")
+        assert "digest algorithm too weak" in outbox.status(url).stderr
+
+
+@pytest.mark.parametrize(
+    ("subject", "alternatives", "named", "others"),
+    [
+        ("db.shop.test", "", ["DB.shop.test"], ["shop.test", "127.0.0.1"]),
+        ("127.0.0.1", "", ["127.0.0.1"], ["127.0.0.2"]),
+        ("127.0.0.1", "DNS:db_1", ["127.0.0.1", "db_1"], ["db"]),
+        ("127.0.0.1", "IP:127.0.0.2,IP:::1", ["127.0.0.2", "::1"], ["127.0.0.1"]),
+        ("db.shop.test", "IP:127.0.0.1", ["db.shop.test", "127.0.0.1"], ["other.test"]),
+        ("db", "DNS:127.0.0.1", ["127.0.0.1"], ["db"]),
+        ("db", "DNS:*.shop.test,DNS:d*.other.test", ["a.shop.test"], ["shop.test", "a.b.shop.test", "db.other.test"]),
+    ],
+)
+def test_names_are_matched_as_by_libpq(outbox, certificates, subject, alternatives, named, others):
+    certificates.with_extensions("db", subject, f"{LEAF}{alternatives}" if alternatives else "", "ca")
+    certificates.serve("db")
+    for host in named + others:
+        url = certificates.url(f"sslmode=verify-full&host={host}&hostaddr=127.0.0.1")
+        assert_verdict(outbox, url, None if host in named else "does not name the host")
+
+
+@pytest.mark.parametrize(
+    ("of_root", "of_server", "refusal"),
+    [
+        ("basicConstraints=critical,CA:TRUE,pathlen:0", "keyUsage=digitalSignature", "path length"),
+        ("extendedKeyUsage=clientAuth", "keyUsage=digitalSignature", "purpose"),
+        ("keyUsage=cRLSign", "keyUsage=digitalSignature", '"CN=root"'),
+        ("keyUsage=keyCertSign", "keyUsage=cRLSign", "purpose"),
+        ("keyUsage=keyCertSign", "1.2.3.4=critical,ASN1:NULL", "critical extension"),
+        ("keyUsage=keyCertSign", "keyUsage=digitalSignature", None),
+    ],
+)
+def test_extensions_restrict_a_chain(outbox, certificates, of_root, of_server, refusal):
+    certificates.with_extensions("root", "root", f"-addext {of_root}")
+    certificates.from_request("middle", "middle", "root", "-extfile ca.ext")
+    certificates.with_extensions("db", "db", f"{LEAF}DNS:db -addext {of_server}", "middle")
+    certificates.serve("db", "middle")
+    assert_verdict(outbox, certificates.url("sslmode=verify-ca", "root"), refusal)
+
+
+def test_system_cas_may_be_in_a_directory(outbox, certificates):
+    certificates.with_extensions("db", "db", f"{LEAF}IP:127.0.0.1", "ca")
+    certificates.serve("db")
+    (directory := outbox.directory / "system").mkdir()
+    (directory / "ca.pem").hardlink_to(outbox.directory / "ca.pem")
+    certificates.openssl("rehash system")
+    assert_verdict(outbox, f"{outbox.url}?sslrootcert=system", SSL_CERT_DIR=directory)
 
 
 @pytest.mark.parametrize(
@@ -289,6 +364,23 @@ def test_revocation_lists_are_checked(outbox, certificates):
         assert_verdict(outbox, certificates.url(f"sslmode=require&sslcrldir={directory}/lists", "both"), refusal)
 
 
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_no_list_of_a_joined_file_is_skipped(outbox, certificates, encoding):
+    certificates.from_request("db", "db", "ca")
+    certificates.serve("db")
+    older = certificates.revoke("ca", options="-crldays 1 -crl_lastupdate 20200101000000Z")
+    newer = certificates.revoke("ca", "db")
+    url = certificates.url(f"sslcrl={outbox.directory}/ca.crl")
+    for text in (older.strip() + newer, older + indent(newer, "  "), f"{older}\ufeff{newer}"):
+        (outbox.directory / "ca.crl").write_text(text, encoding)
+        assert "is revoked" in outbox.status(url).stderr
+
+    for text in ("", older + newer[:100]):
+        (outbox.directory / "ca.crl").write_text(text, encoding)
+        done = outbox.status(url)
+        assert (done.returncode, "no list in PEM format, or a malformed one" in done.stderr) == (2, True)
+
+
 def test_running_relay_reads_a_new_revocation_list(outbox, node, certificates):
     certificates.from_request("db", "db", "ca")
     certificates.serve("db")
@@ -308,6 +400,8 @@ def test_running_relay_reads_a_new_revocation_list(outbox, node, certificates):
         ("pkcs8 -topk8 -passout pass:a&b", "a%26b"),
         ("pkcs8 -topk8 -passout pass:a -v2 des3", "a"),
         ("pkcs8 -topk8 -passout pass:a -v2 aes128 -v2prf hmacWithSHA1", "a"),
+        ("pkcs8 -topk8 -passout pass:a -v1 PBE-SHA1-3DES", "a"),
+        ("ec -aes256 -passout pass:a", "a"),
         ("pkey -outform DER", ""),
     ],
 )
@@ -322,13 +416,13 @@ def test_client_key_may_be_encrypted(outbox, certificates, conversion, password)
             assert_verdict(outbox, f"{url}&sslpassword=wrong", "sslpassword is missing or wrong")
 
 
-def test_advice_for_an_obsolete_key_works(outbox, certificates):
+def test_encrypted_client_key_may_be_der(outbox, certificates):
     certificates.from_request("user", "postgres", "ca")
-    certificates.openssl("ec -aes256 -passout pass:a -in user.key -out old")
-    url = f"{outbox.url}?sslpassword=a&sslcert={outbox.directory}/user.pem&sslkey={outbox.directory}"
-    assert "openssl pkcs8 -topk8 -in OLD -out NEW" in outbox.status(f"{url}/old").stderr
-    certificates.openssl("pkcs8 -topk8 -in old -out new -passin pass:a -passout pass:a")
-    assert outbox.status(f"{url}/new").returncode == 0
+    certificates.openssl("pkcs8 -topk8 -passout pass:a -outform DER -in user.key -out converted")
+    certificates.serve("ca")
+    url = certificates.url(f"sslcert={outbox.directory}/user.pem&sslkey={outbox.directory}/converted")
+    assert outbox.status(f"{url}&sslpassword=a&sslcertmode=require").returncode == 0
+    assert "sslpassword is missing or wrong" in outbox.status(url).stderr
 
 
 def test_client_certificate_may_be_required(outbox, certificates):
@@ -357,9 +451,10 @@ def test_files_in_the_home_directory_are_used(outbox, certificates):
     assert_verdict(outbox, url, "is revoked")
     assert "is revoked" in outbox.status(url, SSL_CERT_FILE=outbox.directory / "ca.pem").stderr
 
-    (home / "root.crl").unlink()
     certificates.with_extensions("stranger", "stranger")
     (outbox.directory / "stranger.pem").rename(home / "root.crt")
+    assert "is revoked" in outbox.status(url, SSL_CERT_FILE=outbox.directory / "ca.pem").stderr
+    (home / "root.crl").unlink()
     assert outbox.status(url, SSL_CERT_FILE=outbox.directory / "ca.pem").returncode == 0
 
 

@@ -52,7 +52,9 @@ impl Roots {
         if usable == 0 { Err(self.unusable("none of its certificates can be parsed")) } else { Ok(store) }
     }
 
-    pub(crate) fn unusable(&self, reason: &str) -> FileFault {
+    /// The error for CAs that cannot be used for this reason.
+    #[must_use]
+    pub fn unusable(&self, reason: &str) -> FileFault {
         FileFault::Unusable { origin: self.origin(), reason: format!("{reason}; provide a CA certificate") }
     }
 

@@ -215,7 +215,7 @@ fn database_failure(error: &DatabaseError) -> Failure {
             "use a host name that the certificate has; or, with a file of CAs, set sslmode=verify-ca in the URL"
         }
         Some(SetupError::InvalidCertificate) => {
-            "give the database a new certificate, or renew the CA that the error names"
+            "give the database a new certificate, or renew the CA if the error names one"
         }
         Some(SetupError::RevocationList) => REVOCATION_REMEDY,
         Some(SetupError::Handshake) => {

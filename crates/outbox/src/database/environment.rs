@@ -5,8 +5,6 @@ use std::io;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
-use mortarmq_text::file::{read_bytes, without_bom};
-
 use super::UrlError;
 use super::url::Parameters;
 
@@ -37,9 +35,14 @@ pub(super) fn home_file(name: &str) -> Option<PathBuf> {
     std::env::home_dir().map(|home| home.join(name)).filter(|file| file.exists())
 }
 
-/// Reads a file without its byte order mark. As in libpq, a password need not be UTF-8.
+/// Reads a text file. As in libpq, a password need not be UTF-8.
 pub(super) fn read(file: &Path) -> io::Result<Vec<u8>> {
-    Ok(without_bom(&read_bytes(File::open(file)?, FILE_BYTES_MAX)?)?.to_vec())
+    Ok(mortarmq_text::file::without_bom(&read_bytes(file)?)?.to_vec())
+}
+
+/// Reads a file unchanged.
+pub(super) fn read_bytes(file: &Path) -> io::Result<Vec<u8>> {
+    mortarmq_text::file::read_bytes(File::open(file)?, FILE_BYTES_MAX)
 }
 
 /// Returns the password of the first line of a password file that matches a host, a port, a database and a user.

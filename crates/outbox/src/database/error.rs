@@ -4,6 +4,7 @@ use std::error::Error as _;
 use std::io;
 use std::time::Duration;
 
+use openssl::error::ErrorStack;
 use rustls::{CertificateError, OtherError};
 use tokio_postgres::error::SqlState;
 
@@ -56,18 +57,20 @@ pub enum Refusal {
     /// The chain ends at this issuer, which is not among the trusted ones.
     #[error("the server's certificate comes from the CA {0:?}, which is not trusted")]
     Untrusted(String),
-    /// A signature in the chain cannot be verified.
-    #[error("the certificate {0:?} is signed with a weak or unsupported algorithm, such as SHA-1 or Ed448")]
-    Algorithm(String),
-    /// A certificate in the chain is not current.
-    #[error("the certificate {0:?} has expired, or is not valid yet")]
-    Expired(String),
-    /// A certificate in the chain is used against its extensions.
-    #[error("the extensions of the certificate {0:?} do not allow its use in a server's chain")]
-    Purpose(String),
-    /// A CA has issued a name that it may not.
-    #[error("the server's certificate breaks the name constraints of the CA {0:?}")]
+    /// A certificate in the chain has expired, is weak, or is used against its extensions.
+    #[error("the certificate {subject:?} is not valid in the server's chain: {reason}")]
+    Invalid {
+        /// The subject of the certificate.
+        subject: String,
+        /// OpenSSL's reason.
+        reason: &'static str,
+    },
+    /// A certificate in the chain has a name that its CA may not issue.
+    #[error("the certificate {0:?} breaks the name constraints of its CA")]
     NameConstraints(String),
+    /// OpenSSL has failed before it reached a verdict.
+    #[error("cannot verify the server's certificate: {0}")]
+    Unverified(ErrorStack),
     /// The certificate does not name this host.
     #[error("the server's certificate does not name the host {0:?}")]
     Name(String),
@@ -185,11 +188,9 @@ impl DatabaseError {
 impl Refusal {
     fn setup_error(&self) -> SetupError {
         match self {
-            Self::SelfSigned | Self::Untrusted(_) | Self::Algorithm(_) => SetupError::Certificate,
+            Self::SelfSigned | Self::Untrusted(_) | Self::Unverified(_) => SetupError::Certificate,
             Self::Name(_) => SetupError::CertificateName,
-            Self::Expired(_) | Self::Purpose(_) | Self::NameConstraints(_) | Self::Revoked(_) => {
-                SetupError::InvalidCertificate
-            }
+            Self::Invalid { .. } | Self::NameConstraints(_) | Self::Revoked(_) => SetupError::InvalidCertificate,
             Self::NoCurrentList(_) | Self::UnreadableLists(_) => SetupError::RevocationList,
             Self::Method(_) | Self::UnsupportedMethod => SetupError::Method,
             Self::NoClientCertificate => SetupError::Handshake,
@@ -210,6 +211,12 @@ impl Refusal {
             }
             _ => cause.downcast_ref().cloned(),
         }
+    }
+}
+
+impl From<ErrorStack> for Refusal {
+    fn from(errors: ErrorStack) -> Self {
+        Self::Unverified(errors)
     }
 }
 

@@ -1,20 +1,19 @@
 //! The settings of the database, from a URL as libpq reads it.
 //!
 //! `url` splits the URL, `environment` completes it, and `hosts` finds its addresses. A `connection` opens a `socket` to each in turn,
-//! starts `tls`, and watches the `login`. `certificate` checks the server's certificate, with `names`, `signature` and `revocation`.
+//! starts `tls`, and watches the `login`. The `verifier` has OpenSSL check the server's certificate against `trust` and `crl`.
 
-mod certificate;
 mod connection;
+mod crl;
 mod environment;
 mod error;
 mod hosts;
 mod login;
-mod names;
-mod revocation;
-mod signature;
 mod socket;
 mod tls;
+mod trust;
 mod url;
+mod verifier;
 
 use std::path::{Path, PathBuf};
 
@@ -23,16 +22,17 @@ use nix::unistd::{Uid, User};
 use tokio_postgres::Config;
 use tokio_postgres::config::{ChannelBinding, SslNegotiation};
 
-use certificate::{NameCheck, Trust, Verifier};
 pub(crate) use connection::{Access, Connection};
+use crl::CrlFiles;
 pub use error::{DatabaseError, Refusal, SetupError};
 use hosts::{Address, Host};
 use login::Rules;
-use revocation::Revocations;
 use socket::SocketOptions;
 use tls::Tls;
+use trust::{NameCheck, Trust};
 use url::Parameters;
 pub use url::UrlError;
+use verifier::Verifier;
 
 /// The settings for connecting to PostgreSQL. It has no `Debug`, because it holds the password.
 pub struct Database {
@@ -161,10 +161,10 @@ impl Security {
         };
         let has_flag = roots.is_some();
         let roots = roots.or(own_roots.map(|file| Roots::from(Path::new(&file))));
-        let revocations = Revocations::take(parameters)?;
+        let crls = CrlFiles::take(parameters)?;
 
         let is_required = roots.is_some()
-            || revocations.is_some()
+            || crls.is_some()
             || mode >= Mode::Require
             || (mode == Mode::Prefer && !hosts.iter().all(Host::is_local))
             || config.get_channel_binding() == ChannelBinding::Require
@@ -174,20 +174,19 @@ impl Security {
         }
 
         let at_home = environment::home_file(".postgresql/root.crt").map(Roots::File);
-        let trust = match (roots, at_home) {
+        let trust_only = |roots: &Roots, crls| Trust::new(roots, name_check, crls).map(|trust| vec![trust]);
+        let trusts = match (roots, at_home) {
             // A URL that names neither CAs nor lists trusts the system's CAs, whatever the home directory holds.
-            (None, Some(file)) if revocations.is_none() => {
-                Trust::new(Some(&file), name_check, Revocations::at_home()).map(Trust::and_system).or_else(|fault| {
+            (None, Some(file)) if crls.is_none() => {
+                Trust::new(&file, name_check, CrlFiles::at_home()).map(Trust::and_system).or_else(|fault| {
                     unused_files.push(UrlError::Ca(fault));
-                    Trust::new(None, name_check, None)
+                    trust_only(&Roots::System, None)
                 })
             }
-            (Some(file @ Roots::File(_)), _) if !has_flag => {
-                Trust::new(Some(&file), name_check, revocations.or_else(Revocations::at_home))
-            }
-            (roots, at_home) => Trust::new(roots.or(at_home).as_ref(), name_check, revocations),
+            (Some(file @ Roots::File(_)), _) if !has_flag => trust_only(&file, crls.or_else(CrlFiles::at_home)),
+            (roots, at_home) => trust_only(&roots.or(at_home).unwrap_or(Roots::System), crls),
         };
-        Tls::new(Verifier::new(Some(trust.map_err(UrlError::Ca)?)), parameters, unused_files).map(Self::Required)
+        Tls::new(Verifier::new(Some(trusts.map_err(UrlError::Ca)?)), parameters, unused_files).map(Self::Required)
     }
 }
 

@@ -1,26 +1,28 @@
 //! TLS for the PostgreSQL driver.
 
-use std::io;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use mortarmq_text::file::tidy_pem;
 use mortarmq_transport::Roots;
-use pkcs8::EncryptedPrivateKeyInfoRef;
-use ring::digest;
+use openssl::asn1::Asn1Object;
+use openssl::hash::MessageDigest;
+use openssl::nid::Nid;
+use openssl::pkey::PKey;
 use rustls::client::{ResolvesClientCert, Resumption};
-use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::sign::CertifiedKey;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, SignatureScheme};
-use x509_parser::pem::Pem;
+use x509_parser::asn1_rs::Oid;
+use x509_parser::signature_algorithm::SignatureAlgorithm;
 
-use super::certificate::Verifier;
 use super::socket::Socket;
 use super::url::Parameters;
-use super::{UrlError, environment, signature};
+use super::verifier::Verifier;
+use super::{UrlError, environment};
 
 /// The settings of a handshake.
 #[derive(Clone)]
@@ -137,34 +139,42 @@ fn client_certificate(parameters: &mut Parameters) -> Result<Option<CertifiedKey
 
 /// Reads a key in PEM or DER format, and takes `sslpassword` if it is encrypted. No error quotes the file.
 fn read_key(file: &Path, parameters: &mut Parameters) -> io::Result<PrivateKeyDer<'static>> {
-    let bytes = environment::read(file)?;
-    if String::from_utf8_lossy(&bytes).contains("Proc-Type: 4,ENCRYPTED") {
-        return Err(io::Error::other("its encryption is obsolete; convert it: openssl pkcs8 -topk8 -in OLD -out NEW"));
-    }
+    let bytes = environment::read_bytes(file)?;
+    let mut password = None;
+    let mut give_password = |buffer: &mut [u8]| {
+        let password = password.get_or_insert_with(|| parameters.take_bytes("sslpassword").unwrap_or_default());
+        Ok(password.as_slice().read(buffer).unwrap_or(0))
+    };
 
-    let text = tidy_pem(&bytes)?;
-    let section = Pem::iter_from_buffer(&text).map_while(Result::ok).find(|pem| pem.label == "ENCRYPTED PRIVATE KEY");
-    let der = section.as_ref().map_or(&bytes, |section| &section.contents);
-    if let Ok(encrypted) = EncryptedPrivateKeyInfoRef::try_from(der.as_slice()) {
-        let password = parameters.take_bytes("sslpassword");
-        let key = password.and_then(|password| encrypted.decrypt(password).ok());
-        let key = key.ok_or_else(|| io::Error::other("it is encrypted, and sslpassword is missing or wrong"))?;
-        return Ok(PrivateKeyDer::Pkcs8(key.as_bytes().to_vec().into()));
-    }
+    // A key in DER format is no text, so only the last two parsers can read it.
+    let text = tidy_pem(&bytes).unwrap_or_default();
+    let key = PKey::private_key_from_pem_callback(&text, &mut give_password)
+        .or_else(|_| PKey::private_key_from_pkcs8_callback(&bytes, &mut give_password))
+        .or_else(|_| PKey::private_key_from_der(&bytes));
 
-    let key = PrivateKeyDer::from_pem_slice(&text).or_else(|_| bytes.try_into());
-    key.map_err(|_| {
-        io::Error::other("it has no key in a supported format; convert it: openssl pkcs8 -topk8 -in OLD -out NEW")
-    })
+    match key {
+        Ok(key) => Ok(PrivateKeyDer::Pkcs8(key.private_key_to_pkcs8()?.into())),
+        Err(_) if password.is_some() => Err(io::Error::other(
+            "it is encrypted, and sslpassword is missing or wrong, or the cipher is as weak as DES or RC2",
+        )),
+        Err(_) => Err(io::Error::other("it has no key in DER format, or in PEM format as UTF-8")),
+    }
 }
 
-/// Hashes a certificate with the function of its signature. `None` unless that is RSA or ECDSA with SHA-2.
+/// Hashes a certificate with the function of its signature. `None` if the signature has no single one, as with Ed25519.
 ///
 /// # Source
 /// RFC 5929, section 4.1.
 fn end_point_hash(certificate: &[u8]) -> Option<Vec<u8>> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    Some(digest::digest(signature::hash_function(&parsed.signature_algorithm)?, certificate).as_ref().to_vec())
+    let nid_of = |oid: &Oid<'_>| Asn1Object::from_str(&oid.to_id_string()).ok().map(|object| object.nid());
+    let function = match SignatureAlgorithm::try_from(&parsed.signature_algorithm) {
+        Ok(SignatureAlgorithm::RSASSA_PSS(parameters)) => nid_of(parameters.hash_algorithm_oid())?,
+        _ => nid_of(&parsed.signature_algorithm.algorithm)?.signature_algorithms()?.digest,
+    };
+
+    let function = if [Nid::MD5, Nid::SHA1].contains(&function) { Nid::SHA256 } else { function };
+    Some(openssl::hash::hash(MessageDigest::from_nid(function)?, certificate).ok()?.to_vec())
 }
 
 #[cfg(test)]
