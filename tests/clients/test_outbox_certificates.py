@@ -364,7 +364,7 @@ def test_revocation_lists_are_checked(outbox, certificates):
         assert_verdict(outbox, certificates.url(f"sslmode=require&sslcrldir={directory}/lists", "both"), refusal)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_no_list_of_a_joined_file_is_skipped(outbox, certificates, encoding):
     certificates.from_request("db", "db", "ca")
     certificates.serve("db")

@@ -129,12 +129,13 @@ def test_password_may_be_outside_the_url(outbox):
 
 def test_service_and_password_files_may_have_a_byte_order_mark(outbox):
     service = f"[shop]\r\nhost=127.0.0.1\r\nport={outbox.server.port}\r\nuser=postgres\r\n"
-    (outbox.directory / ".pg_service.conf").write_text(service, "utf-8-sig")
-    (outbox.directory / ".pgpass").write_text(f"*:*:*:*:{PASSWORD}\r\n", "utf-8-sig")
-    assert outbox.status("postgres://?service=shop").returncode == 0
+    for encoding in ("utf-8-sig", "utf-16"):
+        (outbox.directory / ".pg_service.conf").write_text(service, encoding)
+        (outbox.directory / ".pgpass").write_text(f"*:*:*:*:{PASSWORD}\r\n", encoding)
+        assert outbox.status("postgres://?service=shop").returncode == 0
 
-    (outbox.directory / ".pg_service.conf").write_text(service, "utf-16")
-    assert "the text is UTF-16" in outbox.status("postgres://?service=shop").stderr
+    (outbox.directory / ".pg_service.conf").write_text(service, "utf-16-le")
+    assert "UTF-16 with a byte order mark" in outbox.status("postgres://?service=shop").stderr
 
 
 def test_peer_of_a_socket_is_checked(outbox):

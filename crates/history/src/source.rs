@@ -68,19 +68,16 @@ impl Source {
     /// Wraps any reader, such as standard input. `name` identifies it in reports.
     ///
     /// # Errors
-    /// If the first bytes cannot be read, or show that the text is UTF-16 or UTF-32.
+    /// If the first bytes cannot be read, or the text is marked as UTF-16 and cannot be converted.
     pub fn from_reader(name: &Path, bytes: impl Read + Send + 'static) -> io::Result<Self> {
         let tally = Arc::new(Tally::default());
         let mut bytes = Tallied { inner: bytes, tally: Arc::clone(&tally) };
         let mut start = Vec::with_capacity(MAGIC_BYTES);
         (&mut bytes).take(MAGIC_BYTES as u64).read_to_end(&mut start)?;
         let packing = Packing::from_start(&start);
-        if packing == Packing::Plain {
-            mortarmq_text::file::without_bom(&start)?;
-        }
         let whole = io::Cursor::new(start).chain(bytes);
         let bytes: Box<dyn Read + Send> = match packing {
-            Packing::Plain => Box::new(whole),
+            Packing::Plain => mortarmq_text::file::decode_stream(BufReader::new(whole))?,
             Packing::Zstd => Box::new(zstd::Decoder::new(whole)?),
             Packing::Gzip => {
                 Box::new(flate2::bufread::MultiGzDecoder::new(BufReader::with_capacity(PACKED_BUFFER_BYTES, whole)))

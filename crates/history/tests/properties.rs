@@ -172,11 +172,11 @@ fn record() -> impl Strategy<Value = Record<'static>> {
     ]
 }
 
-/// The records and unreadable lines of one file. It has none if it starts like UTF-16 or UTF-32, the only cause of a refusal.
+/// The records and unreadable lines of one file. It has none if it is invalid UTF-16, the only cause of a refusal.
 fn read(bytes: Vec<u8>) -> (u64, u64) {
-    let is_utf8 = mortarmq_text::file::without_bom(&bytes).is_ok();
+    let is_decodable = mortarmq_text::file::decode_stream(bytes.as_slice()).is_ok();
     let opened = Source::from_reader(Path::new("random"), Cursor::new(bytes));
-    assert_eq!(opened.is_ok(), is_utf8);
+    assert_eq!(opened.is_ok(), is_decodable);
     let Ok(source) = opened else { return (0, 0) };
 
     let mut reader = Reader::new(vec![source], Limits { line_bytes: 4096 });
@@ -192,8 +192,9 @@ fn read(bytes: Vec<u8>) -> (u64, u64) {
 const STARTS: &[&[u8]] = &[b"", b"\x28\xb5\x2f\xfd", b"\x1f\x8b\x08"];
 
 #[test]
-fn bytes_that_start_like_utf16_have_no_lines() {
-    assert_eq!(read(vec![0, 1, 0, 1, b'\n']), (0, 0));
+fn text_in_another_encoding_gives_no_record() {
+    assert_eq!(read(b"\xff\xfe{".to_vec()), (0, 0), "invalid UTF-16 is refused");
+    assert_eq!(read(b"\0{\0}\0\n".to_vec()), (0, 1), "UTF-16 without a mark is unreadable");
 }
 
 proptest! {

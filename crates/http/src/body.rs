@@ -333,17 +333,12 @@ impl RawBody {
 /// Parses a body that is exactly one JSON object. An empty body is treated as `{}`.
 pub(crate) fn parse<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Refusal> {
     let text: &[u8] = if bytes.is_empty() { b"{}" } else { bytes };
-    mortarmq_text::file::without_bom(text)
-        .map_err(|error| Refusal::parameter(format!("invalid request body: {error}")))?;
     if text.trim_ascii_start().first() != Some(&b'{') {
         let cause = if text.starts_with("\u{feff}".as_bytes()) { ", without a byte order mark" } else { "" };
         return Err(Refusal::parameter(format!("invalid request body: expected a JSON object{cause}")));
     }
 
-    serde_json::from_slice(text).map_err(|error| {
-        let hint = mortarmq_text::lookalike_hint(str::from_utf8(text).unwrap_or_default(), error.line());
-        Refusal::parameter(format!("invalid request body: {error}{hint}"))
-    })
+    serde_json::from_slice(text).map_err(|error| Refusal::parameter(format!("invalid request body: {error}")))
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for RawBody {

@@ -88,11 +88,7 @@ impl Contexts {
         serde_json::from_str(&text).map_err(|error| {
             // The parser's own message could quote a token.
             let what = format!("cannot parse {}: {}", path.display(), mortarmq_server::access::without_values(&error));
-            let hint = mortarmq_text::lookalike_hint(&text, error.line());
-            Failure::local(
-                what + &hint,
-                "fix the file, or remove it and add the contexts again: mortarmq context add NAME",
-            )
+            Failure::local(what, "fix the file, or remove it and add the contexts again: mortarmq context add NAME")
         })
     }
 

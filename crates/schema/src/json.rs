@@ -6,7 +6,6 @@
 
 use std::fmt::Write;
 
-use mortarmq_text::lookalike_hint;
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 
@@ -57,8 +56,7 @@ impl Rounded {
 /// Parses one JSON text. The error is a predicate, for the caller to put a subject before.
 pub(crate) fn parse(text: &str, depth_max: usize) -> Result<Parsed, String> {
     // Skipping a value does not recurse, and its errors quote no input.
-    serde_json::from_str::<IgnoredAny>(text)
-        .map_err(|error| format!("is not valid JSON: {error}{}", lookalike_hint(text, error.line())))?;
+    serde_json::from_str::<IgnoredAny>(text).map_err(|error| format!("is not valid JSON: {error}"))?;
     let mut parser = Parser { text, offset: 0, depth_max, parsed: Parsed::default() };
     let value = parser.value(0)?;
     Ok(Parsed { value, ..parser.parsed })

@@ -69,9 +69,10 @@ impl Schema {
     ///
     /// The payload is not JSON, violates the schema, or exceeds a limit.
     pub fn validate(&self, payload: &[u8]) -> Result<(), Violation> {
-        mortarmq_text::file::without_bom(payload)
-            .map_err(|error| Violation(format!("payload is not JSON in UTF-8: {error}")))?;
         let text = str::from_utf8(payload).map_err(|_| Violation("payload is not valid UTF-8".to_owned()))?;
+        if text.starts_with('\u{feff}') {
+            return Err(Violation("payload is not valid JSON: it starts with a byte order mark".to_owned()));
+        }
         let parsed = json::parse(text, PAYLOAD_DEPTH_MAX).map_err(|problem| Violation(format!("payload {problem}")))?;
         // Consumers get the original bytes, and parsers differ in which of the values they keep.
         if let Some(offset) = parsed.repeated_name {

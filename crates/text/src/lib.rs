@@ -6,9 +6,7 @@
 pub mod address;
 mod escape;
 pub mod file;
-mod lookalike;
 pub mod path;
 pub mod units;
 
 pub use escape::{is_unprintable, one_line};
-pub use lookalike::lookalike_hint;

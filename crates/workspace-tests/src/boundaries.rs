@@ -60,7 +60,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("replica", &["types"]),
     ("storage", &["util", "types"]),
     ("node", &["util", "types", "calendar", "admin-api", "wire", "delivery", "shard", "calls", "replica", "storage"]),
-    ("schema", &["text"]),
+    ("schema", &[]),
     ("service", &["types", "calendar", "admin-api", "wire", "shard", "calls", "pipeline", "schema"]),
     ("http", &["text", "types", "admin-api", "delivery", "shard", "calls", "service"]),
     ("sqs", &["types", "admin-api", "shard", "calls", "service", "http"]),

@@ -109,7 +109,7 @@ impl Lines {
     /// Drops the spaces at both ends, and a byte order mark. Concatenated files have one in each part.
     fn trimmed(&self, range: Range<usize>) -> Range<usize> {
         let line = &self.buffer[range.clone()];
-        let unmarked = mortarmq_text::file::without_bom(line).unwrap_or(line);
+        let unmarked = line.strip_prefix(mortarmq_text::file::BOM).unwrap_or(line);
         let start = range.end - unmarked.trim_ascii_start().len();
         start..start + unmarked.trim_ascii().len()
     }

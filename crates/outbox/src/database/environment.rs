@@ -37,7 +37,7 @@ pub(super) fn home_file(name: &str) -> Option<PathBuf> {
 
 /// Reads a text file. As in libpq, a password need not be UTF-8.
 pub(super) fn read(file: &Path) -> io::Result<Vec<u8>> {
-    Ok(mortarmq_text::file::without_bom(&read_bytes(file)?)?.to_vec())
+    mortarmq_text::file::decode(&read_bytes(file)?)
 }
 
 /// Reads a file unchanged.

@@ -4,7 +4,6 @@ use std::path::Path;
 
 use mortarmq_admin_api::UniqueKeys;
 use mortarmq_service::access::without_values;
-use mortarmq_text::lookalike_hint;
 
 use super::ConfigError;
 
@@ -14,9 +13,9 @@ pub(super) fn read(path: &Path) -> Result<serde_json::Map<String, serde_json::Va
         .map_err(|source| ConfigError::Read { path: path.to_path_buf(), source })?;
     let syntax = |reason: String| ConfigError::Syntax { path: path.to_path_buf(), reason };
     match path.extension().and_then(|extension| extension.to_str()).map(str::to_lowercase).as_deref() {
-        Some("json") => serde_json::from_str(&text)
-            .map(|UniqueKeys(keys)| keys)
-            .map_err(|error| syntax(without_values(&error) + &lookalike_hint(&text, error.line()))),
+        Some("json") => {
+            serde_json::from_str(&text).map(|UniqueKeys(keys)| keys).map_err(|error| syntax(without_values(&error)))
+        }
         Some("toml") => toml::from_str(&text).map_err(|error| syntax(describe(&error, &text))),
         _ => Err(syntax("the file name must end in .json or .toml".to_owned())),
     }
@@ -26,7 +25,7 @@ fn describe(error: &toml::de::Error, text: &str) -> String {
     let message = without_values(&error.message());
     let Some(before) = error.span().and_then(|span| text.get(..span.start)) else { return message };
     let (line, column) = (before.split('\n').count(), before.chars().rev().take_while(|it| *it != '\n').count() + 1);
-    format!("{message} at line {line} column {column}{}", lookalike_hint(text, line))
+    format!("{message} at line {line} column {column}")
 }
 
 /// Enough for tens of thousands of tokens.

@@ -278,7 +278,7 @@ fn a_value_that_would_be_misread_is_rejected_with_its_cause() {
         (br#"{"log_level":"de bug"}"#, r#"log_level = "de bug""#),
         (br#"{"publish_timeout_ms":"2 days"}"#, "or a duration such as 30s"),
         (b"{\n\"data_dir\":\"caf\xe9\"}", "line 2 is not valid UTF-8"),
-        (b"\xff\xfe{\0}\0", "UTF-16"),
+        (b"{\0}\0", "zero byte"),
     ] {
         let (_dir, path) = file("node.json", "");
         std::fs::write(&path, text).unwrap();

@@ -10,7 +10,7 @@ use crate::errors::Failure;
 /// Reads one JSON value from a file, or from stdin if the path is `-`.
 ///
 /// # Errors
-/// If the file cannot be read or is not JSON in UTF-8.
+/// If the file cannot be read or is not JSON.
 pub(super) fn read(path: &Path) -> Result<Box<RawValue>, Failure> {
     let (name, text) = crate::values::file_or_stdin(path, DOCUMENT_BYTES_MAX)?;
     parse(&text).map_err(|problem| {
@@ -27,7 +27,7 @@ pub(crate) fn parse(text: &str) -> Result<Box<RawValue>, String> {
     // A `Value` gives more precise errors than a `RawValue`, but it rejects numbers that do not fit an `f64`.
     serde_json::from_str(text).map_err(|error| {
         let error = serde_json::from_str::<serde_json::Value>(text).err().unwrap_or(error);
-        format!("is not valid JSON: {error}{}", mortarmq_text::lookalike_hint(text, error.line()))
+        format!("is not valid JSON: {error}")
     })
 }
 
@@ -36,16 +36,16 @@ mod tests {
     use super::{parse, read};
 
     #[test]
-    fn a_file_may_have_a_byte_order_mark_but_no_other_encoding_or_excess_size() {
+    fn a_file_may_have_a_byte_order_mark_but_no_unmarked_encoding_or_excess_size() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let read = |bytes: &[u8]| {
             std::fs::write(file.path(), bytes).unwrap();
             read(file.path())
         };
         assert_eq!(read(b"\xef\xbb\xbf{}\r\n").unwrap().get(), "{}");
+        assert_eq!(read(b"\xff\xfe{\0}\0").unwrap().get(), "{}");
         for (bytes, cause) in [
-            (&b"\xff\xfe{\0}\0"[..], "is UTF-16"),
-            (b"{\0}\0", "is UTF-16"),
+            (&b"{\0}\0"[..], "zero byte"),
             (b"{\n\"title\": \"caf\xe9\"}", "line 2 is not valid UTF-8"),
             (&vec![b' '; (256 << 10) + 1], "larger than the limit of 262144 bytes"),
         ] {

@@ -77,8 +77,10 @@ impl Topology {
     /// A message that names the line or the key.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let mut topology: Self = toml::from_str(text).map_err(|error: toml::de::Error| {
-            let line = text.get(..error.span().map_or(0, |span| span.start)).unwrap_or_default().split('\n').count();
-            format!("line {line}: {}{}", error.message(), mortarmq_text::lookalike_hint(text, line))
+            let before = text.get(..error.span().map_or(0, |span| span.start)).unwrap_or_default();
+            let line = before.split('\n').count();
+            let column = before.chars().rev().take_while(|it| *it != '\n').count() + 1;
+            format!("line {line}: {} (column {column})", error.message())
         })?;
         for (name, topic) in &mut topology.topics {
             topic.normalize(name).map_err(|cause| format!("topic {name}: {cause}"))?;

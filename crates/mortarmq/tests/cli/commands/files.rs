@@ -71,12 +71,11 @@ fn a_byte_order_mark_is_ignored_and_utf_16_is_named_in_every_format() {
     ] {
         let (path, clean) = (folder.path().join(name), run_in(&folder, args));
         let text = format!("\u{feff}{}", std::fs::read_to_string(&path).unwrap().replace('\n', "\r\n"));
-        std::fs::write(&path, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
-        let wide = run_in(&folder, args);
-        assert!(wide.code != Some(0) && wide.stderr.contains("UTF-16"), "{name}: {wide:?}");
-        std::fs::write(&path, text).unwrap();
-        let windows = run_in(&folder, args);
-        assert_eq!((windows.code, windows.stdout), (Some(0), clean.stdout), "{name}: {}", windows.stderr);
+        for bytes in [text.encode_utf16().flat_map(u16::to_le_bytes).collect(), text.into_bytes()] {
+            std::fs::write(&path, bytes).unwrap();
+            let windows = run_in(&folder, args);
+            assert_eq!((windows.code, &windows.stdout), (Some(0), &clean.stdout), "{name}: {}", windows.stderr);
+        }
     }
     std::fs::write(folder.path().join("history"), LOST.replace('\n', "\r")).unwrap();
     assert!(run_in(&folder, &["check", "history"]).stderr.contains("CR alone"));

@@ -21,8 +21,13 @@ fn lines_from_windows_are_clean_unless_they_are_raw() {
     broker.rows(&["pub", "orders", "--file", file]);
     broker.rows(&["pub", "orders", "{n}", "--raw"]);
     assert_eq!(values(&broker), "one\ntwo\n\u{feff}one\r\ntwo\r\n\r\n\u{feff}one\r\ntwo\r\n\r\n\n{n}\n");
-    let wide = broker.run_with_stdin(&["pub", "orders", "--lines"], b"\xff\xfea\0\r\0\n\0");
-    assert!(wide.code == Some(2) && wide.stderr.contains("UTF-16") && wide.stdout.is_empty(), "{wide:?}");
+    let unmarked = broker.run_with_stdin(&["pub", "orders", "--lines"], b"a\0\r\0\n\0");
+    assert!(
+        unmarked.code == Some(2) && unmarked.stderr.contains("UTF-16") && unmarked.stdout.is_empty(),
+        "{unmarked:?}"
+    );
+    broker.run_with_stdin(&["pub", "orders", "--lines"], b"\xff\xfe\xe9\0\r\0\n\0");
+    assert!(values(&broker).ends_with("{n}\n\u{e9}\n"));
 }
 
 #[test]

@@ -32,7 +32,7 @@ impl Definitions {
         let file: Self = serde_json::from_str(text).map_err(|error| {
             let kind =
                 if error.is_data() { invalid_policy(text).unwrap_or_default() } else { "invalid JSON: ".to_owned() };
-            format!("{kind}{error}{}", mortarmq_text::lookalike_hint(text, error.line()))
+            format!("{kind}{error}")
         })?;
 
         let counts =
