@@ -49,4 +49,4 @@ pub use record::{
 };
 pub use recorder::{Options, RecordError, Recorder, write_line};
 pub use source::{Packing, Source};
-pub use words::{Cause, FAULT_KINDS, NackTo, OperateAction, OperateKind, Order, Outcome, Visibility};
+pub use words::{Cause, NackTo, OperateAction, OperateKind, Order, Outcome, Visibility};

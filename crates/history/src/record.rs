@@ -341,7 +341,7 @@ pub struct Counters {
 /// An injected fault that lasted from `call` to `ret`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Fault<'a> {
-    /// The type of fault; see [`FAULT_KINDS`](crate::FAULT_KINDS).
+    /// The type of fault. Any name is accepted, because the checker uses only a fault's timing.
     pub kind: Cow<'a, str>,
     /// The id or name of the affected node.
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "number_or_text")]

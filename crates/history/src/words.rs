@@ -173,8 +173,3 @@ impl OperateAction {
         matches!(self, Self::Cancel | Self::Superseded | Self::Reschedule)
     }
 }
-
-/// The fault kinds that the format defines. Other kinds are accepted too, because the checker uses only a fault's
-/// timing.
-pub const FAULT_KINDS: &[&str] =
-    &["kill", "stop", "pause", "partition", "power", "wipe", "disk_full", "io_error", "corrupt", "clock", "move"];

@@ -68,17 +68,6 @@ impl<'a> RecordBody<'a> {
         Ok((body, rest))
     }
 
-    /// The length of the stored body that `start` begins with. The value itself need not be present.
-    pub(crate) fn stored_len(start: &[u8], has_headers: bool) -> Result<usize, DecodeError> {
-        let mut reader = Reader::new(start);
-        reader.bytes16("key")?;
-        if has_headers {
-            skip_headers(&mut reader, &STORED)?;
-        }
-        let value_len = reader.u32("value")? as usize;
-        Ok((start.len() - reader.rest().len()).saturating_add(value_len))
-    }
-
     /// The encoded body.
     #[inline]
     #[must_use]

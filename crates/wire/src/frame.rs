@@ -48,8 +48,6 @@ pub const MAX_STORED_LEN: usize = MAX_FRAME_LEN - 320;
 pub const MAX_ERR_MESSAGE: usize = 512;
 /// The maximum number of records in a PUB_BATCH, or of items in a SETTLE.
 pub const MAX_BATCH_ITEMS: usize = 1024;
-/// The interval at which an idle client should send a PING.
-pub const KEEPALIVE_MS: u64 = 30_000;
 /// The server closes a connection, without an ERR, if no complete frame arrives for this long.
 pub const KEEPALIVE_TIMEOUT_MS: u64 = 45_000;
 /// The server closes a connection, without an ERR, if a partial frame makes no progress for this long.

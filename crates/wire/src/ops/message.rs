@@ -92,23 +92,6 @@ impl<'a> Message<'a> {
         })
     }
 
-    /// The offset of `lease_ms` in a payload of `payload_len` bytes, for a proxy that does not buffer whole messages. `start` is
-    /// the payload up to its value, or more.
-    ///
-    /// # Errors
-    /// Fails if `start` ends before the value, or the payload before the end of `lease_ms`.
-    pub fn lease_offset(start: &[u8], payload_len: usize) -> Result<usize, DecodeError> {
-        let mut head = Reader::new(start);
-        head.take(HEAD_LEN - 2, "MSG")?;
-        let has_headers = head.u16("MSG flags")? & FLAG_HEADERS != 0;
-        // `cause` and `previous_delivery_id` lie between the body and `lease_ms`.
-        let end = RecordBody::stored_len(head.rest(), has_headers)?.saturating_add(HEAD_LEN + 1 + 8 + 4);
-        if end > payload_len {
-            return Err(DecodeError::Truncated { field: "lease_ms", needed: end, found: payload_len });
-        }
-        Ok(end - 4)
-    }
-
     /// Appends the complete frame to `out`, copying the body without re-encoding it.
     #[inline]
     pub fn encode(&self, out: &mut BytesMut) {
