@@ -4,8 +4,8 @@
 use bytes::BytesMut;
 use libfuzzer_sys::fuzz_target;
 use mortarmq_wire::ops::{
-    AckOk, ConnectOk, CreditOk, DeclareOk, ErrorAnswer, HeartbeatOk, MetadataOk, NackOk, OkAnswer, PublishBatchOk,
-    PublishOk, PullOk, SettleOk, SubscribeOk,
+    ConnectOk, CreditOk, DeclareOk, ErrorAnswer, MetadataOk, OkAnswer, PositionOk, PublishBatchOk, PublishOk, PullOk,
+    SettleOk, SubscribeOk,
 };
 use mortarmq_wire::{Op, RecordBody, Request, ServerFrame, Split, split_frame};
 
@@ -137,10 +137,8 @@ fn result(answer: &OkAnswer<'_>) {
         Op::Declare => drop(DeclareOk::decode(result)),
         Op::Publish => drop(PublishOk::decode(result)),
         Op::Subscribe => drop(SubscribeOk::decode(result)),
-        Op::Ack => drop(AckOk::decode(result)),
-        Op::Nack => drop(NackOk::decode(result)),
+        Op::Ack | Op::Nack | Op::Heartbeat => drop(PositionOk::decode(result)),
         Op::Pull => drop(PullOk::decode(result)),
-        Op::Heartbeat => drop(HeartbeatOk::decode(result)),
         Op::Credit => drop(CreditOk::decode(result)),
         Op::Metadata => drop(MetadataOk::decode(result)),
         _ => {}

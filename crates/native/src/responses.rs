@@ -9,9 +9,9 @@ use mortarmq_shard::{Notice, Published, SettleCode};
 use mortarmq_types::{MonotonicTime, Position, TopicIncarnation};
 use mortarmq_wire::frame::{MAX_BATCH_ITEMS, WIRE_VERSION};
 use mortarmq_wire::ops::{
-    AckOk, ConnectOk, ControlAckOk, CreditOk, DeclareOk, ErrorAnswer, HeartbeatOk, IdPrefix, IdentifyOk, ItemCode,
-    Message, MetadataNode, MetadataOk, MetadataTopic, NackOk, NoticeKind, PingOk, PublishBatchOk, PublishOk, PullOk,
-    RecordOk, SettleOk, SubscribeOk, TopicState, TransactionOk,
+    ConnectOk, CreditOk, DeclareOk, ErrorAnswer, IdPrefix, IdentifyOk, ItemCode, Message, MetadataNode, MetadataOk,
+    MetadataTopic, NoticeKind, PingOk, PositionOk, PublishBatchOk, PublishOk, PullOk, RecordOk, SettleOk, SubscribeOk,
+    TopicState, TransactionOk,
 };
 use mortarmq_wire::{EncodeError, ErrorCode, List, Op, Outcome, RecordBody};
 
@@ -192,8 +192,8 @@ fn write_response(
         Response::AlreadyAcked { .. } => unreachable!("only a call gets this response"),
         Response::Joined { .. } | Response::Ready(_) => unreachable!("the wire protocol has no roles"),
         Response::Routed(_) | Response::Committed(_) => unreachable!("the wire protocol has no routes"),
-        Response::Heartbeat if op == Op::ControlAck.number() => ControlAckOk { position }.encode(out),
-        Response::Heartbeat => HeartbeatOk { position }.encode(out),
+        Response::Heartbeat if op == Op::ControlAck.number() => PositionOk { position }.encode(Op::ControlAck, out),
+        Response::Heartbeat => PositionOk { position }.encode(Op::Heartbeat, out),
     }
     Ok(())
 }
@@ -236,8 +236,8 @@ fn write_settled(op: u8, codes: &[SettleCode], position: Position, out: &mut Byt
     assert_eq!(codes.len(), 1, "ACK and NACK settle exactly one delivery");
     match settle_code(codes[0]) {
         Some(code) => return Err(Failure::new(code, format!("{}; {}", code.meaning(), code.remedy()))),
-        None if op == Op::Ack.number() => AckOk { position }.encode(out),
-        None => NackOk { position }.encode(out),
+        None if op == Op::Ack.number() => PositionOk { position }.encode(Op::Ack, out),
+        None => PositionOk { position }.encode(Op::Nack, out),
     }
     Ok(())
 }

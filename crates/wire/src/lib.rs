@@ -6,7 +6,7 @@
 //!
 //! 1. [`split_frame`] splits one frame off the receive buffer, or reports how many bytes are missing.
 //! 2. A server passes the op and payload to [`Request::decode`], a client to [`ServerFrame::decode`].
-//! 3. Each op has a file in [`ops`] with its request, its OK result, and an `encode` that appends a whole frame.
+//! 3. Each op has a file in [`ops`] with its request, any OK result of its own, and an `encode` that appends a whole frame.
 //!
 //! Read [`frame`] first (the limits), then [`body`] (key, headers and value, with one encoding everywhere), then one op such as
 //! [`ops::publish`]. [`errors`] is the error code registry, from which `explain` output and the documentation are generated.

@@ -11,8 +11,8 @@ use mortarmq_types::{
     Seq, TopicIncarnation, WallTime,
 };
 use mortarmq_wire::ops::{
-    ConnectOk, Credit, CreditMode, CreditOk, Declare, DeclareOk, ErrorAnswer, Heartbeat, HeartbeatOk, HeartbeatState,
-    ItemCode, Message, Metadata, MetadataNode, MetadataOk, MetadataTopic, PingOk, Publish, PublishBatch,
+    ConnectOk, Credit, CreditMode, CreditOk, Declare, DeclareOk, ErrorAnswer, Heartbeat, HeartbeatState, ItemCode,
+    Message, Metadata, MetadataNode, MetadataOk, MetadataTopic, PingOk, PositionOk, Publish, PublishBatch,
     PublishBatchOk, PublishOk, Pull, PullOk, RecordOk, Settle, SettleItem, SettleKind, SettleOk, Subscribe,
     SubscribeOk, TopicState,
 };
@@ -511,7 +511,7 @@ impl State {
                 refuse_pull(heartbeat.subscription_id, out);
             }
         }
-        HeartbeatOk { position: self.position() }.encode(out);
+        PositionOk { position: self.position() }.encode(Op::Heartbeat, out);
     }
 
     fn on_credit(&mut self, credit: &Credit, out: &mut BytesMut) {

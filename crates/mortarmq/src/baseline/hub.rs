@@ -12,11 +12,11 @@ use mortarmq_types::{
     Seq, TopicIncarnation, WallTime,
 };
 use mortarmq_wire::ops::{
-    self, ConnectOk, Credit, CreditMode, CreditOk, Declare, DeclareOk, ErrorAnswer, Heartbeat, HeartbeatOk,
-    HeartbeatState, ItemCode, MetadataNode, MetadataOk, MetadataTopic, PingOk, Publish, PublishBatch, PublishBatchOk,
+    self, ConnectOk, Credit, CreditMode, CreditOk, Declare, DeclareOk, ErrorAnswer, Heartbeat, HeartbeatState,
+    ItemCode, MetadataNode, MetadataOk, MetadataTopic, PingOk, PositionOk, Publish, PublishBatch, PublishBatchOk,
     PublishOk, RecordOk, Settle, SettleKind, SettleOk, Subscribe, SubscribeOk, TopicState,
 };
-use mortarmq_wire::{EncodeError, ErrorCode, List, RecordBody, Request};
+use mortarmq_wire::{EncodeError, ErrorCode, List, Op, RecordBody, Request};
 
 use super::desk::{ConnectionNumber, Outgoing};
 
@@ -302,7 +302,7 @@ impl Hub {
         if heartbeat.state == HeartbeatState::Leave {
             self.leave(id);
         }
-        HeartbeatOk { position: self.position() }.encode(out);
+        PositionOk { position: self.position() }.encode(Op::Heartbeat, out);
         Ok(())
     }
 

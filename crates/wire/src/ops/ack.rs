@@ -1,7 +1,7 @@
 //! ACK: acknowledges one delivery, or renews its lease.
 
 use bytes::BytesMut;
-use mortarmq_types::{DeliveryId, Partition, Position, Seq};
+use mortarmq_types::{DeliveryId, Partition, Seq};
 
 use crate::decode::Reader;
 use crate::encode::SizedFrame;
@@ -78,29 +78,6 @@ impl Ack {
     pub fn encode(&self, out: &mut BytesMut) {
         let frame = SizedFrame::new(out, Op::Ack, DeliveryRef::LEN + 2);
         self.delivery.write(frame).u16(if self.is_progress { FLAG_PROGRESS } else { 0 }).finish();
-    }
-}
-
-/// The OK result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AckOk {
-    /// The log position that the response is based on.
-    pub position: Position,
-}
-
-impl AckOk {
-    /// Decodes the result.
-    ///
-    /// # Errors
-    /// Fails if the result is truncated.
-    pub fn decode(result: &[u8]) -> Result<Self, DecodeError> {
-        Ok(Self { position: Reader::new(result).position()? })
-    }
-
-    /// Appends the complete OK frame to `out`.
-    #[inline]
-    pub fn encode(&self, out: &mut BytesMut) {
-        SizedFrame::ok(out, Op::Ack, 16).position(self.position).finish();
     }
 }
 

@@ -1,7 +1,6 @@
 //! CONTROL_ACK: confirms a NOTICE. For a revocation, it lets the partition move to its next owner.
 
 use bytes::BytesMut;
-use mortarmq_types::Position;
 
 use super::notice::{Notice, NoticeKind};
 use crate::decode::Reader;
@@ -85,27 +84,5 @@ impl ControlAck {
             .u64(self.ownership_epoch)
             .u8(self.result as u8)
             .finish();
-    }
-}
-
-/// The OK result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ControlAckOk {
-    /// The log position that the response is based on.
-    pub position: Position,
-}
-
-impl ControlAckOk {
-    /// Decodes the result.
-    ///
-    /// # Errors
-    /// Fails if the result is truncated.
-    pub fn decode(result: &[u8]) -> Result<Self, DecodeError> {
-        Ok(Self { position: Reader::new(result).position()? })
-    }
-
-    /// Appends the complete OK frame to `out`.
-    pub fn encode(&self, out: &mut BytesMut) {
-        SizedFrame::ok(out, Op::ControlAck, 16).position(self.position).finish();
     }
 }

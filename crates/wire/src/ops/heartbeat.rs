@@ -1,7 +1,7 @@
 //! HEARTBEAT: renews a consumer's session, or leaves the group.
 
 use bytes::BytesMut;
-use mortarmq_types::{MemberId, Position};
+use mortarmq_types::MemberId;
 
 use crate::decode::Reader;
 use crate::encode::SizedFrame;
@@ -58,27 +58,5 @@ impl Heartbeat {
             .u32(self.assignment_epoch)
             .u8(self.state as u8)
             .finish();
-    }
-}
-
-/// The OK result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HeartbeatOk {
-    /// The log position that the response is based on.
-    pub position: Position,
-}
-
-impl HeartbeatOk {
-    /// Decodes the result.
-    ///
-    /// # Errors
-    /// Fails if the result is truncated.
-    pub fn decode(result: &[u8]) -> Result<Self, DecodeError> {
-        Ok(Self { position: Reader::new(result).position()? })
-    }
-
-    /// Appends the complete OK frame to `out`.
-    pub fn encode(&self, out: &mut BytesMut) {
-        SizedFrame::ok(out, Op::Heartbeat, 16).position(self.position).finish();
     }
 }

@@ -1,7 +1,6 @@
 //! NACK: negatively acknowledges one delivery.
 
 use bytes::BytesMut;
-use mortarmq_types::Position;
 
 use super::ack::DeliveryRef;
 use crate::decode::Reader;
@@ -73,27 +72,5 @@ impl<'a> Nack<'a> {
             .raw(self.error_text)
             .finish();
         Ok(())
-    }
-}
-
-/// The OK result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NackOk {
-    /// The log position that the response is based on.
-    pub position: Position,
-}
-
-impl NackOk {
-    /// Decodes the result.
-    ///
-    /// # Errors
-    /// Fails if the result is truncated.
-    pub fn decode(result: &[u8]) -> Result<Self, DecodeError> {
-        Ok(Self { position: Reader::new(result).position()? })
-    }
-
-    /// Appends the complete OK frame to `out`.
-    pub fn encode(&self, out: &mut BytesMut) {
-        SizedFrame::ok(out, Op::Nack, 16).position(self.position).finish();
     }
 }

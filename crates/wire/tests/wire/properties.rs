@@ -8,11 +8,10 @@ use mortarmq_types::{
     Seq, TopicIncarnation, WallTime,
 };
 use mortarmq_wire::ops::{
-    Ack, AckOk, Connect, ConnectOk, Credit, CreditMode, CreditOk, Declare, DeclareOk, DeliveryRef, ErrorAnswer,
-    Heartbeat, HeartbeatOk, HeartbeatState, ItemCode, Message, Metadata, MetadataNode, MetadataOk, MetadataTopic, Nack,
-    NackOk, NackReason, OkAnswer, Ping, PingOk, Publish, PublishBatch, PublishBatchOk, PublishOk, PublishOptions,
-    PublishRecord, Pull, PullOk, RecordOk, Settle, SettleItem, SettleKind, SettleOk, StartPolicy, Subscribe,
-    SubscribeOk, TopicState,
+    Ack, Connect, ConnectOk, Credit, CreditMode, CreditOk, Declare, DeclareOk, DeliveryRef, ErrorAnswer, Heartbeat,
+    HeartbeatState, ItemCode, Message, Metadata, MetadataNode, MetadataOk, MetadataTopic, Nack, NackReason, OkAnswer,
+    Ping, PingOk, PositionOk, Publish, PublishBatch, PublishBatchOk, PublishOk, PublishOptions, PublishRecord, Pull,
+    PullOk, RecordOk, Settle, SettleItem, SettleKind, SettleOk, StartPolicy, Subscribe, SubscribeOk, TopicState,
 };
 use mortarmq_wire::{ErrorCode, List, Op, Outcome, RecordBody, Request, ServerFrame, Split, split_frame, write_body};
 use proptest::collection::vec;
@@ -30,8 +29,8 @@ const fn owns_nothing<T: Copy>() {}
 fn what_is_decoded_owns_nothing_but_borrows_from_the_buffer() {
     owns_nothing::<Request<'_>>();
     owns_nothing::<ServerFrame<'_>>();
-    owns_nothing::<(ConnectOk<'_>, DeclareOk, PublishOk, PublishBatchOk<'_>, SubscribeOk, AckOk, NackOk, PingOk)>();
-    owns_nothing::<(PullOk, HeartbeatOk, CreditOk, SettleOk<'_>, MetadataOk<'_>, RecordBody<'_>)>();
+    owns_nothing::<(ConnectOk<'_>, DeclareOk, PublishOk, PublishBatchOk<'_>, SubscribeOk, PingOk)>();
+    owns_nothing::<(PullOk, PositionOk, CreditOk, SettleOk<'_>, MetadataOk<'_>, RecordBody<'_>)>();
     // Decoded slices must point into the input buffer, not at copies.
     let mut frame = BytesMut::new();
     Connect { token: b"a token", client_name: b"a name" }.encode(&mut frame).expect("it fits");
@@ -301,9 +300,10 @@ proptest! {
         (short, other, long, longer) in any::<(u16, u16, u64, u64)>(), (first, second) in any::<(u32, u32)>(),
         flag in any::<bool>(), position in position(),
     ) {
-        ok_round_trip!(Op::Ack, AckOk { position }, AckOk::encode, AckOk::decode);
-        ok_round_trip!(Op::Nack, NackOk { position }, NackOk::encode, NackOk::decode);
-        ok_round_trip!(Op::Heartbeat, HeartbeatOk { position }, HeartbeatOk::encode, HeartbeatOk::decode);
+        for op in [Op::Ack, Op::Nack, Op::Heartbeat, Op::ControlAck] {
+            let encode = |ok: &PositionOk, out: &mut BytesMut| ok.encode(op, out);
+            ok_round_trip!(op, PositionOk { position }, encode, PositionOk::decode);
+        }
         let mut ping = BytesMut::new();
         PingOk.encode(&mut ping);
         prop_assert!(result_of(&ping, Op::Ping).is_empty());
@@ -505,7 +505,7 @@ fn read_everything(op: u8, payload: &[u8]) {
     }
     let count = payload.len() / 3;
     let _ = (ConnectOk::decode(payload), DeclareOk::decode(payload), PublishOk::decode(payload));
-    let _ = (SubscribeOk::decode(payload), CreditOk::decode(payload), PullOk::decode(payload), AckOk::decode(payload));
+    let _ = (SubscribeOk::decode(payload), CreditOk::decode(payload), PullOk::decode(payload));
     let _ = (PublishBatchOk::decode(payload, count), SettleOk::decode(payload, count), MetadataOk::decode(payload));
-    let _ = (NackOk::decode(payload), HeartbeatOk::decode(payload), SettleOk::decode(payload, usize::MAX));
+    let _ = (PositionOk::decode(payload), SettleOk::decode(payload, usize::MAX));
 }

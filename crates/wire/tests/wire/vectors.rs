@@ -4,9 +4,9 @@
 use bytes::BytesMut;
 use mortarmq_types::Position;
 use mortarmq_wire::ops::{
-    AckOk, ConnectOk, ControlAckOk, CreditOk, DeclareOk, DeliveryRef, ErrorAnswer, HeartbeatOk, Message, MetadataOk,
-    NackOk, OkAnswer, PingOk, PublishBatch, PublishBatchOk, PublishOk, PublishOptions, PullOk, Settle, SettleItem,
-    SettleOk, SubscribeOk, TransactionOk,
+    ConnectOk, CreditOk, DeclareOk, DeliveryRef, ErrorAnswer, Message, MetadataOk, OkAnswer, PingOk, PositionOk,
+    PublishBatch, PublishBatchOk, PublishOk, PublishOptions, PullOk, Settle, SettleItem, SettleOk, SubscribeOk,
+    TransactionOk,
 };
 use mortarmq_wire::{DecodeError, ErrorCode, Op, RecordBody, Request, ServerFrame, split_frame};
 use serde_json::{Map, Value, json};
@@ -222,19 +222,9 @@ fn ok_fields(answer: &OkAnswer<'_>, expected: &Value, again: &mut BytesMut) -> R
             PingOk.encode(again);
             json!({})
         }
-        Op::Ack => {
-            let ok = AckOk::decode(result)?;
-            ok.encode(again);
-            position(ok.position)
-        }
-        Op::Nack => {
-            let ok = NackOk::decode(result)?;
-            ok.encode(again);
-            position(ok.position)
-        }
-        Op::Heartbeat => {
-            let ok = HeartbeatOk::decode(result)?;
-            ok.encode(again);
+        Op::Ack | Op::Nack | Op::Heartbeat | Op::ControlAck => {
+            let ok = PositionOk::decode(result)?;
+            ok.encode(answer.request_op, again);
             position(ok.position)
         }
         Op::Connect => {
@@ -251,11 +241,6 @@ fn ok_fields(answer: &OkAnswer<'_>, expected: &Value, again: &mut BytesMut) -> R
         Op::Pull => pull_ok(&PullOk::decode(result)?, again),
         Op::Credit => credit_ok(&CreditOk::decode(result)?, again),
         Op::Metadata => metadata_ok(&MetadataOk::decode(result)?, again),
-        Op::ControlAck => {
-            let ok = ControlAckOk::decode(result)?;
-            ok.encode(again);
-            position(ok.position)
-        }
         Op::Transaction => {
             let ok = TransactionOk::decode(result, count("codes"), count("records"))?;
             ok.encode(again).expect("fits");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mortarmq_types::{Position, TopicIncarnation};
-use mortarmq_wire::ops::{HeartbeatOk, ItemCode, SettleKind, SettleOk, SubscribeOk};
+use mortarmq_wire::ops::{ItemCode, PositionOk, SettleKind, SettleOk, SubscribeOk};
 use mortarmq_wire::{ErrorCode, Op, Outcome};
 use tokio::time::Instant;
 
@@ -84,7 +84,7 @@ impl Subscription {
     /// Handles the confirmation that the consumer has left the group.
     pub(crate) fn left(&mut self, result: &[u8], effects: &mut Effects) {
         if let (Some(event_builder), Some(closing)) = (&self.event_builder, &self.closing) {
-            let position = HeartbeatOk::decode(result).ok().map(|ok| ok.position);
+            let position = PositionOk::decode(result).ok().map(|ok| ok.position);
             effects.tell([event_builder.left(closing.call_ns, position, Ok(()))]);
         }
         self.identity = None;
