@@ -147,18 +147,11 @@ impl<'a> MetadataOk<'a> {
     /// # Errors
     /// Fails if there are more than 65535 nodes or topics, or the frame is too large; `out` is unchanged.
     pub fn encode(&self, out: &mut BytesMut) -> Result<(), EncodeError> {
-        self.encode_with_priorities(&[], out)
+        self.encode_with_id_prefixes(&[], &[], out)
     }
 
-    /// As [`Self::encode`], with the incarnations of the topics whose partitions are priorities.
-    ///
-    /// # Errors
-    /// As [`Self::encode`].
-    pub fn encode_with_priorities(&self, incarnations: &[u64], out: &mut BytesMut) -> Result<(), EncodeError> {
-        self.encode_with_id_prefixes(incarnations, &[], out)
-    }
-
-    /// As [`Self::encode_with_priorities`], with the id prefixes of the only topic.
+    /// As [`Self::encode`], with the incarnations of the topics whose partitions are priorities, and the id prefixes of the
+    /// only topic.
     ///
     /// # Errors
     /// As [`Self::encode`].
