@@ -10,7 +10,8 @@ use crate::faults::DecodeError;
 pub const MAX_NAME_LEN: usize = 200;
 
 /// The kind of name being validated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum NameKind {
     /// A topic name.
     Topic,
@@ -25,15 +26,6 @@ impl NameKind {
             Self::Topic => ". _ - @ : ~",
             Self::Group => ". _ -",
         }
-    }
-}
-
-impl std::fmt::Display for NameKind {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.pad(match self {
-            Self::Topic => "topic",
-            Self::Group => "group",
-        })
     }
 }
 

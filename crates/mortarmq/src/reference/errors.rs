@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use mortarmq_wire::{ErrorCode, Subcode};
+use strum::{EnumMessage, VariantArray};
 
 const HEAD: &str = "# Error codes
 
@@ -78,8 +79,9 @@ fn every_code_is_on_the_page_and_nothing_else() {
     }
 
     let mut subcodes = SUBCODES.to_owned();
-    for subcode in Subcode::ALL {
-        let _ = writeln!(subcodes, "| `{}` | {} |", subcode.name(), super::cell(subcode.meaning()));
+    for subcode in Subcode::VARIANTS {
+        let meaning = subcode.get_documentation().expect("every subcode has a comment");
+        let _ = writeln!(subcodes, "| `{}` | {} |", subcode.name(), super::cell(meaning));
     }
     super::holds("docs/reference/errors.md", &(page + NOTES + &subcodes + &reserved));
 }
