@@ -2,7 +2,7 @@
 
 /// The reason for a delivery (guarantee P7). Every cause other than `First` describes why the message is delivered
 /// again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, strum::VariantArray)]
 #[repr(u8)]
 #[non_exhaustive]
 pub enum Cause {
@@ -24,15 +24,7 @@ pub enum Cause {
 
 impl Cause {
     /// All values, in numeric order.
-    pub const ALL: &'static [Self] = &[
-        Self::First,
-        Self::LeaseExpired,
-        Self::Nacked,
-        Self::ConsumerLost,
-        Self::Released,
-        Self::Redriven,
-        Self::Replayed,
-    ];
+    pub const ALL: &'static [Self] = <Self as strum::VariantArray>::VARIANTS;
 
     /// The number used on the wire and in files.
     #[must_use]

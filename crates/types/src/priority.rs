@@ -1,18 +1,18 @@
 //! The partition of a priority, on which the broker and its clients must agree.
 
-use std::fmt;
-
 use crate::Partition;
 
 /// Why a message cannot have its priority.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PriorityError {
     /// The topic has no priorities.
+    #[error("priority {priority} needs a topic that was created with max_priority")]
     Unsupported {
         /// The message's priority.
         priority: u8,
     },
     /// The message also names the partition of another priority.
+    #[error("priority {priority} conflicts with partition {partition}: set only one of them")]
     Conflict {
         /// The message's priority.
         priority: u8,
@@ -20,21 +20,6 @@ pub enum PriorityError {
         partition: Partition,
     },
 }
-
-impl fmt::Display for PriorityError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unsupported { priority } => {
-                write!(formatter, "priority {priority} needs a topic that was created with max_priority")
-            }
-            Self::Conflict { priority, partition } => {
-                write!(formatter, "priority {priority} conflicts with partition {partition}: set only one of them")
-            }
-        }
-    }
-}
-
-impl std::error::Error for PriorityError {}
 
 /// The partition that a message must name; `None` leaves the choice to the broker. A priority is capped at the topic's
 /// `max_priority`. If that is 0, every partition has priority 0.
