@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use mortarmq_history::{Cause, Deliver, Extend, Nack, NackTo, Operate, OperateKind, Publish, Record, Recorder, Settle};
+use mortarmq_history::{Deliver, Extend, Nack, NackTo, Operate, OperateKind, Publish, Record, Recorder, Settle};
 use mortarmq_types::{Position, ProducerId, ProducerSeq};
 use mortarmq_wire::Outcome;
 use mortarmq_wire::ops::SettleKind;
@@ -162,7 +162,7 @@ fn deliver<'a>(event: &'a Event, note: &'a DeliveryNote) -> Deliver<'a> {
         seq: Some(note.seq),
         delivery_id: Some(note.delivery_id),
         attempt: Some(note.attempt),
-        cause: Cause::from_word(note.cause.word()),
+        cause: note.cause.word().parse().ok(),
         prev: note.previous,
         lease_ms: Some(u64::from(note.lease_ms)),
         hash: Some(Cow::Borrowed(&note.hash)),

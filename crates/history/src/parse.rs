@@ -6,6 +6,7 @@ mod text;
 mod unreadable;
 
 use std::borrow::Cow;
+use std::str::FromStr;
 
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
@@ -13,7 +14,7 @@ use serde_json::value::RawValue;
 use crate::record::{
     Balance, Counters, Deliver, End, Extend, Fault, Nack, Operate, PathInfo, Publish, Pull, Record, Run, Scrape, Settle,
 };
-use crate::words::{Cause, NackTo, OperateAction, OperateKind, Order, Outcome, Visibility};
+use crate::words::{NackTo, OperateAction, OperateKind, Order, Outcome, Visibility};
 use raw::{Raw, RawPath, RawPaths};
 use text::Text;
 pub use unreadable::Unreadable;
@@ -128,7 +129,7 @@ fn deliver<'a>(raw: &mut Raw<'a>) -> Result<Record<'a>, Unreadable> {
         seq: raw.seq,
         delivery_id: raw.delivery_id,
         attempt: raw.attempt,
-        cause: raw.cause.take().map(|text| word("cause", &text, Cause::from_word)).transpose()?,
+        cause: raw.cause.take().map(|text| word("cause", &text)).transpose()?,
         prev: raw.prev,
         lease_ms: raw.lease_ms,
         hash: text(raw.hash.take()),
@@ -168,7 +169,7 @@ fn settle_with<'a>(raw: &mut Raw<'a>, op: &'static str, outcome: Outcome) -> Res
 }
 
 fn nack<'a>(raw: &mut Raw<'a>) -> Result<Record<'a>, Unreadable> {
-    let to = raw.to.as_ref().map_or(Ok(NackTo::Retry), |text| word("to", text, NackTo::from_word))?;
+    let to = raw.to.as_ref().map_or(Ok(NackTo::Retry), |text| word("to", text))?;
     Ok(Record::Nack(Nack { settle: settle(raw, "nack")?, to }))
 }
 
@@ -180,7 +181,7 @@ fn extend<'a>(raw: &mut Raw<'a>) -> Result<Record<'a>, Unreadable> {
 fn operate<'a>(raw: &mut Raw<'a>) -> Result<Record<'a>, Unreadable> {
     let missing = |field| Unreadable::Missing { op: "operate", field };
     let outcome = outcome(raw, "operate")?;
-    let mut kind = word("kind", &raw.kind.take().ok_or(missing("kind"))?, OperateKind::from_word)?;
+    let mut kind: OperateKind = word("kind", &raw.kind.take().ok_or(missing("kind"))?)?;
     if let OperateKind::Attach { delay_ms } = &mut kind {
         *delay_ms = raw.delay_ms.unwrap_or(0);
     }
@@ -250,7 +251,7 @@ fn path_info(raw: RawPath<'_>) -> PathInfo<'_> {
         topic: raw.topic.0,
         lease_ms: raw.lease_ms,
         max_attempts: raw.max_attempts,
-        order: raw.order.map(|Text(order)| Order::from_word(&order).unwrap_or(Order::None)),
+        order: raw.order.map(|Text(order)| order.parse().unwrap_or(Order::None)),
         dlq: text(raw.dlq),
         source: text(raw.source),
     }
@@ -277,7 +278,7 @@ fn end<'a>(raw: &mut Raw<'a>) -> Result<Record<'a>, Unreadable> {
 
 /// What the client learnt. A call that never returned taught it nothing, whatever else the record says.
 fn outcome(raw: &Raw<'_>, op: &'static str) -> Result<Outcome, Unreadable> {
-    let said = raw.outcome.as_ref().map(|text| word("outcome", text, Outcome::from_word)).transpose()?;
+    let said = raw.outcome.as_ref().map(|text| word("outcome", text)).transpose()?;
     match (raw.ret, said) {
         (None, _) => Ok(Outcome::Unknown),
         (Some(_), Some(outcome)) => Ok(outcome),
@@ -285,8 +286,8 @@ fn outcome(raw: &Raw<'_>, op: &'static str) -> Result<Outcome, Unreadable> {
     }
 }
 
-fn word<T>(field: &'static str, text: &Text<'_>, from_word: fn(&str) -> Option<T>) -> Result<T, Unreadable> {
-    from_word(&text.0).ok_or_else(|| Unreadable::UnknownWord { field, word: Unreadable::shown(&text.0) })
+fn word<T: FromStr>(field: &'static str, text: &Text<'_>) -> Result<T, Unreadable> {
+    text.0.parse().map_err(|_| Unreadable::UnknownWord { field, word: Unreadable::shown(&text.0) })
 }
 
 fn if_valid<T: DeserializeOwned>(value: Option<&RawValue>) -> Option<T> {

@@ -14,8 +14,9 @@ use serde::{Serialize, Serializer};
 use crate::words::{Cause, NackTo, OperateAction, OperateKind, Order, Outcome, Visibility};
 
 /// One line of a history.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, strum::IntoStaticStr)]
 #[serde(tag = "op", rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum Record<'a> {
     /// Describes the run and its consumer groups.
     Run(Run<'a>),
@@ -25,6 +26,7 @@ pub enum Record<'a> {
     Deliver(Deliver<'a>),
     /// A pull that returned no message or never returned. Written as a `deliver` without `msg`; no rule checks it.
     #[serde(rename = "deliver")]
+    #[strum(serialize = "deliver")]
     Pull(Pull<'a>),
     /// A delivery was acked.
     Ack(Settle<'a>),
@@ -377,19 +379,8 @@ pub struct Balance<'a> {
 impl Record<'_> {
     /// Returns the value of the record's `op` field.
     #[must_use]
-    pub const fn op(&self) -> &'static str {
-        match self {
-            Self::Run(_) => "run",
-            Self::Publish(_) => "publish",
-            Self::Deliver(_) | Self::Pull(_) => "deliver",
-            Self::Ack(_) => "ack",
-            Self::Nack(_) => "nack",
-            Self::Extend(_) => "extend",
-            Self::Operate(_) => "operate",
-            Self::Scrape(_) => "scrape",
-            Self::Fault(_) => "fault",
-            Self::End(_) => "end",
-        }
+    pub fn op(&self) -> &'static str {
+        self.into()
     }
 
     /// Returns the record's call and return times, or `None` for a `run` record.
@@ -423,7 +414,7 @@ impl Counters {
 
 fn kind_and_delay<S: Serializer>(kind: &OperateKind, serializer: S) -> Result<S::Ok, S::Error> {
     let mut fields = serializer.serialize_map(None)?;
-    fields.serialize_entry("kind", kind)?;
+    fields.serialize_entry("kind", <&str>::from(kind))?;
     if let OperateKind::Attach { delay_ms: delay_ms @ 1.. } = kind {
         fields.serialize_entry("delay_ms", delay_ms)?;
     }

@@ -13,7 +13,8 @@ use mortarmq_history::{
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
-use proptest::sample::select;
+use proptest::sample::{Select, select};
+use strum::IntoEnumIterator;
 
 type Text = Cow<'static, str>;
 
@@ -21,9 +22,13 @@ fn text() -> impl Strategy<Value = Text> {
     prop_oneof!["[a-z]{0,8}", any::<String>()].prop_map(Cow::Owned)
 }
 
+fn variant<T: IntoEnumIterator + Clone + std::fmt::Debug + 'static>() -> Select<T> {
+    select(T::iter().collect::<Vec<T>>())
+}
+
 /// A call time, a return time and the outcome that the caller observed.
 fn call() -> impl Strategy<Value = (u64, Option<u64>, Outcome)> {
-    (any::<u64>(), any::<u64>(), any::<bool>(), select(Outcome::ALL)).prop_map(|(one, other, returned, outcome)| {
+    (any::<u64>(), any::<u64>(), any::<bool>(), variant::<Outcome>()).prop_map(|(one, other, returned, outcome)| {
         if returned { (one.min(other), Some(one.max(other)), outcome) } else { (one, None, Outcome::Unknown) }
     })
 }
@@ -86,7 +91,7 @@ fn publish() -> impl Strategy<Value = Record<'static>> {
 
 fn deliver() -> impl Strategy<Value = Record<'static>> {
     let texts = (option::of(text()), text(), text(), vec(option::of(text()), 4));
-    let cause = option::of(select(Cause::ALL));
+    let cause = option::of(variant::<Cause>());
     (texts, any::<[Option<u64>; 6]>(), call(), any::<[Option<u32>; 2]>(), cause, any::<Option<u8>>()).prop_map(
         |((client, path, msg, mut texts), numbers, (call, ret, _), [partition, attempt], cause, priority)| {
             let [seq, delivery_id, prev, lease_ms, commit, epoch] = numbers;
@@ -120,7 +125,7 @@ fn run() -> impl Strategy<Value = Record<'static>> {
         text(),
         text(),
         any::<(Option<u64>, Option<u32>)>(),
-        option::of(select(Order::ALL)),
+        option::of(variant::<Order>()),
         vec(option::of(text()), 2),
     );
     let path = path.prop_map(|(path, topic, (lease_ms, max_attempts), order, mut texts)| PathInfo {
@@ -165,7 +170,7 @@ fn record() -> impl Strategy<Value = Record<'static>> {
         publish(),
         deliver(),
         settle().prop_map(Record::Ack),
-        (settle(), select(NackTo::ALL)).prop_map(|(settle, to)| Record::Nack(Nack { settle, to })),
+        (settle(), variant::<NackTo>()).prop_map(|(settle, to)| Record::Nack(Nack { settle, to })),
         (settle(), any::<Option<u64>>()).prop_map(|(settle, lease_ms)| Record::Extend(Extend { settle, lease_ms })),
         run(),
         others(),
@@ -239,5 +244,5 @@ proptest! {
 }
 
 fn operate_kind() -> impl Strategy<Value = OperateKind> {
-    prop_oneof![select(OperateKind::ALL), any::<u64>().prop_map(|delay_ms| OperateKind::Attach { delay_ms })]
+    prop_oneof![variant::<OperateKind>(), any::<u64>().prop_map(|delay_ms| OperateKind::Attach { delay_ms })]
 }

@@ -170,5 +170,5 @@ impl World {
 }
 
 pub(super) fn cause(cause: mortarmq_types::Cause) -> Cause {
-    Cause::from_word(cause.word()).expect("the history format has every cause")
+    cause.word().parse().expect("the history format has every cause")
 }

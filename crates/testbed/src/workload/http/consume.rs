@@ -131,7 +131,7 @@ fn record(client: &HttpClient, style: Style, response: &Response, message: &Mess
     let path = client.http.workload.path(style.group);
     let value = message.payload.get().as_bytes();
     let msg = id_of(value).ok_or_else(|| format!("a message has no id: {response}"))?;
-    let cause = Cause::from_word(&message.cause).ok_or_else(|| format!("unknown cause: {response}"))?;
+    let cause: Cause = message.cause.parse().map_err(|_| format!("unknown cause: {response}"))?;
     let lease_ms = style.lease_ms.unwrap_or(LEASE_MS);
     client.http.history.record(&Record::Deliver(Deliver {
         client: Some(client.name.as_str().into()),

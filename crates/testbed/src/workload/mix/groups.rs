@@ -55,7 +55,7 @@ impl Mix {
         let mut paths = Vec::new();
         for (topic, group) in self.groups().chain([(&*dlq, DLQ_GROUP)]) {
             let settings = fetch(topic, group)?.settings;
-            let order = settings.get("order").and_then(|value| Order::from_word(value.as_str()?));
+            let order = settings.get("order").and_then(|value| value.as_str()?.parse::<Order>().ok());
             paths.push(PathInfo {
                 path: format!("{topic}/{group}").into(),
                 topic: topic.to_owned().into(),
