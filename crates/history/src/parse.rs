@@ -79,11 +79,21 @@ fn record<'a>(raw: &mut Raw<'a>, dialect: &mut Dialect) -> Result<Record<'a>, Un
 }
 
 fn publish<'a>(raw: &mut Raw<'a>) -> Result<Record<'a>, Unreadable> {
-    let missing = |field| Unreadable::Missing { op: "publish", field };
     let outcome = outcome(raw, "publish")?;
+    let topic = text(raw.topic.take()).ok_or(Unreadable::Missing { op: "publish", field: "topic" })?;
+    publish_with(raw, "publish", topic, outcome)
+}
+
+fn publish_with<'a>(
+    raw: &mut Raw<'a>,
+    op: &'static str,
+    topic: Cow<'a, str>,
+    outcome: Outcome,
+) -> Result<Record<'a>, Unreadable> {
+    let missing = |field| Unreadable::Missing { op, field };
     Ok(Record::Publish(Publish {
         client: text(raw.client.take()),
-        topic: text(raw.topic.take()).ok_or(missing("topic"))?,
+        topic,
         msg: text(raw.msg.take()).ok_or(missing("msg"))?,
         key: text(raw.key.take()),
         call: raw.call.ok_or(missing("call"))?,

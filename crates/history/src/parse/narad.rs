@@ -3,9 +3,9 @@
 
 use super::raw::{Raw, RawPaths};
 use super::text::Text;
-use super::{path_info, settle_with, text};
+use super::{path_info, publish_with, settle_with, text};
 use crate::parse::{Unreadable, VERSION};
-use crate::record::{PathInfo, Publish, Record, Run};
+use crate::record::{PathInfo, Record, Run};
 use crate::words::Outcome;
 
 /// `meta`: the run, with one lease for all its paths.
@@ -33,32 +33,15 @@ pub(super) fn paths<'a>(topics: Vec<(Text<'a>, Vec<Text<'a>>)>, lease_ms: Option
 
 /// `produce`: its `path` is the topic.
 pub(super) fn produce<'a>(raw: &mut Raw<'a>) -> Result<Record<'a>, Unreadable> {
-    let missing = |field| Unreadable::Missing { op: "produce", field };
     let outcome = match raw.status {
         _ if raw.ret.is_none() => Outcome::Unknown,
         Some(202) => Outcome::Ok,
         Some(429 | 503) => Outcome::Refused,
         _ => Outcome::Unknown,
     };
-    Ok(Record::Publish(Publish {
-        client: text(raw.client.take()),
-        topic: text(raw.path.take().or(raw.topic.take())).ok_or(missing("path"))?,
-        msg: text(raw.msg.take()).ok_or(missing("msg"))?,
-        key: text(raw.key.take()),
-        call: raw.call.ok_or(missing("call"))?,
-        ret: raw.ret,
-        outcome,
-        partition: raw.partition,
-        seq: raw.seq,
-        producer_id: raw.producer_id,
-        producer_seq: raw.producer_seq,
-        delay_ms: raw.delay_ms,
-        dedup: raw.dedup,
-        hash: text(raw.hash.take()),
-        commit: raw.commit,
-        epoch: raw.epoch,
-        txn: text(raw.txn.take()),
-    }))
+    let topic =
+        text(raw.path.take().or(raw.topic.take())).ok_or(Unreadable::Missing { op: "produce", field: "path" })?;
+    publish_with(raw, "produce", topic, outcome)
 }
 
 /// `ack`: only 204 says anything.
