@@ -4,6 +4,8 @@ pub(crate) mod html;
 pub(crate) mod json;
 pub(crate) mod text;
 
+use serde::Serialize;
+
 use crate::finding::{Found, Tally};
 use crate::model::context::nanoseconds;
 use crate::model::names::Names;
@@ -12,7 +14,8 @@ use crate::rules::Rule;
 use crate::verdict::{Verdict, VerdictInputs};
 
 /// How the checker determined the order of operations.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Mode {
     /// Every successful response has a commit index, so the order is known and only verified.
     Witnessed,
@@ -31,7 +34,7 @@ impl Mode {
 }
 
 /// The result of a check.
-#[derive(Debug)]
+#[derive(Debug, Serialize)]
 pub struct Report {
     /// The overall verdict.
     pub verdict: Verdict,
@@ -39,20 +42,21 @@ pub struct Report {
     pub reason: String,
     /// How the order of operations was determined.
     pub mode: Mode,
-    /// The counts of each rule.
-    pub rules: Vec<RuleLine>,
-    /// The findings with their evidence, explained ones last.
-    pub findings: Vec<Finding>,
     /// Counts of the input.
     pub read: Read,
     /// The first unreadable lines.
     pub unreadable: Vec<UnreadableLine>,
+    /// The counts of each rule.
+    pub rules: Vec<RuleLine>,
+    /// The findings with their evidence, explained ones last.
+    pub findings: Vec<Finding>,
     /// The injected faults and their times.
+    #[serde(skip)]
     pub faults: Vec<FaultWindow>,
 }
 
 /// Counts of the input.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, Serialize)]
 pub struct Read {
     /// Lines parsed as records.
     pub records: u64,
@@ -71,7 +75,7 @@ pub struct Read {
 }
 
 /// The counts of one rule.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize)]
 pub struct RuleLine {
     pub rule: Rule,
     /// Number of checks made.
@@ -85,7 +89,7 @@ pub struct RuleLine {
 }
 
 /// A violation, or an apparent one with an explanation.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize)]
 pub struct Finding {
     pub rule: Rule,
     /// The consumer group.
@@ -93,30 +97,35 @@ pub struct Finding {
     /// The message, or the later one if there are two.
     pub msg: Option<String>,
     /// The other message, if there are two.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub other: Option<String>,
     /// The explanation, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub explained: Option<String>,
     /// A one-sentence description.
     pub text: String,
     /// The records that prove it.
     pub records: Vec<RecordLine>,
     /// All retained records of the messages.
+    #[serde(skip)]
     pub life: Vec<RecordLine>,
     /// The group's lease duration in nanoseconds.
+    #[serde(skip)]
     pub lease_ns: Option<u64>,
 }
 
 /// A record, verbatim from its file.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RecordLine {
     /// `FILE:LINE`
     pub place: String,
     /// The line.
+    #[serde(rename = "record", serialize_with = "json::verbatim")]
     pub text: String,
 }
 
 /// A line that could not be parsed as a record.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct UnreadableLine {
     /// `FILE:LINE`
     pub place: String,

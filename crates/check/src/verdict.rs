@@ -9,7 +9,8 @@ use crate::passes::checker::Counts;
 use crate::rules::Rule;
 
 /// The overall result of a check.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, strum::IntoStaticStr)]
+#[serde(rename_all = "UPPERCASE")]
 #[strum(serialize_all = "UPPERCASE")]
 pub enum Verdict {
     /// No findings, and every pair is finished.

@@ -31,7 +31,8 @@ use crate::finding::Sink;
 use crate::model::pair::Case;
 
 /// A kind of contract violation that clients can observe.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, strum::IntoStaticStr)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, strum::IntoStaticStr)]
+#[serde(rename_all = "kebab-case")]
 #[strum(serialize_all = "kebab-case")]
 pub enum Rule {
     /// A confirmed message was never delivered or accounted for.
