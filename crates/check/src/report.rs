@@ -154,7 +154,7 @@ impl Report {
         let (verdict, reason) = facts.verdict();
         let counts = facts.counts;
         let is_witnessed = counts.without_index == 0 && counts.operations() > 0;
-        let rules = Rule::ALL.into_iter().map(|rule| {
+        let rules = Rule::ALL.iter().map(|&rule| {
             let Tally { judged, found, explained, not_judged } = facts.sink.tally(rule);
             RuleLine { rule, judged, found, explained, not_judged }
         });

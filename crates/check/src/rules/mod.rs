@@ -31,7 +31,19 @@ use crate::finding::Sink;
 use crate::model::pair::Case;
 
 /// A kind of contract violation that clients can observe.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, strum::IntoStaticStr)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    serde::Serialize,
+    strum::IntoStaticStr,
+    strum::VariantArray,
+)]
 #[serde(rename_all = "kebab-case")]
 #[strum(serialize_all = "kebab-case")]
 pub enum Rule {
@@ -89,33 +101,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules, in report order.
-    pub const ALL: [Self; 25] = [
-        Self::Loss,
-        Self::Phantom,
-        Self::RefusedDelivered,
-        Self::CanceledDelivered,
-        Self::Misroute,
-        Self::Corrupt,
-        Self::StoredTwice,
-        Self::RedeliveredAfterAck,
-        Self::DoubleLease,
-        Self::Unexplained,
-        Self::FalseCause,
-        Self::Order,
-        Self::Priority,
-        Self::Attempts,
-        Self::DeliveryId,
-        Self::Sequence,
-        Self::Balance,
-        Self::GoingBack,
-        Self::CommitOrder,
-        Self::DeadLetter,
-        Self::StaleAck,
-        Self::DeliveredWhilePaused,
-        Self::KeyLimit,
-        Self::TornTransaction,
-        Self::NoLinearization,
-    ];
+    pub const ALL: &'static [Self] = <Self as strum::VariantArray>::VARIANTS;
 
     pub(crate) const COUNT: usize = Self::ALL.len();
 

@@ -194,7 +194,7 @@ fn narads_own_files_are_judged() {
 #[test]
 fn the_json_of_every_bad_history_keeps_the_schema() {
     let schema: Value = serde_json::from_str(include_str!("../../schema/report.json")).expect("the schema is JSON");
-    for rule in Rule::ALL {
+    for &rule in Rule::ALL {
         for name in ["bad", "near-1", "near-2"] {
             let report = of_file(rule, name);
             let json: Value = serde_json::from_str(&as_json(&report).expect("it is JSON")).expect("it is JSON");
@@ -272,7 +272,7 @@ fn the_text_begins_with_the_verdict_and_names_files_and_lines() {
     let report = of_file(Rule::DoubleLease, "bad");
     let text = AsText(&report).to_string();
     assert!(text.starts_with("verdict: VIOLATION\n"), "{text}");
-    for rule in Rule::ALL {
+    for &rule in Rule::ALL {
         assert!(text.lines().any(|line| line.split_whitespace().next() == Some(rule.name())), "{text}");
     }
     assert!(text.contains("bad.jsonl:4: {"), "{text}");

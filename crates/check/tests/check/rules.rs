@@ -60,7 +60,7 @@ macro_rules! rules {
         #[test]
         fn every_rule_has_its_histories() {
             let tested = [$(Rule::$rule),*];
-            for rule in Rule::ALL {
+            for &rule in Rule::ALL {
                 assert!(tested.contains(&rule), "{} has no test", rule.name());
             }
         }
