@@ -7,6 +7,8 @@ mod timeline;
 
 use std::fmt::Write;
 
+use quick_xml::escape::escape;
+
 use super::{Finding, Report};
 
 /// The report as one page.
@@ -21,7 +23,7 @@ pub fn as_html(report: &Report) -> String {
         &mut page,
         format_args!(
             "<p>{}.<br>Mode: {}.<br>{} records: {} publishes, {} deliveries, {} settles, {} pairs.</p>",
-            escaped(&report.reason),
+            escape(&report.reason),
             report.mode.words(),
             read.records,
             read.publishes,
@@ -66,38 +68,23 @@ fn push_finding(page: &mut String, report: &Report, finding: &Finding) {
     push(page, format_args!("<section><h2>{}</h2><p class=\"about\">", finding.rule.name()));
     for (word, value) in [("path", &finding.path), ("msg", &finding.msg), ("other", &finding.other)] {
         if let Some(value) = value {
-            push(page, format_args!("{word} <b>{}</b> ", escaped(value)));
+            push(page, format_args!("{word} <b>{}</b> ", escape(value)));
         }
     }
-    push(page, format_args!("</p><p>{}</p>", escaped(&finding.text)));
+    push(page, format_args!("</p><p>{}</p>", escape(&finding.text)));
     if let Some(explained) = &finding.explained {
-        push(page, format_args!("<p>Explained: {}.</p>", escaped(explained)));
+        push(page, format_args!("<p>Explained: {}.</p>", escape(explained)));
     }
     timeline::push(page, finding, &report.faults);
     page.push_str("<pre>");
     for record in &finding.records {
-        push(page, format_args!("<i>{}</i> {}\n", escaped(&record.place), escaped(record.text.trim())));
+        push(page, format_args!("<i>{}</i> {}\n", escape(&record.place), escape(record.text.trim())));
     }
     page.push_str("</pre></section>");
 }
 
 fn push(page: &mut String, text: std::fmt::Arguments<'_>) {
     page.write_fmt(text).expect("writing to a string cannot fail");
-}
-
-/// Escapes text from a history for use in HTML.
-fn escaped(text: &str) -> String {
-    let mut safe = String::with_capacity(text.len());
-    for letter in text.chars() {
-        match letter {
-            '&' => safe.push_str("&amp;"),
-            '<' => safe.push_str("&lt;"),
-            '>' => safe.push_str("&gt;"),
-            '"' => safe.push_str("&quot;"),
-            other => safe.push(other),
-        }
-    }
-    safe
 }
 
 /// Maximum number of findings drawn, more than anyone will read.
@@ -126,10 +113,10 @@ i.operate{background:#1b1f24}i.lease{background:#8250df}i.fault{background:#b423
 
 #[cfg(test)]
 mod tests {
-    use super::escaped;
+    use super::escape;
 
     #[test]
     fn nothing_of_a_history_becomes_markup() {
-        assert_eq!(escaped("<script>\"&"), "&lt;script&gt;&quot;&amp;");
+        assert_eq!(escape("<script>\"&"), "&lt;script&gt;&quot;&amp;");
     }
 }

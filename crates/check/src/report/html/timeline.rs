@@ -1,8 +1,9 @@
 //! Draws the timeline of a finding: operations as bars, leases as bands, faults as shaded regions.
 
+use quick_xml::escape::escape;
 use serde_json::Value;
 
-use super::{escaped, push as write};
+use super::push as write;
 use crate::model::context::nanoseconds;
 use crate::report::{FaultWindow, Finding, RecordLine};
 
@@ -40,7 +41,7 @@ pub(super) fn push(page: &mut String, finding: &Finding, faults: &[FaultWindow])
     for fault in faults {
         let (from, to) = (axis.place(fault.call), axis.place(fault.ret));
         if to > from {
-            let (kind, width) = (escaped(&fault.kind), to - from);
+            let (kind, width) = (escape(&fault.kind), to - from);
             write(
                 page,
                 format_args!(
@@ -75,7 +76,7 @@ fn push_bar(page: &mut String, bar: &Bar, y: f64, start: u64, axis: &Axis) {
     let open = if bar.ret.is_none() { " open" } else { "" };
     let proof = if bar.is_proof { " proof" } else { "" };
     let (width, height) = (to - from, ROW - 12.0);
-    let label = escaped(&bar.label);
+    let label = escape(&bar.label);
     write(
         page,
         format_args!(
@@ -83,7 +84,7 @@ fn push_bar(page: &mut String, bar: &Bar, y: f64, start: u64, axis: &Axis) {
             y + 4.0
         ),
     );
-    let shown = escaped(&shortened(&bar.label));
+    let shown = escape(shortened(&bar.label));
     write(page, format_args!("<text x=\"4\" y=\"{:.1}\"><title>{label}</title>{shown}</text>", y + 14.0));
     let ret = bar.ret.map_or_else(|| "no response".to_owned(), |ret| since(start, ret));
     write(
