@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
+use crate::errors::ServerError;
 use crate::options::ReconnectOptions;
 
 /// Retries are logged once they have lasted this long, which outlasts a failover or a burst of back-pressure.
@@ -15,12 +18,21 @@ pub(crate) struct Backoff {
     initial_ms: u64,
     max_ms: u64,
     next_ms: u64,
+    /// When the current series of errors began.
+    refused_since: Option<Instant>,
+    give_up_after: Option<Duration>,
 }
 
 impl Backoff {
     pub(crate) fn new(options: &ReconnectOptions) -> Self {
         let initial_ms = options.initial_ms.max(1);
-        Self { initial_ms, max_ms: options.max_ms.max(initial_ms), next_ms: initial_ms }
+        Self {
+            initial_ms,
+            max_ms: options.max_ms.max(initial_ms),
+            next_ms: initial_ms,
+            refused_since: None,
+            give_up_after: options.give_up_after,
+        }
     }
 
     /// Returns the next delay.
@@ -31,8 +43,27 @@ impl Backoff {
         Duration::from_millis(half_ms + random_u64() % (whole_ms - half_ms + 1))
     }
 
-    /// Returns to the initial delay after a success.
+    /// Returns the delay that the broker asks for, or else the next one.
+    pub(crate) fn wait_after(&mut self, error: &ServerError) -> Duration {
+        match error.retry_after_ms {
+            0 => self.next_wait(),
+            ms => Duration::from_millis(u64::from(ms)),
+        }
+    }
+
+    /// Notes an error, and returns whether the series of errors has outlasted the time limit.
+    pub(crate) fn is_time_up(&mut self, now: Instant) -> bool {
+        let since = *self.refused_since.get_or_insert(now);
+        self.give_up_after.is_some_and(|limit| now.duration_since(since) >= limit)
+    }
+
+    pub(crate) const fn has_errors(&self) -> bool {
+        self.refused_since.is_some()
+    }
+
+    /// Ends the series of errors and returns to the initial delay after a success.
     pub(crate) const fn reset(&mut self) {
+        self.refused_since = None;
         self.next_ms = self.initial_ms;
     }
 }

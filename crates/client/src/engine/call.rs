@@ -1,7 +1,5 @@
 //! A standalone request (DECLARE, METADATA), retried until it gets a response.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use mortarmq_wire::{Op, Outcome};
 use tokio::sync::oneshot;
@@ -30,9 +28,7 @@ pub(crate) struct Call {
     /// Whether an attempt got no response, or one with outcome `unknown`.
     may_be_done: bool,
     retry_at: Option<Instant>,
-    refused_since: Option<Instant>,
     backoff: Backoff,
-    give_up_after: Option<Duration>,
     reply: oneshot::Sender<CallResult>,
 }
 
@@ -51,9 +47,7 @@ impl Call {
             is_sent: false,
             may_be_done: false,
             retry_at: None,
-            refused_since: None,
             backoff: Backoff::new(reconnect),
-            give_up_after: reconnect.give_up_after,
             reply,
         }
     }
@@ -75,13 +69,9 @@ impl Call {
     pub(crate) fn failed(mut self, error: ServerError, now: Instant, effects: &mut Effects) -> Option<Self> {
         self.is_sent = false;
         self.may_be_done |= error.outcome == Outcome::Unknown;
-        let since = *self.refused_since.get_or_insert(now);
-        let is_time_up = self.give_up_after.is_some_and(|limit| now.duration_since(since) >= limit);
+        let is_time_up = self.backoff.is_time_up(now);
         if error.retry_helps() && !is_time_up {
-            let wait = match error.retry_after_ms {
-                0 => self.backoff.next_wait(),
-                ms => Duration::from_millis(u64::from(ms)),
-            };
+            let wait = self.backoff.wait_after(&error);
             self.retry_at = Some(now + wait);
             return Some(self);
         }

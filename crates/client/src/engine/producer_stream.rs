@@ -19,7 +19,6 @@ mod plan;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use mortarmq_types::{Partition, ProducerId, ProducerSeq, TopicIncarnation};
@@ -74,11 +73,8 @@ pub(crate) struct ProducerStream {
     is_abandoned: bool,
     pause_until: Option<Instant>,
     backoff: Backoff,
-    /// When the current series of retryable errors began.
-    refused_since: Option<Instant>,
     /// When to log that publishes are still being retried.
     warn_at: Option<Instant>,
-    give_up_after: Option<Duration>,
     window: Arc<Window>,
     ended: Option<ClientError>,
     event_builder: Option<EventBuilder>,
@@ -131,9 +127,7 @@ impl ProducerStream {
             is_abandoned: false,
             pause_until: None,
             backoff: Backoff::new(reconnect),
-            refused_since: None,
             warn_at: None,
-            give_up_after: reconnect.give_up_after,
             window: Arc::new(Window::new(options.max_outstanding)),
             ended: None,
             event_builder,
@@ -269,7 +263,7 @@ impl ProducerStream {
 
         // A queue may stay full for good, and its limit exists so that producers can shed load.
         let is_transient = error.retry_helps() && code != Some(ErrorCode::QueueFull);
-        if (is_retried || is_transient) && !self.is_time_up(now) {
+        if (is_retried || is_transient) && !self.backoff.is_time_up(now) {
             if is_open {
                 self.entries[at].record(self.event_builder.as_ref(), self.producer_id, Err(Outcome::Unknown), effects);
             }
@@ -277,10 +271,7 @@ impl ProducerStream {
                 tracing::warn!(%error, "the broker keeps rejecting a publish; retrying");
                 self.warn_at = Some(now + WARN_EVERY);
             }
-            let wait = match error.retry_after_ms {
-                0 => self.backoff.next_wait(),
-                ms => Duration::from_millis(u64::from(ms)),
-            };
+            let wait = self.backoff.wait_after(&error);
             self.pause_until = self.pause_until.max(Some(now + wait));
             self.is_draining = true;
         } else {
@@ -402,7 +393,7 @@ impl ProducerStream {
         // The broker stores sequence numbers in order, so all lower ones are stored too.
         self.gap = self.gap.filter(|gap| gap.number > entry.number);
         self.is_known = true;
-        (self.refused_since, self.warn_at) = (None, None);
+        self.warn_at = None;
         self.backoff.reset();
     }
 
@@ -481,11 +472,6 @@ impl ProducerStream {
             self.cursor.offset = self.cursor.offset.saturating_sub(frame_len);
             self.cursor.index = self.cursor.index.max(self.first_index);
         }
-    }
-
-    fn is_time_up(&mut self, now: Instant) -> bool {
-        let since = *self.refused_since.get_or_insert(now);
-        self.give_up_after.is_some_and(|limit| now.duration_since(since) >= limit)
     }
 }
 

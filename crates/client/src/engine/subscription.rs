@@ -13,7 +13,6 @@ mod settings;
 mod transactions;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use mortarmq_types::{CommitIndex, MemberId};
 use mortarmq_wire::Outcome;
@@ -77,8 +76,6 @@ pub(crate) struct Subscription {
     /// The end of the backoff after a retryable error. Only heartbeats are sent until then.
     retry_at: Option<Instant>,
     backoff: Backoff,
-    refused_since: Option<Instant>,
-    give_up_after: Option<Duration>,
     ready: Arc<Notify>,
     opened: Option<oneshot::Sender<DoneResult>>,
     closing: Option<Closing>,
@@ -152,8 +149,6 @@ impl Subscription {
             heartbeat_at: None,
             retry_at: None,
             backoff: Backoff::new(reconnect),
-            refused_since: None,
-            give_up_after: reconnect.give_up_after,
             ready: Arc::new(Notify::new()),
             opened: Some(opened),
             closing: None,

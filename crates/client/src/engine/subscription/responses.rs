@@ -1,7 +1,5 @@
 //! Applies the broker's responses to a subscription.
 
-use std::time::Duration;
-
 use mortarmq_types::{Position, TopicIncarnation};
 use mortarmq_wire::ops::{ItemCode, PositionOk, SettleKind, SettleOk, SubscribeOk};
 use mortarmq_wire::{ErrorCode, Op, Outcome};
@@ -36,7 +34,7 @@ impl Subscription {
                     is_pushed_to: self.is_credit_asked,
                 });
                 self.heartbeat_at = Some(now + self.settings.heartbeat_every);
-                self.succeeded();
+                self.backoff.reset();
                 if let Some(opened) = self.opened.take() {
                     effects.push(Effect::Done(opened, Ok(())));
                 }
@@ -93,7 +91,7 @@ impl Subscription {
 
     pub(crate) fn leave_failed(&mut self, error: &ServerError, now: Instant, effects: &mut Effects) {
         match &mut self.closing {
-            Some(closing) if self.refused_since.is_none() && error.retry_helps() => {
+            Some(closing) if !self.backoff.has_errors() && error.retry_helps() => {
                 closing.is_leave_sent = false;
                 self.is_retried(error, now);
             }
@@ -138,7 +136,7 @@ impl Subscription {
             again.extend(self.item_answered(item, code, ok.position, now, effects));
         }
         if refused.is_empty() && open.is_empty() {
-            self.succeeded();
+            self.backoff.reset();
         }
         self.settles.put_back(refused.into_iter());
         self.settles.put_back_open(open, effects);
@@ -245,25 +243,16 @@ impl Subscription {
 
     /// Returns whether the failed request should be retried, and if so starts the backoff.
     fn is_retried(&mut self, error: &ServerError, now: Instant) -> bool {
-        let since = *self.refused_since.get_or_insert(now);
-        let is_time_up = self.give_up_after.is_some_and(|limit| now.duration_since(since) >= limit);
+        let is_time_up = self.backoff.is_time_up(now);
         if !error.retry_helps() || is_time_up {
             return false;
         }
-        let wait = match error.retry_after_ms {
-            0 => self.backoff.next_wait(),
-            ms => Duration::from_millis(u64::from(ms)),
-        };
+        let wait = self.backoff.wait_after(error);
         self.pause_until(now + wait);
         true
     }
 
     fn pause_until(&mut self, until: Instant) {
         self.retry_at = self.retry_at.max(Some(until));
-    }
-
-    fn succeeded(&mut self) {
-        self.refused_since = None;
-        self.backoff.reset();
     }
 }
