@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use mortarmq_calls::Failure;
 use mortarmq_wire::ErrorCode;
 
@@ -81,6 +82,12 @@ impl InFlight {
 }
 
 impl Permit {
+    /// Keeps the permit until `response` is dropped, so that a large response counts toward its caller's limit until it is written.
+    #[must_use]
+    pub fn attach_to(self, response: Vec<u8>) -> Bytes {
+        Bytes::from_owner(Counted { response, _permit: self })
+    }
+
     /// Counts the request as this many messages from now on, even beyond the limit.
     pub(crate) fn grow_to(&mut self, messages: usize) {
         let Some((counts, identity, weight)) = &mut self.0 else { return };
@@ -89,6 +96,18 @@ impl Permit {
             *lock(counts).entry(identity.clone()).or_default() += added;
             *weight += added;
         }
+    }
+}
+
+/// A response that holds its request's permit.
+struct Counted {
+    response: Vec<u8>,
+    _permit: Permit,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.response
     }
 }
 

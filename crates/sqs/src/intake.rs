@@ -7,11 +7,10 @@ use axum::http::header::{AUTHORIZATION, CONTENT_TYPE};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, Method};
 use axum::response::Response;
-use bytes::Bytes;
 use mortarmq_admin_api::UuidText;
 use mortarmq_http::{Peer, drain_body, finish_response, is_from_page, is_prefetch, read_body};
+use mortarmq_service::Caller;
 use mortarmq_service::access::{Rights, WRONG_TOKEN_DELAY};
-use mortarmq_service::{Caller, Permit};
 
 use crate::actions::{self, Action};
 use crate::api::Api;
@@ -108,7 +107,7 @@ impl Exchange<'_> {
         let permit = actions::run(action, &request, &mut output).await?;
         let bytes = output.finish(action.name(), action.has_output(), self.request_id.as_str());
         Ok(match permit {
-            Some(permit) if bytes.len() > SMALL_BYTES => Bytes::from_owner(Counted { bytes, _permit: permit }).into(),
+            Some(permit) if bytes.len() > SMALL_BYTES => permit.attach_to(bytes).into(),
             Some(_) | None => bytes.into(),
         })
     }
@@ -122,18 +121,6 @@ impl Exchange<'_> {
             response.headers_mut().insert("x-amzn-query-error", value);
         }
         response
-    }
-}
-
-/// A large response, which counts toward its caller's limit until it is written.
-struct Counted {
-    bytes: Vec<u8>,
-    _permit: Permit,
-}
-
-impl AsRef<[u8]> for Counted {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
     }
 }
 

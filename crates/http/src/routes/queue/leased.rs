@@ -1,10 +1,8 @@
 //! The responses that carry leased messages: those of a consume, of an ack which also receives, and of a worker's request.
 
-use axum::body::Body;
 use axum::response::Response;
-use bytes::Bytes;
 use mortarmq_calls::{Delivery, GroupName, JobDetails, Received};
-use mortarmq_service::{Messages, Permit};
+use mortarmq_service::Messages;
 use mortarmq_types::MonotonicTime;
 use serde::Serialize;
 
@@ -54,11 +52,7 @@ pub(super) fn respond(
     }
     node.queue().release(Received::new(group, messages.split_off(count)));
 
-    json_body(if line.len() > SMALL_BYTES {
-        Body::from(Bytes::from_owner(Counted { line, _permit: permit }))
-    } else {
-        line.into()
-    })
+    json_body(if line.len() > SMALL_BYTES { permit.attach_to(line).into() } else { line.into() })
 }
 
 /// Appends a body to an empty buffer, as one line of JSON.
@@ -79,17 +73,5 @@ fn lease_of<'a>(group: &'a GroupName, delivery: &Delivery, now: MonotonicTime) -
         cause: Some(cause.word()),
         previous_delivery_id: Some(previous.get()),
         ..Lease::default()
-    }
-}
-
-/// A large response, which counts toward its caller's limit until it is written.
-struct Counted {
-    line: Vec<u8>,
-    _permit: Permit,
-}
-
-impl AsRef<[u8]> for Counted {
-    fn as_ref(&self) -> &[u8] {
-        &self.line
     }
 }
