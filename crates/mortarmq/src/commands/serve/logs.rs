@@ -6,16 +6,14 @@ mod queue;
 mod rate_limit;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
-use std::fmt::Write as _;
 use std::io::{self, IsTerminal};
 use std::panic::PanicHookInfo;
 use std::sync::LazyLock;
 
 use mortarmq_server::Config;
 use mortarmq_server::metrics::LOG_LINES_DROPPED;
-use serde_json::{Map, Value};
-use tracing::field::{Field, Visit};
 use tracing::{Event, Metadata, Subscriber};
+use tracing_serde::fields::AsMap as _;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
@@ -126,62 +124,16 @@ where
     fn format_event(&self, _: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> std::fmt::Result {
         let mut time = String::new();
         SystemTime.format_time(&mut Writer::new(&mut time))?;
-        let mut fields = Fields::default();
-        event.record(&mut fields);
+        let mut fields = serde_json::to_value(event.field_map()).map_err(|_| std::fmt::Error)?;
+        let message = fields.as_object_mut().and_then(|fields| fields.remove("message"));
         let metadata = event.metadata();
         let line = serde_json::json!({
             "time": time,
             "level": metadata.level().as_str().to_ascii_lowercase(),
             "target": metadata.target(),
-            "message": fields.message,
-            "fields": fields.others,
+            "message": message.unwrap_or_else(|| "".into()),
+            "fields": fields,
         });
         writeln!(writer, "{line}")
-    }
-}
-
-#[derive(Default)]
-struct Fields {
-    message: String,
-    others: Map<String, Value>,
-}
-
-impl Fields {
-    fn add(&mut self, field: &Field, value: Value) {
-        self.others.insert(field.name().to_owned(), value);
-    }
-}
-
-impl Visit for Fields {
-    fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
-        if field.name() == "message" {
-            let _ = write!(self.message, "{value:?}");
-        } else {
-            self.add(field, Value::from(format!("{value:?}")));
-        }
-    }
-
-    fn record_str(&mut self, field: &Field, value: &str) {
-        if field.name() == "message" {
-            self.message.push_str(value);
-        } else {
-            self.add(field, Value::from(value));
-        }
-    }
-
-    fn record_u64(&mut self, field: &Field, value: u64) {
-        self.add(field, Value::from(value));
-    }
-
-    fn record_i64(&mut self, field: &Field, value: i64) {
-        self.add(field, Value::from(value));
-    }
-
-    fn record_bool(&mut self, field: &Field, value: bool) {
-        self.add(field, Value::from(value));
-    }
-
-    fn record_f64(&mut self, field: &Field, value: f64) {
-        self.add(field, Value::from(value));
     }
 }
