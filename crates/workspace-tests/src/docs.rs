@@ -3,6 +3,8 @@
 use std::fs;
 use std::io;
 
+use pulldown_cmark::{Event, LinkType, Options, Parser, Tag};
+
 use crate::{Finding, Workspace};
 
 /// The pages outside `docs/` and `clients/` whose links are checked.
@@ -52,18 +54,20 @@ pub fn check_places(workspace: &Workspace) -> io::Result<Vec<Finding>> {
 /// The relative and in-page links of a Markdown text, with their line numbers. Ignores code.
 #[must_use]
 pub fn links(markdown: &str) -> Vec<(usize, String)> {
+    let line_of = |offset: usize| markdown[..offset].matches('\n').count() + 1;
     let mut found = Vec::new();
-    for (line, text) in prose(markdown) {
-        for (at, _) in text.match_indices("](") {
-            let Some(end) = text[at + 2..].find(')') else { continue };
-            // A title may follow the target: `(page.md "Title")`.
-            let target = text[at + 2..at + 2 + end].split_whitespace().next().unwrap_or_default();
-            found.push((line, target.to_owned()));
-        }
-        if let Some(target) = reference_target(&text) {
-            found.push((line, target.to_owned()));
+    for (event, span) in parser(markdown).into_offset_iter() {
+        // A link by reference is checked once, at its definition.
+        if let Event::Start(Tag::Link { link_type, dest_url, .. } | Tag::Image { link_type, dest_url, .. }) = event
+            && link_type == LinkType::Inline
+        {
+            found.push((line_of(span.start), dest_url.into_string()));
         }
     }
+    for (_, definition) in parser(markdown).reference_definitions().iter() {
+        found.push((line_of(definition.span.start), definition.dest.to_string()));
+    }
+
     found.retain(|(_, target)| !["http://", "https://", "mailto:"].iter().any(|start| target.starts_with(start)));
     found
 }
@@ -92,36 +96,8 @@ fn forbidden_places() -> Vec<String> {
     vec![["/wo", "rk/"].concat(), ["../sha", "red"].concat(), ["/tmp", "/mq"].concat(), ["/ro", "ot/"].concat()]
 }
 
-/// The numbered lines of a Markdown text outside code blocks, with inline code removed.
-fn prose(markdown: &str) -> Vec<(usize, String)> {
-    let mut lines = Vec::new();
-    let mut fence: Option<&str> = None;
-    for (index, line) in markdown.lines().enumerate() {
-        let start = line.trim_start();
-        let mark = ["```", "~~~"].into_iter().find(|mark| start.starts_with(mark));
-        match (fence, mark) {
-            (None, Some(mark)) => fence = Some(mark),
-            (Some(open), Some(mark)) if open == mark => fence = None,
-            (Some(_), _) => {}
-            (None, None) => lines.push((index + 1, without_inline_code(line))),
-        }
-    }
-    lines
-}
-
-fn without_inline_code(line: &str) -> String {
-    // Every second piece between backticks is code. A line with an odd number of backticks is left as it is.
-    if !line.matches('`').count().is_multiple_of(2) {
-        return line.to_owned();
-    }
-    line.split('`').step_by(2).collect()
-}
-
-/// The target of a reference definition, `[name]: target`.
-fn reference_target(line: &str) -> Option<&str> {
-    let (name, target) = line.strip_prefix('[')?.split_once("]:")?;
-    let is_definition = !name.contains('[') && !name.contains(']');
-    is_definition.then(|| target.split_whitespace().next()).flatten()
+fn parser(markdown: &str) -> Parser<'_> {
+    Parser::new_ext(markdown, Options::ENABLE_TABLES)
 }
 
 /// The reason why a page's link is broken, if it is.
@@ -138,7 +114,7 @@ fn broken(workspace: &Workspace, page: &str, target: &str) -> Option<String> {
         return None;
     }
     let text = fs::read_to_string(&full).ok()?;
-    let is_there = prose_headings(&text).iter().any(|heading| heading == anchor);
+    let is_there = anchors(&text).iter().any(|heading| heading == anchor);
     (!is_there).then(|| format!("{file} has no heading #{anchor}"))
 }
 
@@ -162,15 +138,11 @@ fn resolve(page: &str, target: &str) -> Option<String> {
 }
 
 /// The anchors of a page's headings, as GitHub generates them.
-fn prose_headings(markdown: &str) -> Vec<String> {
-    let mut fenced = false;
+fn anchors(markdown: &str) -> Vec<String> {
     let mut anchors = Vec::new();
-    for line in markdown.lines() {
-        if line.trim_start().starts_with("```") {
-            fenced = !fenced;
-        }
-        if !fenced && line.starts_with('#') {
-            let heading = line.trim_start_matches('#').trim().to_lowercase();
+    for (event, span) in parser(markdown).into_offset_iter() {
+        if matches!(event, Event::Start(Tag::Heading { .. })) {
+            let heading = markdown[span].trim_start_matches('#').trim().to_lowercase();
             let kept = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
             anchors.push(kept.map(|c| if c == ' ' { '-' } else { c }).collect());
         }
