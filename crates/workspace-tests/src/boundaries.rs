@@ -4,44 +4,9 @@ use std::io;
 
 use crate::{Finding, Workspace};
 
-/// Every crate, lowest first. Test code may use any crate below its own.
-pub const ORDER: &[&str] = &[
-    "util",
-    "text",
-    "types",
-    "calendar",
-    "admin-api",
-    "transport",
-    "lossyfs",
-    "history",
-    "wire",
-    "client",
-    "delivery",
-    "shard",
-    "calls",
-    "pipeline",
-    "replica",
-    "storage",
-    "node",
-    "schema",
-    "service",
-    "http",
-    "sqs",
-    "native",
-    "amqp",
-    "management",
-    "console",
-    "server",
-    "check",
-    "sim",
-    "testbed",
-    "outbox",
-    "mortarmq",
-    "torture",
-    "workspace-tests",
-];
-
-/// Each crate and the crates that it may depend on. `ARCHITECTURE.md` gives the reasons.
+/// Every crate, lowest first, and the crates that it may depend on. `ARCHITECTURE.md` gives the reasons.
+///
+/// Test code may use any crate below its own.
 pub const ARROWS: &[(&str, &[&str])] = &[
     ("util", &[]),
     ("text", &[]),
@@ -218,7 +183,7 @@ fn allowed(crate_name: &str) -> Option<&'static [&'static str]> {
 }
 
 fn rank(crate_name: &str) -> Option<usize> {
-    ORDER.iter().position(|name| *name == crate_name)
+    ARROWS.iter().position(|(name, _)| *name == crate_name)
 }
 
 /// The manifest section and package name of each dependency, even if it is renamed. Includes target tables.

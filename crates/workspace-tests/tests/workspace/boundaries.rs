@@ -1,6 +1,6 @@
 //! Tests that crates depend only on crates below them, as shown in `ARCHITECTURE.md`.
 
-use mortarmq_workspace_tests::boundaries::{ARROWS, ORDER, PURE_CRATES, check, check_manifest};
+use mortarmq_workspace_tests::boundaries::{ARROWS, PURE_CRATES, check, check_manifest};
 use mortarmq_workspace_tests::{Workspace, report};
 
 #[test]
@@ -11,8 +11,7 @@ fn no_arrow_of_this_workspace_points_up() {
 
 #[test]
 fn the_table_itself_points_down() {
-    let rank = |name: &str| ORDER.iter().position(|other| *other == name);
-    assert_eq!(ARROWS.len(), ORDER.len());
+    let rank = |name: &str| ARROWS.iter().position(|(other, _)| *other == name);
     for (name, allowed) in ARROWS {
         for target in *allowed {
             assert!(rank(target) < rank(name), "{name} → {target}");
