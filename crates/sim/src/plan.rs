@@ -249,7 +249,7 @@ pub enum Anchor {
 }
 
 /// A disk activity of a node, at which a fault can trigger.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr, strum::VariantArray)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Site {
     /// Writes a batch to the journal.
@@ -383,7 +383,7 @@ pub enum FaultKind {
 }
 
 /// The kind of file to corrupt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display, strum::VariantArray)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Part {
     /// A journal file.
@@ -401,7 +401,7 @@ pub enum Part {
 }
 
 /// The kind of corruption.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display, strum::VariantArray)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Way {
     /// One bit is flipped.
@@ -415,7 +415,7 @@ pub enum Way {
 }
 
 /// The peer links that a partition cuts, relative to the fault's node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display, strum::VariantArray)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Shape {
     /// The node is isolated in both directions.

@@ -17,6 +17,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use strum::VariantArray;
+
 use crate::plan::{Action, Anchor, Change, Fault, FaultKind, LinkEnd, Part, Plan, Shape, Site, Step, Way};
 
 /// An error in a schedule.
@@ -183,7 +185,7 @@ fn fault(words: &[&str]) -> Result<Fault, String> {
     let (node, anchor, word, fields) = match words {
         [_, node, "at", at_us, word, fields @ ..] => (node, Anchor::At(number(at_us)?), word, fields),
         [_, node, site, nth, operation, word, fields @ ..] => {
-            let site = Site::ALL.into_iter().find(|known| known.word() == *site);
+            let site = Site::VARIANTS.iter().copied().find(|known| known.word() == *site);
             let site =
                 site.ok_or("unknown fault trigger; expected at, journal, segments, checkpoint, release or recovery")?;
             (node, Anchor::Nth { site, number: number(nth)?, operation: number(operation)? }, word, fields)
@@ -191,12 +193,12 @@ fn fault(words: &[&str]) -> Result<Fault, String> {
         _ => return Err("expected: fault NODE at TIME KIND, or fault NODE SITE NUMBER OPERATION KIND".to_owned()),
     };
     let (part, way, fields) = match (*word, fields) {
-        ("rot", [part, way, fields @ ..]) => (named(&Part::ALL, part)?, named(&Way::ALL, way)?, fields),
+        ("rot", [part, way, fields @ ..]) => (named(part)?, named(way)?, fields),
         ("rot", _) => return Err("expected: fault NODE at TIME rot PART WAY NAME=VALUE…".to_owned()),
         _ => (Part::Journal, Way::Flip, fields),
     };
     let (shape, fields) = match (*word, fields) {
-        ("cut", [shape, fields @ ..]) => (named(&Shape::ALL, shape)?, fields),
+        ("cut", [shape, fields @ ..]) => (named(shape)?, fields),
         _ => (Shape::Alone, fields),
     };
     if number(node)? == 0 && !matches!(anchor, Anchor::At(_)) {
@@ -265,42 +267,14 @@ fn kind_fields(kind: FaultKind) -> (String, Vec<(&'static str, u64)>) {
 }
 
 /// Returns the value whose name is `word`.
-fn named<T: Copy + std::fmt::Display>(all: &[T], word: &str) -> Result<T, String> {
+fn named<T: Copy + std::fmt::Display + VariantArray>(word: &str) -> Result<T, String> {
+    let all = T::VARIANTS;
     let words: Vec<String> = all.iter().map(T::to_string).collect();
     let place = words.iter().position(|known| known == word);
     place.map(|place| all[place]).ok_or_else(|| format!("unknown value {word}; expected one of {}", words.join(", ")))
 }
 
-impl Part {
-    /// Every part.
-    pub const ALL: [Self; 6] =
-        [Self::Journal, Self::Segment, Self::Index, Self::Ledger, Self::Checkpoint, Self::Identity];
-}
-
-impl Shape {
-    /// Every shape.
-    pub const ALL: [Self; 7] =
-        [Self::Alone, Self::Halves, Self::Ring, Self::Bridge, Self::OneWay, Self::Mute, Self::Deaf];
-}
-
-impl Way {
-    /// Every way.
-    pub const ALL: [Self; 4] = [Self::Flip, Self::Cut, Self::Old, Self::Missing];
-}
-
 impl Site {
-    /// Every site.
-    pub const ALL: [Self; 8] = [
-        Self::Journal,
-        Self::Segments,
-        Self::Checkpoint,
-        Self::Release,
-        Self::Recovery,
-        Self::Fetch,
-        Self::Install,
-        Self::Repair,
-    ];
-
     /// The site's keyword in a schedule.
     #[must_use]
     pub fn word(self) -> &'static str {

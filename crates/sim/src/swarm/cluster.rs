@@ -1,6 +1,7 @@
 //! Plan generation for clusters. It uses separate RNG streams, so it does not affect the plans of single-node seeds.
 
 use mortarmq_util::Rng;
+use strum::VariantArray as _;
 
 use crate::plan::{Anchor, Fault, FaultKind, Settings, Shape, Site};
 
@@ -96,7 +97,7 @@ fn catch_up(settings: &Settings, rng: &mut Rng) -> Fault {
 }
 
 fn cut(rng: &mut Rng) -> FaultKind {
-    let shape = *rng.pick(&Shape::ALL);
+    let shape = *rng.pick(Shape::VARIANTS);
     let ms = *rng.pick(&[100, 700, 2_000, 6_000]);
     let flap_ms = *rng.pick(&[0, 0, 0, 60, 400]);
     FaultKind::Cut { shape, ms, flap_ms: if flap_ms < ms { flap_ms } else { 0 } }

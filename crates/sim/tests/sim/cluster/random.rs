@@ -6,6 +6,7 @@ use mortarmq_sim::plan::{FaultKind, Settings, Shape};
 use mortarmq_sim::script::{Activity, Load, Script};
 use mortarmq_util::Rng;
 use mortarmq_util::testing::{Sample, is_full_search};
+use strum::VariantArray as _;
 
 use crate::support::idle;
 
@@ -36,7 +37,7 @@ fn random_faults_keep_guarantees() {
         let forwarded = sim.count(|_, output| matches!(output, Output::SendCalls { .. }));
 
         // Every run has every fault.
-        let mut faults: Vec<usize> = (0..10 + Shape::ALL.len()).collect();
+        let mut faults: Vec<usize> = (0..10 + Shape::VARIANTS.len()).collect();
         faults.sort_by_cached_key(|_| rng.next_u64());
         for fault in faults {
             let most_ms = *rng.pick(&[5, 60, 300, 1200, 3000]);
@@ -111,6 +112,6 @@ fn inject(sim: &mut Script, fault: usize, rng: &mut Rng) {
             sim.start(any);
             sim.with_node(any, Node::handle_checkpoint_request);
         }
-        _ => sim.strike(node, FaultKind::Cut { shape: Shape::ALL[fault - 10], ms, flap_ms: 0 }),
+        _ => sim.strike(node, FaultKind::Cut { shape: Shape::VARIANTS[fault - 10], ms, flap_ms: 0 }),
     }
 }

@@ -14,6 +14,7 @@ use mortarmq_sim::script::Script;
 use mortarmq_types::{Mutant, ShardId, TopicIncarnation, mutants};
 use mortarmq_util::Rng;
 use mortarmq_util::testing::Sample;
+use strum::VariantArray as _;
 
 use crate::support::{message, message_with, node_id};
 
@@ -268,7 +269,7 @@ pub(super) fn inject(fleet: &mut Fleet, rng: &mut Rng) {
     match rng.below(10) {
         0 => fleet.kill(node),
         1 => fleet.lose_power(node),
-        2 => fleet.cut(*rng.pick(&Shape::ALL), node),
+        2 => fleet.cut(*rng.pick(Shape::VARIANTS), node),
         3 => fleet.shard(shard).pause(node, rng.range(50, 2000)),
         4 => fleet.shard(shard).strike(node, FaultKind::HandOver),
         5 if shard > 0 && fleet.may_lose_replica(shard) && fleet.shards()[shard].is_up(node) => {
