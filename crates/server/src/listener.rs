@@ -37,9 +37,11 @@ pub(crate) struct Listener {
 }
 
 /// The listeners that clients and operators connect to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub(crate) enum ListenerKind {
     Client,
+    #[strum(serialize = "ws")]
     WebSocket,
     Admin,
     Http,
@@ -142,19 +144,11 @@ impl Listener {
 
 impl ListenerKind {
     /// The listener's configuration key, without `listen_`.
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Client => "client",
-            Self::WebSocket => "ws",
-            Self::Admin => "admin",
-            Self::Http => "http",
-            Self::Sqs => "sqs",
-            Self::Amqp => "amqp",
-            Self::Management => "management",
-        }
+    pub(crate) fn name(self) -> &'static str {
+        self.into()
     }
 
-    const fn protocol(self) -> &'static str {
+    fn protocol(self) -> &'static str {
         match self {
             Self::Client => "wire",
             Self::WebSocket => "websocket",

@@ -55,8 +55,9 @@ impl std::fmt::Debug for Secret {
     }
 }
 
-/// The kind of traffic that a link carries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The kind of traffic that a link carries. The discriminant is sent in the hello.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::FromRepr)]
+#[repr(u8)]
 pub(crate) enum Lane {
     /// Queries about a peer's data directory, and their responses.
     Query,
@@ -66,18 +67,6 @@ pub(crate) enum Lane {
     Log,
     /// One request about the connections of a peer.
     Registry,
-}
-
-impl Lane {
-    const ALL: [Self; 4] = [Self::Query, Self::Control, Self::Log, Self::Registry];
-
-    fn number(self) -> u8 {
-        self as u8
-    }
-
-    fn from_number(number: u8) -> Option<Self> {
-        Self::ALL.get(usize::from(number)).copied()
-    }
 }
 
 /// This node's side of a handshake.
@@ -142,12 +131,13 @@ impl Keys {
     }
 }
 
-/// The reason why a peer handshake failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+/// The reason why a peer handshake failed. The discriminant is sent as the verdict, where 0 means accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, strum::FromRepr)]
+#[repr(u8)]
 pub(crate) enum Refusal {
     /// The message does not follow the peer protocol.
     #[error("the remote end is not a MortarMQ peer listener")]
-    Garbage,
+    Garbage = 1,
     /// The other side does not know the secret.
     #[error("the other node has a different peer_secret")]
     Secret,
@@ -189,30 +179,6 @@ pub(crate) enum Refusal {
     Unknown,
 }
 
-impl Refusal {
-    const ALL: [Self; 11] = [
-        Self::Garbage,
-        Self::Secret,
-        Self::Version,
-        Self::OtherNode,
-        Self::OtherPeers,
-        Self::OtherCluster,
-        Self::NotOpen,
-        Self::Replaced,
-        Self::ListenerReplaced,
-        Self::Removed,
-        Self::Unknown,
-    ];
-
-    fn number(self) -> u8 {
-        Self::ALL.iter().position(|refusal| *refusal == self).map_or(0, |position| position as u8 + 1)
-    }
-
-    fn from_number(number: u8) -> Option<Self> {
-        Self::ALL.get(usize::from(number).checked_sub(1)?).copied()
-    }
-}
-
 impl Hello {
     /// Builds this node's hello to `to`.
     pub(crate) fn new(own: &LocalNode, to: NodeId, lane: Lane, nonce: Nonce) -> Self {
@@ -234,7 +200,7 @@ impl Hello {
         bytes.put_u32(MAGIC);
         bytes.put_u16(self.versions.0);
         bytes.put_u16(self.versions.1);
-        bytes.put_u8(self.lane.number());
+        bytes.put_u8(self.lane as u8);
         bytes.put_u16(self.from.get());
         bytes.put_u16(self.to.get());
         bytes.put_u32(self.incarnation);
@@ -250,7 +216,7 @@ impl Hello {
             return Err(Refusal::Garbage);
         }
         let versions = (bytes.get_u16(), bytes.get_u16());
-        let lane = Lane::from_number(bytes.get_u8()).ok_or(Refusal::Garbage)?;
+        let lane = Lane::from_repr(bytes.get_u8()).ok_or(Refusal::Garbage)?;
         let (from, to) = (NodeId::new(bytes.get_u16()), NodeId::new(bytes.get_u16()));
         let incarnation = bytes.get_u32();
         let (mut cluster, mut nonce) = ([0; 16], [0; 32]);
@@ -320,7 +286,7 @@ impl Welcome {
         let verdict = hello.validate(own, state);
         let mut bytes = Vec::with_capacity(WELCOME_BYTES);
         bytes.put_u16(hello.version(own));
-        bytes.put_u8(verdict.err().map_or(0, Refusal::number));
+        bytes.put_u8(verdict.err().map_or(0, |refusal| refusal as u8));
         bytes.put_u16(own.node.get());
         bytes.put_u32(own.incarnation);
         bytes.put_slice(&own.cluster.unwrap_or_default());
@@ -347,7 +313,7 @@ pub(crate) fn verify_welcome(
 
     let mut fields = fields;
     let version = fields.get_u16();
-    if let Some(refusal) = Refusal::from_number(fields.get_u8()) {
+    if let Some(refusal) = Refusal::from_repr(fields.get_u8()) {
         return Err(refusal);
     }
 
