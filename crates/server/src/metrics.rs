@@ -134,20 +134,13 @@ impl Metrics {
         self.requests.count_sqs(action, code);
     }
 
-    /// Counts the messages of one publish that were duplicates, and those that had nothing to deduplicate them by.
+    /// Counts the messages of one publish that were duplicates (P3), and those that had nothing to deduplicate them by.
     pub(crate) fn count_publish(&self, deduplicated: u64, not_idempotent: u64) {
-        (0..deduplicated).for_each(|_| self.count_deduplicated());
-        self.count_not_idempotent(not_idempotent);
-    }
-
-    /// Counts a deduplicated publish (P3).
-    pub fn count_deduplicated(&self) {
-        self.meters.deduplicated.inc();
-    }
-
-    /// Counts publishes with neither a producer id nor an idempotency key. Retrying one may store it twice.
-    pub fn count_not_idempotent(&self, publishes: u64) {
-        self.meters.not_idempotent.inc_by(publishes);
+        // Most publishes are no duplicates, and need not touch a counter that all threads share.
+        if deduplicated > 0 {
+            self.meters.deduplicated.inc_by(deduplicated);
+        }
+        self.meters.not_idempotent.inc_by(not_idempotent);
     }
 
     /// Returns the meters of a listener, which every scrape includes from now on.

@@ -259,8 +259,7 @@ fn thread_counters_appear_in_scrape() {
     metrics.count_journal_write(Duration::from_micros(300), 8192, 40);
     metrics.count_commit(Duration::from_millis(2));
     metrics.count_ack(Duration::from_millis(20));
-    metrics.count_deduplicated();
-    metrics.count_not_idempotent(3);
+    metrics.count_publish(1, 3);
     metrics.count_torn_tail();
     metrics.count_connection_opened();
     metrics.count_connection_opened();
