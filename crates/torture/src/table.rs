@@ -3,6 +3,8 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use mortarmq_util::grouped;
+
 use crate::Counts;
 use crate::scenario::Scenario;
 
@@ -159,19 +161,6 @@ fn aligned(rows: &[[String; COLUMNS.len()]]) -> String {
     text
 }
 
-/// Formats a number with commas as thousands separators.
-pub(crate) fn grouped(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
-
 fn seconds(time: Duration) -> String {
     format!("{:.1} s", time.as_secs_f64())
 }
@@ -184,7 +173,7 @@ pub const COLUMNS: [&str; 8] =
 mod tests {
     use std::time::Duration;
 
-    use super::{Ended, Verdict, grouped, line, table};
+    use super::{Ended, Verdict, line, table};
     use crate::Counts;
 
     fn ended(name: &'static str, publishes: u64, verdict: Verdict) -> Ended {
@@ -217,10 +206,5 @@ net-ring          1       3          5         10      1            1.2 s  OK
         );
         let skipped = ended("net-ring", 0, Verdict::Skipped("needs nft".to_owned()));
         assert_eq!(line(&skipped, 1, 1), "net-ring 1/1: skipped: needs nft");
-    }
-
-    #[test]
-    fn large_numbers_are_grouped() {
-        assert_eq!([0, 999, 1_000, 1_234_567].map(grouped), ["0", "999", "1,000", "1,234,567"]);
     }
 }

@@ -9,6 +9,7 @@ mod recorder;
 
 pub(crate) use disk::{DiskBaseline, measure as measure_disk, measure_in as measure_disk_in};
 pub(crate) use latency::Latency;
-pub(crate) use median::{Spread, median};
+pub(crate) use median::Spread;
+pub(crate) use mortarmq_util::median;
 pub(crate) use process::Usage;
 pub(crate) use recorder::{Recorder, Span};

@@ -2,19 +2,6 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-/// Formats a count with thousands separators: `2,000`.
-pub(crate) fn grouped(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::with_capacity(digits.len() + digits.len() / 3);
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
-
 /// Formats milliseconds since 1970 as RFC 3339 in UTC: `2026-01-31T12:00:00.123Z`. A time past the year 9999 has no
 /// such form and stays a number.
 pub(crate) fn utc(time_ms: u64) -> String {
@@ -35,13 +22,7 @@ pub(crate) const YEAR_10000_MS: u64 = 253_402_300_800_000;
 
 #[cfg(test)]
 mod tests {
-    use super::{grouped, utc};
-
-    #[test]
-    fn counts_are_grouped_by_three() {
-        let texts: Vec<_> = [0, 999, 1000, 2_000, 1_234_567].into_iter().map(grouped).collect();
-        assert_eq!(texts, ["0", "999", "1,000", "2,000", "1,234,567"]);
-    }
+    use super::utc;
 
     #[test]
     fn times_are_utc_dates_with_leap_years() {

@@ -2,8 +2,9 @@
 
 use std::fmt::Write as _;
 
+use mortarmq_util::{grouped, median};
+
 use super::bench::Published;
-use crate::table::grouped;
 
 /// Two consecutive intervals, without and with the change.
 #[derive(Clone, Copy, Debug)]
@@ -68,8 +69,8 @@ impl Limits {
 
     /// The median rate ratio and median p99 ratio, each with whether it meets its limit.
     fn medians(self, pairs: &[Pair]) -> [Option<(f64, bool)>; 2] {
-        let rate = median(pairs.iter().map(Pair::rate).collect());
-        let p99 = median(pairs.iter().map(Pair::p99).collect());
+        let rate = median(pairs.iter().map(Pair::rate));
+        let p99 = median(pairs.iter().map(Pair::p99));
         [rate.map(|rate| (rate, rate >= self.rate)), p99.map(|p99| (p99, p99 <= self.p99))]
     }
 }
@@ -81,17 +82,9 @@ impl Interval {
     }
 }
 
-/// The median. For an even count, the mean of the two middle values.
-fn median(mut ratios: Vec<f64>) -> Option<f64> {
-    ratios.sort_by(f64::total_cmp);
-    let upper = ratios.get(ratios.len() / 2)?;
-    let lower = ratios.get((ratios.len() - 1) / 2)?;
-    Some(f64::midpoint(*lower, *upper))
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{Interval, Limits, Pair, Published, median};
+    use super::{Interval, Limits, Pair, Published};
 
     const LIMITS: Limits = Limits { rate: 0.9, p99: 1.5 };
 
@@ -102,14 +95,6 @@ mod tests {
     /// A pair whose baseline is 10,000 messages per second with a p99 of 4 ms.
     fn pair(per_s: u64, p99_us: u64) -> Pair {
         Pair { without: stretch(10_000, 4_000), with: stretch(per_s, p99_us) }
-    }
-
-    #[test]
-    fn a_median_is_in_the_middle_whatever_the_order() {
-        assert_eq!(median(vec![3.0, 1.0, 50.0]), Some(3.0));
-        assert_eq!(median(vec![4.0, 1.0, 50.0, 2.0]), Some(3.0));
-        assert_eq!(median(vec![7.0]), Some(7.0));
-        assert_eq!(median(Vec::new()), None);
     }
 
     #[test]

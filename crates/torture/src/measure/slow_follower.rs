@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use mortarmq_util::grouped;
+
 use super::bench;
 use super::pairs::{Interval, Limits, Pair};
 use super::witness::Witness;
@@ -12,7 +14,7 @@ use crate::failure::{Failure, Outcome, ensure};
 use crate::ground::Ground;
 use crate::network::NODES;
 use crate::runner::{Options, Workspace, judged};
-use crate::table::{Verdict, grouped};
+use crate::table::Verdict;
 
 /// The size of the measurement.
 #[derive(Clone, Copy, Debug)]
