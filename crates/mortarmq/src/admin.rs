@@ -20,7 +20,7 @@ use ureq::tls::TlsConfig;
 use crate::errors::{Failure, PASS_A_TOKEN};
 use crate::output::note;
 
-pub(crate) use args::{AdminArgs, BothArgs, DEFAULT_ADMIN, DEFAULT_ADMIN_PORT, url};
+pub(crate) use args::{AdminArgs, BothArgs, DEFAULT_ADMIN, DEFAULT_ADMIN_PORT, QueryArgs, url};
 
 /// A client for the admin API of one node, or of the first ready one among several.
 #[derive(Debug)]

@@ -6,6 +6,7 @@ use ureq::http::Uri;
 
 use crate::contexts::ContextArg;
 use crate::errors::Failure;
+use crate::output::RowArgs;
 use crate::session::ServerArgs;
 use crate::tls::TlsArgs;
 
@@ -56,6 +57,15 @@ impl AdminArgs {
             |address: &str| if address.contains("://") { address.to_owned() } else { format!("{scheme}{address}") };
         Ok(self.admin.split(',').map(complete).collect())
     }
+}
+
+/// The arguments of a command that only prints a response of the admin API.
+#[derive(Debug, clap::Args)]
+pub(crate) struct QueryArgs {
+    #[command(flatten)]
+    pub(crate) admin: AdminArgs,
+    #[command(flatten)]
+    pub(crate) rows: RowArgs,
 }
 
 /// Connection flags of commands that use both the wire protocol and the admin API.

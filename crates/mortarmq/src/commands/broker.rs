@@ -4,9 +4,9 @@ use std::net::Ipv4Addr;
 
 use mortarmq_admin_api::{BrokerStatus, PeerStatus, Ready};
 
-use crate::admin::{Admin, AdminArgs, DEFAULT_ADMIN_PORT, Route};
+use crate::admin::{Admin, DEFAULT_ADMIN_PORT, QueryArgs, Route};
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows, note};
+use crate::output::{Cell, Rows, note};
 
 /// Show a node's status or readiness
 #[derive(Debug, clap::Subcommand)]
@@ -30,15 +30,6 @@ pub(crate) enum Command {
         #[command(flatten)]
         query: QueryArgs,
     },
-}
-
-/// Arguments of `broker status` and `broker ready`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct QueryArgs {
-    #[command(flatten)]
-    admin: AdminArgs,
-    #[command(flatten)]
-    rows: RowArgs,
 }
 
 /// Fetches a node's status.

@@ -2,7 +2,7 @@
 
 use mortarmq_admin_api::DefaultsView;
 
-use crate::admin::{Admin, AdminArgs, Route};
+use crate::admin::{Admin, AdminArgs, QueryArgs, Route};
 use crate::errors::Failure;
 use crate::output::RowArgs;
 use crate::settings::{self, Setting};
@@ -16,21 +16,12 @@ pub(crate) enum Command {
     /// Columns: setting, value, source, as in `topics describe`. An unset default has the source `preset`,
     /// and shows its value in the preset `standard`.
     #[command(after_help = "Examples:\n  mortarmq defaults show")]
-    Show(ShowArgs),
+    Show(QueryArgs),
     /// Change the cluster's default settings and limits
     ///
     /// Existing topics and groups keep their settings. Limits apply at once. `KEY=unset` leaves a setting to each topic's preset.
     #[command(after_help = "Examples:\n  mortarmq defaults set lease_ms=1m")]
     Set(SetArgs),
-}
-
-/// Arguments of `defaults show`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct ShowArgs {
-    #[command(flatten)]
-    admin: AdminArgs,
-    #[command(flatten)]
-    rows: RowArgs,
 }
 
 /// Arguments of `defaults set`.

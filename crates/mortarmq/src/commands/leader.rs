@@ -2,7 +2,7 @@
 
 use mortarmq_admin_api::{LeaderView, TransferRequest};
 
-use crate::admin::{Admin, AdminArgs, Route};
+use crate::admin::{Admin, AdminArgs, QueryArgs, Route};
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, note};
 
@@ -15,21 +15,12 @@ pub(crate) enum Command {
     /// Works on any node. Columns: leader_id, leader_epoch, quorum_state (as in `broker status`).
     /// With several shards, this describes shard 0; see `shards list`.
     #[command(after_help = "Examples:\n  mortarmq leader get")]
-    Get(GetArgs),
+    Get(QueryArgs),
     /// Transfer leadership to another node
     ///
     /// Works on any node. Waits until the target is the leader; exits with 4 if it cannot take over.
     #[command(after_help = "Examples:\n  mortarmq leader transfer 2")]
     Transfer(TransferArgs),
-}
-
-/// Arguments of `leader get`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct GetArgs {
-    #[command(flatten)]
-    admin: AdminArgs,
-    #[command(flatten)]
-    rows: RowArgs,
 }
 
 /// Arguments of `leader transfer`.

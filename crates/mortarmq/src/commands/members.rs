@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use mortarmq_admin_api::{ClusterView, ListedNode, NodeList, NodeView, PendingReadmission, ReadmitRequest};
 
-use crate::admin::{Admin, AdminArgs, Route};
+use crate::admin::{Admin, AdminArgs, QueryArgs, Route};
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, note, one_line};
 
@@ -19,7 +19,7 @@ pub(crate) enum Command {
     /// Works on any node. Columns: id, incarnation, role (leader, voter, promoting, learner or no_replica), reached, state,
     /// lag_entries, lag_bytes. Nodes that are joining, leaving, waiting or not upgraded are listed on stderr.
     #[command(after_help = "Examples:\n  mortarmq members list")]
-    List(ListArgs),
+    List(QueryArgs),
     /// Add nodes to a running cluster
     ///
     /// Start each new node with an empty data directory and `join = true`, before or after this command. Waits until they have
@@ -48,15 +48,6 @@ pub(crate) enum Command {
     /// other replicas catch up afterwards; see `shards list`.
     #[command(after_help = "Examples:\n  mortarmq members readmit 2")]
     Readmit(ReadmitArgs),
-}
-
-/// Arguments of `members list`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct ListArgs {
-    #[command(flatten)]
-    admin: AdminArgs,
-    #[command(flatten)]
-    rows: RowArgs,
 }
 
 /// Arguments of `members readmit`.
@@ -122,7 +113,7 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     }
 }
 
-fn list(args: &ListArgs) -> Result<(), Failure> {
+fn list(args: &QueryArgs) -> Result<(), Failure> {
     let admin = Admin::new(&args.admin)?;
     let nodes = admin.get(ROUTE)?;
     let broker = super::broker::fetch(&admin)?;

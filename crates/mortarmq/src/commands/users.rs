@@ -5,7 +5,7 @@ mod leftovers;
 use mortarmq_admin_api::{Grant, UserView};
 use serde_json::json;
 
-use crate::admin::{Admin, AdminArgs, Method, Route};
+use crate::admin::{Admin, AdminArgs, Method, QueryArgs, Route};
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, print_result, utc, warn};
 use crate::password;
@@ -28,7 +28,7 @@ pub(crate) enum Command {
     ///
     /// Columns: name, grants, root, source (`cluster` or `configuration`), created, updated.
     #[command(after_help = "Examples:\n  mortarmq users list")]
-    List(ListArgs),
+    List(QueryArgs),
     /// Show a user's grants
     ///
     /// Prints one row per pattern. Columns: action, pattern.
@@ -54,15 +54,6 @@ pub(crate) enum Command {
     /// Reads the password (8 characters to 72 bytes) from a prompt or from stdin. Prints `changed`.
     #[command(after_help = "Examples:\n  mortarmq users set-password ada")]
     SetPassword(UserArgs),
-}
-
-/// Arguments of `users list`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct ListArgs {
-    #[command(flatten)]
-    admin: AdminArgs,
-    #[command(flatten)]
-    rows: RowArgs,
 }
 
 /// Arguments of the commands that name one user.
@@ -115,7 +106,7 @@ fn create(args: &GrantedArgs) -> Result<(), Failure> {
     print_users(&[user], args.user.rows)
 }
 
-fn list(args: &ListArgs) -> Result<(), Failure> {
+fn list(args: &QueryArgs) -> Result<(), Failure> {
     let users: Vec<UserView> = Admin::new(&args.admin)?.get(Route { path: &["v1", "users"], query: &[] })?;
     print_users(&users, args.rows)
 }
