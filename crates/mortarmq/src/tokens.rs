@@ -177,6 +177,11 @@ pub(crate) fn draw_user(name: &str, grants: Vec<GrantLine>) -> Result<GeneratedU
 
 /// `BYTES` random bytes as URL-safe Base64, which needs no quoting in a shell or a URL.
 pub(crate) fn random_text<const BYTES: usize>() -> Result<String, Failure> {
+    Ok(URL_SAFE_NO_PAD.encode(random_bytes::<BYTES>()?))
+}
+
+/// `BYTES` bytes from the system's random number generator.
+pub(crate) fn random_bytes<const BYTES: usize>() -> Result<[u8; BYTES], Failure> {
     let mut bits = [0; BYTES];
     getrandom::fill(&mut bits).map_err(|error| {
         Failure::local(
@@ -184,7 +189,7 @@ pub(crate) fn random_text<const BYTES: usize>() -> Result<String, Failure> {
             "check the system random number generator, or use another machine",
         )
     })?;
-    Ok(URL_SAFE_NO_PAD.encode(bits))
+    Ok(bits)
 }
 
 #[cfg(test)]

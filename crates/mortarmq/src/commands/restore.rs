@@ -10,6 +10,7 @@ use mortarmq_types::{NodeId, ShardId};
 
 use crate::errors::{Failure, chain};
 use crate::output::{Cell, Progress, RowArgs, note, one_line, shell_word, utc};
+use crate::tokens::random_bytes;
 
 /// Create a new single-node cluster from a backup or from a stopped node's data
 ///
@@ -57,7 +58,7 @@ fn new_cluster(args: &Args, extent: Extent) -> Result<(), Failure> {
     let _target = super::backup::lock(&args.data_dir)?;
 
     let node_id = NodeId::new(args.node_id.unwrap_or(0));
-    let options = ClusterRestore { node_id, cluster_id: random()?, extent, allows_damage: args.allow_damage };
+    let options = ClusterRestore { node_id, cluster_id: random_bytes()?, extent, allows_damage: args.allow_damage };
     let restored =
         with_progress(|disk, on_bytes| mortarmq_server::restore(disk, (&args.dir, &args.data_dir), options, on_bytes));
 
@@ -88,7 +89,7 @@ fn one_shard(args: &Args, shard: ShardId) -> Result<(), Failure> {
     let _source = (owner != target).then(|| lock_existing(owner)).transpose()?;
     let _target = lock_existing(&target)?;
 
-    let options = ShardRestore { shard, allows_damage: args.allow_damage, random: u64::from_be_bytes(random()?) };
+    let options = ShardRestore { shard, allows_damage: args.allow_damage, random: u64::from_be_bytes(random_bytes()?) };
     let restored =
         with_progress(|disk, on_bytes| mortarmq_server::restore_shard(disk, (&source, &target), options, on_bytes));
 
@@ -100,12 +101,6 @@ fn one_shard(args: &Args, shard: ShardId) -> Result<(), Failure> {
 fn lock_existing(dir: &Path) -> Result<Option<DirectoryLock>, Failure> {
     let lock = DirectoryLock::acquire_existing(dir);
     lock.map_err(|error| Failure::local(chain(&error), "stop the node or the backup that uses it"))
-}
-
-fn random<const N: usize>() -> Result<[u8; N], Failure> {
-    let mut bytes = [0; N];
-    getrandom::fill(&mut bytes).map_err(|error| Failure::local(error.to_string(), "try again"))?;
-    Ok(bytes)
 }
 
 fn with_progress<T>(copy: impl FnOnce(&Arc<dyn Disk>, &mut dyn FnMut(u64)) -> T) -> T {

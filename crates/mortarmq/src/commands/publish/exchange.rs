@@ -15,6 +15,7 @@ use crate::commands::exchanges;
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, warn};
 use crate::session::ServerArgs;
+use crate::tokens::random_text;
 
 /// Publishes all messages, and prints the number of copies of each.
 pub(super) fn run(mut args: Args, exchange: &str) -> Result<(), Failure> {
@@ -78,7 +79,7 @@ fn request_body(args: &Args, number: u64, key: Option<&[u8]>, value: &[u8]) -> R
         "priority": args.priority,
         "delay_ms": args.delay,
         "ttl_ms": args.ttl,
-        "idempotency_key": args.idempotency_key_of(number).map_or_else(random_key, Ok)?,
+        "idempotency_key": args.idempotency_key_of(number).map_or_else(random_text::<16>, Ok)?,
     });
     let body = json!({
         "routing_key": args.routing_key,
@@ -87,13 +88,6 @@ fn request_body(args: &Args, number: u64, key: Option<&[u8]>, value: &[u8]) -> R
         "message": message,
     });
     Ok(body.to_string())
-}
-
-fn random_key() -> Result<String, Failure> {
-    let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes)
-        .map_err(|error| Failure::local(format!("cannot generate an idempotency key: {error}"), "try again"))?;
-    Ok(STANDARD.encode(bytes))
 }
 
 /// Sends one message, and repeats it across an outage.
