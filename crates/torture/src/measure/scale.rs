@@ -182,15 +182,7 @@ fn throttle(cluster: &Cluster, bytes_per_s: Option<NonZeroU64>) -> Outcome {
 }
 
 fn path_info(topic: &Workload) -> PathInfo<'_> {
-    PathInfo {
-        path: topic.path(GROUP).into(),
-        topic: (*topic.topic).into(),
-        lease_ms: None,
-        max_attempts: None,
-        order: None,
-        dlq: None,
-        source: None,
-    }
+    PathInfo { path: topic.path(GROUP).into(), topic: (*topic.topic).into(), ..PathInfo::default() }
 }
 
 const NAME: &str = "scale";

@@ -260,11 +260,7 @@ fn dead_letters() -> PathInfo<'static> {
     PathInfo {
         path: format!("{DEAD_LETTERS}/{DEAD_LETTERS_GROUP}").into(),
         topic: DEAD_LETTERS.into(),
-        lease_ms: None,
-        max_attempts: None,
-        order: None,
-        dlq: None,
-        source: None,
+        ..PathInfo::default()
     }
 }
 
