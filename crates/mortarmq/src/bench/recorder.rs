@@ -2,7 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use tokio::task::JoinSet;
+
 use super::{Latency, median};
+use crate::errors::Failure;
 
 /// The measurement interval. Work that completes before it is warm-up, and work that completes after it is ignored.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +44,15 @@ impl Recorder {
     /// Creates an empty recorder.
     pub(crate) fn new(span: Span) -> Self {
         Self { span, latency: Latency::new(), messages: 0, tenths: Vec::new(), last: None }
+    }
+
+    /// Waits for all tasks and merges their recordings. Returns the first error at once.
+    pub(crate) async fn merge(span: Span, mut tasks: JoinSet<Result<Self, Failure>>) -> Result<Self, Failure> {
+        let mut all = Self::new(span);
+        while let Some(ended) = tasks.join_next().await {
+            all.add(&ended.expect("a load task panicked")?);
+        }
+        Ok(all)
     }
 
     /// Records a request for `messages` messages that started at `begun` and completed now.
@@ -92,6 +104,11 @@ impl Recorder {
     /// The time from the start of the interval to the last completion.
     pub(crate) fn until_last(&self) -> Duration {
         self.last.map_or(Duration::ZERO, |last| last - self.span.begin)
+    }
+
+    /// The time that a backlog took to drain, or the whole interval if it outlasted that.
+    pub(crate) fn drain_time(&self, backlog: u64) -> Duration {
+        if self.messages >= backlog { self.until_last() } else { self.span() }
     }
 
     /// Returns the slowest second's throughput divided by the median, so 1 is a steady rate. The one-second windows start every

@@ -59,8 +59,7 @@ pub(super) async fn on_backlog(
     let clients = target.connect_all(load.consumers).await?;
     let plan = plan();
     let (acked, used) = watched(target, plan.span, work(clients, &plan)).await?;
-    let elapsed = if acked.messages() >= extent.backlog { acked.until_last() } else { acked.span() };
-    Ok(Sample::of(&acked, elapsed, used))
+    Ok(Sample::of(&acked, acked.drain_time(extent.backlog), used))
 }
 
 /// Subscribes one consumer on each connection.

@@ -41,7 +41,7 @@ pub(super) async fn run(
             let span = Span::after(Duration::ZERO, extent.length);
             let consuming = load::consume(connections, topic, load, span, backlog);
             let (acked, used) = watched(target, span, consuming).await?;
-            Ok(Sample::of(&acked, load::drain_time(&acked, backlog), used))
+            Ok(Sample::of(&acked, acked.drain_time(backlog), used))
         }
     }
 }

@@ -31,11 +31,7 @@ pub(super) async fn run(clients: Vec<Client>, plan: &Plan) -> Result<Recorder, F
             });
         }
     }
-    let mut all = Recorder::new(plan.span);
-    while let Some(ended) = tasks.join_next().await {
-        all.add(&ended.expect("a producer task panicked")?);
-    }
-    Ok(all)
+    Recorder::merge(plan.span, tasks).await
 }
 
 /// Publishes at least `messages` messages in batches, as fast as possible.
@@ -135,11 +131,7 @@ async fn batches(producer: Producer, plan: &Plan) -> Result<Recorder, Failure> {
             Ok::<_, Failure>(recorder)
         });
     }
-    let mut all = Recorder::new(plan.span);
-    while let Some(ended) = loops.join_next().await {
-        all.add(&ended.expect("a batch task panicked")?);
-    }
-    Ok(all)
+    Recorder::merge(plan.span, loops).await
 }
 
 async fn producer(client: &Client, plan: &Plan) -> Result<Producer, Failure> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio::task::JoinSet;
 
@@ -45,7 +45,7 @@ pub(super) async fn repeat(
             Ok(recorder)
         });
     }
-    merge(tasks, span).await
+    Recorder::merge(span, tasks).await
 }
 
 /// Creates the consumer group and produces a backlog of at least `messages` messages. Returns its size.
@@ -124,12 +124,7 @@ pub(super) async fn drain(
             Ok(recorder)
         });
     }
-    merge(tasks, span).await
-}
-
-/// The time that a drain took: until its last ack if the backlog ran out, and otherwise the whole window.
-pub(super) fn drain_time(acked: &Recorder, backlog: u64) -> Duration {
-    if acked.messages() >= backlog { acked.until_last() } else { acked.span() }
+    Recorder::merge(span, tasks).await
 }
 
 /// Encodes a single produce or a batch. Each payload is a JSON string of `load.value_bytes` bytes, including its
@@ -157,14 +152,6 @@ fn ack_request(topic: &str, load: Load, response: &[u8]) -> Option<Vec<u8>> {
 
 fn text(body: &[u8]) -> &str {
     std::str::from_utf8(body).unwrap_or_default()
-}
-
-async fn merge(mut tasks: JoinSet<Result<Recorder, Failure>>, span: Span) -> Result<Recorder, Failure> {
-    let mut all = Recorder::new(span);
-    while let Some(ended) = tasks.join_next().await {
-        all.add(&ended.expect("an HTTP task panicked")?);
-    }
-    Ok(all)
 }
 
 const HANDLE: &str = r#""receipt_handle":""#;

@@ -49,7 +49,7 @@ pub(in crate::commands::bench) async fn run(
                 count: |_| 1,
             };
             let (deleted, used) = watched(target, span, load::drain(connections, cycle, span, backlog)).await?;
-            let elapsed = load::drain_time(&deleted, backlog);
+            let elapsed = deleted.drain_time(backlog);
             (deleted, used, elapsed)
         }
     };
