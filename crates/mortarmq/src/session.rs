@@ -264,6 +264,12 @@ pub(crate) fn is_settled(answer: Result<(), SettleError>) -> Result<bool, Failur
     workload::is_settled(answer).map_err(|error| failure(&error))
 }
 
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Self {
+        failure(&error)
+    }
+}
+
 impl From<workload::Error> for Failure {
     fn from(error: workload::Error) -> Self {
         match &error {

@@ -53,8 +53,8 @@ pub(super) async fn on_backlog(
     let plan = || Plan { topic: topic.to_owned(), load, span: Span::after(Duration::ZERO, extent.length), epoch };
     let client = target.connect().await?;
     // The group must exist first, so that a baseline server keeps the backlog.
-    let consumer = client.consumer(topic, GROUP, ConsumerOptions { credit_messages: Some(0), ..group }).await;
-    consumer.map_err(|error| session::failure(&error))?.close().await.map_err(|error| session::failure(&error))?;
+    let consumer = client.consumer(topic, GROUP, ConsumerOptions { credit_messages: Some(0), ..group }).await?;
+    consumer.close().await?;
     publish::fill(&client, &plan(), extent.backlog).await?;
     let clients = target.connect_all(load.consumers).await?;
     let plan = plan();
@@ -75,8 +75,7 @@ pub(super) async fn subscribe(
             credit_bytes: Some(CREDIT_BYTES),
             ..group.clone()
         };
-        let consumer = client.consumer(&plan.topic, GROUP, options).await;
-        consumers.push(consumer.map_err(|error| session::failure(&error))?);
+        consumers.push(client.consumer(&plan.topic, GROUP, options).await?);
     }
     Ok(consumers)
 }
@@ -111,7 +110,7 @@ async fn one(mut consumer: Consumer, plan: Plan, left: Arc<AtomicU64>) -> Result
             }
             next = consumer.next() => {
                 let Some(delivery) = next else { break };
-                let delivery = delivery.map_err(|error| session::failure(&error))?;
+                let delivery = delivery?;
                 let now = Instant::now();
                 if let Some(made) = made_at(plan.epoch, &delivery.value) {
                     all.delivered.record_at(made, now, 1);
@@ -121,7 +120,7 @@ async fn one(mut consumer: Consumer, plan: Plan, left: Arc<AtomicU64>) -> Result
             _ = check.tick() => {}
         }
     }
-    consumer.close().await.map_err(|error| session::failure(&error))?;
+    consumer.close().await?;
     Ok(all)
 }
 

@@ -13,7 +13,6 @@ use super::{consume, publish};
 use crate::admin::{Admin, Method, Route};
 use crate::bench::Span;
 use crate::errors::Failure;
-use crate::session;
 
 /// Runs a fan-out phase on an existing parent, with new children that it deletes afterward.
 pub(super) async fn run(
@@ -49,7 +48,7 @@ pub(super) async fn run(
     let ((published, copies_per_s, _, ()), used) = watched(target, plan.span, work).await?;
     let client = target.connect().await?;
     for child in &children {
-        client.delete_topic(child).await.map_err(|error| session::failure(&error))?;
+        client.delete_topic(child).await?;
     }
     Ok(Sample { copies_per_s: Some(copies_per_s), ..Sample::of(&published, published.span(), used) })
 }
@@ -80,13 +79,13 @@ async fn hold_leases(consumer: Option<Consumer>, span: Span) -> Result<(), Failu
     let Some(mut consumer) = consumer else { return Ok(()) };
     let mut held = Vec::new();
     while let Ok(Some(delivery)) = tokio::time::timeout_at(span.end.into(), consumer.next()).await {
-        held.push(delivery.map_err(|error| session::failure(&error))?);
+        held.push(delivery?);
     }
     if held.is_empty() {
         let what = "the stopped consumer received no message, so it held no lease";
         return Err(Failure::unreachable(what, "increase --seconds, and check the load on the machine"));
     }
-    consumer.close().await.map_err(|error| session::failure(&error))
+    Ok(consumer.close().await?)
 }
 
 const BALANCE: Route<'static> = Route { path: &["v1", "balance"], query: &[] };

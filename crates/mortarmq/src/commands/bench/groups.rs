@@ -68,7 +68,7 @@ pub(super) async fn run(
             let work =
                 async |clients, plan: &Plan| forward_all(clients, plan, &output, phase.work, extent.backlog).await;
             let sample = consume::on_backlog(target, topic, (load, extent), shared, work).await;
-            client.delete_topic(&output).await.map_err(|error| session::failure(&error))?;
+            client.delete_topic(&output).await?;
             sample
         }
     }
@@ -83,7 +83,7 @@ async fn forward_all(
     backlog: u64,
 ) -> Result<Recorder, Failure> {
     let options = ProducerOptions { max_outstanding: usize::from(plan.load.credit), ..ProducerOptions::default() };
-    let producer = clients[0].producer(output, options).await.map_err(|error| session::failure(&error))?;
+    let producer = clients[0].producer(output, options).await?;
     let mut consumer = consume::subscribe(clients, plan, ConsumerOptions::default()).await?.remove(0);
     let (mut acked, mut open, mut batch) = (Recorder::new(plan.span), JoinSet::new(), Vec::new());
     let mut check = tokio::time::interval(consume::CHECK_PERIOD);
@@ -95,7 +95,7 @@ async fn forward_all(
                 acked.record(begun, count);
             }
             Some(delivery) = consumer.next() => {
-                batch.push(delivery.map_err(|error| session::failure(&error))?);
+                batch.push(delivery?);
                 if batch.len() == usize::from(plan.load.batch) {
                     open.spawn(forward(producer.clone(), std::mem::take(&mut batch), work));
                 }
@@ -105,7 +105,7 @@ async fn forward_all(
     }
     open.join_all().await;
     drop(batch);
-    consumer.close().await.map_err(|error| session::failure(&error))?;
+    consumer.close().await?;
     Ok(acked)
 }
 
@@ -118,7 +118,7 @@ async fn forward(producer: Producer, batch: Vec<Delivery>, work: Work) -> Result
         (_, [message]) => producer.publish(message.clone()).await.map(drop),
         _ => producer.publish_batch(&messages).await.map(drop),
     };
-    published.map_err(|error| session::failure(&error.error))?;
+    published.map_err(|rejection| rejection.error)?;
     if work != Work::Transaction {
         for receipt in Vec::from_iter(batch.iter().map(Delivery::ack)) {
             session::is_settled(receipt.await)?;

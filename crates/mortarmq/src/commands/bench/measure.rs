@@ -11,7 +11,6 @@ use super::{consume, fanout, groups, http, publish};
 use crate::bench::{Latency, Recorder, Span, Usage};
 use crate::errors::Failure;
 use crate::output::note;
-use crate::session;
 
 /// Parameters shared by the tasks of a phase.
 #[derive(Clone, Debug)]
@@ -99,7 +98,7 @@ pub(super) async fn run(target: &Target, topic: String, phase: &Phase, extent: E
         let what = format!("phase {} did not finish within {} s", phase.name, limit.as_secs());
         Err(Failure::unreachable(what, "check the broker's log and the load on the machine"))
     })?;
-    deleted.map_err(|error| session::failure(&error))?;
+    deleted?;
     let now = target.leadership().await?;
     if now != leadership {
         note(format_args!(

@@ -11,7 +11,6 @@ use super::measure::Plan;
 use super::payload::Payload;
 use crate::bench::Recorder;
 use crate::errors::Failure;
-use crate::session;
 
 /// Publishes on all connections until the measurement window ends and every request has a response.
 pub(super) async fn run(clients: Vec<Client>, plan: &Plan) -> Result<Recorder, Failure> {
@@ -47,7 +46,7 @@ pub(super) async fn fill(client: &Client, plan: &Plan, messages: u64) -> Result<
             for _ in 0..of_each {
                 payload.next();
                 let batch = vec![payload.message(); usize::from(FILL_BATCH)];
-                producer.publish_batch(&batch).await.map_err(|error| session::failure(&error.error))?;
+                producer.publish_batch(&batch).await.map_err(|rejection| rejection.error)?;
             }
             Ok::<_, Failure>(())
         });
@@ -65,12 +64,12 @@ async fn singles(producer: &Producer, plan: &Plan, number: usize) -> Result<Reco
     loop {
         if open.len() < usize::from(plan.load.outstanding) && !plan.span.is_over() {
             let begun = payload.next();
-            let receipt = producer.send(payload.message()).await.map_err(|error| session::failure(&error))?;
+            let receipt = producer.send(payload.message()).await?;
             open.push_back((begun, receipt));
             continue;
         }
         let Some((begun, receipt)) = open.pop_front() else { return Ok(recorder) };
-        receipt.await.map_err(|error| session::failure(&error.error))?;
+        receipt.await.map_err(|rejection| rejection.error)?;
         recorder.record(begun, 1);
     }
 }
@@ -93,7 +92,7 @@ async fn paced(producer: &Producer, plan: &Plan, number: usize, rate: u32) -> Re
             }
 
             payload.next();
-            let receipt = producer.send(payload.message()).await.map_err(|error| session::failure(&error))?;
+            let receipt = producer.send(payload.message()).await?;
             // The receiver is dropped only together with this future.
             let _ = sent.send((due.max(woken), receipt)).await;
         }
@@ -103,7 +102,7 @@ async fn paced(producer: &Producer, plan: &Plan, number: usize, rate: u32) -> Re
     let record = async {
         let mut recorder = Recorder::new(plan.span);
         while let Some((begun, receipt)) = receipts.recv().await {
-            receipt.await.map_err(|error| session::failure(&error.error))?;
+            receipt.await.map_err(|rejection| rejection.error)?;
             recorder.record(begun, 1);
         }
         Ok(recorder)
@@ -125,7 +124,7 @@ async fn batches(producer: Producer, plan: &Plan) -> Result<Recorder, Failure> {
             let mut recorder = Recorder::new(plan.span);
             while !plan.span.is_over() {
                 let begun = Instant::now();
-                let stored = producer.publish_batch(&batch).await.map_err(|error| session::failure(&error.error))?;
+                let stored = producer.publish_batch(&batch).await.map_err(|rejection| rejection.error)?;
                 recorder.record(begun, stored.len() as u64);
             }
             Ok::<_, Failure>(recorder)
@@ -137,7 +136,7 @@ async fn batches(producer: Producer, plan: &Plan) -> Result<Recorder, Failure> {
 async fn producer(client: &Client, plan: &Plan) -> Result<Producer, Failure> {
     let outstanding = plan.load.outstanding.max(plan.load.batch);
     let options = ProducerOptions { max_outstanding: usize::from(outstanding), ..ProducerOptions::default() };
-    client.producer(&plan.topic, options).await.map_err(|error| session::failure(&error))
+    Ok(client.producer(&plan.topic, options).await?)
 }
 
 /// Batch size used to publish a backlog.

@@ -11,7 +11,7 @@ use crate::admin::{Admin, AdminArgs, Route};
 use crate::bench::Usage;
 use crate::child;
 use crate::errors::Failure;
-use crate::session::{self, ServerArgs};
+use crate::session::ServerArgs;
 
 /// The role of a target in the comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -160,10 +160,7 @@ impl Target {
     /// Creates a topic and returns the connection used.
     pub(super) async fn make_topic(&self, topic: &str) -> Result<Client, Failure> {
         let client = self.connect().await?;
-        client
-            .declare_topic(topic, TopicOptions::partitions(PARTITIONS))
-            .await
-            .map_err(|error| session::failure(&error))?;
+        client.declare_topic(topic, TopicOptions::partitions(PARTITIONS)).await?;
         Ok(client)
     }
 

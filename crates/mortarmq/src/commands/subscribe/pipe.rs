@@ -42,7 +42,7 @@ pub(super) async fn consume(
                 let is_silent = early.map_or(true, <[u8]>::is_empty);
                 return Err(failed(if is_silent { EXITED } else { UNASKED }.to_owned()));
             }
-            next = pull_one(consumer) => next.map_err(|error| session::failure(&error))?,
+            next = pull_one(consumer) => next?,
             ended = args.timed_out(Instant::now(), settled) => break ended,
         };
         let reply = tokio::select! {

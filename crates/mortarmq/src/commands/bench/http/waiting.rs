@@ -8,7 +8,6 @@ use tokio::task::JoinSet;
 use super::connection::{Connection, get};
 use crate::commands::bench::target::Target;
 use crate::errors::Failure;
-use crate::session;
 
 /// Waiting consumers and their topics. Each consumer has its own connection.
 pub(super) struct Waiters<'a> {
@@ -67,7 +66,7 @@ impl<'a> Waiters<'a> {
         }
         self.tasks.shutdown().await;
         for topic in &self.topics {
-            self.target.connect().await?.delete_topic(topic).await.map_err(|error| session::failure(&error))?;
+            self.target.connect().await?.delete_topic(topic).await?;
         }
         Ok(())
     }
