@@ -73,9 +73,7 @@ fn local() -> Admin {
 
 fn ready(admin: &Admin, args: &QueryArgs) -> Result<(), Failure> {
     let ready: Ready = admin.get(READY)?;
-    let mut rows = Rows::listed(&["role"], args.rows);
-    rows.push(vec![Cell::Text(ready.role.to_string())])?;
-    rows.finish()?;
+    Rows::listed(&["role"], args.rows).finish_with(vec![Cell::Text(ready.role.to_string())])?;
     ready.degraded.iter().for_each(note);
     Ok(())
 }

@@ -22,9 +22,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let code = find(&args.code).ok_or_else(|| not_found(&args.code))?;
     if args.json {
-        let mut rows = Rows::listed(COLUMNS, RowArgs { json: true, header: false });
-        rows.push(row(code))?;
-        return rows.finish();
+        return Rows::listed(COLUMNS, RowArgs { json: true, header: false }).finish_with(row(code));
     }
     std::io::stdout().write_all(prose(code).as_bytes()).map_err(Failure::from_stdout)
 }

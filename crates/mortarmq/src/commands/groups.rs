@@ -74,9 +74,8 @@ fn group_name(text: &str) -> Result<GroupName, String> {
 }
 
 fn print_repositioned(counts: &Repositioned, args: RowArgs) -> Result<(), Failure> {
-    let mut rows = Rows::listed(&["replayed", "dropped"], args);
-    rows.push(vec![Cell::Number(counts.replayed), Cell::Number(counts.dropped)])?;
-    rows.finish()?;
+    Rows::listed(&["replayed", "dropped"], args)
+        .finish_with(vec![Cell::Number(counts.replayed), Cell::Number(counts.dropped)])?;
     if counts.partial {
         note("the operation is still in progress and these counts are partial; see: mortarmq balance");
     }

@@ -13,7 +13,7 @@ pub(crate) use self::spec::Spec;
 use crate::admin::{Admin, AdminArgs, Method, Route};
 use crate::confirm::ConfirmArgs;
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows, note, utc, warn};
+use crate::output::{Cell, RowArgs, Rows, note, print_result, utc, warn};
 
 /// Publish a message on a cron schedule or at an interval
 #[derive(Debug, clap::Subcommand)]
@@ -165,9 +165,7 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
             let route = Route { path: &["v1", "topics", topic, "schedules", name], query: &[] };
             Admin::new(admin)?.delete_of_topic::<()>(topic, route)?;
 
-            let mut rows = Rows::listed(&["result"], *rows);
-            rows.push(vec![Cell::Text("deleted".to_owned())])?;
-            rows.finish()
+            print_result("deleted", *rows)
         }
     }
 }
@@ -181,9 +179,7 @@ fn run_now(args: &ScheduleArgs) -> Result<(), Failure> {
     let route = Route { path: &["v1", "topics", &args.topic, "schedules", &args.name, "run"], query: &[] };
     let id = Admin::new(&args.admin)?.send_for_header_text(route, Method::Post("{}"), "mortar-id")?;
 
-    let mut rows = Rows::listed(&["id"], args.rows);
-    rows.push(vec![Cell::Text(id)])?;
-    rows.finish()
+    Rows::listed(&["id"], args.rows).finish_with(vec![Cell::Text(id)])
 }
 
 fn list(admin: &Admin, topic: Option<&str>) -> Result<Vec<ScheduleView>, Failure> {

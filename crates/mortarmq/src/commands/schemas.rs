@@ -127,9 +127,7 @@ fn set(args: &SetArgs) -> Result<(), Failure> {
         warn(warning);
     }
 
-    let mut rows = Rows::listed(&["version"], args.rows);
-    rows.push(vec![Cell::Number(topic.schema_version.into())])?;
-    rows.finish()
+    Rows::listed(&["version"], args.rows).finish_with(vec![Cell::Number(topic.schema_version.into())])
 }
 
 fn suggest_force(failure: Failure) -> Failure {

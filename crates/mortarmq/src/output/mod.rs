@@ -41,9 +41,7 @@ pub(crate) fn warn(text: impl std::fmt::Display) {
 
 /// Prints the one word that says what a command has done.
 pub(crate) fn print_result(result: &str, args: RowArgs) -> Result<(), crate::errors::Failure> {
-    let mut rows = Rows::listed(&["result"], args);
-    rows.push(vec![Cell::Text(result.to_owned())])?;
-    rows.finish()
+    Rows::listed(&["result"], args).finish_with(vec![Cell::Text(result.to_owned())])
 }
 
 /// Quotes a path for use in a printed shell command.

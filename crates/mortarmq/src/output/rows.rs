@@ -159,6 +159,12 @@ impl<W: Write> Rows<W> {
         }
     }
 
+    /// Prints a last row and finishes.
+    pub(crate) fn finish_with(mut self, row: Vec<Cell>) -> Result<(), Failure> {
+        self.push(row)?;
+        self.finish()
+    }
+
     /// As [`Self::finish`], for a table that another one follows. On a terminal, an empty line separates them.
     pub(crate) fn finish_before_another(self) -> Result<(), Failure> {
         let is_table = self.is_table();

@@ -57,9 +57,8 @@ impl SettleArgs {
         let post = || Admin::patient(&self.admin)?.post_of_topic(&self.topic, route, &body);
         let settled: DeadLetterCounts = report_during(Admin::new(&self.admin)?, self.topic.clone(), post)?;
         let stay: u64 = settled.refused.values().sum();
-        let mut rows = Rows::listed(&["matched", "done", "refused"], self.rows);
-        rows.push([settled.matched, settled.done, stay].map(Cell::Number).into())?;
-        rows.finish()?;
+        Rows::listed(&["matched", "done", "refused"], self.rows)
+            .finish_with([settled.matched, settled.done, stay].map(Cell::Number).into())?;
         super::policy::note_target(&Admin::new(&self.admin)?, &self.topic);
 
         let Some(reason) = settled.refused.keys().next() else { return Ok(()) };

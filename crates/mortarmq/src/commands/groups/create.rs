@@ -4,7 +4,7 @@ use mortarmq_client::{Client, ConsumerOptions, StartPolicy};
 
 use super::{GroupName, group_name};
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows};
+use crate::output::{RowArgs, print_result};
 use crate::session::{self, ServerArgs};
 use crate::settings::{self, Setting};
 
@@ -37,9 +37,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         let options = ConsumerOptions { options_json: settings::to_json(&args.settings)?, start, ..Default::default() };
         declare(&args.server.connect().await?, &args.path.topic, &args.path.group, options).await
     })?;
-    let mut rows = Rows::listed(&["result"], args.rows);
-    rows.push(vec![Cell::text(Some("ready"))])?;
-    rows.finish()
+    print_result("ready", args.rows)
 }
 
 /// Creates a group or compares its settings, with a subscription that has no credit and so leases nothing.

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::admin::{Admin, AdminArgs, Method, Route};
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows};
+use crate::output::{RowArgs, print_result};
 
 /// Copy every new message of a parent topic into a child topic
 ///
@@ -34,7 +34,5 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let route = Route { path: &["v1", "topics", &args.parent, "children"], query: &[] };
     let body = json!(AttachRequest { child: args.child.clone(), delay_ms: args.delay_ms }).to_string();
     Admin::new(&args.admin)?.send::<TopicView>(route, Method::Post(&body))?;
-    let mut rows = Rows::listed(&["result"], args.rows);
-    rows.push(vec![Cell::text(Some("attached"))])?;
-    rows.finish()
+    print_result("attached", args.rows)
 }

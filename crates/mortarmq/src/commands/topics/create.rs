@@ -154,9 +154,7 @@ fn create_child(args: &Args, parent: &str) -> Result<(), Failure> {
 }
 
 fn print(result: &str, id: Option<&str>, args: RowArgs) -> Result<(), Failure> {
-    let mut rows = Rows::listed(&["result", "topic_id"], args);
-    rows.push(vec![Cell::text(Some(result)), Cell::text(id)])?;
-    rows.finish()
+    Rows::listed(&["result", "topic_id"], args).finish_with(vec![Cell::text(Some(result)), Cell::text(id)])
 }
 
 /// The ID of the conflicting topic. Like the server, compares names case-insensitively.

@@ -2,7 +2,7 @@
 
 use crate::confirm::ConfirmArgs;
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows};
+use crate::output::{RowArgs, print_result};
 use crate::session::{self, ServerArgs};
 
 /// Delete a topic with its messages, groups and dead letters
@@ -26,8 +26,6 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     args.confirm.ask(&format!("Delete topic {} with all of its messages", args.name), &args.server.server.join(","))?;
     session::block_on_question(async {
         let is_deleted = args.server.ask(async |client| client.delete_topic(&args.name).await).await?;
-        let mut rows = Rows::listed(&["result"], args.rows);
-        rows.push(vec![Cell::Text(if is_deleted { "deleted" } else { "not_found" }.to_owned())])?;
-        rows.finish()
+        print_result(if is_deleted { "deleted" } else { "not_found" }, args.rows)
     })
 }

@@ -34,7 +34,5 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     args.confirm.ask(&format!("Detach {} and drop the messages not yet copied", args.child), &args.admin.admin)?;
     let route = Route { path: &["v1", "topics", &args.parent, "children", &args.child], query: &[] };
     let dropped = Admin::new(&args.admin)?.send_for_header(route, Method::Delete, DROPPED_HEADER)?;
-    let mut rows = Rows::listed(&["dropped"], args.rows);
-    rows.push(vec![Cell::Number(dropped)])?;
-    rows.finish()
+    Rows::listed(&["dropped"], args.rows).finish_with(vec![Cell::Number(dropped)])
 }

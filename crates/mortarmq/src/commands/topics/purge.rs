@@ -38,7 +38,5 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         warn(warning);
     }
 
-    let mut rows = Rows::listed(&["dropped"], args.rows);
-    rows.push(vec![Cell::Number(purged.view.dropped)])?;
-    rows.finish()
+    Rows::listed(&["dropped"], args.rows).finish_with(vec![Cell::Number(purged.view.dropped)])
 }
