@@ -6,7 +6,6 @@ mod listen;
 mod replica;
 mod shards;
 
-use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc as std_mpsc};
@@ -219,23 +218,9 @@ impl Running {
         self.certificates.reload()
     }
 
-    /// Serves until SIGTERM or SIGINT, then stops.
-    ///
-    /// # Errors
-    /// The signal handlers cannot be installed. The node is stopped in that case too.
-    pub fn wait(mut self) -> io::Result<()> {
-        let Some(process) = self.process.take() else { return Ok(()) };
-        let signal = process.runtime.block_on(stop_signal());
-        process.end();
-        tracing::info!(signal = signal.as_ref().ok(), "stopped");
-        signal.map(|_| ())
-    }
-
     /// Stops the node: stops accepting requests, answers those in flight, and closes all connections.
-    pub fn stop(mut self) {
-        if let Some(process) = self.process.take() {
-            process.end();
-        }
+    pub fn stop(self) {
+        drop(self);
     }
 }
 
@@ -348,17 +333,6 @@ fn watch_disk(
         });
     });
     Ok((watch, thread.map_err(StartError::Thread)?))
-}
-
-/// Waits for SIGTERM or SIGINT.
-async fn stop_signal() -> io::Result<&'static str> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    tokio::select! {
-        _ = terminate.recv() => Ok("SIGTERM"),
-        _ = interrupt.recv() => Ok("SIGINT"),
-    }
 }
 
 /// A single node becomes leader after a few fsyncs. If it takes longer than this, waiting will not help.
