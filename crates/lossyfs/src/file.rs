@@ -4,9 +4,7 @@
 //! 1. `pending_bytes` is the total size of all pending writes.
 
 use std::collections::VecDeque;
-use std::ops::Range;
 
-use fuser::Errno;
 use mortarmq_util::Rng;
 
 use crate::blocks::Blocks;
@@ -30,7 +28,6 @@ pub(crate) struct File {
     pending: VecDeque<Change>,
     pending_bytes: usize,
     blocks: Blocks,
-    unreadable: Vec<Range<u64>>,
 }
 
 /// A change that no sync has covered yet.
@@ -51,14 +48,10 @@ impl File {
     }
 
     /// Bytes from `offset`, fewer than `size` at the end of the file.
-    pub(crate) fn read(&self, offset: u64, size: usize) -> Result<Vec<u8>, Errno> {
-        let end = offset.saturating_add(size as u64);
-        if self.unreadable.iter().any(|range| range.start < end && offset < range.end) {
-            return Err(Errno::EIO);
-        }
+    pub(crate) fn read(&self, offset: u64, size: usize) -> Vec<u8> {
         let start = usize::try_from(offset).map_or(self.current.len(), |offset| offset.min(self.current.len()));
         let end = start.saturating_add(size).min(self.current.len());
-        Ok(self.current[start..end].to_vec())
+        self.current[start..end].to_vec()
     }
 
     /// Writes bytes that are visible at once but not yet durable.
@@ -96,28 +89,6 @@ impl File {
         self.pending_bytes = 0;
     }
 
-    /// Flips a bit in the durable contents, and in the visible contents unless a write to that byte is pending.
-    pub(crate) fn flip_bit(&mut self, offset: usize, mask: u8) -> Option<()> {
-        let durable = self.synced.get_mut(offset)?;
-        if let Some(seen) = self.current.get_mut(offset)
-            && *seen == *durable
-        {
-            *seen ^= mask;
-        }
-        *durable ^= mask;
-        Some(())
-    }
-
-    /// Makes every read that touches a range fail.
-    pub(crate) fn fail_reads(&mut self, range: Range<u64>) {
-        self.unreadable.push(range);
-    }
-
-    /// Makes every range readable again.
-    pub(crate) fn heal_reads(&mut self) {
-        self.unreadable.clear();
-    }
-
     /// The file as it remains after a power loss.
     pub(crate) fn survivor(self, random: &mut Rng, loss: &mut Loss) -> Self {
         let mut bytes = self.synced;
@@ -127,7 +98,7 @@ impl File {
         let mut blocks = self.blocks;
         blocks.cut(bytes.len());
         blocks.occupy_filled(&bytes);
-        Self { current: bytes.clone(), synced: bytes, blocks, unreadable: self.unreadable, ..Self::default() }
+        Self { current: bytes.clone(), synced: bytes, blocks, ..Self::default() }
     }
 
     fn change(&mut self, change: Change) {

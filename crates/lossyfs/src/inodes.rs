@@ -10,7 +10,6 @@ mod contents;
 mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Component, Path};
 use std::time::SystemTime;
 
 use fuser::{Errno, FileAttr, FileType, INodeNo};
@@ -106,19 +105,6 @@ impl Inodes {
             return Err(Errno::ESTALE);
         }
         self.names.listing(directory).ok_or(Errno::ENOTDIR)
-    }
-
-    /// Resolves a path relative to the root to its inode.
-    pub(crate) fn find_path(&self, path: &Path) -> Result<u64, Errno> {
-        let mut inode = ROOT;
-        for component in path.components() {
-            inode = match component {
-                Component::Normal(name) => *self.listing(inode)?.get(name).ok_or(Errno::ENOENT)?,
-                Component::RootDir | Component::CurDir => inode,
-                Component::ParentDir | Component::Prefix(_) => return Err(Errno::EINVAL),
-            };
-        }
-        Ok(inode)
     }
 
     /// The inode's attributes, as `stat` reports them.

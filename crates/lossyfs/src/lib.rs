@@ -2,8 +2,8 @@
 //!
 //! It behaves like a disk behind a page cache: a write is readable at once, but only an fsync makes it durable.
 //! [`LossyFs::lose_power`] simulates a power loss: each pending write is kept, dropped or torn at sector boundaries, and
-//! each pending name change is kept or dropped, regardless of order. It can also inject sync, write and read errors, a full
-//! disk, stalls, a write rate and bit flips. The real binary and shell tools run on it at full speed. It does not depend on the broker.
+//! each pending name change is kept or dropped, regardless of order. It can also inject sync and write errors, a full
+//! disk, stalls and a write rate. The real binary and shell tools run on it at full speed. It does not depend on the broker.
 //!
 //! A test mounts it, starts a process on it, kills the process, triggers a seeded power loss, and restarts the process. No
 //! remount is needed: handles opened before the power loss become stale.

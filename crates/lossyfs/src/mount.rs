@@ -6,7 +6,6 @@ use std::ffi::CString;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::num::NonZeroU64;
-use std::ops::Range;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,7 +14,6 @@ use std::time::Duration;
 use fuser::{BackgroundSession, Config, Errno, Session, SessionACL};
 
 use crate::blocks::BLOCK_BYTES;
-use crate::inodes::Inodes;
 use crate::kernel::{mount, unmount};
 use crate::operations::Operations;
 use crate::power::Loss;
@@ -126,31 +124,6 @@ impl LossyFs {
         self.shared.lock().faults.write_rate = bytes_per_s;
     }
 
-    /// Flips a bit of a file's durable bytes. A reader sees it too, unless a write to that byte is pending.
-    ///
-    /// # Errors
-    /// `NotFound` if the file does not exist; `InvalidInput` if no byte at `offset` is durable or `bit` is not 0 to 7.
-    pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) -> io::Result<()> {
-        let mask = 1u8.checked_shl(u32::from(bit)).ok_or(io::ErrorKind::InvalidInput)?;
-        self.on_file(path, |inodes, inode| inodes.flip_bit(inode, offset, mask))
-    }
-
-    /// Makes every read that touches these bytes of a file fail with `EIO`, also after a power loss.
-    ///
-    /// # Errors
-    /// `NotFound` if the file does not exist.
-    pub fn fail_reads(&self, path: &Path, range: Range<u64>) -> io::Result<()> {
-        self.on_file(path, |inodes, inode| inodes.fail_reads(inode, range))
-    }
-
-    /// Makes all of a file readable again.
-    ///
-    /// # Errors
-    /// `NotFound` if the file does not exist.
-    pub fn heal_reads(&self, path: &Path) -> io::Result<()> {
-        self.on_file(path, Inodes::heal_reads)
-    }
-
     /// The number of file and directory syncs requested.
     #[must_use]
     pub fn syncs(&self) -> u64 {
@@ -161,13 +134,6 @@ impl LossyFs {
     #[must_use]
     pub fn writes(&self) -> u64 {
         self.shared.lock().faults.writes()
-    }
-
-    fn on_file<T>(&self, path: &Path, act: impl FnOnce(&mut Inodes, u64) -> Result<T, Errno>) -> io::Result<T> {
-        let path = path.strip_prefix(&self.mount_point).unwrap_or(path);
-        let mut state = self.shared.lock();
-        let answer = state.inodes.find_path(path).and_then(|inode| act(&mut state.inodes, inode));
-        answer.map_err(|error| io::Error::from_raw_os_error(error.code()))
     }
 }
 

@@ -11,7 +11,7 @@ impl Inodes {
     /// Bytes of a file, fewer than `size` at its end.
     pub(crate) fn read(&self, inode: u64, offset: u64, size: usize) -> Result<Vec<u8>, Errno> {
         match &self.inodes.get(&inode).ok_or(Errno::ESTALE)?.kind {
-            Kind::File(file) => file.read(offset, size),
+            Kind::File(file) => Ok(file.read(offset, size)),
             Kind::Directory => Err(Errno::EISDIR),
         }
     }
@@ -54,27 +54,6 @@ impl Inodes {
                 file.set_len(end);
             }
             file.reserve(start, size);
-            Ok(())
-        })
-    }
-
-    /// Flips bits of a durable byte.
-    pub(crate) fn flip_bit(&mut self, inode: u64, offset: u64, mask: u8) -> Result<(), Errno> {
-        self.change_file(inode, |file, _| file.flip_bit(in_memory(offset)?, mask).ok_or(Errno::EINVAL))
-    }
-
-    /// Makes every read that touches a range of a file fail.
-    pub(crate) fn fail_reads(&mut self, inode: u64, range: Range<u64>) -> Result<(), Errno> {
-        self.change_file(inode, |file, _| {
-            file.fail_reads(range);
-            Ok(())
-        })
-    }
-
-    /// Makes all of a file readable again.
-    pub(crate) fn heal_reads(&mut self, inode: u64) -> Result<(), Errno> {
-        self.change_file(inode, |file, _| {
-            file.heal_reads();
             Ok(())
         })
     }

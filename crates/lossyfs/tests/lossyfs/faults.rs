@@ -1,6 +1,5 @@
 //! Tests that each injected fault occurs exactly once, at the requested point.
 
-use std::io::ErrorKind::{InvalidInput, NotFound};
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
@@ -154,49 +153,6 @@ fn a_slow_sync_stops_no_one_else_and_ends_with_an_error_when_the_power_goes() {
         assert_eq!(errno(sync.join().expect("no panic")), Errno::STALE);
     });
     assert!(start.elapsed() < DELAY, "nobody waited for it");
-}
-
-#[test]
-#[ignore = "needs FUSE"]
-fn a_flipped_bit_is_read_now_and_after_a_power_loss() {
-    let Some(mounted) = mounted() else { return };
-    mounted.durable_file("file", &[0; 10]);
-    mounted.fs.flip_bit(&mounted.path("file"), 3, 6).expect("flipped");
-    mounted.fs.flip_bit(std::path::Path::new("file"), 4, 0).expect("flipped");
-    let corrupt = [0, 0, 0, 64, 1, 0, 0, 0, 0, 0];
-    assert_eq!(mounted.read("file").expect("read"), corrupt);
-    mounted.fs.lose_power(1);
-    assert_eq!(mounted.read("file").expect("read"), corrupt);
-    let file = std::fs::File::options().write(true).open(mounted.path("file")).expect("opened");
-    file.write_all_at(&[9; 10], 0).expect("written");
-    mounted.fs.flip_bit(&mounted.path("file"), 3, 6).expect("flipped under a pending write");
-    assert_eq!(mounted.read("file").expect("read"), [9; 10], "what is cached hides the medium");
-    let errors = [
-        mounted.fs.flip_bit(&mounted.path("file"), 10, 0),
-        mounted.fs.flip_bit(&mounted.path("file"), 0, 8),
-        mounted.fs.flip_bit(&mounted.path("none"), 0, 0),
-    ];
-    let kinds = errors.map(|answer| answer.expect_err("refused").kind());
-    assert_eq!(kinds, [InvalidInput, InvalidInput, NotFound]);
-}
-
-#[test]
-#[ignore = "needs FUSE"]
-fn reads_of_a_bad_range_fail_until_it_is_healed() {
-    let Some(mounted) = mounted() else { return };
-    mounted.durable_file("file", &[5; 2000]);
-    mounted.fs.fail_reads(&mounted.path("file"), 600..700).expect("marked");
-    for seed in 0..2 {
-        let file = std::fs::File::open(mounted.path("file")).expect("opened");
-        assert_eq!(errno(file.read_exact_at(&mut [0; 1], 699)), Errno::IO);
-        file.read_exact_at(&mut [0; 600], 0).expect("before it");
-        file.read_exact_at(&mut [0; 1300], 700).expect("after it");
-        assert_eq!(errno(mounted.read("file")), Errno::IO);
-        drop(file);
-        mounted.fs.lose_power(seed);
-    }
-    mounted.fs.heal_reads(&mounted.path("file")).expect("healed");
-    assert_eq!(mounted.read("file").expect("read"), [5; 2000]);
 }
 
 #[test]
