@@ -304,7 +304,7 @@ fn answer_attributes(reply: ReplyAttr, answer: Result<FileAttr, Errno>) {
     }
 }
 
-fn answer_empty(reply: ReplyEmpty, answer: Result<(), Errno>) {
+pub(crate) fn answer_empty(reply: ReplyEmpty, answer: Result<(), Errno>) {
     match answer {
         Ok(()) => reply.ok(),
         Err(error) => reply.error(error),

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use fuser::{Errno, ReplyEmpty};
 
+use crate::operations::answer_empty;
 use crate::state::{Shared, State};
 
 /// A sync in progress.
@@ -31,13 +32,13 @@ impl Shared {
         if delay.is_zero() {
             let answer = state.finish_sync(&sync);
             drop(state);
-            return answer_with(reply, answer);
+            return answer_empty(reply, answer);
         }
         drop(state);
         let shared = Arc::clone(self);
         let finish = move || {
             let answer = shared.finish_sync_after(delay, &sync);
-            answer_with(reply, answer);
+            answer_empty(reply, answer);
         };
         // If the spawn fails, the reply is dropped, which returns EIO.
         drop(Builder::new().name("lossyfs-sync".to_owned()).spawn(finish));
@@ -75,12 +76,5 @@ impl State {
             return Err(Errno::EIO);
         }
         self.inodes.sync(sync.inode)
-    }
-}
-
-fn answer_with(reply: ReplyEmpty, answer: Result<(), Errno>) {
-    match answer {
-        Ok(()) => reply.ok(),
-        Err(error) => reply.error(error),
     }
 }
