@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use mortarmq_node::{AdminOperation, Call, CallResponse, Delivery, ErrorCode, GroupName, Receive, Request, SeekTarget};
 use mortarmq_shard::{LeaseStyle, SettleKind};
 use mortarmq_storage::{Disk, MemoryDisk};
-use mortarmq_types::{Cause, MemberId, Mutant, Partition, Seq, TopicIncarnation};
+use mortarmq_types::{Cause, MemberId, Partition, Seq, TopicIncarnation};
 
 use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, settle, subscribe, trace_of, waits_of};
 
@@ -233,7 +233,7 @@ fn repeated_receive_learns_that_its_topic_was_deleted() {
 #[cfg(feature = "mutants")]
 #[should_panic = "Backpressure"]
 fn repeat_that_ends_its_lease_is_noticed() {
-    mortarmq_types::mutants::choose(Some(Mutant::RepeatEndsLease));
+    mortarmq_types::mutants::choose(Some(mortarmq_types::Mutant::RepeatEndsLease));
     p5_repeated_receive_keeps_the_lease_of_a_corrupt_record();
 }
 
