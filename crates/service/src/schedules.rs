@@ -14,7 +14,6 @@ use mortarmq_shard::command::Editor;
 use mortarmq_shard::names::check_name;
 use mortarmq_shard::recurring::{Definition, Recurring, RecurringError, Timing, Validation};
 use mortarmq_shard::{Catalog, Listing, Times};
-use mortarmq_wire::Subcode;
 use mortarmq_wire::{ErrorCode, Outcome};
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -299,7 +298,7 @@ fn check_schedule_name(name: &str) -> Result<(), Failure> {
 }
 
 fn invalid(text: impl Into<String>) -> Failure {
-    Failure::new(ErrorCode::MalformedPayload, text).with_subcode(Subcode::InvalidSchedule)
+    Failure::new(ErrorCode::MalformedPayload, text)
 }
 
 /// Short enough that a new schema does not make a schedule of one per second miss an occurrence.

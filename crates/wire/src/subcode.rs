@@ -20,8 +20,6 @@ pub enum Subcode {
     GroupRequired,
     /// the message exists, but the group starts after it
     GroupStartsLater,
-    /// a schedule's timing or message is invalid
-    InvalidSchedule,
     /// the schema is valid, but is not known to accept everything that the current version does
     SchemaIncompatible,
     /// the request used plain HTTP on a listener that requires TLS

@@ -10,7 +10,7 @@ use mortarmq_shard::command::{Editor, Overdue, RecurringAction, RecurringCommand
 use mortarmq_shard::recurring::{Definition, Recurring, RecurringError, TOPIC_BYTES_MAX};
 use mortarmq_shard::{Command, Outcome, Refusal, Topic};
 use mortarmq_types::{TopicIncarnation, WallTime};
-use mortarmq_wire::{ErrorCode, Subcode};
+use mortarmq_wire::ErrorCode;
 
 use super::publisher::obstacle;
 use super::{calendar, message};
@@ -173,7 +173,7 @@ pub(crate) fn first_occurrence(
     definition: &Arc<Definition>,
 ) -> Result<WallTime, Failure> {
     let state = base.state();
-    let invalid = |text: String| Failure::new(ErrorCode::MalformedPayload, text).with_subcode(Subcode::InvalidSchedule);
+    let invalid = |text: String| Failure::new(ErrorCode::MalformedPayload, text);
     definition.check_target(topic).map_err(|refusal| failure(&refusal))?;
 
     let trial = Recurring {

@@ -29,10 +29,6 @@ fn expect_subcodes(api: &Api) {
     delayed().expect(202);
     delayed().expect(429).expect_subcode("BACKPRESSURE", Some("DELAY_LIMIT"));
 
-    let schedule =
-        api.put("/v1/topics/jobs/schedules/nightly", json!({"cron": "61 * * * *", "message": {"payload": 1}}));
-    schedule.expect(400).expect_subcode("MALFORMED_PAYLOAD", Some("INVALID_SCHEDULE"));
-
     let typed = api.create("typed", json!({"schema": {"type": "object"}}));
     let change = |kind| typed.patch(json!({"schema": {"type": kind}})).expect(400);
     change("string").expect_subcode("SCHEMA_REFUSED", Some("SCHEMA_INCOMPATIBLE"));
