@@ -3,10 +3,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use mortarmq_node::{
-    AdminOperation, Call, CatalogChange, ErrorCode, Node, Outcome, Output, Request, Response, ScheduleChange, Source,
-    Subscribe,
-};
+use mortarmq_node::{AdminOperation, ErrorCode, Node, Outcome, Output, Request, Response, Source, Subscribe};
 use mortarmq_shard::{SettleItem, SettleKind};
 use mortarmq_sim::plan::{Settings, Shape};
 use mortarmq_sim::script::{Load, Script};

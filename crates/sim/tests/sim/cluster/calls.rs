@@ -1,11 +1,11 @@
 //! Calls: routing through any node, retries across a change of leader, and waiting receives.
 
 use mortarmq_node::{
-    Call, CallReply, CallResponse, Candidate, ErrorCode, GroupName, Node, Outcome, Output, Query, QueryResponse,
-    Receive, Received, Settlement,
+    Call, CallReply, CallResponse, Candidate, GroupName, Node, Outcome, Output, Query, QueryResponse, Receive,
+    Received, Settlement,
 };
 use mortarmq_shard::{LeaseStyle, SettleKind};
-use mortarmq_sim::plan::{Settings, Shape};
+use mortarmq_sim::plan::Shape;
 use mortarmq_sim::script::Script;
 use mortarmq_types::{Cause, MemberId, Mutant, TopicIncarnation, mutants};
 

@@ -1,13 +1,11 @@
 //! Routes and commits that enter at a follower.
 
 use mortarmq_node::{
-    AdminOperation, Call, CatalogChange, Delivery, ErrorCode, GroupName, GroupSettles, Output, Query, Request,
-    Response, SingleSettle, fold,
+    AdminOperation, Call, CatalogChange, Delivery, GroupName, GroupSettles, Request, Response, SingleSettle, fold,
 };
 use mortarmq_shard::exchange::{Binding, Destination, ExchangeDefinition};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{ExchangeCommand, NewRoute, PublishRun, PublishRunBuilder, RecordSizes, SettleKind};
-use mortarmq_sim::plan::Settings;
 use mortarmq_sim::script::Script;
 
 use crate::support::{followers, idle, subscribe, transfer};
