@@ -481,3 +481,26 @@ def test_files_for_another_server_stop_no_url_that_names_none(outbox, certificat
     done = outbox.status(f"{outbox.url}?sslmode=verify-full", SSL_CERT_FILE=outbox.directory / "ca.pem")
     assert done.returncode == 0, done.stderr
     assert ("has no effect" in done.stderr, unusable in done.stderr) == (bool(unusable), True), done.stderr
+
+
+def test_expired_list_at_home_still_revokes_a_certificate_of_the_system(outbox, certificates):
+    (home := outbox.directory / ".postgresql").mkdir()
+    certificates.with_extensions("db", "db", f"{LEAF}IP:127.0.0.1", "ca")
+    certificates.serve("db")
+    (home / "root.crt").hardlink_to(outbox.directory / "ca.pem")
+
+    stale = "-crl_lastupdate 20200101000000Z -crl_nextupdate 20200102000000Z"
+    for revoked in ([], ["db"]):
+        (home / "root.crl").write_text(certificates.revoke("ca", *revoked, options=stale))
+        done = outbox.status(f"{outbox.url}?sslmode=verify-full", SSL_CERT_FILE=outbox.directory / "ca.pem")
+        assert (done.returncode != 0, "is revoked" in done.stderr) == (bool(revoked), bool(revoked)), done.stderr
+
+
+def test_delta_list_is_refused(outbox, certificates):
+    certificates.from_request("db", "db", "ca")
+    certificates.serve("db")
+    delta = certificates.revoke("ca", "db", scope="2.5.29.27=critical,ASN1:INTEGER:1")
+    (outbox.directory / "ca.crl").write_text(certificates.revoke("ca") + delta)
+
+    done = outbox.status(certificates.url(f"sslcrl={outbox.directory}/ca.crl"))
+    assert (done.returncode, "delta list" in done.stderr) == (2, True), done.stderr

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use mortarmq_text::file::tidy_pem;
 use openssl::ssl::SslFiletype;
 use openssl::x509::store::{X509Lookup, X509StoreBuilder};
+use x509_parser::oid_registry::OID_X509_EXT_DELTA_CRL_INDICATOR;
+use x509_parser::pem::Pem;
 
 use super::url::Parameters;
 use super::{UrlError, environment};
@@ -41,6 +43,9 @@ impl CrlFiles {
     /// Adds all lists to a store. Fails if there are none.
     pub(super) fn load(&self, store: &mut X509StoreBuilder) -> io::Result<()> {
         let text = self.read()?;
+        if Pem::iter_from_buffer(&text).map_while(Result::ok).any(|pem| is_delta(&pem.contents)) {
+            return Err(io::Error::other("a delta list would be ignored; use the complete list of its CA"));
+        }
         let lookup = store.add_lookup(X509Lookup::file())?;
 
         // OpenSSL takes lists only by path, and would skip some in a file that is not tidy. A pipe needs no writable directory.
@@ -69,6 +74,12 @@ impl CrlFiles {
         }
         Ok(text)
     }
+}
+
+/// Whether a list has only the changes since another one.
+fn is_delta(der: &[u8]) -> bool {
+    let Ok((_, list)) = x509_parser::parse_x509_crl(der) else { return false };
+    list.extensions().iter().any(|extension| extension.oid == OID_X509_EXT_DELTA_CRL_INDICATOR)
 }
 
 /// Whether a file has the name that `openssl rehash` gives to a list, such as `1a2b3c4d.r0`.

@@ -23,6 +23,8 @@ pub(super) struct Trust {
     anchors: Vec<X509>,
     name_check: NameCheck,
     crls: Option<CrlFiles>,
+    /// Whether it only looks for a revocation, which counts even in an expired list.
+    pub(super) only_revokes: bool,
 }
 
 /// When a certificate must name the host.
@@ -43,13 +45,13 @@ impl Trust {
 
         // Anybody can get a certificate from the system's CAs, so only its name means anything.
         let name_check = if *roots == Roots::System { NameCheck::Always } else { name_check };
-        Ok(Self { anchors, name_check, crls })
+        Ok(Self { anchors, name_check, crls, only_revokes: false })
     }
 
     /// Adds the system's CAs, if there are any. They need no revocation list, but a list that revokes their certificate counts.
     pub(super) fn and_system(self) -> Vec<Self> {
         let Ok(system) = Self::new(&Roots::System, NameCheck::Always, None) else { return vec![self] };
-        let system_with_crls = Self { crls: self.crls.clone(), ..system.clone() };
+        let system_with_crls = Self { crls: self.crls.clone(), only_revokes: true, ..system.clone() };
         vec![self, system_with_crls, system]
     }
 
@@ -79,6 +81,9 @@ impl Trust {
             crls.load(&mut store).map_err(|error| Refusal::UnreadableLists(error.to_string()))?;
         } else {
             parameters.set_flags(X509VerifyFlags::PARTIAL_CHAIN)?;
+        }
+        if self.only_revokes {
+            parameters.set_flags(X509VerifyFlags::NO_CHECK_TIME)?;
         }
         store.set_param(&parameters)?;
 

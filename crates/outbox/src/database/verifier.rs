@@ -48,8 +48,9 @@ impl ServerCertVerifier for Verifier {
         let mut refusals = Vec::new();
         for trust in trusts {
             match trust.verify(&certificate, &intermediates, &name.to_str()) {
-                Ok(()) => return Ok(ServerCertVerified::assertion()),
                 Err(revoked @ Refusal::Revoked(_)) => return Err(wrap(revoked)),
+                _ if trust.only_revokes => {}
+                Ok(()) => return Ok(ServerCertVerified::assertion()),
                 Err(refusal) => refusals.push(refusal),
             }
         }
