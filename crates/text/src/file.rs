@@ -76,9 +76,12 @@ pub fn decode_stream<'a>(mut source: impl BufRead + Send + 'a) -> io::Result<Box
 /// byte order mark or without a line break, and does not say so. The text around the sections need not be UTF-8.
 ///
 /// # Errors
-/// As for [`decode`].
+/// As for [`decode_stream`].
 pub fn tidy_pem(bytes: &[u8]) -> io::Result<Vec<u8>> {
-    let text = String::from_utf8_lossy(&decode(bytes)?).replace('\u{feff}', "\n");
+    let mut text = Vec::new();
+    decode_stream(bytes)?.read_to_end(&mut text)?;
+
+    let text = String::from_utf8_lossy(&text).replace("\r\n", "\n").replace(['\r', '\u{feff}'], "\n");
     let text = text.replace("----------BEGIN", "-----\n-----BEGIN");
     Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect::<String>().into_bytes())
 }
