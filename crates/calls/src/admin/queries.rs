@@ -216,7 +216,6 @@ table! {
 
     /// The names of the topics in the family of one topic.
     Family(topic: String) -> Vec<String> {
-        // It is sent only once the leader has reported shards, and the origin may not have caught up with that version.
         target: Target::Topic(topic), audience: Audience::AnyGrant
     }
 }

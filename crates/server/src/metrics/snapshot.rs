@@ -197,7 +197,6 @@ fn unread_series(topics: &[TopicStats]) -> Series {
     unread
 }
 
-/// Leaves out the groups whose leader is too old to report the value.
 fn dropped_series(topics: &[TopicStats]) -> Series {
     let help = "Messages dropped for the group, by reason";
     let mut dropped = Series::counter("mortarmq_topic_messages_dropped", help);
