@@ -167,7 +167,8 @@ pub struct SeekRequest {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[schema(as = Moved)]
 pub struct Repositioned {
-    /// Messages that will be delivered again.
+    /// Messages that will be delivered again. The deletion of a group reports none.
+    #[serde(default)]
     pub replayed: u64,
     /// Messages that were skipped.
     pub dropped: u64,
