@@ -126,7 +126,7 @@ impl Lines {
         let is_ended = line.pop_if(|last| *last == b'\n').is_some();
         if self.form == Form::Text {
             line.pop_if(|last| *last == b'\r');
-            if is_first && line.contains(&0) {
+            if is_first && line.len() <= self.limit && line.contains(&0) {
                 return Err(zero_byte());
             }
             if is_first && !is_ended && line.len() <= self.limit && line.contains(&b'\r') {

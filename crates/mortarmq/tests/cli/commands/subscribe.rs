@@ -48,7 +48,7 @@ fn a_pipe_settles_each_message_by_its_reply() {
 #[test]
 fn any_key_and_the_headers_reach_the_command() {
     let (_folder, broker) = broker_with_topic(&[]);
-    broker.run_with_stdin(&["pub", "orders", "--lines", "--key-separator", ":", "-H", "a=b"], b"\0\xff:v\n");
+    broker.run_with_stdin(&["pub", "orders", "--lines", "--raw", "--key-separator", ":", "-H", "a=b"], b"\0\xff:v\n");
     let script = r#"echo "[$MORTARMQ_KEY] $MORTARMQ_KEY_BASE64 $MORTARMQ_HEADERS""#;
     let done = broker.run(&["sub", "orders", "-g", "g", "-n", "1", "--timeout", "20s", "--exec", script]);
     assert_eq!((done.code, &*done.stderr), (Some(0), "[] AP8= [{\"name\":\"a\",\"value\":\"b\"}]\n"));
