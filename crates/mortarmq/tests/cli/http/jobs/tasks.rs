@@ -208,7 +208,7 @@ fn paused_task_whose_workers_die_is_shown_as_both() {
     cluster.nodes[0].rows(&["groups", "pause", "mail/default"]);
 
     let failing = || {
-        let found = api.get("/v1/findings?tasks=true").expect(200).json()["findings"].take();
+        let found = api.get("/v1/findings").expect(200).json()["findings"].take();
         found.as_array().unwrap().iter().find(|finding| finding["kind"] == "failing_task").cloned()
     };
     let finding = wait_for(Duration::from_secs(60), failing);
@@ -251,7 +251,7 @@ fn lists_and_findings_span_shards() {
     assert_eq!(all_jobs(admin, "limit=5").len(), 12);
 
     let of_kind = |api: &Api, kind: &str| {
-        let found = api.get("/v1/findings?tasks=true").expect(200).json()["findings"].take();
+        let found = api.get("/v1/findings").expect(200).json()["findings"].take();
         found.as_array().unwrap().iter().find(|finding| finding["kind"] == kind).cloned()
     };
     let stuck = wait_for(Duration::from_secs(60), || of_kind(admin, "stuck_parent"));
@@ -263,8 +263,7 @@ fn lists_and_findings_span_shards() {
 
     let web = admin.create_user("web", json!([{"action": "produce", "patterns": ["mail"]}]));
     assert_eq!((of_kind(&web, "failing_task").unwrap().get("error"), of_kind(&web, "stuck_parent")), (None, None));
-    let released = admin.get("/v1/findings").text;
-    assert!(!released.contains("failing_task") && !released.contains("stuck_parent"), "{released}");
+    assert!(admin.get("/v1/findings?tasks=true").expect(200).text.contains("stuck_parent"));
 }
 
 fn save(task: &Topic, job: &Value, values: Value) {
