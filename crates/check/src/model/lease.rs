@@ -48,13 +48,13 @@ pub(crate) fn earliest_failure(pair: &Pair<'_>, delivery: &Delivery) -> u64 {
     nacks.map(|nack| nack.span.call).chain(earliest_canceled_end(pair, delivery)).fold(expiry.unwrap_or(0), u64::min)
 }
 
-/// The earliest time at which a rejected ack or nack can have ended the lease of a message that was canceled while it ran.
+/// The earliest time at which an ack or nack can have ended the lease of a message that was canceled while it ran.
 fn earliest_canceled_end(pair: &Pair<'_>, delivery: &Delivery) -> Option<u64> {
-    // A refused transaction changes nothing.
-    let rejected = pair
-        .settles_of(delivery)
-        .filter(|settle| is_end(settle) && settle.outcome != Outcome::Ok && settle.txn.is_none());
-    let ends = rejected.flat_map(|settle| {
+    // A refused transaction changes nothing. An ack of the message succeeds although the message is gone.
+    let ineffective = pair.settles_of(delivery).filter(|settle| {
+        is_end(settle) && (settle.outcome != Outcome::Ok || settle.is_message_ack()) && settle.txn.is_none()
+    });
+    let ends = ineffective.flat_map(|settle| {
         pair.context
             .actions(OperateAction::Cancel, pair.path, pair.msg)
             .filter(|cancel| delivery.span.may_precede(&cancel.span) && cancel.span.may_precede(&settle.span))
