@@ -46,7 +46,7 @@ impl World {
         let Some(leader) = self.leader().filter(|leader| self.last_leader() == Some(*leader)) else { return };
         let Some(table) = self
             .main_node()
-            .filter(|node| !node.shard().state().is_outdated())
+            .filter(|node| u64::from(node.shard().state().defaults().apply_version) >= self.settings.apply_version)
             .map(|node| node.shard().state().nodes.clone())
         else {
             return;
