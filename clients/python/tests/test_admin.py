@@ -8,7 +8,16 @@ from datetime import UTC, datetime
 import pytest
 
 from harness import until
-from mortarmq import AsyncClient, Client, ConflictError, InvalidRequestError, NotFoundError, Reject, _operations
+from mortarmq import (
+    AsyncClient,
+    Client,
+    ConflictError,
+    InvalidRequestError,
+    NotFoundError,
+    RefusedError,
+    Reject,
+    _operations,
+)
 
 
 def reject(message):
@@ -173,3 +182,9 @@ def test_worker_is_named(client, topic, start):
     start(topic, lambda message: None)
     (worker,) = until(lambda: client.get_group(topic).get("workers"))
     assert worker["client"] == f"mortarmq-python {socket.gethostname()}:{os.getpid()}"
+
+
+def test_dead_letters_without_states_are_refused(connect, stub):
+    stub.responses = [(200, {}, '{"dead_letters":[{"standing":"pending"}]}')]
+    with pytest.raises(RefusedError, match="upgrade the brokers first"):
+        connect(stub.url).list_dead_letters("t", partition=0)

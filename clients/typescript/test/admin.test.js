@@ -176,3 +176,8 @@ test("ensureTopic reports differences", async (t) => {
   const warnings = mock.calls.map((call) => call.arguments[0]);
   assert.deepEqual(warnings, [`the topic ${topic} exists with lease_ms=120000, not '3m', and stays as it is`]);
 });
+
+test("dead letters without states are refused", async (t) => {
+  const { url } = await stub(t, [200, '{"dead_letters":[{"standing":"pending"}]}']);
+  await assert.rejects(new Client(url).listDeadLetters("t", { partition: 0 }), /upgrade the brokers first/);
+});

@@ -1,6 +1,7 @@
 /** The arguments and requests of the calls on dead letters. */
 
 import { checkNames, warn } from "../checks.js";
+import { RefusedError } from "../errors.js";
 import { Message, type DeadLetter, type MessageFields } from "../message.js";
 import type { Nodes } from "../nodes.js";
 import { path, type Request } from "../request.js";
@@ -36,6 +37,11 @@ export async function listDeadLetters(nodes: Nodes, topic: string, options: Peek
   let target: string | undefined;
   const found = await readMessages(nodes, topic, "dlq", options, (body: DeadLetterPage) => {
     target = body.dead_letter_queue;
+    // Without the states, the list would be empty as if all were well.
+    if (body.dead_letters.some(({ state_name }) => !state_name)) {
+      throw new RefusedError("the broker is older than this client; upgrade the brokers first");
+    }
+
     const unsettled = body.dead_letters.filter(({ state_name }) => UNSETTLED.includes(state_name));
     return { items: unsettled.map(deadLetter), last: body.dead_letters.at(-1)?.message };
   });

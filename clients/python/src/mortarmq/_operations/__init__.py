@@ -227,6 +227,8 @@ def list_dead_letters(topic: str, *, partition: int | None = None, limit: int = 
             body = yield _page(topic, "dlq", index, first, _PAGE_MAX)
             if not (page := body["dead_letters"]):
                 break
+            if "state_name" not in page[0]:
+                raise RefusedError("the broker is older than this client; upgrade the brokers first")
             found += (_dead_letter(it) for it in page if it["state_name"] in _UNSETTLED)
             first = page[-1]["message"]["sequence"] + 1
 
