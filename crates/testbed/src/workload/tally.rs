@@ -303,7 +303,8 @@ mod tests {
 
         let path = json!({"topic": "orders", "group": "billing", "produced": produced, "delivered": delivered,
             "dropped": 0, "dlq": dlq, "depth": depth});
-        let balance = serde_json::from_value(json!({"commit_index": 1, "epoch": 1, "paths": [path]}));
+        let view = json!({"commit_index": 1, "epoch": 1, "paths": [path], "links": [], "without_group": []});
+        let balance = serde_json::from_value(view);
         tally.violations(&balance.expect("a balance"), &[(PATH.to_owned(), 1)])
     }
 

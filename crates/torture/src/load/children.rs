@@ -72,7 +72,7 @@ mod tests {
                 "dropped": 0, "dlq": 0, "depth": produced});
             let link = json!({"parent": "orders", "child": "orders-same", "attached": true, "enqueued": enqueued,
                 "copied": copied, "dropped": dropped, "lag": lag, "due": 0});
-            let view = json!({"commit_index": 9, "epoch": 1, "paths": [path], "links": [link]});
+            let view = json!({"commit_index": 9, "epoch": 1, "paths": [path], "links": [link], "without_group": []});
             check_links(&serde_json::from_value(view).expect("a balance")).is_ok()
         };
         assert!(checked(3, [5, 3, 0, 2]));
