@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from ... import views
 from ...errors import Reject
 from .._runner.execution import Execution, Suspension
+from .._runner.step_requests import perform
 from .._status import WAITING_FOR, has_ended, read_jobs
 from ..job import Job
 from .base import Payload, Steps, inside_run
@@ -62,7 +63,7 @@ class AttemptSteps(Steps):
         parent, group, replay = self._execution.fields["id"], self._execution.message.group, self.values.replay
         # A replay and another group run the job under the same id, and need children of their own.
         key = hashlib.sha256(f"{parent}\n{group}\n{replay}\n{name}".encode()).hexdigest()
-        jobs = self.values.perform(lambda: task._enqueue_many(payloads, key, parent), task._registry.client)
+        jobs = perform(self._execution, lambda: task._enqueue_many(payloads, key, parent), task._registry.client)
 
         # The save follows even if the job must stop, because the broker remembers the key only for a while.
         self.values.put(name, {"$step": "children", "ids": [job.id for job in jobs]})
@@ -150,7 +151,7 @@ class AttemptSteps(Steps):
         """Replaces each superseded job by the one that runs in its place."""
         found: dict[str, views.Job | None] = {}
         while unread := [job_id for job_id in dict.fromkeys(ids) if job_id not in found]:
-            found |= self.values.perform(partial(read_jobs, unread), self._client)
+            found |= perform(self._execution, partial(read_jobs, unread), self._client)
             ids = [_last_known(job_id, found) for job_id in ids]
         return ids, [found[job_id] for job_id in ids]
 

@@ -3,19 +3,16 @@
 import json
 import threading
 import time
-from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from collections.abc import Iterator
+from typing import Any
 
-from ..._consumer import TRANSIENT
 from ..._operations import Operation, path
 from ..._retry import Request, encode_json
-from ...client import Client
 from ...errors import LeaseLostError, MortarMQError, Reject, StaleLeaseError
 from .._runner.execution import Execution
+from .._runner.step_requests import perform
 from .._status import PROGRESS, read_saved
 from .._worker.protocol import VALUE_BYTES_MAX
-
-T = TypeVar("T")
 
 MISSING: Any = object()
 """Stands for a name without a value, since `None` is a value."""
@@ -111,31 +108,12 @@ class SavedValues(Values):
             timer.cancel()
         self._save_progress()
 
-    def perform(self, operation: Callable[[], Operation[T]], client: Client) -> T:
-        """Repeats the operation until it succeeds or the attempt is over, so that an outage costs no attempt."""
-        execution = self._execution
-
-        def send(request: Request) -> Any:
-            request.is_abandoned = lambda: execution.was_stopped or not execution.is_running()
-            request.outlasts_proxy = True
-            return client._send(request)
-
-        while True:
-            try:
-                return client._run(operation(), send)
-            except TRANSIENT as error:
-                execution.message.check_lease()
-                if not execution.is_running():
-                    raise
-                execution.log.warning("cannot complete a step, and will keep trying: %s", error.args[0])
-                time.sleep(min(client._nodes.timeout / 20, 1))
-
     def _read(self) -> None:
         if self._is_read:
             return
 
         job_id, group = self._execution.fields["id"], self._execution.message.group
-        saved = self.perform(lambda: read_saved(job_id, group), self._client)
+        saved = perform(self._execution, lambda: read_saved(job_id, group), self._client)
         if not saved["complete"]:
             raise Reject("retention has removed a part of the job's history, so steps could repeat; enqueue it again")
 
@@ -155,7 +133,7 @@ class SavedValues(Values):
             yield Request("POST", path(job.topic, "ack"), query, body)
 
         try:
-            self.perform(save, self._client)
+            perform(self._execution, save, self._client)
         except StaleLeaseError:
             self._execution.lose_lease()
 
