@@ -176,3 +176,11 @@ def test_steps_start_django_tasks_and_a_suspension_is_no_end(tasks, configure, f
     assert (child.return_value, child.args, child.kwargs, child.task.priority) == (2, [4], {"b": 2}, 5)
     parents = {it.id: it.headers.get("mortarmq-parent") for it in queues.client.peek("django.default")}
     assert [parents[it] for it in (parent.id, *ids)] == [None, parent.id, parent.id]
+
+
+def test_a_step_is_refused_in_a_transaction_of_its_job_but_not_of_its_test(tasks, configure):
+    queues = configure()
+    tasks.step_in_atomic.enqueue()
+    with transaction.atomic(), pytest.raises(Reject, match="'inside' is inside a transaction"):
+        queues.drain(raise_errors=True)
+    assert tasks.calls == ["outside"]

@@ -4,6 +4,7 @@ import asyncio
 import contextvars
 import dataclasses
 import functools
+import itertools
 import sqlite3
 import threading
 import time
@@ -163,11 +164,13 @@ def test_a_direct_call_that_never_starts_does_not_warn(app):
         (lambda double: step.save("a", float("nan")), Reject, "cannot be saved"),
         (lambda double: step.save("a", "\ud800"), Reject, "no JSON form"),
         (lambda double: step.progress(object()), Reject, "no JSON form"),
-        (lambda double: step.run("a", asyncio.sleep, 0), TypeError, "instead of doing its work"),
+        (lambda double: step.run("a", asyncio.sleep, 0), Reject, "instead of doing its work"),
         (lambda double: step.run(1, int), TypeError, "must be a str"),
-        (lambda double: step.run("", int), ValueError, "empty"),
-        (lambda double: step.load("a\n"), ValueError, "control character"),
-        (lambda double: step.sleep("a", -1), ValueError, "must be from 0"),
+        (lambda double: step.run("", int), Reject, "empty"),
+        (lambda double: step.load("a\n"), Reject, "control character"),
+        (lambda double: step.sleep("a", 1e12), ValueError, "must be from 0"),
+        (lambda double: step.sleep_until("a", datetime.now()), ValueError, "time zone"),
+        (lambda double: step.map("a", double, itertools.count()), Reject, "more than 1000 jobs"),
         (lambda double: step.wait("a", ["an id"]), TypeError, r"app\.job"),
         (lambda double: step.map("a", double, "text"), TypeError, "must be a list"),
         (lambda double: step.start("a", double, "text"), TypeError, "number is invalid"),
@@ -191,7 +194,7 @@ def test_steps_need_their_task_and_must_not_block_its_event_loop(app, tmp_path):
     errors = []
 
     def attempt(function, *arguments):
-        with pytest.raises(RuntimeError) as raised:
+        with pytest.raises((RuntimeError, Reject)) as raised:
             function(*arguments)
         errors.append(str(raised.value))
 
@@ -210,7 +213,7 @@ def test_steps_need_their_task_and_must_not_block_its_event_loop(app, tmp_path):
 
     for enqueue in (blocks.enqueue, lambda: charge.enqueue("a")):
         enqueue()
-        app.drain(raise_errors=True)
+        app.drain()
     attempt(step.progress, 1)
     for error, part in zip(errors, ["asyncio form", "only inside", "idempotent", "only inside"], strict=True):
         assert part in error
@@ -428,7 +431,7 @@ def test_a_child_without_a_stored_result_is_no_failed_job(app):
         step.wait("ended", step.start("child", huge))
 
     parent.enqueue()
-    with pytest.raises(ResultUnavailableError, match="has succeeded, but .* the limit is 65536"):
+    with pytest.raises(Reject, match="can never succeed: .* has succeeded, but .* the limit is 65536"):
         app.drain(raise_errors=True)
 
 

@@ -2,12 +2,17 @@
 
 import json
 
+import pytest
+
 from harness import until
 
 from .sites import Site, Worker
 
 STYLES = ["python", "python-async", "typescript"]
 HOUR_MS = 3_600_000
+
+python_only = pytest.mark.parametrize("style", STYLES[:2])
+typescript_only = pytest.mark.parametrize("style", STYLES[2:])
 
 
 def op(do: str, **fields: object) -> dict:
@@ -17,6 +22,10 @@ def op(do: str, **fields: object) -> dict:
 def run(name: str, *script: dict, **fields: object) -> dict:
     """Without a `value`, each call of its function returns another token."""
     return op("run", name=name, script=script, **fields)
+
+
+def seq(*script: dict) -> dict:
+    return op("seq", script=script)
 
 
 def sleep(name: str, ms: int) -> dict:

@@ -62,8 +62,6 @@ def test_an_ordered_job_blocks_its_key(steps):
     first = steps.enqueue(start("one", hold(), task="parent", key="other"), wait("one"), key="key")
     second = steps.enqueue(key="key")
     steps.wait_until_suspended(first)
-    own = steps.enqueue(start("one", task="parent", key="own"), key="own")
-    assert "same key" in steps.death(own)["last_error"]
 
     steps.open()
     steps.result(second)
@@ -76,8 +74,7 @@ def test_a_unique_job_can_be_superseded_halfway(steps):
     unique = {"key": "key", "headers": {"mortarmq-unique": "parent"}}
     first = steps.enqueue(run("first"), sleep("nap", HOUR_MS), **unique)
     steps.wait_until_suspended(first)
-    second = steps.enqueue(start("one", task="parent", key="key"), **unique)
-    assert "same key" in steps.death(second)["last_error"]
+    second = steps.enqueue(**unique)
     assert steps.site.wait_for_end(first)["superseded_by"]["id"] == second
 
 

@@ -6,19 +6,20 @@ import signal
 
 from harness import until
 
-from .scripts import HOUR_MS, fan_out, hold, op, run, start, text, wait
+from .scripts import HOUR_MS, fan_out, hold, op, python_only, run, start, text, wait
 
 
+@python_only
 def test_a_wait_matches_its_saved_outcomes_by_id(steps):
     steps.tasks["parent"] = {"max_attempts": 1}
     steps.serve()
     a, b, c = steps.enqueue_all([[text(1)], [text(2)], [text(3)]], "child")
 
     def enqueue(later_ids):
-        """Once the gate is open, the first wait runs, and takes the name from the second."""
+        """Once the gate is open, the later wait runs in place of the first."""
         closed = op("fail", unless="gate")
-        later = op("try", script=[closed, op("wait", name="all", ids=later_ids)])
-        return steps.enqueue(later, op("try", script=[op("wait", name="all", ids=[a, b])]), run("past"), closed)
+        first = [op("wait", name="all", ids=[a, b]), run("past"), closed]
+        return steps.enqueue(op("try", script=[closed, op("wait", name="all", ids=later_ids)], catch=first))
 
     reordered, replaced = jobs = [enqueue([b, a]), enqueue([a, c])]
     for job in jobs:
@@ -28,8 +29,7 @@ def test_a_wait_matches_its_saved_outcomes_by_id(steps):
         steps.change(job, "retry")
 
     assert steps.result(reordered)[0] == [None, [["xx"], ["x"]]]
-    error = steps.result(replaced)[0]
-    assert (error["error"], c in error["text"]) == ("Reject", True)
+    assert f"has no outcome of {c}" in steps.death(replaced)["last_error"]
 
 
 def test_a_replay_starts_children_of_its_own(steps):

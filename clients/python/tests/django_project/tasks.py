@@ -5,6 +5,7 @@ import time
 from contextlib import suppress
 
 from django.apps import apps
+from django.db import transaction
 from django.dispatch import receiver
 
 from mortarmq.tasks import Postpone, Reject, Retry, current_job, step
@@ -148,6 +149,13 @@ def divide_all(numbers):
     jobs = step.map("divide", divide.using(priority=5), numbers, b=2)
     step.sleep("nap", 3600)
     return [[job.id for job in jobs], step.wait("divided", jobs)]
+
+
+@task
+def step_in_atomic():
+    step.run("outside", transaction.atomic(calls.append), "outside")
+    with transaction.atomic():
+        step.run("inside", calls.append, "inside")
 
 
 @task

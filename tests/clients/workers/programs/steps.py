@@ -12,7 +12,8 @@ import json
 import os
 import signal
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
+from datetime import UTC, datetime
 from typing import Any
 
 from app import TICK, record
@@ -23,6 +24,12 @@ IS_ASYNC = bool(os.environ.get("ASYNC"))
 app = App()
 tasks = {}
 tokens = itertools.count()
+
+
+class CodedError(Exception):
+    def __init__(self, code):
+        super().__init__("planned failure")
+        self.code = code
 
 
 async def call(owner, name, /, *args, **kwargs):
@@ -89,6 +96,9 @@ class Interpreter:
     def do_sleep(self, name, ms):
         return call(step, "sleep", name, ms / 1000)
 
+    def do_sleep_until(self, name, at_ms):
+        return call(step, "sleep_until", name, datetime.fromtimestamp(at_ms / 1000, UTC))
+
     async def do_start(self, name, script, **options):
         self.handles[name] = await call(step, "start", name, enqueuer(**options), script)
         return self.handles[name].id
@@ -124,11 +134,40 @@ class Interpreter:
                 raise error
         return [it.result() for it in calls]
 
-    async def do_try(self, script):
+    async def do_settle(self, script):
+        if not IS_ASYNC:
+            return await self.do_together(script)
+
+        outputs = await asyncio.gather(*map(self.perform_one, script), return_exceptions=True)
+        if errors := [it for it in outputs if isinstance(it, BaseException)]:
+            raise errors[0]
+        return outputs
+
+    async def do_race(self, script, keep=False):
+        """If several have ended, the first in the script wins."""
+        if IS_ASYNC:
+            calls = [asyncio.create_task(self.perform_one(op)) for op in script]
+            ended, _ = await asyncio.wait(calls, return_when=FIRST_COMPLETED)
+        else:
+            threads = ThreadPoolExecutor(len(script))
+            calls = [threads.submit(contextvars.copy_context().run, complete, self.perform_one(op)) for op in script]
+            ended, _ = wait(calls, return_when=FIRST_COMPLETED)
+
+        for loser in [] if keep else calls:
+            loser.cancel()
+        return next(it for it in calls if it in ended).result()
+
+    def do_seq(self, script):
+        return self.perform(script)
+
+    async def do_try(self, script, catch=(), rethrow=False):
         try:
             return await self.perform(script)
         except Exception as error:
-            record("caught", job=self.job)
+            record("caught", job=self.job, code=getattr(error, "code", None), **describe(error))
+            await self.perform(catch)
+            if rethrow:
+                raise
             return describe(error)
 
     def do_version(self, scripts):
@@ -148,9 +187,13 @@ class Interpreter:
     def do_work(self, ms):
         return pause(ms / 1000)
 
-    def do_fail(self, unless=""):
+    def do_fail(self, unless="", kind=None):
+        class LocalError(Exception):
+            pass
+
         if not os.path.exists(unless):
-            raise RuntimeError("planned failure")
+            errors = {"coded": CodedError(402), "local": LocalError("planned failure")}
+            raise errors.get(kind, RuntimeError("planned failure"))
 
     def do_crash(self):
         signal.raise_signal(signal.SIGKILL)

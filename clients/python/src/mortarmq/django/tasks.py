@@ -295,6 +295,9 @@ class _ChildEnqueuer(Enqueuer[..., object]):
     def _payload(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, object]:
         return _call_of(self._task, list(args), dict(kwargs))
 
+    def _input_of(self, payload: Mapping[str, Any]) -> object:
+        return payload["args"][0]
+
 
 def _call_of(task: base.Task[..., Any], args: list[Any], kwargs: dict[str, Any]) -> dict[str, object]:
     return {"task": task.module_path, "args": _results.to_json(args), "kwargs": _results.to_json(kwargs)}

@@ -70,6 +70,8 @@ class Definition:
         self.timeout = seconds("timeout", options["timeout"]) if "timeout" in options else None
         self.debounce = seconds("debounce", options["debounce"]) if "debounce" in options else None
         self.is_unique = bool(options.get("unique")) or self.debounce is not None
+        self.holds_key = self.is_unique or bool(options.get("ordered"))
+        """Whether a job keeps the others with its key waiting until it ends."""
         self.settings = _topic_settings(options)
         """The settings of its topic that the options name."""
         self.topic_max_priority: int | None = None

@@ -14,23 +14,25 @@ for `async` tasks.
 A name has at most 200 bytes, a value 64 KiB, and a job 10,000 names and 16 MiB. Beyond a limit, a step raises `Reject`.
 """
 
-import asyncio
+import functools
 import threading
-import time
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable
+from datetime import datetime
 from typing import Any, Concatenate, Literal, ParamSpec, Protocol, TypeAlias, TypeVar, cast, overload
 
-from .._consumer.handler import find_mistake, is_in_idempotent_call
-from .._durations import Duration, milliseconds
+from .._durations import Duration, milliseconds, seconds
 from ..errors import Postpone, Reject
-from ._codec import JSON, Converter, result_converter
-from ._runner.execution import Suspension, current_execution
+from ._codec import JSON, result_converter
+from ._runner.execution import current_execution
+from ._steps import children
+from ._steps import run as runs
 from ._steps.attempt import AttemptSteps
-from ._steps.base import POLL_INTERVAL, Steps, check_name, inside_run
+from ._steps.base import Steps, check_name, now_ms
 from ._steps.inline import direct_call, is_on_event_loop
+from ._steps.open_step import AsyncStep, Ending, OpenStep, complete
 from ._steps.saved import MISSING
 from .job import Job
-from .task import BATCH_MAX, Enqueuer
+from .task import Enqueuer
 
 __all__ = [
     "aload",
@@ -38,6 +40,7 @@ __all__ = [
     "arun",
     "asave",
     "asleep",
+    "asleep_until",
     "astart",
     "await_",
     "load",
@@ -46,6 +49,7 @@ __all__ = [
     "run",
     "save",
     "sleep",
+    "sleep_until",
     "start",
     "wait",
 ]
@@ -77,68 +81,68 @@ _Child: TypeAlias = Enqueuer[P, R] | _DjangoTask[P, R]
 def run(name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
     """Calls the function and saves its value, which its annotation converts as a result. A resume skips the call.
 
-    The call is repeated if it raises, or if its worker fails before the save. Of the steps, only `save`, `load` and
-    `progress` work inside it.
+    The call is repeated if its error ends the attempt, or if its worker fails before the save. An error that the job
+    goes past is saved instead. The function may have parameters from `provide`, whose middleware ends before the save.
+    Of the steps, only `save`, `load` and `progress` work inside it.
     """
     converter = result_converter(function, f"the step {name!r}")
-    with _Step(name) as steps:
-        if (value := _find_or_release(steps, name)) is MISSING:
-            with _Call(steps):
-                value = _encode(name, converter, function(*args, **kwargs))
-            steps.save(name, value)
-    return cast(R, converter.decode(value))
+    call = functools.partial(function, *args, **kwargs)
+    return cast(R, complete(runs.run(_blocking(name), call, converter)).unwrap())
 
 
 async def arun(name: str, function: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
     """As `run`, for an `async` function. Several may run at once."""
     converter = result_converter(function, f"the step {name!r}")
-    async with _Step(name) as steps:
-        if (value := await steps.offload(_find_or_release, steps, name)) is MISSING:
-            with _Call(steps):
-                value = _encode(name, converter, await function(*args, **kwargs))
-            await steps.offload(steps.save, name, value)
-    return cast(R, converter.decode(value))
+    return cast(R, (await runs.run(_async(name), functools.partial(function, *args, **kwargs), converter)).unwrap())
 
 
 def sleep(name: str, duration: Duration) -> None:
     """Postpones the job for `duration` seconds from the first run that gets here. It holds no slot meanwhile."""
-    with _Step(name, pauses=True) as steps:
-        steps.sleep(name, _delay_ms("duration", duration))
+    complete(_sleep(_blocking(name), seconds("duration", duration)))
 
 
 async def asleep(name: str, duration: Duration) -> None:
-    async with _Step(name, pauses=True) as steps:
-        await steps.offload_pause(steps.sleep, name, _delay_ms("duration", duration))
+    await _sleep(_async(name), seconds("duration", duration))
+
+
+def sleep_until(name: str, when: datetime) -> None:
+    """As `sleep`, until a time that has a time zone. A time that has passed means now."""
+    complete(_sleep(_blocking(name), _seconds_until(when)))
+
+
+async def asleep_until(name: str, when: datetime) -> None:
+    await _sleep(_async(name), _seconds_until(when))
 
 
 def start(name: str, task: _Child[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
     """Enqueues a child, and saves its id. For the options of a job, pass `task.options(...)`, or Django's `using`."""
-    with _Step(name) as steps:
-        child = _enqueuer_of(task, steps)
-        return steps.start(name, child, [child._payload(args, kwargs)])[0]
+    step = _blocking(name)
+    return cast(Job[R], complete(children.start(step, _enqueuer_of(task, step), None, args, kwargs)).unwrap())
 
 
 async def astart(name: str, task: _Child[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
-    async with _Step(name) as steps:
-        child = _enqueuer_of(task, steps)
-        return (await steps.offload(steps.start, name, child, [child._payload(args, kwargs)]))[0]
+    step = _async(name)
+    return cast(Job[R], (await children.start(step, _enqueuer_of(task, step), None, args, kwargs)).unwrap())
 
 
 def map(
     name: str, task: _Child[Concatenate[T, P], R], inputs: Iterable[T], /, *args: P.args, **kwargs: P.kwargs
 ) -> list[Job[R]]:
-    """As `start`, for up to 1,000 children. Each has one input as its first argument, and they share the others."""
-    with _Step(name) as steps:
-        child = _enqueuer_of(task, steps)
-        return steps.start(name, child, _within_limit(child._payloads(inputs, args, kwargs)))
+    """As `start`, for up to 1,000 children. Each has one input as its first argument, and they share the others.
+
+    Every run must pass the same inputs in the same order.
+    """
+    step = _blocking(name)
+    child = _enqueuer_of(task, step)
+    return cast(list[Job[R]], complete(children.start(step, child, _inputs(child, inputs), args, kwargs)).unwrap())
 
 
 async def amap(
     name: str, task: _Child[Concatenate[T, P], R], inputs: Iterable[T], /, *args: P.args, **kwargs: P.kwargs
 ) -> list[Job[R]]:
-    async with _Step(name) as steps:
-        child = _enqueuer_of(task, steps)
-        return await steps.offload(steps.start, name, child, _within_limit(child._payloads(inputs, args, kwargs)))
+    step = _async(name)
+    child = _enqueuer_of(task, step)
+    return cast(list[Job[R]], (await children.start(step, child, _inputs(child, inputs), args, kwargs)).unwrap())
 
 
 @overload
@@ -164,9 +168,7 @@ def wait(name: str, jobs: Any, *, timeout: Duration | None = None, return_except
         return_exceptions: Return the errors in place of results. Otherwise the first is raised, as by `Job.result`.
             If it ends the attempt, the next one reads the jobs again, so retrying a dead child repairs its parent.
     """
-    with _Step(name, pauses=True) as steps:
-        results = steps.wait(name, _listed(jobs), None if timeout is None else _delay_ms("timeout", timeout))
-    return _conclude(jobs, results, return_exceptions)
+    return complete(_wait(_blocking(name), jobs, timeout, return_exceptions)).unwrap()
 
 
 @overload
@@ -186,96 +188,42 @@ async def await_(
     name: str, jobs: Iterable[Job[R]], *, timeout: Duration | None = None, return_exceptions: bool
 ) -> list[R | Exception]: ...
 async def await_(name: str, jobs: Any, *, timeout: Duration | None = None, return_exceptions: bool = False) -> Any:
-    async with _Step(name, pauses=True) as steps:
-        timeout_ms = None if timeout is None else _delay_ms("timeout", timeout)
-        results = await steps.offload_pause(steps.wait, name, _listed(jobs), timeout_ms)
-    return _conclude(jobs, results, return_exceptions)
+    return (await _wait(_async(name), jobs, timeout, return_exceptions)).unwrap()
 
 
 def save(name: str, value: object) -> None:
     """Saves a JSON value, such as the cursor of a long loop. It may be repeated, and the last value counts."""
-    with _Step(name, is_cursor=True) as steps:
-        _save_cursor(steps, name, value)
+    complete(_save(_blocking(name), value))
 
 
 async def asave(name: str, value: object) -> None:
-    async with _Step(name, is_cursor=True) as steps:
-        await steps.offload(_save_cursor, steps, name, value)
+    await _save(_async(name), value)
 
 
 def load(name: str, default: object = None) -> Any:
     """The last value of `save` in any run of this job, or `default`."""
-    return _load(_current_steps(blocks=True), name, default)
+    return complete(_load(_blocking(name), default))
 
 
 async def aload(name: str, default: object = None) -> Any:
-    steps = _current_steps()
-    return await steps.offload(_load, steps, name, default)
+    return await _load(_async(name), default)
 
 
 def progress(value: object) -> None:
     """Sets the JSON value that `Job.progress` returns. It is saved in the background, so it also suits asyncio."""
-    _current_steps().values.set_progress(value)
+    steps = _current_steps()
+    try:
+        steps.values.set_progress(value)
+    except Reject as refusal:
+        raise steps.refuse(refusal) from None
 
 
-class _Step:
-    """Surrounds one step. A suspension leaves it only when the other steps have finished, or it would cancel them."""
-
-    def __init__(self, name: str, *, pauses: bool = False, is_cursor: bool = False) -> None:
-        self._name = name
-        self._pauses = pauses
-        self._is_cursor = is_cursor
-
-    def __enter__(self) -> Steps:
-        if suspension := self._begin(_current_steps(blocks=True)):
-            self.__exit__(Suspension, suspension, None)
-            raise suspension
-        return self._steps
-
-    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        self._steps.end(pauses=self._pauses)
-        while kind is Suspension and self._steps.running:
-            time.sleep(POLL_INTERVAL)
-
-    async def __aenter__(self) -> Steps:
-        suspension = self._begin(_current_steps())
-        self._task = cast("asyncio.Task[Any]", asyncio.current_task())
-        self._steps.tasks.append(self._task)
-        if suspension:
-            await self.__aexit__(Suspension, suspension, None)
-            raise suspension
-        return self._steps
-
-    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        self._steps.tasks.remove(self._task)
-        self._steps.end(pauses=self._pauses)
-        while kind is Suspension and self._steps.running:
-            await asyncio.sleep(POLL_INTERVAL)
-
-    def _begin(self, steps: Steps) -> Suspension | None:
-        """Returns the exception to raise if another step has already suspended the job."""
-        if is_in_idempotent_call.get():
-            problem = "a suspension would roll back what the saved steps of an idempotent function have written"
-            raise RuntimeError(f"the step {self._name!r}: {problem}")
-        self._steps = steps
-        steps.begin(self._name, pauses=self._pauses, is_cursor=self._is_cursor)
-        return None if inside_run.get() is steps else steps.suspension()
+def _blocking(name: str) -> OpenStep:
+    return OpenStep(_current_steps(blocks=True), name)
 
 
-class _Call:
-    """Surrounds the function of `run`."""
-
-    def __init__(self, steps: Steps) -> None:
-        self._steps = steps
-
-    def __enter__(self) -> None:
-        self._token = inside_run.set(self._steps)
-
-    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        inside_run.reset(self._token)
-        if error is None:
-            # A function that was told to stop may have returned before its work was done.
-            self._steps.check_lease()
+def _async(name: str) -> AsyncStep:
+    return AsyncStep(_current_steps(), name)
 
 
 def _current_steps(*, blocks: bool = False) -> Steps:
@@ -292,44 +240,67 @@ def _current_steps(*, blocks: bool = False) -> Steps:
     return execution.steps
 
 
-def _find_or_release(steps: Steps, name: str) -> Any:
-    if (value := steps.find(name, "value")) is MISSING:
-        steps.release_if_stopping()
-    return value
+async def _sleep(step: OpenStep, duration: float) -> None:
+    until_ms = now_ms() + _delay_ms("duration", duration)
+    async with step:
+        await step.steps.sleep(step, until_ms)
 
 
-def _save_cursor(steps: Steps, name: str, value: object) -> None:
-    steps.find(name, "value")
-    steps.save(name, _encode(name, JSON, value))
-    if inside_run.get() is not steps:
-        steps.release_if_stopping()
+async def _wait(step: OpenStep, jobs: Any, timeout: Duration | None, return_exceptions: bool) -> Ending:
+    timeout_ms = None if timeout is None else _delay_ms("timeout", timeout)
+    async with step:
+        listed = [jobs] if isinstance(jobs, Job) else children.within_limit(step.name, jobs)
+        if not all(isinstance(job, Job) for job in listed):
+            raise TypeError("wait takes a Job or a list of them; for an id, pass `app.job(id)`")
+        results = await step.steps.wait(step, listed, timeout_ms)
+
+    error = None if return_exceptions else next((it for it in results if isinstance(it, Exception)), None)
+    return Ending(results[0] if isinstance(jobs, Job) else results, error)
 
 
-def _load(steps: Steps, name: str, default: object) -> Any:
-    check_name(name)
-    return default if (value := steps.find(name, "value")) is MISSING else value
+async def _save(step: OpenStep, value: object) -> None:
+    step.is_cursor = True
+    async with step:
+        step.steps.check_no_follow_ups(step.name)
+        await step.find("value")
+        step.steps.values.catch_up()
+        step.steps.put(step.name, {"$step": "value", "value": runs.encode_value(step.name, JSON, value)})
+        await step.offload(step.steps.values.flush)
+        if not step.outer:
+            await step.steps.release_if_stopping(step)
 
 
-def _encode(name: str, converter: Converter, value: object) -> object:
-    if mistake := find_mistake(value):
-        if asyncio.iscoroutine(value):
-            value.close()
-        raise TypeError(f"the step {name!r}: {mistake}")
+async def _load(step: OpenStep, default: object) -> Any:
     try:
-        return converter.encode(value)
-    except (ValueError, OverflowError, RecursionError) as error:
-        # A retry would only repeat the step's effects.
-        raise Reject(f"the value of {name!r} cannot be saved: {error}") from None
+        check_name(step.name)
+        saved = step.steps.tagged(step.name, await step.read(step.name), "value")
+    except Reject as refusal:
+        raise step.steps.refuse(refusal) from None
+    step.steps.values.reach(step.name, is_replayed=False)
+    return default if saved is MISSING else saved["value"]
 
 
 def _delay_ms(name: str, duration: Duration) -> int:
-    """`Postpone` checks the range."""
-    return milliseconds(name, Postpone(duration).delay)
+    """A time that has passed means now. `Postpone` checks the rest of the range."""
+    return milliseconds(name, Postpone(max(seconds(name, duration), 0)).delay)
 
 
-def _enqueuer_of(task: object, steps: Steps) -> Enqueuer[..., Any]:
+def _seconds_until(when: datetime) -> float:
+    if not isinstance(when, datetime):
+        raise TypeError(f"when must be a datetime, not {type(when).__name__}")
+    if when.utcoffset() is None:
+        raise ValueError("when must have a time zone, as in `datetime.now(UTC)`")
+    return when.timestamp() - now_ms() / 1000
+
+
+def _inputs(task: Enqueuer[..., Any], inputs: Iterable[T]) -> Iterable[T]:
+    task._check_inputs(inputs)
+    return iter(inputs)
+
+
+def _enqueuer_of(task: object, step: OpenStep) -> Enqueuer[..., Any]:
     if hasattr(task, "get_backend"):
-        if not hasattr(backend := task.get_backend(), "_enqueuer") or not isinstance(steps, AttemptSteps):
+        if not hasattr(backend := task.get_backend(), "_enqueuer") or not isinstance(step.steps, AttemptSteps):
             raise TypeError("a Django task can be a child only with MortarMQ's backend, and under a worker or `drain`")
         task = backend._enqueuer(task)
 
@@ -338,22 +309,3 @@ def _enqueuer_of(task: object, steps: Steps) -> Enqueuer[..., Any]:
     if "idempotency_key" in task._options:
         raise TypeError(f"{task.name}: a step gives its children their idempotency_key")
     return task
-
-
-def _listed(jobs: Job[Any] | Iterable[Job[Any]]) -> list[Job[Any]]:
-    listed = [jobs] if isinstance(jobs, Job) else list(jobs)
-    if not all(isinstance(job, Job) for job in listed):
-        raise TypeError("wait takes a Job or a list of them; for an id, pass `app.job(id)`")
-    return _within_limit(listed)
-
-
-def _within_limit(items: list[T]) -> list[T]:
-    if len(items) > BATCH_MAX:
-        raise Reject(f"{len(items)} jobs exceed a step's limit of {BATCH_MAX}; let each child start a part of them")
-    return items
-
-
-def _conclude(jobs: object, results: Sequence[object], return_exceptions: bool) -> object:
-    if not return_exceptions and (error := next((it for it in results if isinstance(it, Exception)), None)):
-        raise error
-    return results[0] if isinstance(jobs, Job) else results

@@ -1,6 +1,7 @@
 """Tasks, which enqueue jobs."""
 
 import functools
+import itertools
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
@@ -12,14 +13,14 @@ from .._consumer.handler import is_in_idempotent_call
 from .._database import outbox
 from .._durations import Duration, seconds
 from .._operations import Operation
-from ..errors import NotFoundError
+from ..errors import NotFoundError, Reject
 from ..message import Outgoing, log
 from ._checks import check_dead_handler
 from ._definition import GROUP, Definition
 from ._registry import Registry
 from ._runner.execution import current_execution
-from ._steps.base import inside_run
 from ._steps.inline import call_directly
+from ._steps.open_step import inside_run
 from ._topic import ensure_topic, prepare_for_jobs
 from .job import Job
 from .listing import DeadJob, ListedJob, allow_missing_topic, arguments_in_order
@@ -33,7 +34,7 @@ R = TypeVar("R", covariant=True)
 DeadHandler = TypeVar("DeadHandler", bound=Callable[[DeadJob], object])
 
 BATCH_MAX = 1000
-"""The broker's limit on the messages of one publish, and on the jobs of one wait."""
+"""The broker's limit on the messages of one publish."""
 _WAITING: tuple[views.JobFilter, ...] = ("retrying", "delayed", "pending")
 """A job that becomes due between two lists is in the later one."""
 _NO_CONNECTION = object()
@@ -98,7 +99,8 @@ class Enqueuer(Generic[P, R]):
         Raises:
             TypeError: An argument does not match the function's signature or annotations.
             ValueError: The job has too many follow-ups or one of another task, or this task's app has other nodes.
-            RuntimeError: No job is running here, its function is idempotent, or this is inside `step.run`.
+            RuntimeError: No job is running here, or its function is idempotent.
+            Reject: This is inside `step.run`.
         """
         task = self._definition
         if "idempotency_key" in self._options:
@@ -109,8 +111,9 @@ class Enqueuer(Generic[P, R]):
         if is_in_idempotent_call.get():
             problem = "an idempotent function is skipped when its job runs again, which would lose the follow-up"
             raise RuntimeError(f"{task.name}: {problem}; enqueue it with `options(connection=db)`")
-        if inside_run.get():
-            raise RuntimeError(f"{task.name}: a resume would skip a follow-up inside `step.run`, so add it outside")
+        if step := inside_run.get():
+            problem = f"a resume would skip a follow-up inside the step {step.name!r}, so add it outside"
+            raise step.steps.refuse(Reject(f"{task.name}: {problem}"))
 
         payload = task.codec.encode_arguments(args, kwargs)
         execution.follow_ups.add(self._registry.client, task, payload, _job_options(task, self._options, payload))
@@ -193,9 +196,20 @@ class Enqueuer(Generic[P, R]):
     def _payloads(
         self, inputs: Iterable[object], args: tuple[object, ...], kwargs: Mapping[str, object]
     ) -> list[dict[str, object]]:
+        self._check_inputs(inputs)
+        # A generator may be endless.
+        return [self._payload((first, *args), kwargs) for first in itertools.islice(inputs, BATCH_MAX + 1)]
+
+    def _check_inputs(self, inputs: object) -> None:
         if isinstance(inputs, str | bytes | Mapping):
             raise TypeError(f"{self.name}: inputs must be a list with an item per job, not {type(inputs).__name__}")
-        return [self._payload((first, *args), kwargs) for first in inputs]
+
+    def _input_of(self, payload: Mapping[str, Any]) -> object:
+        """The first argument, which `_payload` puts first."""
+        return next(iter(payload.values()))
+
+    def _with_options(self, options: Mapping[str, Any]) -> "Enqueuer[P, R]":
+        return Enqueuer(self._registry, self._definition, options)
 
     def _payload(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, object]:
         return self._definition.codec.encode_arguments(args, kwargs)
@@ -205,7 +219,7 @@ class Enqueuer(Generic[P, R]):
     ) -> Operation[list[Job[R]]]:
         task = self._definition
         if len(payloads) > BATCH_MAX:
-            raise ValueError(f"{task.name}: {len(payloads)} jobs exceed a batch's limit of {BATCH_MAX}")
+            raise ValueError(f"{task.name}: the jobs exceed a batch's limit of {BATCH_MAX}")
         if not payloads:
             return []
 

@@ -6,6 +6,8 @@ from contextvars import copy_context
 from typing import Any, cast
 
 from ..._fork import ExitInChild
+from .._steps.branches import current_branch, own_branch
+from .._steps.transactions import Watch
 from .._worker.logs import identify
 from ..middleware import Middleware, RunningJob
 from .execution import Execution, Suspension
@@ -28,62 +30,79 @@ class Chain:
         self._layers = list({it.function: it for it in (*middleware, *provided.values())}.values())
 
     def call(self, execution: Execution) -> object:
-        if not self._layers:
-            return self._call_function(execution, {})
+        own_branch.set(current_branch())
+        with Watch(is_attempt=True) as watch:
+            if not self._layers:
+                return self._call_function(execution, {})
 
-        job = _running_job(execution)
-        with ExitStack() as stack:
-            values = {layer.function: layer.enter(stack, job) for layer in self._layers}
-            _prepare_call(execution)
-            # A process that the function has forked must not leave the middleware, and commit its parent's transaction.
-            with ExitInChild():
-                result = self._call_function(execution, self._by_parameter(values))
-            execution.check_result(result)
-            return result
+            job = running_job(execution)
+            with ExitStack() as stack:
+                values = {layer.function: layer.enter(stack, job) for layer in self._layers}
+                watch.add(values.values())
+                _prepare_call(execution)
+                # A process that the function has forked must not leave the middleware, and commit its transaction.
+                with ExitInChild():
+                    result = self._call_function(execution, self._by_parameter(values))
+                execution.check_result(result)
+                return result
 
         # A middleware has swallowed an exception.
         return None
 
     async def call_async(self, execution: Execution) -> object:
-        if not self._layers:
-            return await self._await_function(execution, {})
+        own_branch.set(current_branch())
+        with Watch(is_attempt=True) as watch:
+            if not self._layers:
+                return await self._await_function(execution, {})
 
-        job = _running_job(execution)
-        async with AsyncExitStack() as stack:
-            values = {layer.function: await layer.enter_async(stack, job) for layer in self._layers}
-            _prepare_call(execution)
-            with ExitInChild():
-                result = await self._await_function(execution, self._by_parameter(values))
-            execution.check_result(result)
-            return result
+            job = running_job(execution)
+            async with AsyncExitStack() as stack:
+                values = {layer.function: await layer.enter_async(stack, job) for layer in self._layers}
+                watch.add(values.values())
+                _prepare_call(execution)
+                with ExitInChild():
+                    result = await self._await_function(execution, self._by_parameter(values))
+                execution.check_result(result)
+                return result
 
         return None
 
     def _call_function(self, execution: Execution, provided: Mapping[str, object]) -> object:
-        """To middleware, a suspension is a normal end. A rollback would undo the writes of steps that are saved."""
-        try:
-            return self._invoke(execution, provided)
-        except BaseException as error:
-            if _is_suspension(error):
-                return None
-            raise
-        finally:
-            if execution.steps:
-                execution.steps.finish()
+        with _Conclusion(execution):
+            try:
+                return self._invoke(execution, provided)
+            finally:
+                if execution.steps:
+                    execution.steps.finish()
+        return None
 
     async def _await_function(self, execution: Execution, provided: Mapping[str, object]) -> object:
-        try:
-            return await self._invoke(execution, provided)
-        except BaseException as error:
-            if _is_suspension(error):
-                return None
-            raise
-        finally:
-            if execution.steps:
-                await execution.steps.afinish()
+        with _Conclusion(execution):
+            try:
+                return await self._invoke(execution, provided)
+            finally:
+                if execution.steps:
+                    await execution.steps.afinish()
+        return None
 
     def _by_parameter(self, values: Mapping[Any, object]) -> dict[str, object]:
         return {name: values[middleware.function] for name, middleware in self._provided.items()}
+
+
+class _Conclusion:
+    """Surrounds the function. To middleware, a suspension is a normal end, and a refusal of a step is an error."""
+
+    def __init__(self, execution: Execution) -> None:
+        self._execution = execution
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
+        is_suspended = error is not None and _is_suspension(error)
+        if self._execution.steps and not self._execution.was_stopped:
+            self._execution.steps.conclude(None if is_suspended else error)
+        return is_suspended
 
 
 def _is_suspension(error: BaseException) -> bool:
@@ -99,7 +118,7 @@ def _prepare_call(execution: Execution) -> None:
     execution.function_context = copy_context()
 
 
-def _running_job(execution: Execution) -> RunningJob:
+def running_job(execution: Execution) -> RunningJob:
     payload = None
     # The call of the function raises this error again, where the middleware sees it.
     with suppress(ValueError, RecursionError):

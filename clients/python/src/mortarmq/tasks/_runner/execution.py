@@ -9,7 +9,7 @@ from concurrent.futures import Future, InvalidStateError
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, Protocol
 
 from ..._consumer.handler import check_not_postponed, find_mistake
 from ..._fork import ExitInChild
@@ -49,12 +49,19 @@ class Suspension(BaseException):
         return Settlement("postpone", delay_ms=max(wake_at_ms - time.time_ns() // 1_000_000, 1), until=until)
 
 
+class GracePeriod(NamedTuple):
+    ends_at: float
+    """By the monotonic clock of the job's process."""
+    length: float
+
+
 @dataclass(slots=True)
 class Host:
     """The parts of a runner that the steps of its jobs use."""
 
     client: Client
-    is_stopping: bool = False
+    grace: GracePeriod | None = None
+    """Is set once the worker is stopping."""
     skips_sleeps: bool = False
     """Whether a sleep is over when its job resumes, for `drain`."""
 
@@ -64,6 +71,8 @@ class Routine(Protocol):
 
     info: TaskInfo
     group: str
+    holds_key: bool
+    """Whether no other job with the key of one of its jobs runs until that one has ended."""
 
     def call(self, execution: "Execution") -> object: ...
 

@@ -29,6 +29,7 @@ class TaskRoutine:
 
     def __init__(self, task: Definition, middleware: Sequence[Middleware]) -> None:
         self.info = TaskInfo(task.name, task.timeout, task.is_async, task.announce_end is not None)
+        self.holds_key = task.holds_key
         self._task = task
         self._chain = Chain(self._invoke, middleware, task.provided)
 
@@ -52,6 +53,7 @@ class DeadRoutine:
     """
 
     group = "on_dead"
+    holds_key = False
 
     def __init__(self, task: Definition, registry: Registry, tracing: Sequence[Middleware]) -> None:
         self.handlers = [

@@ -4,6 +4,7 @@ import asyncio
 import functools
 import queue
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -19,7 +20,7 @@ from .._worker.clock import monotonic
 from .._worker.protocol import Command, Conclusion, Event, Report, Settlement
 from .conclusions import Conclusions
 from .event_loop import EventLoop, OwnEventLoop
-from .execution import Execution, Host, Routine
+from .execution import Execution, GracePeriod, Host, Routine
 from .hooks import Hooks
 from .outcome import Outcomes
 from .routines import DeadRoutine, TaskRoutine, tracing_middleware
@@ -96,7 +97,7 @@ class Runner:
             else:
                 self._conclusions.start(command[1], Conclusion(*command[2]))
         elif command[0] == "stopping":
-            self.host.is_stopping = True
+            self.host.grace = GracePeriod(time.monotonic() + command[1], command[1])
         elif command[0] == "configure":
             if command[1] not in self._configuring:
                 self._configuring.add(command[1])

@@ -9,11 +9,15 @@ from typing import TYPE_CHECKING, Any
 
 from ... import views
 from ...errors import Reject
+from .._failure import summarize
 from .._runner.execution import Execution, Suspension
 from .._runner.step_requests import perform
 from .._status import WAITING_FOR, has_ended, read_jobs
-from ..job import Job
-from .base import Payload, Steps, inside_run
+from ..job import Job, JobFailedError, ResultUnavailableError
+from .base import Payload, Steps, now_ms
+from .errors import cannot_restore, explicit_causes
+from .lineage import child_options
+from .open_step import OpenStep
 from .outcomes import Outcome, get_outcomes, hidden_name, outcome_of, put_outcomes, result_of
 from .saved import MISSING, SavedValues
 
@@ -22,6 +26,10 @@ if TYPE_CHECKING:
 
 _CHECK_INTERVAL_MIN_MS = 30_000
 _CHECK_INTERVAL_MAX_MS = 15 * 60_000
+_RACE_CHECK_INTERVAL_MS = 1000
+"""How often a wait reads its jobs while other steps keep its own job running."""
+_GRACE_USED = 0.8
+"""The part of the grace period in which steps still begin. A suspension may roll back a transaction that is unseen."""
 
 
 class AttemptSteps(Steps):
@@ -31,105 +39,159 @@ class AttemptSteps(Steps):
         super().__init__(SavedValues(execution))
         self._execution = execution
         self._client = execution.host.client
-        self._last_wait: tuple[str, list[Outcome]] | None = None
-        """Is saved only once the next step begins. If its failure ends the attempt, a retry reads the jobs again."""
-        self._failed_wait: str | None = None
-        """The name of the last wait with an error that the function has gone past."""
+        self._pauses: set[OpenStep] = set()
+        """The sleeps and waits that would suspend the job if no other step were open."""
+        self._final_errors: dict[int, tuple[str, Exception]] = {}
+        """The errors of waits that no retry can change, by `id`, each with the name of its wait."""
 
-    def find(self, name: str, kind: str) -> Any:
-        """Every step starts here. None may act on an error that a later run, reading the jobs again, might not get."""
-        if self._failed_wait and self.values.is_pending(self._failed_wait):
-            self.values.flush()
-            self.check_lease()
-        return super().find(name, kind)
+    async def sleep(self, step: OpenStep, until_ms: int) -> None:
+        if (saved := await step.find("sleep")) is not MISSING:
+            if "order" in saved:
+                return await step.replay(saved)
+            until_ms = min(saved["until_ms"], now_ms()) if self._execution.host.skips_sleeps else saved["until_ms"]
 
-    def sleep(self, name: str, duration_ms: int) -> None:
-        if (saved := self.find(name, "sleep")) is MISSING:
-            until_ms = _now_ms() + duration_ms
-        else:
-            until_ms = min(saved["until_ms"], _now_ms()) if self._execution.host.skips_sleeps else saved["until_ms"]
+        record = {"$step": "sleep", "until_ms": until_ms}
+        if saved != record:
+            self.put(step.name, record)
+        await self._pause(step, Suspension(until_ms), until_ms)
 
-        if saved is MISSING or until_ms != saved["until_ms"]:
-            self.values.put(name, {"$step": "sleep", "until_ms": until_ms})
-        if until_ms > _now_ms():
-            raise self._suspend(until_ms)
+        await self.order.place(step, record if self.order.has_overlapped(step) else None)
+        if step.record:
+            await step.offload(self.values.flush)
+        return await self.order.take_turn(step)
 
-    def start(self, name: str, task: "Enqueuer[..., Any]", payloads: Sequence[Payload]) -> list[Job[Any]]:
-        if (saved := self.find(name, "children")) is not MISSING:
-            return [Job(job_id, task._registry) for job_id in saved["ids"]]
+    def start(
+        self, name: str, task: "Enqueuer[..., Any]", payloads: Sequence[Payload], digest: str | None
+    ) -> list[Job[Any]]:
+        if set(task._registry.client._nodes.urls).isdisjoint(self._client._nodes.urls):
+            raise Reject(f"{task.name}: its app has other nodes than this job's, so use `enqueue` in `step.run`")
 
-        self._check_children(task, payloads)
-        self.release_if_stopping()
+        task = task._with_options(child_options(self._execution, name, task, payloads))
         parent, group, replay = self._execution.fields["id"], self._execution.message.group, self.values.replay
         # A replay and another group run the job under the same id, and need children of their own.
         key = hashlib.sha256(f"{parent}\n{group}\n{replay}\n{name}".encode()).hexdigest()
         jobs = perform(self._execution, lambda: task._enqueue_many(payloads, key, parent), task._registry.client)
 
         # The save follows even if the job must stop, because the broker remembers the key only for a while.
-        self.values.put(name, {"$step": "children", "ids": [job.id for job in jobs]})
+        self.put(name, {"$step": "children", "ids": [job.id for job in jobs]} | ({"digest": digest} if digest else {}))
         self.values.flush()
         return jobs
 
-    def wait(self, name: str, jobs: Sequence[Job[Any]], timeout_ms: int | None) -> list[object]:
-        if (saved := self.find(name, "wait")) is MISSING:
-            outcomes = self._await_outcomes(name, [job.id for job in jobs], timeout_ms)
-            # The function may change the results that it gets.
-            self._last_wait = (name, json.loads(json.dumps(outcomes)))
+    async def wait(self, step: OpenStep, jobs: Sequence[Job[Any]], timeout_ms: int | None) -> list[object]:
+        name, ids = step.name, [job.id for job in jobs]
+        if (saved := await step.find("wait")) is MISSING:
+            while isinstance(outcomes := await step.offload(self._read_outcomes, name, ids, timeout_ms), Suspension):
+                await self._pause(step, outcomes, min(outcomes.args[0], now_ms() + _RACE_CHECK_INTERVAL_MS))
+            await self.order.place(step, None, has_failed=True)
+            await self.order.take_turn(step)
         else:
-            outcomes = get_outcomes(self.values, name, saved)
+            outcomes = await step.offload(get_outcomes, self.values, name, saved)
+            await step.replay(saved)
 
-        # The jobs can come in another order in each run, as from a set.
-        by_id = {outcome["id"]: outcome for outcome in outcomes}
+        # The function may change the results that it gets, and the jobs can come in another order in each run.
+        by_id = {outcome["id"]: outcome for outcome in json.loads(json.dumps(outcomes))}
         if other := next((job for job in jobs if job.id not in by_id), None):
             raise Reject(f"the wait {name!r} was saved for other jobs, and has no outcome of {other.id}")
-        return [result_of(by_id[job.id], job.id, job._registry) for job in jobs]
+        results = [result_of(by_id[job.id], job.id, job._registry) for job in jobs]
+        errors = {id(it): (name, it) for it in results if isinstance(it, Exception)}
+
+        def put() -> None:
+            put_outcomes(self.values, name, outcomes, step.ordered({"$step": "wait"}))
+            self.saved_errors |= errors
+            if self.values.get(WAITING_FOR) not in (MISSING, []):
+                self.values.put(WAITING_FOR, [])
+
+        if saved is MISSING:
+            self._final_errors |= {key: it for key, it in errors.items() if _is_final(it[1])}
+            self.save_later(put, next((error for _, error in errors.values()), None))
+        else:
+            self.saved_errors |= errors
+        return results
+
+    def conclude(self, error: BaseException | None) -> None:
+        super().conclude(error)
+        if error is None or isinstance(error, Reject):
+            return
+
+        for cause in explicit_causes(error):
+            if isinstance(cause, AttributeError) and (found := self.saved_errors.get(id(cause.obj))):
+                raise cannot_restore(found[0], f"its attribute {cause.name} was not saved") from error
+            if found := self._final_errors.get(id(cause)):
+                raise Reject(f"the wait {found[0]!r} can never succeed: {cause}") from error
+            if found := self.saved_errors.get(id(cause)):
+                problem = f"the job went past the error of the step {found[0]!r}, so a retry would get it again"
+                raise Reject(f"{problem}; to run that step again, retry from it: {summarize(cause)}") from error
 
     def check_lease(self) -> None:
         self._execution.message.check_lease()
 
-    def release_if_stopping(self) -> None:
-        if self._execution.host.is_stopping:
-            raise self._suspend(None)
+    def check_no_follow_ups(self, name: str) -> None:
+        if self._execution.follow_ups.count:
+            problem = f"the step {name!r} cannot be saved while follow-ups are pending, which a failure would drop"
+            raise Reject(f"{problem}; start the jobs with step.start")
+
+    async def release_if_stopping(self, step: OpenStep) -> None:
+        if grace := self._execution.host.grace:
+            left = grace.ends_at - time.monotonic()
+            if left <= max(grace.length * (1 - _GRACE_USED), self.longest_call):
+                await step.offload(self.values.flush)
+                raise self._suspend(Suspension(None))
 
     def suspension(self) -> Suspension | None:
         return self._execution.suspension and Suspension(*self._execution.suspension.args)
 
     def close(self) -> None:
         """Follows the function. It waits for the requests of steps that were canceled, and saves the last progress."""
-        if "_threads" in vars(self):
-            self._threads.shutdown(cancel_futures=True)
+        if "threads" in vars(self):
+            self.threads.shutdown(cancel_futures=True)
         self.values.close()
 
     def _is_abandoned(self) -> bool:
         return self._execution.was_stopped or not self._execution.is_running()
 
-    def _before_step(self) -> None:
-        self.check_lease()
-        if self._last_wait and inside_run.get() is not self:
-            name, outcomes = self._last_wait
-            put_outcomes(self.values, name, outcomes)
-            self._last_wait = None
-            if any("error" in outcome for outcome in outcomes):
-                self._failed_wait = name
-            if self.values.get(WAITING_FOR) not in (MISSING, []):
-                self.values.put(WAITING_FOR, [])
+    async def _pause(self, step: OpenStep, suspension: Suspension, until_ms: int) -> None:
+        """Suspends the job as soon as nothing else in it can go on. Returns if `until_ms` comes first."""
+        if not step.is_own:
+            # The steps that were gathered with this one have yet to begin.
+            await step.let_others_act()
+        self.order.stop_replaying(step)
+        self._pauses.add(step)
+        try:
+            while until_ms > now_ms():
+                step.check_wanted()
+                if await self._is_idle(step):
+                    changes = self.changes
+                    self.put_unsaved(lambda it: it.is_canceled)
+                    await step.offload(self.values.flush)
+                    if self.changes == changes and not step.has_lost_race():
+                        step.check_wanted()
+                        raise self._suspend(suspension)
+                await step.doze()
+        finally:
+            self._pauses.remove(step)
 
-    def _check_children(self, task: "Enqueuer[..., Any]", payloads: Sequence[Payload]) -> None:
-        job, child = self._execution.message, task._definition
-        if set(task._registry.client._nodes.urls).isdisjoint(self._client._nodes.urls):
-            raise ValueError(f"{child.name}: its app has other nodes than this job's, so use `enqueue` in `step.run`")
+    async def _is_idle(self, step: OpenStep) -> bool:
+        """Whether the function only waits for this pause."""
+        if step.has_lost_race() or len(self.open) > len(self._pauses):
+            return False
+        if not step.is_own:
+            # The step that has just ended may have won a race against this one.
+            changes = self.changes
+            await step.let_others_act()
+            step.check_wanted()
+            if self.changes != changes or step.has_lost_race():
+                return False
 
-        if child.name == job.topic and job.key and (child.is_unique or child.options.get("ordered")):
-            keys = (task._options.get("key") or child.derived_key(payload) for payload in payloads)
-            if job.key in keys:
-                raise Reject(f"{child.name}: a child with the same key would wait for its parent, or supersede it")
+        if any(it is not step and not it.has_lost_race() for it in self._pauses.copy()):
+            raise Reject(f"{step.name!r}: a job cannot have two sleeps or waits at once; wait for all jobs in one")
+        return True
 
-    def _await_outcomes(self, name: str, given: list[str], timeout_ms: int | None) -> list[Outcome]:
-        """Suspends the job, unless all jobs have ended or the timeout has passed."""
+    def _read_outcomes(self, name: str, given: list[str], timeout_ms: int | None) -> list[Outcome] | Suspension:
+        """Returns a suspension, unless all jobs have ended or the timeout has passed."""
         ids, jobs = self._read_last_successors(given)
         unfinished = [job_id for job_id, job in zip(ids, jobs, strict=True) if not has_ended(job)]
 
-        now = _now_ms()
+        now = now_ms()
         since_name = hidden_name(name, "since")
         is_new = (since := self.values.get(since_name)) is MISSING
         waited = 0 if is_new else now - since
@@ -145,7 +207,7 @@ class AttemptSteps(Steps):
         delay = min(max(waited // 4, _CHECK_INTERVAL_MIN_MS), _CHECK_INTERVAL_MAX_MS)
         if timeout_ms is not None:
             delay = min(delay, timeout_ms - waited)
-        raise self._suspend(now + delay, tuple(dict.fromkeys(unfinished)))
+        return Suspension(now + delay, tuple(dict.fromkeys(unfinished)))
 
     def _read_last_successors(self, ids: list[str]) -> tuple[list[str], list[views.Job | None]]:
         """Replaces each superseded job by the one that runs in its place."""
@@ -155,18 +217,19 @@ class AttemptSteps(Steps):
             ids = [_last_known(job_id, found) for job_id in ids]
         return ids, [found[job_id] for job_id in ids]
 
-    def _suspend(self, wake_at_ms: int | None, until: tuple[str, ...] = ()) -> Suspension:
-        self.values.flush()
+    def _suspend(self, suspension: Suspension) -> Suspension:
         # The exception may be swallowed, as by `asyncio.gather(..., return_exceptions=True)`.
-        self._execution.suspension = self._execution.suspension or Suspension(wake_at_ms, until)
-        return Suspension(wake_at_ms, until)
+        self._execution.suspension = self._execution.suspension or Suspension(*suspension.args)
+        return Suspension(*suspension.args)
+
+
+def _is_final(error: Exception) -> bool:
+    """A dead job can be retried, and one that has outlasted the timeout can still end."""
+    is_failed = isinstance(error, JobFailedError) and error.job["state_name"] != "dead"
+    return is_failed or isinstance(error, ResultUnavailableError)
 
 
 def _last_known(job_id: str, found: dict[str, views.Job | None]) -> str:
     while (job := found.get(job_id)) and (successor := job.get("superseded_by")):
         job_id = successor["id"]
     return job_id
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000

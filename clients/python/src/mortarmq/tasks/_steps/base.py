@@ -1,4 +1,4 @@
-"""The steps of one run of a function. Every method blocks, and the asyncio forms call them through `offload`."""
+"""The steps of one run of a function: their names, their refusals, and the errors that the function goes past."""
 
 import asyncio
 import functools
@@ -8,29 +8,38 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextvars import ContextVar, copy_context
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
+from ..._consumer.handler import is_in_idempotent_call
 from ...errors import Reject
 from ...message import check_str
 from .._runner.execution import Suspension
 from .._status import PROGRESS, WAITING_FOR
 from ..job import Job
+from .branches import Origin
+from .open_step import POLL_INTERVAL, AsyncStep, OpenStep, inside_run
+from .order import Order
 from .saved import MISSING, Values
+from .transactions import check_no_transaction
 
 if TYPE_CHECKING:
     from ..task import Enqueuer
 
-T = TypeVar("T")
 Payload = dict[str, object]
 
-POLL_INTERVAL = 0.005
 _NAME_BYTES_MAX = 200
 _CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _THREADS_MAX = 16
+_SAVED_KINDS = {"run": ("value", "error", "canceled"), "children": ("children", "error")}
 
-inside_run: ContextVar["Steps | None"] = ContextVar("mortarmq_inside_run", default=None)
-"""Is set while the function of `step.run` runs."""
+
+class Unsaved(NamedTuple):
+    """A result that is saved only once the function goes past it. If it ends the attempt, a retry gets a new one."""
+
+    put: Callable[[], None]
+    origin: Origin | None
+    """`None` for a wait without an error, which any step goes past."""
+    is_canceled: bool = False
 
 
 class Steps(ABC):
@@ -38,126 +47,188 @@ class Steps(ABC):
 
     def __init__(self, values: Values) -> None:
         self.values = values
-        self.running = 0
-        """How many steps are between `begin` and `end`."""
-        self._is_pausing = False
-        """Whether a `sleep` or `wait` is among them."""
-        self.tasks: list[asyncio.Task[Any]] = []
-        """The asyncio task of each running step that has one."""
-        self._is_finishing = False
-        """Whether the function has ended, and its running steps are awaited."""
+        self.order = Order()
+        self.open: set[OpenStep] = set()
+        self.changes = 0
+        """How often a step has begun or ended."""
+        self.is_finishing = False
+        """Whether the function has ended, and its open steps are awaited."""
+        self.refusal: Reject | None = None
+        self.saved_errors: dict[int, tuple[str, Exception]] = {}
+        """The errors that every later run gets too, by `id`, each with the name of its step."""
+        self.longest_call = 0.0
+        """The seconds that the slowest function of a step has taken."""
+        self._unsaved: list[Unsaved] = []
+        self._passed = 0
+        self._flushed = 0
+        """How many of the failures that the function has `_passed` are durable."""
         self._names: dict[str, bool] = {}
-        """Those that this run has used, each with whether it belongs to `save`."""
+        """The names that this run has used, each with whether it belongs to `save`."""
         self._lock = threading.RLock()
 
-    def begin(self, name: str, *, pauses: bool = False, is_cursor: bool = False) -> None:
-        check_name(name)
-        if inside_run.get() is self and not is_cursor:
-            raise RuntimeError(f"the step {name!r} is inside the function of another, which a resume would skip")
+    @functools.cached_property
+    def threads(self) -> ThreadPoolExecutor:
+        # The jobs may fill the event loop's own executor.
+        return ThreadPoolExecutor(_THREADS_MAX, "mortarmq")
+
+    def begin(self, step: OpenStep) -> None:
+        check_name(name := step.name)
+        if step.outer and not step.is_cursor:
+            raise Reject(f"the step {name!r} is inside the function of another, which a resume would skip")
+        if is_in_idempotent_call.get():
+            raise Reject(f"the step {name!r} is inside an idempotent function; call that function inside a step")
 
         with self._lock:
-            if self._is_finishing and inside_run.get() is not self:
+            if self.is_finishing and not step.outer:
                 raise RuntimeError(f"the step {name!r} begins after the task's function has ended")
-            if pauses and self._is_pausing:
-                raise RuntimeError(f"{name!r}: a job cannot have two sleeps or waits at once; wait for all jobs in one")
-            if name in self._names and not (is_cursor and self._names[name]):
-                raise ValueError(f"this run uses the name {name!r} twice; in a loop, add the index to the name")
+            if self.refusal and not step.outer:
+                raise self.refusal
+            if name in self._names and not (step.is_cursor and self._names[name]):
+                raise Reject(f"this run uses the name {name!r} twice; in a loop, add the index to the name")
 
-            self._before_step()
-            self._names[name] = is_cursor
-            self._is_pausing |= pauses
-            self.running += 1
+            self.check_lease()
+            check_no_transaction(name)
+            self._names[name] = step.is_cursor
+            self.open.add(step)
+            self.changes += 1
+            if not step.is_cursor:
+                self.order.begin(step)
 
-    def end(self, *, pauses: bool) -> None:
+    def end(self, step: OpenStep) -> None:
         with self._lock:
-            self._is_pausing &= not pauses
-            self.running -= 1
+            self.open.discard(step)
+            self.changes += 1
+            self.order.leave(step)
+
+    def refuse(self, refusal: Reject) -> Reject:
+        """Makes the job dead even if the function catches the error, because a later run might not get it."""
+        self.refusal = self.refusal or refusal
+        if (outer := inside_run.get()) and outer.steps is self:
+            outer.refusal = refusal
+        return refusal
+
+    def save_later(self, put: Callable[[], None], error: Exception | None, *, is_canceled: bool = False) -> None:
+        """Call it in the branch of the step, just before the function gets its result."""
+        with self._lock:
+            origin = Origin(error, (it.branch for it in self.open)) if error is not None or is_canceled else None
+            self._unsaved.append(Unsaved(put, origin, is_canceled))
+
+    async def go_past(self, step: OpenStep) -> None:
+        """Precedes each step. None may act on an error that a later run might not get."""
+        if isinstance(step, AsyncStep) and (len(self.open) > 1 or (self._unsaved and not step.is_own)):
+            # A step that was just canceled has yet to notice, and an error may be on its way out of the function.
+            await step.let_others_act()
+            if self.is_finishing and any(it.origin for it in self._unsaved):
+                step.check_wanted()
+        if suspension := self.suspension():
+            raise suspension
+
+        self.put_unsaved(lambda it: it.origin is None or it.origin.is_passed_here())
+        if self._flushed < (passed := self._passed):
+            await step.offload(self.values.flush)
+            self._flushed = max(self._flushed, passed)
+            self.check_lease()
+
+    def put_unsaved(self, is_passed: Callable[[Unsaved], bool]) -> None:
+        with self._lock:
+            unsaved, self._unsaved = self._unsaved, []
+            for result in unsaved:
+                if is_passed(result):
+                    result.put()
+                    self._passed += result.origin is not None
+                else:
+                    self._unsaved.append(result)
 
     def finish(self) -> None:
         """Waits for the steps that outlast the function. They would not be saved, and could overlap their retries."""
-        self._is_finishing = True
+        self.is_finishing = True
         try:
-            while self.running and not self._is_abandoned():
+            while self.open and not self._is_abandoned():
                 time.sleep(POLL_INTERVAL)
         finally:
-            self._is_finishing = False
+            self.is_finishing = False
 
     async def afinish(self) -> None:
         """As `finish`. If the job must stop, it cancels the steps, because they are in other asyncio tasks."""
-        self._is_finishing = True
+        self.is_finishing = True
         try:
-            while self.running and not self._is_abandoned():
+            while self.open and not self._is_abandoned():
                 await asyncio.sleep(POLL_INTERVAL)
         finally:
             loop = asyncio.get_running_loop()
-            canceled = {task for task in self.tasks.copy() if task.get_loop() is loop and task.cancel()}
-            while canceled.intersection(self.tasks):
+            steps = [it for it in self.open.copy() if isinstance(it, AsyncStep) and it.branch.get_loop() is loop]
+            canceled = {it for it in steps if it.branch.cancel()}
+            while not canceled.isdisjoint(self.open.copy()):
                 await asyncio.sleep(POLL_INTERVAL)
-            self._is_finishing = False
+            self.is_finishing = False
 
-    def find(self, name: str, kind: str) -> Any:
-        """Returns the saved value of a step, or `MISSING`."""
-        if (saved := self.values.get(name)) is MISSING:
+    def conclude(self, error: BaseException | None) -> None:
+        """Follows `finish`, with the error that has left the function. Raises `Reject` if no retry could succeed."""
+        refusal, self.refusal = self.refusal, None
+        if error is not None:
+            # The steps of a middleware, or of the next `on_dead` handler, do not go past it.
+            self._unsaved = []
+        if refusal and refusal is not error:
+            raise refusal
+
+    def tagged(self, name: str, saved: Any, kind: str) -> Any:
+        """Gives a plain value its tag, and checks that a step of this kind can have saved it."""
+        if saved is MISSING:
             return MISSING
+        if not (isinstance(saved, dict) and "$step" in saved):
+            saved = {"$step": "value", "value": saved}
 
-        is_tagged = isinstance(saved, dict) and "$step" in saved
-        if (saved_kind := saved["$step"] if is_tagged else "value") != kind:
-            raise Reject(f"{name!r} was saved by another kind of step ({saved_kind}); give the new step a new name")
-        return saved["value"] if is_tagged and kind == "value" else saved
+        if saved["$step"] not in _SAVED_KINDS.get(kind, (kind,)):
+            problem = f"{name!r} was saved by another kind of step ({saved['$step']})"
+            raise Reject(f"{problem}; give the new step a new name")
+        return dict(saved)
 
-    def save(self, name: str, value: object) -> None:
-        """It must follow `find`."""
-        is_ambiguous = isinstance(value, dict) and "$step" in value
-        self.values.put(name, {"$step": "value", "value": value} if is_ambiguous else value)
-        self.values.flush()
-
-    async def offload(self, method: Callable[..., T], *arguments: object) -> T:
-        """Calls a method on a thread. No cancellation can stop it halfway, as between an enqueue and its save."""
-        return await asyncio.wrap_future(self._threads.submit(copy_context().run, method, *arguments))
-
-    async def offload_pause(self, method: Callable[..., T], *arguments: object) -> T:
-        """Lets the steps that were gathered with this one begin first. The thread could suspend the job before them."""
-        await asyncio.sleep(0)
-        return await self.offload(method, *arguments)
-
-    @functools.cached_property
-    def _threads(self) -> ThreadPoolExecutor:
-        # The jobs may fill the event loop's own executor.
-        return ThreadPoolExecutor(_THREADS_MAX, "mortarmq")
+    def put(self, name: str, record: dict[str, Any]) -> None:
+        """Leaves out the tag of a value that needs none."""
+        value = record.get("value")
+        is_plain = record.keys() == {"$step", "value"} and not (isinstance(value, dict) and "$step" in value)
+        self.values.put(name, value if is_plain else record)
 
     def check_lease(self) -> None:  # noqa: B027
         """Raises if the job was told to stop."""
 
-    def release_if_stopping(self) -> None:  # noqa: B027
-        """Suspends the job if its worker is stopping."""
+    def check_no_follow_ups(self, name: str) -> None:  # noqa: B027
+        """Precedes a save that lets a later run skip code outside steps."""
+
+    async def release_if_stopping(self, step: OpenStep) -> None:  # noqa: B027
+        """Suspends the job if its worker must stop soon."""
 
     def suspension(self) -> Suspension | None:
         """A new exception for the suspension that a step has begun, if any."""
         return None
 
     def _is_abandoned(self) -> bool:
-        """Whether the values of the running steps can no longer be saved."""
+        """Whether the values of the open steps can no longer be saved."""
         return False
 
-    def _before_step(self) -> None:  # noqa: B027
-        """Is called when a step begins, before it counts as running."""
+    @abstractmethod
+    async def sleep(self, step: OpenStep, until_ms: int) -> None: ...
 
     @abstractmethod
-    def sleep(self, name: str, duration_ms: int) -> None: ...
+    def start(
+        self, name: str, task: "Enqueuer[..., Any]", payloads: Sequence[Payload], digest: str | None
+    ) -> list[Job[Any]]:
+        """Starts and saves children. It blocks."""
 
     @abstractmethod
-    def start(self, name: str, task: "Enqueuer[..., Any]", payloads: Sequence[Payload]) -> list[Job[Any]]: ...
-
-    @abstractmethod
-    def wait(self, name: str, jobs: Sequence[Job[Any]], timeout_ms: int | None) -> list[object]:
+    async def wait(self, step: OpenStep, jobs: Sequence[Job[Any]], timeout_ms: int | None) -> list[object]:
         """Returns the result or the error of each job."""
 
 
 def check_name(name: str) -> None:
     check_str("the name of a step", name)
     if name in (PROGRESS, WAITING_FOR) or name.startswith("$"):
-        raise ValueError(f"the name {name!r} is reserved, as are {PROGRESS}, {WAITING_FOR} and all that start with $")
+        raise Reject(f"the name {name!r} is reserved, as are {PROGRESS}, {WAITING_FOR} and all that start with $")
     if not name or _CONTROLS.search(name):
-        raise ValueError(f"{name!r} cannot name a step: it is empty or has a control character")
-    if len(name.encode()) > _NAME_BYTES_MAX:
+        raise Reject(f"{name!r} cannot name a step: it is empty or has a control character")
+    if len(name.encode(errors="replace")) > _NAME_BYTES_MAX:
         raise Reject(f"the name {name[:40]!r}... exceeds the limit of {_NAME_BYTES_MAX} bytes")
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000

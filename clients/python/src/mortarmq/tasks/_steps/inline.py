@@ -15,8 +15,11 @@ from .._registry import Registry
 from .._runner.execution import current_execution
 from ..job import Job, JobFailedError, ResultUnavailableError
 from .base import Payload, Steps
+from .branches import current_branch, own_branch
+from .open_step import OpenStep
 from .outcomes import failure, result_of
 from .saved import Values
+from .transactions import Watch
 
 if TYPE_CHECKING:
     from ..task import Enqueuer
@@ -35,26 +38,43 @@ class InlineSteps(Steps):
         self.caller = current_execution.get()
         """The job that makes the call. Other jobs inherit this context if the function runs `drain`."""
         self._loop = loop
+        self._sleeps: set[OpenStep] = set()
 
     def __enter__(self) -> "InlineSteps":
-        self._outer = direct_call.get()
+        self._outer = (direct_call.get(), own_branch.get())
         direct_call.set(self)
+        own_branch.set(current_branch())
+        self._watch = Watch(is_attempt=True).__enter__()
         return self
 
-    def __exit__(self, *exception: object) -> None:
-        direct_call.set(self._outer)
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        self._watch.__exit__()
+        direct_call.set(self._outer[0])
+        own_branch.set(self._outer[1])
+        if error is None or isinstance(error, Exception):
+            self.conclude(error)
 
-    def sleep(self, name: str, duration_ms: int) -> None:
-        pass
+    async def sleep(self, step: OpenStep, until_ms: int) -> None:
+        """Loses a race against any other step, as most sleeps would."""
+        self.order.stop_replaying(step)
+        if not step.is_own:
+            await step.let_others_act()
+            self._sleeps.add(step)
+            while not self._sleeps.issuperset(self.open.copy()):
+                await step.doze()
+            await step.let_others_act()
 
-    def start(self, name: str, task: "Enqueuer[..., Any]", payloads: Sequence[Payload]) -> list[Job[Any]]:
+    def start(
+        self, name: str, task: "Enqueuer[..., Any]", payloads: Sequence[Payload], digest: str | None
+    ) -> list[Job[Any]]:
         return [self._run_child(task, payload) for payload in payloads]
 
-    def wait(self, name: str, jobs: Sequence[Job[Any]], timeout_ms: int | None) -> list[object]:
+    async def wait(self, step: OpenStep, jobs: Sequence[Job[Any]], timeout_ms: int | None) -> list[object]:
+        self.order.stop_replaying(step)
         results: list[object] = []
         for job in jobs:
             try:
-                results.append(job.result(None if timeout_ms is None else timeout_ms / 1000))
+                results.append(await step.offload(job.result, None if timeout_ms is None else timeout_ms / 1000))
             except (TimeoutError, JobFailedError, ResultUnavailableError) as error:
                 results.append(error)
         return results
@@ -79,7 +99,7 @@ class InlineSteps(Steps):
     def _await(self, coroutine: Coroutine[Any, Any, T]) -> T:
         if self._loop and not is_on_event_loop():
             return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
-        return self._threads.submit(asyncio.run, coroutine).result()
+        return self.threads.submit(asyncio.run, coroutine).result()
 
 
 class _InlineJob(Job[Any]):

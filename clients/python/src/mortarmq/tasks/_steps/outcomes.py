@@ -64,9 +64,9 @@ def result_of(outcome: Outcome, job_id: str, registry: Registry) -> object:
         return raised.with_traceback(None)
 
 
-def put_outcomes(values: Values, name: str, outcomes: list[Outcome]) -> None:
+def put_outcomes(values: Values, name: str, outcomes: list[Outcome], head: dict[str, Any]) -> None:
     """Outcomes that exceed one value are saved in parts. The head comes last, so it never names a missing part."""
-    whole = {"$step": "wait", "outcomes": outcomes}
+    whole = {**head, "outcomes": outcomes}
     if len(encode_json(whole).encode()) <= VALUE_BYTES_MAX:
         values.put(name, whole)
         return
@@ -75,7 +75,7 @@ def put_outcomes(values: Values, name: str, outcomes: list[Outcome]) -> None:
     starts = range(0, len(text), _PART_SIZE)
     for index, start in enumerate(starts):
         values.put(hidden_name(name, index), text[start : start + _PART_SIZE])
-    values.put(name, {"$step": "wait", "parts": len(starts)})
+    values.put(name, {**head, "parts": len(starts)})
 
 
 def get_outcomes(values: Values, name: str, head: dict[str, Any]) -> list[Outcome]:

@@ -11,7 +11,7 @@ from ..._retry import Request, encode_json
 from ...errors import LeaseLostError, MortarMQError, Reject, StaleLeaseError
 from .._runner.execution import Execution
 from .._runner.step_requests import perform
-from .._status import PROGRESS, read_saved
+from .._status import PROGRESS, WAITING_FOR, read_saved
 from .._worker.protocol import VALUE_BYTES_MAX
 
 MISSING: Any = object()
@@ -37,6 +37,16 @@ class Values:
     def get(self, name: str) -> Any:
         text = self._texts.get(name)
         return MISSING if text is None else json.loads(text)
+
+    def is_known(self, name: str) -> bool:
+        """Whether `get` needs no request."""
+        return True
+
+    def reach(self, name: str, *, is_replayed: bool) -> None:
+        """Notes that the run has got to the step or the cursor with this name."""
+
+    def catch_up(self) -> None:
+        """Notes that the run has got further than the earlier ones."""
 
     def put(self, name: str, value: object) -> None:
         """Does no I/O. It must follow a `get`, because the limits include the values of earlier runs."""
@@ -73,6 +83,10 @@ class SavedValues(Values):
         self._saves = 0
         self._progress_timer: threading.Timer | None = None
         self._progress_due_at = 0.0
+        self._kept_progress: bytes | None = None
+        self._unreached: set[str] = set()
+        """The saved steps and cursors that the run has yet to get to. Empty once it has got to a new one."""
+        self._is_closed = False
 
     def get(self, name: str) -> Any:
         if not self._is_read:
@@ -80,9 +94,20 @@ class SavedValues(Values):
                 self._read()
         return super().get(name)
 
-    def is_pending(self, name: str) -> bool:
-        """Whether the broker has yet to confirm the value."""
-        return name in self._pending
+    def is_known(self, name: str) -> bool:
+        return self._is_read
+
+    def reach(self, name: str, *, is_replayed: bool) -> None:
+        with self._lock:
+            if is_replayed:
+                self._kept_progress = None
+            self._unreached.discard(name)
+            self._release_progress()
+
+    def catch_up(self) -> None:
+        with self._lock:
+            self._unreached.clear()
+            self._release_progress()
 
     def flush(self) -> None:
         with self._request_lock:
@@ -96,17 +121,28 @@ class SavedValues(Values):
     def set_progress(self, value: object) -> None:
         text = _encode(PROGRESS, value)
         with self._lock:
-            self._pending[PROGRESS] = text
-            if self._progress_timer is None:
-                self._progress_timer = threading.Timer(self._progress_due_at - time.monotonic(), self._save_progress)
-                self._progress_timer.daemon = True
-                self._progress_timer.start()
+            self._kept_progress = text
+            self._release_progress()
+            self._schedule_progress()
 
     def close(self) -> None:
         """Saves the last progress."""
         if timer := self._progress_timer:
             timer.cancel()
+        self._is_closed = True
         self._save_progress()
+
+    def _release_progress(self) -> None:
+        """A run that is still skipping saved steps repeats old values, which would move the progress back."""
+        if self._kept_progress and (self._is_closed or (self._is_read and not self._unreached)):
+            self._pending[PROGRESS], self._kept_progress = self._kept_progress, None
+            self._schedule_progress()
+
+    def _schedule_progress(self) -> None:
+        if self._progress_timer is None and not self._is_closed:
+            self._progress_timer = threading.Timer(self._progress_due_at - time.monotonic(), self._save_progress)
+            self._progress_timer.daemon = True
+            self._progress_timer.start()
 
     def _read(self) -> None:
         if self._is_read:
@@ -119,6 +155,7 @@ class SavedValues(Values):
 
         self._texts = {name: encode_json(value).encode(errors="replace") for name, value in saved["values"].items()}
         self._size = sum(map(len, self._texts.values()))
+        self._unreached = {it for it in self._texts if it not in (PROGRESS, WAITING_FOR) and not it.startswith("$")}
         self.replay = str(saved.get("replay", ""))
         self._is_read = True
 
@@ -142,9 +179,14 @@ class SavedValues(Values):
             self._progress_timer = None
             self._progress_due_at = time.monotonic() + _PROGRESS_INTERVAL
         try:
-            if self.is_pending(PROGRESS):
+            if self._kept_progress and not self._is_closed:
+                self.get(PROGRESS)
+            with self._lock:
+                self._release_progress()
+            if PROGRESS in self._pending:
                 self.flush()
-        except LeaseLostError:
+        except (LeaseLostError, Reject):
+            # The next step gets the same error.
             pass
         except MortarMQError as error:
             self._execution.log.warning("cannot save its progress: %s", error.args[0])

@@ -214,7 +214,7 @@ class Dispatcher(ABC):
         self._release_unsent(self.leases.held)
         for runner in self.runners:
             if runner.send and runner.attempts:
-                runner.command(("stopping",))
+                runner.command(("stopping", self.grace))
 
     def configure(self, topic: str) -> None:
         """Has a runner create a deleted topic again."""

@@ -71,8 +71,8 @@ Command = (
     | tuple[Literal["conclude"], int, tuple[Any, ...]]
     # Creates the deleted topic of a task again.
     | tuple[Literal["configure"], str]
-    # The worker is stopping, so each job is released at its next step.
-    | tuple[Literal["stopping"]]
+    # The worker is stopping, and has a grace period of this many seconds.
+    | tuple[Literal["stopping"], float]
 )
 
 Event = (

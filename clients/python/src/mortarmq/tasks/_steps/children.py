@@ -1,0 +1,92 @@
+"""The steps that start jobs."""
+
+import hashlib
+import itertools
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from ..._retry import encode_json
+from ...errors import LeaseLostError, MortarMQError, Reject
+from ..job import Job
+from .base import Payload
+from .open_step import Ending, OpenStep
+from .run import fail, replay_error
+from .saved import MISSING
+
+if TYPE_CHECKING:
+    from ..task import Enqueuer
+
+T = TypeVar("T")
+
+_JOBS_MAX = 1000
+_INPUTS_BYTES_MAX = 16 << 20
+
+
+async def start(
+    step: OpenStep,
+    task: "Enqueuer[..., Any]",
+    inputs: Iterable[object] | None,
+    args: tuple[object, ...],
+    kwargs: Mapping[str, object],
+) -> Ending:
+    """Starts one job for each input. Without `inputs` it starts one job, and its result is no list."""
+    async with step:
+        payloads, digest = _encode(step.name, task, inputs, args, kwargs)
+        if (saved := await step.find("children")) is MISSING:
+            await step.steps.release_if_stopping(step)
+            try:
+                jobs = await step.offload(step.steps.start, step.name, task, payloads, digest)
+            except LeaseLostError:
+                raise
+            except MortarMQError as error:
+                return await fail(step, error)
+        elif saved["$step"] == "error":
+            return await replay_error(step, saved)
+        elif len(saved["ids"]) != len(payloads) or saved.get("digest", digest) != digest:
+            remedy = "get them from a run step, so that every run has the same"
+            raise Reject(f"the map {step.name!r} was saved for other inputs; {remedy}")
+        else:
+            jobs = [Job(job_id, task._registry) for job_id in saved["ids"]]
+        return Ending(jobs[0] if inputs is None else jobs)
+
+
+def within_limit(name: str, items: Iterable[T]) -> list[T]:
+    """Stops at the first item too many, because a generator may be endless."""
+    if len(listed := list(itertools.islice(items, _JOBS_MAX + 1))) > _JOBS_MAX:
+        raise Reject(f"the step {name!r} has more than {_JOBS_MAX} jobs; let each child start a part of them")
+    return listed
+
+
+def _encode(
+    name: str,
+    task: "Enqueuer[..., Any]",
+    inputs: Iterable[object] | None,
+    args: tuple[object, ...],
+    kwargs: Mapping[str, object],
+) -> tuple[Sequence[Payload], str | None]:
+    """Returns the arguments of each job, and the digest of the inputs."""
+    calls = [args] if inputs is None else [(first, *args) for first in within_limit(name, inputs)]
+    payloads, size = [], 0
+    for call in calls:
+        payloads.append(task._payload(call, kwargs))
+        if (size := size + len(encode_json(payloads[-1]).encode(errors="replace"))) > _INPUTS_BYTES_MAX:
+            raise Reject(f"the inputs of the step {name!r} exceed {_INPUTS_BYTES_MAX >> 20} MiB; pass references")
+    if inputs is None:
+        return payloads, None
+
+    encoded = [_stable(call[0], task._input_of(payload)) for call, payload in zip(calls, payloads, strict=True)]
+    text = json.dumps(encoded, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
+    return payloads, hashlib.sha256(text.encode(errors="replace")).hexdigest()[:32]
+
+
+def _stable(value: object, encoded: Any) -> object:
+    """Sorts the lists that were sets, whose order differs between processes."""
+    if isinstance(encoded, list) and isinstance(value, set | frozenset):
+        return sorted(encoded, key=repr)
+    if isinstance(encoded, list) and isinstance(value, list | tuple) and len(value) == len(encoded):
+        return list(map(_stable, value, encoded))
+    if isinstance(encoded, dict):
+        members = value if isinstance(value, Mapping) else getattr(value, "__dict__", {})
+        return {name: _stable(members.get(name), it) for name, it in encoded.items()}
+    return encoded

@@ -1,0 +1,38 @@
+"""What a child inherits: the key of its parent, and the keys that its ancestors hold until they end."""
+
+import hashlib
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from ...errors import Reject
+from .._runner.execution import Execution
+
+if TYPE_CHECKING:
+    from ..task import Enqueuer
+
+_ANCESTORS = "mortarmq-ancestors"
+
+
+def child_options(
+    parent: Execution, step: str, task: "Enqueuer[..., Any]", payloads: Sequence[Mapping[str, object]]
+) -> dict[str, Any]:
+    """Refuses a child that could only run after one of its ancestors."""
+    job, child, options = parent.message, task._definition, dict(task._options)
+    held = [it for it in job.headers.get(_ANCESTORS, "").split(",") if it]
+    if job.key and parent.routine.holds_key:
+        held.append(_digest(job.topic, job.key))
+    if held:
+        options["headers"] = {**options.get("headers", {}), _ANCESTORS: ",".join(held)}
+
+    if not child.holds_key:
+        return {"key": job.key, **options} if job.key else options
+
+    keys = {options.get("key") or child.derived_key(payload) for payload in payloads} if held else set()
+    if any(key and _digest(child.name, key) in held for key in keys):
+        problem = f"the step {step!r} starts a job with the key of its ancestor, which would wait for it"
+        raise Reject(f"{child.name}: {problem}; give the child another key")
+    return options
+
+
+def _digest(topic: str, key: str) -> str:
+    return hashlib.sha256(f"{topic}\n{key}".encode(errors="replace")).hexdigest()[:16]

@@ -1,0 +1,209 @@
+"""One step, from its call until the function has its result.
+
+Each kind of step is one coroutine, which uses these methods. Those of a blocking step never suspend it.
+"""
+
+import asyncio
+import threading
+import time
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from contextvars import ContextVar, copy_context
+from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar, cast
+
+from ...errors import Reject
+from .._runner.execution import Suspension
+from .branches import current_branch, own_branch, waiters_of
+from .order import Position
+from .saved import MISSING
+
+if TYPE_CHECKING:
+    from .base import Steps
+
+T = TypeVar("T")
+
+POLL_INTERVAL = 0.005
+_DOZE = 0.05
+_THREAD_GAP_MIN = 0.001
+_THREAD_GAP_MAX = 0.025
+_LOOP_TURNS = 8
+"""A result reaches the caller of `gather`, `wait` or `wait_for` in two turns of the event loop, and these may nest."""
+
+inside_run: ContextVar["OpenStep | None"] = ContextVar("mortarmq_inside_run", default=None)
+"""The step whose function is running."""
+
+
+class Ending(NamedTuple):
+    """The result of a step. Its error is not raised through a coroutine, which would replace a `StopIteration`."""
+
+    value: Any = None
+    error: Exception | None = None
+
+    def unwrap(self) -> Any:
+        if self.error is not None:
+            raise self.error
+        return self.value
+
+
+class OpenStep:
+    """Surrounds a blocking step. Any `Reject` that leaves it is a refusal, which the function cannot catch for good."""
+
+    def __init__(self, steps: "Steps", name: str) -> None:
+        self.steps = steps
+        self.name = name
+        self.is_cursor = False
+        """Whether it belongs to `save`, and so can be repeated."""
+        self.branch = current_branch()
+        self.is_own = self.branch is own_branch.get()
+        """Whether the task's function has called it in its own branch."""
+        self.outer = outer if (outer := inside_run.get()) and outer.steps is steps else None
+        """The step whose function has called this one."""
+        self.is_saved = False
+        """Whether an earlier run has saved its result."""
+        self.has_begun_beside_others = False
+        self.position: Position | None = None
+        self.record: dict[str, Any] | None = None
+        """Its result in the saved form, once this run has put it."""
+        self.refusal: Reject | None = None
+        """A refusal inside its function."""
+        self._signal: threading.Event | asyncio.Event | None = None
+
+    async def __aenter__(self) -> Self:
+        try:
+            self.steps.begin(self)
+            if self.outer is None:
+                await self.steps.go_past(self)
+        except BaseException as error:
+            await self.__aexit__(type(error), error, None)
+            raise
+        return self
+
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        if isinstance(error, Reject):
+            self.steps.refuse(error)
+        self.steps.end(self)
+
+        # A suspension would cancel the steps that are gathered with this one.
+        while kind is Suspension and self.steps.suspension() and self.steps.open:
+            await self.sleep(POLL_INTERVAL)
+
+    async def find(self, kind: str) -> Any:
+        """Returns the tagged form of what an earlier run has saved, or `MISSING`."""
+        saved = self.steps.tagged(self.name, await self.read(self.name), kind)
+        if saved is MISSING:
+            self.steps.values.catch_up()
+            self.steps.order.stop_replaying(self)
+        else:
+            self.steps.values.reach(self.name, is_replayed=not self.is_cursor)
+        return saved
+
+    async def read(self, name: str) -> Any:
+        values = self.steps.values
+        return values.get(name) if values.is_known(name) else await self.offload(values.get, name)
+
+    async def replay(self, saved: dict[str, Any]) -> None:
+        """Returns when it is the turn of a saved result."""
+        self.is_saved = True
+        position: Position | None = saved.get("order")
+        earlier = {it for it in position["after"] if await self.read(it) is not MISSING} if position else set()
+        await self.steps.order.replay(self, position, earlier)
+        await self.steps.order.take_turn(self)
+
+    def put(self) -> None:
+        assert self.record is not None
+        self.steps.put(self.name, self.ordered(self.record))
+
+    def ordered(self, record: dict[str, Any]) -> dict[str, Any]:
+        return {**record, "order": self.position} if self.position else record
+
+    def check_wanted(self) -> None:
+        """Ends a step that only waits, if the run is over."""
+        self.steps.check_lease()
+        if suspension := self.steps.suspension():
+            raise suspension
+        if self.steps.is_finishing:
+            raise self._abandonment()
+
+    def has_lost_race(self) -> bool:
+        """Whether the function has stopped waiting for it since an earlier call, without canceling it."""
+        return False
+
+    async def let_others_act(self, seconds: float = _THREAD_GAP_MAX) -> None:
+        """Gives the other branches time to reach their next steps. A thread gets no sign of that."""
+        await self.sleep(min(max(seconds, _THREAD_GAP_MIN), _THREAD_GAP_MAX))
+
+    async def offload(self, method: Callable[..., T], *arguments: object) -> T:
+        """Calls a method that blocks."""
+        return method(*arguments)
+
+    async def sleep(self, seconds: float) -> None:
+        time.sleep(seconds)
+
+    async def doze(self) -> None:
+        """Returns at `wake`, or after a short time. The first call only prepares for that."""
+        if signal := cast("threading.Event | None", self._signal):
+            signal.wait(_DOZE)
+            signal.clear()
+        else:
+            self._signal = threading.Event()
+
+    def wake(self) -> None:
+        if self._signal:
+            self._signal.set()
+
+    def _abandonment(self) -> BaseException:
+        return Suspension(None)
+
+
+class AsyncStep(OpenStep):
+    branch: "asyncio.Task[Any]"
+    _was_awaited = False
+
+    def has_lost_race(self) -> bool:
+        is_awaited = self.is_own or bool(waiters_of(self.branch))
+        self._was_awaited |= is_awaited
+        return self._was_awaited and not is_awaited
+
+    async def let_others_act(self, seconds: float = 0) -> None:
+        for _ in range(_LOOP_TURNS):
+            await asyncio.sleep(0)
+
+    async def offload(self, method: Callable[..., T], *arguments: object) -> T:
+        """No cancellation can stop the method halfway."""
+        return await asyncio.wrap_future(self.steps.threads.submit(copy_context().run, method, *arguments))
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    async def doze(self) -> None:
+        if signal := cast("asyncio.Event | None", self._signal):
+            timer = self.branch.get_loop().call_later(_DOZE, signal.set)
+            try:
+                await signal.wait()
+            finally:
+                timer.cancel()
+            signal.clear()
+        else:
+            self._signal = asyncio.Event()
+
+    def wake(self) -> None:
+        if self._signal is None:
+            return
+        if (loop := self.branch.get_loop()) is asyncio._get_running_loop():
+            self._signal.set()
+        else:
+            # The loop may have been closed.
+            with suppress(RuntimeError):
+                loop.call_soon_threadsafe(self._signal.set)
+
+    def _abandonment(self) -> BaseException:
+        return asyncio.CancelledError()
+
+
+def complete(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Runs the coroutine of a blocking step."""
+    try:
+        coroutine.send(None)
+    except StopIteration as stop:
+        return cast(T, stop.value)
+    raise AssertionError("a blocking step has awaited something")

@@ -1,0 +1,152 @@
+"""Hands the results of concurrent steps to the function one at a time, and in the same order in every run.
+
+That order decides a race. A step that has overlapped another saves what had happened before its end, and a later run
+holds its result until that has happened again.
+"""
+
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Callable, Hashable
+from typing import TYPE_CHECKING, Any, TypedDict
+
+if TYPE_CHECKING:
+    from .open_step import OpenStep
+
+_HOLD_MARGIN = 1.0
+_FAILED_MAX = 3
+"""Failed steps are usually saved together, so each needs only its nearest predecessors."""
+_NO_REPLAY = "no replay"
+
+
+class Position(TypedDict):
+    after: list[str]
+    """The last step that had ended with a value, and those that had failed since. An error may never be saved."""
+    begun: str
+    """The last step that had begun."""
+    ms: int
+    """The time from the run's first step to this one's end."""
+
+
+class Order:
+    """A step calls `begin`, then `replay` or `place`, then `take_turn`, and in any case `leave`."""
+
+    def __init__(self) -> None:
+        self._started_at = time.monotonic()
+        self._open: set[OpenStep] = set()
+        self._replaying: set[OpenStep] = set()
+        """The open steps that are saved, or may be, and are not in the queue yet."""
+        self._queue: dict[OpenStep, None] = {}
+        self._has_ended: dict[str, bool] = {}
+        """By the name of each step that has begun."""
+        self._last_begun = ""
+        self._after: list[str] = []
+        self._last_turn_ms: int | None = None
+        """The position of the last result that was handed over, if other steps were open then."""
+        self._is_obsolete = False
+        """Whether the saved order has proved impossible, as after a deploy."""
+        self._waiters: defaultdict[Hashable, list[OpenStep]] = defaultdict(list)
+        self._lock = threading.RLock()
+
+    @property
+    def elapsed_ms(self) -> int:
+        return round((time.monotonic() - self._started_at) * 1000)
+
+    def begin(self, step: "OpenStep") -> None:
+        with self._lock:
+            step.has_begun_beside_others = bool(self._open)
+            if not self._open:
+                self._after, self._last_turn_ms = [], None
+            self._open.add(step)
+            self._replaying.add(step)
+            self._has_ended[step.name] = False
+            self._last_begun = step.name
+            self._wake(("begun", step.name))
+
+            # The function has gone on during the save of this result, as after a timer, and must do so in each run.
+            if (first := next(iter(self._queue), None)) and first.record is not None:
+                first.position = self._position(first.position["after"] if first.position else [])
+                first.put()
+
+    def has_overlapped(self, step: "OpenStep") -> bool:
+        return step.has_begun_beside_others or self._last_begun != step.name
+
+    def stop_replaying(self, step: "OpenStep") -> None:
+        with self._lock:
+            self._replaying.discard(step)
+            if not self._replaying:
+                self._wake(_NO_REPLAY)
+
+    async def replay(self, step: "OpenStep", position: Position | None, saved: set[str]) -> None:
+        """Queues a saved result. `saved` has the names in its `after` that are saved."""
+        step.position = position
+        if position:
+            deadline = max(self._started_at + position["ms"] / 1000, time.monotonic()) + _HOLD_MARGIN
+
+            def find_obstacle() -> Hashable:
+                step.check_wanted()
+                self._is_obsolete |= time.monotonic() > deadline
+                if self._is_obsolete:
+                    return None
+                if position["begun"] not in self._has_ended:
+                    return ("begun", position["begun"])
+                return next((("ended", it) for it in saved if not self._has_ended.get(it)), None)
+
+            await self._wait(step, find_obstacle)
+
+        with self._lock:
+            self._enqueue(step, has_failed=False)
+            self.stop_replaying(step)
+
+    async def place(self, step: "OpenStep", record: dict[str, Any] | None, *, has_failed: bool = False) -> None:
+        """Queues a result that is new in this run, behind all saved ones. It puts the `record`, if there is one."""
+        self.stop_replaying(step)
+        await self._wait(step, lambda: _NO_REPLAY if self._replaying else None)
+
+        with self._lock:
+            if self.has_overlapped(step):
+                step.position = self._position(self._after)
+            step.record = record
+            if record is not None:
+                step.put()
+            self._enqueue(step, has_failed=has_failed)
+
+    async def take_turn(self, step: "OpenStep") -> None:
+        """Returns when the function has got the earlier results, and has had time to act on the last one."""
+        await self._wait(step, lambda: None if next(iter(self._queue)) is step else step)
+        position_ms = step.position["ms"] if step.position else 0
+        if self._last_turn_ms is not None:
+            await step.let_others_act((position_ms - self._last_turn_ms) / 1000 if step.is_saved else 0)
+        self._last_turn_ms = position_ms if len(self._open) > 1 else None
+
+    def leave(self, step: "OpenStep") -> None:
+        with self._lock:
+            if step not in self._open:
+                return
+            self._open.remove(step)
+            self._queue.pop(step, None)
+            self._has_ended[step.name] = True
+            self.stop_replaying(step)
+            self._wake(("ended", step.name))
+            self._wake(next(iter(self._queue), None))
+
+    def _position(self, after: list[str]) -> Position:
+        return {"after": after, "begun": self._last_begun, "ms": self.elapsed_ms}
+
+    def _enqueue(self, step: "OpenStep", *, has_failed: bool) -> None:
+        self._queue[step] = None
+        self._after = [*self._after[:1], *[*self._after[1:], step.name][-_FAILED_MAX:]] if has_failed else [step.name]
+
+    async def _wait(self, step: "OpenStep", find_obstacle: Callable[[], Hashable]) -> None:
+        """Each obstacle wakes only its own waiters, because a job may have thousands of open steps."""
+        while True:
+            with self._lock:
+                if (obstacle := find_obstacle()) is None:
+                    return
+                if step not in self._waiters[obstacle]:
+                    self._waiters[obstacle].append(step)
+            await step.doze()
+
+    def _wake(self, obstacle: Hashable) -> None:
+        for step in self._waiters.pop(obstacle, ()):
+            step.wake()

@@ -1,0 +1,175 @@
+"""The step that calls a function, and how the error of a step is saved and replayed."""
+
+import asyncio
+import functools
+import time
+from collections.abc import Callable, Mapping
+from contextlib import AsyncExitStack, suppress
+from types import FunctionType
+from typing import Any, NoReturn
+
+from ..._consumer.handler import find_mistake
+from ..._fork import ExitInChild
+from ...errors import Reject
+from .._codec import Converter
+from .._runner.chain import running_job
+from .._runner.execution import current_execution
+from ..middleware import Middleware, RunningJob, provided_parameters
+from .errors import cannot_restore, encode_error, restore_error
+from .open_step import AsyncStep, Ending, OpenStep, inside_run
+from .saved import MISSING
+from .transactions import Watch, check_no_transaction
+
+_CANCEL_MARGIN_MS = 10_000
+
+
+async def run(step: OpenStep, call: "functools.partial[Any]", converter: Converter) -> Ending:
+    provided = _provided_to(call)
+    async with step:
+        if (saved := await step.find("run")) is MISSING:
+            await step.steps.release_if_stopping(step)
+            try:
+                value, error = await _call_and_save(step, call, provided, converter)
+            except asyncio.CancelledError:
+                record = {"$step": "canceled", "ms": step.steps.order.elapsed_ms}
+                step.steps.save_later(lambda: step.steps.put(step.name, record), None, is_canceled=True)
+                raise
+            if error is not None:
+                return await fail(step, error)
+        elif saved["$step"] == "canceled":
+            await _wait_for_cancel(step, saved["ms"])
+        elif saved["$step"] == "error":
+            return await replay_error(step, saved)
+        else:
+            await step.replay(saved)
+            value = saved["value"]
+
+        try:
+            return Ending(converter.decode(value))
+        except ValueError as problem:
+            remedy = "give the step a new name, or retry from it"
+            raise Reject(f"the saved value of {step.name!r} does not fit its annotation: {problem}; {remedy}") from None
+
+
+async def fail(step: OpenStep, error: Exception) -> Ending:
+    """Keeps the error until the function goes past it."""
+    steps = step.steps
+    steps.check_lease()
+    # A handler may change the error.
+    record = {"$step": "error", **encode_error(error)}
+
+    def put() -> None:
+        restored = restore_error(step.name, record)
+        if not isinstance(restored, type(error)):
+            raise cannot_restore(step.name, f"another class has the name {type(error).__qualname__}")
+        try:
+            steps.put(step.name, step.ordered(record))
+        except Reject as problem:
+            raise cannot_restore(step.name, problem) from None
+        steps.saved_errors[id(error)] = (step.name, error)
+
+    await steps.order.place(step, None, has_failed=True)
+    await steps.order.take_turn(step)
+    steps.save_later(put, error)
+    return Ending(error=error)
+
+
+async def replay_error(step: OpenStep, saved: dict[str, Any]) -> Ending:
+    error = restore_error(step.name, saved)
+    await step.replay(saved)
+    step.steps.saved_errors[id(error)] = (step.name, error)
+    return Ending(error=error)
+
+
+def encode_value(name: str, converter: Converter, value: object) -> object:
+    """Raises `Reject`, because a retry would only repeat the step's effects."""
+    if mistake := find_mistake(value):
+        if asyncio.iscoroutine(value):
+            value.close()
+        raise Reject(f"the step {name!r}: {mistake}")
+    try:
+        return converter.encode(value)
+    except (ValueError, OverflowError, RecursionError) as error:
+        raise Reject(f"the value of {name!r} cannot be saved: {error}") from None
+
+
+async def _call_and_save(
+    step: OpenStep, call: Callable[..., Any], provided: Mapping[str, Middleware], converter: Converter
+) -> Ending:
+    steps, started_at = step.steps, time.monotonic()
+    token = inside_run.set(step)
+    try:
+        ending = await (_call_in_middleware(step, call, provided) if provided else _call(step, call))
+    finally:
+        inside_run.reset(token)
+    steps.longest_call = max(steps.longest_call, time.monotonic() - started_at)
+
+    if step.refusal:
+        raise step.refusal
+    if ending.error is not None:
+        return ending
+
+    value = encode_value(step.name, converter, ending.value)
+    # A function that was told to stop may have returned before its work was done.
+    steps.check_lease()
+    # Many connections begin their transaction only at the first statement.
+    check_no_transaction(step.name)
+
+    await steps.order.place(step, {"$step": "value", "value": value})
+    await step.offload(steps.values.flush)
+    await steps.order.take_turn(step)
+    return Ending(value)
+
+
+async def _call(step: OpenStep, call: Callable[..., Any], /, **provided: object) -> Ending:
+    try:
+        return Ending(await call(**provided) if isinstance(step, AsyncStep) else call(**provided))
+    except Exception as error:
+        return Ending(error=error)
+
+
+async def _call_in_middleware(step: OpenStep, call: Callable[..., Any], provided: Mapping[str, Middleware]) -> Ending:
+    """The middleware ends before the save, so a commit that fails is an error of the step."""
+    execution = current_execution.get()
+    job = running_job(execution) if execution else RunningJob("", "", 1, False, {})
+    ending = Ending()
+    try:
+        with Watch(is_attempt=False) as watch:
+            async with AsyncExitStack() as stack:
+                layers = {it.function: it for it in provided.values()}
+                values = {function: await it.enter_async(stack, job) for function, it in layers.items()}
+                watch.add(values.values())
+                with ExitInChild():
+                    ending = await _call(step, call, **{name: values[it.function] for name, it in provided.items()})
+
+                if (error := step.refusal or ending.error) is not None:
+                    raise error
+                step.steps.check_lease()
+    except Exception as error:
+        return Ending(error=error)
+    # If a middleware has swallowed the error, the step still has no value.
+    return ending
+
+
+def _provided_to(call: "functools.partial[Any]") -> dict[str, Middleware]:
+    """The parameters with a default from `provide` that the call leaves open."""
+    function = call.func
+    # Reading a signature takes longer than the rest of a saved step.
+    if isinstance(function, FunctionType) and not (function.__defaults__ or function.__kwdefaults__ or vars(function)):
+        return {}
+
+    # Some built-in functions have no signature, and the call itself reports wrong arguments.
+    with suppress(ValueError):
+        return provided_parameters(call)
+    return {}
+
+
+async def _wait_for_cancel(step: OpenStep, after_ms: int) -> NoReturn:
+    """The function has canceled this step and gone on, as after a lost race or a timeout, and will do so again."""
+    order = step.steps.order
+    order.stop_replaying(step)
+    deadline_ms = max(after_ms, order.elapsed_ms) + _CANCEL_MARGIN_MS
+    while order.elapsed_ms < deadline_ms:
+        step.check_wanted()
+        await step.doze()
+    raise Reject(f"an earlier run has canceled the step {step.name!r}, and this one does not; retry from that step")

@@ -1,0 +1,62 @@
+"""Finds the open database transactions that a worker can see. A rollback would not undo the save of a step."""
+
+import sys
+from collections.abc import Iterable
+from contextvars import ContextVar
+from typing import Any
+
+from ...errors import Reject
+
+_provided: ContextVar[tuple[object, ...]] = ContextVar("mortarmq_provided", default=())
+_outer_depths: ContextVar[dict[Any, int] | None] = ContextVar("mortarmq_outer_depths", default=None)
+"""For each connection of Django, the `atomic` blocks that surround the attempt, such as those of a `TestCase`."""
+
+
+class Watch:
+    """Surrounds middleware and its function. `add` takes the values that the middleware provides."""
+
+    def __init__(self, *, is_attempt: bool) -> None:
+        self._is_attempt = is_attempt
+
+    def __enter__(self) -> "Watch":
+        self._outer = (_provided.get(), _outer_depths.get())
+        if self._is_attempt:
+            _provided.set(())
+            _outer_depths.set({it: len(it.atomic_blocks) for it in _django_connections()})
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        _provided.set(self._outer[0])
+        _outer_depths.set(self._outer[1])
+
+    def add(self, values: Iterable[object]) -> None:
+        _provided.set((*_provided.get(), *values))
+
+
+def check_no_transaction(step: str) -> None:
+    outer = _outer_depths.get() or {}
+    is_in_atomic = any(len(it.atomic_blocks) > outer.get(it, 0) for it in _django_connections())
+    if is_in_atomic or any(map(_is_in_transaction, _provided.get())):
+        problem = f"the step {step!r} is inside a transaction, whose rollback would not undo its save"
+        raise Reject(f"{problem}; open the transaction inside the step's function")
+
+
+def _django_connections() -> list[Any]:
+    if (db := sys.modules.get("django.db")) is None or not sys.modules["django.conf"].settings.configured:
+        return []
+    return list(db.connections.all(initialized_only=True))
+
+
+def _is_in_transaction(value: Any) -> bool:
+    """Knows the connections, sessions, cursors and transactions of SQLAlchemy, psycopg and sqlite3."""
+    libraries = {kind.__module__.partition(".")[0] for kind in type(value).__mro__}
+    if "sqlalchemy" in libraries:
+        if hasattr(value, "registry") and hasattr(value, "session_factory"):
+            return bool(value.registry.has() and value().in_transaction())
+        return bool(value.in_transaction() if hasattr(value, "in_transaction") else getattr(value, "is_active", False))
+    if "sqlite3" in libraries:
+        return bool(getattr(getattr(value, "connection", value), "in_transaction", False))
+    if "psycopg" in libraries:
+        info = getattr(getattr(value, "connection", value), "info", None)
+        return info is not None and info.transaction_status.name in ("INTRANS", "INERROR")
+    return False

@@ -1,0 +1,205 @@
+"""The errors of steps, and steps beside transactions, as far as only Python has them."""
+
+import asyncio
+import contextvars
+import dataclasses
+import json
+import sqlite3
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from datetime import timedelta
+
+import httpx
+import pytest
+from sqlalchemy import create_engine, text
+from sqlalchemy.exc import IntegrityError
+from sqlalchemy.orm import Session
+
+from mortarmq.tasks import provide, step
+
+DAY = timedelta(days=1)
+GeneratedError = type("NoSuchKey", (LookupError,), {"__module__": "generated.errors"})
+
+
+@dataclasses.dataclass(frozen=True)
+class Declined(Exception):
+    code: int
+
+
+def throw(error):
+    raise error
+
+
+def run_to_end(app, function, **options):
+    job = app.task(function, name="parent", **{"max_attempts": 2} | options).enqueue()
+    app.drain(skip_delays=True, raise_errors=False)
+    return job
+
+
+@pytest.mark.parametrize(
+    ("error", "attributes"),
+    [
+        (KeyError("name"), ["args"]),
+        (StopIteration(3), ["value"]),
+        (FileNotFoundError(2, "No such file", "a.csv"), ["errno", "filename"]),
+        (Declined(402), ["code"]),
+        (subprocess.CalledProcessError(1, ["ls"], b"\xff"), ["returncode", "cmd"]),
+        (json.JSONDecodeError("bad", "{", 1), ["pos"]),
+        (httpx.ConnectError("refused", request=httpx.Request("GET", "http://localhost")), []),
+        (IntegrityError("INSERT", {"id": object()}, ValueError("duplicate")), ["statement"]),
+        (GeneratedError("gone"), ["args"]),
+        (ExceptionGroup("both", [ValueError("a"), KeyError("b")]), ["message"]),
+    ],
+    ids=lambda it: type(it).__name__,
+)
+def test_a_resume_gets_the_class_text_and_attributes_of_an_error(app, error, attributes):
+    seen = []
+
+    def parent() -> None:
+        try:
+            step.run("fail", throw, error)
+        except type(error) as caught:
+            seen.append((caught is error, str(caught), [getattr(caught, it) for it in attributes]))
+        step.sleep("nap", DAY)
+
+    run_to_end(app, parent).result(0)
+    expected = (str(error), [getattr(error, it) for it in attributes])
+    assert seen == [(True, *expected), (False, *expected)]
+
+
+def test_an_attribute_that_was_not_saved_is_named(app):
+    def parent() -> None:
+        try:
+            step.run("fail", throw, subprocess.CalledProcessError(1, "ls", b"bytes"))
+        except subprocess.CalledProcessError as error:
+            len(error.output)
+        step.sleep("nap", DAY)
+
+    status = run_to_end(app, parent).status()
+    assert (status["attempts"], "'fail' cannot be restored (its attribute output" in status["last_error"]) == (1, True)
+
+
+@pytest.mark.parametrize(("compensates", "calls"), [(False, 2), (True, 1)])
+def test_only_a_handler_goes_past_an_error_in_a_pool(app, compensates, calls):
+    failures = []
+
+    def fail():
+        failures.append(1)
+        raise ValueError
+
+    def parent() -> None:
+        with ThreadPoolExecutor(1) as pool:
+
+            def submit(*call):
+                return pool.submit(contextvars.copy_context().run, step.run, *call)
+
+            first = submit("fail", fail)
+            others = [] if compensates else [submit(str(it), time.sleep, 0.05) for it in range(3)]
+            try:
+                [it.result() for it in (first, *others)]
+            except ValueError:
+                if compensates:
+                    submit("undo", int).result()
+                raise
+
+    assert run_to_end(app, parent).status()["state_name"] == "dead"
+    assert len(failures) == calls
+
+
+def test_a_step_that_has_timed_out_times_out_again_without_running(app):
+    calls = []
+
+    async def slow():
+        calls.append("slow")
+        await asyncio.sleep(0 if len(calls) > 1 else 10)
+
+    async def parent() -> str:
+        outcome = "timeout"
+        with suppress(TimeoutError):
+            await asyncio.wait_for(step.arun("slow", slow), 0.1)
+            outcome = "in time"
+        await step.asleep("nap", DAY)
+        return outcome
+
+    assert (run_to_end(app, parent).result(0), calls) == ("timeout", ["slow"])
+
+
+def test_a_resume_gets_concurrent_results_in_their_first_order(app):
+    orders = []
+
+    async def parent() -> None:
+        calls = [step.arun(str(it), asyncio.sleep, it % 7 / 200, it) for it in range(200)]
+        orders.append([await it for it in asyncio.as_completed(calls)])
+        await step.asleep("nap", DAY)
+
+    run_to_end(app, parent).result(0)
+    assert orders[0] == orders[1]
+
+
+@pytest.fixture(params=["sqlalchemy", "sqlite3"])
+def database(request, tmp_path):
+    """A middleware that provides a function which inserts a row, and a function that reads the rows."""
+    with closing(sqlite3.connect(file := tmp_path / "db")) as db:
+        db.execute("CREATE TABLE entries (name)")
+    engine = create_engine(f"sqlite:///{file}")
+
+    def session(job):
+        with Session(engine) as db, db.begin():
+            yield db
+
+    def connection(job):
+        with closing(sqlite3.connect(file)) as db, db:
+            yield db
+
+    def insert(db, name):
+        statement = f"INSERT INTO entries VALUES ('{name}')"
+        db.execute(text(statement) if isinstance(db, Session) else statement)
+
+    def read():
+        with closing(sqlite3.connect(file)) as db:
+            return [name for (name,) in db.execute("SELECT name FROM entries")]
+
+    yield session if request.param == "sqlalchemy" else connection, insert, read
+    engine.dispose()
+
+
+def test_a_step_in_the_transaction_of_its_attempt_is_refused(app, database):
+    middleware, insert, read = database
+
+    def parent(db=provide(middleware)) -> None:  # noqa: B008
+        step.progress(step.load("cursor"))
+        with suppress(Exception):
+            step.run("debit", insert, db, "debit")
+
+    status = run_to_end(app, parent).status()
+    assert (status["attempts"], "'debit' is inside a transaction" in status["last_error"], read()) == (1, True, [])
+
+
+def test_the_transaction_of_a_step_ends_before_its_save(app, database):
+    middleware, insert, read = database
+    failures = [ValueError()]
+
+    def book(name, db=provide(middleware)):  # noqa: B008
+        insert(db, name)
+        if name == "credit" and failures:
+            raise failures.pop()
+
+    def parent() -> None:
+        step.run("debit", book, "debit")
+        step.run("credit", book, "credit")
+
+    run_to_end(app, parent).result(0)
+    assert read() == ["debit", "credit"]
+
+
+def test_a_cursor_in_the_transaction_of_a_step_is_refused(app, database):
+    middleware, insert, read = database
+
+    def book(db=provide(middleware)):  # noqa: B008
+        insert(db, "debit")
+        step.save("cursor", 1)
+
+    status = run_to_end(app, lambda: step.run("book", book)).status()
+    assert ("'cursor' is inside a transaction" in status["last_error"], read()) == (True, [])

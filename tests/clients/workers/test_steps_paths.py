@@ -1,0 +1,251 @@
+"""However a job is interrupted, it takes the path of one uninterrupted run, or is dead at once with the reason."""
+
+import time
+
+import pytest
+
+from harness import until
+
+from .scripts import HOUR_MS, fan_out, hold, op, python_only, run, seq, sleep, start, text, wait
+
+CARD = run("card", op("fail", unless="gate", kind="coded"))
+"""Fails until the gate is open."""
+
+
+def resume(steps, job: str) -> list:
+    """Opens the gate while the job waits for its child `pause`, and returns the job's result."""
+    until(lambda: "pause" in steps.saved(job))
+    steps.wait_until_suspended(job)
+    steps.open()
+    steps.change(steps.saved(job)["pause"]["ids"][0], "reschedule?delay_ms=0")
+    return steps.result(job)
+
+
+def pause() -> dict:
+    return seq(start("pause", delay_ms=HOUR_MS), wait("pause"))
+
+
+def check_refused(steps, job: str, *phrases: str) -> None:
+    status = steps.death(job)
+    reason = status["last_error"].partition("\n")[0]
+    assert (status["attempts"], [it for it in phrases if it not in reason]) == (1, []), reason
+
+
+@python_only
+@pytest.mark.parametrize(
+    "branch",
+    [
+        op("try", script=[CARD], catch=[run("invoice")]),
+        op("try", script=[op("together", script=[CARD, run("other")])], catch=[run("invoice")]),
+        op("try", script=[op("settle", script=[CARD, run("other")])], catch=[op("together", script=[run("invoice")])]),
+        op("together", script=[op("try", script=[CARD], catch=[run("invoice")]), run("other")]),
+    ],
+    ids=["plain", "together", "settled", "in a branch"],
+)
+def test_an_error_that_the_job_went_past_stays(steps, branch):
+    steps.serve()
+    job = steps.enqueue(branch, pause())
+    resume(steps, job)
+
+    assert [it for it in steps.steps_run(job) if it != "other"] == ["card", "invoice"]
+    errors = [(it["error"], it["text"], it["code"]) for it in steps.lines("caught", job)]
+    assert errors == [("CodedError", "planned failure", 402)] * len(steps.lines("enter", job))
+
+
+@python_only
+def test_an_error_is_saved_before_the_next_step_acts(steps):
+    steps.serve()
+    job = steps.enqueue(op("try", script=[CARD], catch=[run("invoice", hold())]))
+    steps.wait_until_held(job)
+    assert steps.saved(job)["card"]["$step"] == "error"
+
+
+@python_only
+def test_a_saved_error_that_leaves_the_function_ends_the_job(steps):
+    steps.serve()
+    job = steps.enqueue(op("try", script=[CARD], catch=[run("refund")], rethrow=True))
+    check_refused(steps, job, "went past the error of the step", "card", "retry from", "planned failure")
+    assert steps.steps_run(job) == ["card", "refund"]
+
+
+@python_only
+def test_a_failure_in_a_handler_is_retried(steps):
+    steps.serve()
+    job = steps.enqueue(op("try", script=[CARD], catch=[run("invoice", op("fail"))]))
+    assert steps.death(job)["attempts"] == 3
+    assert steps.steps_run(job) == ["card", "invoice", "invoice", "invoice"]
+
+
+@python_only
+@pytest.mark.parametrize("combinator", ["together", "settle"])
+def test_a_sibling_does_not_go_past_an_error(steps, combinator):
+    steps.serve()
+    sibling = seq(run("first", op("work", ms=200)), run("second"))
+    job = steps.enqueue(op(combinator, script=[run("bad", op("work", ms=50), op("fail")), sibling]))
+
+    assert steps.death(job)["attempts"] == 3
+    assert steps.steps_run(job).count("bad") == 3
+
+
+@python_only
+def test_the_winner_of_a_race_stays(steps):
+    steps.serve()
+    slow, fast = run("slow", op("work", ms=300), value="slow"), run("fast", value="fast")
+    jobs = [
+        steps.enqueue(op("race", script=script, keep=True), run("linger", op("work", ms=500)), pause())
+        for script in ([slow, fast], [fast, slow])
+    ]
+    for job in jobs:
+        assert resume(steps, job)[0] == "fast"
+        assert sorted(steps.steps_run(job)) == ["fast", "linger", "slow"]
+
+
+@python_only
+@pytest.mark.parametrize("keep", [False, True])
+def test_a_step_that_lost_against_a_timer_loses_again(steps, style, keep):
+    steps.serve()
+    timer = seq(op("work", ms=200), text(1))
+    race = op("race", script=[run("slow", op("work", ms=600)), timer], keep=keep)
+    job = steps.enqueue(race, run("fallback", op("work", ms=600)), pause())
+
+    assert resume(steps, job)[0] == [None, "x"]
+    assert steps.steps_run(job) == ["slow", "fallback"]
+
+
+@python_only
+@pytest.mark.parametrize("keep", [False, True])
+def test_a_sleep_that_loses_a_race_does_not_delay_the_job(steps, style, keep):
+    if style == "python":
+        pytest.skip("nothing shows that a function has stopped waiting for a thread")
+    steps.serve()
+    race = op("race", script=[sleep("limit", HOUR_MS), run("work", op("work", ms=200), value="won")], keep=keep)
+    assert steps.result(steps.enqueue(race, run("next")))[0] == "won"
+
+
+@python_only
+def test_a_sleep_that_is_due_at_a_resume_still_loses(steps):
+    steps.serve()
+    race = op("race", script=[sleep("limit", 1000), run("work", op("work", ms=100), value="won")])
+    job = steps.enqueue(race, op("fail", unless="gate"))
+    steps.death(job)
+    time.sleep(1)
+    steps.open()
+    steps.change(job, "retry")
+    assert steps.result(job)[0] == "won"
+
+
+@python_only
+def test_a_sleep_can_win_a_race(steps):
+    steps.serve()
+    race = op("race", script=[run("work", op("work", ms=700), value="won"), sleep("limit", 200)], keep=True)
+    job = steps.enqueue(race, pause())
+    assert resume(steps, job)[0] is None
+
+
+@python_only
+def test_a_time_that_has_passed_means_now(steps):
+    steps.serve()
+    at_ms = int(time.time() * 1000) + 700
+    job = steps.enqueue(op("sleep_until", name="due", at_ms=at_ms), sleep("past", -5), sleep("again", 50))
+    steps.result(job)
+    assert time.time() * 1000 >= at_ms
+    assert steps.site.status(job)["attempts"] == 1
+
+
+@python_only
+def test_a_refusal_ends_the_job_even_if_it_is_caught(steps):
+    steps.serve()
+    follow_up = op("follow_up", task="child", script=[])
+    cases = [
+        ([run("a"), run("a")], "twice"),
+        ([run("a"), op("save", name="a", value=1)], "twice"),
+        ([run("progress")], "reserved"),
+        ([op("save", name="$a", value=1)], "reserved"),
+        ([run("a", op("try", script=[sleep("b", 1)]))], "inside"),
+        ([run("a", follow_up)], "inside"),
+        ([follow_up, op("save", name="a", value=1)], "while follow-ups are pending"),
+        ([op("try", script=[run("a", op("fail", kind="local"))]), run("b")], "cannot be restored"),
+        ([run("é" * 101)], "limit"),
+        ([run("a", value="x" * 65_535)], "limit"),
+        ([op("progress", value="x" * 65_535)], "limit"),
+        ([fan_out("all", [[]] * 1001)], "more than 1000 jobs"),
+    ]
+    for wrap in (list, lambda script: [op("try", script=script), op("try", script=[run("after")])]):
+        for job, (_, phrase) in zip(steps.enqueue_all([wrap(it) for it, _ in cases]), cases, strict=True):
+            check_refused(steps, job, phrase)
+            assert not {"b", "after"}.intersection(steps.steps_run(job))
+    assert not steps.site.messages("child")
+
+
+@python_only
+@pytest.mark.parametrize("later", [[[text(1)]], [[text(2)], [text(1)]]], ids=["fewer", "reordered"])
+def test_a_map_refuses_other_inputs(steps, later):
+    steps.serve()
+    first = op("try", script=[fan_out("all", [[text(1)], [text(2)]]), op("fail")])
+    job = steps.enqueue(op("try", script=[op("fail", unless="gate")], catch=[first, pause()]), fan_out("all", later))
+    until(lambda: "pause" in steps.saved(job))
+    steps.wait_until_suspended(job)
+    steps.open()
+    steps.change(job, "reschedule?delay_ms=0")
+    check_refused(steps, job, "all", "other inputs")
+
+
+@python_only
+def test_a_wait_that_no_retry_can_change_ends_the_job(steps):
+    steps.serve()
+    canceled = steps.enqueue(task="child", delay_ms=HOUR_MS)
+    steps.change(canceled, "cancel")
+    for child in (canceled, steps.enqueue(text(65_533), task="child")):
+        check_refused(steps, steps.enqueue(op("wait", name="end", ids=[child])), "end", "can never succeed")
+
+
+@python_only
+@pytest.mark.parametrize("option", ["ordered", "unique"])
+def test_a_descendant_cannot_have_the_key_that_an_ancestor_holds(steps, option):
+    steps.tasks["parent"] = {option: True}
+    steps.serve()
+    job = steps.enqueue(start("one", start("two", task="parent", key="key")), key="key")
+    check_refused(steps, steps.result(job)[0], "two", "ancestor")
+    check_refused(steps, steps.enqueue(start("one", task="parent", key="own"), key="own"), "one", "ancestor")
+
+
+@python_only
+def test_children_inherit_the_key_unless_it_would_hold_them_up(steps):
+    steps.tasks["ordered"] = {"ordered": True}
+    steps.serve()
+    steps.result(steps.enqueue(start("a"), start("b", key="own"), start("c", task="ordered"), key="tenant"))
+    assert sorted(it["key"] for it in steps.site.messages("child")) == ["own", "tenant"]
+    assert [it.get("key") for it in steps.site.messages("ordered")] == [None]
+
+
+@python_only
+def test_a_stopping_worker_lets_a_job_go_on_for_most_of_the_grace_period(steps):
+    worker = steps.serve("--grace=4")
+    short = steps.enqueue(hold(), run("a"), op("save", name="cursor", value=1), run("b"))
+    long = steps.enqueue(hold(), *(run(str(it), op("work", ms=100)) for it in range(60)))
+    for job in (short, long):
+        steps.wait_until_held(job)
+    worker.process.terminate()
+    until(lambda: "stopping" in worker.log())
+    time.sleep(0.3)
+    steps.open()
+
+    assert worker.process.wait(20) == 0
+    assert steps.site.status(short)["state_name"] == "done"
+    assert 0 < len(steps.saved(long)) < 60
+    steps.serve()
+    steps.result(long)
+    assert (steps.site.status(long)["attempts"], steps.steps_run(long)) == (1, [str(it) for it in range(60)])
+
+
+@python_only
+def test_progress_does_not_go_back_at_a_resume(steps, proxy):
+    steps.serve()
+    pages = [it for page in range(3) for it in (op("progress", value=page), op("work", ms=100), run(str(page)))]
+    job = steps.enqueue(*pages, sleep("nap", 1200), op("progress", value="awake"), hold())
+    steps.wait_until_suspended(job)
+    sent = []
+    proxy.inspect = sent.append
+
+    until(lambda: steps.saved(job)["progress"] == "awake")
+    assert b"".join(sent).count(b'"progress":') == 1
