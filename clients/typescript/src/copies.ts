@@ -20,7 +20,8 @@ export function shareClasses(classes: Record<string, { readonly prototype: objec
     Object.defineProperty(type.prototype, mark, { value: true });
 
     function hasInstance(this: object, value: unknown): boolean {
-      if (this !== type) return Function.prototype[Symbol.hasInstance].call(this, value);
+      // The base class has the usual rule, which also accepts the errors that a step has restored.
+      if (this !== type) return (Object.getPrototypeOf(type) as typeof Object)[Symbol.hasInstance].call(this, value);
       return typeof value === "object" && value !== null && mark in value;
     }
     Object.defineProperties(type, { name: { value: name }, [Symbol.hasInstance]: { value: hasInstance } });

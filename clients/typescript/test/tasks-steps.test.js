@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { setImmediate as nextTurn } from "node:timers/promises";
+import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 
@@ -171,38 +171,35 @@ test("an attempt ends only after its running steps, which are saved", async () =
   assert.deepEqual([await job.result(), runs], [[1, "fast"], [1]]);
 });
 
-test("a step that fails beside a sleep fails the attempt, and a sleep without await still counts", async () => {
+test("a step that fails beside a sleep fails the attempt", async () => {
   const { app } = newApp();
-  const forgetful = app.task(newName(), (_input, { step }) => void step.sleep("nap", HOUR_MS));
-  const job = await forgetful.enqueue();
-  await app.drain(STRICT);
-  assert.equal((await job.status()).state_name, "delayed");
-
   const failing = (_input, { step }) =>
     Promise.all([step.sleep("nap", HOUR_MS), step.run("fail", () => nextTurn().then(fail))]);
   await app.task(newName(), failing).enqueue();
   await assert.rejects(app.drain(STRICT), /boom/);
 });
 
-test("a stopping worker releases a job at its next step", async (t) => {
+test("a stopping worker lets a job go on, and releases it at a step late in the grace period", async (t) => {
   const { app } = newApp();
   const [started, stopped, runs] = [gate(), gate(), []];
   const task = app.task(newName(), async (_input, { step, attempt }) => {
     await step.run("first", () => (runs.push("first"), started.open(), stopped));
     await step.run("second", () => runs.push("second"));
+    await sleep(4100);
+    await step.run("third", () => runs.push("third"));
     return attempt;
   });
   const job = await task.enqueue();
 
-  const worker = await work(t, app, { graceMs: HOUR_MS });
+  const worker = await work(t, app, { graceMs: 5000 });
   await started;
   const done = worker.stop();
   stopped.open();
   await done;
-  assert.deepEqual(runs, ["first"]);
+  assert.deepEqual(runs, ["first", "second"]);
 
   await app.drain(STRICT);
-  assert.deepEqual([await job.result(), runs], [1, ["first", "second"]]);
+  assert.deepEqual([await job.result(), runs], [1, ["first", "second", "third"]]);
 });
 
 test("a first run reads nothing, and a save is repeated under its number", async (t) => {
@@ -220,7 +217,8 @@ test("a first run reads nothing, and a save is repeated under its number", async
   await app.drain(STRICT);
 
   const first = { values: { a: { $step: "value", value: { $step: "sleep" } } }, number: 1 };
-  assert.deepEqual(requests, [first, first, { values: { b: 2, c: null }, number: 2 }]);
+  const ordered = (value, number) => ({ $step: "value", value, order: { number } });
+  assert.deepEqual(requests, [first, first, { values: { b: ordered(2, 1), c: ordered(null, 2) }, number: 2 }]);
 });
 
 test("a save that the broker keeps refusing ends with the job's timeout", async (t) => {

@@ -99,6 +99,7 @@ const PROGRAM = `
   const album = app.task("album", async (_input: number, { step }) => {
     typeOf(await step.run("list", async () => [1])).is<number[]>();
     typeOf(await step.run("mail", () => {})).is<null>();
+    typeOf(await step.run("own", { use: (_job, next) => next({ db: 1 }) }, ({ db }) => db)).is<number>();
     typeOf(await step.load<number>("cursor")).is<number | undefined>();
     const jobs = await step.map("resize", resize, [{ width: 1 }], { key: "a" });
     const [words, paid] = [await step.start("split", split, { tags: "a" }), await step.start("charge", charge, 1)];

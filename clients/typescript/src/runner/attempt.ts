@@ -16,6 +16,8 @@ import type { Middleware } from "./middleware.js";
 
 /** A task, as a runner sees it. */
 export interface Work extends TaskInfo {
+  /** Whether one of its jobs blocks or supersedes another with the same key. */
+  hasExclusiveKeys?: boolean;
   middleware: readonly Middleware[];
   /** Calls the application's function. */
   call(attempt: Attempt): unknown;
@@ -44,7 +46,8 @@ export class Attempt {
   followUps: FollowUps | undefined;
   /** Set if a step has ended its function early. */
   suspension: Settlement | undefined;
-  isWorkerStopping = false;
+  /** When its worker began to stop, by `performance.now`. */
+  stoppingSince: number | undefined;
   readonly #services: Services;
   /** Created on demand, so that a job without steps pays nothing for them. */
   #steps: Steps | undefined;
@@ -105,6 +108,11 @@ export class Attempt {
   endFunction(): Promise<Settlement | undefined> | undefined {
     this.#leaveFunction = undefined;
     return this.#steps?.finish();
+  }
+
+  /** The error with which the attempt fails if its function has thrown this one. */
+  explain(error: unknown): unknown {
+    return this.#steps ? this.#steps.explain(error) : error;
   }
 
   /** The promise of a suspended function never settles, so `callFunction` goes on without it. */

@@ -41,7 +41,7 @@ export function summarize(error: unknown): string {
 export const UNDESCRIBABLE = "Error: the thrown value cannot be described";
 
 /** The error itself, its causes, and the parts of an `AggregateError`. A set visits what is added during the loop. */
-function causesOf(error: unknown): Set<unknown> {
+export function causesOf(error: unknown): Set<unknown> {
   const found = new Set([error]);
   for (const link of found) {
     if (!isError(link) || found.size > VISITS_MAX) continue;

@@ -94,7 +94,7 @@ export class Runner {
         this.#deaths.delete(order.serial);
         break;
       case "stopping":
-        for (const attempt of this.#attempts.values()) attempt.isWorkerStopping = true;
+        for (const attempt of this.#attempts.values()) attempt.stoppingSince ??= performance.now();
         break;
       case "prepare":
         this.#options.prepare(order.task);
@@ -246,8 +246,9 @@ async function callFunction(attempt: Attempt): Promise<unknown> {
   try {
     result = await attempt.callFunction();
   } catch (error) {
+    const failure = attempt.explain(error);
     await attempt.endFunction();
-    throw attempt.stopReason ?? error;
+    throw attempt.stopReason ?? failure;
   }
   const ending = attempt.endFunction();
   if (ending) attempt.suspension = await ending;

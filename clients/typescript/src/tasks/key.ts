@@ -7,12 +7,12 @@ export function deriveKey(task: string, payload: unknown): string {
   return "sha256:" + createHash("sha256").update(text).digest("hex");
 }
 
-/** JSON without spaces, with sorted names, and with numbers in the one notation that suits all magnitudes. */
-function canonical(value: unknown): string {
-  if (typeof value === "number") return value.toExponential();
+/** JSON without spaces, and with sorted names. By default, numbers have the one notation that suits all magnitudes. */
+export function canonical(value: unknown, notation = (number: number): string => number.toExponential()): string {
+  if (typeof value === "number") return notation(value);
   if (typeof value !== "object" || value === null) return JSON.stringify(value);
-  if (Array.isArray(value)) return `[${value.map(canonical).join(",")}]`;
+  if (Array.isArray(value)) return `[${value.map((item) => canonical(item, notation)).join(",")}]`;
 
   const entries = Object.entries(value).sort(([a], [b]) => (a < b ? -1 : 1));
-  return `{${entries.map(([name, item]) => `${canonical(name)}:${canonical(item)}`).join(",")}}`;
+  return `{${entries.map(([name, item]) => `${canonical(name)}:${canonical(item, notation)}`).join(",")}}`;
 }

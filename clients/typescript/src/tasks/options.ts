@@ -94,6 +94,11 @@ export function isUnique({ unique = false, debounceMs }: TaskOptions): boolean {
   return unique || debounceMs !== undefined;
 }
 
+/** Whether a job of the task blocks or supersedes another with the same key. */
+export function hasExclusiveKeys(options: TaskOptions): boolean {
+  return options.ordered === true || isUnique(options);
+}
+
 /** The headers of a job with a key. They say whether it can be superseded, whatever is deployed later. */
 export function headersOf(task: string, options: TaskOptions): Record<string, string> {
   return { [isUnique(options) ? "mortarmq-unique" : "mortarmq-distinct"]: task };

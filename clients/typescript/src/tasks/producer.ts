@@ -76,15 +76,16 @@ export class Producer {
     return ids.map((id) => new JobHandle(client, id));
   }
 
-  /** Validates a batch without a request. */
-  async encodeMany(inputs: readonly unknown[], options: EnqueueOptions): Promise<Encoded[]> {
+  /** Validates a batch without a request. `defaultKey` is that of the jobs' parent. */
+  async encodeMany(inputs: readonly unknown[], options: EnqueueOptions, defaultKey?: string): Promise<Encoded[]> {
     const { name, schema } = this.#task;
     if (!Array.isArray(inputs)) throw new TypeError("inputs must be an array");
     if (inputs.length > BATCH_MAX) throw new RangeError(`a batch has up to ${BATCH_MAX} jobs, not ${inputs.length}`);
     this.#check(options);
 
     const encoded = await Promise.all(Array.from(inputs, (input) => encodeInput(name, schema, input)));
-    return encoded.map(({ payload }) => ({ ...this.#jobOptions(options, payload), value: asMessage(payload) }));
+    const keyed = { ...options, key: options.key ?? defaultKey };
+    return encoded.map(({ payload }) => ({ ...this.#jobOptions(keyed, payload), value: asMessage(payload) }));
   }
 
   /** Stores all jobs or none, and returns their ids. */
@@ -137,8 +138,10 @@ export class Producer {
         : "outside a job; use `enqueue` there";
       throw new Error(`followUp of ${name} was called ${problem}`);
     }
-    if (typeof enclosure.getStore() === "object") {
-      throw new Error(`followUp of ${name} is inside a step, which a later run would skip; use step.start`);
+    const caller = enclosure.getStore();
+    if (typeof caller === "object") {
+      const problem = `followUp of ${name} is inside the step "${caller.name}", which a later run would skip`;
+      throw caller.steps.refuse(`${problem}; use step.start`);
     }
     this.checkNodes(client, attempt.urls);
 

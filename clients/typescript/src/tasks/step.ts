@@ -1,7 +1,8 @@
 /** The calls with which a job resumes, sleeps, and waits for other jobs. */
 
+import type { Next, ProvidedBy } from "../runner/middleware.js";
 import type { JobFailedError, JobHandle, ResultTimeoutError, ResultUnavailableError } from "./job.js";
-import type { EnqueueOptions, Stored, Task } from "./task.js";
+import type { EnqueueOptions, RunningJob, Stored, Task } from "./task.js";
 
 /**
  * A retried or resumed job runs its function from the top, and skips each step whose name has a saved value.
@@ -11,20 +12,28 @@ import type { EnqueueOptions, Stored, Task } from "./task.js";
  */
 export interface Step {
   /**
-   * Calls a function, and saves its value as JSON of up to 64 KiB. An exception saves nothing.
+   * Calls a function, and saves its value as JSON of up to 64 KiB. Its exception is saved only if a later step begins.
    *
    * The function runs again if its worker fails before the save. Inside it, only `save`, `load` and `progress` work.
    */
   run<Result>(name: string, action: () => Result): Promise<Stored<Awaited<Result>>>;
+  /** As the other form, inside a middleware that ends before the save, such as one that provides a transaction. */
+  run<Result, Returned>(
+    name: string,
+    options: StepOptions<Returned>,
+    action: (job: RunningJob & ProvidedBy<Awaited<Returned>>) => Result,
+  ): Promise<Stored<Awaited<Result>>>;
   /** Continues `delayMs` after the job first came here. Meanwhile, it holds no slot. */
   sleep(name: string, delayMs: number): Promise<void>;
+  /** As `sleep`, until a time. One in the past means now. */
+  sleepUntil(name: string, time: Date): Promise<void>;
   /** Enqueues one child job. */
   start<Input, Result, Decoded, Provided>(
     name: string,
     task: Task<Input, Result, Decoded, Provided>,
     ...rest: StartArguments<NoInfer<Input>>
   ): Promise<JobHandle<Stored<Result>>>;
-  /** Enqueues a child job for each of up to 1,000 inputs, all or none. */
+  /** Enqueues a child job for each of up to 1,000 inputs, all or none. Every run must pass the same inputs. */
   map<Input, Result, Decoded, Provided>(
     name: string,
     task: Task<Input, Result, Decoded, Provided>,
@@ -47,6 +56,11 @@ export interface Step {
   load<Value = unknown>(name: string): Promise<Value | undefined>;
   /** Reports a value for `JobHandle.progress`. It is saved in the background, at most once a second. */
   progress(value: unknown): void;
+}
+
+export interface StepOptions<Returned = unknown> {
+  /** A middleware that surrounds only this step's function, which gets its values. */
+  use?: (job: RunningJob, next: Next) => Returned;
 }
 
 /** The idempotency key of a child comes from its parent's id and the step's name. */

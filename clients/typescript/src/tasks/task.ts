@@ -9,7 +9,7 @@ import { provide, withoutProvided } from "../runner/middleware.js";
 import { encodeInput, type StandardSchema } from "./input.js";
 import type { JobHandle } from "./job.js";
 import { listTaskJobs, listWaitingInputs, type ListedJob } from "./listing.js";
-import { isUnique, type TaskOptions } from "./options.js";
+import { hasExclusiveKeys, type TaskOptions } from "./options.js";
 import { children, Producer, type Child } from "./producer.js";
 import type { Registry } from "./registry.js";
 import type { Step } from "./step.js";
@@ -120,7 +120,7 @@ export function createTask(
   const child: Child = {
     name,
     producer,
-    hasExclusiveKeys: options.ordered === true || isUnique(options),
+    hasExclusiveKeys: hasExclusiveKeys(options),
     get client() {
       return app.client;
     },
@@ -177,6 +177,7 @@ async function callDirectly(task: Definition, registry: Registry, host: DirectCa
   const { signal } = new AbortController();
   const step = new Steps(host);
   const job = { task: name, id: "", attempt: 1, isLastAttempt: false, input: payload, signal, step };
+  host.job = job;
   // `Array.map` passes an index.
   if (isObject(provided)) provide(job, provided);
   const isLacking = registry.middleware.length > 0 && !isObject(provided);

@@ -2,6 +2,7 @@
 
 import { existsSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
+import { inherits } from "node:util";
 
 import { App } from "mortarmq/tasks";
 
@@ -19,6 +20,21 @@ export const app = new App().use(async (job, next) => {
 
 const tasks = new Map();
 let tokens = 0;
+
+class CodedError extends Error {
+  name = "CodedError";
+
+  constructor(code) {
+    super("planned failure");
+    this.code = code;
+  }
+}
+
+/** It is no class, so `instanceof` cannot recognize a restored one. */
+function LocalError() {
+  this.message = "planned failure";
+}
+inherits(LocalError, Error);
 
 /** Each method is an operation of a script, and returns its output. */
 class Interpreter {
@@ -51,6 +67,10 @@ class Interpreter {
 
   sleep({ name, ms }) {
     return this.step.sleep(name, ms);
+  }
+
+  sleep_until({ name, at_ms }) {
+    return this.step.sleepUntil(name, new Date(at_ms));
   }
 
   async start({ name, task, script, key, delay_ms }) {
@@ -87,11 +107,28 @@ class Interpreter {
     return Promise.all(script.map((operation) => this.performOne(operation)));
   }
 
-  async try({ script }) {
+  async settle({ script }) {
+    const ends = await Promise.allSettled(script.map((operation) => this.performOne(operation)));
+    const failed = ends.find(({ status }) => status === "rejected");
+    if (failed) throw failed.reason;
+    return ends.map(({ value }) => value);
+  }
+
+  race({ script }) {
+    return Promise.race(script.map((operation) => this.performOne(operation)));
+  }
+
+  seq({ script }) {
+    return this.perform(script);
+  }
+
+  async try({ script, catch: handler, rethrow }) {
     try {
       return await this.perform(script);
     } catch (error) {
-      record("caught", { job: this.job });
+      record("caught", { job: this.job, code: error instanceof CodedError ? error.code : null, ...describe(error) });
+      await this.perform(handler);
+      if (rethrow) throw error;
       return describe(error);
     }
   }
@@ -113,8 +150,10 @@ class Interpreter {
     return sleep(ms);
   }
 
-  fail({ unless }) {
-    if (!unless || !existsSync(unless)) throw new Error("planned failure");
+  fail({ unless, kind }) {
+    if (unless && existsSync(unless)) return;
+    if (kind === "local") throw new LocalError();
+    throw kind === "coded" ? new CodedError(402) : new Error("planned failure");
   }
 
   crash() {

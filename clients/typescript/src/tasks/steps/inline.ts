@@ -11,11 +11,14 @@ import { errorOf, JobHandle } from "../job.js";
 import type { Child } from "../producer.js";
 import { blankJob, readStatuses } from "../statuses.js";
 import type { ChildOptions } from "../step.js";
-import type { Host } from "./attempt.js";
+import type { RunningJob } from "../task.js";
+import type { Host } from "./host.js";
 
 export class DirectCall implements Host {
+  /** Set before the function is called. */
+  job!: RunningJob;
   isInFunction = true;
-  readonly isWorkerStopping = false;
+  readonly followUps = 0;
   readonly skipsDelays = true;
   /** The values of middleware, which the children get too. */
   readonly provided: unknown;
@@ -33,6 +36,10 @@ export class DirectCall implements Host {
 
   write(): Promise<void> {
     return Promise.resolve();
+  }
+
+  isOutOfTime(): boolean {
+    return false;
   }
 
   throwIfStopped(): void {

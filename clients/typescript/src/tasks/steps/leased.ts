@@ -3,7 +3,7 @@
 import type { Client } from "../../client/index.js";
 import { pathOfId } from "../../client/jobs.js";
 import type { Log } from "../../dispatcher/log.js";
-import { InvalidRequestError, Reject, StaleLeaseError } from "../../errors.js";
+import { InvalidRequestError, StaleLeaseError } from "../../errors.js";
 import { path, type Request } from "../../request.js";
 import type { Attempt } from "../../runner/attempt.js";
 import { StepRequests } from "../../runner/step-requests.js";
@@ -12,7 +12,10 @@ import { JobHandle } from "../job.js";
 import type { Child } from "../producer.js";
 import { readStatuses } from "../statuses.js";
 import type { ChildOptions } from "../step.js";
-import type { Host } from "./attempt.js";
+import type { RunningJob } from "../task.js";
+import { ancestorOf, ANCESTORS } from "./children.js";
+import type { Host } from "./host.js";
+import { Refusal } from "./refusal.js";
 import { sha256 } from "./saved.js";
 
 interface SavedResponse {
@@ -21,16 +24,24 @@ interface SavedResponse {
   replay?: number;
 }
 
+interface Options {
+  log: Log;
+  skipsDelays: boolean;
+  graceMs: number;
+}
+
 export class LeasedJob implements Host {
   readonly skipsDelays: boolean;
   readonly #client: Client;
   readonly #attempt: Attempt;
   readonly #requests: StepRequests;
+  readonly #graceMs: number;
   #saves = 0;
   /** Differs for each replay of the job, and is empty without one. `read` sets it. */
   #replay = "";
 
-  constructor(client: Client, attempt: Attempt, { log, skipsDelays }: { log: Log; skipsDelays: boolean }) {
+  constructor(client: Client, attempt: Attempt, { log, skipsDelays, graceMs }: Options) {
+    this.#graceMs = graceMs;
     this.skipsDelays = skipsDelays;
     this.#client = client;
     this.#attempt = attempt;
@@ -41,13 +52,24 @@ export class LeasedJob implements Host {
     return this.#attempt.isInFunction;
   }
 
-  get isWorkerStopping(): boolean {
-    return this.#attempt.isWorkerStopping;
+  get job(): RunningJob {
+    return this.#attempt.job;
+  }
+
+  get followUps(): number {
+    return this.#attempt.followUps?.size ?? 0;
   }
 
   readonly leaveFunction = (): void => {
     this.#attempt.leaveFunction();
   };
+
+  isOutOfTime(stepMs: number): boolean {
+    const { stoppingSince } = this.#attempt;
+    if (stoppingSince === undefined) return false;
+    const leftMs = stoppingSince + this.#graceMs - performance.now();
+    return leftMs <= Math.max(stepMs, GRACE_RESERVE * this.#graceMs);
+  }
 
   throwIfStopped(): void {
     this.#attempt.throwIfStopped();
@@ -65,7 +87,7 @@ export class LeasedJob implements Host {
     const saved = await this.#requests.send<SavedResponse>("read its steps", request);
     this.#replay = String(saved.replay ?? "");
     if (saved.complete) return saved.values;
-    throw new Reject("retention has removed a part of the job's history, so it cannot resume; enqueue it again");
+    throw new Refusal("retention has removed a part of the job's history, so it cannot resume; enqueue it again");
   }
 
   async write(values: Record<string, unknown>): Promise<void> {
@@ -82,17 +104,21 @@ export class LeasedJob implements Host {
   }
 
   async enqueue(name: string, child: Child, inputs: readonly unknown[], options: ChildOptions): Promise<string[]> {
-    const { fields, message, urls } = this.#attempt;
+    const { fields, message, task, urls } = this.#attempt;
     const { producer, client } = child;
     producer.checkNodes(client, urls);
-    const encoded = await producer.encodeMany(inputs, options);
-    // The broker cancels a child with its parent only if the child names it.
-    const jobs = encoded.map((job) => ({ ...job, headers: { ...job.headers, "mortarmq-parent": fields.id } }));
+    const encoded = await producer.encodeMany(inputs, options, child.hasExclusiveKeys ? undefined : message.key);
 
-    const isKeyTaken = child.name === fields.topic && child.hasExclusiveKeys && Boolean(message.key);
-    if (isKeyTaken && jobs.some(({ key }) => key === message.key)) {
-      throw new Reject(`a child of the step "${name}" has the same key and task as its parent, and would displace it`);
+    const ancestors = message.headers[ANCESTORS]?.split(",") ?? [];
+    if (task.hasExclusiveKeys && message.key) ancestors.push(ancestorOf(fields.topic, message.key));
+    if (child.hasExclusiveKeys && encoded.some(({ key }) => key && ancestors.includes(ancestorOf(child.name, key)))) {
+      const problem = `the step "${name}" starts a job with the key of its ancestor, which would wait for it`;
+      throw new Refusal(`${child.name}: ${problem}; give the child another key`);
     }
+
+    // The broker cancels a child with its parent only if the child names it.
+    const headers = { "mortarmq-parent": fields.id, ...(ancestors.length > 0 && { [ANCESTORS]: ancestors.join() }) };
+    const jobs = encoded.map((job) => ({ ...job, headers: { ...job.headers, ...headers } }));
 
     // A replay and another group run the job under the same id, and need children of their own.
     const idempotencyKey = sha256([fields.id, fields.group, this.#replay, name].join("\n"));
@@ -101,7 +127,7 @@ export class LeasedJob implements Host {
       return await this.#requests.persist("enqueue its children", () => producer.publishMany(client, jobs, identity));
     } catch (error) {
       const isTooLarge = error instanceof InvalidRequestError && (error.status ?? 413) === 413;
-      throw isTooLarge ? new Reject(`the inputs of the step "${name}" exceed a limit: ${error.problem}`) : error;
+      throw isTooLarge ? new Refusal(`the inputs of the step "${name}" exceed a limit: ${error.problem}`) : error;
     }
   }
 
@@ -117,3 +143,6 @@ export class LeasedJob implements Host {
     );
   }
 }
+
+/** The last part of the grace period, in which a job begins no step. */
+const GRACE_RESERVE = 0.2;

@@ -1,11 +1,11 @@
 /** How the jobs of a `wait` have ended, in the form that is saved. */
 
-import { Reject } from "../../errors.js";
 import type { Job, JobState, JobStateName } from "../../views.js";
-import { errorOf } from "../job.js";
+import { errorOf, JobFailedError, ResultUnavailableError } from "../job.js";
 import { VALUE_MAX } from "../json.js";
 import { blankJob } from "../statuses.js";
-import { derivedName, WAITING_FOR, type SavedValues } from "./saved.js";
+import { Refusal } from "./refusal.js";
+import { hiddenName, WAITING_FOR, type Forms, type SavedValues } from "./saved.js";
 
 /** `id` is the one that `wait` was given, even if a successor has run in that job's place. */
 export type Outcome = { id: string } & ({ value: unknown } | { error: Failure });
@@ -39,36 +39,38 @@ export function restore(outcome: Outcome): unknown {
   return errorOf({ ...blankJob(outcome.id), ...fields, state_name, ...details });
 }
 
-/** Returns the saved outcomes in the order of `ids`, which can differ between runs. */
-export function findOutcomes(saved: SavedValues, name: string, ids: readonly string[]): Outcome[] | undefined {
-  const head = saved.find(name, "wait");
-  if (!head) return undefined;
+/** Whether no retry of any job can change an error of a wait. A dead job can be retried, and a late one can end. */
+export function isPermanent(error: unknown): boolean {
+  return (
+    error instanceof ResultUnavailableError || (error instanceof JobFailedError && error.job.state_name !== "dead")
+  );
+}
 
-  const parts = Array.from({ length: head.parts ?? 0 }, (_, index) => saved.get(derivedName(name, index)) as string);
+/** Returns the saved outcomes in the order of `ids`, which can differ between runs. */
+export function findOutcomes(saved: SavedValues, name: string, head: Forms["wait"], ids: readonly string[]): Outcome[] {
+  const parts = Array.from({ length: head.parts ?? 0 }, (_, index) => saved.get(hiddenName(name, index)) as string);
   const outcomes = (head.outcomes ??
     JSON.parse(Buffer.concat(parts.map((part) => Buffer.from(part, "base64"))).toString())) as Outcome[];
 
   const byId = new Map(outcomes.map((outcome) => [outcome.id, outcome]));
   return ids.map((id) => {
     const outcome = byId.get(id);
-    if (!outcome) throw new Reject(`the wait "${name}" was saved for other jobs, and has no outcome of ${id}`);
+    if (!outcome) throw new Refusal(`the wait "${name}" was saved for other jobs, and has no outcome of ${id}`);
     return outcome;
   });
 }
 
-/** @param json That of the outcomes. */
-export function setOutcomes(saved: SavedValues, name: string, json: Buffer): void {
-  if (json.length <= OUTCOMES_MAX) {
-    saved.set(name, { $step: "wait", outcomes: JSON.parse(json.toString()) as unknown });
-  } else {
-    // The parts can take several requests, so the value that names them comes last.
-    const parts = Math.ceil(json.length / PART_BYTES);
-    for (let index = 0; index < parts; index++) {
-      saved.set(derivedName(name, index), json.toString("base64", index * PART_BYTES, (index + 1) * PART_BYTES));
-    }
-    saved.set(name, { $step: "wait", parts });
-  }
+/** Sets the parts of large outcomes, and returns the form of their wait. `texts` has the JSON of each outcome. */
+export function setOutcomes(saved: SavedValues, name: string, texts: readonly string[]): Forms["wait"] {
   if (saved.get(WAITING_FOR) !== undefined) saved.set(WAITING_FOR, []);
+  const json = Buffer.from(`[${texts.join()}]`);
+  if (json.length <= OUTCOMES_MAX) return { $step: "wait", outcomes: JSON.parse(json.toString()) as unknown[] };
+
+  const parts = Math.ceil(json.length / PART_BYTES);
+  for (let index = 0; index < parts; index++) {
+    saved.set(hiddenName(name, index), json.toString("base64", index * PART_BYTES, (index + 1) * PART_BYTES));
+  }
+  return { $step: "wait", parts };
 }
 
 /** By `state`, where they differ. */
@@ -78,6 +80,6 @@ const STATE_NAMES: Partial<Record<JobState, JobStateName>> = {
   acked: "done",
   settled: "ended",
 };
-const OUTCOMES_MAX = VALUE_MAX - '{"$step":"wait","outcomes":}'.length;
+const OUTCOMES_MAX = VALUE_MAX - 2048;
 /** In Base64 and quotes, this many bytes fit into a value. */
 const PART_BYTES = 48_000;

@@ -3,8 +3,10 @@
 import { createHash } from "node:crypto";
 
 import { isObject } from "../../checks.js";
-import { Reject } from "../../errors.js";
 import { VALUE_MAX } from "../json.js";
+import type { SavedError } from "./errors.js";
+import { Refusal } from "./refusal.js";
+import type { Order } from "./turns.js";
 
 export interface Storage {
   /** The values of the earlier attempts. */
@@ -23,10 +25,6 @@ export class SavedValues {
   #loading: Promise<void> | undefined;
   /** The last write. After one has failed, all later ones fail too. */
   #writing = Promise.resolve();
-  /** The progress that waits for `#progressTimer`. */
-  #progress: string | undefined;
-  #progressTimer: NodeJS.Timeout | undefined;
-  #isClosed = false;
 
   constructor(storage: Storage) {
     this.#storage = storage;
@@ -48,25 +46,51 @@ export class SavedValues {
     return text === undefined ? undefined : JSON.parse(text);
   }
 
-  /** The value of a step of this kind, or `undefined`. A plain value is returned as `{ value }`. */
-  find<Kind extends keyof Forms>(name: string, kind: Kind): Forms[Kind] | undefined {
+  /** The saved form of a step, which must be of one of these kinds, or `undefined`. */
+  find<Kind extends keyof Forms>(name: string, ...kinds: Kind[]): Forms[Kind] | undefined {
     const saved = this.get(name);
     if (saved === undefined) return undefined;
 
-    const form = isTagged(saved) ? saved : { $step: "value", value: saved };
-    if (form.$step === kind) return form as unknown as Forms[Kind];
-    throw new Reject(`the step "${name}" was saved by another kind of step; give the new one another name`);
+    const form = (isTagged(saved) ? saved : { $step: "value", value: saved }) as Form;
+    if (!kinds.includes(form.$step as Kind)) {
+      throw new Refusal(`the step "${name}" was saved by another kind of step; give the new one another name`);
+    }
+    if (this.#sizeOf(name) > VALUE_MAX - ORDER_MAX) form.order ??= this.get(hiddenName(name, "order")) as Order;
+    return form as Forms[Kind];
+  }
+
+  /** The names of the steps that earlier runs have reached. */
+  stepNames(): string[] {
+    return [...this.#texts.keys()].filter((name) => ![PROGRESS, WAITING_FOR].includes(name) && !APPENDAGE.test(name));
+  }
+
+  /** Sets the value of a step. A plain value is saved without its tag if `find` can tell what it is. */
+  setForm(name: string, form: Form): void {
+    if (form.$step !== "value") {
+      this.set(name, form);
+      return;
+    }
+
+    const { value, order } = form;
+    const hasRoom = order !== undefined && Buffer.byteLength(JSON.stringify(form)) <= VALUE_MAX;
+    if (order && !hasRoom) this.set(hiddenName(name, "order"), order);
+    this.set(name, hasRoom ? form : isTagged(value) ? { $step: "value", value } : value);
   }
 
   /** Changes a value for this attempt. `flush` stores it. */
   set(name: string, value: unknown): void {
     const text = encode(name, value);
     if (!this.#texts.has(name) && this.#texts.size >= NAMES_MAX) {
-      throw new Reject(`the job has reached the limit of ${NAMES_MAX} saved names; keep a cursor with step.save`);
+      throw new Refusal(`the job has reached the limit of ${NAMES_MAX} saved names; keep a cursor with step.save`);
     }
     if (this.#bytes + Buffer.byteLength(text) - this.#sizeOf(name) > TOTAL_MAX) {
-      throw new Reject(`the saved values of the job exceed the limit of ${TOTAL_MAX} bytes`);
+      throw new Refusal(`the saved values of the job exceed the limit of ${TOTAL_MAX} bytes`);
     }
+    this.setText(name, text);
+  }
+
+  /** As `set`, for JSON that no limit of the job may refuse. */
+  setText(name: string, text: string): void {
     this.#keep(name, text);
     this.#pending.add(name);
   }
@@ -76,38 +100,6 @@ export class SavedValues {
     return (this.#writing = this.#writing.then(async () => {
       while (this.#pending.size > 0) await this.#storage.write(this.#takeBatch());
     }));
-  }
-
-  /** After `close`, it drops the value: a late event of a stream must not crash the process. */
-  report(progress: unknown): void {
-    if (this.#isClosed) return;
-    this.#progress = encode(PROGRESS, progress);
-    if (!this.#progressTimer) this.#saveProgress();
-  }
-
-  /** Stores what is left, including the last progress. */
-  close(): Promise<void> {
-    this.#isClosed = true;
-    clearTimeout(this.#progressTimer);
-    this.#takeProgress();
-    return this.flush();
-  }
-
-  readonly #saveProgress = (): void => {
-    this.#progressTimer = undefined;
-    if (this.#progress === undefined) return;
-
-    this.#takeProgress();
-    // The next step gets the error.
-    this.flush().catch(() => undefined);
-    this.#progressTimer = setTimeout(this.#saveProgress, PROGRESS_INTERVAL_MS);
-  };
-
-  #takeProgress(): void {
-    if (this.#progress === undefined) return;
-    this.#keep(PROGRESS, this.#progress);
-    this.#pending.add(PROGRESS);
-    this.#progress = undefined;
   }
 
   #takeBatch(): Record<string, unknown> {
@@ -132,31 +124,39 @@ export class SavedValues {
   }
 }
 
-/** What each kind of step saves, beside `$step` with its kind. The Python client and the broker read the same forms. */
-interface Forms {
+/** What each kind of step saves. The Python client and the broker read the same forms. */
+export type Forms = { [Kind in keyof Fields]: Fields[Kind] & Common & { $step: Kind } };
+export type Form = Forms[keyof Forms];
+
+interface Fields {
   value: { value: unknown };
   sleep: { until_ms: number };
-  children: { ids: string[] };
+  children: { ids: string[]; digest?: string };
   wait: { outcomes?: unknown[]; parts?: number };
+  error: SavedError;
+  /** The step has no result, and runs again. */
+  open: object;
 }
 
-/** The form in which `find` recognizes a plain value. */
-export function asPlain(value: unknown): unknown {
-  return isTagged(value) ? { $step: "value", value } : value;
+interface Common {
+  order?: Order;
+  /** Set if only the steps of other branches have begun since the function got the step's error. */
+  tentative?: true;
 }
 
 export function checkName(name: string): void {
-  if (typeof name !== "string" || name === "" || /\p{Cc}/u.test(name) || !name.isWellFormed()) {
-    throw new TypeError("the first argument of a step must be its name: a string without control characters");
+  if (name === "" || /\p{Cc}/u.test(name) || !name.isWellFormed()) {
+    throw new Refusal(`the name of a step must be text without control characters, not ${JSON.stringify(name)}`);
   }
   if (name === PROGRESS || name === WAITING_FOR || name.startsWith("$")) {
-    throw new TypeError(`the name "${name}" is reserved, so a step cannot have it`);
+    throw new Refusal(`the name "${name}" is reserved, so a step cannot have it`);
   }
-  if (Buffer.byteLength(name) > NAME_MAX) throw new Reject(`the name of a step exceeds the limit of ${NAME_MAX} bytes`);
+  if (Buffer.byteLength(name) > NAME_MAX)
+    throw new Refusal(`the name "${name}" exceeds the limit of ${NAME_MAX} bytes`);
 }
 
 /** The name of a further value that belongs to a step. */
-export function derivedName(name: string, suffix: string | number): string {
+export function hiddenName(name: string, suffix: string | number): string {
   return `$${sha256(name).slice(0, 32)}.${suffix}`;
 }
 
@@ -168,11 +168,11 @@ function isTagged(value: unknown): value is { $step: unknown } {
   return isObject(value) && "$step" in value;
 }
 
-function encode(name: string, value: unknown): string {
+export function encode(name: string, value: unknown): string {
   const text = JSON.stringify(value);
   const bytes = Buffer.byteLength(text);
   if (bytes > VALUE_MAX) {
-    throw new Reject(`the value of "${name}" has ${bytes} bytes of JSON, and the limit is ${VALUE_MAX}`);
+    throw new Refusal(`the value of "${name}" has ${bytes} bytes of JSON, and the limit is ${VALUE_MAX}`);
   }
   return text;
 }
@@ -180,10 +180,14 @@ function encode(name: string, value: unknown): string {
 export const PROGRESS = "progress";
 export const WAITING_FOR = "waiting_for";
 
+/** Matches the hidden names that no step looks for first. */
+const APPENDAGE = /\$[\da-f]{32}\.(\d+|order)$/;
+
 const NAME_MAX = 200;
+/** The most bytes that its order adds to a value. */
+const ORDER_MAX = 2048;
 const NAMES_MAX = 10_000;
 const TOTAL_MAX = 16 * 2 ** 20;
 /** The broker's limits on a save. The other fields of its body take the rest of a MiB. */
 const BATCH_BYTES_MAX = 2 ** 20 - 64;
 const BATCH_NAMES_MAX = 1000;
-const PROGRESS_INTERVAL_MS = 1000;

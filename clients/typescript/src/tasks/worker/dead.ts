@@ -73,7 +73,8 @@ async function callAll(handlers: DeadHandler[], job: DeadJob, attempt: Attempt):
     try {
       checkResult(await handler(job, context));
     } catch (error) {
-      errors.push(error);
+      // The steps of the next handler do not go past this one's error.
+      errors.push(attempt.explain(error));
       attempt.followUps?.truncate(followUps);
     }
   }

@@ -14,7 +14,7 @@ import type { Attempt, Work } from "../../runner/attempt.js";
 import { Runner, type RunnerOptions } from "../../runner/index.js";
 import { Standby } from "../../standby/index.js";
 import { validate } from "../input.js";
-import { GROUP } from "../options.js";
+import { GROUP, hasExclusiveKeys } from "../options.js";
 import type { Registry } from "../registry.js";
 import { Steps } from "../steps/attempt.js";
 import { LeasedJob } from "../steps/leased.js";
@@ -219,8 +219,8 @@ export class TaskWorker {
     };
 
     const log = this.#log;
-    const skipsDelays = this.#drain?.skipDelays ?? false;
-    const newSteps = (attempt: Attempt): Steps => new Steps(new LeasedJob(this.#client, attempt, { log, skipsDelays }));
+    const options = { log, skipsDelays: this.#drain?.skipDelays ?? false, graceMs: this.#graceMs };
+    const newSteps = (attempt: Attempt): Steps => new Steps(new LeasedJob(this.#client, attempt, options));
     return new Runner(nodesOf(this.#client), { tasks, log, report, newSteps, prepare, onFailure, onFinished });
   }
 
@@ -239,7 +239,7 @@ function workOf({ middleware }: Registry, task: Definition): Work {
     const payload = message.json();
     return schema ? validate(name, schema, payload).then((input) => handler(input, job)) : handler(payload, job);
   }
-  return { ...infoOf(task), middleware, call };
+  return { ...infoOf(task), hasExclusiveKeys: hasExclusiveKeys(task.options), middleware, call };
 }
 
 /** The names of a worker's tasks, without the dead letters that it reads. */

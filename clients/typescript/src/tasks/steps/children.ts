@@ -1,0 +1,43 @@
+/** What the steps `start` and `map` check and add before they enqueue children. */
+
+import { copyAsJson } from "../json.js";
+import { canonical } from "../key.js";
+import { BATCH_MAX } from "../producer.js";
+import { BATCH_BYTES_MAX } from "../../request.js";
+import { Refusal } from "./refusal.js";
+import { sha256 } from "./saved.js";
+
+export function checkCount(name: string, items: readonly unknown[]): void {
+  if (items.length <= BATCH_MAX) return;
+  throw new Refusal(`the step "${name}" has more than ${BATCH_MAX} jobs; let each child start a part of them`);
+}
+
+/** Identifies the inputs of a step. It calls no schema, which could judge a saved step by the time of its resume. */
+export function digestOf(name: string, inputs: readonly unknown[]): string {
+  let bytes = 0;
+  const texts = Array.from(inputs, (input: unknown = {}) => {
+    const text = textOf(name, input);
+    bytes += Buffer.byteLength(text);
+    if (bytes > BATCH_BYTES_MAX) throw new Refusal(`the inputs of the step "${name}" exceed 16 MiB; pass references`);
+    return text;
+  });
+  return sha256(`[${texts.join()}]`).slice(0, 32);
+}
+
+function textOf(name: string, input: unknown): string {
+  try {
+    return canonical(
+      copyAsJson(input, "input", (value) => value.toJSON()),
+      String,
+    );
+  } catch (error) {
+    throw new Refusal(`the inputs of the step "${name}" cannot be sent: ${(error as Error).message}`);
+  }
+}
+
+/** Stands for a job of a unique or ordered task in the header `ANCESTORS` of its descendants. */
+export function ancestorOf(topic: string, key: string): string {
+  return sha256(`${topic}\n${key}`).slice(0, 16);
+}
+
+export const ANCESTORS = "mortarmq-ancestors";

@@ -1,0 +1,30 @@
+/** What the steps of an attempt need of a leased job, or of a direct call. */
+
+import type { Job } from "../../views.js";
+import type { JobHandle } from "../job.js";
+import type { Child } from "../producer.js";
+import type { ChildOptions } from "../step.js";
+import type { RunningJob } from "../task.js";
+import type { Storage } from "./saved.js";
+
+export interface Host extends Storage {
+  readonly job: RunningJob;
+  /** False before and after the task's function, as in middleware. */
+  readonly isInFunction: boolean;
+  /** Whether a sleep is over as soon as its job runs again. */
+  readonly skipsDelays: boolean;
+  /** The number of follow-ups that wait for the job's ack. */
+  readonly followUps: number;
+  /** Stops waiting for the task's function. Absent if the job cannot be suspended, and so saves nothing. */
+  readonly leaveFunction?: () => void;
+  /** Whether the worker is stopping, and has no time left for a step of this length. */
+  isOutOfTime(stepMs: number): boolean;
+  throwIfStopped(): void;
+  /** Ends the requests that are still on their way. */
+  close(): void;
+  /** Returns the ids of the children. A repeat for the same name returns the same ones. */
+  enqueue(name: string, child: Child, inputs: readonly unknown[], options: ChildOptions): Promise<string[]>;
+  handleOf(id: string): JobHandle;
+  /** The statuses of jobs, or of their successors. A host that cannot suspend waits up to `timeoutMs` for their ends. */
+  statusesOf(jobs: readonly JobHandle[], timeoutMs: number): Promise<Job[]>;
+}

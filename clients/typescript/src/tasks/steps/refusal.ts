@@ -1,0 +1,6 @@
+/** The error for a use of steps that no retry would change. */
+
+import { Reject } from "../../errors.js";
+
+/** Makes the job dead even if its function catches it, which would take a path that the code did not intend. */
+export class Refusal extends Reject {}

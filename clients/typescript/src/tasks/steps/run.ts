@@ -1,0 +1,388 @@
+/** The rules that all steps of one run follow: which may begin, what is saved before they do, and when the run ends. */
+
+import { setImmediate as nextTurn } from "node:timers/promises";
+
+import { RELEASE, type Settlement } from "../../dispatcher/protocol.js";
+import { enclosure, type RunningStep } from "./enclosure.js";
+import { restoreError, saveError } from "./errors.js";
+import { currentBranch, Failures, type Unsaved } from "./failures.js";
+import type { Host } from "./host.js";
+import { Reporter } from "./progress.js";
+import { Refusal } from "./refusal.js";
+import { checkName, hiddenName, SavedValues, type Form, type Forms } from "./saved.js";
+import { hasTransaction } from "./transactions.js";
+import { Turns, type Pause, type Turn } from "./turns.js";
+
+/** What the function gets from a step, and what must be saved if it goes on after that. */
+export type Ending = ({ value: unknown } | { error: unknown }) & { unsaved?: Unsaved };
+
+/** The new value of a step, and the form in which it is saved. */
+interface Result {
+  form: Form;
+  value: unknown;
+  /** Set if only its order may be left to save. */
+  isSaved?: boolean;
+  isAdvance?: boolean;
+}
+
+export class Run {
+  readonly saved: SavedValues;
+  readonly reporter: Reporter;
+  readonly turns = new Turns(this.#handlePauses.bind(this));
+  readonly #host: Host;
+  /** Identifies this run's steps in `enclosure`. */
+  readonly #owner: object;
+  readonly #failures = new Failures();
+  /** Whether each name of this run belongs to a step, or to `save`. */
+  readonly #names = new Map<string, "step" | "save">();
+  /** The number of steps that are doing their work. */
+  #performing = 0;
+  #longestMs = 0;
+  /** The last save of something that has decided the path. No step may act on what a later run might not see. */
+  #deciding: Promise<void> | undefined;
+  /** A refusal, or an error of the broker. It ends the attempt even if the function catches it. */
+  #fault: { error: unknown } | undefined;
+  #suspension: Settlement | undefined;
+
+  constructor(host: Host, owner: object) {
+    this.#host = host;
+    this.#owner = owner;
+    this.saved = new SavedValues(host);
+    this.reporter = new Reporter(this.saved);
+  }
+
+  /** Calls `perform` with the step's saved form, if it has one. That ends the turn through another method here. */
+  async step<Kind extends Exclude<keyof Forms, "error" | "open">, T>(
+    name: string,
+    kind: Kind,
+    perform: (turn: Turn, saved: Forms[Kind] | undefined) => Promise<Ending>,
+  ): Promise<T> {
+    if (!this.#mayCall(name)) return forever();
+
+    let turn, ending;
+    try {
+      this.#claim(name, "step");
+      turn = this.turns.open(name, "");
+      if (!(await this.#begin(name, turn.hasOvertaken))) return await this.#abandon(turn);
+
+      const saved = this.saved.find<keyof Forms>(name, kind, "error", "open");
+      if (saved?.$step === "open") turn.saved = saved.order;
+      const found = saved?.$step === "open" ? undefined : saved;
+      this.#reach(name, kind === "wait", found !== undefined);
+      ending = await (found?.$step === "error"
+        ? this.#replayError(turn, found)
+        : perform(turn, found as Forms[Kind] | undefined));
+    } catch (error) {
+      if (turn) this.turns.remove(turn);
+      throw this.fail(error);
+    }
+
+    if (ending.unsaved) this.#failures.add(ending.unsaved);
+    if ("error" in ending) throw ending.error;
+    return ending.value as T;
+  }
+
+  async replay(turn: Turn, saved: Form, value: unknown): Promise<Ending> {
+    await this.turns.replay(turn, saved.order);
+    return { value };
+  }
+
+  /** Does the work of a step that is not saved. Its error is the function's to handle. */
+  async perform(turn: Turn, work: () => Promise<Result>): Promise<Ending> {
+    if (this.#host.isOutOfTime(this.#longestMs)) this.#suspend(RELEASE);
+    if (this.#suspension) return this.#abandon(turn);
+
+    // Should the worker die before the step ends, the next run must not let it win a race that it has lost.
+    turn.onOvertaken = () => {
+      turn.onOvertaken = undefined;
+      this.saved.setForm(turn.name, { $step: "open", order: turn.order });
+    };
+    this.turns.start(turn, turn.saved);
+
+    const startedAt = performance.now();
+    let result;
+    this.#performing++;
+    try {
+      result = await work();
+    } catch (error) {
+      this.#host.throwIfStopped();
+      if (error instanceof Refusal) throw error;
+      return { error, unsaved: await this.defer(turn, errorForm(turn.name, error), [error]) };
+    } finally {
+      this.#performing--;
+    }
+    this.#longestMs = Math.max(this.#longestMs, performance.now() - startedAt);
+
+    // The step's function may have begun a transaction on a provided connection.
+    this.#checkNoTransaction(turn.name, undefined);
+    return this.complete(turn, result);
+  }
+
+  /** Saves a new value, and then lets the function have it. */
+  async complete(turn: Turn, { form, value, isSaved = false }: Result): Promise<Ending> {
+    await this.turns.end(turn);
+    turn.onOvertaken = () => {
+      this.saved.setForm(turn.name, { ...form, order: turn.order });
+    };
+    if (turn.overlaps || !isSaved) {
+      turn.onOvertaken();
+      await this.saved.flush();
+    }
+
+    await this.turns.handOver(turn);
+    return { value };
+  }
+
+  /**
+   * Lets the function have an error or the outcomes of a wait, which are saved only when it goes past them.
+   *
+   * @param form The saved form, or else a function that creates it.
+   */
+  async defer(
+    turn: Turn,
+    form: Form | (() => Form),
+    errors: unknown[],
+    permanent?: unknown[],
+  ): Promise<Unsaved | undefined> {
+    const { name } = turn;
+    const isNew = typeof form === "function";
+    if (isNew) {
+      await this.turns.end(turn);
+      await this.turns.handOver(turn);
+    } else {
+      await this.turns.replay(turn, form.order);
+    }
+    if (!isNew && !form.tentative) {
+      this.#failures.addPassed(name, errors);
+      return undefined;
+    }
+
+    const order = isNew ? turn.order : form.order;
+    const save = (isTentative: boolean): void => {
+      this.saved.setForm(name, { ...(isNew ? form() : form), order, tentative: isTentative || undefined });
+    };
+    return { name, errors, permanent, save, isOrdered: order !== undefined, isTentative: !isNew };
+  }
+
+  async save(name: string, encode: () => unknown): Promise<void> {
+    if (!this.#mayCall(name)) return forever();
+    const isInsideStep = this.#runningStep() !== undefined;
+
+    const isSaved = await this.#whileBusy(async () => {
+      this.#claim(name, "save");
+      if (this.#host.followUps > 0) throw pendingFollowUps(name);
+      const value = encode();
+      if (isInsideStep) await this.saved.load();
+      else if (!(await this.#begin(name, false))) return false;
+
+      this.saved.find(name, "value");
+      this.reporter.release();
+      this.saved.setForm(name, { $step: "value", value });
+      await this.saved.flush();
+      return true;
+    });
+
+    if (isInsideStep || (isSaved && !this.#host.isOutOfTime(this.#longestMs))) return;
+    if (isSaved) this.#suspend(RELEASE);
+    return forever();
+  }
+
+  async load(name: string): Promise<unknown> {
+    if (!this.#mayCall(name)) return forever();
+    return this.#whileBusy(async () => {
+      checkName(name);
+      await this.saved.load();
+      const saved = this.saved.find(name, "value");
+      if (saved) this.reporter.skip(name);
+      return saved?.value;
+    });
+  }
+
+  /** Records an error that the attempt must end with, and returns it. */
+  fail(error: unknown): unknown {
+    this.#fault ??= { error };
+    return error;
+  }
+
+  explain(error: unknown): unknown {
+    const { failure, tentative } = this.#failures.leave(error);
+    for (const name of tentative) this.saved.setForm(name, { $step: "open" });
+    return failure;
+  }
+
+  /**
+   * Waits for the running steps, and stores what is pending.
+   *
+   * @returns The settlement of the job, if a step has suspended it.
+   * @throws A refusal, or a step's error from the broker.
+   */
+  async finish(): Promise<Settlement | undefined> {
+    await this.turns.close();
+    this.reporter.close();
+    const closing = this.saved.flush();
+    // Without a suspension, nothing depends on what is pending.
+    await (this.#suspension ? closing : atMost(LAST_SAVE_MS, closing));
+    this.#host.close();
+
+    if (this.#fault) throw this.#fault.error;
+    return this.#suspension;
+  }
+
+  /** Returns false if the job is suspended. The function of a running step goes on until it has finished. */
+  #mayCall(name: unknown): boolean {
+    if (typeof name !== "string") throw new TypeError("the first argument of a step must be its name");
+    const isInsideStep = this.#runningStep() !== undefined && this.#performing > 0;
+    if (this.#suspension && !isInsideStep) return false;
+
+    this.#host.throwIfStopped();
+    if (!this.#host.isInFunction && !isInsideStep) {
+      throw new Error("steps work only while the task's function runs, and not in middleware; is an `await` missing?");
+    }
+    if (this.#fault) throw this.#fault.error;
+    return true;
+  }
+
+  #runningStep(): RunningStep | undefined {
+    const caller = enclosure.getStore();
+    return typeof caller === "object" && caller.steps === this.#owner ? caller : undefined;
+  }
+
+  #claim(name: string, use: "step" | "save"): void {
+    checkName(name);
+    const running = this.#runningStep();
+    if (running && use === "step") {
+      throw new Refusal(`the step "${name}" is inside the function of the step "${running.name}"; move it out`);
+    }
+    if (enclosure.getStore() === "idempotent") {
+      const remedy = "call that function inside a step";
+      throw new Refusal(
+        `the step "${name}" is inside an idempotent function, whose rollback would not undo it; ${remedy}`,
+      );
+    }
+    this.#checkNoTransaction(name, running?.job);
+
+    const earlier = this.#names.get(name);
+    if (earlier === "step" || (earlier && use === "step")) {
+      throw new Refusal(
+        `this run uses the name "${name}" twice; in a loop, add the index to the name, or use step.loop`,
+      );
+    }
+    this.#names.set(name, use);
+  }
+
+  /** @param own The job with the values of the middleware of the step that is calling. */
+  #checkNoTransaction(name: string, own: object | undefined): void {
+    // A direct call saves nothing, and its transaction is usually that of a test.
+    if (!this.#host.leaveFunction || !hasTransaction(own ?? this.#host.job)) return;
+    const remedy = own ? "return the value from the step" : "open the transaction inside the step's function";
+    throw new Refusal(`the step "${name}" is inside a transaction, whose rollback would not undo its save; ${remedy}`);
+  }
+
+  /** Stores what a step goes past, and reads its value. Returns false if the function has ended meanwhile. */
+  async #begin(_name: string, hasOvertaken: boolean): Promise<boolean> {
+    let branch: string[] = [];
+    if (this.#failures.hasUnsavedError) {
+      branch = currentBranch();
+      // The error may be on its way out of the function, as through `Promise.all`.
+      await nextTurn();
+      if (!this.#host.isInFunction) return false;
+    }
+
+    if (this.#failures.pass(branch) || hasOvertaken) this.#deciding = this.saved.flush();
+    await Promise.all([this.saved.load(), this.#deciding]);
+    this.#host.throwIfStopped();
+    return true;
+  }
+
+  /** A wait that has suspended the job before has only the time of its beginning. */
+  #reach(name: string, isWait: boolean, isSaved: boolean): void {
+    const names = [name, ...(isWait ? [hiddenName(name, "since")] : [])];
+    if (!isSaved && !(isWait && this.saved.get(names[1] as string) !== undefined)) this.reporter.release();
+    else for (const it of names) this.reporter.skip(it);
+  }
+
+  async #replayError(turn: Turn, saved: Forms["error"]): Promise<Ending> {
+    const error = restoreError(saved, (attribute) => {
+      throw this.fail(unrestorable(turn.name, `its ${attribute} has no JSON form, or is too large`));
+    });
+    return { error, unsaved: await this.defer(turn, saved, [error]) };
+  }
+
+  async #whileBusy<T>(action: () => Promise<T>): Promise<T> {
+    try {
+      return await this.turns.whileBusy(action);
+    } catch (error) {
+      throw this.fail(error);
+    }
+  }
+
+  #abandon(turn: Turn): Promise<never> {
+    this.turns.remove(turn);
+    return forever();
+  }
+
+  /** Suspends the job, unless `isSkipped`. A job has one delay, and one set of jobs that wakes it. */
+  #handlePauses(pauses: Pause[], awaited: string[], { isSkipped = false }: Pause): void {
+    if (awaited.length > 1) {
+      const problem = `the job cannot sleep or wait in "${awaited.slice(0, 2).join('" and in "')}" at once`;
+      this.fail(new Refusal(`${problem}; pass all jobs to one wait, and give that a timeoutMs`));
+    }
+    if (isSkipped) return;
+
+    const untilMs = Math.min(...pauses.map((pause) => pause.untilMs));
+    const delay_ms = Math.ceil(Math.max(untilMs - Date.now(), 0));
+    this.#suspension ??= { action: "postpone", delay_ms, until: pauses.findLast(({ jobs }) => jobs)?.jobs };
+    this.#host.leaveFunction?.();
+  }
+
+  #suspend(settlement: Settlement): void {
+    this.#suspension ??= settlement;
+    // The further turn lets the failure of a running step reach the function, and so fail the attempt.
+    void this.turns
+      .untilIdle()
+      .then(() => nextTurn())
+      .then(this.#host.leaveFunction);
+  }
+}
+
+/** The function may change an error that it gets, so its form is taken now. */
+function errorForm(name: string, error: unknown): () => Form {
+  try {
+    const saved = saveError(error);
+    return () => ({ $step: "error", ...saved });
+  } catch (problem) {
+    return () => {
+      throw unrestorable(name, (problem as Error).message);
+    };
+  }
+}
+
+function unrestorable(name: string, why: string): Refusal {
+  const remedy = "catch it inside the step's function, and return a value";
+  return new Refusal(`the error of the step "${name}" cannot be restored (${why}); ${remedy}`);
+}
+
+export function pendingFollowUps(name: string): Refusal {
+  const problem = `the step "${name}" cannot be saved while follow-ups are pending, which a failure would drop`;
+  return new Refusal(`${problem}; start the jobs with step.start`);
+}
+
+/** Nothing refers to this promise, so the suspended function is collected with it. */
+function forever(): Promise<never> {
+  return new Promise(() => undefined);
+}
+
+/** Waits for a promise for a limited time, and ignores its failure. */
+function atMost(limitMs: number, promise: Promise<unknown>): Promise<void> {
+  return new Promise((resolve) => {
+    const timer = setTimeout(resolve, limitMs);
+    const end = (): void => {
+      clearTimeout(timer);
+      resolve();
+    };
+    promise.then(end, end);
+  });
+}
+
+/** How long the last progress may delay a settlement. A full disk refuses saves, and needs the acks. */
+const LAST_SAVE_MS = 5000;

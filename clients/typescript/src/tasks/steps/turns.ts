@@ -1,0 +1,306 @@
+/**
+ * Decides when each step hands its result to the function, and when a job has only sleeps and waits left.
+ *
+ * Concurrent steps are numbered as they end, and every run gets their results in that order. A race thus keeps its winner.
+ */
+
+import { clearImmediate, setImmediate } from "node:timers";
+
+/** What a step that overlapped another saves with its result. */
+export interface Order {
+  /** Its position among the results of the job. It is absent while the step is running. */
+  number?: number;
+  /** The steps that something other than a step, such as a timer, has made begin before this one's result. */
+  begun?: string[];
+  /** For how long the step was open, which bounds the wait for those. */
+  ms?: number;
+}
+
+/** A sleep or a wait that is not over. */
+export interface Pause {
+  /** When a suspended job must run again, by `Date.now`. */
+  untilMs: number;
+  /** When the step goes on if the job is still running. */
+  wakeAtMs: number;
+  /** The ids of the jobs whose ends wake it. */
+  jobs?: string[];
+  /** Set if the pause ends instead of suspending the job. */
+  isSkipped?: boolean;
+}
+
+/** Gets all pauses, the names of those that cannot have lost a race, and the one that ends first. */
+type OnPaused = (pauses: Pause[], awaited: string[], first: Pause) => void;
+
+/** One step, from its call until the function has its result. */
+export class Turn {
+  readonly name: string;
+  /** That of the names in the loop's round to which it belongs. */
+  readonly prefix: string;
+  readonly openedAt = performance.now();
+  /** The number of results that the function had got before this step began. */
+  handovers = 0;
+  overlaps = false;
+  /** Whether it has changed the order of another step, which must be stored before this one has an effect. */
+  hasOvertaken = false;
+  number: number | undefined;
+  begun: string[] = [];
+  /** The order from an earlier run. */
+  saved: Order | undefined;
+  /** Called when `begun` has grown. */
+  onOvertaken: (() => void) | undefined;
+  /** Ends its current wait for `Turns`. */
+  proceed: (() => void) | undefined;
+
+  constructor(name: string, prefix: string) {
+    this.name = name;
+    this.prefix = prefix;
+  }
+
+  get order(): Order | undefined {
+    if (!this.overlaps) return undefined;
+    if (this.begun.length === 0) return { number: this.number };
+    return { number: this.number, begun: this.begun, ms: Math.ceil(performance.now() - this.openedAt) };
+  }
+}
+
+/** A turn goes from `open` through `replay`, or through `start`, any `pause`, `end` and `handOver`. */
+export class Turns {
+  readonly #onPaused: OnPaused;
+  readonly #open = new Set<Turn>();
+  /** Those that do not know yet whether they are saved. Any of them may have to come first. */
+  readonly #reading = new Set<Turn>();
+  /** The saved results that the function does not have yet, by number. */
+  readonly #replayed: Turn[] = [];
+  /** The new results that get their numbers once no saved one is left. */
+  readonly #ended = new Set<Turn>();
+  /** The new results, by number. Each is ready when it has `proceed`. */
+  readonly #numbered = new Set<Turn>();
+  readonly #paused = new Map<Turn, Pause & { timer: NodeJS.Timeout }>();
+  readonly #begun = new Set<string>();
+  #nextNumber = 0;
+  #handovers = 0;
+  /** The calls of `save` and `load` that are in progress. */
+  #busy = 0;
+  /** True until the microtasks have run in which the function reacts to a result. */
+  #isReacting = false;
+  #holdTimer: NodeJS.Timeout | undefined;
+  #cancelSuspension: (() => void) | undefined;
+  /** False once a result has waited in vain for a step to begin, or the function has ended. */
+  #mayHold = true;
+  #isClosed = false;
+  #onIdle: (() => void)[] = [];
+
+  constructor(onPaused: OnPaused) {
+    this.#onPaused = onPaused;
+  }
+
+  open(name: string, prefix: string): Turn {
+    const turn = new Turn(name, prefix);
+    turn.handovers = this.#handovers;
+    turn.overlaps = this.#open.size > 0;
+    if (this.#open.size === 1) for (const other of this.#open) other.overlaps = true;
+    if (!this.#isReacting) this.#overtake(turn);
+
+    this.#open.add(turn);
+    this.#reading.add(turn);
+    this.#begun.add(name);
+    this.#react();
+    return turn;
+  }
+
+  /** Resolves when the function may have a saved result. */
+  replay(turn: Turn, order: Order | undefined): Promise<void> {
+    const number = order?.number ?? -1;
+    Object.assign(turn, { number, saved: order });
+    this.#nextNumber = Math.max(this.#nextNumber, number + 1);
+
+    this.#reading.delete(turn);
+    this.#replayed.splice(this.#replayed.findLastIndex((other) => (other.number as number) <= number) + 1, 0, turn);
+    return this.#wait(turn);
+  }
+
+  /** Records that a step has no saved result. */
+  start(turn: Turn, order?: Order): void {
+    turn.saved = order;
+    this.#reading.delete(turn);
+    this.#advance();
+  }
+
+  /** Never resolves if the job is suspended first. */
+  pause(turn: Turn, pause: Pause): Promise<void> {
+    if (this.#isClosed || !this.#open.has(turn)) {
+      this.remove(turn);
+      return new Promise(() => undefined);
+    }
+    const delayMs = Math.min(pause.wakeAtMs - Date.now(), TIMER_MAX_MS);
+    this.#paused.set(turn, { ...pause, timer: setTimeout(this.#wake, delayMs, turn) });
+    return this.#wait(turn);
+  }
+
+  /** Resolves when a new result has its `order`. */
+  end(turn: Turn): Promise<void> {
+    this.#ended.add(turn);
+    return this.#wait(turn);
+  }
+
+  /** Resolves when the function may have a new result. */
+  handOver(turn: Turn): Promise<void> {
+    return this.#wait(turn);
+  }
+
+  /** Ends a turn without a result. */
+  remove(turn: Turn): void {
+    clearTimeout(this.#paused.get(turn)?.timer);
+    for (const turns of [this.#open, this.#reading, this.#numbered, this.#paused]) turns.delete(turn);
+    this.#react();
+  }
+
+  /** Keeps the job from being suspended during an action, and until the function has reacted to its end. */
+  async whileBusy<T>(action: () => Promise<T>): Promise<T> {
+    this.#busy++;
+    this.#advance();
+    try {
+      return await action();
+    } finally {
+      this.#busy--;
+      this.#advance();
+    }
+  }
+
+  /** Resolves when only pauses are left. */
+  untilIdle(): Promise<void> {
+    return new Promise((resolve) => {
+      this.#onIdle.push(resolve);
+      this.#advance();
+    });
+  }
+
+  /** Abandons the pauses, which have lost their races if the job is not suspended, and waits for the other steps. */
+  close(): Promise<void> {
+    this.#isClosed = true;
+    this.#mayHold = false;
+    for (const turn of this.#paused.keys()) this.remove(turn);
+    return this.untilIdle();
+  }
+
+  /** A step begins for a reason that no number reproduces, so a resume must hold back the open ones until it has begun. */
+  #overtake(turn: Turn): void {
+    for (const other of this.#open) {
+      // The steps of a round do not begin again once it has ended.
+      if (!other.prefix.startsWith(turn.prefix)) continue;
+      other.begun = [...other.begun.slice(1 - BEGUN_MAX), turn.name];
+      if (!other.onOvertaken) continue;
+      other.onOvertaken();
+      turn.hasOvertaken = true;
+    }
+  }
+
+  readonly #wake = (turn: Turn): void => {
+    clearTimeout(this.#paused.get(turn)?.timer);
+    this.#paused.delete(turn);
+    proceed(turn);
+    this.#advance();
+  };
+
+  #wait(turn: Turn): Promise<void> {
+    return new Promise((resolve) => {
+      turn.proceed = resolve;
+      this.#advance();
+    });
+  }
+
+  #react(): void {
+    this.#cancelSuspension?.();
+    if (this.#isReacting) return;
+    this.#isReacting = true;
+    // A tick that a microtask schedules runs after all further microtasks.
+    void Promise.resolve().then(() => {
+      process.nextTick(() => {
+        this.#isReacting = false;
+        this.#advance();
+      });
+    });
+  }
+
+  readonly #advance = (): void => {
+    this.#cancelSuspension?.();
+    clearTimeout(this.#holdTimer);
+    if (this.#reading.size > 0) return;
+
+    if (this.#open.size > this.#paused.size) this.#advanceResults();
+    if (this.#open.size > this.#paused.size || this.#busy > 0) return;
+
+    for (const resolve of this.#onIdle.splice(0)) resolve();
+    if (this.#paused.size > 0 && !this.#isReacting) this.#scheduleSuspension();
+  };
+
+  #advanceResults(): void {
+    const [replayed] = this.#replayed;
+    if (replayed) {
+      if (this.#isDue(replayed)) this.#hand(this.#replayed.shift() as Turn);
+      return;
+    }
+
+    for (const turn of this.#ended) {
+      if (!this.#isDue(turn)) continue;
+      this.#ended.delete(turn);
+      this.#numbered.add(turn);
+      turn.number = this.#nextNumber++;
+      proceed(turn);
+    }
+
+    const [first] = this.#numbered;
+    if (first?.proceed && !(first.overlaps && this.#isReacting)) this.#hand(first);
+  }
+
+  /** A deploy may have removed the steps that a result waits for, so that wait has a limit. */
+  #isDue({ overlaps, saved, openedAt }: Turn): boolean {
+    if (overlaps && this.#isReacting) return false;
+    if (!saved?.begun || !this.#mayHold || saved.begun.every((name) => this.#begun.has(name))) return true;
+
+    const leftMs = openedAt + (saved.ms ?? 0) + HOLD_MARGIN_MS - performance.now();
+    this.#mayHold = leftMs > 0;
+    if (!this.#mayHold) return true;
+    clearTimeout(this.#holdTimer);
+    this.#holdTimer = setTimeout(this.#advance, Math.min(leftMs, HOLD_MARGIN_MS));
+    return false;
+  }
+
+  #hand(turn: Turn): void {
+    this.#handovers++;
+    this.remove(turn);
+    proceed(turn);
+  }
+
+  #scheduleSuspension(): void {
+    const paused = [...this.#paused];
+    const [turn, first] = paused.reduce((a, b) => (b[1].untilMs < a[1].untilMs ? b : a));
+    const awaited = paused.filter(([{ handovers }]) => handovers === this.#handovers).map(([{ name }]) => name);
+    const act = (): void => {
+      this.#onPaused([...this.#paused.values()], awaited, first);
+      if (first.isSkipped) this.#wake(turn);
+    };
+
+    // After a race, the function may be going on without its pause, with work that is no step.
+    if (first.isSkipped || awaited.length > 0) {
+      const immediate = setImmediate(act);
+      this.#cancelSuspension = () => {
+        this.#cancelSuspension = undefined;
+        clearImmediate(immediate);
+      };
+    } else {
+      this.#cancelSuspension = clearTimeout.bind(undefined, setTimeout(act, LINGER_MS));
+    }
+  }
+}
+
+function proceed(turn: Turn): void {
+  turn.proceed?.();
+  turn.proceed = undefined;
+}
+
+/** Keeps an order small. */
+const BEGUN_MAX = 4;
+const HOLD_MARGIN_MS = 1000;
+const LINGER_MS = 2000;
+const TIMER_MAX_MS = 2 ** 31 - 1;
