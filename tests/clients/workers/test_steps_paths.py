@@ -6,7 +6,7 @@ import pytest
 
 from harness import until
 
-from .scripts import HOUR_MS, fan_out, hold, op, python_only, run, seq, sleep, start, text, wait
+from .scripts import HOUR_MS, fan_out, hold, op, run, seq, sleep, start, text, wait
 
 CARD = run("card", op("fail", unless="gate", kind="coded"))
 """Fails until the gate is open."""
@@ -31,7 +31,6 @@ def check_refused(steps, job: str, *phrases: str) -> None:
     assert (status["attempts"], [it for it in phrases if it not in reason]) == (1, []), reason
 
 
-@python_only
 @pytest.mark.parametrize(
     "branch",
     [
@@ -52,7 +51,6 @@ def test_an_error_that_the_job_went_past_stays(steps, branch):
     assert errors == [("CodedError", "planned failure", 402)] * len(steps.lines("enter", job))
 
 
-@python_only
 def test_an_error_is_saved_before_the_next_step_acts(steps):
     steps.serve()
     job = steps.enqueue(op("try", script=[CARD], catch=[run("invoice", hold())]))
@@ -60,7 +58,6 @@ def test_an_error_is_saved_before_the_next_step_acts(steps):
     assert steps.saved(job)["card"]["$step"] == "error"
 
 
-@python_only
 def test_a_saved_error_that_leaves_the_function_ends_the_job(steps):
     steps.serve()
     job = steps.enqueue(op("try", script=[CARD], catch=[run("refund")], rethrow=True))
@@ -68,7 +65,6 @@ def test_a_saved_error_that_leaves_the_function_ends_the_job(steps):
     assert steps.steps_run(job) == ["card", "refund"]
 
 
-@python_only
 def test_a_failure_in_a_handler_is_retried(steps):
     steps.serve()
     job = steps.enqueue(op("try", script=[CARD], catch=[run("invoice", op("fail"))]))
@@ -76,7 +72,6 @@ def test_a_failure_in_a_handler_is_retried(steps):
     assert steps.steps_run(job) == ["card", "invoice", "invoice", "invoice"]
 
 
-@python_only
 @pytest.mark.parametrize("combinator", ["together", "settle"])
 def test_a_sibling_does_not_go_past_an_error(steps, combinator):
     steps.serve()
@@ -87,7 +82,6 @@ def test_a_sibling_does_not_go_past_an_error(steps, combinator):
     assert steps.steps_run(job).count("bad") == 3
 
 
-@python_only
 def test_the_winner_of_a_race_stays(steps):
     steps.serve()
     slow, fast = run("slow", op("work", ms=300), value="slow"), run("fast", value="fast")
@@ -100,7 +94,6 @@ def test_the_winner_of_a_race_stays(steps):
         assert sorted(steps.steps_run(job)) == ["fast", "linger", "slow"]
 
 
-@python_only
 @pytest.mark.parametrize("keep", [False, True])
 def test_a_step_that_lost_against_a_timer_loses_again(steps, style, keep):
     steps.serve()
@@ -112,7 +105,6 @@ def test_a_step_that_lost_against_a_timer_loses_again(steps, style, keep):
     assert steps.steps_run(job) == ["slow", "fallback"]
 
 
-@python_only
 @pytest.mark.parametrize("keep", [False, True])
 def test_a_sleep_that_loses_a_race_does_not_delay_the_job(steps, style, keep):
     if style == "python":
@@ -122,7 +114,6 @@ def test_a_sleep_that_loses_a_race_does_not_delay_the_job(steps, style, keep):
     assert steps.result(steps.enqueue(race, run("next")))[0] == "won"
 
 
-@python_only
 def test_a_sleep_that_is_due_at_a_resume_still_loses(steps):
     steps.serve()
     race = op("race", script=[sleep("limit", 1000), run("work", op("work", ms=100), value="won")])
@@ -134,7 +125,6 @@ def test_a_sleep_that_is_due_at_a_resume_still_loses(steps):
     assert steps.result(job)[0] == "won"
 
 
-@python_only
 def test_a_sleep_can_win_a_race(steps):
     steps.serve()
     race = op("race", script=[run("work", op("work", ms=700), value="won"), sleep("limit", 200)], keep=True)
@@ -142,7 +132,6 @@ def test_a_sleep_can_win_a_race(steps):
     assert resume(steps, job)[0] is None
 
 
-@python_only
 def test_a_time_that_has_passed_means_now(steps):
     steps.serve()
     at_ms = int(time.time() * 1000) + 700
@@ -152,7 +141,6 @@ def test_a_time_that_has_passed_means_now(steps):
     assert steps.site.status(job)["attempts"] == 1
 
 
-@python_only
 def test_a_refusal_ends_the_job_even_if_it_is_caught(steps):
     steps.serve()
     follow_up = op("follow_up", task="child", script=[])
@@ -177,7 +165,6 @@ def test_a_refusal_ends_the_job_even_if_it_is_caught(steps):
     assert not steps.site.messages("child")
 
 
-@python_only
 @pytest.mark.parametrize("later", [[[text(1)]], [[text(2)], [text(1)]]], ids=["fewer", "reordered"])
 def test_a_map_refuses_other_inputs(steps, later):
     steps.serve()
@@ -190,7 +177,6 @@ def test_a_map_refuses_other_inputs(steps, later):
     check_refused(steps, job, "all", "other inputs")
 
 
-@python_only
 def test_a_wait_that_no_retry_can_change_ends_the_job(steps):
     steps.serve()
     canceled = steps.enqueue(task="child", delay_ms=HOUR_MS)
@@ -199,7 +185,6 @@ def test_a_wait_that_no_retry_can_change_ends_the_job(steps):
         check_refused(steps, steps.enqueue(op("wait", name="end", ids=[child])), "end", "can never succeed")
 
 
-@python_only
 @pytest.mark.parametrize("option", ["ordered", "unique"])
 def test_a_descendant_cannot_have_the_key_that_an_ancestor_holds(steps, option):
     steps.tasks["parent"] = {option: True}
@@ -209,7 +194,6 @@ def test_a_descendant_cannot_have_the_key_that_an_ancestor_holds(steps, option):
     check_refused(steps, steps.enqueue(start("one", task="parent", key="own"), key="own"), "one", "ancestor")
 
 
-@python_only
 def test_children_inherit_the_key_unless_it_would_hold_them_up(steps):
     steps.tasks["ordered"] = {"ordered": True}
     steps.serve()
@@ -218,7 +202,6 @@ def test_children_inherit_the_key_unless_it_would_hold_them_up(steps):
     assert [it.get("key") for it in steps.site.messages("ordered")] == [None]
 
 
-@python_only
 def test_a_stopping_worker_lets_a_job_go_on_for_most_of_the_grace_period(steps):
     worker = steps.serve("--grace=4")
     short = steps.enqueue(hold(), run("a"), op("save", name="cursor", value=1), run("b"))
@@ -238,7 +221,6 @@ def test_a_stopping_worker_lets_a_job_go_on_for_most_of_the_grace_period(steps):
     assert (steps.site.status(long)["attempts"], steps.steps_run(long)) == (1, [str(it) for it in range(60)])
 
 
-@python_only
 def test_progress_does_not_go_back_at_a_resume(steps, proxy):
     steps.serve()
     pages = [it for page in range(3) for it in (op("progress", value=page), op("work", ms=100), run(str(page)))]

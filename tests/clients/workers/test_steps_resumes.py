@@ -6,10 +6,9 @@ import signal
 
 from harness import until
 
-from .scripts import HOUR_MS, fan_out, hold, op, python_only, run, start, text, wait
+from .scripts import HOUR_MS, fan_out, hold, op, run, start, text, wait
 
 
-@python_only
 def test_a_wait_matches_its_saved_outcomes_by_id(steps):
     steps.tasks["parent"] = {"max_attempts": 1}
     steps.serve()
