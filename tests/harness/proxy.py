@@ -7,6 +7,9 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
+LOSE_RESPONSE = -1
+"""From `Proxy.inspect`, passes the request on, and disconnects in place of its response."""
+
 _METHODS = (b"GET /", b"POST /", b"PUT /", b"PATCH /", b"DELETE /")
 
 
@@ -58,9 +61,12 @@ class _Connection(socketserver.BaseRequestHandler):
         other = {self.request: upstream, upstream: self.request}
         for end in other:
             end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        loses_response = False
         while True:
             for source in select.select(list(other), [], [])[0]:
                 if not (data := source.recv(65536)):
+                    return
+                if source is upstream and loses_response:
                     return
                 if source is upstream and self.server.drop_response.is_set():
                     self.server.drop_response.clear()
@@ -71,7 +77,10 @@ class _Connection(socketserver.BaseRequestHandler):
                 if source is not upstream and data.startswith(_METHODS) and (status := self.server.error_status):
                     self.refuse(status)
                     return
-                if source is not upstream and (status := self.server.inspect(data)) is not None:
+                status = None if source is upstream else self.server.inspect(data)
+                if status == LOSE_RESPONSE:
+                    loses_response = True
+                elif status is not None:
                     if status:
                         self.refuse(status)
                     return

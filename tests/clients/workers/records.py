@@ -77,6 +77,12 @@ class Records:
         self._read()
         return [line for line in self._lines if line["event"] in events]
 
+    def take(self, *events: str) -> list[dict]:
+        """As `lines`, but forgets all records, so that each call returns only new ones."""
+        lines = self.lines(*events)
+        self._lines.clear()
+        return lines
+
     def _read(self) -> None:
         with self._path.open("rb") as file:
             file.seek(self._offset)

@@ -1,0 +1,1 @@
+"""The search for programs with steps whose outcome an interruption changes."""

@@ -1,0 +1,108 @@
+"""Judges one job by the model of its program."""
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from .model import Model
+
+
+@dataclass
+class Case:
+    """One job: a program with one interruption."""
+
+    seed: int
+    program: dict
+    model: Model
+    kind: str = "none"
+    point: str = ""
+    job: str = ""
+    status: dict = field(default_factory=dict)
+    lines: list[dict] = field(default_factory=list)
+    """The records of the job, its children and its follow-ups, in their order."""
+    dead_worker: int | None = None
+    """The worker that has lost the job without a chance to save."""
+
+    def events(self, event: str) -> list[dict]:
+        return [line for line in self.lines if line["event"] == event]
+
+
+class Violation(NamedTuple):
+    rule: str
+    text: str
+
+
+def check(case: Case) -> Violation | None:
+    """Returns the first violation, since the later ones tend to follow from it."""
+    rules = (_check_end, _check_path, _check_repeats, _check_effects)
+    return next((violation for rule in rules for violation in rule(case)), None)
+
+
+def _check_end(case: Case) -> Iterator[Violation]:
+    state, error = case.status["state_name"], (case.status.get("last_error") or "").partition("\n")[0]
+    if state == "done":
+        if (result := case.status.get("result", {}).get("outputs")) != case.model.result or result is None:
+            yield Violation("acked with another result", f"{result} instead of {case.model.result or 'a death'}")
+    elif state != "dead":
+        yield Violation("never ends", f"it is {state}, after the error {error!r}")
+    elif case.status["cause"] != "rejected":
+        yield Violation("dead only after its last attempt", error)
+    elif not any(re.search(pattern, error) for pattern in case.model.refusals):
+        yield Violation("dead without the documented error", error)
+
+
+def _check_path(case: Case) -> Iterator[Violation]:
+    winners = {(call["key"], call["winner"]) for call in case.events("call") if "winner" in call}
+    for key, count in Counter(key for key, _ in winners).items():
+        if count > 1:
+            yield Violation("a race has two winners", key)
+
+
+def _check_repeats(case: Case) -> Iterator[Violation]:
+    last_calls: dict[str, dict] = {}
+    saved: set[str] = set()
+    for line in case.lines:
+        if line["event"] == "returned":
+            saved.add(line["key"])
+        elif line["event"] == "call":
+            saved.update(line["past"])
+            if (key := line["key"]) in saved:
+                yield Violation("a step repeats after the function went past it", key)
+            elif key in last_calls and not _may_repeat(case, last_calls[key]):
+                yield Violation("a step repeats although its worker lived", key)
+            last_calls[key] = line
+
+
+def _may_repeat(case: Case, call: dict) -> bool:
+    """Whether the interruption has ended the call's run, and has thereby kept the call from being saved."""
+    if case.kind in ("failure", "outage"):
+        interrupted = {it["turn"] for it in case.events("reached")}
+        raised = {it["key"] for it in case.events("raised") if it["turn"] == call["turn"]}
+        return call["turn"] in interrupted and call["key"] in raised
+
+    turns = [it["turn"] for it in case.events("enter") if it["worker"] == case.dead_worker]
+    return call["turn"] in turns[-1:]
+
+
+def _check_effects(case: Case) -> Iterator[Violation]:
+    model, is_done = case.model, case.status["state_name"] == "done"
+    calls = {it["key"] for it in case.events("call")}
+    commits = {it["key"] for it in case.events("commit")}
+    jobs = defaultdict(set)
+    for line in case.events("child"):
+        jobs[line["key"]].add(line["job"])
+
+    for name, found, expected, optional in [
+        ("steps", calls, model.calls, model.optional_calls),
+        ("rows", commits, model.rows, model.optional_calls),
+        ("jobs", set(jobs), model.children | (model.follow_ups if is_done else set()), set()),
+    ]:
+        if surplus := found - expected - optional:
+            yield Violation(f"surplus {name}", str(sorted(surplus)))
+        if is_done and (lost := expected - optional - found):
+            yield Violation(f"lost {name}", str(sorted(lost)))
+
+    if twice := [key for key, ids in jobs.items() if len(ids) > 1]:
+        yield Violation("a job was stored twice", str(twice))

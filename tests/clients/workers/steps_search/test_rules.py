@@ -1,0 +1,85 @@
+"""Each rule of the search rejects a history that breaks it, and accepts the nearest one that does not."""
+
+import json
+
+import pytest
+
+from .generator import draw
+from .model import Model
+from .rules import Case, check
+from .test_steps_search import SHORT_SEEDS
+
+DECLINED = {"do": "run", "name": "card", "fails": True}
+RUN = {"body": [{"do": "run", "name": "a"}]}
+CATCH = {"body": [{"do": "try", "name": "try", "body": [DECLINED], "handler": RUN["body"]}]}
+RETHROW = {"body": [CATCH["body"][0] | {"rethrows": True}]}
+WRITE = {"body": [{"do": "run", "name": "a", "writes": True}]}
+RACE = {"body": [{"do": "race", "name": "r", "racers": ["fast", "slow"]}]}
+CHILD = {"body": [{"do": "start", "name": "s"}]}
+
+PASSED = "a step repeats after the function went past it"
+LIVED = "a step repeats although its worker lived"
+DEAD = {"state_name": "dead", "cause": "rejected", "last_error": "the job went past the error of the step 'card'"}
+
+
+def rule_broken_by(program: dict, history: str, kind: str = "none", **status: object) -> str | None:
+    """A record is `TURN EVENT KEY DETAIL`. Each turn has a worker of its own, and a kill or stall hits the first."""
+    model = Model(program)
+    case = Case(0, program, model, kind, dead_worker=1 if kind in ("kill", "stall") else None)
+    case.status = {"state_name": "done", "result": {"outputs": model.result}} | status
+
+    for text in filter(None, history.split(", ")):
+        turn, event, key, detail = [*text.split(), "", ""][:4]
+        line = {"event": event, "turn": turn, "worker": int(turn), "key": key, "past": [detail], "job": detail}
+        case.lines.append(line | ({"winner": detail} if key.endswith(".then") else {}))
+    return (violation := check(case)) and violation.rule
+
+
+@pytest.mark.parametrize(
+    ("program", "kind", "history", "rule"),
+    [
+        (RUN, "kill", "1 enter, 1 call a, 2 call a", None),
+        (RUN, "stop", "1 enter, 1 call a, 2 call a", LIVED),
+        (RUN, "kill", "1 enter, 1 call a, 2 call a, 3 call a", LIVED),
+        (RUN, "kill", "1 enter, 1 call a, 1 returned a, 2 call a", PASSED),
+        (RUN, "stall", "1 enter, 2 call a, 2 returned a, 1 call a", PASSED),
+        (RUN, "failure", "1 call a, 1 reached, 1 raised a, 2 call a", None),
+        (RUN, "outage", "1 call a, 1 reached, 2 call a", LIVED),
+        (CATCH, "kill", "1 enter, 1 call card, 1 raised card, 2 call card, 2 call a card", None),
+        (CATCH, "kill", "1 enter, 1 call card, 1 raised card, 1 call a card, 2 call card", PASSED),
+        (RACE, "kill", "1 enter, 1 call r.then slow, 2 call r.then slow", None),
+        (RACE, "kill", "1 enter, 1 call r.then slow, 2 call r.then fast", "a race has two winners"),
+        (RUN, "none", "", "lost steps"),
+        (RUN, "none", "1 call a, 1 call b", "surplus steps"),
+        (WRITE, "none", "1 call a, 1 commit a", None),
+        (WRITE, "none", "1 call a", "lost rows"),
+        (CHILD, "kill", "1 child s/0 one, 2 child s/0 one", None),
+        (CHILD, "kill", "1 child s/0 one, 2 child s/0 two", "a job was stored twice"),
+        (CHILD, "kill", "", "lost jobs"),
+    ],
+)
+def test_effects(program, kind, history, rule):
+    assert rule_broken_by(program, history, kind) == rule
+
+
+@pytest.mark.parametrize(
+    ("program", "status", "rule"),
+    [
+        (CATCH, {}, None),
+        (CATCH, {"result": {"outputs": [["card"]]}}, "acked with another result"),
+        (CATCH, {"state_name": "delayed"}, "never ends"),
+        (CATCH, DEAD, "dead without the documented error"),
+        (RETHROW, DEAD, None),
+        (RETHROW, DEAD | {"cause": "attempts"}, "dead only after its last attempt"),
+        (RETHROW, {}, "acked with another result"),
+    ],
+)
+def test_ends(program, status, rule):
+    assert rule_broken_by(program, "1 call card, 1 call a card", **status) == rule
+
+
+def test_the_short_run_has_every_operation():
+    table = json.dumps([draw(seed) for seed in SHORT_SEEDS])
+    operations = "run sleep sleep_until follow_up try repeat cursor loop together race start map wait cancel"
+    flags = "fails writes rethrows settles cancels drifts reuses in_transaction is_overdue"
+    assert [word for word in f"{operations} {flags}".split() if f'"{word}"' not in table] == []
