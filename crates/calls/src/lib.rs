@@ -27,7 +27,9 @@ pub use admin::declarations::{
     DeclareTask, Declared, DeclarerRights, HEARTBEAT_INTERVAL_MS, HeartbeatReply, NewDeclaration, ServedTask,
     WorkerHeartbeat,
 };
-pub use admin::jobs::{JobAddress, JobChange, JobFilter, JobPositions, JobResponse, JobSummary, SavedValues};
+pub use admin::jobs::{
+    JobAddress, JobChange, JobFilter, JobPositions, JobResponse, JobSummary, SavedTotals, SavedValues,
+};
 pub use admin::moves::{MoveCall, MoveResponse};
 pub use admin::nodes::{NewShards, NodeChange, NodeEdit, PEERS_MAX, SizeRule};
 pub use admin::operations::{self, AdminOperation, DeadLetterOperation, Operation, OrObjections};

@@ -85,4 +85,5 @@ pub use mortarmq_wire::{ErrorCode, Outcome};
 pub use node::Node;
 pub use node::inspect::Gauges;
 pub use node::recovery::NodeRecovery;
+pub use read::history::{SavedRead, StatusRead};
 pub use waiting::{Diagnosis, Wait, WaitReason};

@@ -15,7 +15,7 @@ use mortarmq_shard::names::check_name;
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::settings::{AGE_MAX_MS, LEASE_MIN_MS};
 use mortarmq_shard::{
-    IdempotencyKey, LeaseStyle, Listing, PublishExtras, PublishRun, PublishRunBuilder, Published, RecordSizes,
+    IdempotencyKey, LeaseStyle, Listing, PublishExtras, PublishRun, PublishRunBuilder, Published, RecordSizes, Rule,
     SettleKind, Times,
 };
 use mortarmq_types::priority::partition_for;
@@ -273,6 +273,11 @@ impl Queue {
     ) -> Result<(Position, Vec<Settlement>), Failure> {
         caller.require(Action::Consume, topic)?;
         check_group(group)?;
+        // A leader of 0.5.0 would store these as it stores any value, and then fail to read them.
+        if items.iter().any(|(_, kind)| kind.apply_version() >= Rule::SavesDropAndPage.version()) {
+            self.require(Rule::SavesDropAndPage)?;
+        }
+
         self.with_listing(topic, |listing| async move {
             caller.check_lock(&self.catalog(), topic)?;
 

@@ -90,6 +90,15 @@ impl Queue {
         self.backend.has(rule)
     }
 
+    /// Refuses a request that needs a rule until all nodes are upgraded.
+    pub(crate) fn require(&self, rule: Rule) -> Result<(), Failure> {
+        if self.has(rule) {
+            return Ok(());
+        }
+        let refusal = mortarmq_shard::Refusal::ApplyVersion { needed: rule.version(), active: rule.version() - 1 };
+        Err(mortarmq_calls::refusal::failure(&refusal))
+    }
+
     /// The configured tokens and users.
     #[must_use]
     pub const fn access(&self) -> &Access {

@@ -19,13 +19,13 @@
 //! | detail | n | UTF-8. Nack: the error text. Dead message: its [`DeathDetail`]. |
 //! | | | Redriven message: the dead letter it came from. Redriven dead letter: the message it became. |
 //! | | | Rescheduled or postponed message: its delay. Acked message: its [`JobResult`], if it has one. |
-//! | | | Superseded message: `by sequence N`. Save: its [`SavedValue`]. |
+//! | | | Superseded message: `by sequence N`. Save: its [`SaveEvent`]. |
 
 mod death_detail;
 mod saved_value;
 
 pub use death_detail::DeathDetail;
-pub use saved_value::{SaveError, SavedValue, VALUE_BYTES_MAX};
+pub use saved_value::{SaveError, SaveEvent, SavedValue, VALUE_BYTES_MAX};
 
 use crate::rule::Rule;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -108,7 +108,7 @@ pub enum LedgerKind {
     Rescheduled,
     /// The consumer that has just released the message gave it a new due time.
     Postponed,
-    /// The consumer saved a value, which also restarted the lease.
+    /// The job's saved values changed. A consumer's save also restarted the lease.
     Saved,
 }
 

@@ -247,6 +247,11 @@ rules! {
 
     /// Before, each message that left a group after one that stayed counted toward the limit on marks, so forwarding stopped there.
     ConsecutiveMarksCountOnce, since 5;
+
+    // Version 6: saved values.
+
+    /// Before, a save held only values: it could neither drop names nor store pages.
+    SavesDropAndPage, since 6;
 }
 
 impl Rule {

@@ -48,7 +48,7 @@ pub use journal::{
     Clock, Covered, HardState, Journal, JournalBatch, JournalEntry, JournalError, JournalOptions, RecoverStop,
     Recovered, Released, TornTail,
 };
-pub use ledger::{LedgerPage, LedgerRecord};
+pub use ledger::{LedgerCursor, LedgerPage, LedgerPlace, LedgerRecord};
 pub use repairing::{Quarantined, Repairing, RepairingError};
 pub use reserve::{Reserve, ReserveOptions};
 pub use scrub::{PassDone, Scrub, ScrubStep};

@@ -82,6 +82,23 @@ pub struct SavedValues {
     /// The commit index of the replay that they follow, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay: Option<u64>,
+    /// Whether `max_bytes` has left out older values.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_partial: bool,
+    /// `None` from a leader of 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub totals: Option<SavedTotals>,
+    /// For a read of one name, the number of `Saved` events from its first live save on. A retry from that step hides them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub saves_since: Option<u64>,
+}
+
+/// The size of all live values of a job, without its pages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct SavedTotals {
+    pub names: u64,
+    /// The bytes of their names and JSON texts.
+    pub bytes: u64,
 }
 
 /// The part of a job's status that needs no disk read.

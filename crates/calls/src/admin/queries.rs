@@ -140,7 +140,12 @@ table! {
     }
 
     /// The values that a job has saved, or the one of a name. The service checks the grant for that name.
-    Saved { job: JobAddress, name: Option<String> } -> SavedValues {
+    Saved {
+        job: JobAddress,
+        name: Option<String>,
+        /// Limits the response to the newest values that fit. A leader of 0.5.0 ignores it.
+        max_bytes: Option<u64> = "Option::is_none",
+    } -> SavedValues {
         target: Target::Topic(&job.topic), audience: Audience::AnyGrant
     }
 

@@ -28,6 +28,7 @@ use crate::admin::oldest_leases::OldestLeases;
 use crate::admin::queries::PendingRead;
 use crate::admin::tasks::TaskRecords;
 use crate::base::Base;
+use crate::read::history::Histories;
 
 /// Admin state that outlives a leadership.
 #[derive(Debug, Default)]
@@ -37,6 +38,7 @@ pub(crate) struct Admin {
     /// Responses about a job that wait for its history, by read ticket.
     jobs: BTreeMap<u64, jobs::PendingJob>,
     dead_jobs: jobs::DeadJobs,
+    histories: Histories,
     /// Lists of jobs that wait for index entries, by read ticket.
     lists: BTreeMap<u64, jobs::PendingList>,
     /// Seeks by time that wait for a disk read: the query and the group, by read ticket.

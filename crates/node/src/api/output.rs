@@ -311,16 +311,10 @@ pub enum ReadJob {
         /// The message.
         seq: Seq,
     },
+    /// The record of a job, if it is written, and the ledger events that its status needs.
+    Status(crate::read::history::StatusRead),
     /// The values that a job has saved, or the one of a name.
-    Saved {
-        topic: TopicIncarnation,
-        partition: Partition,
-        seq: Seq,
-        group: mortarmq_types::GroupId,
-        name: Option<String>,
-        /// Whether `retention_bytes` can remove the history of a retained message.
-        has_size_limit: bool,
-    },
+    Saved(crate::read::history::SavedRead),
     /// The next entries of a moving family.
     Piece {
         /// An empty chunk for each partition, which says where to continue.
@@ -376,7 +370,7 @@ pub enum ReadResult {
     Records(Vec<mortarmq_storage::StoredRecord>),
     /// The result of [`ReadJob::Index`] and [`ReadJob::RebuiltIndex`].
     Index(Vec<mortarmq_storage::IndexEntry>),
-    /// The result of [`ReadJob::Trace`].
+    /// The result of [`ReadJob::Trace`] and [`ReadJob::Status`].
     Trace {
         /// The record, or why it cannot be read.
         record: Result<Option<mortarmq_storage::StoredRecord>, String>,

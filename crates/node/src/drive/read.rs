@@ -1,19 +1,17 @@
 //! Executes read jobs, such as payloads for deliveries, peeks and traces.
 
-use std::ops::ControlFlow;
-
-use mortarmq_storage::{ReadError, SegmentReader, StoredRecord};
-use mortarmq_types::{Partition, Seq};
+use mortarmq_storage::{LedgerCursor, ReadError, SegmentReader, StoredRecord};
+use mortarmq_types::{Partition, Seq, TopicIncarnation};
 use mortarmq_util::error_chain;
 
 use crate::api::envelope::key_and_size;
 use crate::api::output::{ReadJob, ReadResult};
-use crate::read::history::{LastValues, Outline};
+use crate::read::history::{JobKey, Outline};
 
 /// Executes one read. Unreadable or corrupt data yields `Failed` and is never served (P11).
 #[must_use]
 pub fn read(reader: &SegmentReader, job: &ReadJob) -> ReadResult {
-    try_read(reader, job).unwrap_or_else(|error| ReadResult::Failed(error_chain(&error)))
+    try_read(reader, job).unwrap_or_else(failed)
 }
 
 fn try_read(reader: &SegmentReader, job: &ReadJob) -> Result<ReadResult, ReadError> {
@@ -50,21 +48,33 @@ fn try_read(reader: &SegmentReader, job: &ReadJob) -> Result<ReadResult, ReadErr
         ReadJob::File { ref file, offset, bytes } => reader.read_file(file, offset, bytes).map(ReadResult::File),
         ReadJob::Range { ref range } => reader.read_range_for_repair(range).map(ReadResult::Range),
         ReadJob::Trace { topic, partition, seq } => {
-            let records = reader.read_records(topic, partition, seq, seq.next(), 0);
-            let record = records.map(|records| records.into_iter().find(|record| record.seq == seq));
+            let record = read_record(reader, topic, partition, seq);
             let mut outline = Outline::default();
-            reader.visit_ledger(topic, partition, seq, |payload| {
-                outline.add(payload);
-                ControlFlow::Continue(())
-            })?;
-            Ok(ReadResult::Trace { record: record.map_err(|error| error_chain(&error)), ledger: outline.finish() })
+            reader
+                .visit_ledger(topic, partition, seq, &mut LedgerCursor::default(), |_, payload| outline.add(payload))?;
+            Ok(ReadResult::Trace { record, ledger: outline.finish() })
         }
-        ReadJob::Saved { topic, partition, seq, group, ref name, has_size_limit } => {
-            let mut values = LastValues::new(group, name.as_deref());
-            reader.visit_ledger(topic, partition, seq, |payload| values.add(payload))?;
-            Ok(ReadResult::Saved(values.finish(has_size_limit)))
+        ReadJob::Status(ref status) => {
+            let JobKey { topic, partition, seq, .. } = status.job;
+            let record = read_record(reader, topic, partition, seq);
+            Ok(status.run(reader).map_or_else(failed, |ledger| ReadResult::Trace { record, ledger }))
         }
+        ReadJob::Saved(ref saved) => Ok(saved.run(reader).map_or_else(failed, ReadResult::Saved)),
     }
+}
+
+fn read_record(
+    reader: &SegmentReader,
+    topic: TopicIncarnation,
+    partition: Partition,
+    seq: Seq,
+) -> Result<Option<StoredRecord>, String> {
+    let records = reader.read_records(topic, partition, seq, seq.next(), 0).map_err(|error| error_chain(&error))?;
+    Ok(records.into_iter().find(|record| record.seq == seq))
+}
+
+fn failed(error: impl std::error::Error) -> ReadResult {
+    ReadResult::Failed(error_chain(&error))
 }
 
 /// Adds records until `max_bytes` are reached, and sorts all of them.

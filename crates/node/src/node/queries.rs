@@ -192,7 +192,9 @@ impl Node {
             Query::EndedJobs { of, jobs, waits } => {
                 return later(admin.query_ended_jobs(&mut engine.base, requester, of, jobs.clone(), *waits));
             }
-            Query::Saved { job, name } => return later(admin.begin_saved(engine, requester, job, name.clone())),
+            Query::Saved { job, name, max_bytes } => {
+                return later(admin.begin_saved(engine, requester, job, name.clone(), *max_bytes));
+            }
             Query::JobList { first, filter, limit } => {
                 return admin.list_jobs(engine, requester, first, *filter, *limit);
             }

@@ -19,24 +19,34 @@ pub(crate) struct ReadTask {
     pub(crate) job: ReadJob,
 }
 
-/// The pool's inputs. A move encodes or decodes for seconds at a time, so it has threads of its own, and no delivery waits for it.
+/// The pool's inputs. A move encodes or decodes for seconds at a time, and a job's history can have any length. Each has threads of
+/// its own, so that no delivery waits for it.
 ///
 /// The channels need no bound: each subscription and each query has at most one read in flight.
 pub(crate) struct ReadQueues {
     reads: Sender<ReadTask>,
     moves: Sender<ReadTask>,
+    histories: Sender<ReadTask>,
 }
 
 impl ReadQueues {
-    /// Also returns the other ends: that of the reads, and that of the moves.
-    pub(crate) fn new() -> (Self, [Receiver<ReadTask>; 2]) {
-        let [(reads, of_reads), (moves, of_moves)] = [mpsc::channel(), mpsc::channel()];
-        (Self { reads, moves }, [of_reads, of_moves])
+    /// Also returns the other ends: those of the reads, the moves and the histories.
+    pub(crate) fn new() -> (Self, [Receiver<ReadTask>; 3]) {
+        let [(reads, of_reads), (moves, of_moves), (histories, of_histories)] = [(); 3].map(|()| mpsc::channel());
+        (Self { reads, moves, histories }, [of_reads, of_moves, of_histories])
     }
 
     pub(crate) fn send(&self, task: ReadTask) {
-        let is_move = matches!(task.job, ReadJob::Piece { .. } | ReadJob::BackgroundWork(_));
-        let queue = if is_move { &self.moves } else { &self.reads };
+        let queue = match task.job {
+            ReadJob::Piece { .. } | ReadJob::BackgroundWork(_) => &self.moves,
+            ReadJob::Trace { .. } | ReadJob::Status(_) | ReadJob::Saved(_) => &self.histories,
+            ReadJob::Records { .. }
+            | ReadJob::Index { .. }
+            | ReadJob::RebuiltIndex { .. }
+            | ReadJob::File { .. }
+            | ReadJob::Range { .. }
+            | ReadJob::Since { .. } => &self.reads,
+        };
         queue.send(task).expect("the read pool outlives the shard loop");
     }
 }
@@ -46,7 +56,7 @@ pub(crate) fn start(reader: &SegmentReader, events: &EventSender) -> io::Result<
     let (queues, receivers) = ReadQueues::new();
     let mut threads = Vec::new();
 
-    for (name, tasks) in ["read", "move"].into_iter().zip(receivers) {
+    for (name, tasks) in ["read", "move", "history"].into_iter().zip(receivers) {
         let tasks = Arc::new(Mutex::new(tasks));
         for number in 0..THREADS {
             let (reader, events, tasks) = (reader.clone(), events.clone(), Arc::clone(&tasks));
@@ -80,14 +90,15 @@ mod tests {
     use super::{ReadQueues, ReadTask};
 
     #[test]
-    fn no_read_waits_behind_the_work_of_a_move() {
+    fn no_read_waits_behind_a_move_or_a_history() {
         let work = ReadJob::BackgroundWork(IncomingFamily::default().take_background_work().unwrap().into());
         let piece = ReadJob::Piece { chunks: Vec::new(), max_bytes: 1, draft: Default::default(), image: None };
         let read = ReadJob::File { file: String::new(), offset: 0, bytes: 1 };
+        let trace = ReadJob::Trace { topic: 1.into(), partition: 0.into(), seq: 1.into() };
 
         let (queues, receivers) = ReadQueues::new();
-        (1..).zip([work, piece, read]).for_each(|(ticket, job)| queues.send(ReadTask { ticket, job }));
+        (1..).zip([work, piece, read, trace]).for_each(|(ticket, job)| queues.send(ReadTask { ticket, job }));
         let tickets = receivers.map(|tasks| tasks.try_iter().map(|task| task.ticket).collect::<Vec<_>>());
-        assert_eq!(tickets, [vec![3], vec![1, 2]]);
+        assert_eq!(tickets, [vec![3], vec![1, 2], vec![4]]);
     }
 }

@@ -41,13 +41,14 @@ impl Queue {
         caller: &Caller,
         job: JobAddress,
         name: Option<String>,
+        max_bytes: Option<u64>,
     ) -> Result<QueryReply<SavedValues>, Failure> {
         let is_public = name.as_deref().is_some_and(|name| PUBLIC_NAMES.contains(&name));
         if !(is_public && caller.rights.may(Action::Produce, &job.topic)) {
             caller.require(Action::Consume, &job.topic)?;
         }
 
-        let reply = self.query(caller, queries::Saved { job, name }).await;
+        let reply = self.query(caller, queries::Saved { job, name, max_bytes }).await;
         let position = reply.position;
         Ok(QueryReply { position, is_stale: false, result: Ok(confirmed(reply)?) })
     }
@@ -142,7 +143,7 @@ impl Queue {
     }
 
     async fn children_of(&self, parent: MessageId, job: JobAddress) -> Result<Vec<Child>, Failure> {
-        let saved = confirmed(self.run_query(queries::Saved { job, name: None }).await)?;
+        let saved = confirmed(self.run_query(queries::Saved { job, name: None, max_bytes: None }).await)?;
 
         let steps =
             saved.values.iter().filter(|(name, json)| json.starts_with('{') && !PUBLIC_NAMES.contains(&&**name));

@@ -3,7 +3,7 @@
 use super::ITEMS_MAX;
 use super::codec::{CommandError, Fields, put_long_text, put_text};
 use super::field::Field;
-use crate::ledger::JobResult;
+use crate::ledger::{JobResult, SaveEvent};
 use bytes::{BufMut, BytesMut};
 use mortarmq_types::{DeliveryId, GroupId, Partition, Seq};
 
@@ -82,9 +82,9 @@ pub enum SettleKind {
         /// An encoded [`JobResult`].
         result: String,
     },
-    /// As [`Self::Extend`], and keeps values in the message's history. Needs apply version 5.
+    /// As [`Self::Extend`], and keeps values in the message's history. Needs apply version 5, or 6 with a drop or a page.
     Save {
-        /// At most [`ITEMS_MAX`] encoded [`SavedValue`](crate::ledger::SavedValue)s.
+        /// At most [`ITEMS_MAX`] encoded [`SaveEvent`]s.
         values: Vec<String>,
     },
 }
@@ -120,8 +120,9 @@ impl SettleKind {
 
     /// The first apply version that has it.
     #[must_use]
-    pub const fn apply_version(&self) -> u32 {
+    pub fn apply_version(&self) -> u32 {
         match self {
+            Self::Save { values } if values.iter().any(|detail| SaveEvent::is_of_version_6(detail)) => 6,
             Self::Save { .. } => 5,
             Self::AckWith { result } if result.len() > JobResult::SHORT_BYTES_MAX => 5,
             Self::AckWith { .. } => 4,
@@ -256,6 +257,11 @@ mod tests {
             5,
         );
         assert_encoding(SettleKind::Save { values: vec!["1 a\n2".to_owned()] }, b"\x0e\0\x01\0\0\0\x051 a\n2", 5);
+        assert_encoding(
+            SettleKind::Save { values: vec!["drop 1 a\n".to_owned()] },
+            b"\x0e\0\x01\0\0\0\x09drop 1 a\n",
+            6,
+        );
     }
 
     fn assert_encoding(kind: SettleKind, golden: &[u8], apply_version: u32) {

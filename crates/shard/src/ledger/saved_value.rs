@@ -1,10 +1,35 @@
-//! A named value that a running job has saved. Like a result, it is the detail of a ledger event, so the state does not hold it.
+//! The named values that a running job saves. Like a result, each is the detail of a ledger event, so the state does not hold it.
 
 /// The longest result or saved value, in bytes of JSON text.
 pub const VALUE_BYTES_MAX: usize = 64 << 10;
+/// Half of a request's body, so that a page and the value that refers to it fit in one save.
+const PAGE_BYTES_MAX: usize = 512 << 10;
 const NAME_BYTES_MAX: usize = 200;
 
-/// The detail of a [`Saved`](super::LedgerKind::Saved) event: `NUMBER NAME`, a line feed, and the value.
+/// The detail of a [`Saved`](super::LedgerKind::Saved) event. All forms but the first need apply version 6.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SaveEvent<'a> {
+    /// `NUMBER NAME`, a line feed, and the value.
+    Value(SavedValue<'a>),
+    /// `page NUMBER NAME`, a line feed, and a value that only a read of its name returns.
+    Page(SavedValue<'a>),
+    /// `drop NUMBER PREFIX` and a line feed. It hides the values and pages whose names start with the prefix, except those that
+    /// follow it, or that its delivery has saved with a higher number.
+    Drop {
+        /// As [`SavedValue::number`].
+        number: u32,
+        prefix: &'a str,
+    },
+    /// `rewind SAVES STEP` and a line feed: a retry from a step.
+    Rewind {
+        /// How many of the job's latest `Saved` events it hides, of any form. Unlike a log position, a count survives a move.
+        saves: u64,
+        /// The name of the oldest of those events, for traces.
+        step: &'a str,
+    },
+}
+
+/// A name and its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SavedValue<'a> {
     /// Orders the saves of one delivery, which the network may reorder. Among equal numbers, the later save counts.
@@ -19,29 +44,63 @@ pub struct SavedValue<'a> {
 pub enum SaveError {
     #[error("a name has 1 to {NAME_BYTES_MAX} bytes, and no control character")]
     Name,
-    #[error(
-        "the value has {bytes} bytes, and the limit is {VALUE_BYTES_MAX}: store it elsewhere, and save a reference"
-    )]
-    TooLarge { bytes: usize },
+    #[error("the value has {bytes} bytes, and the limit is {bytes_max}: store it elsewhere, and save a reference")]
+    TooLarge { bytes: usize, bytes_max: usize },
 }
 
-impl<'a> SavedValue<'a> {
-    /// The detail of the save's event.
+impl<'a> SaveEvent<'a> {
+    /// The detail of the event.
     ///
     /// # Errors
     /// If the name or the value is beyond its limit.
     pub fn encode(self) -> Result<String, SaveError> {
-        let Self { number, name, json } = self;
+        let (form, number, name, json, bytes_max) = match self {
+            Self::Value(SavedValue { number, name, json }) => ("", number.into(), name, json, VALUE_BYTES_MAX),
+            Self::Page(SavedValue { number, name, json }) => (PAGE, number.into(), name, json, PAGE_BYTES_MAX),
+            Self::Drop { number, prefix } => (DROP, number.into(), prefix, "", 0),
+            Self::Rewind { saves, step } => (REWIND, saves, step, "", 0),
+        };
+
         if !(1..=NAME_BYTES_MAX).contains(&name.len()) || name.contains(char::is_control) {
             return Err(SaveError::Name);
         }
-        if json.len() > VALUE_BYTES_MAX {
-            return Err(SaveError::TooLarge { bytes: json.len() });
+        if json.len() > bytes_max {
+            return Err(SaveError::TooLarge { bytes: json.len(), bytes_max });
         }
-        Ok(format!("{number} {name}\n{json}"))
+        Ok(format!("{form}{number} {name}\n{json}"))
     }
 
-    /// Reads the detail of a save's event.
+    /// Reads the detail of an event.
+    #[must_use]
+    pub fn decode(detail: &'a str) -> Option<Self> {
+        if let Some(rest) = detail.strip_prefix(PAGE) {
+            SavedValue::decode(rest).map(Self::Page)
+        } else if let Some(rest) = detail.strip_prefix(DROP) {
+            SavedValue::decode(rest).map(|head| Self::Drop { number: head.number, prefix: head.name })
+        } else if let Some(rest) = detail.strip_prefix(REWIND) {
+            let (saves, step) = rest.strip_suffix('\n')?.split_once(' ')?;
+            Some(Self::Rewind { saves: saves.parse().ok()?, step })
+        } else {
+            SavedValue::decode(detail).map(Self::Value)
+        }
+    }
+
+    /// Whether a detail has one of the forms of apply version 6.
+    pub(crate) fn is_of_version_6(detail: &str) -> bool {
+        [PAGE, DROP, REWIND].iter().any(|form| detail.starts_with(form))
+    }
+}
+
+impl<'a> SavedValue<'a> {
+    /// The detail of a [`SaveEvent::Value`].
+    ///
+    /// # Errors
+    /// If the name or the value is beyond its limit.
+    pub fn encode(self) -> Result<String, SaveError> {
+        SaveEvent::Value(self).encode()
+    }
+
+    /// Reads the detail of a [`SaveEvent::Value`], and of no other form.
     #[must_use]
     pub fn decode(detail: &'a str) -> Option<Self> {
         let (head, json) = detail.split_once('\n')?;
@@ -50,14 +109,28 @@ impl<'a> SavedValue<'a> {
     }
 }
 
+const PAGE: &str = "page ";
+const DROP: &str = "drop ";
+const REWIND: &str = "rewind ";
+
 #[cfg(test)]
 mod tests {
-    use super::SavedValue;
+    use super::{SaveEvent, SavedValue};
 
     #[test]
     fn detail_keeps_its_bytes() {
         let value = SavedValue { number: 7, name: "page 2", json: "[\n1]" };
-        assert_eq!(value.encode().as_deref(), Ok("7 page 2\n[\n1]"));
-        assert_eq!(SavedValue::decode("7 page 2\n[\n1]"), Some(value));
+        for (event, golden) in [
+            (SaveEvent::Value(value), "7 page 2\n[\n1]"),
+            (SaveEvent::Page(value), "page 7 page 2\n[\n1]"),
+            (SaveEvent::Drop { number: 7, prefix: "$a b/" }, "drop 7 $a b/\n"),
+            (SaveEvent::Rewind { saves: 1 << 32, step: "a b" }, "rewind 4294967296 a b\n"),
+        ] {
+            let is_value = event == SaveEvent::Value(value);
+            assert_eq!(event.encode().as_deref(), Ok(golden));
+            assert_eq!(SaveEvent::decode(golden), Some(event));
+            assert_eq!(SavedValue::decode(golden).is_some(), is_value, "{golden:?}");
+            assert_eq!(SaveEvent::is_of_version_6(golden), !is_value, "{golden:?}");
+        }
     }
 }

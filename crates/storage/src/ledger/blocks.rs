@@ -32,7 +32,7 @@ struct Run {
 
 impl Blocks {
     /// The blocks that may cover a sequence.
-    pub(super) fn covering(&mut self, seq: Seq) -> impl DoubleEndedIterator<Item = &mut Block> {
+    pub(super) fn covering(&mut self, seq: Seq) -> impl Iterator<Item = &mut Block> {
         self.0.iter_mut().filter(move |block| block.may_cover(seq))
     }
 

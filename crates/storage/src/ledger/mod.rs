@@ -19,11 +19,15 @@ mod repair;
 mod verify;
 mod writer;
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
+use crate::segment::FileIdentity;
+
 pub(crate) use indexes::Indexes;
-pub(crate) use reader::{read_page, visit};
+pub(crate) use reader::{read_entry, read_page, retains, visit};
 pub(crate) use repair::{repair, sound_entries};
 pub(crate) use verify::{check_entry, intact_entry_bytes, last_payload};
 pub(crate) use writer::LedgerTail;
@@ -50,6 +54,50 @@ pub struct LedgerPage {
     pub end: (u64, u64),
     /// The size of all later entries.
     pub remaining_bytes: u64,
+}
+
+/// The location of one entry in this node's ledger of a partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LedgerPlace {
+    file: u64,
+    start: u64,
+    end: u64,
+}
+
+/// How far the history of one sequence has been read. The default is its start.
+#[derive(Clone, Debug, Default)]
+pub struct LedgerCursor {
+    last: LedgerPlace,
+    /// The files in which entries were visited.
+    files: BTreeSet<FileIdentity>,
+    entries: u64,
+    bytes: u64,
+}
+
+impl LedgerCursor {
+    /// Returns to the start, but remembers its files, so that the removal of one is still detected.
+    pub fn restart(&mut self) {
+        *self = Self { files: std::mem::take(&mut self.files), ..Self::default() };
+    }
+
+    /// The number of entries before the cursor.
+    #[must_use]
+    pub const fn visited_entries(&self) -> u64 {
+        self.entries
+    }
+
+    /// The size of the entries before the cursor.
+    #[must_use]
+    pub const fn visited_bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    fn advance(&mut self, file: FileIdentity, place: LedgerPlace) {
+        self.last = place;
+        self.files.insert(file);
+        self.entries += 1;
+        self.bytes += place.end - place.start;
+    }
 }
 
 /// The written extent of a ledger file.

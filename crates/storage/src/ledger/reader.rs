@@ -1,6 +1,6 @@
 //! Reads the ledger: the history of one sequence, or all entries page by page.
 
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 use std::sync::PoisonError;
 
 use bytes::Bytes;
@@ -9,48 +9,69 @@ use mortarmq_types::Seq;
 use super::blocks::{BLOCK_BYTES, Block, Blocks};
 use super::indexes::INDEX_BYTES_MAX;
 use super::layout::{ENTRY_BYTES, EntryHeader};
-use super::{LedgerExtent, LedgerPage, LedgerRecord};
+use super::{LedgerCursor, LedgerExtent, LedgerPage, LedgerPlace, LedgerRecord};
 use crate::disk::Window;
 use crate::segment::{FILE_HEADER_BYTES, FileIdentity, Key, Kind, ReadError, Shared, read_error};
 
-/// Takes one payload, and says whether to go on.
-pub(crate) type Visitor<'a> = dyn FnMut(Bytes) -> ControlFlow<()> + 'a;
-
-/// Visits the payloads that cover `seq`, newest first.
-pub(crate) fn visit(shared: &Shared, key: Key, seq: Seq, visitor: &mut Visitor<'_>) -> Result<(), ReadError> {
+/// Visits the payloads after `cursor` that cover `seq`, oldest first.
+pub(crate) fn visit(
+    shared: &Shared,
+    key: Key,
+    seq: Seq,
+    cursor: &mut LedgerCursor,
+    visitor: &mut dyn FnMut(LedgerPlace, Bytes),
+) -> Result<(), ReadError> {
+    let last = cursor.last;
+    let is_new = |extent: &&LedgerExtent| (extent.number, extent.bytes) > (last.file, last.end);
     let holds = |extent: &&LedgerExtent| extent.lowest_seq <= seq && seq < extent.end_seq;
-    let files = shared.view(key, |view| view.ledgers.iter().rev().filter(holds).copied().collect::<Vec<_>>());
+    let files = shared.view(key, |view| view.ledgers.iter().filter(is_new).filter(holds).copied().collect::<Vec<_>>());
 
     for extent in files.unwrap_or_default() {
         let identity = shared.identity(key, Kind::Ledger, extent.number);
         let index = shared.indexes().of(identity);
+        let from = if extent.number == last.file { last.end } else { 0 };
+        let mut found = |place, record: LedgerRecord| {
+            cursor.advance(identity, place);
+            visitor(place, record.payload);
+        };
 
         let mut blocks = index.lock().unwrap_or_else(PoisonError::into_inner);
-        let result = visit_file(shared, identity, extent.bytes, &mut blocks, seq, visitor);
+        let result = visit_file(shared, identity, from..extent.bytes, &mut blocks, seq, &mut found);
         drop(blocks);
 
         // A read that has failed may have added blocks too.
         shared.indexes().account(identity, INDEX_BYTES_MAX);
-        if result?.is_break() {
-            break;
-        }
+        result?;
     }
     Ok(())
 }
 
-/// Indexes the entries after the last block, and then scans the earlier blocks that may cover `seq`.
+/// Scans the blocks that may cover `seq`, and then indexes the entries after the last block. `unread` ends with the file.
 fn visit_file(
     shared: &Shared,
     identity: FileIdentity,
-    file_bytes: u64,
+    unread: Range<u64>,
     blocks: &mut Blocks,
     seq: Seq,
-    visitor: &mut Visitor<'_>,
-) -> Result<ControlFlow<()>, ReadError> {
-    let mut found = Vec::new();
-    let mut visit = |found: &mut Vec<LedgerRecord>| found.drain(..).rev().try_for_each(|entry| visitor(entry.payload));
-
+    found: &mut dyn FnMut(LedgerPlace, LedgerRecord),
+) -> Result<(), ReadError> {
+    let file_bytes = unread.end;
+    let is_new = |header: &EntryHeader, end| header.holds(seq) && end > unread.start;
     blocks.reopen_last(file_bytes);
+
+    for block in blocks.covering(seq).filter(|block| block.offsets.end > unread.start) {
+        let mut covered = Vec::new();
+        let is_wanted = |header: &EntryHeader, end| {
+            covered.push(header.seqs());
+            is_new(header, end)
+        };
+        scan(shared, identity, block.offsets.end, block.offsets.clone(), is_wanted, found)?;
+
+        if !block.has_runs() {
+            *block = Block::new(block.offsets.clone(), covered);
+        }
+    }
+
     let indexed = blocks.end();
     if indexed < file_bytes {
         let mut covered = Vec::new();
@@ -59,28 +80,28 @@ fn visit_file(
             if end >= file_bytes.min(blocks.end() + BLOCK_BYTES) {
                 blocks.push(Block::new(blocks.end()..end, std::mem::take(&mut covered)));
             }
-            header.holds(seq)
+            is_new(header, end)
         };
-        scan(shared, identity, file_bytes, indexed..file_bytes, is_wanted, &mut found)?;
+        scan(shared, identity, file_bytes, indexed..file_bytes, is_wanted, found)?;
     }
+    Ok(())
+}
 
-    for block in blocks.covering(seq).rev().filter(|block| block.offsets.end <= indexed) {
-        if visit(&mut found).is_break() {
-            return Ok(ControlFlow::Break(()));
-        }
+/// Whether a partition still has every file in which a cursor has visited an entry.
+pub(crate) fn retains(shared: &Shared, key: Key, cursor: &LedgerCursor) -> bool {
+    cursor.files.iter().all(|file| {
+        let found = shared.view(key, |view| view.ledgers.binary_search_by_key(&file.number, |extent| extent.number));
+        // A topic that has left and returned has other files with the same numbers.
+        matches!(found, Some(Ok(_))) && shared.identity(key, Kind::Ledger, file.number) == *file
+    })
+}
 
-        let mut covered = Vec::new();
-        let is_wanted = |header: &EntryHeader, _| {
-            covered.push(header.seqs());
-            header.holds(seq)
-        };
-        scan(shared, identity, block.offsets.end, block.offsets.clone(), is_wanted, &mut found)?;
-
-        if !block.has_runs() {
-            *block = Block::new(block.offsets.clone(), covered);
-        }
-    }
-    Ok(visit(&mut found))
+/// Reads the payload of one entry.
+pub(crate) fn read_entry(shared: &Shared, key: Key, place: LedgerPlace) -> Result<Bytes, ReadError> {
+    let identity = shared.identity(key, Kind::Ledger, place.file);
+    let mut payload = Bytes::new();
+    scan(shared, identity, place.end, place.start..place.end, |_, _| true, &mut |_, record| payload = record.payload)?;
+    Ok(payload)
 }
 
 /// Reads the entries that start within `max_bytes` of a position, which is a file's number and an offset.
@@ -98,7 +119,8 @@ pub(crate) fn read_page(
         if max_bytes > 0 {
             let identity = shared.identity(key, Kind::Ledger, extent.number);
             let starts = offset..extent.bytes.min(offset + max_bytes);
-            let end = scan(shared, identity, extent.bytes, starts, |_, _| true, &mut page.records)?;
+            let end =
+                scan(shared, identity, extent.bytes, starts, |_, _| true, &mut |_, record| page.records.push(record))?;
 
             max_bytes = max_bytes.saturating_sub(end - offset);
             offset = end;
@@ -109,7 +131,7 @@ pub(crate) fn read_page(
     Ok(page)
 }
 
-/// Collects the wanted entries among those that start in a range, and returns the end of the last of those. `is_wanted` sees
+/// Passes `found` the wanted entries among those that start in a range, and returns the end of the last of those. `is_wanted` sees
 /// each entry with the offset of its end.
 fn scan(
     shared: &Shared,
@@ -117,7 +139,7 @@ fn scan(
     file_bytes: u64,
     starts: Range<u64>,
     mut is_wanted: impl FnMut(&EntryHeader, u64) -> bool,
-    found: &mut Vec<LedgerRecord>,
+    found: &mut dyn FnMut(LedgerPlace, LedgerRecord),
 ) -> Result<u64, ReadError> {
     let FileIdentity { topic, partition, .. } = identity;
     let path = shared.path(&identity);
@@ -142,7 +164,8 @@ fn scan(
                 return corrupt(offset, "the payload fails its checksum");
             }
             let EntryHeader { first_seq, count, .. } = header;
-            found.push(LedgerRecord { topic, partition, first_seq, count, payload: Bytes::copy_from_slice(payload) });
+            let record = LedgerRecord { topic, partition, first_seq, count, payload: Bytes::copy_from_slice(payload) };
+            found(LedgerPlace { file: identity.number, start: offset, end }, record);
         }
         offset = end;
     }

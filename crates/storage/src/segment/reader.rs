@@ -1,7 +1,6 @@
 //! Reads records and index entries from any thread, bypassing the shard's event loop.
 
 use std::io;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,7 +11,7 @@ use super::layout::{
     FILE_HEADER_BYTES, FileIdentity, INDEX_ENTRY_BYTES, IndexRow, Kind, POSITION_BYTES, PositionHeader, record_fault,
 };
 use super::{IndexEntry, ReadError, StoredRecord};
-use crate::ledger::{self, LedgerPage};
+use crate::ledger::{self, LedgerCursor, LedgerPage, LedgerPlace};
 use crate::staging::is_shared;
 
 /// Reads what a [`super::SegmentWriter`] has written. Clones share the writer's list of files.
@@ -155,15 +154,11 @@ impl SegmentReader {
         seq: Seq,
     ) -> Result<Vec<Bytes>, ReadError> {
         let mut payloads = Vec::new();
-        self.visit_ledger(topic, partition, seq, |payload| {
-            payloads.push(payload);
-            ControlFlow::Continue(())
-        })?;
-        payloads.reverse();
+        self.visit_ledger(topic, partition, seq, &mut LedgerCursor::default(), |_, payload| payloads.push(payload))?;
         Ok(payloads)
     }
 
-    /// Visits the same payloads, newest first, until `visitor` breaks. Memory is bounded by the size of one file.
+    /// Visits those of the same payloads that follow `cursor`, and advances it. The cursor must be [retained](Self::retains_ledger).
     ///
     /// # Errors
     /// As [`Self::read_ledger`].
@@ -172,13 +167,33 @@ impl SegmentReader {
         topic: TopicIncarnation,
         partition: Partition,
         seq: Seq,
-        mut visitor: impl FnMut(Bytes) -> ControlFlow<()>,
+        cursor: &mut LedgerCursor,
+        mut visitor: impl FnMut(LedgerPlace, Bytes),
     ) -> Result<(), ReadError> {
         let key = (topic, partition);
-        match ledger::visit(&self.shared, key, seq, &mut visitor) {
+        match ledger::visit(&self.shared, key, seq, cursor, &mut visitor) {
             Err(_) if self.shared.view(key, |_| ()).is_none() => Ok(()),
             read => read,
         }
+    }
+
+    /// Whether every ledger entry that a cursor has visited is still at its place. A trim, a move or a deletion ends that.
+    #[must_use]
+    pub fn retains_ledger(&self, topic: TopicIncarnation, partition: Partition, cursor: &LedgerCursor) -> bool {
+        ledger::retains(&self.shared, (topic, partition), cursor)
+    }
+
+    /// Reads the payload of an entry that was visited.
+    ///
+    /// # Errors
+    /// As [`Self::read_ledger`], and [`ReadError::Io`] if its file has been removed.
+    pub fn read_ledger_entry(
+        &self,
+        topic: TopicIncarnation,
+        partition: Partition,
+        place: LedgerPlace,
+    ) -> Result<Bytes, ReadError> {
+        ledger::read_entry(&self.shared, (topic, partition), place)
     }
 
     /// Reads about `max_bytes` of the ledger, from the [end](LedgerPage::end) of the previous page or from `(0, 0)`.

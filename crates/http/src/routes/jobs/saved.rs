@@ -3,14 +3,14 @@
 use mortarmq_admin_api::Committed;
 use mortarmq_calls::{ErrorCode, JobAddress, SavedValues};
 use mortarmq_shard::SettleKind;
-use mortarmq_shard::ledger::{SaveError, SavedValue};
+use mortarmq_shard::ledger::{SaveError, SaveEvent, SavedValue};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 use super::by_position::JobPath;
 use super::{GroupOption, by_id, by_position, group_of};
-use crate::body::{self, Fields};
+use crate::body::{self, Bounded, Fields};
 use crate::intake::Context;
 use crate::parameters::{Parameters, Segments};
 use crate::refusal::Refusal;
@@ -20,10 +20,24 @@ use crate::response::{RouteResult, committed, json, marked};
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SaveBody<'a> {
-    #[serde(borrow)]
-    values: Fields<'a, 1000>,
+    #[serde(borrow, default)]
+    values: Fields<'a, ITEMS_MAX>,
+    #[serde(borrow, default)]
+    pages: Fields<'a, ITEMS_MAX>,
+    drop: Option<Bounded<String, ITEMS_MAX>>,
     #[serde(default)]
     number: u32,
+}
+
+/// The values that a read selects.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Selection {
+    /// The only value or page to show.
+    #[param(example = "progress")]
+    name: Option<String>,
+    /// Shows only the newest values that fit in this size, with their names.
+    max_bytes: Option<u64>,
 }
 
 /// The values of a job.
@@ -35,30 +49,62 @@ struct SavedView<'a> {
     values: Vec<(&'a str, &'a RawValue)>,
     /// Whether none can be missing. It is false before the job's first delivery, and once retention has removed part of its history.
     complete: bool,
+    /// Whether `max_bytes` has left out older values.
+    partial: bool,
+    /// The number of all the job's values, without pages. Absent while a node of 0.5.0 leads.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    names: Option<u64>,
+    /// The size of those values with their names. Absent whenever `names` is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bytes: Option<u64>,
     /// A number that differs for each replay of the job. Absent if it was never replayed.
     #[serde(skip_serializing_if = "Option::is_none")]
     replay: Option<u64>,
 }
 
+impl Selection {
+    fn of(parameters: &Parameters) -> Result<Self, Refusal> {
+        let selection =
+            Self { name: parameters.text("name")?, max_bytes: parameters.number("max_bytes", 0..=u64::MAX)? };
+        if selection.name.is_some() && selection.max_bytes.is_some() {
+            return Err(Refusal::parameter("conflicting parameters: name takes no max_bytes"));
+        }
+        Ok(selection)
+    }
+}
+
 /// The action that the body of a save asks for.
 pub(in crate::routes) fn parse_save(bytes: &[u8]) -> Result<SettleKind, Refusal> {
-    let SaveBody { values: Fields(values), number } = body::parse(bytes)?;
-    if values.is_empty() {
-        return Err(Refusal::parameter("values required: send 1 to 1000"));
+    let SaveBody { values: Fields(values), pages: Fields(pages), drop, number } = body::parse(bytes)?;
+    let prefixes = drop.map(|Bounded(prefixes)| prefixes).unwrap_or_default();
+    if !(1..=ITEMS_MAX).contains(&(values.len() + pages.len() + prefixes.len())) {
+        return Err(Refusal::parameter(format!("values required: send 1 to {ITEMS_MAX}, counting pages and drops")));
     }
 
-    let encode = |(name, value): &(String, &RawValue)| {
-        SavedValue { number, name, json: value.get() }.encode().map_err(|error| match error {
-            SaveError::Name => Refusal::parameter(format!("invalid name; nothing was saved: {error}")),
-            SaveError::TooLarge { .. } => Refusal::new(ErrorCode::TooLarge, format!("cannot save {name:?}: {error}")),
-        })
-    };
-    Ok(SettleKind::Save { values: values.iter().map(encode).collect::<Result<_, _>>()? })
+    // The order is that of their effects: a drop must spare the pages and values of its own save.
+    let mut details = Vec::new();
+    for prefix in &prefixes {
+        details.push(encode(prefix, SaveEvent::Drop { number, prefix })?);
+    }
+    for (name, page) in &pages {
+        details.push(encode(name, SaveEvent::Page(SavedValue { number, name, json: page.get() }))?);
+    }
+    for (name, value) in &values {
+        details.push(encode(name, SaveEvent::Value(SavedValue { number, name, json: value.get() }))?);
+    }
+    Ok(SettleKind::Save { values: details })
+}
+
+fn encode(name: &str, event: SaveEvent<'_>) -> Result<String, Refusal> {
+    event.encode().map_err(|error| match error {
+        SaveError::Name => Refusal::parameter(format!("invalid name; nothing was saved: {error}")),
+        SaveError::TooLarge { .. } => Refusal::new(ErrorCode::TooLarge, format!("cannot save {name:?}: {error}")),
+    })
 }
 
 /// Show the values that a job has saved
 #[utoipa::path(get, path = "/v1/jobs/{id}/saved", tag = "jobs",
-    params(GroupOption, ("name" = Option<String>, Query, example = "progress", description = "The only name to show.")),
+    params(GroupOption, Selection),
     responses((status = 200, description = "The last value of each name.", body = Committed<SavedView>)),
 )]
 pub(crate) async fn saved_values_by_id(
@@ -72,7 +118,7 @@ pub(crate) async fn saved_values_by_id(
 
 /// Show the values that a job has saved, by position
 #[utoipa::path(get, path = "/v1/topics/{topic}/jobs/{partition}/{offset}/saved", tag = "jobs",
-    params(GroupOption, ("name" = Option<String>, Query, example = "progress", description = "The only name to show.")),
+    params(GroupOption, Selection),
     responses((status = 200, description = "The last value of each name.", body = Committed<SavedView>)),
 )]
 pub(crate) async fn saved_values(node: Context, path: JobPath, parameters: Parameters) -> RouteResult {
@@ -80,15 +126,24 @@ pub(crate) async fn saved_values(node: Context, path: JobPath, parameters: Param
 }
 
 async fn respond(node: &Context, job: JobAddress, parameters: &Parameters) -> RouteResult {
-    let (mark, saved) = marked(node.queue().saved_values(&node.caller, job, parameters.text("name")?).await?)?;
-    let SavedValues { values, is_complete, replay } = &saved;
+    let Selection { name, max_bytes } = Selection::of(parameters)?;
+    let (mark, saved) = marked(node.queue().saved_values(&node.caller, job, name, max_bytes).await?)?;
+    let SavedValues { ref values, is_complete, replay, is_partial, totals, .. } = saved;
 
     let values = values.iter().map(|(name, json)| Ok((name.as_str(), serde_json::from_str(json)?)));
     let values =
         values.collect::<serde_json::Result<_>>().map_err(|_| Refusal::internal("a saved value is not JSON"))?;
-    json(&committed(mark.position, SavedView { values, complete: *is_complete, replay: *replay }))
+    let names = totals.map(|totals| totals.names);
+    let bytes = totals.map(|totals| totals.bytes);
+    json(&committed(
+        mark.position,
+        SavedView { values, complete: is_complete, partial: is_partial, names, bytes, replay },
+    ))
 }
 
 fn as_object<S: Serializer>(values: &[(&str, &RawValue)], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_map(values.iter().copied())
 }
+
+/// The values, pages and drops of one save.
+const ITEMS_MAX: usize = 1000;

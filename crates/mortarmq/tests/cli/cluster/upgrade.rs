@@ -42,6 +42,11 @@ fn readmission_finishes_upgrade() {
     assert!(node.run(&["doctor"]).stdout.contains(&format!("apply_version is {APPLY_VERSION_MIN}")));
 
     http.post("/v1/topics", json!({"name": "orders"})).expect(201);
+    let save = |body| http.post("/v1/topics/orders/ack?settle=save&receipt_handle=0:0:1", body);
+    for body in [json!({"drop": ["a"]}), json!({"pages": {"a": 1}})] {
+        let refusal = save(body);
+        assert!(refusal.text.contains("upgrade every node"), "{}", refusal.text);
+    }
 
     machines.launch(&[2], &[0, 1, 2], false);
     wait_for(LONG, || (machines.run(&["members", "readmit", "2"]).code == Some(0)).then_some(()));

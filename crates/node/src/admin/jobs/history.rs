@@ -10,6 +10,8 @@ use mortarmq_shard::names::dead_letter_name;
 use mortarmq_types::{CommitIndex, GroupId, Seq};
 
 /// Adds a group's events up to a commit index to the view of that moment.
+///
+/// A read omits older events that a later one of the same kind follows, so each event must override the earlier ones of its kind.
 pub(super) fn add(
     response: &mut JobResponse,
     ledger: &[Bytes],

@@ -36,6 +36,7 @@ use crate::api::views::trace::message_id;
 use crate::base::{Base, Freshness};
 use crate::consume::Consumers;
 use crate::engine::Engine;
+use crate::read::history::{JobKey, StatusRead};
 use crate::write::waiter::{Change, Job, ProposedChange};
 
 /// A response that may lack the job's history.
@@ -143,6 +144,11 @@ impl Job {
             }
         }
         Ok(())
+    }
+
+    fn key(&self, state: &State) -> JobKey {
+        let Self { topic, partition, seq, .. } = *self;
+        JobKey { topic, partition, seq, group: self.group(state).unwrap_or(GroupId::ZERO) }
     }
 
     fn offset(&self) -> u64 {
@@ -263,8 +269,12 @@ impl Admin {
 
     fn finish_job(&mut self, engine: &mut Engine, pending: PendingJob, needs_read: bool) {
         if needs_read {
-            let Job { topic, partition, seq, .. } = pending.job;
-            let ticket = engine.read(engine.base.segments.last_ticket(), ReadJob::Trace { topic, partition, seq });
+            let read = StatusRead {
+                job: pending.job.key(engine.base.state()),
+                through: pending.requester.position.commit_index,
+                histories: self.histories.clone(),
+            };
+            let ticket = engine.read(engine.base.segments.last_ticket(), ReadJob::Status(read));
             self.jobs.insert(ticket, pending);
         } else {
             pending.respond(engine);

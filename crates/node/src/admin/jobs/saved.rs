@@ -1,13 +1,13 @@
 //! The values that a job has saved, which only the ledger has.
 
 use mortarmq_calls::{Failure, JobAddress, SavedValues};
-use mortarmq_types::GroupId;
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::Admin;
 use crate::admin::queries::{PendingRead, Requester, ResponseKind};
 use crate::api::output::ReadJob;
 use crate::engine::Engine;
+use crate::read::history::SavedRead;
 use crate::write::waiter::Job;
 
 impl Admin {
@@ -18,18 +18,18 @@ impl Admin {
         requester: Requester,
         address: &JobAddress,
         name: Option<String>,
+        max_bytes: Option<u64>,
     ) -> Result<(), Failure> {
         let state = engine.base.state();
         let job = Job::resolve(state, address)?;
         job.status(state, engine.base.time())?;
 
-        let group = job.group(state).unwrap_or(GroupId::ZERO);
+        let has_size_limit = state.retention(&state.topics[&job.topic]).bytes > 0;
+        let read =
+            SavedRead { job: job.key(state), name, max_bytes, has_size_limit, histories: self.histories.clone() };
+        let ticket = engine.read(engine.base.segments.last_ticket(), ReadJob::Saved(read));
+
         let Job { topic, topic_name, partition, seq, .. } = job;
-        let has_size_limit = state.retention(&state.topics[&topic]).bytes > 0;
-        let ticket = engine.read(
-            engine.base.segments.last_ticket(),
-            ReadJob::Saved { topic, partition, seq, group, name, has_size_limit },
-        );
         let kind = ResponseKind::Saved(seq);
         self.reading.insert(ticket, PendingRead { requester, topic, name: topic_name, partition, kind });
         Ok(())

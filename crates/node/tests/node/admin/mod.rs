@@ -7,3 +7,4 @@ mod declarations;
 mod deletion;
 mod old_jobs;
 mod operations;
+mod saved;

@@ -263,7 +263,8 @@ impl Rig {
             ReadJob::Records { .. } | ReadJob::RebuiltIndex { .. } => self.record_reads += 1,
             ReadJob::Index { .. } => self.index_reads += 1,
             ReadJob::Trace { .. }
-            | ReadJob::Saved { .. }
+            | ReadJob::Status(_)
+            | ReadJob::Saved(_)
             | ReadJob::Since { .. }
             | ReadJob::File { .. }
             | ReadJob::Piece { .. }
@@ -452,7 +453,9 @@ impl Rig {
             ReadJob::Index { topic, partition, from, max } => {
                 self.reader.read_index(topic, partition, from, max as usize).map_or_else(failed, ReadResult::Index)
             }
-            ReadJob::RebuiltIndex { .. } | ReadJob::Saved { .. } => mortarmq_node::drive::read(&self.reader, &job),
+            ReadJob::RebuiltIndex { .. } | ReadJob::Status(_) | ReadJob::Saved(_) => {
+                mortarmq_node::drive::read(&self.reader, &job)
+            }
             ReadJob::Since { topic, ends, time } => {
                 let since = |(number, end): (usize, &Seq)| {
                     self.reader.first_since(topic, Partition::from_index(number), Seq::FIRST, *end, time)

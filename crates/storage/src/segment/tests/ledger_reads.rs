@@ -58,18 +58,27 @@ fn cost_does_not_grow_with_the_jobs() {
 }
 
 #[test]
-fn newest_event_costs_one_block() {
-    let mut ledger = Ledger::new(2000, 64 << 20);
-    ledger.append(&[1; 4000]);
-    ledger.cost_of(1000);
+fn cursor_visits_each_event_once_and_reads_little_else() {
+    for file_bytes in [100 << 10, 64 << 20] {
+        let mut ledger = Ledger::new(2000, file_bytes);
+        let reader = ledger.writer.reader();
+        let mut cursor = crate::LedgerCursor::default();
 
-    let before = ledger.disk.read_bytes();
-    ledger
-        .writer
-        .reader()
-        .visit_ledger(TOPIC, PARTITION, Seq::FIRST, |_| std::ops::ControlFlow::Break(()))
-        .expect("read");
-    assert!((1..33 << 10).contains(&(ledger.disk.read_bytes() - before)));
+        for (appended, expected, bytes_max) in [(4000, 4002, 1 << 20), (3, 3, 34 << 10), (0, 0, 0)] {
+            ledger.append(&vec![1; appended]);
+            let before = ledger.disk.read_bytes();
+            let mut places = Vec::new();
+            reader
+                .visit_ledger(TOPIC, PARTITION, Seq::FIRST, &mut cursor, |place, _| places.push(place))
+                .expect("read");
+
+            assert_eq!(places.len(), expected);
+            assert!(ledger.disk.read_bytes() - before <= bytes_max, "{appended} new events");
+            for place in places.into_iter().take(3) {
+                assert_eq!(reader.read_ledger_entry(TOPIC, PARTITION, place).expect("read").len(), 83);
+            }
+        }
+    }
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod ids;
 mod lists;
 mod results;
 mod running;
+mod saved;
 mod statuses;
 mod steps;
 mod tasks;

@@ -7,16 +7,16 @@ use crate::http::LONG;
 use crate::http::client::{Response, Topic, assert_fields, column, handle};
 use crate::support::{Cluster, wait_for};
 
-fn send_save(topic: &Topic, message: &Value, body: &Value) -> Response {
+pub(super) fn send_save(topic: &Topic, message: &Value, body: &Value) -> Response {
     topic.post(&format!("/ack?settle=save&receipt_handle={}", handle(message)), body.to_string())
 }
 
-fn save(topic: &Topic, message: &Value, values: Value) -> Response {
+pub(super) fn save(topic: &Topic, message: &Value, values: Value) -> Response {
     send_save(topic, message, &json!({"values": values}))
 }
 
 #[track_caller]
-fn saved(topic: &Topic, job: &str) -> Value {
+pub(super) fn saved(topic: &Topic, job: &str) -> Value {
     let response = topic.api.get(&format!("{job}/saved")).expect(200).json();
     assert_eq!(response["complete"], true);
     response["values"].clone()

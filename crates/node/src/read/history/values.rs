@@ -1,0 +1,154 @@
+//! The live names of one job: the result of its saves and drops, in the order of the ledger.
+//!
+//! # Invariants
+//! 1. `by_last_save` lists exactly the entries that are not pages, and `bytes` is the sum of their sizes.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use mortarmq_shard::ledger::SavedValue;
+use mortarmq_storage::LedgerPlace;
+
+/// The last value or page of each name that has not been dropped.
+#[derive(Default)]
+pub(super) struct Values {
+    by_name: BTreeMap<Arc<str>, Entry>,
+    by_last_save: BTreeMap<u64, Arc<str>>,
+    bytes: u64,
+    /// The highest number with which the current delivery has dropped each prefix.
+    drops: BTreeMap<Box<str>, u32>,
+    /// The index of the current delivery's first save.
+    delivery_start: u64,
+    memory_bytes: usize,
+}
+
+/// A live name. A save's index counts the job's `Saved` events before it.
+pub(super) struct Entry {
+    /// The index of the first save of this name since it was last dropped.
+    pub(super) first_save: u64,
+    last_save: u64,
+    number: u32,
+    /// The size of the name and the JSON text.
+    pub(super) bytes: u64,
+    pub(super) text: Text,
+}
+
+/// The JSON text of an entry.
+pub(super) enum Text {
+    InMemory(Box<str>),
+    InLedger(LedgerPlace),
+}
+
+/// Whether a read of all values returns an entry.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    Value,
+    Page,
+}
+
+impl Values {
+    /// Notes that the saves from this index on belong to another delivery, whose numbers start again.
+    pub(super) fn begin_delivery(&mut self, index: u64) {
+        self.delivery_start = index;
+        for prefix in std::mem::take(&mut self.drops).into_keys() {
+            self.memory_bytes -= ENTRY_BYTES + prefix.len();
+        }
+    }
+
+    /// Stores a value, unless the network has delayed it until after a later save or drop of its name.
+    pub(super) fn save(&mut self, index: u64, place: LedgerPlace, form: Form, value: SavedValue<'_>) {
+        let SavedValue { number, name, json } = value;
+        let is_replaced = self.by_name.get(name).is_some_and(|entry| self.is_later(entry, number));
+        if is_replaced || self.has_later_drop(name, number) {
+            return;
+        }
+
+        let first_save = self.remove(name).map_or(index, |replaced| replaced.first_save);
+        let is_small = form == Form::Value && json.len() <= IN_MEMORY_BYTES_MAX;
+        let text = if is_small { Text::InMemory(json.into()) } else { Text::InLedger(place) };
+        let entry = Entry { first_save, last_save: index, number, bytes: (name.len() + json.len()) as u64, text };
+
+        let name = Arc::<str>::from(name);
+        if form == Form::Value {
+            self.bytes += entry.bytes;
+            self.by_last_save.insert(index, Arc::clone(&name));
+        }
+        self.memory_bytes += entry.memory_bytes(&name);
+        self.by_name.insert(name, entry);
+    }
+
+    /// Removes the names with a prefix, except those whose saves have overtaken this drop.
+    pub(super) fn drop_prefix(&mut self, prefix: &str, number: u32) {
+        let from_prefix = self.by_name.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        let matching = from_prefix.take_while(|(name, _)| name.starts_with(prefix));
+        let earlier = matching.filter(|(_, entry)| !self.is_later(entry, number));
+        for name in Vec::from_iter(earlier.map(|(name, _)| Arc::clone(name))) {
+            self.remove(&name);
+        }
+
+        if let Some(highest) = self.drops.get_mut(prefix) {
+            *highest = number.max(*highest);
+        } else {
+            self.memory_bytes += ENTRY_BYTES + prefix.len();
+            self.drops.insert(prefix.into(), number);
+        }
+    }
+
+    pub(super) fn entry(&self, name: &str) -> Option<&Entry> {
+        self.by_name.get(name)
+    }
+
+    /// The values without the pages, from the one that was saved last.
+    pub(super) fn newest_first(&self) -> impl Iterator<Item = (&str, &Entry)> {
+        self.by_last_save.values().rev().map(|name| (&**name, &self.by_name[name]))
+    }
+
+    /// The number of values, without the pages.
+    pub(super) fn names(&self) -> u64 {
+        self.by_last_save.len() as u64
+    }
+
+    /// The size of those values with their names.
+    pub(super) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) const fn memory_bytes(&self) -> usize {
+        self.memory_bytes
+    }
+
+    /// Whether the current delivery has saved an entry with a higher number.
+    const fn is_later(&self, entry: &Entry, number: u32) -> bool {
+        entry.last_save >= self.delivery_start && entry.number > number
+    }
+
+    fn has_later_drop(&self, name: &str, number: u32) -> bool {
+        let mut drops = (1..=name.len()).filter_map(|end| self.drops.get(name.get(..end)?));
+        !self.drops.is_empty() && drops.any(|dropped| *dropped > number)
+    }
+
+    fn remove(&mut self, name: &str) -> Option<Entry> {
+        let entry = self.by_name.remove(name)?;
+        self.memory_bytes -= entry.memory_bytes(name);
+        if self.by_last_save.remove(&entry.last_save).is_some() {
+            self.bytes -= entry.bytes;
+        }
+        Some(entry)
+    }
+}
+
+impl Entry {
+    fn memory_bytes(&self, name: &str) -> usize {
+        let text_bytes = match &self.text {
+            Text::InMemory(json) => json.len(),
+            Text::InLedger(_) => 0,
+        };
+        ENTRY_BYTES + name.len() + text_bytes
+    }
+}
+
+/// A longer text is read from the ledger for each response, which then costs little more than sending it.
+const IN_MEMORY_BYTES_MAX: usize = 1024;
+/// The memory of one name besides its texts.
+const ENTRY_BYTES: usize = 256;
