@@ -252,6 +252,8 @@ rules! {
 
     /// Before, a save held only values: it could neither drop names nor store pages.
     SavesDropAndPage, since 6;
+    /// Before, the retry of a dead job always kept all its saved values.
+    RetryFromStep, since 6;
 }
 
 impl Rule {

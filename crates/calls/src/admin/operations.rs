@@ -63,9 +63,20 @@ table! {
     }
 
     /// Redrives the dead letter of one job, without waiting for room or for another redrive.
-    RetryJob { job: JobAddress, dead_letter: Seq } -> DeadLetterCounts {
+    RetryJob {
+        job: JobAddress,
+        dead_letter: Seq,
+        /// The saves to hide. It needs apply version 6, because an older leader would ignore it.
+        rewind: Option<mortarmq_shard::command::Rewind> = "Option::is_none",
+    } -> DeadLetterCounts {
         target: Target::Topic(&job.topic),
-        audit: logged("retry job", json!({"group": job.group, "partition": job.partition, "sequence": job.seq})),
+        audit: {
+            let mut details = json!({"group": job.group, "partition": job.partition, "sequence": job.seq});
+            if let Some(rewind) = rewind {
+                details["from_step"] = json!(rewind.step);
+            }
+            logged("retry job", details)
+        },
     }
 
     /// Changes a topic's settings or adds partitions. The settings are those in the options of a DECLARE.

@@ -86,8 +86,15 @@ pub(crate) enum Command {
     /// Run a dead job again, with new attempts
     ///
     /// Takes up to 1,000 ids.
-    #[command(after_help = "Examples:\n  mortarmq jobs retry 5f0c9a1e-0000-8003-8000-000000000029")]
-    Retry(Args),
+    #[command(after_help = "Examples:\n  mortarmq jobs retry 5f0c9a1e-0000-8003-8000-000000000029\n  \
+        mortarmq jobs retry orders 0 41 --from-step charge")]
+    Retry {
+        /// Run this saved step and all later ones again
+        #[arg(long, value_name = "NAME")]
+        from_step: Option<String>,
+        #[command(flatten)]
+        args: Args,
+    },
 }
 
 /// The fields of a job that only its status has.
@@ -110,7 +117,10 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
         }
         Command::Reschedule { delay, args } => change(args, reschedule(*delay)),
         Command::Run(args) => change(args, reschedule(0)),
-        Command::Retry(args) => change(args, Change { verb: "retry", body: json!({}) }),
+        Command::Retry { from_step, args } => {
+            let body = from_step.as_ref().map_or_else(|| json!({}), |step| json!({"from_step": step}));
+            change(args, Change { verb: "retry", body })
+        }
     }
 }
 

@@ -16,7 +16,11 @@ impl Base {
 
     /// Rejects a command whose apply version is not in force yet.
     pub(crate) fn check_apply_version(&self, command: &Command) -> Result<(), Failure> {
-        let needed = command.apply_version();
+        self.check_version(command.apply_version())
+    }
+
+    /// Rejects a request that needs an apply version which is not in force yet.
+    pub(crate) fn check_version(&self, needed: u32) -> Result<(), Failure> {
         let active = self.state().defaults().apply_version;
         if needed > active { Err(failure(&Refusal::ApplyVersion { needed, active })) } else { Ok(()) }
     }

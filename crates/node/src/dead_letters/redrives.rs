@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts, DeadLetterProgress};
 use mortarmq_calls::refusal::{back_pressure, check_partition, failure, unknown, unknown_topic};
 use mortarmq_calls::{DeadLetterOperation, Failure, JobAddress, QueryResponse};
+use mortarmq_shard::command::Rewind;
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::exchange::MATCH_STEPS_MAX;
 use mortarmq_shard::state::ready::Volume;
@@ -59,7 +60,14 @@ impl Redrives {
     }
 
     /// Starts the redrive of one job's dead letter.
-    pub(crate) fn begin_retry(&mut self, base: &mut Base, query: u64, job: JobAddress, dead_letter: Seq) {
+    pub(crate) fn begin_retry(
+        &mut self,
+        base: &mut Base,
+        query: u64,
+        job: JobAddress,
+        dead_letter: Seq,
+        rewind: Option<Rewind>,
+    ) {
         let operation = DeadLetterOperation {
             topic: job.topic,
             action: DeadLetterAction::Redrive,
@@ -71,7 +79,7 @@ impl Redrives {
             wait_ms: Some(0),
             dry_run: false,
         };
-        self.begin(base, query, &operation, Purpose::Retry);
+        self.begin(base, query, &operation, Purpose::Retry(rewind));
     }
 
     fn begin(&mut self, base: &mut Base, query: u64, operation: &DeadLetterOperation, purpose: Purpose) {

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts, DeadLetterRun};
 use mortarmq_calls::{DeadLetterOperation, Failure};
-use mortarmq_shard::command::{DeadLetter, DropDead, Redrive};
+use mortarmq_shard::command::{DeadLetter, DropDead, Redrive, RedriveFromStep, Rewind};
 use mortarmq_shard::{Command, DeadLetterCode, State};
 use mortarmq_types::{MonotonicTime, Partition, Position, Seq, TopicIncarnation, mutant};
 use mortarmq_wire::ErrorCode;
@@ -39,12 +39,12 @@ pub(super) struct Run {
 }
 
 /// The request behind a run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// An operator's redrive or purge, which can be long.
     Operator,
-    /// The retry of one job.
-    Retry,
+    /// The retry of one job, possibly from a step.
+    Retry(Option<Rewind>),
 }
 
 /// A contiguous range of dead letters.
@@ -146,8 +146,14 @@ impl Run {
         let topic = self.dead_letters;
         let command = match self.operation.action {
             DeadLetterAction::Redrive => {
-                let letters = taken.filter_map(|found| found.dead_letter).collect();
-                Command::Redrive(Redrive { topic, partition, letters })
+                let letters: Vec<_> = taken.filter_map(|found| found.dead_letter).collect();
+                if let (Purpose::Retry(Some(rewind)), &[letter]) = (&self.purpose, letters.as_slice()) {
+                    Command::RedriveFromStep(
+                        RedriveFromStep { topic, partition, letter, rewind: rewind.clone() }.into(),
+                    )
+                } else {
+                    Command::Redrive(Redrive { topic, partition, letters })
+                }
             }
             DeadLetterAction::Purge => {
                 let seqs = taken.map(|found| found.seq).collect();

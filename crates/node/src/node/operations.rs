@@ -95,9 +95,12 @@ impl Node {
                 propose_change(engine, id, timed_pause(state, &topic, group, duration_ms)?)?;
             }
             Op::DeadLetters(selection) => self.redrives.begin_run(&mut engine.base, id, &selection),
-            Op::RetryJob { job, dead_letter } => {
+            Op::RetryJob { job, dead_letter, rewind } => {
                 Job::resolve(state, &job)?;
-                self.redrives.begin_retry(&mut engine.base, id, job, dead_letter);
+                if rewind.is_some() {
+                    base.check_version(mortarmq_shard::Rule::RetryFromStep.version())?;
+                }
+                self.redrives.begin_retry(&mut engine.base, id, job, dead_letter, rewind);
             }
             Op::Job(change) => propose_change(engine, id, job_change(base, &change)?)?,
 

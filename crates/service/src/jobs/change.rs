@@ -6,9 +6,9 @@
 use mortarmq_admin_api::DeadLetterCounts;
 use mortarmq_calls::refusal::back_pressure;
 use mortarmq_calls::{AdminOperation, Failure, JobAddress, JobChange, JobResponse, queries};
-use mortarmq_shard::DeadLetterCode;
-use mortarmq_shard::command::JobAction;
+use mortarmq_shard::command::{JobAction, Rewind};
 use mortarmq_shard::settings::AGE_MAX_MS;
+use mortarmq_shard::{DeadLetterCode, Rule};
 use mortarmq_types::{Position, Seq};
 use mortarmq_wire::{ErrorCode, Outcome};
 use tokio::sync::SemaphorePermit;
@@ -47,11 +47,20 @@ impl Queue {
     }
 
     /// Redrives the dead letter of a job. The response reports a conflict if the job is not dead, or its dead letter is gone.
+    /// With `from_step`, the same commit hides the first live save of that name and all later saves.
     ///
     /// # Errors
     /// With the outcome `unknown`, the job may have been redriven.
-    pub async fn retry_job(&self, caller: &Caller, mut job: JobAddress) -> Result<(Position, JobResponse), Failure> {
+    pub async fn retry_job(
+        &self,
+        caller: &Caller,
+        mut job: JobAddress,
+        from_step: Option<&str>,
+    ) -> Result<(Position, JobResponse), Failure> {
         let _slot = self.authorize_job_change(caller, &job.topic).await?;
+        if from_step.is_some() {
+            self.require(Rule::RetryFromStep)?;
+        }
         // The dead letter's sequence must not reach a later topic of the same name.
         if job.incarnation.is_none() {
             job.incarnation = Some(self.current_listing(&job.topic).await?.id);
@@ -63,7 +72,12 @@ impl Queue {
         };
 
         job.group = Some(before.view.group);
-        let operation = AdminOperation::RetryJob { job: job.clone(), dead_letter };
+        // The count follows the status: if the job runs and saves after it, this dead letter is settled, and the redrive is refused.
+        let rewind = match from_step {
+            Some(step) => Some(self.rewind_to(&job, step).await?),
+            None => None,
+        };
+        let operation = AdminOperation::RetryJob { job: job.clone(), dead_letter, rewind };
         let audit = Audit::from_operation(&caller.rights, &operation);
         let (_, counts) = typed::<DeadLetterCounts>(self.run_operation(operation, audit).await?)?;
 
@@ -80,6 +94,26 @@ impl Queue {
             }
             Err(failure) => Err(failure),
         }
+    }
+
+    /// Counts the saves that a retry from a step hides.
+    async fn rewind_to(&self, job: &JobAddress, step: &str) -> Result<Rewind, Failure> {
+        let named = queries::Saved { job: job.clone(), name: Some(step.to_owned()), max_bytes: None };
+        if let Some(saves) = confirmed(self.run_query(named).await)?.saves_since {
+            return Ok(Rewind { step: step.to_owned(), saves });
+        }
+
+        let newest = queries::Saved { job: job.clone(), name: None, max_bytes: Some(LISTED_BYTES_MAX) };
+        let saved = confirmed(self.run_query(newest).await)?;
+        let older = saved.values.len().saturating_sub(LISTED_NAMES_MAX);
+        let names = Vec::from_iter(saved.values[older..].iter().map(|(name, _)| format!("{name:?}"))).join(", ");
+        let known = match (names.is_empty(), older > 0 || saved.is_partial) {
+            (true, _) => "it has no saved values, so retry it without a step".to_owned(),
+            (false, true) => format!("its latest saved names are {names}"),
+            (false, false) => format!("its saved names are {names}"),
+        };
+        let text = format!("the job has not saved a step {step:?}; nothing was changed: {known}");
+        Err(Failure::new(ErrorCode::MalformedPayload, text))
     }
 
     async fn current_job(&self, caller: &Caller, job: &JobAddress) -> Result<(Position, JobResponse), Failure> {
@@ -106,5 +140,8 @@ impl Queue {
     }
 }
 
+/// The names that an error lists, and the size of the values that are read for that.
+const LISTED_NAMES_MAX: usize = 30;
+const LISTED_BYTES_MAX: u64 = 1 << 20;
 const FORBIDDEN: &str = "changing a job needs the consume grant on this topic, or its ownership, which an admin gives with: \
     mortarmq topics set TOPIC owner=NAME";

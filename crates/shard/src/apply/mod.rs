@@ -246,6 +246,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
             Outcome::Done
         }
         Command::Redrive(redrive) => redrive::apply(state, &redrive, effects),
+        Command::RedriveFromStep(command) => redrive::from_step(state, &command, effects),
         Command::DropDead(drop) => drop_dead::apply(state, &drop, effects),
         Command::ChangeJob(change) => change_job::apply(state, &change, effects).unwrap_or_else(Outcome::Refused),
         Command::ChangeTopic(change) => change_topic::apply(state, &change, effects),

@@ -7,10 +7,10 @@
 use super::drop_dead::{happened, take_out};
 use super::publish::EXPIRY_MAX_MS;
 use super::record::{Happened, record};
-use crate::command::{DeadLetter, Redrive};
+use crate::command::{DeadLetter, Redrive, RedriveFromStep};
 use crate::dead_letter::DEAD_LETTER_GROUP;
 use crate::effect::Effect;
-use crate::ledger::LedgerKind;
+use crate::ledger::{LedgerKind, SaveEvent};
 use crate::names::{name_key, source_name};
 use crate::outcome::{DeadLetterCode, Outcome, Refusal};
 use crate::queue::QUEUE_GROUP;
@@ -65,6 +65,29 @@ pub(super) fn apply(state: &mut State, redrive: &Redrive, effects: &mut Vec<Effe
     }
     effects.extend(moved.into_iter().map(Effect::GroupProgressed));
     Outcome::Letters(codes)
+}
+
+/// Redrives a dead letter, and hides its job's latest saves only if that has succeeded. A repeat finds the dead letter settled.
+pub(super) fn from_step(state: &mut State, command: &RedriveFromStep, effects: &mut Vec<Effect>) -> Outcome {
+    let RedriveFromStep { topic, partition, letter, ref rewind } = *command;
+    let Ok(detail) = (SaveEvent::Rewind { saves: rewind.saves, step: &rewind.step }).encode() else {
+        return Outcome::Letters(vec![DeadLetterCode::Unreadable]);
+    };
+
+    let outcome = apply(state, &Redrive { topic, partition, letters: vec![letter] }, effects);
+    if outcome == Outcome::Letters(vec![DeadLetterCode::Done]) {
+        let rewound = Happened {
+            kind: LedgerKind::Saved,
+            seq: letter.origin,
+            delivery_id: DeliveryId::ZERO,
+            attempt: Attempt::ZERO,
+            member: MemberId::ZERO,
+            previous: DeliveryId::ZERO,
+            detail: &detail,
+        };
+        record(state, letter.group, partition, [rewound].into_iter(), effects);
+    }
+    outcome
 }
 
 impl State {

@@ -47,7 +47,7 @@ use table::commands;
 pub use batch::{Batch, BatchBuilder, BatchTime};
 pub use catalog::{ChangeQueue, ChangeUser, CreateQueue, NextSchema, UserChange};
 pub use codec::CommandError;
-pub use dead_letters::{DeadLetter, DropDead, Redrive};
+pub use dead_letters::{DeadLetter, DropDead, Redrive, RedriveFromStep, Rewind};
 pub use declare::Declare;
 pub use deliver::{Deliver, Grant, IndexRange, LeaseStyle, LookAhead, Take};
 pub use evict::Evict;
@@ -208,6 +208,8 @@ commands! {
     69 => PauseFor(PauseFor), since 5;
     /// Stores the declarations of a task, and applies them.
     70 => Declare(Box<Declare>), since 5;
+    /// Retries a dead job from one of its steps.
+    75 => RedriveFromStep(Box<RedriveFromStep>), since 6;
 }
 
 impl Command {
@@ -259,7 +261,11 @@ impl Command {
             Self::Settle(settle) => 3 * settle.items.len() + 3,
             Self::Commit(commit) => OF_A_MESSAGE.max(6) * commit.item_count(),
             Self::Transaction(both) => 3 * both.acks.items.len() + 3 + OF_A_MESSAGE * both.batch.records.len(),
-            Self::Redrive(_) | Self::DropDead(_) | Self::PurgeGroup { .. } | Self::SeekGroup { .. } => all,
+            Self::Redrive(_)
+            | Self::RedriveFromStep(_)
+            | Self::DropDead(_)
+            | Self::PurgeGroup { .. }
+            | Self::SeekGroup { .. } => all,
             Self::SetDefaults(_)
             | Self::CreateTopic(_)
             | Self::DeleteTopic { .. }

@@ -11,7 +11,9 @@ use serde::Deserialize;
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use super::{CancelRequest, Change, GroupOption, RescheduleRequest, apply, by_id, cancel_of, delay_of, group_of};
+use super::{
+    CancelRequest, Change, RescheduleRequest, RetryRequest, apply, by_id, cancel_of, delay_of, group_of, retry_of,
+};
 use crate::body::{Bounded, JsonBody};
 use crate::intake::Context;
 use crate::parameters::Parameters;
@@ -33,6 +35,8 @@ pub(crate) struct ManyJobs {
     running: Option<bool>,
     /// Only for a cancel: also cancels the unfinished jobs that their steps have enqueued, and theirs.
     children: Option<bool>,
+    /// Only for a retry: the saved name from which the steps run again.
+    from_step: Option<String>,
 }
 
 /// Cancel many jobs
@@ -62,19 +66,20 @@ pub(crate) async fn reschedule_jobs(
 }
 
 /// Retry many dead jobs
-#[utoipa::path(post, path = "/v1/jobs/retry", tag = "jobs", params(GroupOption), request_body = ManyJobs,
+#[utoipa::path(post, path = "/v1/jobs/retry", tag = "jobs", params(RetryRequest), request_body = ManyJobs,
     responses((status = 200, description = "One result for each id.", body = JobChanges)),
 )]
 pub(crate) async fn retry_jobs(
     node: Context,
     parameters: Parameters,
-    JsonBody(jobs): JsonBody<ManyJobs>,
+    JsonBody(mut jobs): JsonBody<ManyJobs>,
 ) -> RouteResult {
-    change_all(&node, &parameters, jobs, Change::Retry).await
+    let retry = retry_of(&parameters, jobs.from_step.take())?;
+    change_all(&node, &parameters, jobs, retry).await
 }
 
 async fn change_all(node: &Context, parameters: &Parameters, jobs: ManyJobs, change: Change) -> RouteResult {
-    let ManyJobs { ids: Bounded(ids), group, delay_ms, running, children } = jobs;
+    let ManyJobs { ids: Bounded(ids), group, delay_ms, running, children, from_step } = jobs;
     if ids.is_empty() {
         return Err(Refusal::parameter("ids required: send 1 to 1000"));
     }
@@ -84,12 +89,15 @@ async fn change_all(node: &Context, parameters: &Parameters, jobs: ManyJobs, cha
     if running.is_some() || children.is_some() {
         return Err(Refusal::parameter("only a cancel takes running or children"));
     }
+    if from_step.is_some() {
+        return Err(Refusal::parameter("only a retry takes from_step"));
+    }
     let group = group_of(parameters, group)?;
 
     let deadline = Instant::now() + TIME_MAX;
     let mut results = Vec::with_capacity(ids.len());
     for chunk in ids.chunks(JOBS_AT_ONCE) {
-        let changes = chunk.iter().map(|id| change_one(node, id.clone(), group.clone(), change, deadline));
+        let changes = chunk.iter().map(|id| change_one(node, id.clone(), group.clone(), change.clone(), deadline));
         results.extend(join_all(changes).await);
     }
     json(&JobChanges { results })

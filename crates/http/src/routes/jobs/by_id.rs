@@ -4,8 +4,8 @@ use mortarmq_admin_api::{Committed, JobView, MessageId};
 use mortarmq_calls::JobAddress;
 
 use super::{
-    CancelRequest, Change, GroupOption, JobStatus, RescheduleRequest, apply, canceling, group_of, only_group,
-    rescheduling, respond_with_status,
+    CancelRequest, GroupOption, JobStatus, RescheduleRequest, RetryRequest, apply, canceling, group_of, rescheduling,
+    respond_with_status, retrying,
 };
 use crate::body::RawBody;
 use crate::intake::Context;
@@ -63,7 +63,7 @@ pub(crate) async fn reschedule(
 ///
 /// Redrives its dead letter. The status 409 means that the job is not dead, or that its dead letter is gone.
 #[utoipa::path(post, path = "/v1/jobs/{id}/retry", operation_id = "retry_job_by_id", tag = "jobs",
-    params(GroupOption), request_body = Option<GroupOption>,
+    params(RetryRequest), request_body = Option<RetryRequest>,
     responses((status = 200, description = "The job, whose attempts start again.", body = Committed<JobView>)),
 )]
 pub(crate) async fn retry(
@@ -72,8 +72,9 @@ pub(crate) async fn retry(
     parameters: Parameters,
     body: RawBody,
 ) -> RouteResult {
-    let job = address(&node, &id, only_group(&parameters, &body)?).await?;
-    json(&apply(&node, job, Change::Retry).await?)
+    let (group, change) = retrying(&parameters, &body)?;
+    let job = address(&node, &id, group).await?;
+    json(&apply(&node, job, change).await?)
 }
 
 pub(super) async fn address(node: &Context, id: &str, group: Option<String>) -> Result<JobAddress, Refusal> {

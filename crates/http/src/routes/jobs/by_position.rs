@@ -7,8 +7,8 @@ use mortarmq_calls::JobAddress;
 use mortarmq_types::{Partition, Seq};
 
 use super::{
-    CancelRequest, Change, GroupOption, JobStatus, RescheduleRequest, apply, canceling, group_of, only_group,
-    rescheduling, respond_with_status,
+    CancelRequest, GroupOption, JobStatus, RescheduleRequest, RetryRequest, apply, canceling, group_of, rescheduling,
+    respond_with_status, retrying,
 };
 use crate::body::RawBody;
 use crate::intake::Context;
@@ -59,12 +59,13 @@ pub(crate) async fn reschedule(node: Context, path: JobPath, parameters: Paramet
 ///
 /// Redrives its dead letter. The status 409 means that the job is not dead, or that its dead letter is gone.
 #[utoipa::path(post, path = "/v1/topics/{topic}/jobs/{partition}/{offset}/retry", operation_id = "retry_job", tag = "jobs",
-    params(GroupOption), request_body = Option<GroupOption>,
+    params(RetryRequest), request_body = Option<RetryRequest>,
     responses((status = 200, description = "The job, whose attempts start again.", body = Committed<JobView>)),
 )]
 pub(crate) async fn retry(node: Context, path: JobPath, parameters: Parameters, body: RawBody) -> RouteResult {
-    let job = address(path, only_group(&parameters, &body)?)?;
-    json(&apply(&node, job, Change::Retry).await?)
+    let (group, change) = retrying(&parameters, &body)?;
+    let job = address(path, group)?;
+    json(&apply(&node, job, change).await?)
 }
 
 pub(super) fn address(

@@ -28,17 +28,17 @@ use crate::response::{RouteResult, ask, committed, marked};
 use crate::wait::Wait;
 
 /// The change that a route makes.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 enum Change {
     Cancel { running: bool, children: bool },
     Reschedule { delay_ms: u64 },
-    Retry,
+    Retry { from_step: Option<String> },
 }
 
 /// The group of a job.
-#[derive(Deserialize, IntoParams, ToSchema)]
+#[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
+#[expect(dead_code, reason = "it only describes the parameter")]
 struct GroupOption {
     /// Defaults to the topic's only group, or else to `default`. A change applies to no other group.
     group: Option<String>,
@@ -68,6 +68,17 @@ struct RescheduleRequest {
     #[param(value_type = Option<u64>)]
     #[schema(value_type = Option<u64>)]
     delay_ms: Option<Value>,
+}
+
+/// The options of a retry.
+#[derive(Deserialize, IntoParams, ToSchema)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+struct RetryRequest {
+    /// Defaults to the topic's only group, or else to `default`. A change applies to no other group.
+    group: Option<String>,
+    /// A saved name. Its first save and all later saves are hidden, so that those steps run again.
+    from_step: Option<String>,
 }
 
 /// A job with its result.
@@ -132,17 +143,17 @@ async fn apply(node: &Context, job: JobAddress, change: Change) -> Result<Commit
         Change::Reschedule { delay_ms } => {
             node.queue().change_job(caller, job, JobAction::Reschedule { delay_ms }).await?
         }
-        Change::Retry => node.queue().retry_job(caller, job).await?,
+        Change::Retry { ref from_step } => node.queue().retry_job(caller, job, from_step.as_deref()).await?,
     };
 
     if is_conflict {
-        let text = conflict_text(&view, change);
+        let text = conflict_text(&view, &change);
         return Err(Refusal::job_conflict(view, text));
     }
     Ok(Committed { warnings, ..committed(position, view) })
 }
 
-fn conflict_text(job: &JobView, change: Change) -> String {
+fn conflict_text(job: &JobView, change: &Change) -> String {
     let JobView { state, group, .. } = job;
     match (change, state) {
         (Change::Cancel { .. }, JobState::Running) => {
@@ -151,19 +162,25 @@ fn conflict_text(job: &JobView, change: Change) -> String {
         (Change::Cancel { .. } | Change::Reschedule { .. }, _) => {
             format!("the job is already {state} in group {group:?}; only a waiting job can be changed")
         }
-        (Change::Retry, JobState::Dead) => {
+        (Change::Retry { .. }, JobState::Dead) => {
             "the job is dead, but its dead letter was purged, forwarded or consumed, or is unreadable".to_owned()
         }
-        (Change::Retry, JobState::Ended) => {
+        (Change::Retry { .. }, JobState::Ended) => {
             "retention has removed the job's history; if its dead letter remains, use: mortarmq dlq redrive".to_owned()
         }
-        (Change::Retry, _) => format!("the job is {state} in group {group:?}; only a dead job can be retried"),
+        (Change::Retry { .. }, _) => format!("the job is {state} in group {group:?}; only a dead job can be retried"),
     }
 }
 
-/// The `group` of a request that has no other option.
-fn only_group(parameters: &Parameters, body: &RawBody) -> Result<Option<String>, Refusal> {
-    group_of(parameters, body::parse::<GroupOption>(body.bytes()?)?.group)
+/// The `group` and the change of a retry.
+fn retrying(parameters: &Parameters, body: &RawBody) -> Result<(Option<String>, Change), Refusal> {
+    let RetryRequest { group, from_step } = body::parse(body.bytes()?)?;
+    Ok((group_of(parameters, group)?, retry_of(parameters, from_step)?))
+}
+
+/// A retry from the step in the query, or that in the body.
+fn retry_of(parameters: &Parameters, from_step: Option<String>) -> Result<Change, Refusal> {
+    Ok(Change::Retry { from_step: either("from_step", parameters.text("from_step")?, from_step)? })
 }
 
 /// The `group` and the change of a cancel.

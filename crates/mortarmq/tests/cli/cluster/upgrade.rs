@@ -42,9 +42,13 @@ fn readmission_finishes_upgrade() {
     assert!(node.run(&["doctor"]).stdout.contains(&format!("apply_version is {APPLY_VERSION_MIN}")));
 
     http.post("/v1/topics", json!({"name": "orders"})).expect(201);
-    let save = |body| http.post("/v1/topics/orders/ack?settle=save&receipt_handle=0:0:1", body);
-    for body in [json!({"drop": ["a"]}), json!({"pages": {"a": 1}})] {
-        let refusal = save(body);
+    let save = "ack?settle=save&receipt_handle=0:0:1";
+    for (route, body) in [
+        (save, json!({"drop": ["a"]})),
+        (save, json!({"pages": {"a": 1}})),
+        ("jobs/0/0/retry", json!({"from_step": "a"})),
+    ] {
+        let refusal = http.post(&format!("/v1/topics/orders/{route}"), body);
         assert!(refusal.text.contains("upgrade every node"), "{}", refusal.text);
     }
 

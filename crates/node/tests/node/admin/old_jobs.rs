@@ -90,7 +90,11 @@ impl Jobs {
 
     fn retry(&mut self, seq: u64) {
         let dead_letter = Seq::new(self.status(seq).view.dead_letter.unwrap().sequence);
-        self.rig.admin(AdminOperation::RetryJob { job: address(seq), dead_letter }).unwrap().result.unwrap();
+        self.rig
+            .admin(AdminOperation::RetryJob { job: address(seq), dead_letter, rewind: None })
+            .unwrap()
+            .result
+            .unwrap();
     }
 
     fn delete(&mut self, group: &str) -> Result<(), String> {

@@ -1,11 +1,13 @@
 //! Reads of a long history: what they cost, and that the cached summaries give what the ledger has.
 
 use mortarmq_calls::{JobAddress, SavedValues, queries};
-use mortarmq_node::{Delivery, QueryResponse};
+use mortarmq_node::{AdminOperation, Delivery, QueryResponse};
 use mortarmq_shard::SettleKind;
+use mortarmq_shard::command::Rewind;
 use mortarmq_shard::ledger::{SaveEvent, SavedValue};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Partition, Seq};
+use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use crate::support::{CONNECTION, Rig, RigOptions, publish, settle, subscribe};
@@ -52,6 +54,21 @@ impl Job {
             QueryResponse::Job(job) => job.view,
             other => panic!("{other:?}"),
         }
+    }
+
+    /// Lets the job die, and sends its retry from a step twice. Returns `false` if the job has no such step.
+    fn retry_from(&mut self, step: &str) -> bool {
+        let Some(saves) = self.saved(Some(step)).saves_since else { return false };
+        self.settle(SettleKind::DeadLetter { error: String::new() });
+
+        let dead_letter = Seq::new(self.status().dead_letter.unwrap().sequence);
+        let rewind = Some(Rewind { step: step.to_owned(), saves });
+        let retry = AdminOperation::RetryJob { job: address(), dead_letter, rewind };
+        for _ in 0..2 {
+            self.rig.admin(retry.clone()).unwrap().result.unwrap();
+        }
+        self.await_delivery();
+        true
     }
 
     /// The bytes that an action reads from the disk.
@@ -137,4 +154,39 @@ fn cached_values_leave_with_their_history() {
 
     let SavedValues { values, is_complete, .. } = job.saved(None);
     assert_eq!((values.len(), is_complete), (1, false));
+}
+
+/// The live names, oldest first: each with its value, and the number of states before its first save.
+type Model = Vec<(&'static str, String, usize)>;
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(12))]
+
+    #[test]
+    fn retry_from_step_returns_to_the_state_before_its_first_save(
+        actions in proptest::collection::vec((0..6, proptest::sample::select(&["a", "a/x", "a/y", "b"][..])), 40..60),
+    ) {
+        let mut job = Job::new(&json!({}));
+        let mut states = vec![Model::new()];
+        for (step, (action, name)) in actions.into_iter().enumerate() {
+            let mut model = states.last().unwrap().clone();
+            let first_save = model.iter().find(|live| live.0 == name).map(|live| live.2);
+            if action == 0 {
+                prop_assert_eq!(job.retry_from(name), first_save.is_some());
+                states.truncate(first_save.unwrap_or(states.len()));
+            } else if action == 1 {
+                job.save(&[SaveEvent::Drop { number: 0, prefix: name }]);
+                model.retain(|live| !live.0.starts_with(name));
+                states.push(model);
+            } else {
+                job.save(&[value(name, &step.to_string())]);
+                model.retain(|live| live.0 != name);
+                model.push((name, step.to_string(), first_save.unwrap_or(states.len())));
+                states.push(model);
+            }
+
+            let expected = states.last().unwrap().iter().map(|(name, json, _)| ((*name).to_owned(), json.clone()));
+            prop_assert_eq!(job.saved(None).values, Vec::from_iter(expected));
+        }
+    }
 }

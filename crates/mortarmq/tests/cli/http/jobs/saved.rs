@@ -1,10 +1,12 @@
-//! Drops, pages and partial reads of saved values, and the cost of reading them.
+//! Drops, pages and partial reads of saved values, and the retry from a step.
 
 use serde_json::{Value, json};
 
 use super::steps::{save, saved, send_save};
-use super::{enqueue, queue, trace};
+use super::{enqueue, queue, status, trace};
+use crate::http::LONG;
 use crate::http::client::{Topic, assert_fields};
+use crate::support::{Cluster, wait_for};
 
 #[track_caller]
 fn read(topic: &Topic, query: &str) -> Value {
@@ -121,4 +123,93 @@ fn job_may_have_100_000_names_and_more_are_read_by_name() {
     for (name, count) in [("000000", 1), ("000001", 0), ("139999", 1)] {
         assert_eq!(read(&mail, &format!("name={name}"))["values"].as_object().unwrap().len(), count, "{name}");
     }
+}
+
+/// Saves each body under one lease, and lets the job die.
+fn save_and_die(topic: &Topic, bodies: &[Value]) {
+    let message = topic.take("wait=20s");
+    for body in bodies {
+        send_save(topic, &message, body).expect(204);
+    }
+    topic.settle(&message, "settle=dead").expect(204);
+}
+
+#[test]
+fn retry_from_step_restores_the_values_before_it() {
+    let (mut node, mail) = queue(json!({}));
+    let job = enqueue(&mail);
+    let before = json!({"values": {"cursor": 1, "reserve": 1, "$a/x": 1}, "pages": {"kept": 1}});
+    let after = json!({"values": {"cursor": 2, "ship": 1}, "pages": {"hidden": 1}, "drop": ["$a/"]});
+    let charge = json!({"values": {"charge": 1}});
+    save_and_die(&mail, &[before, charge.clone(), after, charge]);
+
+    mail.api.post(&format!("{job}/retry?from_step=charge"), json!({})).expect(200);
+    assert_eq!(saved(&mail, &job), json!({"cursor": 1, "reserve": 1, "$a/x": 1}));
+    assert_eq!(read(&mail, "name=hidden")["values"], json!({}));
+    assert_eq!(read(&mail, "name=kept")["values"], json!({"kept": 1}));
+    assert!(trace(&mail).to_string().contains("retried from step charge"));
+
+    save_and_die(&mail, &[json!({"values": {"charge": 2}}), json!({"values": {"ship": 2}})]);
+    let output = node.run(&["jobs", "retry", "mail", "0", "1", "--from-step", "ship"]);
+    assert_eq!(output.code, Some(0), "{}", output.stderr);
+    node.nodes[0].kill();
+    node.serve(&[0]);
+    assert_eq!(saved(&mail, &job), json!({"cursor": 1, "reserve": 1, "$a/x": 1, "charge": 2}));
+
+    save_and_die(&mail, &[]);
+    let many = json!({"ids": [job.trim_start_matches("/v1/jobs/")], "from_step": "cursor"});
+    assert_eq!(mail.api.post("/v1/jobs/retry", many.clone()).expect(200).json()["results"][0]["status"], 200);
+    assert_eq!(saved(&mail, &job), json!({}));
+    mail.api.post("/v1/jobs/cancel", many).expect_refused(400, "only a retry");
+}
+
+#[test]
+fn refused_retry_from_step_hides_nothing() {
+    let (_node, mail) = queue(json!({"max_ready": 1}));
+    let job = enqueue(&mail);
+    let retry = |step: &str| mail.api.post(&format!("{job}/retry?from_step={step}"), json!({}));
+    save_and_die(&mail, &[json!({"values": {"reserve": 1}}), json!({"values": {"charge": 1}})]);
+
+    retry("chrage").expect_refused(400, "its saved names are");
+    assert!(retry("").expect(400).json()["error"].as_str().unwrap().contains(r#"are "reserve", "charge""#));
+    enqueue(&mail);
+    retry("charge").expect_refused(429, "full");
+    assert_eq!(status(&mail, 0)["state"], "dead");
+    assert_eq!(saved(&mail, &job), json!({"reserve": 1, "charge": 1}));
+
+    mail.settle(&mail.take(""), "").expect(204);
+    retry("charge").expect(200);
+    save(&mail, &mail.take("wait=5s"), json!({"charge": 2})).expect(204);
+    retry("charge").expect_refused(409, "only a dead job");
+    assert_eq!(saved(&mail, &job), json!({"reserve": 1, "charge": 2}));
+}
+
+#[test]
+#[ignore = "slow"]
+fn drops_pages_and_retries_cross_nodes_and_moves() {
+    let mut cluster = Cluster::start_with(&[]);
+    let [leader, origin, _] = cluster.leader_and_followers();
+    let api = cluster.apis[origin].clone();
+    let mail = api.create("mail", json!({"partitions": 1}));
+    let job = enqueue(&mail);
+    let page = json!("x".repeat(500_000));
+    let steps = [json!({"values": {"a": 1, "b": 1}, "pages": {"p": page}}), json!({"values": {"c": 1}, "drop": ["a"]})];
+    save_and_die(&mail, &[&steps[..], &[json!({"values": {"d": 1}}), json!({"values": {"b": 2}})]].concat());
+    api.post(&format!("{job}/retry?from_step=d"), json!({})).expect(200);
+
+    let assert_values = || {
+        let get = |query: &str| {
+            wait_for(LONG, || Some(api.get(&format!("{job}/saved?{query}"))).filter(|it| it.status == 200)).json()
+        };
+        assert_fields(&get("max_bytes=4"), json!({"values": {"b": 1, "c": 1}, "names": 2, "complete": true}));
+        assert_eq!(get("name=p")["values"]["p"], page);
+    };
+    cluster.rows(&["shards", "add"]);
+    for shard in ["1", "0"] {
+        assert_values();
+        cluster.rows(&["topics", "move", "mail", "--shard", shard]);
+    }
+    assert_values();
+    cluster.nodes[leader].kill();
+    assert_values();
 }

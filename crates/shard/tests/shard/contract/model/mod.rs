@@ -464,7 +464,9 @@ impl Model {
             Command::Recurring(command) => self.run_recurring(command, seen),
             Command::SetNodes(table) => self.set_nodes(table, seen),
             Command::Restored => self.restored(seen),
-            Command::PauseFor(_) | Command::Declare(_) => unreachable!("no history reaches apply version 5"),
+            Command::PauseFor(_) | Command::RedriveFromStep(_) | Command::Declare(_) => {
+                unreachable!("no history reaches apply version 5")
+            }
             Command::SetClusterId(_) => unreachable!("no history sets a cluster id"),
             Command::Placement(_) => unreachable!("no history adds a shard"),
             Command::Family(_) => unreachable!("`contract::families` moves topics without the model"),
