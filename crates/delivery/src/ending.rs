@@ -6,7 +6,7 @@ use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, MemberId, Mutant, Seq,
 use crate::{
     admin::drop_reason::DropReason,
     backoff::backoff_ms,
-    entry::{Entry, Lease, State},
+    entry::{Entry, Lease, LeaseMode, State},
     group_partition::GroupPartition,
     rules::{Grant, GroupRules, Now},
     tenure::Granted,
@@ -262,6 +262,9 @@ impl GroupPartition {
         let end = match death {
             _ if lease.is_canceled() && !Mutant::CanceledLeaseRetried.is_on() => End::Canceled(failure.cause()),
             Some(death) => End::Dead(death),
+            None if lease.mode == LeaseMode::CanceledAfterRun && !Mutant::CanceledChildResumes.is_on() => {
+                End::Canceled(failure.cause())
+            }
             None if is_trimmed && self.source_of(seq).is_none() => End::Trimmed(failure.cause()),
             None if let Some(by) = self.successor(seq) => End::Superseded(failure.cause(), by),
             None if failure == Failure::Held => End::Held,

@@ -27,6 +27,8 @@ pub(crate) struct Entries {
     /// The total size of the waiting entries. No wait may start or end through [`Self::active_mut`].
     waiting_bytes: u64,
     waiting_by_key: KeyCounts,
+    /// The number of waiting entries that have begun.
+    waiting_begun: u64,
     /// The entries that have a TTL, and are neither leased nor held.
     expiries: Expiries,
     /// The bytes that a byte limit ignores. The table follows the state of each entry, and also covers packed
@@ -93,6 +95,13 @@ impl Entries {
         let due = self.due.range(from..Seq::MAX).next().map(|(seq, _)| seq);
         let mut earlier = self.active.range(from..due.unwrap_or(Seq::MAX));
         earlier.find(|(_, entry)| entry.is_waiting()).map(|(seq, _)| *seq).or(due)
+    }
+
+    /// The lowest waiting message from a sequence on that has not begun. The search visits each lease and each of those that have.
+    pub(crate) fn first_evictable(&self, from: Seq) -> Option<Seq> {
+        let due = self.due.range(from..Seq::MAX).find(|(_, row)| !row.entry().has_begun()).map(|(seq, _)| seq);
+        let mut earlier = self.active.range(from..due.unwrap_or(Seq::MAX));
+        earlier.find(|(_, entry)| entry.is_waiting() && !entry.has_begun()).map(|(seq, _)| *seq).or(due)
     }
 
     /// All entries, lowest first.
@@ -177,6 +186,7 @@ impl Entries {
         if entry.is_waiting() {
             self.waiting_bytes += entry.waiting_bytes();
             self.waiting_by_key.add(entry.key_hash);
+            self.waiting_begun += u64::from(entry.has_begun());
         }
     }
 
@@ -188,6 +198,7 @@ impl Entries {
         if entry.is_waiting() {
             self.waiting_bytes -= entry.waiting_bytes();
             self.waiting_by_key.remove(entry.key_hash);
+            self.waiting_begun -= u64::from(entry.has_begun());
         }
     }
 
@@ -197,6 +208,10 @@ impl Entries {
 
     pub(crate) const fn waiting_by_key(&self) -> &KeyCounts {
         &self.waiting_by_key
+    }
+
+    pub(crate) const fn waiting_begun(&self) -> u64 {
+        self.waiting_begun
     }
 
     pub(crate) const fn waiting_bytes(&self) -> u64 {
@@ -217,6 +232,7 @@ impl Entries {
         let mut recounted = Self::default();
         self.iter().for_each(|(seq, entry)| recounted.count(seq, &entry));
         assert_eq!(self.waiting_by_key, recounted.waiting_by_key, "the waiting entries of each key");
+        assert_eq!(self.waiting_begun, recounted.waiting_begun, "the waiting entries that have begun");
         assert_eq!(self.expiries, recounted.expiries, "the entries that can expire");
     }
 
@@ -254,9 +270,7 @@ impl Eq for Entries {}
 #[inline]
 fn expiry_of(seq: Seq, entry: &Entry) -> Option<Expiry> {
     match entry.state {
-        State::Waiting { .. } | State::Scheduled { .. } | State::Deferred { .. } => {
-            Expiry::of(seq, entry.expires_at_ms)
-        }
+        State::Waiting { .. } | State::Scheduled { .. } | State::Deferred { .. } => Expiry::of(seq, entry.expiry_ms()),
         State::Leased(_) | State::Held => None,
     }
 }

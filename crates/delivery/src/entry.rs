@@ -17,7 +17,8 @@ pub struct Entry {
     pub key_hash: KeyHash,
     /// The size of key, headers and value in bytes, which counts against a byte window.
     pub size_bytes: u32,
-    /// When the message's TTL ends, in milliseconds of cluster time; 0 for never.
+    /// When the message's TTL ends, in milliseconds of cluster time; 0 for never. A message that [has begun](Self::has_begun) has
+    /// a time that never comes, because an entry has no space for a flag.
     pub expires_at_ms: u64,
     /// The attempt number of the current or next delivery.
     pub attempt: Attempt,
@@ -101,6 +102,8 @@ pub enum LeaseMode {
     /// The message is canceled, and is dropped however the lease ends. Until then it counts toward every limit, because its
     /// consumer may still be working on it.
     Canceled,
+    /// The lease works as a plain one, but the message is dropped as canceled instead of being delivered again.
+    CanceledAfterRun,
 }
 
 impl Lease {
@@ -118,6 +121,9 @@ impl Lease {
 }
 
 impl Entry {
+    /// The `expires_at_ms` of a message that has begun. No published message has it: their expiries fit in 48 bits.
+    pub(crate) const BEGUN: u64 = u64::MAX;
+
     /// The entry of a message that was never delivered. `due` is 0 unless it was delayed.
     pub(crate) const fn new(fact: MessageMeta, due: TopicTime) -> Self {
         Self {
@@ -192,6 +198,17 @@ impl Entry {
             return came_back || self.cause == Cause::First;
         }
         self.is_waiting() && (came_back || self.fell_due() != TopicTime::ZERO)
+    }
+
+    /// Whether the message [has begun](crate::GroupPartition::mark_begun).
+    #[must_use]
+    pub const fn has_begun(&self) -> bool {
+        self.expires_at_ms == Self::BEGUN
+    }
+
+    /// When the message expires; 0 if it has no TTL, or has begun.
+    pub(crate) const fn expiry_ms(&self) -> u64 {
+        if self.has_begun() { 0 } else { self.expires_at_ms }
     }
 
     /// Whether the message's TTL has ended.

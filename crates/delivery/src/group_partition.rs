@@ -436,6 +436,9 @@ impl GroupPartition {
         let entry = self.entries.remove(seq).unwrap_or_else(|| panic!("P6: settled message {seq} has no entry"));
         self.freed.extend(self.sources.remove(&seq));
         self.forget_settled(seq);
+        if entry.has_begun() {
+            self.release_key(entry.key_hash, seq);
+        }
         if seq >= self.position {
             self.settled_ahead.insert(seq);
         }

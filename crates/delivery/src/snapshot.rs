@@ -49,7 +49,7 @@
 //! | seq | 8 | the message's sequence, in start..replay_end | |
 //! | key_hash | 8 | hash of its key; 0 if none | a later message of the key overtaking it (P8) |
 //! | size_bytes | 4 | size of key, headers and value in bytes | a miscounted byte window |
-//! | expires_at | 8 | cluster time; 0 = never | delivery after the TTL |
+//! | expires_at | 8 | cluster time; 0 = never; from apply version 6 on, all ones if it has begun | delivery after the TTL; a job dropped halfway (P4) |
 //! | fell_due | 8 | cluster time, ≤ `due` in version 1; 0 unless waiting, delayed and never delivered | being overtaken within its key (P8) |
 //! | attempt | 4 | the current or next attempt, at least 1 | a reset attempt count |
 //! | cause | 1 | cause number of the current or next delivery | an unexplained delivery (P7) |
@@ -66,7 +66,7 @@
 //! | member | 8 | leased only: the holder | a lease that outlives its session |
 //! | grant | 1 | leased only: 0 push, 1 pull; plus 128 if exempt | returning credit that was never taken |
 //! | deadline | 8 | leased only: lease time | a lease that never ends (P4) or ends early (P5) |
-//! | ordered | 1 | leased only: 1 if granted in key order, plus 128 if repeatable or 64 if canceled | a key that resumes in the middle of its queue (P8) |
+//! | ordered | 1 | leased only: 1 if granted in key order, plus 128 if repeatable, 64 if canceled or 32 if canceled after its run | a key that resumes in the middle of its queue (P8) |
 //! | granted_at | 8, 8 | leased only: the command's epoch and commit index | a resend tied to another run of its key (P8) |
 //!
 //! # Packed message (queued after its key's entries, never delivered)

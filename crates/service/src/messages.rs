@@ -273,7 +273,7 @@ impl Queue {
     ) -> Result<(Position, Vec<Settlement>), Failure> {
         caller.require(Action::Consume, topic)?;
         check_group(group)?;
-        // A leader of 0.5.0 would store these as it stores any value, and then fail to read them.
+        // A leader of 0.5.0 would fail to decode these, or store them as values that it cannot read.
         if items.iter().any(|(_, kind)| kind.apply_version() >= Rule::SavesDropAndPage.version()) {
             self.require(Rule::SavesDropAndPage)?;
         }

@@ -254,6 +254,15 @@ rules! {
     SavesDropAndPage, since 6;
     /// Before, the retry of a dead job always kept all its saved values.
     RetryFromStep, since 6;
+
+    // Version 6: jobs that have begun.
+
+    /// Before, a job that had saved a step or was redriven could be dropped like any other, and a unique one freed its key between runs.
+    BegunJobsAreKept, since 6;
+    /// Before, no save could reset a job's attempts.
+    StepsResetAttempts, since 6;
+    /// Before, a cancel either stopped a running job or left it alone.
+    CancelWaitsForRun, since 6;
 }
 
 impl Rule {

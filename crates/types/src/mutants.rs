@@ -376,6 +376,18 @@ pub enum Mutant {
     ChoiceForgetsLeases,
     /// A save is stored although its lease has ended (P5).
     SaveIgnoresLease,
+    /// A job that has saved a step is superseded (P4).
+    BegunJobSuperseded,
+    /// A job that has saved a step is evicted from a full queue (P4).
+    BegunJobEvicted,
+    /// The default retention drops a job that has saved a step, once its TTL has ended (P4).
+    BegunJobExpires,
+    /// A unique job that has saved a step frees its key between its runs.
+    BegunJobFreesKey,
+    /// A step that has succeeded leaves its job's attempts as they are.
+    StepKeepsAttempts,
+    /// A job that was canceled after its run is delivered again (P6).
+    CanceledChildResumes,
 }
 
 impl Mutant {

@@ -309,6 +309,10 @@ impl JobChange {
                 details["running"] = json!(true);
                 logged("cancel job", details)
             }
+            JobAction::CancelAfterRun => {
+                details["after_run"] = json!(true);
+                logged("cancel job", details)
+            }
             JobAction::Reschedule { delay_ms } => {
                 details["delay_ms"] = json!(delay_ms);
                 logged("reschedule job", details)

@@ -214,6 +214,7 @@ function remedy(job, wait) {
     case "max_passed_over":
       return limitsButton(topic, group, [wait.reason]);
     case "key_order":
+    case "unique_job":
       return blockerButtons(job, wait);
     case "priority":
       return !isDeadLetterTopic(topic) && promoteButton(job, job.max_priority ?? 0);

@@ -1,5 +1,5 @@
 //! Eviction: removes ready messages from the front of a group, without a consumer. A message is ready if it is unsettled, due,
-//! readable and not leased, even if it waits for its key or a limit.
+//! readable and not leased, even if it waits for its key or a limit. One that has [begun](crate::jobs::begun) stays.
 //!
 //! The caller knows the limits, which span partitions. It alternates between [`GroupPartition::front`], which changes nothing, and
 //! [`GroupPartition::clear_front`] or [`GroupPartition::evict`], each of which is one step.
@@ -8,7 +8,7 @@ pub(crate) mod expiry;
 pub(crate) mod sizes;
 pub(crate) mod uncounted;
 
-use mortarmq_types::{Mutant, Seq};
+use mortarmq_types::{Mutant, Seq, mutant};
 
 use crate::admin::drop_reason::DropReason;
 use crate::group_partition::GroupPartition;
@@ -48,8 +48,8 @@ pub enum Reach {
     /// The messages that were not offered; [`GroupPartition::next_expiry`] covers the others. Every message below this sequence
     /// is offered, as far as the group's limits allow.
     Backlog(Seq),
-    /// All ready messages. The search may visit each lease and retry from this sequence on, below which no offered
-    /// message is ready.
+    /// All ready messages that have not begun. The search may visit each lease and retry from this sequence on, below which no such
+    /// message is offered.
     AllFrom(Seq),
 }
 
@@ -66,7 +66,7 @@ impl GroupPartition {
         }
 
         if let Some(seq) = self.first_offered(reach).filter(|seq| *seq < self.position) {
-            let expires_at_ms = self.entries.get(seq).map_or(0, |entry| entry.expires_at_ms);
+            let expires_at_ms = self.entries.get(seq).map_or(0, |entry| entry.expiry_ms());
             return Front::Ready { seq, expires_at_ms };
         }
         if let Some(Delayed { at, fact }) = due {
@@ -121,10 +121,11 @@ impl GroupPartition {
         }
     }
 
-    /// Whether a message whose TTL has ended is ready, and was not redriven. It can then only expire.
+    /// Whether a message whose TTL has ended is ready, was not redriven and has not begun. It can then only expire.
     #[must_use]
     pub fn is_expiring(&self, seq: Seq, index: &dyn MessageIndex, now: Now) -> bool {
-        self.source_of(seq).is_none() && !self.is_repositioning() && self.job(seq, index, now).state == JobState::Ready
+        let keeps_ttl = self.source_of(seq).is_none() && !self.has_begun(seq);
+        keeps_ttl && !self.is_repositioning() && self.job(seq, index, now).state == JobState::Ready
     }
 
     /// Drops the message that is [ready](Front::Ready) at the front.
@@ -186,9 +187,10 @@ impl GroupPartition {
         }
 
         if let Reach::AllFrom(from) = reach
-            && self.blocked_by_key() + self.packed() > 0
+            && self.blocked_by_key() + self.packed() + self.ready_begun() > 0
         {
-            let entry = self.entries.first_waiting(from);
+            let mut entry = self.entries.first_evictable(from);
+            mutant!(BegunJobEvicted, entry = self.entries.first_waiting(from));
             return entry.into_iter().chain(self.packed.first(from..Seq::MAX)).min();
         }
 
@@ -210,7 +212,7 @@ impl GroupPartition {
         let mut seq = head;
         loop {
             let entry = self.entry(seq);
-            if entry.expires_at_ms != 0 && entry.is_waiting() {
+            if entry.expiry_ms() != 0 && entry.is_waiting() {
                 return Some(seq);
             }
 

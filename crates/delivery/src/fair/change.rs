@@ -84,6 +84,7 @@ impl GroupPartition {
             }
             *budget -= 1;
 
+            self.fair.as_mut().expect("checked above").add_holder(seq, &entry, self.order);
             if entry.lease().is_some() {
                 self.fair_mut().add_lease(entry.key_hash, seq);
             } else if !entry.alone && self.is_in_ready_set(seq) {

@@ -61,9 +61,11 @@ impl GroupPartition {
         key.is_some().then_some(key)
     }
 
-    /// The [candidates](Self::isolated_candidates) whose keys are at no limit.
+    /// The [candidates](Self::isolated_candidates) whose keys are at no limit, and are held by no other message.
     pub(super) fn unlimited_isolated(&self) -> impl Iterator<Item = (KeyHash, Turn)> {
-        self.isolated_candidates().filter(|(key, _)| !self.fair().is_at_limit(*key))
+        let is_free =
+            |(key, turn): &(KeyHash, Turn)| !self.fair().is_at_limit(*key) && self.key_holder(*key, turn.seq).is_none();
+        self.isolated_candidates().filter(is_free)
     }
 
     /// The first few isolated messages, in the order of their turns.
@@ -73,7 +75,8 @@ impl GroupPartition {
 
         let first = self.last_isolated().and_then(|last| self.isolated_after(last.key));
         let next = move |(key, _): &(KeyHash, Turn)| self.isolated_after(*key).filter(|next| Some(*next) != first);
-        stored.chain(std::iter::successors(first, next).take(SCAN_MAX))
+        let candidates = stored.chain(std::iter::successors(first, next).take(SCAN_MAX));
+        candidates.map(|(key, turn)| (key, self.isolated_holder(key).unwrap_or(turn)))
     }
 
     /// Records that a key has had its isolated lease of this round.
@@ -96,13 +99,18 @@ impl GroupPartition {
     /// Whether an isolated message goes before the ordinary ones.
     fn has_fair_turn(&self, key: KeyHash, turn: Turn) -> bool {
         let fair = self.fair();
+        if self.key_holder(key, turn.seq).is_some() {
+            return false;
+        }
+
         let Some(last) = self.last_isolated() else {
             let is_next = self.next_in_order().is_some_and(|next| turn.behind <= next);
             return self.has_waited_enough(turn) || !fair.has_eligible() || is_next;
         };
 
-        let leads_key =
-            self.has_waited_enough(turn) || fair.ready.first(key).is_none_or(|first| Place::Queued(turn) < first);
+        let leads_key = fair.is_holder(key, turn.seq)
+            || self.has_waited_enough(turn)
+            || fair.ready.first(key).is_none_or(|first| Place::Queued(turn) < first);
         leads_key && (key > last.key || !fair.has_waiter_before(last.delivery))
     }
 }

@@ -1,4 +1,5 @@
 //! Superseding: a message drops the earlier unsettled messages of its key, if both are unique or the group has `keep_latest`.
+//! A message that has [begun](crate::jobs::begun) stays.
 //!
 //! A scan follows the position, and compares each message with the latest one of its key so far. It is complete before any lease is
 //! granted. The same scan covers the backlog when the setting is turned on, and starts again after a purge or seek.
@@ -6,7 +7,7 @@
 //! # Invariants
 //! 1. `by_key` and `by_seq` hold the same messages. These lie below `scanned_to`, which is not above the position.
 //! 2. A message in `outdated` is leased, and its successor is later.
-//! 3. A message in `unique_leases` is leased.
+//! 3. A message in `unique_leases` is leased, or has begun.
 
 use mortarmq_types::{DeliveryId, KeyHash, Mutant, Seq, mutant};
 
@@ -94,6 +95,13 @@ impl GroupPartition {
         self.latest()?.outdated.get(&seq).copied()
     }
 
+    /// Keeps a leased message although a later one has arrived during its lease.
+    pub(crate) fn forget_successor(&mut self, seq: Seq) {
+        if let Some(latest) = self.latest_mut() {
+            latest.outdated.remove(&seq);
+        }
+    }
+
     /// Forgets a message that is settled.
     pub(crate) fn forget_latest(&mut self, seq: Seq) {
         let Some(latest) = self.latest_mut() else { return };
@@ -120,7 +128,8 @@ impl GroupPartition {
 
         let unscanned = by_seq.range(scanned_to..).next();
         let unleased = outdated.iter().find(|(seq, by)| by <= seq || !is_leased(**seq));
-        if let Some((seq, _)) = self.fair().stored.unique_leases.iter().find(|(seq, _)| !is_leased(**seq)) {
+        let mut unique = self.fair().stored.unique_leases.keys();
+        if let Some(seq) = unique.find(|seq| !is_leased(**seq) && !self.has_begun(**seq)) {
             return Some(*seq);
         }
 
@@ -154,6 +163,9 @@ impl GroupPartition {
     }
 
     fn supersede(&mut self, seq: Seq, by: Seq, index: &dyn MessageIndex, outcome: &mut LeaseOutcome) {
+        if self.has_begun(seq) && !Mutant::BegunJobSuperseded.is_on() {
+            return;
+        }
         if let Some(lease) = self.entries.lease(seq) {
             if !Mutant::LeasedSuperseded.is_on() {
                 self.fair_mut().stored.latest.outdated.insert(seq, by);

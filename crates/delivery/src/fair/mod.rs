@@ -2,7 +2,7 @@
 //!
 //! The position runs ahead of the consumers, so that a quiet key is found behind a flood. This module indexes the ready messages by
 //! key. `turns` chooses the next one, `intervals` spaces the leases of a key, `latest` drops the messages that a later one
-//! supersedes, `isolated` gives poison messages their turns, and `change` turns all of this on and off.
+//! supersedes, `holders` keeps a key for a unique job that has begun, `isolated` gives poison messages their turns, and `change` turns all of this on and off.
 //!
 //! # Invariants
 //! 1. `ready` holds exactly the indexed messages that are ready and not isolated, and `leased` those that are leased.
@@ -11,6 +11,7 @@
 //! 4. While there is an index, a key whose packed messages are in no queue has a ready message that was never delivered.
 
 mod change;
+pub(crate) mod holders;
 pub(crate) mod intervals;
 pub(crate) mod isolated;
 pub(crate) mod latest;
@@ -39,6 +40,8 @@ pub(crate) struct Fair {
     pub(crate) stored: Stored,
     ready: Places,
     leased: PairSet<KeyHash>,
+    /// The unique messages that hold their keys.
+    holders: PairSet<KeyHash>,
     ranking: BTreeSet<(Rank, KeyHash)>,
     /// The running intervals, oldest first.
     interval_order: BTreeSet<(LastLease, KeyHash)>,
@@ -59,7 +62,7 @@ pub(crate) struct Stored {
     pub(crate) keys: ChunkedMap<KeyHash, Key>,
     pub(crate) intervals: ChunkedMap<KeyHash, LastLease>,
     pub(crate) latest: Latest,
-    /// The leased messages that are unique. A `Lease` has no space for a flag.
+    /// The leased messages that are unique. One that has begun stays here until it is settled. A `Lease` has no space for a flag.
     pub(crate) unique_leases: ChunkedMap<Seq, ()>,
 }
 
@@ -82,7 +85,11 @@ impl Fair {
     }
 
     fn add_ready(&mut self, seq: Seq, entry: &Entry) {
-        self.ready.insert(seq, entry);
+        if self.is_holder(entry.key_hash, seq) {
+            self.ready.insert_holder(entry.key_hash, seq);
+        } else {
+            self.ready.insert(seq, entry);
+        }
 
         let clock = self.stored.clock;
         self.update(entry.key_hash, |key| {
@@ -107,7 +114,7 @@ impl Fair {
     }
 
     pub(crate) fn remove_lease(&mut self, key: KeyHash, seq: Seq) {
-        let was_unique = self.stored.unique_leases.remove(&seq).is_some();
+        let was_unique = self.stored.unique_leases.contains_key(&seq);
         if self.leased.remove(&(key, seq)) {
             self.update(key, |key| {
                 key.rank.unique_leases -= u32::from(was_unique);
@@ -132,6 +139,7 @@ impl Fair {
         let before = self.key(key);
         let mut after = before;
         change(&mut after);
+        after.rank.is_held = self.holders_of(key).next().is_some() && self.ready.first_holder(key).is_none();
 
         if after.ready == 0 && after.rank.leases == 0 {
             self.stored.keys.remove(&key);
@@ -189,6 +197,7 @@ impl GroupPartition {
     pub(crate) fn index_lease(&mut self, key: KeyHash, seq: Seq, delivery_id: DeliveryId, call: &Call<'_>) {
         if self.is_unique(key, seq, call.index) {
             self.fair_mut().stored.unique_leases.insert(seq, ());
+            self.index_holder(seq);
         }
 
         let Some(fair) = &mut self.fair else { return };
@@ -200,6 +209,9 @@ impl GroupPartition {
     pub(crate) fn unindex_lease(&mut self, key: KeyHash, seq: Seq) {
         if let Some(fair) = &mut self.fair {
             fair.remove_lease(key, seq);
+            if !self.entries.get(seq).is_some_and(|entry| entry.has_begun()) {
+                fair.stored.unique_leases.remove(&seq);
+            }
         }
     }
 
@@ -211,8 +223,10 @@ impl GroupPartition {
         let Stored { rules, indexed_below, clock, last_isolated, keys, intervals, latest, unique_leases } = stored;
         fair.stored = Stored { rules, indexed_below, clock, last_isolated, latest, unique_leases, ..fair.stored };
         intervals.iter().for_each(|(key, last)| _ = fair.set_interval(*key, Some(*last)));
+        fair.remove_stale_holders(&self.entries);
 
         for (seq, entry) in entries.iter().filter(|(seq, _)| Some(*seq) < indexed_below) {
+            fair.add_holder(*seq, entry, self.order);
             if entry.lease().is_some() {
                 fair.add_lease(entry.key_hash, *seq);
             } else if entry.is_waiting() && !entry.alone && self.is_in_ready_set(*seq) {
@@ -230,7 +244,7 @@ impl GroupPartition {
         Ok(fair)
     }
 
-    /// Asserts invariants 1 to 3, and those of `latest`. Invariant 4 is checked with the packed messages.
+    /// Asserts invariants 1 to 3, and those of `latest` and `holders`. Invariant 4 is checked with the packed messages.
     pub(crate) fn check_fair(&self) {
         let Some(fair) = &self.fair else { return };
         let rebuilt = self.index_keys(Fair::default(), fair.stored.clone(), &self.entries.iter().collect::<Vec<_>>());

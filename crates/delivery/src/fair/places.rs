@@ -11,6 +11,7 @@ use crate::ordering::ready::{Turn, TurnsByKey};
 /// The ready messages that are not isolated. A key has few that were never delivered, but can have a million of the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Places {
+    holders: PairSet<KeyHash>,
     undelivered: BTreeSet<(KeyHash, Place)>,
     retries: PairSet<KeyHash>,
     requeued: TurnsByKey,
@@ -35,9 +36,22 @@ impl Places {
         };
     }
 
+    /// Adds a message that [holds its key](super::holders), and so precedes all others of that key.
+    pub(super) fn insert_holder(&mut self, key: KeyHash, seq: Seq) {
+        self.holders.insert((key, seq));
+    }
+
+    pub(super) fn first_holder(&self, key: KeyHash) -> Option<Seq> {
+        self.holders.range((key, Seq::ZERO)..=(key, Seq::MAX)).next().map(|(_, seq)| seq)
+    }
+
     /// Returns whether the message was present.
     pub(super) fn remove(&mut self, seq: Seq, entry: &Entry) -> bool {
         let key = entry.key_hash;
+        if entry.has_begun() && self.holders.remove(&(key, seq)) {
+            return true;
+        }
+
         match Place::new(seq, entry) {
             Place::Retry(_) => self.retries.remove(&(key, seq)),
             Place::Queued(turn) if entry.requeued().is_some() => self.requeued.remove((key, turn)),
@@ -47,6 +61,10 @@ impl Places {
 
     /// The next message of a key.
     pub(super) fn first(&self, key: KeyHash) -> Option<Place> {
+        if let Some(seq) = self.first_holder(key) {
+            return Some(Place::Retry(seq));
+        }
+
         match self.retries.range((key, Seq::ZERO)..=(key, Seq::MAX)).next() {
             Some((_, seq)) => Some(Place::Retry(seq)),
             None => self.first_after_retries(key, Place::Retry(Seq::MAX)),

@@ -14,6 +14,8 @@ use crate::rules::GroupRules;
 /// A key's claim to the next lease. The lowest wins, also across the partitions of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
+    /// Whether the key waits for a unique message that has begun and is not ready. Such a key gets no lease, so it sorts last.
+    pub is_held: bool,
     /// The number of the key's live leases of unique messages. A key that has one gets no further lease, so it sorts last.
     pub unique_leases: u32,
     /// The number of the key's live leases.
@@ -47,6 +49,7 @@ impl Rank {
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
         Self {
+            is_held: self.is_held || other.is_held,
             unique_leases: self.unique_leases + other.unique_leases,
             leases: self.leases + other.leases,
             since: self.since.max(other.since),
@@ -57,7 +60,7 @@ impl Rank {
 impl Fair {
     /// The keys that can get a lease, best first, except for [`KeyHash::NONE`].
     pub(super) fn eligible(&self) -> impl Iterator<Item = (Rank, KeyHash)> {
-        self.ranking.iter().copied().take_while(|(rank, key)| {
+        self.ranking.iter().copied().take_while(|(rank, _)| !rank.is_held).take_while(|(rank, key)| {
             let is_retry = || matches!(self.ready.first(*key), Some(Place::Retry(_)));
             mutant!(KeyLimitSparesRetries, return self.free_leases(*rank) > 0 || is_retry());
             self.free_leases(*rank) > 0
@@ -176,7 +179,13 @@ impl GroupPartition {
         let fair = self.fair.iter().filter(|fair| fair.stored.rules.is_limited());
         let busiest = fair.clone().flat_map(|fair| fair.ranking.last().map(|(_, key)| *key));
         let oldest = fair.flat_map(|_| self.longest_ready(Seq::ZERO)).map(|(seq, _)| self.entry(seq).key_hash);
-        busiest.chain(oldest).filter_map(|key| self.key_limit(key))
+        let held = self.fair.iter().flat_map(|fair| fair.ranking.last()).filter(|(rank, _)| rank.is_held);
+        let held = held.map(|(_, key)| ReachedLimit {
+            limit: Limit::UniqueJob,
+            value: 1,
+            blocker: self.key_holder(*key, Seq::ZERO),
+        });
+        busiest.chain(oldest).filter_map(|key| self.key_limit(key)).chain(held)
     }
 
     /// Counts the packed messages and the first `entries_max` entries by key.
@@ -212,7 +221,8 @@ impl GroupPartition {
 
     /// Whether the message at the position must get an entry instead of a lease, because of its key.
     pub(crate) fn holds_back(&self, key: KeyHash) -> bool {
-        self.fair.as_ref().is_some_and(|fair| fair.is_at_limit(key) || self.isolating_key() == Some(key))
+        let Some(fair) = &self.fair else { return false };
+        fair.is_at_limit(key) || self.isolating_key() == Some(key) || fair.holders_of(key).next().is_some()
     }
 
     fn eligible_keys(&self) -> impl Iterator<Item = (Rank, KeyHash)> {

@@ -9,6 +9,7 @@
 //! 3. A deferred entry is exempt, and an exempt message has an entry. Both are counted.
 //! 4. A withdrawn message is in the partition's schedule, after the due position.
 
+pub(crate) mod begun;
 mod deferrals;
 
 use std::collections::VecDeque;
@@ -107,7 +108,7 @@ impl GroupPartition {
 
         let attempts = entry.map_or(0, |entry| entry.attempt.get() - u32::from(entry.lease().is_none()));
         let expires_at_ms = match entry {
-            Some(entry) => entry.expires_at_ms,
+            Some(entry) => entry.expiry_ms(),
             None => index.scheduled_fact(seq).or_else(|| index.fact(seq)).map_or(0, |fact| fact.expires_at_ms),
         };
         let expires_at = (expires_at_ms != 0).then_some(TopicTime::new(expires_at_ms));
@@ -181,6 +182,25 @@ impl GroupPartition {
     /// # Source
     /// P4, P6.
     pub fn cancel_leased(&mut self, seq: Seq) -> bool {
+        self.cancel_lease(seq, LeaseMode::Canceled)
+    }
+
+    /// Lets a message finish its run if it is leased, and returns whether it was. It is dropped unless that run acks or
+    /// dead-letters it.
+    ///
+    /// # Source
+    /// P4, P6.
+    pub fn cancel_after_run(&mut self, seq: Seq) -> bool {
+        self.cancel_lease(seq, LeaseMode::CanceledAfterRun)
+    }
+
+    /// Whether a message is leased, and [will not run again](Self::cancel_after_run).
+    #[must_use]
+    pub fn is_canceled_after_run(&self, seq: Seq) -> bool {
+        self.entries.lease(seq).is_some_and(|lease| lease.mode == LeaseMode::CanceledAfterRun)
+    }
+
+    fn cancel_lease(&mut self, seq: Seq, mode: LeaseMode) -> bool {
         let lease = self.entries.lease(seq).filter(|lease| !lease.is_canceled() && !self.is_repositioning());
         let Some(lease) = lease else { return false };
         if lease.is_repeatable() {
@@ -189,7 +209,7 @@ impl GroupPartition {
 
         // Only the snapshot layout with jobs has a counter for this reason.
         self.jobs.get_or_insert_default();
-        self.entry_mut(seq).state = State::Leased(Lease { mode: LeaseMode::Canceled, ..lease });
+        self.entry_mut(seq).state = State::Leased(Lease { mode, ..lease });
         true
     }
 

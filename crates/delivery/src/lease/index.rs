@@ -64,6 +64,11 @@ impl LeaseIndex {
         assert!(had_deadline && had_holder, "P5: the lease {} of message {seq} is not indexed", lease.delivery_id);
     }
 
+    /// Records that the message of a live lease is not isolated any more.
+    pub(crate) fn end_isolation(&mut self, seq: Seq, member: MemberId) {
+        self.isolated.remove(&(member, seq));
+    }
+
     /// Indexes a lease under a new deadline. `lease` must still have the old one.
     #[inline]
     pub(crate) fn set_deadline(&mut self, seq: Seq, lease: &Lease, deadline: LeaseTime) {

@@ -201,6 +201,7 @@ impl Unchanged {
         self.group.leave_ready(ReadySlot::new(seq, &entry));
         self.parts.fair.remove_ready(seq, &entry);
         self.parts.fair.remove_lease(entry.key_hash, seq);
+        self.parts.fair.remove_holder(entry.key_hash, seq);
         Some(entry)
     }
 

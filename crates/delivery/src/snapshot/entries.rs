@@ -61,6 +61,7 @@ pub(super) fn put(out: &mut BytesMut, seq: Seq, entry: &Entry, tenures: &Tenures
                 LeaseMode::Plain => 0,
                 LeaseMode::Repeatable => FLAG_REPEATABLE,
                 LeaseMode::Canceled => FLAG_CANCELED,
+                LeaseMode::CanceledAfterRun => FLAG_CANCELED_AFTER_RUN,
             };
             out.put_u8(u8::from(lease.ordered) | mode);
             out.put_u64(granted_at.epoch.get());
@@ -94,8 +95,8 @@ fn take_entry(fields: &mut Bytes, last_due: TopicTime, tenures: &mut Tenures) ->
     let attempt = Attempt::new(fields.try_get_u32()?);
     let number = fields.try_get_u8()?;
     let cause = Cause::from_number(number).ok_or(SnapshotError::Field { field: "cause", found: u64::from(number) })?;
-    // A counted cause implies a used attempt. A message that was never delivered is on attempt 1.
-    let least = if cause.counts() { Attempt::new(2) } else { Attempt::FIRST };
+    // A counted cause implies a used attempt, unless a step has reset them. A message that was never delivered is on attempt 1.
+    let least = if cause.counts() && expires_at_ms != Entry::BEGUN { Attempt::new(2) } else { Attempt::FIRST };
     if attempt < least || (previous_is_none(cause) && attempt != Attempt::FIRST) {
         return Err(SnapshotError::Field { field: "attempt", found: u64::from(attempt.get()) });
     }
@@ -202,6 +203,7 @@ fn take_lease(fields: &mut Bytes, previous: DeliveryId, tenures: &mut Tenures) -
         0 => LeaseMode::Plain,
         FLAG_REPEATABLE => LeaseMode::Repeatable,
         FLAG_CANCELED => LeaseMode::Canceled,
+        FLAG_CANCELED_AFTER_RUN => LeaseMode::CanceledAfterRun,
         _ => return Err(SnapshotError::Field { field: "ordered", found: u64::from(flags) }),
     };
     let granted_at =
@@ -223,3 +225,5 @@ const FLAG_EXEMPT: u8 = 0x80;
 const FLAG_WAS_EXEMPT: u8 = 0x40;
 // This needs apply version 5.
 const FLAG_CANCELED: u8 = 0x40;
+// This needs apply version 6.
+const FLAG_CANCELED_AFTER_RUN: u8 = 0x20;

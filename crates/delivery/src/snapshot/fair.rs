@@ -12,7 +12,7 @@
 //! | scanned_to | 8 | with either rule, as are the next two: the end of the scan | a message that supersedes none |
 //! | latest | n × 16 | sequence and key hash | as above |
 //! | outdated | n × 16 | a leased message and its successor | a retry beside its successor |
-//! | unique_leases | n × 8 | with `follows_uniqueness`: the leased messages that are unique | two unique jobs of a key at once |
+//! | unique_leases | n × 8 | with `follows_uniqueness`: the unique messages that are leased, or have begun under a lease | two unique jobs of a key at once |
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_types::{DeliveryId, KeyHash, LeaseTime, Seq, TopicTime, mutant};

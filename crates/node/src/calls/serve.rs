@@ -332,6 +332,12 @@ fn translate(engine: &mut Engine, slot: u64, call: Call) -> Option<Work> {
             None
         }
         Call::Settle { group, items } => {
+            let needed = items.iter().map(|(_, kind)| kind.apply_version()).max().unwrap_or(0);
+            if let Err(failure) = engine.base.check_version(needed) {
+                engine.fail_call(slot, failure);
+                return None;
+            }
+
             let (group_id, items) = settle_items(state, &group, items);
             Some(Work::Request(to, Request::SettleGroup { group: group_id, items }))
         }

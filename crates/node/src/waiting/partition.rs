@@ -121,6 +121,10 @@ impl<'a> PartitionDiagnosis<'a> {
 
     /// The reason why a message waits for its key.
     fn key_wait(&self, key: KeyHash, seq: Seq) -> Option<Wait> {
+        if let Some(holder) = self.deliveries.key_holder(key, seq) {
+            return Some(Wait { limit: Some(1), ..self.wait(WaitReason::UniqueJob, Some(holder)) });
+        }
+
         let blocker = self.deliveries.key_blocker(key, seq).map(|seq| self.wait(WaitReason::KeyOrder, Some(seq)));
         blocker.or_else(|| Some(Wait::at_limit(self.deliveries.key_limit(key)?, self.partition)))
     }

@@ -56,6 +56,8 @@ pub enum WaitReason {
     MaxLeasesPerKey,
     /// A key has had a lease within `key_interval_ms`.
     KeyInterval,
+    /// A unique job that has begun holds its key until it ends.
+    UniqueJob,
     /// Messages wait for another one of their key (P8).
     KeyOrder,
     /// A retry is not due.
@@ -105,6 +107,7 @@ impl Wait {
             Limit::AckedAhead => WaitReason::MaxAckedAhead,
             Limit::KeyLeases => WaitReason::MaxLeasesPerKey,
             Limit::KeyInterval => WaitReason::KeyInterval,
+            Limit::UniqueJob => WaitReason::UniqueJob,
         };
         Self { reason, partition, seq: reached.blocker, limit: Some(reached.value), member: None }
     }

@@ -94,7 +94,7 @@ fn change_message(
     effects: &mut Vec<Effect>,
 ) -> Result<(), Refused> {
     let delay = match change.action {
-        JobAction::Cancel | JobAction::CancelRunning => None,
+        JobAction::Cancel | JobAction::CancelRunning | JobAction::CancelAfterRun => None,
         JobAction::Reschedule { delay_ms } => Some(delay(state, delay_ms)),
     };
     let detail = delay.map(|delay| due_in(delay.ms)).unwrap_or_default();
@@ -108,7 +108,9 @@ fn change_message(
     let happened = if let Some(delay) = delay {
         own.reschedule(change.seq, delay, &rules, &index, now)?;
         Some(deferred(LedgerKind::Rescheduled, change.seq, &detail))
-    } else if change.action == JobAction::CancelRunning && own.cancel_leased(change.seq) {
+    } else if (change.action == JobAction::CancelRunning && own.cancel_leased(change.seq))
+        || (change.action == JobAction::CancelAfterRun && own.cancel_after_run(change.seq))
+    {
         None
     } else {
         let previous = own.cancel(change.seq, &index, now)?;
@@ -125,7 +127,7 @@ fn change_message(
 fn reached_limit(state: &State, change: &ChangeJob) -> Refusal {
     let defaults = state.defaults();
     match change.action {
-        JobAction::Cancel | JobAction::CancelRunning => {
+        JobAction::Cancel | JobAction::CancelRunning | JobAction::CancelAfterRun => {
             Refusal::CatalogQuota { what: "canceled jobs in a group's backlog, per partition", limit: MARKS_MAX }
         }
         JobAction::Reschedule { .. } if state.has_room() => {

@@ -117,9 +117,8 @@ fn happened<'a>(end: &Ended, detail: &'a str) -> impl Iterator<Item = Happened<'
 /// the same key that end with it.
 fn text_of<'a>(end: &Ended, detail: &'a str) -> &'a str {
     match end.end {
-        End::Ended(Cause::Nacked) | End::Trimmed(Cause::Nacked) | End::Superseded(Cause::Nacked, _) | End::Held => {
-            detail
-        }
+        End::Ended(Cause::Nacked) | End::Trimmed(Cause::Nacked) | End::Superseded(Cause::Nacked, _) => detail,
+        End::Canceled(Cause::Nacked) | End::Held => detail,
         End::Dead(Death::Rejected | Death::Exhausted(Cause::Nacked)) => detail,
         End::Acked => detail,
         End::Ended(_) | End::Trimmed(_) | End::Superseded(..) | End::Canceled(_) | End::Dead(_) => "",

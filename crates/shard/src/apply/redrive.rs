@@ -168,12 +168,17 @@ fn bring_back(state: &mut State, book: &DeadLetterPartition, letter: &DeadLetter
     let number = book.partition.index();
     let last = take_out(state, book, letter.seq, DropReason::Redriven).expect("checked by the caller");
     let counted_bytes = state.returning_bytes(&state.groups[&letter.group], letter);
+    // A dead letter does not record whether its job had begun, so every redriven one counts as that, unless it must expire.
+    let has_begun = state.has(Rule::BegunJobsAreKept) && redriven.expires_at_ms == 0;
     let facts = state.topics[&book.source].partitions[number].facts();
     let group = state.groups.get_mut(&letter.group).expect("checked by the caller");
     let group_name = group.name.clone();
     let rules = group.settings.rules();
     let partition = group.partitions.make(number);
     partition.redrive(&redriven, &rules, &facts).expect("checked by the caller");
+    if has_begun {
+        partition.mark_begun(letter.origin);
+    }
     partition.discount(letter.origin, letter.size_bytes - counted_bytes);
     let topic = topic_of(&mut state.topics, book.topic).expect("the dead-letter topic was looked up by the caller");
     let name = topic.name.clone();

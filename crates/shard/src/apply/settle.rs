@@ -4,8 +4,9 @@ use super::record::{Happened, record};
 use super::{change_job, ends};
 use crate::command::{ITEMS_MAX, Settle, SettleItem, SettleKind};
 use crate::effect::Effect;
-use crate::ledger::LedgerKind;
+use crate::ledger::{LedgerKind, SavedValue};
 use crate::outcome::{Outcome, Refusal, SettleCode};
+use crate::rule::Rule;
 use crate::state::State;
 use mortarmq_delivery::{Delay, Ended, GroupRules, Settle as Action, SettleError, Settled};
 use mortarmq_types::{Attempt, DeliveryId, GroupId, MemberId, Partition, Seq, mutant};
@@ -42,6 +43,7 @@ fn apply_item(
         _ => Delay::default(),
     };
     let is_postponed = delay.ms > 0;
+    let begins = begins_job(state, &item.kind);
 
     let group = &state.groups[&id];
     let topic = &state.topics[&group.topic];
@@ -63,6 +65,7 @@ fn apply_item(
     ended.clear();
     let mut still_live = Vec::new();
     let mut postponed = Vec::new();
+    let mut has_freed_consumer = false;
     // An ack either ends a delivery or changes nothing.
     let limited_before = (!matches!(how, Action::Ack)).then(|| partition.limited_entries(&rules));
     for place in 0..u64::from(item.count) {
@@ -73,10 +76,13 @@ fn apply_item(
         let mut saves = result == Ok(Settled::Done);
         mutant!(SaveIgnoresLease, saves = true);
         if saves && matches!(item.kind, SettleKind::Save { .. }) {
-            still_live
-                .extend(item.kind.saved().iter().map(|value| under_lease(LedgerKind::Saved, (seq, delivery), value)));
+            still_live.extend(saved(&item.kind, (seq, delivery)));
         } else if matches!(how, Action::Extend | Action::Hide { for_ms: 1.. }) && is_applied {
             still_live.push(under_lease(LedgerKind::Extended, (seq, delivery), ""));
+        }
+        if begins && result == Ok(Settled::Done) {
+            partition.mark_begun(seq);
+            has_freed_consumer |= item.kind.is_advanced() && partition.reset_attempts(seq);
         }
         if is_postponed && result == Ok(Settled::Done) && partition.lease_of(seq).is_some() {
             postponed.push(seq);
@@ -96,9 +102,22 @@ fn apply_item(
         let happened = postponed.into_iter().map(|seq| change_job::deferred(LedgerKind::Postponed, seq, &detail));
         record(state, id, item.partition, happened, effects);
     }
-    if has_made_room || matches!(item.kind, SettleKind::Resume | SettleKind::Hide { for_ms: 0 }) {
+    if has_made_room || has_freed_consumer || matches!(item.kind, SettleKind::Resume | SettleKind::Hide { for_ms: 0 }) {
         effects.push(Effect::GroupProgressed(id));
     }
+}
+
+/// Whether a settle is a save after which its job has begun.
+#[inline]
+fn begins_job(state: &State, kind: &SettleKind) -> bool {
+    let mut values = kind.saved().iter().filter_map(|detail| SavedValue::decode(detail));
+    (kind.is_advanced() || values.any(SavedValue::begins_job)) && state.has(Rule::BegunJobsAreKept)
+}
+
+/// The ledger entries of a save. Those of one that resets the attempts have the new attempt.
+fn saved(kind: &SettleKind, delivery: (Seq, DeliveryId)) -> impl Iterator<Item = Happened<'_>> {
+    let attempt = if kind.is_advanced() { Attempt::FIRST } else { Attempt::ZERO };
+    kind.saved().iter().map(move |value| Happened { attempt, ..under_lease(LedgerKind::Saved, delivery, value) })
 }
 
 const fn code_of(result: Result<Settled, SettleError>) -> SettleCode {

@@ -30,6 +30,8 @@ pub enum JobAction {
     },
     /// As `Cancel`, but also if the message is leased. It is then dropped when that lease ends. Needs apply version 5.
     CancelRunning,
+    /// As `Cancel`, but a leased message finishes its run. It is dropped unless that run acks or dead-letters it. Needs apply version 6.
+    CancelAfterRun,
 }
 
 impl JobAction {
@@ -39,9 +41,10 @@ impl JobAction {
         match self {
             Self::Cancel | Self::Reschedule { .. } => 3,
             Self::CancelRunning => 5,
+            Self::CancelAfterRun => 6,
         }
     }
 }
 
 fields!(ChangeJob { topic, group, partition, seq, request_id, action });
-variants!(JobAction { 0 => Cancel, 1 => Reschedule { delay_ms }, 2 => CancelRunning });
+variants!(JobAction { 0 => Cancel, 1 => Reschedule { delay_ms }, 2 => CancelRunning, 3 => CancelAfterRun });

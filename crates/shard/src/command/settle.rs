@@ -86,6 +86,10 @@ pub enum SettleKind {
     Save {
         /// At most [`ITEMS_MAX`] encoded [`SaveEvent`]s.
         values: Vec<String>,
+        /// Whether a step has succeeded, so that the message's attempts and backoff start again. Needs apply version 6.
+        // A leader of the previous release must still be able to decode a plain save.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_advanced: bool,
     },
 }
 
@@ -109,10 +113,16 @@ impl SettleKind {
     /// The values that it saves.
     #[must_use]
     pub fn saved(&self) -> &[String] {
-        if let Self::Save { values } = self { values } else { &[] }
+        if let Self::Save { values, .. } = self { values } else { &[] }
     }
 
-    /// The bytes of those values.
+    /// Whether it is a save that resets the attempts.
+    #[must_use]
+    pub const fn is_advanced(&self) -> bool {
+        matches!(self, Self::Save { is_advanced: true, .. })
+    }
+
+    /// The bytes of the values that it saves.
     #[must_use]
     pub fn saved_bytes(&self) -> usize {
         self.saved().iter().map(String::len).sum()
@@ -122,7 +132,8 @@ impl SettleKind {
     #[must_use]
     pub fn apply_version(&self) -> u32 {
         match self {
-            Self::Save { values } if values.iter().any(|detail| SaveEvent::is_of_version_6(detail)) => 6,
+            Self::Save { is_advanced: true, .. } => 6,
+            Self::Save { values, .. } if values.iter().any(|detail| SaveEvent::is_of_version_6(detail)) => 6,
             Self::Save { .. } => 5,
             Self::AckWith { result } if result.len() > JobResult::SHORT_BYTES_MAX => 5,
             Self::AckWith { .. } => 4,
@@ -188,8 +199,8 @@ impl Field for Settle {
                     out.put_u8(13);
                     put_long_text(out, result);
                 }
-                SettleKind::Save { values } => {
-                    out.put_u8(14);
+                SettleKind::Save { values, is_advanced } => {
+                    out.put_u8(if *is_advanced { 15 } else { 14 });
                     out.put_u16(u16::try_from(values.len()).expect("a save has at most ITEMS_MAX values"));
                     for value in values {
                         put_long_text(out, value);
@@ -225,9 +236,9 @@ impl Field for Settle {
                     11 => SettleKind::Postpone { delay_ms: fields.u64()? },
                     12 => SettleKind::AckWith { result: fields.text()? },
                     13 => SettleKind::AckWith { result: fields.long_text()? },
-                    14 => {
+                    kind @ (14 | 15) => {
                         let values = (0..fields.count("values", ITEMS_MAX)?).map(|_| fields.long_text());
-                        SettleKind::Save { values: values.collect::<Result<_, _>>()? }
+                        SettleKind::Save { values: values.collect::<Result<_, _>>()?, is_advanced: kind == 15 }
                     }
                     found => return Err(CommandError::Field { field: "kind", found: u64::from(found) }),
                 },
@@ -256,12 +267,22 @@ mod tests {
             &[b"\x0d\0\x01\0\0", long.as_bytes()].concat(),
             5,
         );
-        assert_encoding(SettleKind::Save { values: vec!["1 a\n2".to_owned()] }, b"\x0e\0\x01\0\0\0\x051 a\n2", 5);
-        assert_encoding(
-            SettleKind::Save { values: vec!["drop 1 a\n".to_owned()] },
-            b"\x0e\0\x01\0\0\0\x09drop 1 a\n",
-            6,
-        );
+        assert_encoding(save(false), b"\x0e\0\x01\0\0\0\x051 a\n2", 5);
+        assert_encoding(save(true), b"\x0f\0\x01\0\0\0\x051 a\n2", 6);
+        let drop = SettleKind::Save { values: vec!["drop 1 a\n".to_owned()], is_advanced: false };
+        assert_encoding(drop, b"\x0e\0\x01\0\0\0\x09drop 1 a\n", 6);
+    }
+
+    #[test]
+    fn plain_save_in_a_call_has_no_new_field() {
+        assert_eq!(rmp_serde::to_vec(&save(false)).unwrap(), b"\x81\xa4Save\x91\x91\xa51 a\n2");
+        for kind in [save(false), save(true)] {
+            assert_eq!(rmp_serde::from_slice::<SettleKind>(&rmp_serde::to_vec(&kind).unwrap()).unwrap(), kind);
+        }
+    }
+
+    fn save(is_advanced: bool) -> SettleKind {
+        SettleKind::Save { values: vec!["1 a\n2".to_owned()], is_advanced }
     }
 
     fn assert_encoding(kind: SettleKind, golden: &[u8], apply_version: u32) {

@@ -100,6 +100,12 @@ impl<'a> SavedValue<'a> {
         SaveEvent::Value(self).encode()
     }
 
+    /// Whether saving this value means that its job has begun. A report of progress leaves no work half done.
+    #[must_use]
+    pub fn begins_job(self) -> bool {
+        self.name != "progress"
+    }
+
     /// Reads the detail of a [`SaveEvent::Value`], and of no other form.
     #[must_use]
     pub fn decode(detail: &'a str) -> Option<Self> {

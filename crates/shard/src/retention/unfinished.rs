@@ -4,6 +4,8 @@
 //! partition that has received a dead letter, every group counts. So it does in the preset `jobs`, until `default` has
 //! had a consumer. An `expire_idle_ms` from the cluster defaults spares the same groups, and the working groups of that preset.
 
+use std::ops::Range;
+
 use mortarmq_delivery::{Delayed, GroupPartition, Now};
 use mortarmq_types::{GroupId, Seq, TopicTime, mutant};
 
@@ -99,7 +101,8 @@ impl State {
                 && let Some(stop) = first_unsettled(partition, &group.partitions[number], is_expendable)
             {
                 let has_expired = !forwards && expired.contains(&stop.seq());
-                stops.push((Some(*id), if has_expired { Stop::Found(expired.end) } else { stop }));
+                let own = &group.partitions[number];
+                stops.push((Some(*id), if has_expired { first_live(own, stop.seq()..expired.end) } else { stop }));
             }
         }
         stops
@@ -111,6 +114,12 @@ impl State {
             self.keeps_jobs(topic) && topic.groups.get(QUEUE_GROUP).is_none_or(|id| self.groups[id].is_unread);
         !group.is_unread || partition.kept.has_dead_letters || awaits_worker
     }
+}
+
+/// Where retention stops in a range of messages whose TTLs have ended. A job that has begun outlives its TTL.
+fn first_live(group: &GroupPartition, expired: Range<Seq>) -> Stop {
+    mutant!(BegunJobExpires, return Stop::Found(expired.end));
+    Stop::Found(group.first_begun(expired.clone()).unwrap_or(expired.end))
 }
 
 /// A group's lowest unsettled message, except redriven ones and expendable delayed ones.

@@ -392,7 +392,8 @@ impl State {
         self.topics[&group.topic].evicts_overflow() && (group.name == QUEUE_GROUP || self.is_length_limited(group))
     }
 
-    /// How far a group exceeds the limits of a topic that evicts overflow.
+    /// How far a group exceeds the limits of a topic that evicts overflow. Jobs that have begun count toward the limits, but are
+    /// no excess, because they cannot be evicted.
     #[must_use]
     pub fn overflow(&self, group: &Group) -> Volume {
         let topic = &self.topics[&group.topic];
@@ -401,8 +402,13 @@ impl State {
         }
 
         let ready = self.ready(group);
+        let begun: u64 = group.partitions.made().map(|(_, own)| own.ready_begun()).sum();
+        if begun > 0 && ready.messages <= begun {
+            return Volume::default();
+        }
+
         Volume {
-            messages: ready.messages.saturating_sub(topic.settings.get(Setting::MaxReady)),
+            messages: ready.messages.saturating_sub(topic.settings.get(Setting::MaxReady).max(begun)),
             bytes: ready.bytes.saturating_sub(topic.settings.get(Setting::MaxReadyBytes)),
         }
     }

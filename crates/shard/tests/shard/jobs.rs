@@ -213,6 +213,7 @@ fn commands_keep_their_bytes() {
     for (command, golden) in [
         (change(2, JobAction::Cancel), format!("{job} 00")),
         (change(2, JobAction::CancelRunning), format!("{job} 02")),
+        (change(2, JobAction::CancelAfterRun), format!("{job} 03")),
         (reschedule(2, 5), format!("{job} 01 0000000000000005")),
         (postpone(&queue.take()[0], 5), "0001 0b 0000000000000005".to_owned()),
     ] {

@@ -111,5 +111,8 @@ impl World {
 }
 
 fn save(name: &str) -> SettleKind {
-    SettleKind::Save { values: vec![SavedValue { number: 0, name, json: "null" }.encode().expect("the name is valid")] }
+    SettleKind::Save {
+        values: vec![SavedValue { number: 0, name, json: "null" }.encode().expect("the name is valid")],
+        is_advanced: false,
+    }
 }

@@ -138,11 +138,9 @@ function hasNothingDue(
   if (in_flight > waitingJobs) return false;
   if (depth === scheduled + in_flight || paused) return true;
 
-  // The remaining jobs may wait behind a retry of their key.
-  const reasons = waiting.map(({ reason }) => reason);
-  return (
-    reasons.includes("key_order") && reasons.every((reason) => ["key_order", "backoff", "delayed"].includes(reason))
-  );
+  // The remaining jobs may wait behind a retry or a suspended job of their key.
+  const reasons = waiting.map(({ reason }) => reason).filter((reason) => reason !== "backoff" && reason !== "delayed");
+  return reasons.length > 0 && reasons.every((reason) => reason === "key_order" || reason === "unique_job");
 }
 
 /** Returns the first job that was delayed. A job that waits for others would only wait again. */

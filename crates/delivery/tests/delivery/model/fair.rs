@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
 use mortarmq_delivery::{
-    End, Ended, Entry, FairRules, Grant, GroupPartition, GroupRules, LeaseLimits, LeaseOutcome, LeaseRequest,
+    Dropped, End, Ended, Entry, FairRules, Grant, GroupPartition, GroupRules, LeaseLimits, LeaseOutcome, LeaseRequest,
     LeaseStop, Leased, MessageIndex, MessageMeta, Now, Order, Settle, State, Uniqueness, Visibility,
 };
 use mortarmq_types::{
@@ -19,7 +19,7 @@ use proptest::prop_oneof;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 
 use super::drafts::Drafts;
-use super::jobs::job_command;
+use super::jobs::{job_command, save};
 use super::naive::Model;
 use super::{Command, Known, places, rules, seeded};
 
@@ -46,6 +46,10 @@ struct Run<'a> {
     overtaken_by: BTreeMap<KeyHash, BTreeSet<KeyHash>>,
     /// The latest delivery at a time when the group ignored the uniqueness of messages.
     ignored_until: DeliveryId,
+    /// The unsettled messages that have saved a step.
+    begun: BTreeSet<Seq>,
+    /// The unique ones among them that have had a lease since the group began to follow the uniqueness of messages.
+    holders: BTreeSet<Seq>,
     seen: &'a mut BTreeSet<&'static str>,
 }
 
@@ -102,6 +106,7 @@ impl Run<'_> {
             Step::Set { fair, order, budget } => {
                 if !self.follows_uniqueness() {
                     self.ignored_until = self.last_delivery;
+                    self.holders.clear();
                 }
                 let keeps_latest = fair.is_some_and(|fair| fair.keeps_latest);
                 if fair.map(|fair| fair.interval_ms) != self.rules.fair.map(|fair| fair.interval_ms) {
@@ -115,17 +120,43 @@ impl Run<'_> {
             }
         }
 
+        self.forget_settled();
+
         let due = self.real.due_position();
         self.stored.fallen = (due.due.get(), due.seq.get());
         self.real.check(self.last_seq());
         self.real.check_delayed(places(&self.stored).into_iter());
         self.note(self.real.packed_outside_queues() > 0, "packed without a queue");
 
+        let is_any_held = self.real.unsettled().any(|(seq, _)| self.is_held(seq));
+        self.note(is_any_held, "key held");
+
         let eligible = self.eligible();
         self.overtaken_by.retain(|key, _| eligible.contains_key(key));
         if !self.real.is_repositioning() {
             assert_eq!(self.real.leasable_together() > 0, !eligible.is_empty(), "the supply, with {eligible:?}");
         }
+    }
+
+    fn forget_settled(&mut self) {
+        self.begun.retain(|seq| self.real.lease_of(*seq).is_some());
+        self.holders.retain(|seq| self.begun.contains(seq));
+    }
+
+    /// Records that a message holds its key, if it is unique, has begun, and is leased under these rules.
+    fn note_holder(&mut self, seq: Seq) {
+        let delivery = self.real.lease_of(seq).and_then(Entry::lease).map(|lease| lease.delivery_id);
+        let is_unique =
+            self.follows_uniqueness() && uniqueness_of(seq) == Uniqueness::Unique && self.key_of(seq).is_some();
+        if is_unique && self.begun.contains(&seq) && delivery > Some(self.ignored_until) {
+            self.holders.insert(seq);
+        }
+    }
+
+    /// Whether another message holds the key of this one. Key order has no holders.
+    fn is_held(&self, seq: Seq) -> bool {
+        let applies = self.follows_uniqueness() && self.rules.order == Order::None && !self.holders.contains(&seq);
+        applies && self.holders.iter().any(|holder| self.key_of(*holder) == self.key_of(seq))
     }
 
     fn apply(&mut self, command: &Command) {
@@ -174,6 +205,15 @@ impl Run<'_> {
             }
             Command::CancelLeased { which } => {
                 _ = self.real.cancel_leased(Seq::new(which as u64 % (1 + last_seq.get())))
+            }
+            Command::CancelAfterRun { which } => {
+                _ = self.real.cancel_after_run(Seq::new(which as u64 % (1 + last_seq.get())))
+            }
+            Command::Save { which, is_advanced } => {
+                if let Some(seq) = save(&mut self.real, which, is_advanced) {
+                    self.begun.insert(seq);
+                    self.note_holder(seq);
+                }
             }
             Command::Restore => {
                 let mut bytes = BytesMut::new();
@@ -252,7 +292,12 @@ impl Run<'_> {
             self.note(one.previous != DeliveryId::ZERO, "retry superseded");
             self.note(self.rules.order == Order::None, "superseded without order");
         }
+        let is_lost = |dropped: &Dropped| self.begun.contains(&dropped.seq);
+        assert!(!outcome.dropped.iter().any(is_lost), "P4: a message that has begun has expired");
         for leased in &outcome.leased {
+            assert!(!self.is_held(leased.seq), "{leased:?} is leased while another message holds its key");
+            self.note(request.alone && self.holders.contains(&leased.seq), "isolated holder");
+            self.note_holder(leased.seq);
             self.check_limits(leased);
             self.note(request.alone && self.rules.fair.is_some_and(FairRules::is_limited), "isolated under a limit");
         }
@@ -270,7 +315,7 @@ impl Run<'_> {
         for (seq, entry) in self.real.unsettled() {
             let key = entry.key_hash;
             let is_free = self.real.key_blocker(key, seq).is_none() && self.real.key_limit(key).is_none();
-            if matches!(entry.state, State::Waiting { .. }) && !entry.alone && is_free {
+            if matches!(entry.state, State::Waiting { .. }) && !entry.alone && is_free && !self.is_held(seq) {
                 eligible.insert(key, self.leases(key));
             }
         }
@@ -327,6 +372,7 @@ impl Run<'_> {
 
     fn check_successor(&self, seq: Seq, by: Seq) {
         assert!(self.may_supersede(seq) && self.may_supersede(by), "P4: {by} supersedes {seq} without a rule");
+        assert!(!self.begun.contains(&seq), "P4: message {seq} is superseded although it has begun");
         let is_successor = seq < by && self.key_of(seq).is_some() && self.key_of(seq) == self.key_of(by);
         assert!(is_successor, "P4: message {seq} is lost, because {by} is no later message of its key");
     }
@@ -345,7 +391,10 @@ impl Run<'_> {
         for seq in (1..self.real.position().get()).map(Seq::new).filter(|seq| self.may_supersede(*seq)) {
             let is_busy =
                 self.real.lease_of(seq).is_some_and(|entry| entry.lease().is_some() || entry.state == State::Held);
-            let is_waiting = self.real.owes(seq, index.due_of(seq)) && !is_busy && self.key_of(seq).is_some();
+            let is_waiting = self.real.owes(seq, index.due_of(seq))
+                && !is_busy
+                && self.key_of(seq).is_some()
+                && !self.begun.contains(&seq);
             let was_held = self.real.lease_of(seq).is_some_and(|entry| entry.cause == Cause::Released);
             assert!(!is_waiting || was_held || keys.insert(self.key_of(seq)), "{seq} waits beside an earlier message");
         }
@@ -434,6 +483,8 @@ fn run_histories(config: Config) -> Result<BTreeSet<&'static str>, String> {
                 last_leases: BTreeMap::new(),
                 overtaken_by: BTreeMap::new(),
                 ignored_until: DeliveryId::ZERO,
+                begun: BTreeSet::new(),
+                holders: BTreeSet::new(),
                 seen: &mut seen.borrow_mut(),
             };
             let mut drafts = Drafts::default();
@@ -457,7 +508,9 @@ fn keys_take_turns_within_their_limits() {
         "change goes on",
         "delayed superseded",
         "fewer leases won",
+        "isolated holder",
         "isolated under a limit",
+        "key held",
         "keys took turns",
         "lease ended as superseded",
         "packed without a queue",
@@ -481,6 +534,7 @@ fn planted_bugs_in_the_rules_for_keys_are_caught() {
         (Mutant::DistinctJobSuperseded, "without a rule"),
         (Mutant::UniqueJobsOverlap, "beside a unique message"),
         (Mutant::UniqueLimitsAllKeys, "without a unique message"),
+        (Mutant::BegunJobSuperseded, "although it has begun"),
     ] {
         if !mutants::choose(Some(bug)) {
             return;

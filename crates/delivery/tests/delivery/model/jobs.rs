@@ -1,6 +1,6 @@
-//! Cancel, reschedule and postpone in the naive model, and the histories that use them.
+//! Cancel, reschedule, postpone and save in the naive model, and the histories that use them.
 
-use mortarmq_delivery::{Delay, DropReason, GroupRules, JobState, Refused, Settle};
+use mortarmq_delivery::{Delay, DropReason, GroupPartition, GroupRules, JobState, Refused, Settle};
 use mortarmq_types::{Cause, KeyHash, Mutant, Seq, TopicTime, mutants};
 use proptest::prelude::{Just, Strategy, any};
 use proptest::prop_oneof;
@@ -231,6 +231,33 @@ impl Pair<'_> {
         }
     }
 
+    /// Cancels the message of one of the latest deliveries after its run, if it is leased.
+    pub(super) fn cancel_after_run(&mut self, which: usize) {
+        let Some(&(seq, _)) = self.deliveries.iter().rev().nth(which) else { return };
+        let is_leased = self.model.job(seq, self.cluster_ms).0 == JobState::Leased && self.model.reposition.is_none();
+        assert_eq!(self.real.cancel_after_run(Seq::new(seq)), is_leased, "message {seq}");
+
+        if is_leased {
+            assert!(self.real.is_canceled_after_run(Seq::new(seq)), "message {seq}");
+            self.model.message_mut(seq).deliveries.last_mut().unwrap().is_last_run = true;
+            self.saw("cancel after run".to_owned());
+        }
+    }
+
+    pub(super) fn save(&mut self, which: usize, is_advanced: bool) {
+        let Some(seq) = save(&mut self.real, which, is_advanced) else { return };
+        let message = self.model.message_mut(seq.get());
+        message.deliveries.last_mut().unwrap().has_saved = true;
+
+        if is_advanced {
+            let case = if message.alone { "step ends isolation" } else { "step" };
+            message.attempt = 1;
+            message.given_back = 0;
+            message.alone = false;
+            self.saw(case.to_owned());
+        }
+    }
+
     pub(super) fn compare_jobs(&self) {
         let index = Known { model: &self.model, to: 0 };
         for seq in 1..=self.model.last_seq() {
@@ -244,6 +271,16 @@ impl Pair<'_> {
         assert_eq!(self.real.next_deferred().map(|at| (at.due.get(), at.seq.get())), deferred.first().copied());
         assert_eq!(self.real.limited_entries(&self.rules), u64::from(self.model.limited_entries(&self.rules)));
     }
+}
+
+/// Saves a step under one of the live leases, if there is one, and returns its message.
+pub(super) fn save(real: &mut GroupPartition, which: usize, is_advanced: bool) -> Option<Seq> {
+    let (seq, _) = real.leases().nth(which.checked_rem(real.in_flight() as usize)?)?;
+    real.mark_begun(seq);
+    if is_advanced {
+        real.reset_attempts(seq);
+    }
+    Some(seq)
 }
 
 fn delay(ms: impl Strategy<Value = u64>) -> impl Strategy<Value = Delay> {
@@ -260,6 +297,8 @@ pub(super) fn job_command() -> impl Strategy<Value = Command> {
         40 => command(),
         2 => (0_u64..1000).prop_map(|which| Command::ChangeJob { which, delay: None }),
         2 => (0_usize..6).prop_map(|which| Command::CancelLeased { which }),
+        1 => (0_usize..6).prop_map(|which| Command::CancelAfterRun { which }),
+        4 => (any::<usize>(), proptest::bool::weighted(0.3)).prop_map(|(which, is_advanced)| Command::Save { which, is_advanced }),
         5 => (0_u64..1000, delay(ms)).prop_map(|(which, delay)| Command::ChangeJob { which, delay: Some(delay) }),
         2 => (any::<usize>(), delay(1_u64..1500))
             .prop_map(|(which, delay)| Command::Settle { which, how: Settle::Postpone(delay), twist: Twist::None }),
@@ -277,6 +316,11 @@ fn p4_jobs_match_the_model() {
     cases.extend(
         [
             "cancel leased",
+            "cancel after run",
+            "postpone Canceled(Released)",
+            "nack Canceled(Nacked)",
+            "step",
+            "step ends isolation",
             "ack canceled",
             "extend canceled",
             "due Canceled(LeaseExpired)",

@@ -87,6 +87,14 @@ enum Command {
     CancelLeased {
         which: usize,
     },
+    CancelAfterRun {
+        which: usize,
+    },
+    /// Saves a step under one of the live leases.
+    Save {
+        which: usize,
+        is_advanced: bool,
+    },
     Restore,
     /// Turns on requeueing, and makes the pulls of member 0 visibility timeouts in batches by key.
     Upgrade,
@@ -245,6 +253,8 @@ impl Pair<'_> {
             Command::Trim { below, budget } => self.trim(*below, *budget),
             Command::ChangeJob { which, delay } => self.change_job(*which, *delay),
             Command::CancelLeased { which } => self.cancel_leased(*which),
+            Command::CancelAfterRun { which } => self.cancel_after_run(*which),
+            Command::Save { which, is_advanced } => self.save(*which, *is_advanced),
             Command::Restore => self.restore(),
             Command::Upgrade => self.rules.queue_end = Some(Seq::new(self.model.last_seq() + 1)),
         }
@@ -536,7 +546,8 @@ impl Pair<'_> {
         let (late, expires) = (entry.fell_due().get(), entry.expires_at_ms);
         // A leased message is already ordered, so its due time no longer matters.
         let expected = if message.status == Status::Waiting { message.late } else { 0 };
-        assert_eq!((late, expires), (expected, message.fact.expires_at_ms), "message {seq}");
+        assert_eq!((late, entry.has_begun()), (expected, message.has_begun()), "message {seq}");
+        assert!(message.has_begun() || expires == message.fact.expires_at_ms, "the expiry of message {seq}");
         assert_eq!((entry.attempt.get(), entry.cause), (message.attempt, message.cause), "message {seq}");
         assert_eq!((entry.previous.get(), entry.alone), (previous, message.alone), "message {seq}");
         let behind = entry.requeued().map_or(0, |requeued| seq + u64::from(requeued.distance.get()));
@@ -567,7 +578,10 @@ impl Pair<'_> {
             Command::Restore => "packed: restored".to_owned(),
             Command::Settle { .. } => "packed: settle".to_owned(),
             Command::EndMember { .. } => "packed: member ends".to_owned(),
-            Command::ChangeJob { .. } | Command::CancelLeased { .. } => "packed: job".to_owned(),
+            Command::ChangeJob { .. }
+            | Command::CancelLeased { .. }
+            | Command::CancelAfterRun { .. }
+            | Command::Save { .. } => "packed: job".to_owned(),
             Command::Trim { .. } => "packed: trim".to_owned(),
             Command::Publish { .. } | Command::Lease { .. } | Command::Pass { .. } | Command::PassToNextDue => return,
             Command::EndDue { .. } | Command::SetMaxAttempts { .. } | Command::GoOn { .. } | Command::Upgrade => return,

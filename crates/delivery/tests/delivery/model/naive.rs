@@ -107,6 +107,9 @@ pub(crate) struct Delivery {
     pub(crate) settled: Option<(Settle, u64)>,
     /// Whether the message was canceled during this delivery.
     pub(crate) is_canceled: bool,
+    /// Whether the message was canceled after this delivery.
+    pub(crate) is_last_run: bool,
+    pub(crate) has_saved: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -633,7 +636,17 @@ impl Model {
         let message = self.message_mut(seq);
         let previous = message.deliveries.last().map_or(0, |delivery| delivery.id);
         let (member, grant) = (request.member, request.grant);
-        message.deliveries.push(Delivery { id, member, grant, deadline, together, settled: None, is_canceled: false });
+        message.deliveries.push(Delivery {
+            id,
+            member,
+            grant,
+            deadline,
+            together,
+            settled: None,
+            is_canceled: false,
+            is_last_run: false,
+            has_saved: false,
+        });
         message.status = Status::Leased;
         message.behind = 0;
         message.is_received |= request.visibility.is_some();
@@ -837,6 +850,7 @@ impl Model {
             _ if self.message(seq).deliveries.last().unwrap().is_canceled => End::Canceled(why.cause()),
             Why::Rejected => End::Dead(Death::Rejected),
             _ if counts && is_last => End::Dead(Death::Exhausted(why.cause())),
+            _ if self.message(seq).deliveries.last().unwrap().is_last_run => End::Canceled(why.cause()),
             _ if seq < self.kept_from => End::Trimmed(why.cause()),
             Why::Unreadable => End::Held,
             _ => End::Ended(why.cause()),
@@ -910,8 +924,13 @@ impl Message {
         !self.status.is_settled()
     }
 
+    /// Whether the message has saved a step since it was enqueued.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.status.is_passed() && self.deliveries.iter().any(|delivery| delivery.has_saved)
+    }
+
     fn has_expired(&self, now: u64) -> bool {
-        (1..=now).contains(&self.fact.expires_at_ms)
+        !self.has_begun() && (1..=now).contains(&self.fact.expires_at_ms)
     }
 
     fn answer_past(&self, id: u64, how: Settle, now: u64) -> Vec<Result<Settled, SettleError>> {

@@ -27,6 +27,8 @@ struct SaveBody<'a> {
     drop: Option<Bounded<String, ITEMS_MAX>>,
     #[serde(default)]
     number: u32,
+    #[serde(default)]
+    advanced: bool,
 }
 
 /// The values that a read selects.
@@ -75,7 +77,7 @@ impl Selection {
 
 /// The action that the body of a save asks for.
 pub(in crate::routes) fn parse_save(bytes: &[u8]) -> Result<SettleKind, Refusal> {
-    let SaveBody { values: Fields(values), pages: Fields(pages), drop, number } = body::parse(bytes)?;
+    let SaveBody { values: Fields(values), pages: Fields(pages), drop, number, advanced } = body::parse(bytes)?;
     let prefixes = drop.map(|Bounded(prefixes)| prefixes).unwrap_or_default();
     if !(1..=ITEMS_MAX).contains(&(values.len() + pages.len() + prefixes.len())) {
         return Err(Refusal::parameter(format!("values required: send 1 to {ITEMS_MAX}, counting pages and drops")));
@@ -92,7 +94,7 @@ pub(in crate::routes) fn parse_save(bytes: &[u8]) -> Result<SettleKind, Refusal>
     for (name, value) in &values {
         details.push(encode(name, SaveEvent::Value(SavedValue { number, name, json: value.get() }))?);
     }
-    Ok(SettleKind::Save { values: details })
+    Ok(SettleKind::Save { values: details, is_advanced: advanced })
 }
 
 fn encode(name: &str, event: SaveEvent<'_>) -> Result<String, Refusal> {

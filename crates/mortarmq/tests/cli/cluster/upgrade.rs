@@ -45,6 +45,7 @@ fn readmission_finishes_upgrade() {
     let save = "ack?settle=save&receipt_handle=0:0:1";
     for (route, body) in [
         (save, json!({"drop": ["a"]})),
+        (save, json!({"values": {"a": 1}, "advanced": true})),
         (save, json!({"pages": {"a": 1}})),
         ("jobs/0/0/retry", json!({"from_step": "a"})),
     ] {

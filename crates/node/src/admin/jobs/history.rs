@@ -31,6 +31,7 @@ pub(super) fn add(
                 view.started_at_ms = Some(event.wall.get());
             }
             LedgerKind::LeaseEnded(cause) if cause.counts() => {
+                attempts = attempts.min(event.attempt.get());
                 view.last_error = Some(if event.detail.is_empty() { cause.word().to_owned() } else { event.detail });
             }
             LedgerKind::LeaseEnded(_) => {
@@ -42,7 +43,12 @@ pub(super) fn add(
                 attempts += 1;
                 end = Some(event);
             }
-            LedgerKind::Acked | LedgerKind::Dead(_) | LedgerKind::Dropped(_) => end = Some(event),
+            LedgerKind::Acked | LedgerKind::Dead(_) => {
+                // A step may have reset the attempts during the lease.
+                attempts = attempts.min(event.attempt.get());
+                end = Some(event);
+            }
+            LedgerKind::Dropped(_) => end = Some(event),
             LedgerKind::Redriven | LedgerKind::Replayed => {
                 attempts = 0;
                 end = None;

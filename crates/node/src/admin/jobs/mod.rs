@@ -257,10 +257,11 @@ impl Admin {
         response.warnings.extend(view::scope_warning(engine.base.state(), &job, &response.view));
 
         let mut needs_read = has_history(status);
+        let is_dropped = status.state == DeliveryState::Settled && !matches!(action, JobAction::Reschedule { .. });
         if status.state == DeliveryState::Canceled {
             // The ledger has no event for it until its lease ends.
             self.waiters.wake_jobs(job.topic, job.partition, job.seq..job.seq.next());
-        } else if code == JobCode::Done && matches!(action, JobAction::Cancel | JobAction::CancelRunning) {
+        } else if code == JobCode::Done && is_dropped {
             history::set_dropped(&mut response.view, DropReason::Canceled);
             needs_read = attempts > 0;
         }

@@ -85,7 +85,7 @@ pub(super) fn explain(
     let Some(wait) = &mut view.waiting else { return };
     if current.due.is_some() {
         wait.remedy = Some(format!("wait, or run it now: {}", command("run", state, job, job.seq)));
-    } else if wait.reason == <&str>::from(WaitReason::KeyOrder)
+    } else if [WaitReason::KeyOrder, WaitReason::UniqueJob].map(<&str>::from).contains(&wait.reason.as_str())
         && let Some(blocker) = wait.sequence
     {
         let command = command("status", state, job, Seq::new(blocker));

@@ -159,7 +159,10 @@ fn values_outlast_a_long_sleep_and_are_never_lost_in_silence() {
     jobs.enqueue(20);
     jobs.work_in_steps(
         "default",
-        &[&SettleKind::Save { values: vec![value] }, &SettleKind::Postpone { delay_ms: 8 * DAY_MS }],
+        &[
+            &SettleKind::Save { values: vec![value], is_advanced: false },
+            &SettleKind::Postpone { delay_ms: 8 * DAY_MS },
+        ],
     );
 
     jobs.pass_days(9);

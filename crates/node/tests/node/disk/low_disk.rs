@@ -63,7 +63,8 @@ fn rule_8_low_disk_rejects_only_publishes_and_saves() {
         let deliveries = rig.take_deliveries();
         assert!(!deliveries.is_empty(), "deliveries go on behind {acked}");
         for delivery in deliveries {
-            let save = settle(1, &delivery, SettleKind::Save { values: vec!["0 page\n1".to_owned()] });
+            let save =
+                settle(1, &delivery, SettleKind::Save { values: vec!["0 page\n1".to_owned()], is_advanced: false });
             assert_eq!(codes(&request(&mut rig, save)), [(ErrorCode::StorageHighWatermark, Outcome::Refused)]);
             assert!(is_acked(&request(&mut rig, settle(1, &delivery, SettleKind::Ack))), "acks go on");
             acked += 1;

@@ -56,6 +56,10 @@ fn unsettled(state: &State, queue: &Group) -> (u64, BTreeMap<(usize, Seq), JobSt
             let has_expired =
                 state.has(Rule::ExpiredMessagesFreeLimits) && job.expires_at.is_some_and(|end| end <= now.cluster);
             match job.state {
+                JobState::Ready if own.has_begun(seq) => {
+                    ready += 1;
+                    others.insert((number, seq), JobState::Ready);
+                }
                 JobState::Ready => ready += 1,
                 JobState::Settled => {}
                 JobState::Retrying | JobState::Delayed if has_expired => {}

@@ -64,6 +64,7 @@ impl Waiter<'_> {
             }),
             WaitReason::Isolation => self.is_excluded_by_isolation(wait.seq.is_some()),
             WaitReason::MaxLeasesPerKey | WaitReason::KeyInterval => self.limits_key(wait),
+            WaitReason::UniqueJob => wait.seq.is_some_and(|seq| self.holds_key(seq)),
             WaitReason::KeyOrder => wait.seq.is_some_and(|seq| self.blocks_key(seq)),
             WaitReason::Backoff => {
                 let has_timer = |due| {
@@ -102,7 +103,11 @@ impl Waiter<'_> {
         for (seq, entry) in self.deliveries.unsettled() {
             let is_waiting = matches!(entry.state, MessageState::Waiting { .. })
                 && !self.is_at_lease_limit(entry.key_hash)
-                && !self.is_in_interval(entry.key_hash);
+                && !self.is_in_interval(entry.key_hash)
+                && !self.deliveries.key_holder(entry.key_hash, seq).is_some_and(|holder| {
+                    self.holds_key(holder)
+                        && self.deliveries.lease_of(holder).is_some_and(|it| it.key_hash == entry.key_hash)
+                });
             if is_waiting && !(is_ordered && entry.key_hash.is_some()) {
                 return Some(seq);
             }
@@ -122,6 +127,11 @@ impl Waiter<'_> {
         };
         let mut backlog = (self.deliveries.position().get()..=self.stored.last_seq.get()).map(Seq::new);
         heads.into_values().flatten().next().or_else(|| backlog.find(is_new))
+    }
+
+    /// Whether a message may keep others of its key waiting between its runs.
+    fn holds_key(&self, seq: Seq) -> bool {
+        self.deliveries.has_begun(seq) && self.stored.facts().uniqueness(seq) == Uniqueness::Unique
     }
 
     /// Whether the key of the message that a wait names is at the limit that it states.

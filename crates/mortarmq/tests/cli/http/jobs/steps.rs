@@ -57,6 +57,53 @@ fn p1_only_a_live_lease_saves_and_every_later_run_sees_it() {
 }
 
 #[test]
+fn step_that_succeeds_resets_the_attempts() {
+    let (_node, mail) = queue(json!({"max_attempts": 2}));
+    enqueue(&mail);
+    mail.settle(&mail.take(""), "settle=nack&delay_ms=1").expect(204);
+
+    for page in 0..3 {
+        let message = mail.take("wait=5s");
+        assert_eq!(status(&mail, 0)["attempts"], 2);
+        send_save(&mail, &message, &json!({"values": {"page": page}, "advanced": true})).expect(204);
+        assert_eq!(status(&mail, 0)["attempts"], 1);
+        mail.settle(&message, "settle=nack&delay_ms=1").expect(204);
+    }
+
+    let message = mail.take("wait=5s");
+    send_save(&mail, &message, &json!({"values": {"page": 3}, "advanced": true})).expect(204);
+    mail.settle(&message, "settle=ack").expect(204);
+    assert_fields(&status(&mail, 0), json!({"state_name": "done", "attempts": 1}));
+}
+
+#[test]
+fn p4_successor_names_the_unique_job_that_has_begun() {
+    let (_node, mail) = queue(json!({"preset": "jobs"}));
+    let enqueue_unique = || {
+        let message = json!({"payload": {}, "key": "sync", "headers": {"mortarmq-unique": "mail"}});
+        let stored = mail.post("/produce/batch", json!({"messages": [message]}).to_string()).json();
+        format!("/v1/jobs/{}", stored["messages"][0]["id"].as_str().unwrap())
+    };
+
+    let first = enqueue_unique();
+    let message = mail.take("wait=5s");
+    enqueue_unique();
+    save(&mail, &message, json!({"begin": null})).expect(204);
+    mail.settle(&message, "settle=postpone&delay_ms=1h").expect(204);
+
+    enqueue_unique();
+    wait_for(LONG, || (status(&mail, 1)["cause"] == "superseded").then_some(()));
+    assert_eq!(status(&mail, 0)["state_name"], "delayed");
+    assert_fields(&status(&mail, 2)["waiting"], json!({"reason": "unique_job", "sequence": 1}));
+
+    mail.api.post(&format!("{first}/reschedule?delay_ms=0"), json!({})).expect(200);
+    mail.settle(&mail.take("wait=5s"), "settle=ack").expect(204);
+    assert_eq!(status(&mail, 0)["state_name"], "done");
+    mail.take("wait=5s");
+    assert_eq!(status(&mail, 2)["state_name"], "running");
+}
+
+#[test]
 fn delayed_save_replaces_no_later_one() {
     let (_node, mail) = queue(json!({}));
     let job = enqueue(&mail);

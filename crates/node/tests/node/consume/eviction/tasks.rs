@@ -74,7 +74,7 @@ impl Queue {
     fn wait_for_children(&mut self, parent: &Delivery, children: &[&Delivery]) {
         let ids: Vec<_> = children.iter().map(|child| self.id_of(child)).collect();
         let value = SavedValue { number: 1, name: "waiting_for", json: &json!(ids).to_string() }.encode().unwrap();
-        self.end(std::slice::from_ref(parent), &SettleKind::Save { values: vec![value] });
+        self.end(std::slice::from_ref(parent), &SettleKind::Save { values: vec![value], is_advanced: false });
         self.end(std::slice::from_ref(parent), &SettleKind::Postpone { delay_ms: HOUR_MS });
     }
 

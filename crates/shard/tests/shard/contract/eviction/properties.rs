@@ -1,6 +1,7 @@
 //! What a user expects of any combination of queue settings and groups. Unlike the models, these properties repeat no rule of the
 //! implementation. Apply version 3 breaks each of them.
 
+mod begun;
 mod fairness;
 mod lifetime;
 mod second_group;
@@ -60,7 +61,7 @@ const DELAYED_MAX: u64 = 6;
 #[ignore = "slow"]
 fn properties_hold_for_all_queue_settings() {
     for seed in 0..if std::env::var_os("MORTARMQ_FULL").is_some() { 2000 } else { 300 } {
-        for apply_version in [4, 5] {
+        for apply_version in [4, 5, 6] {
             assert_eq!(World::play(seed, apply_version), BTreeSet::new(), "seed {seed} at version {apply_version}");
         }
     }
@@ -213,7 +214,7 @@ impl World {
             return false;
         }
         let values = vec!["a".to_owned(), "b".repeat(VALUE_BYTES_MAX)];
-        let item = SettleItem { kind: SettleKind::Save { values: values.clone() }, ..item.clone() };
+        let item = SettleItem { kind: SettleKind::Save { values: values.clone(), is_advanced: false }, ..item.clone() };
         let applied = self.run(&Command::Settle(Settle { group, items: vec![item] }));
 
         let is_done = applied.outcomes == [Outcome::Settled(vec![SettleCode::Done])];

@@ -183,7 +183,9 @@ impl Model {
 
         match change.action {
             JobAction::Cancel => self.take_out(id, number, seq, DropReason::Canceled),
-            JobAction::CancelRunning => unreachable!("the model of a partition covers it"),
+            JobAction::CancelRunning | JobAction::CancelAfterRun => {
+                unreachable!("the model of a partition covers these")
+            }
             JobAction::Reschedule { delay_ms } => {
                 let is_delayed = state == JobState::Delayed;
                 if (is_delayed || delay_ms > 0) && !self.may_defer(place) {

@@ -33,9 +33,9 @@ enum Property {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Job {
-    key: u8,
-    is_unique: bool,
+pub(super) struct Job {
+    pub(super) key: u8,
+    pub(super) is_unique: bool,
 }
 
 /// A task whose topic has one partition.
@@ -144,21 +144,9 @@ impl Task {
         let rng = &mut self.history.rng;
         let job = Job { key: *rng.pick(b"aab"), is_unique: self.is_unique != rng.one_in(4) };
         let times = Times { delay_ms: *rng.pick(&[0, 0, 0, DAY_MS, 10 * DAY_MS]), ttl_ms: 0 };
-        let record = NewRecord {
-            producer_id: ProducerId::ZERO,
-            producer_seq: ProducerSeq::ZERO,
-            key: &[job.key],
-            has_headers: true,
-            body: &job.body(),
-        };
-
-        let mut run = PublishRunBuilder::default();
-        run.add_timed(TOPIC, Partition::ZERO, RecordSizes::of_value(10), &record, times);
-        let mut batch = BatchBuilder::default();
-        batch.add_run(&run.take().unwrap());
 
         self.jobs.insert(self.history.topic().partitions[0].last_seq.next(), job);
-        let applied = self.history.apply(batch);
+        let applied = self.history.apply(job.publish(times));
         self.check_drops(&applied);
     }
 
@@ -247,6 +235,23 @@ impl Task {
 }
 
 impl Job {
+    /// A batch that enqueues the job.
+    pub(super) fn publish(self, times: Times) -> BatchBuilder {
+        let record = NewRecord {
+            producer_id: ProducerId::ZERO,
+            producer_seq: ProducerSeq::ZERO,
+            key: &[self.key],
+            has_headers: true,
+            body: &self.body(),
+        };
+
+        let mut run = PublishRunBuilder::default();
+        run.add_timed(TOPIC, Partition::ZERO, RecordSizes::of_value(10), &record, times);
+        let mut batch = BatchBuilder::default();
+        batch.add_run(&run.take().unwrap());
+        batch
+    }
+
     /// The key, one header and an empty value, as on the wire.
     fn body(self) -> Vec<u8> {
         let name = if self.is_unique { UNIQUE_HEADER } else { DISTINCT_HEADER };
