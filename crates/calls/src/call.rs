@@ -1,6 +1,7 @@
 //! Calls: requests that belong to no connection. Any node accepts them and routes them to the leader.
 
 use mortarmq_admin_api::{DeadJob, WorkerName};
+use mortarmq_shard::command::StartStep;
 use mortarmq_shard::{LeaseStyle, PublishRun, Published, Routed, SettleKind};
 use mortarmq_types::{DeliveryId, MemberId, Partition, Position, Seq, TopicIncarnation};
 use serde::{Deserialize, Serialize};
@@ -33,6 +34,9 @@ pub enum Call {
         /// The [encoded](mortarmq_shard::ledger::JobResult) result of the acked job.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         result: Option<String>,
+        /// Makes the messages the children of the only lease's job, which is not acked. A repeat gets [`CallResponse::Settled`].
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        start: Option<Box<StartStep>>,
     },
     /// Runs a query.
     Query(Query),

@@ -114,7 +114,9 @@ impl Pace {
 impl BodyLimit {
     pub(crate) fn of(route: &str) -> Self {
         let (accepted, kept) = match route {
-            "/v1/topics/{topic}/produce/batch" | "/v1/topics/{topic}/transaction" => (BATCH_BYTES, BATCH_BYTES),
+            "/v1/topics/{topic}/produce/batch" | "/v1/topics/{topic}/transaction" | "/v1/topics/{topic}/start" => {
+                (BATCH_BYTES, BATCH_BYTES)
+            }
             "/v1/topics/{topic}/produce" | "/v1/topics" | "/v1/topics/{topic}" => (MESSAGE_BYTES, MESSAGE_BYTES),
             "/v1/topics/{topic}/sqs" | "/v1/topics/{topic}/schedules/{name}" | "/v1/topics/{topic}/ack" => {
                 (MESSAGE_BYTES, MESSAGE_BYTES)

@@ -42,7 +42,10 @@ pub use declarations::{AppDeclaration, AppDeclared, Phase, TaskDeclaration};
 pub use exchanges::{
     CreatedExchange, DefinedExchange, Page, RouteEntry, VisibleExchanges, check_binding, check_exchange,
 };
-pub use jobs::{JOBS_AT_ONCE, JobCursor, JobList, JobSelection, ListedJob, Postponed, TaskJobSelection, TaskJobs};
+pub use jobs::{
+    JOBS_AT_ONCE, JobCursor, JobList, JobSelection, ListedJob, Postponed, Progress, RunningJob, TaskJobSelection,
+    TaskJobs, TreeCancel,
+};
 pub use limits::{Limits, Permit};
 pub use links::Parent;
 pub use messages::{Message, Messages, Publish, Receive, Stored, Visibility, random_id};

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use mortarmq_admin_api::{PlanSteps, ShardView, ShardsView};
 use mortarmq_calls::{Failure, FamilyLoad, NewPlan, OrObjections, operations, queries};
+use mortarmq_shard::Rule;
 use mortarmq_shard::placement::plan::{Goal, SHARDS_WITH_TOPICS_IN_ZERO_MAX};
 use mortarmq_types::ShardId;
 use mortarmq_wire::ErrorCode;
@@ -29,6 +30,24 @@ impl Queue {
 
         let (_, response) = self.admin(caller, operations::StartPlan { plan }).await?;
         Ok(response.map(|steps| PlanSteps { large_families: spread.large_families, ..steps }))
+    }
+
+    /// Checks that a topic can be untied. Its shard checks again, but can then only keep the ties in silence.
+    ///
+    /// # Errors
+    /// While it shares unfinished parents and children with another topic.
+    pub async fn check_untie(&self, caller: &Caller, topic: &str) -> Result<(), Failure> {
+        if !self.has(Rule::ParentsKnowChildren) {
+            return Ok(());
+        }
+
+        let relatives = self.query(caller, queries::Relatives { topic: topic.to_owned() }).await.result?;
+        let Some(other) = relatives.first() else { return Ok(()) };
+        let text = format!(
+            "{topic:?} and {other:?} have unfinished jobs with children in the other: \
+             move them together, or untie them once those jobs have ended"
+        );
+        Err(Failure::new(ErrorCode::MalformedPayload, text))
     }
 
     /// The shards, for a request whose checks need their sizes and leaders. None if they cannot be listed.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use mortarmq_calls::refusal::unexpected_response;
 use mortarmq_calls::{Call, CallResponse, Failure, GroupName, Receipt, Settlement};
 use mortarmq_shard::Listing;
-use mortarmq_shard::command::ITEMS_MAX;
+use mortarmq_shard::command::{ITEMS_MAX, StartStep};
 use mortarmq_wire::{ErrorCode, Outcome};
 
 use crate::access::login::Caller;
@@ -48,6 +48,22 @@ impl Queue {
         target: &str,
         publish: &Publish,
     ) -> Result<Transacted, Failure> {
+        self.run_transaction(caller, acks, None, target, publish).await?.ok_or_else(|| {
+            let text =
+                "the messages are acked, probably by this request: the leader changed before it reported the result";
+            Failure::new(ErrorCode::QuorumLost, text)
+        })
+    }
+
+    /// As [`Self::transact`]. With `start`, the lease goes on. Returns `None` if an interrupted attempt may have committed it.
+    pub(crate) async fn run_transaction(
+        &self,
+        caller: &Caller,
+        acks: Acks<'_>,
+        start: Option<&StartStep>,
+        target: &str,
+        publish: &Publish,
+    ) -> Result<Option<Transacted>, Failure> {
         let target = &*resolve_reply_address(target);
         caller.require_move(acks.topic, target)?;
         check_group(acks.group)?;
@@ -65,26 +81,24 @@ impl Queue {
             let run = self.validated_run(target, &listing, publish, bodies).await?;
             let group = GroupName { topic: source.id, name: acks.group.to_owned() };
             let (acks, result) = (acks.receipts.to_vec(), acks.result.map(str::to_owned));
-            let reply = self.call(Call::Transaction { group, acks, run, result }, Outcome::Unknown).await;
-            match reply.result? {
-                CallResponse::Published(messages) => Ok(Transacted::Stored(Stored {
+            let start = start.cloned().map(Box::new);
+            let reply = self.call(Call::Transaction { group, acks, run, result, start }, Outcome::Unknown).await;
+            Ok(Some(match reply.result? {
+                CallResponse::Published(messages) => Transacted::Stored(Stored {
                     position: reply.position,
                     topic: listing.id,
                     topic_name: target.to_owned(),
                     messages,
-                })),
+                }),
                 CallResponse::AlreadyAcked { is_committed } => {
-                    Ok(Transacted::AlreadyAcked { is_committed: Some(is_committed) })
+                    Transacted::AlreadyAcked { is_committed: Some(is_committed) }
                 }
                 CallResponse::Settled(results) if results == [Settlement::Duplicate] => {
-                    Ok(Transacted::AlreadyAcked { is_committed: None })
+                    Transacted::AlreadyAcked { is_committed: None }
                 }
-                CallResponse::Settled(_) => {
-                    let text = "the messages are acked, probably by this request: the leader changed before it reported the result";
-                    Err(Failure::new(ErrorCode::QuorumLost, text))
-                }
-                _ => Err(unexpected_response()),
-            }
+                CallResponse::Settled(_) => return Ok(None),
+                _ => return Err(unexpected_response()),
+            }))
         };
         let with_source =
             |source: Arc<Listing>| self.with_listing(target, move |listing| attempt(Arc::clone(&source), listing));

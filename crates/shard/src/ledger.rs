@@ -23,9 +23,11 @@
 
 mod death_detail;
 mod saved_value;
+mod started_children;
 
 pub use death_detail::DeathDetail;
 pub use saved_value::{SaveError, SaveEvent, SavedValue, VALUE_BYTES_MAX};
+pub use started_children::StartedChildren;
 
 use crate::rule::Rule;
 use bytes::{Buf, BufMut, Bytes, BytesMut};

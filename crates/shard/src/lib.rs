@@ -34,6 +34,7 @@ pub mod names;
 pub mod nodes;
 pub mod outcome;
 pub mod overview;
+pub mod parents;
 pub mod placement;
 pub mod producer;
 pub mod profile;

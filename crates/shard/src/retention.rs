@@ -329,7 +329,7 @@ impl State {
         let Some(below) = self.trim_target(topic, partition, time, pace) else {
             let found = self.topics.get(&topic)?;
             let stored = found.partitions.get(partition.index())?;
-            return Some(self.history_target(found, partition.index(), time))
+            return Some(self.history_target(topic, partition.index(), time))
                 .filter(|below| *below > stored.kept.history_from);
         };
         let (found, number) = (&self.topics[&topic], partition.index());

@@ -263,6 +263,11 @@ rules! {
     StepsResetAttempts, since 6;
     /// Before, a cancel either stopped a running job or left it alone.
     CancelWaitsForRun, since 6;
+
+    // Version 6: children and waits.
+
+    /// Before, a job's children were plain publishes, and only the node that had accepted a wait knew of it.
+    ParentsKnowChildren, since 6;
 }
 
 impl Rule {

@@ -192,6 +192,7 @@ impl StateSnapshot {
             topic::lifetimes::put(out, self);
             topic::uniqueness::put(out, self);
             topic::declarations::put(out, self);
+            topic::parents::put(out, self);
             families::put_ties(out, &self.ties);
             families::put_reserved(out, &self.dead_letter_ids);
             section::put(out, Section::Lineage, |out| lineage::put(out, &self.catalog.lineage));
@@ -267,6 +268,7 @@ fn take_state(reader: &mut Reader, tables: &mut Tables, unchanged: &mut Unchange
         topic::lifetimes::take(reader, &mut state)?;
         topic::uniqueness::take(reader, &mut state)?;
         topic::declarations::take(reader, &mut state)?;
+        topic::parents::take(reader, &mut state)?;
         families::take_ties(reader, &mut state)?;
         families::take_reserved(reader, &mut state)?;
         let mut body = reader.section(Section::Lineage)?;

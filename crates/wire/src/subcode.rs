@@ -24,6 +24,8 @@ pub enum Subcode {
     SchemaIncompatible,
     /// the request used plain HTTP on a listener that requires TLS
     TlsRequired,
+    /// the request ties topics of different shards, and the broker is moving them into one
+    TopicsMoving,
 }
 
 impl Subcode {

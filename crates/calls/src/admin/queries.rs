@@ -219,6 +219,11 @@ table! {
         target: Target::AllShards, audience: Audience::Admins
     }
 
+    /// The names of the other topics with which a topic shares unsettled parents and their children. Needs apply version 6.
+    Relatives(topic: String) -> Vec<String> {
+        target: Target::Topic(topic), audience: Audience::Admins
+    }
+
     /// The names of the topics in the family of one topic.
     Family(topic: String) -> Vec<String> {
         target: Target::Topic(topic), audience: Audience::AnyGrant

@@ -68,7 +68,7 @@ export function cancelButton(job, { label = "Cancel…", isRunning = false, hasC
       otherGroups(job),
     ];
     dangerDialog(`Cancel ${name(job)}`, fields, "Cancel the job", () =>
-      children.checked ? cancelFamily(job) : cancel(job, { running: isRunning }),
+      children.checked ? cancelFamily(job) : cancel(job, { running: isRunning, children: false }),
     );
   };
   return button(label, open, { class: "danger", ...changeGrant(job) });
@@ -154,10 +154,10 @@ async function cancelFamily(job) {
   );
 }
 
-/** @type {(job: Target, options?: { running: boolean }) => Promise<undefined>} */
+/** @type {(job: Target, options?: { running: boolean, children: boolean }) => Promise<undefined>} */
 async function cancel(job, options) {
   try {
-    await change(job, "cancel", options?.running ? options : {});
+    await change(job, "cancel", options);
   } catch (error) {
     if (!(error instanceof ApiError && error.stateName === "canceled")) throw error;
   }

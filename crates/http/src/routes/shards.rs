@@ -87,6 +87,10 @@ pub(crate) async fn move_topic(node: Context, JsonBody(request): JsonBody<MoveTo
         _ => return Err(Refusal::parameter("set exactly one of shard and beside".to_owned())),
     };
 
+    if request.untie {
+        node.queue().check_untie(&node.caller, &request.topic).await?;
+    }
+
     let key = topic_key(&node, request.topic).await?;
     change_move(&node, operations::MoveTopic { request: NewMove { key, to, unties: request.untie } }).await
 }

@@ -53,7 +53,7 @@ pub(crate) enum Command {
         args: Args,
     },
     List(list::Args),
-    /// Drop a waiting job, so that its group never delivers it
+    /// Drop a waiting job and its children, so that its group never delivers it
     ///
     /// Fails if the job has ended, unless it is already canceled, or is running, unless --running is given. Takes up to 1,000 ids.
     #[command(after_help = "Examples:\n  mortarmq jobs cancel orders 0 41")]
@@ -61,9 +61,12 @@ pub(crate) enum Command {
         /// Also cancel a job that is running; its worker stops it after its next renewal
         #[arg(long)]
         running: bool,
-        /// Also cancel the unfinished jobs that its steps have enqueued, and theirs
+        /// Also cancel the unfinished jobs that its steps have started, and theirs; this is the default
         #[arg(long)]
         children: bool,
+        /// Let those jobs continue
+        #[arg(long, conflicts_with = "children")]
+        no_children: bool,
         #[command(flatten)]
         args: Args,
     },
@@ -112,7 +115,8 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
         Command::Status(args) => print_status(&Target::new(args)?, args.rows),
         Command::Result { timeout, args } => print_result(&Target::new(args)?, *timeout),
         Command::List(args) => list::run(args),
-        Command::Cancel { running, children, args } => {
+        Command::Cancel { running, children, no_children, args } => {
+            let children = (*children || *no_children).then_some(*children);
             change(args, Change { verb: "cancel", body: json!({"running": running, "children": children}) })
         }
         Command::Reschedule { delay, args } => change(args, reschedule(*delay)),

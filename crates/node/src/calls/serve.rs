@@ -341,8 +341,12 @@ fn translate(engine: &mut Engine, slot: u64, call: Call) -> Option<Work> {
             let (group_id, items) = settle_items(state, &group, items);
             Some(Work::Request(to, Request::SettleGroup { group: group_id, items }))
         }
-        Call::Transaction { group, acks, run, result } => {
-            let kind = result.map_or(SettleKind::Ack, |result| SettleKind::AckWith { result });
+        Call::Transaction { group, acks, run, result, start } => {
+            let kind = match (start, result) {
+                (Some(step), _) => SettleKind::Start(step),
+                (None, Some(result)) => SettleKind::AckWith { result },
+                (None, None) => SettleKind::Ack,
+            };
             let (group_id, acks) = settle_items(state, &group, acks.into_iter().map(|ack| (ack, kind.clone())));
             Some(Work::Request(to, Request::Transaction { source: Source::Group(group_id), acks, run }))
         }

@@ -7,6 +7,7 @@ use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, Failure, Mov
 use mortarmq_shard::family::Key;
 use mortarmq_shard::placement::{Decision, MoveTarget, NewMove};
 use mortarmq_types::{CommitIndex, MonotonicTime, MoveId, ShardId};
+use mortarmq_wire::Subcode;
 
 use super::Purpose;
 use super::locate::{KeyLocation, locate_key};
@@ -254,7 +255,7 @@ impl Tie {
 
 fn waiting_for(what: &str) -> TieStatus {
     let text = format!("the request ties topics of different shards, and waits for {what}; nothing was stored: retry");
-    TieStatus::Waiting(back_pressure(&text))
+    TieStatus::Waiting(back_pressure(&text).with_subcode(Subcode::TopicsMoving))
 }
 
 fn response_of(reply: CallReply) -> Option<QueryResponse> {

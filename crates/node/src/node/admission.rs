@@ -2,7 +2,7 @@
 
 use mortarmq_calls::{Failure, Request};
 use mortarmq_shard::command::{CreateTopic, ITEMS_MAX, OwnerAction, OwnerCommand};
-use mortarmq_shard::{Command, SettleItem};
+use mortarmq_shard::{Command, SettleItem, SettleKind};
 use mortarmq_types::Mutant;
 use mortarmq_wire::ErrorCode;
 
@@ -144,7 +144,7 @@ impl Node {
 /// Rejects settles whose command could not be decoded from the log (P11).
 fn check_settles(request: &Request) -> Result<(), Failure> {
     match request {
-        Request::Transaction { acks, .. } if acks.is_empty() || !acks.iter().all(|ack| ack.kind.is_ack()) => {
+        Request::Transaction { acks, .. } if acks.is_empty() || !acks.iter().all(|it| it.kind.is_transactional()) => {
             malformed("a transaction has at least one ack, and no other settle")
         }
         Request::Settle { items, .. }
@@ -161,6 +161,9 @@ fn check_items(items: &[SettleItem]) -> Result<(), Failure> {
     }
     if items.iter().any(|item| item.kind.saved().len() > ITEMS_MAX) {
         return malformed(&format!("a save may contain at most {ITEMS_MAX} values"));
+    }
+    if items.iter().any(|item| matches!(&item.kind, SettleKind::Await { jobs, .. } if jobs.len() > ITEMS_MAX)) {
+        return malformed(&format!("a wait may name at most {ITEMS_MAX} runs of jobs"));
     }
     if items.iter().any(|item| extends_too_long(&item.kind)) {
         return malformed(LEASE_TOO_LONG);

@@ -148,13 +148,17 @@ impl Node {
                     self.forwarder.wake(&self.engine.base, (copy.to.topic, copy.to.partition));
                 }
                 Effect::Feed(ref feed) => self.wake_topic(feed.child),
-                Effect::Ledger(ref event) => self.admin.note_event(&self.engine.base, event),
+                Effect::Ledger(ref event) => {
+                    self.admin.note_event(&self.engine.base, event);
+                    self.tasks.wakes.note_event(&self.engine.base, event);
+                }
                 Effect::Link(_) | Effect::SegmentBytes(_) | Effect::Arriving(..) | Effect::Import(_) => {}
                 Effect::Exported(ref image) => self.family_exported(image),
                 Effect::Adopted(ref topics) => self.family_adopted(now, topics),
                 Effect::Jumped(at, to) => positions.jumps.push_back((at, to)),
                 Effect::TopicDeleted(topic) => {
                     self.tasks.wake_topic(&self.engine.base, topic);
+                    self.tasks.wakes.forget_topic(topic);
                     self.admin.waiters.wake_topic(topic);
                     self.admin.recent_events.forget_topic(topic);
                     self.engine.reads.forget_topic(topic);

@@ -89,6 +89,7 @@ impl Node {
         }
         for topic in image.topics.keys() {
             self.tasks.wake_topic(&self.engine.base, *topic);
+            self.tasks.wakes.forget_topic(*topic);
             self.admin.waiters.wake_topic(*topic);
             self.admin.recent_events.forget_topic(*topic);
         }
@@ -105,6 +106,7 @@ impl Node {
         self.forwarder.wake_all(&self.engine.base);
         for topic in topics {
             self.wake_topic(*topic);
+            self.tasks.wakes.adopt_topic(self.engine.base.state(), *topic);
         }
     }
 }

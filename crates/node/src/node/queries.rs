@@ -172,6 +172,7 @@ impl Node {
             Query::Shards => ShardsView { moves: outgoing_moves.views(state), ..shards::view(engine, cluster) }.into(),
             Query::Loads => plans::loads(state).into(),
             Query::Family(_) => topics::family(state, named().0).into(),
+            Query::Relatives(_) => Vec::from_iter(state.relatives(named().0).map(|it| it.name.clone())).into(),
             Query::FamilySize(key) => MoveResponse::Size(family_size(state, key)).into(),
             Query::LooseTies => MoveResponse::LooseTies(self.forwarder.loose_ties(state)).into(),
             Query::Metadata { names } => {

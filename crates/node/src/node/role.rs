@@ -14,6 +14,7 @@ use crate::node::Node;
 use crate::schedules::publisher::Publisher;
 use crate::tasks::eviction::Evictions;
 use crate::tasks::look_ahead::LookAheads;
+use crate::tasks::wakes::Wakes;
 
 impl Node {
     /// The replica reports a new epoch, leader or role.
@@ -61,6 +62,7 @@ impl Node {
         self.consumers.begin_retries(&self.engine.base);
         for topic in self.engine.base.state().topics.keys() {
             self.tasks.wake_topic(&self.engine.base, *topic);
+            self.tasks.wakes.adopt_topic(self.engine.base.state(), *topic);
         }
         self.calls.router.retry();
         self.announce(now);
@@ -90,6 +92,7 @@ impl Node {
         self.consumers.end_leadership();
         self.tasks.evictions = Evictions::default();
         self.tasks.look_aheads = LookAheads::default();
+        self.tasks.wakes = Wakes::default();
         self.feeds = Feeds::default();
         self.forwarder = Forwarder::default();
         self.move_tasks = MoveTaskRunners::default();

@@ -27,6 +27,7 @@ impl Node {
             self.cluster.repairs.request_repair(&self.engine.base, range, None);
         }
         self.publisher.add_scheduled_messages(&mut self.engine, now);
+        self.tasks.wakes.add_commands(&mut self.engine, now.monotonic);
         self.feeds.add_feeds(&mut self.engine, now);
         self.tasks.look_aheads.add_commands(&mut self.engine);
         self.consumers.add_delivers(&mut self.engine);

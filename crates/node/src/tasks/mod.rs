@@ -7,6 +7,7 @@ pub(crate) mod disk_space;
 pub(crate) mod eviction;
 pub(crate) mod look_ahead;
 pub(crate) mod retention;
+pub(crate) mod wakes;
 
 use mortarmq_types::{GroupId, TopicIncarnation};
 
@@ -16,6 +17,7 @@ use crate::tasks::checkpoint::Checkpoints;
 use crate::tasks::eviction::Evictions;
 use crate::tasks::look_ahead::LookAheads;
 use crate::tasks::retention::RetentionScan;
+use crate::tasks::wakes::Wakes;
 
 /// The state of the background tasks.
 #[derive(Debug, Default)]
@@ -24,6 +26,7 @@ pub(crate) struct Tasks {
     pub(crate) evictions: Evictions,
     pub(crate) look_aheads: LookAheads,
     pub(crate) retention: RetentionScan,
+    pub(crate) wakes: Wakes,
     pub(crate) apply_versions: ApplyVersions,
 }
 

@@ -125,6 +125,7 @@ impl OpenBatch {
                 kind,
                 SettleKind::Extend
                     | SettleKind::Save { .. }
+                    | SettleKind::Start(_)
                     | SettleKind::ExtendFor { lease_ms: 1.. }
                     | SettleKind::Hide { for_ms: 1.. }
             ) {

@@ -1,13 +1,16 @@
 //! The operations on jobs: `ids` finds one, `wait` waits for its end, `change` cancels, reschedules or retries it, `list` pages
-//! through many, `of_tasks` through those of all tasks, and `message` reads their payloads. For steps, `saved` reads a job's values and
-//! `wake` ends its wait for other jobs.
+//! through many, `of_tasks` through those of all tasks, and `message` reads their payloads. For steps, `saved` reads a job's values,
+//! `progress` sums them up, `start` stores its children, `children` cancels them, and `wake` ends its wait for other jobs.
 
 mod change;
+mod children;
 mod ids;
 mod list;
 mod message;
 mod of_tasks;
+mod progress;
 mod saved;
+mod start;
 mod wait;
 mod wake;
 
@@ -19,8 +22,11 @@ use mortarmq_calls::{Failure, JobAddress, JobResponse, QueryReply, queries};
 use mortarmq_shard::Catalog;
 use mortarmq_types::{Partition, Seq};
 
+pub use self::children::TreeCancel;
 pub use self::list::{JobList, JobSelection, ListedJob};
 pub use self::of_tasks::{JobCursor, TaskJobSelection, TaskJobs};
+pub use self::progress::Progress;
+pub use self::start::RunningJob;
 pub use self::wake::Postponed;
 pub(crate) use self::wake::WATCHED_JOBS_MAX;
 use crate::access::Action;

@@ -1,7 +1,8 @@
 //! Runs a postponed job early, once the jobs that it waits for have ended.
 //!
-//! A watch is only in this node's memory. The delay is the guarantee and the wake only saves time, so a watch may give up for any
-//! reason. An early wake is as harmless, because the job checks again.
+//! A wait for jobs of the job's own shard is replicated, and that shard's leader ends it. No leader sees the jobs of another shard, so
+//! this node watches those, only in its memory. The delay is then the guarantee and the wake only saves time, so a watch may give up
+//! for any reason. An early wake is harmless, because the job checks again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,11 +11,15 @@ use std::time::Duration;
 use mortarmq_admin_api::MessageId;
 use mortarmq_calls::{AdminOperation, Failure, JobAddress, JobChange, JobPositions, Query, Receipt, Settlement};
 use mortarmq_shard::command::JobAction;
+use mortarmq_shard::family::Key;
+use mortarmq_shard::parents::JobRun;
+use mortarmq_shard::{Rule, SettleKind};
 use mortarmq_types::{Partition, Seq};
 
 use crate::access::login::Caller;
 use crate::messages::random_id;
 use crate::queue::Queue;
+use crate::work::PATIENCE;
 
 /// A postponement.
 #[derive(Clone, Copy, Debug)]
@@ -30,8 +35,30 @@ pub struct Postponed<'a> {
 type Awaited = (JobAddress, Vec<(Partition, Seq)>);
 
 impl Queue {
-    /// If a postponement has been committed, watches the jobs in `until` for as long as its delay lasts. One that is unknown, or hidden
-    /// from the caller, counts as ended.
+    /// The settle that postpones a job of `topic` until the jobs in `until` have ended, for at most `delay_ms`. One that is unknown, or
+    /// hidden from the caller, counts as ended. If this returns a plain postponement, [`Self::wake_after`] must follow it.
+    pub async fn wait_for(&self, caller: &Caller, topic: &str, delay_ms: u64, until: &[String]) -> SettleKind {
+        let ids = until.iter().filter_map(|id| MessageId::parse(id)).collect();
+        let found = tokio::time::timeout(PATIENCE, self.find_awaited(caller, ids)).await;
+
+        let placement = self.backend.placement();
+        let shard_of = |topic: &str| placement.as_ref().map(|table| table.shard_for(&Key::Name(topic.to_owned())));
+        match found {
+            Ok(Ok(by_topic))
+                if self.has(Rule::ParentsKnowChildren) && by_topic.keys().all(|it| shard_of(it) == shard_of(topic)) =>
+            {
+                let mut jobs = Vec::new();
+                for (of, positions) in by_topic.into_values() {
+                    let topic = of.incarnation.expect("an id names an incarnation");
+                    jobs.extend(positions.into_iter().map(|(partition, seq)| (topic, partition, seq)));
+                }
+                SettleKind::Await { delay_ms, jobs: JobRun::covering(jobs).into() }
+            }
+            Ok(_) | Err(_) => SettleKind::Postpone { delay_ms: delay_ms.min(CHECK_INTERVAL_MS) },
+        }
+    }
+
+    /// If a postponement has been committed, watches the jobs in `until` for as long as its delay lasts.
     pub fn wake_after(
         self: &Arc<Self>,
         caller: &Caller,
@@ -102,6 +129,8 @@ impl Queue {
     }
 }
 
+/// How late a job can be whose watch has given up.
+const CHECK_INTERVAL_MS: u64 = 5 * 60_000;
 /// The jobs that a node watches at once.
 pub(crate) const WATCHED_JOBS_MAX: usize = 1_000_000;
 /// A watch of fewer jobs counts as this many, because it takes a few kilobytes by itself.

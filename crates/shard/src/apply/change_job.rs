@@ -1,7 +1,7 @@
 //! `ChangeJob`: cancels or reschedules one message in one group. Other groups and links are unaffected.
 
 use mortarmq_delivery::{Delay, DropReason, JobStatus, MARKS_MAX, Now, Refused};
-use mortarmq_types::{Attempt, ClusterTime, DeliveryId, GroupId, MemberId, Partition, Seq, TopicIncarnation};
+use mortarmq_types::{Attempt, ClusterTime, DeliveryId, MemberId, Partition, Seq, TopicIncarnation};
 
 use super::record::{Happened, record};
 use super::{capacity, drop_dead, queue};
@@ -9,6 +9,7 @@ use crate::command::{ChangeJob, JobAction};
 use crate::effect::Effect;
 use crate::ledger::LedgerKind;
 use crate::outcome::{JobCode, Outcome, Refusal};
+use crate::parents::Parent;
 use crate::queue::QUEUE_GROUP;
 use crate::rule::Rule;
 use crate::settings::SettingsPatch;
@@ -58,7 +59,8 @@ pub(super) fn apply(state: &mut State, change: &ChangeJob, effects: &mut Vec<Eff
         return Ok(Outcome::Job { code: JobCode::Again, status: before });
     }
 
-    match change_message(state, id, change, effects) {
+    let job = Parent { group: id, partition: change.partition, seq: change.seq };
+    match change_message(state, job, change.action, change.request_id, effects) {
         Ok(()) => Ok(Outcome::Job { code: JobCode::Done, status: status(state)? }),
         Err(Refused::Leased | Refused::Settled | Refused::Unsettled) => {
             Ok(Outcome::Job { code: JobCode::Conflict, status: before })
@@ -87,39 +89,41 @@ pub(super) const fn deferred(kind: LedgerKind, seq: Seq, detail: &str) -> Happen
     Happened { kind, seq, delivery_id: none, attempt: Attempt::ZERO, member: MemberId::ZERO, previous: none, detail }
 }
 
-fn change_message(
+/// Changes a job of a group and a partition that exist.
+pub(super) fn change_message(
     state: &mut State,
-    id: GroupId,
-    change: &ChangeJob,
+    Parent { group: id, partition, seq }: Parent,
+    action: JobAction,
+    request_id: u64,
     effects: &mut Vec<Effect>,
 ) -> Result<(), Refused> {
-    let delay = match change.action {
+    let delay = match action {
         JobAction::Cancel | JobAction::CancelRunning | JobAction::CancelAfterRun => None,
         JobAction::Reschedule { delay_ms } => Some(delay(state, delay_ms)),
     };
     let detail = delay.map(|delay| due_in(delay.ms)).unwrap_or_default();
 
     let now = state.group_now(id);
-    let number = change.partition.index();
+    let number = partition.index();
     let rules = state.rules(&state.groups[&id], number);
-    let index = state.topics[&change.topic].partitions[number].facts();
+    let index = state.topics[&state.groups[&id].topic].partitions[number].facts();
     let own = state.groups.get_mut(&id).expect("looked up by the caller").partitions.make(number);
 
     let happened = if let Some(delay) = delay {
-        own.reschedule(change.seq, delay, &rules, &index, now)?;
-        Some(deferred(LedgerKind::Rescheduled, change.seq, &detail))
-    } else if (change.action == JobAction::CancelRunning && own.cancel_leased(change.seq))
-        || (change.action == JobAction::CancelAfterRun && own.cancel_after_run(change.seq))
+        own.reschedule(seq, delay, &rules, &index, now)?;
+        Some(deferred(LedgerKind::Rescheduled, seq, &detail))
+    } else if (action == JobAction::CancelRunning && own.cancel_leased(seq))
+        || (action == JobAction::CancelAfterRun && own.cancel_after_run(seq))
     {
         None
     } else {
-        let previous = own.cancel(change.seq, &index, now)?;
-        Some(drop_dead::happened(change.seq, previous, DropReason::Canceled, ""))
+        let previous = own.cancel(seq, &index, now)?;
+        Some(drop_dead::happened(seq, previous, DropReason::Canceled, ""))
     };
-    own.remember_request(change.request_id);
+    own.remember_request(request_id);
 
-    state.retime(id, change.partition);
-    record(state, id, change.partition, happened.into_iter(), effects);
+    state.retime(id, partition);
+    record(state, id, partition, happened.into_iter(), effects);
     effects.push(Effect::GroupProgressed(id));
     Ok(())
 }

@@ -122,6 +122,7 @@ pub(super) fn insert(
         has_keys: false,
         uniqueness: Default::default(),
         declarations: Default::default(),
+        parents: Default::default(),
         has_read_group: false,
         producers: Producers::default(),
         keys: Keys::default(),

@@ -38,6 +38,7 @@ pub(super) fn apply(state: &mut State, id: GroupId, effects: &mut Vec<Effect>) -
 /// as far as the remaining steps allow.
 pub(super) fn end(state: &mut State, id: GroupId, left: u32, effects: &mut Vec<Effect>) -> u64 {
     let last_work = state.last_work(id);
+    super::parents::end_group(state, id);
     state.note_deletion(id);
     state.uncount(id);
     let group = state.groups.get_mut(&id).expect("looked up by the caller");

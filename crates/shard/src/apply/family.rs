@@ -27,6 +27,9 @@ pub(super) fn apply(state: &mut State, command: FamilyCommand, effects: &mut Vec
         }
         FamilyCommand::Untie(topic) => {
             check_topics(state, &[topic])?;
+            if state.relatives(topic).next().is_some() {
+                return Err(MoveError::HasRelatives.into());
+            }
             state.ties.untie(topic);
         }
         FamilyCommand::Move(id, step) => {

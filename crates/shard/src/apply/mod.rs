@@ -38,6 +38,7 @@ mod join_group;
 mod member;
 mod move_task;
 mod owner;
+mod parents;
 mod placement;
 mod placement_moves;
 mod plan;
@@ -249,6 +250,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::RedriveFromStep(command) => redrive::from_step(state, &command, effects),
         Command::DropDead(drop) => drop_dead::apply(state, &drop, effects),
         Command::ChangeJob(change) => change_job::apply(state, &change, effects).unwrap_or_else(Outcome::Refused),
+        Command::Wake(wake) => parents::wake(state, wake, effects),
         Command::ChangeTopic(change) => change_topic::apply(state, &change, effects),
         Command::ChangeGroup(change) => change_group::apply(state, &change, effects),
         Command::SetPaused(command) => set_paused::apply(state, command, effects).unwrap_or_else(Outcome::Refused),

@@ -1,5 +1,6 @@
 //! Records deliveries in the ledger, merging consecutive similar ones into one event.
 
+use super::parents;
 use crate::effect::{Effect, LedgerEffect};
 use crate::ledger::{LedgerEvent, LedgerKind, detail_bytes_max, longest_start};
 use crate::state::State;
@@ -28,7 +29,9 @@ pub(super) fn record<'a>(
     effects: &mut Vec<Effect>,
 ) {
     let topic = state.groups[&group].topic;
-    let time = state.now(&state.topics[&topic]).cluster;
+    let found = &state.topics[&topic];
+    let time = state.now(found).cluster;
+    let has_parents = !found.parents.is_empty();
     let start = effects.len();
     let mut first_end = Seq::MAX;
     for one in happened {
@@ -37,6 +40,9 @@ pub(super) fn record<'a>(
         }
         if one.kind.restarts_retention() {
             first_end = first_end.min(one.seq);
+        }
+        if has_parents && one.kind.is_end() {
+            parents::end(state, group, partition, one.seq..one.seq.next(), one.kind);
         }
         let event = event(state, group, time, &one);
         if let [.., Effect::Ledger(last)] = &mut effects[start..]

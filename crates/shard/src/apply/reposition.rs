@@ -72,6 +72,10 @@ fn tell(state: &mut State, id: GroupId, partition: Partition, range: &Reposition
     if kind.restarts_retention() {
         state.note_end(id, partition, range.first);
     }
+    if kind.is_end() && !state.topics[&topic].parents.is_empty() {
+        let end = range.first.get().saturating_add(range.count).into();
+        super::parents::end(state, id, partition, range.first..end, kind);
+    }
 
     // No real partition comes near the bound, but a corrupt snapshot with a valid checksum could claim to.
     let (mut first_seq, mut left) = (range.first, range.count.min(TOLD_MAX));

@@ -1,11 +1,12 @@
 //! `Settle`: acks, nacks, dead-letters, releases, postpones or extends deliveries, or saves values under them, each identified by its delivery id (P6, wire rule 3).
 
 use super::record::{Happened, record};
-use super::{change_job, ends};
+use super::{change_job, ends, parents};
 use crate::command::{ITEMS_MAX, Settle, SettleItem, SettleKind};
 use crate::effect::Effect;
 use crate::ledger::{LedgerKind, SavedValue};
 use crate::outcome::{Outcome, Refusal, SettleCode};
+use crate::parents::Parent;
 use crate::rule::Rule;
 use crate::state::State;
 use mortarmq_delivery::{Delay, Ended, GroupRules, Settle as Action, SettleError, Settled};
@@ -38,10 +39,7 @@ fn apply_item(
     ended: &mut Vec<Ended>,
     effects: &mut Vec<Effect>,
 ) {
-    let delay = match item.kind {
-        SettleKind::Postpone { delay_ms: ms @ 1.. } => change_job::delay(state, ms),
-        _ => Delay::default(),
-    };
+    let delay = delay_of(state, id, &item.kind);
     let is_postponed = delay.ms > 0;
     let begins = begins_job(state, &item.kind);
 
@@ -85,7 +83,7 @@ fn apply_item(
             has_freed_consumer |= item.kind.is_advanced() && partition.reset_attempts(seq);
         }
         if is_postponed && result == Ok(Settled::Done) && partition.lease_of(seq).is_some() {
-            postponed.push(seq);
+            postponed.push((seq, delivery));
         }
         codes.push(code_of(result));
     }
@@ -97,10 +95,12 @@ fn apply_item(
     if !still_live.is_empty() {
         record(state, id, item.partition, still_live.into_iter(), effects);
     }
-    if let SettleKind::Postpone { delay_ms } = item.kind {
-        let detail = change_job::due_in(delay_ms);
-        let happened = postponed.into_iter().map(|seq| change_job::deferred(LedgerKind::Postponed, seq, &detail));
-        record(state, id, item.partition, happened, effects);
+    if begins && codes.last() == Some(&SettleCode::Done) {
+        let parent = Parent { group: id, partition: item.partition, seq: item.first_seq };
+        parents::drop_steps(state, parent, item.first_delivery, item.kind.saved());
+    }
+    if is_postponed {
+        book_postponed(state, id, item, delay, &postponed, effects);
     }
     if has_made_room || has_freed_consumer || matches!(item.kind, SettleKind::Resume | SettleKind::Hide { for_ms: 0 }) {
         effects.push(Effect::GroupProgressed(id));
@@ -110,14 +110,45 @@ fn apply_item(
 /// Whether a settle is a save after which its job has begun.
 #[inline]
 fn begins_job(state: &State, kind: &SettleKind) -> bool {
-    let mut values = kind.saved().iter().filter_map(|detail| SavedValue::decode(detail));
-    (kind.is_advanced() || values.any(SavedValue::begins_job)) && state.has(Rule::BegunJobsAreKept)
+    let is_step = |detail: &String| SavedValue::decode(detail).is_none_or(SavedValue::begins_job);
+    (kind.is_advanced() || kind.saved().iter().any(is_step)) && state.has(Rule::BegunJobsAreKept)
 }
 
 /// The ledger entries of a save. Those of one that resets the attempts have the new attempt.
 fn saved(kind: &SettleKind, delivery: (Seq, DeliveryId)) -> impl Iterator<Item = Happened<'_>> {
     let attempt = if kind.is_advanced() { Attempt::FIRST } else { Attempt::ZERO };
     kind.saved().iter().map(move |value| Happened { attempt, ..under_lease(LedgerKind::Saved, delivery, value) })
+}
+
+/// The delay that a settle asks for; none unless it postpones.
+fn delay_of(state: &mut State, id: GroupId, kind: &SettleKind) -> Delay {
+    match *kind {
+        SettleKind::Postpone { delay_ms: ms @ 1.. } => change_job::delay(state, ms),
+        SettleKind::Await { delay_ms: ms @ 1.., ref jobs } => {
+            change_job::delay(state, parents::delay_of_wait(state, id, ms, jobs))
+        }
+        _ => Delay::default(),
+    }
+}
+
+/// Records the new due time of the deliveries that an item has postponed, and their wait.
+fn book_postponed(
+    state: &mut State,
+    group: GroupId,
+    item: &SettleItem,
+    delay: Delay,
+    postponed: &[(Seq, DeliveryId)],
+    effects: &mut Vec<Effect>,
+) {
+    let detail = change_job::due_in(delay.ms);
+    let happened = postponed.iter().map(|(seq, _)| change_job::deferred(LedgerKind::Postponed, *seq, &detail));
+    record(state, group, item.partition, happened, effects);
+
+    if let SettleKind::Await { jobs, .. } = &item.kind {
+        for &(seq, delivery) in postponed {
+            parents::begin_wait(state, Parent { group, partition: item.partition, seq }, delivery, jobs);
+        }
+    }
 }
 
 const fn code_of(result: Result<Settled, SettleError>) -> SettleCode {
@@ -165,9 +196,13 @@ fn action(kind: &SettleKind, ack: Action, is_dead_letter: bool, delay: Delay) ->
         // A message of a dead-letter topic is not dead-lettered again: it is nacked and redelivered.
         SettleKind::DeadLetter { .. } if is_dead_letter => Action::Nack { delay_ms: 0 },
         SettleKind::DeadLetter { .. } => Action::DeadLetter,
-        SettleKind::Release | SettleKind::Postpone { delay_ms: 0 } => Action::Release,
-        SettleKind::Postpone { delay_ms } => Action::Postpone(Delay { ms: *delay_ms, ..delay }),
-        SettleKind::Extend | SettleKind::ExtendFor { .. } | SettleKind::Save { .. } => Action::Extend,
+        SettleKind::Release | SettleKind::Postpone { delay_ms: 0 } | SettleKind::Await { delay_ms: 0, .. } => {
+            Action::Release
+        }
+        SettleKind::Postpone { .. } | SettleKind::Await { .. } => Action::Postpone(delay),
+        SettleKind::Extend | SettleKind::ExtendFor { .. } | SettleKind::Save { .. } | SettleKind::Start(_) => {
+            Action::Extend
+        }
         SettleKind::Hold { .. } => Action::Hold,
         SettleKind::Resume => Action::Resume,
         SettleKind::AckMessage => Action::AckMessage,

@@ -23,6 +23,7 @@ mod families;
 mod idempotency;
 mod large_moves;
 mod links;
+mod parents;
 mod placement;
 mod pulls;
 mod redrive;

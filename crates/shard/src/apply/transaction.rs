@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use super::{publish, route, settle};
+use super::{parents, publish, route, settle};
 use crate::command::{Commit, Route, Settle, SettleItem, SettleKind, Transaction};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Published, Refusal};
@@ -23,6 +23,9 @@ pub(super) fn apply(state: &mut State, both: Transaction, effects: &mut Vec<Effe
         return Ok(Outcome::PublishedBatch(stored));
     }
     check_leases(state, &acks)?;
+    if let [item @ SettleItem { kind: SettleKind::Start(step), count: 1, .. }] = &acks.items[..] {
+        return parents::start(state, acks.group, item, step, batch, effects);
+    }
     publish::check_room(state, &batch)?;
     if state.has(Rule::SharedWritesTieTopics) {
         state.ties.tie(state.topic_read_by(acks.group).into_iter().chain([batch.topic]));

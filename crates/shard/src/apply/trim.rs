@@ -34,7 +34,8 @@ pub(super) fn apply(state: &mut State, trim: Trim, effects: &mut Vec<Effect>) ->
 
     let topic = &state.topics[&trim.topic];
     let stored = &topic.partitions[number];
-    let history_from = state.history_target(topic, number, state.time).max(beyond_bytes.min(stored.kept.first_seq));
+    let history_from =
+        state.history_target(trim.topic, number, state.time).max(beyond_bytes.min(stored.kept.first_seq));
     if stored.kept.first_seq > first_seq || history_from > stored.kept.history_from {
         let topic = topic_of(&mut state.topics, trim.topic).expect("looked up above");
         let kept = &mut topic.partition_mut(number).expect("looked up above").kept;

@@ -22,6 +22,7 @@ mod links;
 pub mod members;
 mod move_tasks;
 mod owner;
+mod parents;
 mod pause;
 mod placement;
 pub mod publish;
@@ -59,6 +60,7 @@ pub use job::{ChangeJob, JobAction};
 pub use links::{Feed, NewLink};
 pub use move_tasks::{EndMoveTask, MoveTaskMessage, MoveTaskPage, StartMoveTask};
 pub use owner::{OwnerAction, OwnerCommand};
+pub use parents::{StartStep, Wake};
 pub use pause::{PauseFor, SetPaused};
 pub use placement::{PlacementCommand, Rejoin};
 pub use publish::{PublishRun, PublishRunBuilder, RecordSizes};
@@ -208,8 +210,10 @@ commands! {
     69 => PauseFor(PauseFor), since 5;
     /// Stores the declarations of a task, and applies them.
     70 => Declare(Box<Declare>), since 5;
+    /// Ends the wait of a parent.
+    71 => Wake(Wake), since 6;
     /// Retries a dead job from one of its steps.
-    75 => RedriveFromStep(Box<RedriveFromStep>), since 6;
+    72 => RedriveFromStep(Box<RedriveFromStep>), since 6;
 }
 
 impl Command {
@@ -238,7 +242,7 @@ impl Command {
             | Self::StartMoveTask(_) => all + 5,
             // The partitions of the topic and of its dead-letter topic.
             Self::ChangeTopic(_) => 2 * all,
-            Self::SetRoom { .. } => 0,
+            Self::SetRoom { .. } | Self::Wake(_) => 0,
             Self::CreateQueue(_)
             | Self::ChangeQueue(_)
             | Self::Declare(_)

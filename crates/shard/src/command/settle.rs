@@ -1,9 +1,10 @@
 //! The `Settle` command and its encoding.
 
-use super::ITEMS_MAX;
 use super::codec::{CommandError, Fields, put_long_text, put_text};
 use super::field::Field;
+use super::{ITEMS_MAX, StartStep};
 use crate::ledger::{JobResult, SaveEvent};
+use crate::parents::JobRun;
 use bytes::{BufMut, BytesMut};
 use mortarmq_types::{DeliveryId, GroupId, Partition, Seq};
 
@@ -91,6 +92,16 @@ pub enum SettleKind {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_advanced: bool,
     },
+    /// Only in a transaction, whose messages it makes the job's children: as [`Self::Save`], with their positions as the value.
+    /// Needs apply version 6.
+    Start(Box<StartStep>),
+    /// As [`Self::Postpone`], and the leader ends the delay once some jobs of this shard have ended. Needs apply version 6.
+    Await {
+        /// The longest wait.
+        delay_ms: u64,
+        /// At most [`ITEMS_MAX`] runs.
+        jobs: Box<[JobRun]>,
+    },
 }
 
 impl SettleKind {
@@ -98,6 +109,12 @@ impl SettleKind {
     #[must_use]
     pub const fn is_ack(&self) -> bool {
         matches!(self, Self::Ack | Self::AckWith { .. })
+    }
+
+    /// Whether a transaction can hold it.
+    #[must_use]
+    pub const fn is_transactional(&self) -> bool {
+        self.is_ack() || matches!(self, Self::Start(_))
     }
 
     /// The error text or result that the ledger keeps; empty for none.
@@ -132,7 +149,7 @@ impl SettleKind {
     #[must_use]
     pub fn apply_version(&self) -> u32 {
         match self {
-            Self::Save { is_advanced: true, .. } => 6,
+            Self::Save { is_advanced: true, .. } | Self::Start(_) | Self::Await { .. } => 6,
             Self::Save { values, .. } if values.iter().any(|detail| SaveEvent::is_of_version_6(detail)) => 6,
             Self::Save { .. } => 5,
             Self::AckWith { result } if result.len() > JobResult::SHORT_BYTES_MAX => 5,
@@ -191,6 +208,15 @@ impl Field for Settle {
                     out.put_u8(11);
                     out.put_u64(*delay_ms);
                 }
+                SettleKind::Start(step) => {
+                    out.put_u8(16);
+                    step.write(out);
+                }
+                SettleKind::Await { delay_ms, jobs } => {
+                    out.put_u8(17);
+                    out.put_u64(*delay_ms);
+                    jobs.to_vec().write(out);
+                }
                 SettleKind::AckWith { result } if item.kind.apply_version() < 5 => {
                     out.put_u8(12);
                     put_text(out, result);
@@ -240,6 +266,8 @@ impl Field for Settle {
                         let values = (0..fields.count("values", ITEMS_MAX)?).map(|_| fields.long_text());
                         SettleKind::Save { values: values.collect::<Result<_, _>>()?, is_advanced: kind == 15 }
                     }
+                    16 => SettleKind::Start(fields.read("step")?),
+                    17 => SettleKind::Await { delay_ms: fields.u64()?, jobs: fields.read::<Vec<_>>("jobs")?.into() },
                     found => return Err(CommandError::Field { field: "kind", found: u64::from(found) }),
                 },
             };
@@ -283,6 +311,16 @@ mod tests {
 
     fn save(is_advanced: bool) -> SettleKind {
         SettleKind::Save { values: vec!["1 a\n2".to_owned()], is_advanced }
+    }
+
+    #[test]
+    fn starts_and_waits_keep_their_bytes() {
+        let step = StartStep { number: 1, name: "a".to_owned(), digest: "ff".to_owned() };
+        assert_encoding(SettleKind::Start(step.into()), b"\x10\0\0\0\x01\0\x01a\0\x02ff", 6);
+
+        let run = JobRun { topic: 2.into(), partition: 3.into(), first_seq: 4.into(), count: 5 };
+        let golden = b"\x11\0\0\0\0\0\0\0\x01\0\x01\0\0\0\0\0\0\0\x02\0\x03\0\0\0\0\0\0\0\x04\0\x05";
+        assert_encoding(SettleKind::Await { delay_ms: 1, jobs: [run].into() }, golden, 6);
     }
 
     fn assert_encoding(kind: SettleKind, golden: &[u8], apply_version: u32) {

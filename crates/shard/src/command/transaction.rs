@@ -13,7 +13,8 @@ use super::{ITEMS_MAX, PublishBatch, Route, Settle};
 /// Acks deliveries of one group and stores messages in one topic, or does neither.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
-    /// The deliveries. Every item is an ack, which from apply version 5 on can have a result.
+    /// The deliveries. Every item is an ack, which from apply version 5 on can have a result. From version 6 on, the
+    /// only item can instead be a [start](super::SettleKind::Start).
     pub acks: Settle,
     /// The messages.
     pub batch: PublishBatch,
@@ -68,7 +69,7 @@ impl Field for Transaction {
 
     fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
         let acks: Settle = fields.read("acks")?;
-        if let Some(place) = acks.items.iter().position(|item| !item.kind.is_ack()) {
+        if let Some(place) = acks.items.iter().position(|item| !item.kind.is_transactional()) {
             return Err(CommandError::Field { field: "ack", found: place as u64 });
         }
         let mut publish = Fields::new(fields.long_bytes()?);

@@ -21,6 +21,10 @@ impl Command {
             change.action.apply_version()
         } else if let Self::Settle(settle) = self {
             settle.items.iter().map(|item| item.kind.apply_version()).max().unwrap_or(1)
+        } else if let Self::Transaction(both) = self
+            && both.acks.items.iter().any(|item| !item.kind.is_ack())
+        {
+            6
         } else if self.has_fields_of_version_5() {
             5
         } else if self.has_fields_of_version_4() {

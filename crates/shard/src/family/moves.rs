@@ -39,6 +39,9 @@ pub enum MoveError {
     /// The family is part of another move.
     #[error("the topic or exchange is moving to another shard")]
     Moving,
+    /// The topic cannot be untied yet.
+    #[error("the topic has unfinished jobs with children in another topic, or children of such jobs")]
+    HasRelatives,
     /// A shard has no room for another move.
     #[error("a shard takes part in at most {MOVES_MAX} moves at a time")]
     TooMany,

@@ -6,11 +6,11 @@
 //!
 //! An unsettled dead letter holds back neither, or one neglected failure would keep all later jobs on disk. It describes its job itself.
 //! For the same reason, only a job's first death counts as an end. Under the default retention, a redriven job holds its history
-//! until it is settled.
+//! until it is settled. So does a job that an unsettled [parent](crate::parents) names, under any age limit.
 
 use std::sync::Arc;
 
-use mortarmq_types::{ClusterTime, GroupId, Partition, Seq, TopicTime};
+use mortarmq_types::{ClusterTime, GroupId, Partition, Seq, TopicIncarnation, TopicTime};
 
 use super::{Kept, Retention};
 use crate::ledger::LedgerKind;
@@ -57,8 +57,23 @@ impl State {
         }
     }
 
+    /// Restarts the retention of the history that a partition still has from `seq` on, if the partition exists.
+    pub(crate) fn restart_history(&mut self, id: TopicIncarnation, partition: Partition, seq: Seq) {
+        let Some(topic) = self.topics.get(&id) else { return };
+        let retention = self.retention(topic);
+        let now = self.now(topic).cluster;
+        if !retention.counts_from_end() || topic.partitions.get(partition.index()).is_none_or(|it| seq > it.last_seq) {
+            return;
+        }
+
+        let topic = topic_of(&mut self.topics, id).expect("looked up above");
+        let kept = &mut Arc::make_mut(&mut topic.partitions[partition.index()]).kept;
+        kept.end_times.note(seq.max(kept.history_from), now, retention.step_ms());
+    }
+
     /// The sequence below which a partition's history may be trimmed for its age at `time`.
-    pub(crate) fn history_target(&self, topic: &Topic, number: usize, time: ClusterTime) -> Seq {
+    pub(crate) fn history_target(&self, id: TopicIncarnation, number: usize, time: ClusterTime) -> Seq {
+        let topic = &self.topics[&id];
         let stored = &topic.partitions[number];
         let mut below =
             self.retention(topic).first_recent_end(stored, self.now_at(topic, time).cluster).min(stored.kept.first_seq);
@@ -67,6 +82,10 @@ impl State {
             let working = topic.working_groups(&self.groups, self.defaults().apply_version);
             let redriven = working.filter_map(|group| group.partitions[number].sources().next());
             below = redriven.map(|(seq, _)| seq).fold(below, Seq::min);
+        }
+        // The search is slow, and most checks find nothing to trim anyway.
+        if below > stored.kept.history_from {
+            below = self.first_kept_for_parents(id, Partition::from_index(number)).map_or(below, |seq| seq.min(below));
         }
         below
     }

@@ -36,6 +36,8 @@ pub enum Section {
     Uniqueness,
     /// The declarations of tasks.
     Declarations,
+    /// The jobs that have children or wait for others.
+    Parents,
     /// The schedules.
     Recurring,
     /// The presets, and the sources of settings.
@@ -71,6 +73,7 @@ impl std::fmt::Display for Section {
             Self::Queues => write!(formatter, "the profiles and move tasks"),
             Self::Lifetimes => write!(formatter, "the lifetimes of temporary topics"),
             Self::Uniqueness => write!(formatter, "the uniqueness of messages"),
+            Self::Parents => write!(formatter, "the parents"),
             Self::Declarations => write!(formatter, "the declarations"),
             Self::Recurring => write!(formatter, "the schedules"),
             Self::Sources => write!(formatter, "the sources of settings"),
@@ -197,6 +200,7 @@ impl Section {
             Self::Reserved => (27, 0, 0),
             Self::Uniqueness => (28, 0, 0),
             Self::Declarations => (29, 0, 0),
+            Self::Parents => (30, 0, 0),
         };
         let mut tag = [kind; TAG_BYTES];
         tag[1..9].copy_from_slice(&u64::to_be_bytes(owner));

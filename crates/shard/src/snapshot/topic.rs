@@ -46,6 +46,7 @@
 
 pub mod declarations;
 pub mod lifetimes;
+pub mod parents;
 pub mod uniqueness;
 
 use super::head::Head;
@@ -142,6 +143,7 @@ pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError>
         has_keys: false,
         uniqueness: Default::default(),
         declarations: Default::default(),
+        parents: Default::default(),
         has_read_group: false,
         producers: Producers::default(),
         keys: Keys::default(),

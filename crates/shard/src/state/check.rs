@@ -25,6 +25,7 @@ impl State {
             assert_eq!(self.names.get(&name_key(&topic.name)), Some(incarnation), "invariant 1");
             assert!(topic.groups.iter().all(|(_, group)| self.groups[group].topic == *incarnation), "invariant 1");
             topic.producers.check();
+            topic.parents.check(|parent| topic.may_have(parent));
             assert!(self.has_valid_sizes(topic), "the sizes of the messages in {incarnation}");
             for (number, partition) in topic.partitions.iter().enumerate() {
                 partition.facts.check(partition.last_seq);

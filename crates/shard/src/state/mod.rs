@@ -57,6 +57,7 @@ use crate::idempotency::Keys;
 use crate::move_task::MoveTasks;
 use crate::names::{dead_letter_name, lower_case_name, name_key, source_name};
 use crate::nodes::NodeTable;
+use crate::parents::Parents;
 use crate::placement::TopicRow;
 use crate::placement::{AppliedPlacement, Placement};
 use crate::producer::Producers;
@@ -202,6 +203,8 @@ pub struct Topic {
     pub partitions: Vec<Arc<PartitionState>>,
     /// What the code of its task workers says about it.
     pub declarations: Declarations,
+    /// Its unsettled jobs that have children or wait for other jobs, from apply version 6 on.
+    pub parents: Parents,
     /// Its groups by name.
     pub groups: BTreeMap<String, GroupId>,
     /// The links to its children, ascending.

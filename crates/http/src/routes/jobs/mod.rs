@@ -4,6 +4,7 @@ pub(crate) mod bulk;
 pub(crate) mod by_id;
 pub(crate) mod by_position;
 pub(crate) mod list;
+pub(crate) mod progress;
 pub(crate) mod saved;
 pub(crate) mod statuses;
 
@@ -11,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use mortarmq_admin_api::{Committed, JobState, JobView};
 use mortarmq_calls::{JobAddress, JobResponse, queries};
+use mortarmq_service::TreeCancel;
 use mortarmq_shard::command::JobAction;
 use mortarmq_shard::ledger::JobResult;
 use mortarmq_shard::settings::AGE_MAX_MS;
@@ -30,7 +32,7 @@ use crate::wait::Wait;
 /// The change that a route makes.
 #[derive(Clone, Debug)]
 enum Change {
-    Cancel { running: bool, children: bool },
+    Cancel { running: bool, children: Option<bool> },
     Reschedule { delay_ms: u64 },
     Retry { from_step: Option<String> },
 }
@@ -53,7 +55,7 @@ struct CancelRequest {
     group: Option<String>,
     /// Also cancels the job if it is leased. Its worker learns of that with its next renewal.
     running: Option<bool>,
-    /// Also cancels the unfinished jobs that its steps have enqueued, and theirs.
+    /// Whether to cancel the unfinished jobs that its steps have started, and theirs. The default is true.
     children: Option<bool>,
 }
 
@@ -134,10 +136,12 @@ async fn apply(node: &Context, job: JobAddress, change: Change) -> Result<Commit
     let (position, JobResponse { view, is_conflict, warnings, .. }) = match change {
         Change::Cancel { running, children } => {
             let action = if running { JobAction::CancelRunning } else { JobAction::Cancel };
-            if children {
-                node.queue().cancel_with_children(caller, job, action, Instant::now() + bulk::TIME_MAX).await?
-            } else {
+            if children == Some(false) {
                 node.queue().change_job(caller, job, action).await?
+            } else {
+                let terms =
+                    TreeCancel { action, is_requested: children.is_some(), deadline: Instant::now() + bulk::TIME_MAX };
+                node.queue().cancel_with_children(caller, job, terms).await?
             }
         }
         Change::Reschedule { delay_ms } => {
@@ -193,9 +197,9 @@ fn canceling(parameters: &Parameters, body: &RawBody) -> Result<(Option<String>,
 fn cancel_of(parameters: &Parameters, running: Option<bool>, children: Option<bool>) -> Result<Change, Refusal> {
     let flag = |name, in_body| {
         let in_query = (parameters.count(name) > 0).then(|| parameters.flag(name)).transpose()?;
-        either(name, in_query, in_body).map(Option::unwrap_or_default)
+        either(name, in_query, in_body)
     };
-    Ok(Change::Cancel { running: flag("running", running)?, children: flag("children", children)? })
+    Ok(Change::Cancel { running: flag("running", running)?.unwrap_or_default(), children: flag("children", children)? })
 }
 
 /// The `group` and the change of a reschedule.

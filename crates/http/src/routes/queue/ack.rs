@@ -95,12 +95,15 @@ pub(crate) async fn answer(
     let is_single = single.is_some();
     let next = next_of(&parameters, is_single)?;
 
-    let (mut body, kind) = read(&parameters, single, body.bytes()?)?;
+    let (mut body, mut kind) = read(&parameters, single, body.bytes()?)?;
     if kind != SettleKind::Ack {
         // The body of a single settle may be anything, such as a message with a key of this name.
         body.result = None;
     }
     let until = body.until.take();
+    if let (Some(Until(ids)), &SettleKind::Postpone { delay_ms }) = (&until, &kind) {
+        kind = Box::pin(node.queue().wait_for(&node.caller, &topic, delay_ms, ids)).await;
+    }
     let (handles, kinds): (Vec<_>, Vec<_>) = body.into_items(&kind)?.into_iter().unzip();
 
     let receipts: Vec<_> = handles.iter().map(|text| handle::parse(text)).collect();

@@ -1,4 +1,4 @@
-//! The routes of the work queue: produce, route, consume, ack, work and transaction.
+//! The routes of the work queue: produce, route, consume, ack, work, start and transaction.
 
 pub(super) mod accepted;
 pub(crate) mod ack;
@@ -11,6 +11,7 @@ pub(super) mod options;
 pub(crate) mod produce;
 pub(crate) mod produce_batch;
 pub(crate) mod route;
+pub(crate) mod start;
 pub(crate) mod transaction;
 pub(crate) mod work;
 pub(crate) mod worker;

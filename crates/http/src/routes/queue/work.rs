@@ -170,7 +170,12 @@ pub(crate) async fn work(node: Context, body: RawBody, Headers(headers): Headers
         return Err(Refusal::parameter("nothing to do: send settle, receive or both"));
     }
 
-    let parsed: Vec<_> = items.iter().map(WorkItem::to_change).collect();
+    let mut parsed: Vec<_> = items.iter().map(WorkItem::to_change).collect();
+    for (item, change) in items.iter().zip(&mut parsed) {
+        if let (Some(Until(ids)), Some(delay_ms), Ok(change)) = (&item.until, item.delay_ms, change) {
+            change.kind = Box::pin(node.queue().wait_for(&node.caller, change.topic, delay_ms, ids)).await;
+        }
+    }
     let changes: Vec<_> = parsed.iter().flatten().cloned().collect();
     let WorkDone { settlements, jobs, errors } =
         Box::pin(node.queue().work(&node.caller, Work { group, changes: &changes, offer })).await?;
@@ -179,7 +184,9 @@ pub(crate) async fn work(node: Context, body: RawBody, Headers(headers): Headers
     let result_of = |(item, change): (&WorkItem<'_>, Result<LeaseChange<'_>, Refusal>)| match change {
         Ok(LeaseChange { topic, receipt, kind, .. }) => {
             let (result, group) = (settlements.next().expect("each change has a result"), worker_group(topic, group));
-            if let (Some(Until(ids)), Some(delay_ms), Ok(settlement)) = (&item.until, item.delay_ms, &result) {
+            if let (Some(Until(ids)), &SettleKind::Postpone { delay_ms }, Ok(settlement)) =
+                (&item.until, &kind, &result)
+            {
                 node.api.queue.wake_after(
                     &node.caller,
                     Postponed { topic, group, receipt, delay_ms },

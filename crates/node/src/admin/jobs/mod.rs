@@ -89,12 +89,7 @@ impl Job {
             return Err(Failure::new(ErrorCode::UnknownJob, "the topic of this job has been deleted"));
         }
 
-        let group = match (&address.group, topic.groups.keys().next()) {
-            (Some(named), _) => named.as_str(),
-            (None, Some(only)) if topic.groups.len() == 1 => only.as_str(),
-            (None, _) => QUEUE_GROUP,
-        };
-
+        let group = address.group.as_deref().unwrap_or_else(|| topic.implied_group());
         let is_known = topic.groups.contains_key(group) || (topic.groups.is_empty() && group == QUEUE_GROUP);
         if !is_known && address.group.is_some() {
             return Err(unknown_group(&topic.name, group));

@@ -80,6 +80,7 @@ impl World {
             acks: items.into_iter().map(|(receipt, _)| receipt).collect(),
             run,
             result: None,
+            start: None,
         };
         let id = self.call(Caller::Client(Client::Consumer(number)), call);
         self.consumers[number].calls.get_or_insert_default().transactions.insert(id, transaction);

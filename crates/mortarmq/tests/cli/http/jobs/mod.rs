@@ -1,5 +1,6 @@
 //! The status, cancel, reschedule and postponement of one job.
 
+mod children;
 mod commands;
 pub(crate) mod declarations;
 mod failover;

@@ -464,7 +464,7 @@ impl Model {
             Command::Recurring(command) => self.run_recurring(command, seen),
             Command::SetNodes(table) => self.set_nodes(table, seen),
             Command::Restored => self.restored(seen),
-            Command::PauseFor(_) | Command::RedriveFromStep(_) | Command::Declare(_) => {
+            Command::PauseFor(_) | Command::RedriveFromStep(_) | Command::Declare(_) | Command::Wake(_) => {
                 unreachable!("no history reaches apply version 5")
             }
             Command::SetClusterId(_) => unreachable!("no history sets a cluster id"),

@@ -1,0 +1,198 @@
+//! Tests of parents: one set of children, wakes, the retention of results, and ties.
+
+use mortarmq_delivery::JobState;
+use mortarmq_types::{Partition, Seq, TopicIncarnation};
+
+use super::routes::topic;
+use super::{Bench, Shard, TOPIC};
+use crate::command::{
+    BatchBuilder, ChangeJob, Command, Deliver, FamilyCommand, Grant, JobAction, PublishRunBuilder, Settle, SettleItem,
+    SettleKind, StartStep, Take, Trim, Wake,
+};
+use crate::family::MoveError;
+use crate::parents::{JobRun, Parent};
+use crate::record::NewRecord;
+use crate::settings::{Defaults, Setting};
+use crate::{Outcome, Refusal, SettleCode};
+
+const CHILDREN: TopicIncarnation = TopicIncarnation::new(2);
+const HOUR_MS: u64 = 3_600_000;
+
+/// A shard with one running job in [`TOPIC`]. The topic of its children keeps results for an hour.
+struct Family {
+    bench: Bench,
+    lease: Settle,
+}
+
+impl Family {
+    fn at(apply_version: u32) -> Self {
+        let mut bench = Bench { shard: Shard::default(), time_ms: 0 };
+        bench.run(&[Command::SetDefaults(Defaults { apply_version, ..Defaults::BUILD }.into())]);
+        bench.run(&[topic("a", &[]), topic("b", &[(Setting::RetentionMs, HOUR_MS)])]);
+
+        let lease = bench.lease_first(TOPIC);
+        Self { bench, lease }
+    }
+
+    fn with(&self, kind: SettleKind) -> Settle {
+        Settle { group: self.lease.group, items: vec![SettleItem { kind, ..self.lease.items[0] }] }
+    }
+
+    fn settle(&mut self, kind: SettleKind) {
+        assert_eq!(self.bench.outcome(Command::Settle(self.with(kind))), Outcome::Settled(vec![SettleCode::Done]));
+    }
+
+    fn start(&mut self, number: u32, name: &str) -> Outcome {
+        let record =
+            NewRecord { producer_id: 0.into(), producer_seq: 0.into(), key: b"", has_headers: false, body: b"v" };
+        let mut run = PublishRunBuilder::default();
+        run.add_batch(CHILDREN, Partition::ANY, 0.into(), [(1, 1, record); 2].into_iter());
+
+        let step = StartStep { number, name: name.to_owned(), digest: String::new() };
+        let mut batch = BatchBuilder::default();
+        batch.add_transaction(&self.with(SettleKind::Start(step.into())), &run.take().unwrap());
+        self.bench.apply(&mut batch, 0).outcomes.remove(0)
+    }
+
+    /// Returns the command that would end the wait.
+    fn wait(&mut self, delay_ms: u64) -> Command {
+        let run = JobRun { topic: CHILDREN, partition: Partition::ZERO, first_seq: Seq::FIRST, count: 2 };
+        self.settle(SettleKind::Await { delay_ms, jobs: [run].into() });
+
+        let parent = Parent { group: self.lease.group, partition: Partition::ZERO, seq: Seq::FIRST };
+        Command::Wake(Wake { parent, delivery: self.lease.items[0].first_delivery })
+    }
+
+    fn resume(&mut self) {
+        let grant = Grant::Take(Take::default());
+        let member = (self.lease.items[0].first_delivery.get() + 1).into();
+        self.bench.run(&[Command::Deliver(Deliver {
+            group: self.lease.group,
+            member,
+            grant,
+            max_messages: 1,
+            range: None,
+        })]);
+
+        assert_eq!(self.state(), JobState::Leased);
+        self.lease.items[0].first_delivery = self.bench.shard.state().last_delivery;
+    }
+
+    fn state(&self) -> JobState {
+        let state = self.bench.shard.state();
+        state.job(TOPIC, "default", Partition::ZERO, Seq::FIRST, state.time).unwrap().state
+    }
+
+    fn children(&self) -> u64 {
+        self.bench.shard.state().topics[&CHILDREN].partitions[0].last_seq.get()
+    }
+
+    /// Lets time pass in which no lease ends, restarts from a snapshot, and returns the first child that still has its history.
+    fn history_after(&mut self, ms: u64) -> u64 {
+        self.bench.time_ms += ms;
+        self.bench.apply(&mut BatchBuilder::default(), ms);
+        let restored = Shard::from_snapshot(self.bench.encode()).unwrap();
+        assert_eq!(restored.state(), self.bench.shard.state());
+
+        self.bench.run(&[Command::Trim(Trim { topic: CHILDREN, partition: Partition::ZERO, below: Seq::MAX })]);
+        self.bench.shard.state().topics[&CHILDREN].partitions[0].kept.history_from.get()
+    }
+
+    fn is_forgotten(&self) -> bool {
+        self.bench.shard.state().topics[&TOPIC].parents.is_empty()
+    }
+}
+
+#[test]
+fn p3_children_start_once_for_as_long_as_the_lease_lives() {
+    let mut family = Family::at(6);
+    assert!(matches!(family.start(1, "a"), Outcome::PublishedBatch(_)));
+    assert!(matches!(family.start(3, "b"), Outcome::PublishedBatch(_)));
+    family.history_after(1000 * HOUR_MS);
+
+    for (number, name) in [(3, "b"), (1, "a")] {
+        assert_eq!(family.start(number, name), Outcome::Settled(vec![SettleCode::Again]));
+    }
+    family.settle(SettleKind::Release);
+    assert!(matches!(family.start(4, "c"), Outcome::Refused(Refusal::LeaseGone { .. })));
+    assert_eq!(family.children(), 4);
+
+    family.resume();
+    assert!(matches!(family.start(1, "c"), Outcome::PublishedBatch(_)), "each lease counts from 1");
+}
+
+#[test]
+fn start_needs_version_6() {
+    let mut family = Family::at(5);
+    assert_eq!(family.start(1, "a"), Outcome::Refused(Refusal::ApplyVersion { needed: 6, active: 5 }));
+    assert_eq!(family.children(), 0);
+}
+
+#[test]
+fn wake_ends_only_its_own_wait() {
+    let mut family = Family::at(6);
+    let first = family.wait(HOUR_MS);
+    assert_eq!(family.state(), JobState::Delayed);
+    family.bench.outcome(first.clone());
+    family.resume();
+
+    let second = family.wait(HOUR_MS);
+    family.bench.outcome(first);
+    assert_eq!(family.state(), JobState::Delayed, "the wake of an earlier wait");
+
+    family.history_after(HOUR_MS);
+    family.resume();
+    family.settle(SettleKind::Postpone { delay_ms: HOUR_MS });
+    family.bench.outcome(second);
+    assert_eq!(family.state(), JobState::Delayed, "a sleep after the timeout");
+}
+
+#[test]
+fn p4_results_last_until_the_parent_ends() {
+    let cancel = ChangeJob {
+        topic: TOPIC,
+        group: "default".to_owned(),
+        partition: Partition::ZERO,
+        seq: Seq::FIRST,
+        action: JobAction::Cancel,
+        request_id: 0,
+    };
+    let group = Family::at(6).lease.group;
+
+    for end in [Command::ChangeJob(cancel), Command::PurgeGroup { group }, Command::DeleteGroup { group }] {
+        let mut family = Family::at(6);
+        family.start(1, "a");
+        family.settle(SettleKind::Postpone { delay_ms: 1000 * HOUR_MS });
+        assert_eq!(family.history_after(100 * HOUR_MS), 1);
+
+        let outcome = family.bench.outcome(end.clone());
+        assert!(family.is_forgotten(), "{end:?}: {outcome:?}");
+        assert_eq!(family.history_after(0), 3, "{end:?}");
+    }
+}
+
+#[test]
+fn p4_death_of_the_parent_restarts_the_retention_of_results() {
+    let mut family = Family::at(6);
+    family.start(1, "a");
+    family.history_after(100 * HOUR_MS);
+
+    family.settle(SettleKind::DeadLetter { error: String::new() });
+    assert!(family.is_forgotten());
+    assert_eq!([family.history_after(HOUR_MS - 1), family.history_after(1)], [1, 3]);
+}
+
+#[test]
+fn topics_stay_tied_while_a_parent_is_unsettled() {
+    let mut family = Family::at(6);
+    family.start(1, "a");
+    let untie = |topic| Command::Family(FamilyCommand::Untie(topic).into());
+
+    for topic in [TOPIC, CHILDREN] {
+        assert_eq!(family.bench.outcome(untie(topic)), Outcome::Refused(MoveError::HasRelatives.into()));
+    }
+    assert!(family.bench.family_of(TOPIC).topics().eq([TOPIC, CHILDREN]));
+
+    family.settle(SettleKind::Ack);
+    assert_eq!(family.bench.outcome(untie(TOPIC)), Outcome::Done);
+}
