@@ -1,5 +1,6 @@
 """A TCP load balancer on loopback that can lose a response, hold back a POST, or answer with an error page."""
 
+import json
 import select
 import socket
 import socketserver
@@ -31,6 +32,8 @@ class Proxy(socketserver.ThreadingTCPServer):
         self.error_status: int | None = None
         # This sees each piece of a request. It returns a status to answer with, 0 to disconnect, or None to pass it on.
         self.inspect: Callable[[bytes], int | None] = lambda _: None
+        # While this is set, an answer has it as its JSON body, as if the broker had refused the request.
+        self.refusal: dict[str, str] | None = None
         self.connections: set[socket.socket] = set()
         self.connections_max = 0
 
@@ -87,8 +90,10 @@ class _Connection(socketserver.BaseRequestHandler):
                 other[source].sendall(data)
 
     def refuse(self, status: int) -> None:
-        head = f"HTTP/1.1 {status} Error\r\nContent-Type: text/plain\r\nContent-Length: 10\r\nConnection: close"
-        self.request.sendall(f"{head}\r\n\r\nno backend".encode())
+        refusal = self.server.refusal
+        kind, body = ("application/json", json.dumps(refusal)) if refusal else ("text/plain", "no backend")
+        head = f"HTTP/1.1 {status} Error\r\nContent-Type: {kind}\r\nContent-Length: {len(body)}\r\nConnection: close"
+        self.request.sendall(f"{head}\r\n\r\n{body}".encode())
 
         # Closing with an unread body would reset the connection, and the client might not see the status.
         self.request.shutdown(socket.SHUT_WR)

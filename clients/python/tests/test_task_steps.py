@@ -83,12 +83,12 @@ def test_drain_wakes_parents_and_ends_sleeps_only_on_request(app, double):
 
     job = parent.enqueue()
     assert app.drain() == 5
-    assert (job.status()["state_name"], job.progress()) == ("delayed", Progress(None, 0, 0))
+    assert (job.status()["state_name"], job.progress()) == ("delayed", Progress(None, 3, 3))
     app.drain(skip_delays=True)
     assert (job.result(0), job.progress()) == (30, Progress("awake", 1, 1))
 
 
-def test_drain_wakes_a_parent_that_the_broker_has_forgotten(app, double, mortarmq_broker):
+def test_drain_wakes_a_parent_after_a_restart_of_the_broker(app, double, mortarmq_broker):
     @app.task
     def parent() -> int:
         return step.wait("one", step.start("start", double.options(delay=DAY), 1))
@@ -127,6 +127,14 @@ def test_a_direct_call_runs_children_inline_and_does_not_sleep(app, double):
     one, two, error, nested = asyncio.run(outer())
     assert (one, two, error.job["state_name"], nested) == (1, 2, "dead", [10, 4, 1])
     assert app.client.list_topics() == []
+
+
+def test_a_direct_call_runs_the_rounds_of_a_loop(app, double):
+    def grow(number: int) -> int | step.Done[list[int]]:
+        step.sleep("nap", DAY)
+        return step.done([number]) if number > 5 else step.wait("doubled", step.start("double", double, number))
+
+    assert app.task(lambda: step.loop("grow", grow, 1), name="parent")() == [8]
 
 
 def test_a_direct_call_inside_a_job_has_its_own_steps(app):
@@ -176,7 +184,7 @@ def test_a_direct_call_that_never_starts_does_not_warn(app):
         (lambda double: step.start("a", double, "text"), TypeError, "number is invalid"),
         (lambda double: step.start("a", double.options(connection=object()), 1), TypeError, "without a connection"),
         (lambda double: step.start("a", double.options(idempotency_key="k"), 1), TypeError, "idempotency_key"),
-        (lambda double: [step.save(str(it), 0) for it in range(10_001)], Reject, "10000 names"),
+        (lambda double: [step.save(str(it), 0) for it in range(100_001)], Reject, "100000 names"),
         (lambda double: [step.save(str(it), "x" * 65_000) for it in range(259)], Reject, "16 MiB"),
     ],
 )
@@ -364,7 +372,7 @@ def test_a_start_that_is_canceled_during_its_enqueue_still_saves_its_child(relay
         raise Reject("a sibling has failed")
 
     def hold_enqueue(route, forward):
-        if route == "batch":
+        if route == "start":
             is_enqueuing.set()
             is_canceled.wait()
             time.sleep(0.1)

@@ -1,4 +1,4 @@
-"""What each step does, and the five guarantees of steps."""
+"""What each step does, and the guarantees of steps."""
 
 import os
 import signal
@@ -8,10 +8,7 @@ import pytest
 
 from harness import until
 
-from .scripts import HOUR_MS, fan_out, hold, op, run, sleep, start, text, wait
-
-WAKE_TIMEOUT_S = 25
-"""Below the shortest delay of a wait, so only the broker's wake can be in time."""
+from .scripts import HOUR_MS, fan_out, hold, op, python_only, run, sleep, start, text, wait
 
 
 def test_a_job_runs_sleeps_and_waits_in_one_attempt(steps):
@@ -102,25 +99,10 @@ def test_a_wait_says_how_each_child_has_died(steps):
         assert part in error["text"]
 
 
-def test_a_lost_save_starts_no_second_set_of_children(steps, proxy):
-    """Guarantee 5."""
-    worker = steps.serve(lease_s=2)
-    proxy.inspect = lambda data: 0 if b"settle=save" in data else None
-    job = steps.enqueue(fan_out("all", [[text(1)]] * 3), start("one"), wait("all"))
-    until(lambda: len(steps.site.messages("child")) == 3)
-    worker.destroy()
-    assert steps.saved(job) == {}
-
-    proxy.inspect = lambda data: None
-    steps.serve()
-    ids, one, results = steps.result(job)
-    assert results == [["x"]] * 3
-    assert sorted(it["id"] for it in steps.site.messages("child")) == sorted([*ids, one])
-
-
+@python_only
 @pytest.mark.parametrize("status", [0, 404, 502], ids=["cut", "404", "502"])
 def test_an_outage_during_a_step_costs_no_attempt(steps, proxy, status):
-    refused = {b"settle=save": 0, b"/saved": 0, b"/produce": 0, b"/jobs/status": 0}
+    refused = {b"settle=save": 0, b"/saved": 0, b"/start": 0, b"/progress": 0, b"/jobs/status": 0}
 
     def refuse_twice(data):
         for route, count in refused.items():
@@ -131,9 +113,9 @@ def test_an_outage_during_a_step_costs_no_attempt(steps, proxy, status):
 
     steps.serve()
     proxy.inspect = refuse_twice
-    job = steps.enqueue(run("first"), sleep("nap", 500), start("one", text(1)), wait("one"))
+    job = steps.enqueue(run("first"), sleep("nap", 500), fan_out("all", [[text(1)]] * 2), wait("all"))
 
-    assert steps.result(job)[-1] == ["x"]
+    assert steps.result(job)[-1] == [["x"]] * 2
     assert (steps.site.status(job)["attempts"], steps.steps_run(job)) == (1, ["first"])
     assert set(refused.values()) == {2}
 
@@ -174,10 +156,11 @@ def test_a_wait_ends_at_its_timeout(steps):
 
     ((error, result),) = steps.result(job)
     assert (error["error"], result) == ("TimeoutError", ["x"])
-    assert 0.7 <= time.monotonic() - started_at < WAKE_TIMEOUT_S
+    assert 0.7 <= time.monotonic() - started_at < 25
     assert steps.site.status(late)["state_name"] == "delayed"
 
 
+@python_only
 def test_large_results_reach_the_parent_in_every_run(steps):
     """They exceed a request of settlements, a response of statuses, and a saved value."""
     steps.tasks["sink"] = {}
@@ -191,7 +174,7 @@ def test_large_results_reach_the_parent_in_every_run(steps):
 
     ids, error, _ = steps.result(job)
     assert error["text"] == "planned failure"
-    assert steps.saved(job)["all ended"]["parts"] > 140
+    assert steps.saved(job)["all ended"]["pages"] > 15
     assert {len(steps.result(child)[1]) for child in ids} == {65_527}
 
     too_large = steps.site.wait_for_end(steps.enqueue(text(65_533), task="sink"))
@@ -240,6 +223,7 @@ def test_a_sleep_lets_running_steps_finish(steps):
     assert not steps.lines("caught", job)
 
 
+@python_only
 def test_progress_is_throttled_and_counts_the_jobs_of_a_wait(steps, proxy):
     steps.serve()
     saves = []
@@ -256,7 +240,7 @@ def test_progress_is_throttled_and_counts_the_jobs_of_a_wait(steps, proxy):
     until(lambda: report() == {"value": 99, "ended": 2, "total": 3})
     steps.open()
     steps.result(job)
-    assert report() == {"value": 99, "ended": 0, "total": 0}
+    assert report() == {"value": 99, "ended": 3, "total": 3}
 
     job = steps.enqueue(op("progress", value=1), op("work", ms=50), op("progress", value="done"))
     steps.result(job)

@@ -22,8 +22,6 @@ from .sites import Site, seeds_in
 
 CHILDREN = 8
 LEASE_S = 3
-WAIT_DELAY_S = 30
-"""For how long a client postpones a job at the start of a wait."""
 QUICK_FAULTS = ["kill worker", "kill leader", "lose responses"]
 FAULTS = [*QUICK_FAULTS, "kill process", "stop worker", "kill follower", "cut", "move"]
 
@@ -49,7 +47,7 @@ def script_of(parent: int) -> list[dict]:
 
 
 class Faults:
-    """Two workers, whose requests are spread over all nodes. Each of those thus watches some of the waits."""
+    """Two workers, whose requests are spread over all nodes."""
 
     def __init__(self, steps: Scripts, cluster: Cluster, proxy: Proxy, seed: int) -> None:
         self._steps = steps
@@ -147,13 +145,7 @@ def test_every_parent_is_right_through_faults(style, tmp_path, cluster, parents,
             until(lambda: steps.lines("saved", jobs[-1]), timeout_s=300, interval_s=0.01)
             faults.cause(fault)
 
-        def have_ended() -> bool:
-            if plan is QUICK_FAULTS:
-                # The short run does not wait for the delays of the parents whose watching node was killed.
-                site.node.http("POST", "/v1/jobs/reschedule", {"ids": jobs, "delay_ms": 0})
-            return not site.group("parent")["depth"]
-
-        until(have_ended, timeout_s=900, interval_s=1)
+        until(lambda: not site.group("parent")["depth"], timeout_s=900, interval_s=1)
         for number, job in enumerate(jobs):
             _, _, many, _, _, _, one, _ = steps.result(job)
             assert [outputs[-1] for outputs in [*many, one]] == [[number, it] for it in range(CHILDREN)]
@@ -166,42 +158,39 @@ def test_every_parent_is_right_through_faults(style, tmp_path, cluster, parents,
 
 
 @pytest.mark.long
-def test_a_wait_outlives_its_watching_node(style, tmp_path, cluster):
-    """Guarantee 4. Each worker has only one node, so the first node takes the postponement."""
-    watching, other = cluster.followers()
-    with closing(Site(style.removesuffix("-async"), tmp_path / "site", other, watching.url)) as site:
+def test_a_wait_outlives_a_failover(style, tmp_path, cluster):
+    """Guarantee 4. The leader takes the postponement, and is killed."""
+    leader, other = cluster.leader(), cluster.followers()[0]
+    with closing(Site(style.removesuffix("-async"), tmp_path / "site", other, leader.url)) as site:
         steps = Scripts(site, style)
         worker = steps.serve()
         job = steps.enqueue(start("one", delay_ms=HOUR_MS), wait("one"))
         steps.wait_until_suspended(job)
-        suspended_at = time.monotonic()
         worker.destroy()
-        watching.kill()
+        leader.kill()
+        cluster.leader()
 
         steps.serve(MORTARMQ_URL=other.url)
-        steps.change(steps.saved(job)["one"]["ids"][0], "reschedule?delay_ms=0")
+        (child,) = steps.saved(job)["one"]["ids"]
+        steps.change(child, "reschedule?delay_ms=0")
         steps.result(job)
-        assert steps.lines("enter", job)[1]["time"] < suspended_at + WAIT_DELAY_S + 5
+        assert steps.lines("enter", job)[1]["time"] < steps.lines("leave", child)[0]["time"] + 1
 
 
 @pytest.mark.long
 @pytest.mark.timeout(1500)
 def test_waiting_parents_hold_no_slot_or_connection(steps, proxy):
     parents, slots = 10_000, 8
-    steps.tasks["parent"] = {"max_priority": 9}
     steps.serve(f"--concurrency={slots}")
     child = steps.enqueue(task="child", delay_ms=HOUR_MS)
 
     def count_started() -> int:
         return len({it["job"] for it in steps.site.records.lines("middleware")})
 
-    # Each parent checks its child again after 30 s. On a slow machine, those checks would hold up the later parents.
     for batch in range(10):
-        steps.enqueue_all([[op("wait", name="ended", ids=[child])]] * 1000, priority=batch)
+        steps.enqueue_all([[op("wait", name="ended", ids=[child])]] * 1000)
         until(lambda batch=batch: count_started() == (batch + 1) * 1000, timeout_s=300, interval_s=1)
 
-    # The checks would also take turns with the jobs that must fill every slot.
-    steps.site.node.http("POST", "/v1/topics/parent/groups/default/pause", {})
     holders = steps.enqueue_all([[hold()]] * slots, task="child")
     for job in holders:
         steps.wait_until_held(job)
@@ -211,7 +200,6 @@ def test_waiting_parents_hold_no_slot_or_connection(steps, proxy):
     assert proxy.connections_max <= slots + 8
 
     steps.open()
-    steps.site.node.http("POST", "/v1/topics/parent/groups/default/resume", {})
     steps.change(child, "reschedule?delay_ms=0")
     until(lambda: steps.site.group("parent")["delivered"] == parents, timeout_s=600, interval_s=1)
 

@@ -8,7 +8,7 @@ import pytest
 from harness import until
 from mortarmq import postgres
 
-from .scripts import HOUR_MS, fan_out, hold, op, run, sleep, start, text, wait
+from .scripts import HOUR_MS, hold, op, python_only, run, sleep, start, text, wait
 
 
 def test_a_suspended_job_holds_no_lease_and_is_no_demand(steps):
@@ -44,7 +44,33 @@ def test_each_resume_counts_toward_a_rate(steps, limit):
     assert all(later - earlier > 0.95 for earlier, later in pairwise(starts))
 
 
-def test_steps_share_the_attempts_and_each_run_has_the_timeout(steps):
+@python_only
+def test_a_step_that_succeeds_gives_the_job_its_attempts_back(steps):
+    steps.tasks["parent"] = {"max_attempts": 2}
+    worker = steps.serve()
+    job = steps.enqueue(*(run(str(it), op("fail_once", mark=f"failed {it}")) for it in range(4)))
+    steps.result(job)
+    assert [it["attempt"] for it in steps.lines("enter", job)] == [1, 2, 2, 2, 2]
+    assert [it["is_last"] for it in steps.lines("middleware", job)] == [False] * 5
+    assert (worker.log().count("failed in attempt 1,"), "attempt 2" in worker.log()) == (4, False)
+    assert "dead" not in worker.log()
+
+    cursors = steps.enqueue(op("save", name="cursor", value=1), op("progress", value=1), op("fail"))
+    assert (steps.death(cursors)["attempts"], len(steps.lines("enter", cursors))) == (2, 2)
+
+
+@python_only
+def test_a_timeout_after_a_step_is_no_death_in_the_former_last_attempt(steps):
+    steps.tasks["parent"] = {"max_attempts": 2, "timeout": 1}
+    worker = steps.serve()
+    job = steps.enqueue(run("first", op("fail_once", mark="failed")), hold())
+    until(lambda: worker.log().count("failed in attempt") == 2)
+    steps.open()
+    steps.result(job)
+    assert (worker.log().count("failed in attempt 1,"), "dead" in worker.log()) == (2, False)
+
+
+def test_each_run_has_the_timeout(steps):
     steps.tasks["parent"] = {"max_attempts": 2, "timeout": 1}
     steps.serve()
     slow = steps.enqueue(sleep("nap", 1500), run("last"))
@@ -68,14 +94,18 @@ def test_an_ordered_job_blocks_its_key(steps):
     assert steps.lines("leave", first)[0]["time"] < steps.lines("enter", second)[0]["time"]
 
 
-def test_a_unique_job_can_be_superseded_halfway(steps):
+def test_a_unique_job_that_has_begun_finishes_before_its_successor(steps):
     steps.tasks["parent"] = {"unique": True}
     steps.serve()
     unique = {"key": "key", "headers": {"mortarmq-unique": "parent"}}
-    first = steps.enqueue(run("first"), sleep("nap", HOUR_MS), **unique)
+    first = steps.enqueue(start("one", hold()), wait("one"), **unique)
     steps.wait_until_suspended(first)
     second = steps.enqueue(**unique)
-    assert steps.site.wait_for_end(first)["superseded_by"]["id"] == second
+    steps.open()
+
+    steps.result(first)
+    steps.result(second)
+    assert steps.lines("leave", first)[0]["time"] < steps.lines("enter", second)[0]["time"]
 
 
 def test_a_wait_follows_a_superseded_child(steps):
@@ -89,19 +119,20 @@ def test_a_wait_follows_a_superseded_child(steps):
     assert steps.result(job)[2] == [None, "xx"]
 
 
-def test_a_suspended_job_can_expire_or_be_evicted(steps):
+def test_a_job_that_has_begun_neither_expires_nor_is_evicted(steps):
     steps.serve()
-    expiring = steps.enqueue(sleep("nap", 2500), run("last"), ttl_ms=2000)
-    status = steps.site.wait_for_end(expiring)
-    assert (status["cause"], steps.steps_run(expiring)) == ("ttl", [])
+    late = steps.enqueue(sleep("nap", 2500), run("last"), ttl_ms=2000)
+    steps.result(late)
 
-    evicted = steps.enqueue(sleep("nap", HOUR_MS))
-    steps.wait_until_suspended(evicted)
+    begun = steps.enqueue(sleep("nap", HOUR_MS))
+    steps.wait_until_suspended(begun)
     steps.site.node.http("POST", "/v1/topics/parent/groups/default/pause", {})
-    steps.site.node.http("PATCH", "/v1/topics/parent", {"max_ready": 1, "overflow": "evict"})
-    steps.change(evicted, "reschedule?delay_ms=0")
+    steps.site.node.http("PATCH", "/v1/topics/parent", {"max_ready": 2, "overflow": "evict"})
+    steps.change(begun, "reschedule?delay_ms=0")
+    evicted = steps.enqueue()
     steps.enqueue()
     assert steps.site.wait_for_end(evicted)["cause"] == "overflow"
+    assert steps.site.status(begun)["state_name"] == "pending"
 
 
 def test_a_job_whose_values_were_removed_is_dead(steps):
@@ -122,26 +153,6 @@ def test_a_job_whose_values_were_removed_is_dead(steps):
     status = steps.death(job)
     assert (status["attempts"], steps.steps_run(job)) == (1, ["first"])
     assert "history" in status["last_error"]
-
-
-def test_a_cancel_reaches_the_children_only_on_request(steps):
-    steps.serve()
-    script = [fan_out("all", [[], [start("one", delay_ms=HOUR_MS), wait("one")]]), wait("all")]
-    job = steps.enqueue(*script)
-    steps.wait_until_suspended(job)
-    done, waiting = steps.saved(job)["all"]["ids"]
-    steps.result(done)
-    steps.wait_until_suspended(waiting)
-    (grandchild,) = steps.saved(waiting)["one"]["ids"]
-
-    assert steps.change(job, "cancel")["state_name"] == "canceled"
-    assert [steps.site.status(it)["state_name"] for it in (waiting, grandchild)] == ["delayed"] * 2
-    assert steps.result(steps.enqueue(op("cancel", id=job))) == [{"canceled": 2, "left": 0}]
-    assert [steps.site.status(it)["state_name"] for it in (done, waiting, grandchild)] == [
-        "done",
-        "canceled",
-        "canceled",
-    ]
 
 
 def test_a_canceled_job_starts_no_further_step(steps):
@@ -212,7 +223,6 @@ def test_a_job_resumes_from_a_backup_and_an_unknown_child_has_failed(steps, tmp_
     until(node.is_ready)
     node.http("DELETE", "/v1/topics/child")
     steps.serve()
-    steps.change(job, "reschedule?delay_ms=0")
 
     error = steps.result(job)[2]
     assert (error["error"], error["state"]) == ("JobFailedError", "unknown")

@@ -1,6 +1,5 @@
 """What a later run of a job must find: the outcomes of its waits, the steps beside a failure, and its own children."""
 
-import hashlib
 import os
 import signal
 
@@ -41,15 +40,6 @@ def test_a_replay_starts_children_of_its_own(steps):
         steps.site.node.http("POST", "/v1/topics/parent/groups/default/seek", {"to": "earliest"})
 
 
-def test_the_key_of_children_has_the_group(steps, proxy):
-    steps.serve()
-    sent = []
-    proxy.inspect = sent.append
-    job = steps.enqueue(start("one"))
-    steps.result(job)
-    assert hashlib.sha256(f"{job}\ndefault\n\none".encode()).hexdigest().encode() in b"".join(sent)
-
-
 def test_a_job_takes_only_one_branch_of_a_wait(steps):
     steps.serve()
     late = steps.enqueue(task="child", delay_ms=HOUR_MS)
@@ -64,18 +54,16 @@ def test_a_job_takes_only_one_branch_of_a_wait(steps):
     assert outcome["error"] == "TimeoutError"
 
 
-def test_only_a_wait_with_an_error_is_saved_before_the_next_enqueue(steps, proxy):
+def test_a_wait_is_saved_before_the_next_start(steps):
     steps.serve()
     late = steps.enqueue(task="child", delay_ms=HOUR_MS)
     done = steps.enqueue(task="child")
     steps.result(done)
 
-    for child, expected in [(late, ["save", "produce", "save"]), (done, ["produce", "save"])]:
-        sent = []
-        proxy.inspect = sent.append
-        steps.result(steps.enqueue(op("wait", name="w", ids=[child], timeout_ms=0, return_exceptions=True), start("a")))
-        routes = {"save": b"settle=save", "produce": b"/child/produce"}
-        assert [name for data in sent for name, route in routes.items() if route in data] == expected
+    for child in (late, done):
+        job = steps.enqueue(op("wait", name="w", ids=[child], timeout_ms=0, return_exceptions=True), start("a"))
+        steps.result(job)
+        assert list(steps.saved(job))[-2:] == ["w", "a"]
 
 
 def test_a_failure_lets_running_steps_finish(steps, style):

@@ -65,7 +65,7 @@ class Request:
     is_answered_in_headers: bool = False
     """Whether the caller gets the `Mortar-` headers of the response, without that prefix, in place of its body."""
     final_code: str | None = None
-    """An error code that is usually retried, but not for this request."""
+    """An error code or subcode that is usually retried, but not for this request."""
     is_combinable: bool = False
     """Whether its body has only `messages`, with one message, which may share a request with others."""
     outlasts_proxy: bool = False
@@ -159,7 +159,7 @@ class Attempts:
         if isinstance(error, errors.OutcomeUnknownError):
             error = self._note_unknown(error)
         self._failures[self._url] = error
-        if error.code and error.code == self._request.final_code:
+        if self._request.final_code and self._request.final_code in (error.code, error.subcode):
             is_transient = False
         if not is_transient or (self._unknown and not self._request.is_repeatable):
             raise self._final(error)
@@ -261,7 +261,7 @@ def _error_of_response(url: str, response: Response, body: dict[str, Any]) -> er
         if "job" in body:
             kind = errors.JobConflictError
         error = (kind if body["outcome"] == "refused" else errors.OutcomeUnknownError)(body["error"])
-        error.code = body["code"]
+        error.code, error.subcode = body["code"], body.get("subcode")
         if error.outcome == "refused":
             error.remedy = _REMEDY_BY_CODE.get(body["code"], error.remedy)
 
@@ -285,7 +285,7 @@ def _error_of_response(url: str, response: Response, body: dict[str, Any]) -> er
 
 def _copy(error: errors.MortarMQError, kind: type[errors.MortarMQError]) -> errors.MortarMQError:
     copy = kind(*error.args)
-    copy.code, copy.status, copy.__cause__ = error.code, error.status, error.__cause__
+    copy.code, copy.subcode, copy.status, copy.__cause__ = error.code, error.subcode, error.status, error.__cause__
     return copy
 
 

@@ -14,6 +14,8 @@ class MortarMQError(Exception):
     """What to do about it."""
     code: str | None = None
     """The broker's error code, such as `UNKNOWN_TOPIC`, if it sent one. `mortarmq explain CODE` describes it."""
+    subcode: str | None = None
+    """Tells apart the causes of one `code`, if the broker sent one."""
     status: int | None = None
     """The HTTP status, if there was a response."""
     _is_stale = False

@@ -14,6 +14,7 @@ import signal
 import time
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
 from app import TICK, record
@@ -103,6 +104,9 @@ class Interpreter:
         self.handles[name] = await call(step, "start", name, enqueuer(**options), script)
         return self.handles[name].id
 
+    def do_start_large(self, name, size):
+        return call(step, "start", name, tasks["child"], ["x" * size])
+
     async def do_map(self, name, scripts, **options):
         self.handles[name] = await call(step, "map", name, enqueuer(**options), scripts)
         return [job.id for job in self.handles[name]]
@@ -112,6 +116,14 @@ class Interpreter:
         timeout = timeout_ms and timeout_ms / 1000
         results = await call(step, "wait", name, jobs, timeout=timeout, return_exceptions=return_exceptions)
         return [describe(it) for it in results] if isinstance(jobs, list) else describe(results)
+
+    def do_loop(self, name, rounds, script):
+        async def function(state):
+            record("round", job=self.job, state=state)
+            await self.perform(script)
+            return step.done(rounds) if state + 1 == rounds else state + 1
+
+        return call(step, "loop", name, function if IS_ASYNC else lambda state: complete(function(state)), 0)
 
     def do_save(self, name, value):
         return call(step, "save", name, value)
@@ -195,6 +207,11 @@ class Interpreter:
             errors = {"coded": CodedError(402), "local": LocalError("planned failure")}
             raise errors.get(kind, RuntimeError("planned failure"))
 
+    def do_fail_once(self, mark):
+        if not os.path.exists(mark):
+            Path(mark).touch()
+            raise RuntimeError("planned failure")
+
     def do_crash(self):
         signal.raise_signal(signal.SIGKILL)
 
@@ -210,8 +227,11 @@ class Interpreter:
     async def do_report(self, id):
         return (await call(app.job(id), "progress"))._asdict()
 
-    async def do_cancel(self, id):
-        return (await call(app.job(id), "cancel", children=True))["children"]
+    async def do_cancel(self, id, **options):
+        return (await call(app.job(id), "cancel", **options)).get("children")
+
+    async def do_retry(self, id, from_step):
+        await call(app.job(id), "retry", from_step=from_step)
 
     async def do_enqueue_many(self, task, scripts):
         return [job.id for job in await call(tasks[task], "enqueue_many", scripts)]
@@ -224,7 +244,7 @@ def observe(job):
         yield
         failed = False
     finally:
-        record("middleware", job=job.id, failed=failed)
+        record("middleware", job=job.id, failed=failed, is_last=job.is_last_attempt)
 
 
 async def interpret(script: list[Any]) -> list[Any]:

@@ -13,7 +13,7 @@ from .. import views
 from .._durations import Duration
 from .._retry import Request, Sending
 from ..errors import ConflictError, OutcomeUnknownError, RefusedError
-from ..message import DeadLetter, Message, Outgoing, Published, check_str, decode, encode_batch, log
+from ..message import DeadLetter, Delivery, Message, Outgoing, Published, check_str, decode, encode_batch, log
 from .settings import check_existing, encode_settings
 
 T = TypeVar("T")
@@ -323,6 +323,17 @@ def transaction(source: str, group: str, handles: list[str], target: str, messag
     body = {"receipt_handles": handles, "topic": target, "messages": messages}
     route = path(source, "transaction")
     return Request("POST", route, {"group": group}, body, size_max=_TRANSACTION_BYTES_MAX, span=Sending(target))
+
+
+def start_children(
+    parent: Delivery, number: int, step: str, digest: str | None, target: str, messages: list[dict[str, object]]
+) -> Request:
+    """It needs no idempotency key: a repeat has the same `number`, and returns the ids that were saved."""
+    body = {"receipt_handle": parent.receipt_handle, "number": number, "name": step, "topic": target}
+    body |= {"messages": messages} | ({"digest": digest} if digest else {})
+    request = Request("POST", path(parent.topic, "start"), {"group": parent.group}, body, span=Sending(target))
+    request.size_max, request.final_code, request.expected_field = _TRANSACTION_BYTES_MAX, "TOPICS_MOVING", "ids"
+    return request
 
 
 def _produce(

@@ -56,19 +56,19 @@ def cancel(
     *,
     group: str | None = None,
     running: bool = False,
-    children: bool = False,
+    children: bool | None = None,
 ) -> Operation[views.Job]:
     """Drops a waiting job, so that its group does not run it. It also succeeds if the job is already canceled.
 
     Args:
         running: Also cancel a job that is running. It is canceled at once and for good, and a task's worker stops it
             at the next renewal of its lease.
-        children: Also cancel the unfinished jobs that its steps have started, and theirs.
+        children: Unless this is false, the jobs that its steps have started are canceled too, and theirs.
 
     Raises:
         JobConflictError: The job has ended, or it is running and `running` is false.
     """
-    flags = {"running": "true" if running else None, "children": "true" if children else None}
+    flags = {"running": "true" if running else None, "children": None if children is None else str(children).lower()}
     request = _request("POST", topic, position, "/cancel", {"group": group} | flags)
     try:
         return cast(views.Job, (yield request))
@@ -109,22 +109,27 @@ def run_now(topic: str | Published, position: Position = _OMITTED, *, group: str
     return reschedule(topic, position, 0, group=group)
 
 
-def retry(topic: str | Published, position: Position = _OMITTED, *, group: str | None = None) -> Operation[views.Job]:
+def retry(
+    topic: str | Published, position: Position = _OMITTED, *, group: str | None = None, from_step: str | None = None
+) -> Operation[views.Job]:
     """Runs a dead job again. It keeps its id, and its attempts start again.
+
+    Args:
+        from_step: Discards this step and all that were saved after it, so that they run again.
 
     Raises:
         JobConflictError: The job is not dead.
         OutcomeUnknownError: It may be retried. Check its state first, because it may also have died again.
     """
-    request = _request("POST", topic, position, "/retry", {"group": group})
+    request = _request("POST", topic, position, "/retry", {"group": group, "from_step": from_step})
     return cast(views.Job, (yield replace(request, is_repeatable=False)))
 
 
 def cancel_batch(
-    ids: Iterable[str], *, group: str | None = None, running: bool = False, children: bool = False
+    ids: Iterable[str], *, group: str | None = None, running: bool = False, children: bool | None = None
 ) -> Operation[list[views.JobChange]]:
     """Cancels up to 1,000 jobs, as `cancel` does. Each succeeds or fails alone, so check each outcome's `status`."""
-    fields = {"group": group, "running": True if running else None, "children": True if children else None}
+    fields = {"group": group, "running": True if running else None, "children": children}
     changes = yield from _change_batch("cancel", ids, fields)
     return [{"id": it["id"], "status": 200, "job": it["job"]} if _is_canceled(it) else it for it in changes]
 

@@ -100,8 +100,11 @@ def _finish(
 
 def _apply(settlement: Settlement, execution: Execution, result: base.TaskResult[..., Any]) -> None:
     job, now = execution.message, _results.to_datetime(time.time())
+    # A step that has succeeded makes this attempt the first.
+    worker_ids = getattr(result, "worker_ids", [])[-job.attempt :]
+    _results.update(result, worker_ids=worker_ids)
     if settlement.action == "postpone":
-        _results.update(result, status=READY, worker_ids=getattr(result, "worker_ids", [])[:-1])
+        _results.update(result, status=READY, worker_ids=worker_ids[:-1])
     elif settlement.action in ("nack", "dead"):
         _results.set_error(result, settlement.reason or "")
         is_dead = settlement.action == "dead" or execution.fields.get("last_attempt")

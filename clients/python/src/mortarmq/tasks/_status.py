@@ -32,8 +32,14 @@ def has_ended(job: views.Job | None) -> bool:
     return job is None or job["state_name"] in ENDED
 
 
-def read_saved(job_id: str, group: str, name: str | None = None) -> Operation[dict[str, Any]]:
-    """Returns `values`, whether they are `complete`, and after a replay its number as `replay`."""
+def read_progress(job_id: str, group: str) -> Operation[dict[str, Any]]:
+    """Returns the job's progress as `value`, and how many jobs of its latest wait have `ended`, of their `total`."""
+    request = Request("GET", f"/jobs/{segment('job', job_id)}/progress", {"group": group}, expected_field="total")
+    return cast(dict[str, Any], (yield request))
+
+
+def read_saved(job_id: str, group: str, **query: object) -> Operation[dict[str, Any]]:
+    """Returns `values`, whether they are `complete` and `partial`, and the totals `names` and `bytes`."""
     route = f"/jobs/{segment('job', job_id)}/saved"
-    request = Request("GET", route, {"group": group, "name": name}, expected_field="values")
+    request = Request("GET", route, {"group": group, **query}, expected_field="values")
     return cast(dict[str, Any], (yield request))

@@ -10,7 +10,7 @@ from .._operations.jobs import ENDED
 from ..errors import ForbiddenError
 from ._definition import GROUP
 from ._registry import Registry
-from ._status import PROGRESS, WAITING_FOR, has_ended, read_jobs, read_saved
+from ._status import read_progress
 from ._waiting import Steps, Wait, run, run_async
 
 R = TypeVar("R", covariant=True)
@@ -44,7 +44,7 @@ class Progress(NamedTuple):
     ended: int
     """How many jobs of its `step.wait` have ended."""
     total: int
-    """How many jobs it waits for. Both counts stay until the job saves its next step, and are then 0."""
+    """How many jobs its latest wait has."""
 
 
 class Job(Generic[R]):
@@ -87,14 +87,14 @@ class Job(Generic[R]):
         """The job's `step.progress`, and the state of its `step.wait`. Counting needs a grant on the jobs' topics."""
         return self._registry.client._run(self._progress())
 
-    def cancel(self, *, running: bool = False, children: bool = False) -> views.Job:
+    def cancel(self, *, running: bool = False, children: bool | None = None) -> views.Job:
         """Keeps a waiting job from running.
 
         Args:
             running: Also cancel it if it is running. It is canceled at once and for good, and its worker interrupts it
                 at the next renewal of its lease.
-            children: Also cancel the unfinished jobs that its steps have started, and theirs. The returned `children`
-                counts those that were `canceled` and those that are `left`. A repeat continues with the latter.
+            children: Unless this is false, the jobs that its steps have started are canceled too, and theirs. The
+                returned `children` counts those that were `canceled` and those that are `left`.
 
         Raises:
             JobConflictError: It has ended otherwise, or it is running and `running` is false.
@@ -105,9 +105,13 @@ class Job(Generic[R]):
         """Ends its delay or backoff. Raises `JobConflictError` if it is running or has ended."""
         return self._registry.client.run_now(self.id, group=GROUP)
 
-    def retry(self) -> views.Job:
-        """Runs a dead job again, under the same id. Raises `JobConflictError` if it is not dead."""
-        return self._registry.client.retry(self.id, group=GROUP)
+    def retry(self, *, from_step: str | None = None) -> views.Job:
+        """Runs a dead job again, under the same id. Raises `JobConflictError` if it is not dead.
+
+        Args:
+            from_step: Discards this step and all that were saved after it, so that they run again.
+        """
+        return self._registry.client.retry(self.id, group=GROUP, from_step=from_step)
 
     async def astatus(self) -> views.Job:
         return await self._registry.async_client.job(self.id, group=GROUP)
@@ -118,20 +122,18 @@ class Job(Generic[R]):
     async def aprogress(self) -> Progress:
         return await self._registry.async_client._run(self._progress())
 
-    async def acancel(self, *, running: bool = False, children: bool = False) -> views.Job:
+    async def acancel(self, *, running: bool = False, children: bool | None = None) -> views.Job:
         return await self._registry.async_client.cancel(self.id, group=GROUP, running=running, children=children)
 
     async def arun_now(self) -> views.Job:
         return await self._registry.async_client.run_now(self.id, group=GROUP)
 
-    async def aretry(self) -> views.Job:
-        return await self._registry.async_client.retry(self.id, group=GROUP)
+    async def aretry(self, *, from_step: str | None = None) -> views.Job:
+        return await self._registry.async_client.retry(self.id, group=GROUP, from_step=from_step)
 
     def _progress(self) -> Operation[Progress]:
-        value = (yield from read_saved(self.id, GROUP, PROGRESS))["values"].get(PROGRESS)
-        ids = (yield from read_saved(self.id, GROUP, WAITING_FOR))["values"].get(WAITING_FOR, [])
-        jobs = yield from read_jobs(ids)
-        return Progress(value, sum(has_ended(jobs[job_id]) for job_id in ids), len(ids))
+        body = yield from read_progress(self.id, GROUP)
+        return Progress(body.get("value"), body["ended"], body["total"])
 
     def _result(self, timeout: Duration | None) -> Steps[R]:
         limit = math.inf if timeout is None else seconds("timeout", timeout)

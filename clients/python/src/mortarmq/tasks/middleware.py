@@ -20,7 +20,7 @@ class RunningJob:
     id: str
     attempt: int
     is_last_attempt: bool
-    """Whether the job is dead if this attempt fails."""
+    """Whether the job is dead if this attempt fails. Like `attempt`, it starts again when a step succeeds."""
     arguments: Mapping[str, Any]
     """The arguments by name, as the JSON that was sent. Empty if the message is not a JSON object."""
 

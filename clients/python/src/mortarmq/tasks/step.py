@@ -11,7 +11,7 @@ At each resume the function runs from the top, and every step that has a saved v
 steps thus runs again. Steps are found by name, which a run may use once. The functions whose names start with `a` are
 for `async` tasks.
 
-A name has at most 200 bytes, a value 64 KiB, and a job 10,000 names and 16 MiB. Beyond a limit, a step raises `Reject`.
+A name has at most 200 bytes, a value 64 KiB, and a job 100,000 names and 16 MiB. Beyond that, a step raises `Reject`.
 """
 
 import functools
@@ -25,17 +25,21 @@ from ..errors import Postpone, Reject
 from ._codec import JSON, result_converter
 from ._runner.execution import current_execution
 from ._steps import children
+from ._steps import loop as loops
 from ._steps import run as runs
 from ._steps.attempt import AttemptSteps
 from ._steps.base import Steps, check_name, now_ms
 from ._steps.inline import direct_call, is_on_event_loop
+from ._steps.loop import Done
 from ._steps.open_step import AsyncStep, Ending, OpenStep, complete
 from ._steps.saved import MISSING
 from .job import Job
 from .task import Enqueuer
 
 __all__ = [
+    "Done",
     "aload",
+    "aloop",
     "amap",
     "arun",
     "asave",
@@ -43,7 +47,9 @@ __all__ = [
     "asleep_until",
     "astart",
     "await_",
+    "done",
     "load",
+    "loop",
     "map",
     "progress",
     "run",
@@ -57,6 +63,7 @@ __all__ = [
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
+State = TypeVar("State")
 Result = TypeVar("Result", covariant=True)
 
 _OUTSIDE_TASK = (
@@ -115,7 +122,7 @@ async def asleep_until(name: str, when: datetime) -> None:
 
 
 def start(name: str, task: _Child[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
-    """Enqueues a child, and saves its id. For the options of a job, pass `task.options(...)`, or Django's `using`."""
+    """Stores a child and its id in one commit. For a job's options, pass `task.options(...)`, or Django's `using`."""
     step = _blocking(name)
     return cast(Job[R], complete(children.start(step, _enqueuer_of(task, step), None, args, kwargs)).unwrap())
 
@@ -191,6 +198,28 @@ async def await_(name: str, jobs: Any, *, timeout: Duration | None = None, retur
     return (await _wait(_async(name), jobs, timeout, return_exceptions)).unwrap()
 
 
+def loop(name: str, function: Callable[[State], State | Done[R]], state: State) -> R:
+    """Calls the function once per round with a JSON state. It returns the next state, or `done(value)` to end the loop.
+
+    Each round may use the same names for its steps, and they are dropped at its end, so a loop can run for ever. A
+    round also waits for the children that it has started.
+    """
+    return cast(R, complete(loops.loop(_blocking(name), function, state)).unwrap())
+
+
+async def aloop(name: str, function: Callable[[State], Awaitable[State | Done[R]]], state: State) -> R:
+    return cast(R, (await loops.loop(_async(name), function, state)).unwrap())
+
+
+@overload
+def done() -> Done[None]: ...
+@overload
+def done(value: R) -> Done[R]: ...
+def done(value: object = None) -> Done[object]:
+    """The function of a loop returns this to end it. The loop then returns `value`."""
+    return Done(value)
+
+
 def save(name: str, value: object) -> None:
     """Saves a JSON value, such as the cursor of a long loop. It may be repeated, and the last value counts."""
     complete(_save(_blocking(name), value))
@@ -254,6 +283,10 @@ async def _wait(step: OpenStep, jobs: Any, timeout: Duration | None, return_exce
             raise TypeError("wait takes a Job or a list of them; for an id, pass `app.job(id)`")
         results = await step.steps.wait(step, listed, timeout_ms)
 
+    for job, result in zip(listed, results, strict=True):
+        if not isinstance(result, TimeoutError):
+            for it in step.rounds:
+                it.children.pop(job, None)
     error = None if return_exceptions else next((it for it in results if isinstance(it, Exception)), None)
     return Ending(results[0] if isinstance(jobs, Job) else results, error)
 
@@ -272,7 +305,7 @@ async def _save(step: OpenStep, value: object) -> None:
 
 async def _load(step: OpenStep, default: object) -> Any:
     try:
-        check_name(step.name)
+        check_name(step)
         saved = step.steps.tagged(step.name, await step.read(step.name), "value")
     except Reject as refusal:
         raise step.steps.refuse(refusal) from None
@@ -307,5 +340,5 @@ def _enqueuer_of(task: object, step: OpenStep) -> Enqueuer[..., Any]:
     if not isinstance(task, Enqueuer):
         raise TypeError(f"a child needs a task, or `task.options(...)` without a connection, not {type(task).__name__}")
     if "idempotency_key" in task._options:
-        raise TypeError(f"{task.name}: a step gives its children their idempotency_key")
+        raise TypeError(f"{task.name}: a child is stored exactly once, so it takes no idempotency_key")
     return task

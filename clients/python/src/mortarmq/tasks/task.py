@@ -214,26 +214,25 @@ class Enqueuer(Generic[P, R]):
     def _payload(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, object]:
         return self._definition.codec.encode_arguments(args, kwargs)
 
-    def _enqueue_many(
-        self, payloads: Sequence[Mapping[str, object]], step_key: str | None = None, parent: str | None = None
-    ) -> Operation[list[Job[R]]]:
-        task = self._definition
+    def _enqueue_many(self, payloads: Sequence[Mapping[str, object]]) -> Operation[list[Job[R]]]:
         if len(payloads) > BATCH_MAX:
-            raise ValueError(f"{task.name}: the jobs exceed a batch's limit of {BATCH_MAX}")
+            raise ValueError(f"{self.name}: the jobs exceed a batch's limit of {BATCH_MAX}")
         if not payloads:
             return []
 
-        shared = _publish_options(self._options)
-        idempotency_key = shared.pop("idempotency_key", step_key)
-        if parent:
-            # The broker cancels a child with its parent only if the child names it.
-            shared["headers"] = {**shared.get("headers", {}), "mortarmq-parent": parent}
-        options = [_job_options(task, shared, payload) for payload in payloads]
-        messages = [Outgoing(payload, **it) for payload, it in zip(payloads, options, strict=True)]
-        published = yield from _store(
-            task, options[0], lambda: operations.publish_batch(task.name, messages, idempotency_key=idempotency_key)
+        key = self._options.get("idempotency_key")
+        published = yield from self._store_all(
+            payloads, lambda messages: operations.publish_batch(self.name, messages, idempotency_key=key)
         )
         return [Job(it.id, self._registry) for it in published]
+
+    def _store_all(
+        self, payloads: Sequence[Mapping[str, object]], send: Callable[[list[Outgoing]], Operation[T]]
+    ) -> Operation[T]:
+        shared = _publish_options(self._options)
+        shared.pop("idempotency_key", None)
+        messages = [Outgoing(payload, **_job_options(self._definition, shared, payload)) for payload in payloads]
+        return _store(self._definition, shared, lambda: send(messages))
 
 
 class OutboxEnqueuer(Generic[P]):

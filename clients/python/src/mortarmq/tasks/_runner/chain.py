@@ -119,6 +119,9 @@ def _prepare_call(execution: Execution) -> None:
 
 
 def running_job(execution: Execution) -> RunningJob:
+    if execution.running_job:
+        return execution.running_job
+
     payload = None
     # The call of the function raises this error again, where the middleware sees it.
     with suppress(ValueError, RecursionError):
@@ -126,6 +129,7 @@ def running_job(execution: Execution) -> RunningJob:
 
     task, job_id = identify(execution.fields)
     is_last_attempt = bool(execution.fields.get("last_attempt"))
-    return RunningJob(
+    execution.running_job = RunningJob(
         task, job_id, execution.message.attempt, is_last_attempt, payload if isinstance(payload, dict) else {}
     )
+    return execution.running_job

@@ -18,10 +18,11 @@ from ...errors import LeaseLostError
 from ...message import Delivery, Publish, decode_delivery, handled
 from .._follow_ups import FollowUps
 from .._worker.logs import JobLog, is_fatal
-from .._worker.protocol import Report, Settlement, TaskInfo
+from .._worker.protocol import Report, Settlement, TaskInfo, restart_attempts
 
 if TYPE_CHECKING:
     from .._steps.attempt import AttemptSteps
+    from ..middleware import RunningJob
 
 _INTERRUPT_DELAY = 0.5
 """A function that checks `lease_lost` has this time to stop in its own way, before its thread gets an exception."""
@@ -94,6 +95,8 @@ class Execution:
         self.follow_ups = FollowUps(host.client)
         self.steps: AttemptSteps | None = None
         """Is created at its first step."""
+        self.running_job: RunningJob | None = None
+        """Is created for its first middleware."""
         self.suspension: Suspension | None = None
         """Replaces its result and its follow-ups, but not an error."""
         self.rejection: BaseException | None = None
@@ -179,6 +182,19 @@ class Execution:
     def report_return(self) -> None:
         """Comes before anything slow that follows the function, which must not count toward its timeout."""
         self._report(("returned", self.number))
+
+    def advance(self) -> None:
+        """Follows the save of a step that has succeeded, with which the broker has begun to count attempts again."""
+        if self.message.attempt == 1:
+            return
+
+        self.message.attempt = 1
+        restart_attempts(self.fields)
+        if job := self.running_job:
+            # The class is frozen only for the middleware that holds it.
+            object.__setattr__(job, "attempt", 1)
+            object.__setattr__(job, "is_last_attempt", False)
+        self._report(("advanced", self.number))
 
     def stop(self, timeout: float | None) -> None:
         with self._stop_lock:

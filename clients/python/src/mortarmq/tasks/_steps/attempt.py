@@ -1,6 +1,5 @@
 """The steps of a job that a worker runs. A job that sleeps or waits is postponed, and holds nothing meanwhile."""
 
-import hashlib
 import json
 import time
 from collections.abc import Sequence
@@ -12,20 +11,23 @@ from ...errors import Reject
 from .._failure import summarize
 from .._runner.execution import Execution, Suspension
 from .._runner.step_requests import perform
-from .._status import WAITING_FOR, has_ended, read_jobs
+from .._status import WAITING_FOR, has_ended, read_jobs, read_progress
 from ..job import Job, JobFailedError, ResultUnavailableError
 from .base import Payload, Steps, now_ms
+from .children import JOBS_MAX
 from .errors import cannot_restore, explicit_causes
 from .lineage import child_options
-from .open_step import OpenStep
+from .open_step import OpenStep, Round
 from .outcomes import Outcome, get_outcomes, hidden_name, outcome_of, put_outcomes, result_of
 from .saved import MISSING, SavedValues
 
 if TYPE_CHECKING:
     from ..task import Enqueuer
 
-_CHECK_INTERVAL_MIN_MS = 30_000
-_CHECK_INTERVAL_MAX_MS = 15 * 60_000
+_FOREVER_MS = 10 * 365 * 86_400_000
+"""The delay of a wait without a timeout, which the broker ends."""
+_MOVE_DELAY_MS = 500
+"""The time after which a start is repeated, if the topic of its children is moving to that of their parent."""
 _RACE_CHECK_INTERVAL_MS = 1000
 """How often a wait reads its jobs while other steps keep its own job running."""
 _GRACE_USED = 0.8
@@ -67,25 +69,19 @@ class AttemptSteps(Steps):
             raise Reject(f"{task.name}: its app has other nodes than this job's, so use `enqueue` in `step.run`")
 
         task = task._with_options(child_options(self._execution, name, task, payloads))
-        parent, group, replay = self._execution.fields["id"], self._execution.message.group, self.values.replay
-        # A replay and another group run the job under the same id, and need children of their own.
-        key = hashlib.sha256(f"{parent}\n{group}\n{replay}\n{name}".encode()).hexdigest()
-        jobs = perform(self._execution, lambda: task._enqueue_many(payloads, key, parent), task._registry.client)
-
-        # The save follows even if the job must stop, because the broker remembers the key only for a while.
-        self.put(name, {"$step": "children", "ids": [job.id for job in jobs]} | ({"digest": digest} if digest else {}))
-        self.values.flush()
-        return jobs
+        if (ids := self.values.start(name, task, payloads, digest)) is None:
+            raise self._suspend(Suspension(now_ms() + _MOVE_DELAY_MS))
+        return [Job(job_id, task._registry) for job_id in ids]
 
     async def wait(self, step: OpenStep, jobs: Sequence[Job[Any]], timeout_ms: int | None) -> list[object]:
         name, ids = step.name, [job.id for job in jobs]
         if (saved := await step.find("wait")) is MISSING:
-            while isinstance(outcomes := await step.offload(self._read_outcomes, name, ids, timeout_ms), Suspension):
+            while isinstance(outcomes := await step.offload(self._read_outcomes, step, ids, timeout_ms), Suspension):
                 await self._pause(step, outcomes, min(outcomes.args[0], now_ms() + _RACE_CHECK_INTERVAL_MS))
             await self.order.place(step, None, has_failed=True)
             await self.order.take_turn(step)
         else:
-            outcomes = await step.offload(get_outcomes, self.values, name, saved)
+            outcomes = await step.offload(get_outcomes, self.values, step, saved)
             await step.replay(saved)
 
         # The function may change the results that it gets, and the jobs can come in another order in each run.
@@ -96,14 +92,12 @@ class AttemptSteps(Steps):
         errors = {id(it): (name, it) for it in results if isinstance(it, Exception)}
 
         def put() -> None:
-            put_outcomes(self.values, name, outcomes, step.ordered({"$step": "wait"}))
+            put_outcomes(self.values, step, outcomes)
             self.saved_errors |= errors
-            if self.values.get(WAITING_FOR) not in (MISSING, []):
-                self.values.put(WAITING_FOR, [])
 
         if saved is MISSING:
             self._final_errors |= {key: it for key, it in errors.items() if _is_final(it[1])}
-            self.save_later(put, next((error for _, error in errors.values()), None))
+            self.save_later(name, put, next((error for _, error in errors.values()), None))
         else:
             self.saved_errors |= errors
         return results
@@ -122,6 +116,10 @@ class AttemptSteps(Steps):
                 problem = f"the job went past the error of the step {found[0]!r}, so a retry would get it again"
                 raise Reject(f"{problem}; to run that step again, retry from it: {summarize(cause)}") from error
 
+    def forget(self, ended: Round) -> None:
+        super().forget(ended)
+        self._final_errors = {key: it for key, it in self._final_errors.items() if not it[0].startswith(ended.prefix)}
+
     def check_lease(self) -> None:
         self._execution.message.check_lease()
 
@@ -130,10 +128,10 @@ class AttemptSteps(Steps):
             problem = f"the step {name!r} cannot be saved while follow-ups are pending, which a failure would drop"
             raise Reject(f"{problem}; start the jobs with step.start")
 
-    async def release_if_stopping(self, step: OpenStep) -> None:
+    async def release_if_stopping(self, step: OpenStep, *, at_once: bool = False) -> None:
         if grace := self._execution.host.grace:
             left = grace.ends_at - time.monotonic()
-            if left <= max(grace.length * (1 - _GRACE_USED), self.longest_call):
+            if at_once or left <= max(grace.length * (1 - _GRACE_USED), self.longest_call):
                 await step.offload(self.values.flush)
                 raise self._suspend(Suspension(None))
 
@@ -186,36 +184,43 @@ class AttemptSteps(Steps):
             raise Reject(f"{step.name!r}: a job cannot have two sleeps or waits at once; wait for all jobs in one")
         return True
 
-    def _read_outcomes(self, name: str, given: list[str], timeout_ms: int | None) -> list[Outcome] | Suspension:
+    def _read_outcomes(self, step: OpenStep, given: list[str], timeout_ms: int | None) -> list[Outcome] | Suspension:
         """Returns a suspension, unless all jobs have ended or the timeout has passed."""
-        ids, jobs = self._read_last_successors(given)
-        unfinished = [job_id for job_id, job in zip(ids, jobs, strict=True) if not has_ended(job)]
+        values, now, since_name = self.values, now_ms(), hidden_name(step, "since")
+        since, listed = values.get(since_name), values.get(WAITING_FOR)
+        if since is MISSING:
+            # A retry from a step hides the later saves, so this order never leaves `since` without a list.
+            values.put(WAITING_FOR, listed := given)
+            values.put(since_name, since := now)
+        suspension = partial(Suspension, now + _FOREVER_MS if timeout_ms is None else since + timeout_ms)
+        is_over = timeout_ms is not None and now >= since + timeout_ms
 
-        now = now_ms()
-        since_name = hidden_name(name, "since")
-        is_new = (since := self.values.get(since_name)) is MISSING
-        waited = 0 if is_new else now - since
-        if not unfinished or (timeout_ms is not None and waited >= timeout_ms):
-            return [{"id": job_id, **outcome_of(job)} for job_id, job in zip(given, jobs, strict=True)]
+        # A status has the job's result, so those of many jobs are read only once all have ended.
+        if not is_over and len(given) > 1 and sorted(listed) == sorted(given) and not self._have_all_ended():
+            return suspension(tuple(dict.fromkeys(given)))
 
-        if is_new:
-            self.values.put(since_name, now)
-        if self.values.get(WAITING_FOR) != ids:
-            self.values.put(WAITING_FOR, ids)
+        ids, found = self._read_last_successors(given)
+        if listed != ids:
+            values.put(WAITING_FOR, ids)
+        if is_over or all(has_ended(found[it]) for it in ids):
+            return [{"id": job_id, **outcome_of(found[it])} for job_id, it in zip(given, ids, strict=True)]
+        # The broker keeps the results of the jobs that a wait names, and where each superseded one leads.
+        return suspension(tuple(dict.fromkeys([*ids, *found]))[:JOBS_MAX])
 
-        # The broker wakes the job when the others have ended. Only a restart of its node makes this delay matter.
-        delay = min(max(waited // 4, _CHECK_INTERVAL_MIN_MS), _CHECK_INTERVAL_MAX_MS)
-        if timeout_ms is not None:
-            delay = min(delay, timeout_ms - waited)
-        return Suspension(now + delay, tuple(dict.fromkeys(unfinished)))
+    def _have_all_ended(self) -> bool:
+        """Lets the broker count the jobs in `waiting_for`."""
+        self.values.flush()
+        job_id, group = self._execution.fields["id"], self._execution.message.group
+        progress = perform(self._execution, partial(read_progress, job_id, group), self._client)
+        return bool(progress["ended"] == progress["total"])
 
-    def _read_last_successors(self, ids: list[str]) -> tuple[list[str], list[views.Job | None]]:
-        """Replaces each superseded job by the one that runs in its place."""
+    def _read_last_successors(self, ids: list[str]) -> tuple[list[str], dict[str, views.Job | None]]:
+        """Replaces each superseded job by the one that runs in its place. Also returns every job that it has read."""
         found: dict[str, views.Job | None] = {}
         while unread := [job_id for job_id in dict.fromkeys(ids) if job_id not in found]:
             found |= perform(self._execution, partial(read_jobs, unread), self._client)
             ids = [_last_known(job_id, found) for job_id in ids]
-        return ids, [found[job_id] for job_id in ids]
+        return ids, found
 
     def _suspend(self, suspension: Suspension) -> Suspension:
         # The exception may be swallowed, as by `asyncio.gather(..., return_exceptions=True)`.

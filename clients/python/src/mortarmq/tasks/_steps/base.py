@@ -12,12 +12,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ..._consumer.handler import is_in_idempotent_call
 from ...errors import Reject
-from ...message import check_str
 from .._runner.execution import Suspension
 from .._status import PROGRESS, WAITING_FOR
 from ..job import Job
 from .branches import Origin
-from .open_step import POLL_INTERVAL, AsyncStep, OpenStep, inside_run
+from .open_step import POLL_INTERVAL, AsyncStep, OpenStep, Round, inside_run
 from .order import Order
 from .saved import MISSING, Values
 from .transactions import check_no_transaction
@@ -36,6 +35,7 @@ _SAVED_KINDS = {"run": ("value", "error", "canceled"), "children": ("children", 
 class Unsaved(NamedTuple):
     """A result that is saved only once the function goes past it. If it ends the attempt, a retry gets a new one."""
 
+    name: str
     put: Callable[[], None]
     origin: Origin | None
     """`None` for a wait without an error, which any step goes past."""
@@ -72,23 +72,28 @@ class Steps(ABC):
         return ThreadPoolExecutor(_THREADS_MAX, "mortarmq")
 
     def begin(self, step: OpenStep) -> None:
-        check_name(name := step.name)
+        check_name(step)
+        name = step.name
         if step.outer and not step.is_cursor:
             raise Reject(f"the step {name!r} is inside the function of another, which a resume would skip")
         if is_in_idempotent_call.get():
             raise Reject(f"the step {name!r} is inside an idempotent function; call that function inside a step")
 
         with self._lock:
-            if self.is_finishing and not step.outer:
-                raise RuntimeError(f"the step {name!r} begins after the task's function has ended")
+            if step.is_late and not step.outer:
+                raise RuntimeError(f"the step {name!r} begins after the function of its task or loop has ended")
             if self.refusal and not step.outer:
                 raise self.refusal
-            if name in self._names and not (step.is_cursor and self._names[name]):
-                raise Reject(f"this run uses the name {name!r} twice; in a loop, add the index to the name")
+            if name in self._names and not step.is_hidden and not (step.is_cursor and self._names[name]):
+                problem = f"this run uses the name {name!r} twice"
+                raise Reject(f"{problem}; in a loop, add the index to the name, or use step.loop")
 
             self.check_lease()
             check_no_transaction(name)
-            self._names[name] = step.is_cursor
+            if name not in self._names:
+                self._names[name] = step.is_cursor
+                for it in step.rounds:
+                    it.names.append(name)
             self.open.add(step)
             self.changes += 1
             if not step.is_cursor:
@@ -100,6 +105,17 @@ class Steps(ABC):
             self.changes += 1
             self.order.leave(step)
 
+    def forget(self, ended: Round) -> None:
+        """Frees the names of a round, whose steps are about to be dropped."""
+        with self._lock:
+            self._unsaved = [it for it in self._unsaved if not it.name.startswith(ended.prefix)]
+            self.saved_errors = {key: it for key, it in self.saved_errors.items() if not it[0].startswith(ended.prefix)}
+            for name in ended.names:
+                self._names.pop(name, None)
+                self.order.forget(name)
+            for outer in ended.with_outer()[1:]:
+                outer.names = [it for it in outer.names if not it.startswith(ended.prefix)]
+
     def refuse(self, refusal: Reject) -> Reject:
         """Makes the job dead even if the function catches the error, because a later run might not get it."""
         self.refusal = self.refusal or refusal
@@ -107,11 +123,13 @@ class Steps(ABC):
             outer.refusal = refusal
         return refusal
 
-    def save_later(self, put: Callable[[], None], error: Exception | None, *, is_canceled: bool = False) -> None:
+    def save_later(
+        self, name: str, put: Callable[[], None], error: Exception | None, *, is_canceled: bool = False
+    ) -> None:
         """Call it in the branch of the step, just before the function gets its result."""
         with self._lock:
             origin = Origin(error, (it.branch for it in self.open)) if error is not None or is_canceled else None
-            self._unsaved.append(Unsaved(put, origin, is_canceled))
+            self._unsaved.append(Unsaved(name, put, origin, is_canceled))
 
     async def go_past(self, step: OpenStep) -> None:
         """Precedes each step. None may act on an error that a later run might not get."""
@@ -183,11 +201,11 @@ class Steps(ABC):
             raise Reject(f"{problem}; give the new step a new name")
         return dict(saved)
 
-    def put(self, name: str, record: dict[str, Any]) -> None:
+    def put(self, name: str, record: dict[str, Any], *, advances: bool = False) -> None:
         """Leaves out the tag of a value that needs none."""
         value = record.get("value")
         is_plain = record.keys() == {"$step", "value"} and not (isinstance(value, dict) and "$step" in value)
-        self.values.put(name, value if is_plain else record)
+        self.values.put(name, value if is_plain else record, advances=advances)
 
     def check_lease(self) -> None:  # noqa: B027
         """Raises if the job was told to stop."""
@@ -195,8 +213,8 @@ class Steps(ABC):
     def check_no_follow_ups(self, name: str) -> None:  # noqa: B027
         """Precedes a save that lets a later run skip code outside steps."""
 
-    async def release_if_stopping(self, step: OpenStep) -> None:  # noqa: B027
-        """Suspends the job if its worker must stop soon."""
+    async def release_if_stopping(self, step: OpenStep, *, at_once: bool = False) -> None:  # noqa: B027
+        """Suspends the job if its worker is stopping, and unless `at_once` has little time left."""
 
     def suspension(self) -> Suspension | None:
         """A new exception for the suspension that a step has begun, if any."""
@@ -220,14 +238,17 @@ class Steps(ABC):
         """Returns the result or the error of each job."""
 
 
-def check_name(name: str) -> None:
-    check_str("the name of a step", name)
+def check_name(step: OpenStep) -> None:
+    if step.is_hidden:
+        return
+
+    name = step.own_name
     if name in (PROGRESS, WAITING_FOR) or name.startswith("$"):
         raise Reject(f"the name {name!r} is reserved, as are {PROGRESS}, {WAITING_FOR} and all that start with $")
     if not name or _CONTROLS.search(name):
         raise Reject(f"{name!r} cannot name a step: it is empty or has a control character")
-    if len(name.encode(errors="replace")) > _NAME_BYTES_MAX:
-        raise Reject(f"the name {name[:40]!r}... exceeds the limit of {_NAME_BYTES_MAX} bytes")
+    if len(step.name.encode(errors="replace")) > _NAME_BYTES_MAX:
+        raise Reject(f"the name {step.name[:40]!r}... exceeds the limit of {_NAME_BYTES_MAX} bytes")
 
 
 def now_ms() -> int:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..._retry import encode_json
-from ...errors import LeaseLostError, MortarMQError, Reject
+from ...errors import InvalidRequestError, LeaseLostError, MortarMQError, Reject
 from ..job import Job
 from .base import Payload
 from .open_step import Ending, OpenStep
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_JOBS_MAX = 1000
+JOBS_MAX = 1000
 _INPUTS_BYTES_MAX = 16 << 20
 
 
@@ -40,6 +40,10 @@ async def start(
             except LeaseLostError:
                 raise
             except MortarMQError as error:
+                # Without a status, the client has refused the size of the request.
+                if isinstance(error, InvalidRequestError) and error.status in (413, None):
+                    problem = f"the inputs of the step {step.name!r} are too large: {error.args[0]}"
+                    raise Reject(f"{problem}; pass references") from None
                 return await fail(step, error)
         elif saved["$step"] == "error":
             return await replay_error(step, saved)
@@ -48,13 +52,16 @@ async def start(
             raise Reject(f"the map {step.name!r} was saved for other inputs; {remedy}")
         else:
             jobs = [Job(job_id, task._registry) for job_id in saved["ids"]]
+
+        if step.round:
+            step.round.children |= dict.fromkeys(jobs)
         return Ending(jobs[0] if inputs is None else jobs)
 
 
 def within_limit(name: str, items: Iterable[T]) -> list[T]:
     """Stops at the first item too many, because a generator may be endless."""
-    if len(listed := list(itertools.islice(items, _JOBS_MAX + 1))) > _JOBS_MAX:
-        raise Reject(f"the step {name!r} has more than {_JOBS_MAX} jobs; let each child start a part of them")
+    if len(listed := list(itertools.islice(items, JOBS_MAX + 1))) > JOBS_MAX:
+        raise Reject(f"the step {name!r} has more than {JOBS_MAX} jobs; let each child start a part of them")
     return listed
 
 

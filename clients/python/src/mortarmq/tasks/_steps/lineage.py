@@ -1,4 +1,4 @@
-"""What a child inherits: the key of its parent, and the keys that its ancestors hold until they end."""
+"""What a child inherits: the id and key of its parent, and the keys that its ancestors hold until they end."""
 
 import hashlib
 from collections.abc import Mapping, Sequence
@@ -11,6 +11,8 @@ if TYPE_CHECKING:
     from ..task import Enqueuer
 
 _ANCESTORS = "mortarmq-ancestors"
+_PARENT = "mortarmq-parent"
+"""Only informs the child. The broker knows the link from the commit of the start."""
 
 
 def child_options(
@@ -21,8 +23,9 @@ def child_options(
     held = [it for it in job.headers.get(_ANCESTORS, "").split(",") if it]
     if job.key and parent.routine.holds_key:
         held.append(_digest(job.topic, job.key))
+    options["headers"] = {**options.get("headers", {}), _PARENT: parent.fields["id"]}
     if held:
-        options["headers"] = {**options.get("headers", {}), _ANCESTORS: ",".join(held)}
+        options["headers"][_ANCESTORS] = ",".join(held)
 
     if not child.holds_key:
         return {"key": job.key, **options} if job.key else options

@@ -9,15 +9,18 @@ import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar, cast
 
 from ...errors import Reject
+from ...message import check_str
 from .._runner.execution import Suspension
 from .branches import current_branch, own_branch, waiters_of
 from .order import Position
 from .saved import MISSING
 
 if TYPE_CHECKING:
+    from ..job import Job
     from .base import Steps
 
 T = TypeVar("T")
@@ -31,6 +34,27 @@ _LOOP_TURNS = 8
 
 inside_run: ContextVar["OpenStep | None"] = ContextVar("mortarmq_inside_run", default=None)
 """The step whose function is running."""
+
+
+@dataclass(slots=True)
+class Round:
+    """One call of the function of a loop."""
+
+    steps: "Steps"
+    prefix: str
+    """Precedes the names of its steps."""
+    outer: "Round | None"
+    names: list[str] = field(default_factory=list)
+    """The names that it has used, also in its own loops."""
+    children: dict["Job[Any]", None] = field(default_factory=dict)
+    """The jobs that it has started, and has not seen end."""
+    is_over: bool = False
+
+    def with_outer(self) -> list["Round"]:
+        return [self, *self.outer.with_outer()] if self.outer else [self]
+
+
+current_round: ContextVar[Round | None] = ContextVar("mortarmq_round", default=None)
 
 
 class Ending(NamedTuple):
@@ -48,9 +72,17 @@ class Ending(NamedTuple):
 class OpenStep:
     """Surrounds a blocking step. Any `Reject` that leaves it is a refusal, which the function cannot catch for good."""
 
-    def __init__(self, steps: "Steps", name: str) -> None:
+    def __init__(self, steps: "Steps", name: str, *, is_hidden: bool = False) -> None:
+        check_str("the name of a step", name)
         self.steps = steps
-        self.name = name
+        self.round = this_round if (this_round := current_round.get()) and this_round.steps is steps else None
+        self.rounds = self.round.with_outer() if self.round else []
+        self.prefix = self.round.prefix if self.round else ""
+        self.own_name = name
+        self.name = self.prefix + name
+        """The name under which it is saved."""
+        self.is_hidden = is_hidden
+        """Whether it is a part of a loop, whose name needs no check."""
         self.is_cursor = False
         """Whether it belongs to `save`, and so can be repeated."""
         self.branch = current_branch()
@@ -67,6 +99,11 @@ class OpenStep:
         self.refusal: Reject | None = None
         """A refusal inside its function."""
         self._signal: threading.Event | asyncio.Event | None = None
+
+    @property
+    def is_late(self) -> bool:
+        """Whether the function that it belongs to has ended."""
+        return self.steps.is_finishing or any(it.is_over for it in self.rounds)
 
     async def __aenter__(self) -> Self:
         try:
@@ -87,11 +124,16 @@ class OpenStep:
         while kind is Suspension and self.steps.suspension() and self.steps.open:
             await self.sleep(POLL_INTERVAL)
 
-    async def find(self, kind: str) -> Any:
-        """Returns the tagged form of what an earlier run has saved, or `MISSING`."""
+    async def find(self, kind: str, *, is_last: bool = True) -> Any:
+        """Returns the tagged form of what an earlier run has saved, or `MISSING`.
+
+        Args:
+            is_last: Whether no earlier run can have gone further without saving it.
+        """
         saved = self.steps.tagged(self.name, await self.read(self.name), kind)
         if saved is MISSING:
-            self.steps.values.catch_up()
+            if is_last:
+                self.steps.values.catch_up()
             self.steps.order.stop_replaying(self)
         else:
             self.steps.values.reach(self.name, is_replayed=not self.is_cursor)
@@ -111,7 +153,7 @@ class OpenStep:
 
     def put(self) -> None:
         assert self.record is not None
-        self.steps.put(self.name, self.ordered(self.record))
+        self.steps.put(self.name, self.ordered(self.record), advances=self.record["$step"] == "value")
 
     def ordered(self, record: dict[str, Any]) -> dict[str, Any]:
         return {**record, "order": self.position} if self.position else record
@@ -121,7 +163,7 @@ class OpenStep:
         self.steps.check_lease()
         if suspension := self.steps.suspension():
             raise suspension
-        if self.steps.is_finishing:
+        if self.is_late:
             raise self._abandonment()
 
     def has_lost_race(self) -> bool:

@@ -130,6 +130,10 @@ class Order:
             self._wake(("ended", step.name))
             self._wake(next(iter(self._queue), None))
 
+    def forget(self, name: str) -> None:
+        with self._lock:
+            self._has_ended.pop(name, None)
+
     def _position(self, after: list[str]) -> Position:
         return {"after": after, "begun": self._last_begun, "ms": self.elapsed_ms}
 

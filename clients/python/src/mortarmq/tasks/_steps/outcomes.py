@@ -8,9 +8,9 @@ from typing import Any, Literal, cast
 from ... import views
 from ..._retry import encode_json
 from .._registry import Registry
-from .._worker.protocol import VALUE_BYTES_MAX
 from ..job import JobFailedError, ResultUnavailableError, stored_result
-from .saved import Values
+from .open_step import OpenStep
+from .saved import SavedValues
 
 Outcome = dict[str, Any]
 """`{"value", "topic"}`, or `{"error": {"state", "state_name", "cause", "message", "topic"}}`. A saved one has an `id`.
@@ -20,7 +20,8 @@ Outcome = dict[str, Any]
 
 _STATE_NAMES = {"scheduled": "delayed", "leased": "running", "acked": "done", "settled": "ended"}
 """By `state`, where they differ. The errors that 0.5.0 has saved have no `state_name`."""
-_PART_SIZE = 60_000
+_INLINE_BYTES_MAX = 4096
+_PAGE_BYTES_MAX = 512 << 10
 
 
 def outcome_of(job: views.Job | None) -> Outcome:
@@ -64,28 +65,36 @@ def result_of(outcome: Outcome, job_id: str, registry: Registry) -> object:
         return raised.with_traceback(None)
 
 
-def put_outcomes(values: Values, name: str, outcomes: list[Outcome], head: dict[str, Any]) -> None:
-    """Outcomes that exceed one value are saved in parts. The head comes last, so it never names a missing part."""
-    whole = {**head, "outcomes": outcomes}
-    if len(encode_json(whole).encode()) <= VALUE_BYTES_MAX:
-        values.put(name, whole)
+def put_outcomes(values: SavedValues, step: OpenStep, outcomes: list[Outcome]) -> None:
+    """Large outcomes are saved in pages. The head comes last, so it never names a missing page."""
+    texts = [encode_json(it).encode(errors="replace") for it in outcomes]
+    if sum(map(len, texts)) <= _INLINE_BYTES_MAX:
+        values.put(step.name, step.ordered({"$step": "wait", "outcomes": outcomes}))
         return
 
-    text = base64.b64encode(encode_json(outcomes).encode()).decode()
-    starts = range(0, len(text), _PART_SIZE)
-    for index, start in enumerate(starts):
-        values.put(hidden_name(name, index), text[start : start + _PART_SIZE])
-    values.put(name, {**head, "parts": len(starts)})
+    pages: list[list[bytes]] = [[]]
+    size = 1
+    for text in texts:
+        if (size := size + len(text) + 1) > _PAGE_BYTES_MAX:
+            pages.append([])
+            size = len(text) + 2
+        pages[-1].append(text)
+    for index, page in enumerate(pages):
+        values.put_page(hidden_name(step, index), b"[%b]" % b",".join(page))
+    values.put(step.name, step.ordered({"$step": "wait", "pages": len(pages)}))
 
 
-def get_outcomes(values: Values, name: str, head: dict[str, Any]) -> list[Outcome]:
+def get_outcomes(values: SavedValues, step: OpenStep, head: dict[str, Any]) -> list[Outcome]:
     if "outcomes" in head:
         return cast(list[Outcome], head["outcomes"])
+    if "pages" in head:
+        return [it for index in range(head["pages"]) for it in values.get_page(hidden_name(step, index))]
 
-    text = "".join(values.get(hidden_name(name, index)) for index in range(head["parts"]))
+    # Workers of 0.5.0 have saved them in Base64.
+    text = "".join(values.get(hidden_name(step, index)) for index in range(head["parts"]))
     return cast(list[Outcome], json.loads(base64.b64decode(text)))
 
 
-def hidden_name(name: str, suffix: int | str) -> str:
+def hidden_name(step: OpenStep, suffix: int | str) -> str:
     """The name of a further value of a wait. Its length does not depend on the wait's own name."""
-    return f"${hashlib.sha256(name.encode()).hexdigest()[:32]}.{suffix}"
+    return f"{step.prefix}${hashlib.sha256(step.name.encode()).hexdigest()[:32]}.{suffix}"

@@ -32,7 +32,7 @@ async def run(step: OpenStep, call: "functools.partial[Any]", converter: Convert
                 value, error = await _call_and_save(step, call, provided, converter)
             except asyncio.CancelledError:
                 record = {"$step": "canceled", "ms": step.steps.order.elapsed_ms}
-                step.steps.save_later(lambda: step.steps.put(step.name, record), None, is_canceled=True)
+                step.steps.save_later(step.name, lambda: step.steps.put(step.name, record), None, is_canceled=True)
                 raise
             if error is not None:
                 return await fail(step, error)
@@ -70,7 +70,7 @@ async def fail(step: OpenStep, error: Exception) -> Ending:
 
     await steps.order.place(step, None, has_failed=True)
     await steps.order.take_turn(step)
-    steps.save_later(put, error)
+    steps.save_later(step.name, put, error)
     return Ending(error=error)
 
 
@@ -99,7 +99,7 @@ async def _call_and_save(
     steps, started_at = step.steps, time.monotonic()
     token = inside_run.set(step)
     try:
-        ending = await (_call_in_middleware(step, call, provided) if provided else _call(step, call))
+        ending = await (_call_in_middleware(step, call, provided) if provided else call_function(step, call))
     finally:
         inside_run.reset(token)
     steps.longest_call = max(steps.longest_call, time.monotonic() - started_at)
@@ -121,7 +121,7 @@ async def _call_and_save(
     return Ending(value)
 
 
-async def _call(step: OpenStep, call: Callable[..., Any], /, **provided: object) -> Ending:
+async def call_function(step: OpenStep, call: Callable[..., Any], /, **provided: object) -> Ending:
     try:
         return Ending(await call(**provided) if isinstance(step, AsyncStep) else call(**provided))
     except Exception as error:
@@ -140,7 +140,9 @@ async def _call_in_middleware(step: OpenStep, call: Callable[..., Any], provided
                 values = {function: await it.enter_async(stack, job) for function, it in layers.items()}
                 watch.add(values.values())
                 with ExitInChild():
-                    ending = await _call(step, call, **{name: values[it.function] for name, it in provided.items()})
+                    ending = await call_function(
+                        step, call, **{name: values[it.function] for name, it in provided.items()}
+                    )
 
                 if (error := step.refusal or ending.error) is not None:
                     raise error

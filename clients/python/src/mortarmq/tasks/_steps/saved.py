@@ -1,27 +1,49 @@
 """The named values of a job: their limits, and how an attempt reads and saves them under its lease."""
 
 import json
+import re
 import threading
 import time
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
-from ..._operations import Operation, path
+from ..._operations import Operation, path, start_children
 from ..._retry import Request, encode_json
+from ...client import Client
 from ...errors import LeaseLostError, MortarMQError, Reject, StaleLeaseError
+from ...message import Outgoing, encode_batch
 from .._runner.execution import Execution
 from .._runner.step_requests import perform
 from .._status import PROGRESS, WAITING_FOR, read_saved
 from .._worker.protocol import VALUE_BYTES_MAX
 
+if TYPE_CHECKING:
+    from ..task import Enqueuer
+
+T = TypeVar("T")
+
 MISSING: Any = object()
 """Stands for a name without a value, since `None` is a value."""
 
-_NAMES_MAX = 10_000
+_NAMES_MAX = 100_000
 _JOB_BYTES_MAX = 16 << 20
-_REQUEST_VALUES_MAX = 1000
+_ID_BYTES_MAX = 64
+_REQUEST_VALUES_MAX = 500
+"""Each may have a drop, and a request takes 1,000 of both."""
 _REQUEST_BYTES_MAX = (1 << 20) - 1024
+_READ_BYTES = 4096
+"""The size of a resume's first read, and the cost that is assumed for a read by name."""
 _PROGRESS_INTERVAL = 1.0
+_NO_STEP = re.compile(rf"{PROGRESS}|{WAITING_FOR}|(.*/)?\$[^/]*")
+
+
+class _Change(NamedTuple):
+    text: bytes
+    is_page: bool = False
+    drop: str | None = None
+    """The prefix of the values that are dropped in the same commit."""
+    advances: bool = False
+    """Whether it is the value of a function that has just succeeded, so that the job's attempts start again."""
 
 
 class Values:
@@ -29,10 +51,13 @@ class Values:
 
     def __init__(self) -> None:
         self._texts: dict[str, bytes] = {}
+        self._count = 0
         self._size = 0
-        self._pending: dict[str, bytes] = {}
-        """The values that the next `flush` saves, in their order."""
-        self._lock = threading.Lock()
+        """As `_count`, it includes the values that were not read."""
+        self._dropped: set[str] = set()
+        self._pending: dict[str, _Change] = {}
+        """The changes that the next `flush` saves, in their order."""
+        self._lock = threading.RLock()
 
     def get(self, name: str) -> Any:
         text = self._texts.get(name)
@@ -48,18 +73,16 @@ class Values:
     def catch_up(self) -> None:
         """Notes that the run has got further than the earlier ones."""
 
-    def put(self, name: str, value: object) -> None:
+    def put(self, name: str, value: object, *, drop: str | None = None, advances: bool = False) -> None:
         """Does no I/O. It must follow a `get`, because the limits include the values of earlier runs."""
         text = _encode(name, value)
         with self._lock:
-            size = self._size + len(text) - len(self._texts.get(name, b""))
-            if size > _JOB_BYTES_MAX or len(self._texts) + (name not in self._texts) > _NAMES_MAX:
-                limit = f"{_NAMES_MAX} names and {_JOB_BYTES_MAX >> 20} MiB"
-                raise Reject(f"saving {name!r} exceeds a job's limit of {limit}; split the work among children")
-
-            self._texts[name], self._size = text, size
-            self._pending.pop(name, None)
-            self._pending[name] = text
+            if drop:
+                self._drop(drop)
+            self._forget(name)
+            self._check_room(name, _size_of(name, text))
+            self._keep(name, text)
+            self._pending[name] = _Change(text, drop=drop, advances=advances)
 
     def flush(self) -> None:
         """Returns when every value that was put is as durable as it can be."""
@@ -67,17 +90,39 @@ class Values:
     def set_progress(self, value: object) -> None:
         _encode(PROGRESS, value)
 
+    def _check_room(self, name: str, size: int) -> None:
+        if self._size + size > _JOB_BYTES_MAX or self._count >= _NAMES_MAX:
+            limit = f"{_NAMES_MAX} names and {_JOB_BYTES_MAX >> 20} MiB"
+            raise Reject(f"saving {name!r} exceeds a job's limit of {limit}; use step.loop, or start children")
+
+    def _keep(self, name: str, text: bytes) -> None:
+        with self._lock:
+            self._texts[name] = text
+            self._count += 1
+            self._size += _size_of(name, text)
+
+    def _drop(self, prefix: str) -> None:
+        self._dropped.add(prefix)
+        for name in [it for it in (*self._texts, *self._pending) if it.startswith(prefix)]:
+            self._forget(name)
+
+    def _forget(self, name: str) -> None:
+        self._pending.pop(name, None)
+        if (text := self._texts.pop(name, None)) is not None:
+            self._count -= 1
+            self._size -= _size_of(name, text)
+
 
 class SavedValues(Values):
-    """The values that the broker keeps for the job of one attempt."""
+    """The values that the broker keeps for the job of one attempt. A resume reads only as many as it needs."""
 
     def __init__(self, execution: Execution) -> None:
         super().__init__()
         self._execution = execution
         self._client = execution.host.client
-        self.replay = ""
-        """Differs for each replay of the job, and is empty without one. It is known after a `get`."""
-        self._is_read = execution.message.cause == "first"
+        self._has_all = self._has_newest = execution.message.cause == "first"
+        self._asked: set[str] = set()
+        """The names that were read one by one."""
         self._request_lock = threading.Lock()
         """One request is in flight at most, so the saves of concurrent steps share the next one."""
         self._saves = 0
@@ -85,17 +130,21 @@ class SavedValues(Values):
         self._progress_due_at = 0.0
         self._kept_progress: bytes | None = None
         self._unreached: set[str] = set()
-        """The saved steps and cursors that the run has yet to get to. Empty once it has got to a new one."""
+        """The newest saved steps and cursors that the run has yet to get to. Empty once it has got to a new one."""
         self._is_closed = False
 
     def get(self, name: str) -> Any:
-        if not self._is_read:
+        if not self.is_known(name):
             with self._request_lock:
-                self._read()
+                self._fetch(name)
         return super().get(name)
 
+    def get_page(self, name: str) -> Any:
+        return self._read(name=name)["values"][name]
+
     def is_known(self, name: str) -> bool:
-        return self._is_read
+        with self._lock:
+            return self._has_all or name in self._texts or name in self._asked or self._is_dropped(name)
 
     def reach(self, name: str, *, is_replayed: bool) -> None:
         with self._lock:
@@ -109,14 +158,45 @@ class SavedValues(Values):
             self._unreached.clear()
             self._release_progress()
 
+    def put_page(self, name: str, text: bytes) -> None:
+        """A page counts toward no limit, and only `get_page` reads it."""
+        with self._lock:
+            self._pending[name] = _Change(text, is_page=True)
+
     def flush(self) -> None:
         with self._request_lock:
-            with self._lock:
-                taken = dict(self._pending)
-            for members in _split(taken):
-                self._save(members)
-            with self._lock:
-                self._pending = {name: text for name, text in self._pending.items() if taken.get(name) is not text}
+            self._flush()
+
+    def start(
+        self, name: str, task: "Enqueuer[..., Any]", payloads: Sequence[Mapping[str, object]], digest: str | None
+    ) -> list[str] | None:
+        """Stores children, and saves their ids in the same commit. Returns `None` while their topic is moving."""
+        record: dict[str, Any] = {"$step": "children", "ids": []} | ({"digest": digest} if digest else {})
+        if not payloads:
+            self.put(name, record)
+            self.flush()
+            return []
+
+        self._check_room(name, len(payloads) * _ID_BYTES_MAX)
+        job = self._execution.message
+
+        def send(messages: list[Outgoing]) -> Operation[list[str] | None]:
+            request = start_children(job, self._saves, name, digest, task.name, encode_batch(messages))
+            try:
+                return cast(list[str], (yield request)["ids"])
+            except MortarMQError as error:
+                if error.subcode != request.final_code:
+                    raise
+                return None
+
+        with self._request_lock:
+            # A retry from a step hides what was saved after it, so the saves keep their order.
+            self._flush()
+            self._saves += 1
+            ids = self._write(lambda: task._store_all(payloads, send), task._registry.client)
+        if ids:
+            self._keep(name, _encode(name, record | {"ids": ids}))
+        return ids
 
     def set_progress(self, value: object) -> None:
         text = _encode(PROGRESS, value)
@@ -126,16 +206,81 @@ class SavedValues(Values):
             self._schedule_progress()
 
     def close(self) -> None:
-        """Saves the last progress."""
+        """Saves the last progress, which includes the jobs of the last wait."""
         if timer := self._progress_timer:
             timer.cancel()
         self._is_closed = True
         self._save_progress()
 
+    def _is_dropped(self, name: str) -> bool:
+        return name.startswith(tuple(self._dropped))
+
+    def _fetch(self, name: str) -> None:
+        """Asks by name until that has cost as much as reading everything, so it is at worst twice as expensive."""
+        if not self._has_newest:
+            newest = self._read(max_bytes=_READ_BYTES)
+            with self._lock:
+                self._count, self._size = newest["names"], newest["bytes"]
+                self._add(newest["values"])
+                self._unreached = {it for it in newest["values"] if not _NO_STEP.fullmatch(it)}
+                if newest["partial"] and not self._unreached:
+                    self._unreached = {"$unread"}
+                self._has_newest, self._has_all = True, not newest["partial"]
+
+        if self.is_known(name):
+            return
+        if (len(self._asked) + 2) * _READ_BYTES < self._size:
+            self._add(self._read(name=name)["values"])
+            self._asked.add(name)
+        else:
+            self._add(self._read()["values"])
+            self._has_all = True
+
+    def _read(self, **query: object) -> dict[str, Any]:
+        job_id, group = self._execution.fields["id"], self._execution.message.group
+        saved = perform(self._execution, lambda: read_saved(job_id, group, **query), self._client)
+        if not saved["complete"]:
+            raise Reject("retention has removed a part of the job's history, so steps could repeat; enqueue it again")
+        return saved
+
+    def _add(self, values: Mapping[str, object]) -> None:
+        """The changes of this run are newer, also if they are still pending."""
+        with self._lock:
+            for name, value in values.items():
+                if name not in self._texts and not self._is_dropped(name):
+                    self._texts[name] = encode_json(value).encode(errors="replace")
+
+    def _flush(self) -> None:
+        with self._lock:
+            taken = dict(self._pending)
+        for changes in _split(taken):
+            # With the number, a request that the network has delayed cannot replace a later value.
+            self._saves += 1
+            self._save(_body_of(changes, self._saves))
+            if any(it.advances for it in changes.values()):
+                self._execution.advance()
+            with self._lock:
+                self._pending = {name: it for name, it in self._pending.items() if changes.get(name) is not it}
+
+    def _save(self, body: bytes) -> None:
+        job = self._execution.message
+
+        def save() -> Operation[None]:
+            query = {"receipt_handle": job.receipt_handle, "settle": "save", "group": job.group}
+            yield Request("POST", path(job.topic, "ack"), query, body)
+
+        self._write(save, self._client)
+
+    def _write(self, operation: Callable[[], Operation[T]], client: Client) -> T:
+        try:
+            return perform(self._execution, operation, client)
+        except StaleLeaseError:
+            self._execution.lose_lease()
+
     def _release_progress(self) -> None:
         """A run that is still skipping saved steps repeats old values, which would move the progress back."""
-        if self._kept_progress and (self._is_closed or (self._is_read and not self._unreached)):
-            self._pending[PROGRESS], self._kept_progress = self._kept_progress, None
+        if self._kept_progress and (self._is_closed or (self._has_newest and not self._unreached)):
+            self._pending[PROGRESS], self._kept_progress = _Change(self._kept_progress), None
             self._schedule_progress()
 
     def _schedule_progress(self) -> None:
@@ -144,46 +289,16 @@ class SavedValues(Values):
             self._progress_timer.daemon = True
             self._progress_timer.start()
 
-    def _read(self) -> None:
-        if self._is_read:
-            return
-
-        job_id, group = self._execution.fields["id"], self._execution.message.group
-        saved = perform(self._execution, lambda: read_saved(job_id, group), self._client)
-        if not saved["complete"]:
-            raise Reject("retention has removed a part of the job's history, so steps could repeat; enqueue it again")
-
-        self._texts = {name: encode_json(value).encode(errors="replace") for name, value in saved["values"].items()}
-        self._size = sum(map(len, self._texts.values()))
-        self._unreached = {it for it in self._texts if it not in (PROGRESS, WAITING_FOR) and not it.startswith("$")}
-        self.replay = str(saved.get("replay", ""))
-        self._is_read = True
-
-    def _save(self, members: list[bytes]) -> None:
-        job = self._execution.message
-        # With the number, a request that the network has delayed cannot replace a later value.
-        self._saves += 1
-        body = b'{"values":{%b},"number":%d}' % (b",".join(members), self._saves)
-
-        def save() -> Operation[None]:
-            query = {"receipt_handle": job.receipt_handle, "settle": "save", "group": job.group}
-            yield Request("POST", path(job.topic, "ack"), query, body)
-
-        try:
-            perform(self._execution, save, self._client)
-        except StaleLeaseError:
-            self._execution.lose_lease()
-
     def _save_progress(self) -> None:
         with self._lock:
             self._progress_timer = None
             self._progress_due_at = time.monotonic() + _PROGRESS_INTERVAL
         try:
-            if self._kept_progress and not self._is_closed:
+            if self._kept_progress and not self._has_newest and not self._is_closed:
                 self.get(PROGRESS)
             with self._lock:
                 self._release_progress()
-            if PROGRESS in self._pending:
+            if PROGRESS in self._pending or (self._is_closed and WAITING_FOR in self._pending):
                 self.flush()
         except (LeaseLostError, Reject):
             # The next step gets the same error.
@@ -202,16 +317,35 @@ def _encode(name: str, value: object) -> bytes:
     return text
 
 
-def _split(texts: dict[str, bytes]) -> Iterator[list[bytes]]:
-    """Yields the members of the JSON object for each request."""
-    members: list[bytes] = []
+def _size_of(name: str, text: bytes) -> int:
+    return len(name.encode()) + len(text)
+
+
+def _split(changes: Mapping[str, _Change]) -> Iterator[dict[str, _Change]]:
+    """Yields the changes of each request."""
+    part: dict[str, _Change] = {}
     size = 0
-    for name, text in texts.items():
-        member = encode_json(name).encode() + b":" + text
-        if len(members) == _REQUEST_VALUES_MAX or size + len(member) > _REQUEST_BYTES_MAX:
-            yield members
-            members, size = [], 0
-        members.append(member)
-        size += len(member) + 1
-    if members:
-        yield members
+    for name, change in changes.items():
+        change_size = len(encode_json([name, change.drop]).encode()) + len(change.text)
+        if len(part) == _REQUEST_VALUES_MAX or size + change_size > _REQUEST_BYTES_MAX:
+            yield part
+            part, size = {}, 0
+        part[name] = change
+        size += change_size
+    if part:
+        yield part
+
+
+def _body_of(changes: Mapping[str, _Change], number: int) -> bytes:
+    def join(*, are_pages: bool) -> bytes:
+        chosen = (it for it in changes.items() if it[1].is_page == are_pages)
+        return b",".join(encode_json(name).encode() + b":" + change.text for name, change in chosen)
+
+    members = [b'"values":{%b}' % join(are_pages=False), b'"number":%d' % number]
+    if any(it.advances for it in changes.values()):
+        members.append(b'"advanced":true')
+    if pages := join(are_pages=True):
+        members.append(b'"pages":{%b}' % pages)
+    if drops := [it.drop for it in changes.values() if it.drop]:
+        members.append(b'"drop":%b' % encode_json(drops).encode())
+    return b"{%b}" % b",".join(members)

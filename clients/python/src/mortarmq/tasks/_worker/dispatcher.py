@@ -22,7 +22,7 @@ from ..._durations import milliseconds
 from ...message import log
 from .leases import Leases
 from .logs import is_fatal
-from .protocol import RELEASE, Event, Settlement, TaskInfo
+from .protocol import RELEASE, Event, Settlement, TaskInfo, restart_attempts
 from .state import BLOCKED_AFTER, STOP_TIMEOUT, Attempt, RunnerState, StopCause
 
 _START_TIMEOUT = 1.0
@@ -168,6 +168,8 @@ class Dispatcher(ABC):
                 self._record_end(attempt, Settlement(*event[2]))
             elif event[0] == "returned":
                 attempt.has_returned = True
+            elif event[0] == "advanced":
+                restart_attempts(attempt.message)
             elif event[0] == "waiting":
                 self._record_wait(attempt)
             elif not attempt.has_slot:

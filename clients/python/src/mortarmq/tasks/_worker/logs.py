@@ -33,9 +33,9 @@ class JobLog(NamedTuple):
             self.death(cause, error)
             return
 
-        attempt = self.message["attempt"]
-        delay = (settlement.delay_ms or self.message.get("retry_delay_ms", 0)) / 1000
-        self.warning("failed in attempt %d, and is retried in %.1f s: %s", attempt, delay, cause, error=error)
+        delay_ms = settlement.delay_ms or self.message.get("retry_delay_ms")
+        when = "after its backoff" if delay_ms is None else f"in {delay_ms / 1000:.1f} s"
+        self.warning("failed in attempt %d, and is retried %s: %s", self.message["attempt"], when, cause, error=error)
 
     def conclusion(self, is_dead: bool, cause: str, error: BaseException | None = None) -> None:
         """Logs a fatal attempt, once the broker has responded to its settlement or the worker has given up."""

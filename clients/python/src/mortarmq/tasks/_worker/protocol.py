@@ -84,6 +84,8 @@ Event = (
     | tuple[Literal["waiting"], int]
     # Its wait is over, and it continues after `resume`.
     | tuple[Literal["resuming"], int]
+    # A step has succeeded, so the lease is on attempt 1 again.
+    | tuple[Literal["advanced"], int]
     # Its function has ended, but it is not finished yet, as during a transaction.
     | tuple[Literal["returned"], int]
     # Its code has stopped. The tuple has the fields of a `Settlement`.
@@ -97,6 +99,13 @@ Event = (
     # For how long the event loop has been blocked, and by which attempt if that is known.
     | tuple[Literal["heartbeat"], float, int | None]
 )
+
+
+def restart_attempts(message: dict[str, Any]) -> None:
+    """Updates a message whose lease was on a later attempt. Only the broker knows the backoff of the first."""
+    message["attempt"] = 1
+    message.pop("last_attempt", None)
+    message.pop("retry_delay_ms", None)
 
 
 class Report(Protocol):

@@ -1,0 +1,82 @@
+"""The loop that can run for ever, because the save of each round's state drops the round's steps."""
+
+import json
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Generic, TypeVar
+
+from ..._retry import encode_json
+from ...errors import Reject
+from .._codec import JSON
+from .children import JOBS_MAX
+from .open_step import POLL_INTERVAL, Ending, OpenStep, Round, current_round
+from .run import call_function, encode_value
+from .saved import MISSING
+
+R = TypeVar("R", covariant=True)
+
+
+@dataclass(frozen=True, slots=True)
+class Done(Generic[R]):
+    """Ends a loop, if its function returns this."""
+
+    value: R
+
+
+async def loop(step: OpenStep, function: Callable[[Any], Any], state: object) -> Ending:
+    """The loop is no open step while a round runs, so that a sleep in the round can suspend the job."""
+    async with step:
+        if "/" in step.own_name:
+            raise Reject(f"{step.own_name!r} cannot name a loop, because it has a /")
+        if (record := await step.find("loop", is_last=False)) is MISSING:
+            record = _record_of(step, state)
+
+    while "done" not in record:
+        this_round = Round(step.steps, f"{step.prefix}${step.own_name}/", step.round)
+        token = current_round.set(this_round)
+        try:
+            result, error = await call_function(step, partial(function, record["state"]))
+            if error is not None:
+                return Ending(error=error)
+            await _wait_for_children(step, this_round)
+        finally:
+            current_round.reset(token)
+        record = await _end(step, this_round, result)
+    return Ending(record["done"])
+
+
+async def _wait_for_children(step: OpenStep, this_round: Round) -> None:
+    """Nothing would link them to their parent after the round, and a cancel would miss them."""
+    jobs = list(this_round.children)
+    for start in range(0, len(jobs), JOBS_MAX):
+        async with type(step)(step.steps, f"$children.{start // JOBS_MAX}", is_hidden=True) as wait:
+            await step.steps.wait(wait, jobs[start : start + JOBS_MAX], None)
+
+
+async def _end(step: OpenStep, this_round: Round, result: object) -> dict[str, Any]:
+    steps = step.steps
+    this_round.is_over = True
+    # The losers of a race would be saved under the names of the next round.
+    while any(it.name.startswith(this_round.prefix) for it in steps.open.copy()):
+        steps.check_lease()
+        await step.sleep(POLL_INTERVAL)
+    steps.forget(this_round)
+
+    save = type(step)(steps, step.own_name, is_hidden=True)
+    save.is_cursor = True
+    async with save:
+        steps.check_no_follow_ups(step.name)
+        record = _record_of(step, result)
+        steps.values.catch_up()
+        steps.values.put(step.name, record, drop=this_round.prefix)
+        await save.offload(steps.values.flush)
+        if "done" not in record:
+            await steps.release_if_stopping(save, at_once=True)
+    return record
+
+
+def _record_of(step: OpenStep, result: object) -> dict[str, Any]:
+    """Copies the value through JSON, as a resume would get it."""
+    field, value = ("done", result.value) if isinstance(result, Done) else ("state", result)
+    return {"$step": "loop", field: json.loads(encode_json(encode_value(step.name, JSON, value)))}

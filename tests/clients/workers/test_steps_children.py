@@ -1,0 +1,199 @@
+"""Children belong to their parent: how they start, what ends a wait for them, and what a cancel reaches."""
+
+from contextlib import closing
+
+import pytest
+
+from harness import until
+from harness.nodes import Cluster, running
+from harness.proxy import LOSE_RESPONSE
+
+from .scripts import HOUR_MS, Scripts, fan_out, hold, op, python_only, run, sleep, start, text, wait
+from .sites import Site
+
+YEAR_MS = 365 * 24 * HOUR_MS
+
+
+def child_of(steps, job: str, step: str = "one") -> str:
+    return until(lambda: steps.saved(job).get(step))["ids"][0]
+
+
+@python_only
+@pytest.mark.parametrize("is_killed", [False, True], ids=["repeated", "killed"])
+def test_a_lost_response_starts_no_second_set_of_children(steps, proxy, is_killed):
+    worker = steps.serve(lease_s=2)
+    starts = []
+
+    def lose_first_response(data):
+        if b"/parent/start" not in data:
+            return None
+        starts.append(data)
+        if len(starts) == 1:
+            return LOSE_RESPONSE
+        return 0 if is_killed else None
+
+    proxy.inspect = lose_first_response
+    job = steps.enqueue(fan_out("all", [[text(1)]] * 3, delay_ms=500), start("one"), wait("all"))
+    if is_killed:
+        until(lambda: len(steps.site.messages("child")) == 3)
+        worker.destroy()
+        assert len(steps.saved(job)["all"]["ids"]) == 3
+        proxy.inspect = lambda data: None
+        steps.serve()
+
+    ids, one, results = steps.result(job)
+    assert results == [["x"]] * 3
+    assert sorted(it["id"] for it in steps.site.messages("child")) == sorted([*ids, one])
+
+
+@python_only
+def test_a_job_is_suspended_while_the_topic_of_its_children_moves(steps, proxy):
+    steps.tasks["parent"] = {"max_attempts": 1}
+    steps.serve()
+    proxy.refusal = {"error": "moving", "code": "BACKPRESSURE", "subcode": "TOPICS_MOVING", "outcome": "refused"}
+    proxy.inspect = lambda data: 503 if b"/parent/start" in data else None
+    job = steps.enqueue(run("first"), op("try", script=[start("one", text(1)), wait("one")]))
+    steps.wait_until_suspended(job, runs=2)
+
+    proxy.inspect = lambda data: None
+    assert steps.result(job)[1][1] == ["x"]
+    assert (steps.steps_run(job), steps.lines("caught", job), len(steps.site.messages("child"))) == (["first"], [], 1)
+
+
+@python_only
+def test_a_start_brings_the_topics_into_one_shard(style, tmp_path):
+    with running(*(cluster := Cluster(tmp_path)).nodes):
+        cluster.add_shard()
+        node = cluster.leader()
+        with closing(Site(style.removesuffix("-async"), tmp_path / "site", node, node.url)) as site:
+            steps = Scripts(site, style)
+            steps.tasks["parent"] = {"max_attempts": 1}
+            steps.serve()
+
+            def count_shards() -> int:
+                topics = node.http("GET", "/v1/topics").json()["topics"]
+                return len({it["shard"] for it in topics if it["name"] in steps.tasks})
+
+            if count_shards() == 1:
+                cluster.move("child")
+            assert count_shards() == 2
+            assert steps.result(steps.enqueue(start("one", text(1)), wait("one")))[1] == ["x"]
+            assert (count_shards(), len(site.messages("child"))) == (1, 1)
+
+
+@python_only
+def test_inputs_that_no_request_takes_end_the_job(steps):
+    steps.serve()
+    status = steps.death(steps.enqueue(op("start_large", name="large", size=15 << 20)))
+    assert (status["attempts"], "large" in status["last_error"].partition("\n")[0]) == (1, True)
+
+
+@python_only
+def test_a_waiting_job_is_not_due_and_outlives_a_restart(steps):
+    steps.serve()
+    job = steps.enqueue(start("one", text(1), delay_ms=HOUR_MS), wait("one"))
+    assert steps.wait_until_suspended(job)["due_in_ms"] > YEAR_MS
+
+    steps.site.node.kill()
+    steps.site.node.start()
+    until(steps.site.node.is_ready)
+    steps.change(child_of(steps, job), "reschedule?delay_ms=0")
+    assert (steps.result(job)[1], len(steps.lines("enter", job))) == (["x"], 2)
+
+
+@python_only
+def test_results_are_read_once_when_all_jobs_have_ended(steps, proxy):
+    steps.serve()
+    done = steps.enqueue(text(1), task="child")
+    late = steps.enqueue(text(2), task="child", delay_ms=HOUR_MS)
+    steps.result(done)
+    sent = []
+    proxy.inspect = sent.append
+
+    job = steps.enqueue(op("wait", name="both", ids=[done, late]), sleep("nap", 100))
+    steps.wait_until_suspended(job)
+    steps.change(job, "reschedule?delay_ms=0")
+    steps.wait_until_suspended(job, runs=2)
+    assert sum(b"/jobs/status" in it for it in sent) == 0
+
+    steps.change(late, "reschedule?delay_ms=0")
+    assert steps.result(job)[0] == [["x"], ["xx"]]
+    assert sum(b"/jobs/status" in it for it in sent) == 1
+
+
+@python_only
+@pytest.mark.parametrize(
+    ("method", "route", "phrase"),
+    [("POST", "/v1/topics/child/purge", "purge"), ("DELETE", "/v1/topics/child", "deleted")],
+    ids=["purged", "deleted"],
+)
+def test_a_child_that_is_removed_ends_its_parent(steps, method, route, phrase):
+    steps.serve()
+    job = steps.enqueue(fan_out("all", [[], []], delay_ms=HOUR_MS), wait("all"))
+    steps.wait_until_suspended(job)
+    steps.site.node.http(method, route, {} if method == "POST" else None)
+
+    status = steps.death(job)
+    reason = status["last_error"].partition("\n")[0]
+    assert (status["attempts"], "all ended" in reason, phrase in reason) == (1, True, True), reason
+
+
+@python_only
+def test_the_waiters_of_a_superseded_job_pass_to_its_successors(steps):
+    steps.tasks["child"] = {"unique": True}
+    steps.tasks["other"] = {}
+    steps.serve()
+    unique = {"task": "child", "key": "key", "headers": {"mortarmq-unique": "child"}, "delay_ms": HOUR_MS}
+    done, first = steps.enqueue(text(1), task="other"), steps.enqueue(text(2), **unique)
+    job = steps.enqueue(op("wait", name="both", ids=[first, done]))
+    steps.wait_until_suspended(job)
+
+    for size in (3, 4):
+        last = steps.enqueue(text(size), **unique)
+        until(lambda last=last: steps.saved(job)["waiting_for"] == [last, done])
+    steps.change(last, "reschedule?delay_ms=0")
+    assert steps.result(job) == [[["xxxx"], ["x"]]]
+
+
+@python_only
+def test_a_child_that_is_retried_during_the_wait_counts_with_its_last_outcome(steps):
+    steps.serve()
+    job = steps.enqueue(fan_out("all", [[op("fail", unless="gate"), hold("retried")], [hold("slow")]]), wait("all"))
+    steps.death(child := child_of(steps, job, "all"))
+    steps.open()
+    steps.change(child, "retry")
+    steps.open("slow")
+    steps.result(steps.saved(job)["all"]["ids"][1])
+    steps.open("retried")
+    assert (steps.result(job)[1], steps.site.status(job)["attempts"]) == ([[None, None], [None]], 1)
+
+
+@python_only
+def test_a_cancel_takes_the_children_unless_it_is_told_not_to(steps):
+    steps.serve()
+    job = steps.enqueue(fan_out("all", [[], [start("one", delay_ms=HOUR_MS), wait("one")]]), wait("all"))
+    spared = steps.enqueue(start("one", delay_ms=HOUR_MS), wait("one"))
+    steps.wait_until_suspended(job)
+    done, waiting = steps.saved(job)["all"]["ids"]
+    steps.result(done)
+    for parent in (waiting, spared):
+        steps.wait_until_suspended(parent)
+
+    cancels = steps.enqueue(op("cancel", id=job), op("cancel", id=spared, children=False))
+    assert steps.result(cancels) == [{"canceled": 2, "left": 0}, None]
+    jobs = [job, done, waiting, child_of(steps, waiting), spared, child_of(steps, spared)]
+    states = [steps.site.status(it)["state_name"] for it in jobs]
+    assert states == ["canceled", "done", "canceled", "canceled", "canceled", "delayed"]
+
+
+@python_only
+def test_a_running_child_of_a_canceled_job_starts_no_children(steps):
+    steps.serve()
+    job = steps.enqueue(start("one", hold(), start("late")), wait("one"))
+    steps.wait_until_suspended(job)
+    steps.wait_until_held(child := child_of(steps, job))
+    steps.change(job, "cancel")
+    steps.open()
+
+    assert steps.site.wait_for_end(child)["state_name"] == "canceled"
+    assert len(steps.site.messages("child")) == 1

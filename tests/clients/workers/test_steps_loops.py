@@ -1,0 +1,109 @@
+"""Loops that drop their rounds, what a resume reads, and a retry from a step."""
+
+from harness import until
+
+from .scripts import HOUR_MS, fan_out, hold, op, python_only, run, sleep, start, text, wait
+
+
+def loop(name: str, rounds: int, *script: dict) -> dict:
+    return op("loop", name=name, rounds=rounds, script=script)
+
+
+@python_only
+def test_each_round_runs_its_steps_once_and_then_drops_them(steps):
+    steps.serve()
+    inner = loop("inner", 2, run("b"), sleep("nap", 30))
+    caught = op("try", script=[run("c", op("fail"))])
+    job = steps.enqueue(
+        loop("outer", 3, run("a"), caught, inner, start("one"), wait("one")), sleep("nap", 30), run("a")
+    )
+
+    assert steps.result(job)[0] == 3
+    assert steps.steps_run(job) == ["a", "c", "b", "b"] * 3 + ["a"]
+    assert len(steps.site.messages("child")) == 3
+    assert steps.saved(job).keys() == {"outer", "nap", "a", "waiting_for"}
+
+
+@python_only
+def test_a_round_waits_for_its_children_and_the_losers_of_its_races(steps):
+    steps.serve()
+    race = op("race", script=[run("slow", op("work", ms=200)), run("fast")], keep=True)
+    racing = steps.enqueue(loop("rounds", 3, race))
+    job = steps.enqueue(loop("rounds", 2, start("one", hold())))
+    steps.wait_until_suspended(job)
+    assert {it["state"] for it in steps.lines("round", job)} == {0}
+
+    steps.open()
+    assert (steps.result(job), steps.result(racing)) == ([2], [3])
+    assert (sorted(steps.steps_run(racing)), list(steps.saved(racing))) == (["fast"] * 3 + ["slow"] * 3, ["rounds"])
+
+
+@python_only
+def test_a_loop_refuses_what_a_resume_would_lose(steps):
+    steps.serve()
+    follow_up = op("follow_up", task="child", script=[])
+    for script, phrase in [(loop("a", 2, follow_up), "follow-ups are pending"), (loop("a/b", 1), "cannot name a loop")]:
+        status = steps.death(steps.enqueue(script))
+        assert (status["attempts"], phrase in status["last_error"]) == (1, True)
+
+
+@python_only
+def test_a_stopping_worker_hands_a_loop_over_between_rounds(steps):
+    worker = steps.serve()
+    job = steps.enqueue(loop("rounds", 50, run("a", op("work", ms=50)), run("b")))
+    until(lambda: steps.steps_run(job))
+    assert worker.stop() == 0
+    assert list(steps.saved(job)) == ["rounds"]
+
+    steps.serve()
+    assert (steps.result(job), steps.steps_run(job)) == ([50], ["a", "b"] * 50)
+
+
+@python_only
+def test_a_resume_reads_only_what_it_needs(steps, proxy):
+    steps.serve()
+    unused = [op("save", name=str(it), value="x" * 60_000) for it in range(10)]
+    first_run = op("try", script=[op("fail", unless="gate")], catch=unused)
+    job = steps.enqueue(run("first", value=1), first_run, start("one", delay_ms=HOUR_MS), wait("one"), run("last"))
+    steps.wait_until_suspended(job)
+    sent = []
+    proxy.inspect = sent.append
+    steps.open()
+    steps.change(steps.saved(job)["one"]["ids"][0], "reschedule?delay_ms=0")
+
+    assert (steps.result(job)[0], steps.steps_run(job)) == (1, ["first", "last"])
+    reads = [it.partition(b"\r\n")[0] for it in sent if b"/saved?" in it]
+    assert [it for it in reads if b"max_bytes=" not in it and b"name=" not in it] == []
+
+
+@python_only
+def test_a_resume_that_needs_everything_reads_it_in_few_requests(steps, proxy):
+    steps.serve()
+    sent = []
+    proxy.inspect = sent.append
+    job = steps.enqueue(*(run(str(it), value="x" * 100) for it in range(200)), sleep("nap", 100))
+    steps.result(job)
+    assert len(steps.steps_run(job)) == 200
+    assert sum(b"/saved?" in it for it in sent) <= 10
+
+
+@python_only
+def test_results_count_toward_no_limit_of_the_parent(steps):
+    steps.serve("--concurrency=32")
+    results = op("try", script=[fan_out("all", [[text(65_000)]] * 300), wait("all"), sleep("nap", 100), op("fail")])
+    job = steps.enqueue(results, run("last"))
+    assert steps.result(job)[0]["text"] == "planned failure"
+
+
+@python_only
+def test_a_retry_from_a_step_runs_it_and_the_later_ones_again(steps):
+    steps.serve()
+    card = op("try", script=[run("card", op("fail", unless="gate"))], catch=[run("refund")], rethrow=True)
+    job = steps.enqueue(run("first"), card, run("last"))
+    steps.death(job)
+    steps.open()
+
+    steps.result(steps.enqueue(op("retry", id=job, from_step="card"), task="child"))
+    steps.result(job)
+    assert steps.steps_run(job) == ["first", "card", "refund", "card", "last"]
+    assert steps.saved(job).keys() == {"first", "card", "last"}
