@@ -31,8 +31,10 @@ _ID_BYTES_MAX = 64
 _REQUEST_VALUES_MAX = 500
 """Each may have a drop, and a request takes 1,000 of both."""
 _REQUEST_BYTES_MAX = (1 << 20) - 1024
+_FIRST_READ_BYTES = 2048
+"""Every resume reads this much, even if it needs only a cursor."""
 _READ_BYTES = 4096
-"""The size of a resume's first read, and the cost that is assumed for a read by name."""
+"""The cost that is assumed for a read by name."""
 _PROGRESS_INTERVAL = 1.0
 _NO_STEP = re.compile(rf"{PROGRESS}|{WAITING_FOR}|(.*/)?\$[^/]*")
 
@@ -218,7 +220,7 @@ class SavedValues(Values):
     def _fetch(self, name: str) -> None:
         """Asks by name until that has cost as much as reading everything, so it is at worst twice as expensive."""
         if not self._has_newest:
-            newest = self._read(max_bytes=_READ_BYTES)
+            newest = self._read(max_bytes=_FIRST_READ_BYTES)
             with self._lock:
                 self._count, self._size = newest["names"], newest["bytes"]
                 self._add(newest["values"])
