@@ -43,6 +43,8 @@ export interface Request {
   /** Replaces the client's. */
   timeoutMs?: number;
   signal?: AbortSignal;
+  /** Called before each attempt. */
+  onAttempt?: () => void;
   /** A body of more bytes is refused without being sent. */
   sizeMax?: number;
   /** An error code that is usually retried, but not for this request. */
@@ -83,6 +85,7 @@ async function sendWithRetries<T>(nodes: Nodes, request: Request): Promise<T> {
     );
   }
   const sendOnce = async (body: string | undefined): Promise<Sent> => {
+    request.onAttempt?.();
     const [url, sentAt] = [nodes.current, performance.now()];
     // A node that hangs gets a third of the time, so that two others can be tried.
     const limitMs = timeoutMs / 3 + (request.waitMs ?? 0);

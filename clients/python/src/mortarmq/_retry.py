@@ -72,6 +72,8 @@ class Request:
     """Whether a response that is not the broker's counts as an outage, once the client has connected."""
     expected_field: str | None = None
     """A field of the broker's response. A success without it comes from something else."""
+    on_attempt: Callable[[], None] = lambda: None
+    """Is called before each attempt."""
 
 
 class Attempts:
@@ -96,6 +98,7 @@ class Attempts:
         self.body: Any = None
 
     def next(self) -> HttpRequest:
+        self._request.on_attempt()
         self._url, self._sent_at = self._nodes.current, time.monotonic()
         self._count += 1
         headers = {**self._nodes.headers, **self._request.headers}

@@ -32,6 +32,10 @@ export class GroupSettings {
     return LIMITS.find((name) => this.#settings?.[name]);
   }
 
+  get leaseMs(): number | undefined {
+    return this.#settings?.lease_ms as number | undefined;
+  }
+
   /** Whether one response can hold several messages that must run in order. */
   get mayOrderKeys(): boolean {
     return this.#settings?.order !== "none";

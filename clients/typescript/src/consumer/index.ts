@@ -146,7 +146,7 @@ export class Consumer {
         }
 
         // The first poll does not wait, so that a mistake in the configuration shows at once.
-        const received = await this.#receive(this.#hasConnected ? (untilEmpty ? TICK_MS : POLL_WAIT_MS) : 0);
+        const received = await this.#receive(this.#hasConnected ? (untilEmpty ? TICK_MS : this.#pollWaitMs()) : 0);
         this.#hasConnected = true;
         await this.#accept(received);
         if (untilEmpty && received.length === 0 && this.leases.held.size === 0) {
@@ -166,6 +166,12 @@ export class Consumer {
   async #awaitQuietTurn(): Promise<void> {
     await nextTurn();
     this.#recordTurn();
+  }
+
+  /** A lease counts from the start of its poll, so a long wait would leave too little time to renew it. */
+  #pollWaitMs(): number {
+    const leaseMs = this.#options.leaseMs ?? this.#group.leaseMs ?? this.#leaseMs;
+    return Math.min(Math.ceil(Math.max(leaseMs, LEASE_MIN_MS) / 3), POLL_WAIT_MS);
   }
 
   #mustPoll(): boolean {

@@ -75,9 +75,7 @@ export class Standby {
       this.#threadFailedAt = performance.now();
     }
 
-    const sentAt = performance.now();
-    // After a block, the response may have been waiting since the request.
-    return poll(this.#nodes, request, this.#pages, () => (this.isPolling ? sentAt : performance.now()));
+    return poll(this.#nodes, request, this.#pages, () => performance.now());
   }
 
   /** Call it regularly. A pause of more than `limitMs` between calls counts as a block. */

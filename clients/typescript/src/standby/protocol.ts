@@ -59,14 +59,18 @@ export function claim({ claimed }: Delegation): boolean {
   return Atomics.exchange(claimed, 0, 1) === 0;
 }
 
-/** Sends a request that receives. `leasedAt` is called after the response, for the time from which its leases count. */
-export async function poll(nodes: Nodes, request: Request, pages: Pages, leasedAt: () => number): Promise<Received> {
-  const body = (await send<ResponseBody | undefined>(nodes, request)) ?? {};
+/** Sends a request that receives. Its leases count from its start, because a stall can delay the response for any time. */
+export async function poll(nodes: Nodes, request: Request, pages: Pages, now: () => number): Promise<Received> {
+  let sentAt = now();
+  const onAttempt = (): void => {
+    sentAt = now();
+  };
+  const body = (await send<ResponseBody | undefined>(nodes, { ...request, onAttempt })) ?? {};
   const { messages = [] } = body;
 
   const askedMs = request.query?.lease_ms ?? request.query?.receive_lease_ms;
   const leaseMs = Math.max(Number(askedMs ?? messages.at(-1)?.lease_ms ?? 0), LEASE_MIN_MS);
-  const { shared, first } = pages.add(messages, leasedAt(), leaseMs);
+  const { shared, first } = pages.add(messages, sentAt, leaseMs);
   return { body, leaseMs, shared, first };
 }
 

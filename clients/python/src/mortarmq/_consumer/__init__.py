@@ -183,7 +183,7 @@ class Consumer:
                     continue
 
                 received = await self._receive(wait)
-                wait = _TICK if self._until_empty else _POLL_WAIT
+                wait = _TICK if self._until_empty else self._poll_wait()
                 await self._accept(received)
                 if self._until_empty and not received and self.leases.is_empty():
                     group = await self._read("groups", self._options.group or "default")
@@ -197,6 +197,11 @@ class Consumer:
                 await self._back_off(self._threads, "receive messages", error)
             finally:
                 self._receiving.release()
+
+    def _poll_wait(self) -> float:
+        """A lease counts from the start of its poll, so a long wait would leave too little time to renew it."""
+        lease = self._options.lease or self._settings.get("lease_ms", 0) / 1000 or self._lease
+        return min(max(lease, 1.0) / 3, _POLL_WAIT)
 
     def _must_poll(self) -> bool:
         return self._can_receive() and not (self.leases.has_settlements() and self._can_settle_and_receive())
@@ -244,14 +249,18 @@ class Consumer:
             "lease_ms": lease and milliseconds("lease", lease),
             "payload_encoding": "base64",
         }
-        body = await self._read("consume", query=query, wait=wait)
-        return self._to_leases(body["messages"] if body else [])
+        request = self._read_request("consume", query=query, wait=wait)
+        attempts: list[float] = []
+        request.on_attempt = lambda: attempts.append(time.monotonic())
+        body = await self._threads.send(request)
+        return self._to_leases(body["messages"], attempts[-1]) if body else []
 
-    def _to_leases(self, messages: list[dict[str, Any]]) -> list[Lease]:
-        group, now = self._options.group, time.monotonic()
+    def _to_leases(self, messages: list[dict[str, Any]], sent_at: float) -> list[Lease]:
+        """The leases count from the start of their request, because a stall can delay the response for any time."""
+        group = self._options.group
         if messages:
             self._lease = self._options.lease or max(messages[-1]["lease_ms"] / 1000, 1.0)
-        return [Lease(decode_delivery(fields, group), now + fields["lease_ms"] / 1000) for fields in messages]
+        return [Lease(decode_delivery(fields, group), sent_at + fields["lease_ms"] / 1000) for fields in messages]
 
     async def _accept(self, received: list[Lease]) -> None:
         keys = [key for lease in received if (key := lease.key)]
@@ -287,14 +296,17 @@ class Consumer:
             self._warn(f"the group has order=none, so messages of one key run in parallel; see `{remedy}`")
         self._order = order
 
-    async def _read(self, *route: str, query: dict[str, Any] | None = None, wait: float = 0) -> Any:
+    async def _read(self, *route: str, query: dict[str, Any] | None = None) -> Any:
+        return await self._threads.send(self._read_request(*route, query=query))
+
+    def _read_request(self, *route: str, query: dict[str, Any] | None = None, wait: float = 0) -> Request:
         target = path(self._options.topic, *route)
         request = Request(
             "GET", target, query or {}, headers=self._headers, wait=wait, is_abandoned=lambda: self._is_stopping
         )
         request.outlasts_proxy = True
         request.expected_field = "messages" if route == ("consume",) else "settings"
-        return await self._threads.send(request)
+        return request
 
     async def _settle(self) -> None:
         while True:
@@ -326,6 +338,7 @@ class Consumer:
         if receives:
             lease_ms = lease and milliseconds("lease", lease)
             terms = {"receive": self._batch_size(), "receive_lease_ms": lease_ms, "receive_encoding": "base64"}
+        sent_at = time.monotonic()
         body = await self._ack(batch, settlement._asdict() | terms)
 
         if settlement.settle == "ack":
@@ -336,7 +349,7 @@ class Consumer:
         try:
             # This comes first, or a stopping worker would not wait to release these messages.
             if receives:
-                await self._accept(self._to_leases(body.get("messages", [])))
+                await self._accept(self._to_leases(body.get("messages", []), sent_at))
         except TRANSIENT as error:
             self._warn(f"cannot read the order of the group, and keeps that of each key: {error.args[0]}")
         except MortarMQError as error:
