@@ -79,6 +79,7 @@ export class TaskWorker {
     this.#drain = drain;
 
     const withHandlers = this.#tasks.filter((task) => registry.deadHandlersOf(task).length > 0);
+    checkCount(this.#tasks.length, withHandlers.length, registry.tasks.size);
     this.served = [...this.#tasks.map(infoOf), ...withHandlers.map(deadLetterInfo)];
     this.#jobs = new Jobs(this.served);
     this.#topics = new Topics(client, this.#log, this.#stopping.signal);
@@ -229,6 +230,17 @@ export class TaskWorker {
   };
 }
 
+function checkCount(served: number, withHandlers: number, all: number): void {
+  if (served + withHandlers > TOPICS_MAX) {
+    const problem = `the worker has ${served} tasks, of which ${withHandlers} have onDead and count twice`;
+    throw new RangeError(`${problem}, and the limit is ${TOPICS_MAX}; divide them among workers with --task`);
+  }
+  if (all - served > TOPICS_MAX) {
+    const problem = `the app has ${all - served} tasks beside those of this worker, and the limit is ${TOPICS_MAX}`;
+    throw new RangeError(`${problem}; divide them among several apps`);
+  }
+}
+
 function infoOf({ name, options }: Definition): TaskInfo {
   return { name, group: GROUP, timeoutMs: options.timeoutMs };
 }
@@ -259,4 +271,6 @@ export function stoppedLine(pid: number): string {
   return `mortarmq: worker ${pid} has stopped`;
 }
 
+/** The broker's limit on the topics of a receive, and on each list of a declaration. */
+const TOPICS_MAX = 10_000;
 const DRAIN_POLL_WAIT_MS = 50;

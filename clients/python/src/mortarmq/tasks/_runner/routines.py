@@ -23,6 +23,9 @@ from .execution import Execution, current_job
 
 _LOGGED_MAX = 1024
 
+_TOPICS_MAX = 10_000
+"""The broker's limit on the topics of a receive, and on each list of a declaration."""
+
 
 class TaskRoutine:
     group = GROUP
@@ -111,7 +114,15 @@ class _DeadHandler:
 
 
 def check_tasks(registry: Registry, tasks: Sequence[Definition]) -> None:
-    """Raises `TypeError` now for a mistake that would fail every job of a task."""
+    """Raises `TypeError` now for a mistake that would fail every job of a task, and `ValueError` for too many tasks."""
+    with_handlers = sum(bool(task.dead_handlers or registry.dead_handlers) for task in tasks)
+    if len(tasks) + with_handlers > _TOPICS_MAX:
+        problem = f"the worker has {len(tasks)} tasks, of which {with_handlers} have `on_dead` and count twice"
+        raise ValueError(f"{problem}, and the limit is {_TOPICS_MAX}; divide them among workers with `--task`")
+    if (others := len(registry.definitions) - len(tasks)) > _TOPICS_MAX:
+        problem = f"the app has {others} tasks beside those of this worker, and the limit is {_TOPICS_MAX}"
+        raise ValueError(f"{problem}; divide them among several apps")
+
     async_middleware = next((it for it in registry.middleware if it.is_async), None)
     for task in tasks:
         task.check_annotations()
