@@ -95,6 +95,8 @@ class Node:
         # With a relative path, the node would use the data of a node in the working directory.
         data = directory.absolute() / "data"
         self.config: dict[str, Any] = listeners | {"data_dir": str(data), "disk_reserve_bytes": 0} | config
+        self.prefix: list[str] = []
+        """Comes before the command that starts the node."""
         self.process: subprocess.Popen[bytes] | None = None
 
     def address(self, listener: str) -> str:
@@ -103,7 +105,7 @@ class Node:
     def start(self) -> None:
         self.config_file.write_text(json.dumps(self.config))
         with (self.directory / "log").open("ab") as log:
-            command = [self.binary, "serve", "--config", str(self.config_file)]
+            command = [*self.prefix, self.binary, "serve", "--config", str(self.config_file)]
             self.process = subprocess.Popen(command, env=_environment(), stdout=log, stderr=log)
 
     def send_signal(self, number: signal.Signals) -> None:

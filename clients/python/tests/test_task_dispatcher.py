@@ -35,7 +35,7 @@ class Driver:
 
     def receive(self, topic, *ids, starts=True, **fields):
         messages = [{"id": it, "topic": topic, "lease_ms": 3_600_000, "attempt": 1} | fields for it in ids]
-        self.dispatcher.accept(self.dispatcher.begin_receive(), messages, self.now)
+        self.dispatcher.accept(self.dispatcher.begin_receive(self.now), messages, self.now)
         self.attempts |= {attempt.id: attempt for attempt in self.dispatcher.leases.held}
         for name in ids if starts else ():
             if self.attempts[name].runner and self.attempts[name].runner.send:
@@ -74,8 +74,8 @@ def pool():
 
 def test_receives_never_ask_for_more_than_the_free_slots(pool):
     pool.receive("plain", "a")
-    receive = pool.dispatcher.begin_receive()
-    assert (receive.max, receive.running, pool.dispatcher.begin_receive()) == (2, {"plain": 1}, None)
+    receive = pool.dispatcher.begin_receive(pool.now)
+    assert (receive.max, receive.running, pool.dispatcher.begin_receive(pool.now)) == (2, {"plain": 1}, None)
 
 
 def test_resuming_job_gets_a_slot_before_a_new_one(pool):
@@ -86,14 +86,17 @@ def test_resuming_job_gets_a_slot_before_a_new_one(pool):
     assert pool.commands[-1][0] == "run"
 
     pool.report("finished", "child", ACK)
-    assert (pool.commands[-1], pool.dispatcher.begin_receive()) == (("resume", pool.attempts["parent"].number), None)
+    assert (pool.commands[-1], pool.dispatcher.begin_receive(pool.now)) == (
+        ("resume", pool.attempts["parent"].number),
+        None,
+    )
 
 
 @pytest.mark.parametrize(("poll_wait", "settled"), [(None, {}), (1, {"new": "release"})], ids=["settlement", "poll"])
 def test_resuming_job_takes_a_slot_only_from_a_receive_that_waits(pool, poll_wait, settled):
     pool.receive("plain", "parent", "b", "c")
     pool.report("waiting", "parent")
-    receive = pool.dispatcher.begin_receive(poll_wait)
+    receive = pool.dispatcher.begin_receive(pool.now, poll_wait)
     pool.report("resuming", "parent")
     pool.dispatcher.accept(receive, [{"id": "new", "topic": "plain", "lease_ms": 1000}], pool.now)
     assert (pool.settled(), pool.attempts["parent"].has_slot) == (settled, bool(settled))
@@ -103,7 +106,7 @@ def test_job_that_has_not_started_in_time_is_released(pool):
     pool.receive("plain", "late", starts=False)
     pool.advance(1.25, is_blocked=True)
     pool.start("late")
-    assert (pool.settled(), pool.dispatcher.begin_receive()) == ({"late": "release"}, None)
+    assert (pool.settled(), pool.dispatcher.begin_receive(pool.now)) == ({"late": "release"}, None)
 
 
 def test_crash_charges_a_job_only_when_it_has_run_alone(pool):
@@ -147,7 +150,7 @@ def test_timeout_in_a_blocked_process_charges_no_neighbor(pool):
 def test_blocked_loop_charges_only_its_holder(pool):
     pool.receive("async", "holder", "neighbor")
     pool.advance(2.5, loop_holder="holder")
-    assert pool.dispatcher.begin_receive().topics == ["plain", "timed"]
+    assert pool.dispatcher.begin_receive(pool.now).topics == ["plain", "timed"]
 
     for name in ("holder", "neighbor"):
         pool.report("finished", name, STOPPED)
@@ -184,7 +187,7 @@ def test_waiting_jobs_keep_a_bounded_number_of_processes():
         pool.report("waiting", str(number))
 
     pool.start_runners()
-    assert pool.dispatcher.begin_receive().topics == ["timed", "async"]
+    assert pool.dispatcher.begin_receive(pool.now).topics == ["timed", "async"]
 
 
 def test_suspect_runs_alone_in_one_process():
@@ -193,11 +196,11 @@ def test_suspect_runs_alone_in_one_process():
     local.receive("plain", "other")
     local.receive("plain", "suspect", "second", isolated=True)
     local.report("finished", "other", ACK)
-    assert (local.attempts["suspect"].runner, local.dispatcher.begin_receive()) == (None, None)
+    assert (local.attempts["suspect"].runner, local.dispatcher.begin_receive(local.now)) == (None, None)
 
     assert local.settled() == {"second": "release", "other": "ack"}
     local.advance(0.25)
-    assert (local.attempts["suspect"].has_slot, local.dispatcher.begin_receive()) == (True, None)
+    assert (local.attempts["suspect"].has_slot, local.dispatcher.begin_receive(local.now)) == (True, None)
 
 
 def test_failing_task_is_settled_apart_from_the_others(pool):
@@ -229,14 +232,14 @@ def test_invalid_settlement_is_repeated_in_a_plainer_form(pool):
 def test_pause_holds_back_its_task_until_the_broker_has_it(pool):
     dispatcher = pool.dispatcher
     pool.receive("plain", "throttled")
-    poll = dispatcher.begin_receive(poll_wait=1)
+    poll = dispatcher.begin_receive(0, poll_wait=1)
     pool.report("finished", "throttled", tuple(Settlement("postpone", delay_ms=5000, pauses_task=True)))
 
-    during = dispatcher.begin_receive()
+    during = dispatcher.begin_receive(0)
     assert during.topics == ["timed", "async"]
     dispatcher.accept(during, [], pool.now)
     assert pool.settled() == {"throttled": "postpone"}
 
     dispatcher.accept(poll, [{"id": "early", "topic": "plain", "lease_ms": 30_000, "attempt": 1}], pool.now)
     assert pool.settled() == {"early": "release"}
-    assert "plain" in dispatcher.begin_receive().topics
+    assert "plain" in dispatcher.begin_receive(0).topics

@@ -9,7 +9,7 @@ import { runInNewContext } from "node:vm";
 import { App, JobFailedError, Reject } from "mortarmq/tasks";
 
 import { fail, gate, newApp, newLogger, newName, proxied, work } from "./support-tasks.js";
-import { broker, client, downUrl, failure, until } from "./support.js";
+import { broker, client, downUrl, until } from "./support.js";
 
 const HOUR_MS = 3_600_000;
 const STRICT = { raiseErrors: true };
@@ -219,35 +219,6 @@ test("a first run reads nothing, and a save is repeated under its number", async
   const first = { values: { a: { $step: "value", value: { $step: "sleep" } } }, number: 1 };
   const ordered = (value, number) => ({ $step: "value", value, order: { number } });
   assert.deepEqual(requests, [first, first, { values: { b: ordered(2, 1), c: ordered(null, 2) }, number: 2 }]);
-});
-
-test("a save that the broker keeps refusing ends with the job's timeout", async (t) => {
-  const refuse = (response) => {
-    if (!response.req.url.includes("settle=save")) return false;
-    const [status, body] = failure(507, "STORAGE_HIGH_WATERMARK", "refused");
-    return response.writeHead(status).end(body);
-  };
-  const logger = newLogger();
-  const app = new App(await proxied(t, () => {}, { refuse }), { logger });
-  await app.task(newName(), { timeoutMs: 300 }, (_input, { step }) => step.run("a", () => 1)).enqueue();
-
-  await assert.rejects(app.drain(STRICT), { name: "HandlerTimeoutError" });
-});
-
-test("children whose enqueue outlasts the timeout are still saved", async (t) => {
-  let timedOut;
-  const own = await proxied(t, (url) => url.includes(`${child.name}/produce`) && timedOut);
-  const app = new App(own, { logger: newLogger() });
-  const child = app.task(newName(), () => {});
-  const parent = app.task(newName(), { timeoutMs: 500, maxAttempts: 1 }, (_input, { step, signal }) => {
-    timedOut = new Promise((resolve) => signal.addEventListener("abort", resolve));
-    return step.start("child", child);
-  });
-  const job = await parent.enqueue();
-
-  await app.drain();
-  assert.equal((await job.status()).state_name, "dead");
-  assert.equal((await savedBy(job, own.url)).child.ids.length, 1);
 });
 
 test("large results are settled in small requests, and saved in parts", async (t) => {

@@ -62,7 +62,8 @@ class ParentLink implements Parent {
   }
 
   readonly report = (report: Report): void => {
-    if (report.type === "started" || report.type === "concluded") this.#sender.sendNow(report);
+    if (report.type === "started" || report.type === "concluded" || report.type === "answered")
+      this.#sender.sendNow(report);
     else this.#sender.send(report);
   };
 

@@ -11,7 +11,7 @@ import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promi
 
 import { Conditions } from "../consumer/conditions.js";
 import { CANCELLATION_MS, SLOW_LEASES } from "../consumer/index.js";
-import { BATCH_MAX } from "../consumer/leases.js";
+import { BATCH_MAX, LEASE_MIN_MS } from "../consumer/leases.js";
 import type { MortarMQError } from "../errors.js";
 import type { Nodes } from "../nodes.js";
 import { backOff, outageLogOf } from "../outage.js";
@@ -26,6 +26,7 @@ import { Renewer } from "./renewer.js";
 import { fitIntoRequest, isOutageOfRoute, isTemporary, WorkRoute } from "./route.js";
 import type { Outcome, Receive, WorkResponse } from "./route.js";
 import { HEARTBEAT_MS } from "./slots.js";
+import { Writer } from "./writer.js";
 
 export interface DispatcherOptions {
   declaration: Declaration;
@@ -50,12 +51,12 @@ export class Dispatcher {
   readonly #jobs: Jobs;
   readonly #pool: Pool;
   readonly #options: DispatcherOptions;
-  readonly #pollWaitMs: number;
   readonly #tickMs: number;
   readonly #route: WorkRoute;
   readonly #declarer: Declarer;
   readonly #intake: Intake;
   readonly #renewer: Renewer;
+  readonly #writer: Writer;
   readonly #conditions = new Conditions();
   readonly #polling = new AbortController();
   readonly #running = new AbortController();
@@ -64,6 +65,7 @@ export class Dispatcher {
   /** The number of jobs whose settlements the main loop is sending. */
   #settling = 0;
   #batchMax = BATCH_MAX;
+  #pollWaitMs: number;
   #hasDeclared = false;
   #isStopping = false;
   #canSettle = true;
@@ -82,6 +84,8 @@ export class Dispatcher {
 
     const { declaration, log, standby } = options;
     const { signal } = this.#running;
+    for (const { settings } of declaration.tasks) this.#fitPollWait(settings);
+    this.#writer = new Writer(nodes, jobs, log);
     this.#route = new WorkRoute(nodes, jobs, standby);
     const declared = { ...declaration, slots: pool.size };
     this.#declarer = new Declarer(nodes, declared, { log, recreate: this.#recreate, standby });
@@ -121,7 +125,8 @@ export class Dispatcher {
 
   async run(): Promise<void> {
     const poll = this.#stopOnFailure(this.#poll(), this.#polling);
-    const loops = [this.#declare(), this.#watch(), ...LANES.flatMap((lane) => [this.#settle(lane), this.#renew(lane)])];
+    const loops = [this.#declare(), this.#watch(), this.#write()];
+    loops.push(...LANES.flatMap((lane) => [this.#settle(lane), this.#renew(lane)]));
     const others = loops.map((loop) => this.#stopOnFailure(loop, this.#running));
     await this.#conditions.until(() => this.#isStopping);
 
@@ -157,7 +162,8 @@ export class Dispatcher {
 
   async #finishJobs(): Promise<void> {
     const unfinished = (): Job[] => [...this.#jobs.held].filter((job) => !job.isDecided);
-    await this.#conditions.until(() => this.#jobs.unfinished === 0, this.#options.graceMs);
+    await this.#conditions.until(() => this.#jobs.unfinished + this.#jobs.writing.size === 0, this.#options.graceMs);
+    this.#writer.isHurried = true;
 
     for (const job of unfinished()) {
       this.#options.log.warn(`${job.subject} has outlasted the grace period, and is told to stop`, job.fields);
@@ -225,6 +231,8 @@ export class Dispatcher {
 
     for (const job of jobs) {
       this.#jobs.add(job);
+      // An operator may have shortened the declared lease.
+      this.#fitPollWait(job.fields);
       // The response to a request from before a pause can arrive after the pause is confirmed.
       const mayBePaused = job.task.pauses > 0 || sentAt < job.task.pausedAt;
       if (this.#isStopping || mayBePaused || now >= job.deadline) this.#jobs.finish(job, RELEASE);
@@ -233,6 +241,11 @@ export class Dispatcher {
 
     const refusal = this.#intake.handleErrors(errors);
     if (refusal) this.stop({ error: this.#route.errorOf(refusal) });
+  }
+
+  /** A lease counts from the start of its poll, so a long wait would leave too little time to renew it. */
+  #fitPollWait({ lease_ms = Infinity }: { lease_ms?: number }): void {
+    this.#pollWaitMs = Math.min(this.#pollWaitMs, Math.ceil(Math.max(lease_ms, LEASE_MIN_MS) / 3));
   }
 
   #canSettleAndReceive(): boolean {
@@ -250,7 +263,7 @@ export class Dispatcher {
 
     const batch = [];
     for (const job of this.#jobs.finished) {
-      if (holdsReleases && job.settlement?.action === "release") continue;
+      if (job.writes.length > 0 || (holdsReleases && job.settlement?.action === "release")) continue;
       if (job.task.isUnavailable === isUnavailable && batch.push(job) === max) break;
     }
     return batch;
@@ -349,6 +362,16 @@ export class Dispatcher {
     return !(action === "ack" && isGone);
   }
 
+  async #write(): Promise<void> {
+    const { signal } = this.#running;
+    for (;;) {
+      await this.#conditions.until(() => signal.aborted || this.#jobs.writing.size > 0);
+      await this.#writer.storeAll(signal);
+      this.changed();
+      await sleep(Math.min(this.#nodes.timeoutMs / 20, 1000), undefined, { signal });
+    }
+  }
+
   async #renew(lane: Lane): Promise<void> {
     const { signal } = this.#running;
     for (;;) {
@@ -380,6 +403,7 @@ export class Dispatcher {
     for (const job of this.#jobs.held) {
       const limitMs = SLOW_LEASES * job.fields.lease_ms;
       if (job.task.timeoutMs || job.isDecided || job.isReportedSlow || now - job.startedAt < limitMs) continue;
+      if (job.unanswered) continue;
 
       job.isReportedSlow = true;
       const problem = `has run for ${Math.round(limitMs / 1000)} s; set the task's timeoutMs to limit that`;

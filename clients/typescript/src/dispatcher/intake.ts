@@ -1,5 +1,6 @@
 /** Decides which tasks a dispatcher asks for, and deals with those that the broker cannot serve. */
 
+import { BATCH_MAX } from "../consumer/leases.js";
 import type { Jobs } from "./jobs.js";
 import type { Log } from "./log.js";
 import type { Pool } from "./pool.js";
@@ -37,10 +38,11 @@ export class Intake {
   /** The `receive` of a request, or nothing if no task may have another job. */
   receive(max: number, waitMs: number): Receive | undefined {
     const { waitingMax } = this.#pool;
+    const behindBroker = this.#tasksBehindBroker();
     const topics = [];
     const running: [string, number][] = [];
     for (const { name, unfinished, waiting, pauses } of this.#jobs.tasks.values()) {
-      if (pauses > 0 || this.#undeclared.has(name)) continue;
+      if (pauses > 0 || this.#undeclared.has(name) || behindBroker.has(name)) continue;
       if (waiting >= waitingMax) {
         this.#warnOfWaiting(name, waiting);
         continue;
@@ -86,6 +88,26 @@ export class Intake {
     }
     this.#log.warnOfTopics(problems);
     return undefined;
+  }
+
+  /**
+   * The tasks whose further jobs would only wait for the broker too.
+   *
+   * One job that waits to enqueue others is no proof: its own task may be full, which only further jobs can change.
+   */
+  #tasksBehindBroker(): Set<string> {
+    const { unanswered, writing, finished } = this.#jobs;
+    const names = new Set<string>();
+    const counts = new Map<string, number>();
+    for (const { task, hasUnsavedSteps } of [...unanswered, ...writing]) {
+      const count = (counts.get(task.name) ?? 0) + 1;
+      counts.set(task.name, count);
+      if (hasUnsavedSteps || count >= this.#pool.size) names.add(task.name);
+    }
+
+    // Settlements that the broker cannot take hold no slot, so nothing else limits their number.
+    if (finished.size > BATCH_MAX) for (const { task } of finished) if (task.isUnavailable) names.add(task.name);
+    return names;
   }
 
   #warnOfWaiting(task: string, waiting: number): void {

@@ -2,16 +2,16 @@
 
 import type { SharedLeases } from "../standby/pages.js";
 import { isFatal, RELEASE, subjectOf } from "./protocol.js";
-import type { Interruption, JobFields, Settlement, TaskInfo } from "./protocol.js";
+import type { Interruption, JobFields, Settlement, TaskInfo, Write } from "./protocol.js";
 import type { Slots } from "./slots.js";
 
 /**
  * - `queued`: no runner has it yet.
  * - `sent`: a runner has it, and has not started it.
- * - `waiting`: it waits for a result, and `ready` when it has that and waits for a slot.
+ * - `waiting`: it waits for a result or the broker, and `ready` when that is over and waits for a slot.
  * - `finished`: its code has stopped, and it has its settlement.
  */
-export type JobState = "queued" | "sent" | "running" | "waiting" | "ready" | "committing" | "finished";
+export type JobState = "queued" | "sent" | "running" | "waiting" | "ready" | "finished";
 
 /** A task, with the counts of its jobs. */
 export interface TaskState extends TaskInfo {
@@ -36,7 +36,15 @@ export class Job {
   state: JobState = "queued";
   /** Those of the runner that has it. */
   slots: Slots | undefined;
+  /** Is moved forward by the time for which the job has waited for the broker. */
   startedAt = Infinity;
+  /** The slow requests for which it waits, by their keys, each with the finished work that depends on it. */
+  unanswered: Map<number, Write[]> | undefined;
+  unansweredSince = Infinity;
+  /** The finished work that its runner has left behind, which is stored before its settlement. */
+  writes: readonly Write[] = [];
+  /** Whether its function has returned a transaction. */
+  isCommitting = false;
   interruption: { cause: Interruption; at: number } | undefined;
   /** Whether it has outlasted its interruption. */
   isStuck = false;
@@ -62,7 +70,7 @@ export class Job {
     this.#index = index;
   }
 
-  /** When its lease may end. The standby thread can postpone that. */
+  /** When its lease may end, counted from the start of its request. The standby thread can postpone that. */
   get deadline(): number {
     return this.#shared.deadlines[this.#index] ?? 0;
   }
@@ -76,7 +84,7 @@ export class Job {
   }
 
   get hasSlot(): boolean {
-    return this.state === "sent" || this.state === "running" || this.state === "committing";
+    return this.state === "sent" || this.state === "running";
   }
 
   get isStarted(): boolean {
@@ -85,7 +93,11 @@ export class Job {
 
   /** Whether it is too late to stop it. */
   get isDecided(): boolean {
-    return this.state === "committing" || this.state === "finished";
+    return this.isCommitting || this.state === "finished";
+  }
+
+  get hasUnsavedSteps(): boolean {
+    return [this.writes, ...(this.unanswered?.values() ?? [])].flat().some(({ query }) => query?.settle === "save");
   }
 
   /** Begins a line of the log. */
@@ -105,6 +117,10 @@ export class Jobs {
   readonly queued = new Set<Job>();
   readonly ready = new Set<Job>();
   readonly finished = new Set<Job>();
+  /** The unfinished jobs that wait for the broker. */
+  readonly unanswered = new Set<Job>();
+  /** The finished jobs whose settlement waits until the broker has taken or refused their `writes`. */
+  readonly writing = new Set<Job>();
   /** The number of jobs that have a slot. */
   taken = 0;
   /** The number of jobs that the requests in flight have asked for. */
@@ -142,6 +158,7 @@ export class Jobs {
 
   finish(job: Job, settlement: Settlement): void {
     job.settlement = settlement;
+    if (job.unanswered) this.#keepWrites(job, settlement);
     if (isFatal(job.fields, settlement)) job.fatalError = (settlement.reason ?? "").split(/\n +at /)[0];
     this.move(job, "finished");
     if (settlement.action === "committed") this.remove(job);
@@ -150,6 +167,28 @@ export class Jobs {
     job.task.pauses++;
     this.#pauses++;
     for (const queued of this.queued) if (queued.task === job.task) this.finish(queued, RELEASE);
+  }
+
+  recordUnanswered(job: Job, key: number, beganAt: number, writes: Write[]): void {
+    (job.unanswered ??= new Map<number, Write[]>()).set(key, writes);
+    job.unansweredSince = Math.min(job.unansweredSince, beganAt);
+    this.unanswered.add(job);
+  }
+
+  recordAnswer(job: Job, key: number, now: number): void {
+    job.unanswered?.delete(key);
+    if (job.unanswered?.size !== 0) return;
+
+    job.startedAt += now - job.unansweredSince;
+    job.unanswered = undefined;
+    job.unansweredSince = Infinity;
+    this.unanswered.delete(job);
+  }
+
+  /** Follows the broker's response to the first of its `writes`. After a refusal, the others are dropped. */
+  recordWrite(job: Job, { isStored }: { isStored: boolean }): void {
+    job.writes = isStored ? job.writes.slice(1) : [];
+    if (job.writes.length === 0) this.writing.delete(job);
   }
 
   /** Records that the broker has answered the settlement of a job that has asked for a pause. */
@@ -177,6 +216,15 @@ export class Jobs {
     this.#suspects.add(fields.id);
     const [oldest = ""] = this.#suspects;
     if (this.#suspects.size > SUSPECTS_MAX) this.#suspects.delete(oldest);
+  }
+
+  #keepWrites(job: Job, { action }: Settlement): void {
+    if (action !== "ack" && action !== "committed" && job.interruption?.cause !== "canceled") {
+      job.writes = [...(job.unanswered?.values() ?? [])].flat();
+    }
+    if (job.writes.length > 0) this.writing.add(job);
+    job.unanswered = undefined;
+    this.unanswered.delete(job);
   }
 
   #count(job: Job, change: 1 | -1): void {

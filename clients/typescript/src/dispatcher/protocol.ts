@@ -1,6 +1,7 @@
 /** The messages between a dispatcher and its runners. They are JSON, because a runner can be in another process. */
 
 import type { LeaseFields } from "../consumer/leases.js";
+import type { Request } from "../request.js";
 
 /** What a dispatcher knows of a task. The `onDead` handlers of a task are one more task, which reads its dead letters. */
 export interface TaskInfo {
@@ -46,13 +47,16 @@ export interface Settlement {
   until?: string[];
 }
 
+/** A POST that stores finished work under a lease: a save or a transaction. */
+export type Write = Pick<Request, "path" | "query" | "body">;
+
 /** Why a job is told to stop. */
 export type Interruption = "timeout" | "canceled" | "lost" | "shutdown";
 
 /** From the dispatcher. `serial` names one attempt of a job. */
 export type Order =
-  /** The job is released if it cannot start before `startBy`, a time of `monotonicMs`. */
-  | { type: "start"; serial: number; fields: JobFields; startBy?: number }
+  /** The job is released if it cannot start before `startBy`. Both times are by `monotonicMs`. */
+  | { type: "start"; serial: number; fields: JobFields; leaseEndsAt: number; startBy?: number }
   | { type: "interrupt"; serial: number; cause: Interruption }
   /** Answers `ready`: the job has a slot again. */
   | { type: "resume"; serial: number }
@@ -69,10 +73,14 @@ export type Order =
 export type Report =
   /** The job's code is about to run. */
   | { type: "started"; serial: number }
-  /** The job waits for the result of another, and needs no slot. */
+  /** The job waits for the result of another or for the broker, and needs no slot. */
   | { type: "waiting"; serial: number }
   /** Its wait is over, and it continues after `resume`. */
   | { type: "ready"; serial: number }
+  /** It waits for the request with this key. The report is repeated if the writes change. */
+  | { type: "unanswered"; serial: number; key: number; waitedMs: number; writes: Write[] }
+  /** The broker has taken or refused the request with this key. */
+  | { type: "answered"; serial: number; key: number }
   /** Its function has returned a transaction, so it is too late to stop it. */
   | { type: "committing"; serial: number }
   /** Answers `conclude`. */

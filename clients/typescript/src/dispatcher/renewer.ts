@@ -83,6 +83,8 @@ export class Renewer {
 
       if (outcome.status === 204) job.deadline = Math.max(job.deadline, sentAt + job.fields.lease_ms);
       else if (!isTemporary(outcome)) ended.push(job);
+      // The broker would refuse the writes, but on a full disk it does not say so.
+      if (outcome.canceled || ended.at(-1) === job) this.#jobs.recordWrite(job, { isStored: false });
     }
     for (const job of ended) job.stopRenewing();
     this.#lose(ended, "the broker has ended them");

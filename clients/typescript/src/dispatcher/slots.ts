@@ -3,7 +3,8 @@
 import { CANCELLATION_MS } from "../consumer/index.js";
 import type { Job, Jobs } from "./jobs.js";
 import type { Log } from "./log.js";
-import { RELEASE, timeoutReason, type Interruption, type Order, type Report, type Settlement } from "./protocol.js";
+import { monotonicMs, RELEASE, timeoutReason } from "./protocol.js";
+import type { Interruption, Order, Report, Settlement } from "./protocol.js";
 
 export class Slots {
   /** Its unfinished jobs, by their serials. */
@@ -49,8 +50,9 @@ export class Slots {
     job.slots = undefined;
   }
 
-  start({ serial, fields }: Job, startBy?: number): void {
-    this.send({ type: "start", serial, fields, startBy });
+  start({ serial, fields, deadline }: Job, startBy?: number): void {
+    const leaseEndsAt = monotonicMs() + deadline - performance.now();
+    this.send({ type: "start", serial, fields, leaseEndsAt, startBy: startBy && Math.min(startBy, leaseEndsAt) });
   }
 
   /** Gives a ready job a slot again. */
@@ -136,7 +138,14 @@ export class Slots {
         break;
       case "committing":
         job.interruption = undefined;
-        this.#all.move(job, "committing");
+        job.isCommitting = true;
+        this.#all.move(job, "running");
+        break;
+      case "unanswered":
+        this.#all.recordUnanswered(job, report.key, now - report.waitedMs, report.writes);
+        break;
+      case "answered":
+        this.#all.recordAnswer(job, report.key, now);
         break;
       case "finished":
         if (report.wantsSettled) job.onSettled = this.send.bind(null, { type: "settled", serial: job.serial });
@@ -152,7 +161,8 @@ export class Slots {
 
     const stuck = [];
     for (const job of this.jobs.values()) {
-      if (now - job.startedAt >= (job.task.timeoutMs ?? Infinity)) this.interrupt(job, "timeout", now);
+      if (now - job.startedAt >= (job.task.timeoutMs ?? Infinity) && !job.unanswered)
+        this.interrupt(job, "timeout", now);
       if (job.isStuck || !job.isStarted || now - (job.interruption?.at ?? now) < CANCELLATION_MS) continue;
 
       job.isStuck = true;

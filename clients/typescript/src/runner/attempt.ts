@@ -4,7 +4,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 
 import type { Log } from "../dispatcher/log.js";
 import { subjectOf, timeoutProblem, type Interruption, type JobFields } from "../dispatcher/protocol.js";
-import type { Report, Settlement, TaskInfo } from "../dispatcher/protocol.js";
+import type { Order, Report, Settlement, TaskInfo } from "../dispatcher/protocol.js";
 import { HandlerTimeoutError, LeaseLostError } from "../errors.js";
 import { Delivery } from "../message.js";
 import { shared } from "../copies.js";
@@ -26,7 +26,7 @@ export interface Work extends TaskInfo {
 /** What an attempt needs of its runner. */
 export interface Services {
   log: Log;
-  /** A report of `started` or `concluded` must have left the process when this returns. */
+  /** A report of `started`, `answered` or `concluded` must have left the process when this returns. */
   report: (report: Report) => void;
   newSteps: (attempt: Attempt) => Steps;
 }
@@ -38,6 +38,8 @@ export class Attempt {
   readonly message: Delivery;
   readonly job: RunningJob;
   readonly startBy: number | undefined;
+  /** Its lease cannot have ended before this time of `monotonicMs`. The dispatcher's renewals do not move it. */
+  leaseEndsAt: number;
   /** Those of the nodes to which its follow-ups go. */
   readonly urls: readonly string[];
   /** Why it was told to stop. */
@@ -63,7 +65,7 @@ export class Attempt {
   #resumed: Promise<void> | undefined;
 
   constructor(
-    { serial, fields, startBy }: { serial: number; fields: JobFields; startBy?: number },
+    { serial, fields, leaseEndsAt, startBy }: Order & { type: "start" },
     task: Work,
     urls: readonly string[],
     services: Services,
@@ -74,6 +76,7 @@ export class Attempt {
     this.message = new Delivery(fields, this);
     this.job = new JobContext(this);
     this.startBy = startBy;
+    this.leaseEndsAt = leaseEndsAt;
     this.urls = urls;
     this.#services = services;
   }
@@ -127,6 +130,10 @@ export class Attempt {
 
     const problem = "calls result(), and starts over if its worker stops meanwhile; use step.wait instead";
     this.#services.log.warn(`${subjectOf(this.fields)} ${problem}`, this.fields);
+  }
+
+  report(report: Report): void {
+    this.#services.report(report);
   }
 
   throwIfStopped(): void {

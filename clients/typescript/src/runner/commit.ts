@@ -2,12 +2,13 @@
 
 import { transact } from "../consumer/transaction.js";
 import type { Log } from "../dispatcher/log.js";
-import { RELEASE, subjectOf, type JobFields, type Settlement } from "../dispatcher/protocol.js";
+import { RELEASE, subjectOf, type Settlement } from "../dispatcher/protocol.js";
 import { encodeBatch, Publish } from "../message.js";
 import type { Nodes } from "../nodes.js";
 import { transaction } from "../request.js";
 import { isTopicMissing } from "../tasks/topic.js";
 import type { Attempt } from "./attempt.js";
+import { waitForBroker } from "./broker-wait.js";
 import type { FollowUps } from "./follow-ups.js";
 import { ACK, settleResult } from "./settlement.js";
 
@@ -43,21 +44,24 @@ export function checkOneOutput(followUps: FollowUps | undefined, result: unknown
 /** Outlasts outages, and throws a refusal. */
 export async function commit(
   nodes: Nodes,
-  job: JobFields,
+  attempt: Attempt,
   output: Output,
   { log, signal }: { log: Log; signal: AbortSignal },
 ): Promise<Settlement> {
+  const job = attempt.fields;
   const { result, result_error } = output.ack;
   const { body, ...request } = transaction(job.topic, job.group, [job.receipt_handle], output.topic, output.messages);
+  const write = { path: request.path, query: request.query, body: { ...body, result, result_error } };
   const send = (): Promise<boolean> =>
-    transact(nodes, { ...request, body: { ...body, result, result_error }, signal }, (text) => {
+    transact(nodes, { ...request, ...write, signal }, (text) => {
       log.warn(`${subjectOf(job)}: ${text}`, job);
     });
 
-  const isAcked = await send().catch(async (error: unknown) => {
+  const committing = send().catch(async (error: unknown) => {
     if (!output.reopen || !isTopicMissing(error)) throw error;
     await output.reopen();
     return send();
   });
+  const isAcked = await waitForBroker(attempt, committing, () => [write]);
   return isAcked ? { action: "committed" } : RELEASE;
 }

@@ -189,7 +189,7 @@ export class Runner {
     const output = await outputOf(attempt, result, log);
     if (output.messages.length === 0) return ACK;
     report({ type: "committing", serial: attempt.serial });
-    return commit(this.#nodes, fields, output, { log, signal: this.#running.signal });
+    return commit(this.#nodes, attempt, output, { log, signal: this.#running.signal });
   }
 
   async #settleFailure(attempt: Attempt, error: unknown): Promise<Settlement> {

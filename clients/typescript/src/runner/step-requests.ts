@@ -2,18 +2,22 @@
 
 import { nodesOf, type Client } from "../client/index.js";
 import { CANCELLATION_MS } from "../consumer/index.js";
+import { LEASE_MIN_MS } from "../consumer/leases.js";
 import type { Log } from "../dispatcher/log.js";
-import { subjectOf } from "../dispatcher/protocol.js";
-import { MortarMQError } from "../errors.js";
+import { monotonicMs, subjectOf, type Write } from "../dispatcher/protocol.js";
+import { MortarMQError, StaleLeaseError } from "../errors.js";
 import { backOff } from "../outage.js";
-import { isFromProxy, isTransient, send, type Request } from "../request.js";
+import { isFromProxy, isTransient, path, send, type Request } from "../request.js";
 import type { Attempt } from "./attempt.js";
+import { waitForBroker } from "./broker-wait.js";
 
 export class StepRequests {
   readonly #client: Client;
   readonly #attempt: Attempt;
   readonly #log: Log;
   readonly #controller = new AbortController();
+  /** Concurrent steps share one renewal. */
+  #renewing: Promise<void> | undefined;
 
   constructor(client: Client, attempt: Attempt, log: Log) {
     this.#client = client;
@@ -35,13 +39,46 @@ export class StepRequests {
     this.#controller.abort();
   }
 
-  send<T>(action: string, request: Request): Promise<T> {
+  /**
+   * Settles only while the job has its lease, because a stalled dispatcher neither renews a lease nor reports its loss.
+   * It returns nothing if that is certain without a request.
+   */
+  confirmLease(): Promise<void> | undefined {
+    if (monotonicMs() < this.#attempt.leaseEndsAt) return undefined;
+    return (this.#renewing ??= this.#renew().finally(() => (this.#renewing = undefined)));
+  }
+
+  /** @param queued For a save, returns the bodies of the saves that wait behind it. */
+  send<T>(action: string, request: Request, queued?: () => object[]): Promise<T> {
     const options = { hasConnected: true, signal: this.signal };
-    return this.persist(action, () => send<T>(nodesOf(this.#client), { ...request, ...options }));
+    const sending = this.#repeat(action, () => send<T>(nodesOf(this.#client), { ...request, ...options }));
+    return waitForBroker(this.#attempt, sending, () => unstored(request, queued));
   }
 
   /** Repeats `request` until the broker has taken or refused it. `action` completes the sentence "cannot ...". */
-  async persist<T>(action: string, request: () => Promise<T>): Promise<T> {
+  persist<T>(action: string, request: () => Promise<T>): Promise<T> {
+    return waitForBroker(this.#attempt, this.#repeat(action, request), () => []);
+  }
+
+  async #renew(): Promise<void> {
+    const attempt = this.#attempt;
+    const { topic, group, receipt_handle, lease_ms } = attempt.fields;
+    const leaseMs = Math.max(lease_ms, LEASE_MIN_MS);
+    const query = { group, receipt_handle, extend: "true", lease_ms: leaseMs };
+    try {
+      while (monotonicMs() >= attempt.leaseEndsAt) {
+        const sentAt = monotonicMs();
+        await this.send("renew its lease", { method: "POST", path: path(topic, "ack"), query });
+        attempt.leaseEndsAt = sentAt + leaseMs;
+      }
+    } catch (error) {
+      if (error instanceof StaleLeaseError) attempt.interrupt("lost");
+      throw attempt.stopReason ?? error;
+    }
+    attempt.throwIfStopped();
+  }
+
+  async #repeat<T>(action: string, request: () => Promise<T>): Promise<T> {
     const { fields } = this.#attempt;
     const warn = (text: string): void => {
       this.#log.warn(`${subjectOf(fields)} ${text}`, fields);
@@ -56,6 +93,18 @@ export class StepRequests {
       }
     }
   }
+}
+
+/** The finished work that depends on a request, or nothing if the job does not wait for it. */
+function unstored({ path, query, body = {} }: Request, queued?: () => object[]): Write[] | undefined {
+  if (query?.settle !== "save") return [];
+  const bodies = [body, ...(queued?.() ?? [])];
+  return bodies.every(isProgress) ? undefined : bodies.map((it) => ({ path, query, body: it }));
+}
+
+/** Progress is saved in the background, while the job runs. */
+function isProgress({ values = {}, pages }: { values?: object; pages?: object }): boolean {
+  return !pages && String(Object.keys(values)) === "progress";
 }
 
 /** An enqueue takes a response that is not a broker's for a wrong URL, but this URL has just delivered the job. */

@@ -149,7 +149,8 @@ export class Producer {
     await attempt.followUps.add({ name, reopen: () => this.#open(client) }, async () => {
       const { payload } = await encodeInput(name, schema, input);
       const jobOptions = this.#jobOptions(options, payload);
-      this.#checkPriority(client, await this.#topicOf(client), jobOptions);
+      // In an outage, a request would keep the function from finishing. The commit creates a missing topic.
+      if (jobOptions.priority) this.#checkPriority(client, await this.#topicOf(client), jobOptions);
 
       const [message] = encodeBatch([{ ...publishOptions(jobOptions), value: asMessage(payload) }]);
       return { message: message as object, runAt: options.runAt };

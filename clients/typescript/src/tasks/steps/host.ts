@@ -17,6 +17,8 @@ export interface Host extends Storage {
   readonly followUps: number;
   /** Stops waiting for the task's function. Absent if the job cannot be suspended, and so saves nothing. */
   readonly leaveFunction?: () => void;
+  /** Asks the broker if the lease may have ended, because another run may then have saved further steps. */
+  readonly confirmLease?: () => Promise<void> | undefined;
   /** Whether the worker is stopping, and has no time left for a step of this length. */
   isOutOfTime(stepMs: number): boolean;
   throwIfStopped(): void;

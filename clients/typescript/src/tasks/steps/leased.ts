@@ -64,6 +64,8 @@ export class LeasedJob implements Host {
     this.#attempt.leaveFunction();
   };
 
+  readonly confirmLease = (): Promise<void> | undefined => this.#requests.confirmLease();
+
   isOutOfTime(stepMs: number): boolean {
     const { stoppingSince } = this.#attempt;
     if (stoppingSince === undefined) return false;

@@ -291,6 +291,7 @@ export class Run {
     if (this.#failures.pass(branch) || hasOvertaken) this.#deciding = this.saved.flush();
     await Promise.all([this.saved.load(), this.#deciding]);
     this.#host.throwIfStopped();
+    await this.#host.confirmLease?.();
     return true;
   }
 

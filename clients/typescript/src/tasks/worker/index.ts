@@ -92,7 +92,8 @@ export class TaskWorker {
 
   /** The number of jobs of a task that wait for a result. */
   waitingOf(task: string): number {
-    return this.#jobs.tasks.get(task)?.waiting ?? 0;
+    const forBroker = [...this.#jobs.unanswered].filter((job) => job.task.name === task && job.state === "waiting");
+    return (this.#jobs.tasks.get(task)?.waiting ?? 0) - forBroker.length;
   }
 
   /** Serves the tasks in this process until `stop`. It calls `onStarted` before it takes the first job. */

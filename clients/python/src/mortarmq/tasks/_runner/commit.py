@@ -1,17 +1,19 @@
 """Acks a job in one commit with the jobs or messages that it has produced."""
 
+import functools
 import json
 import threading
 from collections.abc import Callable
 
 from ..._consumer import TRANSIENT
 from ..._operations import Operation, transaction
-from ..._retry import Request
+from ..._retry import Request, encode_json
 from ...client import Client
 from ...errors import NotFoundError, OutcomeUnknownError, StaleLeaseError
 from ...message import Publish, encode_batch
 from .._follow_ups import FollowUps
-from .._worker.protocol import ACK, COMMITTED, RELEASE, Settlement
+from .._worker.protocol import ACK, COMMITTED, RELEASE, Settlement, Write
+from .broker_waits import BrokerWait
 from .execution import Execution
 
 
@@ -27,21 +29,26 @@ class Committer:
             return ACK
 
         request = self._request(execution, output.topic, messages)
-        return self._commit(execution, lambda: self._client._send(request))
+        return self._commit(execution, lambda: request, self._client._send)
 
     def follow_up(self, execution: Execution, ack: Settlement) -> Settlement:
         """Also stores the result of `ack`."""
-        return self._commit(execution, lambda: self._client._run(self._store(execution, execution.follow_ups, ack)))
+        follow_ups = execution.follow_ups
+        build = functools.partial(self._follow_up_request, execution, follow_ups, ack)
+        return self._commit(execution, build, lambda request: self._client._run(self._store(follow_ups, request)))
 
-    def _store(self, execution: Execution, follow_ups: FollowUps, ack: Settlement) -> Operation[None]:
+    def _follow_up_request(self, execution: Execution, follow_ups: FollowUps, ack: Settlement) -> Request:
         assert follow_ups.task is not None
-        yield from follow_ups.prepare_topic()
-
         request = self._request(execution, follow_ups.task.name, follow_ups.messages())
         if ack.result is not None:
             request.body["result"] = json.loads(ack.result)
         if ack.reason is not None:
             request.body["result_error"] = ack.reason
+        return request
+
+    def _store(self, follow_ups: FollowUps, request: Request) -> Operation[None]:
+        assert follow_ups.task is not None
+        yield from follow_ups.prepare_topic()
 
         try:
             yield request
@@ -58,8 +65,21 @@ class Committer:
         request.outlasts_proxy = True
         return request
 
-    def _commit(self, execution: Execution, send: Callable[[], object]) -> Settlement:
+    def _commit(
+        self, execution: Execution, build: Callable[[], Request], send: Callable[[Request], object]
+    ) -> Settlement:
+        """Builds the request for each repeat, because a delay counts from its commit."""
+
+        @functools.cache
+        def unstored() -> list[Write]:
+            request = build()
+            return [(request.path, dict(request.query), encode_json(request.body).encode())]
+
         execution.report_return()
+        with BrokerWait(execution, unstored):
+            return self._repeat(execution, lambda: send(build()))
+
+    def _repeat(self, execution: Execution, send: Callable[[], object]) -> Settlement:
         may_be_committed = False
         while not self._closed.is_set():
             try:

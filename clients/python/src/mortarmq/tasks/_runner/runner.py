@@ -18,6 +18,7 @@ from .._registry import Registry
 from .._topic import prepare_for_worker
 from .._worker.clock import monotonic
 from .._worker.protocol import Command, Conclusion, Event, Report, Settlement
+from .broker_waits import report_slow_waits
 from .conclusions import Conclusions
 from .event_loop import EventLoop, OwnEventLoop
 from .execution import Execution, GracePeriod, Host, Routine
@@ -109,6 +110,8 @@ class Runner:
                 execution.resume()
 
     def send_heartbeat(self) -> None:
+        """Also reports the jobs that wait for the broker. Do not call it inside the dispatcher's monitor."""
+        report_slow_waits(lambda execution: execution.host is self.host)
         if self._loop is None:
             self._report(("heartbeat", 0.0, None))
         else:
@@ -178,6 +181,9 @@ class Runner:
 
     def _finish(self, execution: Execution, settlement: Settlement) -> None:
         del self._executions[execution.number]
+        if execution.was_stopped:
+            # Another thread of the job may still wait for a save.
+            report_slow_waits(lambda other: other is execution)
         if execution.log_conclusion or execution.on_stored:
             self._conclusions.keep(execution)
         self._unreported.append(("finished", execution.number, tuple(settlement)))

@@ -1,13 +1,18 @@
 """The requests of a job's steps. They outlast trouble at the broker, until the job must stop."""
 
-import time
 from collections.abc import Callable
+from concurrent.futures import CancelledError, Future
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from ..._consumer import TRANSIENT
-from ..._operations import Operation
+from ..._operations import Operation, path
 from ..._retry import Request
 from ...client import Client
+from ...errors import StaleLeaseError
+from .._worker.clock import monotonic
+from .._worker.protocol import LEASE_ENDS_AT, Write
+from .broker_waits import BrokerWait
 from .execution import Execution
 
 T = TypeVar("T")
@@ -15,18 +20,63 @@ T = TypeVar("T")
 
 def perform(execution: Execution, operation: Callable[[], Operation[T]], client: Client) -> T:
     """Repeats the operation until it succeeds or the attempt is over, so that an outage costs no attempt."""
+    is_save = False
 
     def send(request: Request) -> Any:
+        nonlocal is_save
+        is_save = request.query.get("settle") == "save"
         request.is_abandoned = lambda: execution.was_stopped or not execution.is_running()
         request.outlasts_proxy = True
         return client._send(request)
 
-    while True:
-        try:
-            return client._run(operation(), send)
-        except TRANSIENT as error:
-            execution.message.check_lease()
-            if not execution.is_running():
-                raise
-            execution.log.warning("cannot complete a step, and will keep trying: %s", error.args[0])
-            time.sleep(min(client._nodes.timeout / 20, 1))
+    def unstored() -> list[Write] | None:
+        bodies = execution.steps.values.unsaved() if execution.steps else []
+        if is_save and not bodies:
+            # Progress is saved in the background, while the job runs.
+            return None
+        return [(*_lease_request(execution, settle="save"), body) for body in bodies]
+
+    with BrokerWait(execution, unstored):
+        while True:
+            try:
+                return client._run(operation(), send)
+            except TRANSIENT as error:
+                execution.message.check_lease()
+                if not execution.is_running():
+                    raise
+                execution.log.warning("cannot complete a step, and will keep trying: %s", error.args[0])
+                _pause(execution, min(client._nodes.timeout / 20, 1))
+
+
+def may_lack_lease(execution: Execution) -> bool:
+    return bool(monotonic() >= execution.fields[LEASE_ENDS_AT])
+
+
+def confirm_lease(execution: Execution) -> None:
+    """Returns only while the job has its lease. A stalled dispatcher neither renews a lease nor reports its loss."""
+    fields = execution.fields
+
+    def renew() -> Operation[None]:
+        sent_at = monotonic()
+        lease_ms = max(fields["lease_ms"], 1000)
+        yield Request("POST", *_lease_request(execution, extend="true", lease_ms=lease_ms))
+        fields[LEASE_ENDS_AT] = sent_at + lease_ms / 1000
+
+    try:
+        while may_lack_lease(execution):
+            perform(execution, renew, execution.host.client)
+    except StaleLeaseError:
+        execution.lose_lease()
+    execution.message.check_lease()
+
+
+def _lease_request(execution: Execution, **query: object) -> tuple[str, dict[str, object]]:
+    job = execution.message
+    return path(job.topic, "ack"), {"receipt_handle": job.receipt_handle, "group": job.group, **query}
+
+
+def _pause(execution: Execution, seconds: float) -> None:
+    """Ends early if the job must stop, so that its thread need not be interrupted."""
+    never: Future[None] = Future()
+    with execution.awaiting(never), suppress(TimeoutError, CancelledError):
+        never.result(seconds)

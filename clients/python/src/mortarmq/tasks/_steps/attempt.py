@@ -10,7 +10,7 @@ from ... import views
 from ...errors import Reject
 from .._failure import summarize
 from .._runner.execution import Execution, Suspension
-from .._runner.step_requests import perform
+from .._runner.step_requests import confirm_lease, may_lack_lease, perform
 from .._status import WAITING_FOR, has_ended, read_jobs, read_progress
 from ..job import Job, JobFailedError, ResultUnavailableError
 from .base import Payload, Steps, now_ms
@@ -122,6 +122,10 @@ class AttemptSteps(Steps):
 
     def check_lease(self) -> None:
         self._execution.message.check_lease()
+
+    async def confirm_lease(self, step: OpenStep) -> None:
+        if may_lack_lease(self._execution):
+            await step.offload(confirm_lease, self._execution)
 
     def check_no_follow_ups(self, name: str) -> None:
         if self._execution.follow_ups.count:

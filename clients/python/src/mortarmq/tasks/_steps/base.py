@@ -210,6 +210,9 @@ class Steps(ABC):
     def check_lease(self) -> None:  # noqa: B027
         """Raises if the job was told to stop."""
 
+    async def confirm_lease(self, step: OpenStep) -> None:  # noqa: B027
+        """Asks the broker if the lease may have ended, because another run may then have saved the step."""
+
     def check_no_follow_ups(self, name: str) -> None:  # noqa: B027
         """Precedes a save that lets a later run skip code outside steps."""
 

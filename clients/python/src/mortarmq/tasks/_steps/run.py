@@ -96,6 +96,7 @@ def encode_value(name: str, converter: Converter, value: object) -> object:
 async def _call_and_save(
     step: OpenStep, call: Callable[..., Any], provided: Mapping[str, Middleware], converter: Converter
 ) -> Ending:
+    await step.steps.confirm_lease(step)
     steps, started_at = step.steps, time.monotonic()
     token = inside_run.set(step)
     try:

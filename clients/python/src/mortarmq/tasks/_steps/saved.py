@@ -200,6 +200,13 @@ class SavedValues(Values):
             self._keep(name, _encode(name, record | {"ids": ids}))
         return ids
 
+    def unsaved(self) -> list[bytes]:
+        """The bodies of the saves that would store the pending changes, unless those are only the job's progress."""
+        with self._lock:
+            if self._pending.keys() <= {PROGRESS}:
+                return []
+            return [_body_of(changes, number) for number, changes in enumerate(_split(self._pending), self._saves + 1)]
+
     def set_progress(self, value: object) -> None:
         text = _encode(PROGRESS, value)
         with self._lock:

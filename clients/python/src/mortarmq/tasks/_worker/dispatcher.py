@@ -2,7 +2,9 @@
 
 # Invariants
 
-- A job has a slot from its dispatch until its code has stopped, except while it waits for the result of another.
+- A job has a slot from its dispatch until its code has stopped, except while it waits for a result or the broker.
+- A lease counts from the start of its request, and no job starts after its lease may have ended.
+- A job is settled only after the broker has taken or refused its finished work.
 - Its lease is renewed until the broker has confirmed its settlement.
 - A free slot goes first to a job whose wait is over, then to a suspect, and only then to a new job.
 - A task that has `on_dead` is asked for jobs only when the broker has responded to its declaration.
@@ -22,7 +24,7 @@ from ..._durations import milliseconds
 from ...message import log
 from .leases import Leases
 from .logs import is_fatal
-from .protocol import RELEASE, Event, Settlement, TaskInfo, restart_attempts
+from .protocol import LEASE_ENDS_AT, RELEASE, Event, Settlement, TaskInfo, Write, restart_attempts
 from .state import BLOCKED_AFTER, STOP_TIMEOUT, Attempt, RunnerState, StopCause
 
 _START_TIMEOUT = 1.0
@@ -47,6 +49,7 @@ class Receive:
     max: int
     running: dict[str, int]
     wait_ms: int
+    began_at: float
     paused: set[str] = field(default_factory=set)
     """The tasks that a job has paused since this request began. Their jobs may have been leased before the pause."""
 
@@ -82,6 +85,8 @@ class Dispatcher(ABC):
         """The unfinished jobs of each task, without zeros."""
         self._waiting: Counter[str] = Counter()
         self._has_warned_of_waiting: set[str] = set()
+        self._unanswered: set[Attempt] = set()
+        """The unfinished jobs that wait for the broker."""
         self._resuming: dict[Attempt, None] = {}
         self._suspect_ids: dict[str, None] = {}
         self._suspects: deque[Attempt] = deque()
@@ -106,7 +111,7 @@ class Dispatcher(ABC):
     def can_receive(self) -> bool:
         return self._wanted() > 0 and bool(self._topics())
 
-    def begin_receive(self, poll_wait: float | None = None) -> Receive | None:
+    def begin_receive(self, now: float, poll_wait: float | None = None) -> Receive | None:
         """Without `poll_wait`, the receive is part of a settlement."""
         if (count := self._wanted()) <= 0 or not (topics := self._topics()):
             return None
@@ -116,7 +121,7 @@ class Dispatcher(ABC):
             count = math.ceil(count / 2)
         self._requested += count
         self._promised += 0 if poll_wait else count
-        receive = Receive(topics, count, dict(self._running), milliseconds("wait", poll_wait or 0))
+        receive = Receive(topics, count, dict(self._running), milliseconds("wait", poll_wait or 0), now)
         self._receives.add(receive)
         return receive
 
@@ -130,8 +135,8 @@ class Dispatcher(ABC):
 
         ordinary = []
         for message in messages:
-            attempt = self._hold(message, now)
-            if self.is_stopping or attempt.task.name in receive.paused:
+            attempt = self._hold(message, receive.began_at)
+            if self.is_stopping or attempt.task.name in receive.paused or now >= attempt.lease_ends_at:
                 self._finish(attempt, RELEASE)
             elif message.get("isolated") or message["id"] in self._suspect_ids:
                 self._queue_suspect(attempt)
@@ -172,6 +177,10 @@ class Dispatcher(ABC):
                 restart_attempts(attempt.message)
             elif event[0] == "waiting":
                 self._record_wait(attempt)
+            elif event[0] == "unanswered":
+                self._record_unanswered(attempt, *event[2:])
+            elif event[0] == "answered":
+                self._record_answer(attempt, event[2], now)
             elif not attempt.has_slot:
                 self._resuming[attempt] = None
             self._grant_slots(now)
@@ -253,15 +262,27 @@ class Dispatcher(ABC):
     def _topics(self) -> list[str]:
         excluded = {name for name, count in self._waiting.items() if count >= self._waiting_max()}
         excluded.update(self.undeclared, (attempt.task.name for attempt in self.leases.pausing))
+        if self._unanswered or self.leases.writing:
+            excluded.update(self._tasks_behind_broker())
         if len(self.leases.retries) > BATCH_MAX:
             excluded.update(self.leases.failing_tasks)
         if all(runner.is_loop_blocked for runner in self.runners if runner.capacity()):
             excluded |= {task.name for task in self.tasks.values() if task.is_async}
         return [name for name in self.tasks if name not in excluded] if excluded else list(self.tasks)
 
-    def _hold(self, message: dict[str, Any], now: float) -> Attempt:
+    def _tasks_behind_broker(self) -> set[str]:
+        """The tasks whose further jobs would only wait for the broker too.
+
+        One job that waits to enqueue others is no proof: its own task may be full, which only further jobs can change.
+        """
+        attempts = [*self._unanswered, *self.leases.writing]
+        counts = Counter(attempt.task.name for attempt in attempts)
+        return {it.task.name for it in attempts if it.has_unsaved_steps or counts[it.task.name] >= self._slots}
+
+    def _hold(self, message: dict[str, Any], asked_at: float) -> Attempt:
         lease = message["lease_ms"] / 1000
-        attempt = Attempt(next(self._numbers), self.tasks[message["topic"]], message, max(lease, 1.0), now + lease)
+        task = self.tasks[message["topic"]]
+        attempt = Attempt(next(self._numbers), task, message, max(lease, 1.0), asked_at + lease)
         self.leases.held[attempt] = None
         self._running[attempt.task.name] += 1
         return attempt
@@ -289,10 +310,11 @@ class Dispatcher(ABC):
 
     def _send(self, runner: RunnerState, batch: list[Attempt], now: float) -> None:
         self.dispatched_at = now
-        start_by = now + _START_TIMEOUT
+        start_by = min(now + _START_TIMEOUT, *(attempt.lease_ends_at for attempt in batch))
         for attempt in batch:
             attempt.start_by = start_by
-        runner.command(("run", [(attempt.number, attempt.message) for attempt in batch], start_by))
+        jobs = [(attempt.number, attempt.message | {LEASE_ENDS_AT: attempt.lease_ends_at}) for attempt in batch]
+        runner.command(("run", jobs, start_by))
 
     def _take_slot(self, attempt: Attempt) -> None:
         assert attempt.runner is not None
@@ -331,6 +353,18 @@ class Dispatcher(ABC):
     def _end_wait(self, attempt: Attempt) -> None:
         self._resuming.pop(attempt, None)
         _decrement(self._waiting, attempt.task.name)
+
+    def _record_unanswered(self, attempt: Attempt, key: int, began_at: float, writes: list[Write]) -> None:
+        attempt.unanswered[key] = writes
+        attempt.unanswered_since = min(attempt.unanswered_since, began_at)
+        self._unanswered.add(attempt)
+
+    def _record_answer(self, attempt: Attempt, key: int, now: float) -> None:
+        del attempt.unanswered[key]
+        if not attempt.unanswered and attempt.started_at is not None:
+            attempt.started_at += now - attempt.unanswered_since
+            attempt.unanswered_since = math.inf
+            self._unanswered.remove(attempt)
 
     def _record_end(self, attempt: Attempt, settlement: Settlement) -> None:
         attempt.has_log_record = is_fatal(attempt.message, settlement)
@@ -374,6 +408,12 @@ class Dispatcher(ABC):
                 self._end_wait(attempt)
 
         _decrement(self._running, attempt.task.name)
+        if attempt.unanswered:
+            self._unanswered.remove(attempt)
+            if settlement.action not in ("ack", "committed") and attempt.stop_cause != "cancel":
+                attempt.writes = [write for writes in attempt.unanswered.values() for write in writes]
+            attempt.unanswered.clear()
+
         if settlement.action == "release" and self.is_stopping and self._requested:
             # The last poll would lease it again, and the broker delays a job that is released twice in a row.
             self.leases.defer_release(attempt)
@@ -409,7 +449,7 @@ class Dispatcher(ABC):
             self.stop_job(attempt, "lost lease", now)
         elif now >= self.grace_ends_at:
             self.stop_job(attempt, "grace", now)
-        elif attempt.started_at is not None:
+        elif attempt.started_at is not None and not attempt.unanswered:
             self._check_duration(attempt, now - attempt.started_at, now)
 
     def _check_duration(self, attempt: Attempt, duration: float, now: float) -> None:

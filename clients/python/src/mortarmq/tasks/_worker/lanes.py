@@ -13,7 +13,7 @@ from ..._consumer import TRANSIENT, worker_headers
 from ..._consumer.leases import BATCH_MAX
 from ..._retry import Request, error_of_item, is_temporary
 from ...client import Client
-from ...errors import InvalidRequestError, MortarMQError
+from ...errors import InvalidRequestError, MortarMQError, StaleLeaseError
 from ...message import log
 from .._declaration import Declaration
 from .clock import monotonic
@@ -22,7 +22,8 @@ from .dispatcher import Dispatcher, Receive
 from .leases import Result
 from .logs import warn_of_tasks
 from .monitor import Gate, Monitor
-from .requests import Settled, describe_settled, renewal_item, settlement_item, work_request
+from .protocol import Write
+from .requests import Settled, describe_settled, renewal_item, settlement_item, work_request, write_request
 from .state import STOP_TIMEOUT, Attempt, list_ids
 
 _LINGER = 0.002
@@ -33,6 +34,8 @@ _POLL_WAIT_PER_TASK = 0.01
 """A poll costs the broker more with more tasks, but a stopping worker waits for its last one."""
 _POLL_WAIT_MIN = 1.0
 _POLL_WAIT_MAX = 5.0
+_POLL_SHARE_OF_LEASE = 1 / 3
+"""A lease counts from the start of its poll, so a longer wait would leave too little time to renew it."""
 _EMPTY_POLL_INTERVAL = 0.05
 """Keeps a worker from spinning if the broker does not let its polls wait."""
 _EARLY_POLLS = 8
@@ -62,6 +65,7 @@ class Lanes:
         self._gate = gate
         self._headers = worker_headers()
         self._poll_wait = min(max(len(dispatcher.tasks) * _POLL_WAIT_PER_TASK, _POLL_WAIT_MIN), _POLL_WAIT_MAX)
+        self._fit_poll_wait([task["settings"] for task in declaration["tasks"]])
         self._pause = min(client._nodes.timeout / 20, 1)
         self._closed = threading.Event()
         self._has_connected = False
@@ -94,6 +98,7 @@ class Lanes:
         Transactions and settlements get the client's timeout.
         """
         now = monotonic()
+        are_jobs_done = are_jobs_done and not self._leases.writing
         if are_jobs_done or now > self._dispatcher.grace_ends_at + STOP_TIMEOUT:
             self._give_up_at = min(self._give_up_at, now + self._client._nodes.timeout)
         if now < self._poll_ends_at:
@@ -115,9 +120,9 @@ class Lanes:
     def receive(self, wait: float = 0) -> bool:
         """Asks for jobs once, and returns whether any came."""
         with self._monitor:
-            if not (receive := self._dispatcher.begin_receive(wait)):
-                return False
             sent_at = monotonic()
+            if not (receive := self._dispatcher.begin_receive(sent_at, wait)):
+                return False
             self._poll_ends_at = sent_at + wait + STOP_TIMEOUT
 
         request = work_request([], receive)
@@ -169,7 +174,7 @@ class Lanes:
                 linger = dispatcher.dispatched_at + _LINGER - monotonic()
                 self._monitor.wait(self._is_batch_complete, linger, self._gate)
                 batch = self._leases.take(queue)
-                receive = dispatcher.begin_receive() if batch and not self._early_polls else None
+                receive = dispatcher.begin_receive(monotonic()) if batch and not self._early_polls else None
                 self._early_polls = max(self._early_polls - 1, 0)
             self._settle_batch(batch, receive)
 
@@ -184,11 +189,16 @@ class Lanes:
 
     def _retry(self) -> None:
         failing_since: dict[str, float] = {}
+        write_at = -math.inf
         while not self._closed.wait(_CHECK_INTERVAL):
             with self._monitor:
                 failing_since = {name: failing_since.get(name, monotonic()) for name in self._leases.failing_tasks}
             if failing_since:
                 self._renew_due(are_retries=True)
+
+            if self._leases.writing and monotonic() >= write_at:
+                self._store_writes()
+                write_at = monotonic() + (self._pause if self._leases.writing else 0)
 
             # After an outage, there may be many batches.
             for _ in range(0, len(self._leases.retries), BATCH_MAX):
@@ -196,6 +206,32 @@ class Lanes:
                     batch = self._leases.take(self._leases.retries)
                 self._settle_batch(batch, None)
             self._warn_of_failures(failing_since)
+
+    def _store_writes(self) -> None:
+        """Stores the finished work that jobs have left behind. It makes one failing request for each task at most."""
+        with self._monitor:
+            attempts = list(self._leases.writing)
+        failing: set[str] = set()
+        for attempt in attempts:
+            while attempt.task.name not in failing and (writes := attempt.writes):
+                if (is_stored := self._store_write(attempt, writes[0])) is None:
+                    failing.add(attempt.task.name)
+                else:
+                    with self._monitor:
+                        self._leases.record_write(attempt, is_stored=is_stored)
+
+    def _store_write(self, attempt: Attempt, write: Write) -> bool | None:
+        """Returns `None` if it must be repeated."""
+        try:
+            self._client._send(write_request(write))
+        except MortarMQError as error:
+            # After the grace period, a broker that responds must get the release, or the job would lose an attempt.
+            if isinstance(error, TRANSIENT) and not (error.code and monotonic() >= self._dispatcher.grace_ends_at):
+                return None
+            if not (isinstance(error, StaleLeaseError) and error.acked):
+                attempt.log.warning("may repeat itself, because its finished work is not stored: %s", error.args[0])
+            return False
+        return True
 
     def _warn_of_failures(self, failing_since: dict[str, float]) -> None:
         """Warns once for each task, except in an outage, which has its own line."""
@@ -279,7 +315,10 @@ class Lanes:
         return cast(Mapping[str, Any], response)
 
     def _accept(self, receive: Receive, response: Mapping[str, Any]) -> None:
-        self._dispatcher.accept(receive, response.get("messages", ()), monotonic())
+        messages = response.get("messages", ())
+        self._dispatcher.accept(receive, messages, monotonic())
+        # An operator may have shortened the declared lease.
+        self._fit_poll_wait(messages[:1])
         if "errors" not in response:
             return
 
@@ -294,6 +333,11 @@ class Lanes:
             elif not is_temporary(item["status"]):
                 self._dispatcher.stop(monotonic(), error_of_item(item))
         self._topic_errors = {item["topic"]: item["status"] for item in errors}
+
+    def _fit_poll_wait(self, sources: Sequence[Mapping[str, Any]]) -> None:
+        """Takes settings or messages."""
+        for lease_ms in filter(None, (source.get("lease_ms") for source in sources)):
+            self._poll_wait = min(self._poll_wait, max(lease_ms / 1000, 1) * _POLL_SHARE_OF_LEASE)
 
     def _handle_missing_topic(self, topic: str) -> None:
         # The group that reads dead letters exists only while the broker has the declaration.

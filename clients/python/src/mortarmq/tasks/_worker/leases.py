@@ -33,6 +33,8 @@ class Leases:
         """With the error of the last item."""
         self.pausing: set[Attempt] = set()
         """Those whose settlement pauses their task, until the broker has responded to it."""
+        self.writing: dict[Attempt, None] = {}
+        """Those whose settlement waits until the broker has taken or refused their `writes`."""
         self._deferred: list[Attempt] = []
 
     def settle(self, attempt: Attempt, settlement: Settlement) -> None:
@@ -46,6 +48,13 @@ class Leases:
             # Another attempt may have acked the job first, with another result.
             attempt.conclude(is_stored=False)
         else:
+            self._enqueue(attempt)
+
+    def record_write(self, attempt: Attempt, *, is_stored: bool) -> None:
+        """Follows the broker's response to the first of its `writes`. After a refusal, the others are dropped."""
+        attempt.writes = attempt.writes[1:] if is_stored else []
+        if not attempt.writes and attempt in self.writing:
+            del self.writing[attempt]
             self._enqueue(attempt)
 
     def defer_release(self, attempt: Attempt) -> None:
@@ -111,12 +120,20 @@ class Leases:
             attempt.lease_ends_at = sent_at + attempt.lease
         else:
             attempt.is_renewed = False
+        if result.get("canceled") or not attempt.is_renewed:
+            # The broker would refuse the writes, but on a full disk it does not say so.
+            self.record_write(attempt, is_stored=False)
         if result.get("canceled"):
             return "cancel"
         return None if attempt.is_renewed else "lost lease"
 
     def _enqueue(self, attempt: Attempt) -> None:
-        (self.retries if attempt.task.name in self.failing_tasks else self.settlements)[attempt] = None
+        if attempt.writes:
+            self.writing[attempt] = None
+        elif attempt.task.name in self.failing_tasks:
+            self.retries[attempt] = None
+        else:
+            self.settlements[attempt] = None
 
     def _has_failed_temporarily(self, attempt: Attempt, result: Result) -> bool:
         name = attempt.task.name

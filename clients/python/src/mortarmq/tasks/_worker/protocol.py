@@ -9,6 +9,11 @@ DEAD_LETTERS = "$dlq."
 """Prefixes the name of a task to give the topic of its dead letters."""
 VALUE_BYTES_MAX = 65_536
 """The broker's limit on the JSON of a result or a saved value."""
+LEASE_ENDS_AT = "lease_ends_at"
+"""A field that the dispatcher adds to a job for its runner: the time before which its lease cannot have ended."""
+
+Write = tuple[str, dict[str, object], bytes]
+"""The path, query and body of a POST that stores finished work under a lease: a save or a transaction."""
 
 Action = Literal["ack", "nack", "release", "postpone", "dead", "committed", "stopped"]
 """A transaction has already acked a `committed` job. The dispatcher decides how a `stopped` one is settled."""
@@ -61,7 +66,7 @@ class Conclusion(NamedTuple):
 
 
 Command = (
-    # Jobs of one task, as the broker sent them. They must start before the given time.
+    # Jobs of one task, as the broker sent them, with `LEASE_ENDS_AT`. They must start before the given time.
     tuple[Literal["run"], list[tuple[int, dict[str, Any]]], float]
     # Interrupts an attempt, with its timeout if that is the cause.
     | tuple[Literal["stop"], int, float | None]
@@ -80,12 +85,16 @@ Event = (
     tuple[Literal["started"], list[int]]
     # The jobs were too late, and do not run.
     | tuple[Literal["skipped"], list[int]]
-    # The attempt waits for the result of another job, and needs no slot.
+    # The attempt waits for the result of another job or for the broker, and needs no slot.
     | tuple[Literal["waiting"], int]
     # Its wait is over, and it continues after `resume`.
     | tuple[Literal["resuming"], int]
     # A step has succeeded, so the lease is on attempt 1 again.
     | tuple[Literal["advanced"], int]
+    # It waits for a request, which has this key and began at this time. The event is repeated if the writes change.
+    | tuple[Literal["unanswered"], int, int, float, list[Write]]
+    # The broker has taken or refused the request with this key.
+    | tuple[Literal["answered"], int, int]
     # Its function has ended, but it is not finished yet, as during a transaction.
     | tuple[Literal["returned"], int]
     # Its code has stopped. The tuple has the fields of a `Settlement`.

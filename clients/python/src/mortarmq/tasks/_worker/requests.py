@@ -10,7 +10,7 @@ from ...client import Client
 from ...message import Delivery, decode_delivery
 from .._definition import GROUP
 from .dispatcher import Receive
-from .protocol import Action
+from .protocol import Action, Write
 from .state import Attempt
 
 
@@ -40,6 +40,11 @@ def work_request(items: Sequence[str], receive: Receive | None) -> Request:
     request.outlasts_proxy = True
     request.expected_field = "results"
     return request
+
+
+def write_request(write: Write) -> Request:
+    """As a `work_request`, it is not repeated."""
+    return Request("POST", *write, is_abandoned=lambda: True, outlasts_proxy=True)
 
 
 def settlement_item(attempt: Attempt) -> str:

@@ -3,10 +3,11 @@
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import Any, Literal
 
 from .logs import JobLog
-from .protocol import Command, Conclusion, Settlement, TaskInfo
+from .protocol import Command, Conclusion, Settlement, TaskInfo, Write
 
 STOP_TIMEOUT = 1.0
 """A job that has not stopped this long after it was told to is stuck."""
@@ -29,11 +30,18 @@ class Attempt:
     lease: float
     """The length of its lease, in seconds."""
     lease_ends_at: float
+    """Counts from the start of the request that has granted or renewed the lease, so it is never too late."""
     is_renewed: bool = True
     runner: "RunnerState | None" = None
     has_slot: bool = False
     start_by: float = math.inf
     started_at: float | None = None
+    """Is moved forward by the time for which the job has waited for the broker."""
+    unanswered: dict[int, list[Write]] = field(default_factory=dict)
+    """The slow requests for which the job waits, by their keys, each with the finished work that depends on it."""
+    unanswered_since: float = math.inf
+    writes: list[Write] = field(default_factory=list)
+    """The finished work that its runner has left behind, which is stored before its settlement."""
     has_returned: bool = False
     """Whether its function has ended, so that it is too late to stop it."""
     is_delayed: bool = False
@@ -59,6 +67,11 @@ class Attempt:
     @property
     def log(self) -> JobLog:
         return JobLog(self.message)
+
+    @property
+    def has_unsaved_steps(self) -> bool:
+        writes = chain(self.writes, *self.unanswered.values())
+        return any(query.get("settle") == "save" for _, query, _ in writes)
 
     def conclude(self, *, is_stored: bool, is_answered: bool = True) -> None:
         """Logs a fatal attempt, and has an outcome announced."""
