@@ -6,6 +6,7 @@ import type { Job, JobState } from "./views.js";
 
 export interface ErrorDetails {
   code?: string;
+  subcode?: string;
   status?: number;
   remedy?: string;
   cause?: unknown;
@@ -21,16 +22,19 @@ export abstract class MortarMQError extends Error {
   readonly remedy: string;
   /** The broker's error code, such as `UNKNOWN_TOPIC`, if it sent one. `mortarmq explain CODE` describes it. */
   readonly code: string | undefined;
+  /** Tells some causes of one `code` apart, such as `TOPICS_MOVING`. */
+  readonly subcode: string | undefined;
   /** The HTTP status, if there was a response. */
   readonly status: number | undefined;
 
-  constructor(problem: string, { code, status, remedy, cause }: ErrorDetails = {}) {
+  constructor(problem: string, { code, subcode, status, remedy, cause }: ErrorDetails = {}) {
     remedy ??= new.target.remedy;
     super(`${problem}. ${remedy}`, cause === undefined ? {} : { cause });
     this.name = new.target.name;
     this.problem = problem;
     this.remedy = remedy;
     this.code = code;
+    this.subcode = subcode;
     this.status = status;
   }
 }

@@ -11,7 +11,7 @@
 export type { Selection } from "./client/dead-letters.js";
 export type { ExchangeOptions, Routed, RouteOptions } from "./client/exchanges.js";
 export { Client } from "./client/index.js";
-export type { CancelOptions, JobChange, JobFilter, JobId, JobOptions } from "./client/jobs.js";
+export type { CancelOptions, JobChange, JobFilter, JobId, JobOptions, RetryOptions } from "./client/jobs.js";
 export type { ListOptions, Position, WaitOptions } from "./client/jobs.js";
 export type { PeekOptions } from "./client/pages.js";
 export type { PauseOptions } from "./client/pause.js";

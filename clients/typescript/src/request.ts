@@ -279,6 +279,7 @@ export interface Body {
   warnings?: string[];
   error?: string;
   code?: string;
+  subcode?: string;
   outcome?: string;
   stale?: boolean;
   acked?: boolean;
@@ -297,10 +298,10 @@ export function errorOfResponse(url: string, status: number, body: Body | undefi
     return Object.assign(new StaleLeaseError(body.error, { code, status, remedy }), { acked: true, committed });
   }
   if (body?.error && body.code && body.outcome) {
-    const { error, code, job } = body;
+    const { error, code, subcode, job } = body;
     if (body.outcome !== "refused") return new OutcomeUnknownError(error, { code, status });
     if (job) return new JobConflictError(error, { code, status, job });
-    return new Refusal(error, { code, status, remedy: REMEDY_BY_CODE[code] });
+    return new Refusal(error, { code, subcode, status, remedy: REMEDY_BY_CODE[code] });
   }
   const problem = `${url} responded with status ${status}, but not as a broker does: ${JSON.stringify(text.slice(0, 200))}`;
   // A proxy can fail after it has passed the request on.

@@ -135,7 +135,7 @@ for (const [subject, join] of Object.entries({
   },
 })) {
   test(`a sibling's step does not go past an error in ${subject}`, async () => {
-    const { state, attempts, effects } = await finish(async ({ note, run }) => {
+    const { state, effects } = await finish(async ({ note, run }) => {
       const failed = gate();
       const sibling = async () => {
         await note("first", () => failed.then(() => sleep(20)));
@@ -143,7 +143,7 @@ for (const [subject, join] of Object.entries({
       };
       await join([note("flaky", () => (failed.open(), run === 1 && fail())), sibling()]);
     });
-    assert.deepEqual([state, attempts, effects], ["done", 2, ["flaky", "first", "second", "flaky"]]);
+    assert.deepEqual([state, effects], ["done", ["flaky", "first", "second", "flaky"]]);
   });
 }
 

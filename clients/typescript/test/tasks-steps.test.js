@@ -30,7 +30,8 @@ test("a direct call runs steps and children at once, and does not sleep", async 
   const parent = app.task("parent", async (_input, { step }) => {
     const inputs = await step.run("list", () => [1, 2]);
     await step.sleep("nap", HOUR_MS);
-    await step.save("cursor", 7);
+    const count = (n) => step.sleep("nap", HOUR_MS).then(() => (n < 7 ? n + 1 : step.done(n)));
+    await step.save("cursor", await step.loop("count", 0, count));
     step.progress(1);
 
     const broken = await step.start("broken", scale, 0);
@@ -65,6 +66,8 @@ test("a mistake in a step fails at once", async (t) => {
     [(step) => step.run("a", () => new Date()), Reject],
     [(step) => step.run("a", one).then(() => step.save("a", 1)), /twice/],
     [(step) => step.sleep("a", "1h"), /delayMs must be a number/],
+    [(step) => step.loop("a", one, 0), /its state, and then a function/],
+    [(step) => step.loop("a", 0, () => new Date()), /"a" cannot be saved/],
     [(step) => step.load("a", 0), /default/],
     [(step) => step.start("a", one), /a task from `app.task`/],
     [(step) => step.wait("a", Promise.resolve()), /is an `await` missing/],
@@ -216,12 +219,13 @@ test("a first run reads nothing, and a save is repeated under its number", async
   await task.enqueue();
   await app.drain(STRICT);
 
-  const first = { values: { a: { $step: "value", value: { $step: "sleep" } } }, number: 1 };
+  const first = { values: { a: { $step: "value", value: { $step: "sleep" } } }, advanced: true, number: 1 };
   const ordered = (value, number) => ({ $step: "value", value, order: { number } });
-  assert.deepEqual(requests, [first, first, { values: { b: ordered(2, 1), c: ordered(null, 2) }, number: 2 }]);
+  const second = { values: { b: ordered(2, 1), c: ordered(null, 2) }, advanced: true, number: 2 };
+  assert.deepEqual(requests, [first, first, second]);
 });
 
-test("large results are settled in small requests, and saved in parts", async (t) => {
+test("large results are settled in small requests, and saved in pages", async (t) => {
   const sizes = [];
   const own = await proxied(t, (_url, _text, _response, body) => sizes.push(body.length));
   const app = new App(own, { logger: newLogger() });

@@ -108,6 +108,10 @@ const PROGRAM = `
     typeOf(await step.wait("mixed", [words, paid])).is<[number, string]>();
     typeOf(await step.wait("settled", jobs, { returnExceptions: true })).is<(string | JobError)[]>();
     typeOf(await step.wait("maybe", words, { returnExceptions: Date.now() > 0 })).is<number | JobError>();
+    typeOf(await step.loop("poll", 0, async (count) => (count < 9 ? count + 1 : step.done("over")))).is<string>();
+    typeOf(await step.loop("void", { at: 0 }, ({ at }) => (at ? step.done() : { at: 1 }))).is<null>();
+    // @ts-expect-error
+    await step.loop("state", 0, () => "1");
     // @ts-expect-error
     await step.start("input", resize, { width: "1" });
     // @ts-expect-error

@@ -16,7 +16,7 @@ import { listDeadLetters, settleRequest, type Selection } from "./dead-letters.j
 import { bindingRequest, createRequest, exchangeRequest, routeRequest } from "./exchanges.js";
 import type { ExchangeOptions, Routed, RouteOptions } from "./exchanges.js";
 import { cancelJob, changeJobs, checkTopicOf, listJobs, readJob, rescheduleRequest, retryRequest } from "./jobs.js";
-import type { CancelOptions, JobChange, JobFilter, JobId, JobOptions } from "./jobs.js";
+import type { CancelOptions, JobChange, JobFilter, JobId, JobOptions, RetryOptions } from "./jobs.js";
 import type { ListOptions, Position, WaitOptions } from "./jobs.js";
 import { allPages, peek, type PeekOptions } from "./pages.js";
 import { pause, type PauseOptions } from "./pause.js";
@@ -273,8 +273,8 @@ export class Client {
    *
    * @throws {JobConflictError} The job is not dead.
    */
-  retry(id: JobId, options?: JobOptions): Promise<Job>;
-  retry(topic: string, position: Position, options?: JobOptions): Promise<Job>;
+  retry(id: JobId, options?: RetryOptions): Promise<Job>;
+  retry(topic: string, position: Position, options?: RetryOptions): Promise<Job>;
   async retry(...args: unknown[]): Promise<Job> {
     return this.#send(retryRequest(args));
   }

@@ -27,8 +27,13 @@ export interface JobOptions {
 export interface CancelOptions extends JobOptions {
   /** Also cancels a job that is running. The worker of a task aborts its `signal` at the next renewal of its lease. */
   running?: boolean;
-  /** Also cancels the unfinished jobs that its steps have started, and theirs. */
+  /** Whether it also cancels the unfinished jobs that its steps have started, and theirs; true by default. */
   children?: boolean;
+}
+
+export interface RetryOptions extends JobOptions {
+  /** The name of a saved step. The job forgets it and everything that it has saved since, and so runs those steps again. */
+  fromStep?: string;
 }
 
 export interface WaitOptions extends JobOptions {
@@ -106,14 +111,20 @@ export async function cancelJob(nodes: Nodes, args: unknown[]): Promise<Job> {
 }
 
 export function rescheduleRequest(args: unknown[], delayMs: number): Request {
-  const request = changeRequest(args, "reschedule");
+  const { request } = parse(args, ["group"]);
   if (isTimestamp(delayMs)) warn(TIMESTAMP_WARNING);
-  return { ...request, query: { ...request.query, delay_ms: wholeMs("delayMs", delayMs) } };
+  const query = { ...request.query, delay_ms: wholeMs("delayMs", delayMs) };
+  return { ...request, method: "POST", path: `${request.path}/reschedule`, query };
 }
 
 /** A repeated retry could redrive a job that has died again since the first. */
 export function retryRequest(args: unknown[]): Request {
-  return { ...changeRequest(args, "retry"), isRepeatable: false };
+  const { request, options } = parse(args, ["group", "fromStep"]);
+  const { fromStep } = options;
+  if (fromStep !== undefined && typeof fromStep !== "string")
+    throw new TypeError("fromStep must be the name of a step");
+  const query = { ...request.query, from_step: fromStep };
+  return { ...request, method: "POST", path: `${request.path}/retry`, query, isRepeatable: false };
 }
 
 export function listJobs(
@@ -178,12 +189,7 @@ function flagsOf({ running, children }: CancelOptions): CancelOptions {
   return { running, children };
 }
 
-function changeRequest(args: unknown[], action: string): Request {
-  const { request } = parse(args, ["group"]);
-  return { ...request, method: "POST", path: `${request.path}/${action}` };
-}
-
-type AnyOptions = WaitOptions & CancelOptions;
+type AnyOptions = WaitOptions & CancelOptions & RetryOptions;
 
 /** Returns the request that reads the job. */
 function parse(args: unknown[], names: (keyof AnyOptions)[]): { request: Request; options: AnyOptions } {

@@ -62,8 +62,7 @@ class ParentLink implements Parent {
   }
 
   readonly report = (report: Report): void => {
-    if (report.type === "started" || report.type === "concluded" || report.type === "answered")
-      this.#sender.sendNow(report);
+    if (["started", "advanced", "answered", "concluded"].includes(report.type)) this.#sender.sendNow(report);
     else this.#sender.send(report);
   };
 

@@ -59,8 +59,9 @@ export class Log {
       this.death(job, problem, error);
       return;
     }
-    const delay = formatDuration(delay_ms ?? job.retry_delay_ms ?? 0);
-    this.warn(`${subjectOf(job)} failed in attempt ${job.attempt}, and is retried in ${delay}: ${problem}`, job, error);
+    const delayMs = delay_ms ?? job.retry_delay_ms;
+    const when = delayMs === undefined ? "after its backoff" : `in ${formatDuration(delayMs)}`;
+    this.warn(`${subjectOf(job)} failed in attempt ${job.attempt}, and is retried ${when}: ${problem}`, job, error);
   }
 
   /** Logs a fatal attempt, once the broker has responded to its settlement or the worker has given up. */

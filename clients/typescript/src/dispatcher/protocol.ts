@@ -81,6 +81,8 @@ export type Report =
   | { type: "unanswered"; serial: number; key: number; waitedMs: number; writes: Write[] }
   /** The broker has taken or refused the request with this key. */
   | { type: "answered"; serial: number; key: number }
+  /** The broker has saved a new step, and so counts this attempt as the first. */
+  | { type: "advanced"; serial: number }
   /** Its function has returned a transaction, so it is too late to stop it. */
   | { type: "committing"; serial: number }
   /** Answers `conclude`. */
@@ -101,6 +103,11 @@ export function monotonicMs(): number {
 /** Whether the job dies if the broker stores the settlement. A dead letter cannot die again. */
 export function isFatal({ last_attempt, dead_letter }: JobFields, { action }: Settlement): boolean {
   return (action === "dead" || (action === "nack" && last_attempt === true)) && !dead_letter;
+}
+
+/** Follows the broker, which gives a job all its attempts again when a step succeeds. It does not report the new backoff. */
+export function restartAttempts(job: JobFields): void {
+  Object.assign(job, { attempt: 1, last_attempt: undefined, retry_delay_ms: undefined });
 }
 
 export function timeoutProblem({ timeoutMs }: TaskInfo): string {

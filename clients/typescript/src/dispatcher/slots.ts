@@ -3,7 +3,7 @@
 import { CANCELLATION_MS } from "../consumer/index.js";
 import type { Job, Jobs } from "./jobs.js";
 import type { Log } from "./log.js";
-import { monotonicMs, RELEASE, timeoutReason } from "./protocol.js";
+import { monotonicMs, RELEASE, restartAttempts, timeoutReason } from "./protocol.js";
 import type { Interruption, Order, Report, Settlement } from "./protocol.js";
 
 export class Slots {
@@ -135,6 +135,9 @@ export class Slots {
       case "ready":
         if (!job.interruption) this.#all.move(job, report.type);
         else if (report.type === "ready") this.resume(job);
+        break;
+      case "advanced":
+        restartAttempts(job.fields);
         break;
       case "committing":
         job.interruption = undefined;

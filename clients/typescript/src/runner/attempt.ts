@@ -3,8 +3,8 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 
 import type { Log } from "../dispatcher/log.js";
-import { subjectOf, timeoutProblem, type Interruption, type JobFields } from "../dispatcher/protocol.js";
-import type { Order, Report, Settlement, TaskInfo } from "../dispatcher/protocol.js";
+import { restartAttempts, subjectOf, timeoutProblem } from "../dispatcher/protocol.js";
+import type { Interruption, JobFields, Order, Report, Settlement, TaskInfo } from "../dispatcher/protocol.js";
 import { HandlerTimeoutError, LeaseLostError } from "../errors.js";
 import { Delivery } from "../message.js";
 import { shared } from "../copies.js";
@@ -26,7 +26,7 @@ export interface Work extends TaskInfo {
 /** What an attempt needs of its runner. */
 export interface Services {
   log: Log;
-  /** A report of `started`, `answered` or `concluded` must have left the process when this returns. */
+  /** A report of `started`, `advanced`, `answered` or `concluded` must have left the process when this returns. */
   report: (report: Report) => void;
   newSteps: (attempt: Attempt) => Steps;
 }
@@ -121,6 +121,14 @@ export class Attempt {
   /** The promise of a suspended function never settles, so `callFunction` goes on without it. */
   leaveFunction(): void {
     this.#leaveFunction?.();
+  }
+
+  /** Call it when the broker has saved the first success of a step. */
+  advance(): void {
+    if (this.fields.attempt === 1) return;
+    restartAttempts(this.fields);
+    Object.assign(this.job, { attempt: 1, isLastAttempt: false });
+    this.#services.report({ type: "advanced", serial: this.serial });
   }
 
   /** Logs once for each task that a job waits for a result in its process. */

@@ -14,6 +14,7 @@ export type { Progress, ResultOptions } from "./job.js";
 export type { ListedJob } from "./listing.js";
 export type { TaskOptions } from "./options.js";
 export type { ChildOptions, JobError, Step, StepOptions, StepWaitOptions } from "./step.js";
+export type { Done } from "./steps/loop.js";
 export type { Context, EnqueueOptions, FollowUpOptions, OutboxEnqueueOptions, RunningJob, Task } from "./task.js";
 export type { DeadHandler, DeadJob } from "./worker/dead.js";
 export type { DrainOptions } from "./worker/drain.js";

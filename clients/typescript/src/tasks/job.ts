@@ -2,7 +2,7 @@
 
 import { checkNames, checkNoOptions, isObject } from "../checks.js";
 import { nodesOf, type Client } from "../client/index.js";
-import { pathOfId, type CancelOptions } from "../client/jobs.js";
+import type { CancelOptions, RetryOptions } from "../client/jobs.js";
 import { redirected } from "../client/redirect.js";
 import { ForbiddenError } from "../errors.js";
 import { isTransient, isUntrusted, send } from "../request.js";
@@ -10,8 +10,7 @@ import { currentAttempt } from "../runner/attempt.js";
 import { shareClasses } from "../copies.js";
 import type { Job, JobState } from "../views.js";
 import { GROUP } from "./options.js";
-import { blankJob, isOver, readStatuses } from "./statuses.js";
-import { PROGRESS, WAITING_FOR } from "./steps/saved.js";
+import { blankJob, hasStatus, isOver, progressRequest } from "./statuses.js";
 import { waitForLast } from "./successors.js";
 
 export interface ResultOptions {
@@ -24,7 +23,7 @@ export interface ResultOptions {
 export interface Progress<Value = unknown> {
   /** The last value of `step.progress`, or `undefined`. */
   value: Value | undefined;
-  /** How many jobs of its `step.wait` have ended. Both counts return to 0 when a later step is saved. */
+  /** How many jobs of its last `step.wait` have ended, and how many there are. */
   ended: number;
   total: number;
 }
@@ -120,20 +119,15 @@ export class JobHandle<Result = unknown> {
   /** What the job has reported, and how far its wait for other jobs has come. The type of the value is not checked. */
   async progress<Value = unknown>(): Promise<Progress<Value>> {
     checkNoOptions(arguments[0]);
-    const { client } = this;
-    const [value, ids = []] = await Promise.all(
-      [PROGRESS, WAITING_FOR].map((name) => readSaved(client, this.id, name)),
-    );
-
-    const jobs = await readStatuses(client, ids as string[]);
-    return { value: value as Value | undefined, ended: jobs.filter(isOver).length, total: jobs.length };
+    const { value, ended, total } = await send<Progress<Value>>(nodesOf(this.client), progressRequest(this.id, GROUP));
+    return { value, ended, total };
   }
 
   /**
    * Drops the job if it is waiting. It also succeeds if the job is already canceled.
    *
    * With `running`, it also cancels a running job, at once and for good. Its `signal` aborts when its worker next renews
-   * the lease. With `children`, it also cancels the unfinished jobs that its steps have started.
+   * the lease. The unfinished jobs that its steps have started are canceled too, unless `children` is false.
    *
    * @throws {JobConflictError} The job has ended, or it is running and `running` is not set.
    */
@@ -155,20 +149,16 @@ export class JobHandle<Result = unknown> {
   }
 
   /**
-   * Gives a dead job all its attempts again.
+   * Gives a dead job all its attempts again. With `fromStep`, that step and all later ones run again.
    *
    * @throws {JobConflictError} The job is not dead.
    */
-  async retry(): Promise<Job> {
-    checkNoOptions(arguments[0]);
-    return this.client.retry(this.id, { group: GROUP });
+  async retry(options?: Pick<RetryOptions, "fromStep">): Promise<Job> {
+    // As a callback, it can get any value, such as an index. Only a string would be meant as `fromStep`.
+    const given = (isObject(options) || typeof options === "string" ? options : {}) as RetryOptions;
+    checkNames(given, ["fromStep"]);
+    return this.client.retry(this.id, { group: GROUP, fromStep: given.fromStep });
   }
-}
-
-async function readSaved(client: Client, id: string, name: string): Promise<unknown> {
-  const request = { path: `${pathOfId(id)}/saved`, query: { name, group: GROUP } };
-  const { values } = await send<{ values: Record<string, unknown> }>(nodesOf(client), { method: "GET", ...request });
-  return values[name];
 }
 
 /** Why a job has no result, if it has none. */
@@ -178,6 +168,9 @@ export function errorOf(job: Job): ResultError | undefined {
   if (!isOver(job)) {
     const remedy = reason === "no_consumer" ? ": no worker runs this task, so start one" : "";
     return new ResultTimeoutError(job, `is still ${state}${reason ? ` (${reason})` : ""}${remedy}`);
+  }
+  if (!hasStatus(job)) {
+    return new JobFailedError(job, "is unknown: its topic was deleted, or the cluster was restored from a backup");
   }
   if (state === "ended")
     return new ResultUnavailableError(job, "has ended, and may have failed: retention removed its outcome");

@@ -7,7 +7,7 @@ import { checkNames, isIntegerIn, warn } from "../checks.js";
 import { nodesOf, type Client } from "../client/index.js";
 import { produce } from "../client/publish.js";
 import { shared } from "../copies.js";
-import { checkIdempotencyKey, encodeBatch } from "../message.js";
+import { checkIdempotencyKey, encodeBatch, type Outgoing } from "../message.js";
 import { encodeRow, insertPrepared } from "../outbox.js";
 import { BATCH_BYTES_MAX } from "../request.js";
 import { currentAttempt } from "../runner/attempt.js";
@@ -41,7 +41,7 @@ export function childOf(task: unknown): Child {
 }
 
 /** A job that is ready for its request. */
-type Encoded = JobOptions & { value: unknown };
+export type Encoded = JobOptions & { value: unknown };
 type JobOptions = EnqueueOptions & { headers?: Record<string, string> };
 
 export class Producer {
@@ -72,8 +72,14 @@ export class Producer {
     const { idempotencyKey = randomUUID(), ...options } = given;
     checkIdempotencyKey(idempotencyKey);
 
-    const ids = await this.publishMany(client, await this.encodeMany(inputs, options), { idempotencyKey });
-    return ids.map((id) => new JobHandle(client, id));
+    const jobs = await this.encodeMany(inputs, options);
+    if (jobs.length === 0) return [];
+
+    const request = { headers: { "idempotency-key": encodeURI(idempotencyKey) }, sizeMax: BATCH_BYTES_MAX };
+    const published = await this.publishMany(client, jobs, (messages) =>
+      produce(nodesOf(client), this.#task.name, messages, idempotencyKey, request),
+    );
+    return published.map(({ id }) => new JobHandle(client, id));
   }
 
   /** Validates a batch without a request. `defaultKey` is that of the jobs' parent. */
@@ -88,20 +94,10 @@ export class Producer {
     return encoded.map(({ payload }) => ({ ...this.#jobOptions(keyed, payload), value: asMessage(payload) }));
   }
 
-  /** Stores all jobs or none, and returns their ids. */
-  async publishMany(
-    client: Client,
-    jobs: Encoded[],
-    { idempotencyKey, signal }: { idempotencyKey: string; signal?: AbortSignal },
-  ): Promise<string[]> {
-    if (!jobs[0]) return [];
-    const options = { headers: { "idempotency-key": encodeURI(idempotencyKey) }, signal, sizeMax: BATCH_BYTES_MAX };
-
+  /** Calls `send` with the messages of at least one job, when their topic is ready. */
+  publishMany<T>(client: Client, jobs: Encoded[], send: (messages: Outgoing[]) => Promise<T>): Promise<T> {
     // The jobs differ at most in their derived keys, so the first shows what the topic must support.
-    const published = await this.#publish(client, jobs[0], () =>
-      produce(nodesOf(client), this.#task.name, jobs.map(publishOptions), idempotencyKey, options),
-    );
-    return published.map(({ id }) => id);
+    return this.#publish(client, jobs[0] as Encoded, () => send(jobs.map(publishOptions)));
   }
 
   /** A job's commits and waits go to its own cluster, where no worker of another app may ever look. */

@@ -17,8 +17,8 @@ export class Registry {
   readonly deadHandlers: DeadHandler[] = [];
   /** The options of the workers that are running. */
   readonly workers = new Set<{ tasks?: readonly string[] }>();
-  /** The ids that each job waits for, by the id of a job that a drain has suspended. A later drain may wake it. */
-  readonly waits = new Map<string, { group: string; until: string[] }>();
+  /** The jobs that a drain has suspended in a wait, by their ids. A later drain may wake them. */
+  readonly waits = new Map<string, { group: string }>();
 
   constructor(name: unknown) {
     if (name !== undefined && !(typeof name === "string" && NAME.test(name))) {

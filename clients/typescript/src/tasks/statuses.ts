@@ -1,14 +1,22 @@
-/** Reads the current statuses of up to 1,000 jobs, for a wait, its progress, and a drain. */
+/** Reads the current statuses of up to 1,000 jobs, for a wait and a drain. */
 
 import { nodesOf, type Client } from "../client/index.js";
-import { hasEnded } from "../client/jobs.js";
-import { errorOfResponse, send, type Body } from "../request.js";
+import { hasEnded, pathOfId } from "../client/jobs.js";
+import { errorOfResponse, send, type Body, type Request } from "../request.js";
 import type { Job, JobState, JobStateName } from "../views.js";
 import { GROUP } from "./options.js";
 
-/** A superseded job has the status of the one that runs in its place. */
-export async function readStatuses(client: Client, ids: readonly string[], signal?: AbortSignal): Promise<Job[]> {
-  const found = new Map<string, Job>();
+/**
+ * A superseded job has the status of the one that runs in its place.
+ *
+ * @param found Gets every status that is read, including those of superseded jobs.
+ */
+export async function readStatuses(
+  client: Client,
+  ids: readonly string[],
+  signal?: AbortSignal,
+  found = new Map<string, Job>(),
+): Promise<Job[]> {
   for (;;) {
     ids = ids.map((id) => lastSuccessor(id, found));
     const unread = [...new Set(ids)].filter((id) => !found.has(id));
@@ -18,9 +26,18 @@ export async function readStatuses(client: Client, ids: readonly string[], signa
   }
 }
 
+/** Counts the jobs of a job's latest wait, and reads none of their results. */
+export function progressRequest(id: string, group: string): Request {
+  return { method: "GET", path: `${pathOfId(id)}/progress`, query: { group } };
+}
+
 /** Whether a job has ended, or is unknown to the broker, as after a restore. */
 export function isOver(job: Job): boolean {
-  return hasEnded(job) || job.state_name === UNKNOWN.state_name;
+  return hasEnded(job) || !hasStatus(job);
+}
+
+export function hasStatus(job: Job): boolean {
+  return job.state_name !== UNKNOWN.state_name;
 }
 
 /** Stands in for a status that was not read. */

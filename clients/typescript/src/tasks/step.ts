@@ -2,6 +2,7 @@
 
 import type { Next, ProvidedBy } from "../runner/middleware.js";
 import type { JobFailedError, JobHandle, ResultTimeoutError, ResultUnavailableError } from "./job.js";
+import type { Done } from "./steps/loop.js";
 import type { EnqueueOptions, RunningJob, Stored, Task } from "./task.js";
 
 /**
@@ -50,6 +51,18 @@ export interface Step {
     jobs: Jobs,
     options?: StepWaitOptions<ReturnsExceptions>,
   ): Promise<ResultsOf<Jobs, true extends ReturnsExceptions ? JobError : never>>;
+  /**
+   * Calls `round` with a JSON state, and again with each state that it returns, until it returns `step.done(value)`.
+   *
+   * A round ends when the children that it has started have ended. Its steps are then dropped, and the next reuses their names.
+   */
+  loop<State, Result = never>(
+    name: string,
+    state: State,
+    round: (state: State) => Awaitable<NoInfer<State> | Done<Result>>,
+  ): Promise<Stored<Result>>;
+  /** What a round returns to end its `loop` with this value. */
+  done<Result = void>(value?: Result): Done<Result>;
   /** Saves a value under a name that may be saved again, such as the cursor of a long loop. */
   save(name: string, value: unknown): Promise<void>;
   /** The last value of `save` under this name, or `undefined`. Its type is not checked. */
@@ -63,7 +76,7 @@ export interface StepOptions<Returned = unknown> {
   use?: (job: RunningJob, next: Next) => Returned;
 }
 
-/** The idempotency key of a child comes from its parent's id and the step's name. */
+/** A child is stored at most once, so it needs no idempotency key. */
 export type ChildOptions = Omit<EnqueueOptions, "idempotencyKey">;
 
 export interface StepWaitOptions<ReturnsExceptions extends boolean = boolean> {
@@ -75,6 +88,8 @@ export interface StepWaitOptions<ReturnsExceptions extends boolean = boolean> {
 
 /** Why a job has no result. */
 export type JobError = JobFailedError | ResultUnavailableError | ResultTimeoutError;
+
+type Awaitable<T> = T | Promise<T>;
 
 type StartArguments<Input> = undefined extends Input
   ? [input?: Input, options?: ChildOptions]

@@ -21,7 +21,7 @@ import type { DeadHandler } from "./worker/dead.js";
 export interface Context {
   /** The job's id, which is the same in every attempt. It is empty if the task is called directly. */
   readonly id: string;
-  /** 1 in the first attempt. */
+  /** 1 in the first attempt, and again once a new `step.run` has succeeded. */
   readonly attempt: number;
   /** Aborts after `timeoutMs`, after a cancel, when the lease is lost, or when a stopping worker's grace period ends. */
   readonly signal: AbortSignal;

@@ -1,6 +1,6 @@
 // An app whose jobs interpret a script of steps, and record what they do. steps.py mirrors it.
 
-import { existsSync } from "node:fs";
+import { existsSync, writeFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { inherits } from "node:util";
 
@@ -14,7 +14,7 @@ export const app = new App().use(async (job, next) => {
     await next();
     failed = false;
   } finally {
-    record("middleware", { job: job.id, failed });
+    record("middleware", { job: job.id, failed, is_last: job.isLastAttempt });
   }
 });
 
@@ -79,6 +79,10 @@ class Interpreter {
     return child.id;
   }
 
+  start_large({ name, size }) {
+    return this.step.start(name, tasks.get("child"), { script: ["x".repeat(size)] });
+  }
+
   async map({ name, task, scripts, key, delay_ms }) {
     const children = await this.step.map(name, tasks.get(task), inputsOf(scripts), { key, delayMs: delay_ms });
     this.handles.set(name, children);
@@ -89,6 +93,14 @@ class Interpreter {
     const jobs = ids ? ids.map((id) => app.job(id)) : this.handles.get(of);
     const results = await this.step.wait(name, jobs, { timeoutMs: timeout_ms, returnExceptions: return_exceptions });
     return Array.isArray(jobs) ? results.map(describe) : describe(results);
+  }
+
+  loop({ name, rounds, script }) {
+    return this.step.loop(name, 0, async (state) => {
+      record("round", { job: this.job, state });
+      await this.perform(script);
+      return state + 1 === rounds ? this.step.done(rounds) : state + 1;
+    });
   }
 
   save({ name, value }) {
@@ -156,6 +168,12 @@ class Interpreter {
     throw kind === "coded" ? new CodedError(402) : new Error("planned failure");
   }
 
+  fail_once({ mark }) {
+    if (existsSync(mark)) return;
+    writeFileSync(mark, "");
+    throw new Error("planned failure");
+  }
+
   crash() {
     process.kill(process.pid, "SIGKILL");
   }
@@ -177,8 +195,12 @@ class Interpreter {
     return { value, ended, total };
   }
 
-  async cancel({ id }) {
-    return (await app.job(id).cancel({ children: true })).children;
+  async cancel({ id, children }) {
+    return (await app.job(id).cancel({ children })).children;
+  }
+
+  async retry({ id, from_step }) {
+    await app.job(id).retry({ fromStep: from_step });
   }
 
   async enqueue_many({ task, scripts }) {

@@ -11,22 +11,19 @@ import {
   TIMESTAMP_WARNING,
   warn,
 } from "../../checks.js";
-import { idOf } from "../../client/jobs.js";
 import { surround, type Middleware } from "../../runner/middleware.js";
-import type { Job } from "../../views.js";
-import { JobHandle } from "../job.js";
-import { copyAsJson } from "../json.js";
+import { JobHandle, ResultTimeoutError } from "../job.js";
 import { CHILD_OPTIONS, childOf } from "../producer.js";
-import { isOver } from "../statuses.js";
 import type { ChildOptions, Step, StepOptions, StepWaitOptions } from "../step.js";
 import { checkCount, digestOf } from "./children.js";
 import { enclosure, type RunningStep } from "./enclosure.js";
 import type { Host } from "./host.js";
-import { findOutcomes, isPermanent, outcomeOf, restore, setOutcomes, type Outcome } from "./outcomes.js";
+import { Done, loop } from "./loop.js";
+import { findOutcomes, isPermanent, restore, setOutcomes, type Outcome } from "./saved/outcomes.js";
 import { Refusal } from "./refusal.js";
 import { Run, type Ending } from "./run.js";
-import { encode, hiddenName, WAITING_FOR, type Forms, type SavedValues } from "./saved.js";
-import type { Turn } from "./turns.js";
+import { toJson, type Forms, type SavedValues } from "./saved/index.js";
+import { awaitOutcomes } from "./wait.js";
 
 export class Steps implements Step {
   readonly #host: Host;
@@ -49,6 +46,12 @@ export class Steps implements Step {
 
     return await this.#run.step<"value", T>(name, "value", async (turn, saved) => {
       if (saved) return this.#run.replay(turn, saved, saved.value);
+
+      // Should the worker die before the step ends, the next run must not let it win a race that it has lost.
+      turn.onOvertaken = () => {
+        turn.onOvertaken = undefined;
+        this.#saved.setForm(turn.name, { $step: "open", order: turn.order });
+      };
       return this.#run.perform(turn, async () => {
         const value = await this.#call(turn.name, action as () => unknown, options.use);
         return { form: { $step: "value", value }, value, isAdvance: true };
@@ -103,16 +106,20 @@ export class Steps implements Step {
       throw new TypeError("step.wait takes a job or an array of jobs; is an `await` missing?");
     }
 
+    const { children } = this.#run.scope;
     return await this.#run.step<"wait", T>(name, "wait", async (turn, saved) => {
       checkCount(turn.name, jobs);
       const ids = jobs.map(({ id }) => id);
       const outcomes = saved
-        ? findOutcomes(this.#saved, turn.name, saved, ids)
-        : await this.#check(turn, jobs, timeoutMs);
+        ? await findOutcomes(this.#saved, turn.name, saved, ids)
+        : await awaitOutcomes(this.#run, this.#host, turn, jobs, timeoutMs);
       // The function may change the results that it gets, so their JSON is taken now.
       const texts = outcomes.map((outcome) => JSON.stringify(outcome));
       const results = texts.map((text) => restore(JSON.parse(text) as Outcome));
       const errors = results.filter((_, index) => "error" in (outcomes[index] as Outcome));
+
+      for (const [index, id] of ids.entries()) if (!(results[index] instanceof ResultTimeoutError)) children.delete(id);
+      if (!saved) this.#run.reporter.release();
 
       const ending: Ending =
         errors.length > 0 && !returnExceptions
@@ -123,9 +130,20 @@ export class Steps implements Step {
     });
   }
 
+  async loop<T>(name: string, state: unknown, round: (state: never) => unknown): Promise<T> {
+    checkNoOptions(arguments[3]);
+    if (typeof round !== "function") throw new TypeError("expected the name of a loop, its state, and then a function");
+
+    return (await loop(this.#run, this.#host, name, state, round as (state: unknown) => unknown)) as T;
+  }
+
+  done<T>(value?: T): Done<T> {
+    return new Done(value as T);
+  }
+
   async save(name: string, value: unknown): Promise<void> {
     checkNoOptions(arguments[2]);
-    await this.#run.save(name, () => toJson(name, value));
+    await this.#run.save(name, (fullName) => toJson(fullName, value));
   }
 
   async load<T>(name: string): Promise<T | undefined> {
@@ -199,73 +217,47 @@ export class Steps implements Step {
   ): Promise<JobHandle<T>[]> {
     checkNames(options, CHILD_OPTIONS, "the options of a child");
     const child = childOf(task);
+    const { children, prefix } = this.#run.scope;
 
     const ids = await this.#run.step<"children", string[]>(name, "children", async (turn, saved) => {
       checkCount(turn.name, inputs);
-      if (saved && call === "start") return this.#run.replay(turn, saved, saved.ids);
+      if (saved) {
+        if (call === "map") checkInputs(turn.name, saved, inputs);
+        if (saved.order || !turn.overlaps) return this.#run.replay(turn, saved, saved.ids);
+
+        // The worker has died between the start and the save of its order, so the function has never had these ids.
+        this.#run.turns.start(turn);
+        return this.#run.complete(turn, { form: saved, value: saved.ids, isSaved: true });
+      }
 
       const checked = digestOf(turn.name, inputs);
       const digest = call === "map" ? checked : undefined;
-      if (saved) return this.#run.replay(turn, saved, idsOf(turn.name, saved, inputs.length, digest));
-
       return this.#run.perform(turn, async () => {
-        // Even a job that was told to stop saves the ids, or its next run could enqueue a second set.
-        const ids = await this.#host.enqueue(turn.name, child, inputs, options);
-        return { form: { $step: "children", ids, digest }, value: ids };
+        if (inputs.length === 0) return { form: { $step: "children", ids: [], digest }, value: [] };
+        this.#saved.checkRoom(turn.name, inputs.length * ID_BYTES);
+        // A retry from a step goes by the order of the saves.
+        await this.#saved.flush();
+
+        const ids = await this.#host.start({ name: turn.name, digest, child, inputs, options });
+        if (!ids) return { action: "postpone", delay_ms: MOVE_DELAY_MS };
+        const form = { $step: "children", ids, digest } as const;
+        this.#saved.keep(turn.name, form);
+        return { form, value: ids, isSaved: true };
       });
     });
+    if (prefix) for (const id of ids) children.add(id);
     return ids.map((id) => this.#host.handleOf(id) as JobHandle<T>);
-  }
-
-  /** Returns the outcomes of jobs when they have ended, or at the timeout. The job may be suspended instead. */
-  async #check(turn: Turn, jobs: JobHandle[], timeoutMs: number): Promise<Outcome[]> {
-    const sinceName = hiddenName(turn.name, "since");
-    const savedSince = this.#saved.get(sinceName) as number | undefined;
-    const since = savedSince ?? Date.now();
-    this.#run.turns.start(turn);
-
-    for (let intervalMs = RECHECK_MIN_MS; ; intervalMs = Math.min(2 * intervalMs, RECHECK_MAX_MS)) {
-      const statuses = await this.#host.statusesOf(jobs, Math.max(timeoutMs, 0));
-      const now = Date.now();
-      const running = statuses.filter((job) => !isOver(job)).map(idOf);
-      if (running.length === 0 || now - since >= timeoutMs || !this.#host.leaveFunction) {
-        return jobs.map(({ id }, index) => outcomeOf(id, statuses[index] as Job));
-      }
-
-      const ids = statuses.map(idOf);
-      if (savedSince === undefined) this.#saved.set(sinceName, since);
-      if (String(this.#saved.get(WAITING_FOR)) !== String(ids)) this.#saved.set(WAITING_FOR, ids);
-
-      // The broker usually wakes the job earlier, but forgets to if its node stops.
-      const checkMs = Math.min(Math.max((now - since) / 4, CHECK_MIN_MS), CHECK_MAX_MS);
-      const untilMs = Math.min(now + checkMs, since + timeoutMs);
-      await this.#run.turns.pause(turn, { untilMs, wakeAtMs: Math.min(now + intervalMs, untilMs), jobs: running });
-    }
   }
 }
 
 /** The children of a `map` are matched by position. The values of 0.5.0 have no digest. */
-function idsOf(name: string, saved: Forms["children"], count: number, digest: string | undefined): string[] {
-  if (saved.ids.length === count && (saved.digest ?? digest) === digest) return saved.ids;
+function checkInputs(name: string, { ids, digest }: Forms["children"], inputs: readonly unknown[]): void {
+  if (ids.length === inputs.length && (!digest || digest === digestOf(name, inputs))) return;
   const remedy = "get them from a run step, so that every run has the same";
   throw new Refusal(`the map "${name}" was saved for other inputs; ${remedy}`);
 }
 
-/** A retry would repeat the step's work and fail in the same way, so the job is dead at once. */
-function toJson(name: string, value: unknown): unknown {
-  let copy;
-  try {
-    copy = copyAsJson(value ?? null, "value");
-  } catch (error) {
-    throw new Refusal(`"${name}" cannot be saved: ${(error as Error).message}`);
-  }
-  encode(name, copy);
-  return copy;
-}
-
-/** The bounds on the delay after which a waiting job checks its jobs unasked. */
-const CHECK_MIN_MS = 30_000;
-const CHECK_MAX_MS = 15 * 60_000;
-/** The bounds on the interval at which a wait checks its jobs while other steps keep the job running. */
-const RECHECK_MIN_MS = 250;
-const RECHECK_MAX_MS = 10_000;
+/** How long a job is suspended while the broker moves the topic of its children beside its own. */
+const MOVE_DELAY_MS = 500;
+/** A generous size of a child's id in a saved value. */
+const ID_BYTES = 64;

@@ -5,7 +5,7 @@ import { canonical } from "../key.js";
 import { BATCH_MAX } from "../producer.js";
 import { BATCH_BYTES_MAX } from "../../request.js";
 import { Refusal } from "./refusal.js";
-import { sha256 } from "./saved.js";
+import { sha256 } from "./saved/names.js";
 
 export function checkCount(name: string, items: readonly unknown[]): void {
   if (items.length <= BATCH_MAX) return;

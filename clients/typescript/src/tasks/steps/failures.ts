@@ -57,6 +57,12 @@ export class Failures {
     return isUrgent;
   }
 
+  /** Forgets the steps of a round that has ended. */
+  forget(prefix: string): void {
+    for (const step of this.#unsaved.keys()) if (step.name.startsWith(prefix)) this.#unsaved.delete(step);
+    for (const [error, name] of this.#passed) if (name.startsWith(prefix)) this.#passed.delete(error);
+  }
+
   /** Returns the error with which the attempt fails, and the steps with a tentative value, which must run again. */
   leave(error: unknown): { failure: unknown; tentative: string[] } {
     const unsaved = [...this.#unsaved.keys()];

@@ -5,7 +5,15 @@ import type { JobHandle } from "../job.js";
 import type { Child } from "../producer.js";
 import type { ChildOptions } from "../step.js";
 import type { RunningJob } from "../task.js";
-import type { Storage } from "./saved.js";
+import type { Storage } from "./saved/index.js";
+
+export interface Start {
+  name: string;
+  digest: string | undefined;
+  child: Child;
+  inputs: readonly unknown[];
+  options: ChildOptions;
+}
 
 export interface Host extends Storage {
   readonly job: RunningJob;
@@ -24,9 +32,11 @@ export interface Host extends Storage {
   throwIfStopped(): void;
   /** Ends the requests that are still on their way. */
   close(): void;
-  /** Returns the ids of the children. A repeat for the same name returns the same ones. */
-  enqueue(name: string, child: Child, inputs: readonly unknown[], options: ChildOptions): Promise<string[]>;
+  /** Stores children together with the value of their step, and returns their ids. Nothing means that it must be repeated later. */
+  start(start: Start): Promise<string[] | undefined>;
   handleOf(id: string): JobHandle;
-  /** The statuses of jobs, or of their successors. A host that cannot suspend waits up to `timeoutMs` for their ends. */
-  statusesOf(jobs: readonly JobHandle[], timeoutMs: number): Promise<Job[]>;
+  /** Whether every job in the saved value `waiting_for` has ended. It reads none of their results. */
+  haveAllEnded(): Promise<boolean>;
+  /** As `readStatuses`. A host that cannot suspend waits up to `timeoutMs` for the ends of the jobs. */
+  statusesOf(jobs: readonly JobHandle[], found: Map<string, Job>, timeoutMs: number): Promise<Job[]>;
 }

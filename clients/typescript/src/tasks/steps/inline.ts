@@ -8,11 +8,10 @@ import { summarize } from "../../runner/failure.js";
 import { storable } from "../../runner/settlement.js";
 import type { Job } from "../../views.js";
 import { errorOf, JobHandle } from "../job.js";
-import type { Child } from "../producer.js";
 import { blankJob, readStatuses } from "../statuses.js";
-import type { ChildOptions } from "../step.js";
 import type { RunningJob } from "../task.js";
-import type { Host } from "./host.js";
+import type { Host, Start } from "./host.js";
+import { NOTHING_SAVED, type Read } from "./saved/index.js";
 
 export class DirectCall implements Host {
   /** Set before the function is called. */
@@ -30,8 +29,8 @@ export class DirectCall implements Host {
     this.provided = provided;
   }
 
-  read(): Promise<Record<string, unknown>> {
-    return Promise.resolve({});
+  read(): Promise<Read> {
+    return Promise.resolve(NOTHING_SAVED);
   }
 
   write(): Promise<void> {
@@ -50,7 +49,7 @@ export class DirectCall implements Host {
     // It has no requests to end.
   }
 
-  async enqueue(_name: string, child: Child, inputs: readonly unknown[], options: ChildOptions): Promise<string[]> {
+  async start({ child, inputs, options }: Start): Promise<string[]> {
     // An invalid input fails the parent, as it does in a job.
     await child.producer.encodeMany(inputs, options);
 
@@ -68,7 +67,12 @@ export class DirectCall implements Host {
     return this.#children.get(id) as InlineJob;
   }
 
-  async statusesOf(jobs: readonly JobHandle[], timeoutMs: number): Promise<Job[]> {
+  haveAllEnded(): Promise<boolean> {
+    // `statusesOf` waits for them.
+    return Promise.resolve(true);
+  }
+
+  async statusesOf(jobs: readonly JobHandle[], _found: unknown, timeoutMs: number): Promise<Job[]> {
     await Promise.allSettled(jobs.map((job) => job.result({ timeoutMs })));
 
     const ids = jobs.filter((job) => !(job instanceof InlineJob)).map(({ id }) => id);

@@ -1,28 +1,22 @@
 /** The requests of the steps of a leased job. */
 
-import type { Client } from "../../client/index.js";
+import { nodesOf, type Client } from "../../client/index.js";
 import { pathOfId } from "../../client/jobs.js";
 import type { Log } from "../../dispatcher/log.js";
-import { InvalidRequestError, StaleLeaseError } from "../../errors.js";
-import { path, type Request } from "../../request.js";
+import { InvalidRequestError, RefusedError, StaleLeaseError } from "../../errors.js";
+import { encodeBatch, type Outgoing } from "../../message.js";
+import { BATCH_BYTES_MAX, path, send, type Request } from "../../request.js";
 import type { Attempt } from "../../runner/attempt.js";
 import { StepRequests } from "../../runner/step-requests.js";
 import type { Job } from "../../views.js";
-import { JobHandle } from "../job.js";
-import type { Child } from "../producer.js";
-import { readStatuses } from "../statuses.js";
-import type { ChildOptions } from "../step.js";
+import { JobHandle, type Progress } from "../job.js";
+import type { Encoded } from "../producer.js";
+import { progressRequest, readStatuses } from "../statuses.js";
 import type { RunningJob } from "../task.js";
 import { ancestorOf, ANCESTORS } from "./children.js";
-import type { Host } from "./host.js";
+import type { Host, Start } from "./host.js";
 import { Refusal } from "./refusal.js";
-import { sha256 } from "./saved.js";
-
-interface SavedResponse {
-  values: Record<string, unknown>;
-  complete: boolean;
-  replay?: number;
-}
+import { NOTHING_SAVED, type Read, type ReadQuery, type Save } from "./saved/index.js";
 
 interface Options {
   log: Log;
@@ -36,9 +30,10 @@ export class LeasedJob implements Host {
   readonly #attempt: Attempt;
   readonly #requests: StepRequests;
   readonly #graceMs: number;
-  #saves = 0;
-  /** Differs for each replay of the job, and is empty without one. `read` sets it. */
-  #replay = "";
+  /** The number of its saves and starts. */
+  #writes = 0;
+  /** The broker takes a start for a repeat if a later one has overtaken it, so they are sent one at a time. */
+  #starting: Promise<unknown> = Promise.resolve();
 
   constructor(client: Client, attempt: Attempt, { log, skipsDelays, graceMs }: Options) {
     this.#graceMs = graceMs;
@@ -81,31 +76,71 @@ export class LeasedJob implements Host {
     this.#requests.close();
   }
 
-  async read(): Promise<Record<string, unknown>> {
+  async read(query: ReadQuery): Promise<Read> {
     const { id, group, cause } = this.#attempt.fields;
-    if (cause === "first") return {};
+    if (cause === "first") return NOTHING_SAVED;
 
-    const request: Request = { method: "GET", path: `${pathOfId(id)}/saved`, query: { group } };
-    const saved = await this.#requests.send<SavedResponse>("read its steps", request);
-    this.#replay = String(saved.replay ?? "");
-    if (saved.complete) return saved.values;
+    const request: Request = { method: "GET", path: `${pathOfId(id)}/saved`, query: { group, ...query } };
+    const saved = await this.#requests.send<Read & { complete: boolean }>("read its steps", request);
+    if (saved.complete) return saved;
     throw new Refusal("retention has removed a part of the job's history, so it cannot resume; enqueue it again");
   }
 
-  async write(values: Record<string, unknown>): Promise<void> {
+  async write(save: Save, queued: () => Save[]): Promise<void> {
     const { topic, group, receipt_handle } = this.#attempt.fields;
     // The number keeps a request that the network has delayed from replacing a later value.
-    const body = { values, number: ++this.#saves };
+    const body = { ...save, number: ++this.#writes };
     const query = { group, receipt_handle, settle: "save" };
+    const later = (): object[] => queued().map((it, index) => ({ ...it, number: this.#writes + 1 + index }));
     try {
-      await this.#requests.send("save a step", { method: "POST", path: path(topic, "ack"), query, body });
+      await this.#requests.send("save a step", { method: "POST", path: path(topic, "ack"), query, body }, later);
     } catch (error) {
-      if (error instanceof StaleLeaseError) this.#attempt.interrupt("lost");
-      throw this.#attempt.stopReason ?? error;
+      throw this.#explain(error);
+    }
+    if (save.advanced) this.#attempt.advance();
+  }
+
+  async start(start: Start): Promise<string[] | undefined> {
+    const jobs = await this.#encode(start);
+    const starting = this.#starting.then(() => {
+      const number = ++this.#writes;
+      const { producer, client } = start.child;
+      return this.#requests.persist("start its children", () =>
+        producer.publishMany(client, jobs, (messages) => this.#sendStart(start, number, messages)),
+      );
+    });
+    this.#starting = starting.catch(() => undefined);
+
+    try {
+      return await starting;
+    } catch (error) {
+      const isTooLarge = error instanceof InvalidRequestError && (error.status ?? 413) === 413;
+      if (isTooLarge) throw new Refusal(`the inputs of the step "${start.name}" exceed a limit: ${error.problem}`);
+      throw this.#explain(error);
     }
   }
 
-  async enqueue(name: string, child: Child, inputs: readonly unknown[], options: ChildOptions): Promise<string[]> {
+  handleOf(id: string): JobHandle {
+    return new JobHandle(this.#client, id);
+  }
+
+  async haveAllEnded(): Promise<boolean> {
+    const { id, group } = this.#attempt.fields;
+    const request = progressRequest(id, group);
+    const { ended, total } = await this.#requests.send<Progress>("count the jobs that it waits for", request);
+    return ended === total;
+  }
+
+  /** It reads as the worker, because the broker wakes the job by what the worker may see. */
+  statusesOf(jobs: readonly JobHandle[], found: Map<string, Job>): Promise<Job[]> {
+    const ids = jobs.map(({ id }) => id);
+    return this.#requests.persist("read the jobs that it waits for", () =>
+      readStatuses(this.#client, ids, this.#requests.signal, found),
+    );
+  }
+
+  /** Adds what the children inherit. */
+  async #encode({ name, child, inputs, options }: Start): Promise<Encoded[]> {
     const { fields, message, task, urls } = this.#attempt;
     const { producer, client } = child;
     producer.checkNodes(client, urls);
@@ -118,31 +153,36 @@ export class LeasedJob implements Host {
       throw new Refusal(`${child.name}: ${problem}; give the child another key`);
     }
 
-    // The broker cancels a child with its parent only if the child names it.
     const headers = { "mortarmq-parent": fields.id, ...(ancestors.length > 0 && { [ANCESTORS]: ancestors.join() }) };
-    const jobs = encoded.map((job) => ({ ...job, headers: { ...job.headers, ...headers } }));
+    return encoded.map((job) => ({ ...job, headers: { ...job.headers, ...headers } }));
+  }
 
-    // A replay and another group run the job under the same id, and need children of their own.
-    const idempotencyKey = sha256([fields.id, fields.group, this.#replay, name].join("\n"));
-    const identity = { idempotencyKey, signal: this.#requests.signal };
+  async #sendStart({ name, digest, child }: Start, number: number, jobs: Outgoing[]): Promise<string[] | undefined> {
+    const { topic, group, receipt_handle } = this.#attempt.fields;
     try {
-      return await this.#requests.persist("enqueue its children", () => producer.publishMany(client, jobs, identity));
+      const { ids } = await send<{ ids: string[] }>(nodesOf(this.#client), {
+        method: "POST",
+        path: path(topic, "start"),
+        query: { group },
+        body: { receipt_handle, number, name, digest, topic: child.name, messages: encodeBatch(jobs) },
+        span: { topic: child.name },
+        sizeMax: BATCH_BYTES_MAX,
+        // A move of the topics can take long, and the job must not hold its slot meanwhile.
+        finalCode: "BACKPRESSURE",
+        hasConnected: true,
+        signal: this.#requests.signal,
+      });
+      return ids;
     } catch (error) {
-      const isTooLarge = error instanceof InvalidRequestError && (error.status ?? 413) === 413;
-      throw isTooLarge ? new Refusal(`the inputs of the step "${name}" exceed a limit: ${error.problem}`) : error;
+      if (error instanceof RefusedError && error.subcode === "TOPICS_MOVING") return undefined;
+      throw error;
     }
   }
 
-  handleOf(id: string): JobHandle {
-    return new JobHandle(this.#client, id);
-  }
-
-  /** It reads as the worker, because the broker wakes the job by what the worker may see. */
-  statusesOf(jobs: readonly JobHandle[]): Promise<Job[]> {
-    const ids = jobs.map(({ id }) => id);
-    return this.#requests.persist("read the jobs that it waits for", () =>
-      readStatuses(this.#client, ids, this.#requests.signal),
-    );
+  /** Stops the job if the broker has refused its lease, and returns the error to throw. */
+  #explain(error: unknown): unknown {
+    if (error instanceof StaleLeaseError) this.#attempt.interrupt("lost");
+    return this.#attempt.stopReason ?? error;
   }
 }
 

@@ -1,11 +1,16 @@
 /** Saves what a job reports: at most once a second, and not while a resume is skipping saved steps. */
 
-import { encode, PROGRESS, type SavedValues } from "./saved.js";
+import { PROGRESS } from "./saved/names.js";
+import type { SavedValues } from "./saved/index.js";
 
 export class Reporter {
   readonly #saved: SavedValues;
-  /** The saved steps that this run has not reached. Until it is known, nothing is reported either. */
+  /** The saved steps that the run has reached. */
+  readonly #reached = new Set<string>();
+  /** The saved steps that it has not, which are read at the first report. */
   #unreached: Set<string> | undefined;
+  #isReading = false;
+  #isReleased = false;
   /** The JSON of the value that is not saved yet. */
   #text: string | undefined;
   #timer: NodeJS.Timeout | undefined;
@@ -18,22 +23,34 @@ export class Reporter {
   /** After `close`, it drops the value: a late event of a stream must not crash the process. */
   report(value: unknown): void {
     if (this.#isClosed) return;
-    this.#text = encode(PROGRESS, value);
+    this.#text = JSON.stringify(value);
+    this.#save();
+    if (this.#isReleased || this.#isReading) return;
 
-    if (this.#unreached) this.#save();
-    // The next step gets the error.
-    else this.#saved.load().then(this.#save, () => undefined);
+    this.#isReading = true;
+    this.#saved.stepNames().then(
+      (names) => {
+        this.#unreached = new Set(names.filter((name) => !this.#reached.has(name)));
+        this.#save();
+      },
+      // The next step gets the error.
+      () => undefined,
+    );
   }
 
   /** Records that the run has found a saved step. An earlier run has made the reports that came before it. */
-  skip(name: string): void {
-    if (this.#remaining().size > 0) this.#text = undefined;
-    this.#remaining().delete(name);
+  skip(...names: string[]): void {
+    if (this.#isReleased) return;
+    this.#text = undefined;
+    for (const name of names) {
+      this.#reached.add(name);
+      this.#unreached?.delete(name);
+    }
   }
 
   /** Records that the run does new work. */
   release(): void {
-    this.#unreached = new Set();
+    this.#isReleased = true;
     this.#save();
   }
 
@@ -44,12 +61,9 @@ export class Reporter {
     this.#take();
   }
 
-  #remaining(): Set<string> {
-    return (this.#unreached ??= new Set(this.#saved.stepNames()));
-  }
-
-  readonly #save = (): void => {
-    if (this.#text === undefined || this.#timer || this.#remaining().size > 0) return;
+  #save(): void {
+    this.#isReleased ||= this.#unreached?.size === 0;
+    if (this.#text === undefined || this.#timer || !this.#isReleased) return;
 
     this.#take();
     this.#saved.flush().catch(() => undefined);
@@ -57,7 +71,7 @@ export class Reporter {
       this.#timer = undefined;
       this.#save();
     }, INTERVAL_MS);
-  };
+  }
 
   #take(): void {
     if (this.#text !== undefined) this.#saved.setText(PROGRESS, this.#text);

@@ -4,12 +4,13 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 
 import { RELEASE, type Settlement } from "../../dispatcher/protocol.js";
 import { enclosure, type RunningStep } from "./enclosure.js";
-import { restoreError, saveError } from "./errors.js";
+import { restoreError, saveError } from "./saved/errors.js";
 import { currentBranch, Failures, type Unsaved } from "./failures.js";
 import type { Host } from "./host.js";
 import { Reporter } from "./progress.js";
 import { Refusal } from "./refusal.js";
-import { checkName, hiddenName, SavedValues, type Form, type Forms } from "./saved.js";
+import { hiddenName, Scope } from "./saved/names.js";
+import { SavedValues, type Form, type Forms, type SaveOptions } from "./saved/index.js";
 import { hasTransaction } from "./transactions.js";
 import { Turns, type Pause, type Turn } from "./turns.js";
 
@@ -17,13 +18,15 @@ import { Turns, type Pause, type Turn } from "./turns.js";
 export type Ending = ({ value: unknown } | { error: unknown }) & { unsaved?: Unsaved };
 
 /** The new value of a step, and the form in which it is saved. */
-interface Result {
+interface Result extends SaveOptions {
   form: Form;
   value: unknown;
   /** Set if only its order may be left to save. */
   isSaved?: boolean;
-  isAdvance?: boolean;
 }
+
+type StepKind = Exclude<keyof Forms, "error" | "open">;
+type Perform<Kind extends StepKind> = (turn: Turn, saved: Forms[Kind] | undefined) => Promise<Ending>;
 
 export class Run {
   readonly saved: SavedValues;
@@ -33,8 +36,7 @@ export class Run {
   /** Identifies this run's steps in `enclosure`. */
   readonly #owner: object;
   readonly #failures = new Failures();
-  /** Whether each name of this run belongs to a step, or to `save`. */
-  readonly #names = new Map<string, "step" | "save">();
+  readonly #root = new Scope();
   /** The number of steps that are doing their work. */
   #performing = 0;
   #longestMs = 0;
@@ -51,24 +53,66 @@ export class Run {
     this.reporter = new Reporter(this.saved);
   }
 
-  /** Calls `perform` with the step's saved form, if it has one. That ends the turn through another method here. */
-  async step<Kind extends Exclude<keyof Forms, "error" | "open">, T>(
-    name: string,
-    kind: Kind,
-    perform: (turn: Turn, saved: Forms[Kind] | undefined) => Promise<Ending>,
-  ): Promise<T> {
-    if (!this.#mayCall(name)) return forever();
+  /** That of the calling code. */
+  get scope(): Scope {
+    return this.#root.current;
+  }
 
+  /** Calls `perform` with the step's saved form, if it has one. That ends the turn through another method here. */
+  step<Kind extends StepKind, T>(name: string, kind: Kind, perform: Perform<Kind>): Promise<T> {
+    const { scope } = this;
+    return this.#mayCall(name, scope) ? this.#step(() => this.#claim(name, "step"), scope, kind, perform) : forever();
+  }
+
+  /** A wait that the function has not asked for, and that has no value. */
+  hiddenStep(name: string, scope: Scope, perform: Perform<"wait">): Promise<void> {
+    return this.#mayCall(name, scope) ? this.#step(() => name, scope, "wait", perform) : forever();
+  }
+
+  /** Saves the position of a loop in place of the steps of its round, and returns it. */
+  async endRound<T extends object>(loop: string, round: Scope, encode: (name: string) => T): Promise<T> {
+    const { scope } = this;
+    if (!this.#mayCall(loop, scope)) return forever();
+    this.#failures.forget(round.prefix);
+
+    const name = scope.prefix + loop;
+    const position = await this.#step<"loop", T>(
+      () => name,
+      scope,
+      "loop",
+      (turn) => {
+        const value = encode(name);
+        this.reporter.release();
+        this.turns.start(turn);
+        return this.complete(turn, { form: { $step: "loop", ...value }, value, drop: round.prefix });
+      },
+    );
+
+    if ("done" in position || !this.#host.isOutOfTime(Infinity)) return position;
+    this.#suspend(RELEASE);
+    return forever();
+  }
+
+  async #step<Kind extends StepKind, T>(
+    claim: () => string,
+    scope: Scope,
+    kind: Kind,
+    perform: Perform<Kind>,
+  ): Promise<T> {
     let turn, ending;
     try {
-      this.#claim(name, "step");
-      turn = this.turns.open(name, "");
+      const name = claim();
+      turn = this.turns.open(name, scope.prefix);
       if (!(await this.#begin(name, turn.hasOvertaken))) return await this.#abandon(turn);
 
       const saved = this.saved.find<keyof Forms>(name, kind, "error", "open");
       if (saved?.$step === "open") turn.saved = saved.order;
       const found = saved?.$step === "open" ? undefined : saved;
-      this.#reach(name, kind === "wait", found !== undefined);
+      if (kind === "wait") await this.#reachWait(name, found !== undefined);
+      else if (found) this.reporter.skip(name);
+      // The first round of a loop can have saved steps.
+      else if (kind !== "loop") this.reporter.release();
+
       ending = await (found?.$step === "error"
         ? this.#replayError(turn, found)
         : perform(turn, found as Forms[Kind] | undefined));
@@ -87,16 +131,14 @@ export class Run {
     return { value };
   }
 
-  /** Does the work of a step that is not saved. Its error is the function's to handle. */
-  async perform(turn: Turn, work: () => Promise<Result>): Promise<Ending> {
+  /**
+   * Does the work of a step that is not saved. Its error is the function's to handle.
+   *
+   * @param work Returns a settlement if the job must be suspended first.
+   */
+  async perform(turn: Turn, work: () => Promise<Result | Settlement>): Promise<Ending> {
     if (this.#host.isOutOfTime(this.#longestMs)) this.#suspend(RELEASE);
     if (this.#suspension) return this.#abandon(turn);
-
-    // Should the worker die before the step ends, the next run must not let it win a race that it has lost.
-    turn.onOvertaken = () => {
-      turn.onOvertaken = undefined;
-      this.saved.setForm(turn.name, { $step: "open", order: turn.order });
-    };
     this.turns.start(turn, turn.saved);
 
     const startedAt = performance.now();
@@ -112,6 +154,10 @@ export class Run {
       this.#performing--;
     }
     this.#longestMs = Math.max(this.#longestMs, performance.now() - startedAt);
+    if ("action" in result) {
+      this.#suspend(result);
+      return this.#abandon(turn);
+    }
 
     // The step's function may have begun a transaction on a provided connection.
     this.#checkNoTransaction(turn.name, undefined);
@@ -119,13 +165,13 @@ export class Run {
   }
 
   /** Saves a new value, and then lets the function have it. */
-  async complete(turn: Turn, { form, value, isSaved = false }: Result): Promise<Ending> {
+  async complete(turn: Turn, { form, value, isSaved = false, ...options }: Result): Promise<Ending> {
     await this.turns.end(turn);
     turn.onOvertaken = () => {
       this.saved.setForm(turn.name, { ...form, order: turn.order });
     };
     if (turn.overlaps || !isSaved) {
-      turn.onOvertaken();
+      this.saved.setForm(turn.name, { ...form, order: turn.order }, options);
       await this.saved.flush();
     }
 
@@ -164,16 +210,17 @@ export class Run {
     return { name, errors, permanent, save, isOrdered: order !== undefined, isTentative: !isNew };
   }
 
-  async save(name: string, encode: () => unknown): Promise<void> {
-    if (!this.#mayCall(name)) return forever();
+  async save(given: string, encode: (name: string) => unknown): Promise<void> {
+    const { scope } = this;
+    if (!this.#mayCall(given, scope)) return forever();
     const isInsideStep = this.#runningStep() !== undefined;
 
     const isSaved = await this.#whileBusy(async () => {
-      this.#claim(name, "save");
+      const name = this.#claim(given, "save");
       if (this.#host.followUps > 0) throw pendingFollowUps(name);
-      const value = encode();
-      if (isInsideStep) await this.saved.load();
-      else if (!(await this.#begin(name, false))) return false;
+      const value = encode(name);
+      if (isInsideStep) await this.saved.fetch(name);
+      else if (!(await this.#begin(name, false)) || scope.hasEnded) return false;
 
       this.saved.find(name, "value");
       this.reporter.release();
@@ -187,11 +234,13 @@ export class Run {
     return forever();
   }
 
-  async load(name: string): Promise<unknown> {
-    if (!this.#mayCall(name)) return forever();
+  async load(given: string): Promise<unknown> {
+    const { scope } = this;
+    if (!this.#mayCall(given, scope)) return forever();
+
     return this.#whileBusy(async () => {
-      checkName(name);
-      await this.saved.load();
+      const name = scope.resolve(given);
+      await this.saved.fetch(name);
       const saved = this.saved.find(name, "value");
       if (saved) this.reporter.skip(name);
       return saved?.value;
@@ -228,11 +277,11 @@ export class Run {
     return this.#suspension;
   }
 
-  /** Returns false if the job is suspended. The function of a running step goes on until it has finished. */
-  #mayCall(name: unknown): boolean {
+  /** Returns false if the job is suspended, or the round has ended. The function of a running step goes on until it has finished. */
+  #mayCall(name: unknown, scope: Scope): boolean {
     if (typeof name !== "string") throw new TypeError("the first argument of a step must be its name");
     const isInsideStep = this.#runningStep() !== undefined && this.#performing > 0;
-    if (this.#suspension && !isInsideStep) return false;
+    if ((this.#suspension || scope.hasEnded) && !isInsideStep) return false;
 
     this.#host.throwIfStopped();
     if (!this.#host.isInFunction && !isInsideStep) {
@@ -247,8 +296,10 @@ export class Run {
     return typeof caller === "object" && caller.steps === this.#owner ? caller : undefined;
   }
 
-  #claim(name: string, use: "step" | "save"): void {
-    checkName(name);
+  /** Returns the name under which the step is saved. */
+  #claim(given: string, use: "step" | "save"): string {
+    const { scope } = this;
+    const name = scope.resolve(given);
     const running = this.#runningStep();
     if (running && use === "step") {
       throw new Refusal(`the step "${name}" is inside the function of the step "${running.name}"; move it out`);
@@ -261,13 +312,8 @@ export class Run {
     }
     this.#checkNoTransaction(name, running?.job);
 
-    const earlier = this.#names.get(name);
-    if (earlier === "step" || (earlier && use === "step")) {
-      throw new Refusal(
-        `this run uses the name "${name}" twice; in a loop, add the index to the name, or use step.loop`,
-      );
-    }
-    this.#names.set(name, use);
+    scope.claim(name, use);
+    return name;
   }
 
   /** @param own The job with the values of the middleware of the step that is calling. */
@@ -279,7 +325,7 @@ export class Run {
   }
 
   /** Stores what a step goes past, and reads its value. Returns false if the function has ended meanwhile. */
-  async #begin(_name: string, hasOvertaken: boolean): Promise<boolean> {
+  async #begin(name: string, hasOvertaken: boolean): Promise<boolean> {
     let branch: string[] = [];
     if (this.#failures.hasUnsavedError) {
       branch = currentBranch();
@@ -289,17 +335,18 @@ export class Run {
     }
 
     if (this.#failures.pass(branch) || hasOvertaken) this.#deciding = this.saved.flush();
-    await Promise.all([this.saved.load(), this.#deciding]);
+    await Promise.all([this.saved.fetch(name), this.#deciding]);
     this.#host.throwIfStopped();
     await this.#host.confirmLease?.();
     return true;
   }
 
   /** A wait that has suspended the job before has only the time of its beginning. */
-  #reach(name: string, isWait: boolean, isSaved: boolean): void {
-    const names = [name, ...(isWait ? [hiddenName(name, "since")] : [])];
-    if (!isSaved && !(isWait && this.saved.get(names[1] as string) !== undefined)) this.reporter.release();
-    else for (const it of names) this.reporter.skip(it);
+  async #reachWait(name: string, isSaved: boolean): Promise<void> {
+    const since = hiddenName(name, "since");
+    if (!isSaved) await this.saved.fetch(since);
+    if (isSaved || this.saved.get(since) !== undefined) this.reporter.skip(name, since);
+    else this.reporter.release();
   }
 
   async #replayError(turn: Turn, saved: Forms["error"]): Promise<Ending> {

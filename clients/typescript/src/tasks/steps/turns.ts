@@ -48,6 +48,9 @@ export class Turn {
   saved: Order | undefined;
   /** Called when `begun` has grown. */
   onOvertaken: (() => void) | undefined;
+  /** Set when its round has ended, after which it no longer pauses. */
+  isAbandoned = false;
+  onRemoved: (() => void) | undefined;
   /** Ends its current wait for `Turns`. */
   proceed: (() => void) | undefined;
 
@@ -128,7 +131,7 @@ export class Turns {
 
   /** Never resolves if the job is suspended first. */
   pause(turn: Turn, pause: Pause): Promise<void> {
-    if (this.#isClosed || !this.#open.has(turn)) {
+    if (this.#isClosed || turn.isAbandoned) {
       this.remove(turn);
       return new Promise(() => undefined);
     }
@@ -152,6 +155,7 @@ export class Turns {
   remove(turn: Turn): void {
     clearTimeout(this.#paused.get(turn)?.timer);
     for (const turns of [this.#open, this.#reading, this.#numbered, this.#paused]) turns.delete(turn);
+    turn.onRemoved?.();
     this.#react();
   }
 
@@ -173,6 +177,15 @@ export class Turns {
       this.#onIdle.push(resolve);
       this.#advance();
     });
+  }
+
+  /** As `close`, for the steps whose names have this prefix. */
+  async endRound(prefix: string): Promise<void> {
+    for (const turn of [...this.#open].filter(({ name }) => name.startsWith(prefix))) {
+      turn.isAbandoned = true;
+      if (this.#paused.has(turn)) this.remove(turn);
+      if (this.#open.has(turn)) await new Promise<void>((resolve) => (turn.onRemoved = resolve));
+    }
   }
 
   /** Abandons the pauses, which have lost their races if the job is not suspended, and waits for the other steps. */

@@ -4,13 +4,15 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
 
 import { checkFlag } from "../../checks.js";
-import type { Client } from "../../client/index.js";
+import { nodesOf, type Client } from "../../client/index.js";
 import { idOf } from "../../client/jobs.js";
 import { isDeadLetterTopic, type TaskInfo } from "../../dispatcher/protocol.js";
 import { JobConflictError } from "../../errors.js";
+import { send } from "../../request.js";
 import type { Group, Job } from "../../views.js";
+import type { Progress } from "../job.js";
 import type { Registry } from "../registry.js";
-import { isOver, readStatuses } from "../statuses.js";
+import { progressRequest } from "../statuses.js";
 import { unlessMissing } from "../topic.js";
 import { taskNames, TaskWorker, type RunOptions } from "./index.js";
 
@@ -109,8 +111,8 @@ async function untilNothingIsDue(
 async function wakeParents(client: Client, waits: Waits): Promise<boolean> {
   const woken = await Promise.all(
     [...waits].map(async ([id, wait]) => {
-      const jobs = await readStatuses(client, wait.until);
-      if (!jobs.every(isOver)) return false;
+      const progress = await unlessMissing(send<Progress>(nodesOf(client), progressRequest(id, wait.group)));
+      if (progress && progress.ended < progress.total) return false;
 
       // The broker may have woken the job meanwhile, and it may be in its next wait.
       if (waits.get(id) !== wait) return true;

@@ -213,7 +213,7 @@ export class TaskWorker {
     const repeats = new Repeats();
     const onFinished: RunnerOptions["onFinished"] = (job, settlement) => {
       if (!this.#drain) return;
-      if (settlement.until) registry.waits.set(job.id, { group: job.group, until: settlement.until });
+      if (settlement.until) registry.waits.set(job.id, { group: job.group });
       else registry.waits.delete(job.id);
 
       const error = repeats.count(job, settlement);

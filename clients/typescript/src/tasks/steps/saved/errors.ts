@@ -7,12 +7,12 @@
 
 import { inspect } from "node:util";
 
-import { isError } from "../../checks.js";
-import { shared } from "../../copies.js";
-import * as errors from "../../errors.js";
-import { InvalidInputError } from "../input.js";
-import { JobFailedError, ResultTimeoutError, ResultUnavailableError } from "../job.js";
-import { copyAsJson } from "../json.js";
+import { isError } from "../../../checks.js";
+import { shared } from "../../../copies.js";
+import * as errors from "../../../errors.js";
+import { InvalidInputError } from "../../input.js";
+import { JobFailedError, ResultTimeoutError, ResultUnavailableError } from "../../job.js";
+import { copyAsJson } from "../../json.js";
 
 export interface SavedError {
   /** The name of its class, or "" for a thrown value that is no error, which is then the attribute `value`. */

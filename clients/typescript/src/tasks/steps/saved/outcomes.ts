@@ -1,11 +1,11 @@
 /** How the jobs of a `wait` have ended, in the form that is saved. */
 
-import type { Job, JobState, JobStateName } from "../../views.js";
-import { errorOf, JobFailedError, ResultUnavailableError } from "../job.js";
-import { VALUE_MAX } from "../json.js";
-import { blankJob } from "../statuses.js";
-import { Refusal } from "./refusal.js";
-import { hiddenName, WAITING_FOR, type Forms, type SavedValues } from "./saved.js";
+import type { Job, JobState, JobStateName } from "../../../views.js";
+import { errorOf, JobFailedError, ResultUnavailableError } from "../../job.js";
+import { blankJob } from "../../statuses.js";
+import { Refusal } from "../refusal.js";
+import { hiddenName } from "./names.js";
+import type { Forms, SavedValues } from "./index.js";
 
 /** `id` is the one that `wait` was given, even if a successor has run in that job's place. */
 export type Outcome = { id: string } & ({ value: unknown } | { error: Failure });
@@ -47,11 +47,13 @@ export function isPermanent(error: unknown): boolean {
 }
 
 /** Returns the saved outcomes in the order of `ids`, which can differ between runs. */
-export function findOutcomes(saved: SavedValues, name: string, head: Forms["wait"], ids: readonly string[]): Outcome[] {
-  const parts = Array.from({ length: head.parts ?? 0 }, (_, index) => saved.get(hiddenName(name, index)) as string);
-  const outcomes = (head.outcomes ??
-    JSON.parse(Buffer.concat(parts.map((part) => Buffer.from(part, "base64"))).toString())) as Outcome[];
-
+export async function findOutcomes(
+  saved: SavedValues,
+  name: string,
+  head: Forms["wait"],
+  ids: readonly string[],
+): Promise<Outcome[]> {
+  const outcomes = (head.outcomes ?? (await readOutcomes(saved, name, head))) as Outcome[];
   const byId = new Map(outcomes.map((outcome) => [outcome.id, outcome]));
   return ids.map((id) => {
     const outcome = byId.get(id);
@@ -60,17 +62,34 @@ export function findOutcomes(saved: SavedValues, name: string, head: Forms["wait
   });
 }
 
-/** Sets the parts of large outcomes, and returns the form of their wait. `texts` has the JSON of each outcome. */
+/** Sets the pages of large outcomes, and returns the form of their wait. `texts` has the JSON of each outcome. */
 export function setOutcomes(saved: SavedValues, name: string, texts: readonly string[]): Forms["wait"] {
-  if (saved.get(WAITING_FOR) !== undefined) saved.set(WAITING_FOR, []);
-  const json = Buffer.from(`[${texts.join()}]`);
-  if (json.length <= OUTCOMES_MAX) return { $step: "wait", outcomes: JSON.parse(json.toString()) as unknown[] };
-
-  const parts = Math.ceil(json.length / PART_BYTES);
-  for (let index = 0; index < parts; index++) {
-    saved.set(hiddenName(name, index), json.toString("base64", index * PART_BYTES, (index + 1) * PART_BYTES));
+  const pages: string[][] = [[]];
+  let bytes = "[".length;
+  for (const text of texts) {
+    const size = Buffer.byteLength(text) + ",".length;
+    if (bytes + size > PAGE_MAX) {
+      pages.push([]);
+      bytes = "[".length;
+    }
+    pages.at(-1)?.push(text);
+    bytes += size;
   }
-  return { $step: "wait", parts };
+  if (pages.length === 1 && bytes <= INLINE_MAX) {
+    return { $step: "wait", outcomes: texts.map((text) => JSON.parse(text) as unknown) };
+  }
+
+  for (const [index, page] of pages.entries()) saved.setPage(hiddenName(name, index), `[${page.join()}]`);
+  return { $step: "wait", pages: pages.length };
+}
+
+async function readOutcomes(saved: SavedValues, name: string, { pages, parts = 0 }: Forms["wait"]): Promise<unknown[]> {
+  const pieces = [];
+  for (let index = 0; index < (pages ?? parts); index++) pieces.push(await saved.readPage(hiddenName(name, index)));
+  if (pages !== undefined) return pieces.flat();
+
+  // The parts of 0.5.0 are the Base64 of one text.
+  return JSON.parse(Buffer.concat(pieces.map((part) => Buffer.from(part as string, "base64"))).toString()) as unknown[];
 }
 
 /** By `state`, where they differ. */
@@ -80,6 +99,6 @@ const STATE_NAMES: Partial<Record<JobState, JobStateName>> = {
   acked: "done",
   settled: "ended",
 };
-const OUTCOMES_MAX = VALUE_MAX - 2048;
-/** In Base64 and quotes, this many bytes fit into a value. */
-const PART_BYTES = 48_000;
+/** In bytes of JSON. */
+const INLINE_MAX = 4096;
+const PAGE_MAX = 512 * 1024;

@@ -1,0 +1,68 @@
+/** A loop whose rounds replace each other's steps, so that it can run for ever. */
+
+import { BATCH_MAX } from "../producer.js";
+import type { Scope } from "./saved/names.js";
+import { pendingFollowUps, type Run } from "./run.js";
+import { toJson } from "./saved/index.js";
+import type { Host } from "./host.js";
+import { awaitOutcomes } from "./wait.js";
+
+/** What a round returns to end its loop. */
+export class Done<Value = unknown> {
+  readonly #value: Value;
+
+  constructor(value: Value) {
+    this.#value = value;
+  }
+
+  /** A method, so that the compiler takes no state for a `Done`. */
+  static valueIn(done: Done): unknown {
+    return done.#value;
+  }
+}
+
+type Position = { state: unknown } | { done: unknown };
+
+export async function loop(
+  run: Run,
+  host: Host,
+  name: string,
+  initial: unknown,
+  round: (state: unknown) => unknown,
+): Promise<unknown> {
+  const outer = run.scope;
+
+  let position = await run.step<"loop", Position>(name, "loop", async (turn, saved) => {
+    outer.prefixOf(name);
+    if (saved && "done" in saved) return run.replay(turn, saved, { done: saved.done });
+    const state = saved ? saved.state : toJson(turn.name, initial);
+    run.turns.remove(turn);
+    return { value: { state } };
+  });
+
+  while ("state" in position) {
+    const { state } = position;
+    const scope = outer.open(name);
+    const result = await scope.run(() => round(state)).finally(() => run.turns.endRound(scope.prefix));
+    await waitForChildren(run, host, outer, scope);
+
+    position = await run.endRound<Position>(name, scope, (fullName) => {
+      if (host.followUps > 0) throw pendingFollowUps(fullName);
+      if (result instanceof Done) return { done: toJson(fullName, Done.valueIn(result)) };
+      return { state: toJson(fullName, result) };
+    });
+  }
+  return position.done;
+}
+
+/** Once its round is dropped, nothing would connect a child with its parent. */
+async function waitForChildren(run: Run, host: Host, outer: Scope, scope: Scope): Promise<void> {
+  const jobs = [...scope.children].map((id) => host.handleOf(id));
+  for (let start = 0; start < jobs.length; start += BATCH_MAX) {
+    await run.hiddenStep(`${scope.prefix}$children.${start}`, outer, async (turn) => {
+      await awaitOutcomes(run, host, turn, jobs.slice(start, start + BATCH_MAX), Infinity);
+      run.turns.remove(turn);
+      return { value: undefined };
+    });
+  }
+}

@@ -1,0 +1,318 @@
+/** The saved values of a job, as one attempt reads and changes them. It reads only as many as it needs. */
+
+import { isObject } from "../../../checks.js";
+import { copyAsJson, VALUE_MAX } from "../../json.js";
+import type { SavedError } from "./errors.js";
+import { hiddenName, isStepName } from "./names.js";
+import { Refusal } from "../refusal.js";
+import type { Order } from "../turns.js";
+
+export interface Storage {
+  /** The values of the earlier attempts: one, the newest, or all. */
+  read(query: ReadQuery): Promise<Read>;
+  /** Stores all of a save or nothing. Calls do not overlap, and `queued` returns the saves that wait for this one. */
+  write(save: Save, queued: () => Save[]): Promise<void>;
+}
+
+export interface ReadQuery {
+  name?: string;
+  max_bytes?: number;
+}
+
+export interface Read {
+  values: Record<string, unknown>;
+  partial: boolean;
+  /** The totals of all the job's values. */
+  names: number;
+  bytes: number;
+}
+
+export interface Save {
+  values: Record<string, unknown>;
+  pages?: Record<string, unknown>;
+  drop?: string[];
+  advanced?: true;
+}
+
+/** What is stored together with a value. */
+export interface SaveOptions {
+  /** The prefix of the names that it replaces. */
+  drop?: string;
+  /** Set for the first value of a `run` step, which gives the job all its attempts again. */
+  isAdvance?: boolean;
+}
+
+type Change = SaveOptions & { text: string; isPage?: boolean };
+
+export class SavedValues {
+  readonly #storage: Storage;
+  /** The JSON of each value that is known, including the pending ones. */
+  readonly #texts = new Map<string, string>();
+  /** What the next writes take along, oldest first. */
+  readonly #pending = new Map<string, Change>();
+  /** The prefixes under which the values of earlier attempts no longer count. */
+  readonly #dropped = new Set<string>();
+  #bytes = 0;
+  /** The totals of the values that only the broker has. */
+  #unread = { names: 0, bytes: 0 };
+  /** The bytes that reads by name may still cost before one read of everything is cheaper. */
+  #budget = 0;
+  #loading: Promise<void> | undefined;
+  #loadingAll: Promise<void> | undefined;
+  /** The last write. After one has failed, all later ones fail too. */
+  #writing = Promise.resolve();
+
+  constructor(storage: Storage) {
+    this.#storage = storage;
+  }
+
+  /** Comes before `get` and `find` of this name. */
+  async fetch(name: string): Promise<void> {
+    await this.#load();
+    if (this.#unread.names === 0 || this.#isDropped(name)) return;
+
+    // Near a limit, the totals must be exact.
+    const isNearLimit = this.#totalBytes() > TOTAL_MAX - BATCH_BYTES_MAX || this.#totalNames() > NAMES_MAX - 1000;
+    if (!this.#texts.has(name)) {
+      this.#budget -= READ_BYTES;
+      if (this.#budget <= 0 || isNearLimit) await this.#loadAll();
+      else this.#learn(await this.#storage.read({ name }));
+    }
+    if (this.#mayLackOrder(name)) await this.fetch(hiddenName(name, "order"));
+  }
+
+  async readPage(name: string): Promise<unknown> {
+    return (await this.#storage.read({ name })).values[name];
+  }
+
+  /** The names of the steps that earlier runs have reached. */
+  async stepNames(): Promise<string[]> {
+    await this.#load();
+    // The newest steps are the last that a resume reaches, so any of them is enough.
+    if (this.#unread.names > 0 && ![...this.#texts.keys()].some(isStepName)) await this.#loadAll();
+    return [...this.#texts.keys()].filter(isStepName);
+  }
+
+  /** A copy of the value, or `undefined`. */
+  get(name: string): unknown {
+    const text = this.#texts.get(name);
+    return text === undefined ? undefined : JSON.parse(text);
+  }
+
+  /** The saved form of a step, which must be of one of these kinds, or `undefined`. */
+  find<Kind extends keyof Forms>(name: string, ...kinds: Kind[]): Forms[Kind] | undefined {
+    const saved = this.get(name);
+    if (saved === undefined) return undefined;
+
+    const form = (isTagged(saved) ? saved : { $step: "value", value: saved }) as Form;
+    if (!kinds.includes(form.$step as Kind)) {
+      throw new Refusal(`the step "${name}" was saved by another kind of step; give the new one another name`);
+    }
+    if (this.#mayLackOrder(name)) form.order ??= this.get(hiddenName(name, "order")) as Order;
+    return form as Forms[Kind];
+  }
+
+  /** Sets the value of a step. A plain value is saved without its tag if `find` can tell what it is. */
+  setForm(name: string, form: Form, options?: SaveOptions): void {
+    const { order, ...unordered } = form;
+    const isStarted = form.$step === "children" && form.ids.length > 0;
+    const hasRoom = order !== undefined && !isStarted && Buffer.byteLength(JSON.stringify(form)) <= VALUE_MAX;
+    if (order && !hasRoom) this.set(hiddenName(name, "order"), order);
+    if (isStarted) return;
+
+    const isPlain = form.$step === "value" && !isTagged(form.value);
+    this.set(name, hasRoom ? form : isPlain ? form.value : unordered, options);
+  }
+
+  /** Changes a value for this attempt. `flush` stores it. */
+  set(name: string, value: unknown, options?: SaveOptions): void {
+    const text = encode(name, value);
+    if (options?.drop !== undefined) this.#drop(options.drop);
+    this.checkRoom(name, Buffer.byteLength(text));
+    this.setText(name, text, options);
+  }
+
+  /** As `set`, for JSON that no limit of the job may refuse. */
+  setText(name: string, text: string, options?: SaveOptions): void {
+    this.#keep(name, text);
+    this.#pending.set(name, { ...this.#pending.get(name), ...options, text });
+  }
+
+  /** Sets JSON that only `readPage` returns, and that counts toward no limit of the job. */
+  setPage(name: string, text: string): void {
+    this.#pending.set(name, { text, isPage: true });
+  }
+
+  /** Records a value that the broker has stored by itself. */
+  keep(name: string, value: unknown): void {
+    this.#keep(name, JSON.stringify(value));
+  }
+
+  checkRoom(name: string, bytes: number): void {
+    const remedy = "keep a cursor with step.save, or use step.loop";
+    if (!this.#texts.has(name) && this.#totalNames() >= NAMES_MAX) {
+      throw new Refusal(`the step "${name}" exceeds the job's limit of ${NAMES_MAX} saved names; ${remedy}`);
+    }
+    if (this.#totalBytes() + Buffer.byteLength(name) + bytes - this.#sizeOf(name) > TOTAL_MAX) {
+      throw new Refusal(`the step "${name}" exceeds the job's limit of ${TOTAL_MAX} saved bytes; ${remedy}`);
+    }
+  }
+
+  /** Resolves when every value that was set before is stored. Concurrent steps share a request. */
+  flush(): Promise<void> {
+    return (this.#writing = this.#writing.then(async () => {
+      while (this.#pending.size > 0) await this.#storage.write(takeSave(this.#pending), this.#queued);
+    }));
+  }
+
+  readonly #queued = (): Save[] => {
+    const changes = new Map(this.#pending);
+    const saves = [];
+    while (changes.size > 0) saves.push(takeSave(changes));
+    return saves;
+  };
+
+  #load(): Promise<void> {
+    return (this.#loading ??= this.#storage.read({ max_bytes: FIRST_READ_BYTES }).then((read) => {
+      this.#budget = read.bytes;
+      if (read.partial) this.#unread = { names: read.names, bytes: read.bytes };
+      this.#learn(read);
+    }));
+  }
+
+  #loadAll(): Promise<void> {
+    return (this.#loadingAll ??= this.#storage.read({}).then((read) => {
+      this.#learn(read);
+      this.#unread = { names: 0, bytes: 0 };
+    }));
+  }
+
+  #learn({ values }: Read): void {
+    for (const [name, value] of Object.entries(values)) {
+      if (this.#texts.has(name) || this.#isDropped(name)) continue;
+      this.keep(name, value);
+      const { names, bytes } = this.#unread;
+      if (names > 0) this.#unread = { names: names - 1, bytes: bytes - this.#sizeOf(name) };
+    }
+  }
+
+  #drop(prefix: string): void {
+    this.#dropped.add(prefix);
+    for (const name of this.#pending.keys()) if (name.startsWith(prefix)) this.#pending.delete(name);
+    for (const name of this.#texts.keys()) {
+      if (!name.startsWith(prefix)) continue;
+      this.#bytes -= this.#sizeOf(name);
+      this.#texts.delete(name);
+    }
+  }
+
+  #isDropped(name: string): boolean {
+    return name.startsWith("$") && [...this.#dropped].some((prefix) => name.startsWith(prefix));
+  }
+
+  /** An order has a name of its own if its value leaves no room for it, or if the broker has saved that value. */
+  #mayLackOrder(name: string): boolean {
+    return this.#sizeOf(name) > VALUE_MAX - ORDER_MAX || STARTED.test(this.#texts.get(name) ?? "");
+  }
+
+  #keep(name: string, text: string): void {
+    this.#bytes -= this.#sizeOf(name);
+    this.#texts.set(name, text);
+    this.#bytes += this.#sizeOf(name);
+  }
+
+  /** As the broker counts it. */
+  #sizeOf(name: string): number {
+    const text = this.#texts.get(name);
+    return text === undefined ? 0 : Buffer.byteLength(name) + Buffer.byteLength(text);
+  }
+
+  #totalNames(): number {
+    return this.#texts.size + this.#unread.names;
+  }
+
+  #totalBytes(): number {
+    return this.#bytes + this.#unread.bytes;
+  }
+}
+
+/** What each kind of step saves. The Python client and the broker read the same forms. */
+export type Forms = { [Kind in keyof Fields]: Fields[Kind] & Common & { $step: Kind } };
+export type Form = Forms[keyof Forms];
+
+interface Fields {
+  value: { value: unknown };
+  sleep: { until_ms: number };
+  children: { ids: string[]; digest?: string };
+  /** Only 0.5.0 has saved `parts`. */
+  wait: { outcomes?: unknown[]; pages?: number; parts?: number };
+  loop: { state?: unknown; done?: unknown };
+  error: SavedError;
+  /** The step has no result, and runs again. */
+  open: object;
+}
+
+interface Common {
+  order?: Order;
+  /** Set if only the steps of other branches have begun since the function got the step's error. */
+  tentative?: true;
+}
+
+/** A retry would repeat the step's work and fail in the same way, so the job is dead at once. */
+export function toJson(name: string, value: unknown): unknown {
+  let copy;
+  try {
+    copy = copyAsJson(value ?? null, "value");
+  } catch (error) {
+    throw new Refusal(`"${name}" cannot be saved: ${(error as Error).message}`);
+  }
+  encode(name, copy);
+  return copy;
+}
+
+function encode(name: string, value: unknown): string {
+  const text = JSON.stringify(value);
+  const bytes = Buffer.byteLength(text);
+  if (bytes > VALUE_MAX) {
+    throw new Refusal(`the value of "${name}" has ${bytes} bytes of JSON, and the limit is ${VALUE_MAX}`);
+  }
+  return text;
+}
+
+/** Removes the oldest changes that fit into one request. */
+function takeSave(changes: Map<string, Change>): Save {
+  // A step can have the name `__proto__`.
+  const save: Save = { values: Object.create(null) as Save["values"] };
+  let bytes = 0;
+  let count = 0;
+  for (const [name, { text, isPage, drop, isAdvance }] of changes) {
+    bytes += Buffer.byteLength(JSON.stringify([name, drop ?? ""])) + Buffer.byteLength(text);
+    count += drop === undefined ? 1 : 2;
+    if (bytes > BATCH_BYTES_MAX || count > BATCH_NAMES_MAX) break;
+
+    (isPage ? (save.pages ??= {}) : save.values)[name] = JSON.parse(text);
+    if (drop !== undefined) (save.drop ??= []).push(drop);
+    if (isAdvance) save.advanced = true;
+    changes.delete(name);
+  }
+  return save;
+}
+
+function isTagged(value: unknown): value is { $step: unknown } {
+  return isObject(value) && "$step" in value;
+}
+
+export const NOTHING_SAVED: Read = { values: {}, partial: false, names: 0, bytes: 0 };
+
+/** The most bytes that its order adds to a value. */
+const ORDER_MAX = 2048;
+const STARTED = /"\$step":"children"/;
+const NAMES_MAX = 100_000;
+const TOTAL_MAX = 16 * 2 ** 20;
+/** Every resume reads this much, even if it needs only a cursor. */
+const FIRST_READ_BYTES = 2048;
+/** The cost that is assumed for a read by name. */
+const READ_BYTES = 4096;
+/** The broker's limits on a save. The other fields of its body take the rest of a MiB. */
+const BATCH_BYTES_MAX = 2 ** 20 - 128;
+const BATCH_NAMES_MAX = 1000;

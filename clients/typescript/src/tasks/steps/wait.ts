@@ -1,0 +1,66 @@
+/** Finds out when the jobs of a wait have ended, and tells the broker which ones must wake their parent. */
+
+import { idOf } from "../../client/jobs.js";
+import type { Job } from "../../views.js";
+import type { JobHandle } from "../job.js";
+import { BATCH_MAX } from "../producer.js";
+import { isOver } from "../statuses.js";
+import type { Host } from "./host.js";
+import type { Run } from "./run.js";
+import { hiddenName, WAITING_FOR } from "./saved/names.js";
+import { outcomeOf, type Outcome } from "./saved/outcomes.js";
+import type { Turn } from "./turns.js";
+
+/** Returns the outcomes of jobs when they have ended, or at the timeout. The job may be suspended instead. */
+export async function awaitOutcomes(
+  run: Run,
+  host: Host,
+  turn: Turn,
+  jobs: JobHandle[],
+  timeoutMs: number,
+): Promise<Outcome[]> {
+  const { saved, turns } = run;
+  const given = jobs.map(idOf);
+  const sinceName = hiddenName(turn.name, "since");
+  await saved.fetch(WAITING_FOR);
+  if (saved.get(sinceName) === undefined) {
+    // A retry from a step hides the later saves, so this order never leaves the time without its list.
+    saved.setText(WAITING_FOR, JSON.stringify(given));
+    saved.set(sinceName, Date.now());
+  }
+  const deadline = (saved.get(sinceName) as number) + timeoutMs;
+  turns.start(turn);
+
+  const isListed = (ids: string[]): boolean =>
+    String(ids.toSorted()) === String((saved.get(WAITING_FOR) as string[] | undefined)?.sort());
+
+  for (let intervalMs = RECHECK_MIN_MS; ; intervalMs = Math.min(2 * intervalMs, RECHECK_MAX_MS)) {
+    const isLate = Date.now() >= deadline;
+    let awaited = given;
+
+    // A status has the job's result, so those of many jobs are read only once all have ended.
+    const mayCount = !isLate && jobs.length > 1 && isListed(given);
+    if (mayCount) await saved.flush();
+    if (!mayCount || (await host.haveAllEnded())) {
+      const found = new Map<string, Job>();
+      const statuses = await host.statusesOf(jobs, found, Math.max(timeoutMs, 0));
+      const ids = statuses.map(idOf);
+      if (!isListed(ids)) saved.setText(WAITING_FOR, JSON.stringify(ids));
+      if (isLate || statuses.every(isOver) || !host.leaveFunction) {
+        return given.map((id, index) => outcomeOf(id, statuses[index] as Job));
+      }
+      // The broker keeps the results of the jobs that a wait names, and where each superseded one leads.
+      awaited = [...ids, ...found.keys()];
+    }
+
+    const untilMs = Math.min(deadline, Date.now() + FOREVER_MS);
+    const wakeAtMs = Math.min(Date.now() + intervalMs, untilMs);
+    await turns.pause(turn, { untilMs, wakeAtMs, jobs: [...new Set(awaited)].slice(0, BATCH_MAX) });
+  }
+}
+
+/** The delay of a wait without a timeout, which the broker ends. */
+const FOREVER_MS = 10 * 365 * 86_400_000;
+/** The bounds on the interval at which a wait checks its jobs while other steps keep the job running. */
+const RECHECK_MIN_MS = 250;
+const RECHECK_MAX_MS = 10_000;
