@@ -8,7 +8,7 @@ import pytest
 
 from harness import until
 
-from .scripts import HOUR_MS, fan_out, hold, op, python_only, run, sleep, start, text, wait
+from .scripts import HOUR_MS, fan_out, hold, op, run, sleep, start, text, wait
 
 
 def test_a_job_runs_sleeps_and_waits_in_one_attempt(steps):
@@ -99,7 +99,6 @@ def test_a_wait_says_how_each_child_has_died(steps):
         assert part in error["text"]
 
 
-@python_only
 @pytest.mark.parametrize("status", [0, 404, 502], ids=["cut", "404", "502"])
 def test_an_outage_during_a_step_costs_no_attempt(steps, proxy, status):
     refused = {b"settle=save": 0, b"/saved": 0, b"/start": 0, b"/progress": 0, b"/jobs/status": 0}
@@ -160,7 +159,6 @@ def test_a_wait_ends_at_its_timeout(steps):
     assert steps.site.status(late)["state_name"] == "delayed"
 
 
-@python_only
 def test_large_results_reach_the_parent_in_every_run(steps):
     """They exceed a request of settlements, a response of statuses, and a saved value."""
     steps.tasks["sink"] = {}
@@ -223,7 +221,6 @@ def test_a_sleep_lets_running_steps_finish(steps):
     assert not steps.lines("caught", job)
 
 
-@python_only
 def test_progress_is_throttled_and_counts_the_jobs_of_a_wait(steps, proxy):
     steps.serve()
     saves = []

@@ -8,7 +8,7 @@ from harness import until
 from harness.nodes import Cluster, running
 from harness.proxy import LOSE_RESPONSE
 
-from .scripts import HOUR_MS, Scripts, fan_out, hold, op, python_only, run, sleep, start, text, wait
+from .scripts import HOUR_MS, Scripts, fan_out, hold, op, run, sleep, start, text, wait
 from .sites import Site
 
 YEAR_MS = 365 * 24 * HOUR_MS
@@ -18,7 +18,6 @@ def child_of(steps, job: str, step: str = "one") -> str:
     return until(lambda: steps.saved(job).get(step))["ids"][0]
 
 
-@python_only
 @pytest.mark.parametrize("is_killed", [False, True], ids=["repeated", "killed"])
 def test_a_lost_response_starts_no_second_set_of_children(steps, proxy, is_killed):
     worker = steps.serve(lease_s=2)
@@ -46,7 +45,6 @@ def test_a_lost_response_starts_no_second_set_of_children(steps, proxy, is_kille
     assert sorted(it["id"] for it in steps.site.messages("child")) == sorted([*ids, one])
 
 
-@python_only
 def test_a_job_is_suspended_while_the_topic_of_its_children_moves(steps, proxy):
     steps.tasks["parent"] = {"max_attempts": 1}
     steps.serve()
@@ -60,7 +58,6 @@ def test_a_job_is_suspended_while_the_topic_of_its_children_moves(steps, proxy):
     assert (steps.steps_run(job), steps.lines("caught", job), len(steps.site.messages("child"))) == (["first"], [], 1)
 
 
-@python_only
 def test_a_start_brings_the_topics_into_one_shard(style, tmp_path):
     with running(*(cluster := Cluster(tmp_path)).nodes):
         cluster.add_shard()
@@ -81,14 +78,12 @@ def test_a_start_brings_the_topics_into_one_shard(style, tmp_path):
             assert (count_shards(), len(site.messages("child"))) == (1, 1)
 
 
-@python_only
 def test_inputs_that_no_request_takes_end_the_job(steps):
     steps.serve()
     status = steps.death(steps.enqueue(op("start_large", name="large", size=15 << 20)))
     assert (status["attempts"], "large" in status["last_error"].partition("\n")[0]) == (1, True)
 
 
-@python_only
 def test_a_waiting_job_is_not_due_and_outlives_a_restart(steps):
     steps.serve()
     job = steps.enqueue(start("one", text(1), delay_ms=HOUR_MS), wait("one"))
@@ -101,7 +96,6 @@ def test_a_waiting_job_is_not_due_and_outlives_a_restart(steps):
     assert (steps.result(job)[1], len(steps.lines("enter", job))) == (["x"], 2)
 
 
-@python_only
 def test_results_are_read_once_when_all_jobs_have_ended(steps, proxy):
     steps.serve()
     done = steps.enqueue(text(1), task="child")
@@ -121,7 +115,6 @@ def test_results_are_read_once_when_all_jobs_have_ended(steps, proxy):
     assert sum(b"/jobs/status" in it for it in sent) == 1
 
 
-@python_only
 @pytest.mark.parametrize(
     ("method", "route", "phrase"),
     [("POST", "/v1/topics/child/purge", "purge"), ("DELETE", "/v1/topics/child", "deleted")],
@@ -138,7 +131,6 @@ def test_a_child_that_is_removed_ends_its_parent(steps, method, route, phrase):
     assert (status["attempts"], "all ended" in reason, phrase in reason) == (1, True, True), reason
 
 
-@python_only
 def test_the_waiters_of_a_superseded_job_pass_to_its_successors(steps):
     steps.tasks["child"] = {"unique": True}
     steps.tasks["other"] = {}
@@ -155,7 +147,6 @@ def test_the_waiters_of_a_superseded_job_pass_to_its_successors(steps):
     assert steps.result(job) == [[["xxxx"], ["x"]]]
 
 
-@python_only
 def test_a_child_that_is_retried_during_the_wait_counts_with_its_last_outcome(steps):
     steps.serve()
     job = steps.enqueue(fan_out("all", [[op("fail", unless="gate"), hold("retried")], [hold("slow")]]), wait("all"))
@@ -168,7 +159,6 @@ def test_a_child_that_is_retried_during_the_wait_counts_with_its_last_outcome(st
     assert (steps.result(job)[1], steps.site.status(job)["attempts"]) == ([[None, None], [None]], 1)
 
 
-@python_only
 def test_a_cancel_takes_the_children_unless_it_is_told_not_to(steps):
     steps.serve()
     job = steps.enqueue(fan_out("all", [[], [start("one", delay_ms=HOUR_MS), wait("one")]]), wait("all"))
@@ -186,7 +176,6 @@ def test_a_cancel_takes_the_children_unless_it_is_told_not_to(steps):
     assert states == ["canceled", "done", "canceled", "canceled", "canceled", "delayed"]
 
 
-@python_only
 def test_a_running_child_of_a_canceled_job_starts_no_children(steps):
     steps.serve()
     job = steps.enqueue(start("one", hold(), start("late")), wait("one"))

@@ -8,7 +8,7 @@ import pytest
 from harness import until
 from mortarmq import postgres
 
-from .scripts import HOUR_MS, hold, op, python_only, run, sleep, start, text, wait
+from .scripts import HOUR_MS, hold, op, run, sleep, start, text, wait
 
 
 def test_a_suspended_job_holds_no_lease_and_is_no_demand(steps):
@@ -44,7 +44,6 @@ def test_each_resume_counts_toward_a_rate(steps, limit):
     assert all(later - earlier > 0.95 for earlier, later in pairwise(starts))
 
 
-@python_only
 def test_a_step_that_succeeds_gives_the_job_its_attempts_back(steps):
     steps.tasks["parent"] = {"max_attempts": 2}
     worker = steps.serve()
@@ -59,7 +58,6 @@ def test_a_step_that_succeeds_gives_the_job_its_attempts_back(steps):
     assert (steps.death(cursors)["attempts"], len(steps.lines("enter", cursors))) == (2, 2)
 
 
-@python_only
 def test_a_timeout_after_a_step_is_no_death_in_the_former_last_attempt(steps):
     steps.tasks["parent"] = {"max_attempts": 2, "timeout": 1}
     worker = steps.serve()

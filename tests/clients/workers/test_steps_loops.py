@@ -2,14 +2,13 @@
 
 from harness import until
 
-from .scripts import HOUR_MS, fan_out, hold, op, python_only, run, sleep, start, text, wait
+from .scripts import HOUR_MS, fan_out, hold, op, run, sleep, start, text, wait
 
 
 def loop(name: str, rounds: int, *script: dict) -> dict:
     return op("loop", name=name, rounds=rounds, script=script)
 
 
-@python_only
 def test_each_round_runs_its_steps_once_and_then_drops_them(steps):
     steps.serve()
     inner = loop("inner", 2, run("b"), sleep("nap", 30))
@@ -24,7 +23,6 @@ def test_each_round_runs_its_steps_once_and_then_drops_them(steps):
     assert steps.saved(job).keys() == {"outer", "nap", "a", "waiting_for"}
 
 
-@python_only
 def test_a_round_waits_for_its_children_and_the_losers_of_its_races(steps):
     steps.serve()
     race = op("race", script=[run("slow", op("work", ms=200)), run("fast")], keep=True)
@@ -38,7 +36,6 @@ def test_a_round_waits_for_its_children_and_the_losers_of_its_races(steps):
     assert (sorted(steps.steps_run(racing)), list(steps.saved(racing))) == (["fast"] * 3 + ["slow"] * 3, ["rounds"])
 
 
-@python_only
 def test_a_loop_refuses_what_a_resume_would_lose(steps):
     steps.serve()
     follow_up = op("follow_up", task="child", script=[])
@@ -47,7 +44,6 @@ def test_a_loop_refuses_what_a_resume_would_lose(steps):
         assert (status["attempts"], phrase in status["last_error"]) == (1, True)
 
 
-@python_only
 def test_a_stopping_worker_hands_a_loop_over_between_rounds(steps):
     worker = steps.serve()
     job = steps.enqueue(loop("rounds", 50, run("a", op("work", ms=50)), run("b")))
@@ -59,7 +55,6 @@ def test_a_stopping_worker_hands_a_loop_over_between_rounds(steps):
     assert (steps.result(job), steps.steps_run(job)) == ([50], ["a", "b"] * 50)
 
 
-@python_only
 def test_a_resume_reads_only_what_it_needs(steps, proxy):
     steps.serve()
     unused = [op("save", name=str(it), value="x" * 60_000) for it in range(10)]
@@ -76,7 +71,6 @@ def test_a_resume_reads_only_what_it_needs(steps, proxy):
     assert [it for it in reads if b"max_bytes=" not in it and b"name=" not in it] == []
 
 
-@python_only
 def test_a_resume_that_needs_everything_reads_it_in_few_requests(steps, proxy):
     steps.serve()
     sent = []
@@ -87,7 +81,6 @@ def test_a_resume_that_needs_everything_reads_it_in_few_requests(steps, proxy):
     assert sum(b"/saved?" in it for it in sent) <= 10
 
 
-@python_only
 def test_results_count_toward_no_limit_of_the_parent(steps):
     steps.serve("--concurrency=32")
     results = op("try", script=[fan_out("all", [[text(65_000)]] * 300), wait("all"), sleep("nap", 100), op("fail")])
@@ -95,7 +88,6 @@ def test_results_count_toward_no_limit_of_the_parent(steps):
     assert steps.result(job)[0]["text"] == "planned failure"
 
 
-@python_only
 def test_a_retry_from_a_step_runs_it_and_the_later_ones_again(steps):
     steps.serve()
     card = op("try", script=[run("card", op("fail", unless="gate"))], catch=[run("refund")], rethrow=True)

@@ -6,7 +6,7 @@ import pytest
 
 from harness import until
 
-from .scripts import HOUR_MS, fan_out, hold, op, run, seq, sleep, start, text, wait
+from .scripts import HOUR_MS, fan_out, hold, op, python_only, run, seq, sleep, start, text, wait
 
 CARD = run("card", op("fail", unless="gate", kind="coded"))
 """Fails until the gate is open."""
@@ -202,6 +202,7 @@ def test_children_inherit_the_key_unless_it_would_hold_them_up(steps):
     assert [it.get("key") for it in steps.site.messages("ordered")] == [None]
 
 
+@python_only
 def test_a_stopping_worker_lets_a_job_go_on_for_most_of_the_grace_period(steps):
     worker = steps.serve("--grace=4")
     short = steps.enqueue(hold(), run("a"), op("save", name="cursor", value=1), run("b"))
