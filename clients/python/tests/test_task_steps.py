@@ -542,3 +542,61 @@ def test_saved_wait_has_both_names_of_a_state(app, double):
     app.drain(raise_errors=True)
     (outcome,) = app.client._run(read_saved(job.id, "default"))["values"]["late"]["outcomes"]
     assert (outcome["error"]["state"], outcome["error"]["state_name"]) == ("scheduled", "delayed")
+
+
+def test_a_start_that_has_timed_out_does_so_in_every_run(relay, topic):
+    app = App(Client(relay.url))
+    child = app.task(lambda: None, name=f"{topic}-child")
+    timeouts = []
+
+    async def one_round(state: int):
+        try:
+            async with asyncio.timeout(0.1):
+                await step.astart("child", child.options(delay=DAY))
+        except TimeoutError:
+            timeouts.append(state)
+        await step.asleep("nap", DAY)
+        return step.done() if state else 1
+
+    @app.task(name=f"{topic}-parent")
+    async def parent() -> None:
+        await step.aloop("rounds", one_round, 0)
+
+    def delay_start(route, forward):
+        time.sleep(0.3 if route == "start" else 0)
+        return forward()
+
+    relay.intercept = delay_start
+    job = parent.enqueue()
+    runs = app.drain(skip_delays=True, raise_errors=True)
+    job.result(0)
+    # The run that ends the first round also begins the second. Each child has one run too.
+    assert len(timeouts) == runs - 2 + 1
+    assert len(list(app.client.peek(child.name))) == 2
+    app.close()
+
+
+@pytest.mark.parametrize("kind", ["sleep", "wait"])
+def test_a_pause_that_has_timed_out_does_so_in_every_run(app, double, kind):
+    child = double.options(delay=DAY).enqueue(1)
+
+    async def pause() -> str:
+        try:
+            async with asyncio.timeout(0.1):
+                await (step.asleep("pause", DAY) if kind == "sleep" else step.await_("pause", child))
+        except TimeoutError:
+            return "late"
+        return "in time"
+
+    @app.task
+    async def parent() -> str:
+        # The running step keeps the pause from suspending the job.
+        outcome, _ = await asyncio.gather(pause(), step.arun("slow", asyncio.sleep, 0.4))
+        await step.asleep("nap", DAY)
+        return outcome
+
+    job = parent.enqueue()
+    app.drain(raise_errors=True)
+    child.run_now()
+    app.drain(raise_errors=True, skip_delays=True)
+    assert job.result(0) == "late"

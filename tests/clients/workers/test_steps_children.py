@@ -1,5 +1,7 @@
 """Children belong to their parent: how they start, what ends a wait for them, and what a cancel reaches."""
 
+import threading
+import time
 from contextlib import closing
 
 import pytest
@@ -8,7 +10,7 @@ from harness import until
 from harness.nodes import Cluster, running
 from harness.proxy import LOSE_RESPONSE
 
-from .scripts import HOUR_MS, Scripts, fan_out, hold, op, run, sleep, start, text, wait
+from .scripts import HOUR_MS, Scripts, fan_out, hold, op, run, seq, sleep, start, text, wait
 from .sites import Site
 
 YEAR_MS = 365 * 24 * HOUR_MS
@@ -186,3 +188,50 @@ def test_a_running_child_of_a_canceled_job_starts_no_children(steps):
 
     assert steps.site.wait_for_end(child)["state_name"] == "canceled"
     assert len(steps.site.messages("child")) == 1
+
+
+def test_a_cancel_misses_no_children_that_are_being_started(steps, proxy):
+    steps.serve()
+    is_held, is_canceled = threading.Event(), threading.Event()
+
+    def hold_start(data):
+        if b"/parent/start" in data:
+            is_held.set()
+            is_canceled.wait()
+
+    proxy.inspect = hold_start
+    job = steps.enqueue(fan_out("all", [[]] * 10), wait("all"))
+    until(is_held.is_set)
+    steps.change(job, "cancel?running=true")
+    is_canceled.set()
+
+    until(lambda: steps.lines("middleware", job))
+    assert (steps.site.status(job)["state_name"], steps.site.messages("child")) == ("canceled", [])
+
+
+@pytest.mark.parametrize("keep", [False, True])
+def test_a_start_that_lost_against_a_timer_loses_again(steps, proxy, keep):
+    steps.serve()
+    proxy.inspect = lambda data: time.sleep(0.5) if b"/parent/start" in data else None
+    race = op("race", script=[start("one", delay_ms=HOUR_MS), seq(op("work", ms=200), text(1))], keep=keep)
+    job = steps.enqueue(race, run("next", op("work", ms=700)), op("fail", unless="gate"))
+    steps.death(job)
+    steps.open()
+    steps.change(job, "retry")
+
+    assert steps.result(job)[0] == [None, "x"]
+    assert len(steps.site.messages("child")) == 1
+
+
+def test_a_start_that_won_a_race_wins_again_and_its_child_is_canceled(steps):
+    steps.serve()
+    race = op("race", script=[run("slow", op("work", ms=500)), start("one", delay_ms=HOUR_MS)], keep=True)
+    job = steps.enqueue(race, run("next", op("work", ms=700)), op("fail", unless="gate"))
+    sleeper = steps.enqueue(race, sleep("nap", HOUR_MS))
+    steps.death(job)
+    steps.open()
+    steps.change(job, "retry")
+    assert steps.result(job)[0] == child_of(steps, job)
+
+    steps.wait_until_suspended(sleeper)
+    assert steps.change(sleeper, "cancel")["children"] == {"canceled": 1, "left": 0}

@@ -79,7 +79,8 @@ def test_a_sibling_does_not_go_past_an_error(steps, combinator):
     job = steps.enqueue(op(combinator, script=[run("bad", op("work", ms=50), op("fail")), sibling]))
 
     assert steps.death(job)["attempts"] == 3
-    assert steps.steps_run(job).count("bad") == 3
+    # If `second` succeeds only in the second run, the attempts start again there.
+    assert steps.steps_run(job).count("bad") == len(steps.lines("enter", job))
 
 
 def test_the_winner_of_a_race_stays(steps):

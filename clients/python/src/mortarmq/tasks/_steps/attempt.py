@@ -14,6 +14,7 @@ from .._runner.step_requests import confirm_lease, may_lack_lease, perform
 from .._status import WAITING_FOR, has_ended, read_jobs, read_progress
 from ..job import Job, JobFailedError, ResultUnavailableError
 from .base import Payload, Steps, now_ms
+from .cancels import saving_cancel, wait_for_cancel
 from .children import JOBS_MAX
 from .errors import cannot_restore, explicit_causes
 from .lineage import child_options
@@ -48,6 +49,8 @@ class AttemptSteps(Steps):
 
     async def sleep(self, step: OpenStep, until_ms: int) -> None:
         if (saved := await step.find("sleep")) is not MISSING:
+            if saved["$step"] == "canceled":
+                await wait_for_cancel(step, saved["ms"])
             if "order" in saved:
                 return await step.replay(saved)
             until_ms = min(saved["until_ms"], now_ms()) if self._execution.host.skips_sleeps else saved["until_ms"]
@@ -55,12 +58,9 @@ class AttemptSteps(Steps):
         record = {"$step": "sleep", "until_ms": until_ms}
         if saved != record:
             self.put(step.name, record)
-        await self._pause(step, Suspension(until_ms), until_ms)
-
-        await self.order.place(step, record if self.order.has_overlapped(step) else None)
-        if step.record:
-            await step.offload(self.values.flush)
-        return await self.order.take_turn(step)
+        with saving_cancel(step):
+            await self._pause(step, Suspension(until_ms), until_ms)
+            return await step.place(record)
 
     def start(
         self, name: str, task: "Enqueuer[..., Any]", payloads: Sequence[Payload], digest: str | None
@@ -76,10 +76,10 @@ class AttemptSteps(Steps):
     async def wait(self, step: OpenStep, jobs: Sequence[Job[Any]], timeout_ms: int | None) -> list[object]:
         name, ids = step.name, [job.id for job in jobs]
         if (saved := await step.find("wait")) is MISSING:
-            while isinstance(outcomes := await step.offload(self._read_outcomes, step, ids, timeout_ms), Suspension):
-                await self._pause(step, outcomes, min(outcomes.args[0], now_ms() + _RACE_CHECK_INTERVAL_MS))
-            await self.order.place(step, None, has_failed=True)
-            await self.order.take_turn(step)
+            with saving_cancel(step):
+                outcomes = await self._await_outcomes(step, ids, timeout_ms)
+        elif saved["$step"] == "canceled":
+            await wait_for_cancel(step, saved["ms"])
         else:
             outcomes = await step.offload(get_outcomes, self.values, step, saved)
             await step.replay(saved)
@@ -187,6 +187,13 @@ class AttemptSteps(Steps):
         if any(it is not step and not it.has_lost_race() for it in self._pauses.copy()):
             raise Reject(f"{step.name!r}: a job cannot have two sleeps or waits at once; wait for all jobs in one")
         return True
+
+    async def _await_outcomes(self, step: OpenStep, ids: list[str], timeout_ms: int | None) -> list[Outcome]:
+        while isinstance(outcomes := await step.offload(self._read_outcomes, step, ids, timeout_ms), Suspension):
+            await self._pause(step, outcomes, min(outcomes.args[0], now_ms() + _RACE_CHECK_INTERVAL_MS))
+        await self.order.place(step, None, has_failed=True)
+        await self.order.take_turn(step)
+        return outcomes
 
     def _read_outcomes(self, step: OpenStep, given: list[str], timeout_ms: int | None) -> list[Outcome] | Suspension:
         """Returns a suspension, unless all jobs have ended or the timeout has passed."""

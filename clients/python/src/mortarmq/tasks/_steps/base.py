@@ -29,7 +29,12 @@ Payload = dict[str, object]
 _NAME_BYTES_MAX = 200
 _CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _THREADS_MAX = 16
-_SAVED_KINDS = {"run": ("value", "error", "canceled"), "children": ("children", "error")}
+_SAVED_KINDS = {
+    "run": ("value", "error", "canceled"),
+    "children": ("children", "error"),
+    "sleep": ("sleep", "canceled"),
+    "wait": ("wait", "canceled"),
+}
 
 
 class Unsaved(NamedTuple):

@@ -1,5 +1,6 @@
 """The steps that start jobs."""
 
+import asyncio
 import hashlib
 import itertools
 import json
@@ -10,9 +11,10 @@ from ..._retry import encode_json
 from ...errors import InvalidRequestError, LeaseLostError, MortarMQError, Reject
 from ..job import Job
 from .base import Payload
+from .cancels import save_cancel, wait_for_cancel
 from .open_step import Ending, OpenStep
 from .run import fail, replay_error
-from .saved import MISSING
+from .saved import MISSING, children_record
 
 if TYPE_CHECKING:
     from ..task import Enqueuer
@@ -36,7 +38,7 @@ async def start(
         if (saved := await step.find("children")) is MISSING:
             await step.steps.release_if_stopping(step)
             try:
-                jobs = await step.offload(step.steps.start, step.name, task, payloads, digest)
+                jobs = await _store(step, task, payloads, digest)
             except LeaseLostError:
                 raise
             except MortarMQError as error:
@@ -52,10 +54,48 @@ async def start(
             raise Reject(f"the map {step.name!r} was saved for other inputs; {remedy}")
         else:
             jobs = [Job(job_id, task._registry) for job_id in saved["ids"]]
-
-        if step.round:
-            step.round.children |= dict.fromkeys(jobs)
+            _add_to_round(step, jobs)
+            await _replay(step, saved)
         return Ending(jobs[0] if inputs is None else jobs)
+
+
+async def _store(
+    step: OpenStep, task: "Enqueuer[..., Any]", payloads: Sequence[Payload], digest: str | None
+) -> list[Job[Any]]:
+    """A cancellation cannot undo the request, so it takes effect afterwards, and is saved like that of a `run`."""
+    steps = step.steps
+    record: dict[str, Any] = {}
+
+    async def store() -> list[Job[Any]]:
+        jobs = await step.offload(steps.start, step.name, task, payloads, digest)
+        _add_to_round(step, jobs)
+        record.update(children_record([job.id for job in jobs], digest))
+        await step.place(record)
+        return jobs
+
+    try:
+        return await step.finish(store())
+    except asyncio.CancelledError:
+        if record:
+            save_cancel(step, record | {"canceled_ms": steps.order.elapsed_ms})
+        raise
+
+
+async def _replay(step: OpenStep, saved: dict[str, Any]) -> None:
+    if "canceled_ms" in saved:
+        await wait_for_cancel(step, saved["canceled_ms"])
+    if "order" in saved:
+        return await step.replay(saved)
+
+    # The order is a second save, which a failure may have prevented. The function has then never had the jobs.
+    if not step.is_own:
+        await step.let_others_act()
+    return await step.place(saved)
+
+
+def _add_to_round(step: OpenStep, jobs: list[Job[Any]]) -> None:
+    if step.round:
+        step.round.children |= dict.fromkeys(jobs)
 
 
 def within_limit(name: str, items: Iterable[T]) -> list[T]:

@@ -151,6 +151,14 @@ class OpenStep:
         await self.steps.order.replay(self, position, earlier)
         await self.steps.order.take_turn(self)
 
+    async def place(self, saved: dict[str, Any]) -> None:
+        """Returns when it is the turn of a result that is saved without an order. It adds one if that matters."""
+        order = self.steps.order
+        await order.place(self, saved if order.has_overlapped(self) else None)
+        if self.record:
+            await self.offload(self.steps.values.flush)
+        await order.take_turn(self)
+
     def put(self) -> None:
         assert self.record is not None
         self.steps.put(self.name, self.ordered(self.record), advances=self.record["$step"] == "value")
@@ -177,6 +185,10 @@ class OpenStep:
     async def offload(self, method: Callable[..., T], *arguments: object) -> T:
         """Calls a method that blocks."""
         return method(*arguments)
+
+    async def finish(self, work: Coroutine[Any, Any, T]) -> T:
+        """Raises a cancellation only once the work has ended."""
+        return await work
 
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)
@@ -213,6 +225,15 @@ class AsyncStep(OpenStep):
     async def offload(self, method: Callable[..., T], *arguments: object) -> T:
         """No cancellation can stop the method halfway."""
         return await asyncio.wrap_future(self.steps.threads.submit(copy_context().run, method, *arguments))
+
+    async def finish(self, work: Coroutine[Any, Any, T]) -> T:
+        task = asyncio.ensure_future(work)
+        try:
+            return await asyncio.shield(task)
+        except asyncio.CancelledError:
+            # A second cancellation ends the work too.
+            await asyncio.gather(task, return_exceptions=True)
+            raise
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)

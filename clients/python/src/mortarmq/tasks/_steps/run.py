@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack, suppress
 from types import FunctionType
-from typing import Any, NoReturn
+from typing import Any
 
 from ..._consumer.handler import find_mistake
 from ..._fork import ExitInChild
@@ -15,12 +15,11 @@ from .._codec import Converter
 from .._runner.chain import running_job
 from .._runner.execution import current_execution
 from ..middleware import Middleware, RunningJob, provided_parameters
+from .cancels import saving_cancel, wait_for_cancel
 from .errors import cannot_restore, encode_error, restore_error
 from .open_step import AsyncStep, Ending, OpenStep, inside_run
 from .saved import MISSING
 from .transactions import Watch, check_no_transaction
-
-_CANCEL_MARGIN_MS = 10_000
 
 
 async def run(step: OpenStep, call: "functools.partial[Any]", converter: Converter) -> Ending:
@@ -28,16 +27,12 @@ async def run(step: OpenStep, call: "functools.partial[Any]", converter: Convert
     async with step:
         if (saved := await step.find("run")) is MISSING:
             await step.steps.release_if_stopping(step)
-            try:
+            with saving_cancel(step):
                 value, error = await _call_and_save(step, call, provided, converter)
-            except asyncio.CancelledError:
-                record = {"$step": "canceled", "ms": step.steps.order.elapsed_ms}
-                step.steps.save_later(step.name, lambda: step.steps.put(step.name, record), None, is_canceled=True)
-                raise
             if error is not None:
                 return await fail(step, error)
         elif saved["$step"] == "canceled":
-            await _wait_for_cancel(step, saved["ms"])
+            await wait_for_cancel(step, saved["ms"])
         elif saved["$step"] == "error":
             return await replay_error(step, saved)
         else:
@@ -165,14 +160,3 @@ def _provided_to(call: "functools.partial[Any]") -> dict[str, Middleware]:
     with suppress(ValueError):
         return provided_parameters(call)
     return {}
-
-
-async def _wait_for_cancel(step: OpenStep, after_ms: int) -> NoReturn:
-    """The function has canceled this step and gone on, as after a lost race or a timeout, and will do so again."""
-    order = step.steps.order
-    order.stop_replaying(step)
-    deadline_ms = max(after_ms, order.elapsed_ms) + _CANCEL_MARGIN_MS
-    while order.elapsed_ms < deadline_ms:
-        step.check_wanted()
-        await step.doze()
-    raise Reject(f"an earlier run has canceled the step {step.name!r}, and this one does not; retry from that step")

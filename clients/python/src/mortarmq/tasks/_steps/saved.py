@@ -173,9 +173,8 @@ class SavedValues(Values):
         self, name: str, task: "Enqueuer[..., Any]", payloads: Sequence[Mapping[str, object]], digest: str | None
     ) -> list[str] | None:
         """Stores children, and saves their ids in the same commit. Returns `None` while their topic is moving."""
-        record: dict[str, Any] = {"$step": "children", "ids": []} | ({"digest": digest} if digest else {})
         if not payloads:
-            self.put(name, record)
+            self.put(name, children_record([], digest))
             self.flush()
             return []
 
@@ -197,7 +196,7 @@ class SavedValues(Values):
             self._saves += 1
             ids = self._write(lambda: task._store_all(payloads, send), task._registry.client)
         if ids:
-            self._keep(name, _encode(name, record | {"ids": ids}))
+            self._keep(name, _encode(name, children_record(ids, digest)))
         return ids
 
     def unsaved(self) -> list[bytes]:
@@ -314,6 +313,11 @@ class SavedValues(Values):
             pass
         except MortarMQError as error:
             self._execution.log.warning("cannot save its progress: %s", error.args[0])
+
+
+def children_record(ids: list[str], digest: str | None) -> dict[str, Any]:
+    """The value that the broker saves for a start."""
+    return {"$step": "children", "ids": ids} | ({"digest": digest} if digest else {})
 
 
 def _encode(name: str, value: object) -> bytes:
