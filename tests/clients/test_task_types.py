@@ -51,6 +51,11 @@ def steps() -> None:
     assert_type(step.wait("b", step.map("c", resize, [uuid4()], width=200)), list[str])
     assert_type(step.map("c", resize.options(delay=1), [uuid4()], 200), list[Job[str]])
     assert_type(step.wait("b", step.map("c", count, ["a"]), return_exceptions=True), list[int | Exception])
+
+    def next_page(page: int) -> int | step.Done[str]:
+        return page + 1 if page < 3 else step.done("end")
+
+    assert_type(step.loop("d", next_page, 0), str)
     assert_type(count.enqueue_many(["a"]), list[Job[int]])
     assert_type(resize.options(key="k").enqueue_many([uuid4()], width=200)[0].progress(), Progress)
 

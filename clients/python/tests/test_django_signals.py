@@ -102,7 +102,7 @@ def test_death_that_only_on_dead_reports(tasks, configure, finished):
     queues.on_dead(lambda job: None)
     queues.drain()
     result = tasks.urgent.enqueue()
-    assert queues.client._send(work_request([], Receive(["abandoned.default"], 1, {}, 0)))["messages"]
+    assert queues.client._send(work_request([], Receive(["abandoned.default"], 1, {}, 0, 0.0)))["messages"]
 
     until(lambda: result.refresh() or result.is_finished)
     queues.drain()
@@ -176,6 +176,13 @@ def test_steps_start_django_tasks_and_a_suspension_is_no_end(tasks, configure, f
     assert (child.return_value, child.args, child.kwargs, child.task.priority) == (2, [4], {"b": 2}, 5)
     parents = {it.id: it.headers.get("mortarmq-parent") for it in queues.client.peek("django.default")}
     assert [parents[it] for it in (parent.id, *ids)] == [None, parent.id, parent.id]
+
+
+def test_a_failure_after_a_step_is_no_death_in_the_former_last_attempt(tasks, configure, finished):
+    queues = configure(max_attempts=2)
+    tasks.fail_once_in_each_step.enqueue()
+    queues.drain(skip_delays=True)
+    assert finished() == ["READY"] * 3 + ["SUCCESSFUL"]
 
 
 def test_a_step_is_refused_in_a_transaction_of_its_job_but_not_of_its_test(tasks, configure):

@@ -98,7 +98,7 @@ def test_a_waiting_job_is_not_due_and_outlives_a_restart(steps):
     assert (steps.result(job)[1], len(steps.lines("enter", job))) == (["x"], 2)
 
 
-def test_results_are_read_once_when_all_jobs_have_ended(steps, proxy):
+def test_results_are_read_only_once_all_jobs_have_ended(steps, proxy):
     steps.serve()
     done = steps.enqueue(text(1), task="child")
     late = steps.enqueue(text(2), task="child", delay_ms=HOUR_MS)
@@ -110,6 +110,8 @@ def test_results_are_read_once_when_all_jobs_have_ended(steps, proxy):
     steps.wait_until_suspended(job)
     steps.change(job, "reschedule?delay_ms=0")
     steps.wait_until_suspended(job, runs=2)
+    (report,) = steps.result(steps.enqueue(op("report", id=job), task="child"))
+    assert (report["ended"], report["total"]) == (1, 2)
     assert sum(b"/jobs/status" in it for it in sent) == 0
 
     steps.change(late, "reschedule?delay_ms=0")

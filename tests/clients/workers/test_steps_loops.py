@@ -99,3 +99,19 @@ def test_a_retry_from_a_step_runs_it_and_the_later_ones_again(steps):
     steps.result(job)
     assert steps.steps_run(job) == ["first", "card", "refund", "card", "last"]
     assert steps.saved(job).keys() == {"first", "card", "last"}
+
+
+def test_a_retry_from_a_step_of_a_round_keeps_the_earlier_rounds(steps):
+    steps.serve()
+    card = op("try", script=[run("card", op("fail", unless="gate"))], catch=[run("refund")], rethrow=True)
+    steps.open()
+    job = steps.enqueue(loop("rounds", 2, run("first"), card, run("last", hold("last"))))
+    steps.wait_until_held(job)
+    (steps.site.directory / "gate").unlink()
+    steps.open("last")
+    assert "$rounds/card" in steps.death(job)["last_error"]
+
+    steps.open()
+    steps.result(steps.enqueue(op("retry", id=job, from_step="$rounds/card"), task="child"))
+    assert steps.result(job) == [2]
+    assert steps.steps_run(job) == ["first", "card", "last", "first", "card", "refund", "card", "last"]

@@ -152,6 +152,17 @@ def divide_all(numbers):
 
 
 @task
+def fail_once_in_each_step():
+    def work(name):
+        calls.append(name)
+        if calls.count(name) == 1:
+            raise RuntimeError(name)
+
+    for name in "abc":
+        step.run(name, work, name)
+
+
+@task
 def step_in_atomic():
     step.run("outside", transaction.atomic(calls.append), "outside")
     with transaction.atomic():
