@@ -160,7 +160,7 @@ def test_a_job_that_outlasts_its_first_lease_begins_a_step_even_on_a_full_disk(s
     shop.assert_done_at_once(job)
 
 
-@pytest.mark.parametrize("names", [["charge"]], ids=["alone"])
+@pytest.mark.parametrize("names", [["charge"], ["charge", "ship", "wrap"]], ids=["alone", "concurrent"])
 @pytest.mark.parametrize("outage", ["down", "frozen"])
 def test_finished_steps_outlast_an_outage_that_is_longer_than_their_lease(shop, outage, names):
     shop.serve()
