@@ -18,9 +18,9 @@ WEIGHTS = {
     "repeat": 1,
     "cursor": 2,
     "reused_name": 0.2,
-    "loop": 2,
-    "together": 2,
-    "race": 2,
+    "loop": 3,
+    "together": 5,
+    "race": 1.5,
     "children": 3,
     "overdue_child": 0.7,
     "follow_up": 0.7,
@@ -30,7 +30,7 @@ WEIGHTS = {
 _NESTING = {"attempt", "repeat", "cursor", "loop", "together"}
 _PAUSING = {"sleep", "sleep_until", "children", "overdue_child"}
 _DEPTH_MAX = 3
-_POINTS = range(4, 21)
+_POINTS = range(4, 25)
 _FLAGS = ("fails", "writes", "rethrows", "settles", "cancels", "drifts", "in_transaction")
 
 Op = dict
@@ -96,7 +96,7 @@ class _Generator:
 
     def program(self) -> Op:
         self._numbers = itertools.count()
-        if self._chance(0.03):
+        if self._chance(0.015):
             return {"in_transaction": True, "body": [self._op("run", writes=True), *self._body(_Context(), 1, 2)]}
 
         body = self._body(_Context(), 1, 4)
