@@ -83,6 +83,23 @@ def test_a_sibling_does_not_go_past_an_error(steps, combinator):
     assert steps.steps_run(job).count("bad") == len(steps.lines("enter", job))
 
 
+ERROR_BESIDE_PAUSE = op("together", script=[op("try", script=[CARD]), seq(op("work", ms=200), pause())])
+
+
+def test_a_suspension_by_a_sibling_does_not_repeat_a_failed_step(steps):
+    steps.serve()
+    job = steps.enqueue(ERROR_BESIDE_PAUSE)
+    assert resume(steps, job)[0][0]["error"] == "CodedError"
+    assert steps.steps_run(job) == ["card"]
+
+
+def test_an_error_that_was_kept_for_a_resume_is_still_retried(steps):
+    steps.serve()
+    job = steps.enqueue(ERROR_BESIDE_PAUSE, op("fail_once", mark="failed"))
+    resume(steps, job)
+    assert steps.steps_run(job) == ["card", "card"]
+
+
 def test_the_winner_of_a_race_stays(steps):
     steps.serve()
     slow, fast = run("slow", op("work", ms=300), value="slow"), run("fast", value="fast")

@@ -41,6 +41,7 @@ class AttemptSteps(Steps):
     def __init__(self, execution: Execution) -> None:
         super().__init__(SavedValues(execution))
         self._execution = execution
+        self.is_retry = execution.message.cause in ("nacked", "redriven")
         self._client = execution.host.client
         self._pauses: set[OpenStep] = set()
         """The sleeps and waits that would suspend the job if no other step were open."""

@@ -45,6 +45,8 @@ class Unsaved(NamedTuple):
     origin: Origin | None
     """`None` for a wait without an error, which any step goes past."""
     is_canceled: bool = False
+    keep: Callable[[], None] | None = None
+    """Puts it for a resume, which must not repeat the step although the function has not gone past it."""
 
 
 class Steps(ABC):
@@ -61,6 +63,8 @@ class Steps(ABC):
         self.refusal: Reject | None = None
         self.saved_errors: dict[int, tuple[str, Exception]] = {}
         """The errors that every later run gets too, by `id`, each with the name of its step."""
+        self.is_retry = False
+        """Whether this run follows a failure, as opposed to a suspension or the death of a worker."""
         self.longest_call = 0.0
         """The seconds that the slowest function of a step has taken."""
         self._unsaved: list[Unsaved] = []
@@ -129,12 +133,18 @@ class Steps(ABC):
         return refusal
 
     def save_later(
-        self, name: str, put: Callable[[], None], error: Exception | None, *, is_canceled: bool = False
+        self,
+        name: str,
+        put: Callable[[], None],
+        error: Exception | None,
+        *,
+        is_canceled: bool = False,
+        keep: Callable[[], None] | None = None,
     ) -> None:
         """Call it in the branch of the step, just before the function gets its result."""
         with self._lock:
             origin = Origin(error, (it.branch for it in self.open)) if error is not None or is_canceled else None
-            self._unsaved.append(Unsaved(name, put, origin, is_canceled))
+            self._unsaved.append(Unsaved(name, put, origin, is_canceled, keep))
 
     async def go_past(self, step: OpenStep) -> None:
         """Precedes each step. None may act on an error that a later run might not get."""
@@ -161,6 +171,13 @@ class Steps(ABC):
                     self._passed += result.origin is not None
                 else:
                     self._unsaved.append(result)
+
+    async def keep_unsaved(self, step: OpenStep) -> None:
+        """Precedes a suspension, once no step is open."""
+        if keeps := [it.keep for it in self._unsaved if it.keep]:
+            for keep in keeps:
+                keep()
+            await step.offload(self.values.flush)
 
     def finish(self) -> None:
         """Waits for the steps that outlast the function. They would not be saved, and could overlap their retries."""

@@ -120,9 +120,11 @@ class OpenStep:
             self.steps.refuse(error)
         self.steps.end(self)
 
-        # A suspension would cancel the steps that are gathered with this one.
-        while kind is Suspension and self.steps.suspension() and self.steps.open:
-            await self.sleep(POLL_INTERVAL)
+        if kind is Suspension and self.steps.suspension():
+            # A suspension would cancel the steps that are gathered with this one.
+            while self.steps.open:
+                await self.sleep(POLL_INTERVAL)
+            await self.steps.keep_unsaved(self)
 
     async def find(self, kind: str, *, is_last: bool = True) -> Any:
         """Returns the tagged form of what an earlier run has saved, or `MISSING`.
@@ -141,7 +143,9 @@ class OpenStep:
 
     async def read(self, name: str) -> Any:
         values = self.steps.values
-        return values.get(name) if values.is_known(name) else await self.offload(values.get, name)
+        saved = values.get(name) if values.is_known(name) else await self.offload(values.get, name)
+        is_tentative = isinstance(saved, dict) and saved.get("$step") == "error" and "tentative" in saved
+        return MISSING if is_tentative and self.steps.is_retry else saved
 
     async def replay(self, saved: dict[str, Any]) -> None:
         """Returns when it is the turn of a saved result."""

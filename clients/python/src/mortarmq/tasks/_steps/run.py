@@ -53,25 +53,41 @@ async def fail(step: OpenStep, error: Exception) -> Ending:
     # A handler may change the error.
     record = {"$step": "error", **encode_error(error)}
 
-    def put() -> None:
+    await steps.order.place(step, None, has_failed=True)
+    await steps.order.take_turn(step)
+    return _defer(step, error, record)
+
+
+def _defer(step: OpenStep, error: Exception, record: dict[str, Any]) -> Ending:
+    steps = step.steps
+
+    def put_as(form: dict[str, Any]) -> None:
         restored = restore_error(step.name, record)
         if not isinstance(restored, type(error)):
             raise cannot_restore(step.name, f"another class has the name {type(error).__qualname__}")
         try:
-            steps.put(step.name, step.ordered(record))
+            steps.put(step.name, step.ordered(form))
         except Reject as problem:
             raise cannot_restore(step.name, problem) from None
+
+    def put() -> None:
+        put_as(record)
         steps.saved_errors[id(error)] = (step.name, error)
 
-    await steps.order.place(step, None, has_failed=True)
-    await steps.order.take_turn(step)
-    steps.save_later(step.name, put, error)
+    def keep() -> None:
+        # Nothing has acted on the error yet, so it is safe to repeat a step whose error cannot be saved.
+        with suppress(Reject):
+            put_as(record | {"tentative": True})
+
+    steps.save_later(step.name, put, error, keep=keep)
     return Ending(error=error)
 
 
 async def replay_error(step: OpenStep, saved: dict[str, Any]) -> Ending:
     error = restore_error(step.name, saved)
     await step.replay(saved)
+    if saved.pop("tentative", False):
+        return _defer(step, error, saved)
     step.steps.saved_errors[id(error)] = (step.name, error)
     return Ending(error=error)
 
