@@ -2,6 +2,7 @@
 
 import os
 import signal
+import sys
 import time
 from contextlib import closing
 
@@ -32,6 +33,14 @@ class Shop:
 
     def serve(self, *flags: object, lease_s: int = LEASE_S, **options) -> Worker:
         return self.site.start(*flags, program="outages", lease_s=lease_s, **self._variables, **options)
+
+    def consume(self) -> Worker:
+        """Starts a plain worker, and returns when it has handled a message."""
+        self.site.create_topic("mail")
+        command = [sys.executable, "consumer.py"] if self.site.language == "python" else ["node", "consumer.mjs"]
+        worker = self.site.run(command, {"LEASE_S": str(LEASE_S)})
+        self.site.wait_for_end(self.site.enqueue("mail", "first"))
+        return worker
 
     def hold(self, *files: str) -> None:
         for file in files:
@@ -107,9 +116,10 @@ def shop(style, tmp_path, node, proxy, disk):
 
 
 @both_languages
-def test_a_woken_worker_does_not_start_a_job_whose_lease_has_expired(shop):
+@pytest.mark.parametrize("start", [Shop.serve, Shop.consume], ids=["tasks", "plain"])
+def test_a_woken_worker_does_not_start_a_job_whose_lease_has_expired(shop, start):
     """Only the poll that is open during the stall can lease the job, so the test repeats until one has."""
-    stalled = shop.serve()
+    stalled = start(shop)
 
     def lease_during_stall():
         stalled.process.send_signal(signal.SIGSTOP)
