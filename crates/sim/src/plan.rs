@@ -171,6 +171,8 @@ settings! {
     move_tasks = 0;
     /// Whether a client routes through exchanges, to four queues of its own. Needs apply version 3.
     routing = 0;
+    /// Whether jobs start children and wait for them, on two queues of their own.
+    parents = 0;
     /// Additional machines, up to a total of seven. If there are any, an operator keeps adding and removing nodes.
     spare_nodes = 0;
     /// Typical time between two of that operator's requests, in milliseconds.

@@ -188,6 +188,8 @@ pub const RARE_STATES: &[&str] = &[
     "job rescheduled",
     "result returned",
     "saved value read",
+    "start of children repeated",
+    "parent woken",
     "job postponed",
     "start from a checkpoint",
     "recovery interrupted",

@@ -388,6 +388,12 @@ pub enum Mutant {
     StepKeepsAttempts,
     /// A job that was canceled after its run is delivered again (P6).
     CanceledChildResumes,
+    /// A repeated start stores its children again (P3).
+    StartRepeated,
+    /// A parent wakes when the last of its children ends, although others have not.
+    WakeIgnoresSiblings,
+    /// A wait is not recorded, so nothing wakes its parent.
+    WaitForgotten,
 }
 
 impl Mutant {

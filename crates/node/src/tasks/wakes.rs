@@ -10,7 +10,7 @@ use mortarmq_shard::command::Wake;
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::parents::{JobRun, Parent};
 use mortarmq_shard::{Command, LedgerEffect, State};
-use mortarmq_types::{MonotonicTime, Partition, Seq, TopicIncarnation};
+use mortarmq_types::{MonotonicTime, Partition, Seq, TopicIncarnation, mutant};
 
 use crate::base::Base;
 use crate::engine::Engine;
@@ -114,6 +114,7 @@ fn last_unfinished(base: &Base, jobs: &[JobRun], steps: &mut usize) -> Option<(T
             if status.is_ok_and(|status| !status.state.has_ended()) {
                 return Some((run.topic, run.partition, seq));
             }
+            mutant!(WakeIgnoresSiblings, return None);
         }
     }
     None

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use mortarmq_types::{DeliveryId, GroupId, Partition, Seq};
+use mortarmq_types::{DeliveryId, GroupId, Mutant, Partition, Seq, mutant};
 
 use super::{change_job, publish, settle};
 use crate::command::{JobAction, PublishBatch, Settle, SettleItem, SettleKind, StartStep, Wake};
@@ -25,7 +25,8 @@ pub(super) fn start(
     let own_topic = state.groups[&group].topic;
     let parents = &state.topics[&own_topic].parents;
 
-    let last = parents.last_starts.get(&parent);
+    let mut last = parents.last_starts.get(&parent);
+    mutant!(StartRepeated, last = None);
     if last.is_some_and(|(delivery, number)| *delivery == item.first_delivery && *number >= step.number) {
         return Ok(Outcome::Settled(vec![SettleCode::Again]));
     }
@@ -81,7 +82,7 @@ pub(super) fn delay_of_wait(state: &State, group: GroupId, delay_ms: u64, jobs: 
 
 /// Records that a job which this delivery has just postponed waits for others.
 pub(super) fn begin_wait(state: &mut State, parent: Parent, delivery: DeliveryId, jobs: &[JobRun]) {
-    if has_room(state, parent.group, jobs) {
+    if has_room(state, parent.group, jobs) && !Mutant::WaitForgotten.is_on() {
         let parents = state.parents_mut(parent.group);
         parents.waiting.insert(parent, delivery);
         parents.set_step(parent, WAIT.to_owned(), jobs.into());

@@ -7,6 +7,7 @@ pub(crate) mod inspector;
 pub(crate) mod jobs;
 pub(crate) mod move_tasks;
 pub(crate) mod operator;
+pub(crate) mod parents;
 pub(crate) mod producer;
 pub(crate) mod results;
 pub(crate) mod router;

@@ -9,9 +9,8 @@ mod checks;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_node::{
-    AdminOperation, Call, CallResponse, CatalogChange, Failure, GroupName, Receive, Received, Settings, Settlement,
+    AdminOperation, Call, CallResponse, CatalogChange, Failure, Receive, Received, Settings, Settlement,
 };
-use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::record::{NewRecord, Record};
 use mortarmq_shard::{
     EndMoveTask, IdempotencyKey, LeaseStyle, MoveTask, MoveTaskStatus, Profile, PublishExtras, PublishRun,
@@ -128,17 +127,10 @@ impl World {
         };
         self.move_tasks.is_receiving[queue] = true;
         let receive = Receive {
-            group: GroupName { topic, name: QUEUE_GROUP.to_owned() },
-            holder: self.calls.new_holder(),
             max_messages: if queue == DEAD && !self.is_healing { 2 } else { 10 },
-            max_bytes: 0,
-            wait_ms: 0,
             lease_ms: Some(if self.is_healing { 5_000 } else { *self.move_tasks.rng.pick(&[0, 100, 500]) }),
-            partition: None,
             style: LeaseStyle::Visibility,
-            keeps_order: false,
-            worker: None,
-            among: Vec::new(),
+            ..self.plain_receive(topic)
         };
         self.call(Caller::MoveTaskClient(MoveTaskCall::Receive { queue }), Call::Receive(receive));
     }

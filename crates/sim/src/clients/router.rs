@@ -8,12 +8,9 @@ mod topology;
 
 use std::collections::BTreeSet;
 
-use mortarmq_node::{Call, CallResponse, GroupName, Receive, Received, Settlement};
-use mortarmq_shard::queue::QUEUE_GROUP;
+use mortarmq_node::{Call, CallResponse, Receive, Received, Settlement};
 use mortarmq_shard::record::{NewRecord, Record};
-use mortarmq_shard::{
-    LeaseStyle, NewRoute, PublishRun, PublishRunBuilder, RecordSizes, RouteResult, Routed, SettleKind, Times,
-};
+use mortarmq_shard::{NewRoute, PublishRun, PublishRunBuilder, RecordSizes, RouteResult, Routed, SettleKind, Times};
 use mortarmq_types::TopicIncarnation;
 use mortarmq_util::Rng;
 
@@ -165,17 +162,9 @@ impl World {
 
     fn receive_routed(&mut self, queue: usize) {
         let receive = Receive {
-            group: GroupName { topic: self.router.topics[queue], name: QUEUE_GROUP.to_owned() },
-            holder: self.calls.new_holder(),
             max_messages: if self.is_healing { 50 } else { 4 },
-            max_bytes: 0,
-            wait_ms: 0,
             lease_ms: Some(if self.is_healing { 5000 } else { 500 }),
-            partition: None,
-            style: LeaseStyle::default(),
-            keeps_order: false,
-            worker: None,
-            among: Vec::new(),
+            ..self.plain_receive(self.router.topics[queue])
         };
         self.router_calls(RouterCall::Receive { queue }, Call::Receive(receive));
     }

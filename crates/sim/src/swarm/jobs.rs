@@ -1,8 +1,8 @@
-//! Plan generation for cancels, reschedules, postponements and task workers. It uses a separate RNG stream, so other plans are unaffected.
+//! Plan generation for cancels, reschedules, postponements, task workers and parents. It uses a separate RNG stream, so other plans are unaffected.
 
 use mortarmq_util::Rng;
 
-use crate::plan::Settings;
+use crate::plan::{FaultKind, Part, Plan, Settings};
 
 /// Adds them to seven plans in sixteen.
 pub(super) fn add(settings: &mut Settings) {
@@ -24,4 +24,18 @@ pub(super) fn add_workers(settings: &mut Settings) {
     let mut rng = Rng::stream(settings.seed, 112);
     settings.workers_percent = *rng.pick(&[50, 100]);
     settings.job_changes_percent = settings.job_changes_percent.max(10);
+}
+
+/// Adds jobs with children to one plan in four.
+pub(super) fn add_parents(plan: &mut Plan) {
+    if !matches!(plan.settings.seed % 256, 160..224) {
+        return;
+    }
+    plan.settings.parents = 1;
+
+    // A parent needs its record and its history, and a single node can repair neither.
+    if plan.settings.nodes == 1 {
+        let is_lost = |part| matches!(part, Part::Segment | Part::Index | Part::Ledger);
+        plan.faults.retain(|fault| !matches!(fault.kind, FaultKind::Rot { part, .. } if is_lost(part)));
+    }
 }

@@ -78,6 +78,8 @@ pub(crate) enum Event {
     LookResumed { connection: ConnectionId, era: u64, member: MemberId, owed: Vec<DeliveryId> },
     /// The client of move tasks takes its next step.
     MoveTaskClient,
+    /// The workers of parents and children poll.
+    Parents,
     /// The routing client takes its next step.
     Router,
     /// The operator who changes the membership looks at the cluster.

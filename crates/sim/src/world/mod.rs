@@ -48,6 +48,7 @@ use crate::clients::consumer::Consumer;
 use crate::clients::jobs::Jobs;
 use crate::clients::move_tasks::MoveTaskClient;
 use crate::clients::operator::Operator;
+use crate::clients::parents::Parents;
 use crate::clients::producer::Producer;
 use crate::clients::results::Results;
 use crate::clients::router::Router;
@@ -82,6 +83,7 @@ pub(crate) struct World {
     pub(crate) amqp: Amqp,
     pub(crate) operator: Operator,
     pub(crate) move_tasks: MoveTaskClient,
+    pub(crate) parents: Parents,
     pub(crate) router: Router,
     resizer: resize::Resizer,
     backups: backup::Backups,

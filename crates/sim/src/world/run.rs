@@ -99,6 +99,7 @@ impl World {
                 self.look_resumed(connection, era, member, &owed);
             }
             Event::MoveTaskClient => self.move_task_client_acts(),
+            Event::Parents => self.parents_act(),
             Event::Router => self.router_acts(),
             Event::Resize => self.resize(),
             Event::Amqp { client } => self.amqp_acts(client),
@@ -218,6 +219,7 @@ impl World {
                     self.compare_copies(node);
                     self.check_move_tasks(node);
                     self.check_routes(node);
+                    self.check_parents(node);
                 }
                 let Some(process) = &self.nodes[self.next_in_use(0)].process else { return };
                 let lost = self.topics.end_missing(|id| process.node.shard().state().topics.contains_key(&id));

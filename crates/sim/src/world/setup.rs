@@ -19,6 +19,7 @@ use crate::clients::consumer::Consumer;
 use crate::clients::jobs::Jobs;
 use crate::clients::move_tasks::MoveTaskClient;
 use crate::clients::operator::Operator;
+use crate::clients::parents::Parents;
 use crate::clients::producer::Producer;
 use crate::clients::results::Results;
 use crate::clients::router::Router;
@@ -59,6 +60,7 @@ impl World {
             amqp: Amqp::new(Rng::stream(seed, 205)),
             operator: Operator::default(),
             move_tasks: MoveTaskClient::new(Rng::stream(seed, 81)),
+            parents: Parents::new(Rng::stream(seed, 113)),
             router: Router::new(Rng::stream(seed, 200)),
             resizer: Resizer::new(Rng::stream(seed, 91)),
             backups: Backups::new(Rng::stream(seed, 92)),
@@ -115,6 +117,9 @@ impl World {
         }
         if self.settings.move_tasks > 0 {
             self.at(5000, Event::MoveTaskClient);
+        }
+        if self.settings.parents > 0 {
+            self.at(5000, Event::Parents);
         }
         if self.settings.routing > 0 {
             self.at(5000, Event::Router);

@@ -109,6 +109,19 @@ fn seeds_with_task_workers_detect_a_save_without_a_lease() {
     assert!(failures.any(|text| text.contains("no live lease has saved")));
 }
 
+#[test]
+fn seeds_with_parents_detect_bugs_in_starts_and_waits() {
+    for (mutant, expected) in [
+        (Mutant::StartRepeated, "started its children twice"),
+        (Mutant::WakeIgnoresSiblings, "woke before its children had ended"),
+        (Mutant::WaitForgotten, "a group of parents has"),
+    ] {
+        mutants::choose(Some(mutant));
+        let mut failures = (160..170).filter_map(|seed| play(&draw(seed), Keep::default()).failure);
+        assert!(failures.any(|text| text.contains(expected)), "no seed detects {}", mutant.name());
+    }
+}
+
 const LIMIT_BUGS: [(Mutant, u64, &str); 3] = [
     (Mutant::LeaseLimitExceeded, 33, "but max_leases is"),
     (Mutant::KeyLimitSparesRetries, 1010, "but max_leases_per_key is"),

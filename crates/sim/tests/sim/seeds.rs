@@ -30,6 +30,12 @@ fn guarantees_hold_for_task_workers() {
 }
 
 #[test]
+fn guarantees_hold_for_parents() {
+    let tally = play_seeds(&AtomicU64::new(160), 162);
+    assert!(tally.reached.contains_key("parent woken"));
+}
+
+#[test]
 fn guarantees_hold_in_every_seed() {
     let seeds = seeds();
     let next = AtomicU64::new(seeds.start);

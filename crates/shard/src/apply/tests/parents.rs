@@ -1,7 +1,10 @@
 //! Tests of parents: one set of children, wakes, the retention of results, and ties.
 
+use std::collections::BTreeMap;
+
 use mortarmq_delivery::JobState;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
+use mortarmq_util::Rng;
 
 use super::routes::topic;
 use super::{Bench, Shard, TOPIC};
@@ -10,6 +13,7 @@ use crate::command::{
     SettleKind, StartStep, Take, Trim, Wake,
 };
 use crate::family::MoveError;
+use crate::ledger::SaveEvent;
 use crate::parents::{JobRun, Parent};
 use crate::record::NewRecord;
 use crate::settings::{Defaults, Setting};
@@ -103,6 +107,13 @@ impl Family {
     }
 }
 
+fn drop_round(number: u32) -> SettleKind {
+    SettleKind::Save {
+        values: vec![SaveEvent::Drop { number, prefix: "round/" }.encode().unwrap()],
+        is_advanced: false,
+    }
+}
+
 #[test]
 fn p3_children_start_once_for_as_long_as_the_lease_lives() {
     let mut family = Family::at(6);
@@ -183,6 +194,23 @@ fn p4_death_of_the_parent_restarts_the_retention_of_results() {
 }
 
 #[test]
+fn drop_frees_the_results_of_earlier_starts_only() {
+    let mut family = Family::at(6);
+    family.start(1, "round/a");
+    family.settle(drop_round(2));
+    family.start(3, "round/a");
+
+    family.settle(drop_round(2));
+    family.settle(SettleKind::Postpone { delay_ms: 1000 * HOUR_MS });
+    assert_eq!(family.history_after(100 * HOUR_MS), 3, "a late copy of the drop spares the second start");
+
+    family.history_after(900 * HOUR_MS);
+    family.resume();
+    family.settle(drop_round(1));
+    assert_eq!(family.history_after(0), 5);
+}
+
+#[test]
 fn topics_stay_tied_while_a_parent_is_unsettled() {
     let mut family = Family::at(6);
     family.start(1, "a");
@@ -195,4 +223,88 @@ fn topics_stay_tied_while_a_parent_is_unsettled() {
 
     family.settle(SettleKind::Ack);
     assert_eq!(family.bench.outcome(untie(TOPIC)), Outcome::Done);
+}
+
+/// What the commands so far must have made of the parent.
+#[derive(Default)]
+struct Model {
+    is_suspended: bool,
+    /// The number of the latest start under the current lease.
+    last_start: u32,
+    children: u64,
+    /// The first job whose result each step, or the latest wait, keeps.
+    kept: BTreeMap<&'static str, u64>,
+    /// The wake of every wait so far, and whether the last one has suspended the job.
+    wakes: Vec<Command>,
+    is_waiting: bool,
+}
+
+impl Model {
+    fn run(&mut self, family: &mut Family, rng: &mut Rng) {
+        let number = (self.last_start + rng.below(3) as u32).saturating_sub(1).max(1);
+        match rng.below(6) {
+            0..3 => {
+                let name = *rng.pick(&["a", "round/a", "round/b"]);
+                let is_new = matches!(family.start(number, name), Outcome::PublishedBatch(_));
+                assert_eq!(is_new, number > self.last_start);
+                if is_new {
+                    self.kept.insert(name, self.children + 1);
+                    (self.last_start, self.children) = (number, self.children + 2);
+                }
+            }
+            3 => {
+                family.settle(drop_round(number));
+                let is_late = number < self.last_start;
+                self.kept.retain(|name, _| is_late || *name == "a");
+            }
+            4 => {
+                self.wakes.push(family.wait(HOUR_MS));
+                self.kept.insert("wait", 1);
+                (self.is_suspended, self.is_waiting) = (true, true);
+            }
+            _ => {
+                family.settle(SettleKind::Postpone { delay_ms: HOUR_MS });
+                (self.is_suspended, self.is_waiting) = (true, false);
+            }
+        }
+    }
+
+    fn stay_suspended(&mut self, family: &mut Family, rng: &mut Rng) {
+        if self.wakes.is_empty() || rng.one_in(4) {
+            family.history_after(HOUR_MS);
+            self.is_suspended = false;
+        } else {
+            let wake = self.wakes.len().saturating_sub(rng.between(1, 2) as usize);
+            family.bench.outcome(self.wakes[wake].clone());
+            self.is_suspended = !(self.is_waiting && wake + 1 == self.wakes.len());
+        }
+
+        if !self.is_suspended {
+            family.resume();
+            self.last_start = 0;
+        }
+    }
+}
+
+#[test]
+fn random_starts_drops_and_waits_follow_the_model() {
+    for seed in 0..100 {
+        let (mut family, mut model, mut rng) = (Family::at(6), Model::default(), Rng::new(seed));
+        for _ in 0..30 {
+            if model.is_suspended {
+                model.stay_suspended(&mut family, &mut rng)
+            } else {
+                model.run(&mut family, &mut rng)
+            }
+
+            let first_kept = family.bench.shard.state().first_kept_for_parents(CHILDREN, Partition::ZERO);
+            assert_eq!(first_kept.map(Seq::get), model.kept.values().min().copied(), "seed {seed}");
+            assert_eq!(family.children(), model.children, "seed {seed}");
+            assert_eq!(
+                family.state(),
+                if model.is_suspended { JobState::Delayed } else { JobState::Leased },
+                "seed {seed}"
+            );
+        }
+    }
 }

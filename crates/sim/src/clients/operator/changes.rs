@@ -191,6 +191,21 @@ fn group_settings(group: &GroupPlan, rng: &mut Rng) -> Settings {
     ])
 }
 
+/// The creation of a topic with its queue.
+pub(crate) fn new_queue(name: &str, settings: Settings) -> CatalogChange {
+    CatalogChange::CreateTopic {
+        name: name.to_owned(),
+        settings,
+        queue: Settings::new(),
+        omits_queue: false,
+        owner: None,
+        schema: None,
+        link: None,
+        profile: None,
+        is_routed: false,
+    }
+}
+
 pub(crate) fn settings<const N: usize>(values: [(Setting, u64); N]) -> Settings {
     values.into_iter().map(|(setting, value)| (setting.key().to_owned(), setting.show(value))).collect()
 }

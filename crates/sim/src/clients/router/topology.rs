@@ -5,12 +5,12 @@
 
 use std::ops::Range;
 
-use mortarmq_node::{AdminOperation, Call, CatalogChange, Outcome, Settings};
+use mortarmq_node::{AdminOperation, Call, CatalogChange, Outcome};
 use mortarmq_shard::exchange::{Binding, Destination, ExchangeDefinition, ExchangeSettings, ExchangeType};
 use mortarmq_shard::{ExchangeCommand, Setting};
 
 use super::RouterCall;
-use crate::clients::operator::changes::settings;
+use crate::clients::operator::changes::{new_queue, settings};
 use crate::world::{Replied, World};
 
 /// One binding, as the client has seen it.
@@ -126,17 +126,7 @@ fn create_queue(queue: usize, partitions: u64) -> CatalogChange {
         settings.insert("dead_letter_exchange".to_owned(), DEAD_LETTER_EXCHANGE.into());
     }
 
-    CatalogChange::CreateTopic {
-        name: QUEUES[queue].to_owned(),
-        settings,
-        queue: Settings::new(),
-        omits_queue: false,
-        owner: None,
-        schema: None,
-        link: None,
-        profile: None,
-        is_routed: false,
-    }
+    new_queue(QUEUES[queue], settings)
 }
 
 pub(super) const EXCHANGE: &str = "events";

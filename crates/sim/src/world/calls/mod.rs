@@ -6,9 +6,12 @@ mod checks;
 use std::collections::BTreeMap;
 
 use mortarmq_node::{
-    Call, CallCounts, CallReply, CallResponse, ErrorCode, Failure, Now, Outcome, QueryReply, Receive, UnfinishedCall,
+    Call, CallCounts, CallReply, CallResponse, ErrorCode, Failure, GroupName, Now, Outcome, QueryReply, Receive,
+    UnfinishedCall,
 };
-use mortarmq_types::{CommitIndex, MemberId, MonotonicTime, Position};
+use mortarmq_shard::LeaseStyle;
+use mortarmq_shard::queue::QUEUE_GROUP;
+use mortarmq_types::{CommitIndex, MemberId, MonotonicTime, Position, TopicIncarnation};
 use mortarmq_util::Rng;
 
 use super::World;
@@ -17,6 +20,7 @@ use super::fleet::HostInput;
 use crate::clients::inspector::Inspection;
 use crate::clients::move_tasks::MoveTaskCall;
 use crate::clients::operator::limits::GroupCall;
+use crate::clients::parents::ParentCall;
 use crate::clients::router::RouterCall;
 use checks::Available;
 
@@ -57,6 +61,7 @@ pub(crate) enum Caller {
         change: usize,
     },
     MoveTaskClient(MoveTaskCall),
+    Parents(ParentCall),
     Router(RouterCall),
     Group(GroupCall),
     Inspector(Inspection),
@@ -119,6 +124,23 @@ impl World {
     pub(crate) fn any_node(&mut self) -> usize {
         let node = usize::try_from(self.calls.rng.below(self.nodes.len() as u64)).expect("few");
         self.next_in_use(node)
+    }
+
+    /// A receive of one message from a topic's queue, without a wait.
+    pub(crate) fn plain_receive(&mut self, topic: TopicIncarnation) -> Receive {
+        Receive {
+            group: GroupName { topic, name: QUEUE_GROUP.to_owned() },
+            holder: self.calls.new_holder(),
+            max_messages: 1,
+            max_bytes: 0,
+            wait_ms: 0,
+            lease_ms: None,
+            partition: None,
+            style: LeaseStyle::Plain,
+            keeps_order: false,
+            worker: None,
+            among: Vec::new(),
+        }
     }
 
     /// Sends a call to any node, and returns its id. The caller gets exactly one reply.
@@ -288,6 +310,7 @@ impl World {
             Caller::Job { change } => self.job_changed(change, &replied),
             Caller::Link { change } => self.link_changed(change, &replied.reply),
             Caller::Group(call) => self.group_changed(call, &replied),
+            Caller::Parents(call) => self.parents_replied(call, replied),
             Caller::Router(call) => self.router_replied(call, replied),
             Caller::MoveTaskClient(call) => self.move_task_client_replied(call, replied.reply.result),
             Caller::Client(Client::Script) | Caller::Nobody => {}
