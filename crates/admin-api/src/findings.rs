@@ -87,6 +87,8 @@ pub enum FindingKind {
     NoConsumer,
     /// A job waits for a child that will not end without an operator.
     StuckParent,
+    /// Requests need two topics in one shard, and neither could move.
+    FailedMove,
     /// The schedule of a task adds jobs, and no worker declares the task.
     OrphanSchedule,
     /// Dead letters stay.

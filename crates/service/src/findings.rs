@@ -1,5 +1,5 @@
 //! The findings of the whole cluster: those that each shard has about its topics, the parents whose children are stalled in any shard,
-//! and the shards that lack replicas.
+//! the moves that have failed, and the shards that lack replicas.
 
 use std::collections::BTreeSet;
 
@@ -21,6 +21,8 @@ impl Queue {
             tokio::join!(self.topic_findings(caller, is_partial), self.query(caller, queries::Shards {}));
         let Ok(view) = &mut reply.result else { return reply };
 
+        view.add(FindingsView::of(self.failed_moves(caller)));
+
         match shards.result {
             Ok(shards) if shards.shards.iter().any(|shard| shard.missing_replicas > 0) => {
                 let nodes = self.query(caller, queries::Nodes {}).await.result.ok();
@@ -32,6 +34,20 @@ impl Queue {
             Err(failure) => reply.result = Err(failure),
         }
         reply
+    }
+
+    fn failed_moves(&self, caller: &Caller) -> Vec<Finding> {
+        let Some(placement) = self.backend.placement() else { return Vec::new() };
+
+        let failed =
+            placement.failed_ties().into_iter().map(|(rows, reason)| (rows.map(|row| &row.permit.name), reason));
+        let visible = failed.filter(|(names, _)| names.iter().all(|name| caller.require_visible(name).is_ok()));
+        let finding = |([topic, beside], reason): ([&String; 2], &str)| {
+            let detail = format!("requests need it in one shard with {beside}, and neither can move: {reason}");
+            let remedy = format!("remove that cause; then: mortarmq topics move {topic} --beside {beside}");
+            Finding { topic: Some(topic.clone()), ..Finding::new(FindingKind::FailedMove, detail, remedy) }
+        };
+        visible.map(finding).collect()
     }
 
     async fn topic_findings(&self, caller: &Caller, is_partial: bool) -> QueryReply<FindingsView> {

@@ -24,7 +24,7 @@ pub enum Subcode {
     SchemaIncompatible,
     /// the request used plain HTTP on a listener that requires TLS
     TlsRequired,
-    /// the request ties topics of different shards, and the broker is moving them into one
+    /// the request ties topics of different shards, which the broker has yet to move into one
     TopicsMoving,
 }
 

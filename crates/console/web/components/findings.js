@@ -33,6 +33,7 @@ const KINDS = {
   old_lease: ["Old lease", "warn"],
   no_consumer: ["No consumer", "warn"],
   stuck_parent: ["Stuck parent", "warn"],
+  failed_move: ["Failed move", "warn"],
   orphan_schedule: ["Schedule without a worker", "warn"],
   dead_letters: ["Dead letters", "warn"],
   paused: ["Paused", "warn"],
@@ -187,6 +188,7 @@ function taskRemedies({ kind, job_id, child_id }, task) {
 /** The labels and addresses of the pages where one acts. @type {(finding: Finding, hasShards: boolean) => [string, string][]} */
 function remedies({ kind, topic, group, partition, sequence }, hasShards) {
   if (kind === "missing_replicas" && !hasShards) return [["Open the runbook", runbookUrl(RUNBOOKS.node[0])]];
+  if (kind === "failed_move") return [["Open the shards", "#/shards"]];
   if (!topic) {
     return [
       ["Open the shards", "#/shards"],

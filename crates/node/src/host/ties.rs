@@ -234,7 +234,8 @@ impl Tie {
             None => {}
             Some(Decision::Aborted(reason)) if self.aborted.is_some() => {
                 let text = format!("the request ties topics of different shards, and neither can move: {reason}");
-                self.step = Step::Failed(cannot_move(text), now.after_ms(self.backoff_ms));
+                self.step =
+                    Step::Failed(cannot_move(text).with_subcode(Subcode::TopicsMoving), now.after_ms(self.backoff_ms));
                 self.backoff_ms = BACKOFF_MS_MAX.min(2 * self.backoff_ms);
                 self.aborted = None;
             }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use mortarmq_types::{MoveId, ShardId};
 use serde::{Deserialize, Serialize};
 
-use super::Placement;
+use super::{Placement, TopicRow};
 use crate::family::{Entity, Key};
 
 /// A request to move a family.
@@ -69,6 +69,25 @@ impl Placement {
     #[must_use]
     pub const fn moves(&self) -> &BTreeMap<MoveId, MoveRow> {
         &self.moves
+    }
+
+    /// The pairs of topics that are still apart although each has tried to join the other, with the reason of the later failure.
+    #[must_use]
+    pub fn failed_ties(&self) -> Vec<([&TopicRow; 2], &str)> {
+        let mut latest = BTreeMap::new();
+        for (id, row) in &self.moves {
+            if let (Entity::Topic(topic), Some(Entity::Topic(beside))) = (&row.entity, &row.beside) {
+                latest.insert((*topic, *beside), (*id, &row.decision));
+            }
+        }
+
+        let failed = latest.iter().filter_map(|(&(topic, beside), (id, decision))| {
+            let (earlier, Some(Decision::Aborted(_))) = latest.get(&(beside, topic))? else { return None };
+            let Some(Decision::Aborted(reason)) = decision else { return None };
+            let rows = [self.topic_by_id(topic)?, self.topic_by_id(beside)?];
+            (earlier < id && rows[0].shard != rows[1].shard).then_some((rows, reason.as_str()))
+        });
+        failed.collect()
     }
 
     /// The moves without a decision.

@@ -41,6 +41,7 @@ fn describe(WorkerName { protocol, address, user, client }: &WorkerName) -> Stri
 fn row_of_kind(kind: FindingKind, detail: String, command: &str) -> Row {
     match kind {
         FindingKind::MissingReplicas => Row::finding("shards", detail, command),
+        FindingKind::FailedMove => Row::warning("shards", detail, command),
         FindingKind::Blocked | FindingKind::Paused => Row::finding("delivery", detail, command),
         FindingKind::FailingTask | FindingKind::StuckParent => Row::warning("tasks", detail, command),
         FindingKind::OldLease | FindingKind::Unknown => Row::warning("delivery", detail, command),

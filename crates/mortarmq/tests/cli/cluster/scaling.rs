@@ -110,6 +110,31 @@ fn canceled_move_reports_its_reason_and_stops_its_plan() {
 
 #[test]
 #[ignore = "slow"]
+fn topics_that_cannot_join_each_other_are_a_finding() {
+    let folder = tempfile::tempdir().unwrap();
+    let broker = single_with_two_shards(&folder, &["--catch-up-bytes-per-s", "16KiB"]);
+    let http = Api::new(&broker.listen.http);
+    let findings = || http.get("/v1/findings").expect(200).json()["counts"]["failed_move"].clone();
+    broker.rows(&["topics", "create", "new"]);
+    for name in ["old", "new"] {
+        broker.rows(&["pub", name, &"x".repeat(100_000), "--count", "80"]);
+    }
+
+    for (id, topic, beside) in [("1", "new", "old"), ("2", "old", "new")] {
+        assert!(findings().is_null(), "the other topic may still be able to move");
+        let request = json!({"topic": topic, "beside": beside});
+        wait_for(LONG, || (http.post("/v1/cluster/shards/moves", request.clone()).status == 202).then_some(()));
+        broker.rows(&["shards", "cancel", id]);
+    }
+    wait_for(LONG, || (findings() == 1).then_some(()));
+    assert!(broker.run(&["doctor"]).stdout.contains("with new, and neither can move: an operator canceled it"));
+
+    http.topic("new").delete();
+    wait_for(LONG, || findings().is_null().then_some(()));
+}
+
+#[test]
+#[ignore = "slow"]
 fn moves_need_an_admin_and_hide_other_topics() {
     const MOVES: &str = "/v1/cluster/shards/moves";
     let node = Cluster::secured(1, &[]);

@@ -126,6 +126,7 @@ fn stall_of(state: &State, finding: &Finding) -> Option<Stall> {
         FindingKind::MissingReplicas
         | FindingKind::Full
         | FindingKind::StuckParent
+        | FindingKind::FailedMove
         | FindingKind::OrphanSchedule
         | FindingKind::DeadLetters
         | FindingKind::Unknown => return None,
