@@ -6,6 +6,7 @@
 //!
 //! Each module imports only those listed before it:
 //!
+//! - `history`: the summaries of a job's ledger events, which the read pool builds.
 //! - `api`: inputs ([`Request`], [`Query`], [`AdminOperation`]) and [`Output`]s (disk writes, reads, responses, deliveries).
 //! - `base`: the configuration, the state machine, the Raft replica, the clock, the node's role and the output queue.
 //! - `connections`: the order of responses, and subscriptions.
@@ -38,6 +39,7 @@ mod consume;
 mod dead_letters;
 pub mod drive;
 mod engine;
+mod history;
 mod host;
 mod links;
 mod moves;
@@ -63,6 +65,7 @@ pub use base::fence::{ForeignPeer, NodeDisk, PeerFindings};
 pub use calls::CallCounts;
 pub use cluster::peers::{PeerState, PeerView};
 pub use cluster::shards::REPLICAS_PER_NODE_MAX;
+pub use history::{SavedRead, StatusRead};
 pub use host::{Host, HostOutput};
 pub use mortarmq_calls::refusal::{blame_shard, failure, settle_code};
 pub use mortarmq_calls::{
@@ -85,5 +88,4 @@ pub use mortarmq_wire::{ErrorCode, Outcome};
 pub use node::Node;
 pub use node::inspect::Gauges;
 pub use node::recovery::NodeRecovery;
-pub use read::history::{SavedRead, StatusRead};
 pub use waiting::{Diagnosis, Wait, WaitReason};

@@ -28,7 +28,7 @@ use crate::admin::oldest_leases::OldestLeases;
 use crate::admin::queries::PendingRead;
 use crate::admin::tasks::TaskRecords;
 use crate::base::Base;
-use crate::read::history::Histories;
+use crate::history::Histories;
 
 /// Admin state that outlives a leadership.
 #[derive(Debug, Default)]

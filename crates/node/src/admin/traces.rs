@@ -19,7 +19,7 @@ use crate::api::views::trace;
 use crate::base::Base;
 use crate::consume::Consumers;
 use crate::engine::Engine;
-use crate::read::history::unreadable;
+use crate::history::unreadable;
 use crate::read::recent::Stored;
 use crate::waiting::Diagnosis;
 

@@ -19,6 +19,7 @@ use crate::api::catch_up::CatchUpWork;
 use crate::api::config::{Peer, node_of};
 use crate::api::copies::CopyWork;
 use crate::api::reply::{QueryReply, Reply};
+use crate::history::{SavedRead, StatusRead};
 
 /// An action for the driver to execute.
 #[derive(Debug)]
@@ -312,9 +313,9 @@ pub enum ReadJob {
         seq: Seq,
     },
     /// The record of a job, if it is written, and the ledger events that its status needs.
-    Status(crate::read::history::StatusRead),
+    Status(StatusRead),
     /// The values that a job has saved, or the one of a name.
-    Saved(crate::read::history::SavedRead),
+    Saved(SavedRead),
     /// The next entries of a moving family.
     Piece {
         /// An empty chunk for each partition, which says where to continue.

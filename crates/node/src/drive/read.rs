@@ -6,7 +6,7 @@ use mortarmq_util::error_chain;
 
 use crate::api::envelope::key_and_size;
 use crate::api::output::{ReadJob, ReadResult};
-use crate::read::history::{JobKey, Outline};
+use crate::history::{JobKey, Outline};
 
 /// Executes one read. Unreadable or corrupt data yields `Failed` and is never served (P11).
 #[must_use]

@@ -156,14 +156,7 @@ impl Node {
                 Effect::Exported(ref image) => self.family_exported(image),
                 Effect::Adopted(ref topics) => self.family_adopted(now, topics),
                 Effect::Jumped(at, to) => positions.jumps.push_back((at, to)),
-                Effect::TopicDeleted(topic) => {
-                    self.tasks.wake_topic(&self.engine.base, topic);
-                    self.tasks.wakes.forget_topic(topic);
-                    self.admin.waiters.wake_topic(topic);
-                    self.admin.recent_events.forget_topic(topic);
-                    self.engine.reads.forget_topic(topic);
-                    self.tasks.checkpoints.note_topic_deleted(&self.engine.base);
-                }
+                Effect::TopicDeleted(topic) => self.topic_deleted(topic),
                 Effect::Trim { topic, .. } => {
                     self.tasks.retention.note_trim();
                     self.admin.waiters.wake_topic(topic);
@@ -194,6 +187,15 @@ impl Node {
         if !work.is_empty() {
             self.engine.base.write_segments(work, bytes);
         }
+    }
+
+    fn topic_deleted(&mut self, topic: TopicIncarnation) {
+        self.tasks.wake_topic(&self.engine.base, topic);
+        self.tasks.wakes.forget_topic(topic);
+        self.admin.waiters.wake_topic(topic);
+        self.admin.recent_events.forget_topic(topic);
+        self.engine.reads.forget_topic(topic);
+        self.tasks.checkpoints.note_topic_deleted(&self.engine.base);
     }
 
     pub(super) fn wake_topic(&mut self, topic: TopicIncarnation) {

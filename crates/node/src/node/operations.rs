@@ -4,6 +4,7 @@ use mortarmq_admin_api::Repositioned;
 use mortarmq_calls::refusal::{back_pressure, failure, unknown, unknown_topic};
 use mortarmq_calls::{AdminOperation, CatalogChange, Declared, Failure, QueryResponse, ShardBackup};
 use mortarmq_shard::Outcome;
+use mortarmq_shard::Rule;
 use mortarmq_shard::command::PlacementCommand;
 use mortarmq_shard::placement::PlacementError;
 use mortarmq_types::Position;
@@ -97,9 +98,7 @@ impl Node {
             Op::DeadLetters(selection) => self.redrives.begin_run(&mut engine.base, id, &selection),
             Op::RetryJob { job, dead_letter, rewind } => {
                 Job::resolve(state, &job)?;
-                if rewind.is_some() {
-                    base.check_version(mortarmq_shard::Rule::RetryFromStep.version())?;
-                }
+                rewind.as_ref().map_or(Ok(()), |_| base.check_version(Rule::RetryFromStep.version()))?;
                 self.redrives.begin_retry(&mut engine.base, id, job, dead_letter, rewind);
             }
             Op::Job(change) => propose_change(engine, id, job_change(base, &change)?)?,

@@ -3,12 +3,13 @@
 use mortarmq_admin_api::ShardsView;
 use mortarmq_calls::refusal::{failure, unknown_topic};
 use mortarmq_calls::{Failure, MoveResponse, Query, QueryResponse};
+use mortarmq_shard::state::Topic;
 use mortarmq_types::{Mutant, NodeId};
 
 use crate::admin::jobs::{RecentEvents, Timing, job_summaries, maybe_canceled};
 use crate::admin::queries::{PendingRead, Requester, ResponseKind};
 use crate::admin::tasks::findings::view as task_findings;
-use crate::admin::{group_load, group_view, summary, tasks};
+use crate::admin::{Admin, group_load, group_view, summary, tasks};
 use crate::api::config::Now;
 use crate::api::output::ReadResult;
 use crate::api::reply::Response;
@@ -16,6 +17,8 @@ use crate::api::views::{balance, defaults, exchanges, links, metadata, plans, qu
 use crate::base::Freshness;
 use crate::cluster::peers::leader_view;
 use crate::cluster::shards;
+use crate::consume::Consumers;
+use crate::engine::Engine;
 use crate::moves::source::family_size;
 use crate::node::Node;
 use crate::read::read_index::PendingQuery;
@@ -157,10 +160,7 @@ impl Node {
             Query::Exchanges { names } => exchanges::describe(state, names).into(),
             Query::Schedules(selection) => publisher.list_schedules(base, selection).into(),
             Query::Topic { .. } => topics::describe(state, named().0, named().1, base.leader().map(NodeId::get)).into(),
-            Query::Groups { .. } => {
-                let diagnosis = Diagnosis::for_topic(engine, consumers, named().1);
-                group_view::view(named().1, &admin.ages, &diagnosis).into()
-            }
+            Query::Groups { .. } => groups(engine, consumers, admin, named().1),
             Query::Demand { group, .. } => group_load::demand(base, named().1, group, requester.freshness)?.into(),
             Query::Keys { group, .. } => group_load::keys(state, named().1, group)?.into(),
             Query::Children { .. } => links::children(state, named().0, named().1).into(),
@@ -207,6 +207,10 @@ impl Node {
         };
         Ok(Some(response))
     }
+}
+
+fn groups(engine: &Engine, consumers: &Consumers, admin: &Admin, topic: &Topic) -> QueryResponse {
+    group_view::view(topic, &admin.ages, &Diagnosis::for_topic(engine, consumers, topic)).into()
 }
 
 /// The result of a look-up whose response follows later.

@@ -36,7 +36,7 @@ use crate::api::views::trace::message_id;
 use crate::base::{Base, Freshness};
 use crate::consume::Consumers;
 use crate::engine::Engine;
-use crate::read::history::{JobKey, StatusRead};
+use crate::history::{JobKey, StatusRead};
 use crate::write::waiter::{Change, Job, ProposedChange};
 
 /// A response that may lack the job's history.

@@ -7,7 +7,7 @@ use crate::admin::Admin;
 use crate::admin::queries::{PendingRead, Requester, ResponseKind};
 use crate::api::output::ReadJob;
 use crate::engine::Engine;
-use crate::read::history::SavedRead;
+use crate::history::SavedRead;
 use crate::write::waiter::Job;
 
 impl Admin {

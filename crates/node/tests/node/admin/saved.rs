@@ -36,7 +36,10 @@ impl Job {
     }
 
     fn save(&mut self, events: &[SaveEvent<'_>]) {
-        self.settle(SettleKind::Save { values: events.iter().map(|event| event.encode().unwrap()).collect() });
+        self.settle(SettleKind::Save {
+            values: events.iter().map(|event| event.encode().unwrap()).collect(),
+            is_advanced: false,
+        });
     }
 
     fn await_delivery(&mut self) {

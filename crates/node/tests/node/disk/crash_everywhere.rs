@@ -151,6 +151,8 @@ fn handle(rig: &mut Rig, record: &mut Record, salt: u64) -> Result<(), Crashed> 
             | SettleKind::Postpone { .. }
             | SettleKind::AckWith { .. }
             | SettleKind::Save { .. }
+            | SettleKind::Start(_)
+            | SettleKind::Await { .. }
             | SettleKind::Hide { .. } => {
                 unreachable!("a wire client never sends this")
             }

@@ -153,7 +153,7 @@ fn running_children_of_a_canceled_parent_finish_only_their_run() {
     parts.settle(&suspends, "settle=postpone&delay_ms=1").expect(204);
 
     let states = Vec::from_iter((0..3).map(|offset| status(&parts, offset)["state_name"].clone()));
-    assert_eq!(states, ["succeeded", "canceled", "canceled"]);
+    assert_eq!(states, ["done", "canceled", "canceled"]);
 }
 
 #[test]

@@ -138,10 +138,10 @@ fn save_and_die(topic: &Topic, bodies: &[Value]) {
 fn retry_from_step_restores_the_values_before_it() {
     let (mut node, mail) = queue(json!({}));
     let job = enqueue(&mail);
-    let before = json!({"values": {"cursor": 1, "reserve": 1, "$a/x": 1}, "pages": {"kept": 1}});
+    let before = json!({"values": {"reserve": 1, "$a/x": 1}, "pages": {"kept": 1}});
     let after = json!({"values": {"cursor": 2, "ship": 1}, "pages": {"hidden": 1}, "drop": ["$a/"]});
     let charge = json!({"values": {"charge": 1}});
-    save_and_die(&mail, &[before, charge.clone(), after, charge]);
+    save_and_die(&mail, &[json!({"values": {"cursor": 1}}), before, charge.clone(), after, charge]);
 
     mail.api.post(&format!("{job}/retry?from_step=charge"), json!({})).expect(200);
     assert_eq!(saved(&mail, &job), json!({"cursor": 1, "reserve": 1, "$a/x": 1}));

@@ -464,9 +464,7 @@ impl Model {
             Command::Recurring(command) => self.run_recurring(command, seen),
             Command::SetNodes(table) => self.set_nodes(table, seen),
             Command::Restored => self.restored(seen),
-            Command::PauseFor(_) | Command::RedriveFromStep(_) | Command::Declare(_) | Command::Wake(_) => {
-                unreachable!("no history reaches apply version 5")
-            }
+            Command::PauseFor(_) | Command::RedriveFromStep(_) | Command::Declare(_) | Command::Wake(_) => too_new(),
             Command::SetClusterId(_) => unreachable!("no history sets a cluster id"),
             Command::Placement(_) => unreachable!("no history adds a shard"),
             Command::Family(_) => unreachable!("`contract::families` moves topics without the model"),
@@ -699,4 +697,8 @@ impl Open {
 /// When a message that is published now with this delay falls due; 0 without delay.
 fn due_after(now: u64, delay_ms: u64) -> u64 {
     if delay_ms == 0 { 0 } else { ClusterTime::new(now).after_ms(delay_ms).get() }
+}
+
+fn too_new() -> ! {
+    unreachable!("no history reaches apply version 5")
 }
