@@ -201,7 +201,7 @@ impl Request {
         }
     }
 
-    /// The number and the bytes of the messages or saved values that it adds. Only a request without any may use the disk reserve.
+    /// The number and the bytes of the messages or saved values that it adds. Such a request yields to overload and to moves.
     #[must_use]
     pub fn growth(&self) -> Option<(u64, u64)> {
         if let Self::Settle { items, .. } | Self::SettleGroup { items, .. } = self {

@@ -346,31 +346,22 @@ fn rule_8_with_the_reserve_used_up_acks_wait_and_go_on_when_there_is_room() {
     let mut consumer = load.consumer(&client);
     load.consume_some(&mut consumer, 20);
 
-    // Continue until the reserve and the current journal file are both used up. Each ack is one batch.
-    let (mut waiting, mut acks) = (None, 0);
-    while waiting.is_none() {
+    // Deliveries stop before the end of the reserve, so renewals use up the rest, and the current journal file. Each is one batch.
+    let next = load.runtime.block_on(async { tokio::time::timeout(LONG, consumer.next()).await });
+    let delivery = next.expect("deliveries go on").expect("it runs").expect("deliveries go on");
+    for renewals in 0.. {
         disk.fill();
-        let next = load.runtime.block_on(async { tokio::time::timeout(LONG, consumer.next()).await });
-        let delivery = next.expect("deliveries go on").expect("it runs").expect("deliveries go on");
-        let mut receipt = delivery.ack();
-        let answer = load.runtime.block_on(async { tokio::time::timeout(PATIENCE, &mut receipt).await });
-        let id = id_of(&delivery.value);
-        match answer {
-            Ok(outcome) => {
-                assert_eq!(outcome, Ok(()), "acks go on");
-                assert!(load.acked.insert(id), "P6: {id} was acked twice");
-            }
-            Err(_) => waiting = Some((id, receipt)),
-        }
-        acks += 1;
-        assert!(acks < 5000, "the journal needs room at last");
+        let answer = load.runtime.block_on(async { tokio::time::timeout(PATIENCE, delivery.extend()).await });
+        let Ok(outcome) = answer else { break };
+        assert_eq!(outcome, Ok(()), "settles go on");
+        assert!(renewals < 5000, "the journal needs room at last");
     }
+    let (id, receipt) = (id_of(&delivery.value), delivery.ack());
     assert_eq!(metric(&broker, "mortarmq_disk_reserve_bytes"), 0);
     assert!(readiness(&broker).contains("\"ready\""), "it waits, and does not end");
 
     // With free space again, the waiting ack completes, and so does everything else.
     disk.free();
-    let (id, receipt) = waiting.expect("one waits");
     let outcome = load.runtime.block_on(async { tokio::time::timeout(LONG, receipt).await });
     assert_eq!(outcome.expect("answered"), Ok(()));
     assert!(load.acked.insert(id), "P6: {id} was acked twice");
@@ -380,6 +371,34 @@ fn rule_8_with_the_reserve_used_up_acks_wait_and_go_on_when_there_is_room() {
     });
     wait_for(LONG, || load.publish(&broker).ok());
     all_is_there_in_the_end(&disk, &mut broker, &mut load);
+}
+
+#[test]
+#[ignore = "slow"]
+fn rule_8_a_delete_frees_space_after_dead_letters_have_used_the_reserve() {
+    let Some(disk) = SmallDisk::mount() else { return };
+    let load = Load::new();
+    let broker = Broker::start_with(&disk.path(), FLAGS);
+    load.fill_topic(&broker, "old", 64);
+    load.fill_topic(&broker, "orders", 200);
+    disk.fill();
+
+    // Each dead letter is a copy, and together they are twice the reserve.
+    let client = load.connect(&broker, LONG);
+    let mut consumer = load.consumer(&client);
+    load.runtime.block_on(async {
+        while let Ok(next) = tokio::time::timeout(PATIENCE, consumer.next()).await {
+            drop(next.expect("it runs").expect("a delivery").dead_letter("rejected"));
+        }
+    });
+    assert!(metric(&broker, "mortarmq_disk_reserve_bytes") <= 6 << 20, "the segments' share is used up");
+
+    let topics = || std::fs::read_dir(disk.path().join("topics")).expect("listed").count();
+    let before = topics();
+    broker.rows(&["topics", "delete", "old"]);
+    wait_for(LONG, || (topics() < before).then_some(()));
+    let next = load.runtime.block_on(async { tokio::time::timeout(LONG, consumer.next()).await });
+    next.expect("deliveries resume").expect("it runs").expect("a delivery");
 }
 
 /// Asserts that every confirmed message is delivered or already acked, the counters balance, and the data is intact.

@@ -23,6 +23,9 @@ pub struct DiskState {
     pub missing_bytes: u64,
     /// The free space below which it becomes low.
     pub low_bytes: u64,
+    /// While space is low, the segment data that the disk and its reserve can take before a checkpoint would lose its room.
+    /// `None` if space is not low, or there is no reserve.
+    pub segment_room_bytes: Option<u64>,
 }
 
 impl DiskState {
@@ -73,17 +76,17 @@ impl Base {
             && self.spare_space(self.config.node_id).is_some_and(|spare| spare <= unmeasured_bytes)
     }
 
-    /// The error for a publish while disk space is low; nothing of the publish is stored.
+    /// The error for a publish, a save or a result while disk space is low; nothing of the request is stored.
     pub(crate) fn refusal_for_space(&self) -> Option<Failure> {
         let text = if self.disk.is_low {
             let (free_mib, remedy) = (self.disk.free_bytes >> 20, self.disk.remedy());
             format!(
-                "the broker's disk is nearly full ({free_mib} MiB free); nothing was stored: {remedy}; acks \
-                 and deliveries continue"
+                "the broker's disk is nearly full ({free_mib} MiB free); nothing was stored: {remedy}; \
+                 deliveries and acks without a result continue"
             )
         } else if self.is_leader() && self.has_peers() && !self.replica.has_majority_with_room(NO_MAJORITY_TICKS) {
             "too few nodes have free disk space to form a majority; nothing was stored: free space on the full \
-             nodes, or delete topics; acks and deliveries continue"
+             nodes, or delete topics; deliveries and acks without a result continue"
                 .to_owned()
         } else {
             return None;

@@ -77,6 +77,15 @@ impl Base {
         self.segments.unwritten_bytes > self.config.unwritten_bytes_max.saturating_mul(factor)
     }
 
+    /// Whether no more leases may be granted, for the sake of memory or of the disk reserve.
+    ///
+    /// Only a checkpoint removes the files of a deleted topic, and it first writes all segment data. Leases lead to more of that,
+    /// as ledger events and dead letters, so they stop while the checkpoint still fits (failure rule 8).
+    pub(crate) fn must_stop_leasing(&self) -> bool {
+        self.is_segment_writer_behind()
+            || self.disk.segment_room_bytes.is_some_and(|room_bytes| self.segments.unwritten_bytes >= room_bytes)
+    }
+
     /// Whether links could multiply the entries that wait for the journal far beyond the segment writer's limit. A follower that
     /// catches up applies them all as soon as they are written, so it must stop accepting more before that (failure rule 9).
     pub(crate) fn expects_too_many_copies(&self) -> bool {

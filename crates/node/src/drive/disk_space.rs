@@ -4,7 +4,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use mortarmq_storage::{Disk, Reserve, ReserveOptions};
@@ -22,6 +22,8 @@ pub struct DiskSpace {
     reported: Mutex<Option<DiskState>>,
     /// The number of writers waiting for space with the reserve exhausted.
     waiting: AtomicU32,
+    /// The largest state snapshot that a checkpoint of any replica has had since the start.
+    snapshot_bytes: AtomicU64,
 }
 
 /// A callback for disk space events.
@@ -93,9 +95,9 @@ impl DiskSpace {
         let margin_bytes = LOW_BYTES_MAX.min(journal_file_bytes.max(reserve_bytes / 4));
         let options = ReserveOptions { bytes: reserve_bytes, margin_bytes };
         let reserve = Reserve::open(Arc::clone(&disk), data_dir, options)?;
-        let (reported, waiting) = (Mutex::new(None), AtomicU32::new(0));
+        let (reported, waiting, snapshot_bytes) = (Mutex::new(None), AtomicU32::new(0), AtomicU64::new(0));
         let listener = Box::new(listener);
-        Ok(Self { disk, data_dir: data_dir.to_path_buf(), reserve, listener, reported, waiting })
+        Ok(Self { disk, data_dir: data_dir.to_path_buf(), reserve, listener, reported, waiting, snapshot_bytes })
     }
 
     /// The directory.
@@ -149,7 +151,21 @@ impl DiskSpace {
         *self.reported.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn report(&self) {
+    /// Notes the size of a checkpoint's state snapshot, so that room is kept for the next one.
+    pub(super) fn note_snapshot(&self, bytes: u64) {
+        self.snapshot_bytes.fetch_max(bytes, Ordering::Relaxed);
+    }
+
+    /// The space for segment data, without that which is kept for a checkpoint and for the settles of the last leases.
+    fn segment_room(&self, free_bytes: u64) -> Option<u64> {
+        let reserve_bytes = self.reserve.options().bytes;
+        // A snapshot that outgrows the reserve must not stop all deliveries as soon as space is low.
+        let kept_bytes = (reserve_bytes / 8 + self.snapshot_bytes.load(Ordering::Relaxed)).min(reserve_bytes / 2);
+        (reserve_bytes > 0).then(|| (free_bytes + self.reserve.held_bytes()).saturating_sub(kept_bytes))
+    }
+
+    /// Measures the free space, and tells the listener of a change.
+    pub(super) fn report(&self) {
         let Ok(free_bytes) = self.disk.free_bytes(&self.data_dir) else { return };
         let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
         let was_low = reported.is_some_and(|reported| reported.is_low);
@@ -159,7 +175,8 @@ impl DiskSpace {
         let is_low = free_bytes < enough_bytes || !self.reserve.is_whole();
         let wanted_bytes = low_bytes * 2 + self.reserve.options().bytes - self.reserve.held_bytes();
         let missing_bytes = if is_low { wanted_bytes.saturating_sub(free_bytes) } else { 0 };
-        let state = DiskState { is_low, free_bytes, missing_bytes, low_bytes };
+        let segment_room_bytes = if is_low { self.segment_room(free_bytes) } else { None };
+        let state = DiskState { is_low, free_bytes, missing_bytes, low_bytes, segment_room_bytes };
         let has_changed = |reported: DiskState| reported.free_bytes.abs_diff(free_bytes) >= REPORTED_CHANGE_BYTES;
         let has_news = is_low || reported.is_none_or(|reported| reported.is_low || has_changed(reported));
         if has_news && *reported != Some(state) {

@@ -125,7 +125,13 @@ impl SegmentWorkWriter {
         if self.ticket.is_none() {
             return Ok(Flushed::Nothing);
         }
-        Ok(match self.segments.flush(&self.disk_space, WriteKind::Segments)? {
+        let stuck = self.segments.flush(&self.disk_space, WriteKind::Segments)?;
+        if self.disk_space.is_low() {
+            // The loop must learn what this data has taken before it learns that it is written, or it would count that room twice.
+            self.disk_space.report();
+        }
+
+        Ok(match stuck {
             Some(Stuck::NoSpace(full)) => Flushed::NoSpace(full),
             Some(Stuck::Damaged { range, copy, reason }) => Flushed::Damaged { range, copy, reason },
             None => self.ticket.take().map_or(Flushed::Nothing, |ticket| Flushed::Written { ticket }),
@@ -233,6 +239,7 @@ impl CheckpointJob {
         let bytes = encode(&snapshot);
         // While it exists, the state machine copies whatever it changes.
         drop(snapshot);
+        disk_space.note_snapshot(bytes.len() as u64);
         with_reserve(&disk_space, || pending.write(&bytes).map_err(|error| (error, bytes.len() as u64)))
     }
 }

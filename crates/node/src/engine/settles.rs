@@ -1,7 +1,8 @@
 //! Proposes the settles of clients, and those that the broker issues for messages that it could not send.
 
-use mortarmq_calls::Unsent;
+use mortarmq_calls::{Failure, Request, Unsent};
 use mortarmq_shard::command::{ITEMS_MAX, Settle};
+use mortarmq_shard::ledger::longest_start;
 use mortarmq_shard::{Command, SettleCode, SettleItem, SettleKind};
 use mortarmq_types::{GroupId, Mutant, Seq};
 
@@ -11,7 +12,44 @@ use crate::engine::Engine;
 use crate::read::unreadable::HeldBack;
 use crate::write::waiter::WaiterKind;
 
+/// The most bytes of an error text that the ledger keeps while disk space is low, which is enough for a summary.
+const LOW_DISK_ERROR_BYTES: usize = 200;
+const LOW_DISK_ERROR_SUFFIX: &str = " [cut: the broker's disk is nearly full]";
+
 impl Engine {
+    /// Keeps the details of a request's settles out of the disk reserve (failure rule 8). A result must not be lost, so its request
+    /// is refused, and the worker repeats it. An error text is cut instead, so that failures go on like plain acks.
+    pub(crate) fn fit_settles_to_disk(&self, request: &mut Request) -> Result<(), Failure> {
+        match request {
+            Request::Settle { items, .. } | Request::SettleGroup { items, .. } => self.fit_items_to_disk(items),
+            Request::Commit { settles, .. } => {
+                settles.iter_mut().try_for_each(|settle| self.fit_items_to_disk(&mut settle.items))
+            }
+            // A transaction also publishes, so it is refused whatever its settles are.
+            _ => Ok(()),
+        }
+    }
+
+    fn fit_items_to_disk(&self, items: &mut [SettleItem]) -> Result<(), Failure> {
+        let has_values = items.iter().any(|item| item.kind.has_values());
+        if !has_values && items.iter().all(|item| item.kind.text().len() <= LOW_DISK_ERROR_BYTES) {
+            return Ok(());
+        }
+        let Some(failure) = self.base.refusal_for_space() else { return Ok(()) };
+        if has_values {
+            return Err(failure);
+        }
+
+        for item in items {
+            if let SettleKind::Nack { error, .. } | SettleKind::DeadLetter { error } = &mut item.kind
+                && error.len() > LOW_DISK_ERROR_BYTES
+            {
+                *error = [longest_start(error, LOW_DISK_ERROR_BYTES), LOW_DISK_ERROR_SUFFIX].concat();
+            }
+        }
+        Ok(())
+    }
+
     pub(crate) fn add_settle(&mut self, to: ReplySlot, group: GroupId, items: Vec<SettleItem>) {
         let mut waiter = WaiterKind::Connection(to);
         let is_call = matches!(to.address, Address::Call(_));

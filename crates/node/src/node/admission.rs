@@ -74,7 +74,7 @@ impl Node {
         }
     }
 
-    fn dispatch_request(&mut self, now: Now, to: ReplySlot, request: Request) -> Result<(), Failure> {
+    fn dispatch_request(&mut self, now: Now, to: ReplySlot, mut request: Request) -> Result<(), Failure> {
         if self.engine.base.state().is_sharded() {
             if self.send_back(to, &request) {
                 return Ok(());
@@ -82,6 +82,7 @@ impl Node {
             self.outgoing_moves.charge(&self.engine.base, &request)?;
         }
         check_settles(&request)?;
+        self.engine.fit_settles_to_disk(&mut request)?;
 
         let Self { engine, consumers, .. } = self;
         let member = |subscription| engine.connections.find_member(to.address, subscription);

@@ -135,7 +135,7 @@ impl Node {
             && !self.cluster.transfers.is_transferring()
             && !self.is_collecting()
             && !self.engine.writes.proposer().has_proposed()
-            && !self.engine.base.is_segment_writer_behind()
+            && !self.engine.base.must_stop_leasing()
             && !self.engine.reads.has_deferred()
     }
 

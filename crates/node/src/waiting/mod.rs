@@ -40,7 +40,7 @@ impl<'a> Diagnosis<'a> {
         let outage = if engine.refusal_to_serve().is_some() {
             Some(WaitReason::Unavailable)
         } else {
-            engine.base.is_segment_writer_behind().then_some(WaitReason::Disk)
+            engine.base.must_stop_leasing().then_some(WaitReason::Disk)
         };
 
         let pulls = consumers.parked_pulls().collect();

@@ -9,7 +9,8 @@ use mortarmq_types::{Partition, Seq, TopicIncarnation};
 use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, publish_timed, subscribe, trace_of};
 
 const FROM_DISK: RigOptions = RigOptions { recent_bytes: 0, ..RigOptions::DEFAULT };
-const FULL: DiskState = DiskState { is_low: true, free_bytes: 0, missing_bytes: 0, low_bytes: 0 };
+const FULL: DiskState =
+    DiskState { is_low: true, free_bytes: 0, missing_bytes: 0, low_bytes: 0, segment_room_bytes: None };
 
 pub(crate) fn attach(parent: TopicIncarnation, child: TopicIncarnation, delay_ms: u64) -> AdminOperation {
     AdminOperation::Catalog(CatalogChange::Attach { child, link: NewLink { parent, delay_ms, equal_schemas: 0 } })

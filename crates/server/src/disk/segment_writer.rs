@@ -199,7 +199,7 @@ impl WriterState {
                 self.paused_until = Some(Instant::now() + self.pace.pause());
             }
             Ok(Flushed::NoSpace(full)) => {
-                let meanwhile = "segment data is held in memory, and deliveries stop when it reaches 64 MiB";
+                let meanwhile = "segment data is held in memory, and deliveries stop while a checkpoint still has room";
                 let waiting = match self.waiting.take() {
                     Some((waiting, _)) => waiting,
                     None => space_watch::wait(&self.disk_space, &full.to_string(), meanwhile),

@@ -36,7 +36,7 @@ fn handle_event(data_dir: &Path, inboxes: &Inboxes, event: DiskSpaceEvent<'_>) {
         DiskSpaceEvent::Low { state, held_bytes } => tracing::warn!(
             free_bytes = state.free_bytes,
             held_bytes,
-            "the disk is nearly full: publishes are rejected, acks and deliveries continue; {} \
+            "the disk is nearly full: publishes and results are rejected, plain acks and deliveries continue; {} \
              (the data directory is {data_dir})",
             state.remedy()
         ),

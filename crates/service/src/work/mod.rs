@@ -140,18 +140,45 @@ impl Queue {
         let offered = work.offer.iter().flat_map(|offer| offer.topics).map(|(topic, _)| *topic);
         let is_shared = !by_topic.is_empty() && self.spans_shards(by_topic.keys().copied().chain(offered));
         let calls = by_topic.iter().map(|(topic, items)| async move {
-            let settle = self.settle(caller, topic, worker_group(topic, work.group), items);
+            let settle = self.settle_each(caller, topic, worker_group(topic, work.group), items);
             let result = if is_shared { within_patience(settle).await } else { settle.await };
-            (*topic, result.map(|(_, settlements)| settlements.into_iter()))
+            (*topic, result.map(Vec::into_iter))
         });
 
         let mut results: BTreeMap<_, _> = join_all(calls).await.into_iter().collect();
         results.extend(failed.into_iter().map(|(topic, failure)| (topic, Err(failure))));
         let next_result = |change: &LeaseChange<'_>| match results.get_mut(change.topic).expect("it has had a call") {
-            Ok(settlements) => Ok(settlements.next().expect("a settle has one result for each receipt")),
+            Ok(settlements) => settlements.next().expect("a settle has one result for each receipt"),
             Err(failure) => Err(failure.clone()),
         };
         work.changes.iter().map(next_result).collect()
+    }
+
+    /// Settles the leases of one topic. If a full disk refuses their results, the items without one are settled by themselves.
+    async fn settle_each(
+        &self,
+        caller: &Caller,
+        topic: &str,
+        group: &str,
+        items: &[(Receipt, SettleKind)],
+    ) -> Result<Vec<Result<Settlement, Failure>>, Failure> {
+        let refusal = match self.settle(caller, topic, group, items).await {
+            Ok((_, settlements)) => return Ok(settlements.into_iter().map(Ok).collect()),
+            Err(failure) => failure,
+        };
+        let plain: Vec<_> = items.iter().filter(|(_, kind)| !kind.has_values()).cloned().collect();
+        if refusal.code != ErrorCode::StorageHighWatermark || plain.is_empty() {
+            return Err(refusal);
+        }
+
+        let mut settlements = Box::pin(self.settle(caller, topic, group, &plain)).await?.1.into_iter();
+        let result_of = |(_, kind): &(Receipt, SettleKind)| {
+            if kind.has_values() {
+                return Err(refusal.clone());
+            }
+            Ok(settlements.next().expect("a settle has one result for each receipt"))
+        };
+        Ok(items.iter().map(result_of).collect())
     }
 
     fn spans_shards<'a>(&self, topics: impl Iterator<Item = &'a str>) -> bool {

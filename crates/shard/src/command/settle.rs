@@ -145,6 +145,12 @@ impl SettleKind {
         self.saved().iter().map(String::len).sum()
     }
 
+    /// Whether it stores a result or saved values, which a full disk refuses (failure rule 8).
+    #[must_use]
+    pub fn has_values(&self) -> bool {
+        matches!(self, Self::AckWith { .. }) || !self.saved().is_empty()
+    }
+
     /// The first apply version that has it.
     #[must_use]
     pub fn apply_version(&self) -> u32 {

@@ -115,9 +115,7 @@ pub(crate) fn checkpoint_all(sim: &mut Script) {
 
 pub(crate) fn set_disk_low(sim: &mut Script, node: usize, is_low: bool) {
     let free_bytes = if is_low { 1 << 20 } else { 1 << 40 };
-    sim.with_node(node, |node, now| {
-        node.handle_disk(now, DiskState { is_low, free_bytes, missing_bytes: 0, low_bytes: 0 })
-    });
+    sim.with_node(node, |node, now| node.handle_disk(now, DiskState { is_low, free_bytes, ..DiskState::default() }));
 }
 
 /// The first file with this suffix in a topic's first partition.

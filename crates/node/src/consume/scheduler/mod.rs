@@ -94,8 +94,7 @@ impl Consumers {
         if engine.base.fence().is_some() {
             return;
         }
-        if engine.base.is_segment_writer_behind() {
-            // The ledger events of new leases would have to wait in memory too.
+        if engine.base.must_stop_leasing() {
             return;
         }
         let mut total = self.add_choices(engine).min(DELIVERS_MAX / 2);
@@ -311,7 +310,7 @@ impl Consumers {
             || limits_keys
             || group.is_limited()
             || group.assignment.is_some()
-            || engine.base.is_segment_writer_behind()
+            || engine.base.must_stop_leasing()
         {
             return 0;
         }

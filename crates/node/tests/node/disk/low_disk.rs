@@ -1,14 +1,17 @@
-//! Failure rule 8 at node level: while disk space is low, publishes are rejected and everything else continues.
+//! Failure rule 8 at node level: while disk space is low, publishes, saves and results are rejected, and everything else continues.
 
+use mortarmq_calls::{GroupName, GroupSettles};
 use mortarmq_node::{DiskState, ErrorCode, Failure, Outcome, Query, QueryResponse, Request, Response};
 use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Cause, ConnectionId, Partition, Seq};
 
-use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, reasons_of, settle, subscribe};
+use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, reasons_of, settle, subscribe, trace_of};
 
-const LOW: DiskState = DiskState { is_low: true, free_bytes: 3 << 20, missing_bytes: 125 << 20, low_bytes: 0 };
-const FINE: DiskState = DiskState { is_low: false, free_bytes: 9 << 30, missing_bytes: 0, low_bytes: 0 };
+const LOW: DiskState =
+    DiskState { is_low: true, free_bytes: 3 << 20, missing_bytes: 125 << 20, low_bytes: 0, segment_room_bytes: None };
+const FINE: DiskState =
+    DiskState { is_low: false, free_bytes: 9 << 30, missing_bytes: 0, low_bytes: 0, segment_room_bytes: None };
 const TIMEOUT_MS: u64 = 5000;
 
 fn rig_with(options: RigOptions) -> Rig {
@@ -86,6 +89,50 @@ fn rule_8_low_disk_rejects_only_publishes_and_saves() {
         })
         .collect();
     assert_eq!(seqs, [11, 12, 13], "P2: nothing that was refused was stored");
+}
+
+#[test]
+fn rule_8_low_disk_rejects_results_until_space_returns() {
+    let mut rig = rig();
+    let topic = rig.declare("orders", 1).expect("no crash");
+    request(&mut rig, publish(topic, 9, 1..2, b""));
+    request(&mut rig, subscribe(topic, "billing", 1, 70, 10));
+    let delivery = rig.take_deliveries().remove(0);
+    let ack = settle(1, &delivery, SettleKind::AckWith { result: "42".to_owned() });
+    let Request::Settle { items, .. } = ack.clone() else { panic!("a settle") };
+    let group = GroupName { topic, name: "billing".to_owned() };
+    let commit = Request::Commit { settles: vec![GroupSettles { group, items }], run: None };
+
+    report_disk(&mut rig, LOW);
+    for refused in [ack.clone(), commit] {
+        assert_eq!(codes(&request(&mut rig, refused)), [(ErrorCode::StorageHighWatermark, Outcome::Refused)]);
+    }
+    assert!(is_acked(&request(&mut rig, settle(1, &delivery, SettleKind::Extend))), "the job keeps its lease");
+
+    report_disk(&mut rig, FINE);
+    assert!(is_acked(&request(&mut rig, ack)));
+    let events = &trace_of(&mut rig, "orders", 1).events;
+    assert_eq!(events.iter().filter(|event| event.stage == "leased").count(), 1, "{events:?}");
+}
+
+#[test]
+fn rule_8_low_disk_shortens_error_texts() {
+    let mut rig = rig();
+    let topic = rig.declare("orders", 1).expect("no crash");
+    request(&mut rig, publish(topic, 9, 1..4, b""));
+    request(&mut rig, subscribe(topic, "billing", 1, 70, 10));
+    let deliveries = rig.take_deliveries();
+    let error = "é".repeat(2000);
+    let nack = SettleKind::Nack { delay_ms: 60_000, error: error.clone() };
+    let cases = [(FINE, nack.clone(), 2000), (LOW, nack, 100), (LOW, SettleKind::DeadLetter { error }, 100)];
+
+    for (delivery, (disk, kind, kept)) in deliveries.iter().zip(cases) {
+        report_disk(&mut rig, disk);
+        assert!(is_acked(&request(&mut rig, settle(1, delivery, kind))), "failures are never refused");
+        let events = &trace_of(&mut rig, "orders", delivery.seq.get()).events;
+        let text = &events.iter().find(|event| event.detail.contains('é')).expect("the error is kept").detail;
+        assert_eq!((text.matches('é').count(), text.contains("disk is nearly full")), (kept, disk.is_low), "{text}");
+    }
 }
 
 #[test]
@@ -293,6 +340,22 @@ fn rule_8_full_backlog_pauses_deliveries_not_settles() {
     rig.catch_up().expect("no crash");
     rig.pump().expect("no crash");
     assert_eq!((rig.node.gauges().unwritten_bytes, rig.take_deliveries().len()), (0, 10), "then they go on");
+}
+
+#[test]
+fn rule_8_deliveries_leave_room_for_a_checkpoint() {
+    let mut rig = rig();
+    let topic = rig.declare("orders", 1).expect("no crash");
+    request(&mut rig, publish(topic, 9, 1..3, b""));
+    request(&mut rig, subscribe(topic, "billing", 1, 70, 1));
+    let held = rig.take_deliveries().remove(0);
+
+    report_disk(&mut rig, DiskState { segment_room_bytes: Some(0), ..LOW });
+    assert!(is_acked(&request(&mut rig, settle(1, &held, SettleKind::Ack))), "settles go on");
+    assert_eq!((rig.take_deliveries().len(), reasons_of(&mut rig)), (0, vec!["disk".to_owned()]));
+
+    report_disk(&mut rig, DiskState { segment_room_bytes: Some(1 << 20), ..LOW });
+    assert_eq!(rig.take_deliveries().len(), 1);
 }
 
 #[test]

@@ -250,7 +250,7 @@ fn rule_8_low_disk_trims_settled_messages() {
     let deliveries = rig.take_deliveries();
     ack(&mut rig, 1, &deliveries[..150]);
     assert_eq!(first_seq(&rig), 1);
-    rig.node.handle_disk(rig.now, DiskState { is_low: true, free_bytes: 1 << 20, missing_bytes: 0, low_bytes: 0 });
+    rig.node.handle_disk(rig.now, DiskState { is_low: true, free_bytes: 1 << 20, ..DiskState::default() });
     rig.pump().expect("no crash");
     let first = first_seq(&rig);
     assert!(first > 100 && first <= 151, "{first}");

@@ -78,7 +78,7 @@ fn p9_balance_counts_a_repeat_once() {
 #[test]
 fn rule_8_full_disk_passes_only_settles() {
     let (mut rig, held) = leased();
-    rig.node.handle_disk(rig.now, DiskState { is_low: true, free_bytes: 0, missing_bytes: 0, low_bytes: 0 });
+    rig.node.handle_disk(rig.now, DiskState { is_low: true, free_bytes: 0, ..DiskState::default() });
     let ack = [(&held[0], SettleKind::Ack)];
 
     for request in [Request::Publish(routes(2..3, 1)), commit(&ack, Some(routes(2..3, 1)))] {
@@ -92,7 +92,7 @@ fn rule_8_full_disk_passes_only_settles() {
 #[ignore = "slow"]
 fn rule_8_copies_must_fit_on_the_disk() {
     let (mut rig, topics) = bound(300, RigOptions::DEFAULT);
-    rig.node.handle_disk(rig.now, DiskState { is_low: false, free_bytes: 400 << 20, missing_bytes: 0, low_bytes: 0 });
+    rig.node.handle_disk(rig.now, DiskState { is_low: false, free_bytes: 400 << 20, ..DiskState::default() });
 
     let mut small_and_large = PublishRunBuilder::default();
     for bytes in [100_000, 1 << 20] {

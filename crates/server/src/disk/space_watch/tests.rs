@@ -77,7 +77,13 @@ fn rule_8_reserve_use_is_reported_immediately() {
     assert!(fixture.disk_space.release_reserve(WriteKind::Journal, 0));
     assert_eq!(
         fixture.reported(),
-        [DiskState { is_low: true, free_bytes: 4 * MIB, missing_bytes: 8 * MIB, low_bytes: 4 * MIB }],
+        [DiskState {
+            is_low: true,
+            free_bytes: 4 * MIB,
+            missing_bytes: 8 * MIB,
+            low_bytes: 4 * MIB,
+            segment_room_bytes: Some(14 * MIB)
+        }],
         "before the next look"
     );
     assert_eq!(fixture.disk_space.reserve_bytes(), 12 * MIB);
