@@ -27,9 +27,9 @@ function describe(error) {
   throw error;
 }
 
-/** Provides a list of rows. The records stand for the committed ones. */
+/** Provides a list of rows, which looks like a transaction of Knex. The records stand for the committed ones. */
 async function transaction(job, next) {
-  const db = { rows: [] };
+  const db = { isTransaction: true, rows: [] };
   await next({ db });
   for (const key of db.rows) record("commit", { tag: job.input.case.tag, key });
 }
@@ -84,7 +84,7 @@ class Interpreter {
     if (this.kind === "suspension") await this.step.sleep(`${this.tag}suspension`, SLEEP_MS);
     else if (isFirst && this.kind === "failure") throw new Error("planned failure");
     else if (isFirst && this.kind !== "refused save") {
-      while (!existsSync(this.gate)) await sleep(150);
+      while (!existsSync(this.gate)) await sleep(300);
     }
   }
 
@@ -235,7 +235,7 @@ class Interpreter {
 
 app.task("program", OPTIONS, async ({ case: given }, job) => {
   const interpreter = new Interpreter(given, job);
-  interpreter.record("enter");
+  interpreter.record("enter", { job: job.id });
   const outputs = await interpreter.perform(given.program.body, { rounds: "", suffix: "", past: [] });
   return { tag: given.tag, outputs };
 });

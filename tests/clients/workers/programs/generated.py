@@ -130,7 +130,7 @@ class Interpreter:
             raise RuntimeError("planned failure")
         elif is_first and self.kind != "refused save":
             while not os.path.exists(self.gate):
-                await pause(0.15)
+                await pause(0.3)
 
     async def perform(self, body, scope):
         outputs = []
@@ -299,7 +299,7 @@ class Interpreter:
 
 async def interpret(case: dict[str, Any], db: Any = TASK_DB) -> dict[str, Any]:
     interpreter = Interpreter(case, db)
-    interpreter.record("enter")
+    interpreter.record("enter", job=current_job().id)
     # With the tag, the proxy can also refuse the ack.
     return {"tag": case["tag"], "outputs": await interpreter.perform(case["program"]["body"], Scope())}
 

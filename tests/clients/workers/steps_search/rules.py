@@ -24,6 +24,9 @@ class Case:
     """The records of the job, its children and its follow-ups, in their order."""
     dead_worker: int | None = None
     """The worker that has lost the job without a chance to save."""
+    has_refused_save: bool = False
+    has_lost_lease_by_chance: bool = False
+    """An overloaded machine lets leases expire, which is a second interruption."""
 
     def events(self, event: str) -> list[dict]:
         return [line for line in self.lines if line["event"] == event]

@@ -4,35 +4,69 @@ import itertools
 import re
 import signal
 import socket
+import tempfile
+import threading
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
 
 from harness import until
-from harness.proxy import LOSE_RESPONSE, Proxy
+from harness.nodes import Node, running
+from harness.proxy import LOSE_RESPONSE, Proxy, proxy_to
 
 from ..sites import Site, Worker
-from .rules import Case
+from .rules import Case, check
 
-KINDS = ("suspension", "failure", "refused save", "outage", "stop", "kill", "stall")
+_BATCHED_KINDS = ("outage", "stop", "kill", "stall")
+KINDS = ("suspension", "failure", "refused save", *_BATCHED_KINDS)
 
-_BATCH_MAX = 400
-_SLOTS = _BATCH_MAX + 30
-"""Leaves slots for children while a whole batch is held."""
+_BATCH_MAX = 200
+_ACTIVE_MAX = 24
+"""The jobs that run at a time, besides the held ones. With more, a slow broker would renew leases too late."""
 _LEASE_S = 5
-_GRACE_S = 8
-_SUSPENDS_AFTER_S = 0.8 * _GRACE_S
-"""A stopping worker suspends jobs only this late."""
+_SAFE_LEASE_S = 120
+"""For a worker whose leases need not expire."""
+_GRACE_MIN_S = 8
+_GRACE_USED = 0.8
+"""A stopping worker suspends jobs only after this part of the grace period. The rest must do for the whole batch."""
 _IDLE_MAX_S = 30
 """Jobs that leave no record for this long will never end."""
 _REFUSALS = (503, 0, LOSE_RESPONSE)
+_LATE_RENEWAL = re.compile("not renewed in time|has lost its lease")
 _TAG = re.compile(rb"case-(\d+)-")
+_PORTS_LOCK = threading.Lock()
 _EVENTS = ("enter", "reached", "call", "raised", "returned", "commit", "child")
 
 
-class Runner:
+def run(cases: list[Case], style: str, directory: Path) -> None:
+    """Fills in what has happened to each case. Each batched kind has its own broker, so that their waits overlap."""
+
+    def run_kind(kind: str | None) -> None:
+        if chosen := [it for it in cases if (it.kind if it.kind in _BATCHED_KINDS else None) == kind]:
+            with _runner(style, Path(tempfile.mkdtemp(prefix=f"{kind or 'unbatched'}-", dir=directory))) as runner:
+                for first in range(0, len(chosen), _BATCH_MAX):
+                    runner.run_batch(chosen[first : first + _BATCH_MAX], kind)
+
+    with ThreadPoolExecutor(len(_BATCHED_KINDS) + 1) as threads:
+        list(threads.map(run_kind, [None, *_BATCHED_KINDS]))
+
+
+@contextmanager
+def _runner(style: str, directory: Path) -> Iterator["_Runner"]:
+    with _PORTS_LOCK:
+        node = Node(directory / "node")
+    with (
+        running(node),
+        proxy_to(node.ports["http"]) as proxy,
+        closing(Site(style.removesuffix("-async"), directory / "site", node, proxy.endpoint)) as site,
+    ):
+        yield _Runner(site, proxy, style)
+
+
+class _Runner:
     def __init__(self, site: Site, proxy: Proxy, style: str) -> None:
-        self.refused_saves = 0
         self._site = site
         self._proxy = proxy
         self._style = style
@@ -41,46 +75,61 @@ class Runner:
         self._to_refuse: set[int] = set()
         self._gate = ""
         """The file for which the held jobs of this batch wait."""
-        self._worker = self._start_worker()
+        self._grace_s = _GRACE_MIN_S
 
         (site.directory / "marks").mkdir()
         proxy.inspect = self._inspect
 
-    def run(self, cases: list[Case]) -> None:
-        """Fills in the status and the records of each case."""
-        batched = {"outage": self._outage, "stop": self._stop, "kill": self._kill, "stall": self._stall}
-        for kind in [None, *batched]:
-            chosen = [it for it in cases if (it.kind if it.kind in batched else None) == kind]
-            for first in range(0, len(chosen), _BATCH_MAX):
-                self._run_batch(chosen[first : first + _BATCH_MAX], batched.get(kind))
-
-    def has_lost_lease_by_chance(self, case: Case) -> bool:
-        """An overloaded machine lets leases expire, which is a second interruption."""
-        expiries = [it for it in self._site.leases(case.job) if it.outcome == "lease_expired"]
-        return len(expiries) > (case.dead_worker is not None)
-
-    def _run_batch(self, cases: list[Case], interrupt: Callable[[], None] | None) -> None:
+    def run_batch(self, cases: list[Case], kind: str | None) -> None:
         self._running = {next(self._numbers): case for case in cases}
         self._to_refuse = {number for number, case in self._running.items() if case.kind == "refused save"}
         self._gate = f"gate{min(self._running)}"
+        self._grace_s = max(_GRACE_MIN_S, len(cases) // 5)
+        # The lost response to an ack can have the next jobs, which return only when their leases expire.
+        lease_s = _SAFE_LEASE_S if kind == "stop" else _LEASE_S
+        self._worker = first = self._start_worker(held=len(cases) if kind else 0, lease_s=lease_s)
 
+        if kind:
+            self._lead_to_points()
+            {"outage": self._outage, "stop": self._stop, "kill": self._kill, "stall": self._stall}[kind]()
+        else:
+            self._enqueue(list(self._running))
+        self._wait_until_ended()
+        self._worker.destroy()
+
+        for case in self._unfinished(cases):
+            case.status = self._site.status(case.job)
+            self._site.node.http("POST", "/v1/jobs/cancel", {"ids": [case.job], "running": True})
+        log = first.log()
+        is_overloaded = "is replaced" in log or (kind in (None, "kill") and bool(_LATE_RENEWAL.search(log)))
+        for case in filter(check, cases):
+            expiries = [it for it in self._site.leases(case.job) if it.outcome == "lease_expired"]
+            case.has_lost_lease_by_chance = is_overloaded or len(expiries) > (case.dead_worker is not None)
+
+    def _enqueue(self, numbers: list[int]) -> None:
+        cases = [self._running[number] for number in numbers]
         given = [
             {"tag": _tag(number), "gate": self._gate, "kind": it.kind, "point": it.point, "program": it.program}
-            for number, it in self._running.items()
+            for number, it in zip(numbers, cases, strict=True)
         ]
         messages = [{"payload": {"case": it}} for it in given]
         stored = self._site.node.http("POST", "/v1/topics/program/produce/batch", {"messages": messages}).json()
         for case, message in zip(cases, stored["messages"], strict=True):
             case.job = message["id"]
 
-        if interrupt:
-            self._wait_for(lambda: not self._unfinished([it for it in cases if not it.events("reached")]))
-            interrupt()
-        self._wait_until_ended()
+    def _lead_to_points(self) -> None:
+        """Returns when each job is held, or has ended before its point."""
+        waiting = list(self._running)
 
-        for case in self._unfinished(cases):
-            case.status = self._site.status(case.job)
-            self._site.node.http("POST", "/v1/jobs/cancel", {"ids": [case.job], "running": True})
+        def advance() -> bool:
+            active = self._unfinished([it for it in self._running.values() if it.job and not it.events("reached")])
+            if numbers := waiting[: _ACTIVE_MAX - len(active)]:
+                del waiting[: len(numbers)]
+                self._enqueue(numbers)
+            return not active and not numbers
+
+        self._wait_for(advance)
+        assert not waiting, "the jobs before these never end"
 
     def _outage(self) -> None:
         """No save succeeds for longer than a lease, which the broker does not count against it."""
@@ -94,9 +143,9 @@ class Runner:
     def _stop(self) -> None:
         worker = self._worker
         worker.process.terminate()
-        deadline = time.monotonic() + _GRACE_S
+        deadline = time.monotonic() + self._grace_s
         until(lambda: "is stopping" in worker.log())
-        time.sleep(_SUSPENDS_AFTER_S + 0.1)
+        time.sleep(_GRACE_USED * self._grace_s + 0.1)
         self._release()
         assert worker.process.wait(60) == 0, worker.log()
 
@@ -130,14 +179,14 @@ class Runner:
         for number in self._to_refuse.intersection(map(int, _TAG.findall(data))):
             if (self._site.directory / "marks" / _tag(number)).exists():
                 self._to_refuse.discard(number)
-                self.refused_saves += 1
+                self._running[number].has_refused_save = True
                 return _REFUSALS[number % len(_REFUSALS)]
         return None
 
-    def _start_worker(self) -> Worker:
+    def _start_worker(self, held: int = 0, lease_s: int = _SAFE_LEASE_S) -> Worker:
         variables = {"TASKS": "{}", "ASYNC": "1" if self._style == "python-async" else ""}
-        flag = f"--concurrency={_SLOTS}"
-        return self._site.start(flag, program="generated", lease_s=_LEASE_S, grace_s=_GRACE_S, **variables)
+        flag = f"--concurrency={held + _ACTIVE_MAX}"
+        return self._site.start(flag, program="generated", lease_s=lease_s, grace_s=self._grace_s, **variables)
 
     def _release(self) -> None:
         (self._site.directory / self._gate).touch()
@@ -151,7 +200,11 @@ class Runner:
             group = self._site.group("leaf")
             return group["depth"] == group["scheduled"]
 
-        self._wait_for(lambda: not self._unfinished(list(self._running.values())) and have_children_ended())
+        def have_jobs_ended() -> bool:
+            # The depth is cheaper than the statuses of a whole batch.
+            return not self._site.group("program")["depth"] and not self._unfinished(list(self._running.values()))
+
+        self._wait_for(lambda: have_jobs_ended() and have_children_ended())
 
     def _unfinished(self, cases: list[Case]) -> list[Case]:
         if asked := [it for it in cases if not it.status]:

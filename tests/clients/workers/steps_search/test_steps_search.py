@@ -1,27 +1,33 @@
 """However a generated program is interrupted, it has the outcome of one uninterrupted run, or dies as documented.
 
 `STEPS_SEEDS=7` or `STEPS_SEEDS=100..200` chooses the programs. A seed repeats a program, though not its timing.
+`STEPS_POINTS=2` interrupts only that many points of each, and `STEPS_SHRINK_S` limits the time for shrinking a failure.
 """
 
 import json
+import os
 import random
 import time
 from collections import Counter, defaultdict
-from contextlib import closing
+from collections.abc import Callable
+from functools import partial
 
 import pytest
 
-from ..sites import Site, seeds_in
+from ..sites import seeds_in
 from .generator import draw, reductions
 from .model import Model
 from .rules import Case, Violation, check
-from .runner import KINDS, Runner
+from .runner import KINDS, run
 
 SHORT_SEEDS = range(30)
 LONG_SEEDS = range(1000, 3000)
 EXHAUSTIVE_SEEDS = range(100, 200)
-SEEDS_PER_TEST = 200
-SHRINK_S = 90
+SEEDS_PER_TEST = 500
+POINTS_MAX = int(os.environ.get("STEPS_POINTS", 1000))
+SHRINK_S = int(os.environ.get("STEPS_SHRINK_S", 90))
+
+Runner = Callable[[list[Case]], None]
 
 
 def samples():
@@ -39,21 +45,21 @@ def split(seeds: range, kinds_per_point: int, *marks):
 
 @pytest.mark.timeout(3000)
 @pytest.mark.parametrize(("seeds", "kinds_per_point"), samples())
-def test_interruptions_change_no_outcome(style, tmp_path, node, proxy, seeds, kinds_per_point):
+def test_interruptions_change_no_outcome(style, tmp_path, seeds, kinds_per_point):
     cases = [case for seed in seeds for case in cases_of(seed, kinds_per_point)]
-    with closing(Site(style.removesuffix("-async"), tmp_path / "site", node, proxy.endpoint)) as site:
-        runner = Runner(site, proxy, style)
-        failures = find_failures(runner, cases)
+    runner = partial(run, style=style, directory=tmp_path)
+    failures = find_failures(runner, cases)
 
-        reached = Counter(it.kind for it in cases if it.events("reached"))
-        ends = Counter(it.status["state_name"] for it in cases)
-        print(f"{len(seeds)} programs, jobs: {dict(ends)}, interruptions: {dict(reached)}")
-        if failures:
-            pytest.fail(report(runner, failures), pytrace=False)
+    reached = Counter(it.kind for it in cases if it.events("reached"))
+    ends = Counter(it.status["state_name"] for it in cases)
+    failed = len({case.seed for case, _ in failures})
+    print(f"{len(seeds)} programs, {failed} failed; jobs: {dict(ends)}, interruptions: {dict(reached)}")
+    if failures:
+        pytest.fail(report(runner, failures), pytrace=False)
 
     if len(seeds) >= len(SHORT_SEEDS):
         assert reached.keys() == set(KINDS)
-        assert runner.refused_saves
+        assert any(it.has_refused_save for it in cases)
         assert ends["done"] > len(cases) / 2, "most programs must not end in a refusal"
 
 
@@ -62,7 +68,7 @@ def cases_of(seed: int, kinds_per_point: int) -> list[Case]:
     rng = random.Random(seed)
 
     cases = [Case(seed, program, model)]
-    for point in model.points:
+    for point in rng.sample(model.points, min(POINTS_MAX, len(model.points))):
         kinds = [kind for kind in KINDS if kind != "suspension" or point.may_pause]
         chosen = rng.sample(kinds, min(kinds_per_point, len(kinds)))
         cases += [Case(seed, program, model, kind, point.name) for kind in chosen]
@@ -74,13 +80,13 @@ def variant_of(case: Case, program: dict) -> Case:
 
 
 def find_failures(runner: Runner, cases: list[Case], reruns: int = 2) -> list[tuple[Case, Violation]]:
-    runner.run(cases)
+    runner(cases)
 
     failures, disturbed = [], []
     for case in cases:
         if not (violation := check(case)):
             continue
-        if reruns and runner.has_lost_lease_by_chance(case):
+        if reruns and case.has_lost_lease_by_chance:
             disturbed.append(variant_of(case, case.program))
         else:
             failures.append((case, violation))
