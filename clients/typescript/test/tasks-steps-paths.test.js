@@ -147,6 +147,24 @@ for (const [subject, join] of Object.entries({
   });
 }
 
+test("a sibling's step does not go past an error if it is in a promise that was just returned", async () => {
+  const { state, effects } = await finish(async ({ note, run }) => {
+    const failed = gate();
+    const later = async (name) => {
+      await null;
+      return await note(name);
+    };
+    const both = async () => Promise.all([later("a"), later("b")]);
+    const sibling = async () => {
+      await note("first", () => failed.then(() => sleep(20)));
+      await both();
+    };
+    const [flaky] = await Promise.allSettled([note("flaky", () => (failed.open(), run === 1 && fail())), sibling()]);
+    if (flaky.reason) throw flaky.reason;
+  });
+  assert.deepEqual([state, effects], ["done", ["flaky", "first", "a", "b", "flaky"]]);
+});
+
 test("a compensation goes past an error, also inside one branch", async () => {
   const compensate = async (note, work) => {
     try {

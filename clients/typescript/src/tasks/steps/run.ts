@@ -332,6 +332,9 @@ export class Run {
       // The error may be on its way out of the function, as through `Promise.all`.
       await nextTurn();
       if (!this.#host.isInFunction) return false;
+      // The trace ends early at a promise that a function has only just returned.
+      const later = currentBranch();
+      if (branch[0] === undefined || later.includes(branch[0], 1)) branch = later;
     }
 
     if (this.#failures.pass(branch) || hasOvertaken) this.#deciding = this.saved.flush();
