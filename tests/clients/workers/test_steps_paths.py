@@ -72,11 +72,13 @@ def test_a_failure_in_a_handler_is_retried(steps):
     assert steps.steps_run(job) == ["card", "invoice", "invoice", "invoice"]
 
 
+@pytest.mark.parametrize("is_nested", [False, True], ids=["flat", "nested"])
 @pytest.mark.parametrize("combinator", ["together", "settle"])
-def test_a_sibling_does_not_go_past_an_error(steps, combinator):
+def test_a_sibling_does_not_go_past_an_error(steps, combinator, is_nested):
     steps.serve()
     sibling = seq(run("first", op("work", ms=200)), run("second"))
-    job = steps.enqueue(op(combinator, script=[run("bad", op("work", ms=50), op("fail")), sibling]))
+    bad = run("bad", op("work", ms=50), op("fail"))
+    job = steps.enqueue(op(combinator, script=[op("together", script=[bad]) if is_nested else bad, sibling]))
 
     assert steps.death(job)["attempts"] == 3
     # If `second` succeeds only in the second run, the attempts start again there.

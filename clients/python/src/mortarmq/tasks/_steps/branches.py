@@ -10,6 +10,7 @@ import sys
 import threading
 import traceback
 from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from types import FrameType
 from typing import Any, TypeAlias
@@ -52,6 +53,9 @@ class Origin:
         trace = self._error.__traceback__ if self._error else None
         if isinstance(branch, threading.Thread):
             if trace is None or (frame := trace.tb_frame) in self._frames:
+                return True
+            # The error has also ended a thread that waited for the step's, and now lies in a future.
+            if frame.f_globals.get("__name__") == ThreadPoolExecutor.__module__:
                 return True
             # Another thread has got the error. It has not caught it if it only waits for its pool, in `__exit__`.
             return frame.f_code.co_code[frame.f_lasti] == _LEAVES_WITH_BLOCK
