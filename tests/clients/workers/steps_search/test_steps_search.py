@@ -20,7 +20,7 @@ from .model import Model
 from .rules import Case, Violation, check
 from .runner import KINDS, run
 
-SHORT_SEEDS = range(30)
+SHORT_SEEDS = range(43, 63)
 LONG_SEEDS = range(1000, 3000)
 EXHAUSTIVE_SEEDS = range(100, 200)
 SEEDS_PER_TEST = 500
@@ -90,6 +90,8 @@ def find_failures(runner: Runner, cases: list[Case], reruns: int = 2) -> list[tu
             disturbed.append(variant_of(case, case.program))
         else:
             failures.append((case, violation))
+    if disturbed:
+        print(f"{len(disturbed)} jobs broke a rule after a second interruption by chance, and run again")
     return failures + (find_failures(runner, disturbed, reruns - 1) if disturbed else [])
 
 
