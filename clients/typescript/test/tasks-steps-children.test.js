@@ -72,6 +72,40 @@ test("a start that has lost a race loses again if its order was not saved", asyn
   assert.deepEqual([winners, (await job.status()).state_name], [["fast", "fast"], "done"]);
 });
 
+test("a start that has lost to a timer loses again if its response never came", async (t) => {
+  const winners = [];
+  const garble = (url, _text, response) =>
+    url.includes("/start?") && sleep(600).then(() => reply(response, failure(410, "STALE_OWNER", "refused")));
+  const app = new App(await proxied(t, garble), { logger: newLogger() });
+  const child = app.task(newName(), () => {});
+  const parent = app.task(newName(), async (_input, { step }) => {
+    const started = step.start("start", child);
+    winners.push(await Promise.race([started, sleep(300, "timer")]));
+    await step.run("next", () => {});
+    await started;
+  });
+  await parent.enqueue();
+
+  await app.drain();
+  assert.deepEqual(winners, ["timer", "timer"]);
+});
+
+test("a round waits for the child of a start that has lost a race", async (t) => {
+  const own = await proxied(t, (url) => url.includes("/start?") && sleep(200));
+  const app = new App(own, { logger: newLogger() });
+  const child = app.task(newName(), () => {});
+  const parent = app.task(newName(), (_input, { step }) =>
+    step.loop("loop", 0, async () => {
+      await Promise.race([step.start("start", child, {}, { delayMs: HOUR_MS }), step.run("fast", () => {})]);
+      return step.done();
+    }),
+  );
+  const job = await parent.enqueue();
+
+  await app.drain(STRICT);
+  assert.deepEqual((await job.cancel()).children, { canceled: 1, left: 0 });
+});
+
 test("a cancel finds the children of concurrent starts, unless it is told to leave them", async () => {
   const { app } = newApp();
   const child = app.task(newName(), () => {});

@@ -228,6 +228,29 @@ test("a step that has lost to a timer does not win when it runs again", async ()
   assert.deepEqual(winners, ["timer", "timer"]);
 });
 
+for (const [subject, pause] of Object.entries({
+  sleep: ({ step }) => step.sleep("pause", 1000),
+  wait: ({ step }, late) => step.wait("pause", late, { timeoutMs: 1000, returnExceptions: true }),
+})) {
+  test(`a ${subject} that has lost to a timer does not win once it is over`, async () => {
+    const winners = [];
+    const late = await newApp().app.task(newName(), fail).enqueue();
+    const app = newApp().app.use((_job, next) => sleep(winners.length * 1000).then(next));
+    await finish(
+      async (job) => {
+        const race = async () => {
+          winners.push(await Promise.race([pause(job, late), sleep(300, "timer")]));
+          await job.note("next");
+        };
+        await Promise.all([job.note("busy"), race()]);
+        if (job.run === 1) fail();
+      },
+      { app },
+    );
+    assert.deepEqual(winners, ["timer", "timer"]);
+  });
+}
+
 test("a result does not wait for ever for a step that a deploy has removed", async () => {
   const { result } = await finish(async ({ step, note, run }) => {
     const [value] = await Promise.all([

@@ -23,6 +23,8 @@ import { findOutcomes, isPermanent, restore, setOutcomes, type Outcome } from ".
 import { Refusal } from "./refusal.js";
 import { Run, type Ending } from "./run.js";
 import { toJson, type Forms, type SavedValues } from "./saved/index.js";
+import { hiddenName } from "./saved/names.js";
+import type { Order } from "./turns.js";
 import { awaitOutcomes } from "./wait.js";
 
 export class Steps implements Step {
@@ -47,7 +49,6 @@ export class Steps implements Step {
     return await this.#run.step<"value", T>(name, "value", async (turn, saved) => {
       if (saved) return this.#run.replay(turn, saved, saved.value);
 
-      // Should the worker die before the step ends, the next run must not let it win a race that it has lost.
       turn.onOvertaken = () => {
         turn.onOvertaken = undefined;
         this.#saved.setForm(turn.name, { $step: "open", order: turn.order });
@@ -193,17 +194,20 @@ export class Steps implements Step {
 
   async #sleep(name: string, deadline: number): Promise<void> {
     await this.#run.step(name, "sleep", async (turn, saved) => {
-      if (saved?.order) return this.#run.replay(turn, saved, undefined);
+      if (saved?.order?.number !== undefined) return this.#run.replay(turn, saved, undefined);
       const untilMs = saved?.until_ms ?? deadline;
       if (!saved) this.#saved.set(turn.name, { $step: "sleep", until_ms: untilMs });
-      this.#run.turns.start(turn);
+      turn.onOvertaken = () => {
+        this.#saved.setForm(turn.name, { $step: "sleep", until_ms: untilMs, order: turn.order });
+      };
+      this.#run.turns.start(turn, saved?.order);
 
       const isSkipped = !this.#host.leaveFunction || (saved !== undefined && this.#host.skipsDelays);
       if (untilMs > Date.now()) await this.#run.turns.pause(turn, { untilMs, wakeAtMs: untilMs, isSkipped });
 
       // A later run must find the sleep over, even if its worker's clock is behind.
       const form = { $step: "sleep", until_ms: Math.min(untilMs, Date.now()) } as const;
-      if (form.until_ms < untilMs) this.#saved.set(turn.name, form);
+      if (form.until_ms < untilMs) this.#saved.setForm(turn.name, { ...form, order: turn.order ?? saved?.order });
       return this.#run.complete(turn, { form, value: undefined, isSaved: true });
     });
   }
@@ -221,13 +225,30 @@ export class Steps implements Step {
 
     const ids = await this.#run.step<"children", string[]>(name, "children", async (turn, saved) => {
       checkCount(turn.name, inputs);
+      const remember = (ids: string[]): string[] => {
+        if (prefix) for (const id of ids) children.add(id);
+        return ids;
+      };
+
+      // The broker saves the value, so the order has a name of its own.
+      const orderName = hiddenName(turn.name, "order");
+      await this.#saved.fetch(orderName);
+      const order = saved?.order ?? (this.#saved.get(orderName) as Order | undefined);
+      turn.saved = order;
+      turn.onOvertaken = () => {
+        turn.onOvertaken = undefined;
+        this.#saved.set(orderName, turn.order);
+      };
+
       if (saved) {
         if (call === "map") checkInputs(turn.name, saved, inputs);
-        if (saved.order || !turn.overlaps) return this.#run.replay(turn, saved, saved.ids);
+        const value = remember(saved.ids);
+        if (order ? order.number !== undefined : !turn.overlaps)
+          return this.#run.replay(turn, { ...saved, order }, value);
 
-        // The worker has died between the start and the save of its order, so the function has never had these ids.
-        this.#run.turns.start(turn);
-        return this.#run.complete(turn, { form: saved, value: saved.ids, isSaved: true });
+        // The worker has died between the start and the save of its number, so the function has never had these ids.
+        this.#run.turns.start(turn, order);
+        return this.#run.complete(turn, { form: saved, value, isSaved: true });
       }
 
       const checked = digestOf(turn.name, inputs);
@@ -242,10 +263,9 @@ export class Steps implements Step {
         if (!ids) return { action: "postpone", delay_ms: MOVE_DELAY_MS };
         const form = { $step: "children", ids, digest } as const;
         this.#saved.keep(turn.name, form);
-        return { form, value: ids, isSaved: true };
+        return { form, value: remember(ids), isSaved: true };
       });
     });
-    if (prefix) for (const id of ids) children.add(id);
     return ids.map((id) => this.#host.handleOf(id) as JobHandle<T>);
   }
 }

@@ -127,6 +127,7 @@ export class Run {
   }
 
   async replay(turn: Turn, saved: Form, value: unknown): Promise<Ending> {
+    turn.onOvertaken = undefined;
     await this.turns.replay(turn, saved.order);
     return { value };
   }

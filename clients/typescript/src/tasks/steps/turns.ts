@@ -46,7 +46,7 @@ export class Turn {
   begun: string[] = [];
   /** The order from an earlier run. */
   saved: Order | undefined;
-  /** Called when `begun` has grown. */
+  /** Saves `order` when `begun` has grown, so that no later run lets the step win a race that it has lost. */
   onOvertaken: (() => void) | undefined;
   /** Set when its round has ended, after which it no longer pauses. */
   isAbandoned = false;

@@ -29,7 +29,10 @@ export async function awaitOutcomes(
     saved.set(sinceName, Date.now());
   }
   const deadline = (saved.get(sinceName) as number) + timeoutMs;
-  turns.start(turn);
+  turn.onOvertaken = () => {
+    saved.setForm(turn.name, { $step: "open", order: turn.order });
+  };
+  turns.start(turn, turn.saved);
 
   const isListed = (ids: string[]): boolean =>
     String(ids.toSorted()) === String((saved.get(WAITING_FOR) as string[] | undefined)?.sort());

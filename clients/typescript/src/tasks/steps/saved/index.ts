@@ -115,6 +115,7 @@ export class SavedValues {
   /** Sets the value of a step. A plain value is saved without its tag if `find` can tell what it is. */
   setForm(name: string, form: Form, options?: SaveOptions): void {
     const { order, ...unordered } = form;
+    // Only the value that the broker has saved links a job to its children, so nothing may replace it.
     const isStarted = form.$step === "children" && form.ids.length > 0;
     const hasRoom = order !== undefined && !isStarted && Buffer.byteLength(JSON.stringify(form)) <= VALUE_MAX;
     if (order && !hasRoom) this.set(hiddenName(name, "order"), order);
@@ -210,9 +211,9 @@ export class SavedValues {
     return name.startsWith("$") && [...this.#dropped].some((prefix) => name.startsWith(prefix));
   }
 
-  /** An order has a name of its own if its value leaves no room for it, or if the broker has saved that value. */
+  /** The order of a value that leaves no room for it has a name of its own. */
   #mayLackOrder(name: string): boolean {
-    return this.#sizeOf(name) > VALUE_MAX - ORDER_MAX || STARTED.test(this.#texts.get(name) ?? "");
+    return this.#sizeOf(name) > VALUE_MAX - ORDER_MAX;
   }
 
   #keep(name: string, text: string): void {
@@ -306,7 +307,6 @@ export const NOTHING_SAVED: Read = { values: {}, partial: false, names: 0, bytes
 
 /** The most bytes that its order adds to a value. */
 const ORDER_MAX = 2048;
-const STARTED = /"\$step":"children"/;
 const NAMES_MAX = 100_000;
 const TOTAL_MAX = 16 * 2 ** 20;
 /** Every resume reads this much, even if it needs only a cursor. */
