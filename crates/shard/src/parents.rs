@@ -195,12 +195,13 @@ impl Topic {
         self.groups.values().any(|group| *group == parent.group) && parent.partition.index() < self.partitions.len()
     }
 
-    /// The group that a request about a job means if it names none: the only one, or else `default`.
+    /// The group that a request about a job means if it names none: the only one, or else `default`, unless there are only others.
     #[must_use]
-    pub fn implied_group(&self) -> &str {
+    pub fn implied_group(&self) -> Option<&str> {
         match self.groups.first_key_value() {
-            Some((only, _)) if self.groups.len() == 1 => only,
-            Some(_) | None => QUEUE_GROUP,
+            Some((only, _)) if self.groups.len() == 1 => Some(only),
+            Some(_) if !self.groups.contains_key(QUEUE_GROUP) => None,
+            Some(_) | None => Some(QUEUE_GROUP),
         }
     }
 }

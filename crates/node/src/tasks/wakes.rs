@@ -1,10 +1,10 @@
 //! Wakes: the leader proposes `Wake` for each waiting [parent](mortarmq_shard::parents) whose jobs have all ended.
 //!
 //! It watches one unfinished job for each parent, so the end of any other costs nothing. A slow sweep over all parents finds the ends
-//! that have no ledger event, such as the deletion of a group, and repeats a wake that was refused.
+//! that have no ledger event, such as a move of the awaited topic, and repeats a wake that was refused.
 
-use std::collections::BTreeSet;
-use std::ops::RangeBounds;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use mortarmq_shard::command::Wake;
 use mortarmq_shard::ledger::LedgerKind;
@@ -20,14 +20,15 @@ use crate::write::waiter::WaiterKind;
 #[derive(Debug, Default)]
 pub(crate) struct Wakes {
     unchecked: BTreeSet<Parent>,
-    watches: BTreeSet<Watch>,
+    /// The unfinished job that is watched for each parent, and the same pairs by job.
+    watched: BTreeMap<Parent, Job>,
+    watches: BTreeSet<(Job, Parent)>,
     /// The topic and the parent at which the sweep continues.
     sweep_from: (TopicIncarnation, Parent),
     next_sweep_at: MonotonicTime,
 }
 
-/// An unfinished job, and a parent that waits for it.
-type Watch = (TopicIncarnation, Partition, Seq, Parent);
+type Job = (TopicIncarnation, Partition, Seq);
 
 impl Wakes {
     /// Schedules a check of a topic's waiting parents, which this leader has not watched so far.
@@ -39,8 +40,7 @@ impl Wakes {
 
     /// Schedules a check of the parents that wait for a topic which was deleted or has left the shard.
     pub(crate) fn forget_topic(&mut self, id: TopicIncarnation) {
-        let first = Parent::default();
-        self.end_watches((id, Partition::ZERO, Seq::ZERO, first)..(id, Partition::MAX, Seq::MAX, first));
+        self.end_watches((id, Partition::ZERO, Seq::ZERO)..(id, Partition::MAX, Seq::MAX));
     }
 
     /// Schedules a check of the parents whose waits begin with an event, or may end with it.
@@ -53,8 +53,12 @@ impl Wakes {
             let seqs = (event.first_seq.get()..end.get()).map(Seq::new);
             self.unchecked.extend(seqs.map(|seq| Parent { group: event.group, partition, seq }));
         } else if !self.watches.is_empty() && event.kind.is_end() {
-            let first = Parent::default();
-            self.end_watches((topic, partition, event.first_seq, first)..(topic, partition, end, first));
+            self.end_watches((topic, partition, event.first_seq)..(topic, partition, end));
+
+            let [first, end] = [event.first_seq, end].map(|seq| Parent { group: event.group, partition, seq });
+            for (parent, job) in self.watched.extract_if(first..end, |_, _| true) {
+                self.watches.remove(&(job, parent));
+            }
         }
     }
 
@@ -64,20 +68,26 @@ impl Wakes {
             return;
         }
         if self.unchecked.is_empty() && now >= self.next_sweep_at {
-            self.sweep(engine.base.state(), now);
+            self.sweep(&engine.base, now);
         }
 
         let mut steps = 0;
         while steps < STEPS_MAX && !engine.writes.batch().is_full() {
             let Some(parent) = self.unchecked.pop_first() else { return };
             steps += 1;
+            if let Some(job) = self.watched.remove(&parent) {
+                self.watches.remove(&(job, parent));
+            }
 
             let state = engine.base.state();
             let Some((delivery, jobs)) = state.parents_of(parent.group).and_then(|it| it.wait_of(parent)) else {
                 continue;
             };
             match last_unfinished(&engine.base, jobs, &mut steps) {
-                Some((topic, partition, seq)) => _ = self.watches.insert((topic, partition, seq, parent)),
+                Some(job) => {
+                    self.watched.insert(parent, job);
+                    self.watches.insert((job, parent));
+                }
                 None => {
                     steps += WAKE_STEPS;
                     engine.writes.add_command(&Command::Wake(Wake { parent, delivery }), WaiterKind::Nobody);
@@ -86,38 +96,45 @@ impl Wakes {
         }
     }
 
-    fn end_watches(&mut self, range: impl RangeBounds<Watch>) {
-        self.unchecked.extend(self.watches.extract_if(range, |_| true).map(|(.., parent)| parent));
+    fn end_watches(&mut self, jobs: Range<Job>) {
+        for (_, parent) in
+            self.watches.extract_if((jobs.start, Parent::default())..(jobs.end, Parent::default()), |_| true)
+        {
+            self.watched.remove(&parent);
+            self.unchecked.insert(parent);
+        }
     }
 
-    fn sweep(&mut self, state: &State, now: MonotonicTime) {
+    fn sweep(&mut self, base: &Base, now: MonotonicTime) {
         let (first_topic, first_parent) = self.sweep_from;
-        let mut waiting = state.topics.range(first_topic..).flat_map(|(id, topic)| {
+        let mut waiting = base.state().topics.range(first_topic..).flat_map(|(id, topic)| {
             let first = if *id == first_topic { first_parent } else { Parent::default() };
             topic.parents.waiting_from(first).map(|parent| (*id, parent))
         });
 
-        self.unchecked.extend(waiting.by_ref().take(SWEPT_MAX).map(|(_, parent)| parent));
+        let swept = waiting.by_ref().take(SWEPT_MAX).map(|(_, parent)| parent);
+        self.unchecked.extend(swept.filter(|parent| self.watched.get(parent).is_none_or(|job| has_ended(base, *job))));
         self.sweep_from = waiting.next().unwrap_or_default();
         self.next_sweep_at = now.after_ms(SWEEP_INTERVAL_MS);
     }
 }
 
-/// The last job that has not ended, because jobs tend to end in order. A job that this shard does not know counts as ended.
-fn last_unfinished(base: &Base, jobs: &[JobRun], steps: &mut usize) -> Option<(TopicIncarnation, Partition, Seq)> {
-    let state = base.state();
-    for run in jobs.iter().rev() {
-        let Some(topic) = state.topics.get(&run.topic) else { continue };
-        for seq in run.seqs().rev() {
-            *steps += 1;
-            let status = state.job(run.topic, topic.implied_group(), run.partition, seq, base.time());
-            if status.is_ok_and(|status| !status.state.has_ended()) {
-                return Some((run.topic, run.partition, seq));
-            }
-            mutant!(WakeIgnoresSiblings, return None);
+/// The last job that has not ended, because jobs tend to end in order.
+fn last_unfinished(base: &Base, jobs: &[JobRun], steps: &mut usize) -> Option<Job> {
+    for job in jobs.iter().rev().flat_map(|run| run.seqs().rev().map(|seq| (run.topic, run.partition, seq))) {
+        *steps += 1;
+        if !has_ended(base, job) {
+            return Some(job);
         }
+        mutant!(WakeIgnoresSiblings, return None);
     }
     None
+}
+
+/// A job without a status counts as ended, so that its parent runs and learns the reason.
+fn has_ended(base: &Base, (id, partition, seq): Job) -> bool {
+    let Some(group) = base.state().topics.get(&id).and_then(|topic| topic.implied_group()) else { return true };
+    !base.state().job(id, group, partition, seq, base.time()).is_ok_and(|status| !status.state.has_ended())
 }
 
 /// The lookups of one turn, which take a few milliseconds. A new leader needs a dozen turns for 200,000 parents.

@@ -15,7 +15,6 @@ use mortarmq_admin_api::JobState;
 use mortarmq_calls::refusal::{failure, unknown_topic};
 use mortarmq_calls::{Failure, JobAddress, JobChange, JobPositions, JobResponse, JobSummary, QueryResponse};
 use mortarmq_delivery::{DropReason, JobState as DeliveryState, JobStatus};
-use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, State};
 use mortarmq_types::{ClusterTime, GroupId, KeyHash, Partition, Seq};
 use mortarmq_wire::{ErrorCode, Subcode};
@@ -89,14 +88,12 @@ impl Job {
             return Err(Failure::new(ErrorCode::UnknownJob, "the topic of this job has been deleted"));
         }
 
-        let group = address.group.as_deref().unwrap_or_else(|| topic.implied_group());
-        let is_known = topic.groups.contains_key(group) || (topic.groups.is_empty() && group == QUEUE_GROUP);
-        if !is_known && address.group.is_some() {
-            return Err(unknown_group(&topic.name, group));
-        }
-        if !is_known {
+        let Some(group) = address.group.as_deref().or_else(|| topic.implied_group()) else {
             let groups = view::list(topic.groups.keys());
             return Err(group_required(&format!("topic {:?} has the groups {groups}", topic.name)));
+        };
+        if !topic.groups.contains_key(group) && topic.implied_group() != Some(group) {
+            return Err(unknown_group(&topic.name, group));
         }
 
         Ok(Self {
