@@ -72,7 +72,7 @@ pub struct JobView {
 pub struct CanceledChildren {
     /// Those that this request has canceled.
     pub canceled: u64,
-    /// Those that may still run: they are running, the caller may not cancel them, or the request has failed or run out of time.
+    /// Those that may still run: they are running, the caller may not cancel them, or the cancel has failed or has yet to reach them.
     pub left: u64,
 }
 

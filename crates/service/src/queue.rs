@@ -16,7 +16,7 @@ use crate::admin::Slots;
 use crate::backend::Responder;
 use crate::backend::{self, Backend};
 use crate::connection::{OtherRegistries, ReceiveBudget, Registry};
-use crate::jobs::WATCHED_JOBS_MAX;
+use crate::jobs::{TREE_CHANGES_MAX, WATCHED_JOBS_MAX};
 use crate::limits::{InFlight, Limits};
 use crate::replies::REPLY_QUEUES_MAX;
 use crate::schemas::Schemas;
@@ -32,6 +32,8 @@ pub struct Queue {
     pub(crate) job_waits: InFlight,
     /// Room for the jobs that postponed ones wait for.
     pub(crate) watched_jobs: Arc<tokio::sync::Semaphore>,
+    /// Room for the cancels of children that run in the background.
+    pub(crate) tree_changes: Arc<tokio::sync::Semaphore>,
     /// The names of the topics that job ids have recently named. An entry may be outdated.
     pub(crate) topics_of_ids: Mutex<HashMap<u64, String>>,
     /// When each shard last kept a worker's receive waiting that should have returned at once.
@@ -68,6 +70,7 @@ impl Queue {
             consumes: InFlight::new("consume", limits.consumes_per_identity),
             job_waits: InFlight::new("job wait", limits.consumes_per_identity),
             watched_jobs: Arc::new(tokio::sync::Semaphore::new(WATCHED_JOBS_MAX)),
+            tree_changes: Arc::new(tokio::sync::Semaphore::new(TREE_CHANGES_MAX)),
             topics_of_ids: Mutex::default(),
             stalled_shards: Mutex::default(),
             new_reply_queues: InFlight::new("reply queue", REPLY_QUEUES_MAX),

@@ -73,7 +73,7 @@ pub struct JobResponse {
 }
 
 /// The values that a job has saved.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct SavedValues {
     /// Each name with its last JSON text, in the order of those saves.
     pub values: Vec<(String, String)>,
@@ -91,6 +91,9 @@ pub struct SavedValues {
     /// For a read of one name, the number of `Saved` events from its first live save on. A retry from that step hides them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub saves_since: Option<u64>,
+    /// For a read of several names, the starts of children that some of these values have replaced.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced_starts: Vec<String>,
 }
 
 /// The size of all live values of a job, without its pages.

@@ -9,7 +9,7 @@ use mortarmq_types::{Attempt, Cause, DeliveryId};
 use mortarmq_wire::ErrorCode;
 
 use super::cache::Summary;
-use super::values::{Entry, Form, Text, Values};
+use super::values::{Form, Text, Values};
 use super::{Histories, HistoryError, JobKey};
 
 /// A read of a job's values.
@@ -95,7 +95,10 @@ impl SavedRead {
                 break;
             }
             bytes_left -= entry.bytes;
-            response.values.push((name.to_owned(), self.text(reader, entry)?));
+            response.values.push((name.to_owned(), self.text(reader, &entry.text)?));
+            if let Some(start) = entry.replaced_start() {
+                response.replaced_starts.push(self.text(reader, &start)?);
+            }
         }
         response.values.reverse();
         Ok(Ok(response))
@@ -104,7 +107,7 @@ impl SavedRead {
     fn named(&self, reader: &SegmentReader, pass: &Pass, name: &str) -> Result<SavedValues, HistoryError> {
         let mut response = self.without_values(pass);
         if let Some(entry) = pass.values.entry(name) {
-            response.values.push((name.to_owned(), self.text(reader, entry)?));
+            response.values.push((name.to_owned(), self.text(reader, &entry.text)?));
             response.saves_since = Some(pass.next_index - entry.first_save);
             // A lost older event cannot change this value.
             response.is_complete = true;
@@ -121,11 +124,11 @@ impl SavedRead {
             Start::Replay { commit_index } => (true, Some(commit_index)),
         };
         let totals = Some(pass.totals());
-        SavedValues { values: Vec::new(), is_complete, replay, is_partial: false, totals, saves_since: None }
+        SavedValues { is_complete, replay, totals, ..SavedValues::default() }
     }
 
-    fn text(&self, reader: &SegmentReader, entry: &Entry) -> Result<String, HistoryError> {
-        let place = match entry.text {
+    fn text(&self, reader: &SegmentReader, text: &Text) -> Result<String, HistoryError> {
+        let place = match *text {
             Text::InMemory(ref json) => return Ok(json.to_string()),
             Text::InLedger(place) => place,
         };

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use mortarmq_shard::ledger::SavedValue;
+use mortarmq_shard::ledger::{SavedValue, StartedChildren};
 use mortarmq_storage::LedgerPlace;
 
 /// The last value or page of each name that has not been dropped.
@@ -32,6 +32,9 @@ pub(super) struct Entry {
     /// The size of the name and the JSON text.
     pub(super) bytes: u64,
     pub(super) text: Text,
+    /// The last start of children under this name. A worker can save the name again, which must not unlink them.
+    start: Option<LedgerPlace>,
+    is_start: bool,
 }
 
 /// The JSON text of an entry.
@@ -64,10 +67,13 @@ impl Values {
             return;
         }
 
-        let first_save = self.remove(name).map_or(index, |replaced| replaced.first_save);
+        let (first_save, earlier_start) = self.remove(name).map_or((index, None), |it| (it.first_save, it.start));
+        let is_start = StartedChildren::is_in(json);
+        let start = if is_start { Some(place) } else { earlier_start };
         let is_small = form == Form::Value && json.len() <= IN_MEMORY_BYTES_MAX;
         let text = if is_small { Text::InMemory(json.into()) } else { Text::InLedger(place) };
-        let entry = Entry { first_save, last_save: index, number, bytes: (name.len() + json.len()) as u64, text };
+        let bytes = (name.len() + json.len()) as u64;
+        let entry = Entry { first_save, last_save: index, number, bytes, text, start, is_start };
 
         let name = Arc::<str>::from(name);
         if form == Form::Value {
@@ -139,6 +145,11 @@ impl Values {
 }
 
 impl Entry {
+    /// The start of children that this value has replaced.
+    pub(super) fn replaced_start(&self) -> Option<Text> {
+        self.start.filter(|_| !self.is_start).map(Text::InLedger)
+    }
+
     fn memory_bytes(&self, name: &str) -> usize {
         let text_bytes = match &self.text {
             Text::InMemory(json) => json.len(),

@@ -6,9 +6,9 @@
 use mortarmq_admin_api::DeadLetterCounts;
 use mortarmq_calls::refusal::back_pressure;
 use mortarmq_calls::{AdminOperation, Failure, JobAddress, JobChange, JobResponse, queries};
+use mortarmq_shard::DeadLetterCode;
 use mortarmq_shard::command::{JobAction, Rewind};
 use mortarmq_shard::settings::AGE_MAX_MS;
-use mortarmq_shard::{DeadLetterCode, Rule};
 use mortarmq_types::{Position, Seq};
 use mortarmq_wire::{ErrorCode, Outcome};
 use tokio::sync::SemaphorePermit;
@@ -58,9 +58,6 @@ impl Queue {
         from_step: Option<&str>,
     ) -> Result<(Position, JobResponse), Failure> {
         let _slot = self.authorize_job_change(caller, &job.topic).await?;
-        if from_step.is_some() {
-            self.require(Rule::RetryFromStep)?;
-        }
         // The dead letter's sequence must not reach a later topic of the same name.
         if job.incarnation.is_none() {
             job.incarnation = Some(self.current_listing(&job.topic).await?.id);
@@ -116,7 +113,11 @@ impl Queue {
         Err(Failure::new(ErrorCode::MalformedPayload, text))
     }
 
-    async fn current_job(&self, caller: &Caller, job: &JobAddress) -> Result<(Position, JobResponse), Failure> {
+    pub(super) async fn current_job(
+        &self,
+        caller: &Caller,
+        job: &JobAddress,
+    ) -> Result<(Position, JobResponse), Failure> {
         let reply = self.query(caller, queries::Job { job: job.clone() }).await;
         Ok((reply.position, *confirmed(reply)?))
     }

@@ -1,7 +1,8 @@
-//! Cancels a job with its children, which its saved values name.
+//! Cancels the children that a job's saved values name: with the job, or when a retry discards their steps.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use mortarmq_admin_api::{CanceledChildren, JobState, MessageId};
@@ -12,6 +13,7 @@ use mortarmq_shard::ledger::StartedChildren;
 use mortarmq_types::Position;
 use mortarmq_wire::{ErrorCode, Outcome};
 use serde::Deserialize;
+use tokio::sync::watch;
 
 use super::saved::PUBLIC_NAMES;
 use super::start::job_ids;
@@ -25,7 +27,7 @@ pub struct TreeCancel {
     pub action: JobAction,
     /// Whether the caller has asked for the children. Otherwise a job without any gets the response of a plain cancel.
     pub is_requested: bool,
-    /// No child is canceled after this time.
+    /// The time at which the request returns its counts so far. The cancel goes on.
     pub deadline: Instant,
 }
 
@@ -38,12 +40,14 @@ struct ChildrenStep {
 }
 
 /// A job that the values of another name as its child.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy)]
 struct Child {
     id: MessageId,
     /// The parent that the child's header must confirm, if only a worker's own value names the child.
     claimed_by: Option<MessageId>,
 }
+
+type Changed = (Position, JobResponse);
 
 impl Queue {
     /// Cancels a job, then its unfinished children, and theirs. The parent comes first, so that it starts no further child. If it is
@@ -52,56 +56,141 @@ impl Queue {
     /// # Errors
     /// With the outcome `unknown`, any of them may be canceled. The request is safe to repeat.
     pub async fn cancel_with_children(
-        &self,
+        self: &Arc<Self>,
         caller: &Caller,
         job: JobAddress,
         TreeCancel { action, is_requested, deadline }: TreeCancel,
-    ) -> Result<(Position, JobResponse), Failure> {
-        let (position, mut response) = self.change_job(caller, job.clone(), action).await?;
+    ) -> Result<Changed, Failure> {
+        let (queue, caller) = (Arc::clone(self), caller.clone());
+        let cancel = move |report: watch::Sender<_>| async move {
+            let (position, response) = queue.change_job(&caller, job.clone(), action).await?;
+            if response.view.state != JobState::Canceled {
+                return Ok((position, response));
+            }
 
-        let id = response.view.id.as_deref().and_then(MessageId::parse);
-        if let Some(id) = id.filter(|_| response.view.state == JobState::Canceled) {
-            let children = self.children_of(id, job).await.map_err(|failure| {
+            let children = queue.children_of(&response, job).await.map_err(|failure| {
                 let message = format!("the job is canceled, but its children are not: {}", failure.message);
                 Failure { outcome: Outcome::Unknown, message, ..failure }
             })?;
-            if is_requested || !children.is_empty() {
-                let waits_for_runs = action == JobAction::Cancel && self.has(Rule::CancelWaitsForRun);
-                let action = if waits_for_runs { JobAction::CancelAfterRun } else { action };
-                response.is_conflict = false;
-                response.view.children = Some(self.cancel_trees(caller, children.into(), action, deadline).await);
+            if children.is_empty() && !is_requested {
+                return Ok((position, response));
             }
+
+            let with_counts = |counts| {
+                let mut response = JobResponse { is_conflict: false, ..response.clone() };
+                response.view.children = Some(counts);
+                (position, response)
+            };
+            let on_progress = |counts| _ = report.send_replace(Some(with_counts(counts)));
+            Ok(with_counts(queue.cancel_trees(&caller, children, action, on_progress).await))
+        };
+        self.run_to_end(deadline, cancel).await
+    }
+
+    /// As [`Self::retry_job`], and cancels the children of the steps that it discards, which the job is about to start again.
+    ///
+    /// # Errors
+    /// With the outcome `unknown`, the job may have been redriven.
+    pub async fn retry_from_step(
+        self: &Arc<Self>,
+        caller: &Caller,
+        job: JobAddress,
+        step: String,
+        deadline: Instant,
+    ) -> Result<Changed, Failure> {
+        self.require(Rule::RetryFromStep)?;
+
+        let (queue, caller) = (Arc::clone(self), caller.clone());
+        let retry = move |report: watch::Sender<_>| async move {
+            let (_, dead) = queue.current_job(&caller, &job).await?;
+            let mut discarded = queue.children_of(&dead, job.clone()).await?;
+            let retried = queue.retry_job(&caller, job.clone(), Some(&step)).await?;
+
+            if !retried.1.is_conflict && !discarded.is_empty() {
+                report.send_replace(Some(retried.clone()));
+                let kept = queue.children_of(&dead, job).await.map_err(|failure| {
+                    let message = format!("the job was retried, but its old children continue: {}", failure.message);
+                    Failure { outcome: Outcome::Unknown, message, ..failure }
+                })?;
+                let kept = BTreeSet::from_iter(kept.iter().map(|child| child.id));
+                discarded.retain(|child| !kept.contains(&child.id));
+                queue.cancel_trees(&caller, discarded, JobAction::Cancel, drop).await;
+            }
+            Ok(retried)
+        };
+        self.run_to_end(deadline, retry).await
+    }
+
+    /// Runs a change to its end, even if the caller goes away. After the deadline, its latest report is the response.
+    async fn run_to_end<F>(
+        &self,
+        deadline: Instant,
+        change: impl FnOnce(watch::Sender<Option<Changed>>) -> F,
+    ) -> Result<Changed, Failure>
+    where
+        F: Future<Output = Result<Changed, Failure>> + Send + 'static,
+    {
+        let permit = Arc::clone(&self.tree_changes).acquire_owned().await;
+        let (report, mut latest) = watch::channel(None);
+        let change = Box::pin(change(report));
+        let task = tokio::spawn(async move {
+            let _permit = permit;
+            change.await
+        });
+
+        let overdue = async {
+            tokio::time::sleep_until(deadline.into()).await;
+            latest.wait_for(Option::is_some).await.ok()?.clone()
+        };
+        tokio::select! {
+            biased;
+            result = task => result.unwrap_or_else(|error| {
+                Err(Failure { outcome: Outcome::Unknown, ..Failure::new(ErrorCode::Internal, error.to_string()) })
+            }),
+            Some(changed) = overdue => Ok(changed),
         }
-        Ok((position, response))
     }
 
     async fn cancel_trees(
         &self,
         caller: &Caller,
-        mut open: VecDeque<Child>,
+        roots: Vec<Child>,
         action: JobAction,
-        deadline: Instant,
+        on_progress: impl Fn(CanceledChildren),
     ) -> CanceledChildren {
+        let waits_for_runs = action == JobAction::Cancel && self.has(Rule::CancelWaitsForRun);
+        let action = if waits_for_runs { JobAction::CancelAfterRun } else { action };
+        let gives_up_at = Instant::now() + PATIENCE;
+
         let mut counts = CanceledChildren::default();
         // Values are the workers' own, so they can name a job twice.
         let mut seen = BTreeSet::new();
+        let mut open: VecDeque<_> = roots.into_iter().filter(|child| seen.insert(child.id)).collect();
+        while !open.is_empty() && seen.len() <= DESCENDANTS_MAX {
+            on_progress(CanceledChildren { left: counts.left + open.len() as u64, ..counts });
+            let some = Vec::from_iter(open.drain(..open.len().min(JOBS_AT_ONCE)));
+            let cancels = Vec::from_iter(some.iter().map(|child| self.cancel_child(caller, *child, action)));
 
-        while !open.is_empty() && Instant::now() < deadline && open.len() + seen.len() <= DESCENDANTS_MAX {
-            let some = open.drain(..open.len().min(JOBS_AT_ONCE)).filter(|child| seen.insert(*child));
-            let cancels: Vec<_> = some.map(|child| self.cancel_child(caller, child, action)).collect();
-            for result in join_all(cancels).await {
+            let mut must_pause = false;
+            for (result, child) in join_all(cancels).await.into_iter().zip(&some) {
                 match result {
                     Ok((own, children)) => {
                         counts.canceled += own.canceled;
                         counts.left += own.left;
-                        open.extend(children);
+                        open.extend(children.into_iter().filter(|child| seen.insert(child.id)));
+                    }
+                    Err(failure) if failure.is_temporary() && Instant::now() < gives_up_at => {
+                        open.push_back(*child);
+                        must_pause = true;
                     }
                     Err(failure) => counts.left += u64::from(failure.code != ErrorCode::UnknownJob),
                 }
             }
+            if must_pause {
+                tokio::time::sleep(PAUSE).await;
+            }
         }
-        counts.left += open.len() as u64;
-        counts
+        CanceledChildren { left: counts.left + open.len() as u64, ..counts }
     }
 
     /// Returns how the job counts in the response, and the children that are to follow it.
@@ -125,7 +214,7 @@ impl Queue {
             _ if response.view.has_ended() => CanceledChildren { canceled: (!response.is_conflict).into(), left: 0 },
             _ => CanceledChildren { canceled: 0, left: 1 },
         };
-        Ok((own, self.children_of(id, job).await?))
+        Ok((own, self.children_of(&response, job).await?))
     }
 
     /// Whether a job's own record confirms its parent. Otherwise a worker could have an operator cancel any job, by saving its id.
@@ -142,21 +231,22 @@ impl Queue {
         Err(Failure::new(ErrorCode::OffsetGone, "the job's record cannot be read"))
     }
 
-    async fn children_of(&self, parent: MessageId, job: JobAddress) -> Result<Vec<Child>, Failure> {
+    /// Those that the broker has linked come first, because a worker's own value may name them again.
+    async fn children_of(&self, parent: &JobResponse, job: JobAddress) -> Result<Vec<Child>, Failure> {
         let saved = confirmed(self.run_query(queries::Saved { job, name: None, max_bytes: None }).await)?;
+        let steps = saved.values.iter().filter(|(name, _)| !PUBLIC_NAMES.contains(&&**name)).map(|(_, text)| text);
 
         let mut children = Vec::new();
-        for (_, text) in saved.values.iter().filter(|(name, _)| !PUBLIC_NAMES.contains(&&**name)) {
-            if let Some(started) = StartedChildren::decode(text) {
-                let ids = job_ids(&self.catalog(), started.topic, started.jobs);
-                children.extend(ids.into_iter().map(|id| Child { id, claimed_by: None }));
-            } else if text.starts_with('{')
-                && let Ok(step) = serde_json::from_str::<ChildrenStep>(text)
-                && step.kind == "children"
-            {
-                let ids = step.ids.iter().filter_map(|id| MessageId::parse(id));
-                children.extend(ids.map(|id| Child { id, claimed_by: Some(parent) }));
-            }
+        for started in steps.clone().chain(&saved.replaced_starts).filter_map(|text| StartedChildren::decode(text)) {
+            let ids = job_ids(&self.catalog(), started.topic, started.jobs);
+            children.extend(ids.into_iter().map(|id| Child { id, claimed_by: None }));
+        }
+
+        if let claimed_by @ Some(_) = parent.view.id.as_deref().and_then(MessageId::parse) {
+            let claims = steps.filter(|text| text.starts_with('{'));
+            let claims = claims.filter_map(|text| serde_json::from_str::<ChildrenStep>(text).ok());
+            let ids = claims.filter(|step| step.kind == "children").flat_map(|step| step.ids);
+            children.extend(ids.filter_map(|id| Some(Child { id: MessageId::parse(&id)?, claimed_by })));
         }
         Ok(children)
     }
@@ -166,3 +256,8 @@ impl Queue {
 const PARENT_HEADER: &str = "mortarmq-parent";
 /// Bounds the memory of one cancel.
 const DESCENDANTS_MAX: usize = 1_000_000;
+/// The cancels and retries from a step that a node runs at once. Further ones wait.
+pub(crate) const TREE_CHANGES_MAX: usize = 256;
+/// How long a cancel keeps trying a child whose shard is unavailable.
+const PATIENCE: Duration = Duration::from_secs(600);
+const PAUSE: Duration = Duration::from_millis(100);

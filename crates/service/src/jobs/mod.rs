@@ -33,6 +33,7 @@ use crate::access::Action;
 use crate::access::login::Caller;
 use crate::messages::Stored;
 use crate::queue::{Queue, no_majority};
+pub(crate) use children::TREE_CHANGES_MAX;
 
 /// The jobs that one request works on concurrently. They share their commits, and leave slots for other requests.
 pub const JOBS_AT_ONCE: usize = 16;

@@ -25,6 +25,12 @@ impl<'a> StartedChildren<'a> {
         text
     }
 
+    /// Whether a value has this form.
+    #[must_use]
+    pub fn is_in(text: &str) -> bool {
+        text.starts_with(PREFIX)
+    }
+
     /// Reads a value; `None` if it is a worker's own.
     #[must_use]
     pub fn decode(text: &'a str) -> Option<Self> {

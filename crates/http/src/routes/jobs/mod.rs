@@ -141,13 +141,16 @@ async fn apply(node: &Context, job: JobAddress, change: Change) -> Result<Commit
             } else {
                 let terms =
                     TreeCancel { action, is_requested: children.is_some(), deadline: Instant::now() + bulk::TIME_MAX };
-                node.queue().cancel_with_children(caller, job, terms).await?
+                node.api.queue.cancel_with_children(caller, job, terms).await?
             }
         }
         Change::Reschedule { delay_ms } => {
             node.queue().change_job(caller, job, JobAction::Reschedule { delay_ms }).await?
         }
-        Change::Retry { ref from_step } => node.queue().retry_job(caller, job, from_step.as_deref()).await?,
+        Change::Retry { from_step: None } => node.queue().retry_job(caller, job, None).await?,
+        Change::Retry { from_step: Some(ref step) } => {
+            node.api.queue.retry_from_step(caller, job, step.clone(), Instant::now() + bulk::TIME_MAX).await?
+        }
     };
 
     if is_conflict {

@@ -1,5 +1,7 @@
 //! Children that a job starts in one commit: their ids, the wake of their parent, its progress, and their cancel.
 
+use std::io::Write;
+use std::net::TcpStream;
 use std::slice;
 
 use serde_json::{Value, json};
@@ -154,6 +156,46 @@ fn running_children_of_a_canceled_parent_finish_only_their_run() {
 
     let states = Vec::from_iter((0..3).map(|offset| status(&parts, offset)["state_name"].clone()));
     assert_eq!(states, ["done", "canceled", "canceled"]);
+}
+
+#[test]
+fn cancel_outlasts_its_caller_and_a_later_save_of_the_step() {
+    let (node, mail, parts, job, lease) = family();
+    let ids = start(&mail, &lease, 1, 300);
+    let save = format!("/ack?settle=save&receipt_handle={}", handle(&lease));
+    mail.post(&save, json!({"values": {"step 1": "replaced"}, "number": 2}).to_string()).expect(204);
+    wait(&mail, &lease, &ids);
+
+    let mut caller = TcpStream::connect(&node.nodes[0].listen.http).unwrap();
+    let head = "Host: localhost\r\nContent-Type: application/json\r\nContent-Length: 2";
+    write!(caller, "POST {job}/cancel HTTP/1.1\r\n{head}\r\n\r\n{{}}").unwrap();
+    wait_for(LONG, || (status(&mail, 0)["state_name"] == "canceled").then_some(()));
+    drop(caller);
+
+    wait_for(LONG, || (status(&parts, 299)["state_name"] == "canceled").then_some(()));
+}
+
+#[test]
+fn retry_from_a_step_cancels_the_children_that_it_discards() {
+    let (_node, mail, parts, job, lease) = family();
+    start(&mail, &lease, 1, 1);
+    start(&mail, &lease, 2, 1);
+    mail.settle(&lease, "settle=dead").expect(204);
+
+    mail.api.post(&format!("{job}/retry"), json!({"from_step": "step 2"})).expect(200);
+    assert_eq!([0, 1].map(|offset| status(&parts, offset)["state_name"].clone()), ["pending", "canceled"]);
+}
+
+#[test]
+fn parent_wakes_when_its_children_have_no_status_any_more() {
+    let (_node, mail, parts, _, lease) = family();
+    wait(&mail, &lease, &start(&mail, &lease, 1, 1));
+
+    for group in ["workers", "audit"] {
+        parts.take(&format!("group={group}"));
+    }
+    mail.api.delete("/v1/topics/parts/groups/default");
+    mail.take("wait=20s");
 }
 
 #[test]
