@@ -334,6 +334,47 @@ def test_jobs_that_wait_for_a_full_disk_leave_their_slots_to_other_tasks(shop, t
 
 
 @both_languages
+def test_a_worker_keeps_a_bounded_number_of_results_until_a_full_disk_takes_them(shop):
+    shop.serve("--concurrency=4")
+    reports, [letter] = shop.enqueue_paused(400, "report", "sum"), shop.enqueue_paused(1, "mail", "letter")
+    shop.fill_disk()
+    shop.resume("report")
+    until(lambda: len(shop.names("worked")) > 100)
+    time.sleep(3 * LEASE_S)
+
+    shop.resume("mail")
+    shop.assert_done_at_once(letter)
+    assert shop.node.http("GET", "/v1/tasks/report").json()["jobs"]["done"] == 0
+    assert shop.names("began").count("sum") <= 220
+
+    shop.free_disk()
+    for job in reports:
+        shop.assert_done_at_once(job)
+        assert shop.site.status(job)["result"] == "sum"
+    assert shop.names("began").count("sum") == 400
+
+
+@pytest.mark.parametrize("style", ["python"])
+def test_a_full_disk_refuses_only_the_items_that_have_a_result(shop):
+    def work(**body) -> dict:
+        return shop.node.http("POST", "/v1/work", body, headers={"X-Narad-Client": "test host:1"}).json()
+
+    shop.site.create_topic("report")
+    shop.site.enqueue_many(3, "report", "sum")
+    leased = []
+    while len(leased) < 3:
+        leased += work(receive={"topics": ["report"], "max": 3})["messages"]
+    shop.fill_disk()
+
+    actions = [{"action": "ack"}, {"action": "ack", "result": 1}, {"action": "dead", "reason": "no"}]
+    settle = [
+        {"topic": "report", "receipt_handle": message["receipt_handle"], **action}
+        for message, action in zip(leased, actions, strict=True)
+    ]
+    assert [it["status"] for it in work(settle=settle)["results"]] == [204, 503, 204]
+
+
+@both_languages
 def test_a_job_whose_progress_is_not_saved_keeps_its_slot(shop):
     shop.serve("--concurrency=1", lease_s=30)
     [job], [mail] = shop.enqueue_paused(1, "export", "table"), shop.enqueue_paused(1, "mail", "letter")

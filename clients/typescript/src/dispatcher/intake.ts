@@ -106,7 +106,10 @@ export class Intake {
     }
 
     // Settlements that the broker cannot take hold no slot, so nothing else limits their number.
-    if (finished.size > BATCH_MAX) for (const { task } of finished) if (task.isUnavailable) names.add(task.name);
+    if (finished.size > BATCH_MAX) {
+      // A renewal makes a task available again, although a full disk still refuses its results.
+      for (const { task, mayBeSettled } of finished) if (task.isUnavailable || mayBeSettled) names.add(task.name);
+    }
     return names;
   }
 

@@ -34,6 +34,11 @@ app.task("order", { ...OPTIONS, timeoutMs }, async ({ does }, job) => {
 
 const mail = app.task("mail", OPTIONS, ({ does }, { id }) => work(id, does));
 
+app.task("report", OPTIONS, async ({ does }, { id }) => {
+  await work(id, does);
+  return does;
+});
+
 app.task("invoice", OPTIONS, async ({ does }, { id }) => {
   await work(id, does);
   await mail.followUp({ does: "receipt" });

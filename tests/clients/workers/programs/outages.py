@@ -70,6 +70,12 @@ def mail(does: str) -> None:
 
 
 @app.task(**OPTIONS)
+def report(does: str) -> str:
+    work(does)
+    return does
+
+
+@app.task(**OPTIONS)
 def invoice(does: str) -> str:
     work(does)
     mail.follow_up("receipt")
