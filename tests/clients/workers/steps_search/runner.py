@@ -85,8 +85,7 @@ class _Runner:
         self._to_refuse = {number for number, case in self._running.items() if case.kind == "refused save"}
         self._gate = f"gate{min(self._running)}"
         self._grace_s = max(_GRACE_MIN_S, len(cases) // 5)
-        # The lost response to an ack can have the next jobs, which return only when their leases expire.
-        lease_s = _SAFE_LEASE_S if kind == "stop" else _LEASE_S
+        lease_s = _SAFE_LEASE_S if kind in (None, "stop") else _LEASE_S
         self._worker = first = self._start_worker(held=len(cases) if kind else 0, lease_s=lease_s)
 
         if kind:
@@ -101,7 +100,7 @@ class _Runner:
             case.status = self._site.status(case.job)
             self._site.node.http("POST", "/v1/jobs/cancel", {"ids": [case.job], "running": True})
         log = first.log()
-        is_overloaded = "is replaced" in log or (kind in (None, "kill") and bool(_LATE_RENEWAL.search(log)))
+        is_overloaded = "is replaced" in log or (kind == "kill" and bool(_LATE_RENEWAL.search(log)))
         for case in filter(check, cases):
             expiries = [it for it in self._site.leases(case.job) if it.outcome == "lease_expired"]
             case.has_lost_lease_by_chance = is_overloaded or len(expiries) > (case.dead_worker is not None)
@@ -180,7 +179,9 @@ class _Runner:
             if (self._site.directory / "marks" / _tag(number)).exists():
                 self._to_refuse.discard(number)
                 self._running[number].has_refused_save = True
-                return _REFUSALS[number % len(_REFUSALS)]
+                refusal = _REFUSALS[number % len(_REFUSALS)]
+                # The response to a settlement can have the next jobs, which would wait for their leases to expire.
+                return 0 if refusal == LOSE_RESPONSE and b'"receive"' in data else refusal
         return None
 
     def _start_worker(self, held: int = 0, lease_s: int = _SAFE_LEASE_S) -> Worker:
