@@ -2,6 +2,7 @@
 
 import asyncio
 import functools
+import inspect
 import time
 from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack, suppress
@@ -135,7 +136,8 @@ async def _call_and_save(
 
 async def call_function(step: OpenStep, call: Callable[..., Any], /, **provided: object) -> Ending:
     try:
-        return Ending(await call(**provided) if isinstance(step, AsyncStep) else call(**provided))
+        value = call(**provided)
+        return Ending(await value if isinstance(step, AsyncStep) and inspect.isawaitable(value) else value)
     except Exception as error:
         return Ending(error=error)
 
