@@ -173,6 +173,7 @@ def test_a_direct_call_that_never_starts_does_not_warn(app):
         (lambda double: step.save("a", "\ud800"), Reject, "no JSON form"),
         (lambda double: step.progress(object()), Reject, "no JSON form"),
         (lambda double: step.run("a", asyncio.sleep, 0), Reject, "instead of doing its work"),
+        (lambda double: step.loop("a", asyncio.sleep, 0), Reject, "instead of doing its work"),
         (lambda double: step.run(1, int), TypeError, "must be a str"),
         (lambda double: step.run("", int), Reject, "empty"),
         (lambda double: step.load("a\n"), Reject, "control character"),
@@ -600,3 +601,41 @@ def test_a_pause_that_has_timed_out_does_so_in_every_run(app, double, kind):
     child.run_now()
     app.drain(raise_errors=True, skip_delays=True)
     assert job.result(0) == "late"
+
+
+@pytest.mark.parametrize("timers", [1, 2])
+def test_a_step_that_has_failed_after_its_timeout_is_late_in_a_retry_too(app, timers):
+    calls = []
+
+    async def call(name: str, seconds: float = 0) -> None:
+        calls.append(name)
+        if name in ("quote", "mail") and calls.count(name) == 1:
+            await asyncio.sleep(seconds)
+            raise ConnectionError
+
+    @app.task
+    async def order() -> None:
+        quote = asyncio.ensure_future(step.arun("quote", call, "quote", 1))
+        for index in range(timers):
+            ended, _ = await asyncio.wait([quote], timeout=0.2)
+            name = f"{'ship' if ended else 'remind'} {index}"
+            await step.arun(name, call, name)
+        await step.arun("mail", call, "mail")
+        await quote
+
+    job = order.enqueue()
+    app.drain(skip_delays=True)
+    job.result(0)
+    assert [it for it in calls if it not in ("quote", "mail")] == [f"remind {it}" for it in range(timers)]
+
+
+def test_the_asyncio_forms_take_a_function_that_is_not_async(app):
+    sent = []
+
+    @app.task(max_attempts=1)
+    async def parent() -> list[int | None]:
+        return [await step.arun("send", sent.append, "mail"), await step.aloop("rounds", step.done, 1)]
+
+    job = parent.enqueue()
+    app.drain(raise_errors=True)
+    assert (job.result(0), sent) == ([None, 1], ["mail"])

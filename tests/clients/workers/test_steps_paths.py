@@ -1,5 +1,7 @@
 """However a job is interrupted, it takes the path of one uninterrupted run, or is dead at once with the reason."""
 
+import os
+import signal
 import time
 
 import pytest
@@ -123,6 +125,21 @@ def test_a_step_that_lost_against_a_timer_loses_again(steps, style, keep):
 
     assert resume(steps, job)[0] == [None, "x"]
     assert steps.steps_run(job) == ["slow", "fallback"]
+
+
+@pytest.mark.parametrize("kind", ["run", "sleep", "wait"])
+def test_a_step_that_lost_against_a_timer_and_has_not_ended_loses_after_a_kill(steps, kind):
+    steps.serve()
+    child = steps.enqueue(hold(), task="child")
+    slow = {"run": run("slow", hold()), "sleep": sleep("slow", 700), "wait": op("wait", name="slow", ids=[child])}
+    race = op("race", script=[slow[kind], seq(op("work", ms=400), text(1))], keep=True)
+    # The running step keeps a pause from suspending the job.
+    job = steps.enqueue(op("together", script=[run("busy", hold()), seq(race, run("fallback", hold()))]))
+    until(lambda: "fallback" in steps.steps_run(job))
+    os.kill(steps.wait_until_held(job)["pid"], signal.SIGKILL)
+    steps.open()
+
+    assert steps.result(job)[0][1][0] == [None, "x"]
 
 
 @pytest.mark.parametrize("keep", [False, True])

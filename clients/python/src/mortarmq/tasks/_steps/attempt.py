@@ -57,8 +57,10 @@ class AttemptSteps(Steps):
             until_ms = min(saved["until_ms"], now_ms()) if self._execution.host.skips_sleeps else saved["until_ms"]
 
         record = {"$step": "sleep", "until_ms": until_ms}
+        earlier = None if saved is MISSING else saved.pop("overtaken", None)
         if saved != record:
-            self.put(step.name, record)
+            self.put(step.name, record | ({"overtaken": earlier} if earlier else {}))
+        self.order.await_result(step, record, earlier)
         with saving_cancel(step):
             await self._pause(step, Suspension(until_ms), until_ms)
             return await step.place(record)

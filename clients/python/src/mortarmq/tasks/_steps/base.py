@@ -30,10 +30,10 @@ _NAME_BYTES_MAX = 200
 _CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _THREADS_MAX = 16
 _SAVED_KINDS = {
-    "run": ("value", "error", "canceled"),
+    "run": ("value", "error", "canceled", "open"),
     "children": ("children", "error"),
     "sleep": ("sleep", "canceled"),
-    "wait": ("wait", "canceled"),
+    "wait": ("wait", "canceled", "open"),
 }
 
 
@@ -70,7 +70,7 @@ class Steps(ABC):
         self._unsaved: list[Unsaved] = []
         self._passed = 0
         self._flushed = 0
-        """How many of the failures that the function has `_passed` are durable."""
+        """How many of the failures and running steps that the function has `_passed` are durable."""
         self._names: dict[str, bool] = {}
         """The names that this run has used, each with whether it belongs to `save`."""
         self._lock = threading.RLock()
@@ -105,8 +105,8 @@ class Steps(ABC):
                     it.names.append(name)
             self.open.add(step)
             self.changes += 1
-            if not step.is_cursor:
-                self.order.begin(step)
+            if not step.is_cursor and self.order.begin(step):
+                self._passed += 1
 
     def end(self, step: OpenStep) -> None:
         with self._lock:

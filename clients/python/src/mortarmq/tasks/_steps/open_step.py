@@ -96,6 +96,10 @@ class OpenStep:
         self.position: Position | None = None
         self.record: dict[str, Any] | None = None
         """Its result in the saved form, once this run has put it."""
+        self.overtaken: Position | None = None
+        """The last step that has begun ahead of its result, in any run."""
+        self.open_record: dict[str, Any] | None = None
+        """Its saved form for as long as it has no result."""
         self.refusal: Reject | None = None
         """A refusal inside its function."""
         self._signal: threading.Event | asyncio.Event | None = None
@@ -133,7 +137,13 @@ class OpenStep:
             is_last: Whether no earlier run can have gone further without saving it.
         """
         saved = self.steps.tagged(self.name, await self.read(self.name), kind)
+        earlier = None
+        if saved is not MISSING and self._has_no_result(saved):
+            saved, earlier = MISSING, saved.get("order" if saved["$step"] == "error" else "overtaken")
+
         if saved is MISSING:
+            if kind in ("run", "wait"):
+                self.steps.order.await_result(self, {"$step": "open"}, earlier)
             if is_last:
                 self.steps.values.catch_up()
             self.steps.order.stop_replaying(self)
@@ -143,22 +153,25 @@ class OpenStep:
 
     async def read(self, name: str) -> Any:
         values = self.steps.values
-        saved = values.get(name) if values.is_known(name) else await self.offload(values.get, name)
-        is_tentative = isinstance(saved, dict) and saved.get("$step") == "error" and "tentative" in saved
-        return MISSING if is_tentative and self.steps.is_retry else saved
+        return values.get(name) if values.is_known(name) else await self.offload(values.get, name)
+
+    def _has_no_result(self, saved: Any) -> bool:
+        tag = saved.get("$step") if isinstance(saved, dict) else None
+        return saved is MISSING or tag == "open" or (tag == "error" and "tentative" in saved and self.steps.is_retry)
 
     async def replay(self, saved: dict[str, Any]) -> None:
         """Returns when it is the turn of a saved result."""
         self.is_saved = True
         position: Position | None = saved.get("order")
-        earlier = {it for it in position["after"] if await self.read(it) is not MISSING} if position else set()
+        after = position["after"] if position else []
+        earlier = {it for it in after if not self._has_no_result(await self.read(it))}
         await self.steps.order.replay(self, position, earlier)
         await self.steps.order.take_turn(self)
 
     async def place(self, saved: dict[str, Any]) -> None:
         """Returns when it is the turn of a result that is saved without an order. It adds one if that matters."""
         order = self.steps.order
-        await order.place(self, saved if order.has_overlapped(self) else None)
+        await order.place(self, saved if self.overtaken or order.has_overlapped(self) else None)
         if self.record:
             await self.offload(self.steps.values.flush)
         await order.take_turn(self)
@@ -166,6 +179,12 @@ class OpenStep:
     def put(self) -> None:
         assert self.record is not None
         self.steps.put(self.name, self.ordered(self.record), advances=self.record["$step"] == "value")
+
+    def put_open(self) -> bool:
+        """Returns whether it is known to have no result."""
+        if self.open_record:
+            self.steps.put(self.name, {**self.open_record, "overtaken": self.overtaken})
+        return self.open_record is not None
 
     def ordered(self, record: dict[str, Any]) -> dict[str, Any]:
         return {**record, "order": self.position} if self.position else record

@@ -1,9 +1,11 @@
 """Hands the results of concurrent steps to the function one at a time, and in the same order in every run.
 
 That order decides a race. A step that has overlapped another saves what had happened before its end, and a later run
-holds its result until that has happened again.
+holds its result until that has happened again. A step that has not ended saves the last one that has overtaken it, as
+after a timer, and a later run holds its new result until that one has begun.
 """
 
+import itertools
 import threading
 import time
 from collections import defaultdict
@@ -16,6 +18,10 @@ if TYPE_CHECKING:
 _HOLD_MARGIN = 1.0
 _FAILED_MAX = 3
 """Failed steps are usually saved together, so each needs only its nearest predecessors."""
+_REACTION_TIME = 0.001
+"""A step that begins this soon after the beginning or end of another is probably caused by that, and by no timer."""
+_DOUBTED_MAX = 4
+"""How many of the oldest steps such a step still overtakes. All of them would make a large pool expensive."""
 _NO_REPLAY = "no replay"
 
 
@@ -33,7 +39,12 @@ class Order:
 
     def __init__(self) -> None:
         self._started_at = time.monotonic()
-        self._open: set[OpenStep] = set()
+        self._open: dict[OpenStep, int] = {}
+        """Each has the number of its burst: the steps that begin or end in close succession, as under `gather`."""
+        self._burst = 0
+        self._changed_at = 0.0
+        self._last_ended_in: object = None
+        """The branch of the last step that has ended in this burst."""
         self._replaying: set[OpenStep] = set()
         """The open steps that are saved, or may be, and are not in the queue yet."""
         self._queue: dict[OpenStep, None] = {}
@@ -52,12 +63,14 @@ class Order:
     def elapsed_ms(self) -> int:
         return round((time.monotonic() - self._started_at) * 1000)
 
-    def begin(self, step: "OpenStep") -> None:
+    def begin(self, step: "OpenStep") -> bool:
+        """Returns whether it has put something that must be durable before the step acts."""
         with self._lock:
+            has_put = self._overtake(step)
             step.has_begun_beside_others = bool(self._open)
             if not self._open:
                 self._after, self._last_turn_ms = [], None
-            self._open.add(step)
+            self._open[step] = self._burst
             self._replaying.add(step)
             self._has_ended[step.name] = False
             self._last_begun = step.name
@@ -67,6 +80,21 @@ class Order:
             if (first := next(iter(self._queue), None)) and first.record is not None:
                 first.position = self._position(first.position["after"] if first.position else [])
                 first.put()
+            self._changed_at = time.monotonic()
+            return has_put
+
+    def await_result(self, step: "OpenStep", record: dict[str, Any], earlier: Position | None) -> None:
+        """Notes that a step has no result yet. It is saved as `record` if another overtakes it.
+
+        Args:
+            earlier: Where an earlier run has overtaken it.
+        """
+        with self._lock:
+            step.open_record = record
+            if earlier:
+                step.overtaken = earlier
+            elif step.overtaken:
+                step.put_open()
 
     def has_overlapped(self, step: "OpenStep") -> bool:
         return step.has_begun_beside_others or self._last_begun != step.name
@@ -81,7 +109,7 @@ class Order:
         """Queues a saved result. `saved` has the names in its `after` that are saved."""
         step.position = position
         if position:
-            deadline = max(self._started_at + position["ms"] / 1000, time.monotonic()) + _HOLD_MARGIN
+            deadline = self._deadline(position)
 
             def find_obstacle() -> Hashable:
                 step.check_wanted()
@@ -101,10 +129,14 @@ class Order:
     async def place(self, step: "OpenStep", record: dict[str, Any] | None, *, has_failed: bool = False) -> None:
         """Queues a result that is new in this run, behind all saved ones. It puts the `record`, if there is one."""
         self.stop_replaying(step)
+        await self._hold_overtaken(step)
         await self._wait(step, lambda: _NO_REPLAY if self._replaying else None)
 
         with self._lock:
-            if self.has_overlapped(step):
+            step.open_record = None
+            if step.overtaken and self._is_held(step):
+                step.position = step.overtaken
+            elif step.overtaken or self.has_overlapped(step):
                 step.position = self._position(self._after)
             step.record = record
             if record is not None:
@@ -123,7 +155,9 @@ class Order:
         with self._lock:
             if step not in self._open:
                 return
-            self._open.remove(step)
+            del self._open[step]
+            self._note_change()
+            self._last_ended_in = step.branch
             self._queue.pop(step, None)
             self._has_ended[step.name] = True
             self.stop_replaying(step)
@@ -133,6 +167,49 @@ class Order:
     def forget(self, name: str) -> None:
         with self._lock:
             self._has_ended.pop(name, None)
+
+    def _note_change(self) -> bool:
+        """Returns whether the burst goes on."""
+        before, self._changed_at = self._changed_at, time.monotonic()
+        if self._changed_at - before < _REACTION_TIME:
+            return True
+        self._burst += 1
+        self._last_ended_in = None
+        return False
+
+    def _overtake(self, step: "OpenStep") -> bool:
+        is_reaction = self._note_change()
+        if step.branch is self._last_ended_in:
+            return False
+
+        has_put = False
+        for other, burst in itertools.islice(self._open.items(), _DOUBTED_MAX if is_reaction else None):
+            # The steps of a round do not begin again once it has ended.
+            if burst != self._burst and other.prefix.startswith(step.prefix) and not self._is_held(other):
+                other.overtaken = {"after": [], "begun": step.name, "ms": self.elapsed_ms}
+                has_put |= other.put_open()
+        return has_put
+
+    def _is_held(self, step: "OpenStep") -> bool:
+        """Whether the step that has overtaken it in an earlier run has yet to begin."""
+        return step.overtaken is not None and not self._is_obsolete and step.overtaken["begun"] not in self._has_ended
+
+    async def _hold_overtaken(self, step: "OpenStep") -> None:
+        if not (position := step.overtaken):
+            return
+        deadline = self._deadline(position)
+
+        def find_obstacle() -> Hashable:
+            step.steps.check_lease()
+            self._is_obsolete |= time.monotonic() > deadline
+            # The result must be saved even if the run is over.
+            is_over = step.is_late or step.steps.suspension()
+            return ("begun", position["begun"]) if self._is_held(step) and not is_over else None
+
+        await self._wait(step, find_obstacle)
+
+    def _deadline(self, position: Position) -> float:
+        return max(self._started_at + position["ms"] / 1000, time.monotonic()) + _HOLD_MARGIN
 
     def _position(self, after: list[str]) -> Position:
         return {"after": after, "begun": self._last_begun, "ms": self.elapsed_ms}
