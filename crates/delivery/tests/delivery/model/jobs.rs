@@ -245,7 +245,10 @@ impl Pair<'_> {
     }
 
     pub(super) fn save(&mut self, which: usize, is_advanced: bool) {
-        let Some(seq) = save(&mut self.real, which, is_advanced) else { return };
+        // Isolated leases are too rare to be drawn by chance.
+        let isolated = self.real.leases().position(|(seq, _)| self.model.message(seq.get()).alone);
+        let is_advanced = is_advanced || (isolated.is_some() && !which.is_multiple_of(4));
+        let Some(seq) = save(&mut self.real, isolated.unwrap_or(which), is_advanced) else { return };
         let message = self.model.message_mut(seq.get());
         message.deliveries.last_mut().unwrap().has_saved = true;
 

@@ -47,6 +47,8 @@ struct World {
     history: History,
     /// The messages that each group with a consumer has acked.
     acked: BTreeMap<GroupId, BTreeSet<(Partition, Seq)>>,
+    /// The messages with a confirmed save, from apply version 6 on.
+    begun: BTreeSet<(GroupId, Partition, Seq)>,
     /// The last sequence number of the publisher's session.
     number: u64,
     keyed_delays: u64,
@@ -115,7 +117,14 @@ impl World {
             let settings = SettingsPatch::of(vec![(Setting::MaxReady, limit), (Setting::Partitions, 64)]);
             history.run(&Command::CreateTopic(CreateTopic { name: name.to_owned(), settings }));
         }
-        Self { history, acked: BTreeMap::new(), number: 0, keyed_delays: 0, broken: BTreeSet::new() }
+        Self {
+            history,
+            acked: BTreeMap::new(),
+            begun: BTreeSet::new(),
+            number: 0,
+            keyed_delays: 0,
+            broken: BTreeSet::new(),
+        }
     }
 
     fn step(&mut self) {
@@ -214,10 +223,13 @@ impl World {
             return false;
         }
         let values = vec!["a".to_owned(), "b".repeat(VALUE_BYTES_MAX)];
-        let item = SettleItem { kind: SettleKind::Save { values: values.clone(), is_advanced: false }, ..item.clone() };
-        let applied = self.run(&Command::Settle(Settle { group, items: vec![item] }));
+        let save = SettleItem { kind: SettleKind::Save { values: values.clone(), is_advanced: false }, ..item.clone() };
+        let applied = self.run(&Command::Settle(Settle { group, items: vec![save] }));
 
         let is_done = applied.outcomes == [Outcome::Settled(vec![SettleCode::Done])];
+        if is_done && self.history.shard.state().defaults().apply_version >= 6 {
+            self.begun.insert((group, item.partition, item.first_seq));
+        }
         let kept = details(&applied, LedgerKind::Saved);
         self.expect(Property::Saves, kept.eq(values.iter().filter(|_| is_done)));
         is_done
@@ -337,12 +349,13 @@ impl World {
         self.acked.keys().copied().filter(move |id| queue.is_none_or(|queue| queue == id))
     }
 
-    /// Whether a message is ready in a group, and was not redriven, which would have ended its TTL.
+    /// Whether a message is ready in a group, and has neither begun nor been redriven, which would have ended its TTL.
     fn waits(&self, id: GroupId, (partition, seq): (Partition, Seq)) -> bool {
         let state = self.history.shard.state();
         let group = &state.groups[&id];
         let job = state.job(TOPIC, &group.name, partition, seq, self.history.now).unwrap();
-        job.state == JobState::Ready && group.partitions[partition.index()].source_of(seq).is_none()
+        let is_redriven = group.partitions[partition.index()].source_of(seq).is_some();
+        job.state == JobState::Ready && !is_redriven && !self.begun.contains(&(id, partition, seq))
     }
 
     fn run(&mut self, command: &Command) -> Applied {
