@@ -639,3 +639,52 @@ def test_the_asyncio_forms_take_a_function_that_is_not_async(app):
     job = parent.enqueue()
     app.drain(raise_errors=True)
     assert (job.result(0), sent) == ([None, 1], ["mail"])
+
+
+async def under_timeout(pause, seconds):
+    async with asyncio.timeout(seconds):
+        await pause
+
+
+TIMERS = {
+    "timeout": under_timeout,
+    "wait_for": asyncio.wait_for,
+    "wait": lambda pause, seconds: asyncio.wait([asyncio.ensure_future(pause)], timeout=seconds),
+    "shield": lambda pause, seconds: asyncio.wait_for(asyncio.shield(pause), seconds),
+    "gather": lambda pause, seconds: under_timeout(asyncio.gather(pause), seconds),
+}
+
+
+@pytest.mark.parametrize("timer", TIMERS)
+def test_a_timer_that_a_suspension_would_discard_is_refused(app, double, timer):
+    child = double.options(delay=DAY).enqueue(1)
+
+    @app.task
+    async def parent(kind: str, seconds: float | None) -> None:
+        pause = step.asleep("pause", 600) if kind == "sleep" else step.await_("pause", child)
+        await TIMERS[timer](pause, seconds)
+
+    refused = [parent.enqueue("wait", 60), parent.enqueue("sleep", 60)]
+    suspended = [parent.enqueue("wait", None), parent.enqueue("sleep", 3600)]
+    app.drain()
+    assert [job.status()["state_name"] for job in refused + suspended] == ["dead", "dead", "delayed", "delayed"]
+    assert all("its own `timeout`" in job.status()["last_error"] for job in refused)
+
+
+def test_a_timer_of_a_middleware_or_of_another_branch_allows_a_suspension(app):
+    @app.middleware
+    async def limit_each_run(job):
+        async with asyncio.timeout(60):
+            yield
+
+    @app.task
+    async def parent() -> None:
+        beside = asyncio.ensure_future(under_timeout(asyncio.Event().wait(), 60))
+        try:
+            await asyncio.gather(step.asleep("nap", DAY), beside)
+        finally:
+            beside.cancel()
+
+    job = parent.enqueue()
+    app.drain(raise_errors=True)
+    assert job.status()["state_name"] == "delayed"

@@ -168,8 +168,12 @@ class AttemptSteps(Steps):
                     changes = self.changes
                     self.put_unsaved(lambda it: it.is_canceled)
                     await step.offload(self.values.flush)
+                    timeout = await step.seconds_to_timeout()
                     if self.changes == changes and not step.has_lost_race():
                         step.check_wanted()
+                        if now_ms() + timeout * 1000 < suspension.args[0]:
+                            problem = f"the step {step.name!r} suspends the job, which would discard its asyncio timer"
+                            raise Reject(f"{problem}; give a wait its own `timeout`, and a sleep a shorter duration")
                         raise self._suspend(suspension)
                 await step.doze()
         finally:

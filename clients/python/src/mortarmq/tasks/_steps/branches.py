@@ -71,7 +71,7 @@ def current_branch() -> Branch:
     return (loop and asyncio.current_task(loop)) or threading.current_thread()
 
 
-def waiters_of(branch: Branch) -> list[object]:
+def waiters_of(branch: "Branch | asyncio.Future[Any]") -> list[object]:
     """The callbacks for the end of a task. The tasks of one `gather`, `wait` or `TaskGroup` share theirs."""
     return [callback for callback, _ in getattr(branch, "_callbacks", None) or ()]
 

@@ -4,6 +4,7 @@ Each kind of step is one coroutine, which uses these methods. Those of a blockin
 """
 
 import asyncio
+import math
 import threading
 import time
 from collections.abc import Callable, Coroutine
@@ -18,6 +19,7 @@ from .._runner.execution import Suspension
 from .branches import current_branch, own_branch, waiters_of
 from .order import Position
 from .saved import MISSING
+from .timers import seconds_to_timeout
 
 if TYPE_CHECKING:
     from ..job import Job
@@ -201,6 +203,10 @@ class OpenStep:
         """Whether the function has stopped waiting for it since an earlier call, without canceling it."""
         return False
 
+    async def seconds_to_timeout(self) -> float:
+        """The time until a timer makes the function stop waiting for it. That of a thread cannot be seen."""
+        return math.inf
+
     async def let_others_act(self, seconds: float = _THREAD_GAP_MAX) -> None:
         """Gives the other branches time to reach their next steps. A thread gets no sign of that."""
         await self.sleep(min(max(seconds, _THREAD_GAP_MIN), _THREAD_GAP_MAX))
@@ -240,6 +246,9 @@ class AsyncStep(OpenStep):
         is_awaited = self.is_own or bool(waiters_of(self.branch))
         self._was_awaited |= is_awaited
         return self._was_awaited and not is_awaited
+
+    async def seconds_to_timeout(self) -> float:
+        return await asyncio.create_task(seconds_to_timeout(self.branch))
 
     async def let_others_act(self, seconds: float = 0) -> None:
         for _ in range(_LOOP_TURNS):
