@@ -392,7 +392,7 @@ def test_a_job_whose_progress_is_not_saved_keeps_its_slot(shop):
 
 
 def test_a_worker_with_too_many_tasks_does_not_start(site):
-    worker = site.launch(program="outages", MORE_TASKS="4995")
+    worker = site.launch(program="outages", MORE_TASKS="4994")
     assert worker.process.wait(60) != 0
     assert "the worker has 5001 tasks" in worker.log()
     assert site.node.http("GET", "/v1/topics").json()["topics"] == []
